@@ -2,22 +2,29 @@
 //!
 //! `maxmemory` and INFO want the node's memory often and exactly; a thread-local counter costs about a
 //! nanosecond an allocation. A block freed by another thread than the one that made it counts negative there:
-//! only the sum over all threads means something.
+//! only the sum over all threads means something. Threads that are no core come and go and allocate seldom: they share one counter.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
+use std::sync::atomic::AtomicIsize;
+use std::sync::atomic::Ordering::Relaxed;
 
 thread_local! {
-    static BYTES: Cell<isize> = const { Cell::new(0) };
+    /// `None`: this thread is no core.
+    static BYTES: Cell<Option<isize>> = const { Cell::new(None) };
 }
+
+static BYTES_BESIDE_CORES: AtomicIsize = AtomicIsize::new(0);
 
 /// See the file head.
 pub struct Counting;
 
 #[inline]
 fn count(bytes: isize) {
-    // A thread that is going down has no counter left; what it frees then is lost to the sum.
-    let _ = BYTES.try_with(|counter| counter.set(counter.get() + bytes));
+    match BYTES.get() {
+        Some(before) => BYTES.set(Some(before + bytes)),
+        None => drop(BYTES_BESIDE_CORES.fetch_add(bytes, Relaxed)),
+    }
 }
 
 // SAFETY: every call goes to mimalloc with the arguments unchanged; counting touches no memory it manages.
@@ -67,10 +74,20 @@ pub fn give_back() {
     unsafe { libmimalloc_sys::mi_collect(true) };
 }
 
-/// Bytes this thread allocated less those it freed.
+/// This thread is a core: from now on it counts by itself, and tells the others.
+pub fn count_as_core() {
+    BYTES.set(Some(0));
+}
+
+/// Bytes this core allocated less those it freed.
 #[inline]
 pub fn thread_bytes() -> isize {
-    BYTES.with(Cell::get)
+    BYTES.get().unwrap_or(0)
+}
+
+/// The same of all threads that are no core.
+pub fn bytes_beside_cores() -> isize {
+    BYTES_BESIDE_CORES.load(Relaxed)
 }
 
 #[cfg(test)]

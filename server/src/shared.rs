@@ -24,7 +24,7 @@ pub struct CoreCounters {
 #[derive(Debug)]
 pub struct Shared {
     pub cores: Vec<CoreCounters>,
-    /// Bytes of threads that are no core: the main thread, before the cores start.
+    /// Bytes of threads that are no core, before the cores started.
     pub base_memory_bytes: AtomicI64,
     pub next_client: AtomicU64,
     /// Numbers the entries of SLOWLOG: who collects them asks for those above the last it saw.
@@ -81,17 +81,17 @@ impl Shared {
 
     /// Bytes allocated in the process, as of each core's last round.
     pub fn memory_bytes(&self) -> u64 {
-        self.sum_of(|core| &core.memory_bytes)
+        self.sum_of(|core| &core.memory_bytes, crate::alloc::bytes_beside_cores() as i64)
     }
 
     /// Bytes allocated when the cores had just started.
     pub fn startup_bytes(&self) -> u64 {
-        self.sum_of(|core| &core.startup_bytes)
+        self.sum_of(|core| &core.startup_bytes, self.base_memory_bytes.load(Relaxed))
     }
 
-    fn sum_of(&self, counter: impl Fn(&CoreCounters) -> &AtomicI64) -> u64 {
+    fn sum_of(&self, counter: impl Fn(&CoreCounters) -> &AtomicI64, beside: i64) -> u64 {
         let sum: i64 = self.cores.iter().map(|core| counter(core).load(Relaxed)).sum();
-        (sum + self.base_memory_bytes.load(Relaxed)).max(0) as u64
+        (sum + beside).max(0) as u64
     }
 }
 

@@ -1,7 +1,7 @@
 //! A file that is written while its bytes come, under a temporary name until it is whole and synced to the disk.
 //!
 //! The executor of files writes ([`ringfort_net::files`]). A core only hands over pieces ([`FileSink::write`]) and is told what
-//! has been written. The pieces come back to the core, which frees them: memory is counted by thread.
+//! has been written. The pieces come back to the core, whose memory they are.
 
 use std::cell::Cell;
 use std::io;
