@@ -20,8 +20,8 @@ use crate::watch::Presence;
 pub struct Caller {
     /// CLIENT NO-TOUCH: reads leave access times alone.
     pub no_touch: bool,
-    /// The link to the primary: its commands see keys past their time until the primary removes them, and are
-    /// not held to limits that the primary has checked.
+    /// The link to the primary, or an append-only file: its commands see keys past their time until one of them
+    /// removes these, and are not held to limits that the primary has checked.
     pub is_primary: bool,
     /// READONLY: in a cluster, reads of slots that are copied here run here.
     pub reads_copies: bool,
@@ -157,7 +157,7 @@ impl<'a> Keys<'a> {
     /// kept.
     #[cold]
     fn find_expired(&mut self, key: &Key, found: Found, keeps: bool) -> Option<Found> {
-        if keeps || self.shard.settings.is_replica && self.caller.is_primary {
+        if keeps || self.caller.is_primary {
             return self.caller.is_primary.then_some(found);
         }
         self.expire(key);
@@ -444,11 +444,17 @@ impl<'a> Keys<'a> {
         found.filter(|entry| !is_hidden(entry, self.now, self.caller))
     }
 
+    /// Whether what is to expire `at` goes at once. Not for commands that ran earlier or elsewhere: a later one may have given it
+    /// more time.
+    pub fn is_past(&self, at: i64) -> bool {
+        at <= self.now && !self.shard.settings.is_replica && !self.caller.is_primary
+    }
+
     /// Before a change of the key, whatever is there.
     #[inline]
     fn drop_if_expired(&mut self, key: &Key) {
         if self.shard.databases[self.database].may_expire(key)
-            && !(self.shard.settings.is_replica && self.caller.is_primary)
+            && !self.caller.is_primary
             && self.is_expired(key)
         {
             self.expire(key);

@@ -45,7 +45,7 @@ pub fn restore(cx: &mut Cx, args: &Args) -> CommandResult {
 
     let replaced = options.replace && keys.remove(&key);
     // A replica waits for its primary's DEL, as with any key whose time has come.
-    if expire_at.is_some_and(|at| at <= keys.now) && !keys.shard.settings.is_replica {
+    if expire_at.is_some_and(|at| keys.is_past(at)) {
         if replaced {
             keys.changed(&key, Classes::GENERIC, "del");
             keys.effect_removed(&key, false);

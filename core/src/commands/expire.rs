@@ -95,7 +95,7 @@ fn set_expiry(cx: &mut Cx, args: &Args, name: &str, base: i64, unit_ms: i64) -> 
         return Ok(());
     }
     // A replica waits for its primary's DEL, as with any key whose time has come.
-    if at <= keys.now && !keys.shard.settings.is_replica {
+    if keys.is_past(at) {
         keys.remove(&key);
         keys.changed(&key, Classes::GENERIC, "del");
         let lazy = keys.shard.settings.lazyfree_lazy_expire;

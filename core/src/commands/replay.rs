@@ -306,11 +306,18 @@ pub fn step() -> impl Strategy<Value = Step> {
 }
 
 fn check(templates: &[&[&str]], steps: &[Step]) {
+    // A primary runs effects too: those of its append-only file.
+    for is_replica in [true, false] {
+        check_on(is_replica, templates, steps);
+    }
+}
+
+fn check_on(is_replica: bool, templates: &[&[&str]], steps: &[Step]) {
     let templates = templates.concat();
     let mut primary = TestShard::default();
     let mut replica = TestShard::default();
     replica.caller.is_primary = true;
-    replica.shard.settings.is_replica = true;
+    replica.shard.settings.is_replica = is_replica;
     for (template, draws, database, elapsed_ms) in steps {
         let line = filled(templates[template.index(templates.len())], draws);
         primary.database = *database;

@@ -160,7 +160,7 @@ pub fn getex(cx: &mut Cx, args: &Args) -> CommandResult {
     reply_value(&mut cx.reply, value);
     match expire_at {
         // Only an absolute time can be past.
-        Some(at) if at <= now && !cx.keys.shard.settings.is_replica => {
+        Some(at) if cx.keys.is_past(at) => {
             let lazy = cx.keys.shard.settings.lazyfree_lazy_expire;
             cx.keys.remove(&key);
             cx.keys.changed(&key, Classes::GENERIC, "del");

@@ -67,11 +67,6 @@ pub(super) fn fields_at<'a>(
     if is_right { Ok(fields) } else { Err(wrong_number) }
 }
 
-/// Whether a time has come already, at which a field is removed at once. A replica waits for its primary's HDEL.
-pub(super) fn is_past(keys: &Keys, at: i64) -> bool {
-    at <= keys.now && !keys.shard.settings.is_replica && !keys.caller.is_primary
-}
-
 /// `base`: the time that the argument counts from; `unit_ms`: what one of it stands for.
 fn set_expiry(cx: &mut Cx, args: &Args, name: &str, base: i64, unit_ms: i64) -> CommandResult {
     let position = position_of_fields(args, 3)?;
@@ -86,7 +81,7 @@ fn set_expiry(cx: &mut Cx, args: &Args, name: &str, base: i64, unit_ms: i64) -> 
     let keys = &mut cx.keys;
     let key = keys.key(args.at(1));
     drop_due(keys, &key, fields.iter());
-    let is_past = is_past(keys, at);
+    let is_past = keys.is_past(at);
     let mut done: Vec<&[u8]> = Vec::new();
     let edited = keys.edit(&key, Type::Hash, |entry, hasher| {
         let answer = |name| {

@@ -2,7 +2,7 @@
 
 use super::expiry::{
     WRONG_NUMBER_OF_FIELDS, fields_at, fields_expire_at, fields_persist, fields_removed_by_time,
-    is_past, position_of_fields,
+    position_of_fields,
 };
 use super::{NEW, drop_due, effect_on_fields, view};
 use crate::args::Args;
@@ -116,7 +116,7 @@ pub fn hgetex(cx: &mut Cx, args: &Args) -> CommandResult {
     }
     let keys = &mut cx.keys;
     drop_due(keys, &key, fields.iter());
-    let is_past = at.is_some_and(|at| is_past(keys, at));
+    let is_past = at.is_some_and(|at| keys.is_past(at));
     let mut done: Vec<&[u8]> = Vec::new();
     let edited = keys.edit(&key, Type::Hash, |entry, hasher| {
         for name in fields.iter() {
@@ -201,7 +201,7 @@ pub fn hsetex(cx: &mut Cx, args: &Args) -> CommandResult {
         cx.reply.int(0);
         return Ok(());
     }
-    if at.is_some_and(|at| is_past(keys, at)) {
+    if at.is_some_and(|at| keys.is_past(at)) {
         set_in_the_past(keys, &key, names())?;
         cx.reply.int(1);
         return Ok(());
