@@ -12,6 +12,8 @@
 
 use std::fmt;
 
+use ringfort_core::resp::request::split_words;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Base,
@@ -84,8 +86,8 @@ impl Manifest {
 
     fn add(&mut self, line: &[u8]) -> Result<(), &'static str> {
         const INVALID: &str = "Invalid AOF manifest file format";
-        let line = std::str::from_utf8(line).map_err(|_| INVALID)?;
-        let words = split_words(line.trim()).ok_or(INVALID)?;
+        let words = split_words(line).ok_or(INVALID)?.into_iter().map(String::from_utf8);
+        let words: Vec<String> = words.collect::<Result<_, _>>().map_err(|_| INVALID)?;
         // More pairs than three are those of newer versions.
         if words.len() < 6 || !words.len().is_multiple_of(2) {
             return Err(INVALID);
@@ -99,7 +101,8 @@ impl Manifest {
                 }
                 name = Some(value.clone()).filter(|name| !matches!(&name[..], "" | "." | ".."));
             } else if key.eq_ignore_ascii_case("seq") {
-                sequence = value.parse().map_err(|_| INVALID)?;
+                // With room for all that follow.
+                sequence = value.parse().ok().filter(|it| *it <= i64::MAX as u64).ok_or(INVALID)?;
             } else if key.eq_ignore_ascii_case("type") {
                 kind = Some(match value.as_bytes().first() {
                     Some(b'b') => Kind::Base,
@@ -189,48 +192,11 @@ impl fmt::Display for Manifest {
     }
 }
 
-/// A word that has spaces or quotes stands between quotes.
+/// A word that has spaces, quotes or line ends stands between quotes.
 fn write_word(out: &mut fmt::Formatter<'_>, word: &str) -> fmt::Result {
-    let is_plain = |letter: char| !letter.is_whitespace() && !"\"'\\".contains(letter);
-    if word.chars().all(is_plain) {
-        return out.write_str(word);
-    }
-    out.write_str("\"")?;
-    for letter in word.chars() {
-        if matches!(letter, '"' | '\\') {
-            out.write_str("\\")?;
-        }
-        write!(out, "{letter}")?;
-    }
-    out.write_str("\"")
-}
-
-/// `None`: a quote is not closed, or something follows it directly.
-fn split_words(line: &str) -> Option<Vec<String>> {
-    let mut words = Vec::new();
-    let mut letters = line.chars().peekable();
-    loop {
-        while letters.next_if(|letter| letter.is_whitespace()).is_some() {}
-        let Some(first) = letters.peek().copied() else { return Some(words) };
-        let quote = letters.next_if(|letter| matches!(letter, '"' | '\'')).map(|_| first);
-        let mut word = String::new();
-        loop {
-            let next = letters.next();
-            match (next, quote) {
-                (None, None) => break,
-                (None, Some(_)) => return None,
-                (Some(letter), None) if letter.is_whitespace() => break,
-                (Some(letter), Some(quote)) if letter == quote => {
-                    if letters.peek().is_some_and(|letter| !letter.is_whitespace()) {
-                        return None;
-                    }
-                    break;
-                }
-                (Some('\\'), Some(_)) => word.push(letters.next()?),
-                (Some(letter), _) => word.push(letter),
-            }
-        }
-        words.push(word);
+    match word.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"'\\".contains(&byte)) {
+        true => out.write_str(word),
+        false => write!(out, "\"{}\"", word.as_bytes().escape_ascii()),
     }
 }
 
@@ -266,6 +232,24 @@ mod tests {
         assert_eq!(manifest.base.as_ref().unwrap().name, "my file.1.base.rdb");
         assert_eq!(manifest.increments[0].sequence, 3);
         assert_eq!(Manifest::parse(manifest.to_string().as_bytes()), Ok(manifest));
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn any_name_is_read_as_it_was_written(file in "[a \n\t\"'\\\\é#\x01]{1,20}") {
+            let mut manifest = Manifest::default();
+            manifest.add_increment(&file);
+            assert_eq!(Manifest::parse(manifest.to_string().as_bytes()), Ok(manifest));
+        }
+
+        #[test]
+        fn whatever_is_read_can_be_written_and_read_again(
+            text in "(file [a\"'\\\\ x0.]{1,5} seq [0-9]{1,20} type [bihx].?\n){0,4}"
+        ) {
+            if let Ok(manifest) = Manifest::parse(text.as_bytes()) {
+                assert_eq!(Manifest::parse(manifest.to_string().as_bytes()), Ok(manifest));
+            }
+        }
     }
 
     #[test]

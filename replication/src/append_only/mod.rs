@@ -1,10 +1,12 @@
-//! The append-only file, without files: which ones there are ([`manifest`]), what stands in them ([`scan`]), and a snapshot as the
-//! commands of a base ([`transcript`]).
+//! The append-only file, without files: which ones there are ([`manifest`]), what of the log goes into them ([`sieve`]), what stands in
+//! them ([`scan`]), and a snapshot as the commands of a base ([`transcript`]).
 
 pub mod manifest;
 pub mod scan;
+pub mod sieve;
 pub mod transcript;
 
 pub use manifest::{Entry, Kind, Manifest, ManifestError};
 pub use scan::{Fault, Found, Place, Scanner};
+pub use sieve::Sieve;
 pub use transcript::Transcript;

@@ -4,8 +4,6 @@
 //! [`Scanner::whole`]. Between commands there may be annotations, lines that begin with `#`: Redis writes `#TS:` and the time,
 //! and we write where in a replication stream the file stands ([`Place`]).
 
-use std::fmt;
-
 use ringfort_core::number::parse_integer;
 
 use crate::identity::Replid;
@@ -37,16 +35,15 @@ impl Place {
     }
 }
 
+/// The annotation that says when the commands behind it ran (`aof-timestamp-enabled`).
+pub fn stamp(now_s: i64) -> String {
+    format!("#TS:{now_s}\r\n")
+}
+
 /// What is no command, and where it begins in the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fault {
     pub offset: u64,
-}
-
-impl fmt::Display for Fault {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "what begins at offset {} is no command", self.offset)
-    }
 }
 
 /// What a piece of the file begins with.
@@ -93,8 +90,8 @@ pub struct Scanner {
     /// The command has one argument only, whose first bytes these are: enough to know MULTI and EXEC.
     only: Option<Vec<u8>>,
     in_transaction: bool,
-    /// A command was whole, if only as part of a transaction.
-    has_seen_one: bool,
+    /// The end of the last command that was whole, if only as part of a transaction; 0: there was none.
+    seen: u64,
 }
 
 impl Scanner {
@@ -109,7 +106,7 @@ impl Scanner {
             arguments_left: 0,
             only: None,
             in_transaction: false,
-            has_seen_one: false,
+            seen: 0,
         }
     }
 
@@ -142,7 +139,7 @@ impl Scanner {
             0 => Err(fault),
             // The next call comes upon the fault again.
             whole => {
-                *self = Scanner { has_seen_one: true, ..Scanner::new(self.whole) };
+                *self = Scanner { seen: self.seen, ..Scanner::new(self.whole) };
                 Ok(Found::Commands(whole as usize))
             }
         })
@@ -258,7 +255,7 @@ impl Scanner {
             return true;
         }
         self.state = State::Between;
-        self.has_seen_one = true;
+        self.seen = self.offset + at as u64;
         if let Some(name) = self.only.take() {
             if name.eq_ignore_ascii_case(b"multi\r\n") {
                 if self.in_transaction {
@@ -276,14 +273,55 @@ impl Scanner {
     }
 }
 
-/// Whether there are whole commands anywhere behind the first byte. `bytes` begin with what is no whole command itself.
+/// Whether `bytes`, the end of a file from what is no whole command on, are damage with commands behind it, and not what a crash left.
+///
+/// A value that was cut may have commands in it, and a length that was damaged makes a value of the commands that follow. The two
+/// are told apart by the end of the file, which is that of a command in the second case, and only by chance in the first.
 pub fn has_commands_behind(bytes: &[u8]) -> bool {
-    let is_command = |at: usize| {
-        let mut scanner = Scanner::new(0);
-        let _ = scanner.next(&bytes[at..]);
-        scanner.has_seen_one
-    };
-    memchr::memchr_iter(b'*', bytes).filter(|at| *at > 0 && bytes[at - 1] == b'\n').any(is_command)
+    let claimed = claimed_bytes(bytes);
+    let mut looked_at = 1;
+    for at in memchr::memchr_iter(b'*', bytes) {
+        if at < looked_at {
+            continue;
+        }
+        let mut scanner = Scanner::new(at as u64);
+        let end = bytes.len() as u64;
+        while scanner.offset < end && scanner.next(&bytes[scanner.offset as usize..]).is_ok() {}
+        if scanner.seen > claimed || scanner.seen > 0 && scanner.whole == end {
+            return true;
+        }
+        looked_at = scanner.seen as usize;
+    }
+    false
+}
+
+/// How far the command at the begin of `bytes` says that it reaches, as far as it can be read.
+fn claimed_bytes(bytes: &[u8]) -> u64 {
+    let Some((arguments, mut at)) = header(b'*', bytes) else { return 0 };
+    for _ in 0..arguments {
+        let Some((length, line)) = bytes.get(at..).and_then(|rest| header(b'$', rest)) else {
+            break;
+        };
+        at += line + length + 2;
+    }
+    at as u64
+}
+
+/// The number in the line that `bytes` begin with, behind `sign`, and the bytes of that line. `None`: there is no such line.
+#[inline]
+pub(super) fn header(sign: u8, bytes: &[u8]) -> Option<(usize, usize)> {
+    /// No sum of such numbers overflows.
+    const DIGITS_MAX: usize = 12;
+    let digits = bytes.strip_prefix(&[sign])?;
+    let mut number = 0;
+    for (at, byte) in digits.iter().enumerate() {
+        match byte {
+            b'0'..=b'9' if at < DIGITS_MAX => number = number * 10 + usize::from(byte - b'0'),
+            b'\r' if at > 0 && digits.get(at + 1) == Some(&b'\n') => return Some((number, at + 3)),
+            _ => break,
+        }
+    }
+    None
 }
 
 #[cfg(test)]
@@ -364,6 +402,7 @@ mod tests {
         #[test]
         fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200), piece_bytes in 1usize..40) {
             scan(&bytes, piece_bytes);
+            has_commands_behind(&bytes);
         }
     }
 
@@ -388,6 +427,17 @@ mod tests {
                 assert!(commands.starts_with(SET), "{wrong:?}");
             }
         }
+    }
+
+    #[test]
+    fn a_cut_value_with_commands_in_it_is_no_damage_but_a_length_that_swallows_commands_is() {
+        let long: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$900\r\n";
+        let check = |parts: &[&[u8]]| has_commands_behind(&parts.concat());
+        assert!(!check(&[long, SET, SET, &SET[..9]]));
+        assert!(!check(&[long, SET, SET, &[0; 2000]]));
+        assert!(check(&[long, b"value\r\n", SET, SET]));
+        assert!(check(&[long, b"value\r\n", &SET.repeat(100), &SET[..9]]));
+        assert!(check(&[b"!!!", SET, &SET[..9]]));
     }
 
     #[test]
