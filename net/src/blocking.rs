@@ -9,6 +9,7 @@ use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::task::{Context, Poll};
+use std::thread::Thread;
 
 use crate::cpu;
 use crate::park::Waker;
@@ -46,13 +47,13 @@ pub fn run<R: Send + 'static>(
     Ok(pending)
 }
 
-/// A thread beside the cores.
-fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+/// A thread beside the cores, for which nobody waits. `name` and errors as for [`run`].
+pub fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<Thread> {
     let work = || {
         cpu::unpin();
         work();
     };
-    std::thread::Builder::new().name(name.to_owned()).spawn(work).map(drop)
+    std::thread::Builder::new().name(name.to_owned()).spawn(work).map(|it| it.thread().clone())
 }
 
 /// A thread that is there already. It does one piece of work after the other, and ends when this goes.

@@ -23,8 +23,8 @@ pub trait Reconfigure: Role {
     /// CONFIG RESETSTAT on this core.
     fn reset_statistics(&mut self);
 
-    /// Every core has the change; called on one.
-    fn reconfigured(&mut self, _change: &[&'static Directive]) {}
+    /// Every core has the change; called on one, before the client is answered.
+    async fn reconfigured(_client: &Client<Self>, _change: &[&'static Directive]) {}
 }
 
 pub async fn run<R: Reconfigure>(
@@ -112,7 +112,7 @@ async fn set<R: Reconfigure>(client: &Client<R>, args: &OwnedArgs) -> Result<Vec
         return Err(refused(error));
     }
     begun.put(&client.core, change.config, R::configure).await;
-    client.core.borrow_mut().reconfigured(&change.changed);
+    R::reconfigured(client, &change.changed).await;
     Ok(client.reply(|reply| reply.ok()))
 }
 

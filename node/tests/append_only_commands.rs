@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::Path;
 
-use crate::common::node::info_field;
+use crate::common::append_only::rewrite;
 use crate::common::replication::{Server, digest, fill};
-use crate::common::{Client, Node, Reply, Start, eventually};
+use crate::common::{Client, Node, Reply, Start};
 
 const LIBRARY: &str =
     "#!lua name=library\nredis.register_function('answer', function() return 42 end)";
@@ -13,17 +13,6 @@ const LIBRARY: &str =
 fn start(shards: usize) -> Start {
     let start = Start::ringfort(shards).option("--appendonly", "yes");
     start.option("--aof-use-rdb-preamble", "no")
-}
-
-/// Returns how it ended.
-fn rewrite(client: &mut Client) -> String {
-    assert!(!client.run("BGREWRITEAOF").is_error());
-    eventually("the rewrite ends", || {
-        let info = client.run("INFO persistence").text();
-        let is_done = ["aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0"];
-        is_done.iter().all(|line| info.contains(line)).then_some(())
-    });
-    info_field(client, "aof_last_bgrewrite_status")
 }
 
 fn names(folder: &Path) -> Vec<String> {

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use crate::common::append_only::{appending, files, folder, kill};
 use crate::common::client::frame;
+use crate::common::disk::{lose_unsynced, on_faulty_disk};
 use crate::common::node::testing_redis;
 use crate::common::{Client, Node, Random, Reply, eventually};
 
@@ -22,27 +23,57 @@ const KEYS: usize = 3;
 
 #[test]
 fn a_node_killed_under_load_has_all_that_it_answered_with_everysec() {
-    kill_often("everysec", 1);
+    kill_often("everysec", Crash::Kill, 1);
 }
 
 #[test]
 fn a_node_killed_under_load_has_all_that_it_answered_with_always() {
-    kill_often("always", 2);
+    kill_often("always", Crash::Kill, 2);
 }
 
-fn kill_often(appendfsync: &str, seed: u64) {
+#[test]
+fn a_node_killed_under_load_has_all_that_it_answered_without_syncs() {
+    kill_often("no", Crash::Kill, 3);
+}
+
+#[test]
+fn after_a_power_cut_a_node_has_all_that_it_answered_with_always() {
+    kill_often("always", Crash::PowerCut, 4);
+}
+
+#[test]
+fn after_a_power_cut_a_node_has_the_data_of_some_moment_with_everysec() {
+    kill_often("everysec", Crash::PowerCut, 5);
+}
+
+#[derive(PartialEq)]
+enum Crash {
+    Kill,
+    /// The file is cut too, at a random byte of what was not synced.
+    PowerCut,
+}
+
+fn kill_often(appendfsync: &str, crash: Crash, seed: u64) {
     if testing_redis() {
         return; // It starts in more time than this test has.
     }
     let mut random = Random::new(seed);
-    let mut node = appending(appendfsync).in_memory().node();
+    let mut node = match crash {
+        Crash::Kill => appending(appendfsync).in_memory().node(),
+        Crash::PowerCut => on_faulty_disk(appending(appendfsync)).node(),
+    };
     let mut writers: Vec<Writer> =
         (0..CLIENTS).map(|number| Writer::new(number, random.next())).collect();
     let mut before = 0;
     let mut rewrites_cut_short = 0;
     for round in 0..ROUNDS {
-        let written = write_and_kill(&mut node, &mut writers, &mut random, round % 2 == 1);
+        let mut written = write_and_kill(&mut node, &mut writers, &mut random, round % 2 == 1);
         rewrites_cut_short += usize::from(files(&folder(&node)).len() > 2);
+        let is_cut = crash == Crash::PowerCut && lose_unsynced(&node, Some(&mut random)) > 0;
+        if is_cut && appendfsync != "always" {
+            // No answer since the start has promised the disk.
+            written.iter_mut().for_each(|written| written.answered = 0);
+        }
         node.start_again_at_once();
         let mut client = node.connect();
         let place = format!("appendfsync {appendfsync}, seed {seed}, round {round}");

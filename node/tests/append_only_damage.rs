@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use crate::common::append_only::{appending, kill, last_file};
+use crate::common::append_only::{appending, files, folder, kill, last_file, rewrite};
 use crate::common::client::{frame, words};
 use crate::common::node::testing_redis;
 use crate::common::{Node, Random};
@@ -161,6 +161,19 @@ fn damage_in_the_middle_is_refused_with_file_and_offset() {
         assert!(log.contains(&format!("at offset {begin}")), "{what}");
         assert_eq!(fs::read(&path).unwrap(), bytes, "{what}");
     }
+}
+
+#[test]
+fn a_cut_base_is_damage_though_nothing_was_written_behind_it() {
+    let mut node = appending("no").option("--aof-use-rdb-preamble", "no").in_memory().node();
+    node.connect().run("SET key value");
+    rewrite(&mut node.connect());
+    kill(&mut node);
+    let base = &files(&folder(&node))[0];
+    let bytes = fs::read(base).unwrap();
+    fs::write(base, &bytes[..bytes.len() - 3]).unwrap();
+    let (status, log) = appending("no").in_directory_of(&node).refused();
+    assert!(!status.success() && log.contains("not the last file"), "{log}");
 }
 
 #[test]

@@ -8,38 +8,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::common::cluster::{
-    Application, OURS, cluster, id, is_primary, meet, member, replicate, wait_until_primary,
-    wait_until_replica_of, wait_until_settled,
+    Application, OURS, begin_move, cluster, id, is_primary, meet, member, outcome, replicate,
+    wait_until_no_move, wait_until_primary, wait_until_replica_of, wait_until_settled,
 };
 use crate::common::replication::{
     Server, assert_same_data, config_set, syncs, wait_until_caught_up,
 };
 use crate::common::{Client, Node, Reply, eventually};
-
-fn begin_move(from: &Node, to: &Node, first: u16, last: u16) {
-    let (first, last) = (first.to_string(), last.to_string());
-    let to = id(to);
-    let order = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", &first, &last, "NODE", &to];
-    assert_eq!(from.connect().call(&order), Reply::ok());
-}
-
-/// The newest move that a node knows of, once it is over: how it ended, and why.
-fn outcome(node: &Node) -> (String, String) {
-    wait_until_no_move(node);
-    let moves = node.connect().run("CLUSTER GETSLOTMIGRATIONS");
-    let newest = &moves.members()[0];
-    (newest.field("state").text(), newest.field("message").text())
-}
-
-fn wait_until_no_move(node: &Node) {
-    eventually("no move is under way", || {
-        let moves = node.connect().run("CLUSTER GETSLOTMIGRATIONS");
-        let has_ended = |each: &Reply| {
-            matches!(&*each.field("state").text(), "success" | "failed" | "cancelled")
-        };
-        moves.members().iter().all(has_ended).then_some(())
-    })
-}
 
 fn move_slots(from: &Node, to: &Node, first: u16, last: u16) {
     begin_move(from, to, first, last);

@@ -249,7 +249,7 @@ pub struct Connection<R: Role> {
     pub unblocked: Option<Unblock>,
     /// It wrote something that WAIT can wait for.
     pub wrote: bool,
-    /// What it is to be sent may tell of something that it wrote.
+    /// What it is to be sent may tell of something that it wrote. Of transactions and scripts the role says it.
     pub tells_of_writes: bool,
     /// What it held when it was last weighed for `maxmemory-clients`.
     pub weighed_bytes: usize,

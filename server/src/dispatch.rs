@@ -53,9 +53,6 @@ pub(crate) fn dispatch<R: Role>(
     let spec = command.spec;
     connection.commands += 1;
     connection.last_command = spec.name;
-    let writes = spec.flags.has(Flags::WRITE.and(Flags::MAY_REPLICATE));
-    connection.wrote |= writes;
-    connection.tells_of_writes |= writes;
     if !connection.session.is_plain() || role.server().pause.is_active() || role.may_refuse(spec) {
         let asked = connection.session.caller.asking;
         let flow = dispatch_checked(role, index, connection, command, prepared);
@@ -66,6 +63,21 @@ pub(crate) fn dispatch<R: Role>(
             || matches!(spec.handler, Handler::Session(SessionCommand::Asking));
         return flow;
     }
+    route(role, index, connection, command, prepared)
+}
+
+/// Nothing stands in front of the command any more.
+#[inline]
+fn route<R: Role>(
+    role: &mut R,
+    index: u32,
+    connection: &mut Connection<R>,
+    command: &Command,
+    prepared: &R::Prepared,
+) -> Flow {
+    let flags = command.spec.flags;
+    connection.wrote |= flags.has(Flags::WRITE.and(Flags::MAY_REPLICATE));
+    connection.tells_of_writes |= flags.has(Flags::WRITE);
     role.route(index, connection, command, prepared)
 }
 
@@ -114,7 +126,7 @@ fn dispatch_checked<R: Role>(
         return Flow::Wait(Wait::Paused);
     }
     if connection.session.reply_mode == ReplyMode::On {
-        return role.route(index, connection, command, prepared);
+        return route(role, index, connection, command, prepared);
     }
     // The client does not want this reply: it is written, then cut off again. A reply that comes later
     // (from another core, from a task) finds its place marked silent.
@@ -124,7 +136,7 @@ fn dispatch_checked<R: Role>(
     if connection.session.reply_mode == ReplyMode::Skip {
         connection.session.reply_mode = ReplyMode::Skipping;
     }
-    let flow = role.route(index, connection, command, prepared);
+    let flow = route(role, index, connection, command, prepared);
     if connection.owed.len() == owed && connection.session.reply_mode != ReplyMode::On {
         connection.reply_buffer().truncate(written);
     }

@@ -132,8 +132,9 @@ fn begin_send<R: Role>(role: &mut R, connection: &mut Connection<R>) {
     let mut output = std::mem::take(&mut connection.output);
     connection.is_sending = true;
     if connection.tells_of_writes {
-        // What a task answers may tell of more.
-        connection.tells_of_writes = connection.wait == Wait::Task;
+        // What is still to be answered may tell of more.
+        connection.tells_of_writes = connection.wait == Wait::Task || !connection.owed.is_empty();
+        connection.sending_bytes = output.len();
         match role.keep_output(connection, output) {
             Some(now) => output = now,
             None => return,

@@ -27,8 +27,10 @@ pub trait Role: Sized + 'static {
 
     /// Which commands its clients are told of.
     const AUDIENCE: Audience = Audience::OfData;
-    /// Whether CLIENT LIST and its kin see links.
-    const LINKS_ARE_LISTED: bool = true;
+    /// Whether CLIENT LIST and its kin see a link.
+    fn is_listed(_link: &Self::Link) -> bool {
+        false
+    }
 
     fn server(&self) -> &Server<Self>;
     fn server_mut(&mut self) -> &mut Server<Self>;

@@ -66,7 +66,7 @@ pub enum Action {
     },
     /// Delete the keys of these slots: another node owns them.
     DropKeys(SlotSet),
-    /// Delete all keys: a replica has become an empty primary.
+    /// Stop following and delete all keys: a replica is about to be an empty primary. As one with keys it would take their slots.
     DropAllKeys,
     /// Look the name up, and call `handle_resolved` with what it says: the node does not answer where it was.
     Resolve {

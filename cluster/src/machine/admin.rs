@@ -167,8 +167,8 @@ impl Machine {
             self.state.migrating.clear();
             self.state.importing.clear();
             self.state.myself_mut().shard_id = self.random.id();
-            self.become_primary();
             self.push(Action::DropAllKeys);
+            self.become_primary();
         }
         Ok(Reply::Ok)
     }
@@ -186,8 +186,8 @@ impl Machine {
             self.state.nodes().map(|node| node.id).filter(|id| *id != self.my_id()).collect();
         others.into_iter().for_each(|id| self.remove_node(id));
         if self.myself().is_replica() {
-            self.become_primary();
             self.push(Action::DropAllKeys);
+            self.become_primary();
         }
         let mut state = State::new({
             let mut myself = self.myself().clone();

@@ -46,7 +46,7 @@ fn check(wakers: usize) {
 }
 
 /// Who wakes many cores may first look at a word in which those have said that they wait for it, and spare the others. A core has to
-/// look again between [`Parked::prepare`] and its sleep.
+/// say so, and look again, between [`Parked::prepare`] and its sleep.
 #[test]
 fn a_core_that_has_said_that_it_waits_is_not_forgotten() {
     loom::model(|| {
@@ -66,8 +66,9 @@ fn a_core_that_has_said_that_it_waits_is_not_forgotten() {
                 }
             })
         };
-        waiting.fetch_or(1, Ordering::SeqCst);
         parked.prepare();
+        waiting.fetch_or(1, Ordering::SeqCst);
+        loom::sync::atomic::fence(Ordering::SeqCst);
         let is_reached = reached.load(Ordering::Acquire) == 1;
         thread.join().unwrap();
         let woken = eventfd.load(Ordering::Acquire) > 0;

@@ -31,7 +31,7 @@ use super::commands::leave_channels;
 use super::core::{Core, CoreHandle};
 use super::execute::Context;
 use super::pubsub::home_of;
-use super::replication::{become_primary, empty_data, follow, writes_settled};
+use super::replication::{become_primary, follow, forget_data, writes_settled};
 use super::shared::Shared;
 use super::slot_moves::{SlotMoves, drop_received, give, new_departures};
 use crate::cluster::{self, Data, Order, SlotMap};
@@ -322,7 +322,11 @@ async fn obey(core: CoreHandle) {
                 on_all_cores(&core, |core| pause::end(core, PauseBy::Failover)).await;
             }
             Order::DropKeys(slots) => remove_lost(&core, slots),
-            Order::DropAllKeys => empty_data(&core).await,
+            Order::DropAllKeys => {
+                become_primary(&core).await;
+                core.borrow_mut().forget_moves_at_primary();
+                forget_data(&core).await;
+            }
             Order::CopySlots { name, slots, host, port } => {
                 let parts = new_departures(core.borrow().server.cores);
                 on_all_cores(&core, move |core| core.begin_leaving(name, Arc::clone(&parts))).await;
@@ -366,6 +370,10 @@ fn remove_lost(core: &CoreHandle, slots: SlotSet) {
         // Of those that were loaded from a file no map has said that they are lost.
         let hidden = slots.clone();
         on_all_cores(&core, move |core| core.hide_slots(&hidden)).await;
+        // Until then deletions are in no log, and an append-only file would bring the keys back.
+        while core.borrow().is_data_partial() && !core.borrow().shared.replication.is_replica() {
+            sleep_ms(&core, 10).await;
+        }
         drop_keys_while(&core, &slots, |core| !core.shared.replication.is_replica()).await;
         core.borrow_mut().tell_replicas_they_left(&slots);
         on_all_cores(&core, move |core| core.show_slots(&slots)).await;

@@ -81,6 +81,7 @@ pub fn exec(core: &mut Core, index: u32, connection: &mut Connection, command: &
     };
     let started = Ticks::now();
     connection.wrote = true;
+    connection.tells_of_writes |= writes(&transaction.queued);
     core.run_whole(|core| run(core, index, connection, transaction.queued, permit, &watched));
     core.end_unit();
     core.server.timed_until = started;
@@ -91,6 +92,10 @@ pub fn exec(core: &mut Core, index: u32, connection: &mut Connection, command: &
 
 fn commands_of(transaction: &Transaction) -> impl Iterator<Item = Command<'_>> + Clone {
     transaction.queued.iter().map(OwnedCommand::get)
+}
+
+fn writes(queue: &[OwnedCommand]) -> bool {
+    queue.iter().any(|it| it.spec.flags.has(Flags::WRITE))
 }
 
 /// The blocks of the keys that a connection watches.
@@ -143,6 +148,7 @@ fn start(
 ) -> Flow {
     let watched = watched_blocks(connection);
     connection.wrote = true;
+    connection.tells_of_writes |= writes(&transaction.queued);
     connection.session.watched.clear();
     // What it publishes to its own client comes behind its reply.
     connection.hold_pushes();
@@ -153,8 +159,7 @@ fn start(
     core.start_task(index, connection, move |client| async move {
         let (core, id, started) = (client.core.clone(), client.id, Ticks::now());
         let queue = transaction.queued;
-        let writes = queue.iter().any(|it| it.spec.flags.has(Flags::WRITE));
-        let entered = match writes {
+        let entered = match writes(&queue) {
             true => client.enter_late(all_blocks()).await,
             false => client.enter(all_blocks()).await,
         };
@@ -218,11 +223,10 @@ async fn run_task(
         claimed.release(&core);
         return client.reply(|reply| reply.null_array());
     }
-    let writes = queue.iter().any(|it| it.spec.flags.has(Flags::WRITE));
     let commands = || queue.iter().map(OwnedCommand::get);
     let (database, caller) = (client.database, client.caller);
     let admitted = client
-        .check_role(writes)
+        .check_role(writes(&queue))
         .and_then(|()| claimed.with(&core, |core| core.admit_all(commands(), database, caller)));
     let mut permit = match admitted {
         Ok(permit) => Some(permit),

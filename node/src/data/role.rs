@@ -130,15 +130,12 @@ impl Role for Core {
         self.publish_effects();
         self.tell_of_appended();
         self.list_readers();
-        self.write_appended();
+        self.serve_append_only();
     }
 
     #[inline]
     fn keep_output(&mut self, connection: &mut Connection, output: Vec<u8>) -> Option<Vec<u8>> {
-        match self.shared.replication.append_only.is_on() {
-            true => self.keep_replies(connection, output),
-            false => Some(output),
-        }
+        self.keep_replies(connection, output)
     }
 
     /// Replicas last: their sends are long, and the kernel carries out one after the other.
@@ -168,14 +165,15 @@ impl Role for Core {
             || self.pubsub.has_events()
             || self.replication.snapshot.has_work()
             || self.has_log_to_send()
-            || self.has_stored_replies()
+            || self.replication.kept.has_news(&self.shared.replication.append_only)
     }
 
     fn sleep(&mut self, until_us: u64, tasks: &Tasks) -> io::Result<()> {
         let (shared, replication) = (&self.shared.replication, &self.replication);
         let (reads, seen) = (!replication.readers.is_empty(), replication.log_end_seen);
-        let kept = &replication.kept;
-        let is_woken = || reads && shared.log.end() != seen || kept.may_leave(&shared.append_only);
+        let (kept, id) = (&replication.kept, self.server.id);
+        let is_woken =
+            || reads && shared.log.end() != seen || kept.has_news_or_waits(&shared.append_only, id);
         self.server.sleep(until_us, tasks, is_woken)
     }
 
@@ -222,6 +220,10 @@ impl Role for Core {
         self.refuse_streamed(index, connection, args, prepared)
     }
 
+    fn is_listed(link: &PrimaryLink) -> bool {
+        !link.is_file()
+    }
+
     fn is_link_held(&self, connection: &Connection) -> bool {
         let holds = self.replication.link_holds > 0;
         connection.purpose.link().is_some_and(|link| holds && !link.is_file() || link.is_held())
@@ -250,6 +252,7 @@ impl Role for Core {
     fn flush_stream(&mut self, connection: &mut Connection) -> bool {
         if connection.purpose.is_link() {
             let stays = self.settle_link(connection);
+            self.store_log();
             if stays {
                 take_link_output(connection);
             }

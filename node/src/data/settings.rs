@@ -6,11 +6,13 @@ use ringfort_core::collections;
 use ringfort_core::notify::Classes;
 use ringfort_core::shard::{Policy, ShardSettings};
 use ringfort_replication::rdb::writer;
+use ringfort_server::Client;
 use ringfort_server::OUTPUT_UNLIMITED_BYTES;
 use ringfort_server::facts::{Fact, Version};
 
 use super::core::Core;
 use crate::config::{self, Config, Directive, EvictionPolicy, RdbCompat};
+use crate::data::replication::append_only;
 use crate::reconfigure::Reconfigure;
 
 #[derive(Clone, Debug)]
@@ -54,14 +56,16 @@ impl Reconfigure for Core {
         }
     }
 
-    fn reconfigured(&mut self, change: &[&'static Directive]) {
-        self.update_restrictions();
+    async fn reconfigured(client: &Client<Core>, change: &[&'static Directive]) {
+        let core = &client.core;
+        core.borrow().update_restrictions();
+        core.borrow().configure_appender();
         let has_changed = |name| change.iter().any(|directive| directive.name == name);
         if has_changed("maxmemory") {
-            self.note_low_memory();
+            core.borrow().note_low_memory();
         }
-        if has_changed("appendonly") || has_changed("appendfsync") {
-            self.reconfigure_append_only();
+        if has_changed("appendonly") {
+            append_only::reconfigure(core, client.inside).await;
         }
     }
 }

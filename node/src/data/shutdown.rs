@@ -159,6 +159,13 @@ async fn carry_out(core: &CoreHandle, how: ShutdownOn) -> bool {
         }
         crate::warning!("{text} Exit anyway.");
     }
+    if !replication::append_only::has_all_data(core).await {
+        if !how.force {
+            crate::warning!("Writing initial AOF, can't exit.");
+            return false;
+        }
+        crate::warning!("Writing initial AOF. Exit anyway.");
+    }
     let save_points = !core.borrow().config.persistence.save.0.is_empty();
     // What is in the databases while they are being loaded must not take the file's place.
     let partial = core.borrow().is_data_partial();
@@ -178,7 +185,7 @@ async fn carry_out(core: &CoreHandle, how: ShutdownOn) -> bool {
         hold_writes(core).await;
         replication::name_successor(core).await;
     }
-    if shared.replication.append_only.is_on() {
+    if shared.replication.append_only.appender().is_some() {
         hold_writes(core).await;
         replication::append_only::end(core).await;
     }

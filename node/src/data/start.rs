@@ -15,7 +15,7 @@ use ringfort_server::{CoreId, Role, Server, Settings, alloc, listeners, reactor}
 
 use super::cluster::{ClusterCore, Control, NodeData, tell_of_keys};
 use super::core::{Core, CoreHandle};
-use super::replication;
+use super::replication::{self, Loading};
 use super::shared::Shared;
 use crate::cluster::{self, SlotMap};
 use crate::config::{Config, Loaded};
@@ -81,6 +81,11 @@ pub fn serve(mut loaded: Loaded) -> ExitCode {
     ));
     if let Some((host, port)) = &loaded.config.replication.replicaof.0 {
         shared.replication.begin_as_replica(host.to_string(), *port);
+    }
+    if loaded.config.persistence.appendonly {
+        // Before any core runs: a rewrite, or a client of a core's own port, would take the node for empty.
+        shared.replication.loading.begin(Loading::REFUSING, 0, shared.server.started_ms / 1000);
+        shared.replication.update_loading();
     }
     let (loading, loaded_all) = mpsc::channel();
     let mut listeners = Some(listeners);

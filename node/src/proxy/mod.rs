@@ -104,7 +104,6 @@ impl Role for Proxy {
     type Link = lanes::Link;
 
     const AUDIENCE: Audience = Audience::OfProxy;
-    const LINKS_ARE_LISTED: bool = false;
 
     fn server(&self) -> &Server<Self> {
         &self.server

@@ -78,7 +78,6 @@ impl Role for Sentinel {
     type Link = ReplyStream;
 
     const AUDIENCE: Audience = Audience::OfSentinel;
-    const LINKS_ARE_LISTED: bool = false;
 
     fn server(&self) -> &Server<Self> {
         &self.server

@@ -1,5 +1,5 @@
-//! SIGTERM and SIGINT ask for a shutdown; a second SIGINT ends the process at once. SIGHUP, SIGUSR1 and
-//! SIGPIPE are ignored.
+//! SIGTERM and SIGINT ask for a shutdown; a second SIGINT ends the process at once. SIGHUP, SIGUSR1,
+//! SIGPIPE and SIGXFSZ are ignored: a file that may not grow is an error of the write.
 //!
 //! A thread of its own waits for signals, so that the second SIGINT works even when every core is stuck. It
 //! runs the wakers, which must only hand the news on: write to an eventfd, send to a mailbox.
@@ -8,7 +8,7 @@ use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, Mutex};
 
-use signal_hook::consts::{SIGHUP, SIGINT, SIGPIPE, SIGTERM, SIGUSR1};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGPIPE, SIGTERM, SIGUSR1, SIGXFSZ};
 
 /// Which signal asked for the shutdown, and so which of `shutdown-on-sigterm` and `-sigint` says how.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,7 +52,7 @@ impl Signals {
     pub fn watch() -> io::Result<Signals> {
         // A handler that does nothing that matters: unlike "ignore" it is not passed on to programs we start.
         let nobody_looks = Arc::new(AtomicBool::new(false));
-        for ignored in [SIGHUP, SIGUSR1, SIGPIPE] {
+        for ignored in [SIGHUP, SIGUSR1, SIGPIPE, SIGXFSZ] {
             signal_hook::flag::register(ignored, nobody_looks.clone())?;
         }
         let mut arriving = signal_hook::iterator::Signals::new([SIGTERM, SIGINT])?;

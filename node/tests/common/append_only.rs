@@ -3,7 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::node::{Node, Start};
+use super::client::Client;
+use super::node::{Node, Start, eventually, info_field};
+use super::replication::digest;
 
 /// A node of two shards that keeps an append-only file.
 pub fn appending(appendfsync: &str) -> Start {
@@ -31,3 +33,42 @@ pub fn files(folder: &Path) -> Vec<PathBuf> {
 pub fn last_file(node: &Node) -> PathBuf {
     files(&folder(node)).pop().expect("an increment")
 }
+
+/// Kills it and starts it again: it has the same data.
+#[track_caller]
+pub fn assert_survives_a_kill(node: &mut Node) {
+    let before = digest(node);
+    kill(node);
+    node.start_again();
+    assert_eq!(digest(node), before, "{}", node.log());
+}
+
+/// Returns how it ended.
+pub fn rewrite(client: &mut Client) -> String {
+    assert!(!client.run("BGREWRITEAOF").is_error());
+    wait_for_rewrite(client)
+}
+
+pub fn wait_for_rewrite(client: &mut Client) -> String {
+    eventually("the rewrite ends", || {
+        let info = client.run("INFO persistence").text();
+        let is_done = ["aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0"];
+        is_done.iter().all(|line| info.contains(line)).then_some(())
+    });
+    info_field(client, "aof_last_bgrewrite_status")
+}
+
+pub fn wait_for_info(node: &Node, field: &str, value: &str) {
+    eventually(&format!("{field} is {value}"), || (node.info(field) == value).then_some(()));
+}
+
+/// Runs commands, none of which may fail.
+#[track_caller]
+pub fn run_all(client: &mut Client, lines: &[&str]) {
+    for line in lines {
+        let reply = client.run(line);
+        assert!(!reply.is_error(), "{line}: {reply}");
+    }
+}
+
+pub const LOAD_FUNCTION: &str = r##"FUNCTION LOAD "#!lua name=counting\nredis.register_function('count', function(keys) return redis.call('INCR', keys[1]) end)""##;

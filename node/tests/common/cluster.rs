@@ -170,6 +170,31 @@ pub fn address(node: &Node) -> String {
     node.address().to_string()
 }
 
+pub fn begin_move(from: &Node, to: &Node, first: u16, last: u16) {
+    let (first, last) = (first.to_string(), last.to_string());
+    let to = id(to);
+    let order = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", &first, &last, "NODE", &to];
+    assert_eq!(from.connect().call(&order), Reply::ok());
+}
+
+/// The newest move that a node knows of, once it is over: how it ended, and why.
+pub fn outcome(node: &Node) -> (String, String) {
+    wait_until_no_move(node);
+    let moves = node.connect().run("CLUSTER GETSLOTMIGRATIONS");
+    let newest = &moves.members()[0];
+    (newest.field("state").text(), newest.field("message").text())
+}
+
+pub fn wait_until_no_move(node: &Node) {
+    eventually("no move is under way", || {
+        let moves = node.connect().run("CLUSTER GETSLOTMIGRATIONS");
+        let has_ended = |each: &Reply| {
+            matches!(&*each.field("state").text(), "success" | "failed" | "cancelled")
+        };
+        moves.members().iter().all(has_ended).then_some(())
+    })
+}
+
 /// An application that writes all over the slots through redis-py's RedisCluster until it is stopped.
 pub struct Application(Process);
 

@@ -12,6 +12,7 @@ pub mod bit_commands;
 pub mod client;
 pub mod cluster;
 pub mod differential;
+pub mod disk;
 pub mod fake_primary;
 pub mod geo_commands;
 pub mod hash_commands;

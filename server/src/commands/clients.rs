@@ -35,7 +35,7 @@ pub async fn run<R: Role>(
 /// Whether it is somebody's whom this process serves, or a link that counts as such.
 fn is_listed<R: Role>(connection: &Connection<R>) -> bool {
     let purpose = &connection.purpose;
-    !purpose.is_peer() && (R::LINKS_ARE_LISTED || !purpose.is_link())
+    !purpose.is_peer() && purpose.link().is_none_or(R::is_listed)
 }
 
 /// Which clients CLIENT LIST shows.

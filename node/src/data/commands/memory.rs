@@ -72,7 +72,7 @@ async fn stats(client: &Client) -> Vec<u8> {
         int(reply, "clients.slaves", 0);
         int(reply, "clients.normal", clients_bytes as u64);
         int(reply, "cluster.links", 0);
-        int(reply, "aof.buffer", 0);
+        int(reply, "aof.buffer", core.shared.replication.append_only.unwritten_bytes());
         int(reply, "lua.caches", 0);
         int(reply, "functions.caches", 0);
         for (at, database) in &filled {

@@ -119,7 +119,11 @@ async fn wait_for_disks(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Er
         return Err(not_kept);
     }
     let (is_synced, count) = acknowledged(client, timeout_ms, |core, offset| {
-        let is_synced = replication.append_only.is_synced_to(offset);
+        core.await_sync();
+        let is_synced = replication.append_only.synced() >= Some(offset);
+        if local > 0 && !is_synced {
+            replication.append_only.appender().inspect(|appender| appender.hurry());
+        }
         let count = core.disks_at(offset);
         let gives_up = local > 0 && !core.config.persistence.appendonly;
         let is_enough = (is_synced || local == 0) && count as i64 >= wanted;
@@ -150,7 +154,7 @@ fn timeout_ms(text: &[u8], now_ms: i64) -> Result<u64, Error> {
 async fn acknowledged<T>(
     client: &Client,
     timeout_ms: u64,
-    look: impl Fn(&Core, u64) -> (T, bool),
+    look: impl Fn(&mut Core, u64) -> (T, bool),
 ) -> Result<T, Error> {
     let core = &client.core;
     let wrote = client.with_connection(|_, connection| connection.wrote).unwrap_or(false);
@@ -160,7 +164,7 @@ async fn acknowledged<T>(
         // All that this connection wrote was answered, so it is in the log.
         if wrote { core.shared.replication.log.end() } else { 0 }
     };
-    let (found, is_enough) = look(&core.borrow(), target);
+    let (found, is_enough) = look(&mut core.borrow_mut(), target);
     if is_enough || client.inside {
         return Ok(found);
     }
@@ -169,7 +173,7 @@ async fn acknowledged<T>(
     core.borrow_mut().request_acks();
     loop {
         let acked = next_ack(core, deadline_ms);
-        let (found, is_enough) = look(&core.borrow(), target);
+        let (found, is_enough) = look(&mut core.borrow_mut(), target);
         let call = acked.as_ref().map(NextAck::call);
         let ended = client.with_connection(|core, connection| {
             connection.blocked_on = call;
@@ -272,7 +276,7 @@ fn background_rewrite(client: &Client) -> Result<Vec<u8>, Error> {
         return Err(Error::new("ERR Background append only file rewriting already in progress"));
     }
     if client.inside || !core.start_rewrite() {
-        lock(&replication.append_only.report).is_scheduled = true;
+        lock(&replication.append_only.report).schedule(true);
         return Ok(client.reply(|reply| {
             reply.simple("Background append only file rewriting scheduled");
         }));

@@ -52,7 +52,7 @@ impl Core {
         let ttl_ms = (config.repl_backlog_ttl_seconds as u64).saturating_mul(1000);
         let now_ms = self.server.now.mono_ms().max(1);
         let needed = replication.is_replica()
-            || replication.append_only.is_on()
+            || self.config.persistence.appendonly
             || !replication.log.is_active()
             || ttl_ms == 0
             || self.gives_slots()

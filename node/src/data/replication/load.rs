@@ -665,16 +665,17 @@ async fn reload_still(
 /// At the start: loads the append-only files, or the snapshot. Error: what is wrong; the node must not go on.
 pub async fn load_at_start(core: &CoreHandle) -> Result<(), String> {
     let replication = Arc::clone(&core.borrow().shared.replication);
-    let loaded = load_files(core).await;
-    replication.append_only.may_begin.store(true, Relaxed);
-    // The commands of files are nobody's.
-    on_all_cores(core, Core::reset_statistics).await;
-    loaded
+    // A cluster may tell this node meanwhile to follow another, whose data has to wait.
+    let claim = core.borrow().claim_load().ok_or("Data is being loaded already")?;
+    load_files(core, &claim).await?;
+    replication.loading.end();
+    replication.update_loading();
+    Ok(())
 }
 
-async fn load_files(core: &CoreHandle) -> Result<(), String> {
+async fn load_files(core: &CoreHandle, claim: &Claim) -> Result<(), String> {
     if core.borrow().config.persistence.appendonly {
-        return append_only::begin(core).await;
+        return append_only::begin(core, claim).await;
     }
     if let Some(found) = append_only::Folder::of(&core.borrow().config).found() {
         crate::warning!(
@@ -682,13 +683,13 @@ async fn load_files(core: &CoreHandle) -> Result<(), String> {
             found.display()
         );
     }
-    load_snapshot(core).await
+    load_snapshot(core, claim).await
 }
 
 /// Loads the configured file, if there is one. A file that has a replid and an offset spares full syncs: a replica
 /// asks its primary to go on from there, and a primary keeps them as its second replid, for its replicas. Error: what is wrong
 /// with the file; the node must not go on.
-pub async fn load_snapshot(core: &CoreHandle) -> Result<(), String> {
+pub async fn load_snapshot(core: &CoreHandle, claim: &Claim) -> Result<(), String> {
     let path = PathBuf::from(core.borrow().config.persistence.dbfilename.to_string());
     let replication = Arc::clone(&core.borrow().shared.replication);
     let follows = replication.is_replica();
@@ -700,11 +701,10 @@ pub async fn load_snapshot(core: &CoreHandle) -> Result<(), String> {
     // Before anything is awaited: no client must take a node for empty that has not loaded yet, nor load before it.
     replication.loading.begin(Loading::REFUSING, metadata.len(), now_s);
     replication.update_loading();
-    let claim = core.borrow().claim_load().ok_or("Data is being loaded already")?;
     let file = open(core, &path).await.map_err(|error| at_fault(error.into()))?;
-    let (position, _) = read_file(core, &file, &claim, !follows, false).await.map_err(at_fault)?;
+    let (position, _) = read_file(core, &file, claim, !follows, false).await.map_err(at_fault)?;
     // No snapshot is under way: none begins while clients are refused.
-    commit(core, &claim, Duplicates::Refuse, |core| {
+    commit(core, claim, Duplicates::Refuse, |core| {
         if let (Some(replid), Some(offset)) = (position.replid, position.offset) {
             core.go_on_from(replid, offset, position.database.unwrap_or(0));
         }
@@ -722,7 +722,5 @@ pub async fn load_snapshot(core: &CoreHandle) -> Result<(), String> {
         "Done loading RDB, keys loaded: {keys}, keys expired: {expired}, empty keys skipped: {empty}."
     );
     crate::notice!("DB loaded from disk: {:.3} seconds", started.elapsed().as_secs_f64());
-    replication.loading.end();
-    replication.update_loading();
     Ok(())
 }

@@ -49,7 +49,7 @@ pub use failover::{command as failover, failover_word, writes_settled};
 pub use link::{Following, LinkReport, LinkState, PrimaryLink, take_output as take_link_output};
 pub use load::{LoadTarget, Loader, load_at_start, reload};
 pub use ringfort_server::lock;
-pub use role::{become_primary, empty_data, follow};
+pub use role::{become_primary, follow, forget_data};
 pub use session::{ReplicaSession, Stage};
 pub use snapshot::{SnapshotCore, SnapshotReport, begin_log, save, save_before_all};
 pub use successor::name_successor;
@@ -120,10 +120,8 @@ pub struct ReplicationCore {
     link_index: Option<u32>,
     /// How many tasks need the link to begin nothing for now, and whether a snapshot is being put into place.
     pub link_holds: u32,
-    /// One of them, because the append-only file fails.
+    /// One of them, because the append-only file fails or is far behind.
     is_held_for_file: bool,
-    /// On core 0: how far the append-only file was synced when WAITAOF last looked.
-    synced_seen: u64,
     finishing_sync: bool,
     /// The database that the primary's stream stands in.
     stream_database: usize,

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use ringfort_core::args::OwnedArgs;
 use ringfort_core::command::{Flags, Spec};
 use ringfort_core::flush;
 use ringfort_core::store::Database;
@@ -101,6 +102,12 @@ impl Core {
         let few = !replication.is_replica() && wanted > 0 && lag_ms > 0 && good < wanted;
         replication.restrict(restriction::FEW_REPLICAS, few);
     }
+}
+
+/// Empties all databases for good: the log of a primary says so too.
+pub async fn forget_data(core: &CoreHandle) {
+    empty_data(core).await;
+    core.borrow_mut().replicate_keyless(&OwnedArgs::new([&b"FLUSHALL"[..]]).args());
 }
 
 /// Empties all databases.

@@ -68,7 +68,7 @@ const HELD_BYTES_MIN: usize = 64 << 10;
 pub struct SnapshotReport {
     /// A snapshot is under way, its sweep included.
     pub busy: bool,
-    /// [`interrupt`] waits for it: what is made of it is not wanted either.
+    /// It was given up: what is made of it is not wanted either.
     pub is_unwanted: bool,
     /// That is a BGSAVE or a SAVE, and since when, in milliseconds of the monotonic clock.
     pub saving_since_ms: Option<u64>,
@@ -286,21 +286,30 @@ pub fn claim(core: &Core) -> bool {
         return false;
     }
     (report.busy, report.is_unwanted) = (true, false);
+    drop(report);
+    core.configure_appender();
     true
+}
+
+/// The snapshot under way is not wanted, and ends soon.
+pub fn give_up(core: &mut Core) {
+    lock(&core.shared.replication.snapshot).is_unwanted = true;
+    core.post_all(abandon_if_unwanted);
+}
+
+fn abandon_if_unwanted(core: &mut Core) {
+    let is_unwanted = lock(&core.shared.replication.snapshot).is_unwanted;
+    if let Some(mut gather) = core.replication.snapshot.gather.take_if(|_| is_unwanted) {
+        gather.abandon(core);
+        core.replication.snapshot.gather = Some(gather);
+    }
 }
 
 /// Ends the snapshot under way, if there is one, and claims the streamer: the databases are about to be replaced. Replicas that
 /// were being sent the snapshot are disconnected, a file is not kept. To be given back by [`release`].
 pub async fn interrupt(core: &CoreHandle) {
     while !claim(&core.borrow()) {
-        lock(&core.borrow().shared.replication.snapshot).is_unwanted = true;
-        on_all_cores(core, |core| {
-            if let Some(mut gather) = core.replication.snapshot.gather.take() {
-                gather.abandon(core);
-                core.replication.snapshot.gather = Some(gather);
-            }
-        })
-        .await;
+        give_up(&mut core.borrow_mut());
         sleep_ms(core, 1).await;
     }
 }
@@ -309,9 +318,14 @@ pub async fn interrupt(core: &CoreHandle) {
 pub fn release(core: &CoreHandle) {
     let mut core = core.borrow_mut();
     lock(&core.shared.replication.snapshot).busy = false;
+    core.configure_appender();
     core.post(0, |core| {
         core.start_sync_if_due();
         core.start_scheduled_save();
+        // Not if it made way for somebody, who would never get a turn.
+        if !lock(&core.shared.replication.snapshot).is_unwanted {
+            core.rewrite_if_due();
+        }
     });
 }
 
@@ -353,6 +367,7 @@ async fn stream(core: &CoreHandle, cut: Cut, takers: Vec<TakerKind>, mark: [u8; 
             core.replication.snapshot.producer =
                 Some(Producer { streamer, credit, pace, rests: false, hurries: false });
         });
+        abandon_if_unwanted(&mut core);
         answer
     };
     answer.await;
@@ -645,17 +660,20 @@ pub async fn write_base(
     core: &CoreHandle,
     path: PathBuf,
     is_logged: bool,
-    at_cut: impl FnOnce(&mut Core, &mut Cut),
+    at_cut: impl FnOnce(&Core, &mut Cut) -> Result<(), String>,
 ) -> Result<(), String> {
     let cut_options = core.borrow().cut_options_for_file(is_logged);
     let still = Still::begin(core).await;
     let mut cut = cut_still(core, &still, cut_options).await;
-    at_cut(&mut core.borrow_mut(), &mut cut);
+    let begun = at_cut(&core.borrow(), &mut cut);
+    if begun.is_err() {
+        give_up(&mut core.borrow_mut());
+    }
     still.end(core).await;
     let (sink, answer) = file_taker(&mut core.borrow_mut(), path);
     stream(core, cut, vec![TakerKind::File(Some(sink))], [0; 40]).await;
     let done: Done = *answer.await.downcast().expect("a file's outcome");
-    done.map(|_| ())
+    begun.and(done.map(drop))
 }
 
 impl Core {

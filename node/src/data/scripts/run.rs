@@ -9,6 +9,7 @@
 //!    suspended.
 
 use ringfort_core::command::{Command, Flags, Handler, OwnedCommand, ScriptCommand};
+use ringfort_core::effect::Effects;
 use ringfort_core::number_set::NumberSet;
 use ringfort_net::Ticks;
 use ringfort_server::tasks::next_round;
@@ -63,6 +64,7 @@ pub fn start(
         Step::Ended(outcome) => {
             core.count_script(&run, command, &outcome);
             let progress = core.put_away(run);
+            connection.tells_of_writes |= !progress.effects.is_empty();
             core.publish_script(progress);
             core.end_unit();
             connection.reply_buffer().extend_from_slice(&outcome.reply);
@@ -98,16 +100,21 @@ async fn go_on_parked(
     command: &Command<'_>,
 ) -> Option<Vec<u8>> {
     let reply = go_on(client, &claimed, &mut run, command).await;
-    {
-        let mut core = client.core.borrow_mut();
-        let mut progress = core.put_away(run);
-        // The effects of commands that the task ran come first, in their order.
-        client.add_effects(std::mem::take(&mut progress.effects));
-        progress.effects = client.effects.take();
-        core.publish_script(progress);
-    }
+    let mut progress = client.core.borrow_mut().put_away(run);
+    // The effects of commands that the task ran come first, in their order.
+    end_effects(client, std::mem::take(&mut progress.effects));
+    progress.effects = client.effects.take();
+    client.core.borrow_mut().publish_script(progress);
     claimed.release(&client.core);
     reply
+}
+
+/// The last effects of a script that is a task. Only now is it known whether it has written.
+fn end_effects(client: &Client, effects: Effects) {
+    client.add_effects(effects);
+    if !client.effects.borrow().is_empty() {
+        client.with_connection(|_, connection| connection.tells_of_writes = true);
+    }
 }
 
 /// Runs a script with all blocks claimed.
@@ -157,7 +164,7 @@ pub async fn run_inside(
         _ => go_on(client, claimed, &mut run, command).await.expect("it has all there is"),
     };
     let progress = core.borrow_mut().put_away(run);
-    client.add_effects(progress.effects);
+    end_effects(client, progress.effects);
     core.borrow_mut().publish_events(progress.events);
     reply
 }

@@ -22,7 +22,7 @@ use super::super::claims::{claim_all, while_it_moves};
 use super::super::client::Client;
 use super::super::cluster::{drop_keys, gives_way, parse_slot};
 use super::super::core::{Core, CoreHandle};
-use super::super::replication::next_ack;
+use super::super::replication::{append_only, next_ack};
 use crate::cluster::SlotMap;
 
 pub struct Arriving {
@@ -181,7 +181,7 @@ async fn begin(
     Err(NO_MOVE)
 }
 
-/// Everything was sent. Replies when the replicas have it too, or after [`REPLICAS_MS`].
+/// Everything was sent. Replies when the append-only file has it, and the replicas too unless they take more than [`REPLICAS_MS`].
 async fn finish(core: &CoreHandle, name: NodeId) -> Result<(), Error> {
     let is_here = move |core: &mut Core| core.arriving(name).is_some();
     if on_all_cores(core, is_here).await.contains(&false) {
@@ -202,6 +202,9 @@ async fn finish(core: &CoreHandle, name: NodeId) -> Result<(), Error> {
         }
         ack.arrives().await;
     }
+    // The source is about to delete keys that it has long had on its disk.
+    let synced = append_only::sync(core).await;
+    synced.map_err(|error| Error::text(format!("ERR Errors writing to the AOF file: {error}")))?;
     core.borrow_mut().tell_control(move |control| control.slots_received(name));
     Ok(())
 }
@@ -369,8 +372,8 @@ impl Core {
 
     // --- Snapshots ------------------------------------------------------------------------------------------
 
-    /// A full sync or a save may begin during a migration. A snapshot for replicas includes the arriving keys, because the
-    /// replication stream goes on from there. A snapshot for a file does not: after a restart the migration never happened.
+    /// A full sync or a save may begin during a migration. A snapshot for replicas or for an append-only file includes the arriving
+    /// keys, because the log goes on from there. That of a save does not: after a restart the migration never happened.
     pub fn begin_arrivals_capture(
         &mut self,
         options: snapshot::Options,

@@ -248,7 +248,7 @@ impl Info<'_> {
             "mem_clients_slaves": log_bytes.saturating_sub(backlog),
             "mem_clients_normal": self.summary.clients_bytes,
             "mem_cluster_links": 0,
-            "mem_aof_buffer": 0,
+            "mem_aof_buffer": shared.replication.append_only.unwritten_bytes(),
             "mem_allocator": "mimalloc",
             "active_defrag_running": 0,
             "lazyfree_pending_objects": self.summary.detached_tables,

@@ -100,6 +100,7 @@ impl Info<'_> {
         let replication = &self.core.shared.replication;
         let loading = &replication.loading;
         let mode = loading.mode.load(Relaxed);
+        let rewrite = *lock(&replication.append_only.report);
         let report = lock(&replication.snapshot);
         let now_ms = self.core.server.now.mono_ms();
         let started_s = self.core.shared.server.started_ms / 1000;
@@ -107,8 +108,8 @@ impl Info<'_> {
         let saving_s = report.saving_since_ms.map(|since| now_ms.saturating_sub(since) / 1000);
         let file = &replication.append_only;
         let is_kept = self.config.persistence.appendonly;
-        let (bytes, base_bytes) = self.core.append_only_bytes();
-        let rewrite = lock(&file.report);
+        let appender = file.appender();
+        let figures = appender.as_ref().map(|appender| &appender.figures);
         let is_rewriting = rewrite.since_ms.is_some();
         let rewriting_s = rewrite.since_ms.map(|since| now_ms.saturating_sub(since) / 1000);
         fields!(text,
@@ -136,22 +137,22 @@ impl Info<'_> {
             "aof_rewrite_scheduled": u8::from(rewrite.is_scheduled),
             "aof_last_rewrite_time_sec": seconds(rewrite.last_took_s),
             "aof_current_rewrite_time_sec": seconds(rewriting_s),
-            "aof_last_bgrewrite_status": if rewrite.has_failed { "err" } else { "ok" },
+            "aof_last_bgrewrite_status": if rewrite.failures_in_a_row > 0 { "err" } else { "ok" },
             "aof_rewrites": rewrite.rewrites,
             "aof_rewrites_consecutive_failures": rewrite.failures_in_a_row,
-            "aof_last_write_status": if file.is_failing() { "err" } else { "ok" },
+            "aof_last_write_status": if appender.as_ref().is_some_and(|it| it.is_failing()) { "err" } else { "ok" },
             "aof_last_cow_size": 0,
             "module_fork_in_progress": 0,
             "module_fork_last_cow_size": 0,
         );
         if is_kept {
             fields!(text,
-                "aof_current_size": bytes,
-                "aof_base_size": base_bytes,
+                "aof_current_size": appender.as_ref().map_or(0, |appender| appender.bytes()),
+                "aof_base_size": rewrite.base_bytes,
                 "aof_pending_rewrite": u8::from(rewrite.is_scheduled),
-                "aof_buffer_length": file.unwritten_bytes(replication.log.end()),
-                "aof_pending_bio_fsync": u8::from(file.is_syncing()),
-                "aof_delayed_fsync": 0,
+                "aof_buffer_length": file.unwritten_bytes(),
+                "aof_pending_bio_fsync": u8::from(figures.is_some_and(|figures| figures.is_syncing.load(Relaxed))),
+                "aof_delayed_fsync": figures.map_or(0, |figures| figures.delayed_syncs.load(Relaxed)),
             );
         }
         if mode != Loading::NO {

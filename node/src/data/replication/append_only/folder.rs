@@ -5,7 +5,7 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 
 use ringfort_core::rdb::Builder;
-use ringfort_replication::append_only::{Entry, Manifest, Transcript};
+use ringfort_replication::append_only::{Entry, Manifest, Transcript, scan};
 
 use crate::config::Config;
 use crate::data::file_sink::rename;
@@ -55,7 +55,6 @@ impl Folder {
                     crate::warning!("Reading the manifest file, at line {}", error.line);
                     crate::warning!(">>> '{}'", error.text);
                 }
-                crate::warning!("{}", error.reason);
                 format!("{}: {error}", path.display())
             })?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Manifest::default(),
@@ -99,14 +98,21 @@ impl Folder {
     pub fn make(&self) -> io::Result<()> {
         match fs::create_dir(&self.directory) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-            other => other,
+            // Its name is on the disk when the folder above it is.
+            made => made.and_then(|()| File::open(".")?.sync_all()),
         }
     }
 
-    /// A new increment. What lies there under its name belongs to no manifest.
+    /// A new increment. What lies there under its name belongs to no manifest, but a thread may still be writing to it.
     pub fn create(&self, increment: &Entry) -> io::Result<File> {
         self.make()?;
-        File::create(self.path(&increment.name))
+        self.remove(increment);
+        File::create_new(self.path(&increment.name))
+    }
+
+    /// A file that is not needed, and does no harm if it stays.
+    pub fn remove(&self, entry: &Entry) {
+        let _ = fs::remove_file(self.path(&entry.name));
     }
 
     /// Opens the last increment to go on behind what it has, which are so many bytes.
@@ -116,12 +122,14 @@ impl Folder {
         Ok((file, bytes))
     }
 
-    /// Makes a base of commands from a snapshot, which is read with `builder`. Error: it could not, or `is_unwanted` has said so.
+    /// Makes a base of commands from a snapshot, which is read with `builder`. `now_s`: the time, if the file is to have it.
+    /// Error: it could not, or `is_unwanted` has said so.
     pub fn write_commands(
         &self,
         base: &Entry,
         snapshot: &Temporary,
         builder: Builder,
+        now_s: Option<i64>,
         is_unwanted: impl Fn() -> bool,
     ) -> io::Result<()> {
         /// Read at a time.
@@ -131,6 +139,7 @@ impl Folder {
         let mut snapshot = BufReader::with_capacity(READ_BYTES, File::open(snapshot.path())?);
         let temporary = Temporary::new();
         let mut file = File::create(temporary.path())?;
+        file.write_all(now_s.map(scan::stamp).unwrap_or_default().as_bytes())?;
         let mut transcript = Transcript::new(builder);
         let (mut written, mut unsynced_bytes) = (Ok(()), 0);
         loop {
@@ -161,23 +170,24 @@ impl Folder {
         rename(temporary.path(), &self.path(&base.name))
     }
 
-    /// Bytes of the files that have the data.
-    pub fn bytes(&self, manifest: &Manifest) -> u64 {
+    pub fn bytes<'e>(&self, files: impl IntoIterator<Item = &'e Entry>) -> u64 {
         let bytes = |entry: &Entry| fs::metadata(self.path(&entry.name)).map_or(0, |it| it.len());
-        manifest.files().map(bytes).sum()
+        files.into_iter().map(bytes).sum()
     }
 
-    /// Deletes what rewrites have replaced.
-    pub fn delete_history(&self, manifest: &mut Manifest) -> io::Result<()> {
+    /// Deletes what rewrites have replaced. After a failure the next rewrite or start tries again.
+    pub fn delete_history(&self, manifest: &mut Manifest) {
         let history = std::mem::take(&mut manifest.history);
         if history.is_empty() {
-            return Ok(());
+            return;
         }
         for entry in &history {
             crate::notice!("Removing the history file {} in the background", entry.name);
-            let _ = fs::remove_file(self.path(&entry.name));
+            self.remove(entry);
         }
-        self.write(manifest)
+        if let Err(error) = self.write(manifest) {
+            crate::warning!("Error removing history files of the AOF: {error}");
+        }
     }
 }
 

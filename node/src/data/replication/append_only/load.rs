@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use ringfort_replication::append_only::{Entry, Found, Kind, Manifest, Place, Scanner, scan};
-use ringfort_server::tasks::blocking;
+use ringfort_server::tasks::on_all_cores;
 
 use super::super::link::{self, Replay};
 use super::super::load::{self, Duplicates};
@@ -22,58 +22,46 @@ use super::super::snapshot::{self, start_log};
 use super::super::{Loading, lock, role};
 use super::Folder;
 use super::output::Output;
-use super::rewrite::rewrite_claimed;
+use super::rewrite::{Rewrite, in_background};
 use crate::data::claims::claim_all;
 use crate::data::core::{Core, CoreHandle};
 use crate::data::file_source::FileSource;
 
-const LOADING: &str = "data is being loaded already";
-
-/// At the start with `appendonly yes`: loads what there is, and goes on in the last file. Without any append-only file the snapshot is
-/// the first base. Error: what is wrong; the node must not go on.
-pub async fn begin(core: &CoreHandle) -> Result<(), String> {
+/// At the start with `appendonly yes`, while clients are refused: loads what there is, and goes on in the last file. Without any
+/// append-only file the snapshot is the first base. Error: what is wrong; the node must not go on.
+pub async fn begin(core: &CoreHandle, claim: &load::Claim) -> Result<(), String> {
     let replication = Arc::clone(&core.borrow().shared.replication);
     let folder = Folder::of(&core.borrow().config);
-    // Before anything is awaited: no client must take a node for empty that has not loaded yet.
-    let now_s = core.borrow().server.now.wall_ms / 1000;
-    replication.loading.begin(Loading::REFUSING, 0, now_s);
-    replication.update_loading();
-    let (manifest, bytes) = {
-        let folder = folder.clone();
-        let read = move || folder.read().map(|manifest| (folder.bytes(&manifest), manifest));
-        let (bytes, manifest) = blocking(core, read).await.map_err(|error| error.to_string())??;
-        (manifest, bytes)
-    };
+    let manifest = read_manifest(core, &folder).await?;
     if manifest.is_empty() {
-        load::load_snapshot(core).await?;
-        replication.loading.begin(Loading::REFUSING, 0, now_s);
-        replication.update_loading();
+        load::load_snapshot(core, claim).await?;
         snapshot::interrupt(core).await;
-        let is_written = rewrite_claimed(core).await;
-        snapshot::release(core);
-        if !is_written {
-            return Err("the append-only file cannot be written".to_owned());
-        }
-    } else {
-        replication.loading.total_bytes.store(bytes, Relaxed);
-        let started = Instant::now();
-        // A cluster may tell this node meanwhile to follow another, whose data has to wait.
-        let claim = core.borrow().claim_load().ok_or(LOADING)?;
-        let loaded = load_all(core, &claim, &folder, &manifest).await?;
-        let took_s = started.elapsed().as_secs_f64();
-        crate::notice!("DB loaded from append only file: {took_s:.3} seconds");
-        go_on(core, folder, manifest, loaded).await?;
+        let first = Rewrite::begin(&core.borrow());
+        let written = first.run(core).await;
+        // Nobody asked for that one.
+        let mut report = lock(&replication.append_only.report);
+        (report.rewrites, report.last_took_s) = (0, None);
+        return written.map_err(unwritable);
     }
-    replication.loading.end();
-    replication.update_loading();
-    Ok(())
+    let started = Instant::now();
+    let place = load_all(core, claim, &folder, &manifest).await?;
+    let took_s = started.elapsed().as_secs_f64();
+    crate::notice!("DB loaded from append only file: {took_s:.3} seconds");
+    // The commands of files are nobody's.
+    on_all_cores(core, Core::reset_statistics).await;
+    go_on(core, folder, manifest, place).await
+}
+
+async fn read_manifest(core: &CoreHandle, folder: &Folder) -> Result<Manifest, String> {
+    let folder = folder.clone();
+    in_background(core, move || Ok(folder.read())).await?
 }
 
 /// DEBUG LOADAOF: what the files have takes the place of the data. Nothing is written meanwhile.
 pub async fn reload(core: &CoreHandle) -> Result<(), String> {
     let folder = Folder::of(&core.borrow().config);
     let replication = Arc::clone(&core.borrow().shared.replication);
-    let claim = core.borrow().claim_load().ok_or(LOADING)?;
+    let claim = core.borrow().claim_load().ok_or("data is being loaded already")?;
     snapshot::interrupt(core).await;
     link::hold(core).await;
     // Whoever has all blocks has seen the last write; then clients are refused.
@@ -99,69 +87,55 @@ async fn reload_files(
     claim: &load::Claim,
     folder: &Folder,
 ) -> Result<(), String> {
-    let replication = Arc::clone(&core.borrow().shared.replication);
-    let read = {
-        let folder = folder.clone();
-        move || replication.append_only.write_rest().and_then(|()| folder.read())
-    };
-    let manifest = blocking(core, read).await.map_err(|error| error.to_string())??;
+    let appender = core.borrow().shared.replication.append_only.appender();
+    in_background(core, move || appender.map_or(Ok(()), |appender| appender.write_all())).await?;
+    let manifest = read_manifest(core, folder).await?;
     role::empty_data(core).await;
     load_all(core, claim, folder, &manifest).await.map(drop)
 }
 
-/// What was loaded.
-#[derive(Default)]
-struct Loaded {
-    /// Where in a replication stream the data stands, if the last file ends with that.
-    place: Option<Place>,
-    /// Bytes of the last file.
-    last_bytes: u64,
-    base_bytes: u64,
-}
-
+/// Returns where in a replication stream the data stands, if the last file ends with that.
 async fn load_all(
     core: &CoreHandle,
     claim: &load::Claim,
     folder: &Folder,
     manifest: &Manifest,
-) -> Result<Loaded, String> {
-    let mut loaded = Loaded::default();
+) -> Result<Option<Place>, String> {
+    let mut place = None;
     let files: Vec<(&Entry, PathBuf)> =
         manifest.files().map(|entry| (entry, folder.path(&entry.name))).collect();
     let sizes = {
         let paths: Vec<PathBuf> = files.iter().map(|(_, path)| path.clone()).collect();
         let size = |path: &PathBuf| {
             let metadata = std::fs::metadata(path);
-            metadata.map(|it| it.len()).map_err(|error| format!("{}: {error}", path.display()))
+            let missing = |error| format!("{} of the manifest: {error}", path.display());
+            metadata.map(|it| it.len()).map_err(missing)
         };
-        let sizes = move || paths.iter().map(size).collect::<Result<Vec<u64>, String>>();
-        blocking(core, sizes).await.map_err(|error| error.to_string())??
+        let sizes = move || Ok(paths.iter().map(size).collect::<Result<Vec<u64>, String>>());
+        in_background(core, sizes).await??
     };
+    core.borrow().shared.replication.loading.total_bytes.store(sizes.iter().sum(), Relaxed);
     for (at, (entry, path)) in files.iter().enumerate() {
         let started = Instant::now();
-        // A crash while the next one was begun has left that without a byte.
-        let is_last = sizes[at + 1..].iter().all(|bytes| *bytes == 0);
-        let one = load_one(core, claim, path, is_last).await;
-        (loaded.last_bytes, loaded.place) =
-            one.map_err(|error| format!("{}: {error}", path.display()))?;
-        let took_s = started.elapsed().as_secs_f64();
         let is_base = entry.kind == Kind::Base;
-        if is_base {
-            loaded.base_bytes = loaded.last_bytes;
-        }
+        // A crash while the next increment was begun has left that without a byte. A base was whole before one followed it.
+        let is_last = sizes[at + 1..].iter().all(|bytes| *bytes == 0 && !is_base);
+        let one = load_one(core, claim, path, is_last).await;
+        place = one.map_err(|error| format!("{}: {error}", path.display()))?;
+        let took_s = started.elapsed().as_secs_f64();
         let kind = if is_base { "base" } else { "incr" };
         crate::notice!("DB loaded from {kind} file {}: {took_s:.3} seconds", entry.name);
     }
-    Ok(loaded)
+    Ok(place)
 }
 
-/// Returns the bytes of the file, and the place with which it ends.
+/// Returns the place with which the file ends.
 async fn load_one(
     core: &CoreHandle,
     claim: &load::Claim,
     path: &Path,
     is_last: bool,
-) -> Result<(u64, Option<Place>), String> {
+) -> Result<Option<Place>, String> {
     let file = load::open(core, path).await?;
     let magic = {
         let file = Arc::clone(&file);
@@ -169,7 +143,7 @@ async fn load_one(
             let mut magic = [0; 6];
             file.read_at(&mut magic, 0).map(|_| magic)
         };
-        blocking(core, read).await.and_then(|read| read).map_err(|error| error.to_string())?
+        in_background(core, read).await?
     };
     let mut from = 0;
     if &magic == b"REDIS0" || &magic == b"VALKEY" {
@@ -189,7 +163,7 @@ async fn load_one(
         }
         cut_off(core, path, &file, &run, bytes).await?;
     }
-    Ok((run.whole_bytes, run.place))
+    Ok(run.place)
 }
 
 /// What the commands of a file came to.
@@ -261,8 +235,9 @@ async fn run_commands(core: &CoreHandle, file: &Arc<File>, from: u64) -> Result<
 
 fn damaged(offset: u64, reason: &str) -> String {
     format!(
-        "Bad file format at offset {offset}: {reason}. Keep a copy of the file. To start with what comes before, cut it off there \
-         (truncate -s {offset} FILE); what comes behind is lost then"
+        "Bad file format reading the append only file at offset {offset}: {reason}. Keep a copy of the folder. To start with what \
+         comes before, cut the file off there (truncate -s {offset} FILE) and empty those that follow it in the manifest; what comes \
+         behind is lost then"
     )
 }
 
@@ -274,19 +249,19 @@ async fn cut_off(
     run: &Run,
     bytes: u64,
 ) -> Result<(), String> {
-    /// Looked at for commands behind the place where the file is to be cut off. A crash leaves less.
-    const LOOKED_AT_BYTES: u64 = 64 << 20;
+    /// Looked at for commands behind the place where the file is to be cut off: twice the longest value that clients usually
+    /// may send. More than that is not what a crash leaves.
+    const LOOKED_AT_BYTES: u64 = 1 << 30;
     let Run { whole_bytes: whole, broken_at, .. } = *run;
     let name = path.file_name().unwrap_or_default().display();
     let look = {
         let file = Arc::clone(file);
         move || {
-            let mut rest = vec![0; (bytes - broken_at).min(LOOKED_AT_BYTES) as usize];
+            let mut rest = vec![0; (bytes - broken_at) as usize];
             file.read_exact_at(&mut rest, broken_at).map(|()| scan::has_commands_behind(&rest))
         }
     };
-    let looked = blocking(core, look).await.and_then(|looked| looked);
-    if looked.map_err(|error| error.to_string())? {
+    if bytes - broken_at > LOOKED_AT_BYTES || in_background(core, look).await? {
         return Err(damaged(whole, "what is there is no command, and commands follow"));
     }
     if run.in_transaction {
@@ -310,7 +285,7 @@ async fn cut_off(
         file.set_len(whole)?;
         file.sync_all()
     };
-    let cut = blocking(core, cut).await.and_then(|cut| cut);
+    let cut = in_background(core, cut).await;
     cut.map_err(|error| format!("Error truncating the AOF file: {error}"))?;
     crate::warning!("AOF {name} loaded anyway because aof-load-truncated is enabled");
     Ok(())
@@ -321,48 +296,46 @@ async fn go_on(
     core: &CoreHandle,
     folder: Folder,
     mut manifest: Manifest,
-    loaded: Loaded,
+    place: Option<Place>,
 ) -> Result<(), String> {
+    let keeps_history = core.borrow().config.persistence.aof_disable_auto_gc;
     let open = move || {
-        folder.delete_history(&mut manifest)?;
+        if !keeps_history {
+            folder.delete_history(&mut manifest);
+        }
+        // A process that was killed has left its last writes to the system. What is confirmed from now on builds on them.
+        for increment in &manifest.increments {
+            File::open(folder.path(&increment.name))?.sync_data()?;
+        }
+        let bytes = (folder.bytes(&manifest.base), folder.bytes(manifest.files()));
         if let Some(last) = manifest.increments.last() {
-            let (file, bytes) = folder.reopen(last)?;
             crate::notice!("Opening AOF incr file {} on server start", last.name);
-            return Ok((file, bytes, folder.bytes(&manifest)));
+            return Ok((folder.reopen(last)?, bytes));
         }
         let first = manifest.add_increment(&folder.file);
         let file = folder.create(&first)?;
         folder.write(&manifest)?;
         crate::notice!("Creating AOF incr file {} on server start", first.name);
-        Ok((file, 0, folder.bytes(&manifest)))
+        Ok(((file, 0), bytes))
     };
-    let opened: std::io::Result<_> = blocking(core, open).await.and_then(|opened| opened);
-    let (opened, open_bytes, bytes) = opened.map_err(|error| error.to_string())?;
+    let ((file, open_bytes), (base_bytes, bytes)) =
+        in_background(core, open).await.map_err(unwritable)?;
     let replication = Arc::clone(&core.borrow().shared.replication);
+    lock(&replication.append_only.report).base_bytes = base_bytes;
     // A change of role claims them too.
     let claimed = claim_all(core).await;
-    match loaded.place {
-        Some(place) => {
-            core.borrow_mut().go_on_from(place.replid, place.offset, place.database);
-        }
+    match place {
+        Some(place) => core.borrow_mut().go_on_from(place.replid, place.offset, place.database),
         None => start_log(&replication),
     }
+    let reader = replication.log.reader_at(replication.log.end()).expect("it has just begun");
+    let output = Output::new(file, open_bytes, reader);
+    let opened = core.borrow().open_append_only(output, replication.append_only.generation());
     claimed.on_all_cores(core, Core::log_own_writes).await;
-    let begun = core.borrow().begin_file(opened, open_bytes);
     claimed.release(core);
-    begun.map_err(|error| error.to_string())?;
-    let mut report = lock(&replication.append_only.report);
-    (report.base_bytes, report.closed_bytes) = (loaded.base_bytes, bytes - open_bytes);
-    Ok(())
+    opened.map(|appender| appender.note_base(bytes - open_bytes)).map_err(unwritable)
 }
 
-impl Core {
-    /// What the log gets from now on goes to `file`.
-    fn begin_file(&self, file: File, bytes: u64) -> std::io::Result<()> {
-        let replication = &self.shared.replication;
-        replication.append_only.start_threads(self)?;
-        let reader = replication.log.reader_at(replication.log.end()).expect("it has just begun");
-        replication.append_only.open(Output::new(file, bytes, reader), self.until_stored());
-        Ok(())
-    }
+fn unwritable(error: String) -> String {
+    format!("the append-only file, which cannot be written: {error}")
 }

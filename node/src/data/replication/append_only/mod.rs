@@ -5,129 +5,118 @@
 //! | --- | --- |
 //! | `folder` | the files and their manifest |
 //! | `output` | from the log to the file that is open |
-//! | `write` | who writes and syncs, and when |
+//! | `appender` | who writes and syncs, when, and what follows from a failure |
 //! | `gather` | one sync for many replies |
-//! | `replies` | replies that wait until what they tell of is stored |
-//! | `rewrite` | BGREWRITEAOF, and `appendonly yes` on a running node |
+//! | `replies` | a core's part: replies that wait until what they tell of is stored |
+//! | `rewrite` | BGREWRITEAOF, and the base with which the files begin |
+//! | `upkeep` | changes of the configuration, the clock, the end of the node |
 //! | `load` | the start, and DEBUG LOADAOF |
 //!
-//! **Writing.** With `appendfsync everysec` and `no` a core writes at the end of its round, before its replies leave, what all cores
-//! have appended to the log. A core that finds another one writing lets its replies wait a moment. While the file is being synced, which
-//! may keep a write waiting, a thread writes in place of the cores. With `always` that thread writes and syncs, for all replies that
-//! wait.
-//!
-//! **A rewrite** is a snapshot ([`super::snapshot`]) as the new base. At its cut the log goes on in a new increment.
-//!
-//! **A failure** to write or to sync refuses writes (MISCONF), and answers with it those whose replies were waiting. What could not be
-//! written stays in the log, and is tried again ten times a second.
+//! Whatever changes the data without the log, such as a full sync, has to call [`AppendOnly::close`]: the files then begin anew, with
+//! a rewrite.
 
+mod appender;
 mod folder;
 mod gather;
 mod load;
 mod output;
 mod replies;
 mod rewrite;
-mod write;
+mod upkeep;
 
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
-use std::sync::{Mutex, OnceLock};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Acquire, Release};
+use std::sync::{Arc, Mutex};
 
-use ringfort_net::Waker;
-use ringfort_net::blocking::Worker;
+use ringfort_core::error::Error;
 
+pub use appender::Appender;
 pub use folder::Folder;
 pub use load::{begin, reload};
 pub use replies::Kept;
 pub use rewrite::Report;
-pub use write::end;
+pub use upkeep::{end, has_all_data, reconfigure, sync};
 
-use gather::Gather;
-use output::{Output, Turns};
-
-/// When a reply may leave.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub enum Until {
-    /// At once: there is no file.
-    Nothing,
-    /// When what it tells of was written: the system has it, and keeps it if this process ends.
-    Written,
-    /// When that is on the disk.
-    Synced,
-}
+use super::{Replication, lock};
+use crate::data::admission::restriction;
+use crate::data::core::Core;
+use output::Output;
 
 /// What all cores share of it.
 #[derive(Default)]
 pub struct AppendOnly {
-    /// What was there at the start has been loaded: from here on a file may begin.
-    pub may_begin: AtomicBool,
-    until: AtomicU8,
-    /// `aof-timestamp-enabled`.
-    is_stamped: AtomicBool,
-    /// Offsets of the log up to which the file has it, and the disk.
-    written: AtomicU64,
-    synced: AtomicU64,
-    output: Mutex<Option<Output>>,
-    /// How often a file was opened: offsets of before may be of another log.
-    opened: AtomicU64,
-    turns: Turns,
-    /// Of the file that is open.
-    file_bytes: AtomicU64,
-    sync_under_way: AtomicBool,
-    /// When that began last, in milliseconds of the monotonic clock.
-    synced_ms: AtomicU64,
-    write_is_ordered: AtomicBool,
-    gather: Gather,
-    /// Cores whose replies wait, one bit for each. The last stands for all from there on.
-    waiting: AtomicU64,
-    is_failing: AtomicBool,
+    appender: Mutex<Option<Arc<Appender>>>,
+    /// Counts the changes of that, under its lock. Each core has a copy of both.
+    generation: AtomicU64,
+    /// The last reason for which writes were refused.
     failure: Mutex<String>,
-    threads: OnceLock<Threads>,
+    /// Who locks both locks this before [`Replication::snapshot`].
     pub report: Mutex<Report>,
 }
 
-struct Threads {
-    writer: Worker,
-    syncer: Worker,
-    cores: Vec<Waker>,
-}
-
 impl AppendOnly {
-    #[inline]
-    pub fn until(&self) -> Until {
-        match self.until.load(Relaxed) {
-            0 => Until::Nothing,
-            1 => Until::Written,
-            _ => Until::Synced,
-        }
+    /// `None`: no file is written.
+    pub fn appender(&self) -> Option<Arc<Appender>> {
+        lock(&self.appender).clone()
     }
 
-    #[inline]
-    pub fn is_on(&self) -> bool {
-        self.until() != Until::Nothing
-    }
-
-    pub fn is_failing(&self) -> bool {
-        self.is_failing.load(Relaxed)
-    }
-
-    /// The offset of the log up to which all is on the disk. `None`: there is no file.
+    /// The offset of the log up to which all is on the disk. `None`: there are no files, or they lack their base.
     pub fn synced(&self) -> Option<u64> {
-        self.is_on().then(|| self.synced.load(Relaxed))
-    }
-
-    pub fn is_synced_to(&self, offset: u64) -> bool {
-        self.synced().is_some_and(|synced| synced >= offset)
+        self.appender()?.synced()
     }
 
     /// Bytes of the log that are not written yet.
-    pub fn unwritten_bytes(&self, log_end: u64) -> u64 {
-        let written = self.is_on().then(|| self.written.load(Relaxed));
-        written.map_or(0, |written| log_end.saturating_sub(written))
+    pub fn unwritten_bytes(&self) -> u64 {
+        self.appender().map_or(0, |appender| appender.unwritten_bytes())
     }
 
-    pub fn is_syncing(&self) -> bool {
-        self.sync_under_way.load(Relaxed)
+    /// Why writes are refused.
+    pub fn error(&self) -> Error {
+        Error::text(format!("MISCONF Errors writing to the AOF file: {}", lock(&self.failure)))
+    }
+
+    /// Nobody waits for the file any more. It still gets what the log has by now.
+    pub fn close(&self, replication: &Replication) -> Option<Arc<Appender>> {
+        let mut appender = lock(&self.appender);
+        self.generation.fetch_add(1, Release);
+        replication.restrict(restriction::UNWRITTEN, false);
+        appender.take().inspect(|appender| appender.close())
+    }
+
+    fn generation(&self) -> u64 {
+        self.generation.load(Acquire)
+    }
+
+    /// Refuses writes or takes them again, as the appender does that is in force.
+    fn update_restriction(&self, replication: &Replication) {
+        let appender = lock(&self.appender);
+        let failure = appender.as_ref().and_then(|appender| appender.failure());
+        if let Some(failure) = &failure {
+            lock(&self.failure).clone_from(failure);
+        }
+        replication.restrict(restriction::UNWRITTEN, failure.is_some());
+    }
+}
+
+impl Core {
+    /// From here on `output` gets the log, unless the file was closed since `generation`. With all blocks claimed.
+    fn open_append_only(&self, output: Output, generation: u64) -> Result<Arc<Appender>, String> {
+        let replication = Arc::clone(&self.shared.replication);
+        let file = &self.shared.replication.append_only;
+        let mut current = lock(&file.appender);
+        if file.generation() != generation {
+            return Err("given up".to_owned());
+        }
+        let mailbox = &self.server.mailbox;
+        let cores = (0..self.server.cores).map(|core| mailbox.waker_of(core).clone()).collect();
+        let log = Arc::clone(&replication.log);
+        let tell = move || replication.append_only.update_restriction(&replication);
+        let appender = Appender::start(log, output, cores, Box::new(tell));
+        let appender = appender.map_err(|error| ringfort_server::os_error_text(&error))?;
+        *current = Some(Arc::clone(&appender));
+        file.generation.fetch_add(1, Release);
+        drop(current);
+        self.configure_appender();
+        Ok(appender)
     }
 }

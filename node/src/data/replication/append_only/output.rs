@@ -1,46 +1,36 @@
-//! The file that is open: a position in the replication log, whose bytes are written to it.
-//!
-//! At some offsets of the log something else happens first, a [`Turn`]: a rewrite goes on in a new file, or the log becomes that of
-//! another history, which the file has to say.
+//! The increment that is open: a position in the replication log, whose data is written to it. One thread at a time.
 
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, IoSlice, Write};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
+use ringfort_replication::append_only::{Sieve, scan};
 use ringfort_replication::log::Reader;
+use rustix::fs::{FallocateFlags, fallocate};
+use rustix::io::Errno;
 
-use super::super::lock;
+/// Pieces given to one write; each is a block of the log at most.
+const WRITE_PIECES_MAX: usize = 16;
 
-/// Bytes and pieces given to one write.
-const WRITE_BYTES_MAX: usize = 1 << 20;
-const WRITE_PIECES_MAX: usize = 64;
-
-/// In the order of their offsets. Apart from the output, which is locked while it writes.
-pub type Turns = Mutex<VecDeque<Turn>>;
+/// So many bytes behind the end of the file are set aside for it, and up to twice as many. A full disk is then known before it
+/// matters: new writes are refused, and those that were taken still fit.
+const ROOM_BYTES: u64 = 1 << 20;
 
 pub struct Output {
-    file: Arc<File>,
-    reader: Reader,
-    /// Read from the log, or from a turn, and not written.
-    rest: VecDeque<Bytes>,
-    rest_bytes: u64,
-    /// Bytes written to `file`, by whoever.
+    pub file: Arc<File>,
     pub file_bytes: u64,
+    /// The file can get so long on a full disk.
+    reserved_bytes: u64,
+    reader: Reader,
+    sieve: Sieve,
+    /// Read and not written.
+    rest: VecDeque<Bytes>,
     /// The second that the file was last told (`aof-timestamp-enabled`).
-    stamped_s: i64,
+    stamped_s: Option<i64>,
     /// All that was read ends with a whole command, outside of a transaction.
     is_whole: bool,
-}
-
-/// What comes before the byte of the log behind `at`.
-pub struct Turn {
-    pub at: u64,
-    /// From here on another file is written.
-    pub file: Option<File>,
-    /// Goes into the file, and is not in the log.
-    pub head: Bytes,
 }
 
 impl Output {
@@ -48,39 +38,38 @@ impl Output {
     pub fn new(file: File, file_bytes: u64, reader: Reader) -> Output {
         Output {
             file: Arc::new(file),
-            reader,
-            rest: VecDeque::new(),
-            rest_bytes: 0,
             file_bytes,
-            stamped_s: 0,
+            reserved_bytes: 0,
+            reader,
+            sieve: Sieve::default(),
+            rest: VecDeque::new(),
+            stamped_s: None,
             is_whole: true,
         }
     }
 
-    /// There is something to write: the time comes before it, if the file has not been told.
-    pub fn stamp(&mut self, now_s: i64) {
-        if self.is_whole && self.stamped_s != now_s {
-            self.stamped_s = now_s;
-            self.add(format!("#TS:{now_s}\r\n").into_bytes().into());
-        }
+    /// How far the log was read. After a [`Output::write`] that went well, it is written so far.
+    pub fn offset(&self) -> u64 {
+        self.reader.offset()
     }
 
-    /// The offset in the log up to which all is written.
-    pub fn written(&self) -> u64 {
-        self.reader.offset().saturating_sub(self.rest_bytes)
+    /// What is not in the log, and comes next in the file.
+    pub fn add(&mut self, bytes: Vec<u8>) {
+        self.rest.push_back(bytes.into());
     }
 
-    /// Writes what there is. After an error what is left stays, and the next call goes on with it.
-    pub fn write(&mut self, turns: &Turns) -> io::Result<()> {
+    /// Writes the log up to `end`, where a piece of it ends. `now_s`: the time, if the file is to have it. After an error what is left
+    /// stays, and the next call goes on with it.
+    pub fn write(&mut self, end: u64, now_s: Option<i64>) -> io::Result<()> {
         loop {
+            self.read(end, now_s);
             if self.rest.is_empty() {
-                self.read(&mut lock(turns))?;
-            }
-            if self.rest.is_empty() {
+                self.is_whole = true;
                 return Ok(());
             }
-            let slices: Vec<IoSlice> = self.rest.iter().map(|piece| IoSlice::new(piece)).collect();
-            match (&*self.file).write_vectored(&slices) {
+            let mut slices = [IoSlice::new(&[]); WRITE_PIECES_MAX];
+            slices.iter_mut().zip(&self.rest).for_each(|(to, piece)| *to = IoSlice::new(piece));
+            match (&*self.file).write_vectored(&slices[..self.rest.len().min(WRITE_PIECES_MAX)]) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(bytes) => self.advance(bytes),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -89,63 +78,53 @@ impl Output {
         }
     }
 
-    fn read(&mut self, turns: &mut VecDeque<Turn>) -> io::Result<()> {
-        let mut bytes = 0;
-        while let Some(turn) = turns.front().filter(|turn| turn.at == self.reader.offset()) {
-            if turn.file.is_some() {
-                if bytes > 0 {
-                    // What an earlier turn had to say belongs into the file before.
-                    return Ok(());
-                }
-                // Of all files but the last everything is on the disk, whenever the power fails.
-                self.file.sync_data()?;
-            }
-            let turn = turns.pop_front().expect("just seen");
-            if let Some(file) = turn.file {
-                self.file = Arc::new(file);
-                self.file_bytes = 0;
-            }
-            bytes += turn.head.len();
-            self.add(turn.head);
-        }
-        let until = turns.front().map_or(u64::MAX, |turn| turn.at);
-        self.is_whole = false;
-        while bytes < WRITE_BYTES_MAX && self.rest.len() < WRITE_PIECES_MAX {
-            let room = (until - self.reader.offset()).min((WRITE_BYTES_MAX - bytes) as u64);
-            let Some(piece) = self.reader.read(room as usize) else {
-                // Pieces of the log are seen whole.
-                self.is_whole = true;
-                break;
-            };
-            bytes += piece.len();
-            self.add(piece);
+    /// Error: the disk is full.
+    pub fn keep_room(&mut self) -> io::Result<()> {
+        if self.reserved_bytes < self.file_bytes + ROOM_BYTES {
+            self.reserved_bytes = reserve(&self.file, self.file_bytes)?;
         }
         Ok(())
     }
 
-    fn add(&mut self, piece: Bytes) {
-        if !piece.is_empty() {
-            self.rest_bytes += piece.len() as u64;
-            self.rest.push_back(piece);
+    /// Nothing more is written: the room goes back to the system.
+    pub fn end(self) {
+        // If it stays, it goes with the file.
+        let _ = self.file.metadata().and_then(|metadata| self.file.set_len(metadata.len()));
+    }
+
+    fn read(&mut self, end: u64, now_s: Option<i64>) {
+        while self.rest.len() < WRITE_PIECES_MAX
+            && let Some(piece) = self.reader.read(self.reader.available(end) as usize)
+        {
+            self.sieve.sift(piece, &mut |data| {
+                if std::mem::take(&mut self.is_whole) && self.stamped_s != now_s {
+                    self.stamped_s = now_s;
+                    self.rest.extend(now_s.map(|now_s| scan::stamp(now_s).into()));
+                }
+                self.rest.push_back(data);
+            });
         }
     }
 
     fn advance(&mut self, mut bytes: usize) {
-        self.rest_bytes -= bytes as u64;
         self.file_bytes += bytes as u64;
         while bytes > 0 {
             let piece = self.rest.front_mut().expect("so much was written of it");
             let taken = bytes.min(piece.len());
-            let _ = piece.split_to(taken);
+            piece.advance(taken);
             bytes -= taken;
             if piece.is_empty() {
                 self.rest.pop_front();
             }
         }
     }
+}
 
-    /// To be synced for all that is written to be on the disk.
-    pub fn file(&self) -> Arc<File> {
-        Arc::clone(&self.file)
+/// Sets room aside behind `end`, without making the file longer, and returns where that ends. Error: there is none.
+pub fn reserve(file: &File, end: u64) -> io::Result<u64> {
+    match fallocate(file, FallocateFlags::KEEP_SIZE, end, 2 * ROOM_BYTES) {
+        Err(error @ (Errno::NOSPC | Errno::DQUOT)) => Err(error.into()),
+        // Not every file system can. Of other faults the writes tell.
+        _ => Ok(end + 2 * ROOM_BYTES),
     }
 }

@@ -528,6 +528,8 @@ impl Core {
             link.ack_asked_at = None;
             link.sent_ms = self.server.now.mono_ms();
             push_ack(&mut link.output, &self.shared.replication);
+            // It may have asked for WAITAOF.
+            self.await_sync();
         }
         !(link.closing && is_settled)
     }
@@ -536,6 +538,16 @@ impl Core {
     pub fn acknowledge(&mut self, connection: &mut Connection) {
         if let Some(link) = connection.purpose.link_mut() {
             link.ack_asked = true;
+        }
+    }
+
+    /// More is on the disk: the primary is told, if this core has a link.
+    pub fn acknowledge_sync(&mut self) {
+        let Some(index) = self.replication.link_index else { return };
+        let link = self.server.connection(index).and_then(|it| it.purpose.link_mut());
+        if let Some(link) = link.filter(|link| link.is_streaming()) {
+            push_ack(&mut link.output, &self.shared.replication);
+            self.server.list_dirty(index);
         }
     }
 

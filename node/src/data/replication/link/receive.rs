@@ -267,6 +267,7 @@ async fn finish_sync(core: CoreHandle, index: u32, generation: u32, receive: Rec
     replication.loading.end();
     replication.update_loading();
     core.post_all(|core| pause::end(core, PauseBy::Loading));
+    core.rewrite_if_due();
     if core.server.connection_of(index, generation).is_none() {
         // The link is gone; another one asks from wherever the data stand now.
         if let Err(fault) = result {
@@ -400,6 +401,7 @@ async fn replace_data(
         Err(error) => {
             // Nothing is left that a history could go on from.
             replication.identity().replace(crate::random::replid());
+            replication.append_only.close(&replication);
             Err(error)
         }
     }
@@ -417,9 +419,8 @@ async fn take_over(
     load::commit(core, claim, duplicates, |core| {
         let replication = Arc::clone(&core.shared.replication);
         replication.identity().replace(replid);
-        replication.log.start(offset);
-        // It begins anew with this data.
         replication.append_only.close(&replication);
+        replication.log.start(offset);
         replication.is_whole.store(true, Relaxed);
         core.replication.stream_database = position.database.unwrap_or(0) as usize;
         core.post_all(Core::close_replicas);

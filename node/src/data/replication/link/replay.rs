@@ -16,8 +16,6 @@ pub struct Replay {
     core: CoreHandle,
     index: u32,
     generation: u32,
-    /// Bytes handed over so far.
-    fed_bytes: u64,
     /// The connection's other end.
     _peer: UnixStream,
 }
@@ -49,13 +47,12 @@ impl Replay {
             server.attach_own(socket.into(), session, Purpose::Link(Box::new(link)));
         server.insert_connection(index, connection);
         let generation = server.generation(index);
-        Ok(Replay { core: Rc::clone(core), index, generation, fed_bytes: 0, _peer: peer })
+        Ok(Replay { core: Rc::clone(core), index, generation, _peer: peer })
     }
 
     /// Runs the next bytes. What is not whole yet waits for more.
     pub async fn run(&mut self, bytes: &[u8]) -> Result<(), Refused> {
         self.core.borrow_mut().feed(self.index, bytes);
-        self.fed_bytes += bytes.len() as u64;
         loop {
             next_round().await;
             // What a task has kept waiting runs only after the tasks of a round.

@@ -1,0 +1,240 @@
+//! An append-only file on a disk that hangs, fails, is full, or loses its power.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use crate::common::append_only::{
+    LOAD_FUNCTION, appending, assert_survives_a_kill, files, folder, kill, rewrite, run_all,
+    wait_for_info, wait_for_rewrite,
+};
+use crate::common::client::words;
+use crate::common::disk::{Fault, cut_power, on_faulty_disk};
+use crate::common::node::TemporaryDirectory;
+use crate::common::replication::{Server, assert_same_data, config_set, digest, follow, number};
+use crate::common::{Client, Node, Reply, eventually, transcript};
+
+fn faulty(appendfsync: &str) -> Node {
+    on_faulty_disk(appending(appendfsync)).node()
+}
+
+/// For a command that is known to have run.
+fn is_unanswered(client: &mut Client) -> bool {
+    client.read_within(Duration::from_millis(30)).is_none()
+}
+
+/// Only commands with the flag `write` were waited for, which EXEC does not have. Tests had sent it in one piece with its commands.
+#[test]
+fn with_always_every_way_to_write_waits_for_the_disk_and_no_way_to_read() {
+    let node = faulty("always");
+    let mut reader = node.connect();
+    run_all(&mut reader, &[LOAD_FUNCTION]);
+    let undeclared = "EVAL \"return redis.call('INCR', 'key')\" 0";
+    let ways: [&[&str]; 8] = [
+        &["INCR key"],
+        &["MULTI", "INCR key", "EXEC"],
+        &["MULTI", "INCR key", "DBSIZE", "EXEC"],
+        &["MULTI", undeclared, "EXEC"],
+        &["EVAL \"return redis.call('INCR', KEYS[1])\" 1 key"],
+        &["EVAL \"for i = 1, 2e7 do end return redis.call('INCR', KEYS[1])\" 1 key"],
+        &[undeclared],
+        &["FCALL count 1 key"],
+    ];
+    Fault::SyncHangs.begin(&node);
+    let mut writers = Vec::new();
+    for (before, way) in ways.into_iter().enumerate() {
+        let (mut writer, (last, first)) = (node.connect(), way.split_last().unwrap());
+        run_all(&mut writer, first);
+        writer.send_command(&words(last));
+        let count = Reply::bulk((before + 1).to_string());
+        eventually("it has run", || (reader.run("GET key") == count).then_some(()));
+        assert!(is_unanswered(&mut writer), "{way:?}");
+        writers.push(writer);
+    }
+    for (line, blocked) in [("BLPOP list 0", "1"), ("RPUSH list element", "0")] {
+        writers.push(node.connect());
+        writers.last_mut().unwrap().send_command(&words(line));
+        wait_for_info(&node, "blocked_clients", blocked);
+    }
+    let script = "EVAL \"return redis.call('GET', 'key')\" 0";
+    run_all(&mut reader, &["MULTI", "GET key", "EXEC", script, "PUBLISH channel message"]);
+    assert!(writers.iter_mut().all(is_unanswered));
+    Fault::SyncHangs.end(&node);
+    assert!(writers.iter_mut().all(|writer| !writer.read().is_error()));
+}
+
+#[test]
+fn with_everysec_a_sync_that_hangs_holds_up_nobody() {
+    let mut node = faulty("everysec");
+    let mut client = node.connect();
+    Fault::SyncHangs.begin(&node);
+    run_all(&mut client, &["INCR key"]);
+    wait_for_info(&node, "aof_pending_bio_fsync", "1");
+    run_all(&mut client, &["INCR key", "BGREWRITEAOF"]);
+    eventually("writes go to the next increment", || {
+        run_all(&mut client, &["INCR key"]);
+        files(&folder(&node)).get(2).filter(|next| next.metadata().unwrap().len() > 0).map(drop)
+    });
+    assert_eq!(client.run("WAITAOF 1 0 20").to_string(), "[:0, :0]");
+    let count = client.run("GET key");
+    kill(&mut node);
+    Fault::SyncHangs.end(&node);
+    node.start_again();
+    assert_eq!(node.connect().run("GET key"), count);
+}
+
+#[test]
+fn with_everysec_writes_get_to_the_disk_by_themselves_and_for_waitaof() {
+    let mut node = faulty("everysec");
+    run_all(&mut node.connect(), &["SET first 1"]);
+    let notes = node.directory().join("synced");
+    eventually("a sync", || fs::read(&notes).ok().filter(|notes| !notes.is_empty()));
+    transcript(&mut node.connect(), "> SET second 2\n+OK\n> WAITAOF 1 0 0\n[:1, :0]");
+    run_all(&mut node.connect(), &["CONFIG SET appendfsync no", "SET third 3"]);
+    cut_power(&mut node);
+    node.start_again();
+    transcript(&mut node.connect(), "> EXISTS first second\n:2\n> EXISTS third\n:0");
+}
+
+/// A write that changed nothing waited for a sync that only a longer log would have brought.
+#[test]
+fn a_change_to_always_syncs_what_was_written_before() {
+    let mut node = faulty("no");
+    run_all(&mut node.connect(), &["SET key value", "CONFIG SET appendfsync always", "DEL none"]);
+    cut_power(&mut node);
+    node.start_again();
+    assert_eq!(node.connect().run("GET key").text(), "value");
+}
+
+#[test]
+fn syncs_rest_during_a_snapshot_where_the_configuration_says_so() {
+    let node = faulty("always");
+    let mut client = node.connect();
+    let slow = "CONFIG SET no-appendfsync-on-rewrite yes rdb-key-save-delay 100000000";
+    run_all(&mut client, &["SET key value", slow, "BGSAVE"]);
+    Fault::SyncHangs.begin(&node);
+    run_all(&mut client, &["SET key other", "CONFIG SET rdb-key-save-delay 0"]);
+    wait_for_info(&node, "aof_pending_bio_fsync", "1");
+}
+
+/// The connection stays.
+fn assert_only_reads(node: &Node, client: &mut Client, reason: &str) {
+    let refusal = format!("MISCONF Errors writing to the AOF file: {reason}");
+    for line in ["SET refused 1", "EVAL \"return redis.call('SET', 'refused', 1)\" 0", "PING"] {
+        let reply = client.run(line);
+        assert!(reply.error().starts_with(&refusal), "{line}: {reply}");
+    }
+    assert_eq!(client.run("EVAL \"return redis.call('EXISTS', 'refused')\" 0").integer(), 0);
+    assert_eq!(node.info("aof_last_write_status"), "err");
+}
+
+fn wait_until_it_writes(client: &mut Client) {
+    eventually("writes are taken", || (!client.run("SET later 1").is_error()).then_some(()));
+}
+
+#[test]
+fn a_failing_disk_refuses_writes_until_it_works_again() {
+    for (appendfsync, fault) in [
+        ("everysec", Fault::WriteFails),
+        ("always", Fault::WriteFails),
+        ("always", Fault::SyncFails),
+    ] {
+        let mut node = faulty(appendfsync);
+        let (mut client, mut unlucky) = (node.connect(), node.connect());
+        run_all(&mut client, &["SET before 1"]);
+        fault.begin(&node);
+        assert!(unlucky.run("SET doubtful 1").error().ends_with("may have taken effect"));
+        assert_eq!(unlucky.read_to_close(), b"");
+        if matches!(fault, Fault::WriteFails) {
+            assert_only_reads(&node, &mut client, "Input/output error");
+        }
+        fault.end(&node);
+        wait_until_it_writes(&mut client);
+        assert_survives_a_kill(&mut node);
+    }
+}
+
+#[test]
+fn after_a_failed_sync_writes_wait_for_a_rewrite() {
+    let mut node = faulty("everysec");
+    let mut client = node.connect();
+    Fault::SyncFails.begin(&node);
+    run_all(&mut client, &["CONFIG SET rdb-key-save-delay 100000000", "SET key value"]);
+    wait_for_info(&node, "aof_rewrite_in_progress", "1");
+    Fault::SyncFails.end(&node);
+    assert_eq!(client.run("WAITAOF 1 0 200").to_string(), "[:0, :0]");
+    assert_only_reads(&node, &mut client, "Input/output error");
+    config_set(&node, "rdb-key-save-delay", "0");
+    wait_until_it_writes(&mut client);
+    cut_power(&mut node);
+    node.start_again();
+    assert_eq!(node.connect().run("GET key").text(), "value");
+}
+
+#[test]
+fn a_rewrite_replaces_a_file_that_may_not_grow() {
+    let mut node = appending("everysec").through(&["prlimit", "--fsize=3000000"]).node();
+    let (mut client, value) = (node.connect(), "x".repeat(100_000));
+    eventually("the file is full", || {
+        client.call(&["SET", "key", &value]).is_error().then_some(())
+    });
+    let mut client = node.connect();
+    assert_only_reads(&node, &mut client, "File too large");
+    assert_eq!(rewrite(&mut client), "ok");
+    wait_until_it_writes(&mut client);
+    assert_survives_a_kill(&mut node);
+}
+
+#[test]
+fn on_a_full_disk_every_write_is_either_kept_or_refused() {
+    let place = TemporaryDirectory::new();
+    let place = place.path().to_str().unwrap();
+    let is_root = fs::metadata("/proc/self").unwrap().uid() == 0;
+    let mount = format!("mount -t tmpfs -o size=16m none '{place}' && exec \"$0\" \"$@\"");
+    let apart = ["unshare", if is_root { "-m" } else { "-rm" }, "sh", "-c", &mount];
+    if !Command::new(apart[0]).args(&apart[1..]).arg("true").status().is_ok_and(|it| it.success()) {
+        eprintln!("not run: this system allows no namespace of mounts");
+        return;
+    }
+    for appendfsync in ["everysec", "always"] {
+        let start = appending(appendfsync).option("--rdbcompression", "no");
+        let node = start.option("--dir", place).through(&apart).node();
+        let ballast = PathBuf::from(format!("/proc/{}/cwd/ballast", node.pid()));
+        fs::write(&ballast, vec![0; 10 << 20]).unwrap();
+        let (mut client, value) = (node.connect(), "x".repeat(10_000));
+        let replies =
+            (0..100).flat_map(|_| client.pipeline(&vec![vec!["RPUSH", "list", &value]; 8]));
+        let taken = replies.filter(|reply| !reply.is_error()).count() as i64;
+        assert!((300..600).contains(&taken), "{taken}");
+        assert_only_reads(&node, &mut client, "No space left on device");
+        // No room for an increment, then none for the base.
+        assert_eq!(rewrite(&mut client), "err");
+        fs::File::options().write(true).open(&ballast).unwrap().set_len(7 << 20).unwrap();
+        assert_eq!(rewrite(&mut client), "err");
+        fs::remove_file(ballast).unwrap();
+        wait_until_it_writes(&mut client);
+        let before = digest(&node);
+        run_all(&mut client, &["DEBUG LOADAOF"]);
+        assert_eq!((client.run("LLEN list").integer(), digest(&node)), (taken, before));
+    }
+}
+
+#[test]
+fn a_replica_confirms_what_its_disk_has_and_outlasts_its_failure() {
+    let (primary, mut replica) = (Server::Ours(2).node(), faulty("everysec"));
+    follow(&replica, &primary);
+    let mut client = primary.connect();
+    assert_same_data(&[&primary, &replica]);
+    wait_for_rewrite(&mut replica.connect());
+    Fault::WriteFails.begin(&replica);
+    transcript(&mut client, "> INCR key\n:1\n> WAITAOF 0 1 200\n[:0, :0]");
+    wait_for_info(&replica, "aof_last_write_status", "err");
+    Fault::WriteFails.end(&replica);
+    transcript(&mut client, "> INCR key\n:2\n> WAITAOF 0 1 0\n[:0, :1]");
+    assert_eq!(number(&primary, "sync_partial_ok"), 0, "the link has held");
+    cut_power(&mut replica);
+    replica.start_again();
+    assert_eq!(replica.connect().run("GET key").text(), "2");
+}

@@ -1,0 +1,203 @@
+//! Append-only files that go to Redis and come from it, and those of replicas, clusters, and nodes behind sentinels and proxies.
+
+use std::fs;
+use std::process::Command;
+
+use crate::common::append_only::{
+    LOAD_FUNCTION, assert_survives_a_kill, files, folder, kill, rewrite, run_all, wait_for_rewrite,
+};
+use crate::common::cluster::{Application, begin_move, join, member, outcome, wait_until_settled};
+use crate::common::disk::{cut_power, on_faulty_disk};
+use crate::common::proxy::before_servers;
+use crate::common::replication::{
+    EMPTY_DIGEST, Server, Writer, assert_same_data, digest, follow, number, promote,
+};
+use crate::common::sentinel::{self, Settings};
+use crate::common::{Node, Start, eventually, transcript};
+
+const OURS: Server = Server::Ours(2);
+
+fn durable(start: Start) -> Start {
+    start.option("--appendonly", "yes").in_memory()
+}
+
+fn write_some(node: &Node, seed: u64) {
+    let writer = Writer::start(node, seed);
+    writer.wait_for_more(1500);
+    writer.stop();
+}
+
+fn stop(node: &mut Node) {
+    node.signal(15);
+    assert!(node.wait().success());
+}
+
+#[test]
+fn redis_and_ringfort_take_turns_with_one_folder() {
+    for preamble in ["yes", "no"] {
+        let start = |kind: Server| {
+            let start = durable(kind.start()).option("--aof-timestamp-enabled", "yes");
+            start.option("--aof-use-rdb-preamble", preamble)
+        };
+        let mut node = start(Server::Redis).node();
+        run_all(&mut node.connect(), &[LOAD_FUNCTION]);
+        for (turn, next) in (0..).zip([OURS, Server::Redis, OURS, Server::Redis]) {
+            if turn >= 2 {
+                assert_eq!(rewrite(&mut node.connect()), "ok");
+            }
+            write_some(&node, turn);
+            run_all(&mut node.connect(), &["FCALL count 1 turns"]);
+            let before = digest(&node);
+            stop(&mut node);
+            let manifest = folder(&node).join("appendonly.aof.manifest");
+            let check = Command::new("redis-check-aof").arg(manifest).output().unwrap();
+            assert!(check.status.success(), "turn {turn}: {check:?}");
+            node = start(next).in_directory_of(&node).node();
+            assert_eq!(digest(&node), before, "preamble {preamble}, turn {turn}");
+        }
+    }
+}
+
+/// As Redis wrote it up to 6.2: the base, and the commands right behind it.
+#[test]
+fn a_single_file_with_a_preamble_becomes_the_base() {
+    let redis = durable(Start::redis()).node();
+    write_some(&redis, 1);
+    rewrite(&mut redis.connect());
+    write_some(&redis, 2);
+    run_all(&mut redis.connect(), &["CONFIG SET appendonly no"]);
+    let mut single: Vec<u8> =
+        files(&folder(&redis)).iter().flat_map(|it| fs::read(it).unwrap()).collect();
+    single.extend(b"*3\r\n$3\r\nSE");
+    let mut node = durable(OURS.start()).with_file("appendonly.aof", &single).node();
+    assert_eq!(digest(&node), digest(&redis));
+    write_some(&node, 3);
+    assert_survives_a_kill(&mut node);
+}
+
+#[test]
+fn a_replicas_file_follows_full_syncs_rewrites_and_its_promotion() {
+    for kind in [OURS, Server::Redis] {
+        let (primary, mut replica) = (kind.node(), durable(OURS.start()).node());
+        run_all(&mut replica.connect(), &["SET former data"]);
+        let writer = Writer::start(&primary, 5);
+        writer.wait_for_more(500);
+        follow(&replica, &primary);
+        writer.wait_for_more(1500);
+        writer.stop();
+        // The stream stands in this database at the cut, and does not say so again.
+        let mut client = primary.connect();
+        assert_same_data(&[&primary, &replica]);
+        run_all(&mut client, &["SELECT 7", "INCR counted", "WAIT 1 0"]);
+        wait_for_rewrite(&mut replica.connect());
+        assert_eq!(rewrite(&mut replica.connect()), "ok");
+        run_all(&mut client, &["INCR counted", "WAIT 1 0"]);
+        promote(&replica);
+        run_all(&mut replica.connect(), &["SET own data"]);
+        assert_survives_a_kill(&mut replica);
+    }
+}
+
+#[test]
+fn nodes_that_were_stopped_go_on_without_a_full_sync() {
+    let mut primary = durable(OURS.start()).node();
+    let port = primary.port().to_string();
+    let mut replica = durable(OURS.start()).words(&["--replicaof", "127.0.0.1", &port]).node();
+    run_all(&mut primary.connect(), &["CONFIG SET repl-backlog-size 200mb"]);
+    assert_same_data(&[&primary, &replica]);
+    wait_for_rewrite(&mut replica.connect());
+    let writer = Writer::start(&primary, 6);
+    for _ in 0..3 {
+        writer.wait_for_more(500);
+        stop(&mut replica);
+        replica.start_again();
+    }
+    writer.stop();
+    assert_same_data(&[&primary, &replica]);
+    assert_eq!(number(&primary, "sync_full"), 1);
+    stop(&mut primary);
+    primary.start_again();
+    run_all(&mut primary.connect(), &["SET later 1"]);
+    assert_same_data(&[&primary, &replica]);
+    assert_eq!(number(&primary, "sync_full"), 0);
+}
+
+#[test]
+fn a_cluster_that_is_killed_as_a_whole_has_all_that_it_confirmed() {
+    let mut nodes = [0; 3].map(|_| durable(member(OURS)).node());
+    join(&nodes, &[]);
+    let mut application = Application::start(&nodes[0], 0);
+    begin_move(&nodes[0], &nodes[1], 0, 3000);
+    application.wait_for_more();
+    nodes.iter_mut().for_each(kill);
+    nodes.iter_mut().for_each(Node::start_again);
+    wait_until_settled(&nodes.each_ref());
+    application.wait_for_more();
+    application.finds_all_that_was_confirmed();
+}
+
+#[test]
+fn slots_are_on_the_disk_of_their_new_owner_before_the_old_one_lets_go() {
+    let start = || on_faulty_disk(durable(member(OURS))).option("--appendfsync", "no");
+    let mut nodes = [start().node(), start().node()];
+    join(&nodes, &[]);
+    let [source, target] = &mut nodes;
+    // In slot 3300.
+    run_all(&mut source.connect(), &["RPUSH {b}list 1", "DEBUG SLOTMIGRATION PREVENT-PAUSE 1"]);
+    let empty = number(target, "aof_current_size");
+    begin_move(source, target, 3000, 4000);
+    eventually("keys arrive", || (number(target, "aof_current_size") > empty).then_some(()));
+    assert_eq!(rewrite(&mut target.connect()), "ok");
+    run_all(&mut source.connect(), &["RPUSH {b}list 2"]);
+    let moved = digest(source);
+    run_all(&mut source.connect(), &["DEBUG SLOTMIGRATION PREVENT-PAUSE 0"]);
+    assert_eq!(outcome(source).0, "success");
+    cut_power(target);
+    assert_eq!(digest(&durable(Start::redis()).in_directory_of(target).node()), moved);
+    target.start_again();
+    assert_eq!(digest(target), moved);
+}
+
+/// It also took the slots of the keys that it was about to delete.
+#[test]
+fn a_replica_that_was_reset_stays_empty() {
+    let mut nodes = [0; 2].map(|_| durable(member(OURS)).node());
+    join(&nodes, &[0]);
+    transcript(&mut nodes[0].connect(), "> SET key value\n+OK\n> WAITAOF 1 1 0\n[:1, :1]");
+    run_all(&mut nodes[1].connect(), &["CLUSTER RESET"]);
+    eventually("it is empty", || (digest(&nodes[1]) == EMPTY_DIGEST).then_some(()));
+    // The second is a write, which is answered when all before it is stored.
+    run_all(&mut nodes[1].connect(), &["CLUSTER ADDSLOTSRANGE 0 16383", "FUNCTION FLUSH"]);
+    assert_survives_a_kill(&mut nodes[1]);
+}
+
+#[test]
+fn under_a_sentinel_both_nodes_keep_what_was_written_before_and_after_a_failover() {
+    let [mut old, mut new] = [0; 2].map(|_| durable(OURS.start()).configuration("").node());
+    follow(&new, &old);
+    transcript(&mut old.connect(), "> SET before 1\n+OK\n> WAITAOF 1 1 0\n[:1, :1]");
+    let watcher = sentinel::watch(OURS, old.port(), &Settings::with_quorum(1));
+    sentinel::wait_until_met(&[&watcher], 1);
+    kill(&mut old);
+    sentinel::wait_for_switch(&[&watcher], old.port());
+    old.start_again();
+    sentinel::wait_until_follows(&old, new.port());
+    transcript(&mut new.connect(), "> SET after 1\n+OK\n> WAITAOF 1 1 0\n[:1, :1]");
+    drop(watcher);
+    for node in [&mut old, &mut new] {
+        assert_survives_a_kill(node);
+        assert_eq!(node.connect().run("EXISTS before after").integer(), 2);
+    }
+}
+
+#[test]
+fn what_a_proxy_has_confirmed_outlasts_a_power_cut() {
+    let start = || on_faulty_disk(durable(OURS.start())).option("--appendfsync", "always");
+    let mut nodes = [start().node(), start().node()];
+    let proxy = before_servers(&nodes.each_ref(), &[]);
+    let pairs: String = (0..50).map(|number| format!(" key:{number} value")).collect();
+    run_all(&mut proxy.connect(), &[&format!("MSET{pairs}")]);
+    nodes.iter_mut().for_each(cut_power);
+    nodes.iter_mut().for_each(Node::start_again);
+    assert_eq!(nodes.iter().map(|node| node.connect().run("DBSIZE").integer()).sum::<i64>(), 50);
+}

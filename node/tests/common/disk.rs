@@ -1,0 +1,63 @@
+//! A disk under a node's increments that fails, hangs, and loses its power (`disk.c`).
+
+use std::fs::{self, File};
+use std::process::Command;
+use std::sync::OnceLock;
+
+use super::append_only::{files, folder, kill};
+use super::{Node, Random, Start};
+
+#[derive(Clone, Copy, Debug)]
+pub enum Fault {
+    WriteFails,
+    SyncFails,
+    SyncHangs,
+}
+
+impl Fault {
+    pub fn begin(self, node: &Node) {
+        File::create(node.directory().join(format!("{self:?}"))).unwrap();
+    }
+
+    pub fn end(self, node: &Node) {
+        fs::remove_file(node.directory().join(format!("{self:?}"))).unwrap();
+    }
+}
+
+pub fn on_faulty_disk(start: Start) -> Start {
+    static PRELOAD: OnceLock<String> = OnceLock::new();
+    let preload = PRELOAD.get_or_init(|| {
+        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/common/disk.c");
+        let library = concat!(env!("CARGO_TARGET_TMPDIR"), "/disk.so");
+        // Another run of the tests may be using it.
+        let new = format!("{library}.{}", std::process::id());
+        let built = Command::new("cc").args(["-shared", "-fPIC", source, "-o", &new]).status();
+        assert!(built.expect("run cc").success());
+        fs::rename(new, library).unwrap();
+        format!("LD_PRELOAD={library}")
+    });
+    start.in_memory().through(&["env", preload])
+}
+
+/// Ends the node, and with it all that was not synced.
+pub fn cut_power(node: &mut Node) {
+    kill(node);
+    lose_unsynced(node, None);
+}
+
+/// Of what a killed node had not synced nothing stays, or with `random` all up to some byte. Returns the bytes that are lost.
+pub fn lose_unsynced(node: &Node, mut random: Option<&mut Random>) -> usize {
+    let notes = fs::read_to_string(node.directory().join("synced")).unwrap_or_default();
+    let mut lost = 0;
+    for path in &files(&folder(node))[1..] {
+        let name = path.file_name().unwrap().to_str().unwrap();
+        let synced =
+            notes.lines().rev().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
+        let (synced, length) = (synced.unwrap_or(0), fs::metadata(path).unwrap().len() as usize);
+        let more = random.as_mut().filter(|_| lost == 0).map(|it| it.below(length - synced + 1));
+        let kept = synced + more.unwrap_or(0);
+        File::options().write(true).open(path).unwrap().set_len(kept as u64).unwrap();
+        lost += length - kept;
+    }
+    lost
+}
