@@ -1,6 +1,9 @@
 //! Scripts and functions: random ones get the same replies, errors among them, and leave the same data, as with Redis.
 
+use crate::common::Start;
 use crate::common::differential::compare;
+use crate::common::node::free_port;
+use crate::common::replication::follow_port;
 use crate::common::script_commands::{computations, functions, scripts};
 
 #[test]
@@ -26,4 +29,22 @@ fn functions_answer_as_redis_on_four_shards() {
 #[test]
 fn computations_of_scripts_come_to_what_they_do_in_redis() {
     compare("computations", 1, 2, 1500, computations);
+}
+
+#[test]
+fn what_a_replica_refuses_of_scripts_is_refused_as_by_redis() {
+    let [ours, theirs] = [Start::ringfort(2), Start::redis()].map(|start| {
+        let node = start.node();
+        let (mut client, mut other) = (node.connect(), node.connect());
+        let library = "#!lua name=\"quoted\"\nredis.register_function('writes', function() end)";
+        let mut replies = vec![client.call(&["FUNCTION", "LOAD", library])];
+        replies.extend(["MULTI", "FCALL writes 0"].map(|line| client.run(line)));
+        follow_port(&node, free_port());
+        replies.push(client.run("EXEC"));
+        assert!(client.run("EVAL \"return redis.call('SET', 'key', 1)\" 0").is_error());
+        other.run("CONFIG SET replica-serve-stale-data no");
+        replies.push(client.run("EVAL \"return 1\" 0"));
+        (replies, node.info("cmdstat_set"))
+    });
+    assert_eq!(ours, theirs);
 }

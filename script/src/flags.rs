@@ -1,5 +1,7 @@
 //! Flags of scripts and functions (`no-writes`, `allow-oom` …), and the parser of a script's shebang line (`#!lua flags=…`).
 
+use ringfort_core::resp::request::split_words;
+
 /// The flags that a script declares in its first line, and a function with `redis.register_function`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FunctionFlags(u8);
@@ -50,8 +52,7 @@ pub fn read_script(source: &[u8]) -> Result<Script<'_>, String> {
         return Ok(Script { flags: None, code: source });
     }
     let end = memchr::memchr(b'\n', source).ok_or("Invalid script shebang")?;
-    let line = String::from_utf8_lossy(&source[..end]).into_owned();
-    let mut words = line.split_ascii_whitespace();
+    let mut words = words_of(&source[..end]).ok_or("Invalid engine in script shebang")?;
     let engine = words.next().unwrap_or_default();
     if engine != "#!lua" {
         return Err(format!("Unexpected engine in script shebang: {engine}"));
@@ -69,15 +70,19 @@ pub fn read_script(source: &[u8]) -> Result<Script<'_>, String> {
     Ok(Script { flags: Some(flags), code: &source[end..] })
 }
 
-/// The same of a library of functions: its name, and its code.
+/// Of a first line, where they may stand in quotes. `None`: a quote is not closed.
+fn words_of(line: &[u8]) -> Option<impl Iterator<Item = String>> {
+    Some(split_words(line)?.into_iter().map(|word| String::from_utf8_lossy(&word).into_owned()))
+}
+
+/// [`read_script`] for a library of functions: its name, and its code.
 pub fn read_library(source: &[u8]) -> Result<(String, &[u8]), String> {
     if !source.starts_with(b"#!") {
         return Err("Missing library metadata".to_owned());
     }
     let end = memchr::memchr(b'\n', source).ok_or("Invalid library metadata")?;
-    let line = String::from_utf8_lossy(&source[2..end]).into_owned();
-    let mut words = line.split_ascii_whitespace();
-    let engine = words.next().unwrap_or_default().to_owned();
+    let mut words = words_of(&source[2..end]).ok_or("Invalid library metadata")?;
+    let engine = words.next().unwrap_or_default();
     let mut name = None;
     for word in words {
         let is_name = word.get(..5).is_some_and(|start| start.eq_ignore_ascii_case("name="));

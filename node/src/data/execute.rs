@@ -59,7 +59,7 @@ impl Core {
         }
     }
 
-    /// Runs a command and appends its reply to `out`, unless it would block: then it has done nothing, and is not counted.
+    /// Runs a command and appends its reply to `out`, unless it would block: then it has no reply, and is not counted.
     #[inline]
     pub fn attempt(&mut self, admitted: &Admitted, out: &mut Vec<u8>) -> Option<Wait> {
         let Admitted { command, handler, context, first, .. } = admitted;

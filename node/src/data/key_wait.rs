@@ -131,6 +131,9 @@ pub fn start(
         return Flow::Next;
     };
     let parked = core.park_client(&admitted, wait_for);
+    // XREADGROUP may have made its consumer.
+    let events = std::mem::take(&mut core.shard.events.list);
+    core.publish_events(events);
     core.end_unit();
     connection.blocked_on = Some(parked.ended_call);
     core.start_task(index, connection, move |client| wait(client, parked))

@@ -53,6 +53,7 @@ impl Reconfigure for Core {
         // The process has one set of these.
         if self.server.id == 0 {
             self.shared.replication.counters.reset();
+            self.shared.scripts.reset_statistics();
         }
     }
 

@@ -1,7 +1,6 @@
 //! XREAD, XREADGROUP.
 //!
-//! A command with BLOCK that finds nothing waits, and has changed nothing. Without it, XREADGROUP creates its consumer
-//! even then.
+//! A command with BLOCK that finds nothing waits. XREADGROUP creates its consumer even then, and notes that it was seen.
 
 use super::effects::{self, Claim};
 use super::read_options::{self, Options, Wanted};
@@ -61,19 +60,21 @@ pub fn xreadgroup(cx: &mut Cx, args: &Args) -> CommandResult {
         has_any = has_any || is_served(log, found, wanted);
         streams.push((key, wanted));
     }
-    if !has_any && options.block.is_some() {
+    let reader = Reader { group, consumer, count: options.count, no_ack: options.no_ack };
+    if !has_any {
+        for (key, wanted) in streams {
+            reader.read(cx, &key, wanted)?;
+        }
         return nothing(cx, &options);
     }
-    let reader = Reader { group, consumer, count: options.count, no_ack: options.no_ack };
     let deferred = cx.reply.deferred();
     let mut served = 0;
     for (key, wanted) in streams {
         served += usize::from(reader.read(cx, &key, wanted)?);
     }
-    match served {
-        0 => cx.reply.null_array(),
-        _ if cx.reply.is_resp3() => cx.reply.finish_map(deferred, served),
-        _ => cx.reply.finish_array(deferred, served),
+    match cx.reply.is_resp3() {
+        true => cx.reply.finish_map(deferred, served),
+        false => cx.reply.finish_array(deferred, served),
     }
     Ok(())
 }

@@ -348,10 +348,12 @@ fn the_last_ids_are_those_of_when_the_wait_begins() {
 }
 
 #[test]
-fn a_reader_that_waits_changes_nothing() {
+fn a_reader_that_finds_nothing_becomes_a_consumer() {
     let mut test = with_entries(1);
     test.run("XGROUP CREATE s g $");
-    test.check_effects("XREADGROUP GROUP g a BLOCK 5 STREAMS s >", &[]);
-    test.check(&[("XINFO CONSUMERS s g", "[]")]);
+    test.check_effects(
+        "XREADGROUP GROUP g b BLOCK 5 STREAMS s >",
+        &["XGROUP CREATECONSUMER s g b"],
+    );
     test.check_effects("XREADGROUP GROUP g a STREAMS s >", &["XGROUP CREATECONSUMER s g a"]);
 }

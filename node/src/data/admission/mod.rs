@@ -136,7 +136,10 @@ impl Core {
         let queued = connection.session.transaction.iter().flat_map(|it| &it.queued);
         let queued = queued.filter(|_| is_exec).map(OwnedCommand::get);
         let busy = self.busy_with_script(command).filter(|_| !caller.is_primary);
-        let refused = || self.check_restrictions(caller, spec, queued.clone().map(|it| it.spec));
+        let refused = || {
+            self.check_restrictions(caller, spec, queued.clone().map(|it| it.spec))?;
+            self.check_restrictions_of_scripts(queued.clone(), caller)
+        };
         let error = busy.or_else(|| refused().err())?;
         if error == Error::LOADING
             && self.server.pause.holds(spec, connection, self.server.now.mono_ms())

@@ -5,7 +5,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::command::{Flags, Handler, SessionCommand, Spec};
+use ringfort_core::command::{Command, Flags, Handler, SessionCommand, Spec};
 use ringfort_core::error::Error;
 use ringfort_core::keys::Caller;
 use ringfort_script::FunctionFlags;
@@ -70,6 +70,19 @@ impl Core {
             all().try_for_each(|spec| self.check_loading(spec))?;
         }
         Ok(())
+    }
+
+    /// The same for the scripts among the commands of a transaction, which runs as a whole or not at all.
+    pub fn check_restrictions_of_scripts<'c>(
+        &self,
+        commands: impl Iterator<Item = Command<'c>>,
+        caller: Caller,
+    ) -> Result<(), Error> {
+        if self.shared.replication.restrictions.load(Relaxed) == 0 {
+            return Ok(());
+        }
+        let mut declared = commands.filter_map(|command| self.declared_flags(&command));
+        declared.try_for_each(|flags| self.check_restrictions_of_script(flags, caller))
     }
 
     /// Why a script may not run now, if it says what it does.

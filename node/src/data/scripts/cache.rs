@@ -84,6 +84,10 @@ impl Cache {
         Figures { scripts: known.sources.len(), text_bytes, evicted: known.evicted }
     }
 
+    pub fn reset_statistics(&self) {
+        lock(&self.known).evicted = 0;
+    }
+
     /// Marks a script as the most recently used.
     pub fn use_again(&self, source: &Source) {
         if source.used.load(Relaxed) != KEPT {

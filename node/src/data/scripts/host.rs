@@ -190,6 +190,9 @@ impl Host for Turn<'_> {
         let (command, permit) = match self.admit(args) {
             Ok(admitted) => admitted,
             Err(error) => {
+                if let Some(spec) = command::lookup::find(Audience::OfData, args) {
+                    self.core.server.command_stats.rejected(spec);
+                }
                 self.core.server.command_stats.error(error.0.as_bytes());
                 Reply::new(reply, protocol).error(&error);
                 return Called::Done;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::args::{Args, OwnedArgs};
-use ringfort_core::command::{Command, Flags, ScriptCommand};
+use ringfort_core::command::{Command, Flags, Handler, ScriptCommand};
 use ringfort_core::effect::Effects;
 use ringfort_core::error::Error;
 use ringfort_core::number;
@@ -73,6 +73,21 @@ fn split<'a>(which: ScriptCommand, args: &Args<'a>) -> Result<(Args<'a>, Args<'a
 }
 
 impl Core {
+    /// The flags of the script or function that a command would run, if it has some.
+    pub fn declared_flags(&self, command: &Command) -> Option<FunctionFlags> {
+        let Handler::Script(which) = command.spec.handler else { return None };
+        let name = &command.args[1];
+        match which {
+            ScriptCommand::Eval => ringfort_script::read_script(name).ok()?.flags,
+            ScriptCommand::Evalsha => self.shared.scripts.get(&read_digest(name)?)?.flags,
+            ScriptCommand::Fcall => {
+                let all = self.shared.functions.current();
+                let mut functions = all.libraries.values().flat_map(|library| &library.functions);
+                Some(functions.find(|it| it.name.as_bytes().eq_ignore_ascii_case(name))?.flags)
+            }
+        }
+    }
+
     /// Finds the script or function, compiles it if necessary, and prepares its call.
     pub fn begin_script(&mut self, request: &Request) -> Result<Run, Error> {
         let Request { which, command, context, blocks } = request;
@@ -185,7 +200,11 @@ impl Core {
     ) -> Result<bool, Error> {
         let is_held = self.settings.maxmemory > 0 && !context.caller.is_primary;
         let out_of_memory = is_held && self.make_room().is_err();
-        let Some(flags) = flags else { return Ok(out_of_memory) };
+        let Some(flags) = flags else {
+            // Whether it writes shows when it does.
+            self.check_restrictions_of_script(FunctionFlags::NO_WRITES, context.caller)?;
+            return Ok(out_of_memory);
+        };
         if self.cluster.is_some() && flags.has(FunctionFlags::NO_CLUSTER) {
             return Err(Error::new("ERR Can not run script on cluster, 'no-cluster' flag is set."));
         }
