@@ -3,19 +3,33 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
+use std::process::Command;
 
 use crate::common::{Start, eventually};
 
 /// A node that may lock so much memory, together with the others of its user.
 fn with_locked_memory(shards: usize, bytes: u64) -> Start {
-    let limit = format!("--memlock={bytes}:{bytes}");
-    let start = Start::ringfort(shards).through(&["prlimit", &limit]);
+    Start::ringfort(shards).through(&locking(bytes).split(' ').collect::<Vec<_>>())
+}
+
+/// Runs the command behind it with that limit.
+fn locking(bytes: u64) -> String {
     // No limit holds for the privileged.
     let is_root = fs::metadata("/proc/self").unwrap().uid() == 0;
-    match is_root {
-        true => start.through(&["setpriv", "--bounding-set=-ipc_lock", "--inh-caps=-ipc_lock"]),
-        false => start,
-    }
+    let ordinary =
+        if is_root { " setpriv --bounding-set=-ipc_lock --inh-caps=-ipc_lock" } else { "" };
+    format!("prlimit --memlock={bytes}:{bytes}{ordinary}")
+}
+
+/// The kernel's version does not tell: 6.14 began to count them, and a 7.3 did not. So it is asked for a ring of 3 MiB.
+fn rings_count_as_locked() -> bool {
+    let setup = libc::SYS_io_uring_setup;
+    let ask = format!(r#"$p = "\0" x 120; print syscall({setup}, 32768, $p) < 0 ? 0 + $! : 0"#);
+    let asked =
+        Command::new("env").args(locking(1 << 20).split(' ')).args(["perl", "-e", &ask]).output();
+    let errno: i32 = String::from_utf8(asked.unwrap().stdout).unwrap().parse().expect("an answer");
+    assert!([0, libc::ENOMEM].contains(&errno), "errno {errno}");
+    errno != 0
 }
 
 /// Sixteen shards did not start for an ordinary user, nor did his second node with eight: the executor of files registered a
@@ -33,11 +47,8 @@ fn several_nodes_of_sixteen_shards_start_with_the_usual_locked_memory() {
 /// It said that it was ready, and stopped.
 #[test]
 fn a_node_without_memory_for_its_rings_does_not_start_and_says_why() {
-    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
-    let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(|n| n.parse::<u32>());
-    let version = (numbers.next().unwrap().unwrap(), numbers.next().unwrap().unwrap());
-    if version < (6, 14) {
-        // Rings do not count there.
+    if !rings_count_as_locked() {
+        eprintln!("not run: this kernel does not count rings as locked memory");
         return;
     }
     let (status, log) = with_locked_memory(16, 1 << 20).refused();
