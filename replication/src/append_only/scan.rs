@@ -158,6 +158,11 @@ impl Scanner {
                     self.state = State::Annotation(Vec::new());
                 }
                 State::Between if rest[0] == b'*' => {
+                    if let Some(command) = whole_command(rest) {
+                        at += command;
+                        self.command_ended(at);
+                        continue;
+                    }
                     self.begin = self.offset + at as u64;
                     self.state = State::Header(b'*');
                 }
@@ -255,7 +260,6 @@ impl Scanner {
             return true;
         }
         self.state = State::Between;
-        self.seen = self.offset + at as u64;
         if let Some(name) = self.only.take() {
             if name.eq_ignore_ascii_case(b"multi\r\n") {
                 if self.in_transaction {
@@ -266,11 +270,28 @@ impl Scanner {
                 self.in_transaction = false;
             }
         }
-        if !self.in_transaction {
-            self.whole = self.offset + at as u64;
-        }
+        self.command_ended(at);
         true
     }
+
+    fn command_ended(&mut self, at: usize) {
+        self.seen = self.offset + at as u64;
+        if !self.in_transaction {
+            self.whole = self.seen;
+        }
+    }
+}
+
+/// The usual case in one step: the length of a command with arguments that `bytes` have whole, and without a fault.
+#[inline]
+fn whole_command(bytes: &[u8]) -> Option<usize> {
+    let (arguments, mut at) = header(b'*', bytes).filter(|(arguments, _)| *arguments > 1)?;
+    for _ in 0..arguments {
+        let (length, line) = header(b'$', &bytes[at..])?;
+        at += line + length + 2;
+        bytes.get(at - 2..at).filter(|end| *end == b"\r\n")?;
+    }
+    Some(at)
 }
 
 /// Whether `bytes`, the end of a file from what is no whole command on, are damage with commands behind it, and not what a crash left.
@@ -308,20 +329,23 @@ fn claimed_bytes(bytes: &[u8]) -> u64 {
 }
 
 /// The number in the line that `bytes` begin with, behind `sign`, and the bytes of that line. `None`: there is no such line.
-#[inline]
+#[inline(always)]
 pub(super) fn header(sign: u8, bytes: &[u8]) -> Option<(usize, usize)> {
     /// No sum of such numbers overflows.
     const DIGITS_MAX: usize = 12;
-    let digits = bytes.strip_prefix(&[sign])?;
-    let mut number = 0;
-    for (at, byte) in digits.iter().enumerate() {
-        match byte {
-            b'0'..=b'9' if at < DIGITS_MAX => number = number * 10 + usize::from(byte - b'0'),
-            b'\r' if at > 0 && digits.get(at + 1) == Some(&b'\n') => return Some((number, at + 3)),
-            _ => break,
+    let (_, digits) = bytes.split_first().filter(|(first, _)| **first == sign)?;
+    let value = |digit: u8| usize::from(digit - b'0');
+    match *digits {
+        [ones @ b'0'..=b'9', b'\r', b'\n', ..] => Some((value(ones), 4)),
+        [tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..] => {
+            Some((10 * value(tens) + value(ones), 5))
+        }
+        _ => {
+            let end = digits.iter().take(DIGITS_MAX).take_while(|it| it.is_ascii_digit()).count();
+            let number = parse_integer(&digits[..end])?;
+            digits[end..].starts_with(b"\r\n").then_some((number as usize, end + 3))
         }
     }
-    None
 }
 
 #[cfg(test)]
@@ -419,6 +443,8 @@ mod tests {
             "*1\r\n$01\r\n",
             "*1\r\n$4\r\nPING\0\0\0\0",
             "*1\r\n$4\r\nPING\r\0",
+            "*2\r\n$3\r\nDEL\r\n$01\r\nk\r\n",
+            "*2\r\n$3\r\nDEL\r\n$1\r\nk\r\0",
         ] {
             let bytes = [SET, wrong.as_bytes()].concat();
             for piece_bytes in [1, 7, 1000] {
