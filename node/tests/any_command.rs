@@ -22,6 +22,7 @@ const NOT_TRIED: &[&str] = &[
     "auth",
     "hello",
     "wait",
+    "waitaof",
     "client|kill",
     "client|pause",
     "client|reply",

@@ -208,8 +208,7 @@ fn what_guards_data_and_does_not_work_yet_stops_the_start() {
         return;
     }
     let port = free_port().to_string();
-    let lines: [&[&str]; 5] = [
-        &["--appendonly", "yes"],
+    let lines: [&[&str]; 4] = [
         &["--aclfile", "/tmp/nosuch.acl"],
         &["--user", "someone on nopass ~* +@all"],
         &["--rename-command", "FLUSHALL", "\"\""],

@@ -659,7 +659,8 @@ mod tests {
                 assert!(config.process.daemonize && config.access.protected_mode);
                 assert_eq!(config.network.port, 6379);
                 assert_eq!(config.process.pidfile.as_bytes(), b"/run/redis/redis-server.pid");
-                assert!(loaded.unused.contains(&"appendfsync"));
+                assert!(loaded.unused.contains(&"aof-rewrite-incremental-fsync"));
+                assert!(!loaded.unused.contains(&"appendfsync"));
             }
             // Debian lets only root and redis read it; everybody else may at least not be told worse.
             Err(error) => {

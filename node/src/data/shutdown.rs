@@ -82,11 +82,7 @@ impl Core {
         how.now |= lock(&self.shared.shutdown).stage == Stage::Waiting;
         let handle = self.server.handle();
         self.server.spawn(async move {
-            if !shut_down(&handle, how).await {
-                crate::warning!(
-                    "Errors trying to shut down the server. Check the logs for more information."
-                );
-            }
+            shut_down(&handle, how).await;
         });
     }
 }
@@ -103,6 +99,11 @@ async fn shut_down(core: &CoreHandle, how: ShutdownOn) -> bool {
     }
     if carry_out(core, how).await {
         return true;
+    }
+    if lock(&core.borrow().shared.shutdown).stage != Stage::Aborted {
+        crate::warning!(
+            "Errors trying to shut down the server. Check the logs for more information."
+        );
     }
     on_all_cores(core, |core| pause::end(core, PauseBy::Shutdown)).await;
     let mut core = core.borrow_mut();

@@ -251,9 +251,8 @@ impl Appender {
         self.fails(Step::Sync)
     }
 
-    /// The files that come before the open one are in the manifest, and have so many bytes.
-    pub(super) fn note_base(&self, closed_bytes: u64) {
-        self.figures.closed_bytes.store(closed_bytes, Relaxed);
+    /// The manifest names its files.
+    pub(super) fn note_base(&self) {
         self.has_base.store(true, Release);
         self.wake_waiting();
     }
@@ -401,7 +400,7 @@ impl Appender {
         if self.figures.failed_syncs.load(Relaxed) == failed_syncs && self.fails(Step::Sync) {
             self.note(Step::Sync, &Ok(()));
         }
-        self.note_base(bytes);
+        self.figures.closed_bytes.store(bytes, Relaxed);
     }
 
     /// Syncs all that is written.

@@ -333,7 +333,10 @@ async fn go_on(
     let opened = core.borrow().open_append_only(output, replication.append_only.generation());
     claimed.on_all_cores(core, Core::log_own_writes).await;
     claimed.release(core);
-    opened.map(|appender| appender.note_base(bytes - open_bytes)).map_err(unwritable)
+    let appender = opened.map_err(unwritable)?;
+    appender.figures.closed_bytes.store(bytes - open_bytes, Relaxed);
+    appender.note_base();
+    Ok(())
 }
 
 fn unwritable(error: String) -> String {

@@ -125,6 +125,7 @@ impl Rewrite {
             Ok(bytes) => {
                 (report.base_bytes, report.failures_in_a_row, report.rests_until_ms) =
                     (*bytes, 0, 0);
+                self.appender.inspect(|appender| appender.note_base());
                 crate::notice!("Background AOF rewrite finished successfully");
             }
             Err(_) if was_given_up => crate::notice!("Background AOF rewrite was given up"),
