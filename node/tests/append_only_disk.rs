@@ -14,7 +14,7 @@ use crate::common::client::words;
 use crate::common::disk::{Fault, cut_power, on_faulty_disk};
 use crate::common::node::TemporaryDirectory;
 use crate::common::replication::{Server, assert_same_data, config_set, digest, follow, number};
-use crate::common::{Client, Node, Reply, eventually, transcript};
+use crate::common::{Client, Node, Reply, Start, eventually, transcript};
 
 fn faulty(appendfsync: &str) -> Node {
     on_faulty_disk(appending(appendfsync)).node()
@@ -187,21 +187,40 @@ fn a_rewrite_replaces_a_file_that_may_not_grow() {
     assert_survives_a_kill(&mut node);
 }
 
-#[test]
-fn on_a_full_disk_every_write_is_either_kept_or_refused() {
-    let place = TemporaryDirectory::new();
+const DISK_BYTES: usize = 16 << 20;
+
+/// A node with a small file system of its own at `place`, and a name for a file on that.
+fn on_small_disk(start: Start, place: &TemporaryDirectory) -> Option<(Node, PathBuf)> {
     let place = place.path().to_str().unwrap();
     let is_root = fs::metadata("/proc/self").unwrap().uid() == 0;
-    let mount = format!("mount -t tmpfs -o size=16m none '{place}' && exec \"$0\" \"$@\"");
+    let mount = format!("mount -t tmpfs -o size={DISK_BYTES} none '{place}' && exec \"$0\" \"$@\"");
     let apart = ["unshare", if is_root { "-m" } else { "-rm" }, "sh", "-c", &mount];
     if !Command::new(apart[0]).args(&apart[1..]).arg("true").status().is_ok_and(|it| it.success()) {
         eprintln!("not run: this system allows no namespace of mounts");
-        return;
+        return None;
     }
+    let node = start.option("--rdbcompression", "no").option("--dir", place).through(&apart).node();
+    let ballast = PathBuf::from(format!("/proc/{}/cwd/ballast", node.pid()));
+    Some((node, ballast))
+}
+
+/// A write that was cut short counted as whole. If it was the last, nothing failed, and a damaged file replaced the good one.
+#[test]
+fn a_snapshot_whose_last_bytes_do_not_fit_fails() {
+    let place = TemporaryDirectory::new();
+    let Some((node, ballast)) = on_small_disk(Start::ringfort(1), &place) else { return };
+    let mut client = node.connect();
+    client.call(&["SET", "key", &"x".repeat(1000 << 10)]);
+    fs::write(ballast, vec![0; DISK_BYTES - (896 << 10)]).unwrap();
+    assert_eq!(client.run("SAVE").error(), "ERR No space left on device");
+    assert_eq!(rewrite(&mut client), "err");
+}
+
+#[test]
+fn on_a_full_disk_every_write_is_either_kept_or_refused() {
+    let place = TemporaryDirectory::new();
     for appendfsync in ["everysec", "always"] {
-        let start = appending(appendfsync).option("--rdbcompression", "no");
-        let node = start.option("--dir", place).through(&apart).node();
-        let ballast = PathBuf::from(format!("/proc/{}/cwd/ballast", node.pid()));
+        let Some((node, ballast)) = on_small_disk(appending(appendfsync), &place) else { return };
         fs::write(&ballast, vec![0; 10 << 20]).unwrap();
         let (mut client, value) = (node.connect(), "x".repeat(10_000));
         let replies =
