@@ -1,6 +1,9 @@
 //! What a released version has written is read by all later ones: files under `released`, in folders named by the commit that
 //! wrote them. (Those of clusters and sentinels are with their parsers.)
 
+use std::process::Command;
+
+use crate::common::append_only::appending;
 use crate::common::proxy::before_groups;
 use crate::common::{Reply, Start, eventually};
 
@@ -48,6 +51,20 @@ fn data_is_whole_in_every_version_of_rdb() {
         let times = client.run("HEXPIRETIME hash FIELDS 2 field other");
         assert_eq!(times, Reply::Array(vec![Reply::Integer(expires), Reply::Integer(-1)]));
     }
+}
+
+#[test]
+fn append_only_files_have_their_data_and_their_place_in_the_stream() {
+    let before = Start::ringfort(1).node();
+    let files = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/d7f0f39/appendonlydir");
+    let copied = Command::new("cp").args(["-r", files]).arg(before.directory()).status();
+    assert!(copied.unwrap().success());
+    let node = appending("no").in_directory_of(&before).node();
+    let mut client = node.connect();
+    assert_eq!(client.run("LRANGE list 0 -1").texts(), ["a", "b"]);
+    client.run("SELECT 3");
+    assert_eq!(client.run("PEXPIRETIME later").integer(), 32_503_680_000_000);
+    assert_ne!(node.info("master_replid2"), "0".repeat(40));
 }
 
 /// Nodes behind proxies keep the table of slots.
