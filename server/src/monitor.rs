@@ -1,7 +1,8 @@
 //! MONITOR: every command as a line, to the clients that asked for it.
 //!
-//! The core that runs a command writes the line, so a monitor sees each client's commands in their order; lines of one round
-//! leave together. A transaction is told between what all cores told before and what they tell afterwards
+//! The core that runs a command writes the line while it has the keys, into a queue that all cores share. So a monitor sees the
+//! commands of each client, and those on each key, in their order; lines of one round leave together.
+//! A transaction is told between what all cores told before and what they tell afterwards
 //! ([`feed_alone`]).
 
 use std::io::Write;
@@ -10,6 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_core::command::{Command, Flags, Handler, SessionCommand};
 
 use crate::connection::Connection;
+use crate::lock;
 use crate::message::BACKLOG_MESSAGES_MAX;
 use crate::role::Role;
 use crate::server::Server;
@@ -18,19 +20,19 @@ use crate::tasks::Handle;
 /// Lines kept for a core that does not take them, in bytes; its monitors are closed when there are more.
 const LINES_BYTES_MAX: usize = 64 << 20;
 
-/// A core's monitors, and the lines for those of all cores.
+/// A core's monitors, and for which cores it has written lines.
 #[derive(Debug, Default)]
 pub struct Monitors {
     /// Places of this core's connections in MONITOR.
     connections: Vec<u32>,
-    /// Lines to be sent, per core.
-    lines: Vec<Vec<u8>>,
+    /// Per core: it has not been told of the last lines.
+    untold: Vec<bool>,
     has_lines: bool,
 }
 
 impl Monitors {
     pub fn new(cores: usize) -> Self {
-        Monitors { lines: vec![Vec::new(); cores], ..Monitors::default() }
+        Monitors { untold: vec![false; cores], ..Monitors::default() }
     }
 
     #[inline]
@@ -79,7 +81,8 @@ impl<R: Role> Server<R> {
         }
         for to in 0..self.cores {
             if self.shared.cores[to].monitors.load(Relaxed) > 0 {
-                self.monitors.lines[to].extend_from_slice(lines);
+                lock(&self.shared.monitor_lines[to]).extend_from_slice(lines);
+                self.monitors.untold[to] = true;
                 self.monitors.has_lines = true;
             }
         }
@@ -104,24 +107,29 @@ pub(crate) fn send_lines<R: Role>(role: &mut R) {
         let server = role.server_mut();
         if to == id || server.mailbox.overflow_len(to) <= BACKLOG_MESSAGES_MAX {
             send_lines_to(role, to);
-        } else if server.monitors.lines[to].len() > LINES_BYTES_MAX {
-            server.monitors.lines[to] = Vec::new();
+        } else if lock(&server.shared.monitor_lines[to]).len() > LINES_BYTES_MAX {
+            *lock(&server.shared.monitor_lines[to]) = Vec::new();
+            server.monitors.untold[to] = false;
             role.post(to, close_monitors);
         } else {
-            server.monitors.has_lines |= !server.monitors.lines[to].is_empty();
+            server.monitors.has_lines |= server.monitors.untold[to];
         }
     }
 }
 
 fn send_lines_to<R: Role>(role: &mut R, to: usize) {
-    let lines = std::mem::take(&mut role.server_mut().monitors.lines[to]);
+    if std::mem::take(&mut role.server_mut().monitors.untold[to]) {
+        role.post(to, deliver_lines);
+    }
+}
+
+fn deliver_lines<R: Role>(role: &mut R) {
+    let server = role.server_mut();
+    let lines = std::mem::take(&mut *lock(&server.shared.monitor_lines[server.id]));
     if !lines.is_empty() {
-        role.post(to, move |role| {
-            let server = role.server_mut();
-            for index in server.monitors.connections.clone() {
-                server.deliver(index, &lines);
-            }
-        });
+        for index in server.monitors.connections.clone() {
+            server.deliver(index, &lines);
+        }
     }
 }
 
@@ -136,9 +144,7 @@ fn close_monitors<R: Role>(role: &mut R) {
 /// The connection is a monitor from now on.
 pub(crate) fn begin<R: Role>(role: &mut R, connection: &mut Connection<R>) {
     // Lines of this round are of commands before this one.
-    if role.server().monitors.has_lines() {
-        send_lines(role);
-    }
+    deliver_lines(role);
     connection.session.monitor = true;
     let server = role.server_mut();
     server.monitors.connections.push(connection.token.0 as u32);

@@ -33,6 +33,8 @@ pub struct Shared {
     pub clients: AtomicUsize,
     /// Clients in MONITOR, on all cores.
     pub monitors: AtomicUsize,
+    /// Per core, the lines that its monitors have not been given yet.
+    pub(crate) monitor_lines: Vec<Mutex<Vec<u8>>>,
     /// No new connections; the cores are going down.
     pub shutting_down: AtomicBool,
     /// See [`Shared::keep_while_serving`].
@@ -53,6 +55,7 @@ impl Shared {
             next_slow_entry: AtomicU64::new(0),
             clients: AtomicUsize::new(0),
             monitors: AtomicUsize::new(0),
+            monitor_lines: (0..cores).map(|_| Mutex::default()).collect(),
             shutting_down: AtomicBool::new(false),
             kept: Mutex::new(None),
             run_id,
