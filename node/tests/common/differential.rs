@@ -12,7 +12,7 @@ use super::client::{Client, show};
 use super::node::{Node, Start};
 use super::random::Random;
 use super::reply::Reply;
-use super::stream_commands::without_times;
+use super::stream_commands::{without_counts, without_times};
 use super::words::{Word, words};
 
 /// A command on one of the connections.
@@ -221,7 +221,9 @@ fn same(words: &[Word], expected: &Reply, got: &Reply) -> bool {
             let soon = expected.saturating_mul(unit) < now_ms + 366 * 86_400_000;
             if soon { near(*expected, *got) } else { expected == got }
         }
-        (b"XINFO" | b"XPENDING", ..) => without_times(expected) == without_times(got),
+        (b"XINFO" | b"XPENDING", ..) => {
+            without_counts(&without_times(expected)) == without_counts(&without_times(got))
+        }
         _ => expected == got,
     }
 }

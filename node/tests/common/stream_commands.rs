@@ -317,3 +317,11 @@ pub fn without_times(reply: &Reply) -> Reply {
         other => other.clone(),
     }
 }
+
+/// A reply of XINFO without the entries that groups have read, which Redis 7.0 miscounts when some were removed.
+pub fn without_counts(reply: &Reply) -> Reply {
+    let Reply::Array(members) = reply else { return reply.clone() };
+    let names = [Reply::bulk("entries-read"), Reply::bulk("lag")];
+    let kept = (0..members.len()).filter(|at| *at == 0 || !names.contains(&members[at - 1]));
+    Reply::Array(kept.map(|at| without_counts(&members[at])).collect())
+}

@@ -3,7 +3,8 @@
 //! The count is kept while it is certain, found again where the log's own counters tell it, and unknown otherwise: an
 //! entry that was deleted ahead may or may not have been counted.
 //!
-//! Source of the rules: redis.io on XINFO GROUPS; checked against redis-server 7.0.15.
+//! Source of the rules: redis.io on XINFO GROUPS; checked against Valkey 9.1. Redis 7.0 goes on counting over
+//! entries that were removed unread, and so shows a lag for ever.
 
 use super::group::Group;
 use super::id::StreamId;
@@ -39,8 +40,10 @@ impl EntryLog {
 impl Group {
     /// Notes that the entry `id`, which is after the last delivered one, is delivered.
     pub fn advance(&mut self, id: StreamId, log: &EntryLog) {
+        let last = self.last_delivered_id;
+        let is_next = last >= log.first_id && !log.may_have_gap_from(last);
         self.entries_read = match self.entries_read {
-            Some(count) if !log.may_have_gap_from(id) => Some(count.saturating_add(1)),
+            Some(count) if is_next => Some(count.saturating_add(1)),
             _ => log.entries_up_to(id),
         };
         self.last_delivered_id = id;
@@ -103,6 +106,25 @@ mod tests {
         assert_eq!(read(&mut group, &log, 1), (None, None));
         assert_eq!(read(&mut group, &log, 4), (None, None));
         assert_eq!(read(&mut group, &log, 5), (Some(5), Some(0)));
+    }
+
+    /// Entry n is the n-th, so that is the count behind it. It stayed too low by the entries that were removed unread.
+    #[test]
+    fn a_count_that_is_known_is_right_whatever_was_removed() {
+        const ENTRIES: u64 = 7;
+        for (removed, read_before) in
+            (0..1 << (ENTRIES - 1)).flat_map(|bits| (0..ENTRIES).map(move |read| (bits, read)))
+        {
+            let is_removed = |ms: &u64| removed >> (ms - 1) & 1 == 1;
+            let (mut log, mut group) = (log(ENTRIES), Group::new(StreamId::MIN, Some(0)));
+            (1..=read_before).for_each(|ms| group.advance(id(ms), &log));
+            (1..=ENTRIES).filter(is_removed).for_each(|ms| assert!(log.delete(id(ms))));
+            for ms in (read_before + 1..=ENTRIES).filter(|ms| !is_removed(ms)) {
+                let (count, _) = read(&mut group, &log, ms);
+                assert!(count.is_none_or(|count| count == ms), "{removed:b}, {read_before}, {ms}");
+            }
+            assert_eq!((group.entries_read, group.lag(&log)), (Some(ENTRIES), Some(0)));
+        }
     }
 
     #[test]
