@@ -283,3 +283,17 @@ fn a_node_with_a_replica_ends_though_a_script_that_has_written_runs_on() {
         assert_eq!(primary.wait().code(), Some(0), "{}", primary.log());
     }
 }
+
+#[test]
+fn commands_of_scripts_that_use_no_keys_are_counted_too() {
+    let node = Server::Ours(1).node();
+    assert!(
+        node.connect()
+            .call(&["EVAL", "redis.call('TIME') redis.call('SELECT', 99)", "0"])
+            .is_error()
+    );
+    let info = node.connect().run("INFO everything").text();
+    for line in ["cmdstat_time:calls=1,", "cmdstat_select:calls=1,", "errorstat_ERR:count=1\r"] {
+        assert!(info.contains(line), "{line}: {info}");
+    }
+}

@@ -81,8 +81,14 @@ pub fn read_library(source: &[u8]) -> Result<(String, &[u8]), String> {
         return Err("Missing library metadata".to_owned());
     }
     let end = memchr::memchr(b'\n', source).ok_or("Invalid library metadata")?;
-    let mut words = words_of(&source[2..end]).ok_or("Invalid library metadata")?;
-    let engine = words.next().unwrap_or_default();
+    let mut words = words_of(&source[..end]).ok_or("Invalid library metadata")?;
+    let first = words.next().unwrap_or_default();
+    let mut engine = first.trim_start_matches("#!").to_owned();
+    let mut words = words.peekable();
+    // Libraries that begin with `#! lua` are in files of earlier releases.
+    if let Some(apart) = words.next_if(|word| engine.is_empty() && !word.contains('=')) {
+        engine = apart;
+    }
     let mut name = None;
     for word in words {
         let is_name = word.get(..5).is_some_and(|start| start.eq_ignore_ascii_case("name="));

@@ -50,6 +50,12 @@ pub fn push<'r>(stack: &mut Stack, bytes: &'r [u8]) -> Result<&'r [u8], Raise> {
             stack.set_field(-2, if is_map { "map" } else { "set" });
             return Ok(rest);
         }
+        // Scripts do not see attributes.
+        b'|' => {
+            let rest = push_keyed(stack, count().max(0) as usize, rest, true)?;
+            stack.pop(1);
+            return push(stack, rest);
+        }
         _ => unreachable!("no reply begins with {}", kind.escape_ascii()),
     }
     Ok(rest)

@@ -88,6 +88,10 @@ impl Sandbox {
         stack.push_copy(-1);
         stack.set_field(names, "_G");
         stack.get_metatable(-1);
+        // Scripts find a metatable there, as in Redis, but not the one that leads to the real table.
+        stack.push_table(0, 0);
+        lock(stack);
+        stack.set_field(-2, "__metatable");
         let metatable = stack.refer();
         let globals = stack.refer();
         let names = stack.refer();
@@ -360,15 +364,15 @@ fn setmetatable(stack: &mut Stack) -> Results {
         return Err(Raise::argument(2, "setmetatable", "nil or table expected"));
     }
     stack.set_top(2);
+    if see_through(stack, 1) {
+        return refuse_change(stack);
+    }
     if stack.get_metatable(1) {
         stack.get_field(-1, "__metatable");
         if stack.kind(-1) != Kind::Nil {
             return Err(Raise::new("cannot change a protected metatable"));
         }
         stack.set_top(2);
-        if see_through(stack, 1) {
-            return refuse_change(stack);
-        }
     }
     stack.set_metatable(1);
     Ok(1)

@@ -42,6 +42,11 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         on_all_cores(&client.core, move |core| core.shard.settings.active_expire = on).await;
         return ok();
     }
+    if words.is(1, "set-disable-deny-scripts") && count == 3 {
+        let on = &words[2] != b"0";
+        on_all_cores(&client.core, move |core| core.scripts.may_debug = on).await;
+        return ok();
+    }
     if words.is(1, "log") && count == 3 {
         crate::warning!("DEBUG LOG: {}", String::from_utf8_lossy(&words[2]));
         return ok();
@@ -326,6 +331,8 @@ fn help(client: &Client) -> Vec<u8> {
         "    Ends the node as a crash does, with a report in the log.",
         "SET-ACTIVE-EXPIRE <0|1>",
         "    Switches off or on that expired keys are removed though nobody asks for them.",
+        "SET-DISABLE-DENY-SCRIPTS <0|1>",
+        "    Lets scripts call DEBUG and CLIENT LIST.",
         "SLEEP <seconds>",
         "    Stops all cores.",
         "SLOTMIGRATION PREVENT-PAUSE <0|1>",

@@ -110,8 +110,7 @@ pub async fn function(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error
             let name = String::from_utf8_lossy(&parts[2]).into_owned();
             let remove = |all: &Functions| {
                 let mut all = all.clone();
-                let removed = all.libraries.remove(&name);
-                removed.map(|_| all).ok_or("Library not found".to_owned())
+                all.remove(&name).then_some(all).ok_or("Library not found".to_owned())
             };
             change(&client, args, remove).await?;
             Ok(client.reply(|reply| reply.ok()))
@@ -280,7 +279,7 @@ fn stats(client: &Client, all: &Functions) -> Result<Vec<u8>, Error> {
         reply.text("LUA");
         reply.map(2);
         reply.text("libraries_count");
-        reply.int(all.libraries.len() as i64);
+        reply.int(all.libraries.size() as i64);
         reply.text("functions_count");
         reply.int(all.function_count() as i64);
     }))

@@ -1,6 +1,6 @@
 //! One core's Lua interpreter, and the scripts and functions that it has compiled, each when it first runs on this core.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use ringfort_core::error::Error;
@@ -26,6 +26,8 @@ pub struct Scripts {
     version: Option<u64>,
     /// Functions to be freed when the interpreter is back.
     gone: Vec<Reference>,
+    /// DEBUG SET-DISABLE-DENY-SCRIPTS.
+    pub may_debug: bool,
 }
 
 /// The most text that stays compiled. Its code takes up to some ten times as much of the memory that running scripts need too.
@@ -126,9 +128,10 @@ impl Scripts {
                 self.forget_function(function);
             }
         }
+        let known: HashSet<_> = kept.iter().map(Arc::as_ptr).collect();
         self.loaded = kept;
         for library in all.libraries.values() {
-            if self.loaded.iter().any(|loaded| Arc::ptr_eq(loaded, library)) {
+            if known.contains(&Arc::as_ptr(library)) {
                 continue;
             }
             match load(self.machine(), &library.source, Loading::for_as_long_as_it_takes()) {

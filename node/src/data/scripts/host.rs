@@ -13,6 +13,7 @@ use ringfort_core::resp::{Protocol, Reply};
 use ringfort_core::slot::{Slot, slot_of};
 use ringfort_net::Ticks;
 use ringfort_script::{Called, FunctionFlags, Host, LogLevel, Tick};
+use ringfort_server::Role;
 
 use super::running::RunningScript;
 use super::undo::Undo;
@@ -76,7 +77,11 @@ impl Turn<'_> {
         // A change of the cluster may wait for blocks that the script has claimed: a deadlock.
         let changes_cluster = matches!(spec.handler, Handler::Node(NodeCommand::Cluster))
             && spec.flags.has(Flags::ADMIN);
-        if spec.flags.has(Flags::NOSCRIPT) || spec.is_container() || changes_cluster {
+        let is_let = || {
+            matches!(spec.handler, Handler::Node(NodeCommand::Debug | NodeCommand::ClientList))
+                && self.core.scripts.may_debug
+        };
+        if spec.flags.has(Flags::NOSCRIPT) && !is_let() || spec.is_container() || changes_cluster {
             return Err(Error::new("ERR This Redis command is not allowed from script"));
         }
         let (core, progress) = (&mut *self.core, &mut *self.progress);
@@ -136,6 +141,7 @@ impl Turn<'_> {
         let args = &command.args;
         let (core, progress) = (&mut *self.core, &mut *self.progress);
         let context = Context { protocol, ..progress.context }.for_script();
+        let mut failed = false;
         match command.spec.handler {
             Handler::Keys(handler) => {
                 if progress.undo.is_some() && !core.shard.hold().has_all(&core.blocks_of(command)) {
@@ -154,6 +160,7 @@ impl Turn<'_> {
                 if !progress.is_replicated {
                     core.shard.effects.truncate(effects);
                 }
+                return true;
             }
             Handler::Session(SessionCommand::Select) => {
                 let mut reply = Reply::new(reply, protocol);
@@ -162,7 +169,11 @@ impl Turn<'_> {
                         progress.context.database = database;
                         reply.ok();
                     }
-                    Err(error) => reply.error(&error),
+                    Err(error) => {
+                        core.server.command_stats.error(error.0.as_bytes());
+                        failed = true;
+                        reply.error(&error);
+                    }
                 }
             }
             Handler::Session(SessionCommand::Time) => {
@@ -181,6 +192,8 @@ impl Turn<'_> {
             }
             _ => return false,
         }
+        core.server.start_timing();
+        core.count_command(command, context.client, failed);
         true
     }
 }

@@ -1,17 +1,21 @@
 //! The libraries of functions (FUNCTION LOAD) that the node knows: one list, changed in one place, which all cores read.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use ringfort_core::rdb::{opcode, string};
 use ringfort_script::{FunctionFlags, is_name};
+use rpds::RedBlackTreeMapSync;
 
 use crate::data::core::Core;
 
-/// By name.
+/// Its versions share what they have in common, so a change costs no more for all the libraries that there are.
 #[derive(Clone, Debug, Default)]
 pub struct Functions {
-    pub libraries: BTreeMap<String, Arc<Library>>,
+    /// By name.
+    pub libraries: RedBlackTreeMapSync<String, Arc<Library>>,
+    /// Of all their functions, by [`FunctionInfo::key`].
+    flags: RedBlackTreeMapSync<String, FunctionFlags>,
 }
 
 #[derive(Debug)]
@@ -75,21 +79,33 @@ impl Functions {
     pub fn with(&self, added: Vec<Library>, policy: Policy) -> Result<Functions, String> {
         let mut all = if policy == Policy::Flush { Functions::default() } else { self.clone() };
         for library in &added {
-            if all.libraries.remove(&library.name).is_some() && policy == Policy::Append {
+            if all.remove(&library.name) && policy == Policy::Append {
                 return Err(format!("Library {} already exists", library.name));
             }
         }
-        let functions = all.libraries.values().flat_map(|library| &library.functions);
-        let mut names: HashSet<String> = functions.map(FunctionInfo::key).collect();
         for library in added {
             let mut functions = library.functions.iter();
-            if let Some(known) = functions.find(|function| names.contains(&function.key())) {
+            if let Some(known) = functions.find(|function| all.flags.contains_key(&function.key()))
+            {
                 return Err(format!("Function {} already exists", known.name));
             }
-            names.extend(library.functions.iter().map(FunctionInfo::key));
-            all.libraries.insert(library.name.clone(), Arc::new(library));
+            library.functions.iter().for_each(|it| all.flags.insert_mut(it.key(), it.flags));
+            all.libraries.insert_mut(library.name.clone(), Arc::new(library));
         }
         Ok(all)
+    }
+
+    /// `false`: there is no library of this name.
+    pub fn remove(&mut self, name: &str) -> bool {
+        let Some(library) = self.libraries.get(name) else { return false };
+        for function in &library.functions {
+            self.flags.remove_mut(&function.key());
+        }
+        self.libraries.remove_mut(name)
+    }
+
+    pub fn flags_of(&self, function: &[u8]) -> Option<FunctionFlags> {
+        self.flags.get(&String::from_utf8_lossy(function).to_ascii_lowercase()).copied()
     }
 
     /// Whether a library of this name may be loaded.
@@ -144,7 +160,7 @@ mod tests {
         assert_eq!(error(own("a", &["h"]), Policy::Append), "Library a already exists");
         assert_eq!(error(own("b", &["F"]), Policy::Replace), "Function F already exists");
         assert_eq!(all.with(own("a", &["f"]), Policy::Replace).unwrap().function_count(), 1);
-        assert_eq!(all.with(own("b", &["f"]), Policy::Flush).unwrap().libraries.len(), 1);
+        assert_eq!(all.with(own("b", &["f"]), Policy::Flush).unwrap().libraries.size(), 1);
         assert!(library("a", &["f", "f"]).is_err() && library("a", &["f-"]).is_err());
         assert_eq!(library("a", &[]).unwrap_err(), "No functions registered");
     }

@@ -80,11 +80,7 @@ impl Core {
         match which {
             ScriptCommand::Eval => ringfort_script::read_script(name).ok()?.flags,
             ScriptCommand::Evalsha => self.shared.scripts.get(&read_digest(name)?)?.flags,
-            ScriptCommand::Fcall => {
-                let all = self.shared.functions.current();
-                let mut functions = all.libraries.values().flat_map(|library| &library.functions);
-                Some(functions.find(|it| it.name.as_bytes().eq_ignore_ascii_case(name))?.flags)
-            }
+            ScriptCommand::Fcall => self.shared.functions.current().flags_of(name),
         }
     }
 

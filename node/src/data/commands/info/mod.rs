@@ -224,7 +224,7 @@ impl Info<'_> {
             "used_memory_scripts_eval": scripts.text_bytes,
             "number_of_cached_scripts": scripts.scripts,
             "number_of_functions": functions.function_count(),
-            "number_of_libraries": functions.libraries.len(),
+            "number_of_libraries": functions.libraries.size(),
             "used_memory_vm_functions": 0,
             "used_memory_vm_total": machines,
             "used_memory_vm_total_human": human(machines),
