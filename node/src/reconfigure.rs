@@ -23,6 +23,11 @@ pub trait Reconfigure: Role {
     /// CONFIG RESETSTAT on this core.
     fn reset_statistics(&mut self);
 
+    /// Whether data is being loaded, which some directives must not change under.
+    fn is_loading(&self) -> bool {
+        false
+    }
+
     /// Every core has the change; called on one, before the client is answered.
     async fn reconfigured(_client: &Client<Self>, _change: &[&'static Directive]) {}
 }
@@ -90,7 +95,7 @@ async fn set<R: Reconfigure>(client: &Client<R>, args: &OwnedArgs) -> Result<Vec
         local_client: client
             .with_connection(|_, connection| connection.is_local())
             .unwrap_or(false),
-        loading: false,
+        loading: client.core.borrow().is_loading(),
     };
     let begun = begin_change(client).await;
     let old = begun.current();

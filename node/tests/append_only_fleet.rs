@@ -10,7 +10,7 @@ use crate::common::cluster::{Application, begin_move, join, member, outcome, wai
 use crate::common::disk::{cut_power, on_faulty_disk};
 use crate::common::proxy::before_servers;
 use crate::common::replication::{
-    EMPTY_DIGEST, Server, Writer, assert_same_data, digest, follow, number, promote,
+    EMPTY_DIGEST, Server, Writer, assert_same_data, digest, follow, number, promote, replica_of,
 };
 use crate::common::sentinel::{self, Settings};
 use crate::common::{Node, Start, eventually, transcript};
@@ -200,4 +200,59 @@ fn what_a_proxy_has_confirmed_outlasts_a_power_cut() {
     nodes.iter_mut().for_each(cut_power);
     nodes.iter_mut().for_each(Node::start_again);
     assert_eq!(nodes.iter().map(|node| node.connect().run("DBSIZE").integer()).sum::<i64>(), 50);
+}
+
+/// After a full sync the files were the old ones until a rewrite had ended. A replica that was promoted and killed in that time came
+/// back with its former data, and without the writes that it had answered.
+#[test]
+fn a_replica_that_is_promoted_right_after_its_full_sync_keeps_what_it_answers() {
+    for (load, preamble, rewrites) in
+        [("disabled", "yes", 0), ("disabled", "no", 1), ("swapdb", "yes", 1)]
+    {
+        // The stream of a replica goes on in the database where it stands.
+        let first = OURS.node();
+        let primary = replica_of(&first, OURS);
+        let mut writer = first.connect();
+        run_all(&mut writer, &["SELECT 7", "MSET a 1 b 2 c 3 d 4 e 5 f 6", "WAIT 1 0"]);
+        let start = durable(OURS.start()).option("--repl-diskless-load", load);
+        let mut replica = start.option("--aof-use-rdb-preamble", preamble).node();
+        let mut client = replica.connect();
+        run_all(&mut client, &["SET former data", "CONFIG SET rdb-key-save-delay 100000000"]);
+        follow(&replica, &primary);
+        assert_same_data(&[&first, &primary, &replica]);
+        run_all(&mut writer, &["INCR a"]);
+        assert_same_data(&[&first, &primary, &replica]);
+        assert_eq!(number(&replica, "aof_rewrites"), rewrites, "{load}");
+        client.send_command(&["REPLICAOF", "NO", "ONE"]);
+        if rewrites > 0 {
+            assert!(replica.wait_for_log("The promotion waits"));
+            assert!(replica.connect().run("SET own data").error().starts_with("READONLY"));
+            run_all(&mut replica.connect(), &["CONFIG SET rdb-key-save-delay 0"]);
+        }
+        assert!(!client.read().is_error());
+        run_all(&mut client, &["SET own data"]);
+        assert_survives_a_kill(&mut replica);
+    }
+}
+
+/// With a file or a replica it waited for the end of all writes, which is what it is the only way out of.
+#[test]
+fn shutdown_nosave_ends_a_script_that_has_written_and_never_ends() {
+    let mut node = durable(OURS.start()).option("--busy-reply-threshold", "10").node();
+    let replica = replica_of(&node, OURS);
+    let mut client = node.connect();
+    run_all(&mut client, &["SET key before", "WAIT 1 0"]);
+    client.send_command(&[
+        "EVAL",
+        "redis.call('SET', KEYS[1], 'half') while true do end",
+        "1",
+        "key",
+    ]);
+    assert!(node.wait_for_log("Slow script detected"));
+    let mut other = node.connect();
+    other.send_command(&["SHUTDOWN", "NOSAVE"]);
+    assert!(node.wait().success());
+    assert_eq!(replica.connect().run("GET key").text(), "before");
+    node.start_again();
+    assert_eq!(node.connect().run("GET key").text(), "before");
 }

@@ -470,6 +470,7 @@ fn saving_and_loading_can_be_made_slow() {
         client.run("GET a").error().starts_with("LOADING").then_some(())
     });
     assert_eq!(number(&node, "loading"), 1);
+    assert!(client.run("CONFIG SET appendonly yes").error().starts_with("LOADING"));
     assert_eq!(client.run("CONFIG SET key-load-delay 0"), Reply::ok());
     eventually("all is loaded", || (client.run("GET a") == Reply::bulk("b")).then_some(()));
 }
@@ -702,4 +703,17 @@ fn one_load_at_a_time() {
     });
     assert!(refusals > 0, "loading took no time at all");
     assert_eq!(digest(&again), expected);
+}
+
+#[test]
+fn flushall_ends_a_background_save_which_is_no_failure() {
+    let node =
+        Start::ringfort(2).option("--save", "").option("--rdb-key-save-delay", "100000000").node();
+    let mut client = node.connect();
+    for line in ["DEBUG POPULATE 10000", "BGSAVE", "FLUSHALL"] {
+        assert!(!client.run(line).is_error(), "{line}");
+    }
+    eventually("it ends", || (node.info("rdb_bgsave_in_progress") == "0").then_some(()));
+    assert_eq!(node.info("rdb_last_bgsave_status"), "ok");
+    assert!(!node.directory().join("dump.rdb").exists());
 }

@@ -3,9 +3,11 @@
 
 use std::thread;
 
+use crate::common::node::free_port;
 use crate::common::replication::{
-    PAIRS, Server, Stopped, Writer, assert_same_data, config_set, fill, follow, syncs,
-    wait_for_link, wait_for_link_down, wait_until_caught_up, write_bytes,
+    PAIRS, Server, Stopped, Writer, assert_same_data, config_set, fill, follow, follow_port,
+    number, replica_of, syncs, wait_for_link, wait_for_link_down, wait_until_caught_up,
+    write_bytes,
 };
 use crate::common::{Client, Node, Reply, Start, eventually};
 
@@ -361,5 +363,42 @@ fn a_stop_can_be_taken_back_or_be_made_at_once() {
         other.send_command(&["SHUTDOWN", "NOSAVE", "NOW"]);
         assert!(primary.wait().success());
         drop(stopped);
+    }
+}
+
+#[test]
+fn what_a_slow_replica_keeps_of_the_log_spares_another_one_a_full_sync() {
+    let start = Server::Ours(2).start().option("--repl-backlog-size", "100kb");
+    let (primary, replica) = linked(start, Server::Ours(1).start());
+    fill(&primary);
+    config_set(&primary, "rdb-key-save-delay", "100000000");
+    let mut slow = primary.connect();
+    assert!(slow.run("PSYNC ? -1").text().starts_with("FULLRESYNC"));
+    wait_until_caught_up(&primary, &replica);
+    follow_port(&replica, free_port());
+    write_bytes(&primary, 4_000_000);
+    follow(&replica, &primary);
+    wait_for_partial(&primary, 1);
+    assert_same_data(&[&primary, &replica]);
+    drop(slow);
+    eventually("the backlog shrinks", || {
+        (number(&primary, "repl_backlog_histlen") < 200_000).then_some(())
+    });
+    eventually("its snapshot ends", || {
+        (number(&primary, "rdb_bgsave_in_progress") == 0).then_some(())
+    });
+}
+
+#[test]
+fn replicas_of_a_replica_stay_while_it_looks_for_another_primary() {
+    let (primary, replica) = linked(Server::Ours(1).start(), Server::Ours(2).start());
+    let last = replica_of(&replica, Server::Ours(1));
+    follow_port(&replica, free_port());
+    assert_eq!(number(&replica, "connected_slaves"), 1);
+    let other = Server::Ours(1).node();
+    fill(&other);
+    for next in [&primary, &other] {
+        follow(&replica, next);
+        assert_same_data(&[next, &replica, &last]);
     }
 }

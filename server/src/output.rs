@@ -131,17 +131,16 @@ fn flush_connection<R: Role>(role: &mut R, index: u32) {
 fn begin_send<R: Role>(role: &mut R, connection: &mut Connection<R>) {
     let mut output = std::mem::take(&mut connection.output);
     connection.is_sending = true;
+    connection.sending_bytes = output.len();
     if connection.tells_of_writes {
         // What is still to be answered may tell of more.
         connection.tells_of_writes = connection.wait == Wait::Task || !connection.owed.is_empty();
-        connection.sending_bytes = output.len();
         match role.keep_output(connection, output) {
             Some(now) => output = now,
             None => return,
         }
     }
     let server = role.server_mut();
-    connection.sending_bytes = output.len();
     connection.output_bytes += output.len() as u64;
     server.stats.output_bytes += output.len() as u64;
     server.ring.send(connection.slot, output);

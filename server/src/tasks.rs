@@ -232,6 +232,15 @@ pub async fn blocking<R: Role, T: Send + 'static>(
     Ok(ringfort_net::blocking::run(&waker, "ringfort-blocks", work)?.await)
 }
 
+/// The same for work that can fail. Error: what the system said, in Redis's words.
+pub async fn blocking_io<R: Role, T: Send + 'static>(
+    core: &Handle<R>,
+    work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+) -> Result<T, String> {
+    let done = blocking(core, work).await.and_then(|done| done);
+    done.map_err(|error| crate::os_error_text(&error))
+}
+
 /// Runs `job` on core `to` and returns its result. On this core it runs at once.
 pub async fn on_core<R: Role, T: Send + 'static>(
     core: &Handle<R>,

@@ -213,9 +213,15 @@ fn spop_many(cx: &mut Cx, args: &Args) -> CommandResult {
     })?;
     cx.keys.changed_many(&key, Classes::SET, "spop", count as u64);
     if cx.keys.shard.effects.enabled {
-        let parts = [&b"SREM"[..], key.bytes].into_iter();
-        let parts: Vec<&[u8]> = parts.chain(chosen.iter().map(|member| &member[..])).collect();
-        cx.keys.effect(&parts);
+        /// A replica takes no command that is longer than its `client-query-buffer-limit`.
+        const MEMBERS_MAX: usize = 1024;
+        let first_effect = cx.keys.shard.effects.len();
+        for members in chosen.chunks(MEMBERS_MAX) {
+            let parts = [&b"SREM"[..], key.bytes].into_iter();
+            let parts: Vec<&[u8]> = parts.chain(members.iter().map(|member| &member[..])).collect();
+            cx.keys.effect(&parts);
+        }
+        cx.keys.shard.effects.join_from(first_effect);
     }
     cx.reply.set(count);
     for member in &chosen {

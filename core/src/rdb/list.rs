@@ -141,6 +141,7 @@ fn push_node(
     let container = length::parse_plain(input)?;
     let bytes = string::parse_bytes(input)?;
     match container {
+        PLAIN if bytes.is_empty() => return Err(Input::malformed(at, "a node of a list is empty")),
         PLAIN => list.push_plain(&bytes, limit),
         PACKED => {
             let len = listpack::validate(&bytes)

@@ -11,10 +11,11 @@ impl Config {
         let (clients, monitoring) = (&self.clients, &self.monitoring);
         let limits = clients.client_output_buffer_limit;
         let mut output_replica = output_limit(limits.replica);
-        if output_replica.hard_bytes > 0 {
-            // No hard limit is lower than the backlog is long: the replica would come back to just that.
-            let backlog_bytes = self.replication.repl_backlog_size_bytes as usize;
-            output_replica.hard_bytes = output_replica.hard_bytes.max(backlog_bytes);
+        for bytes in [&mut output_replica.hard_bytes, &mut output_replica.soft_bytes] {
+            // No limit is lower than the backlog is long: the replica would come back to just that.
+            if *bytes > 0 {
+                *bytes = (*bytes).max(self.replication.repl_backlog_size_bytes as usize);
+            }
         }
         Settings {
             maxclients: clients.maxclients as usize,

@@ -1,6 +1,7 @@
 //! What the hot paths need of the configuration, unpacked once per change.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::collections;
 use ringfort_core::notify::Classes;
@@ -12,7 +13,7 @@ use ringfort_server::facts::{Fact, Version};
 
 use super::core::Core;
 use crate::config::{self, Config, Directive, EvictionPolicy, RdbCompat};
-use crate::data::replication::append_only;
+use crate::data::replication::{Loading, append_only};
 use crate::reconfigure::Reconfigure;
 
 #[derive(Clone, Debug)]
@@ -55,6 +56,10 @@ impl Reconfigure for Core {
             self.shared.replication.counters.reset();
             self.shared.scripts.reset_statistics();
         }
+    }
+
+    fn is_loading(&self) -> bool {
+        self.shared.replication.loading.mode.load(Relaxed) != Loading::NO
     }
 
     async fn reconfigured(client: &Client<Core>, change: &[&'static Directive]) {

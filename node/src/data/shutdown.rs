@@ -8,11 +8,13 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::args::OwnedArgs;
 use ringfort_core::error::Error;
+use ringfort_core::keys::Caller;
 use ringfort_server::Role;
 use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::{Answer, at_place, on_all_cores};
 
 use crate::config::{NO_SHUTDOWN, ShutdownOn};
+use crate::data::claims::{all_blocks, claim_free};
 use crate::data::client::Client;
 use crate::data::core::{Core, CoreHandle};
 use crate::data::replication::{self, lock, next_ack};
@@ -199,11 +201,13 @@ async fn carry_out(core: &CoreHandle, how: ShutdownOn) -> bool {
     true
 }
 
-/// From here on clients write nothing; what they had begun is done and in the log.
+/// From here on clients write nothing; what they had begun is done and in the log, but for a script that may never end.
 async fn hold_writes(core: &CoreHandle) {
     let pause = |core: &mut Core| pause::start(core, PauseBy::Shutdown, u64::MAX, PauseMode::Write);
     on_all_cores(core, pause).await;
-    replication::writes_settled(core).await;
+    if let Ok(claimed) = claim_free(core, all_blocks(), Caller::default()).await {
+        claimed.release(core);
+    }
 }
 
 /// Pauses writes until every replica has what there is, `shutdown-timeout` is over, or the shutdown is hurried or called off.
@@ -257,9 +261,10 @@ fn tell_of_replicas(shared: &Shared, end: u64) {
         return;
     }
     let replicas = shared.replication.replicas().clone();
+    let is_diskless = shared.config.current().replication.repl_diskless_sync;
     let mut in_sync = 0;
     for replica in &replicas {
-        let (ack, state) = (replica.ack.load(Relaxed), replica.stage().word());
+        let (ack, state) = (replica.ack.load(Relaxed), replica.stage().word(is_diskless));
         if ack >= end {
             in_sync += 1;
             continue;

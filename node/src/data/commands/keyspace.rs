@@ -188,6 +188,9 @@ async fn flush(
         client.leave(claimed);
         return Err(error);
     }
+    if database.is_none() {
+        replication::give_up_background_save(&mut client.core.borrow_mut());
+    }
     let flush = move |core: &mut Core| {
         let detached: Vec<Detached> = match database {
             Some(database) => vec![flush::flush_database(&mut core.shard, database, now)],

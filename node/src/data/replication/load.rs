@@ -322,17 +322,16 @@ impl Loader {
 
     fn deal(&mut self, core: &mut Core, entry: Entry) {
         let loading = &core.shared.replication.loading;
-        if self.drops_expired
-            && !self.position.is_known()
-            && entry.expire_at.is_some_and(|at| core.server.now.wall_ms > at)
-        {
-            loading.keys_expired.fetch_add(1, Relaxed);
-            return;
-        }
         if self.verifies_only {
             return;
         }
-        loading.keys_loaded.fetch_add(1, Relaxed);
+        let has_expired =
+            self.drops_expired && entry.expire_at.is_some_and(|at| core.server.now.wall_ms > at);
+        if has_expired { &loading.keys_expired } else { &loading.keys_loaded }
+            .fetch_add(1, Relaxed);
+        if has_expired && !self.position.is_known() {
+            return;
+        }
         self.pace.count(1);
         let access =
             eviction::restored_access(entry.access, &core.shard.settings, core.server.now.wall_ms);

@@ -51,7 +51,9 @@ pub use load::{LoadTarget, Loader, load_at_start, reload};
 pub use ringfort_server::lock;
 pub use role::{become_primary, follow, forget_data};
 pub use session::{ReplicaSession, Stage};
-pub use snapshot::{SnapshotCore, SnapshotReport, begin_log, save, save_before_all};
+pub use snapshot::{
+    SnapshotCore, SnapshotReport, begin_log, give_up_background_save, save, save_before_all,
+};
 pub use successor::name_successor;
 
 /// What all cores share: the log, and facts that change seldom, behind locks that are held for a few lines only.
@@ -226,6 +228,8 @@ pub struct Replica {
     pub ack_ms: AtomicU64,
     /// Bytes that it is behind in the log or the snapshot, which this node keeps for it.
     pub pending_bytes: AtomicU64,
+    /// Its position in the log; the largest number while it has none.
+    pub position: AtomicU64,
     /// It takes CLUSTER SETSLOT from its primary's stream.
     pub reads_open_slots: bool,
     /// And CLUSTER FAILOVER … REPLICAID.

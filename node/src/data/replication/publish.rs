@@ -62,12 +62,21 @@ impl Core {
         /// So much more than its size may the backlog be.
         const TRIM_BYTES: u64 = 256 << 10;
         self.wake_readers();
-        let log = &self.shared.replication.log;
-        let end = log.end();
+        let end = self.shared.replication.log.end();
         if end.wrapping_sub(self.replication.log_trimmed_at) > TRIM_BYTES {
             self.replication.log_trimmed_at = end;
-            log.trim(self.config.replication.repl_backlog_size_bytes as u64);
+            self.trim_backlog();
         }
+    }
+
+    /// What the slowest replica keeps in memory anyway stays in the backlog, where it may spare another one a full sync.
+    pub fn trim_backlog(&self) {
+        let replication = &self.shared.replication;
+        let slowest = replication.replicas().iter().map(|it| it.position.load(Relaxed)).min();
+        let kept_bytes = slowest.map_or(0, |slowest| replication.log.end().saturating_sub(slowest));
+        replication
+            .log
+            .trim(kept_bytes.max(self.config.replication.repl_backlog_size_bytes as u64));
     }
 
     /// Publishes what a transaction did; more than one command goes between MULTI and EXEC.

@@ -160,6 +160,7 @@ pub async fn become_primary(core: &CoreHandle) {
         return;
     }
     stop_following(core).await;
+    super::append_only::wait_for_base(core).await;
     let claimed = claim_all(core).await;
     // Before the role changes: from then on PINGs and messages are appended, which are this node's own.
     let replid = crate::random::replid();
@@ -191,7 +192,8 @@ pub async fn follow(core: &CoreHandle, host: String, port: u16, failover: bool) 
     let replication = Arc::clone(&core.borrow().shared.replication);
     let _alone =
         alone(core, Arc::clone(&replication), |replication| &replication.role_changes).await;
-    if replication.is_replica() {
+    let was_replica = replication.is_replica();
+    if was_replica {
         stop_following(core).await;
     } else {
         crate::notice!(
@@ -218,7 +220,10 @@ pub async fn follow(core: &CoreHandle, host: String, port: u16, failover: bool) 
     replication.link().begin(host.clone(), port);
     remember_primary(core, Some((host.clone(), port))).await;
     core.borrow().update_restrictions();
-    on_all_cores(core, Core::close_replicas).await;
+    // Those of a replica stay until its data or its replid change: the new primary may never answer, or have the same history.
+    if !was_replica {
+        on_all_cores(core, Core::close_replicas).await;
+    }
     on_core(core, 0, move |core| {
         core.replication.next_attempt += 1;
         let attempt = core.replication.next_attempt;

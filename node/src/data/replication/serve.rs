@@ -167,6 +167,7 @@ impl Core {
             synced: AtomicU64::new(0),
             ack_ms: AtomicU64::new(self.server.now.mono_ms()),
             pending_bytes: AtomicU64::new(0),
+            position: AtomicU64::new(u64::MAX),
             reads_open_slots: replica.version >= READS_OPEN_SLOTS,
             takes_successors: replica.version >= TAKES_SUCCESSORS,
             member: replica.member,
@@ -174,6 +175,8 @@ impl Core {
         let mut continued = None;
         if is_psync {
             let asked = PsyncRequest::parse(args)?;
+            // So that the answer does not depend on when that was last done.
+            self.trim_backlog();
             let log = &replication.log;
             let log = log.is_active().then(|| log.first()..=log.end());
             let identity = replication.identity();
@@ -455,6 +458,9 @@ impl Core {
         let log_end = self.shared.replication.log.end();
         let now_ms = self.server.now.mono_ms();
         let Some(replica) = connection.purpose.replica_mut() else { return };
+        if let (Some(shared), Some(reader)) = (&replica.shared, &replica.reader) {
+            shared.position.store(reader.offset(), Relaxed);
+        }
         // One that is being closed is sent nothing more: there might be no end to it.
         if connection.is_sending || connection.close_after_reply || !connection.output.is_empty() {
             return;
@@ -611,6 +617,8 @@ impl Core {
                 streamer.payload_sent(core, index, generation, usize::MAX);
             });
         }
+        super::snapshot::forget_taker(self, shared.id);
+        self.trim_backlog();
         self.wake_ack_waiters();
     }
 

@@ -37,9 +37,11 @@ impl Stage {
         }
     }
 
-    pub fn word(self) -> &'static str {
+    /// INFO's word. `is_diskless`: a snapshot is sent while it is taken, and Redis calls all of that waiting.
+    pub fn word(self, is_diskless: bool) -> &'static str {
         match self {
             Stage::Announced | Stage::Waiting => "wait_bgsave",
+            Stage::Receiving if is_diskless => "wait_bgsave",
             Stage::Receiving => "send_bulk",
             Stage::Online => "online",
         }

@@ -68,6 +68,7 @@ const HELD_BYTES_MIN: usize = 64 << 10;
 pub struct SnapshotReport {
     /// A snapshot is under way, its sweep included.
     pub busy: bool,
+    wanted_by: WantedBy,
     /// It was given up: what is made of it is not wanted either.
     pub is_unwanted: bool,
     /// That is a BGSAVE or a SAVE, and since when, in milliseconds of the monotonic clock.
@@ -87,6 +88,17 @@ pub struct SnapshotReport {
     pub last_try_s: i64,
     pub keys_done: u64,
     pub keys_total: u64,
+}
+
+/// Whose the snapshot under way is.
+#[derive(Debug, Default)]
+enum WantedBy {
+    /// Somebody who waits for its outcome.
+    #[default]
+    Task,
+    BackgroundSave,
+    /// By CLIENT ID, those that are still there.
+    Replicas(Vec<u64>),
 }
 
 /// A core's part: as producer, and as streamer.
@@ -109,11 +121,11 @@ struct Producer {
 }
 
 /// Where and when a snapshot was taken.
-pub struct Cut {
-    pub offset: u64,
+struct Cut {
+    offset: u64,
     replid: Replid,
     /// The database that the stream stands in at the cut; a primary's says it behind that.
-    pub database: Option<u32>,
+    database: Option<u32>,
     /// There is a log that the offset belongs to.
     logged: bool,
     sizes: Vec<DatabaseSize>,
@@ -121,7 +133,7 @@ pub struct Cut {
     version: u16,
     dirty: u64,
     /// Positions in the log at the cut, as many as were asked for.
-    pub readers: Vec<Option<Reader>>,
+    readers: Vec<Option<Reader>>,
 }
 
 impl SnapshotCore {
@@ -285,7 +297,7 @@ pub fn claim(core: &Core) -> bool {
     if report.busy {
         return false;
     }
-    (report.busy, report.is_unwanted) = (true, false);
+    (report.busy, report.is_unwanted, report.wanted_by) = (true, false, WantedBy::Task);
     drop(report);
     core.configure_appender();
     true
@@ -293,8 +305,32 @@ pub fn claim(core: &Core) -> bool {
 
 /// The snapshot under way is not wanted, and ends soon.
 pub fn give_up(core: &mut Core) {
-    lock(&core.shared.replication.snapshot).is_unwanted = true;
-    core.post_all(abandon_if_unwanted);
+    give_up_if(core, |_| true);
+}
+
+/// FLUSHALL: a BGSAVE under way would keep all that was flushed in memory, and bring it back at the next start.
+pub fn give_up_background_save(core: &mut Core) {
+    give_up_if(core, |wanted_by| matches!(wanted_by, WantedBy::BackgroundSave));
+}
+
+/// The replica with this CLIENT ID is gone. If it was the last one, so is the file that is written for them.
+pub fn forget_taker(core: &mut Core, id: u64) {
+    give_up_if(core, |wanted_by| {
+        let WantedBy::Replicas(left) = wanted_by else { return false };
+        left.retain(|other| *other != id);
+        left.is_empty()
+    });
+}
+
+fn give_up_if(core: &mut Core, is_unwanted: impl FnOnce(&mut WantedBy) -> bool) {
+    let mut report = lock(&core.shared.replication.snapshot);
+    if report.busy && !report.is_unwanted && is_unwanted(&mut report.wanted_by) {
+        report.is_unwanted = true;
+        drop(report);
+        // In a moment: this core may be the streamer, and in the middle of handing a part over.
+        let handle = core.server.handle();
+        core.server.spawn(async move { handle.borrow_mut().post_all(abandon_if_unwanted) });
+    }
 }
 
 fn abandon_if_unwanted(core: &mut Core) {
@@ -465,6 +501,8 @@ impl Core {
             if !is_due || !claim(self) {
                 return;
             }
+            let ids = waiting.iter().map(|waiting| waiting.replica.id).collect();
+            lock(&self.shared.replication.snapshot).wanted_by = WantedBy::Replicas(ids);
             std::mem::take(&mut *waiting)
         };
         // The core of the first one streams: one message less.
@@ -644,6 +682,7 @@ pub async fn save_claimed(core: &CoreHandle, still: Option<&Still>) -> Result<()
             crate::notice!("DB saved on disk");
             Ok(())
         }
+        Err(error) if report.is_unwanted => Err(error),
         Err(error) => {
             crate::warning!("Write error while saving DB to the disk: {error}");
             Err(error)
@@ -654,18 +693,23 @@ pub async fn save_claimed(core: &CoreHandle, still: Option<&Still>) -> Result<()
     result
 }
 
+/// Runs at the cut of a base, while no data changes. It gets the log from there on, and [`Cut::database`].
+pub trait AtCut: FnOnce(&Core, Option<Reader>, Option<u32>) -> Result<(), String> {}
+
+impl<F: FnOnce(&Core, Option<Reader>, Option<u32>) -> Result<(), String>> AtCut for F {}
+
 /// Writes a snapshot to `path` as the base of an append-only file, for a caller that has claimed the streamer. `is_logged`: the log is
-/// to go on behind it. `at_cut` runs while no data changes.
+/// to go on behind it.
 pub async fn write_base(
     core: &CoreHandle,
     path: PathBuf,
     is_logged: bool,
-    at_cut: impl FnOnce(&Core, &mut Cut) -> Result<(), String>,
+    at_cut: impl AtCut,
 ) -> Result<(), String> {
     let cut_options = core.borrow().cut_options_for_file(is_logged);
     let still = Still::begin(core).await;
     let mut cut = cut_still(core, &still, cut_options).await;
-    let begun = at_cut(&core.borrow(), &mut cut);
+    let begun = at_cut(&core.borrow(), cut.readers.pop().flatten(), cut.database);
     if begun.is_err() {
         give_up(&mut core.borrow_mut());
     }
@@ -702,6 +746,7 @@ impl Core {
             let keys = self.shared.shards.iter().map(|core| core.keys.load(Relaxed));
             let mut report = lock(&self.shared.replication.snapshot);
             report.saving_since_ms = Some(self.server.now.mono_ms());
+            report.wanted_by = WantedBy::BackgroundSave;
             // Until the cut says it exactly.
             (report.keys_done, report.keys_total) = (0, keys.sum());
         }
@@ -709,6 +754,8 @@ impl Core {
             // Only this way of saving can fail without anybody being told: clients are, by refusing their writes.
             if save_claimed(&handle, None).await.is_ok() {
                 crate::notice!("Background saving terminated with success");
+            } else if lock(&handle.borrow().shared.replication.snapshot).is_unwanted {
+                crate::notice!("Background saving was given up");
             } else {
                 crate::warning!("Background saving error");
                 let core = handle.borrow();

@@ -73,7 +73,7 @@ impl Info<'_> {
                 "slave{number}:ip={},port={},state={},offset={},lag={lag}\r\n",
                 lock(&replica.address),
                 replica.port.load(Relaxed),
-                stage.word(),
+                stage.word(config.repl_diskless_sync),
                 replica.ack.load(Relaxed),
             );
         }

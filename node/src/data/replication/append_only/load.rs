@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use ringfort_replication::append_only::{Entry, Found, Kind, Manifest, Place, Scanner, scan};
-use ringfort_server::tasks::on_all_cores;
+use ringfort_server::tasks::{blocking_io, on_all_cores};
 
 use super::super::link::{self, Replay};
 use super::super::load::{self, Duplicates};
@@ -22,7 +22,7 @@ use super::super::snapshot::{self, start_log};
 use super::super::{Loading, lock, role};
 use super::Folder;
 use super::output::Output;
-use super::rewrite::{Rewrite, in_background};
+use super::rewrite::Rewrite;
 use crate::data::claims::claim_all;
 use crate::data::core::{Core, CoreHandle};
 use crate::data::file_source::FileSource;
@@ -54,7 +54,7 @@ pub async fn begin(core: &CoreHandle, claim: &load::Claim) -> Result<(), String>
 
 async fn read_manifest(core: &CoreHandle, folder: &Folder) -> Result<Manifest, String> {
     let folder = folder.clone();
-    in_background(core, move || Ok(folder.read())).await?
+    blocking_io(core, move || Ok(folder.read())).await?
 }
 
 /// DEBUG LOADAOF: what the files have takes the place of the data. Nothing is written meanwhile.
@@ -88,7 +88,7 @@ async fn reload_files(
     folder: &Folder,
 ) -> Result<(), String> {
     let appender = core.borrow().shared.replication.append_only.appender();
-    in_background(core, move || appender.map_or(Ok(()), |appender| appender.write_all())).await?;
+    blocking_io(core, move || appender.map_or(Ok(()), |appender| appender.write_all())).await?;
     let manifest = read_manifest(core, folder).await?;
     role::empty_data(core).await;
     load_all(core, claim, folder, &manifest).await.map(drop)
@@ -112,7 +112,7 @@ async fn load_all(
             metadata.map(|it| it.len()).map_err(missing)
         };
         let sizes = move || Ok(paths.iter().map(size).collect::<Result<Vec<u64>, String>>());
-        in_background(core, sizes).await??
+        blocking_io(core, sizes).await??
     };
     core.borrow().shared.replication.loading.total_bytes.store(sizes.iter().sum(), Relaxed);
     for (at, (entry, path)) in files.iter().enumerate() {
@@ -143,7 +143,7 @@ async fn load_one(
             let mut magic = [0; 6];
             file.read_at(&mut magic, 0).map(|_| magic)
         };
-        in_background(core, read).await?
+        blocking_io(core, read).await?
     };
     let mut from = 0;
     if &magic == b"REDIS0" || &magic == b"VALKEY" {
@@ -261,7 +261,7 @@ async fn cut_off(
             file.read_exact_at(&mut rest, broken_at).map(|()| scan::has_commands_behind(&rest))
         }
     };
-    if bytes - broken_at > LOOKED_AT_BYTES || in_background(core, look).await? {
+    if bytes - broken_at > LOOKED_AT_BYTES || blocking_io(core, look).await? {
         return Err(damaged(whole, "what is there is no command, and commands follow"));
     }
     if run.in_transaction {
@@ -285,7 +285,7 @@ async fn cut_off(
         file.set_len(whole)?;
         file.sync_all()
     };
-    let cut = in_background(core, cut).await;
+    let cut = blocking_io(core, cut).await;
     cut.map_err(|error| format!("Error truncating the AOF file: {error}"))?;
     crate::warning!("AOF {name} loaded anyway because aof-load-truncated is enabled");
     Ok(())
@@ -319,7 +319,7 @@ async fn go_on(
         Ok(((file, 0), bytes))
     };
     let ((file, open_bytes), (base_bytes, bytes)) =
-        in_background(core, open).await.map_err(unwritable)?;
+        blocking_io(core, open).await.map_err(unwritable)?;
     let replication = Arc::clone(&core.borrow().shared.replication);
     lock(&replication.append_only.report).base_bytes = base_bytes;
     // A change of role claims them too.

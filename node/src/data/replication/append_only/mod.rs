@@ -13,7 +13,7 @@
 //! | `load` | the start, and DEBUG LOADAOF |
 //!
 //! Whatever changes the data without the log, such as a full sync, has to call [`AppendOnly::close`]: the files then begin anew, with
-//! a rewrite.
+//! a rewrite or with the snapshot that was received.
 
 mod appender;
 mod folder;
@@ -34,8 +34,8 @@ pub use appender::Appender;
 pub use folder::Folder;
 pub use load::{begin, reload};
 pub use replies::Kept;
-pub use rewrite::Report;
-pub use upkeep::{end, has_all_data, reconfigure, sync};
+pub use rewrite::{Report, begin_with};
+pub use upkeep::{end, has_all_data, reconfigure, sync, wait_for_base};
 
 use super::{Replication, lock};
 use crate::data::admission::restriction;

@@ -2,22 +2,27 @@
 //! the old files until the new base is whole.
 //!
 //! With `aof-use-rdb-preamble no` the snapshot is a temporary file, of which a thread beside the cores makes a base of commands.
+//!
+//! A snapshot that a replica has received as a file is a base as it is ([`begin_with`]).
 
 use std::fs::File;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::effect::write_command;
 use ringfort_net::clock::monotonic_us;
 use ringfort_replication::append_only::{Entry, Manifest};
-use ringfort_server::tasks::blocking;
+use ringfort_replication::log::Reader;
+use ringfort_server::tasks::blocking_io;
 
 use super::super::lock;
-use super::super::snapshot::{self, Cut};
+use super::super::snapshot::{self, AtCut};
 use super::folder::Temporary;
 use super::output::{self, Output};
 use super::{Appender, Folder};
 use crate::data::core::{Core, CoreHandle};
+use crate::data::file_sink::rename;
 
 /// What INFO says of rewrites.
 #[derive(Clone, Copy, Debug, Default)]
@@ -76,6 +81,31 @@ impl Core {
     }
 }
 
+/// The files begin anew with the snapshot of a full sync, which has just been loaded. For the link's core, with the streamer claimed,
+/// before the stream goes on. `false`: they do not, and get a rewrite if there are to be any.
+pub async fn begin_with(core: &CoreHandle, received: &Path) -> bool {
+    let config = Arc::clone(&core.borrow().config);
+    if !config.persistence.appendonly || !config.persistence.aof_use_rdb_preamble {
+        return false;
+    }
+    let replication = Arc::clone(&core.borrow().shared.replication);
+    let mut rewrite = Rewrite::new(&core.borrow());
+    match rewrite.write(core, Some(received)).await {
+        Ok(bytes) => {
+            let mut report = lock(&replication.append_only.report);
+            report.is_scheduled = false;
+            rewrite.succeed(&mut report, bytes);
+            crate::notice!("Reused RDB file from primary sync as AOF base file");
+            true
+        }
+        Err(error) => {
+            replication.append_only.close(&replication);
+            crate::warning!("The snapshot of the MASTER cannot be the base of the AOF: {error}");
+            false
+        }
+    }
+}
+
 /// One rewrite, of somebody who has claimed the streamer.
 pub(super) struct Rewrite {
     folder: Folder,
@@ -92,11 +122,16 @@ pub(super) struct Rewrite {
 
 impl Rewrite {
     pub(super) fn begin(core: &Core) -> Rewrite {
-        let file = &core.shared.replication.append_only;
-        let (generation, appender) = (file.generation(), file.appender());
-        let mut report = lock(&file.report);
+        let rewrite = Rewrite::new(core);
+        let mut report = lock(&core.shared.replication.append_only.report);
         (report.since_ms, report.is_scheduled) = (Some(core.server.now.mono_ms()), false);
         report.rewrites += 1;
+        rewrite
+    }
+
+    fn new(core: &Core) -> Rewrite {
+        let file = &core.shared.replication.append_only;
+        let (generation, appender) = (file.generation(), file.appender());
         Rewrite {
             folder: Folder::of(&core.config),
             is_logged: appender.is_some() || core.config.persistence.appendonly,
@@ -110,7 +145,7 @@ impl Rewrite {
     /// Gives the streamer back at its end.
     pub(super) async fn run(mut self, core: &CoreHandle) -> Result<(), String> {
         crate::notice!("Background append only file rewriting started");
-        let result = self.write(core).await;
+        let result = self.write(core, None).await;
         let replication = Arc::clone(&core.borrow().shared.replication);
         let file = &replication.append_only;
         if result.is_err() && self.is_first {
@@ -123,9 +158,7 @@ impl Rewrite {
         report.last_took_s = report.since_ms.take().map(|since_ms| (now_ms - since_ms) / 1000);
         match &result {
             Ok(bytes) => {
-                (report.base_bytes, report.failures_in_a_row, report.rests_until_ms) =
-                    (*bytes, 0, 0);
-                self.appender.inspect(|appender| appender.note_base());
+                self.succeed(&mut report, *bytes);
                 crate::notice!("Background AOF rewrite finished successfully");
             }
             Err(_) if was_given_up => crate::notice!("Background AOF rewrite was given up"),
@@ -142,21 +175,29 @@ impl Rewrite {
         result.map(drop)
     }
 
-    /// Returns the bytes of all files.
-    async fn write(&mut self, core: &CoreHandle) -> Result<u64, String> {
+    fn succeed(self, report: &mut Report, bytes: u64) {
+        (report.base_bytes, report.failures_in_a_row, report.rests_until_ms) = (bytes, 0, 0);
+        self.appender.inspect(|appender| appender.note_base());
+    }
+
+    /// Returns the bytes of all files. `received`: the base is there already, under this name.
+    async fn write(&mut self, core: &CoreHandle, received: Option<&Path>) -> Result<u64, String> {
         let config = Arc::clone(&core.borrow().config);
         let (folder, is_logged, is_first) = (self.folder.clone(), self.is_logged, self.is_first);
-        let begun = in_background(core, move || begin(&folder, is_logged, is_first));
+        let begun = blocking_io(core, move || begin(&folder, is_logged, is_first));
         let (mut manifest, increment) = begun.await?;
         let (first, file) = increment.unzip();
         let folder = self.folder.clone();
         let is_rdb = config.persistence.aof_use_rdb_preamble;
         let base = manifest.next_base(&folder.file, is_rdb);
-        let at_cut =
-            |core: &Core, cut: &mut Cut| file.map_or(Ok(()), |file| self.go_on(core, cut, file));
-        let written = match is_rdb {
-            true => snapshot::write_base(core, folder.path(&base.name), is_logged, at_cut).await,
-            false => write_commands(core, &folder, &base, is_logged, at_cut).await,
+        let at_cut = |core: &Core, reader, database| {
+            file.map_or(Ok(()), |file| self.go_on(core, reader, database, file))
+        };
+        let path = folder.path(&base.name);
+        let written = match received {
+            Some(received) => take_received(core, received.to_owned(), path, at_cut).await,
+            None if is_rdb => snapshot::write_base(core, path, is_logged, at_cut).await,
+            None => write_commands(core, &folder, &base, is_logged, at_cut).await,
         };
         let appender = self.appender.clone().zip(self.failed_syncs);
         let keeps_history = config.persistence.aof_disable_auto_gc;
@@ -179,15 +220,21 @@ impl Rewrite {
             }
             Ok(bytes)
         };
-        in_background(core, finish).await
+        blocking_io(core, finish).await
     }
 
     /// At the cut: what comes behind it goes to `file`.
-    fn go_on(&mut self, core: &Core, cut: &mut Cut, file: File) -> Result<(), String> {
-        let reader = cut.readers.pop().flatten().ok_or("the replication log has ended")?;
+    fn go_on(
+        &mut self,
+        core: &Core,
+        reader: Option<Reader>,
+        database: Option<u32>,
+        file: File,
+    ) -> Result<(), String> {
+        let reader = reader.ok_or("the replication log has ended")?;
         let mut output = Output::new(file, 0, reader);
         // A primary's log says itself which database comes; a replica's stream goes on in its.
-        if let Some(database @ 1..) = cut.database {
+        if let Some(database @ 1..) = database {
             let (mut select, database) = (Vec::new(), database.to_string());
             write_command(&mut select, [b"SELECT", database.as_bytes()].into_iter());
             output.add(select);
@@ -202,13 +249,26 @@ impl Rewrite {
     }
 }
 
+/// Gives the snapshot of a full sync the name of a base. Its cut is the end of the log, as the stream has not gone on yet.
+async fn take_received(
+    core: &CoreHandle,
+    received: PathBuf,
+    base: PathBuf,
+    at_cut: impl AtCut,
+) -> Result<(), String> {
+    blocking_io(core, move || rename(&received, &base)).await?;
+    let core = core.borrow();
+    let log = &core.shared.replication.log;
+    at_cut(&core, log.reader_at(log.end()), Some(core.replication.stream_database as u32))
+}
+
 /// Writes a base of commands: from a snapshot, so that clients wait no longer for it than for any other.
 async fn write_commands(
     core: &CoreHandle,
     folder: &Folder,
     base: &Entry,
     is_logged: bool,
-    at_cut: impl FnOnce(&Core, &mut Cut) -> Result<(), String>,
+    at_cut: impl AtCut,
 ) -> Result<(), String> {
     let snapshot = Temporary::new();
     let is_stamped = core.borrow().config.persistence.aof_timestamp_enabled;
@@ -221,15 +281,7 @@ async fn write_commands(
         let is_unwanted = || lock(&replication.snapshot).is_unwanted;
         folder.write_commands(&base, &snapshot, builder, now_s, is_unwanted)
     };
-    in_background(core, write).await
-}
-
-pub(super) async fn in_background<T: Send + 'static>(
-    core: &CoreHandle,
-    work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
-) -> Result<T, String> {
-    let done = blocking(core, work).await.and_then(|done| done);
-    done.map_err(|error| ringfort_server::os_error_text(&error))
+    blocking_io(core, write).await
 }
 
 /// The manifest, with the next increment if the log is to go on in one. Its first record may come at any

@@ -5,10 +5,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_net::clock::monotonic_us;
 use ringfort_replication::append_only::Place;
-use ringfort_server::tasks::{on_core, sleep_ms};
+use ringfort_server::tasks::{blocking_io, on_core, sleep_ms};
 
 use super::super::{link, lock, snapshot};
-use super::rewrite::in_background;
 use crate::config::AppendFsync;
 use crate::data::core::{Core, CoreHandle};
 
@@ -77,7 +76,7 @@ pub async fn reconfigure(core: &CoreHandle, inside: bool) {
     }
     // Who is answered may copy the files. A failure is in the log.
     if let Some(closed) = closed {
-        let _ = in_background(core, move || closed.flush()).await;
+        let _ = blocking_io(core, move || closed.flush()).await;
     }
     while under_way.is_some() && lock(&file.report).since_ms == under_way {
         sleep_ms(core, 1).await;
@@ -88,23 +87,38 @@ pub async fn reconfigure(core: &CoreHandle, inside: bool) {
 pub async fn sync(core: &CoreHandle) -> Result<(), String> {
     let appender = core.borrow().shared.replication.append_only.appender();
     let Some(appender) = appender else { return Ok(()) };
-    in_background(core, move || appender.flush()).await
+    blocking_io(core, move || appender.flush()).await
 }
 
 /// Whether the next start would not take older files for the data. They are older until the first rewrite is over, for which this
 /// waits a moment.
 pub async fn has_all_data(core: &CoreHandle) -> bool {
     const PATIENCE_US: u64 = 2_000_000;
-    let lacks_base = |core: &Core| {
-        core.config.persistence.appendonly
-            && !core.is_data_partial()
-            && core.shared.replication.append_only.synced().is_none()
-    };
     let deadline_us = monotonic_us() + PATIENCE_US;
     while lacks_base(&core.borrow()) && monotonic_us() < deadline_us {
         sleep_ms(core, 5).await;
     }
     !lacks_base(&core.borrow())
+}
+
+/// Before a promotion: a write that was answered while the files are still those of older data would be lost in a crash. A disk that
+/// fails holds up no failover.
+pub async fn wait_for_base(core: &CoreHandle) {
+    let is_coming = |core: &Core| {
+        lacks_base(core) && lock(&core.shared.replication.append_only.report).failures_in_a_row == 0
+    };
+    if is_coming(&core.borrow()) {
+        crate::notice!("The promotion waits until the append-only file has the data");
+    }
+    while is_coming(&core.borrow()) {
+        sleep_ms(core, 1).await;
+    }
+}
+
+fn lacks_base(core: &Core) -> bool {
+    core.config.persistence.appendonly
+        && !core.is_data_partial()
+        && core.shared.replication.append_only.synced().is_none()
 }
 
 /// The node ends, and clients write nothing more: the file gets what is left, and says where it stands in the replication stream.
@@ -119,7 +133,7 @@ pub async fn end(core: &CoreHandle) {
     });
     let Some((appender, place)) = last.await else { return };
     crate::notice!("Calling fsync() on the AOF file.");
-    if let Err(error) = in_background(core, move || appender.flush_with(place.line())).await {
+    if let Err(error) = blocking_io(core, move || appender.flush_with(place.line())).await {
         crate::warning!("Fail to fsync the AOF file: {error}.");
     }
 }

@@ -9,7 +9,8 @@
 //! With `swapdb` memory must hold both, and a payload that is not whole leaves the old data as it was.
 //!
 //! When the new data is in place, the node takes over the primary's replid, begins its log at the primary's offset, and
-//! disconnects its own replicas ([`take_over`]). A temporary file becomes `dbfilename` then.
+//! disconnects its own replicas ([`take_over`]). A temporary file then becomes the base of the append-only file, or
+//! `dbfilename`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::{Answer, blocking, on_all_cores, sleep_ms};
 
 use super::super::load::{self, Duplicates, Fault, Loader, StreamPosition};
-use super::super::{Loading, role, snapshot};
+use super::super::{Loading, append_only, role, snapshot};
 use super::{LinkState, Phase, set_state};
 use crate::config::DisklessLoad;
 use crate::data::core::{Connection, Core, CoreHandle};
@@ -323,7 +324,7 @@ async fn put_in_place(
     }
 }
 
-/// Loads the file that was received, and gives it the configured name when its data is in place.
+/// Loads the file that was received, and keeps it when its data is in place.
 async fn load_received(
     core: &CoreHandle,
     claim: &load::Claim,
@@ -337,7 +338,7 @@ async fn load_received(
     // Until the new data is in place a snapshot would be one of nothing, in the name of the old data.
     snapshot::interrupt(core).await;
     let result = replace_data(core, claim, &file, replid, offset).await;
-    if result.is_ok() {
+    if result.is_ok() && !append_only::begin_with(core, path).await {
         let name = PathBuf::from(core.borrow().config.persistence.dbfilename.to_string());
         let path = path.to_owned();
         let renamed = blocking(core, move || {
