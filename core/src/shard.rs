@@ -191,8 +191,10 @@ pub struct Shard {
 impl Shard {
     /// `databases`: how many SELECT can reach. `seed` must not be zero.
     pub fn new(hasher: Hasher, databases: usize, seed: u64) -> Self {
-        let databases = (0..databases).map(|_| Database::new(hasher.clone())).collect();
         let hold = Rc::new(Hold::of_all());
+        let databases = (0..databases)
+            .map(|_| Database::of_only_core(hasher.clone(), Rc::clone(&hold)))
+            .collect();
         Shard::with(hasher, hold, databases, Arc::default(), Own::ALL, seed)
     }
 

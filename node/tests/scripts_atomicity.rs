@@ -331,3 +331,23 @@ fn a_long_function_is_named_and_killed_as_one() {
     assert_eq!(client.run("GET x"), Reply::NullBulk);
     assert!(client.run("FUNCTION STATS").field("running_script").is_nothing());
 }
+
+/// The databases of a node with one core knew nothing of the blocks that tasks have. So between two time slices of a script its keys
+/// expired or were evicted, and replicas got the DEL before the script's writes.
+#[test]
+fn no_key_expires_or_is_evicted_in_the_middle_of_a_script() {
+    const SCRIPT: &str = "local function now() local time = redis.call('TIME') return time[1] + time[2] / 1e6 end \
+        redis.call('SET', KEYS[1], 'value', 'PX', 1) redis.call('SETRANGE', KEYS[2], 100000000, 'x') \
+        local since = now() while now() < since + 0.5 do end return redis.call('EXISTS', KEYS[1], KEYS[2])";
+    for shards in [1, 2] {
+        let node = Start::ringfort(shards)
+            .option("--maxmemory", "80mb")
+            .option("--maxmemory-policy", "allkeys-lru")
+            .node();
+        assert_eq!(
+            node.connect().call(&["EVAL", SCRIPT, "2", "brief", "large"]),
+            Reply::Integer(2),
+            "{shards} shards"
+        );
+    }
+}

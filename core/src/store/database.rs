@@ -86,7 +86,12 @@ const PREFETCH_BYTES: usize = 95;
 impl Database {
     /// A database that no other core reaches.
     pub fn new(hasher: Hasher) -> Database {
-        Database::with(hasher, Sections::alone())
+        Database::of_only_core(hasher, Rc::new(Hold::of_all()))
+    }
+
+    /// One of a node's only core. That too has to leave alone the blocks that a task has, such as a script between two time slices.
+    pub(crate) fn of_only_core(hasher: Hasher, hold: Rc<Hold>) -> Database {
+        Database::with(hasher, Sections::alone(hold))
     }
 
     fn with(hasher: Hasher, sections: Sections) -> Database {

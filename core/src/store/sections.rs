@@ -107,8 +107,7 @@ pub(super) struct Sections {
 
 impl Sections {
     /// Those of a database that no other core reaches.
-    pub(super) fn alone() -> Sections {
-        let hold = Rc::new(Hold::of_all());
+    pub(super) fn alone(hold: Rc<Hold>) -> Sections {
         Sections { all: Arc::new(Shared::new()), hold, own: Own::ALL, is_shared: false }
     }
 
@@ -177,11 +176,17 @@ impl Sections {
         }
     }
 
+    /// `None`: also while a task has its block.
+    #[inline]
+    fn table_at_hand(&self, slot: Slot) -> Option<&SlotTable> {
+        if self.hold.has(slot.block()) { self.get(slot.block()).table(slot) } else { None }
+    }
+
     /// Prefetches the slot's table, whichever core has claimed it.
     #[inline]
     pub(super) fn prefetch_table(&self, slot: Slot) {
         if !self.is_shared {
-            if let Some(table) = self.get(slot.block()).table(slot) {
+            if let Some(table) = self.table_at_hand(slot) {
                 prefetch(table);
             }
             return;
@@ -201,7 +206,7 @@ impl Sections {
             let word = all.map_or(0, |all| all[usize::from(key.slot.number())].load(Relaxed));
             return (Whereabouts::from_word(word), key.position());
         }
-        let table = self.get(key.slot.block()).table(key.slot);
+        let table = self.table_at_hand(key.slot);
         table.map_or((Whereabouts::NOWHERE, 0), |table| table.whereabouts(key.position()))
     }
 
