@@ -212,6 +212,10 @@ async fn claim_or_refuse(
                 core.shard.park(&blocks);
                 return Ok(Claimed { blocks, is_own: true });
             }
+            // Those who wait are told once, which may have been before.
+            if is_refusable && let Some(error) = core.busy_with(&blocks) {
+                return Err(error);
+            }
             let (call, answer) = core.server.calls.expect();
             let core = &mut *core;
             core.block_waits.look_again(&core.shard, &blocks);

@@ -22,7 +22,7 @@ use ringfort_core::{eviction, flush, slot};
 use ringfort_net::clock;
 use ringfort_replication::identity::Replid;
 use ringfort_replication::rdb::{Entry, Item, RdbError, Reader};
-use ringfort_server::tasks::{Answer, blocking, next_round, on_all_cores};
+use ringfort_server::tasks::{Answer, blocking, blocking_io, next_round, on_all_cores};
 use ringfort_server::{Role, facts, lock};
 
 use super::pace::Pace;
@@ -30,6 +30,7 @@ use super::snapshot::{self, Still};
 use super::{Loading, Replication, append_only};
 use crate::data::claims::{Claimed, claim_all};
 use crate::data::core::{Core, CoreHandle};
+use crate::data::file_sink;
 use crate::data::file_source::FileSource;
 use crate::data::scripts::{Functions, Policy, check_library};
 
@@ -613,6 +614,23 @@ fn wait_if_ahead(core: &CoreHandle) -> Option<Answer> {
     let (number, answer) = core.server.calls.expect();
     loader.waited_for = Some(number);
     Some(answer)
+}
+
+/// The file of a full sync, whose data is in place, becomes what the next start loads. The caller has the streamer.
+pub async fn keep_received(core: &CoreHandle, path: &Path) {
+    if append_only::begin_with(core, path).await {
+        return;
+    }
+    let name = PathBuf::from(core.borrow().config.persistence.dbfilename.to_string());
+    let path = path.to_owned();
+    let rename = move || {
+        file_sink::rename(&path, &name).inspect_err(|_| {
+            let _ = std::fs::remove_file(&path);
+        })
+    };
+    if let Err(error) = blocking_io(core, rename).await {
+        crate::warning!("The snapshot of the MASTER could not be kept as a file: {error}");
+    }
 }
 
 /// DEBUG RELOAD: saves, if asked to, and puts the configured file in the place of the data. Nothing is written meanwhile, or

@@ -120,6 +120,11 @@ impl Core {
             Handler::Keys(_) => self.blocks_of(command),
             _ => all_blocks(),
         };
+        self.busy_with(&needs)
+    }
+
+    /// The same of who needs these blocks.
+    pub fn busy_with(&self, needs: &NumberSet) -> Option<Error> {
         let all = lock(&self.shared.running);
         let mut busy = all.iter().filter(|running| running.is_busy.load(Relaxed));
         let has = |running: &&Arc<RunningScript>| needs.is_empty() || needs.meets(&running.blocks);

@@ -23,11 +23,11 @@ use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::{Answer, blocking, on_all_cores, sleep_ms};
 
 use super::super::load::{self, Duplicates, Fault, Loader, StreamPosition};
-use super::super::{Loading, append_only, role, snapshot};
+use super::super::{Loading, role, snapshot};
 use super::{LinkState, Phase, set_state};
 use crate::config::DisklessLoad;
 use crate::data::core::{Connection, Core, CoreHandle};
-use crate::data::file_sink::{self, Done, FileSink};
+use crate::data::file_sink::{Done, FileSink};
 use crate::startup::temporary_files;
 
 pub(super) struct Receive {
@@ -338,18 +338,8 @@ async fn load_received(
     // Until the new data is in place a snapshot would be one of nothing, in the name of the old data.
     snapshot::interrupt(core).await;
     let result = replace_data(core, claim, &file, replid, offset).await;
-    if result.is_ok() && !append_only::begin_with(core, path).await {
-        let name = PathBuf::from(core.borrow().config.persistence.dbfilename.to_string());
-        let path = path.to_owned();
-        let renamed = blocking(core, move || {
-            file_sink::rename(&path, &name).inspect_err(|_| {
-                let _ = std::fs::remove_file(&path);
-            })
-        });
-        if let Err(error) = renamed.await.and_then(|renamed| renamed) {
-            let error = ringfort_server::os_error_text(&error);
-            crate::warning!("The snapshot of the MASTER could not be kept as a file: {error}");
-        }
+    if result.is_ok() {
+        load::keep_received(core, path).await;
     }
     snapshot::release(core);
     result
