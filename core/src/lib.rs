@@ -4,6 +4,7 @@
 
 #![forbid(unsafe_op_in_unsafe_fn)]
 
+pub mod acl;
 pub mod active_expiry;
 pub mod args;
 pub mod collections;

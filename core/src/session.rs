@@ -2,11 +2,13 @@
 //!
 //! Owned by the core of the connection; the socket half is the node's. No IO, no clock.
 
+use crate::acl::User;
 use crate::args::OwnedArgs;
 use crate::command::OwnedCommand;
 use crate::keys::Caller;
 use crate::resp::Protocol;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// CLIENT REPLY.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,6 +28,8 @@ pub struct Transaction {
     pub queued: Vec<OwnedCommand>,
     /// A command could not be queued: EXEC refuses.
     pub failed: bool,
+    /// What the last SELECT among them names. Kept for users with restrictions only.
+    pub database: Option<usize>,
 }
 
 impl Transaction {
@@ -76,6 +80,10 @@ pub struct Session {
     pub database: usize,
     pub protocol: Protocol,
     pub authenticated: bool,
+    /// `None`: the process has made the connection itself, as that to its primary, and no rules hold for it.
+    user: Option<Arc<User>>,
+    /// The same if it has restrictions, so that others pay one comparison.
+    restricted_user: Option<Arc<User>>,
     pub transaction: Option<Transaction>,
     pub watched: WatchedKeys,
     pub reply_mode: ReplyMode,
@@ -95,7 +103,34 @@ pub struct Session {
 }
 
 impl Session {
-    /// Nothing stands between a command and its execution: the one check of the hot path.
+    /// Of a client that has just connected.
+    pub fn of_client(default_user: &Arc<User>) -> Session {
+        let mut session = Session { authenticated: default_user.is_open(), ..Session::default() };
+        session.set_user(Arc::clone(default_user));
+        session
+    }
+
+    /// Of a connection that the process has made itself.
+    pub fn own() -> Session {
+        Session { authenticated: true, ..Session::default() }
+    }
+
+    pub fn user(&self) -> Option<&Arc<User>> {
+        self.user.as_ref()
+    }
+
+    /// `None`: it may do everything.
+    #[inline]
+    pub fn restricted_user(&self) -> Option<&Arc<User>> {
+        self.restricted_user.as_ref()
+    }
+
+    pub fn set_user(&mut self, user: Arc<User>) {
+        self.restricted_user = user.is_restricted().then(|| Arc::clone(&user));
+        self.user = Some(user);
+    }
+
+    /// Nothing but its user's rights stands between a command and its execution.
     #[inline]
     pub fn is_plain(&self) -> bool {
         self.authenticated

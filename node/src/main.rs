@@ -1,5 +1,6 @@
 //! The `ringfort` binary: reads the configuration, opens the listeners, starts the cores, waits for them.
 
+mod acl;
 mod cluster;
 mod config;
 mod data;

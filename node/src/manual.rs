@@ -46,6 +46,7 @@ fn generated() -> String {
         if known.iter().any(|known| known == name) {
             continue;
         }
+        assert!(table::is_missing(name.as_bytes()), "a rule of a user may name {name}");
         let (command, subcommand) = name.split_once('|').unwrap_or((name, ""));
         let subcommands = missing.entry(command).or_default();
         if !subcommand.is_empty() {

@@ -8,7 +8,7 @@ use ringfort_core::error::Error;
 use ringfort_server::facts::{self, Fact, Version};
 use ringfort_server::listeners::{self, CannotListen, Listen};
 use ringfort_server::tasks::{blocking, on_all_cores, on_core};
-use ringfort_server::{Client, Role};
+use ringfort_server::{Client, Role, access};
 
 use crate::config::{Change, Config, Directive, RewriteError, SetError, SetRights};
 use crate::startup;
@@ -59,9 +59,23 @@ pub async fn run<R: Reconfigure>(
 }
 
 /// The next change begins with what this one leaves, on whatever core it is made.
-async fn begin_change<R: Reconfigure>(client: &Client<R>) -> facts::Change<Config> {
+pub async fn begin_change<R: Reconfigure>(client: &Client<R>) -> facts::Change<Config> {
     let fact = client.core.borrow().config();
     facts::begin(&client.core, &fact).await
+}
+
+/// Returns when every core has the configuration, and every connection its user as that says.
+pub async fn put_change<R: Reconfigure>(
+    client: &Client<R>,
+    change: &facts::Change<Config>,
+    config: Config,
+) {
+    let by = client.id;
+    let put = move |role: &mut R, config| {
+        role.configure(config);
+        access::review(role, by);
+    };
+    change.put(&client.core, config, put).await;
 }
 
 /// Core 0 accepts.
@@ -116,7 +130,7 @@ async fn set<R: Reconfigure>(client: &Client<R>, args: &OwnedArgs) -> Result<Vec
         }
         return Err(refused(error));
     }
-    begun.put(&client.core, change.config, R::configure).await;
+    put_change(client, &begun, change.config).await;
     R::reconfigured(client, &change.changed).await;
     Ok(client.reply(|reply| reply.ok()))
 }

@@ -45,7 +45,6 @@ const NOT_TRIED: &[&str] = &[
     "save",
     "bgsave",
     "replconf",
-    "acl",
     "script|debug",
     "client|no-evict",
     "migrate",

@@ -427,3 +427,14 @@ fn a_reply_without_end_ends_with_its_client() {
     }
     assert_eq!(admin.run("PING"), Reply::Simple("PONG".into()));
 }
+
+/// The word was taken for the option, so other keys were claimed than were read, which ends the process.
+#[test]
+fn a_group_and_its_consumer_may_be_called_streams() {
+    let node = Node::ringfort(4);
+    let mut client = node.connect();
+    client.run("XADD key 1 field value");
+    client.run("XGROUP CREATE key streams 0");
+    let read = client.run("XREADGROUP COUNT 1 GROUP streams streams STREAMS key >");
+    assert_eq!(read.to_string(), r#"[["key", [["1-0", ["field", "value"]]]]]"#);
+}

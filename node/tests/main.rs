@@ -4,6 +4,9 @@
 
 mod common;
 
+mod acl_changes;
+mod acl_files;
+mod acl_fleet;
 mod any_command;
 mod append_only_commands;
 mod append_only_crash;
@@ -29,6 +32,7 @@ mod cluster_shard_ports;
 mod cluster_slot_moves;
 mod cluster_state_file;
 mod cluster_strangers;
+mod differential_acl;
 mod differential_bits;
 mod differential_cluster;
 mod differential_config;

@@ -103,3 +103,8 @@ fn the_page_on_the_proxy_works_as_it_stands() {
 fn the_page_on_scripts_works_as_it_stands() {
     check("docs/scripts.md");
 }
+
+#[test]
+fn the_page_on_users_works_as_it_stands() {
+    check("docs/access.md");
+}

@@ -208,12 +208,7 @@ fn what_guards_data_and_does_not_work_yet_stops_the_start() {
         return;
     }
     let port = free_port().to_string();
-    let lines: [&[&str]; 4] = [
-        &["--aclfile", "/tmp/nosuch.acl"],
-        &["--user", "someone on nopass ~* +@all"],
-        &["--rename-command", "FLUSHALL", "\"\""],
-        &["--tls-port", "6390"],
-    ];
+    let lines: [&[&str]; 2] = [&["--loadmodule", "/lib/x.so"], &["--tls-port", "6390"]];
     for words in lines {
         let output = run(&[&["--port", port.as_str(), "--save", ""], words].concat());
         let said = text(&output.stderr) + &text(&output.stdout);

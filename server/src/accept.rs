@@ -52,9 +52,8 @@ impl<R: Role> Server<R> {
             let _ = std::io::Write::write(&mut std::fs::File::from(socket), text);
             return;
         }
-        let authenticated = self.settings.password.is_none();
         self.stats.connections_received += 1;
-        let session = Session { authenticated, ..Session::default() };
+        let session = Session::of_client(self.settings.users.default_user());
         let (index, connection) = self.attach(socket, session, Purpose::Client);
         self.insert_connection(index, connection);
     }
@@ -95,7 +94,7 @@ impl<R: Role> Server<R> {
     /// Protected mode: without a password and a `bind` of the operator's own, only this machine may connect.
     fn is_refused_by_protected_mode(&self, fd: i32) -> bool {
         self.settings.protected_mode
-            && self.settings.password.is_none()
+            && self.settings.users.default_user().takes_any_password()
             && !listen::is_unix(fd)
             && listen::peer_ip(fd).is_some_and(|ip| !ip.to_canonical().is_loopback())
     }

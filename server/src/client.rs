@@ -1,7 +1,9 @@
 //! The client of a task: what a command that several cores take part in needs to know of its connection.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
+use ringfort_core::acl::User;
 use ringfort_core::error::Error;
 use ringfort_core::keys::Caller;
 use ringfort_core::resp::{Protocol, Reply};
@@ -22,6 +24,8 @@ pub struct Client<R: Role> {
     pub database: usize,
     pub protocol: Protocol,
     pub caller: Caller,
+    /// Its rights hold for the task also when the connection is gone. `None`: no rules hold.
+    pub user: Option<Arc<User>>,
     /// Milliseconds since the Unix epoch, one value for the whole command or transaction.
     pub now: i64,
     /// It runs inside EXEC.
@@ -30,11 +34,24 @@ pub struct Client<R: Role> {
 
 impl<R: Role> Clone for Client<R> {
     fn clone(&self) -> Self {
-        Client { core: Rc::clone(&self.core), ..*self }
+        Client { core: Rc::clone(&self.core), user: self.user.clone(), ..*self }
     }
 }
 
 impl<R: Role> Client<R> {
+    /// `None`: it may do everything.
+    pub fn restricted_user(&self) -> Option<&Arc<User>> {
+        self.user.as_ref().filter(|user| user.is_restricted())
+    }
+
+    /// Takes up the user that it has by now.
+    pub fn renew_user(&mut self) {
+        let of_session = self.with_connection(|_, connection| connection.session.user().cloned());
+        let core = self.core.borrow();
+        self.user = of_session
+            .unwrap_or_else(|| self.user.as_ref().map(|user| core.server().current_user(user)));
+    }
+
     /// A reply in this client's protocol.
     pub fn reply(&self, write: impl FnOnce(&mut Reply)) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -90,6 +107,7 @@ where
         database: connection.session.database,
         protocol: connection.session.protocol,
         caller: connection.session.caller,
+        user: connection.session.user().cloned(),
         now: server.now.wall_ms,
         inside: false,
     });

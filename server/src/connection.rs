@@ -244,6 +244,8 @@ pub struct Connection<R: Role> {
     pub over_soft_limit_since_ms: Option<u64>,
     pub last_command: &'static str,
     pub purpose: Purpose<R>,
+    /// The command by which it has become a replica, if it has.
+    pub synced_by: &'static str,
     /// A command of it waits for something that CLIENT UNBLOCK can end: the call to finish, and how it was ended.
     pub blocked_on: Option<u64>,
     pub unblocked: Option<Unblock>,
@@ -301,6 +303,7 @@ impl<R: Role> Connection<R> {
             over_soft_limit_since_ms: None,
             last_command: "NULL",
             purpose: Purpose::Client,
+            synced_by: "",
             blocked_on: None,
             unblocked: None,
             wrote: false,

@@ -96,6 +96,11 @@ impl<R: Role> Server<R> {
         self.connection(index)
     }
 
+    /// The same to look at. `None`: also while it is being worked on.
+    pub(crate) fn client_in_place(&self, id: u64) -> Option<&Connection<R>> {
+        self.connections.places[self.client_index(id)? as usize].connection.as_deref()
+    }
+
     pub fn client_index(&self, id: u64) -> Option<u32> {
         self.connections.clients.get(&id).copied()
     }
@@ -173,6 +178,19 @@ impl<R: Role> Server<R> {
             self.mark_dirty(index, connection);
         }
     }
+}
+
+/// Ends a connection on the order of the client with the id `by`, who may rely on that when it is answered.
+pub(crate) fn kill<R: Role>(role: &mut R, index: u32, by: u64) {
+    let Some(connection) = role.server_mut().connection(index) else { return };
+    if connection.id == by {
+        // It reads its reply first.
+        connection.close_after_reply = true;
+        return;
+    }
+    let slot = connection.slot;
+    role.server().ring.hang_up(slot);
+    role.close_connection(index);
 }
 
 /// See [`Role::close_connection`].

@@ -1,15 +1,18 @@
-//! What may stand in front of a command, whatever it does: no such command, a missing password, subscriptions, MULTI,
+//! What may stand in front of a command, whatever it does: no such command, a missing password or right, subscriptions, MULTI,
 //! CLIENT PAUSE, CLIENT REPLY; and how it is answered that it does not run.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
 
+use ringfort_core::acl::User;
 use ringfort_core::args::Args;
 use ringfort_core::command::{self, Command, Flags, Handler, NodeCommand, SessionCommand, Spec};
 use ringfort_core::error::Error;
 use ringfort_core::resp::Reply;
 use ringfort_core::session::ReplyMode;
 
+use crate::access;
 use crate::connection::{Connection, Wait};
 use crate::role::Role;
 
@@ -53,7 +56,14 @@ pub(crate) fn dispatch<R: Role>(
     let spec = command.spec;
     connection.commands += 1;
     connection.last_command = spec.name;
-    if !connection.session.is_plain() || role.server().pause.is_active() || role.may_refuse(spec) {
+    let (server, session) = (role.server(), &connection.session);
+    let is_forbidden =
+        |user: &Arc<User>| server.check_rights(user, command, session.database).is_err();
+    if !session.is_plain()
+        || server.pause.is_active()
+        || role.may_refuse(spec)
+        || session.restricted_user().is_some_and(is_forbidden)
+    {
         let asked = connection.session.caller.asking;
         let flow = dispatch_checked(role, index, connection, command, prepared);
         // It is for one command or one transaction.
@@ -96,10 +106,13 @@ fn dispatch_checked<R: Role>(
         // Messages that the last command brought about come between the two replies.
         role.server_mut().take_late(index, connection);
     }
-    let session = &connection.session;
-    if !session.authenticated && !spec.flags.has(Flags::NO_AUTH) {
+    if !connection.session.authenticated && !spec.flags.has(Flags::NO_AUTH) {
         return reject(role, connection, spec, Error::NO_AUTH);
     }
+    if let Some(flow) = access::refuse(role, connection, command) {
+        return flow;
+    }
+    let session = &connection.session;
     if session.monitor && matches!(spec.handler, Handler::Keys(_)) {
         let error = Error::new("ERR Replica can't interact with the keyspace");
         return reject(role, connection, spec, error);
@@ -212,7 +225,11 @@ pub(crate) fn answer_error_of<R: Role>(
     answer_error(role, connection, error)
 }
 
-fn answer_error<R: Role>(role: &mut R, connection: &mut Connection<R>, error: Error) -> Flow {
+pub(crate) fn answer_error<R: Role>(
+    role: &mut R,
+    connection: &mut Connection<R>,
+    error: Error,
+) -> Flow {
     role.server_mut().command_stats.error(error.0.as_bytes());
     match connection.session.reply_mode {
         ReplyMode::On => reply_to(connection).error(&error),

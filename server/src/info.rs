@@ -5,7 +5,9 @@ use std::path::Path;
 
 use ringfort_core::args::Args;
 
+use crate::access::Denied;
 use crate::process;
+use crate::server::ServerStats;
 use crate::shared::Shared;
 
 /// Writes `name:value` lines.
@@ -26,6 +28,13 @@ pub fn write_field(text: &mut String, name: &str, value: &dyn Display) {
         text.push_str(&value.replace(char::is_control, "_"));
     }
     text.push_str("\r\n");
+}
+
+/// The refusals by ACL of all cores.
+pub fn write_denied<'s>(text: &mut String, cores: impl Iterator<Item = &'s ServerStats> + Clone) {
+    for (at, name) in Denied::FIELDS.into_iter().enumerate() {
+        write_field(text, name, &cores.clone().map(|core| core.denied[at]).sum::<u64>());
+    }
 }
 
 /// Whether `args` of INFO ask for a section.

@@ -5,10 +5,11 @@ use ringfort_core::error::Error;
 use ringfort_core::resp::Limits;
 
 use crate::connection::{Connection, Wait};
-use crate::dispatch::{Flow, answer_unknown, dispatch, reply_to};
+use crate::dispatch::{Flow, dispatch, reply_to};
 use crate::eviction;
 use crate::kept_input::KeptInput;
 use crate::outgoing;
+use crate::renamed;
 use crate::role::Role;
 
 /// Commands parsed and looked up together: as many cache misses as a core can well have under way.
@@ -172,6 +173,10 @@ fn run_input<R: Role>(
         let (span, parsed) = connection.parser.parse(rest, &limits, max, &mut batch);
         prepared.clear();
         role.prepare(&connection.session, &batch, rest, &mut prepared);
+        // A primary and a file may use either name.
+        if let Some(renames) = role.server().settings.renames.as_ref().filter(|_| !is_link) {
+            renamed::hide::<R>(renames, &mut prepared);
+        }
         role.server_mut().start_timing();
         for (at, prepared) in prepared.iter().enumerate() {
             // Made anew for each use: a copy of what has just been written takes longer.
@@ -188,7 +193,7 @@ fn run_input<R: Role>(
             } else if let Some(spec) = R::spec_of(prepared) {
                 dispatch(role, index, connection, &Command { spec, args: args() }, prepared)
             } else {
-                answer_unknown(role, index, connection, &args())
+                renamed::dispatch_unknown(role, index, connection, &args())
             };
             if is_link && matches!(flow, Flow::Next | Flow::Taken(_)) {
                 role.link_ran(connection, used + batch.end(at));

@@ -1,6 +1,6 @@
 //! What every role of the process does with its clients, whatever their commands do: the loop of a core, connections,
 //! replies in the order of the commands, limits, messages between cores, tasks, connections to other processes, CLIENT,
-//! MONITOR, the slow log and statistics.
+//! the rights of users, MONITOR, the slow log and statistics.
 //!
 //! A role ([`Role`]) is a struct of its own that has a [`Server`] as a field. The loop ([`reactor::run`]) serves any role and
 //! asks it what only it knows: what a command does, what else is due.
@@ -8,6 +8,7 @@
 //! Deliberately absent: keys, shards, replication, clusters, and the configuration's directives.
 
 mod accept;
+pub mod access;
 mod activity;
 pub mod alloc;
 mod client;
@@ -28,11 +29,11 @@ mod message;
 pub mod monitor;
 pub mod outgoing;
 mod output;
-mod password;
 pub mod pause;
 pub mod process;
 mod push;
 pub mod reactor;
+mod renamed;
 mod role;
 mod server;
 mod settings;
@@ -49,7 +50,6 @@ pub use dispatch::{Flow, abort_exec, reply_to};
 pub use input::OUTPUT_PAUSE_BYTES;
 pub use message::{BACKLOG_MESSAGES_MAX, CoreId, Message};
 pub use output::{OUTPUT_UNLIMITED_BYTES, close_overfed};
-pub use password::PasswordHash;
 pub use push::Push;
 pub use role::Role;
 pub use server::{Now, Server, ServerStats};

@@ -8,7 +8,7 @@
 use std::io::Write;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::command::{Command, Flags, Handler, SessionCommand};
+use ringfort_core::command::{Command, Flags, Handler};
 
 use crate::connection::Connection;
 use crate::lock;
@@ -205,7 +205,7 @@ fn label<R: Role>(connection: &Connection<R>) -> Box<str> {
 
 /// Appends the line of a command, if monitors may see it: `+<seconds>.<microseconds> [<db> <client>] "<arg>" …`.
 pub fn write_line(lines: &mut Vec<u8>, database: usize, label: &str, command: &Command) {
-    let Command { spec, args } = command;
+    let spec = command.spec;
     // Whoever runs a script tells of it before its commands.
     let is_passed_over =
         spec.flags.has(Flags::SKIP_MONITOR) && !matches!(spec.handler, Handler::Script(_));
@@ -215,27 +215,11 @@ pub fn write_line(lines: &mut Vec<u8>, database: usize, label: &str, command: &C
     let us = ringfort_net::clock::wall_clock_us();
     let (seconds, rest) = (us / 1_000_000, us % 1_000_000);
     write!(lines, "+{seconds}.{rest:06} [{database} {label}]").expect("a Vec takes all");
-    let secrets = secrets(command);
-    for (at, arg) in args.iter().enumerate() {
+    for arg in command.shown_args() {
         lines.push(b' ');
-        write_quoted(lines, if secrets.contains(&at) { b"(redacted)" } else { arg });
+        write_quoted(lines, arg);
     }
     lines.extend_from_slice(b"\r\n");
-}
-
-/// The positions of names and passwords.
-fn secrets(command: &Command) -> std::ops::Range<usize> {
-    let args = &command.args;
-    match command.spec.handler {
-        Handler::Session(SessionCommand::Auth) => 1..args.len(),
-        Handler::Session(SessionCommand::Hello) => {
-            match (2..args.len()).find(|at| args.is(*at, "auth")) {
-                Some(at) => at + 1..at + 3,
-                None => 0..0,
-            }
-        }
-        _ => 0..0,
-    }
 }
 
 /// In quotes, with what is not printable as an escape.

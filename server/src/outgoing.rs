@@ -307,7 +307,7 @@ impl<R: Role> Server<R> {
         }
         let parser = ReplyParser::new(ReplyLimits::default());
         let peer = Peer { target, parser, greetings, held, waiting, heard_ms: now_ms, fault: None };
-        let session = Session { authenticated: true, ..Session::default() };
+        let session = Session::own();
         let target = peer.target.clone();
         let (index, mut connection) =
             self.attach_own(socket, session, Purpose::Peer(Box::new(peer)));

@@ -6,6 +6,7 @@ use std::os::fd::OwnedFd;
 use ringfort_core::args::Args;
 use ringfort_core::command::{Audience, Command, Spec};
 use ringfort_core::error::Error;
+use ringfort_core::pubsub::Subscribers;
 use ringfort_core::resp::Batch;
 use ringfort_core::session::Session;
 use ringfort_net::Token;
@@ -18,8 +19,8 @@ use crate::tasks::Tasks;
 
 /// What one core of the process is for. One thread owns it: the loop borrows it for a round, tasks between two awaits.
 pub trait Role: Sized + 'static {
-    /// What is found out about a command before its turn.
-    type Prepared: 'static;
+    /// What is found out about a command before its turn. The default is that of an unknown one.
+    type Prepared: Default + 'static;
     /// The state of a connection that is a replica.
     type Replica: Default + 'static;
     /// The state of a connection whose bytes the role reads and writes itself.
@@ -160,6 +161,14 @@ pub trait Role: Sized + 'static {
 
     /// A session ends: its connection goes, or it is RESET.
     fn forget_session(&mut self, _connection: &mut Connection<Self>) {}
+
+    /// What this core's clients listen to.
+    fn subscribers(&self) -> Option<&Subscribers> {
+        None
+    }
+
+    /// Users of connections have changed: blocked commands that they may not run any more get their error.
+    fn end_forbidden_waits(&mut self) {}
 
     // --- Replicas and links -------------------------------------------------------------------------------
 

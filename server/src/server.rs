@@ -11,6 +11,7 @@ use ringfort_core::command::Spec;
 use ringfort_core::resp::Batch;
 use ringfort_net::{Mailbox, Ring, Ticks};
 
+use crate::access::Denied;
 use crate::activity::Activity;
 use crate::alloc;
 use crate::command_stats::CommandStats;
@@ -62,6 +63,8 @@ pub struct ServerStats {
     pub output_limit_disconnections: u64,
     pub query_limit_disconnections: u64,
     pub evicted_clients: u64,
+    /// By [`Denied`].
+    pub denied: [u64; Denied::FIELDS.len()],
     /// Processor time of the core's thread but for its spins, in microseconds; brought up to date by the clock.
     pub busy_us: u64,
 }

@@ -1,8 +1,11 @@
 //! What serving clients needs of the configuration, unpacked once per change.
 
-use ringfort_core::resp::Limits;
+use std::sync::Arc;
 
-use crate::PasswordHash;
+use ringfort_core::acl::Users;
+use ringfort_core::args::Args;
+use ringfort_core::command::{Meant, Renames};
+use ringfort_core::resp::Limits;
 
 /// One class of `client-output-buffer-limit`. Zeros: no limit.
 #[derive(Clone, Copy, Debug, Default)]
@@ -22,8 +25,14 @@ pub struct Settings {
     pub output_normal: OutputLimit,
     pub output_pubsub: OutputLimit,
     pub output_replica: OutputLimit,
-    /// `None`: no password is asked for.
-    pub password: Option<PasswordHash>,
+    /// Who changes them calls [`review`](crate::access::review).
+    pub users: Users,
+    /// Entries of ACL LOG.
+    pub acl_log_max: usize,
+    /// `None`: all commands have the names of the table.
+    pub renames: Option<Arc<Renames>>,
+    /// How many there are, for rules about them.
+    pub databases: usize,
     /// Idle clients are closed after so many milliseconds; 0: never.
     pub timeout_ms: u64,
     /// The same of connections to other processes that nobody uses any more.
@@ -41,6 +50,13 @@ pub struct Settings {
     pub spin_us: u64,
     /// Turns of the periodic work in a second.
     pub hz: u64,
+}
+
+impl Settings {
+    #[inline]
+    pub fn meant_by(&self, args: &Args) -> Meant {
+        self.renames.as_ref().map_or(Meant::Itself, |renames| renames.meant_by(args))
+    }
 }
 
 impl Default for Settings {
@@ -62,7 +78,10 @@ impl Default for Settings {
                 soft_bytes: 64 << 20,
                 soft_ms: 60_000,
             },
-            password: None,
+            users: Users::new(None),
+            acl_log_max: 128,
+            renames: None,
+            databases: 16,
             timeout_ms: 0,
             outgoing_timeout_ms: 10_000,
             tcp_keepalive_s: 300,

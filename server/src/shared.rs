@@ -35,6 +35,8 @@ pub struct Shared {
     pub monitors: AtomicUsize,
     /// Per core, the lines that its monitors have not been given yet.
     pub(crate) monitor_lines: Vec<Mutex<Vec<u8>>>,
+    /// ACL LOG.
+    pub refusals: Mutex<crate::access::Log>,
     /// No new connections; the cores are going down.
     pub shutting_down: AtomicBool,
     /// See [`Shared::keep_while_serving`].
@@ -56,6 +58,7 @@ impl Shared {
             clients: AtomicUsize::new(0),
             monitors: AtomicUsize::new(0),
             monitor_lines: (0..cores).map(|_| Mutex::default()).collect(),
+            refusals: Mutex::default(),
             shutting_down: AtomicBool::new(false),
             kept: Mutex::new(None),
             run_id,

@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::args::Args;
 use ringfort_core::command::{Command, Flags};
 
 use crate::role::Role;
@@ -93,10 +92,10 @@ impl SlowLog {
 }
 
 /// The arguments as the slow log keeps them: long ones cut, many ones left out, with a word about it.
-fn trimmed(args: &Args) -> Vec<Vec<u8>> {
-    let kept = if args.len() > ARGUMENTS_MAX { ARGUMENTS_MAX - 1 } else { args.len() };
+fn trimmed<'a>(args: impl ExactSizeIterator<Item = &'a [u8]>) -> Vec<Vec<u8>> {
+    let count = args.len();
+    let kept = if count > ARGUMENTS_MAX { ARGUMENTS_MAX - 1 } else { count };
     let mut trimmed: Vec<Vec<u8>> = args
-        .iter()
         .take(kept)
         .map(|arg| {
             if arg.len() <= ARGUMENT_BYTES_MAX {
@@ -108,8 +107,8 @@ fn trimmed(args: &Args) -> Vec<Vec<u8>> {
             cut
         })
         .collect();
-    if kept < args.len() {
-        trimmed.push(format!("... ({} more arguments)", args.len() - kept).into_bytes());
+    if kept < count {
+        trimmed.push(format!("... ({} more arguments)", count - kept).into_bytes());
     }
     trimmed
 }
@@ -131,8 +130,15 @@ pub fn note<R: Role>(role: &mut R, command: &Command, client: u64, ns: u64) {
     let id = server.shared.next_slow_entry.fetch_add(1, Relaxed);
     let took_us = ns / 1000;
     let (peer, name) = Default::default();
-    let entry =
-        SlowEntry { id, at_us: us, took_us, args: trimmed(&command.args), client, peer, name };
+    let entry = SlowEntry {
+        id,
+        at_us: us,
+        took_us,
+        args: trimmed(command.shown_args()),
+        client,
+        peer,
+        name,
+    };
     server.slow.entries.push_front(entry);
     server.slow.entries.truncate(server.settings.slowlog_max);
     if server.client_index(client).is_some() {
@@ -201,11 +207,11 @@ mod tests {
     fn long_commands_are_cut() {
         let long = vec![b'x'; 200];
         let mut args = OwnedArgs::new([&b"mset"[..], &long]);
-        assert_eq!(trimmed(&args.args())[1].len(), 128 + "... (72 more bytes)".len());
+        assert_eq!(trimmed(args.args().iter())[1].len(), 128 + "... (72 more bytes)".len());
         for _ in 0..40 {
             args.push(b"k");
         }
-        let kept = trimmed(&args.args());
+        let kept = trimmed(args.args().iter());
         assert_eq!(kept.len(), 32);
         assert_eq!(kept[31], b"... (11 more arguments)");
     }

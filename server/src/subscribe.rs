@@ -5,6 +5,7 @@ use ringfort_core::pubsub::{Kind, Subscriber, Subscribers};
 use ringfort_core::resp::Reply;
 use ringfort_net::Token;
 
+use crate::access::may_listen;
 use crate::connection::Connection;
 use crate::push::Push;
 use crate::role::Role;
@@ -54,6 +55,9 @@ pub fn register<R: Role>(
     }
     let subscriber = connection.subscriber();
     for name in names {
+        // Its user may have changed since the command was let in. One that is closing is sent no messages.
+        connection.close_after_reply |=
+            change == Change::Join && !may_listen(&connection.session, kind, name);
         let changes = match change {
             Change::Join => subscribers.join(subscriber, kind, name, homes(name)),
             Change::Leave => subscribers.leave(subscriber, kind, name),

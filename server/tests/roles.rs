@@ -15,9 +15,7 @@ use ringfort_core::resp::{Batch, ReplyLimits, ReplyParser, Value};
 use ringfort_core::session::Session;
 use ringfort_server::launch::{Start, launch};
 use ringfort_server::tasks::{at_place, sleep_ms};
-use ringfort_server::{
-    Connection, CoreId, Flow, PasswordHash, Role, Server, Settings, Shared, reactor,
-};
+use ringfort_server::{Connection, CoreId, Flow, Role, Server, Settings, Shared, reactor};
 
 use common::Tiny;
 
@@ -61,7 +59,8 @@ impl Talk {
 
 #[test]
 fn a_role_without_data_serves_clients_on_the_same_loop() {
-    let settings = Settings { password: Some(PasswordHash::of(b"secret")), ..Settings::default() };
+    let settings =
+        Settings { users: ringfort_core::acl::Users::new(Some(b"secret")), ..Settings::default() };
     let (port, shared, running) = common::start(2, settings, |_| async {});
     let mut clients = [Talk::new(port), Talk::new(port), Talk::new(port)];
     for client in &mut clients {

@@ -3,7 +3,7 @@
 use sha2::{Digest, Sha256};
 
 /// The SHA-256 of a password.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Eq)]
 pub struct PasswordHash([u8; 32]);
 
 impl PasswordHash {
@@ -27,11 +27,12 @@ impl PasswordHash {
     pub fn to_hex(self) -> String {
         self.0.iter().map(|byte| format!("{byte:02x}")).collect()
     }
+}
 
-    /// Compares in a time that does not tell how much of a guess is right.
-    pub fn is_of(self, password: &[u8]) -> bool {
-        let given = PasswordHash::of(password);
-        self.0.iter().zip(given.0).fold(0, |difference, (own, given)| difference | (own ^ given))
+/// In a time that does not tell how much of a guess is right.
+impl PartialEq for PasswordHash {
+    fn eq(&self, other: &PasswordHash) -> bool {
+        self.0.iter().zip(other.0).fold(0, |difference, (own, given)| difference | (own ^ given))
             == 0
     }
 }
@@ -55,6 +56,6 @@ mod tests {
         assert_eq!(PasswordHash::from_hex(text.as_bytes()), Some(hash));
         assert_eq!(PasswordHash::from_hex(text.to_uppercase().as_bytes()), None);
         assert_eq!(PasswordHash::from_hex(&text.as_bytes()[2..]), None);
-        assert!(hash.is_of(b"foo") && !hash.is_of(b"fo") && !hash.is_of(b""));
+        assert!(hash != PasswordHash::of(b"fo") && hash != PasswordHash::of(b""));
     }
 }

@@ -81,7 +81,7 @@ fn command_list(whom: Audience, reply: &mut Reply, options: &Args) -> CommandRes
             if options.is(1, "module") {
                 Filter::Module
             } else if options.is(1, "aclcat") {
-                Filter::Category(category(value))
+                Filter::Category(Acl::named(value).unwrap_or_default())
             } else if options.is(1, "pattern") {
                 Filter::Pattern(value)
             } else {
@@ -101,12 +101,6 @@ fn command_list(whom: Audience, reply: &mut Reply, options: &Args) -> CommandRes
     reply.array(ALL.iter().filter(listed).count());
     ALL.iter().filter(listed).for_each(|spec| reply.text(spec.name));
     Ok(())
-}
-
-/// The category of this name; of no other name's.
-fn category(name: &[u8]) -> Acl {
-    let known = Acl::WORDS.iter().find(|(_, word)| word.as_bytes().eq_ignore_ascii_case(name));
-    known.map_or(Acl::NONE, |(category, _)| *category)
 }
 
 /// COMMAND GETKEYS or GETKEYSANDFLAGS of the command that `args` call.

@@ -2,9 +2,12 @@
 //!
 //! Every key spec comes down to one arithmetic progression of positions, so finding the keys allocates
 //! nothing, however many there are. Rules: redis.io, "Key specifications".
+//!
+//! Claims and the rights of users go by these keys, so they have to be those that the handler uses, whatever a client sends. Hence a
+//! keyword counts only where an option may stand, not as a name, a password or a key.
 
 use super::call::Command;
-use super::spec::{Begin, Find, KeyFlags, KeySpec, OtherDatabase, Spec};
+use super::spec::{Begin, Find, Flags, KeyFlags, KeySpec, OtherDatabase, Spec};
 use crate::args::Args;
 use crate::number;
 
@@ -59,15 +62,39 @@ impl<'a> Command<'a> {
         Ok(positions)
     }
 
+    /// Where [`Command::keys`] stand, each with what it does to the key.
+    pub fn key_uses(&self) -> impl Iterator<Item = (usize, KeyFlags)> + use<> {
+        let mut positions = KeyPositions::default();
+        for (run, key_spec) in positions.runs.iter_mut().zip(key_specs(self.spec)) {
+            *run = find(key_spec, &self.args).ok().flatten().unwrap_or_default();
+            run.flags = key_spec.flags_in_use.map_or(key_spec.flags, |flags| flags(&self.args));
+        }
+        positions.with_flags()
+    }
+
+    /// Where the first option of SORT stands that may lead to other keys: GET, or BY with a star.
+    pub fn sort_pattern(&self) -> Option<usize> {
+        let args = Some(&self.args).filter(|_| self.spec.flags.has(Flags::PATTERN_KEYS))?;
+        sort_options(args)
+            .find(|at| args.is(*at, "get") || args.is(*at, "by") && args[at + 1].contains(&b'*'))
+    }
+
     /// The database that it names beside its own. The last one counts.
     pub fn other_database(&self) -> Option<usize> {
-        let args = &self.args;
-        let at = match self.spec.other_database {
-            OtherDatabase::Never => return None,
-            OtherDatabase::OfKey => 2,
-            OtherDatabase::OfSecondKey => 1 + (3..args.len()).rfind(|at| args.is(*at, "db"))?,
+        usize::try_from(number::parse_integer(
+            self.args.at(self.other_database_positions().last()?),
+        )?)
+        .ok()
+    }
+
+    /// Where it names such.
+    pub fn other_database_positions(&self) -> impl Iterator<Item = usize> {
+        let (fixed, options) = match self.spec.other_database {
+            OtherDatabase::Never => (None, 0..0),
+            OtherDatabase::OfKey => (Some(2), 0..0),
+            OtherDatabase::OfSecondKey => (None, 4..self.args.len()),
         };
-        usize::try_from(number::parse_integer(args.get(at)?)?).ok()
+        options.filter(|at| self.args.is(at - 1, "db")).chain(fixed)
     }
 }
 
@@ -101,7 +128,7 @@ pub fn may_have_keys(spec: &Spec) -> bool {
 }
 
 impl KeyPositions {
-    /// Each position with what the command does to the key there; only of [`Command::checked_key_positions`].
+    /// Each position with what the command does to the key there; not of [`Command::key_positions`].
     pub fn with_flags(mut self) -> impl Iterator<Item = (usize, KeyFlags)> {
         std::iter::from_fn(move || self.advance())
     }
@@ -144,7 +171,8 @@ fn find(key_spec: &KeySpec, args: &Args) -> Result<Option<Run>, Misfit> {
         // MIGRATE has its keys elsewhere then.
         Begin::Index(index)
             if key_spec.flags.has(KeyFlags::INCOMPLETE)
-                && args.get(index.into()).is_some_and(<[u8]>::is_empty) =>
+                && args.get(index.into()).is_some_and(<[u8]>::is_empty)
+                && migrate_keys(args).is_some() =>
         {
             return Ok(None);
         }
@@ -186,50 +214,53 @@ fn find(key_spec: &KeySpec, args: &Args) -> Result<Option<Run>, Misfit> {
     Ok(Some(Run { next: first as usize, left, step, flags: key_spec.flags }))
 }
 
-/// The position behind the last STORE of SORT that is not another option's value.
+/// The positions of the options from `first` on. `with_values`: those that are followed by values, and by how many.
+fn options(
+    args: &Args,
+    first: usize,
+    with_values: &[(&str, usize)],
+) -> impl Iterator<Item = usize> {
+    let values =
+        move |at| with_values.iter().find(|(word, _)| args.is(at, word)).map_or(0, |it| it.1);
+    std::iter::successors(Some(first), move |at| Some(at + 1 + values(*at)))
+        .take_while(|at| *at < args.len())
+}
+
+/// Those of SORT that have something behind them.
+fn sort_options(args: &Args) -> impl Iterator<Item = usize> {
+    options(args, 2, &[("limit", 2), ("by", 1), ("get", 1), ("store", 1)])
+        .filter(|at| at + 1 < args.len())
+}
+
+/// The position behind the last STORE of SORT.
 fn sort_destination(args: &Args) -> Option<usize> {
-    let (mut at, mut destination) = (2, None);
-    while at < args.len() {
-        if args.is(at, "store") && at + 1 < args.len() {
-            destination = Some(at + 1);
-        }
-        at += match () {
-            () if args.is(at, "limit") => 3,
-            () if args.is(at, "by") || args.is(at, "get") || args.is(at, "store") => 2,
-            () => 1,
-        };
-    }
-    destination
+    sort_options(args).filter(|at| args.is(*at, "store")).last().map(|at| at + 1)
 }
 
-/// The position behind `word`, STORE or STOREDIST, if that is the last of both among the options of GEORADIUS: only the last
-/// one counts, and the others name no key.
-fn geo_destination(word: &str, start_from: usize, args: &Args) -> Option<i64> {
-    let (mut at, mut destination) = (start_from, None);
-    while at + 1 < args.len() {
-        let stores = args.is(at, "store") || args.is(at, "storedist");
-        if stores {
-            destination = args.is(at, word).then_some(at as i64 + 1);
-        }
-        at += if stores || args.is(at, "count") { 2 } else { 1 };
-    }
-    destination
+/// Where KEYS of MIGRATE stands.
+fn migrate_keys(args: &Args) -> Option<usize> {
+    options(args, 6, &[("auth", 1), ("auth2", 2)]).find(|at| args.is(*at, "keys"))
 }
 
-/// The position behind `word`, searched forward from `start_from`, or backward if that counts from the end.
+/// The position behind `word`, if there is something.
 fn behind_keyword(word: &str, start_from: i16, args: &Args) -> Option<i64> {
-    let count = args.len();
-    if word.starts_with("STORE") {
-        return geo_destination(word, start_from as usize, args);
-    }
-    let found = if start_from > 0 {
-        // The last argument has nothing behind it, so it is no keyword.
-        (start_from as usize..count.saturating_sub(1)).find(|&index| args.is(index, word))
-    } else {
-        let start = count.checked_sub(start_from.unsigned_abs() as usize)?;
-        (2..=start).rev().find(|&index| args.is(index, word))
+    let has_more = |at: &usize| at + 1 < args.len();
+    let found = match word {
+        "KEYS" => migrate_keys(args),
+        "STREAMS" => options(args, 1, &[("group", 2), ("count", 1), ("block", 1)])
+            .find(|at| args.is(*at, word)),
+        // GEORADIUS: only the last of both counts, and the others name no key.
+        "STORE" | "STOREDIST" => {
+            let all =
+                options(args, start_from as usize, &[("count", 1), ("store", 1), ("storedist", 1)]);
+            let stores = all
+                .filter(has_more)
+                .filter(|at| args.is(*at, "store") || args.is(*at, "storedist"));
+            stores.last().filter(|at| args.is(*at, word))
+        }
+        _ => unreachable!("the table has no other keyword"),
     };
-    found.map(|index| index as i64 + 1)
+    found.filter(has_more).map(|at| at as i64 + 1)
 }
 
 /// What SET does to its key.

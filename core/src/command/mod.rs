@@ -6,11 +6,15 @@ pub mod help;
 pub mod introspect;
 pub mod keys;
 pub mod lookup;
+mod renames;
+mod secrets;
 pub mod spec;
 pub mod table;
 
 pub use call::{Command, OwnedCommand};
 pub use lookup::{lookup, resolve, resolve_for};
+pub use renames::{Meant, Renames};
+pub use secrets::SECRET_DIRECTIVES;
 pub use spec::{
     Acl, Audience, Flags, Handler, KeySpec, NodeCommand, OtherDatabase, ScriptCommand,
     SessionCommand, Spec, Split, WaitsFor,

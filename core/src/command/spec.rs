@@ -169,6 +169,18 @@ pub enum NodeCommand {
     Flushdb,
     Flushall,
     Swapdb,
+    AclCat,
+    AclDeluser,
+    AclDryrun,
+    AclGenpass,
+    AclGetuser,
+    AclList,
+    AclLoad,
+    AclLog,
+    AclSave,
+    AclSetuser,
+    AclUsers,
+    AclWhoami,
     ConfigGet,
     ConfigSet,
     ConfigResetstat,
@@ -463,6 +475,8 @@ flags! {
         NEW_OPTIONS = 25, "new_options";
         // Replicas run it when their primary sends it, unlike other subcommands of its container.
         STREAMED = 26, "streamed";
+        // It changes all databases, whichever is selected.
+        ALL_DATABASES = 27, "all_databases";
     }
 }
 
@@ -475,7 +489,8 @@ impl Flags {
         .and(Flags::ONLY_PROXY)
         .and(Flags::PATTERN_KEYS)
         .and(Flags::NEW_OPTIONS)
-        .and(Flags::STREAMED);
+        .and(Flags::STREAMED)
+        .and(Flags::ALL_DATABASES);
 }
 
 flags! {
@@ -502,6 +517,14 @@ flags! {
         CONNECTION = 18, "connection";
         TRANSACTION = 19, "transaction";
         SCRIPTING = 20, "scripting";
+    }
+}
+
+impl Acl {
+    /// The category of this name in any case.
+    pub fn named(name: &[u8]) -> Option<Acl> {
+        let known = Acl::WORDS.iter().find(|(_, word)| word.as_bytes().eq_ignore_ascii_case(name));
+        known.map(|(category, _)| *category)
     }
 }
 

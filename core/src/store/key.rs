@@ -27,6 +27,12 @@ pub struct Hasher {
     state: ahash::RandomState,
 }
 
+#[cfg(test)]
+thread_local! {
+    /// While a test wants to know: every [`Key`] that was made, without which no table is asked.
+    pub(crate) static LOOKED_UP: std::cell::RefCell<Option<Vec<Vec<u8>>>> = const { std::cell::RefCell::new(None) };
+}
+
 impl Hasher {
     /// The seed must be random per process: a client that knew it could choose keys that collide.
     pub fn new(seed: [u64; 4]) -> Hasher {
@@ -35,6 +41,8 @@ impl Hasher {
 
     #[inline]
     pub fn key<'a>(&self, bytes: &'a [u8]) -> Key<'a> {
+        #[cfg(test)]
+        LOOKED_UP.with_borrow_mut(|all| all.iter_mut().for_each(|all| all.push(bytes.to_vec())));
         Key { bytes, slot: slot_of(bytes), hash: self.hash(bytes) }
     }
 

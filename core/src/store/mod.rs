@@ -43,6 +43,8 @@ pub use detached::Detached;
 pub use due_times::DueTimes;
 pub use entry::{EntryRef, OwnedEntry, PackedMut, ValueMut};
 pub use garbage::DropSome;
+#[cfg(test)]
+pub(crate) use key::LOOKED_UP;
 pub(crate) use key::same_bytes;
 pub use key::{Hasher, Key};
 pub use layout::ACCESS_MAX;

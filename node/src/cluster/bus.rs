@@ -93,7 +93,7 @@ impl<D: Data> Control<D> {
             published: VecDeque::new(),
             published_bytes: 0,
         };
-        let session = Session { authenticated: true, ..Session::default() };
+        let session = Session::own();
         let (index, connection) =
             self.server.attach_own(socket, session, Purpose::Link(Box::new(link)));
         self.server.insert_connection(index, connection);

@@ -153,6 +153,9 @@ impl Config {
                 .map_err(|reason| SetError::Failed { argument: name.into(), reason })?;
         }
         config.settle();
+        if chosen.iter().any(|(directive, _)| directive.name == "requirepass") {
+            config.apply_requirepass();
+        }
         let mut changed: Vec<&'static Directive> = Vec::new();
         for (directive, _) in chosen {
             let differs = directive.show(self) != directive.show(&config);

@@ -7,6 +7,7 @@ use std::borrow::Cow;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::{fmt, io};
 
 use ringfort_server::{RINGFORT_VERSION, os_error_text};
@@ -14,7 +15,8 @@ use ringfort_server::{RINGFORT_VERSION, os_error_text};
 use super::directive::{GUARD, INERT, MULTI};
 use super::get_set::{does_not_work_yet, is_pattern};
 use super::table::find;
-use super::{Config, Directive, RequiredPassword, default_user, quote};
+use super::users::UserLine;
+use super::{Config, Directive, quote};
 
 /// How deep files may include each other. A file that includes itself ends here.
 const INCLUDE_DEPTH_MAX: usize = 16;
@@ -25,7 +27,7 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 const RETIRED: [&str; 3] =
     ["list-max-ziplist-entries", "list-max-ziplist-value", "lua-replicate-commands"];
 /// Directives outside the table that guard data or access, and do not work yet.
-const GUARDS: [(&str, usize); 3] = [("rename-command", 3), ("loadmodule", 2), ("sentinel", 1)];
+const GUARDS: [(&str, usize); 2] = [("loadmodule", 2), ("sentinel", 1)];
 
 /// A configuration that was read in full.
 #[derive(Debug)]
@@ -91,6 +93,8 @@ pub enum ConfigError {
     Line { place: Place, reason: Cow<'static, str> },
     /// A file cannot be read; `place` is the `include` that named it.
     Unreadable { path: PathBuf, error: io::Error, place: Option<Place> },
+    /// What is wrong with the `aclfile`.
+    AclFile(String),
     /// The log file cannot be written.
     LogFile { path: PathBuf, error: io::Error },
 }
@@ -101,7 +105,7 @@ impl fmt::Display for ConfigError {
         let place = match self {
             ConfigError::Line { place, .. } => Some(place),
             ConfigError::Unreadable { place, .. } => place.as_ref(),
-            ConfigError::LogFile { .. } => None,
+            ConfigError::AclFile(_) | ConfigError::LogFile { .. } => None,
         };
         if let Some(place) = place {
             writeln!(f, "Reading the configuration file, at line {}", place.line)?;
@@ -115,6 +119,9 @@ impl fmt::Display for ConfigError {
                 path.display(),
                 os_error_text(error)
             )?,
+            ConfigError::AclFile(faults) => {
+                writeln!(f, "Aborting startup because of ACL errors: {faults}")?
+            }
             ConfigError::LogFile { path, error } => {
                 writeln!(f, "Can't open the log file: {}", os_error_text(error))?;
                 writeln!(f, "({})", path.display())?;
@@ -136,13 +143,12 @@ pub(super) struct Loader {
     given: Vec<(&'static Directive, Place)>,
     /// The word that lines for this role alone begin with, and those lines.
     own: Option<(&'static str, Vec<OwnLine>)>,
-    /// What a line about the default user says of its password, and where.
-    default_user: Option<(RequiredPassword, Place)>,
+    user_lines: Vec<UserLine>,
 }
 
 impl Loader {
     pub fn new() -> Loader {
-        Loader { config: Config::default(), given: Vec::new(), own: None, default_user: None }
+        Loader { config: Config::default(), given: Vec::new(), own: None, user_lines: Vec::new() }
     }
 
     /// For a sentinel, which others have to reach, on a port of its own.
@@ -197,17 +203,7 @@ impl Loader {
                 return Err(ConfigError::Line { place: place.clone(), reason });
             }
         }
-        if let Some((password, place)) = self.default_user {
-            let required = &mut self.config.access.requirepass;
-            if required.hash().is_none() {
-                *required = password;
-            } else if required.hash() != password.hash() {
-                let reason = "This user's password is not that of requirepass: remove the one of the two lines that is \
-                              out of date"
-                    .into();
-                return Err(ConfigError::Line { place, reason });
-            }
-        }
+        self.config.users = self.config.declared_users(&self.user_lines)?;
         self.config.settle();
         check_log_file(&self.config)?;
         let unused = self
@@ -292,14 +288,15 @@ impl Loader {
             return Ok(());
         }
         if is("user") && !words.is_empty() {
-            if self.default_user.is_some() {
-                return wrong("A user can only be defined once in config files".into());
-            }
-            match default_user::password(&words) {
-                Some(password) => self.default_user = Some((password, place())),
-                None => return wrong(default_user::refusal()),
-            }
+            let name = words.remove(0);
+            self.user_lines.push(UserLine { place: place(), name, rules: words });
             return Ok(());
+        }
+        if is("rename-command")
+            && let [from, to] = &words[..]
+        {
+            let renames = Arc::make_mut(self.config.renames.get_or_insert_default());
+            return renames.rename(from, to).or_else(|reason| wrong(reason.into()));
         }
         if let Some((guard, _)) =
             GUARDS.iter().find(|(own, min)| is(own) && words.len() + 1 >= *min)
@@ -364,7 +361,7 @@ fn guard_error(what: &str, place: Place) -> ConfigError {
     ConfigError::Line { place, reason: reason.into() }
 }
 
-fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+pub(super) fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     use std::io::Read;
     let mut text = Vec::new();
     let file = std::fs::File::open(path)?;
@@ -397,7 +394,7 @@ mod tests {
     use crate::config::scratch::Scratch;
     use crate::config::{EvictionPolicy, LogLevel};
     use proptest::prelude::*;
-    use ringfort_server::PasswordHash;
+    use ringfort_core::acl::Users;
 
     fn load(text: &str) -> Result<Loaded, ConfigError> {
         let mut loader = Loader::new();
@@ -465,18 +462,13 @@ mod tests {
         );
         assert_eq!(value("bind"), b"127.0.0.1 -::1");
         assert_eq!(value("notify-keyspace-events"), b"AKE");
-        assert_eq!(config.access.requirepass.text(), Some(&b"a b"[..]));
+        assert_eq!(config.access.requirepass.as_option(), Some(&b"a b"[..]));
         assert_eq!(config.network.port, 2);
     }
 
     #[test]
     fn what_guards_data_or_access_stops_the_start() {
-        for text in [
-            "aclfile /etc/users.acl",
-            "rename-command FLUSHALL \"\"",
-            "tls-port 6380",
-            "loadmodule /lib/x.so",
-        ] {
+        for text in ["tls-port 6380", "loadmodule /lib/x.so"] {
             let error = load(text).expect_err(text).to_string();
             assert!(error.contains("does not work in Ringfort"), "{text}: {error}");
         }
@@ -489,8 +481,7 @@ mod tests {
         #[track_caller]
         fn check(lines: &[&str], password: Option<&str>) {
             let config = load(&lines.join("\n").replace("HASH", HASH)).unwrap().config;
-            let hash = password.map(|password| PasswordHash::of(password.as_bytes()));
-            assert_eq!(config.access.requirepass.hash(), hash);
+            assert_eq!(config.users, Users::new(password.map(str::as_bytes)));
         }
         check(&["user default on nopass ~* +@all"], None);
         check(&["user default on nopass sanitize-payload ~* &* +@all"], None);
@@ -502,29 +493,26 @@ mod tests {
         );
         check(&["user default on >foo allkeys allchannels allcommands"], Some("foo"));
         check(&["user default on HASH ~* &* +@all"], Some("foo"));
+        check(&["requirepass bar", "user default on HASH ~* &* +@all"], Some("foo"));
+    }
 
-        for lines in [
-            "user default on nopass ~* &* +@all\nrequirepass foo",
-            "requirepass bar\nuser default on HASH ~* &* +@all",
+    #[test]
+    fn users_and_names_that_cannot_be_meant_stop_the_start() {
+        for (lines, reason) in [
+            ("user default on nopass ~* &* +@all\nrequirepass foo", "lets everybody in"),
+            ("user ann\nuser ann on", "Duplicate user"),
+            ("user ann >secret +nosuch", "Error in user declaration '+nosuch': Unknown command"),
+            ("user ann #2c26", "exactly 64 characters"),
+            ("user ann (+get", "Unmatched parenthesis"),
+            ("user 'a b'", "Spaces not allowed"),
+            ("user ann\naclfile users.acl", "move this line"),
+            ("aclfile /nosuch/users.acl", "'/nosuch/users.acl': No such file"),
+            ("rename-command nosuch x", "No such command"),
+            ("rename-command get ''\nrename-command get x", "No such command"),
+            ("rename-command get SET", "already exists"),
         ] {
-            let error = load(&lines.replace("HASH", HASH)).expect_err(lines).to_string();
-            assert!(error.contains("is not that of requirepass"), "{lines}: {error}");
-        }
-        assert!(load("user default on nopass ~* +@all\nuser default on >foo ~* +@all").is_err());
-        for rules in [
-            "default on nopass",
-            "default off nopass ~* &* +@all",
-            "default on ~* &* +@all",
-            "default on nopass ~* resetchannels +@all",
-            "default on nopass ~a* &* +@all",
-            "default on nopass ~* &* +@all -flushall",
-            "default on HASH >bar ~* &* +@all",
-            "default on #2c26 ~* &* +@all",
-            "someone on nopass ~* &* +@all",
-        ] {
-            let line = format!("user {}", rules.replace("HASH", HASH));
-            let error = load(&line).expect_err(&line).to_string();
-            assert!(error.contains("ACL users are not supported"), "{line}: {error}");
+            let error = load(lines).expect_err(lines).to_string();
+            assert!(error.contains(reason) && !error.contains("secret"), "{lines}: {error}");
         }
     }
 

@@ -23,8 +23,7 @@ fn generated() -> String {
     };
     writeln!(text, "### Without effect\n\n{}.\n", named(INERT)).unwrap();
     writeln!(text, "### Not supported: a value other than the default stops the start\n").unwrap();
-    writeln!(text, "{}; also lines with `user`, `rename-command` or `loadmodule`.", named(GUARD))
-        .unwrap();
+    writeln!(text, "{}; also lines with `loadmodule`.", named(GUARD)).unwrap();
     text
 }
 

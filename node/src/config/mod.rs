@@ -7,7 +7,6 @@
 //! Source: the behaviour of Redis 7.2.
 
 mod command_line;
-mod default_user;
 mod directive;
 mod get_set;
 mod load;
@@ -20,9 +19,13 @@ pub mod scratch;
 mod serving;
 mod setting;
 mod table;
+mod users;
 
 use std::path::PathBuf;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
+
+use ringfort_core::acl::Users;
+use ringfort_core::command::Renames;
 
 pub use command_line::{HELP, Invocation, from_args};
 pub use directive::Directive;
@@ -38,6 +41,9 @@ pub use setting::*;
 pub struct Config {
     /// The file the node was started with, absolute; CONFIG REWRITE writes it.
     pub file: Option<PathBuf>,
+    pub users: Users,
+    /// `rename-command`; `None`: there is no such line.
+    pub renames: Option<Arc<Renames>>,
     pub network: table::network::Network,
     pub access: table::access::Access,
     pub process: table::process::Process,
@@ -65,6 +71,8 @@ impl Config {
     fn from_default_texts() -> Config {
         let mut config = Config {
             file: None,
+            users: Users::new(None),
+            renames: None,
             network: Default::default(),
             access: Default::default(),
             process: Default::default(),
@@ -92,6 +100,14 @@ impl Config {
         config
     }
 
+    /// How many there are.
+    pub fn databases(&self) -> usize {
+        match self.cluster.cluster_enabled {
+            true => self.valkey.cluster_databases as usize,
+            false => self.process.databases as usize,
+        }
+    }
+
     /// Brings values into the range in which they work; larger ones are accepted as a wish.
     fn settle(&mut self) {
         self.process.hz = self.process.hz.clamp(1, 500);
@@ -103,6 +119,13 @@ impl Config {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_slow_log_knows_which_directives_are_secret() {
+        let secret = table::directives().filter(|it| it.is(directive::SENSITIVE));
+        let names: Vec<&str> = secret.flat_map(|it| it.names()).collect();
+        assert_eq!(names, ringfort_core::command::SECRET_DIRECTIVES);
+    }
 
     #[test]
     fn defaults_show_what_they_were_written_as() {

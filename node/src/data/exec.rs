@@ -2,6 +2,8 @@
 //!
 //! Commands on keys and of the session run at once. With one that other cores take part in, or that takes time, the transaction
 //! is a task that has all blocks.
+//!
+//! The rights of its user are asked again for each command: they may have changed since it was queued, also by a command before it.
 
 use ringfort_core::args::OwnedArgs;
 use ringfort_core::command::spec::KeysHandler;
@@ -17,6 +19,7 @@ use ringfort_core::session::Transaction;
 use ringfort_core::slot::slot_of;
 use ringfort_core::watch::Watcher;
 use ringfort_net::Ticks;
+use ringfort_server::access::{Context, Sender};
 use ringfort_server::{Flow, Role, monitor};
 
 use crate::data::admission::Permit;
@@ -122,6 +125,11 @@ fn run(
     Reply::new(connection.reply_buffer(), protocol).array(queue.len());
     for command in &queue {
         let command = command.get();
+        if let Err(error) = core.server.enforce_rights(connection, &command, Context::Exec) {
+            core.server.command_stats.error(error.0.as_bytes());
+            Reply::new(connection.reply_buffer(), protocol).error(&error);
+            continue;
+        }
         match command.spec.handler {
             Handler::Keys(handler) => {
                 let admitted = permit.admit(command, handler, core.context_of(connection));
@@ -217,6 +225,7 @@ async fn run_task(
     client.effects = Default::default();
     // Others ran while it waited: its time must not be before theirs.
     client.now = core.borrow().server.now.wall_ms;
+    client.renew_user();
     let (watcher, now) = (Watcher(client.id), client.now);
     if !claimed.with(&core, |core| core.end_watch(watcher, &watched, now)) {
         feed.tell(&client).await;
@@ -237,6 +246,11 @@ async fn run_task(
     };
     let mut reply = client.reply(|reply| reply.array(queue.len()));
     for command in queue {
+        if let Err(error) = enforce_rights(&client, &command.get()) {
+            reply.extend(client.error(error));
+            continue;
+        }
+        let spec = command.spec;
         if !matches!(command.spec.handler, Handler::Session(_)) {
             feed.add(client.database, &command.get());
         }
@@ -273,10 +287,28 @@ async fn run_task(
             Handler::Container => unreachable!("a container is never queued"),
         };
         reply.extend_from_slice(&answer);
+        // Only then: what others change meanwhile would leave the transaction half done.
+        if may_change_rights(spec) {
+            client.renew_user();
+        }
     }
     feed.tell(&client).await;
     claimed.release_with(&core, &mut client.effects.borrow_mut());
     reply
+}
+
+fn enforce_rights(client: &Client, command: &Command) -> Result<(), Error> {
+    let Some(user) = client.restricted_user() else { return Ok(()) };
+    let server = &mut client.core.borrow_mut().server;
+    server.enforce(Sender::Client(client.id), user, command, client.database, Context::Exec)
+}
+
+fn may_change_rights(spec: &Spec) -> bool {
+    match spec.handler {
+        Handler::Session(which) => matches!(which, SessionCommand::Auth | SessionCommand::Hello),
+        Handler::Node(which) => crate::acl::changes_users(which),
+        Handler::Keys(_) | Handler::Script(_) | Handler::Container => false,
+    }
 }
 
 /// Runs a command of the node in the middle of a transaction or a script.

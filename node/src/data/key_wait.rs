@@ -9,7 +9,7 @@
 //!    can claim the block, its core goes through the queue, first come, first served, and runs the commands of those clients for
 //!    which the key has something ([`Core::serve_waiters`]). Each has the effect of its kin, LPOP for BLPOP. The reply goes to
 //!    the home by message.
-//! 4. **End.** A timeout, CLIENT UNBLOCK, a change of role, a slot that leaves or a closed connection end the wait with nothing.
+//! 4. **End.** A timeout, CLIENT UNBLOCK, a change of role or rights, a slot that leaves or a closed connection end the wait with nothing.
 //!
 //! Several cores may try to serve a client that waits for several keys, while its home ends the wait: only one of them succeeds
 //! ([`Blocked::claim`]).
@@ -35,6 +35,7 @@ use ringfort_core::slot::slot_of;
 use ringfort_core::store::Key;
 use ringfort_core::waiters::Waiter;
 use ringfort_core::watch::Presence;
+use ringfort_server::access::{self, Sender};
 use ringfort_server::tasks::Answer;
 use ringfort_server::{Flow, Message, Role, Unblock, lock};
 
@@ -313,12 +314,39 @@ impl Core {
 
     /// After a change of the slot map: redirects blocked clients whose keys are on another node now.
     pub fn redirect_waiters(&mut self) {
+        // While a slot is being migrated, they stay blocked.
+        self.refuse_waiters(|core, command, context| {
+            core.check_slots(std::iter::once(command), context.caller)
+        });
+    }
+
+    /// After a change of users: so no core serves a client that has lost the right to its command.
+    pub fn refuse_forbidden_waiters(&mut self) {
+        self.refuse_waiters(|Core { server, .. }, command, context| {
+            let user =
+                server.client(context.client).and_then(|it| it.session.restricted_user().cloned());
+            let Some(user) = user else { return Ok(()) };
+            let sender = Sender::Client(context.client);
+            let allowed = server.enforce(
+                sender,
+                &user,
+                &command,
+                context.database,
+                access::Context::TopLevel,
+            );
+            allowed.inspect_err(|error| {
+                server.command_stats.rejected(command.spec);
+                server.command_stats.error(error.0.as_bytes());
+            })
+        });
+    }
+
+    /// Ends the waits of this core's clients for which `check` has an error.
+    fn refuse_waiters(&mut self, check: impl Fn(&mut Core, Command, Context) -> Result<(), Error>) {
         let (mut waiting, home) = (self.shared.key_waits.all(), self.server.id);
         waiting.retain(|blocked| blocked.home == home);
         for blocked in waiting {
-            // While a slot is being migrated, they stay blocked.
-            let commands = std::iter::once(blocked.command.get());
-            let refused = self.check_slots(commands, blocked.context.caller);
+            let refused = check(self, blocked.command.get(), blocked.context);
             if let Some(error) = refused.err().filter(|_| blocked.claim()) {
                 self.remove_waiter(&blocked);
                 let mut reply = Vec::new();

@@ -5,6 +5,7 @@ use std::os::fd::OwnedFd;
 
 use ringfort_core::args::Args;
 use ringfort_core::command::{Command, Spec};
+use ringfort_core::pubsub::Subscribers;
 use ringfort_core::resp::Batch;
 use ringfort_core::session::Session;
 use ringfort_core::store::{garbage, lookers};
@@ -200,6 +201,14 @@ impl Role for Core {
             self.unwatch(connection);
         }
         self.forget_subscriptions(connection);
+    }
+
+    fn subscribers(&self) -> Option<&Subscribers> {
+        Some(&self.pubsub.subscribers)
+    }
+
+    fn end_forbidden_waits(&mut self) {
+        self.refuse_forbidden_waiters();
     }
 
     fn link_heard(&mut self, connection: &mut Connection, bytes: usize) {

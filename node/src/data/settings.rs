@@ -29,10 +29,7 @@ pub struct Settings {
 impl Settings {
     pub fn from_config(config: &Config) -> Self {
         Settings {
-            databases: match config.cluster.cluster_enabled {
-                true => config.valkey.cluster_databases as usize,
-                false => config.process.databases as usize,
-            },
+            databases: config.databases(),
             maxmemory: config.memory.maxmemory_bytes,
             eviction_slice_us: eviction_slice_us(config.memory.maxmemory_eviction_tenacity),
             shard: shard_settings(config),

@@ -15,6 +15,8 @@ pub struct Backends {
     /// The default user where there is none.
     pub user: Option<Vec<u8>>,
     pub password: Option<Vec<u8>>,
+    /// The same two for sentinels.
+    pub sentinel_login: (Option<Vec<u8>>, Option<Vec<u8>>),
     /// How long a command may take, with all attempts, and how long a node may be silent that was asked.
     pub timeout_ms: u64,
     /// How many connections each core has to each node, for each protocol and database. Connections that one client needs for
@@ -85,6 +87,7 @@ pub fn read(lines: &[OwnLine]) -> Result<Backends, BadLine> {
         kind: Kind::Cluster(Vec::new()),
         user: None,
         password: None,
+        sentinel_login: (None, None),
         timeout_ms: 5000,
         connections: 1,
         reads: Reads::default(),
@@ -116,6 +119,10 @@ pub fn read(lines: &[OwnLine]) -> Result<Backends, BadLine> {
                 backends.user = Some(user.into());
                 backends.password = Some(password.into());
             }
+            ["sentinel-auth", ref user @ .., password] if user.len() <= 1 => {
+                backends.sentinel_login =
+                    (user.first().map(|user| (*user).into()), Some(password.into()));
+            }
             ["timeout", ms] => {
                 let ms = ms.parse().ok().filter(|ms| *ms > 0);
                 backends.timeout_ms =
@@ -134,7 +141,7 @@ pub fn read(lines: &[OwnLine]) -> Result<Backends, BadLine> {
                 }
             }
             _ => {
-                let known = "cluster, server, group, sentinels, ring, eject, auth, timeout, connections or reads";
+                let known = "cluster, server, group, sentinels, ring, eject, auth, sentinel-auth, timeout, connections or reads";
                 return Err(bad(format!("After 'backend' comes {known}, with what belongs to it")));
             }
         }

@@ -9,7 +9,7 @@ use ringfort_server::{Flow, Role, commands, reply_to, start_task};
 
 use super::{Client, Connection, Proxy, everywhere, groups, info};
 use crate::config::{NO_SHUTDOWN, ShutdownOn};
-use crate::reconfigure;
+use crate::{acl, reconfigure};
 
 impl Proxy {
     #[inline]
@@ -161,6 +161,9 @@ async fn run_as_task(
 ) -> Result<Vec<u8>, Error> {
     use NodeCommand::*;
     let args = &command.args;
+    if let Some(answer) = acl::run(client, which, args).await {
+        return answer;
+    }
     match which {
         ConfigGet | ConfigSet | ConfigResetstat | ConfigRewrite => {
             reconfigure::run(client, which, args).await

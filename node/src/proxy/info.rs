@@ -159,6 +159,7 @@ fn stats(parts: &[Part], text: &mut String) {
         "rejected_connections": sum(parts, |part| part.server.connections_rejected),
         "total_error_replies": sum(parts, |part| part.error_replies),
     );
+    ringfort_server::info::write_denied(text, parts.iter().map(|part| &part.server));
 }
 
 fn nodes(parts: &[Part], text: &mut String) {

@@ -188,7 +188,7 @@ impl Proxy {
     fn opened(&mut self, number: usize, socket: OwnedFd) {
         let kind = self.lane(number).kind;
         let (greetings, hello) = self.greeting(kind);
-        let session = Session { authenticated: true, ..Session::default() };
+        let session = Session::own();
         let purpose = Purpose::Link(Box::new(Link::Lane(number)));
         let (index, mut connection) = self.server.attach_own(socket, session, purpose);
         connection.output = hello;

@@ -30,6 +30,7 @@ use std::io;
 use std::sync::Arc;
 
 use ringfort_core::command::{self, Audience, Command, Flags, Spec};
+use ringfort_core::pubsub::Subscribers;
 use ringfort_core::resp::Batch;
 use ringfort_core::session::Session;
 use ringfort_server::facts::{Fact, Version};
@@ -210,6 +211,14 @@ impl Role for Proxy {
             }
             None => self.forget_client(index),
         }
+    }
+
+    fn subscribers(&self) -> Option<&Subscribers> {
+        Some(&self.subscriptions.listeners)
+    }
+
+    fn end_forbidden_waits(&mut self) {
+        self.unblock_forbidden();
     }
 
     fn forget_session(&mut self, connection: &mut Connection) {

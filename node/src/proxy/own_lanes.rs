@@ -7,8 +7,10 @@
 
 use std::collections::HashMap;
 
-use ringfort_core::command::{Command, Spec, WaitsFor};
-use ringfort_core::resp::Protocol;
+use ringfort_core::command::{Command, OwnedCommand, Spec, WaitsFor};
+use ringfort_core::error::Error;
+use ringfort_core::resp::{Protocol, Reply};
+use ringfort_server::access::{Context, Sender};
 use ringfort_server::outgoing::encoded;
 use ringfort_server::{Flow, Role, Unblock, Wait};
 
@@ -27,6 +29,8 @@ pub struct OwnLanes {
     spare: Vec<(usize, u64)>,
     /// Without a connection.
     closed: Vec<usize>,
+    /// The commands that wait for keys, by the calls that end their waits.
+    blocked: HashMap<u64, (OwnedCommand, Waiting)>,
 }
 
 #[derive(Clone, Copy)]
@@ -153,21 +157,67 @@ impl Proxy {
 
         let (call, ended) = self.server.calls.expect();
         connection.blocked_on = Some(call);
-        let (handle, null) =
-            (self.server.handle(), null_of(command.spec, connection.session.protocol));
+        self.own_lanes.blocked.insert(call, ((*command).into(), waiting));
+        let handle = self.server.handle();
         self.server.spawn(async move {
             ended.await;
-            handle.borrow_mut().unblock(&waiting, null);
+            handle.borrow_mut().unblock(call);
         });
         Flow::Taken(Wait::Remote)
     }
 
+    /// The client of a command, if it still waits for the reply.
+    fn waiting_client(&mut self, waiting: &Waiting) -> Option<&mut Connection> {
+        let Origin::Client { index, generation, sequence } = waiting.origin else { return None };
+        self.server.connection_of(index, generation).filter(|client| client.awaits(sequence))
+    }
+
     /// CLIENT UNBLOCK, or the reply has come.
-    fn unblock(&mut self, waiting: &Waiting, null: &'static [u8]) {
-        let Origin::Client { index, generation, sequence } = waiting.origin else { return };
+    fn unblock(&mut self, call: u64) {
+        let Some((command, waiting)) = self.own_lanes.blocked.remove(&call) else { return };
+        let Origin::Client { index, generation, .. } = waiting.origin else { return };
         let Some(client) = self.server.connection_of(index, generation) else { return };
-        let Some(how) = client.unblocked.take().filter(|_| client.awaits(sequence)) else { return };
-        client.blocked_on = None;
+        let null = null_of(command.spec, client.session.protocol);
+        match client.unblocked.take() {
+            Some(Unblock::Timeout) => self.end_wait(&waiting, null),
+            Some(Unblock::Error | Unblock::RoleChanged) => {
+                self.fail_wait(&waiting, &Error::UNBLOCKED)
+            }
+            None => {}
+        }
+    }
+
+    /// After a change of users.
+    pub(super) fn unblock_forbidden(&mut self) {
+        let blocked = std::mem::take(&mut self.own_lanes.blocked);
+        for (command, waiting) in blocked.values() {
+            let Some(client) = self.waiting_client(waiting) else { continue };
+            let Some(user) = client.session.restricted_user().cloned() else { continue };
+            let (sender, database) = (Sender::Client(client.id), client.session.database);
+            if let Err(error) =
+                self.server.enforce(sender, &user, &command.get(), database, Context::TopLevel)
+            {
+                self.fail_wait(waiting, &error);
+            }
+        }
+        self.own_lanes.blocked.extend(blocked);
+        // Before the change is answered: a node would give what is pushed next to a lane that nobody reads.
+        self.close_faulty();
+    }
+
+    fn fail_wait(&mut self, waiting: &Waiting, error: &Error) {
+        let mut reply = Vec::new();
+        Reply::new(&mut reply, Protocol::Resp2).error(error);
+        self.end_wait(waiting, &reply);
+    }
+
+    /// Answers in the node's place, whose lane is given up.
+    fn end_wait(&mut self, waiting: &Waiting, reply: &[u8]) {
+        let Some(client) = self.waiting_client(waiting) else { return };
+        let index = client.token.0 as u32;
+        if let Some(call) = client.blocked_on.take() {
+            self.server.calls.finish(call, Box::new(()));
+        }
         let own = self.own_lanes.clients.get(&index).copied();
         self.drop_own_lane(index);
         if let Some(own) = own.filter(|own| own.watched.is_some()) {
@@ -179,13 +229,7 @@ impl Proxy {
                 own.number = number;
             }
         }
-        match how {
-            Unblock::Timeout => self.answer(waiting.origin, null),
-            Unblock::Error | Unblock::RoleChanged => {
-                let text = ringfort_core::error::Error::UNBLOCKED.0;
-                self.answer(waiting.origin, format!("-{text}\r\n").as_bytes());
-            }
-        }
+        self.answer(waiting.origin, reply);
     }
 
     /// The client waits no longer for what the lane would bring.

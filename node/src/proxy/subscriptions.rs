@@ -32,7 +32,7 @@ type Name = (u8, Box<[u8]>);
 
 #[derive(Default)]
 pub struct Subscriptions {
-    listeners: Subscribers,
+    pub listeners: Subscribers,
     /// What this core listens to, by kind and name.
     names: HashMap<Name, Source>,
     publishers: HashMap<NodeNumber, State>,
@@ -219,7 +219,7 @@ impl Proxy {
         }
         let parser = ReplyParser::new(ReplyLimits::default());
         let publisher = Box::new(Publisher { node, greetings, parser });
-        let session = Session { authenticated: true, ..Session::default() };
+        let session = Session::own();
         let purpose = Purpose::Link(Box::new(Link::Publisher(publisher)));
         let (index, mut connection) = self.server.attach_own(socket, session, purpose);
         connection.output = output;

@@ -8,6 +8,7 @@ use ringfort_core::command::{Command, Handler, NodeCommand, OwnedCommand, Sessio
 use ringfort_core::effect::write_command;
 use ringfort_core::error::Error;
 use ringfort_core::session::{ReplyMode, Transaction};
+use ringfort_server::access::Context;
 use ringfort_server::outgoing::encoded;
 use ringfort_server::{Flow, Role, Wait};
 
@@ -93,7 +94,12 @@ impl Proxy {
             self.end_watching(connection);
             return self.reject(connection, spec, Error::EXEC_ABORT);
         }
-        let place = match self.place_of_all(&transaction) {
+        // Rights may have changed since the commands were queued. The node's reply has no place for an error of the proxy's.
+        let allowed = transaction
+            .queued
+            .iter()
+            .try_for_each(|it| self.server.enforce_rights(connection, &it.get(), Context::Exec));
+        let place = match allowed.and_then(|()| self.place_of_all(&transaction)) {
             Ok(place) => place,
             Err(error) => {
                 self.end_watching(connection);

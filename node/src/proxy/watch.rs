@@ -238,8 +238,14 @@ impl Watcher {
 /// Where the primary is that sentinels call `name`.
 async fn ask_sentinels(core: &Handle, sentinels: &[Address], name: &str) -> Option<Address> {
     for sentinel in sentinels {
-        let target =
-            Target { host: sentinel.host.clone(), port: sentinel.port, ..Target::default() };
+        let (user, password) = core.borrow().shared.backends.sentinel_login.clone();
+        let target = Target {
+            host: sentinel.host.clone(),
+            port: sentinel.port,
+            user,
+            password,
+            ..Target::default()
+        };
         let words = [&b"SENTINEL"[..], b"GET-MASTER-ADDR-BY-NAME", name.as_bytes()];
         if let Ok(reply) = ask(core, &target, words, PATIENCE_MS).await
             && let [host, port] = reply.members()

@@ -158,7 +158,16 @@ impl Sentinel {
             .collect();
         let file = self.config.file.clone().expect("a sentinel has one");
         let loglevel = self.config.process.loglevel.word();
-        let write = move || rewrite_sentinel(&file, &NAMES, &lines, loglevel);
+        let changed = Some(self.shared_config.current()).filter(|config| config.number > 0);
+        let write = move || {
+            rewrite_sentinel(
+                &file,
+                &NAMES,
+                &lines,
+                loglevel,
+                changed.as_deref().map(|config| &**config),
+            )
+        };
         let handle = self.server.handle();
         self.server.spawn(async move {
             let written = blocking(&handle, write).await.and_then(|written| written);

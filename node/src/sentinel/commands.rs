@@ -25,9 +25,13 @@ pub fn is_executable(path: &Path) -> bool {
         .is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
 }
 
-/// A command that looks at the clients, as every role has it.
+/// A command that looks at the clients or their users, as every role has it.
 async fn run_on_clients(client: Client<Sentinel>, which: NodeCommand, args: OwnedArgs) -> Vec<u8> {
-    match commands::run(&client, which, &args).await {
+    let answer = match crate::acl::run(&client, which, &args).await {
+        None => commands::run(&client, which, &args).await,
+        answer => answer,
+    };
+    match answer {
         Some(Ok(reply)) => reply,
         Some(Err(error)) => client.error(error),
         None => unreachable!("not among the commands of a sentinel"),

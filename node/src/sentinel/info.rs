@@ -58,4 +58,5 @@ fn stats(sentinel: &Sentinel, text: &mut String) {
         "rejected_connections": stats.connections_rejected,
         "total_error_replies": sentinel.server.command_stats.error_replies,
     );
+    ringfort_server::info::write_denied(text, std::iter::once(stats));
 }

@@ -51,7 +51,7 @@ impl Sentinel {
         }
         let local_ip = listen::local_ip(socket.as_raw_fd());
         let stream = ReplyStream { id, parser: ReplyParser::new(LIMITS) };
-        let session = Session { authenticated: true, ..Session::default() };
+        let session = Session::own();
         let (index, connection) =
             self.server.attach_own(socket, session, Purpose::Link(Box::new(stream)));
         self.server.insert_connection(index, connection);

@@ -11,16 +11,19 @@ mod start;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
+use std::sync::Arc;
 
 use ringfort_cluster::sentinel::{Action, ConnectionId, Machine};
 use ringfort_core::command::{self, Audience, Command, Spec};
 use ringfort_core::pubsub::Subscribers;
 use ringfort_core::resp::{Batch, Value};
 use ringfort_core::session::Session;
+use ringfort_server::facts::{Fact, Version};
 use ringfort_server::tasks::Tasks;
 use ringfort_server::{Connection, Flow, Role, Server};
 
 use crate::config::Config;
+use crate::reconfigure::Reconfigure;
 use crate::startup::Signals;
 use links::ReplyStream;
 
@@ -42,6 +45,8 @@ struct Sentinel {
     server: Server<Sentinel>,
     machine: Machine,
     config: Config,
+    /// For ACL, which changes the users in it.
+    shared_config: Arc<Fact<Config>>,
     signals: Signals,
     /// What the machine wants, from the first that has not been done, each with the version of the file that it stands behind.
     actions: VecDeque<(u64, Action)>,
@@ -69,6 +74,20 @@ impl Sentinel {
             self.machine.tick(now_ms);
         }
         self.carry_out();
+    }
+}
+
+impl Reconfigure for Sentinel {
+    fn config(&self) -> Arc<Fact<Config>> {
+        Arc::clone(&self.shared_config)
+    }
+
+    fn configure(&mut self, config: Arc<Version<Config>>) {
+        self.server.configure(config.of_server());
+    }
+
+    fn reset_statistics(&mut self) {
+        self.server.reset_statistics();
     }
 }
 
@@ -146,6 +165,10 @@ impl Role for Sentinel {
         if let Some(way) = connection.purpose.link() {
             self.connection_ended(way.id());
         }
+    }
+
+    fn subscribers(&self) -> Option<&Subscribers> {
+        Some(&self.subscribers)
     }
 
     fn forget_session(&mut self, connection: &mut Connection<Self>) {

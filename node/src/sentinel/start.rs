@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use ringfort_cluster::sentinel::{Machine, Options};
 use ringfort_core::pubsub::Subscribers;
+use ringfort_server::facts::Fact;
 use ringfort_server::launch::{Start, launch};
 use ringfort_server::{Server, Shared, log, os_error_text, reactor};
 
@@ -85,7 +86,7 @@ fn check_file(config: &Config) -> Result<(), String> {
 
 fn machine(loaded: &Loaded, seed: u64, now_ms: u64) -> Result<Machine, ConfigError> {
     let config = &loaded.config;
-    let password = config.access.requirepass.text().unwrap_or_default();
+    let password = config.access.requirepass.as_option().unwrap_or_default();
     let options = Options {
         port: config.network.port,
         own_password: String::from_utf8_lossy(password).into_owned(),
@@ -117,6 +118,7 @@ fn start(
         let sentinel = Sentinel {
             server,
             machine,
+            shared_config: Arc::new(Fact::new(config.clone())),
             config,
             signals,
             actions: VecDeque::new(),

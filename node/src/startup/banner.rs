@@ -42,6 +42,11 @@ pub fn announce_start(loaded: &Loaded) {
     if let Some(warning) = loaded.unused_warning() {
         crate::warning!("{warning}");
     }
+    if loaded.config.is_requirepass_overruled() {
+        crate::warning!(
+            "'requirepass' has no effect: the line 'user default' says who may log in as that user"
+        );
+    }
     let maxmemory = loaded.config.memory.maxmemory_bytes;
     if (1..1 << 20).contains(&maxmemory) {
         crate::warning!(

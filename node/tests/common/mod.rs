@@ -30,6 +30,7 @@ pub mod set_commands;
 pub mod sorted_set_commands;
 pub mod stream_commands;
 pub mod string_commands;
+pub mod users;
 pub mod valve;
 pub mod words;
 

@@ -27,7 +27,7 @@ const LINE_BYTES_MAX: usize = 1024;
 pub struct Config {
     pub user: Option<String>,
     /// AUTH is sent if there is one.
-    pub password: Option<String>,
+    pub password: Option<Vec<u8>>,
     pub listening_port: u16,
     /// Told instead of the address that the connection comes from.
     pub announce_ip: Option<String>,
@@ -250,8 +250,10 @@ impl Handshake {
             user, password, listening_port, announce_ip, version, cluster_node_id, ..
         } = self.config.clone();
         match (&user, &password) {
-            (Some(user), Some(password)) => self.command(Command::Auth, &["AUTH", user, password]),
-            (None, Some(password)) => self.command(Command::Auth, &["AUTH", password]),
+            (Some(user), Some(password)) => {
+                self.command(Command::Auth, &[b"AUTH", user.as_bytes(), password])
+            }
+            (None, Some(password)) => self.command(Command::Auth, &[b"AUTH", &password[..]]),
             (_, None) => {}
         }
         let port = listening_port.to_string();
@@ -303,12 +305,9 @@ impl Handshake {
         self.command(Command::Replconf(name), &words);
     }
 
-    fn command(&mut self, command: Command, words: &[&str]) {
+    fn command(&mut self, command: Command, words: &[impl AsRef<[u8]>]) {
         self.awaited.push_back(command);
-        self.send.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
-        for word in words {
-            self.send.extend_from_slice(format!("${}\r\n{word}\r\n", word.len()).as_bytes());
-        }
+        ringfort_core::effect::write_command(&mut self.send, words.iter().map(AsRef::as_ref));
     }
 }
 

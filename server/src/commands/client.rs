@@ -147,7 +147,7 @@ impl<R: Role> Server<R> {
         format!(
             "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={} psub={} ssub={} \
              multi={} watch={} qbuf={} qbuf-free={} argv-mem={} multi-mem={} rbs={} rbp={} obl={} oll={} omem={} \
-             tot-mem={} events={} cmd={} user=default redir=-1 resp={} lib-name={} lib-ver={}",
+             tot-mem={} events={} cmd={} user={} redir=-1 resp={} lib-name={} lib-ver={}",
             connection.id,
             connection.peer,
             connection.local,
@@ -174,6 +174,7 @@ impl<R: Role> Server<R> {
             total_bytes,
             events(connection),
             connection.last_command,
+            String::from_utf8_lossy(session.user().map_or(b"(superuser)", |user| user.name())),
             if session.protocol == Protocol::Resp3 { 3 } else { 2 },
             session.library_name,
             session.library_version,

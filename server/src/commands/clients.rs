@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ringfort_core::acl::Users;
 use ringfort_core::args::{Args, OwnedArgs};
 use ringfort_core::command::NodeCommand;
 use ringfort_core::error::Error;
@@ -10,6 +11,7 @@ use ringfort_core::number;
 use super::client::ClientType;
 use crate::client::Client;
 use crate::connection::{Connection, Unblock};
+use crate::connections;
 use crate::pause::{self, PauseBy, PauseMode};
 use crate::role::Role;
 use crate::tasks::on_all_cores;
@@ -38,18 +40,29 @@ fn is_listed<R: Role>(connection: &Connection<R>) -> bool {
     !purpose.is_peer() && purpose.link().is_none_or(R::is_listed)
 }
 
+fn known_user(users: &Users, name: &[u8]) -> Result<Vec<u8>, Error> {
+    let unknown = || Error::text(format!("ERR No such user '{}'", String::from_utf8_lossy(name)));
+    users.named(name).map(|_| name.to_vec()).ok_or_else(unknown)
+}
+
+fn is_of_user<R: Role>(connection: &Connection<R>, name: &[u8]) -> bool {
+    connection.session.user().is_some_and(|user| user.name() == name)
+}
+
 /// Which clients CLIENT LIST shows.
 enum Wanted {
     All,
     Type(ClientType),
     Ids(Vec<u64>),
+    User(Vec<u8>),
 }
 
 impl Wanted {
-    fn parse(args: &Args) -> Result<Self, Error> {
+    fn parse(args: &Args, users: &Users) -> Result<Self, Error> {
         match args.len() {
             2 => Ok(Wanted::All),
             4 if args.is(2, "type") => Ok(Wanted::Type(ClientType::parse(&args[3])?)),
+            4 if args.is(2, "user") => Ok(Wanted::User(known_user(users, &args[3])?)),
             4.. if args.is(2, "id") => {
                 let invalid = Error::new("ERR Invalid client ID");
                 let ids = args.from(3);
@@ -68,12 +81,13 @@ impl Wanted {
             Wanted::All => true,
             Wanted::Type(kind) => ClientType::of(connection) == *kind,
             Wanted::Ids(ids) => ids.contains(&connection.id),
+            Wanted::User(name) => is_of_user(connection, name),
         }
     }
 }
 
 async fn list<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, Error> {
-    let wanted = Arc::new(Wanted::parse(args)?);
+    let wanted = Arc::new(Wanted::parse(args, &client.core.borrow().server().settings.users)?);
     let (asking, argument_bytes) = (client.id, args.bytes());
     let on_cores = Arc::clone(&wanted);
     let parts = on_all_cores(&client.core, move |core| {
@@ -115,12 +129,13 @@ struct Filter {
     kind: Option<ClientType>,
     address: Option<String>,
     local_address: Option<String>,
+    user: Option<Vec<u8>>,
     skip_me: bool,
 }
 
 impl Filter {
     /// `CLIENT KILL <addr>`, or any number of filters.
-    fn parse(args: &Args) -> Result<Self, Error> {
+    fn parse(args: &Args, users: &Users) -> Result<Self, Error> {
         let text = |arg: &[u8]| Some(String::from_utf8_lossy(arg).into_owned());
         if args.len() == 3 {
             return Ok(Filter { address: text(&args[2]), ..Filter::default() });
@@ -140,11 +155,7 @@ impl Filter {
             } else if args.is(at, "laddr") {
                 filter.local_address = text(value);
             } else if args.is(at, "user") {
-                // All clients are the default user's.
-                if value != b"default" {
-                    let name = String::from_utf8_lossy(value);
-                    return Err(Error::text(format!("ERR No such user '{name}'")));
-                }
+                filter.user = Some(known_user(users, value)?);
             } else if args.is(at, "skipme") {
                 filter.skip_me = match value.to_ascii_lowercase().as_slice() {
                     b"yes" => true,
@@ -165,28 +176,19 @@ impl Filter {
             && self.kind.is_none_or(|kind| kind == ClientType::of(connection))
             && self.address.as_ref().is_none_or(|address| *address == connection.peer)
             && self.local_address.as_ref().is_none_or(|address| *address == connection.local)
+            && self.user.as_ref().is_none_or(|name| is_of_user(connection, name))
             && !(self.skip_me && connection.id == killer)
     }
 }
 
 async fn kill<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, Error> {
-    let filter = Arc::new(Filter::parse(args)?);
+    let filter = Arc::new(Filter::parse(args, &client.core.borrow().server().settings.users)?);
     let killer = client.id;
     let killed: usize = on_all_cores(&client.core, move |core| {
         let found =
             core.server().connections().filter(|(_, connection)| filter.takes(connection, killer));
-        let found: Vec<(u32, u64)> = found.map(|(at, connection)| (at, connection.id)).collect();
-        for (index, id) in &found {
-            if *id != killer {
-                // Whoever sees the reply may rely on it.
-                let slot = core.server_mut().connection(*index).map(|connection| connection.slot);
-                slot.into_iter().for_each(|slot| core.server().ring.hang_up(slot));
-                core.close_connection(*index);
-            } else if let Some(connection) = core.server_mut().connection(*index) {
-                // It reads its reply first.
-                connection.close_after_reply = true;
-            }
-        }
+        let found: Vec<u32> = found.map(|(index, _)| index).collect();
+        found.iter().for_each(|index| connections::kill(core, *index, killer));
         found.len()
     })
     .await
@@ -254,7 +256,7 @@ mod tests {
 
     fn parse(line: &str) -> Result<Filter, String> {
         let owned = OwnedArgs::new(line.split(' ').map(str::as_bytes));
-        Filter::parse(&owned.args()).map_err(|error| error.0.into_owned())
+        Filter::parse(&owned.args(), &Users::new(None)).map_err(|error| error.0.into_owned())
     }
 
     #[test]
@@ -262,6 +264,7 @@ mod tests {
         let filter = parse("CLIENT KILL SKIPME no id 7 Type PUBSUB laddr 1.2.3.4:5 user default");
         let expected = Filter {
             id: Some(7),
+            user: Some("default".into()),
             kind: Some(ClientType::PubSub),
             local_address: Some("1.2.3.4:5".into()),
             ..Filter::default()

@@ -12,8 +12,8 @@ use ringfort_core::command::NodeCommand;
 use ringfort_core::error::Error;
 
 use crate::client::Client;
-use crate::monitor;
 use crate::role::Role;
+use crate::{access, monitor};
 
 pub use client::ClientType;
 pub use session::{run as run_session_command, write_time};
@@ -43,8 +43,10 @@ fn begin_monitor<R: Role>(client: &Client<R>) -> Result<Vec<u8>, Error> {
         return Err(Error::new("ERR MONITOR isn't allowed for DENY BLOCKING client"));
     }
     let begun = client.with_connection(|role, connection| {
+        // Its user may have changed since the command was let in.
+        connection.close_after_reply |= !access::may_run(&connection.session, "monitor");
         // A second MONITOR is not answered at all.
-        let begins = !connection.session.monitor;
+        let begins = !connection.session.monitor && !connection.close_after_reply;
         if begins {
             monitor::begin(role, connection);
         }

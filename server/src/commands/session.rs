@@ -1,5 +1,6 @@
 //! Commands that need only the connection they arrive on.
 
+use ringfort_core::acl::DEFAULT_NAME;
 use ringfort_core::args::Args;
 use ringfort_core::command::{Command, SessionCommand, help, introspect};
 use ringfort_core::error::{CommandResult, Error};
@@ -8,7 +9,7 @@ use ringfort_core::resp::{Protocol, Reply};
 use ringfort_core::session::{ReplyMode, Session};
 
 use super::{client, lolwut};
-use crate::PasswordHash;
+use crate::access::log_in;
 use crate::connection::Connection;
 use crate::connections::forget_session;
 use crate::dispatch::{Flow, reply_to};
@@ -75,13 +76,11 @@ pub fn run<R: Role>(
 
 fn reset<R: Role>(role: &mut R, connection: &mut Connection<R>) {
     forget_session(role, connection);
+    let new = Session::of_client(role.server().settings.users.default_user());
+    let old = std::mem::replace(&mut connection.session, new);
     // What the client's library is called stays true.
-    connection.session = Session {
-        authenticated: role.server().settings.password.is_none(),
-        library_name: std::mem::take(&mut connection.session.library_name),
-        library_version: std::mem::take(&mut connection.session.library_version),
-        ..Session::default()
-    };
+    connection.session.library_name = old.library_name;
+    connection.session.library_version = old.library_version;
     reply_to(connection).simple("RESET");
 }
 
@@ -107,34 +106,19 @@ fn set_reply_mode<R: Role>(connection: &mut Connection<R>, args: &Args) -> Comma
 }
 
 fn auth<R: Role>(role: &mut R, connection: &mut Connection<R>, args: &Args) -> CommandResult {
-    let expected = role.server().settings.password;
     let (user, password) = match args.len() {
-        2 => (&b"default"[..], args.at(1)),
+        2 => (DEFAULT_NAME, args.at(1)),
         3 => (args.at(1), args.at(2)),
         _ => return Err(Error::SYNTAX),
     };
-    if args.len() == 2 && expected.is_none() {
+    if args.len() == 2 && role.server().settings.users.default_user().takes_any_password() {
         return Err(Error::new(
             "ERR AUTH <password> called without any password configured for the default user. Are you sure \
              your configuration is correct?",
         ));
     }
-    authenticate(expected, connection, user, password)?;
+    log_in(role, connection, args, user, password)?;
     reply_to(connection).ok();
-    Ok(())
-}
-
-/// `expected`: the default user without a password takes any.
-fn authenticate<R: Role>(
-    expected: Option<PasswordHash>,
-    connection: &mut Connection<R>,
-    user: &[u8],
-    password: &[u8],
-) -> CommandResult {
-    if user != b"default" || !expected.is_none_or(|expected| expected.is_of(password)) {
-        return Err(Error::new("WRONGPASS invalid username-password pair or user is disabled."));
-    }
-    connection.session.authenticated = true;
     Ok(())
 }
 
@@ -167,8 +151,7 @@ fn hello<R: Role>(role: &mut R, connection: &mut Connection<R>, args: &Args) -> 
         }
     }
     if let Some((user, password)) = credentials {
-        let expected = role.server().settings.password;
-        authenticate(expected, connection, user, password)?;
+        log_in(role, connection, args, user, password)?;
     }
     if !connection.session.authenticated {
         return Err(Error::new(

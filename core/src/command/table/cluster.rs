@@ -52,7 +52,7 @@ const CLUSTER: &[Spec] = &[
         .tips(&["nondeterministic_output"]),
     Spec::new("cluster|cancelslotmigrations", 2)
         .node(NodeCommand::Cluster)
-        .flags("no_async_loading admin stale")
+        .flags("no_async_loading admin stale all_databases")
         .docs("9.0.0", "O(N), N the number of moves", "Ends all moves of slots from this node."),
     Spec::new("cluster|count-failure-reports", 3)
         .node(NodeCommand::Cluster)
@@ -88,7 +88,7 @@ const CLUSTER: &[Spec] = &[
         .docs("3.0.0", "O(1)", "Has this replica take its primary's place."),
     Spec::new("cluster|flushslot", -3)
         .node(NodeCommand::Cluster)
-        .flags("write no_async_loading admin")
+        .flags("write no_async_loading admin all_databases")
         .arguments(&[
             integer("slot"),
             one_of("flush-type", &[token("async", "ASYNC"), token("sync", "SYNC")]).optional(),
@@ -153,7 +153,7 @@ const CLUSTER: &[Spec] = &[
         .history(&[("4.0.0", "Takes the port of the cluster bus.")]),
     Spec::new("cluster|migrateslots", -4)
         .node(NodeCommand::Cluster)
-        .flags("no_async_loading admin stale")
+        .flags("no_async_loading admin stale all_databases")
         .arguments(&[block(
             "migration-group",
             &[
@@ -291,7 +291,7 @@ const CLUSTER: &[Spec] = &[
         .tips(&["nondeterministic_output"]),
     Spec::new("cluster|syncslots", -3)
         .node(NodeCommand::Cluster)
-        .flags("no_async_loading admin stale may_replicate streamed")
+        .flags("no_async_loading admin stale may_replicate streamed all_databases")
         .docs("9.0.0", "", "What nodes tell each other while slots move."),
     Spec::new("cluster|help", 2).session(SessionCommand::Help).flags("loading stale").docs(
         "5.0.0",

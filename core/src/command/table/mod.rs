@@ -3,6 +3,7 @@
 //! Facts (arities, flags, key specs, versions, argument lists) are those of Redis 7.2. The families are put
 //! together when the crate is compiled, so the table costs nothing at start and cannot change.
 
+mod acl;
 mod bitmap;
 mod cluster;
 mod connection;
@@ -39,6 +40,7 @@ const FAMILIES: &[(&str, &[Spec])] = &[
     ("generic", generic::COMMANDS),
     ("connection", connection::COMMANDS),
     ("server", server::COMMANDS),
+    ("server", acl::COMMANDS),
     ("pubsub", pubsub::COMMANDS),
     ("transactions", transactions::COMMANDS),
     ("cluster", cluster::COMMANDS),
@@ -59,6 +61,17 @@ pub static ALL: [Spec; COUNT] = assemble();
 /// Commands without subcommands.
 pub fn commands() -> &'static [Spec] {
     &ALL[..COMMANDS]
+}
+
+/// The command or, as `container|sub`, the subcommand of this name in any case, whichever role has it. Goes through all.
+pub fn named(name: &[u8]) -> Option<&'static Spec> {
+    ALL.iter().find(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name))
+}
+
+/// Whether this is the name, in lower case, of a command of Redis 7.2 that is not here. Configurations may name it all the same.
+pub fn is_missing(name: &[u8]) -> bool {
+    const NAMES: &str = "client|caching client|tracking module module|help module|list module|load module|loadex module|unload";
+    NAMES.split(' ').any(|missing| missing.as_bytes() == name)
 }
 
 const fn count() -> (usize, usize) {

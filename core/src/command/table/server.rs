@@ -25,7 +25,7 @@ pub const COMMANDS: &[Spec] = &[
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
     Spec::new("flushall", -1)
         .node(NodeCommand::Flushall)
-        .flags("write")
+        .flags("write all_databases")
         .acl("keyspace dangerous")
         .arguments(&[FLUSH_TYPE])
         .docs(

@@ -1,17 +1,20 @@
 //! Who may do what.
 
 use crate::config::directive::*;
-use crate::config::setting::{AclPubsubDefault, Allowed, RequiredPassword, Text};
+use crate::config::setting::{AclPubsubDefault, Allowed, Secret, Text};
 
 directives! {
     /// Passwords, protected mode, users, dangerous commands.
     pub struct Access in access {
         /// Without a password, refuse clients that are not local.
         protected_mode: bool = "protected-mode", Kind::Own, 0, "yes";
-        requirepass: RequiredPassword = "requirepass", OPTIONAL_TEXT, SENSITIVE, "";
-        aclfile: Text = "aclfile", TEXT, IMMUTABLE | GUARD, "";
-        acl_pubsub_default: AclPubsubDefault = "acl-pubsub-default", Kind::Own, INERT, "resetchannels";
-        acllog_max_len: i64 = "acllog-max-len", number(0, LONG_MAX), INERT, "128";
+        /// The password of the default user.
+        requirepass: Secret = "requirepass", OPTIONAL_TEXT, SENSITIVE, "";
+        /// The file of the [users](access.md), in place of lines with `user`.
+        aclfile: Text = "aclfile", TEXT, IMMUTABLE, "";
+        /// `allchannels`: new users may use all channels, as in Redis 6.
+        acl_pubsub_default: AclPubsubDefault = "acl-pubsub-default", Kind::Own, 0, "resetchannels";
+        acllog_max_len: i64 = "acllog-max-len", number(0, LONG_MAX), 0, "128";
         enable_protected_configs: Allowed = "enable-protected-configs", Kind::Own, IMMUTABLE, "no";
         enable_debug_command: Allowed = "enable-debug-command", Kind::Own, IMMUTABLE, "no";
         enable_module_command: Allowed = "enable-module-command", Kind::Own, IMMUTABLE | INERT, "no";

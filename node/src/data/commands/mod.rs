@@ -17,11 +17,12 @@ use ringfort_core::error::Error;
 use ringfort_server::commands::run as run_on_clients;
 use ringfort_server::{Flow, Role};
 
+use super::claims::all_blocks;
 use super::client::Client;
 use super::core::{Connection, Core};
 use super::replication::writes_settled;
 use super::shutdown;
-use crate::reconfigure;
+use crate::{acl, reconfigure};
 
 pub use migrate::KeysOnTheirWay;
 pub use pubsub::leave_channels;
@@ -78,6 +79,15 @@ async fn answer(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result<
         }
         return answer;
     }
+    if let Some(answer) = acl::run(&client, which, args).await {
+        // Scripts and transactions keep the rights that they have begun with, so the answer waits for them; but not for ever.
+        if acl::changes_users(which)
+            && let Ok(claimed) = client.enter(all_blocks()).await
+        {
+            client.leave(claimed);
+        }
+        return answer;
+    }
     match which {
         Dbsize | Keys | Scan | Randomkey | Flushdb | Flushall | Swapdb => {
             keyspace::run(client, which, args).await
@@ -103,7 +113,9 @@ async fn answer(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result<
         | PubsubShardchannels | PubsubShardnumsub => pubsub::run(client, which, args).await,
         ClientList | ClientKill | ClientPause | ClientUnpause | ClientUnblock | SlowlogGet
         | SlowlogLen | SlowlogReset | LatencyLatest | LatencyHistory | LatencyReset
-        | LatencyGraph | LatencyDoctor | LatencyHistogram | Monitor => {
+        | LatencyGraph | LatencyDoctor | LatencyHistogram | Monitor | AclCat | AclDeluser
+        | AclDryrun | AclGenpass | AclGetuser | AclList | AclLoad | AclLog | AclSave
+        | AclSetuser | AclUsers | AclWhoami => {
             unreachable!("every role has it")
         }
         Sentinel | SentinelFailover | ProxyKeep | ProxyMove | ProxySlots => {

@@ -153,6 +153,7 @@ impl Core {
             return Ok(Flow::Next);
         }
         connection.purpose.become_replica();
+        connection.synced_by = if is_psync { "psync" } else { "sync" };
         let Some(replica) = connection.purpose.replica_mut() else { return Ok(Flow::Next) };
         let host = connection.peer.rsplit_once(':').map_or(connection.peer.as_str(), |(ip, _)| ip);
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use ringfort_core::acl::User;
 use ringfort_core::args::Args;
 use ringfort_core::command::{
-    self, Audience, Command, Flags, Handler, NodeCommand, OwnedCommand, SessionCommand,
+    Audience, Command, Flags, Handler, NodeCommand, OwnedCommand, SessionCommand,
 };
 use ringfort_core::effect::Effects;
 use ringfort_core::error::Error;
@@ -14,6 +15,7 @@ use ringfort_core::slot::{Slot, slot_of};
 use ringfort_net::Ticks;
 use ringfort_script::{Called, FunctionFlags, Host, LogLevel, Tick};
 use ringfort_server::Role;
+use ringfort_server::access::{self, Sender};
 
 use super::running::RunningScript;
 use super::undo::Undo;
@@ -28,6 +30,10 @@ pub const TURN_NS: u64 = 10_000_000;
 /// The state of a script under way, kept from one time slice to the next.
 pub struct Progress {
     pub context: Context,
+    /// Whose rights hold for all its commands; `None`: it may do everything.
+    pub user: Option<Arc<User>>,
+    /// ACL LOG has one of them.
+    pub was_denied: bool,
     /// See [`ringfort_script::Script::flags`].
     pub flags: Option<FunctionFlags>,
     pub reads_only: bool,
@@ -67,11 +73,11 @@ pub struct Turn<'t> {
 
 impl Turn<'_> {
     /// The command of a call, if the script may run it.
-    fn admit<'a>(&mut self, args: &Args<'a>) -> Result<(Command<'a>, Permit), Error> {
-        let Some(spec) = command::lookup::find(Audience::OfData, args) else {
+    fn admit<'a>(&mut self, found: Option<Command<'a>>) -> Result<(Command<'a>, Permit), Error> {
+        let Some(command @ Command { spec, args }) = found else {
             return Err(Error::new("ERR Unknown Redis command called from script"));
         };
-        if command::resolve(args).is_err() {
+        if !spec.takes(args.len()) {
             return Err(Error::new("ERR Wrong number of args calling Redis command from script"));
         }
         // A change of the cluster may wait for blocks that the script has claimed: a deadlock.
@@ -85,6 +91,17 @@ impl Turn<'_> {
             return Err(Error::new("ERR This Redis command is not allowed from script"));
         }
         let (core, progress) = (&mut *self.core, &mut *self.progress);
+        if let Some(user) = &progress.user {
+            let Context { client, database, .. } = progress.context;
+            let allowed = core.server.enforce(
+                Sender::Client(client),
+                user,
+                &command,
+                database,
+                access::Context::Script,
+            );
+            allowed.inspect_err(|_| progress.was_denied = true)?;
+        }
         let writes = spec.flags.has(Flags::WRITE);
         if progress.reads_only && (writes || spec.flags.has(Flags::MAY_REPLICATE)) {
             return Err(Error::new("ERR Write commands are not allowed from read-only scripts."));
@@ -103,7 +120,6 @@ impl Turn<'_> {
                 error => error,
             })?;
         }
-        let command = Command { spec, args: *args };
         let Context { database, caller, .. } = progress.context;
         let permit = core.admit_all(std::iter::once(command), database, caller).map_err(|_| {
             Error::new("ERR Script attempted to access a non local key in a cluster node")
@@ -200,10 +216,12 @@ impl Turn<'_> {
 
 impl Host for Turn<'_> {
     fn call(&mut self, args: &Args, protocol: Protocol, reply: &mut Vec<u8>) -> Called {
-        let (command, permit) = match self.admit(args) {
+        let meant = self.core.server.settings.meant_by(args);
+        let found = meant.command(Audience::OfData, *args);
+        let (command, permit) = match self.admit(found) {
             Ok(admitted) => admitted,
             Err(error) => {
-                if let Some(spec) = command::lookup::find(Audience::OfData, args) {
+                if let Some(Command { spec, .. }) = found {
                     self.core.server.command_stats.rejected(spec);
                 }
                 self.core.server.command_stats.error(error.0.as_bytes());
@@ -255,7 +273,16 @@ impl Host for Turn<'_> {
     }
 
     fn allows(&self, args: &Args) -> Option<bool> {
-        command::resolve(args).is_ok().then_some(true)
+        let (server, database) = (&self.core.server, self.progress.context.database);
+        let meant = server.settings.meant_by(args);
+        let command =
+            meant.command(Audience::OfData, *args).filter(|it| it.spec.takes(args.len()))?;
+        Some(
+            self.progress
+                .user
+                .as_ref()
+                .is_none_or(|user| server.check_rights(user, &command, database).is_ok()),
+        )
     }
 
     fn log(&mut self, level: LogLevel, text: &str) {

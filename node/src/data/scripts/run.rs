@@ -53,14 +53,20 @@ pub fn start(
     }
     core.server.feed_monitors(connection, command);
     let context = core.context_of(connection);
-    let mut run = match core.begin_script(&Request { which, command: *command, context, blocks }) {
+    let user = connection.session.restricted_user();
+    let request = Request { which, command: *command, context, user, blocks };
+    let mut run = match core.begin_script(&request) {
         Ok(run) => run,
         Err(error) => {
             core.end_unit();
             return core.fail(connection, command, error);
         }
     };
-    match core.step(&mut run) {
+    let step = core.step(&mut run);
+    if run.progress.was_denied {
+        core.server.name_refusals(connection);
+    }
+    match step {
         Step::Ended(outcome) => {
             core.count_script(&run, command, &outcome);
             let progress = core.put_away(run);
@@ -132,6 +138,7 @@ async fn run_with_all(mut client: Client, which: ScriptCommand, command: &Comman
     // Others ran while it waited: its time must not be before theirs.
     let now = client.core.borrow().server.now.wall_ms;
     client.now = now;
+    client.renew_user();
     let reply = run_inside(&client, &claimed, which, command).await;
     client.leave(claimed);
     reply
@@ -146,7 +153,8 @@ pub async fn run_inside(
 ) -> Vec<u8> {
     let core = &client.core;
     let (context, blocks) = (client.context(), claimed.blocks);
-    let request = Request { which, command: *command, context, blocks };
+    let request =
+        Request { which, command: *command, context, user: client.restricted_user(), blocks };
     let begun = claimed.with(core, |core| core.begin_script(&request));
     let mut run = match begun {
         Ok(run) => run,

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use ringfort_core::acl::User;
 use ringfort_core::args::{Args, OwnedArgs};
 use ringfort_core::command::{Command, Flags, Handler, ScriptCommand};
 use ringfort_core::effect::Effects;
@@ -31,6 +32,8 @@ pub struct Request<'a> {
     pub which: ScriptCommand,
     pub command: Command<'a>,
     pub context: Context,
+    /// `None`: it may do everything.
+    pub user: Option<&'a Arc<User>>,
     /// The blocks that are claimed for it.
     pub blocks: NumberSet,
 }
@@ -86,7 +89,7 @@ impl Core {
 
     /// Finds the script or function, compiles it if necessary, and prepares its call.
     pub fn begin_script(&mut self, request: &Request) -> Result<Run, Error> {
-        let Request { which, command, context, blocks } = request;
+        let Request { which, command, context, user, blocks } = request;
         let args = &command.args;
         let started = Ticks::now();
         if *which == ScriptCommand::Evalsha && args[1].len() != 40 {
@@ -141,6 +144,8 @@ impl Core {
         let has = |flag| flags.is_some_and(|flags| flags.has(flag));
         let progress = Progress {
             context: *context,
+            user: user.cloned(),
+            was_denied: false,
             flags,
             reads_only: reads_only || has(FunctionFlags::NO_WRITES),
             has_written: false,

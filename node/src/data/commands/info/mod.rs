@@ -325,11 +325,8 @@ impl Info<'_> {
                 summary.total(|core| core.server.query_limit_disconnections),
             "client_output_buffer_limit_disconnections":
                 summary.total(|core| core.server.output_limit_disconnections),
-            "acl_access_denied_auth": 0,
-            "acl_access_denied_cmd": 0,
-            "acl_access_denied_key": 0,
-            "acl_access_denied_channel": 0,
         );
+        ringfort_server::info::write_denied(text, summary.cores.iter().map(|core| &core.server));
     }
 
     fn command_stats(&self, text: &mut String) {

@@ -320,10 +320,7 @@ async fn connect_once(core: &CoreHandle, following: &Following) -> Option<Answer
     };
     let handshake = Handshake::new(HandshakeConfig {
         user: text(&settings.masteruser.to_string()),
-        password: settings
-            .masterauth
-            .as_option()
-            .map(|password| String::from_utf8_lossy(password).into_owned()),
+        password: settings.masterauth.as_option().map(<[u8]>::to_vec),
         listening_port: announced_port,
         announce_ip: text(&settings.replica_announce_ip.to_string()),
         version: ANNOUNCED_VERSION,
@@ -338,7 +335,7 @@ async fn connect_once(core: &CoreHandle, following: &Following) -> Option<Answer
 
 impl Core {
     fn attach_link(&mut self, socket: std::os::fd::OwnedFd, handshake: Handshake, ended: u64) {
-        let mut session = Session { authenticated: true, ..Session::default() };
+        let mut session = Session::own();
         session.caller.is_primary = true;
         let phase = Phase::Handshake(Box::new(handshake));
         let link = PrimaryLink::new(phase, ended, self.server.now.mono_ms());

@@ -38,7 +38,7 @@ impl Replay {
     pub fn begin(core: &CoreHandle) -> std::io::Result<Replay> {
         let (socket, peer) = UnixStream::pair()?;
         let mut borrowed = core.borrow_mut();
-        let mut session = Session { authenticated: true, ..Session::default() };
+        let mut session = Session::own();
         session.caller.is_primary = true;
         let mut link = PrimaryLink::new(Phase::Stream, 0, borrowed.server.now.mono_ms());
         link.file = Some(OfFile::default());

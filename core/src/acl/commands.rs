@@ -1,0 +1,86 @@
+//! The commands that a selector allows: a table for the check, and the rules that made it, for who asks.
+
+use super::rule::{Fault, is_one_word};
+use crate::command::table::{self, ALL, COUNT};
+use crate::command::{Acl, Command, Flags, Spec};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Commands {
+    /// By [`Spec::id`].
+    allowed: [bool; COUNT],
+    /// Commands that are allowed with this first argument only (`+select|0`), by id.
+    first_arguments: Vec<(usize, Vec<u8>)>,
+    /// In lower case, from `+@all` or `-@all` on. One that a later one has replaced is left out.
+    rules: Vec<Vec<u8>>,
+}
+
+impl Commands {
+    pub fn all(are_allowed: bool) -> Commands {
+        let rule = if are_allowed { b"+@all" } else { b"-@all" };
+        Commands {
+            allowed: [are_allowed; COUNT],
+            first_arguments: Vec::new(),
+            rules: vec![rule.to_vec()],
+        }
+    }
+
+    /// Takes a rule in lower case that begins with `+` or `-`.
+    pub fn apply(&mut self, rule: &[u8]) -> Result<(), Fault> {
+        let (allows, name) = (rule[0] == b'+', &rule[1..]);
+        if let Some(category) = name.strip_prefix(b"@") {
+            let category = Acl::named(category).ok_or(Fault::UnknownName)?;
+            ALL.iter()
+                .filter(|spec| spec.acl.has(category))
+                .for_each(|spec| self.set(spec, allows));
+        } else if let Some(spec) = table::named(name) {
+            self.set(spec, allows);
+        } else if !table::is_missing(name) {
+            let bar = memchr::memrchr(b'|', name).filter(|_| allows).ok_or(Fault::UnknownName)?;
+            self.allow_first_argument(&name[..bar], &name[bar + 1..])?;
+        }
+        self.rules.retain(|old| !matches!(old[1..].strip_prefix(name), Some([] | [b'|', ..])));
+        self.rules.push(rule.to_vec());
+        Ok(())
+    }
+
+    pub fn rules(&self) -> &[Vec<u8>] {
+        &self.rules
+    }
+
+    /// Whether it is allowed whatever its arguments.
+    #[inline]
+    pub fn has(&self, spec: &Spec) -> bool {
+        self.allowed[spec.id()]
+    }
+
+    pub fn allows(&self, Command { spec, args }: &Command) -> bool {
+        let fits = |(id, first): &(usize, Vec<u8>)| {
+            *id == spec.id() && args.get(1).is_some_and(|given| given.eq_ignore_ascii_case(first))
+        };
+        // Whoever may do nothing may still become another user, or leave.
+        self.has(spec) || spec.flags.has(Flags::NO_AUTH) || self.first_arguments.iter().any(fits)
+    }
+
+    fn set(&mut self, spec: &Spec, is_allowed: bool) {
+        self.allowed[spec.id()] = is_allowed;
+        self.first_arguments.retain(|(id, _)| *id != spec.id());
+        spec.subcommands().iter().for_each(|sub| self.allowed[sub.id()] = is_allowed);
+    }
+
+    fn allow_first_argument(&mut self, name: &[u8], first: &[u8]) -> Result<(), Fault> {
+        let spec = table::named(name).ok_or(Fault::UnknownName)?;
+        if name.contains(&b'|') {
+            return Err(Fault::ArgumentOfSubcommand);
+        }
+        if first.is_empty() || !is_one_word(first) {
+            return Err(Fault::Syntax);
+        }
+        if spec.is_container() {
+            return Err(Fault::UnknownName);
+        }
+        let allowed = (spec.id(), first.to_vec());
+        self.first_arguments.retain(|known| *known != allowed);
+        self.first_arguments.push(allowed);
+        Ok(())
+    }
+}

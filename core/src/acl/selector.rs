@@ -1,0 +1,262 @@
+//! One set of rights: commands, keys, channels and databases. It allows a command as a whole or not at all.
+
+use std::collections::BTreeSet;
+use std::num::IntErrorKind;
+
+use super::commands::Commands;
+use super::denial::{Denial, Reason};
+use super::pattern::{self, KeyPattern};
+use super::rule::{Channels, Fault, is_one_word};
+use crate::command::keys::may_have_keys;
+use crate::command::table::ALL;
+use crate::command::{Acl, Audience, Command, Flags, Handler, NodeCommand, SessionCommand, Spec};
+use crate::glob::{self, Case};
+use crate::number;
+use crate::resp::Reply;
+use crate::resp::request::split_words;
+
+/// Where a command is to run.
+#[derive(Clone, Copy, Debug)]
+pub struct Scope {
+    pub database: usize,
+    /// How many there are.
+    pub databases: usize,
+    /// The commands that a script calls are checked too. Not by a proxy, whose nodes run them with the proxy's rights.
+    pub checks_scripts: bool,
+}
+
+/// `None`: all.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Selector {
+    commands: Commands,
+    keys: Option<Vec<KeyPattern>>,
+    channels: Option<Vec<Vec<u8>>>,
+    databases: Option<BTreeSet<usize>>,
+}
+
+/// From rules and back.
+impl Selector {
+    /// One without commands and keys.
+    pub fn new(channels: Channels) -> Selector {
+        Selector {
+            commands: Commands::all(false),
+            keys: Some(Vec::new()),
+            channels: (channels == Channels::None).then(Vec::new),
+            databases: None,
+        }
+    }
+
+    /// Of what stands between parentheses.
+    pub fn parse(text: &[u8], channels: Channels) -> Result<Selector, Fault> {
+        let mut selector = Selector::new(channels);
+        for rule in split_words(text).ok_or(Fault::Syntax)? {
+            selector.apply(&rule)?;
+            // A file would not give such a rule back as it was.
+            if rule.ends_with(b")") || memchr::memchr2(b'"', b'\'', &rule).is_some() {
+                return Err(Fault::Syntax);
+            }
+        }
+        Ok(selector)
+    }
+
+    pub fn apply(&mut self, rule: &[u8]) -> Result<(), Fault> {
+        match &rule.to_ascii_lowercase()[..] {
+            b"allkeys" | b"~*" => self.keys = None,
+            b"resetkeys" => self.keys = Some(Vec::new()),
+            b"allchannels" | b"&*" => self.channels = None,
+            b"resetchannels" => self.channels = Some(Vec::new()),
+            b"alldbs" => self.databases = None,
+            b"resetdbs" => self.databases = Some(BTreeSet::new()),
+            b"allcommands" | b"+@all" => self.commands = Commands::all(true),
+            b"nocommands" | b"-@all" => self.commands = Commands::all(false),
+            [b'd', b'b', b'=', list @ ..] => {
+                let numbers = list.split(|byte| *byte == b',').map(parse_database);
+                self.databases = Some(numbers.collect::<Result<_, _>>()?);
+            }
+            [b'~' | b'%', ..] => self.add_keys(rule)?,
+            [b'&', ..] => self.add_channels(&rule[1..])?,
+            lower @ [b'+' | b'-', ..] => self.commands.apply(lower)?,
+            _ => return Err(Fault::Syntax),
+        }
+        Ok(())
+    }
+
+    fn add_keys(&mut self, rule: &[u8]) -> Result<(), Fault> {
+        let patterns = self.keys.as_mut().ok_or(Fault::KeyAfterAll)?;
+        let new = KeyPattern::parse(rule)?;
+        match patterns.iter_mut().find(|known| known.text == new.text) {
+            Some(known) => known.widen(&new),
+            None => patterns.push(new),
+        }
+        Ok(())
+    }
+
+    fn add_channels(&mut self, pattern: &[u8]) -> Result<(), Fault> {
+        let patterns = self.channels.as_mut().ok_or(Fault::ChannelAfterAll)?;
+        if !is_one_word(pattern) {
+            return Err(Fault::Syntax);
+        }
+        if !patterns.iter().any(|known| known == pattern) {
+            patterns.push(pattern.to_vec());
+        }
+        Ok(())
+    }
+
+    /// Rules that make it again, whatever `acl-pubsub-default` is. `alldbs` is left out, as Redis would not read it.
+    pub fn rules(&self) -> Vec<Vec<u8>> {
+        let mut rules = self.key_rules();
+        rules.extend(self.channels.is_some().then(|| b"resetchannels".to_vec()));
+        rules.extend(self.channel_rules());
+        rules.extend(self.database_rule("resetdbs").map(String::into_bytes));
+        rules.extend_from_slice(self.commands.rules());
+        rules
+    }
+
+    /// Its three pairs in the reply to ACL GETUSER, or four.
+    pub fn write(&self, reply: &mut Reply, with_databases: bool) {
+        let (keys, channels) = (self.key_rules(), self.channel_rules());
+        for (name, rules) in
+            [("commands", self.commands.rules()), ("keys", &keys), ("channels", &channels)]
+        {
+            reply.text(name);
+            reply.bulk(&rules.join(&b' '));
+        }
+        if with_databases {
+            reply.text("databases");
+            reply.text(self.database_rule("").as_deref().unwrap_or("alldbs"));
+        }
+    }
+
+    fn key_rules(&self) -> Vec<Vec<u8>> {
+        let Some(patterns) = &self.keys else { return vec![b"~*".to_vec()] };
+        patterns.iter().map(KeyPattern::rule).collect()
+    }
+
+    fn channel_rules(&self) -> Vec<Vec<u8>> {
+        let Some(patterns) = &self.channels else { return vec![b"&*".to_vec()] };
+        patterns.iter().map(|pattern| [b"&", &pattern[..]].concat()).collect()
+    }
+
+    fn database_rule(&self, for_none: &str) -> Option<String> {
+        let numbers: Vec<String> = self.databases.as_ref()?.iter().map(usize::to_string).collect();
+        Some(if numbers.is_empty() {
+            for_none.to_owned()
+        } else {
+            format!("db={}", numbers.join(","))
+        })
+    }
+}
+
+fn parse_database(digits: &[u8]) -> Result<usize, Fault> {
+    match String::from_utf8_lossy(digits).parse::<i32>() {
+        Ok(number) => usize::try_from(number).map_err(|_| Fault::DatabaseOutOfRange),
+        Err(error)
+            if matches!(error.kind(), IntErrorKind::PosOverflow | IntErrorKind::NegOverflow) =>
+        {
+            Err(Fault::DatabaseOutOfRange)
+        }
+        Err(_) => Err(Fault::Syntax),
+    }
+}
+
+/// The check.
+impl Selector {
+    /// A short way for commands with one key. `false`: [`Selector::check`] has to say.
+    #[inline]
+    pub fn surely_allows(&self, Command { spec, args }: &Command) -> bool {
+        let (Some(at), [key_spec]) = (spec.only_key(), spec.keys) else { return false };
+        // The flags of the table are those of the options that do most.
+        let allow = |patterns: &Vec<_>| pattern::allow(patterns, args.at(at), key_spec.flags);
+        self.databases.is_none() && self.commands.has(spec) && self.keys.as_ref().is_none_or(allow)
+    }
+
+    pub fn check(&self, command: &Command, scope: Scope) -> Result<(), Denial> {
+        let deny = |reason, at: Option<usize>| at.map_or(Ok(()), |at| Err(Denial { reason, at }));
+        deny(Reason::Database, self.forbidden_database(command, scope))?;
+        deny(Reason::Command, (!self.commands.allows(command)).then_some(0))?;
+        deny(Reason::Key, self.forbidden_key(command))?;
+        deny(Reason::Channel, self.forbidden_channel(command))?;
+        deny(Reason::SortPattern, command.sort_pattern().filter(|_| !self.reads_all_keys()))?;
+        let is_unchecked =
+            !scope.checks_scripts && matches!(command.spec.handler, Handler::Script(_));
+        deny(
+            Reason::UncheckedScript,
+            (is_unchecked && !self.allows_any(is_for_scripts)).then_some(0),
+        )
+    }
+
+    pub fn has(&self, spec: &Spec) -> bool {
+        self.commands.has(spec)
+    }
+
+    pub fn has_all_databases(&self) -> bool {
+        self.databases.is_none()
+    }
+
+    /// Whether it allows these commands whatever they are about.
+    pub fn allows_any(&self, is_meant: impl Fn(&Spec) -> bool) -> bool {
+        self.keys.is_none()
+            && self.channels.is_none()
+            && self.databases.is_none()
+            && ALL.iter().all(|spec| self.commands.has(spec) || !is_meant(spec))
+    }
+
+    /// A number that is no database's is left to the command, which says so.
+    fn forbidden_database(&self, command: &Command, scope: Scope) -> Option<usize> {
+        let allowed = self.databases.as_ref()?;
+        let Command { spec, args } = command;
+        let is_forbidden = |at: &usize| {
+            let named = number::parse_integer(args.at(*at)).and_then(|it| usize::try_from(it).ok());
+            named.is_some_and(|named| named < scope.databases && !allowed.contains(&named))
+        };
+        match spec.handler {
+            Handler::Session(SessionCommand::Select) | Handler::Node(NodeCommand::Swapdb) => {
+                (1..args.len()).find(is_forbidden)
+            }
+            _ if spec.flags.has(Flags::ALL_DATABASES) => {
+                (allowed.range(..scope.databases).count() < scope.databases).then_some(0)
+            }
+            _ => {
+                let uses_own =
+                    may_have_keys(spec) || spec.acl.has(Acl::KEYSPACE | Acl::READ | Acl::WRITE);
+                let own = (uses_own && !allowed.contains(&scope.database)).then_some(0);
+                command.other_database_positions().find(is_forbidden).or(own)
+            }
+        }
+    }
+
+    fn forbidden_key(&self, command: &Command) -> Option<usize> {
+        let patterns = self.keys.as_ref()?;
+        let mut uses = command.key_uses();
+        uses.find(|(at, deeds)| !pattern::allow(patterns, command.args.at(*at), *deeds))
+            .map(|(at, _)| at)
+    }
+
+    fn forbidden_channel(&self, Command { spec, args }: &Command) -> Option<usize> {
+        use NodeCommand::*;
+        let patterns = self.channels.as_ref()?;
+        let is_unmatched = |at: &usize| {
+            !patterns.iter().any(|it| glob::matches(it, args.at(*at), Case::Sensitive))
+        };
+        match spec.handler {
+            Handler::Node(Publish | Spublish) => Some(1).filter(is_unmatched),
+            Handler::Node(Subscribe | Ssubscribe) => (1..args.len()).find(is_unmatched),
+            // One that an allowed pattern matches may match more than that does.
+            Handler::Node(Psubscribe) => {
+                (1..args.len()).find(|at| !patterns.iter().any(|it| it == args.at(*at)))
+            }
+            _ => None,
+        }
+    }
+
+    fn reads_all_keys(&self) -> bool {
+        self.keys.as_ref().is_none_or(|all| all.iter().any(|it| it.allows_all(pattern::READ)))
+    }
+}
+
+/// Whether a script could do something with it.
+fn is_for_scripts(spec: &Spec) -> bool {
+    let does_nothing =
+        matches!(spec.handler, Handler::Container | Handler::Session(SessionCommand::Help));
+    spec.is_for(Audience::OfData) && !spec.flags.has(Flags::NOSCRIPT) && !does_nothing
+}

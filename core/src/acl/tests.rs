@@ -1,0 +1,139 @@
+//! Rules and checks. What Redis has too is compared with it in the node's tests.
+
+mod keys_used;
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::args::OwnedArgs;
+use crate::command::Command;
+
+const SCOPE: Scope = Scope { database: 0, databases: 4, checks_scripts: true };
+
+fn user(rules: &str) -> User {
+    User::new(b"ann", Channels::None)
+        .with(rules.split(' ').map(str::as_bytes), Channels::None)
+        .expect(rules)
+}
+
+/// Each line with the reason and the object of its denial, if there is one.
+#[track_caller]
+fn check(rules: &str, scope: Scope, lines: &[(&str, &str)]) {
+    let user = user(rules);
+    for (line, expected) in lines {
+        let args = OwnedArgs::new(line.split(' ').map(str::as_bytes));
+        let command = Command::of(args.args()).unwrap();
+        let denial = user.check(&command, scope).err();
+        let told =
+            denial.map(|it| format!("{:?} {}", it.reason, it.object(&command).escape_ascii()));
+        assert_eq!(told.unwrap_or_default(), *expected, "{line}");
+        assert!(denial.is_none() || !user.surely_allows(&command), "{line}");
+    }
+}
+
+#[test]
+fn every_database_that_a_command_uses_has_to_be_allowed() {
+    check(
+        "+@all ~* db=0,1",
+        SCOPE,
+        &[
+            ("get a", ""),
+            ("select 1", ""),
+            ("select 2", "Database 2"),
+            ("select 4", ""),
+            ("move a 2", "Database 2"),
+            ("copy a b db 1", ""),
+            ("copy a b db 1 replace db 3", "Database 3"),
+            ("copy db 3", ""),
+            ("swapdb 0 1", ""),
+            ("swapdb 1 2", "Database 2"),
+            ("flushdb", ""),
+            ("flushall", "Database flushall"),
+        ],
+    );
+    check(
+        "+@all ~* db=1",
+        SCOPE,
+        &[
+            ("get a", "Database get"),
+            ("move a 1", "Database move"),
+            ("keys *", "Database keys"),
+            ("watch a", "Database watch"),
+            ("ping", ""),
+        ],
+    );
+    check("+@all db=0,1,2,3", SCOPE, &[("flushall", "")]);
+    check("+@all ~* db=0 (+@all ~* db=1)", SCOPE, &[("select 1", ""), ("move a 1", "Database 1")]);
+}
+
+#[test]
+fn a_keyword_hides_no_key() {
+    check(
+        "+@all ~own* ~keys ~streams",
+        SCOPE,
+        &[
+            ("migrate host 1  0 0 keys other keys own", "Key other"),
+            ("migrate host 1  0 0 auth keys keys own", ""),
+            ("migrate host 1  0 0 auth2 keys own", "Key "),
+            ("xreadgroup noack noack group streams own streams other >", "Key other"),
+            ("georadius own 0 0 1 km store own storedist other", "Key other"),
+            ("sort own store own store other", "Key other"),
+            ("sort own by store store other", "Key other"),
+            ("sort own limit 0 1 by other*", "SortPattern by"),
+            ("pfmerge other", "Key other"),
+        ],
+    );
+    check("+@all %R~* %W~own", SCOPE, &[("sort a get b* store own", "")]);
+}
+
+#[test]
+fn a_script_that_nobody_checks_needs_the_right_to_all_that_it_could_do() {
+    let scope = Scope { checks_scripts: false, ..SCOPE };
+    check("+@all ~* &* -config -acl|setuser", scope, &[("eval x 0", "")]);
+    for rules in ["+@all ~* &* -flushall", "+@all ~a* &*", "+@all ~*", "+@all ~* &* db=0"] {
+        check(rules, scope, &[("fcall x 0", "UncheckedScript fcall")]);
+    }
+}
+
+#[test]
+fn what_is_wrong_with_a_file_is_told_without_its_passwords() {
+    let text = b"# Ours.\r\nuser ann on\r\nuser ann\nuser bob <secret\nuser eve +nosuch\n>secret\n";
+    assert_eq!(
+        Users::new(None).with_file("f", text, Channels::None).unwrap_err(),
+        "WARNING: Duplicate user 'ann' found on line 3. f:4: The password you are trying to remove from the user does not exist. \
+         f:5: Error in applying operation '+nosuch': Unknown command or category name in ACL. \
+         f:6 should start with user keyword followed by the username."
+    );
+}
+
+fn rule() -> impl Strategy<Value = String> {
+    let of_selector = r#"(~|%R~|%W~|%RW~|&)[a*()"'\\ \n]{0,3}|[+-](get|select|select\|[01 )]|config|config\|get|module|@read|@slow|@admin|@all)|db=[0-3,]{1,3}|(all|reset)(keys|channels|dbs)"#;
+    prop_oneof![
+        4 => of_selector,
+        1 => prop::collection::vec(of_selector, 0..4).prop_map(|rules| format!("({})", rules.join(" "))),
+        1 => "on|off|nopass|resetpass|[<>][a ]?|skip-sanitize-payload|.{0,3}",
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(1000))]
+
+    #[test]
+    fn a_file_gives_a_user_back_whatever_its_rules(rules in prop::collection::vec(rule(), 0..16)) {
+        let take = |user: User, rule: &String| user.clone().with([rule.as_bytes()], Channels::None).unwrap_or(user);
+        let mut users = Users::new(Some(b"secret"));
+        users.put(rules.iter().fold(user(""), take));
+        let file = users.to_file();
+        let read = Users::new(None).with_file("f", &file, Channels::All);
+        prop_assert!(read == Ok(users), "{}", file.escape_ascii());
+    }
+
+    #[test]
+    fn any_file_is_refused_or_read_for_good(lines in prop::collection::vec(prop::collection::vec(rule(), 0..4), 0..3), tail: Vec<u8>) {
+        let lines = lines.iter().map(|rules| format!("user {}\n", rules.join(" ")));
+        let text = [lines.collect::<String>().as_bytes(), b"user z ~", &tail].concat();
+        if let Ok(users) = Users::new(None).with_file("f", &text, Channels::None) {
+            prop_assert!(Users::new(None).with_file("f", &users.to_file(), Channels::None) == Ok(users));
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! The keys that are checked are the keys that are used. Every command on keys is called as the table describes its arguments, and with
+//! options repeated, in another order, and in the place of names. The store tells which keys it was asked for.
+
+use std::collections::BTreeSet;
+
+use super::{SCOPE, user};
+use crate::acl::Reason;
+use crate::args::OwnedArgs;
+use crate::command::spec::{Argument, ArgumentKind, KeyFlags};
+use crate::command::{Command, Handler, Spec, table};
+use crate::commands::testing::TestShard;
+use crate::shard::next_random;
+use crate::store::LOOKED_UP;
+
+const CALLS: usize = 400;
+
+/// What the keys `a` and `b` are made with, by the group of the command.
+const FILLINGS: [(&str, &[&str]); 9] = [
+    ("string", &["set K 1"]),
+    ("bitmap", &["set K 1"]),
+    ("list", &["rpush K 1 2"]),
+    ("hash", &["hset K 1 1"]),
+    ("set", &["sadd K 1 2"]),
+    ("sorted-set", &["zadd K 1 1 2 2"]),
+    ("geo", &["geoadd K 1 1 1 2 2 2"]),
+    ("hyperloglog", &["pfadd K 1"]),
+    ("stream", &["xadd K 1 f v", "xgroup create K 1 0"]),
+];
+
+struct Caller {
+    random: u64,
+    /// The options of the command, to be misused as names.
+    tokens: Vec<&'static str>,
+}
+
+impl Caller {
+    fn below(&mut self, bound: usize) -> usize {
+        next_random(&mut self.random) as usize % bound
+    }
+
+    fn pick<T: Copy>(&mut self, from: &[T]) -> T {
+        from[self.below(from.len())]
+    }
+
+    fn call(&mut self, spec: &Spec) -> Vec<&'static str> {
+        let arguments = spec.docs.arguments;
+        let mut parts: Vec<Vec<&str>> = arguments.iter().map(|it| self.words(it)).collect();
+        for _ in 0..self.below(3) {
+            let (at, more) = (self.below(parts.len() + 1), self.pick(arguments));
+            let more = self.words(&more);
+            parts.insert(at, more);
+        }
+        spec.name.split('|').chain(parts.concat()).collect()
+    }
+
+    fn words(&mut self, argument: &Argument) -> Vec<&'static str> {
+        if argument.optional && self.below(2) == 0 {
+            return Vec::new();
+        }
+        self.tokens.extend(argument.token.filter(|token| !self.tokens.contains(token)));
+        let mut words = Vec::from_iter(argument.token);
+        for _ in 0..if argument.multiple { 1 + self.below(2) } else { 1 } {
+            match argument.kind {
+                ArgumentKind::PureToken => {}
+                ArgumentKind::OneOf => {
+                    let child = self.pick(argument.children);
+                    words.extend(self.words(&child));
+                }
+                ArgumentKind::Block => {
+                    argument.children.iter().for_each(|it| words.extend(self.words(it)))
+                }
+                ArgumentKind::Key | ArgumentKind::String if self.below(4) == 0 => {
+                    words.push(self.pick(&self.tokens.clone()))
+                }
+                ArgumentKind::Key => words.push(self.pick(&["a", "b", "c"])),
+                ArgumentKind::Pattern => words.push(self.pick(&["w*", "a", "#"])),
+                ArgumentKind::String => words.push(self.pick(&["1", "1", "2", "-", "+"])),
+                _ => words.push(self.pick(&["0", "1", "1", "2"])),
+            }
+        }
+        words
+    }
+}
+
+#[test]
+fn a_command_uses_the_keys_that_its_user_needs_and_no_others() {
+    for spec in table::ALL
+        .iter()
+        .filter(|spec| matches!(spec.handler, Handler::Keys(_)) && !spec.keys.is_empty())
+    {
+        let mut caller = Caller { random: spec.id() as u64 + 1, tokens: vec!["d"] };
+        let mut test = TestShard::default();
+        let mut looked_up = 0;
+        for _ in 0..CALLS {
+            let words = caller.call(spec);
+            let args = OwnedArgs::new(words.iter().map(|word| word.as_bytes()));
+            let Ok(command) = Command::of(args.args()) else { continue };
+            if !is_allowed_with_its_keys_alone(&command, &words) {
+                continue;
+            }
+            let own = FILLINGS.into_iter().find(|(group, _)| *group == spec.docs.group);
+            test.run("del a b c");
+            for line in own.unwrap_or_else(|| caller.pick(&FILLINGS)).1 {
+                test.run(&line.replace('K', "a"));
+                test.run(&line.replace('K', "b"));
+            }
+            LOOKED_UP.set(Some(Vec::new()));
+            test.run_words(&words);
+            for key in LOOKED_UP.take().unwrap() {
+                assert!(
+                    command.keys().any(|named| named == key),
+                    "{words:?} used {}",
+                    key.escape_ascii()
+                );
+                looked_up += 1;
+            }
+        }
+        assert!(looked_up > 0, "no call of {} got as far as a key", spec.name);
+    }
+}
+
+/// Checks that it needs each of its keys, and no more unless it has patterns.
+fn is_allowed_with_its_keys_alone(command: &Command, words: &[&str]) -> bool {
+    let keys: BTreeSet<&str> = command.key_positions().map(|at| words[at]).collect();
+    let reason = |sign: &str, without: &str| {
+        let rules = keys
+            .iter()
+            .filter(|key| **key != without)
+            .map(|key| format!(" {sign}{}", key.replace('*', "[*]")));
+        let user = user(&format!("+@all{}", rules.collect::<String>()));
+        let denial = user.check(command, SCOPE).err();
+        assert!(denial.is_none() || !user.surely_allows(command), "{words:?}");
+        denial.map(|it| it.reason)
+    };
+    keys.iter().for_each(|key| assert_eq!(reason("~", key), Some(Reason::Key), "{words:?}"));
+    let reads = command.key_uses().any(|(_, deeds)| deeds.has(KeyFlags::ACCESS));
+    assert_eq!(reason("%W~", "") == Some(Reason::Key), reads, "{words:?}");
+    let with_all = reason("~", "");
+    assert!(matches!(with_all, None | Some(Reason::SortPattern)), "{words:?}");
+    with_all.is_none()
+}

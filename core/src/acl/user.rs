@@ -1,0 +1,187 @@
+//! A user: whether and how it logs in, and its selectors.
+
+use super::denial::Denial;
+use super::password::PasswordHash;
+use super::rule::{BadRule, Channels, Fault, is_one_word, rules_of};
+use super::selector::{Scope, Selector};
+use crate::command::{Command, Spec};
+use crate::resp::Reply;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct User {
+    name: Box<[u8]>,
+    /// It may log in. Connections that have done so go on without this.
+    is_on: bool,
+    /// `None`: any will do.
+    passwords: Option<Vec<PasswordHash>>,
+    /// Kept for Redis, which may get the file. Here what RESTORE is given is always checked.
+    skips_sanitizing: bool,
+    /// What the rules outside of parentheses say.
+    root: Selector,
+    others: Vec<Selector>,
+    /// Follows from the selectors.
+    is_restricted: bool,
+}
+
+impl User {
+    /// One that is off, and may run nothing.
+    pub fn new(name: &[u8], channels: Channels) -> User {
+        User {
+            name: name.into(),
+            is_on: false,
+            passwords: Some(Vec::new()),
+            skips_sanitizing: false,
+            root: Selector::new(channels),
+            others: Vec::new(),
+            is_restricted: true,
+        }
+    }
+
+    pub fn is_name(name: &[u8]) -> bool {
+        is_one_word(name)
+    }
+
+    /// The same user after these rules.
+    pub fn with<'w>(
+        mut self,
+        words: impl IntoIterator<Item = &'w [u8]>,
+        channels: Channels,
+    ) -> Result<User, BadRule> {
+        for rule in rules_of(words.into_iter())? {
+            self.apply(&rule, channels).map_err(|fault| BadRule::new(&rule, fault))?;
+        }
+        let is_restricted = !self.selectors().any(|selector| selector.allows_any(|_| true));
+        Ok(User { is_restricted, ..self })
+    }
+
+    /// The same user with this password alone, or with `nopass`.
+    pub fn with_password(self, password: Option<&[u8]>) -> User {
+        User { passwords: password.map(|password| vec![PasswordHash::of(password)]), ..self }
+    }
+
+    fn apply(&mut self, rule: &[u8], channels: Channels) -> Result<(), Fault> {
+        let hash = || match rule[0] {
+            b'>' | b'<' => Ok(PasswordHash::of(&rule[1..])),
+            _ => PasswordHash::from_hex(&rule[1..]).ok_or(Fault::NoHash),
+        };
+        match &rule.to_ascii_lowercase()[..] {
+            b"" => {}
+            b"on" => self.is_on = true,
+            b"off" => self.is_on = false,
+            b"sanitize-payload" => self.skips_sanitizing = false,
+            b"skip-sanitize-payload" => self.skips_sanitizing = true,
+            b"nopass" => self.passwords = None,
+            b"resetpass" => self.passwords = Some(Vec::new()),
+            b"clearselectors" => self.others.clear(),
+            b"reset" => *self = User::new(&self.name, channels),
+            [b'>' | b'#', ..] => {
+                let (hash, passwords) = (hash()?, self.passwords.get_or_insert_default());
+                if !passwords.contains(&hash) {
+                    passwords.push(hash);
+                }
+            }
+            [b'<' | b'!', ..] => {
+                let hash = hash()?;
+                let passwords = self.passwords.as_mut().filter(|all| all.contains(&hash));
+                passwords.ok_or(Fault::NoSuchPassword)?.retain(|known| *known != hash);
+            }
+            [b'(', .., b')'] => {
+                self.others.push(Selector::parse(&rule[1..rule.len() - 1], channels)?)
+            }
+            _ => self.root.apply(rule)?,
+        }
+        Ok(())
+    }
+
+    pub fn name(&self) -> &[u8] {
+        &self.name
+    }
+
+    pub fn takes_any_password(&self) -> bool {
+        self.passwords.is_none()
+    }
+
+    /// Anybody can be this user.
+    pub fn is_open(&self) -> bool {
+        self.is_on && self.takes_any_password()
+    }
+
+    pub fn logs_in_with(&self, given: PasswordHash) -> bool {
+        self.is_on && self.passwords.as_ref().is_none_or(|all| all.contains(&given))
+    }
+
+    /// `false`: none of its commands needs a check.
+    pub fn is_restricted(&self) -> bool {
+        self.is_restricted
+    }
+
+    /// A short way for the most frequent commands. `false`: [`User::check`] has to say.
+    #[inline]
+    pub fn surely_allows(&self, command: &Command) -> bool {
+        self.root.surely_allows(command)
+    }
+
+    /// Takes time by its patterns times the command's keys.
+    pub fn check(&self, command: &Command, scope: Scope) -> Result<(), Denial> {
+        self.others.iter().fold(self.root.check(command, scope), |so_far, selector| {
+            so_far.or_else(|closest| selector.check(command, scope).map_err(|it| it.max(closest)))
+        })
+    }
+
+    /// For commands that are about no key, channel or database.
+    pub fn may_run(&self, spec: &Spec) -> bool {
+        self.selectors().any(|selector| selector.has(spec))
+    }
+
+    /// As ACL LIST and an ACL file have it: words with one space between two.
+    pub fn line(&self) -> Vec<u8> {
+        let mut words = vec![b"user".to_vec(), self.name.to_vec()];
+        words.extend(self.flags().into_iter().map(Vec::from));
+        words.extend(self.hashes().iter().map(|hash| format!("#{}", hash.to_hex()).into_bytes()));
+        words.extend(self.root.rules());
+        words.extend(
+            self.others.iter().map(|it| [b"(", &it.rules().join(&b' ')[..], b")"].concat()),
+        );
+        words.join(&b' ')
+    }
+
+    /// The reply to ACL GETUSER. It has Valkey's field for databases only if that says something: clients of Redis do not know it.
+    pub fn write(&self, reply: &mut Reply) {
+        let with_databases = !self.selectors().all(Selector::has_all_databases);
+        let selector_pairs = 3 + usize::from(with_databases);
+        reply.map(3 + selector_pairs);
+        reply.text("flags");
+        let flags = self.flags();
+        reply.set(flags.len());
+        flags.into_iter().for_each(|flag| reply.text(flag));
+        reply.text("passwords");
+        reply.array(self.hashes().len());
+        self.hashes().iter().for_each(|hash| reply.text(&hash.to_hex()));
+        self.root.write(reply, with_databases);
+        reply.text("selectors");
+        reply.array(self.others.len());
+        for selector in &self.others {
+            reply.map(selector_pairs);
+            selector.write(reply, with_databases);
+        }
+    }
+
+    fn flags(&self) -> Vec<&'static str> {
+        let mut flags = vec![if self.is_on { "on" } else { "off" }];
+        flags.extend(self.takes_any_password().then_some("nopass"));
+        flags.push(if self.skips_sanitizing {
+            "skip-sanitize-payload"
+        } else {
+            "sanitize-payload"
+        });
+        flags
+    }
+
+    fn hashes(&self) -> &[PasswordHash] {
+        self.passwords.as_deref().unwrap_or_default()
+    }
+
+    fn selectors(&self) -> impl Iterator<Item = &Selector> {
+        std::iter::once(&self.root).chain(&self.others)
+    }
+}

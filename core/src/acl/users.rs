@@ -1,0 +1,105 @@
+//! All users of a process, and the text of an ACL file.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use rpds::RedBlackTreeMapSync;
+
+use super::{BadRule, Channels, Fault, PasswordHash, User};
+
+/// Of the user that every connection begins as, and that is always there.
+pub const DEFAULT_NAME: &[u8] = b"default";
+
+/// By name. A copy costs nothing, and shares the users that do not change.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Users(RedBlackTreeMapSync<Box<[u8]>, Arc<User>>);
+
+impl Users {
+    /// The default user alone, who may do everything.
+    pub fn new(password: Option<&[u8]>) -> Users {
+        let user = User::new(DEFAULT_NAME, Channels::All)
+            .with([&b"on"[..], b"~*", b"+@all"], Channels::All);
+        let mut users = Users(RedBlackTreeMapSync::new_sync());
+        users.put(user.expect("these are rules").with_password(password));
+        users
+    }
+
+    pub fn named(&self, name: &[u8]) -> Option<&Arc<User>> {
+        self.0.get(name)
+    }
+
+    pub fn default_user(&self) -> &Arc<User> {
+        self.named(DEFAULT_NAME).expect("it is never removed")
+    }
+
+    /// Takes as long for a name that is nobody's as for a wrong password.
+    pub fn authenticate(&self, name: &[u8], password: &[u8]) -> Option<&Arc<User>> {
+        let given = PasswordHash::of(password);
+        self.named(name).filter(|user| user.logs_in_with(given))
+    }
+
+    /// In the order of their names.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &User> {
+        self.0.values().map(|user| &**user)
+    }
+
+    /// In the place of the one of its name.
+    pub fn put(&mut self, user: User) {
+        self.0.insert_mut(user.name().into(), Arc::new(user));
+    }
+
+    /// `false`: there is none, or it is the default user.
+    pub fn remove(&mut self, name: &[u8]) -> bool {
+        name != DEFAULT_NAME && self.0.remove_mut(name)
+    }
+
+    pub fn to_file(&self) -> Vec<u8> {
+        self.iter().flat_map(|user| user.line().into_iter().chain([b'\n'])).collect()
+    }
+
+    /// These and the users of an ACL file. Error: what is wrong in which lines of `file_name`, without anything that may be a password.
+    pub fn with_file(
+        mut self,
+        file_name: &str,
+        text: &[u8],
+        channels: Channels,
+    ) -> Result<Users, String> {
+        /// Of so many lines it is told: this may be no ACL file at all.
+        const FAULTS_MAX: usize = 20;
+        let (mut names, mut faults) = (HashSet::new(), Vec::new());
+        for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii)) {
+            let words: Vec<&[u8]> =
+                line.split(|byte| *byte == b' ').map(<[u8]>::trim_ascii).collect();
+            let place = format!("{file_name}:{number}");
+            faults.push(match words[..] {
+                [b""] | [[b'#', ..], ..] => continue,
+                [b"user", name, ..] if !User::is_name(name) => {
+                    format!("{place}: username contains invalid characters.")
+                }
+                [b"user", name, ..] if !names.insert(name) => {
+                    format!(
+                        "WARNING: Duplicate user '{}' found on line {number}.",
+                        String::from_utf8_lossy(name)
+                    )
+                }
+                [b"user", name, ref rules @ ..] => {
+                    match User::new(name, channels).with(rules.iter().copied(), channels) {
+                        Ok(user) => {
+                            self.put(user);
+                            continue;
+                        }
+                        Err(BadRule { rule, fault: fault @ Fault::UnknownName }) => {
+                            format!("{place}: Error in applying operation '{rule}': {fault}.")
+                        }
+                        Err(BadRule { fault, .. }) => format!("{place}: {fault}."),
+                    }
+                }
+                _ => format!("{place} should start with user keyword followed by the username."),
+            });
+            if faults.len() == FAULTS_MAX {
+                break;
+            }
+        }
+        if faults.is_empty() { Ok(self) } else { Err(faults.join(" ")) }
+    }
+}

@@ -1,0 +1,167 @@
+//! Processes that log in to each other as users with the rules that the manual gives them.
+
+use crate::common::append_only::{kill, run_all};
+use crate::common::cluster::{begin_move, join, member, outcome};
+use crate::common::proxy::before_servers;
+use crate::common::replication::{
+    PAIRS, Server, assert_same_data, follow, wait_for_link, wait_for_link_down,
+};
+use crate::common::sentinel::{self, GROUP, Settings};
+use crate::common::users::{assert_forbidden, logged_in, set_ann};
+use crate::common::{Node, Start, eventually, transcript};
+
+/// From the row of the manual's table that begins so.
+fn rules_of(who: &str) -> String {
+    let row = include_str!("../../docs/access.md")
+        .lines()
+        .find(|line| line.starts_with(&format!("| {who} |")));
+    format!("on >secret {}", row.expect(who).rsplit('`').nth(1).unwrap().replace('\\', ""))
+}
+
+fn logging_in(start: Start) -> Start {
+    start.option("--masteruser", "ann").option("--masterauth", "secret")
+}
+
+#[test]
+fn a_replica_follows_for_as_long_as_its_user_may() {
+    for (primary, replica) in PAIRS {
+        let (primary, replica) = (primary.node(), logging_in(replica.start()).node());
+        let mut admin = primary.connect();
+        set_ann(&mut admin, &rules_of("a replica"));
+        run_all(&mut admin, &["ACL SETUSER default -psync -sync"]);
+        run_all(&mut replica.connect(), &["ACL SETUSER default -@write"]);
+        follow(&replica, &primary);
+        wait_for_link(&replica);
+        run_all(&mut admin, &["SET key value"]);
+        assert_same_data(&[&primary, &replica]);
+        if !primary.is_redis() {
+            set_ann(&mut admin, "-psync");
+            run_all(&mut admin, &["SET key hidden"]);
+            wait_for_link_down(&replica);
+            assert_eq!(replica.connect().run("GET key").text(), "value");
+            set_ann(&mut admin, "+psync");
+            assert_same_data(&[&primary, &replica]);
+        }
+    }
+}
+
+#[test]
+fn sentinels_have_users_and_fail_over_as_one() {
+    let users = format!(
+        "user default on nopass +info +replicaof +ping\nuser ann {}\nuser watcher {}\n",
+        rules_of("a replica"),
+        rules_of("a sentinel")
+    );
+    let [primary, replica] =
+        [0; 2].map(|_| logging_in(Server::Ours(1).start()).configuration(&users).node());
+    follow(&replica, &primary);
+    wait_for_link(&replica);
+    let lines = format!(
+        "user default on nopass +sentinel\nuser admin on >secret +@all &*\nsentinel sentinel-user admin\nsentinel sentinel-pass secret\n\
+         sentinel auth-user {GROUP} watcher\nsentinel auth-pass {GROUP} secret\n"
+    );
+    let settings = Settings { lines, ..Settings::with_quorum(2) };
+    let [mut ours, theirs] = [Server::Ours(1), Server::Redis]
+        .map(|kind| sentinel::watch(kind, primary.port(), &settings));
+    sentinel::wait_until_met(&[&ours, &theirs], 1);
+    assert_forbidden(ours.connect().run("SUBSCRIBE +switch-master"));
+    eventually("a failover begins", || {
+        (!sentinel::ask(&ours, "FAILOVER").is_error()).then_some(())
+    });
+    assert_eq!(sentinel::wait_for_switch(&[&ours, &theirs], primary.port()), replica.port());
+    assert_eq!(replica.info("acl_access_denied_cmd"), "0");
+
+    let mut admin = logged_in(&ours, "admin");
+    set_ann(&mut admin, "on >secret +subscribe &*");
+    let mut ann = logged_in(&ours, "ann");
+    run_all(&mut ann, &["SUBSCRIBE nothing"]);
+    set_ann(&mut admin, "resetchannels");
+    assert_eq!(ann.read_to_close(), b"");
+    run_all(&mut admin, &["SENTINEL FLUSHCONFIG"]);
+    let before = admin.run("ACL LIST");
+    kill(&mut ours);
+    ours.start_again();
+    assert_eq!(logged_in(&ours, "admin").run("ACL LIST"), before);
+}
+
+#[test]
+fn keys_migrate_as_a_user_of_the_target() {
+    let (source, target) = (Node::ringfort(2), Node::ringfort(2));
+    set_ann(&mut target.connect(), &rules_of("MIGRATE"));
+    run_all(&mut target.connect(), &["ACL SETUSER default -restore"]);
+    let migrate = format!("MIGRATE 127.0.0.1 {} key 1 60000 COPY REPLACE", target.port());
+    let mut client = source.connect();
+    run_all(&mut client, &["SET key value", &format!("{migrate} AUTH2 ann secret")]);
+    // Not over the connection that has logged in.
+    assert_forbidden(client.run(&migrate));
+    transcript(&mut target.connect(), "> SELECT 1\n+OK\n> GET key\n\"value\"");
+}
+
+#[test]
+fn slots_move_as_a_user_of_the_target() {
+    let nodes = [0; 2].map(|_| logging_in(member(Server::Ours(2))).node());
+    join(&nodes, &[]);
+    let [source, target] = &nodes;
+    set_ann(&mut target.connect(), &rules_of("a node that gives slots"));
+    run_all(&mut target.connect(), &["ACL SETUSER default -cluster|syncslots -@write"]);
+    // In slot 3300.
+    run_all(&mut source.connect(), &["SET b value"]);
+    begin_move(source, target, 3000, 4000);
+    assert_eq!(outcome(source).0, "success");
+    assert_eq!(target.connect().run("GET b").text(), "value");
+}
+
+#[test]
+fn a_proxy_has_its_own_users_and_lends_its_rights_to_no_script() {
+    let node = Start::ringfort(1)
+        .configuration(&format!("user default off\nuser proxy {}\n", rules_of("a proxy")))
+        .node();
+    let proxy = before_servers(&[&node], &["auth proxy secret"]);
+    set_ann(&mut proxy.connect(), "on >secret +@all ~own:*");
+    transcript(
+        &mut logged_in(&proxy, "ann"),
+        r#"
+        > MSET own:1 a own:2 b
+        +OK
+        > MGET own:1 other
+        -NOPERM No permissions to access a key
+        > SORT own:list GET *
+        -ERR GET option of SORT denied...
+        > EVAL "return redis.call('GET', 'other')" 1 own:1
+        -NOPERM User ann has no permissions to run scripts through a proxy...
+    "#,
+    );
+    assert_eq!(
+        proxy.connect().call(&["EVAL", "return redis.call('GET', KEYS[1])", "1", "own:1"]).text(),
+        "a"
+    );
+}
+
+#[test]
+fn a_proxy_asks_sentinels_as_a_user_of_theirs() {
+    let node = Node::ringfort(1);
+    let lines = "user default off\nuser ann on >secret +sentinel|get-master-addr-by-name\n".into();
+    let watcher = sentinel::watch(
+        Server::Ours(1),
+        node.port(),
+        &Settings { lines, ..Settings::with_quorum(1) },
+    );
+    let lines = [
+        format!("group 0 {GROUP}"),
+        format!("sentinels {}", watcher.address()),
+        "sentinel-auth ann secret".into(),
+        "timeout 60000".into(),
+    ];
+    run_all(&mut Start::proxy(&lines).node().connect(), &["SET key value"]);
+    assert_eq!(node.connect().run("GET key").text(), "value");
+}
+
+/// Bytes that are no UTF-8 were replaced on their way to the primary.
+#[test]
+fn the_password_of_a_replica_may_be_any_bytes() {
+    let (primary, replica) = (Server::Ours(1).node(), logging_in(Server::Ours(1).start()).node());
+    set_ann(&mut primary.connect(), r#"on ">\xff\x00" +@all"#);
+    run_all(&mut replica.connect(), &[r#"CONFIG SET masterauth "\xff\x00""#]);
+    follow(&replica, &primary);
+    wait_for_link(&replica);
+}

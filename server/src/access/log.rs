@@ -1,0 +1,186 @@
+//! ACL LOG: the latest refusals of all cores, behind one lock that only a refusal takes.
+
+use std::collections::VecDeque;
+
+use ringfort_core::resp::Reply;
+
+use crate::connection::Connection;
+use crate::role::Role;
+use crate::server::Server;
+use crate::shared::lock;
+
+/// The same refusal again is counted in its entry, if that is among so many latest ones and no older than this.
+const RECENT_ENTRIES: usize = 10;
+const RECENT_MS: i64 = 60_000;
+
+/// So much is kept of a name: who is refused shall not choose how much memory that takes.
+const NAME_BYTES_MAX: usize = 4096;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Denied {
+    Login,
+    Command,
+    Key,
+    Channel,
+    Database,
+}
+
+impl Denied {
+    /// The fields of INFO that count each.
+    pub const FIELDS: [&str; 5] = [
+        "acl_access_denied_auth",
+        "acl_access_denied_cmd",
+        "acl_access_denied_key",
+        "acl_access_denied_channel",
+        "acl_access_denied_db",
+    ];
+
+    fn word(self) -> &'static str {
+        ["auth", "command", "key", "channel", "database"][self as usize]
+    }
+}
+
+/// Where a command stands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Context {
+    TopLevel,
+    /// Between MULTI and EXEC.
+    Queue,
+    Exec,
+    Script,
+}
+
+impl Context {
+    fn word(self) -> &'static str {
+        match self {
+            Context::TopLevel => "toplevel",
+            Context::Queue | Context::Exec => "multi",
+            Context::Script => "lua",
+        }
+    }
+}
+
+/// Whose command it is.
+pub enum Sender<'c, R: Role> {
+    Here(&'c Connection<R>),
+    /// By CLIENT ID. If its connection is being worked on, who has that calls [`Server::name_refusals`] afterwards.
+    Client(u64),
+}
+
+pub(super) struct Refusal<'a> {
+    pub denied: Denied,
+    pub context: Context,
+    pub object: &'a [u8],
+    pub user: &'a [u8],
+}
+
+#[derive(Debug, Default)]
+pub struct Log {
+    /// The latest first.
+    entries: VecDeque<Entry>,
+    next_id: i64,
+}
+
+#[derive(Debug)]
+struct Entry {
+    /// Reason, context, object and user.
+    what: [Vec<u8>; 4],
+    id: i64,
+    count: i64,
+    /// Milliseconds since the Unix epoch.
+    created_ms: i64,
+    updated_ms: i64,
+    /// Of the last time: CLIENT ID, and the line of CLIENT LIST.
+    client: (u64, String),
+}
+
+impl Log {
+    pub fn reset(&mut self) {
+        self.entries.clear();
+    }
+
+    /// The reply with the latest `count`.
+    pub fn write(&self, reply: &mut Reply, count: usize, now_ms: i64) {
+        reply.array(self.entries.len().min(count));
+        for entry in self.entries.iter().take(count) {
+            reply.map(10);
+            reply.text("count");
+            reply.int(entry.count);
+            for (name, value) in
+                ["reason", "context", "object", "username"].into_iter().zip(&entry.what)
+            {
+                reply.text(name);
+                reply.bulk(value);
+            }
+            reply.text("age-seconds");
+            reply.double((now_ms - entry.updated_ms).max(0) as f64 / 1000.0);
+            reply.text("client-info");
+            reply.text(&entry.client.1);
+            for (name, number) in [
+                ("entry-id", entry.id),
+                ("timestamp-created", entry.created_ms),
+                ("timestamp-last-updated", entry.updated_ms),
+            ] {
+                reply.text(name);
+                reply.int(number);
+            }
+        }
+    }
+
+    fn add(&mut self, refusal: &Refusal, client: (u64, String), now_ms: i64) {
+        let what = [
+            refusal.denied.word().as_bytes(),
+            refusal.context.word().as_bytes(),
+            refusal.object,
+            refusal.user,
+        ];
+        let what = what.map(|text| text[..text.len().min(NAME_BYTES_MAX)].to_vec());
+        let is_same = |entry: &Entry| entry.what == what && now_ms - entry.updated_ms <= RECENT_MS;
+        let known = self.entries.iter().take(RECENT_ENTRIES).position(is_same);
+        let entry = match known.and_then(|at| self.entries.remove(at)) {
+            Some(known) => Entry { count: known.count + 1, updated_ms: now_ms, client, ..known },
+            None => {
+                self.next_id += 1;
+                Entry {
+                    what,
+                    id: self.next_id - 1,
+                    count: 1,
+                    created_ms: now_ms,
+                    updated_ms: now_ms,
+                    client,
+                }
+            }
+        };
+        self.entries.push_front(entry);
+    }
+}
+
+impl<R: Role> Server<R> {
+    #[cold]
+    pub(super) fn note_refusal(&mut self, sender: Sender<R>, refusal: Refusal) {
+        self.stats.denied[refusal.denied as usize] += 1;
+        let (id, connection) = match sender {
+            Sender::Here(connection) => (connection.id, Some(connection)),
+            Sender::Client(id) => (id, self.client_in_place(id)),
+        };
+        let line = connection.map(|connection| self.line_for_log(connection)).unwrap_or_default();
+        let mut log = lock(&self.shared.refusals);
+        log.add(&refusal, (id, line), self.now.wall_ms);
+        log.entries.truncate(self.settings.acl_log_max);
+    }
+
+    /// See [`Sender::Client`].
+    #[cold]
+    pub fn name_refusals(&self, connection: &Connection<R>) {
+        let (unnamed, line) = ((connection.id, String::new()), self.line_for_log(connection));
+        let mut log = lock(&self.shared.refusals);
+        log.entries
+            .iter_mut()
+            .filter(|it| it.client == unnamed)
+            .for_each(|it| it.client.1.clone_from(&line));
+    }
+
+    fn line_for_log(&self, connection: &Connection<R>) -> String {
+        self.describe(connection, 0).chars().take(NAME_BYTES_MAX).collect()
+    }
+}

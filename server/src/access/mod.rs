@@ -1,0 +1,139 @@
+//! The rights of users, as far as they are about connections: logging in, refusing a command, and what a change takes away.
+//!
+//! A session has its user as this core knows it ([`Settings::users`](crate::Settings)), so a check takes no lock. Every command of a
+//! client is checked in `dispatch`, again after each wait. A role that runs commands later, or others than were sent, asks
+//! [`Server::check_rights`] for each: in EXEC, in scripts, for blocked clients.
+
+mod log;
+mod review;
+
+use std::sync::Arc;
+
+use ringfort_core::acl::{Denial, Reason, Scope, User};
+use ringfort_core::args::Args;
+use ringfort_core::command::{Audience, Command, Handler, SessionCommand};
+use ringfort_core::error::{CommandResult, Error};
+use ringfort_core::number;
+
+use crate::connection::Connection;
+use crate::dispatch::{Flow, abort_exec};
+use crate::role::Role;
+use crate::server::Server;
+
+pub(crate) use log::Denied;
+use log::Refusal;
+pub use log::{Context, Log, Sender};
+pub use review::review;
+pub(crate) use review::{may_listen, may_run};
+
+impl<R: Role> Server<R> {
+    #[inline]
+    pub fn check_rights(
+        &self,
+        user: &User,
+        command: &Command,
+        database: usize,
+    ) -> Result<(), Denial> {
+        if user.surely_allows(command) {
+            return Ok(());
+        }
+        let checks_scripts = R::AUDIENCE != Audience::OfProxy;
+        user.check(command, Scope { database, databases: self.settings.databases, checks_scripts })
+    }
+
+    /// Checks a command of a connection in its database. A denial is counted and logged; error: the reply.
+    pub fn enforce_rights(
+        &mut self,
+        connection: &Connection<R>,
+        command: &Command,
+        context: Context,
+    ) -> CommandResult {
+        let Some(user) = connection.session.restricted_user() else { return Ok(()) };
+        self.enforce(Sender::Here(connection), user, command, connection.session.database, context)
+    }
+
+    /// The same for any user and database.
+    pub fn enforce(
+        &mut self,
+        sender: Sender<R>,
+        user: &User,
+        command: &Command,
+        database: usize,
+        context: Context,
+    ) -> CommandResult {
+        let Err(denial) = self.check_rights(user, command, database) else { return Ok(()) };
+        let denied = match denial.reason {
+            Reason::Database => Denied::Database,
+            Reason::Command | Reason::UncheckedScript => Denied::Command,
+            Reason::Key => Denied::Key,
+            Reason::Channel => Denied::Channel,
+            // As in Redis it fails when it runs, and is not logged.
+            Reason::SortPattern if context == Context::Queue => return Ok(()),
+            Reason::SortPattern => return Err(denial.error(user, command)),
+        };
+        self.note_refusal(
+            sender,
+            Refusal { denied, context, object: denial.object(command), user: user.name() },
+        );
+        Err(match context {
+            Context::TopLevel | Context::Queue => denial.error(user, command),
+            Context::Exec => denial.error_in_exec(user, command),
+            Context::Script => denial.error_in_script(user, command),
+        })
+    }
+}
+
+/// AUTH, and that of HELLO.
+pub(crate) fn log_in<R: Role>(
+    role: &mut R,
+    connection: &mut Connection<R>,
+    args: &Args,
+    name: &[u8],
+    password: &[u8],
+) -> CommandResult {
+    let server = role.server_mut();
+    let Some(user) = server.settings.users.authenticate(name, password) else {
+        let context =
+            if connection.last_command == "exec" { Context::Exec } else { Context::TopLevel };
+        let refusal = Refusal { denied: Denied::Login, context, object: args.at(0), user: name };
+        server.note_refusal(Sender::Here(connection), refusal);
+        return Err(Error::new("WRONGPASS invalid username-password pair or user is disabled."));
+    };
+    // The stream of a primary runs whatever it says.
+    if connection.session.user().is_some() {
+        connection.session.set_user(Arc::clone(user));
+    }
+    connection.session.authenticated = true;
+    // Nobody could take from it what it has as the former user.
+    connection.close_after_reply |= review::has_too_much(role, connection);
+    Ok(())
+}
+
+/// Answers a command that its user may not run, or not queue.
+pub(crate) fn refuse<R: Role>(
+    role: &mut R,
+    connection: &mut Connection<R>,
+    command: &Command,
+) -> Option<Flow> {
+    let (server, session) = (role.server_mut(), &connection.session);
+    let (database, context) = match &session.transaction {
+        Some(transaction) => (transaction.database.unwrap_or(session.database), Context::Queue),
+        None => (session.database, Context::TopLevel),
+    };
+    let user = session.restricted_user()?;
+    let allowed = server.enforce(Sender::Here(connection), user, command, database, context);
+    match (allowed, command.spec.handler) {
+        (Ok(()), Handler::Session(SessionCommand::Select)) => {
+            let named = usize::try_from(number::parse_integer(&command.args[1])?).ok();
+            let named = named.filter(|named| *named < server.settings.databases)?;
+            connection.session.transaction.as_mut()?.database = Some(named);
+            None
+        }
+        (Ok(()), _) => None,
+        (Err(error), Handler::Session(SessionCommand::Exec)) => {
+            server.command_stats.rejected(command.spec);
+            Some(abort_exec(role, connection, &error))
+        }
+        (Err(error), _) => Some(role.reject(connection, command.spec, error)),
+    }
+}

@@ -1,0 +1,98 @@
+//! After a change of users: what connections have that lasts, and that their users may not have any more.
+
+use std::sync::Arc;
+
+use ringfort_core::acl::{Channels, Scope, User};
+use ringfort_core::args::OwnedArgs;
+use ringfort_core::command::{Command, Handler, lookup};
+use ringfort_core::pubsub::Kind;
+use ringfort_core::session::Session;
+
+use crate::connection::{Connection, Unblock};
+use crate::connections::kill;
+use crate::role::Role;
+use crate::server::Server;
+
+/// Gives the connections of this core their users as the settings have them now. `by`: the CLIENT ID of who has changed those.
+pub fn review<R: Role>(role: &mut R, by: u64) {
+    let (mut has_changed, mut closing) = (false, Vec::new());
+    for index in 0..role.server().connection_places() {
+        let Some(mut connection) = role.server_mut().take_connection(index) else { continue };
+        let server = role.server_mut();
+        if let Some(old) = connection.session.user()
+            && let new = server.current_user(old)
+            && !Arc::ptr_eq(old, &new)
+        {
+            has_changed = true;
+            let is_gone = server.settings.users.named(new.name()).is_none();
+            // A new connection would be let in too.
+            connection.session.authenticated |= new.is_open();
+            connection.session.set_user(new);
+            end_wait_for_replicas(server, &mut connection);
+            if is_gone || has_too_much(role, &connection) {
+                closing.push(index);
+            }
+        }
+        role.server_mut().put_connection(index, connection);
+    }
+    if has_changed {
+        role.end_forbidden_waits();
+    }
+    closing.into_iter().for_each(|index| kill(role, index, by));
+}
+
+impl<R: Role> Server<R> {
+    /// What has become of a user. One that was removed may do nothing.
+    pub fn current_user(&self, user: &User) -> Arc<User> {
+        let known = self.settings.users.named(user.name()).cloned();
+        known.unwrap_or_else(|| Arc::new(User::new(user.name(), Channels::None)))
+    }
+}
+
+/// Whether it is being sent something that its user may not ask for. It could not be told that this ends, but by being closed.
+pub(super) fn has_too_much<R: Role>(role: &R, connection: &Connection<R>) -> bool {
+    let session = &connection.session;
+    if session.restricted_user().is_none() {
+        return false;
+    }
+    let hears_too_much = |kind| {
+        let names = role.subscribers().map(|all| all.names_of(connection.subscriber(), kind));
+        names.iter().flatten().any(|name| !may_listen(session, kind, name))
+    };
+    session.monitor && !may_run(session, "monitor")
+        || connection.purpose.is_replica() && !may_run(session, connection.synced_by)
+        || [Kind::Channel, Kind::Pattern, Kind::ShardChannel].into_iter().any(hears_too_much)
+}
+
+pub(crate) fn may_listen(session: &Session, kind: Kind, name: &[u8]) -> bool {
+    let Some(user) = session.restricted_user() else { return true };
+    let word: &[u8] = match kind {
+        Kind::Channel => b"subscribe",
+        Kind::Pattern => b"psubscribe",
+        Kind::ShardChannel => b"ssubscribe",
+    };
+    let args = OwnedArgs::new([word, name]);
+    // Channels belong to no database.
+    let scope = Scope { database: 0, databases: 0, checks_scripts: true };
+    Command::of(args.args()).is_ok_and(|command| user.check(&command, scope).is_ok())
+}
+
+pub(crate) fn may_run(session: &Session, name: &str) -> bool {
+    session
+        .restricted_user()
+        .is_none_or(|user| lookup(name.as_bytes()).is_some_and(|spec| user.may_run(spec)))
+}
+
+/// WAIT and WAITAOF end as by CLIENT UNBLOCK. Those who wait for keys are the role's.
+fn end_wait_for_replicas<R: Role>(server: &mut Server<R>, connection: &mut Connection<R>) {
+    let name = connection.last_command;
+    let is_of_node =
+        lookup(name.as_bytes()).is_some_and(|spec| matches!(spec.handler, Handler::Node(_)));
+    if is_of_node
+        && !may_run(&connection.session, name)
+        && let Some(call) = connection.blocked_on.take()
+    {
+        connection.unblocked = Some(Unblock::Error);
+        server.calls.finish(call, Box::new(()));
+    }
+}
