@@ -28,8 +28,13 @@ pub trait Reconfigure: Role {
         false
     }
 
-    /// Every core has the change; called on one, before the client is answered.
-    async fn reconfigured(_client: &Client<Self>, _change: &[&'static Directive]) {}
+    /// Every core has the change; called on one, before the client is answered. The next change begins when `turn` is dropped.
+    async fn reconfigured(
+        _client: &Client<Self>,
+        _change: &[&'static Directive],
+        _turn: facts::Change<Config>,
+    ) {
+    }
 }
 
 pub async fn run<R: Reconfigure>(
@@ -131,7 +136,7 @@ async fn set<R: Reconfigure>(client: &Client<R>, args: &OwnedArgs) -> Result<Vec
         return Err(refused(error));
     }
     put_change(client, &begun, change.config).await;
-    R::reconfigured(client, &change.changed).await;
+    R::reconfigured(client, &change.changed, begun).await;
     Ok(client.reply(|reply| reply.ok()))
 }
 

@@ -194,3 +194,18 @@ fn a_node_that_has_loaded_a_file_knows_how_much_memory_it_uses() {
         assert!(number(&node, "used_memory") > 24 << 20, "appendonly {appendonly}");
     }
 }
+
+/// The one waited for the rewrite, that for the transaction's blocks, and the transaction for the end of the first change.
+#[test]
+fn switching_the_file_off_and_a_transaction_that_configures_do_not_wait_for_each_other() {
+    let node = appending("no").in_memory().node();
+    let (mut one, mut other) = (node.connect(), node.connect());
+    run_all(&mut one, &["DEBUG POPULATE 100000", "CONFIG SET rdb-key-save-delay 1000000"]);
+    for _ in 0..10 {
+        run_all(&mut one, &["CONFIG SET appendonly yes"]);
+        run_all(&mut other, &["MULTI", "ACL SETUSER ann"]);
+        one.send_command(&["CONFIG", "SET", "appendonly", "no"]);
+        run_all(&mut other, &["EXEC"]);
+        assert!(!one.read().is_error());
+    }
+}

@@ -20,10 +20,9 @@ impl Core {
         let mut prepared = Prepared { spec: Some(spec), ..Prepared::default() };
         if let Handler::Keys(_) = spec.handler
             && let Some(at) = spec.only_key().or_else(|| spec.key_positions(args).next())
-            && let Ok(first_key) = u8::try_from(at)
         {
             let key = self.shard.hasher.key(args.at(at));
-            prepared.first_key = first_key;
+            prepared.first_key = at as u8;
             prepared.slot = key.slot;
             prepared.hash = key.hash;
         }

@@ -9,7 +9,7 @@ use ringfort_core::shard::{Policy, ShardSettings};
 use ringfort_replication::rdb::writer;
 use ringfort_server::Client;
 use ringfort_server::OUTPUT_UNLIMITED_BYTES;
-use ringfort_server::facts::{Fact, Version};
+use ringfort_server::facts::{Change, Fact, Version};
 
 use super::core::Core;
 use crate::config::{self, Config, Directive, EvictionPolicy, RdbCompat};
@@ -59,7 +59,11 @@ impl Reconfigure for Core {
         self.shared.replication.loading.mode.load(Relaxed) != Loading::NO
     }
 
-    async fn reconfigured(client: &Client<Core>, change: &[&'static Directive]) {
+    async fn reconfigured(
+        client: &Client<Core>,
+        change: &[&'static Directive],
+        turn: Change<Config>,
+    ) {
         let core = &client.core;
         core.borrow().update_restrictions();
         core.borrow().configure_appender();
@@ -68,7 +72,7 @@ impl Reconfigure for Core {
             core.borrow().note_low_memory();
         }
         if has_changed("appendonly") {
-            append_only::reconfigure(core, client.inside).await;
+            append_only::reconfigure(core, client.inside, turn).await;
         }
     }
 }

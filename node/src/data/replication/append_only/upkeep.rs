@@ -5,10 +5,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_net::clock::monotonic_us;
 use ringfort_replication::append_only::Place;
+use ringfort_server::facts::Change;
 use ringfort_server::tasks::{blocking_io, on_core, sleep_ms};
 
 use super::super::{link, lock, snapshot};
-use crate::config::AppendFsync;
+use crate::config::{AppendFsync, Config};
 use crate::data::core::{Core, CoreHandle};
 
 /// A replica whose file is so many bytes behind takes no more from its primary.
@@ -48,7 +49,7 @@ impl Core {
 }
 
 /// `appendonly` has changed. `inside`: of a transaction, for whose end a rewrite waits.
-pub async fn reconfigure(core: &CoreHandle, inside: bool) {
+pub async fn reconfigure(core: &CoreHandle, inside: bool, turn: Change<Config>) {
     let replication = Arc::clone(&core.borrow().shared.replication);
     let file = &replication.append_only;
     let is_wanted = core.borrow().config.persistence.appendonly;
@@ -74,6 +75,8 @@ pub async fn reconfigure(core: &CoreHandle, inside: bool) {
     if inside {
         return;
     }
+    // The rewrite needs blocks to end, and a transaction that has them all may be waiting for its turn to change the configuration.
+    drop(turn);
     // Who is answered may copy the files. A failure is in the log.
     if let Some(closed) = closed {
         let _ = blocking_io(core, move || closed.flush()).await;
