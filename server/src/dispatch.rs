@@ -44,8 +44,8 @@ fn is_for_subscribers(spec: &Spec) -> bool {
     }
 }
 
-/// Runs one command, or says what it waits for.
-#[inline]
+/// Runs one command, or says what it waits for. As a call it costs a GET 25 instructions more.
+#[inline(always)]
 pub(crate) fn dispatch<R: Role>(
     role: &mut R,
     index: u32,

@@ -5,6 +5,7 @@
 use super::rule::{Fault, is_one_word};
 use crate::command::spec::KeyFlags;
 use crate::glob::{self, Case};
+use crate::store::same_bytes;
 
 pub(super) const READ: KeyFlags = KeyFlags::ACCESS;
 const WRITE: KeyFlags = KeyFlags::of("update insert delete");
@@ -25,7 +26,10 @@ pub(super) struct KeyPattern {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rest {
     Nothing,
-    Prefix,
+    /// It has no wildcard.
+    All,
+    /// Its only wildcard is a star, which stands there.
+    AroundStar(usize),
     Glob,
 }
 
@@ -41,11 +45,15 @@ impl KeyPattern {
             b"%W" => READ,
             _ => return Err(Fault::Syntax),
         };
-        let plain = text.iter().take_while(|byte| !b"*?[\\".contains(byte)).count();
+        let is_plain = |byte: &u8| !b"*?[\\".contains(byte);
+        let plain = text.iter().take_while(|byte| is_plain(byte)).count();
         let rest = match (plain, &text[plain..]) {
             // A shorter key has zeros in its head, and no pattern has.
             (1..=HEAD_BYTES, b"*") => Rest::Nothing,
-            (1.., b"*") => Rest::Prefix,
+            (_, b"") => Rest::All,
+            (_, [b'*', end @ ..]) if text.len() > 1 && end.iter().all(is_plain) => {
+                Rest::AroundStar(plain)
+            }
             _ => Rest::Glob,
         };
         let mask = head_of(&[0xff; HEAD_BYTES][..plain.min(HEAD_BYTES)]);
@@ -76,19 +84,26 @@ impl KeyPattern {
     fn matches_rest(&self, key: &[u8]) -> bool {
         match self.rest {
             Rest::Glob => glob::matches(&self.text, key, Case::Sensitive),
-            Rest::Nothing | Rest::Prefix => key.starts_with(&self.text[..self.text.len() - 1]),
+            Rest::Nothing => true,
+            Rest::All => same_bytes(key, &self.text),
+            Rest::AroundStar(at) => {
+                let (begin, end) = (&self.text[..at], &self.text[at + 1..]);
+                key.len() + 1 >= self.text.len()
+                    && (at <= HEAD_BYTES || same_bytes(&key[..at], begin))
+                    && (end.is_empty() || same_bytes(&key[key.len() - end.len()..], end))
+            }
         }
     }
 }
 
 /// Whether one of the patterns allows all of `deeds` on the key.
-#[inline]
+#[inline(always)]
 pub(super) fn allow(patterns: &[KeyPattern], key: &[u8], deeds: KeyFlags) -> bool {
     let head = head_of(key);
     patterns.iter().any(|it| {
         head & it.mask == it.head
             && !it.forbidden.has(deeds)
-            && (it.rest == Rest::Nothing || it.matches_rest(key))
+            && (matches!(it.rest, Rest::Nothing) || it.matches_rest(key))
     })
 }
 
@@ -111,7 +126,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(5000))]
 
         #[test]
-        fn a_pattern_matches_what_its_glob_matches(text in r"a{0,10}[ab*?\[\]\\]{0,2}\*?", key in r"a{0,11}[ab*\x00]{0,3}") {
+        fn a_pattern_matches_what_its_glob_matches(text in r"a{0,10}[ab*?\[\]\\]{0,2}\*?[ab]{0,2}", key in r"a{0,11}[ab*\x00]{0,3}") {
             let pattern = KeyPattern::parse(format!("~{text}").as_bytes()).unwrap();
             let expected = glob::matches(text.as_bytes(), key.as_bytes(), Case::Sensitive);
             prop_assert_eq!(allow(&[pattern], key.as_bytes(), READ), expected);

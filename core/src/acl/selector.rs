@@ -9,7 +9,9 @@ use super::pattern::{self, KeyPattern};
 use super::rule::{Channels, Fault, is_one_word};
 use crate::command::keys::may_have_keys;
 use crate::command::table::ALL;
-use crate::command::{Acl, Audience, Command, Flags, Handler, NodeCommand, SessionCommand, Spec};
+use crate::command::{
+    Acl, Audience, Command, Flags, Handler, NodeCommand, OtherDatabase, SessionCommand, Spec,
+};
 use crate::glob::{self, Case};
 use crate::number;
 use crate::resp::Reply;
@@ -162,12 +164,17 @@ fn parse_database(digits: &[u8]) -> Result<usize, Fault> {
 /// The check.
 impl Selector {
     /// A short way for commands with one key. `false`: [`Selector::check`] has to say.
-    #[inline]
-    pub fn surely_allows(&self, Command { spec, args }: &Command) -> bool {
+    #[inline(always)]
+    pub fn surely_allows(&self, Command { spec, args }: &Command, database: usize) -> bool {
         let (Some(at), [key_spec]) = (spec.only_key(), spec.keys) else { return false };
         // The flags of the table are those of the options that do most.
         let allow = |patterns: &Vec<_>| pattern::allow(patterns, args.at(at), key_spec.flags);
-        self.databases.is_none() && self.commands.has(spec) && self.keys.as_ref().is_none_or(allow)
+        let is_among = |all: &BTreeSet<_>| {
+            spec.other_database == OtherDatabase::Never && all.contains(&database)
+        };
+        self.databases.as_ref().is_none_or(is_among)
+            && self.commands.has(spec)
+            && self.keys.as_ref().is_none_or(allow)
     }
 
     pub fn check(&self, command: &Command, scope: Scope) -> Result<(), Denial> {

@@ -27,7 +27,7 @@ fn check(rules: &str, scope: Scope, lines: &[(&str, &str)]) {
         let told =
             denial.map(|it| format!("{:?} {}", it.reason, it.object(&command).escape_ascii()));
         assert_eq!(told.unwrap_or_default(), *expected, "{line}");
-        assert!(denial.is_none() || !user.surely_allows(&command), "{line}");
+        assert!(denial.is_none() || !user.surely_allows(&command, scope.database), "{line}");
     }
 }
 

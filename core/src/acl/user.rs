@@ -116,12 +116,13 @@ impl User {
     }
 
     /// A short way for the most frequent commands. `false`: [`User::check`] has to say.
-    #[inline]
-    pub fn surely_allows(&self, command: &Command) -> bool {
-        self.root.surely_allows(command)
+    #[inline(always)]
+    pub fn surely_allows(&self, command: &Command, database: usize) -> bool {
+        self.root.surely_allows(command, database)
     }
 
     /// Takes time by its patterns times the command's keys.
+    #[inline(never)]
     pub fn check(&self, command: &Command, scope: Scope) -> Result<(), Denial> {
         self.others.iter().fold(self.root.check(command, scope), |so_far, selector| {
             so_far.or_else(|closest| selector.check(command, scope).map_err(|it| it.max(closest)))

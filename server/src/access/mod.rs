@@ -27,14 +27,15 @@ pub use review::review;
 pub(crate) use review::{may_listen, may_run};
 
 impl<R: Role> Server<R> {
-    #[inline]
+    /// Not in line, where it would take registers from the commands of users without restrictions.
+    #[inline(never)]
     pub fn check_rights(
         &self,
         user: &User,
         command: &Command,
         database: usize,
     ) -> Result<(), Denial> {
-        if user.surely_allows(command) {
+        if user.surely_allows(command, database) {
             return Ok(());
         }
         let checks_scripts = R::AUDIENCE != Audience::OfProxy;

@@ -129,7 +129,7 @@ fn is_allowed_with_its_keys_alone(command: &Command, words: &[&str]) -> bool {
             .map(|key| format!(" {sign}{}", key.replace('*', "[*]")));
         let user = user(&format!("+@all{}", rules.collect::<String>()));
         let denial = user.check(command, SCOPE).err();
-        assert!(denial.is_none() || !user.surely_allows(command), "{words:?}");
+        assert!(denial.is_none() || !user.surely_allows(command, 0), "{words:?}");
         denial.map(|it| it.reason)
     };
     keys.iter().for_each(|key| assert_eq!(reason("~", key), Some(Reason::Key), "{words:?}"));
