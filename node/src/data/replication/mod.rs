@@ -8,6 +8,7 @@
 //! | `snapshot` | full syncs, SAVE and BGSAVE |
 //! | `link` | this node as a replica |
 //! | `load` | RDB into the databases |
+//! | `stored` | which files the start loads |
 //! | `append_only` | the append-only file |
 //! | `role` | REPLICAOF, promotion, and which commands are refused |
 //! | `failover`, `successor` | FAILOVER, SHUTDOWN FAILOVER |
@@ -26,6 +27,7 @@ mod role;
 mod serve;
 mod session;
 mod snapshot;
+mod stored;
 mod successor;
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -47,13 +49,14 @@ use append_only::{AppendOnly, Kept};
 pub use ack::{AckWaiters, NextAck, next_ack};
 pub use failover::{command as failover, failover_word, writes_settled};
 pub use link::{Following, LinkReport, LinkState, PrimaryLink, take_output as take_link_output};
-pub use load::{LoadTarget, Loader, load_at_start, reload};
+pub use load::{LoadTarget, Loader};
 pub use ringfort_server::lock;
 pub use role::{become_primary, follow, forget_data};
 pub use session::{ReplicaSession, Stage};
 pub use snapshot::{
     SnapshotCore, SnapshotReport, begin_log, give_up_background_save, save, save_before_all,
 };
+pub use stored::{load_at_start, reload};
 pub use successor::name_successor;
 
 /// What all cores share: the log, and facts that change seldom, behind locks that are held for a few lines only.

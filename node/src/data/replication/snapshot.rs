@@ -22,6 +22,7 @@
 //! Only the files of SAVE and BGSAVE are compressed, if `rdbcompression` is set.
 
 mod gather;
+mod save;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -45,6 +46,8 @@ use crate::data::claims::{Claimed, all_blocks, claim_all};
 use crate::data::core::{Core, CoreHandle};
 use crate::data::file_sink::{Done, FileSink};
 use crate::startup::temporary_files;
+
+pub use save::{AtCut, save, save_before_all, save_claimed, write_base};
 
 /// A chunk's size, in bytes, and the entries looked at for one: what a core does for the snapshot in a round, some 10 µs. Clients
 /// wait for so long, and for the send of it. Larger chunks would gain nothing: a replica that has to load them is slower in any
@@ -618,160 +621,4 @@ fn file_taker(core: &mut Core, path: PathBuf) -> (FileSink, ringfort_server::tas
         },
     );
     (sink, answer)
-}
-
-// --- Files ------------------------------------------------------------------------------------------------
-
-/// Saves the data set to the configured file. Error: why not.
-pub async fn save(core: &CoreHandle) -> Result<(), String> {
-    if core.borrow().is_data_partial() {
-        return Err("the data is being loaded".to_owned());
-    }
-    if !claim(&core.borrow()) {
-        return Err("a snapshot is under way".to_owned());
-    }
-    let result = save_claimed(core, None).await;
-    release(core);
-    result
-}
-
-/// Saves at once. A snapshot under way is interrupted, and its replicas have to ask again.
-pub async fn save_before_all(core: &CoreHandle) -> Result<(), String> {
-    interrupt(core).await;
-    let result = save_claimed(core, None).await;
-    release(core);
-    result
-}
-
-/// Saves for a caller that has claimed the streamer. `still`: if it has claimed all blocks too.
-pub async fn save_claimed(core: &CoreHandle, still: Option<&Still>) -> Result<(), String> {
-    let (cut_options, path, started_ms) = {
-        let core = core.borrow();
-        let persistence = &core.config.persistence;
-        let path = PathBuf::from(std::ffi::OsStr::new(&*persistence.dbfilename.to_string()));
-        let mut report = lock(&core.shared.replication.snapshot);
-        report.saving_since_ms = Some(core.server.now.mono_ms());
-        report.last_try_s = core.server.now.wall_ms / 1000;
-        (core.cut_options_for_file(false), path, core.server.now.mono_ms())
-    };
-    let cut = match still {
-        Some(still) => cut_still(core, still, cut_options).await,
-        None => cut(core, cut_options).await,
-    };
-    let dirty = cut.dirty;
-    let (sink, answer) = file_taker(&mut core.borrow_mut(), path);
-    if let Some(still) = still {
-        still.lend(core, true).await;
-    }
-    stream(core, cut, vec![TakerKind::File(Some(sink))], [0; 40]).await;
-    if let Some(still) = still {
-        still.lend(core, false).await;
-    }
-    let done: Done = *answer.await.downcast().expect("a file's outcome");
-    let core = core.borrow();
-    let replication = Arc::clone(&core.shared.replication);
-    let mut report = lock(&replication.snapshot);
-    report.saving_since_ms = None;
-    report.last_save_took_s = Some((core.server.now.mono_ms() - started_ms) / 1000);
-    let result = match done {
-        Ok(_) => {
-            report.last_save_failed = false;
-            report.last_save_s = core.server.now.wall_ms / 1000;
-            report.saves += 1;
-            report.dirty_saved = dirty;
-            crate::notice!("DB saved on disk");
-            Ok(())
-        }
-        Err(error) if report.is_unwanted => Err(error),
-        Err(error) => {
-            crate::warning!("Write error while saving DB to the disk: {error}");
-            Err(error)
-        }
-    };
-    drop(report);
-    core.update_restrictions();
-    result
-}
-
-/// Runs at the cut of a base, while no data changes. It gets the log from there on, and [`Cut::database`].
-pub trait AtCut: FnOnce(&Core, Option<Reader>, Option<u32>) -> Result<(), String> {}
-
-impl<F: FnOnce(&Core, Option<Reader>, Option<u32>) -> Result<(), String>> AtCut for F {}
-
-/// Writes a snapshot to `path` as the base of an append-only file, for a caller that has claimed the streamer. `is_logged`: the log is
-/// to go on behind it.
-pub async fn write_base(
-    core: &CoreHandle,
-    path: PathBuf,
-    is_logged: bool,
-    at_cut: impl AtCut,
-) -> Result<(), String> {
-    let cut_options = core.borrow().cut_options_for_file(is_logged);
-    let still = Still::begin(core).await;
-    let mut cut = cut_still(core, &still, cut_options).await;
-    let begun = at_cut(&core.borrow(), cut.readers.pop().flatten(), cut.database);
-    if begun.is_err() {
-        give_up(&mut core.borrow_mut());
-    }
-    still.end(core).await;
-    let (sink, answer) = file_taker(&mut core.borrow_mut(), path);
-    stream(core, cut, vec![TakerKind::File(Some(sink))], [0; 40]).await;
-    let done: Done = *answer.await.downcast().expect("a file's outcome");
-    begun.and(done.map(drop))
-}
-
-impl Core {
-    /// `is_logged`: the log is to go on behind the snapshot.
-    fn cut_options_for_file(&self, is_logged: bool) -> CutOptions {
-        let compress = self.config.persistence.rdbcompression;
-        let options = snapshot::Options {
-            format: Format { version: self.rdb_version(), compress },
-            reference_bytes_min: REFERENCE_BYTES_MIN,
-            held_bytes_min: HELD_BYTES_MIN,
-            part_bytes: CHUNK_BYTES,
-            now: self.server.now.wall_ms,
-        };
-        let field_times = !self.is_rdb_compat_9();
-        CutOptions { options, field_times, log_it: is_logged, readers: usize::from(is_logged) }
-    }
-
-    /// BGSAVE, once it is its turn. `false`: another snapshot is under way.
-    pub fn start_save(&mut self) -> bool {
-        if self.is_data_partial() || !claim(self) {
-            return false;
-        }
-        let handle = self.server.handle();
-        crate::notice!("Background saving started");
-        {
-            let keys = self.shared.shards.iter().map(|core| core.keys.load(Relaxed));
-            let mut report = lock(&self.shared.replication.snapshot);
-            report.saving_since_ms = Some(self.server.now.mono_ms());
-            report.wanted_by = WantedBy::BackgroundSave;
-            // Until the cut says it exactly.
-            (report.keys_done, report.keys_total) = (0, keys.sum());
-        }
-        self.server.spawn(async move {
-            // Only this way of saving can fail without anybody being told: clients are, by refusing their writes.
-            if save_claimed(&handle, None).await.is_ok() {
-                crate::notice!("Background saving terminated with success");
-            } else if lock(&handle.borrow().shared.replication.snapshot).is_unwanted {
-                crate::notice!("Background saving was given up");
-            } else {
-                crate::warning!("Background saving error");
-                let core = handle.borrow();
-                lock(&core.shared.replication.snapshot).last_save_failed = true;
-                core.update_restrictions();
-            }
-            release(&handle);
-        });
-        true
-    }
-
-    /// A BGSAVE that could not begin at once, inside of EXEC or because of a full sync.
-    pub fn start_scheduled_save(&mut self) {
-        let scheduled = std::mem::take(&mut lock(&self.shared.replication.snapshot).scheduled);
-        if scheduled && !self.start_save() {
-            lock(&self.shared.replication.snapshot).scheduled = true;
-        }
-    }
 }

@@ -19,7 +19,7 @@ use ringfort_server::tasks::{blocking_io, on_all_cores};
 use super::super::link::{self, Replay};
 use super::super::load::{self, Duplicates};
 use super::super::snapshot::{self, start_log};
-use super::super::{Loading, lock, role};
+use super::super::{Loading, lock, role, stored};
 use super::Folder;
 use super::output::Output;
 use super::rewrite::Rewrite;
@@ -34,7 +34,7 @@ pub async fn begin(core: &CoreHandle, claim: &load::Claim) -> Result<(), String>
     let folder = Folder::of(&core.borrow().config);
     let manifest = read_manifest(core, &folder).await?;
     if manifest.is_empty() {
-        load::load_snapshot(core, claim).await?;
+        stored::load_snapshot(core, claim).await?;
         snapshot::interrupt(core).await;
         let first = Rewrite::begin(&core.borrow());
         let written = first.run(core).await;

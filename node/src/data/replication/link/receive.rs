@@ -23,7 +23,7 @@ use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::{Answer, blocking, on_all_cores, sleep_ms};
 
 use super::super::load::{self, Duplicates, Fault, Loader, StreamPosition};
-use super::super::{Loading, role, snapshot};
+use super::super::{Loading, role, snapshot, stored};
 use super::{LinkState, Phase, set_state};
 use crate::config::DisklessLoad;
 use crate::data::core::{Connection, Core, CoreHandle};
@@ -339,7 +339,7 @@ async fn load_received(
     snapshot::interrupt(core).await;
     let result = replace_data(core, claim, &file, replid, offset).await;
     if result.is_ok() {
-        load::keep_received(core, path).await;
+        stored::keep_received(core, path).await;
     }
     snapshot::release(core);
     result
