@@ -225,7 +225,7 @@ fn run_input<R: Role>(
             used = buffer.len();
             break;
         }
-        if batch.is_empty() {
+        if batch.is_empty() || used == buffer.len() {
             break;
         }
     }
