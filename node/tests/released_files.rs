@@ -5,6 +5,7 @@ use std::process::Command;
 
 use crate::common::append_only::appending;
 use crate::common::proxy::before_groups;
+use crate::common::users::logged_in;
 use crate::common::{Reply, Start, eventually};
 
 /// Replies to the same commands, whichever version of RDB the file has.
@@ -65,6 +66,25 @@ fn append_only_files_have_their_data_and_their_place_in_the_stream() {
     client.run("SELECT 3");
     assert_eq!(client.run("PEXPIRETIME later").integer(), 32_503_680_000_000);
     assert_ne!(node.info("master_replid2"), "0".repeat(40));
+}
+
+#[test]
+fn users_have_their_passwords_and_rights() {
+    let start =
+        Start::ringfort(1).with_file("users.acl", include_bytes!("released/146118a/users.acl"));
+    let node = start.option("--aclfile", "users.acl").node();
+    assert!(node.connect().run("PING").is_error());
+    let mut ann = logged_in(&node, "ann");
+    for (allowed, refused) in [
+        ("SET own:1 x", "SET shared:1 x"),
+        ("GET shared:1", "GET old:1"),
+        ("DEL old:1", "DEL own:1"),
+        ("MOVE own:1 2", "MOVE own:1 1"),
+        ("PUBLISH news x", "PUBLISH other x"),
+    ] {
+        assert!(!ann.run(allowed).is_error(), "{allowed}");
+        assert!(ann.run(refused).error().starts_with("NOPERM"), "{refused}");
+    }
 }
 
 /// Nodes behind proxies keep the table of slots.

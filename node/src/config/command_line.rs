@@ -39,6 +39,7 @@ In any role:
   --port N                          where clients come (default: 6379, a sentinel's 26379)
   --bind ADDRESS ...                the addresses to listen on (default: all)
   --requirepass PASSWORD            what clients have to send with AUTH
+  --aclfile FILE                    users, with their passwords and rights
   --protected-mode no               lets other machines in without a password
   --daemonize yes                   runs in the background
   --logfile FILE                    where the log goes (default: standard output)

@@ -89,6 +89,7 @@ const CLUSTER: &[Spec] = &[
     Spec::new("cluster|flushslot", -3)
         .node(NodeCommand::Cluster)
         .flags("write no_async_loading admin all_databases")
+        .acl("keyspace")
         .arguments(&[
             integer("slot"),
             one_of("flush-type", &[token("async", "ASYNC"), token("sync", "SYNC")]).optional(),
