@@ -169,9 +169,14 @@ impl Log {
     /// Lets go of whole blocks, but keeps at least `backlog_bytes` before the end (or all there is). Readers keep
     /// for themselves what they have not read. Some blocks at a time: to be called again as the log grows.
     pub fn trim(&self, backlog_bytes: u64) {
+        self.trim_before(u64::MAX, backlog_bytes);
+    }
+
+    /// The same, but all from `offset` on stays, whatever other cores append meanwhile.
+    pub fn trim_before(&self, offset: u64, backlog_bytes: u64) {
         let mut state = self.lock();
         if let Some(chain) = &mut state.chain {
-            let dropped = chain.trim(backlog_bytes);
+            let dropped = chain.trim(backlog_bytes.max(self.end().saturating_sub(offset)));
             self.first.store(chain.first(), Ordering::Release);
             // Freeing them needs no lock, and the cores should not wait for it.
             drop(state);

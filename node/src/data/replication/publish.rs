@@ -73,10 +73,11 @@ impl Core {
     pub fn trim_backlog(&self) {
         let replication = &self.shared.replication;
         let slowest = replication.replicas().iter().map(|it| it.position.load(Relaxed)).min();
-        let kept_bytes = slowest.map_or(0, |slowest| replication.log.end().saturating_sub(slowest));
-        replication
-            .log
-            .trim(kept_bytes.max(self.config.replication.repl_backlog_size_bytes as u64));
+        let backlog_bytes = self.config.replication.repl_backlog_size_bytes as u64;
+        match slowest {
+            Some(slowest) => replication.log.trim_before(slowest, backlog_bytes),
+            None => replication.log.trim(backlog_bytes),
+        }
     }
 
     /// Publishes what a transaction did; more than one command goes between MULTI and EXEC.
