@@ -16,7 +16,7 @@
 
 use std::fmt;
 
-use memchr::memmem::{Finder, find};
+use memchr::memmem::Finder;
 
 const MARK_BYTES: usize = 40;
 
@@ -248,7 +248,6 @@ fn parse_header(line: &[u8]) -> Result<State, BulkError> {
 
 /// Looks for the mark, over the cuts between pushes.
 struct Mark {
-    bytes: [u8; MARK_BYTES],
     finder: Finder<'static>,
     /// The last bytes pushed, fewer than the mark has: it may begin in them.
     held: Vec<u8>,
@@ -257,7 +256,7 @@ struct Mark {
 impl Mark {
     fn new(bytes: [u8; MARK_BYTES]) -> Mark {
         let finder = Finder::new(&bytes).into_owned();
-        Mark { bytes, finder, held: Vec::with_capacity(2 * MARK_BYTES) }
+        Mark { finder, held: Vec::with_capacity(2 * MARK_BYTES) }
     }
 
     /// Gives `out` what is certainly payload. Where in `bytes` the mark ends, if it does.
@@ -266,7 +265,7 @@ impl Mark {
         let held = self.held.len();
         // A mark that begins in what was held ends among the first bytes of these.
         self.held.extend_from_slice(&bytes[..bytes.len().min(HELD_MAX)]);
-        if let Some(at) = find(&self.held, &self.bytes) {
+        if let Some(at) = self.finder.find(&self.held) {
             out(&self.held[..at]);
             return Some(at + MARK_BYTES - held);
         }
@@ -292,6 +291,7 @@ impl Mark {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use memchr::memmem::find;
     use proptest::prelude::*;
 
     const MARK: &[u8; MARK_BYTES] = b"0123456789abcdef0123456789abcdef01234567";

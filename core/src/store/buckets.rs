@@ -24,6 +24,7 @@
 //! Words are atomic because other cores read them to prefetch entries ([`Whereabouts`]). All else is done by one thread, so their
 //! order among each other does not matter.
 
+use super::prefetch::prefetch;
 use std::ptr;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -449,30 +450,4 @@ const fn position_bits(buckets: usize) -> u32 {
 #[inline]
 fn displacement(word: u64) -> usize {
     (word & DISPLACEMENT) as usize
-}
-
-/// As [`prefetch`], of a line that is about to be written.
-#[inline]
-pub(super) fn prefetch_to_write<T>(target: *const T) {
-    #[cfg(target_arch = "x86_64")]
-    // SAFETY: a prefetch reads nothing that could be seen, whatever the address.
-    unsafe {
-        use std::arch::x86_64::{_MM_HINT_ET0, _mm_prefetch};
-        _mm_prefetch::<_MM_HINT_ET0>(target.cast());
-    }
-    #[cfg(not(target_arch = "x86_64"))]
-    let _ = target;
-}
-
-/// Asks the processor to fetch the line a reference points to.
-#[inline]
-pub(super) fn prefetch<T>(target: *const T) {
-    #[cfg(target_arch = "x86_64")]
-    // SAFETY: a prefetch reads nothing that could be seen, whatever the address.
-    unsafe {
-        use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-        _mm_prefetch::<_MM_HINT_T0>(target.cast());
-    }
-    #[cfg(not(target_arch = "x86_64"))]
-    let _ = target;
 }

@@ -439,12 +439,35 @@ impl Database {
 }
 
 /// Goes on through tables from a place on, until about `limit` entries were visited; `true` at the end.
+///
+/// A long string is three cache misses in a row: its entry, where it lies, its bytes. They overlap when each is begun for
+/// several entries before any is waited for.
 fn sweep(
     block: &Block,
     table: &mut usize,
     position: &mut u32,
     limit: usize,
     mut f: impl FnMut(EntryRef<'_>),
+) -> bool {
+    const AHEAD: usize = 2;
+    let mut entries = Vec::with_capacity(2 * limit);
+    let is_through = scan(block, table, position, limit, |entry| entries.push(entry));
+    entries.iter().for_each(EntryRef::prefetch_large);
+    let mut ahead = entries.iter();
+    ahead.by_ref().take(AHEAD).for_each(EntryRef::prefetch_value);
+    for entry in &entries {
+        ahead.next().into_iter().for_each(EntryRef::prefetch_value);
+        f(*entry);
+    }
+    is_through
+}
+
+fn scan<'a>(
+    block: &'a Block,
+    table: &mut usize,
+    position: &mut u32,
+    limit: usize,
+    mut f: impl FnMut(EntryRef<'a>),
 ) -> bool {
     let mut visited = 0;
     while let Some(here) = block.tables.get(*table) {

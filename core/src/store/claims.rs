@@ -17,7 +17,7 @@ use std::cell::Cell;
 use std::hint::spin_loop;
 use std::sync::Arc;
 
-use super::buckets::prefetch_to_write;
+use super::prefetch::prefetch_to_write;
 use crate::number_set::{NumberCells, NumberSet};
 use crate::slot::BLOCKS;
 use claim::Claim;

@@ -10,6 +10,7 @@ use super::layout::{
     KEY_LENGTH_SHIFT, KIND_SHIFT, Kind, PHASE_BIT, Shape, VALUE_LENGTH_FOLLOWS, VALUE_LENGTH_SHIFT,
     fits_inline, integer_bytes,
 };
+use super::prefetch::{LINE_BYTES, prefetch};
 use super::value::{
     Collection, EMBSTR_BYTES_MAX, Encoding, LargeValue, Packing, StringValue, Type, Value,
 };
@@ -175,6 +176,24 @@ impl<'a> EntryRef<'a> {
             // SAFETY: a large value lives as long as the entry that counts it.
             Kind::Large => StringValue::Bytes(unsafe { (*self.large(shape)).as_slice() }),
             _ => StringValue::Bytes(self.inline_value(shape)),
+        }
+    }
+
+    /// Fetches what says where a string outside of the entry lies.
+    #[inline]
+    pub(super) fn prefetch_large(&self) {
+        let shape = self.shape();
+        if shape.kind == Kind::Large {
+            prefetch(self.large(shape));
+        }
+    }
+
+    /// Fetches a string or a packed collection, up to where the processor sees by itself that it is being read.
+    #[inline]
+    pub(super) fn prefetch_value(&self) {
+        const LINES_MAX: usize = 32;
+        if let Value::String(StringValue::Bytes(bytes)) | Value::Packed(_, bytes) = self.value() {
+            bytes.chunks(LINE_BYTES).take(LINES_MAX).for_each(|line| prefetch(line.as_ptr()));
         }
     }
 

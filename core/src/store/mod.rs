@@ -26,6 +26,7 @@ pub mod garbage;
 mod key;
 mod layout;
 pub mod lookers;
+mod prefetch;
 mod scan;
 mod section;
 mod sections;

@@ -10,9 +10,10 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 
-use super::buckets::{Whereabouts, prefetch};
+use super::buckets::Whereabouts;
 use super::claims::Hold;
 use super::key::Key;
+use super::prefetch::prefetch;
 use super::section::{Block, Section};
 use super::sums::Sums;
 use super::table::SlotTable;

@@ -3,14 +3,12 @@
 //! A segment knows a lower bound of its entries' expiry times, so active expiry skips segments in which nothing has expired.
 
 use super::buckets::{
-    Buckets, EXPIRES, POINTER, Place, Whereabouts, Word, bucket_counts, capacity, prefetch,
+    Buckets, EXPIRES, POINTER, Place, Whereabouts, Word, bucket_counts, capacity,
 };
 use super::entry::{EntryRef, OwnedEntry};
+use super::prefetch::{LINE_BYTES, prefetch};
 use std::mem::ManuallyDrop;
 use std::ptr::{self, NonNull};
-
-/// Bytes of a cache line.
-const LINE_BYTES: usize = 64;
 
 pub(super) struct Segment {
     buckets: Buckets,
