@@ -85,7 +85,7 @@ pub fn names<'a>(
     own.iter().map(|name| (**name).into()).collect()
 }
 
-fn word(kind: Kind, change: Change) -> &'static str {
+pub(crate) fn word(kind: Kind, change: Change) -> &'static str {
     match (kind, change) {
         (Kind::Channel, Change::Join) => "subscribe",
         (Kind::Channel, Change::Leave) => "unsubscribe",

@@ -12,6 +12,7 @@ use crate::connection::{Connection, Unblock};
 use crate::connections::kill;
 use crate::role::Role;
 use crate::server::Server;
+use crate::subscribe::{Change, word};
 
 /// Gives the connections of this core their users as the settings have them now. `by`: the CLIENT ID of who has changed those.
 pub fn review<R: Role>(role: &mut R, by: u64) {
@@ -66,12 +67,7 @@ pub(super) fn has_too_much<R: Role>(role: &R, connection: &Connection<R>) -> boo
 
 pub(crate) fn may_listen(session: &Session, kind: Kind, name: &[u8]) -> bool {
     let Some(user) = session.restricted_user() else { return true };
-    let word: &[u8] = match kind {
-        Kind::Channel => b"subscribe",
-        Kind::Pattern => b"psubscribe",
-        Kind::ShardChannel => b"ssubscribe",
-    };
-    let args = OwnedArgs::new([word, name]);
+    let args = OwnedArgs::new([word(kind, Change::Join).as_bytes(), name]);
     // Channels belong to no database.
     let scope = Scope { database: 0, databases: 0, checks_scripts: true };
     Command::of(args.args()).is_ok_and(|command| user.check(&command, scope).is_ok())
