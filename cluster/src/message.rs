@@ -17,6 +17,16 @@ pub struct Message {
     pub body: Body,
 }
 
+impl Message {
+    /// Between a message as it is meant and as it stands on a link with TLS, either way.
+    pub fn swap_ports_for_tls(&mut self) {
+        self.header.ports.swap_for_tls();
+        if let Body::Ping(gossip) | Body::Pong(gossip) | Body::Meet(gossip) = &mut self.body {
+            gossip.nodes.iter_mut().for_each(|node| node.ports.swap_for_tls());
+        }
+    }
+}
+
 /// The sender as it sees itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Header {
@@ -57,10 +67,21 @@ pub struct Header {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Ports {
-    /// For clients; without TLS, where there are both.
+    /// For clients without TLS, and with it; 0: there is none.
     pub client: u16,
     pub client_tls: u16,
     pub bus: u16,
+}
+
+impl Ports {
+    pub fn for_clients(self, is_tls: bool) -> u16 {
+        if is_tls { self.client_tls } else { self.client }
+    }
+
+    /// Where one port for clients is named, or two in a row, a cluster with TLS on its bus has that for TLS first.
+    pub fn swap_for_tls(&mut self) {
+        std::mem::swap(&mut self.client, &mut self.client_tls);
+    }
 }
 
 /// `cluster-shard-ports`: each core of a node has a port of its own, where clients find the slots that the core looks after.

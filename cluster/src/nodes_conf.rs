@@ -101,8 +101,8 @@ impl Display for Names<'_> {
 }
 
 /// What a file says; `None` if it is empty, as it is between its making and its first writing. The state's clock is Unix
-/// time until [`State::unix_zero_ms`] is set.
-pub fn parse(file: &[u8]) -> Result<Option<State>, Error> {
+/// time until [`State::unix_zero_ms`] is set. `tls_bus`: files of Redis 7.0 name one port, and then it is that for TLS.
+pub fn parse(file: &[u8], tls_bus: bool) -> Result<Option<State>, Error> {
     if file.iter().all(|byte| *byte == b'\n') {
         return Ok(None);
     }
@@ -115,7 +115,7 @@ pub fn parse(file: &[u8]) -> Result<Option<State>, Error> {
             return Err(error("it is cut off: it has no end of line".into()));
         };
         let text = std::str::from_utf8(bytes).map_err(|_| error("it is not text".into()))?;
-        found.take_line(text).map_err(error)?;
+        found.take_line(text, tls_bus).map_err(error)?;
     }
     found.finish().map(Some).map_err(|wrong| Error { line, wrong })
 }
@@ -146,7 +146,7 @@ struct Vars {
 }
 
 impl Found {
-    fn take_line(&mut self, text: &str) -> Parsed<()> {
+    fn take_line(&mut self, text: &str, tls_bus: bool) -> Parsed<()> {
         let words: Vec<&str> = text.split_ascii_whitespace().collect();
         match words[..] {
             [] => Ok(()),
@@ -157,7 +157,7 @@ impl Found {
             }
             [id, address, flags, primary, ping, pong, config_epoch, link, ref slots @ ..] => {
                 let mut node = Node::new(node_id(id)?, node_flags(flags)?);
-                let is_sharded = take_address(&mut node, address)?;
+                let is_sharded = take_address(&mut node, address, tls_bus)?;
                 if !is_sharded {
                     self.without_shard.push(node.id);
                 }
@@ -273,7 +273,7 @@ fn vars(pairs: &[&str]) -> Parsed<Vars> {
 }
 
 /// `<ip>:<port>[@<bus port>][,<host name>[,<name>=<value>…]]`. Whether it names a shard.
-fn take_address(node: &mut Node, text: &str) -> Parsed<bool> {
+fn take_address(node: &mut Node, text: &str, tls_bus: bool) -> Parsed<bool> {
     let mut parts = text.split(',');
     let address = parts.next().unwrap_or_default();
     let (ip, ports) = address.rsplit_once(':').ok_or_else(|| wrong(address, "address"))?;
@@ -313,6 +313,7 @@ fn take_address(node: &mut Node, text: &str) -> Parsed<bool> {
     // The port in front is the one that its field is not there for. In a cluster on TLS that is the TLS port.
     node.ports = match (client, client_tls) {
         (Some(client), None) => Ports { client, client_tls: port, bus: 0 },
+        (None, None) if tls_bus => Ports { client: 0, client_tls: port, bus: 0 },
         (_, client_tls) => Ports { client: port, client_tls: client_tls.unwrap_or(0), bus: 0 },
     };
     node.ports.bus = bus.unwrap_or_else(|| port.saturating_add(10_000));

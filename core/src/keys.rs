@@ -29,6 +29,8 @@ pub struct Caller {
     pub asking: bool,
     /// A script gets the reply, and no client is owed it.
     pub is_script: bool,
+    /// It has come with TLS: in a cluster it is sent to the ports for that.
+    pub is_tls: bool,
 }
 
 /// What [`Keys::edit`] came to.

@@ -69,7 +69,7 @@ fn serve(port: u16, spin_us: u64, options: RingOptions) {
                         }
                     };
                     connections[at] = Some(Connection {
-                        slot: ring.attach(Token(at as u64), socket),
+                        slot: ring.attach(Token(at as u64), socket.into()),
                         output: Vec::new(),
                         spare: Vec::new(),
                         sending: false,

@@ -13,7 +13,7 @@
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::cell::Cell;
 use std::io;
-use std::ops::Deref;
+use std::ops::{Deref, Range};
 use std::ptr::NonNull;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -122,7 +122,7 @@ impl BufferRing {
     pub(crate) fn take(self: &Rc<Self>, id: u16, bytes: usize) -> ReceiveBuffer {
         assert!(id < self.buffers && bytes <= self.buffer_bytes as usize);
         self.held.set(self.held.get() + 1);
-        ReceiveBuffer { ring: Rc::clone(self), id, bytes: bytes as u32 }
+        ReceiveBuffer { memory: Memory::Lent(Loan { ring: Rc::clone(self), id }), range: 0..bytes }
     }
 
     fn buffer(&self, id: u16) -> *mut u8 {
@@ -161,31 +161,75 @@ impl Drop for BufferRing {
 /// Received bytes, lent by the core's buffer ring. Dropping it gives the buffer back: do so within the round,
 /// because the kernel receives nothing once all buffers are held.
 pub struct ReceiveBuffer {
-    ring: Rc<BufferRing>,
-    id: u16,
-    bytes: u32,
+    memory: Memory,
+    range: Range<usize>,
+}
+
+enum Memory {
+    Lent(Loan),
+    /// A record of TLS that came in parts.
+    Owned(Vec<u8>),
+}
+
+impl ReceiveBuffer {
+    pub(crate) fn owning(bytes: Vec<u8>) -> ReceiveBuffer {
+        ReceiveBuffer { range: 0..bytes.len(), memory: Memory::Owned(bytes) }
+    }
+
+    /// Only this part of its bytes.
+    pub(crate) fn narrowed(self, part: Range<usize>) -> ReceiveBuffer {
+        let start = self.range.start;
+        ReceiveBuffer { range: start + part.start..start + part.end, ..self }
+    }
+
+    pub(crate) fn bytes_mut(&mut self) -> &mut [u8] {
+        let all = match &mut self.memory {
+            // SAFETY: as in `deref`, and the loan is borrowed exclusively for as long.
+            Memory::Lent(loan) => unsafe { &mut *loan.bytes() },
+            Memory::Owned(bytes) => bytes,
+        };
+        &mut all[self.range.clone()]
+    }
 }
 
 impl Deref for ReceiveBuffer {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
-        // SAFETY: from `take` to `drop` this id belongs to us alone: the kernel writes to a buffer only between our
-        // offering it in the ring and its completion, and one completion makes one ReceiveBuffer. `bytes` is at
-        // most the buffer's length (checked in `take`) and the memory was zeroed once, so it is initialised.
-        unsafe { std::slice::from_raw_parts(self.ring.buffer(self.id), self.bytes as usize) }
-    }
-}
-
-impl Drop for ReceiveBuffer {
-    fn drop(&mut self) {
-        self.ring.give_back(self.id);
+        let all = match &self.memory {
+            // SAFETY: from `take` to `drop` this id belongs to the loan alone: the kernel writes to a buffer only between
+            // our offering it in the ring and its completion, and one completion makes one loan. The memory was zeroed
+            // once, so it is initialised.
+            Memory::Lent(loan) => unsafe { &*loan.bytes() },
+            Memory::Owned(bytes) => bytes,
+        };
+        &all[self.range.clone()]
     }
 }
 
 impl std::fmt::Debug for ReceiveBuffer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "ReceiveBuffer({}, {} bytes)", self.id, self.bytes)
+        write!(f, "ReceiveBuffer({} bytes)", self.len())
+    }
+}
+
+struct Loan {
+    ring: Rc<BufferRing>,
+    id: u16,
+}
+
+impl Loan {
+    fn bytes(&self) -> *mut [u8] {
+        std::ptr::slice_from_raw_parts_mut(
+            self.ring.buffer(self.id),
+            self.ring.buffer_bytes as usize,
+        )
+    }
+}
+
+impl Drop for Loan {
+    fn drop(&mut self) {
+        self.ring.give_back(self.id);
     }
 }
 

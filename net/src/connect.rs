@@ -4,13 +4,16 @@
 //! to a core's ring. Absent: retries, which are the caller's rules.
 
 use std::io;
-use std::net::{IpAddr, Shutdown, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Shutdown, SocketAddr, TcpStream, ToSocketAddrs};
 use std::os::fd::{OwnedFd, RawFd};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use ringfort_tls::{Fault, Handshake, Progress};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use socket2::{Domain, Socket, Type};
 
 use crate::listen::with_socket;
+use crate::stream::Stream;
 
 /// Connects to the first of the host's addresses that answers, each within `timeout`; from `source` if given, and
 /// then only to addresses of its family.
@@ -55,6 +58,26 @@ fn connect_to(
     Ok(socket.into())
 }
 
+/// Makes the handshake of TLS on a socket that is connected, within `timeout` in all.
+pub fn shake_hands(
+    socket: OwnedFd,
+    mut handshake: Handshake,
+    timeout: Duration,
+) -> Result<Stream, Fault> {
+    let (mut socket, began) = (TcpStream::from(socket), Instant::now());
+    crate::handshaker::prepare(&socket).map_err(Fault::Io)?;
+    loop {
+        let awaited = match handshake.advance(&mut socket)? {
+            Progress::Done => return Ok(Stream::with_tls(socket, handshake.finish()?)),
+            Progress::WantsRead => PollFlags::IN,
+            Progress::WantsWrite => PollFlags::OUT,
+        };
+        let left = timeout.checked_sub(began.elapsed()).ok_or(Fault::TimedOut)?;
+        // However it ends, the next turn finds out.
+        let _ = poll(&mut [PollFd::new(&socket, awaited)], Timespec::try_from(left).ok().as_ref());
+    }
+}
+
 /// Switches Nagle's delay off (`on`) or back on. Errors: not a TCP socket.
 pub fn set_nodelay(fd: RawFd, on: bool) -> io::Result<()> {
     with_socket(fd, |socket| socket.set_nodelay(on))
@@ -70,7 +93,7 @@ mod tests {
     use super::*;
     use crate::listen::{listen_tcp, peer_ip};
     use std::io::Read;
-    use std::net::{TcpListener, TcpStream};
+    use std::net::TcpListener;
     use std::os::fd::AsRawFd;
 
     const TIMEOUT: Duration = Duration::from_secs(10);

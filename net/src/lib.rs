@@ -3,7 +3,8 @@
 //! One core of the node is one thread pinned to one CPU ([`cpu`]). In it live one socket ring ([`ring`]) and one mailbox
 //! ([`mailbox`]) with a lane to and from every other core. When there is nothing to do it sleeps in its ring, until a
 //! completion, the next timer or another core's [`park::Waker`] wakes it. Nothing here is shared between cores except the
-//! lanes and the parked flag. What blocks goes to other threads ([`blocking`], [`files`]).
+//! lanes and the parked flag. What blocks goes to other threads ([`blocking`], [`files`]), and so do the
+//! handshakes of TLS ([`handshaker`]).
 //!
 //! Absent on purpose: commands, slots, roles, and any use of `glommio::net`.
 
@@ -13,12 +14,14 @@ pub mod clock;
 pub mod connect;
 pub mod cpu;
 pub mod files;
+pub mod handshaker;
 pub mod listen;
 pub mod locked_memory;
 pub mod mailbox;
 pub mod park;
 pub mod ring;
 pub mod spin;
+mod stream;
 pub mod system;
 
 pub use buffers::ReceiveBuffer;
@@ -27,3 +30,4 @@ pub use mailbox::{Mailbox, mesh};
 pub use park::Waker;
 pub use ring::{ConnectionSlot, EndReason, Event, Ring, RingError, RingOptions, Token};
 pub use spin::Spin;
+pub use stream::Stream;

@@ -12,6 +12,7 @@
 //! Absent: parsing, timeouts, limits, address lookup, and any clock.
 
 mod accept;
+mod encrypted;
 mod error;
 mod event;
 mod file;
@@ -30,7 +31,9 @@ use io_uring::{IoUring, cqueue, opcode, squeue};
 use socket2::SockRef;
 
 use crate::buffers::{BufferRing, GROUP};
+use crate::stream::Stream;
 use accept::Listener;
+use encrypted::Encrypted;
 use file::{RingFile, Wait};
 use send::{PieceSending, Send};
 use wait::{Limit, Wake};
@@ -105,6 +108,7 @@ struct Connection {
     send: Option<Send>,
     /// Zero copy is of no use on this socket.
     copies: bool,
+    encrypted: Option<Box<Encrypted>>,
 }
 
 /// See the file head.
@@ -121,6 +125,8 @@ pub struct Ring {
     /// Connections whose receive must be armed before the next submission.
     rearm: Vec<u32>,
     completions: VecDeque<cqueue::Entry>,
+    /// Events that come before the next completion's: with a cipher one completion may make several.
+    ready: VecDeque<(ConnectionSlot, Event)>,
     attached: usize,
     /// Operations in flight that hold memory or a file of ours.
     in_flight: usize,
@@ -158,6 +164,7 @@ impl Ring {
             backlog: VecDeque::new(),
             rearm: Vec::new(),
             completions: VecDeque::with_capacity(1024),
+            ready: VecDeque::new(),
             attached: 0,
             in_flight: 0,
             enters: 0,
@@ -173,8 +180,9 @@ impl Ring {
         self.file.lose();
     }
 
-    /// Takes over a connected socket and starts receiving. Events name it by `token`.
-    pub fn attach(&mut self, token: Token, socket: OwnedFd) -> ConnectionSlot {
+    /// Takes over a connection and starts receiving. Events name it by `token`.
+    pub fn attach(&mut self, token: Token, stream: Stream) -> ConnectionSlot {
+        let Stream { socket, tls } = stream;
         // A non-blocking file would complete with EAGAIN instead of waiting in the ring.
         make_blocking(&socket);
         let index = match self.free.pop() {
@@ -191,6 +199,7 @@ impl Ring {
                     closing: false,
                     send: None,
                     copies: false,
+                    encrypted: None,
                 });
                 self.connections.len() as u32 - 1
             }
@@ -205,6 +214,9 @@ impl Ring {
         let slot = ConnectionSlot { index, generation: connection.generation };
         self.attached += 1;
         self.arm_receive(index);
+        if let Some(tls) = tls {
+            self.begin_encryption(index, *tls);
+        }
         slot
     }
 
@@ -237,6 +249,8 @@ impl Ring {
         let Some(connection) = self.connection(slot) else {
             return;
         };
+        connection.say_farewell();
+        connection.encrypted = None;
         connection.closing = true;
         connection.wanted = false;
         let receiving = connection.receiving;
@@ -257,10 +271,10 @@ impl Ring {
 
     /// Tells the peer at once that nothing more comes: a connection that is closed ends for it only when the kernel has let go
     /// of what was under way.
-    pub fn hang_up(&self, slot: ConnectionSlot) {
-        let connection = self.connections.get(slot.index as usize);
-        let connection = connection.filter(|connection| connection.generation == slot.generation);
-        if let Some(socket) = connection.and_then(|connection| connection.socket.as_ref()) {
+    pub fn hang_up(&mut self, slot: ConnectionSlot) {
+        let Some(connection) = self.connection(slot) else { return };
+        connection.say_farewell();
+        if let Some(socket) = &connection.socket {
             let _ = SockRef::from(socket).shutdown(Shutdown::Both);
         }
     }
@@ -285,7 +299,7 @@ impl Ring {
         if self.completions.is_empty() || self.kernel_has_work() {
             self.enter(Wait::No)?;
         }
-        Ok(self.completions.len())
+        Ok(self.events_in_hand())
     }
 
     /// Like [`Ring::round`], but blocks the thread until there is at least one completion. For threads without a
@@ -293,17 +307,21 @@ impl Ring {
     pub fn round_waiting(&mut self) -> io::Result<usize> {
         self.rearm_receives();
         self.buffers().publish();
-        let wait = if self.completions.is_empty() { Wait::One } else { Wait::No };
+        let wait = if self.events_in_hand() == 0 { Wait::One } else { Wait::No };
         self.enter(wait)?;
-        Ok(self.completions.len())
+        Ok(self.events_in_hand())
     }
 
     /// True if [`Ring::round`] would do something; costs no system call.
     pub fn has_work(&mut self) -> bool {
-        if !self.completions.is_empty() || !self.backlog.is_empty() || !self.rearm.is_empty() {
+        if self.events_in_hand() > 0 || !self.backlog.is_empty() || !self.rearm.is_empty() {
             return true;
         }
         self.kernel_has_work()
+    }
+
+    fn events_in_hand(&self) -> usize {
+        self.completions.len() + self.ready.len()
     }
 
     /// True if an enter would submit or bring something.
@@ -327,13 +345,18 @@ impl Ring {
 
     /// The next event of the round, or `None` when all were handed out.
     pub fn next_event(&mut self) -> Option<Event> {
-        while let Some(completion) = self.completions.pop_front() {
+        loop {
+            while let Some((slot, event)) = self.ready.pop_front() {
+                if self.connection(slot).is_some() {
+                    return Some(event);
+                }
+            }
+            let completion = self.completions.pop_front()?;
             let event = self.complete(&completion);
             if event.is_some() {
                 return event;
             }
         }
-        None
     }
 
     fn uring_mut(&mut self) -> &mut IoUring {
@@ -463,7 +486,10 @@ impl Ring {
         match operation? {
             Operation::Cancel => None,
             Operation::Receive => self.complete_receive(completion, index, generation, more),
-            Operation::Send => self.complete_send(completion, index, generation),
+            Operation::Send => {
+                let event = self.complete_send(completion, index, generation)?;
+                self.after_send(index, event)
+            }
             Operation::Accept => self.complete_accept(completion.result(), index as usize, more),
             Operation::Wake => {
                 self.in_flight -= 1;
@@ -515,6 +541,10 @@ impl Ring {
         if result > 0 {
             if !more && connection.wanted {
                 self.rearm_later(index);
+            }
+            if self.connections[index as usize].encrypted.is_some() {
+                self.open(index, buffer?);
+                return None;
             }
             return buffer.map(|buffer| Event::Received { token, buffer });
         }

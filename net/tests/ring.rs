@@ -53,7 +53,7 @@ impl Echo {
     fn attach(&mut self, socket: OwnedFd) -> Token {
         let token = Token(self.next_token);
         self.next_token += 1;
-        let slot = self.ring.attach(token, socket);
+        let slot = self.ring.attach(token, socket.into());
         self.connections
             .insert(token, Connection { slot, output: Vec::new(), sending: false, ended: false });
         token

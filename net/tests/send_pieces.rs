@@ -111,7 +111,7 @@ impl Sender {
                 break socket;
             }
         };
-        let slot = ring.attach(TOKEN, socket);
+        let slot = ring.attach(TOKEN, socket.into());
         (Sender { ring, slot, source: Source::default() }, peer)
     }
 

@@ -6,9 +6,10 @@ use ringfort_core::args::OwnedArgs;
 use ringfort_core::command::NodeCommand;
 use ringfort_core::error::Error;
 use ringfort_server::facts::{self, Fact, Version};
-use ringfort_server::listeners::{self, CannotListen, Listen};
-use ringfort_server::tasks::{blocking, on_all_cores, on_core};
+use ringfort_server::listeners::{self, CannotListen};
+use ringfort_server::tasks::{blocking, blocking_io, on_all_cores, on_core};
 use ringfort_server::{Client, Role, access};
+use ringfort_tls::Context;
 
 use crate::config::{Change, Config, Directive, RewriteError, SetError, SetRights};
 use crate::startup;
@@ -84,9 +85,10 @@ pub async fn put_change<R: Reconfigure>(
 }
 
 /// Core 0 accepts.
-async fn listen_anew<R: Role>(client: &Client<R>, listen: Listen) -> Result<(), CannotListen> {
+async fn listen_anew<R: Role>(client: &Client<R>, config: &Config) -> Result<(), CannotListen> {
+    let (plain, tls) = (config.network.listen(), config.listen_for_tls());
     on_core(&client.core, 0, move |core| {
-        listeners::listen_anew(&mut core.server_mut().ring, &listen)
+        listeners::listen_anew(&mut core.server_mut().ring, &plain, &tls)
     })
     .await
 }
@@ -119,25 +121,51 @@ async fn set<R: Reconfigure>(client: &Client<R>, args: &OwnedArgs) -> Result<Vec
     let begun = begin_change(client).await;
     let old = begun.current();
     let change = old.prepare(&pairs, rights).map_err(refused)?;
-    let moves = ["port", "bind"].into_iter().find(|name| change.touches(name));
-    if let Some(name) = moves.filter(|_| old.cluster.cluster_shard_ports) {
+    let moves = ["port", "bind", "tls-port"].into_iter().find(|name| change.touches(name));
+    if let Some(name) = moves.filter(|name| *name != "tls-port" && old.cluster.cluster_shard_ports)
+    {
         let reason =
             "Cores have ports of their own (cluster-shard-ports), which stay where they are.";
         return Err(refused(could_not_apply(&change, name, reason.to_owned())));
     }
+    // Also where a value stays as it is: that is how files are read again.
+    let tls = match pairs.iter().find(|(name, _)| name.to_ascii_lowercase().starts_with(b"tls-")) {
+        Some((name, _)) => Some(load_tls(client, &change.config, name).await?),
+        None => None,
+    };
     if let Some(name) = moves {
-        let listens = listen_anew(client, change.config.network.listen()).await;
+        let listens = listen_anew(client, &change.config).await;
         listens.map_err(|_| refused(cannot_listen(&change, name)))?;
     }
     if let Err(error) = apply(&change) {
         if moves.is_some() {
-            let _ = listen_anew(client, old.network.listen()).await;
+            let _ = listen_anew(client, &old).await;
         }
         return Err(refused(error));
+    }
+    if let Some(context) = tls {
+        let reload_s = change.config.tls.tls_auto_reload_interval_seconds;
+        client.core.borrow().server().shared.certificates.put(context, reload_s);
     }
     put_change(client, &begun, change.config).await;
     R::reconfigured(client, &change.changed, begun).await;
     Ok(client.reply(|reply| reply.ok()))
+}
+
+async fn load_tls<R: Role>(
+    client: &Client<R>,
+    config: &Config,
+    argument: &[u8],
+) -> Result<Option<Context>, Error> {
+    let config = config.clone();
+    let loaded =
+        blocking_io(&client.core, move || config.load_tls().map_err(std::io::Error::other));
+    loaded.await.map_err(|error| {
+        // As in Redis the reply does not tell which files the machine has.
+        crate::warning!("Failed to configure TLS. {error}");
+        let reason = "Unable to update TLS configuration. Check server logs.".into();
+        refused(SetError::Failed { argument: argument.to_vec(), reason })
+    })
 }
 
 fn refused(error: SetError) -> Error {
@@ -146,7 +174,7 @@ fn refused(error: SetError) -> Error {
 
 fn cannot_listen(change: &Change, name: &str) -> SetError {
     let reason = match name {
-        "port" => "Unable to listen on this port. Check server logs.",
+        "port" | "tls-port" => "Unable to listen on this port. Check server logs.",
         _ => "Failed to bind to specified addresses.",
     };
     could_not_apply(change, name, reason.to_owned())

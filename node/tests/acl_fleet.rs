@@ -8,7 +8,7 @@ use crate::common::replication::{
 };
 use crate::common::sentinel::{self, GROUP, Settings};
 use crate::common::users::{assert_forbidden, logged_in, set_ann};
-use crate::common::{Node, Start, eventually, transcript};
+use crate::common::{Node, Reply, Start, eventually, transcript};
 
 /// From the row of the manual's table that begins so.
 fn rules_of(who: &str) -> String {
@@ -164,4 +164,18 @@ fn the_password_of_a_replica_may_be_any_bytes() {
     run_all(&mut replica.connect(), &[r#"CONFIG SET masterauth "\xff\x00""#]);
     follow(&replica, &primary);
     wait_for_link(&replica);
+}
+
+/// With a line that is meant for nodes the rules knew of one database, and SELECT of sixteen.
+#[test]
+fn a_proxy_with_the_lines_of_a_cluster_node_keeps_users_to_their_databases() {
+    let node = Start::ringfort(1).node();
+    let proxy = Start::proxy(&[format!("server {}", node.address())])
+        .option("--cluster-enabled", "yes")
+        .node();
+    let mut client = proxy.connect();
+    for line in ["ACL SETUSER one on nopass +@all ~* db=0,1", "AUTH one any", "SELECT 1"] {
+        assert_eq!(client.run(line), Reply::ok());
+    }
+    assert!(client.run("SELECT 2").error().starts_with("NOPERM"));
 }

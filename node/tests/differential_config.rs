@@ -75,7 +75,7 @@ const PHRASES: [&str; 22] = [
     "default",
 ];
 
-const SKIPPED: [&str; 25] = [
+const SKIPPED: [&str; 23] = [
     // They reach the machine.
     "port",
     "bind",
@@ -97,9 +97,6 @@ const SKIPPED: [&str; 25] = [
     "maxmemory-clients",
     "min-replicas-to-write",
     "min-slaves-to-write",
-    // Ringfort refuses them until they work.
-    "tls-replication",
-    "tls-cluster",
     // Redis takes what breaks its nodes.conf, Valkey does not.
     "cluster-announce-ip",
     // 7.2 knows more words.
@@ -112,7 +109,7 @@ fn names(redis: &mut Client) -> Vec<String> {
     let all = redis.call(&["CONFIG", "GET", "*"]).pairs();
     let mut names: Vec<String> = all.iter().map(|(name, _)| name.text()).collect();
     names.sort();
-    names.retain(|name| !SKIPPED.contains(&&**name) && !name.starts_with("tls-"));
+    names.retain(|name| !SKIPPED.contains(&&**name));
     names
 }
 

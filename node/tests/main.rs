@@ -90,6 +90,10 @@ mod sentinel_state;
 mod sentinel_theirs;
 mod server_commands;
 mod start_and_stop;
+mod tls_bad_peers;
+mod tls_clients;
+mod tls_configuration;
+mod tls_fleet;
 mod wake_ups;
 
 #[test]

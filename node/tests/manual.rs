@@ -108,3 +108,8 @@ fn the_page_on_scripts_works_as_it_stands() {
 fn the_page_on_users_works_as_it_stands() {
     check("docs/access.md");
 }
+
+#[test]
+fn the_page_on_tls_works_as_it_stands() {
+    check("docs/tls.md");
+}

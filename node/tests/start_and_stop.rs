@@ -204,17 +204,13 @@ fn a_bad_configuration_is_an_error_with_its_line() {
 #[test]
 fn what_guards_data_and_does_not_work_yet_stops_the_start() {
     if testing_redis() {
-        eprintln!("Redis does all of these");
+        eprintln!("Redis has modules");
         return;
     }
     let port = free_port().to_string();
-    let lines: [&[&str]; 2] = [&["--loadmodule", "/lib/x.so"], &["--tls-port", "6390"]];
-    for words in lines {
-        let output = run(&[&["--port", port.as_str(), "--save", ""], words].concat());
-        let said = text(&output.stderr) + &text(&output.stdout);
-        assert!(!output.status.success(), "{words:?} started");
-        assert!(said.contains(&words[0][2..]), "{words:?}: {said}");
-    }
+    let output = run(&["--port", &port, "--save", "", "--loadmodule", "/lib/x.so"]);
+    let said = text(&output.stderr) + &text(&output.stdout);
+    assert!(!output.status.success() && said.contains("loadmodule"), "{said}");
 }
 
 #[test]

@@ -4,15 +4,25 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::session::Session;
-use ringfort_net::listen;
+use ringfort_net::{Stream, listen};
 
 use crate::connection::{Connection, Purpose};
 use crate::message::Message;
 use crate::role::Role;
 use crate::server::Server;
+use crate::tls::begin_handshake;
+
+/// The ring has accepted a socket.
+pub fn came<R: Role>(role: &mut R, listener: usize, socket: OwnedFd) {
+    match role.tls_callers(listener) {
+        Some(callers) => begin_handshake(role.server_mut(), listener, socket, callers),
+        None => role.accepted(listener, socket.into()),
+    }
+    role.server_mut().limit_handshakes();
+}
 
 /// A connection came in: the core with the fewest gets it.
-pub fn deal<R: Role>(role: &mut R, socket: OwnedFd) {
+pub fn deal<R: Role>(role: &mut R, stream: Stream) {
     let server = role.server_mut();
     let load = |core: &usize| server.shared.cores[*core].connections.load(Relaxed);
     // On a tie the next core after the last one served, so that short connections spread too.
@@ -21,22 +31,22 @@ pub fn deal<R: Role>(role: &mut R, socket: OwnedFd) {
     server.next_deal = (to + 1) % cores;
     server.shared.cores[to].connections.fetch_add(1, Relaxed);
     if to == server.id {
-        server.admit_connection(socket);
+        server.admit_connection(stream);
     } else {
-        role.send(to, Message::Connection(socket));
+        role.send(to, Message::Connection(stream));
     }
 }
 
 impl<R: Role> Server<R> {
     /// A connection came in that wants this core.
-    pub fn keep_connection(&mut self, socket: OwnedFd) {
+    pub fn keep_connection(&mut self, stream: Stream) {
         self.shared.cores[self.id].connections.fetch_add(1, Relaxed);
-        self.admit_connection(socket);
+        self.admit_connection(stream);
     }
 
     /// A connection was dealt to this core.
-    pub fn admit_connection(&mut self, socket: OwnedFd) {
-        let fd = socket.as_raw_fd();
+    pub fn admit_connection(&mut self, mut stream: Stream) {
+        let fd = stream.as_raw_fd();
         let refusal = if !self.shared.admit_client(self.settings.maxclients) {
             Some(&b"-ERR max number of clients reached\r\n"[..])
         } else if self.is_refused_by_protected_mode(fd) {
@@ -48,43 +58,46 @@ impl<R: Role> Server<R> {
         if let Some(text) = refusal {
             self.stats.connections_rejected += 1;
             self.shared.cores[self.id].connections.fetch_sub(1, Relaxed);
-            // A fresh socket's buffer takes a line; one that does not is closed without it.
-            let _ = std::io::Write::write(&mut std::fs::File::from(socket), text);
-            return;
+            return stream.refuse(text);
         }
         self.stats.connections_received += 1;
-        let session = Session::of_client(self.settings.users.default_user());
-        let (index, connection) = self.attach(socket, session, Purpose::Client);
+        let mut session = Session::of_client(self.settings.users.default_user());
+        session.caller.is_tls = stream.is_tls();
+        let certificate = stream.take_certificate();
+        let (index, mut connection) = self.attach(stream, session, Purpose::Client);
+        if let Some(certificate) = certificate {
+            self.log_in_by(&certificate, &mut connection);
+        }
         self.insert_connection(index, connection);
     }
 
-    /// Connects this core to another process: the socket is connected, and its connection counts as a client's.
+    /// Connects this core to another process: the connection counts as a client's.
     pub fn attach_own(
         &mut self,
-        socket: OwnedFd,
+        stream: Stream,
         session: Session,
         purpose: Purpose<R>,
     ) -> (u32, Box<Connection<R>>) {
         self.shared.clients.fetch_add(1, Relaxed);
         self.shared.cores[self.id].connections.fetch_add(1, Relaxed);
-        self.attach(socket, session, purpose)
+        self.attach(stream, session, purpose)
     }
 
-    /// The socket goes to the ring. The connection is not in its place yet.
+    /// The stream goes to the ring. The connection is not in its place yet.
     fn attach(
         &mut self,
-        socket: OwnedFd,
+        stream: Stream,
         session: Session,
         purpose: Purpose<R>,
     ) -> (u32, Box<Connection<R>>) {
-        let file = socket.as_raw_fd();
+        let file = stream.as_raw_fd();
         if let Err(error) = listen::configure_connection(file, self.settings.tcp_keepalive_s) {
             crate::verbose!("Could not set the options of a socket: {error}");
         }
         let (peer, local) = (listen::peer_address(file), listen::local_address(file));
         let id = self.shared.next_client.fetch_add(1, Relaxed);
         let (index, token) = self.reserve_connection();
-        let slot = self.ring.attach(token, socket);
+        let slot = self.ring.attach(token, stream);
         let now_ms = self.now.mono_ms();
         let mut connection = Connection::new(id, token, slot, session, file, peer, local, now_ms);
         connection.purpose = purpose;

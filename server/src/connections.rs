@@ -189,7 +189,7 @@ pub(crate) fn kill<R: Role>(role: &mut R, index: u32, by: u64) {
         return;
     }
     let slot = connection.slot;
-    role.server().ring.hang_up(slot);
+    role.server_mut().ring.hang_up(slot);
     role.close_connection(index);
 }
 

@@ -55,14 +55,18 @@ pub fn sections(known: &[&str], args: &Args, mut write: impl FnMut(&str, &mut St
         if !text.is_empty() {
             text.push_str("\r\n");
         }
-        let title = match *section {
-            "cpu" => "CPU".to_owned(),
-            section => section[..1].to_uppercase() + &section[1..],
-        };
-        let _ = write!(text, "# {title}\r\n");
+        write_title(&mut text, section);
         write(section, &mut text);
     }
     text
+}
+
+pub fn write_title(text: &mut String, section: &str) {
+    let title = match section {
+        "cpu" | "tls" => section.to_uppercase(),
+        _ => section[..1].to_uppercase() + &section[1..],
+    };
+    let _ = write!(text, "# {title}\r\n");
 }
 
 /// What only the role knows.

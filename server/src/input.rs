@@ -3,6 +3,7 @@
 use ringfort_core::command::Command;
 use ringfort_core::error::Error;
 use ringfort_core::resp::Limits;
+use ringfort_tls::looks_like_tls;
 
 use crate::connection::{Connection, Wait};
 use crate::dispatch::{Flow, dispatch, reply_to};
@@ -11,6 +12,7 @@ use crate::kept_input::KeptInput;
 use crate::outgoing;
 use crate::renamed;
 use crate::role::Role;
+use crate::tls;
 
 /// Commands parsed and looked up together: as many cache misses as a core can well have under way.
 const BATCH_COMMANDS: usize = 64;
@@ -28,6 +30,11 @@ pub fn received<R: Role>(role: &mut R, index: u32, data: &[u8]) {
     let Some(mut connection) = server.take_connection(index) else {
         return;
     };
+    if connection.input_bytes == 0 && connection.purpose.is_client() && looks_like_tls(data) {
+        // It would be taken for an inline command, and both sides would wait for more.
+        server.complain_of_tls(&connection.peer, &tls::AT_PLAIN_PORT);
+        connection.close_after_reply = true;
+    }
     connection.input_bytes += data.len() as u64;
     connection.active_ms = server.now.mono_ms();
     server.activity.note(&mut connection.active_window);

@@ -41,6 +41,7 @@ mod shared;
 pub mod slow;
 pub mod subscribe;
 pub mod tasks;
+pub mod tls;
 pub mod upkeep;
 
 pub use accept::deal;

@@ -1,10 +1,29 @@
 //! Where the process listens on TCP, at the start and when that is changed. Core 0 accepts.
 
+use std::collections::HashMap;
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
 use ringfort_net::Ring;
 use ringfort_net::listen::{self, ListenError};
+
+/// Numbers of listeners, by how clients come to them. A role may have others.
+pub const PLAIN: usize = 0;
+pub const TLS: usize = 1;
+
+/// Sockets that listen, each with its number, on their way to a ring.
+#[derive(Debug, Default)]
+pub struct Listeners(Vec<(usize, OwnedFd)>);
+
+impl Listeners {
+    pub fn add(&mut self, number: usize, sockets: impl IntoIterator<Item = OwnedFd>) {
+        self.0.extend(sockets.into_iter().map(|socket| (number, socket)));
+    }
+
+    pub fn accept_in(self, ring: &mut Ring) {
+        self.0.into_iter().for_each(|(number, socket)| ring.listen(number, socket));
+    }
+}
 
 /// Addresses to listen on, all with one port; none with port 0.
 #[derive(Clone, Debug, Default)]
@@ -67,29 +86,41 @@ fn listen_when_free(host: &str, port: u16, backlog: i32) -> Result<OwnedFd, List
     }
 }
 
-/// Listens where `wanted` says, and no longer where it does not. Connections that are there stay. After an error it
-/// listens where it did.
-pub fn listen_anew(ring: &mut Ring, wanted: &Listen) -> Result<(), CannotListen> {
-    let old: Vec<_> = ring.listeners().filter(|(_, file)| !listen::is_unix(*file)).collect();
-    let files: Vec<_> = old.iter().map(|(_, file)| *file).collect();
-    let mut kept = Vec::new();
-    let new = wanted.hosts.iter().filter(|host| {
-        let name = listen::listening_address(&host.name, wanted.port);
-        let same = old.iter().find(|(_, file)| name == Some(listen::local_address(*file)));
-        kept.extend(same.map(|(number, _)| *number));
-        wanted.port != 0 && same.is_none()
-    });
-    let new: Vec<&Host> = new.collect();
-    let opened = opened(new.into_iter(), |host| {
-        listen::listen_tcp_beside(&files, &host.name, wanted.port, wanted.backlog)
-    })?;
-    if kept.is_empty() && opened.is_empty() && wanted.port != 0 && !wanted.hosts.is_empty() {
+/// A port serves either kind of client.
+pub fn check_apart(plain: &Listen, tls: &Listen) -> Result<(), CannotListen> {
+    if tls.port != 0 && tls.port == plain.port {
+        crate::warning!("port and tls-port are both {}. For TLS alone, set 'port 0'.", tls.port);
         return Err(CannotListen);
     }
-    let next = ring.listeners().map(|(number, _)| number + 1).max().unwrap_or(0);
-    ring.unlisten(|number| old.iter().any(|(old, _)| *old == number) && !kept.contains(&number));
-    for (at, socket) in opened.into_iter().enumerate() {
-        ring.listen(next + at, socket);
+    Ok(())
+}
+
+/// Listens where `plain` and `tls` say, and no longer where they do not. A port that changes sides keeps its socket.
+/// Connections that are there stay. After an error it listens where it did.
+pub fn listen_anew(ring: &mut Ring, plain: &Listen, tls: &Listen) -> Result<(), CannotListen> {
+    check_apart(plain, tls)?;
+    let old = ring.listeners().filter(|(number, file)| *number <= TLS && !listen::is_unix(*file));
+    let old: Vec<_> = old.map(|(_, file)| file).collect();
+    let (mut kept, mut new) = (HashMap::new(), Listeners::default());
+    for (number, wanted) in [(PLAIN, plain), (TLS, tls)].into_iter().filter(|it| it.1.port != 0) {
+        let kept_before = kept.len();
+        let missing = wanted.hosts.iter().filter(|host| {
+            let name = listen::listening_address(&host.name, wanted.port);
+            let same = old.iter().find(|file| name == Some(listen::local_address(**file)));
+            kept.extend(same.map(|file| (*file, number)));
+            same.is_none()
+        });
+        let opened = opened(missing, |host| {
+            listen::listen_tcp_beside(&old, &host.name, wanted.port, wanted.backlog)
+        })?;
+        if kept.len() == kept_before && opened.is_empty() && !wanted.hosts.is_empty() {
+            return Err(CannotListen);
+        }
+        new.add(number, opened);
     }
+    ring.renumber(
+        |number, file| if old.contains(&file) { kept.get(&file).copied() } else { Some(number) },
+    );
+    new.accept_in(ring);
     Ok(())
 }

@@ -7,7 +7,8 @@
 
 use std::any::Any;
 use std::marker::PhantomData;
-use std::os::fd::OwnedFd;
+
+use ringfort_net::Stream;
 
 pub type Answer = Box<dyn Any + Send>;
 
@@ -21,7 +22,7 @@ pub enum Message {
     Call(u64, Job<Answer>),
     Result(u64, Answer),
     /// A new connection, dealt to the receiver.
-    Connection(OwnedFd),
+    Connection(Stream),
 }
 
 impl Message {

@@ -11,13 +11,12 @@ use std::collections::{HashMap, VecDeque};
 use std::fmt;
 use std::io;
 use std::net::IpAddr;
-use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use ringfort_core::effect::write_command;
 use ringfort_core::resp::{Protocol, ReplyLimits, ReplyParser, Value};
 use ringfort_core::session::Session;
-use ringfort_net::connect;
+use ringfort_net::{Stream, connect};
 
 use crate::connection::{Connection, Purpose};
 use crate::role::Role;
@@ -29,6 +28,7 @@ use crate::tasks::{Handle, blocking};
 pub struct Target {
     pub host: String,
     pub port: u16,
+    pub is_tls: bool,
     /// The default user where there is none.
     pub user: Option<Vec<u8>>,
     /// `None`: the target asks for none.
@@ -105,16 +105,30 @@ impl Default for Backoff {
     }
 }
 
-/// Connects to another process, away from the core: a name may have to be looked up. From `source`, if given.
+/// Connects to another process, away from the core: a name may have to be looked up, and a handshake made. Connecting and the
+/// handshake have `timeout` each. From `source`, if given.
 pub async fn open<R: Role>(
     core: &Handle<R>,
     host: &str,
     port: u16,
+    is_tls: bool,
     source: Option<IpAddr>,
     timeout: Duration,
-) -> io::Result<OwnedFd> {
-    let host = host.to_owned();
-    blocking(core, move || connect::connect(&host, port, source, timeout)).await?
+) -> io::Result<Stream> {
+    let context =
+        is_tls.then(|| core.borrow().server().shared.certificates.current()).transpose()?;
+    let name = host.to_owned();
+    let opened = blocking(core, move || {
+        connect::connect(&name, port, source, timeout).map(|socket| match context {
+            Some(context) => connect::shake_hands(socket, context.connect(&name)?, timeout),
+            None => Ok(socket.into()),
+        })
+    });
+    opened.await??.map_err(|fault| {
+        // Most callers take a failure for a node that is down, and say nothing of it.
+        core.borrow_mut().server_mut().complain_of_tls(&format!("{host}:{port}"), &fault);
+        io::Error::other(format!("TLS: {fault}"))
+    })
 }
 
 /// The outgoing connections of a core, by target.
@@ -218,11 +232,11 @@ pub fn encoded<'a>(command: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
 /// Connects and introduces this process, then sends what waits.
 async fn open_way<R: Role>(core: Handle<R>, target: Target, timeout_ms: u64) {
     let timeout = Duration::from_millis(timeout_ms);
-    let opened = open(&core, &target.host, target.port, None, timeout).await;
+    let opened = open(&core, &target.host, target.port, target.is_tls, None, timeout).await;
     let mut role = core.borrow_mut();
     let server = role.server_mut();
     match opened {
-        Ok(socket) => server.way_opened(target, socket),
+        Ok(stream) => server.way_opened(target, stream),
         Err(error) => server.way_closed(&target, &crate::os_error_text(&error)),
     }
 }
@@ -276,7 +290,7 @@ impl<R: Role> Server<R> {
         Ok(connects)
     }
 
-    fn way_opened(&mut self, target: Target, socket: OwnedFd) {
+    fn way_opened(&mut self, target: Target, stream: Stream) {
         let now_ms = ringfort_net::clock::monotonic_us() / 1000;
         let link = self.outgoing.0.entry(target.clone()).or_default();
         let unsent = std::mem::take(&mut link.unsent);
@@ -310,7 +324,7 @@ impl<R: Role> Server<R> {
         let session = Session::own();
         let target = peer.target.clone();
         let (index, mut connection) =
-            self.attach_own(socket, session, Purpose::Peer(Box::new(peer)));
+            self.attach_own(stream, session, Purpose::Peer(Box::new(peer)));
         connection.output = output;
         self.insert_connection(index, connection);
         self.list_dirty(index);

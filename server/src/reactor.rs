@@ -68,7 +68,8 @@ fn sleep_if_idle<R: Role>(role: &mut R, tasks: &Tasks, spin: &mut Spin) -> std::
     if has_work(role) || tasks.are_woken() {
         return Ok(());
     }
-    if role.server().activity.is_low() {
+    // A thread that shakes hands may be waiting for this CPU.
+    if role.server().activity.is_low() && !role.server().handshakes.are_under_way() {
         let from = ringfort_net::clock::monotonic_us();
         let fruitful = spin.spin(|| has_work(role));
         let stats = &mut role.server_mut().stats;
@@ -130,7 +131,7 @@ fn serve_ring<R: Role>(role: &mut R) {
                     peer_ended(role, index, reason);
                 }
             }
-            Event::Accepted { listener, socket } => role.accepted(listener, socket),
+            Event::Accepted { listener, socket } => accept::came(role, listener, socket),
             Event::AcceptFailed { errno, .. } => accept::note_accept_failed(errno),
         }
     }
@@ -149,7 +150,7 @@ fn serve_mailbox<R: Role>(role: &mut R) -> bool {
                 role.send(from, Message::Result(number, result));
             }
             Message::Result(number, result) => role.server_mut().calls.finish(number, result),
-            Message::Connection(socket) => role.server_mut().admit_connection(socket),
+            Message::Connection(stream) => role.server_mut().admit_connection(stream),
         }
     }
     false
@@ -172,6 +173,11 @@ fn run_resumed<R: Role>(role: &mut R) {
 /// may never come.
 fn peer_ended<R: Role>(role: &mut R, index: u32, reason: EndReason) {
     let server = role.server_mut();
+    if let EndReason::Tls(fault) = &reason
+        && let Some(peer) = server.connection(index).map(|it| it.peer.clone())
+    {
+        server.complain_of_tls(&peer, fault);
+    }
     let is_blocked = server.connection(index).is_some_and(|it| it.blocked_on.is_some());
     if reason != EndReason::Eof || is_blocked {
         role.close_connection(index);

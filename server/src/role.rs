@@ -1,7 +1,6 @@
 //! What the loop asks of a role, and what it does for it.
 
 use std::io;
-use std::os::fd::OwnedFd;
 
 use ringfort_core::args::Args;
 use ringfort_core::command::{Audience, Command, Spec};
@@ -9,7 +8,8 @@ use ringfort_core::error::Error;
 use ringfort_core::pubsub::Subscribers;
 use ringfort_core::resp::Batch;
 use ringfort_core::session::Session;
-use ringfort_net::Token;
+use ringfort_net::{Stream, Token};
+use ringfort_tls::Callers;
 
 use crate::connection::Connection;
 use crate::dispatch::Flow;
@@ -144,9 +144,14 @@ pub trait Role: Sized + 'static {
     /// Commands are held back, or no longer; see [`crate::PauseMode`].
     fn paused(&mut self, _is_active: bool) {}
 
+    /// Who comes to a listener with TLS. `None`: it has none.
+    fn tls_callers(&self, listener: usize) -> Option<Callers> {
+        (listener == crate::listeners::TLS).then_some(Callers::Clients)
+    }
+
     /// A connection came in: the core with the fewest gets it.
-    fn accepted(&mut self, _listener: usize, socket: OwnedFd) {
-        crate::accept::deal(self, socket);
+    fn accepted(&mut self, _listener: usize, stream: Stream) {
+        crate::accept::deal(self, stream);
     }
 
     // --- Connections --------------------------------------------------------------------------------------

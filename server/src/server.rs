@@ -27,6 +27,7 @@ use crate::settings::Settings;
 use crate::shared::Shared;
 use crate::slow::{LatencyMonitor, SlowLog};
 use crate::tasks::{Calls, Handle, Task, Tasks};
+use crate::tls::{Complaints, Handshakes};
 use crate::upkeep::Upkeep;
 
 /// The time of a round.
@@ -83,6 +84,8 @@ pub struct Server<R: Role> {
     pub(crate) output: Output,
     pub(crate) buffers: Buffers,
     pub(crate) outgoing: Outgoing,
+    pub(crate) handshakes: Handshakes,
+    pub(crate) complaints: Complaints,
     /// Connections whose input can go on.
     pub resume: Vec<u32>,
     pub calls: Calls,
@@ -127,6 +130,8 @@ impl<R: Role> Server<R> {
             output: Output::default(),
             buffers: Buffers::default(),
             outgoing: Outgoing::default(),
+            handshakes: Handshakes::default(),
+            complaints: Complaints::default(),
             resume: Vec::new(),
             calls: Calls::default(),
             new_tasks: Vec::new(),

@@ -7,6 +7,8 @@ use ringfort_core::args::Args;
 use ringfort_core::command::{Meant, Renames};
 use ringfort_core::resp::Limits;
 
+use crate::access::UserField;
+
 /// One class of `client-output-buffer-limit`. Zeros: no limit.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OutputLimit {
@@ -27,6 +29,8 @@ pub struct Settings {
     pub output_replica: OutputLimit,
     /// Who changes them calls [`review`](crate::access::review).
     pub users: Users,
+    /// `None`: certificates log nobody in.
+    pub user_field: Option<UserField>,
     /// Entries of ACL LOG.
     pub acl_log_max: usize,
     /// `None`: all commands have the names of the table.
@@ -37,6 +41,8 @@ pub struct Settings {
     pub timeout_ms: u64,
     /// The same of connections to other processes that nobody uses any more.
     pub outgoing_timeout_ms: u64,
+    /// A peer that connects has so long for the handshake of TLS.
+    pub handshake_timeout_ms: u64,
     pub tcp_keepalive_s: u32,
     /// Without a password only this machine may connect.
     pub protected_mode: bool,
@@ -79,11 +85,13 @@ impl Default for Settings {
                 soft_ms: 60_000,
             },
             users: Users::new(None),
+            user_field: None,
             acl_log_max: 128,
             renames: None,
             databases: 16,
             timeout_ms: 0,
             outgoing_timeout_ms: 10_000,
+            handshake_timeout_ms: 10_000,
             tcp_keepalive_s: 300,
             protected_mode: true,
             slow_ns: 10_000_000,

@@ -4,6 +4,8 @@ use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard};
 
+use crate::tls::Certificates;
+
 /// What a core publishes each round. On cache lines of its own: written by one core, read by all.
 #[repr(align(128))]
 #[derive(Debug, Default)]
@@ -31,6 +33,9 @@ pub struct Shared {
     pub next_slow_entry: AtomicU64,
     /// Clients of the process, for `maxclients`.
     pub clients: AtomicUsize,
+    /// Connections that are in the handshake of TLS, and no clients yet.
+    pub(crate) handshakes: AtomicUsize,
+    pub certificates: Certificates,
     /// Clients in MONITOR, on all cores.
     pub monitors: AtomicUsize,
     /// Per core, the lines that its monitors have not been given yet.
@@ -56,6 +61,8 @@ impl Shared {
             next_client: AtomicU64::new(1),
             next_slow_entry: AtomicU64::new(0),
             clients: AtomicUsize::new(0),
+            handshakes: AtomicUsize::new(0),
+            certificates: Certificates::default(),
             monitors: AtomicUsize::new(0),
             monitor_lines: (0..cores).map(|_| Mutex::default()).collect(),
             refusals: Mutex::default(),

@@ -86,6 +86,7 @@ pub(crate) fn run_if_due<R: Role>(role: &mut R) {
     role.work_by_the_clock();
     close_idle_clients(role);
     outgoing::close_unused(role);
+    role.server_mut().limit_handshakes();
     role.server_mut().watch_soft_limits();
     eviction::evict_clients(role);
 }

@@ -121,7 +121,10 @@ impl Machine {
                 text(args.at(3))
             ));
         };
-        let ports = Ports { client: port as u16, client_tls: 0, bus: bus as u16 };
+        let mut ports = Ports { client: port as u16, client_tls: 0, bus: bus as u16 };
+        if self.config.tls_bus {
+            ports.swap_for_tls();
+        }
         self.start_handshake(ip.into(), ports, NodeFlags::MEET);
         Ok(Reply::Ok)
     }

@@ -431,7 +431,10 @@ impl Machine {
         let named = self.named(id);
         self.log(
             Level::Notice,
-            format!("Address updated for node {named}, now {ip}:{}", ports.client),
+            format!(
+                "Address updated for node {named}, now {ip}:{}",
+                ports.for_clients(self.config.tls_bus)
+            ),
         );
         if has_moved {
             let link = self.peer_mut(id).link;

@@ -147,6 +147,9 @@ pub struct Config {
     /// `cluster-announce-ip`; else it is learnt from the links of others.
     pub ip: Option<IpOrName>,
     pub ports: Ports,
+    /// `tls-cluster` and `tls-replication`: which port of a node MEET names, and at which it is followed.
+    pub tls_bus: bool,
+    pub tls_replication: bool,
     pub announced: Announced,
 }
 
@@ -165,6 +168,8 @@ impl Default for Config {
             ping_replica_period_ms: 10_000,
             ip: None,
             ports: Ports::default(),
+            tls_bus: false,
+            tls_replication: false,
             announced: Announced::default(),
         }
     }
@@ -349,6 +354,11 @@ impl Machine {
         myself.flags.set(NodeFlags::EXTENSIONS.with(NodeFlags::LIGHT_PUBLISH), true);
         self.todo.save |= *myself != before;
         self.todo.health = true;
+        if config.tls_replication != self.config.tls_replication
+            && let Some(primary) = before.primary
+        {
+            self.follow_at_its_address(primary, true);
+        }
         self.config = config;
         self.forget_old_moves();
     }

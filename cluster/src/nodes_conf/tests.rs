@@ -10,6 +10,10 @@ const VALKEY9: &str = include_str!("fixtures/valkey9.conf");
 const REDIS8: &str = include_str!("fixtures/redis8.conf");
 const REDIS7: &str = include_str!("fixtures/redis7.conf");
 
+fn parse(file: &[u8]) -> Result<Option<State>, Error> {
+    super::parse(file, false)
+}
+
 /// Whatever a release has written is read by all later ones, and means the same.
 #[test]
 fn files_of_released_versions_are_read() {
@@ -246,5 +250,17 @@ proptest! {
             *at.get_mut(&mut file) = byte;
         }
         let _ = parse(&file);
+    }
+}
+
+#[test]
+fn a_port_without_a_name_is_that_for_tls_where_the_bus_has_it() {
+    for (names, expected) in [("", (0, 7)), (",,tcp-port=8", (8, 7)), (",,tls-port=8", (7, 8))] {
+        let id = "a".repeat(40);
+        let text = format!(
+            "{id} :7@17{names} myself,master - 0 0 0 connected\nvars currentEpoch 0 lastVoteEpoch 0\n"
+        );
+        let ports = super::parse(text.as_bytes(), true).unwrap().unwrap().myself().ports;
+        assert_eq!((ports.client, ports.client_tls), expected);
     }
 }

@@ -57,10 +57,14 @@ pub struct Client {
 }
 
 impl View<'_> {
-    /// Where MOVED and ASK send the client for this node's keys.
+    /// Where MOVED and ASK send clients for this node's keys.
     pub fn address(&self, node: &Node) -> Address {
-        let shard_ports = node.announced.shard_ports.filter(|_| !self.client.is_tls);
-        Address { endpoint: self.endpoint(node), port: self.port(node), shard_ports }
+        Address {
+            endpoint: self.endpoint(node),
+            port: plain_port(node),
+            tls_port: tls_port(node),
+            shard_ports: node.announced.shard_ports,
+        }
     }
 
     fn endpoint(&self, node: &Node) -> String {
@@ -138,13 +142,15 @@ impl View<'_> {
 pub struct Address {
     endpoint: String,
     port: u16,
+    tls_port: u16,
     shard_ports: Option<ShardPorts>,
 }
 
 impl Address {
     /// `<endpoint>:<port>`.
-    pub fn of(&self, slot: Slot) -> String {
-        let port = self.shard_ports.map_or(self.port, |ports| ports.of(slot));
+    pub fn of(&self, slot: Slot, is_tls: bool) -> String {
+        let plain = self.shard_ports.map_or(self.port, |ports| ports.of(slot));
+        let port = if is_tls { self.tls_port } else { plain };
         format!("{}:{port}", self.endpoint)
     }
 }

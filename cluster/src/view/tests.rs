@@ -14,7 +14,7 @@ macro_rules! captured {
 
 /// What the node knew, but for times and offsets, which nodes.conf does not have.
 fn state(conf: &str) -> State {
-    let mut state = nodes_conf::parse(conf.as_bytes()).unwrap().unwrap();
+    let mut state = nodes_conf::parse(conf.as_bytes(), false).unwrap().unwrap();
     let ids: Vec<NodeId> = state.nodes().map(|node| node.id).collect();
     for id in ids {
         let node = state.node_mut(&id).unwrap();

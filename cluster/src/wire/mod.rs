@@ -7,7 +7,7 @@
 //!
 //! Source: Valkey 9.1 `src/cluster_legacy.h` (`clusterMsg`, `clusterMsgLight`, `clusterMsgPingExt`), and bytes captured from
 //! Redis 7.0, Redis 8.0 and Valkey 9.1 (`fixtures/`). All numbers are big endian. The bus is assumed to run without TLS: with
-//! TLS the two client ports change places.
+//! TLS the two client ports change places ([`Message::swap_ports_for_tls`]).
 
 mod bytes;
 mod decode;

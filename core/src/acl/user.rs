@@ -101,6 +101,10 @@ impl User {
         self.passwords.is_none()
     }
 
+    pub fn is_enabled(&self) -> bool {
+        self.is_on
+    }
+
     /// Anybody can be this user.
     pub fn is_open(&self) -> bool {
         self.is_on && self.takes_any_password()

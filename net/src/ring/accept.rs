@@ -19,7 +19,7 @@ pub(super) struct Listener {
 }
 
 impl Ring {
-    /// Accepts on `socket`, naming its connections by `listener`, until [`Ring::unlisten_all`].
+    /// Accepts on `socket`, naming its connections by `listener`, which several may share, until [`Ring::unlisten_all`].
     pub fn listen(&mut self, listener: usize, socket: OwnedFd) {
         make_blocking(&socket);
         self.listeners.push(Some(Listener {
@@ -39,16 +39,17 @@ impl Ring {
 
     /// Stops accepting and closes the listening sockets, at the latest when the next rounds are done.
     pub fn unlisten_all(&mut self) {
-        self.unlisten(|_| true);
+        self.renumber(|_, _| None);
     }
 
-    /// The same for those whose numbers `is_meant`.
-    pub fn unlisten(&mut self, is_meant: impl Fn(usize) -> bool) {
+    /// Asks for the new number of every listener, by its number and its socket. Those that get none are closed.
+    pub fn renumber(&mut self, number_of: impl Fn(usize, RawFd) -> Option<usize>) {
         for at in 0..self.listeners.len() {
-            let listener = self.listeners[at].as_mut().filter(|it| is_meant(it.number));
-            let Some(listener) = listener else {
+            let Some(listener) = &mut self.listeners[at] else { continue };
+            if let Some(number) = number_of(listener.number, listener.socket.as_raw_fd()) {
+                listener.number = number;
                 continue;
-            };
+            }
             listener.closing = true;
             if listener.armed {
                 for operation in [Operation::Accept, Operation::AcceptRetry] {

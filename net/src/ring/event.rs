@@ -12,7 +12,7 @@ pub struct RingOptions {
     pub entries: u32,
     /// Receive buffers of the core, a power of two up to 32,768.
     pub buffers: u16,
-    /// Bytes of one receive buffer: the most that one [`Event::Received`] carries.
+    /// Bytes of one receive buffer: the most that one [`Event::Received`] carries, but for a longer record of TLS.
     pub buffer_bytes: u32,
     /// Pieces of [`Ring::send_pieces`](super::Ring::send_pieces) at least so long on average are sent without the
     /// kernel copying them, where the network can do that. 0 or `usize::MAX`: never.
@@ -38,12 +38,14 @@ impl Default for RingOptions {
 pub struct Token(pub u64);
 
 /// Why nothing more will be received.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum EndReason {
     /// The peer closed its sending side.
     Eof,
     /// The socket failed with this errno.
     Errno(i32),
+    /// A bad record or an alert, in words.
+    Tls(String),
 }
 
 /// What a round brought.

@@ -24,6 +24,12 @@ const SPARE_MAX: usize = 8;
 /// Asks for a notification that tells whether the kernel copied (IORING_SEND_ZC_REPORT_USAGE, Linux 6.2).
 const REPORT_USAGE: u16 = 1 << 3;
 
+/// What the ring is given to send.
+pub(super) enum Payload {
+    Buffer(Vec<u8>),
+    Pieces(Vec<Bytes>),
+}
+
 /// What a connection is sending.
 pub(super) enum Send {
     Buffer(BufferSend),
@@ -88,7 +94,7 @@ impl Ring {
     ///
     /// Panics if a send of this connection is in flight, of either kind.
     pub fn send(&mut self, slot: ConnectionSlot, buffer: Vec<u8>) {
-        self.start_send(slot, |_| Send::Buffer(BufferSend { buffer, sent_bytes: 0 }));
+        self.send_payload(slot, Payload::Buffer(buffer));
     }
 
     /// Sends the bytes of all pieces in their order, without copying them together; [`Event::PiecesSent`] follows when
@@ -102,17 +108,29 @@ impl Ring {
     ///
     /// [`RingOptions`]: super::RingOptions
     pub fn send_pieces(&mut self, slot: ConnectionSlot, pieces: Vec<Bytes>) {
-        self.start_send(slot, |ring| Send::Pieces(ring.start(pieces)));
+        self.send_payload(slot, Payload::Pieces(pieces));
     }
 
-    fn start_send(&mut self, slot: ConnectionSlot, send: impl FnOnce(&mut PieceSending) -> Send) {
+    #[inline]
+    fn send_payload(&mut self, slot: ConnectionSlot, payload: Payload) {
         let Some(connection) = self.connection(slot) else {
             return;
         };
         assert!(connection.send.is_none(), "one send per connection");
-        self.connections[slot.index as usize].send = Some(send(&mut self.piece_sending));
+        match connection.encrypted {
+            None => self.start_send(slot.index, payload),
+            Some(_) => self.send_sealed(slot.index, payload),
+        }
+    }
+
+    #[inline]
+    pub(super) fn start_send(&mut self, index: u32, payload: Payload) {
+        self.connections[index as usize].send = Some(match payload {
+            Payload::Buffer(buffer) => Send::Buffer(BufferSend { buffer, sent_bytes: 0 }),
+            Payload::Pieces(pieces) => Send::Pieces(self.piece_sending.start(pieces)),
+        });
         self.in_flight += 1;
-        self.arm_send(slot.index);
+        self.arm_send(index);
     }
 
     /// True while a send of the connection is in flight, of either kind.

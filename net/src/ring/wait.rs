@@ -51,7 +51,7 @@ impl Ring {
         if let Some(waker) = &waker {
             waker.parked().prepare();
         }
-        let waited = if self.completions.is_empty() && !has_work() {
+        let waited = if self.events_in_hand() == 0 && !has_work() {
             self.limit_wait(until_us);
             self.enter(Wait::One)
         } else {

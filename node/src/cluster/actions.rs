@@ -44,14 +44,13 @@ impl<D: Data> Control<D> {
                 self.connect(Attempt { link, node, ip, bus_port });
             }
             Action::Disconnect(link) => self.close_link(link),
-            Action::Send { link, message } => {
-                self.send_on(link, &message);
-            }
+            Action::Send { link, message } => self.send_on(link, message),
             Action::SlotsChanged => self.order_map(),
             // Whether the histories have anything in common, the two nodes find out by their names.
             Action::Follow { ip, ports, .. } => {
                 self.follows_ordered += 1;
-                D::order(self, Order::Follow { host: ip.to_string(), port: ports.client });
+                let port = ports.for_clients(self.machine.config().tls_replication);
+                D::order(self, Order::Follow { host: ip.to_string(), port });
             }
             Action::BecomePrimary => D::order(self, Order::BecomePrimary),
             Action::PauseWrites { until_ms } => {
@@ -62,8 +61,8 @@ impl<D: Data> Control<D> {
             Action::DropKeys(slots) => D::order(self, Order::DropKeys(slots)),
             Action::DropAllKeys => D::order(self, Order::DropAllKeys),
             Action::CopySlots { name, slots, ip, ports } => {
-                let (host, port) = (ip.to_string(), ports.client);
-                D::order(self, Order::CopySlots { name, slots, host, port });
+                let port = ports.for_clients(self.machine.config().tls_replication);
+                D::order(self, Order::CopySlots { name, slots, host: ip.to_string(), port });
             }
             Action::EndCopy { name } => D::order(self, Order::EndCopy(name)),
             Action::DropReceived { name } => D::order(self, Order::DropReceived(name)),

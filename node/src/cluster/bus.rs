@@ -5,7 +5,7 @@
 //! primary has failed.
 
 use std::collections::VecDeque;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::AsRawFd;
 
 use ringfort_cluster::id::NodeId;
 use ringfort_cluster::machine::LinkId;
@@ -13,8 +13,9 @@ use ringfort_cluster::message::{Body, Message, NodeFlags};
 use ringfort_cluster::view::Link;
 use ringfort_cluster::wire::{Frames, Received, encode};
 use ringfort_core::session::Session;
-use ringfort_net::listen;
-use ringfort_server::{Connection, Purpose, Role};
+use ringfort_net::{Stream, listen};
+use ringfort_server::{Connection, Purpose, Role, tls};
+use ringfort_tls::looks_like_tls;
 
 use super::{Control, Data};
 
@@ -67,7 +68,11 @@ pub fn send_published<D: Data>(connection: &mut Connection<Control<D>>) {
 
 impl<D: Data> Control<D> {
     /// Another node has connected.
-    pub(super) fn accept_link(&mut self, socket: OwnedFd) {
+    pub(super) fn accept_link(&mut self, socket: Stream) {
+        // `tls-cluster` may have changed during its handshake.
+        if socket.is_tls() != self.machine.config().tls_bus {
+            return;
+        }
         let file = socket.as_raw_fd();
         let (Some(peer), Some(local)) = (listen::peer_ip(file), listen::local_ip(file)) else {
             return;
@@ -77,7 +82,7 @@ impl<D: Data> Control<D> {
     }
 
     /// A link that the machine asked for is there.
-    pub(super) fn link_opened(&mut self, id: LinkId, node: NodeId, socket: OwnedFd) {
+    pub(super) fn link_opened(&mut self, id: LinkId, node: NodeId, socket: Stream) {
         let local = listen::local_ip(socket.as_raw_fd());
         // The machine may have given it up meanwhile.
         let (true, Some(local)) = (self.links.contains_key(&id), local) else { return };
@@ -85,7 +90,7 @@ impl<D: Data> Control<D> {
         self.machine.link_up(self.now_ms(), id, local.to_canonical());
     }
 
-    fn attach_link(&mut self, id: LinkId, node: Option<NodeId>, socket: OwnedFd) {
+    fn attach_link(&mut self, id: LinkId, node: Option<NodeId>, socket: Stream) {
         let link = BusLink {
             id,
             node,
@@ -107,6 +112,16 @@ impl<D: Data> Control<D> {
         }
     }
 
+    /// The machine opens them again. After `tls-cluster yes` they would stay in plain text for as long as they last.
+    pub(super) fn end_all_links(&mut self) {
+        for (id, index) in self.links.clone() {
+            match index {
+                Some(index) => self.close_connection(index),
+                None => self.link_ended(id),
+            }
+        }
+    }
+
     pub(super) fn close_link(&mut self, id: LinkId) {
         if let Some(Some(index)) = self.links.remove(&id) {
             self.close_connection(index);
@@ -122,11 +137,15 @@ impl<D: Data> Control<D> {
     ) {
         let Purpose::Link(link) = &mut connection.purpose else { return };
         self.traffic.bytes_received += data.len() as u64;
+        let is_first = connection.input_bytes == data.len() as u64;
         link.frames.push(data);
         let fault = loop {
             match link.frames.take() {
-                Ok(Some(received)) => {
-                    if let Received::Message(message) = &received {
+                Ok(Some(mut received)) => {
+                    if let Received::Message(message) = &mut received {
+                        if self.machine.config().tls_bus {
+                            message.swap_ports_for_tls();
+                        }
                         link.node = Some(message.header.sender);
                     }
                     self.received.push((link.id, received));
@@ -134,6 +153,7 @@ impl<D: Data> Control<D> {
                 Ok(None) if link.frames.held_bytes() <= STRANGER_BYTES_MAX => return,
                 Ok(None) if self.is_member(link.frames.sender().or(link.node)) => return,
                 Ok(None) => break "it is from no node that we know, and sends too much".to_owned(),
+                Err(_) if is_first && looks_like_tls(data) => break tls::AT_PLAIN_PORT.to_owned(),
                 Err(error) => break error.to_string(),
             }
         };
@@ -158,7 +178,7 @@ impl<D: Data> Control<D> {
     }
 
     /// Sends a message in the form that the link's other end reads.
-    pub(super) fn send_on(&mut self, id: LinkId, message: &Message) {
+    pub(super) fn send_on(&mut self, id: LinkId, mut message: Message) {
         let Some(Some(index)) = self.links.get(&id).copied() else { return };
         let Some(connection) = self.server.connection(index) else { return };
         let Purpose::Link(link) = &mut connection.purpose else { return };
@@ -175,7 +195,10 @@ impl<D: Data> Control<D> {
         if is_published(&message.body) && !self.machine.is_recognised(id) {
             flags = flags.without(NodeFlags::LIGHT_PUBLISH);
         }
-        let Some(bytes) = encode(message, flags) else { return };
+        if self.machine.config().tls_bus {
+            message.swap_ports_for_tls();
+        }
+        let Some(bytes) = encode(&message, flags) else { return };
         self.traffic.bytes_sent += bytes.len() as u64;
         if !is_published(&message.body) {
             connection.output.extend_from_slice(&bytes);

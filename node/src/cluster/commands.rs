@@ -2,7 +2,7 @@
 
 use ringfort_cluster::machine::{self, Reply as Answer};
 use ringfort_cluster::slots::SlotSet;
-use ringfort_cluster::view::write_links;
+use ringfort_cluster::view::{Client, View, write_links};
 use ringfort_core::args::{Args, OwnedArgs};
 use ringfort_core::command;
 use ringfort_core::error::Error;
@@ -29,9 +29,10 @@ pub async fn answer<D: Data>(
     control: Handle<Control<D>>,
     args: OwnedArgs,
     protocol: Protocol,
+    client: Client,
     keys: Keys,
 ) -> Result<Vec<u8>, Error> {
-    let (bytes, only_looks) = control.borrow_mut().answer(&args, protocol, keys)?;
+    let (bytes, only_looks) = control.borrow_mut().answer(&args, protocol, client, keys)?;
     let limit_us = only_looks.then(|| ringfort_net::clock::monotonic_us() + LOOK_MS * 1000);
     loop {
         let wait = {
@@ -57,6 +58,7 @@ impl<D: Data> Control<D> {
         &mut self,
         args: &OwnedArgs,
         protocol: Protocol,
+        client: Client,
         keys: Keys,
     ) -> Result<(Vec<u8>, bool), Error> {
         let now_ms = self.now_ms();
@@ -71,15 +73,15 @@ impl<D: Data> Control<D> {
             Some(Ok(Answer::Status(text))) => reply.simple(&text),
             Some(Ok(Answer::Integer(number))) => reply.int(number as i64),
             Some(Err(error)) => return Err(error),
-            None => self.tell(&args, &mut reply)?,
+            None => self.tell(&args, client, &mut reply)?,
         }
         self.carry_out();
         Ok((bytes, only_looks))
     }
 
     /// The commands that only look.
-    fn tell(&mut self, args: &Args, reply: &mut Reply) -> Result<(), Error> {
-        let view = self.view();
+    fn tell(&mut self, args: &Args, client: Client, reply: &mut Reply) -> Result<(), Error> {
+        let view = View { client, ..self.view() };
         let name = String::from_utf8_lossy(args.at(1)).to_ascii_lowercase();
         match name.as_str() {
             "info" => view.write_info(reply, &self.traffic),

@@ -16,7 +16,7 @@ const BUS_PORT_ABOVE: u16 = 10_000;
 /// Where the node listens for others. `None`: there is no such port.
 pub fn bus_port(config: &Config) -> Option<u16> {
     match config.cluster.cluster_port {
-        0 => config.network.port.checked_add(BUS_PORT_ABOVE),
+        0 => config.port_or_other(config.tls.tls_cluster).checked_add(BUS_PORT_ABOVE),
         port => Some(port),
     }
 }
@@ -24,16 +24,18 @@ pub fn bus_port(config: &Config) -> Option<u16> {
 /// Where each of so many cores is found by cluster clients: right behind the node's port. `None`: they are not asked for, or
 /// there are no such ports.
 pub fn shard_ports(config: &Config, node: u16, cores: usize) -> Option<ShardPorts> {
-    let first = node.checked_add(1).filter(|_| config.cluster.cluster_shard_ports)?;
+    let are_wanted = config.cluster.cluster_shard_ports && config.network.port > 0;
+    let first = node.checked_add(1).filter(|_| are_wanted)?;
     ShardPorts::new(first, u16::try_from(cores).ok()?)
 }
 
-/// `cores`: those that hold data.
-pub fn machine_config(config: &Config, cores: usize) -> machine::Config {
+/// `cores`: those that hold data. `bus_port`: where the node has listened since its start.
+pub fn machine_config(config: &Config, cores: usize, bus_port: u16) -> machine::Config {
     let (cluster, valkey) = (&config.cluster, &config.valkey);
     let announced = |port: u16, own: u16| if port == 0 { own } else { port };
-    let bus = announced(cluster.cluster_announce_bus_port, bus_port(config).unwrap_or_default());
+    let bus = announced(cluster.cluster_announce_bus_port, bus_port);
     let client = announced(cluster.cluster_announce_port, config.network.port);
+    let client_tls = announced(cluster.cluster_announce_tls_port, config.tls.tls_port);
     machine::Config {
         node_timeout_ms: cluster.cluster_node_timeout_ms.max(1) as u64,
         require_full_coverage: cluster.cluster_require_full_coverage,
@@ -47,7 +49,9 @@ pub fn machine_config(config: &Config, cores: usize) -> machine::Config {
         ping_replica_period_ms: u64::from(config.replication.repl_ping_replica_period_seconds)
             * 1000,
         ip: IpOrName::parse(&cluster.cluster_announce_ip.to_string()),
-        ports: Ports { client, client_tls: 0, bus },
+        ports: Ports { client, client_tls, bus },
+        tls_bus: config.tls.tls_cluster,
+        tls_replication: config.tls.tls_replication,
         announced: Announced {
             host_name: cluster.cluster_announce_hostname.to_string(),
             human_name: cluster.cluster_announce_human_nodename.to_string(),

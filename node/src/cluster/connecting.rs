@@ -70,8 +70,10 @@ impl<D: Data> Control<D> {
         let Attempt { link, node, ip, bus_port } = attempt;
         let timeout = Duration::from_millis(self.machine.config().node_timeout_ms);
         let (control, source) = (self.server.handle(), self.source_ip);
+        let is_tls = self.machine.config().tls_bus;
         self.server.spawn(async move {
-            let opened = outgoing::open(&control, &ip.to_string(), bus_port, source, timeout).await;
+            let opened =
+                outgoing::open(&control, &ip.to_string(), bus_port, is_tls, source, timeout).await;
             let mut control = control.borrow_mut();
             control.attempts(is_stranger).under_way -= 1;
             match opened {

@@ -25,7 +25,7 @@ pub struct SlotMap {
     /// Slots of this node's primary: reads of clients that said READONLY run here.
     copied: SlotSet,
     /// Slots on their way to another node, with the address that clients are told.
-    leaving: BTreeMap<Slot, String>,
+    leaving: BTreeMap<Slot, Address>,
     /// Slots on their way here.
     coming: SlotSet,
     /// Own slots that are closed for clients: another node may have claimed them already, or is about to get them.
@@ -75,7 +75,7 @@ impl SlotMap {
             }
         }
         for (slot, to) in &state.migrating {
-            map.leaving.extend(state.node(to).map(|node| (*slot, view.address(node).of(*slot))));
+            map.leaving.extend(state.node(to).map(|node| (*slot, view.address(node))));
         }
         state.importing.keys().for_each(|slot| map.coming.insert(*slot));
         if service == Service::Everything {
@@ -134,9 +134,19 @@ impl SlotMap {
 
     /// What to answer a client whose command has keys in an open slot of which some are not `here`. `several`: it has
     /// more than one.
-    pub fn redirection(&self, slot: Slot, here: bool, several: bool) -> Option<Error> {
+    pub fn redirection(
+        &self,
+        slot: Slot,
+        here: bool,
+        several: bool,
+        caller: Caller,
+    ) -> Option<Error> {
         match self.leaving.get(&slot) {
-            Some(address) if !here => Some(Error::text(format!("ASK {} {address}", slot.number()))),
+            Some(address) if !here => Some(Error::text(format!(
+                "ASK {} {}",
+                slot.number(),
+                address.of(slot, caller.is_tls)
+            ))),
             None if !several => None,
             _ => Some(Error::TRY_AGAIN),
         }
@@ -170,7 +180,7 @@ impl SlotMap {
         {
             return None;
         }
-        let address = self.nodes[usize::from(owner)].of(slot);
+        let address = self.nodes[usize::from(owner)].of(slot, caller.is_tls);
         Some(Error::text(format!("MOVED {} {address}", slot.number())))
     }
 }

@@ -23,6 +23,7 @@ pub struct Member {
     pub source_ip: Option<IpAddr>,
     /// Where other nodes connect.
     pub listeners: Vec<OwnedFd>,
+    pub bus_port: u16,
 }
 
 impl Member {
@@ -37,7 +38,7 @@ impl Member {
         let (file, text) = StateFile::open(&path)?;
         let now_ms = clock::monotonic_us() / 1000;
         let unix_zero_ms = clock::wall_clock_ms() as u64 - now_ms;
-        let saved = nodes_conf::parse(text.as_bytes()).map_err(|error| {
+        let saved = nodes_conf::parse(text.as_bytes(), config.tls.tls_cluster).map_err(|error| {
             format!(
                 "Unrecoverable error: corrupted cluster config file '{}': {error}. Put back a copy of it, or remove it and \
                  have the node join its cluster anew.",
@@ -59,16 +60,24 @@ impl Member {
         let listen = Listen { port, ..config.network.listen() };
         let listeners = listeners::open(&listen)
             .map_err(|_| format!("Failed listening on port {port} (cluster), aborting."))?;
-        warn_if_open(&listen);
+        if !config.tls.tls_cluster {
+            warn_if_open(&listen);
+        }
         let seed = u64::from_ne_bytes(random[..8].try_into().expect("eight"));
-        let machine =
-            Machine::new(state, machine_config(config, cores), Facts::default(), seed, now_ms);
+        let machine = Machine::new(
+            state,
+            machine_config(config, cores, port),
+            Facts::default(),
+            seed,
+            now_ms,
+        );
         Ok(Some(Member {
             machine,
             file,
             endpoint: endpoint(config),
             source_ip: source_ip(config),
             listeners,
+            bus_port: port,
         }))
     }
 
@@ -86,7 +95,7 @@ fn warn_if_open(listen: &Listen) {
     if !listen.hosts.iter().all(|host| is_loopback(&host.name)) {
         crate::warning!(
             "The cluster bus listens on port {} for everybody who can reach this machine, and asks for no password. Keep \
-             strangers out with a firewall, or with 'bind'.",
+             strangers out with 'tls-cluster', a firewall, or 'bind'.",
             listen.port
         );
     }

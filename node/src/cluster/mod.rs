@@ -18,7 +18,6 @@ mod state_file;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::IpAddr;
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use ringfort_cluster::id::NodeId;
@@ -29,8 +28,10 @@ use ringfort_cluster::wire::Received;
 use ringfort_core::command::{Command, Spec};
 use ringfort_core::resp::Batch;
 use ringfort_core::session::Session;
+use ringfort_net::Stream;
 use ringfort_server::tasks::Tasks;
-use ringfort_server::{Connection, Flow, Role, Server};
+use ringfort_server::{Connection, Flow, Role, Server, Settings};
+use ringfort_tls::Callers;
 
 use crate::config::Config;
 use bus::BusLink;
@@ -122,6 +123,8 @@ pub struct Control<D: Data> {
     endpoint: Endpoint,
     /// Other nodes see links come from here. `None`: from wherever the way to them begins.
     source_ip: Option<IpAddr>,
+    /// Where it listens. That does not move with the ports for clients.
+    bus_port: u16,
     /// What has gone over the links.
     traffic: Bus,
     /// Maps ordered, and those in force on all cores.
@@ -134,15 +137,10 @@ pub struct Control<D: Data> {
 }
 
 impl<D: Data> Control<D> {
-    /// `listener`: where other nodes connect. `machine` keeps Unix time by the monotonic clock: its zero is the machine's.
-    pub fn new(
-        server: Server<Control<D>>,
-        data: D,
-        machine: Machine,
-        file: StateFile,
-        endpoint: Endpoint,
-        source_ip: Option<IpAddr>,
-    ) -> Control<D> {
+    /// The member's machine keeps Unix time by the monotonic clock: its zero is the machine's.
+    pub fn new(mut server: Server<Control<D>>, data: D, member: Member) -> Control<D> {
+        let Member { machine, file, endpoint, source_ip, listeners, bus_port } = member;
+        listeners.into_iter().for_each(|socket| server.ring.listen(0, socket));
         Control {
             server,
             data,
@@ -157,6 +155,7 @@ impl<D: Data> Control<D> {
             complained_ms: None,
             endpoint,
             source_ip,
+            bus_port,
             traffic: Bus::default(),
             maps: (0, 0),
             follows_ordered: 0,
@@ -178,7 +177,13 @@ impl<D: Data> Control<D> {
     pub fn configure(&mut self, config: &Config) {
         let was_told = std::mem::replace(&mut self.endpoint, endpoint(config));
         self.source_ip = source_ip(config);
-        self.machine.set_config(machine_config(config, self.server.cores));
+        self.server
+            .configure(Settings { spin_us: self.server.settings.spin_us, ..config.of_server() });
+        let had_tls = self.machine.config().tls_bus;
+        self.machine.set_config(machine_config(config, self.server.cores, self.bus_port));
+        if had_tls != config.tls.tls_cluster {
+            self.end_all_links();
+        }
         self.advance();
         if self.endpoint != was_told {
             // Redirections are in the map.
@@ -244,7 +249,11 @@ impl<D: Data> Role for Control<D> {
         self.server.sleep(until_us.min(next_us), tasks, || false)
     }
 
-    fn accepted(&mut self, _listener: usize, socket: OwnedFd) {
+    fn tls_callers(&self, _listener: usize) -> Option<Callers> {
+        self.machine.config().tls_bus.then_some(Callers::Nodes)
+    }
+
+    fn accepted(&mut self, _listener: usize, socket: Stream) {
         self.accept_link(socket);
     }
 

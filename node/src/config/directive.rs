@@ -24,8 +24,6 @@ pub const DENY_LOADING: Flags = 16;
 pub const MULTI: Flags = 32;
 /// Known and kept, but nothing acts on it yet: named in one warning at the start.
 pub const INERT: Flags = 64;
-/// Guards data or access and does not work yet: a value other than the default refuses to start.
-pub const GUARD: Flags = 128;
 
 /// Looks at a text value; the reason why it is refused.
 pub type Check = fn(&[u8]) -> Result<(), Reason>;

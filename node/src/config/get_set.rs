@@ -8,7 +8,7 @@ use std::fmt;
 
 use ringfort_core::glob::{Case, matches};
 
-use super::directive::{DENY_LOADING, GUARD, HIDDEN, IMMUTABLE, MULTI, PROTECTED, Reason};
+use super::directive::{DENY_LOADING, HIDDEN, IMMUTABLE, MULTI, PROTECTED, Reason};
 use super::table::{directives, find};
 use super::{Config, Directive};
 
@@ -188,21 +188,12 @@ fn set_one(config: &mut Config, directive: &Directive, value: &[u8]) -> Result<(
     } else {
         value.split(|byte| *byte == b' ').map(<[u8]>::to_vec).collect()
     };
-    directive.set(config, &words, false)?;
-    if directive.is(GUARD) && directive.show(config) != directive.show(&Config::default()) {
-        return Err(does_not_work_yet(directive.name));
-    }
-    Ok(())
+    directive.set(config, &words, false)
 }
 
 /// Whether `text` has a character that makes it a pattern rather than a name.
 pub(super) fn is_pattern(text: &[u8]) -> bool {
     text.iter().any(|byte| matches!(byte, b'*' | b'?' | b'['))
-}
-
-/// For directives that would promise a safety that is not there.
-pub(super) fn does_not_work_yet(what: &str) -> Reason {
-    format!("'{what}' does not work in Ringfort {} yet", ringfort_server::RINGFORT_VERSION).into()
 }
 
 #[cfg(test)]
@@ -310,12 +301,6 @@ mod tests {
                 if good.is_empty() { "" } else { "cluster-announce-ip" },
             );
         }
-    }
-
-    #[test]
-    fn what_guards_data_is_refused_until_it_works() {
-        check_reason("tls-replication", "yes", &does_not_work_yet("tls-replication"));
-        check(&[("tls-replication", "no")], "");
     }
 
     #[test]

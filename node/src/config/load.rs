@@ -12,8 +12,8 @@ use std::{fmt, io};
 
 use ringfort_server::{RINGFORT_VERSION, os_error_text};
 
-use super::directive::{GUARD, INERT, MULTI};
-use super::get_set::{does_not_work_yet, is_pattern};
+use super::directive::{INERT, MULTI};
+use super::get_set::is_pattern;
 use super::table::find;
 use super::users::UserLine;
 use super::{Config, Directive, quote};
@@ -189,14 +189,11 @@ impl Loader {
         Ok(line_count(text))
     }
 
-    /// The configuration, unless it asks for a safety that does not work yet.
+    /// The configuration, unless its lines contradict each other.
     pub fn finish(mut self) -> Result<Loaded, ConfigError> {
         let defaults = Config::default();
         for (directive, place) in &self.given {
             let differs = directive.show(&self.config) != directive.show(&defaults);
-            if directive.is(GUARD) && differs {
-                return Err(guard_error(directive.name, place.clone()));
-            }
             // Whom it follows is in nodes.conf, and changes there.
             if directive.name == "replicaof" && differs && self.config.cluster.cluster_enabled {
                 let reason = "replicaof directive not allowed in cluster mode".into();
@@ -355,8 +352,9 @@ fn guard_error(what: &str, place: Place) -> ConfigError {
         _ => "",
     };
     let reason = format!(
-        "{}; it guards data or access, so the start stops here rather than go on without it{advice}",
-        does_not_work_yet(what)
+        "'{what}' does not work in Ringfort {} yet; it guards data or access, so the start stops here rather than go on \
+         without it{advice}",
+        ringfort_server::RINGFORT_VERSION
     );
     ConfigError::Line { place, reason: reason.into() }
 }
@@ -468,7 +466,7 @@ mod tests {
 
     #[test]
     fn what_guards_data_or_access_stops_the_start() {
-        for text in ["tls-port 6380", "loadmodule /lib/x.so"] {
+        for text in ["sentinel myid x", "loadmodule /lib/x.so"] {
             let error = load(text).expect_err(text).to_string();
             assert!(error.contains("does not work in Ringfort"), "{text}: {error}");
         }
@@ -517,8 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guard_taken_back_or_at_its_default_does_not_stop_the_start() {
-        assert!(load("tls-port 6380\ntls-port 0").is_ok());
+    fn what_is_switched_off_does_not_stop_the_start() {
         assert!(load("aclfile ''\ntls-port 0\ncluster-enabled no\nreplicaof no one").is_ok());
     }
 

@@ -2,14 +2,14 @@
 
 use std::fmt::Write;
 
-use super::directive::{Directive, GUARD, IMMUTABLE, INERT};
+use super::directive::{Directive, IMMUTABLE, INERT};
 use super::table::{directives, topics};
 use crate::manual;
 
 fn generated() -> String {
     let mut text = String::new();
     for (topic, rows) in topics() {
-        let mut rows = rows.iter().filter(|row| !row.is(INERT) && !row.is(GUARD)).peekable();
+        let mut rows = rows.iter().filter(|row| !row.is(INERT)).peekable();
         if rows.peek().is_some() {
             write!(text, "### {topic}\n\n| directive | default | CONFIG SET | notes |\n").unwrap();
             text.push_str("| --- | --- | --- | --- |\n");
@@ -17,13 +17,8 @@ fn generated() -> String {
             text.push('\n');
         }
     }
-    let named = |flag| {
-        let names = directives().filter(|row| row.is(flag)).map(|row| format!("`{}`", row.name));
-        names.collect::<Vec<_>>().join(", ")
-    };
-    writeln!(text, "### Without effect\n\n{}.\n", named(INERT)).unwrap();
-    writeln!(text, "### Not supported: a value other than the default stops the start\n").unwrap();
-    writeln!(text, "{}; also lines with `loadmodule`.", named(GUARD)).unwrap();
+    let inert = directives().filter(|row| row.is(INERT)).map(|row| format!("`{}`", row.name));
+    writeln!(text, "### Without effect\n\n{}.", inert.collect::<Vec<_>>().join(", ")).unwrap();
     text
 }
 

@@ -19,6 +19,7 @@ pub mod scratch;
 mod serving;
 mod setting;
 mod table;
+mod tls;
 mod users;
 
 use std::path::PathBuf;

@@ -2,8 +2,9 @@
 
 use ringfort_core::resp::Limits;
 use ringfort_server::Settings;
+use ringfort_server::access::UserField;
 
-use super::{Config, OutputLimit};
+use super::{Config, OutputLimit, TlsUserField};
 
 impl Config {
     /// What serving clients needs.
@@ -29,6 +30,12 @@ impl Config {
             output_pubsub: output_limit(limits.pubsub),
             output_replica,
             users: self.users.clone(),
+            user_field: match self.tls.tls_auth_clients_user {
+                TlsUserField::Off => None,
+                TlsUserField::CommonName => Some(UserField::CommonName),
+                TlsUserField::Uri => Some(UserField::Uri),
+            },
+            handshake_timeout_ms: self.tls.tls_handshake_timeout_ms.into(),
             acl_log_max: self.access.acllog_max_len as usize,
             renames: self.renames.clone(),
             databases: self.databases(),

@@ -1,7 +1,6 @@
 //! What the loop asks of a core that holds data.
 
 use std::io;
-use std::os::fd::OwnedFd;
 
 use ringfort_core::args::Args;
 use ringfort_core::command::{Command, Spec};
@@ -9,7 +8,7 @@ use ringfort_core::pubsub::Subscribers;
 use ringfort_core::resp::Batch;
 use ringfort_core::session::Session;
 use ringfort_core::store::{garbage, lookers};
-use ringfort_net::Token;
+use ringfort_net::{Stream, Token};
 use ringfort_server::tasks::Tasks;
 use ringfort_server::{Flow, Role, Server, deal};
 
@@ -69,7 +68,7 @@ impl Role for Core {
         self.refuse_restricted(connection, command)
     }
 
-    fn accepted(&mut self, listener: usize, socket: OwnedFd) {
+    fn accepted(&mut self, listener: usize, socket: Stream) {
         match listener {
             OWN_PORT => self.server.keep_connection(socket),
             _ => deal(self, socket),

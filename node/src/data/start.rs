@@ -10,7 +10,7 @@ use std::sync::{Arc, mpsc};
 use ringfort_net::files::Files;
 use ringfort_net::system;
 use ringfort_server::launch::{Start, launch};
-use ringfort_server::listeners::{CannotListen, Listen};
+use ringfort_server::listeners::{CannotListen, Listen, Listeners};
 use ringfort_server::{CoreId, Role, Server, Settings, alloc, listeners, reactor};
 
 use super::cluster::{ClusterCore, Control, NodeData, tell_of_keys};
@@ -21,7 +21,7 @@ use crate::cluster::{self, SlotMap};
 use crate::config::{Config, Loaded};
 use crate::{random, startup};
 
-/// The listener on a core's own port, by number. Those of the node count from zero.
+/// The listener on a core's own port, by number.
 pub const OWN_PORT: usize = usize::MAX;
 
 /// Descriptors that a core needs.
@@ -52,7 +52,9 @@ pub fn serve(mut loaded: Loaded) -> ExitCode {
     }
     let mode = if loaded.config.cluster.cluster_enabled { "cluster" } else { "standalone" };
     startup::announce_running(mode, &loaded.config, &layout);
-    let opened = startup::open_listeners(&loaded.config);
+    let cores = shards + usize::from(loaded.config.cluster.cluster_enabled);
+    let server = Arc::new(ringfort_server::Shared::new(cores, random::hex()));
+    let opened = startup::open_listeners(&loaded.config, &server.certificates);
     let opened = opened.and_then(|opened| Ok((opened, open_shard_ports(&loaded.config, shards)?)));
     let ((listeners, listening), mut shard_ports) = match opened {
         Ok(opened) => opened,
@@ -69,9 +71,8 @@ pub fn serve(mut loaded: Loaded) -> ExitCode {
         Ok(member) => member,
         Err(error) => return fail(format_args!("{error}")),
     };
-    let cores = shards + usize::from(member.is_some());
     let shared = Arc::new(Shared::new(
-        Arc::new(ringfort_server::Shared::new(cores, random::hex())),
+        server,
         shards,
         loaded.config.clone(),
         random::seeds(),
@@ -129,16 +130,14 @@ pub fn serve(mut loaded: Loaded) -> ExitCode {
 /// want this core.
 fn start(
     shared: Arc<Shared>,
-    listeners: Option<Vec<OwnedFd>>,
+    listeners: Option<Listeners>,
     own_port: Vec<OwnedFd>,
     map: Option<Arc<SlotMap>>,
     loaded: mpsc::Sender<Result<(), String>>,
 ) -> Start {
     Box::new(move |mut ring, mailbox| {
         let is_first = listeners.is_some();
-        for (listener, socket) in listeners.into_iter().flatten().enumerate() {
-            ring.listen(listener, socket);
-        }
+        listeners.unwrap_or_default().accept_in(&mut ring);
         own_port.into_iter().for_each(|socket| ring.listen(OWN_PORT, socket));
         let config = shared.config.current();
         let (cores, settings) = (shared.shards.len(), config.of_server());
@@ -155,14 +154,12 @@ fn start(
 }
 
 fn start_control(shared: Arc<Shared>, member: cluster::Member) -> Start {
-    Box::new(move |mut ring, mailbox| {
+    Box::new(move |ring, mailbox| {
         // Nobody waits for it by the microsecond, and it would spin where shards could run.
         let settings = Settings { spin_us: 0, ..shared.config.current().of_server() };
-        member.listeners.into_iter().for_each(|socket| ring.listen(0, socket));
         let (cores, data) = (shared.shards.len(), NodeData(Arc::clone(&shared)));
         let server = Server::new(cores, Arc::clone(&shared.server), settings, ring, mailbox);
-        let (endpoint, source_ip) = (member.endpoint, member.source_ip);
-        let control = Control::new(server, data, member.machine, member.file, endpoint, source_ip);
+        let control = Control::new(server, data, member);
         reactor::run(&Rc::new(RefCell::new(control)))
     })
 }
@@ -208,7 +205,7 @@ fn fail(text: std::fmt::Arguments) -> ExitCode {
 /// The sockets of each core, if cores have ports of their own.
 fn open_shard_ports(config: &Config, shards: usize) -> Result<Vec<Vec<OwnedFd>>, CannotListen> {
     let ports = cluster::shard_ports(config, config.network.port, shards);
-    let ports = ports.filter(|_| config.cluster.cluster_enabled && config.network.port > 0);
+    let ports = ports.filter(|_| config.cluster.cluster_enabled);
     let ports = ports.map_or(0..0, |ports| ports.first()..ports.first() + ports.shards());
     let open = |port: u16| {
         let wanted = Listen { port, ..config.network.listen() };

@@ -100,7 +100,7 @@ impl Proxy {
                 "ERR the nodes behind this proxy are a cluster, which has database 0",
             ));
         }
-        let databases = self.config.process.databases as usize;
+        let databases = self.server.settings.databases;
         database.filter(|database| *database < databases).ok_or(Error::DB_OUT_OF_RANGE)
     }
 

@@ -115,7 +115,7 @@ pub async fn ask_within(
     args: &OwnedArgs,
     timeout_ms: u64,
 ) -> Result<Value, Error> {
-    let target = client.core.borrow().shared.backends.target(node, client.database as u64);
+    let target = client.core.borrow().shared.target(node, client.database as u64);
     // A long answer must not hold up what the proxy itself wants to know.
     let target = Target { is_for_clients: true, protocol: client.protocol, ..target };
     match ask(&client.core, &target, args.args().iter(), timeout_ms).await {

@@ -87,7 +87,7 @@ impl Groups {
 async fn ask_group(core: &Handle, group: Group, command: &[Vec<u8>]) -> Option<Value> {
     let target = {
         let proxy = core.borrow();
-        proxy.shared.backends.target(&proxy.address_of(group)?, 0)
+        proxy.shared.target(&proxy.address_of(group)?, 0)
     };
     ask(core, &target, command.iter().map(Vec::as_slice), PATIENCE_MS).await.ok()
 }
@@ -221,7 +221,7 @@ impl Proxy {
             let address = self.nodes[usize::from(lane.kind.node)].address.clone();
             let (handle, shared) = (self.server.handle(), self.shared.clone());
             self.server.spawn(async move {
-                let (target, id) = (shared.backends.target(&address, 0), id.to_string());
+                let (target, id) = (shared.target(&address, 0), id.to_string());
                 let words = [&b"CLIENT"[..], b"UNBLOCK", id.as_bytes()];
                 // If it does not come there, the slot opens again.
                 let _ = ask(&handle, &target, words, PATIENCE_MS).await;
@@ -408,7 +408,7 @@ impl Proxy {
                     proxy.groups.as_ref().and_then(|groups| groups.machine.removal(&key))
                 });
                 if let (Some(command), Some(address)) = (removal.await, &address) {
-                    let target = shared.backends.target(address, 0);
+                    let target = shared.target(address, 0);
                     let words = command.iter().map(Vec::as_slice);
                     // If it fails, the next attempt finds the key busy again.
                     let _ = ask(&handle, &target, words, PATIENCE_MS).await;

@@ -11,8 +11,8 @@ use ringfort_server::{RINGFORT_VERSION, Role, ServerStats, fields};
 
 use super::{Client, Proxy, Stats, everywhere};
 
-const SECTIONS: [&str; 8] =
-    ["server", "clients", "memory", "stats", "replication", "cpu", "keyspace", "proxy"];
+const SECTIONS: [&str; 9] =
+    ["server", "tls", "clients", "memory", "stats", "replication", "cpu", "keyspace", "proxy"];
 
 /// For a node to say how many keys it has: clients ask for INFO when they connect.
 const PATIENCE_MS: u64 = 300;
@@ -80,6 +80,7 @@ pub async fn text(client: &Client, args: &OwnedArgs) -> String {
     let proxy = client.core.borrow();
     info::sections(&SECTIONS, &args.args(), |section, text| match section {
         "server" => server(&proxy, text),
+        "tls" => proxy.server.shared.certificates.write_info(text),
         "clients" => fields!(text,
             "connected_clients": sum(&parts, |part| part.clients as u64),
             "maxclients": proxy.config.clients.maxclients,
@@ -140,7 +141,7 @@ fn server(proxy: &Proxy, text: &mut String) {
             shared: &proxy.server.shared,
             mode: proxy.mode().0,
             supervised: config.process.supervisor(),
-            port: config.network.port,
+            port: config.port_or_other(false),
             hz: config.process.hz,
             file: config.file.as_deref(),
             has_several_cores: proxy.server.cores > 1,

@@ -1,10 +1,8 @@
 //! The lanes of a core: which one a command takes, how they connect, and how they are closed.
 
-use std::os::fd::OwnedFd;
-use std::time::Duration;
-
 use ringfort_core::resp::Protocol;
 use ringfort_core::session::Session;
+use ringfort_net::Stream;
 use ringfort_proxy::cluster_slots::Address;
 use ringfort_server::outgoing::{self, Backoff};
 use ringfort_server::{Purpose, Role, Wait, os_error_text};
@@ -165,10 +163,9 @@ impl Proxy {
         lane.attempts += 1;
         let (attempt, node) = (lane.attempts, usize::from(lane.kind.node));
         let address = self.nodes[node].address.clone();
-        let timeout = Duration::from_millis(self.shared.backends.timeout_ms);
         let handle = self.server.handle();
         self.server.spawn(async move {
-            let opened = outgoing::open(&handle, &address.host, address.port, None, timeout).await;
+            let opened = super::reach::open(&handle, &address).await;
             let mut proxy = handle.borrow_mut();
             let lane = proxy.lane(number);
             // It may have been given up meanwhile.
@@ -185,7 +182,7 @@ impl Proxy {
         });
     }
 
-    fn opened(&mut self, number: usize, socket: OwnedFd) {
+    fn opened(&mut self, number: usize, socket: Stream) {
         let kind = self.lane(number).kind;
         let (greetings, hello) = self.greeting(kind);
         let session = Session::own();

@@ -19,6 +19,7 @@ mod lane;
 mod lanes;
 mod own_lanes;
 mod places;
+mod reach;
 mod start;
 mod stop;
 mod subscriptions;
@@ -227,13 +228,18 @@ impl Role for Proxy {
     }
 }
 
+/// `cluster-enabled` means nothing to a proxy, and must not hide databases from the rules of its users.
+fn settings(config: &Config) -> ringfort_server::Settings {
+    ringfort_server::Settings { databases: config.process.databases as usize, ..config.of_server() }
+}
+
 impl Reconfigure for Proxy {
     fn config(&self) -> Arc<Fact<Config>> {
         Arc::clone(&self.shared.config)
     }
 
     fn configure(&mut self, config: Arc<Version<Config>>) {
-        self.server.configure(config.of_server());
+        self.server.configure(settings(&config));
         self.config = config;
     }
 

@@ -2,7 +2,6 @@
 
 use std::cell::RefCell;
 use std::collections::HashSet;
-use std::os::fd::OwnedFd;
 use std::process::ExitCode;
 use std::rc::Rc;
 use std::sync::{Arc, mpsc};
@@ -11,6 +10,7 @@ use ringfort_net::system;
 use ringfort_proxy::cluster_slots::Address;
 use ringfort_server::facts::Fact;
 use ringfort_server::launch::{Start, launch};
+use ringfort_server::listeners::Listeners;
 use ringfort_server::{Server, alloc, reactor};
 
 use super::backends::{self, Kind};
@@ -56,11 +56,11 @@ pub fn serve(mut loaded: Loaded) -> ExitCode {
         config.sharding.io_spin_us = 0;
     }
     startup::announce_running("proxy", config, &layout);
-    let Ok((listeners, listening)) = startup::open_listeners(config) else {
+    let server = Arc::new(ringfort_server::Shared::new(cores, random::hex()));
+    let Ok((listeners, listening)) = startup::open_listeners(config, &server.certificates) else {
         return ExitCode::FAILURE;
     };
     ringfort_net::Ticks::calibrate();
-    let server = Arc::new(ringfort_server::Shared::new(cores, random::hex()));
     let groups = match &backends.kind {
         Kind::Groups { groups, .. } => {
             let now_ms = ringfort_net::clock::monotonic_us() / 1000;
@@ -108,18 +108,16 @@ pub fn serve(mut loaded: Loaded) -> ExitCode {
 fn start(
     server: Arc<ringfort_server::Shared>,
     shared: Arc<Shared>,
-    first: Option<(Vec<OwnedFd>, Option<Groups>)>,
+    first: Option<(Listeners, Option<Groups>)>,
     looked: mpsc::Sender<()>,
 ) -> Start {
     Box::new(move |mut ring, mailbox| {
         let is_first = first.is_some();
         let (listeners, groups) = first.unwrap_or_default();
-        for (listener, socket) in listeners.into_iter().enumerate() {
-            ring.listen(listener, socket);
-        }
+        listeners.accept_in(&mut ring);
         let config = shared.config.current();
         let cores = server.cores.len();
-        let server = Server::new(cores, server, config.of_server(), ring, mailbox);
+        let server = Server::new(cores, server, super::settings(&config), ring, mailbox);
         let mut proxy = Proxy {
             server,
             config,

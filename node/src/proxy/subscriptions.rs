@@ -1,8 +1,6 @@
 //! Publish and subscribe: a core subscribes at the nodes once for all of its clients that want the same channel.
 
 use std::collections::HashMap;
-use std::os::fd::OwnedFd;
-use std::time::Duration;
 
 use ringfort_core::args::{Args, OwnedArgs};
 use ringfort_core::command::NodeCommand;
@@ -11,8 +9,8 @@ use ringfort_core::number_set::NumberSet;
 use ringfort_core::pubsub::{Kind, Subscribers};
 use ringfort_core::resp::{Protocol, ReplyLimits, ReplyParser, Value};
 use ringfort_core::session::Session;
-use ringfort_net::Token;
-use ringfort_server::outgoing::{self, encoded};
+use ringfort_net::{Stream, Token};
+use ringfort_server::outgoing::encoded;
 use ringfort_server::subscribe::{self, Change};
 use ringfort_server::tasks::sleep_ms;
 use ringfort_server::{Flow, Purpose, Push, start_task};
@@ -182,13 +180,12 @@ impl Proxy {
     fn connect_publisher(&mut self, node: NodeNumber, pause_ms: u64) {
         self.subscriptions.publishers.insert(node, State::Connecting);
         let address = self.nodes[usize::from(node)].address.clone();
-        let timeout = Duration::from_millis(self.shared.backends.timeout_ms);
         let handle = self.server.handle();
         self.server.spawn(async move {
             if pause_ms > 0 {
                 sleep_ms(&handle, pause_ms).await;
             }
-            let opened = outgoing::open(&handle, &address.host, address.port, None, timeout).await;
+            let opened = super::reach::open(&handle, &address).await;
             let mut proxy = handle.borrow_mut();
             match opened {
                 Ok(socket) => proxy.publisher_opened(node, socket),
@@ -197,7 +194,7 @@ impl Proxy {
         });
     }
 
-    fn publisher_opened(&mut self, node: NodeNumber, socket: OwnedFd) {
+    fn publisher_opened(&mut self, node: NodeNumber, socket: Stream) {
         let kind = LaneKind {
             node,
             protocol: Protocol::Resp2,

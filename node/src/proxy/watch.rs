@@ -39,19 +39,6 @@ pub struct Look {
     asked_ms: u64,
 }
 
-impl Backends {
-    pub fn target(&self, address: &Address, database: u64) -> Target {
-        Target {
-            host: address.host.clone(),
-            port: address.port,
-            user: self.user.clone(),
-            password: self.password.clone(),
-            database,
-            ..Target::default()
-        }
-    }
-}
-
 impl Proxy {
     /// Something is not where it was thought to be.
     #[cold]
@@ -168,7 +155,7 @@ impl Watcher {
                         .iter()
                         .map(|server| Address { host: server.host.clone(), port: server.port });
                     let nodes: Vec<Address> = nodes.collect();
-                    let times = join_all(nodes.iter().map(|node| time(core, backends, node))).await;
+                    let times = join_all(nodes.iter().map(|node| time(core, node))).await;
                     for ((missed, time), node) in self.missed.iter_mut().zip(times).zip(&nodes) {
                         let was_out = *missed >= MISSED_MAX;
                         *missed = if time.is_some() { 0 } else { *missed + 1 };
@@ -207,7 +194,7 @@ impl Watcher {
         for _ in 0..nodes.len() {
             self.turn += 1;
             let node = &nodes[self.turn % nodes.len()];
-            let target = backends.target(node, 0);
+            let target = core.borrow().shared.target(node, 0);
             let reply = ask(core, &target, [&b"CLUSTER"[..], b"SLOTS"], PATIENCE_MS).await;
             let ranges = match &reply {
                 Ok(Value::Error(error)) => {
@@ -222,7 +209,7 @@ impl Watcher {
             let mut round_trips_us = Vec::new();
             if backends.reads != Reads::Primary {
                 let nodes = addresses(&ranges);
-                let times = join_all(nodes.iter().map(|node| time(core, backends, node))).await;
+                let times = join_all(nodes.iter().map(|node| time(core, node))).await;
                 round_trips_us = nodes
                     .into_iter()
                     .zip(times)
@@ -239,13 +226,7 @@ impl Watcher {
 async fn ask_sentinels(core: &Handle, sentinels: &[Address], name: &str) -> Option<Address> {
     for sentinel in sentinels {
         let (user, password) = core.borrow().shared.backends.sentinel_login.clone();
-        let target = Target {
-            host: sentinel.host.clone(),
-            port: sentinel.port,
-            user,
-            password,
-            ..Target::default()
-        };
+        let target = Target { user, password, ..core.borrow().shared.target(sentinel, 0) };
         let words = [&b"SENTINEL"[..], b"GET-MASTER-ADDR-BY-NAME", name.as_bytes()];
         if let Ok(reply) = ask(core, &target, words, PATIENCE_MS).await
             && let [host, port] = reply.members()
@@ -267,9 +248,9 @@ fn addresses(ranges: &[SlotRange]) -> Vec<Address> {
 }
 
 /// About how long an answer of the node takes, so that small differences do not count.
-async fn time(core: &Handle, backends: &Backends, node: &Address) -> Option<u64> {
+async fn time(core: &Handle, node: &Address) -> Option<u64> {
     const STEP_US: u64 = 200;
-    let target = backends.target(node, 0);
+    let target = core.borrow().shared.target(node, 0);
     let mut took_us = 0;
     // The first one may have to connect.
     for _ in 0..2 {

@@ -6,11 +6,12 @@ use ringfort_server::{RINGFORT_VERSION, Role, fields};
 
 use super::Sentinel;
 
-const SECTIONS: [&str; 5] = ["server", "clients", "cpu", "stats", "sentinel"];
+const SECTIONS: [&str; 6] = ["server", "tls", "clients", "cpu", "stats", "sentinel"];
 
 pub fn text(sentinel: &Sentinel, args: &Args) -> String {
     info::sections(&SECTIONS, args, |section, text| match section {
         "server" => server(sentinel, text),
+        "tls" => sentinel.server.shared.certificates.write_info(text),
         "clients" => clients(sentinel, text),
         "cpu" => info::write_cpu(text),
         "stats" => stats(sentinel, text),
@@ -26,7 +27,7 @@ fn server(sentinel: &Sentinel, text: &mut String) {
             shared: &sentinel.server.shared,
             mode: sentinel.mode().0,
             supervised: config.process.supervisor(),
-            port: config.network.port,
+            port: config.port_or_other(false),
             hz: config.process.hz,
             file: config.file.as_deref(),
             has_several_cores: false,

@@ -1,13 +1,13 @@
 //! Connections to data nodes and other sentinels: commands go out, and replies come back in the same order.
 
 use std::net::IpAddr;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::AsRawFd;
 use std::time::Duration;
 
 use ringfort_cluster::sentinel::ConnectionId;
 use ringfort_core::resp::{ReplyLimits, ReplyParser};
 use ringfort_core::session::Session;
-use ringfort_net::listen;
+use ringfort_net::{Stream, listen};
 use ringfort_server::{Connection, Purpose, Role, outgoing};
 
 use super::Sentinel;
@@ -33,9 +33,10 @@ impl Sentinel {
         self.connections.insert(id, None);
         let source = &self.config.network.bind_source_addr;
         let source = String::from_utf8_lossy(source.as_bytes()).parse().ok();
+        let is_tls = self.config.tls.tls_replication;
         let handle = self.server.handle();
         self.server.spawn(async move {
-            let opened = outgoing::open(&handle, &ip, port, source, TIMEOUT).await;
+            let opened = outgoing::open(&handle, &ip, port, is_tls, source, TIMEOUT).await;
             let mut sentinel = handle.borrow_mut();
             match opened {
                 Ok(socket) => sentinel.connection_opened(id, socket),
@@ -44,7 +45,7 @@ impl Sentinel {
         });
     }
 
-    fn connection_opened(&mut self, id: ConnectionId, socket: OwnedFd) {
+    fn connection_opened(&mut self, id: ConnectionId, socket: Stream) {
         // The machine may have given it up meanwhile.
         if !self.connections.contains_key(&id) {
             return;

@@ -2,7 +2,6 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
-use std::os::fd::OwnedFd;
 use std::process::ExitCode;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -11,6 +10,7 @@ use ringfort_cluster::sentinel::{Machine, Options};
 use ringfort_core::pubsub::Subscribers;
 use ringfort_server::facts::Fact;
 use ringfort_server::launch::{Start, launch};
+use ringfort_server::listeners::Listeners;
 use ringfort_server::{Server, Shared, log, os_error_text, reactor};
 
 use super::{Saving, Sentinel};
@@ -47,12 +47,12 @@ pub fn serve(mut loaded: Loaded) -> ExitCode {
     config.sharding.io_spin_us = 0;
     let layout = Layout { shards: 1, pinned: Pinned::default(), is_crowded: false, remark: None };
     startup::announce_running("sentinel", config, &layout);
-    let Ok((listeners, listening)) = startup::open_listeners(config) else {
+    let shared = Arc::new(Shared::new(1, random::hex()));
+    let Ok((listeners, listening)) = startup::open_listeners(config, &shared.certificates) else {
         return ExitCode::FAILURE;
     };
     ringfort_net::Ticks::calibrate();
     crate::notice!("Sentinel ID is {}", machine.id());
-    let shared = Arc::new(Shared::new(1, random::hex()));
     let start =
         start(Arc::clone(&shared), machine, config.clone(), listeners, process.signals.clone());
     let running = match launch("ringfort", &[], &shared, vec![start]) {
@@ -88,7 +88,7 @@ fn machine(loaded: &Loaded, seed: u64, now_ms: u64) -> Result<Machine, ConfigErr
     let config = &loaded.config;
     let password = config.access.requirepass.as_option().unwrap_or_default();
     let options = Options {
-        port: config.network.port,
+        port: config.port_or_other(config.tls.tls_replication),
         own_password: String::from_utf8_lossy(password).into_owned(),
         log_level: config.process.loglevel.word().to_owned(),
         ..Options::default()
@@ -107,13 +107,11 @@ fn start(
     shared: Arc<Shared>,
     machine: Machine,
     config: Config,
-    listeners: Vec<OwnedFd>,
+    listeners: Listeners,
     signals: Signals,
 ) -> Start {
     Box::new(move |mut ring, mailbox| {
-        for (listener, socket) in listeners.into_iter().enumerate() {
-            ring.listen(listener, socket);
-        }
+        listeners.accept_in(&mut ring);
         let server = Server::new(1, shared, config.of_server(), ring, mailbox);
         let sentinel = Sentinel {
             server,

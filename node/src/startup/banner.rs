@@ -9,12 +9,8 @@ use ringfort_server::{REDIS_VERSION, RINGFORT_VERSION, log};
 use crate::config::{Config, Loaded};
 use crate::startup::layout::Layout;
 
-/// Where clients may come.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Listening {
-    pub tcp: bool,
-    pub unix: bool,
-}
+/// The kinds of listeners that are open: `tcp`, `tls`, `unix`.
+pub type Listening = Vec<&'static str>;
 
 /// What `--version` prints. Programs look for the first `v=`, and mean Redis's version.
 pub fn version_line() -> String {
@@ -60,7 +56,7 @@ pub fn announce_start(loaded: &Loaded) {
 /// Says how the node runs.
 pub fn announce_running(mode: &str, config: &Config, layout: &Layout) {
     let pid = std::process::id();
-    let (port, shards) = (config.network.port, layout.shards);
+    let (port, shards) = (config.port_or_other(false), layout.shards);
     let cpus = match layout.pinned.cpus() {
         [] => "any".to_owned(),
         pinned => pinned.iter().map(usize::to_string).collect::<Vec<_>>().join(","),
@@ -109,15 +105,10 @@ pub fn announce_initialized() {
 }
 
 pub(super) fn announce_ready(listening: Listening) {
-    if listening.tcp {
-        crate::notice!("Ready to accept connections tcp");
-    }
-    if listening.unix {
-        crate::notice!("Ready to accept connections unix");
-    }
+    listening.iter().for_each(|kind| crate::notice!("Ready to accept connections {kind}"));
 }
 
-/// For a listener that cannot be opened; the process should end with status 1. `kind` is `tcp` or `unix`.
+/// For a listener that cannot be opened; the process should end with status 1. `kind` is `tcp` or `tls`.
 pub fn failed_listening(port: u16, kind: &str) {
     crate::warning!("Failed listening on port {port} ({kind}), aborting.");
 }

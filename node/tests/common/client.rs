@@ -1,10 +1,13 @@
-//! A blocking RESP client over TCP or a Unix socket, with a deadline on every read.
+//! A blocking RESP client over TCP, TLS or a Unix socket, with a deadline on every read.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
+
+use ringfort_tls::Context;
+use ringfort_tls::testing::{self, ClientStream};
 
 use super::reply::{Reply, Source, decode};
 
@@ -13,6 +16,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 enum Stream {
     Tcp(TcpStream),
+    Tls(Box<ClientStream<TcpStream>>),
     Unix(UnixStream),
 }
 
@@ -35,6 +39,12 @@ impl Client {
         Ok(Client { stream: Stream::Tcp(stream), received: Vec::new(), consumed: 0 })
     }
 
+    /// The handshake is made with the first command.
+    pub fn with_tls(self, context: &Context) -> Client {
+        let Stream::Tcp(stream) = self.stream else { panic!("not plain TCP") };
+        Client { stream: Stream::Tls(Box::new(testing::client(context, stream))), ..self }
+    }
+
     pub fn connect_unix(path: &Path) -> Client {
         let stream = UnixStream::connect(path)
             .unwrap_or_else(|error| panic!("connect {}: {error}", path.display()));
@@ -51,6 +61,7 @@ impl Client {
     pub fn try_send(&mut self, bytes: &[u8]) -> io::Result<()> {
         match &mut self.stream {
             Stream::Tcp(stream) => stream.write_all(bytes),
+            Stream::Tls(stream) => stream.write_all(bytes).and_then(|()| stream.flush()),
             Stream::Unix(stream) => stream.write_all(bytes),
         }
     }
@@ -144,30 +155,32 @@ impl Client {
     }
 
     pub fn shutdown_write(&mut self) {
-        match &self.stream {
+        match &mut self.stream {
             Stream::Tcp(stream) => stream.shutdown(Shutdown::Write).unwrap(),
+            Stream::Tls(stream) => {
+                stream.conn.send_close_notify();
+                stream.flush().unwrap();
+            }
             Stream::Unix(stream) => stream.shutdown(Shutdown::Write).unwrap(),
         }
     }
 
     pub fn local_address(&self) -> SocketAddr {
-        match &self.stream {
-            Stream::Tcp(stream) => stream.local_addr().unwrap(),
-            Stream::Unix(_) => panic!("a Unix socket has no such address"),
-        }
+        self.tcp().local_addr().unwrap()
     }
 
     /// The TCP socket itself, for what this client does not offer.
     pub fn tcp(&self) -> &TcpStream {
         match &self.stream {
             Stream::Tcp(stream) => stream,
+            Stream::Tls(stream) => &stream.sock,
             Stream::Unix(_) => panic!("a Unix socket"),
         }
     }
 
     pub fn set_read_timeout(&self, timeout: Duration) {
         match &self.stream {
-            Stream::Tcp(stream) => stream.set_read_timeout(Some(timeout)).unwrap(),
+            Stream::Tcp(_) | Stream::Tls(_) => self.tcp().set_read_timeout(Some(timeout)).unwrap(),
             Stream::Unix(stream) => stream.set_read_timeout(Some(timeout)).unwrap(),
         }
     }
@@ -177,6 +190,7 @@ impl Client {
         let count = loop {
             let answer = match &mut self.stream {
                 Stream::Tcp(stream) => stream.read(&mut chunk),
+                Stream::Tls(stream) => stream.read(&mut chunk),
                 Stream::Unix(stream) => stream.read(&mut chunk),
             };
             match answer {

@@ -1,7 +1,7 @@
 //! What the integration tests share: starting nodes and Debian's redis-server, a small RESP client,
 //! seeded randomness and the comparison of two servers command by command.
 //!
-//! The tests drive a built binary over real sockets and know nothing of its crates. The binary is
+//! The tests drive a built binary over real sockets and know nothing of its crates but how to make certificates. The binary is
 //! this package's `ringfort`, or the one that the environment variable `RINGFORT_BIN` names; with
 //! `RINGFORT_BIN=/usr/bin/redis-server` the same tests state what Redis itself does, which is how an
 //! expectation is checked. Nothing here sleeps to wait for an event: it waits for a line of the log,
@@ -30,6 +30,7 @@ pub mod set_commands;
 pub mod sorted_set_commands;
 pub mod stream_commands;
 pub mod string_commands;
+pub mod tls;
 pub mod users;
 pub mod valve;
 pub mod words;

@@ -13,7 +13,11 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use ringfort_tls::Context;
+use ringfort_tls::testing::Folder;
+
 use super::client::Client;
+use super::tls::showing;
 
 /// How long a start, a stop or an awaited state may take. Generous: builds may share the cores.
 pub const DEADLINE: Duration = Duration::from_secs(60);
@@ -105,6 +109,8 @@ pub struct Start {
     options: Vec<String>,
     directory: Option<Arc<TemporaryDirectory>>,
     ip: Ipv4Addr,
+    /// What the test connects with, if the server's port is one for TLS.
+    tls: Option<Arc<Context>>,
 }
 
 impl Start {
@@ -140,6 +146,7 @@ impl Start {
             options: Vec::new(),
             directory: None,
             ip,
+            tls: None,
         }
     }
 
@@ -179,6 +186,19 @@ impl Start {
     pub fn on_ip(mut self, ip: Ipv4Addr) -> Start {
         self.ip = ip;
         self.option("--bind", &ip.to_string()).option("--bind-source-addr", &ip.to_string())
+    }
+
+    /// With TLS on every wire, and no plain port unless a later option gives one.
+    pub fn with_tls(mut self, folder: &Folder) -> Start {
+        self.tls = Some(Arc::new(folder.context("client")));
+        showing(self, folder, "node").words(&[
+            "--port",
+            "0",
+            "--tls-replication",
+            "yes",
+            "--tls-cluster",
+            "yes",
+        ])
     }
 
     /// With its files in memory where the system offers that: for nodes that wait for the disk while others count the
@@ -277,7 +297,8 @@ impl Start {
             }
             command.arg(&file);
         }
-        command.arg("--port").arg(port.to_string()).arg("--dir").arg(directory);
+        command.arg(if self.tls.is_some() { "--tls-port" } else { "--port" });
+        command.arg(port.to_string()).arg("--dir").arg(directory);
         if self.configuration.is_none() {
             command.args(["--save", ""]);
         }
@@ -426,7 +447,20 @@ impl Node {
     }
 
     pub fn connect(&self) -> Client {
-        Client::connect(self.address())
+        self.try_connect().unwrap_or_else(|error| panic!("connect {}: {error}", self.address()))
+    }
+
+    pub fn try_connect(&self) -> std::io::Result<Client> {
+        self.connector()()
+    }
+
+    /// For another thread.
+    pub fn connector(&self) -> impl Fn() -> std::io::Result<Client> + Send + use<> {
+        let (address, tls) = (self.address(), self.start.tls.clone());
+        move || match &tls {
+            Some(context) => Client::try_connect(address).map(|client| client.with_tls(context)),
+            None => Client::try_connect(address),
+        }
     }
 
     /// A connection that speaks RESP3.

@@ -210,10 +210,10 @@ impl Writer {
         let thread = {
             let (stop, written) = (Arc::clone(&stop), Arc::clone(&written));
             let clients = [node.connect(), node.connect(), node.connect()];
-            let authority = node.address();
+            let connect = node.connector();
             thread::spawn(move || {
                 write(clients, seed, &stop, &written);
-                forget_short_lived(&mut Client::connect(authority));
+                forget_short_lived(&mut connect().expect("connect"));
             })
         };
         Writer { stop, written, thread: Some(thread) }

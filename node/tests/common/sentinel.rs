@@ -1,6 +1,5 @@
 //! Sentinels, ours and Debian's, and what tests want to know of them.
 
-use super::client::Client;
 use super::node::{Node, Start, eventually};
 use super::replication::Server;
 use super::reply::Reply;
@@ -28,15 +27,19 @@ impl Settings {
 
 /// Starts a sentinel that watches the primary on this port of the loopback.
 pub fn watch(kind: Server, port: u16, settings: &Settings) -> Node {
+    let start = match kind {
+        Server::Ours(_) => Start::ringfort(1),
+        Server::Redis => Start::redis(),
+    };
+    watch_as(start, port, settings)
+}
+
+pub fn watch_as(start: Start, port: u16, settings: &Settings) -> Node {
     let Settings { quorum, down_after_ms, lines } = settings;
     let text = format!(
         "# The first line stays.\nbind 127.0.0.1\nsentinel monitor {GROUP} 127.0.0.1 {port} {quorum}\n\
          sentinel down-after-milliseconds {GROUP} {down_after_ms}\nsentinel failover-timeout {GROUP} 30000\n{lines}"
     );
-    let start = match kind {
-        Server::Ours(_) => Start::ringfort(1),
-        Server::Redis => Start::redis(),
-    };
     let start = start.configuration(&text).keeping_configuration().words(&["--sentinel"]);
     start.node_that_says(&format!("+monitor master {GROUP}"))
 }
@@ -87,7 +90,7 @@ pub fn wait_for_switch(sentinels: &[&Node], old_port: u16) -> u16 {
 /// Waits until a node follows the primary on this port. Sentinels close the connections of whom they reconfigure.
 pub fn wait_until_follows(node: &Node, port: u16) {
     eventually("it follows the new primary", || {
-        let mut client = Client::try_connect(node.address()).ok()?;
+        let mut client = node.try_connect().ok()?;
         let info = client.try_call(&["INFO", "replication"]).ok()?.text();
         let follows = info.contains(&format!("master_port:{port}\r\n"));
         (follows && info.contains("master_link_status:up")).then_some(())
@@ -97,7 +100,7 @@ pub fn wait_until_follows(node: &Node, port: u16) {
 /// Waits until a client can write to the node.
 pub fn wait_until_writable(node: &Node) {
     eventually("it takes writes", || {
-        let mut client = Client::try_connect(node.address()).ok()?;
+        let mut client = node.try_connect().ok()?;
         let reply = client.try_call(&["SET", "after", "failover"]).ok()?;
         (reply == Reply::ok()).then_some(())
     });

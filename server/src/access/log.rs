@@ -23,20 +23,23 @@ pub enum Denied {
     Key,
     Channel,
     Database,
+    /// It names no user that is enabled.
+    Certificate,
 }
 
 impl Denied {
     /// The fields of INFO that count each.
-    pub const FIELDS: [&str; 5] = [
+    pub const FIELDS: [&str; 6] = [
         "acl_access_denied_auth",
         "acl_access_denied_cmd",
         "acl_access_denied_key",
         "acl_access_denied_channel",
         "acl_access_denied_db",
+        "acl_access_denied_tls_cert",
     ];
 
     fn word(self) -> &'static str {
-        ["auth", "command", "key", "channel", "database"][self as usize]
+        ["auth", "command", "key", "channel", "database", "tls-cert"][self as usize]
     }
 }
 

@@ -4,6 +4,7 @@
 //! client is checked in `dispatch`, again after each wait. A role that runs commands later, or others than were sent, asks
 //! [`Server::check_rights`] for each: in EXEC, in scripts, for blocked clients.
 
+mod certificate;
 mod log;
 mod review;
 
@@ -20,6 +21,7 @@ use crate::dispatch::{Flow, abort_exec};
 use crate::role::Role;
 use crate::server::Server;
 
+pub use certificate::UserField;
 pub(crate) use log::Denied;
 use log::Refusal;
 pub use log::{Context, Log, Sender};

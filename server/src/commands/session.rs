@@ -78,7 +78,8 @@ fn reset<R: Role>(role: &mut R, connection: &mut Connection<R>) {
     forget_session(role, connection);
     let new = Session::of_client(role.server().settings.users.default_user());
     let old = std::mem::replace(&mut connection.session, new);
-    // What the client's library is called stays true.
+    // What the client's library is called stays true, and so does how it has come.
+    connection.session.caller.is_tls = old.caller.is_tls;
     connection.session.library_name = old.library_name;
     connection.session.library_version = old.library_version;
     reply_to(connection).simple("RESET");

@@ -123,6 +123,12 @@ choices! {
         Optional = "optional",
     }
 
+    pub enum TlsUserField {
+        Off = "off",
+        CommonName = "CN",
+        Uri = "URI",
+    }
+
     pub enum OomScoreAdj {
         No = "no",
         Relative = "yes" | "relative",

@@ -26,7 +26,7 @@ directives! {
         cluster_announce_ip: Text = "cluster-announce-ip", checked_optional_text(check::announced_ip), 0, "";
         cluster_announce_port: u16 = "cluster-announce-port", number(0, 65535), 0, "0";
         cluster_announce_bus_port: u16 = "cluster-announce-bus-port", number(0, 65535), 0, "0";
-        cluster_announce_tls_port: u16 = "cluster-announce-tls-port", number(0, 65535), INERT, "0";
+        cluster_announce_tls_port: u16 = "cluster-announce-tls-port", number(0, 65535), 0, "0";
         cluster_announce_hostname: Text = "cluster-announce-hostname", checked_optional_text(check::hostname),
             0, "";
         cluster_announce_human_nodename: Text = "cluster-announce-human-nodename",

@@ -1,30 +1,42 @@
-//! Encryption, which does not work yet: asking for it stops the start.
+//! Encryption.
 
 use crate::config::directive::*;
-use crate::config::setting::{Secret, Text, TlsAuthClients};
+use crate::config::setting::{Secret, Text, TlsAuthClients, TlsUserField};
 
 directives! {
     /// Ports, certificates, sessions.
     pub struct Tls in tls {
-        tls_port: u16 = "tls-port", number(0, 65535), GUARD, "0";
-        tls_replication: bool = "tls-replication", Kind::Own, GUARD, "no";
-        tls_cluster: bool = "tls-cluster", Kind::Own, GUARD, "no";
-        tls_auth_clients: TlsAuthClients = "tls-auth-clients", Kind::Own, INERT, "yes";
-        tls_prefer_server_ciphers: bool = "tls-prefer-server-ciphers", Kind::Own, INERT, "no";
-        tls_session_caching: bool = "tls-session-caching", Kind::Own, INERT, "yes";
+        /// On the addresses of `bind`. See [TLS](tls.md).
+        tls_port: u16 = "tls-port", number(0, 65535), 0, "0";
+        /// Also for all connections that a sentinel or a proxy makes.
+        tls_replication: bool = "tls-replication", Kind::Own, 0, "no";
+        /// Also for MIGRATE, and for all connections that a proxy makes.
+        tls_cluster: bool = "tls-cluster", Kind::Own, 0, "no";
+        tls_auth_clients: TlsAuthClients = "tls-auth-clients", Kind::Own, 0, "yes";
+        /// `CN` or `URI`: the field of a client's certificate that names its user.
+        tls_auth_clients_user: TlsUserField = "tls-auth-clients-user", Kind::Own, HIDDEN, "off";
+        tls_prefer_server_ciphers: bool = "tls-prefer-server-ciphers", Kind::Own, 0, "no";
+        /// By tickets, which clients keep.
+        tls_session_caching: bool = "tls-session-caching", Kind::Own, 0, "yes";
         tls_session_cache_size: u32 = "tls-session-cache-size", number(0, INT_MAX), INERT, "20480";
-        tls_session_cache_timeout_seconds: u32 = "tls-session-cache-timeout", number(0, INT_MAX), INERT, "300";
-        tls_cert_file: Text = "tls-cert-file", OPTIONAL_TEXT, INERT, "";
-        tls_key_file: Text = "tls-key-file", OPTIONAL_TEXT, INERT, "";
-        tls_key_file_pass: Secret = "tls-key-file-pass", OPTIONAL_TEXT, SENSITIVE | INERT, "";
-        tls_client_cert_file: Text = "tls-client-cert-file", OPTIONAL_TEXT, INERT, "";
-        tls_client_key_file: Text = "tls-client-key-file", OPTIONAL_TEXT, INERT, "";
-        tls_client_key_file_pass: Secret = "tls-client-key-file-pass", OPTIONAL_TEXT, SENSITIVE | INERT, "";
+        tls_session_cache_timeout_seconds: u32 = "tls-session-cache-timeout", number(0, INT_MAX), 0, "300";
+        tls_cert_file: Text = "tls-cert-file", OPTIONAL_TEXT, 0, "";
+        tls_key_file: Text = "tls-key-file", OPTIONAL_TEXT, 0, "";
+        tls_key_file_pass: Secret = "tls-key-file-pass", OPTIONAL_TEXT, SENSITIVE, "";
+        tls_client_cert_file: Text = "tls-client-cert-file", OPTIONAL_TEXT, 0, "";
+        tls_client_key_file: Text = "tls-client-key-file", OPTIONAL_TEXT, 0, "";
+        tls_client_key_file_pass: Secret = "tls-client-key-file-pass", OPTIONAL_TEXT, SENSITIVE, "";
         tls_dh_params_file: Text = "tls-dh-params-file", OPTIONAL_TEXT, INERT, "";
-        tls_ca_cert_file: Text = "tls-ca-cert-file", OPTIONAL_TEXT, INERT, "";
-        tls_ca_cert_dir: Text = "tls-ca-cert-dir", OPTIONAL_TEXT, INERT, "";
-        tls_protocols: Text = "tls-protocols", OPTIONAL_TEXT, INERT, "";
-        tls_ciphers: Text = "tls-ciphers", OPTIONAL_TEXT, INERT, "";
-        tls_ciphersuites: Text = "tls-ciphersuites", OPTIONAL_TEXT, INERT, "";
+        tls_ca_cert_file: Text = "tls-ca-cert-file", OPTIONAL_TEXT, 0, "";
+        tls_ca_cert_dir: Text = "tls-ca-cert-dir", OPTIONAL_TEXT, 0, "";
+        /// TLSv1.2, TLSv1.3 or both.
+        tls_protocols: Text = "tls-protocols", OPTIONAL_TEXT, 0, "";
+        /// Chooses among ECDHE with AES-GCM and with ChaCha20.
+        tls_ciphers: Text = "tls-ciphers", OPTIONAL_TEXT, 0, "";
+        tls_ciphersuites: Text = "tls-ciphersuites", OPTIONAL_TEXT, 0, "";
+        /// Seconds between looks for changed files; zero, Valkey's default, makes none.
+        tls_auto_reload_interval_seconds: u32 = "tls-auto-reload-interval", number(0, INT_MAX), HIDDEN, "1";
+        /// Ours: milliseconds that a peer has for its handshake.
+        tls_handshake_timeout_ms: u32 = "tls-handshake-timeout", number(1, INT_MAX), HIDDEN, "10000";
     }
 }

@@ -44,8 +44,6 @@ directives! {
         max_new_connections_per_cycle: u32 = "max-new-connections-per-cycle", number(1, 1000), HIDDEN | INERT, "10";
         max_new_tls_connections_per_cycle: u32 = "max-new-tls-connections-per-cycle", number(1, 1000),
             HIDDEN | INERT, "1";
-        tls_auth_clients_user: Text = "tls-auth-clients-user", TEXT, HIDDEN | INERT, "off";
-        tls_auto_reload_interval_seconds: u32 = "tls-auto-reload-interval", number(0, INT_MAX), HIDDEN | INERT, "0";
         rdma_bind: Text = "rdma-bind", OPTIONAL_TEXT, HIDDEN | INERT, "";
         rdma_port: u16 = "rdma-port", number(0, 65535), HIDDEN | INERT, "0";
         rdma_rx_size_bytes: u32 = "rdma-rx-size", number(64 << 10, 16 << 20), IMMUTABLE | HIDDEN | INERT, "1048576";

@@ -158,7 +158,8 @@ impl Core {
                 }
             }
         }
-        let redirected = missing.and_then(|slot| cluster.map.redirection(slot, here, several));
+        let redirected =
+            missing.and_then(|slot| cluster.map.redirection(slot, here, several, caller));
         redirected.map_or(Ok(()), Err)
     }
 
@@ -166,6 +167,7 @@ impl Core {
     pub fn check_channels<'a>(
         &self,
         mut channels: impl Iterator<Item = &'a [u8]>,
+        caller: Caller,
     ) -> Result<(), Error> {
         let Some(cluster) = &self.cluster else { return Ok(()) };
         let Some(slot) = channels.next().map(slot_of) else { return Ok(()) };
@@ -173,7 +175,7 @@ impl Core {
             return Err(Error::CROSS_SLOT);
         }
         // A replica serves the channels of its primary.
-        let caller = Caller { reads_copies: true, ..Caller::default() };
+        let caller = Caller { reads_copies: true, is_tls: caller.is_tls, ..Caller::default() };
         cluster.map.refusal(slot, false, caller).map_or(Ok(()), Err)
     }
 }

@@ -1,6 +1,7 @@
 //! CLUSTER: what concerns keys is answered here, the rest by the control core.
 
 use ringfort_cluster::slots::SlotSet;
+use ringfort_cluster::view;
 use ringfort_core::args::OwnedArgs;
 use ringfort_core::error::Error;
 use ringfort_core::number;
@@ -84,7 +85,8 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     };
     let keys = Keys { in_all, in_slot };
     let (copy, protocol) = (args.clone(), client.protocol);
-    let answer = move |control| cluster::answer(control, copy, protocol, keys);
+    let asker = view::Client { is_tls: client.caller.is_tls, ..view::Client::default() };
+    let answer = move |control| cluster::answer(control, copy, protocol, asker, keys);
     let answer = task_at(core, control, answer).await;
     if answer.is_ok() && words.is(1, "setslot") {
         core.borrow_mut().replicate_set_slot(&words);

@@ -104,7 +104,9 @@ impl Order {
 }
 
 pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
-    let order = Order::parse(&args.args())?;
+    let mut order = Order::parse(&args.args())?;
+    // As in Redis, outside of clusters too.
+    order.target.is_tls = client.core.borrow().config.tls.tls_cluster;
     let command = Command::of(args.args())?;
     // Keys of an open slot may go either way.
     let caller = Caller { asking: true, ..client.caller };

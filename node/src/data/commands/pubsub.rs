@@ -26,7 +26,7 @@ pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result
         Spublish => args.args().from(1).first(1),
         _ => args.args().first(0),
     };
-    client.core.borrow().check_channels(shard_channels.iter())?;
+    client.core.borrow().check_channels(shard_channels.iter(), client.caller)?;
     Ok(match which {
         Subscribe => change(client, Kind::Channel, Change::Join, args).await,
         Psubscribe => change(client, Kind::Pattern, Change::Join, args).await,

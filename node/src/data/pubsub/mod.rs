@@ -93,7 +93,8 @@ impl Core {
             return None;
         }
         if kind == Kind::ShardChannel
-            && let Err(error) = self.check_channels(std::iter::once(&args[1]))
+            && let Err(error) =
+                self.check_channels(std::iter::once(&args[1]), connection.session.caller)
         {
             return Some(self.reject(connection, command.spec, error));
         }

@@ -54,6 +54,7 @@ pub async fn give(core: CoreHandle, name: NodeId, slots: SlotSet, host: String, 
         let target = Target {
             host,
             port,
+            is_tls: core.config.tls.tls_replication,
             user: Some(user).filter(|user| !user.is_empty()),
             password: replication.masterauth.as_option().map(<[u8]>::to_vec),
             ..Target::default()

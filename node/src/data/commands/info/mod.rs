@@ -20,8 +20,9 @@ use crate::data::core::Core;
 use crate::data::replication::lock;
 
 /// Sections in the order of a whole INFO; those of `default` first.
-const DEFAULT: [&str; 11] = [
+const DEFAULT: [&str; 12] = [
     "server",
+    "tls",
     "clients",
     "memory",
     "persistence",
@@ -33,8 +34,9 @@ const DEFAULT: [&str; 11] = [
     "cluster",
     "keyspace",
 ];
-const ALL: [&str; 14] = [
+const ALL: [&str; 15] = [
     "server",
+    "tls",
     "clients",
     "memory",
     "persistence",
@@ -101,13 +103,10 @@ fn human(bytes: u64) -> String {
 
 impl Info<'_> {
     fn section(&self, name: &str, text: &mut String) {
-        let title = match name {
-            "cpu" => "CPU".to_owned(),
-            name => name[..1].to_uppercase() + &name[1..],
-        };
-        let _ = write!(text, "# {title}\r\n");
+        info::write_title(text, name);
         match name {
             "server" => self.server(text),
+            "tls" => self.core.shared.server.certificates.write_info(text),
             "clients" => self.clients(text),
             "memory" => self.memory(text),
             "persistence" => self.persistence(text),
@@ -133,7 +132,7 @@ impl Info<'_> {
                 shared: &self.core.shared.server,
                 mode: self.core.mode().0,
                 supervised: self.config.process.supervisor(),
-                port: self.config.network.port,
+                port: self.config.port_or_other(false),
                 hz: self.config.process.hz,
                 file: self.config.file.as_deref(),
                 has_several_cores: self.core.server.cores > 1,
@@ -150,13 +149,15 @@ impl Info<'_> {
     fn listeners(&self, text: &mut String) {
         let network = &self.config.network;
         let mut listeners = Vec::new();
+        let binds: String = network.bind.hosts().map(|it| format!(",bind={}", it.name)).collect();
         if network.port != 0 {
-            let binds = network.bind.hosts();
-            let binds: String = binds.map(|host| format!(",bind={}", host.name)).collect();
             listeners.push(format!("name=tcp{binds},port={}", network.port));
         }
         if !network.unixsocket.is_empty() {
             listeners.push(format!("name=unix,bind={}", network.unixsocket.as_path().display()));
+        }
+        if let port @ 1.. = self.config.tls.tls_port {
+            listeners.push(format!("name=tls{binds},port={port}"));
         }
         for (at, listener) in listeners.iter().enumerate() {
             let _ = write!(text, "listener{at}:{listener}\r\n");

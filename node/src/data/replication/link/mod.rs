@@ -27,6 +27,7 @@ use receive::{Receive, Sink};
 use replay::OfFile;
 use ringfort_core::effect::write_command;
 use ringfort_core::session::Session;
+use ringfort_net::Stream;
 use ringfort_replication::handshake::{
     Ask, Config as HandshakeConfig, Handshake, HandshakeError, Outcome,
 };
@@ -290,7 +291,16 @@ async fn connect_once(core: &CoreHandle, following: &Following) -> Option<Answer
     crate::notice!("MASTER <-> REPLICA sync started");
     let timeout = Duration::from_secs(config.replication.repl_timeout_seconds.into());
     let source = config.network.bind_source_addr.to_string().parse().ok();
-    let socket = match outgoing::open(core, &following.host, following.port, source, timeout).await
+    let is_tls = config.tls.tls_replication;
+    let socket = match outgoing::open(
+        core,
+        &following.host,
+        following.port,
+        is_tls,
+        source,
+        timeout,
+    )
+    .await
     {
         Ok(socket) => socket,
         Err(error) => {
@@ -315,7 +325,7 @@ async fn connect_once(core: &CoreHandle, following: &Following) -> Option<Answer
     let settings = &config.replication;
     let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     let announced_port = match settings.replica_announce_port {
-        0 => config.network.port,
+        0 => config.port_or_other(is_tls),
         port => port,
     };
     let handshake = Handshake::new(HandshakeConfig {
@@ -334,7 +344,7 @@ async fn connect_once(core: &CoreHandle, following: &Following) -> Option<Answer
 }
 
 impl Core {
-    fn attach_link(&mut self, socket: std::os::fd::OwnedFd, handshake: Handshake, ended: u64) {
+    fn attach_link(&mut self, socket: Stream, handshake: Handshake, ended: u64) {
         let mut session = Session::own();
         session.caller.is_primary = true;
         let phase = Phase::Handshake(Box::new(handshake));

@@ -41,6 +41,7 @@ async fn replid_of(core: &CoreHandle, following: &Following) -> Option<Replid> {
         Target {
             host: following.host.clone(),
             port: following.port,
+            is_tls: core.borrow().config.tls.tls_replication,
             user: (!user.is_empty()).then(|| user.into_bytes()),
             password: settings.masterauth.as_option().map(|password| password.to_vec()),
             ..Target::default()

@@ -1,0 +1,126 @@
+//! Peers that come to the wrong port, never finish a handshake, or send nonsense: the log says so, and others pay nothing.
+
+use std::io::Write;
+use std::net::SocketAddr;
+
+use crate::common::cluster::{OURS, member};
+use crate::common::replication::{follow, link_is_up, number};
+use crate::common::tls::*;
+use crate::common::{Client, Node, Start, eventually};
+
+const PLAIN_TEXT: &str = "sends plain text where TLS is expected";
+const TLS: &str = "speaks TLS at a port that expects plain text";
+
+fn bus_of(node: &Node) -> SocketAddr {
+    let port = node.connect().run("CONFIG GET cluster-port").field("cluster-port").number();
+    (node.ip(), port as u16).into()
+}
+
+#[test]
+fn the_log_tells_once_of_those_who_come_to_the_wrong_port() {
+    let folder = Folder::create();
+    for port_of in [Node::address, bus_of] {
+        let (mut with, mut without) = (member(OURS).with_tls(&folder).node(), member(OURS).node());
+        for _ in 0..20 {
+            assert!(!answers(Client::connect(port_of(&with))));
+            assert!(!answers(
+                Client::connect(port_of(&without)).with_tls(&folder.context("client"))
+            ));
+            // A health check.
+            drop(Client::connect(port_of(&with)));
+        }
+        assert!(with.wait_for_log(PLAIN_TEXT) && without.wait_for_log(TLS));
+        assert_eq!(
+            [with.log().matches("TLS with").count(), without.log().matches(TLS).count()],
+            [1, 1]
+        );
+    }
+}
+
+#[test]
+fn the_bus_wants_a_certificate_where_clients_need_none() {
+    let folder = Folder::create();
+    folder.issue("stranger", Wish { issuer: None, ..USUAL });
+    let mut node = member(OURS).with_tls(&folder).option("--tls-auth-clients", "no").node();
+    assert!(answers(connect_as(&node, &folder, "stranger")));
+    let mut on_bus = Client::connect(bus_of(&node)).with_tls(&folder.context("stranger"));
+    assert!(on_bus.try_read().unwrap_err().to_string().contains("UnknownCA"));
+    assert!(node.wait_for_log("no authority that is trusted"));
+}
+
+#[test]
+fn a_replica_says_why_it_has_no_link_and_never_goes_without_tls() {
+    let folder = Folder::create();
+    folder.issue("stranger", Wish { issuer: None, ..USUAL });
+    let start = |name| showing(OURS.start().with_tls(&folder), &folder, name).node();
+    let (known, stranger, plain) = (start("node"), start("stranger"), OURS.node());
+    let mut replica = OURS
+        .start()
+        .with_tls(&folder)
+        .option("--tls-client-cert-file", &folder.path("stranger.crt"))
+        .option("--tls-client-key-file", &folder.path("stranger.key"))
+        .node();
+    for (primary, reason) in [
+        (&known, "does not trust our certificate"),
+        (&stranger, "no authority that is trusted"),
+        (&plain, "without a word of TLS"),
+    ] {
+        follow(&replica, primary);
+        assert!(replica.wait_for_log(reason) && !link_is_up(&replica));
+    }
+}
+
+/// It has sent the beginning of a record.
+fn half_open(node: &Node) -> Client {
+    let mut client = Client::connect(node.address());
+    client.send(&[22, 3, 1, 2, 0, 1]);
+    client
+}
+
+#[test]
+fn a_handshake_has_its_time_however_it_trickles() {
+    let folder = Folder::create();
+    let mut node = Start::ringfort(1).with_tls(&folder).node();
+    let mut served = node.connect();
+    assert!(!served.run("CONFIG SET tls-handshake-timeout 200").is_error());
+    let (mut silent, mut trickles) =
+        (Client::connect(node.address()), Client::connect(node.address()));
+    trickles.send(&[22, 3, 1, 64, 0]);
+    eventually("it is closed", || trickles.try_send(&[0]).err());
+    assert_eq!(silent.read_to_close(), b"");
+    assert!(node.wait_for_log("did not finish the handshake in time") && answers(served));
+}
+
+#[test]
+fn half_open_handshakes_are_bounded_and_keep_nobody_out() {
+    let folder = Folder::create();
+    let limits = ["--maxclients", "40", "--tls-handshake-timeout", "1000000"];
+    let node = Start::ringfort(2).with_tls(&folder).words(&limits).node();
+    let mut waiting: Vec<Client> = (0..200).map(|_| half_open(&node)).collect();
+    waiting[..160].iter_mut().for_each(|oldest| assert_eq!(oldest.read_to_close(), b""));
+    // This one has taken the place of one more.
+    assert_eq!(number(&node, "rejected_connections"), 161);
+}
+
+#[test]
+fn nonsense_ends_its_own_connection_only() {
+    let folder = Folder::create();
+    let mut node = Start::ringfort(1).with_tls(&folder).node();
+    let [other, mut forged, mut injected] = [0; 3].map(|_| {
+        let mut client = node.connect();
+        client.run("PING");
+        client
+    });
+    forged.tcp().write_all(&[&[23, 3, 3, 0, 30][..], &[7; 30]].concat()).unwrap();
+    assert!(forged.try_read().unwrap_err().to_string().contains("BadRecordMac"));
+    injected.tcp().write_all(b"SETNX key value\r\n").unwrap();
+    // Its fourth and fifth byte are taken for a length.
+    assert!(injected.try_read().unwrap_err().to_string().contains("RecordOverflow"));
+    // A hello that claims 60,000 bytes, in records of one.
+    let mut endless = Client::connect(node.address());
+    let hello =
+        [&[22, 3, 1, 0, 4, 1, 0, 234, 96][..], &[22, 3, 1, 0, 1, 0].repeat(20_000)].concat();
+    let _ = endless.try_send(&hello);
+    assert!(node.wait_for_log("handshake is too long"));
+    assert!(answers(other) && node.connect().run("GET key").is_nothing());
+}

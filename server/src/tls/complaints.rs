@@ -1,0 +1,55 @@
+//! Why connections with TLS fail, in the log. Strangers choose how often that happens, so a reason is a warning once a minute,
+//! and is told at the level `verbose` otherwise.
+
+use std::fmt::Display;
+
+use crate::role::Role;
+use crate::server::Server;
+
+const PERIOD_MS: u64 = 60_000;
+/// In a period: a peer can vary some reasons.
+const WARNINGS_MAX: usize = 16;
+
+#[derive(Default)]
+pub(crate) struct Complaints {
+    told: Vec<String>,
+    /// The end of the period, in milliseconds of the monotonic clock.
+    until_ms: u64,
+}
+
+impl Complaints {
+    fn is_news(&mut self, reason: &str, now_ms: u64) -> bool {
+        if now_ms >= self.until_ms {
+            *self = Complaints { told: Vec::new(), until_ms: now_ms + PERIOD_MS };
+        }
+        let is_news = self.told.len() < WARNINGS_MAX && !self.told.iter().any(|it| it == reason);
+        self.told.extend(is_news.then(|| reason.to_owned()));
+        is_news
+    }
+}
+
+impl<R: Role> Server<R> {
+    #[cold]
+    pub fn complain_of_tls(&mut self, peer: &str, reason: &dyn Display) {
+        let line = format!("TLS with {peer} failed: {reason}");
+        if self.complaints.is_news(&reason.to_string(), self.now.mono_ms()) {
+            crate::warning!("{line}");
+        } else {
+            crate::verbose!("{line}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reason_is_news_once_a_period_and_few_are() {
+        let mut complaints = Complaints::default();
+        let news = [("a", 0), ("a", 1), ("b", 2), ("a", PERIOD_MS)];
+        assert_eq!(news.map(|(it, ms)| complaints.is_news(it, ms)), [true, false, true, true]);
+        let more = (0..100).filter(|it| complaints.is_news(&it.to_string(), PERIOD_MS));
+        assert_eq!(more.count(), WARNINGS_MAX - 1);
+    }
+}

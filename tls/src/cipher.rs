@@ -1,0 +1,245 @@
+//! The records of a connection after its handshake.
+//!
+//! A connection of rustls would copy plain text twice in each direction. So it hands its keys over, as it does for TLS in a
+//! kernel, and this file finds the records and answers the few that are no data: alerts, tickets, changes of keys. A record is
+//! decrypted where it was received, unless it came in parts. An idle connection holds no buffer.
+//!
+//! Absent: renegotiation, and certificates after the handshake. A peer that begins either is disconnected.
+//!
+//! Source: RFC 8446 sections 4.6, 5 and 6; RFC 5246 section 7.2.
+
+use std::ops::Range;
+
+use rustls::crypto::cipher::OutboundChunks;
+use rustls::{AlertDescription, ContentType, Error, ExtractedSecrets, InvalidMessage};
+
+use crate::fault::Fault;
+use crate::record::{PLAIN_BYTES_MAX, wanted_bytes};
+use crate::traffic_keys::{OpeningKey, Schedule, SealingKey};
+
+/// Types of handshake messages.
+const NEW_SESSION_TICKET: u8 = 4;
+const KEY_UPDATE: u8 = 24;
+
+/// Levels of alerts.
+const WARNING: u8 = 1;
+const FATAL: u8 = 2;
+
+/// Records in a row that bring no data, at most: they cost work, and no limit on commands or idle time sees them.
+const IDLE_RECORDS_MAX: u8 = 32;
+
+pub struct Cipher {
+    sealing: SealingKey,
+    opening: OpeningKey,
+    schedule: Schedule,
+    /// The beginning of a record whose end has not come.
+    begun_record: Vec<u8>,
+    /// The same of a handshake message, in plain text. [`IDLE_RECORDS_MAX`] bounds it.
+    begun_message: Vec<u8>,
+    idle_records: u8,
+    /// Nothing more is read.
+    has_ended: bool,
+    /// The alert that is sent last; `None`: it was, or the peer's has made it needless.
+    farewell: Option<[u8; 2]>,
+}
+
+/// What some received bytes have brought, in the order of the fields.
+#[derive(Debug, Default)]
+pub struct Opened {
+    /// A record that had begun before them, and where its plain text is.
+    pub joined: Option<(Vec<u8>, Range<usize>)>,
+    /// Where they have plain text now.
+    pub in_place: Range<usize>,
+    pub end: Option<End>,
+}
+
+#[derive(Debug)]
+pub enum End {
+    /// The peer sends nothing more, and may still read.
+    Closed,
+    Failed(Fault),
+}
+
+impl From<Error> for End {
+    fn from(error: Error) -> End {
+        End::Failed(error.into())
+    }
+}
+
+impl Cipher {
+    pub(crate) fn new(secrets: ExtractedSecrets, schedule: Schedule) -> Result<Cipher, Error> {
+        Ok(Cipher {
+            sealing: SealingKey::new(schedule.suite(), secrets.tx)?,
+            opening: OpeningKey::new(schedule.suite(), secrets.rx)?,
+            schedule,
+            begun_record: Vec::new(),
+            begun_message: Vec::new(),
+            idle_records: 0,
+            has_ended: false,
+            farewell: Some([WARNING, AlertDescription::CloseNotify.into()]),
+        })
+    }
+
+    /// The bytes to send for `parts`, which together have at most [`PLAIN_BYTES_MAX`].
+    ///
+    /// Errors: the connection has failed or was closed; the key is used up, and TLS 1.2 has no other.
+    pub fn seal(&mut self, parts: &[&[u8]]) -> Result<Vec<u8>, Fault> {
+        let plain = OutboundChunks::new(parts);
+        assert!(plain.len() <= PLAIN_BYTES_MAX);
+        if !matches!(self.farewell, Some([WARNING, _])) {
+            return Err(Error::EncryptError.into());
+        }
+        if !self.sealing.is_used_up() {
+            return Ok(self.sealing.seal(ContentType::ApplicationData, plain)?);
+        }
+        let next = self.schedule.next_sealing_key()?;
+        let update = OutboundChunks::Single(&[KEY_UPDATE, 0, 0, 1, 0]);
+        let mut records = self.sealing.seal(ContentType::Handshake, update)?;
+        self.sealing = next;
+        records.extend(self.sealing.seal(ContentType::ApplicationData, plain)?);
+        Ok(records)
+    }
+
+    /// The last record, by which the peer tells an end from a cut. Given once.
+    pub fn close(&mut self) -> Option<Vec<u8>> {
+        let alert = self.farewell.take()?;
+        self.sealing.seal(ContentType::Alert, OutboundChunks::Single(&alert)).ok()
+    }
+
+    /// Decrypts the next bytes of the connection, which may be cut anywhere. After an end they bring nothing.
+    pub fn open(&mut self, received: &mut [u8]) -> Opened {
+        let mut opened = Opened::default();
+        if !self.has_ended
+            && let Err(end) = self.open_all(received, &mut opened)
+        {
+            self.has_ended = true;
+            if let End::Failed(Fault::Protocol(error)) = &end {
+                self.farewell = self.farewell.and(alert_for(error));
+            }
+            opened.end = Some(end);
+        }
+        opened
+    }
+
+    fn open_all(&mut self, received: &mut [u8], opened: &mut Opened) -> Result<(), End> {
+        let mut at = 0;
+        if !self.begun_record.is_empty() {
+            let Some(taken) = self.add_to_begun(received)? else { return Ok(()) };
+            let mut record = std::mem::take(&mut self.begun_record);
+            let plain = self.open_record(&mut record)?;
+            opened.joined = (!plain.is_empty()).then_some((record, plain));
+            at = taken;
+        }
+        while at < received.len() {
+            let end = at + wanted_bytes(&received[at..])?;
+            let Some(record) = received.get_mut(at..end) else {
+                self.add_to_begun(&received[at..])?;
+                break;
+            };
+            let plain = self.open_record(record)?;
+            let plain = at + plain.start..at + plain.end;
+            if opened.in_place.is_empty() {
+                opened.in_place = plain;
+            } else {
+                // Commands that came in a record each are still one batch.
+                received.copy_within(plain.clone(), opened.in_place.end);
+                opened.in_place.end += plain.len();
+            }
+            at = end;
+        }
+        Ok(())
+    }
+
+    /// `Some`: the record is whole with so many of `bytes`.
+    fn add_to_begun(&mut self, bytes: &[u8]) -> Result<Option<usize>, Error> {
+        let mut taken = 0;
+        loop {
+            let missing = wanted_bytes(&self.begun_record)? - self.begun_record.len();
+            if missing == 0 || taken == bytes.len() {
+                return Ok((missing == 0).then_some(taken));
+            }
+            let more = &bytes[taken..bytes.len().min(taken + missing)];
+            self.begun_record.reserve_exact(missing);
+            self.begun_record.extend_from_slice(more);
+            taken += more.len();
+        }
+    }
+
+    /// Where the record has application data now.
+    fn open_record(&mut self, record: &mut [u8]) -> Result<Range<usize>, End> {
+        let address = record.as_ptr().addr();
+        let message = self.opening.open(record)?;
+        let interrupts = !self.begun_message.is_empty();
+        match (message.typ, message.payload) {
+            (ContentType::Handshake, part @ [_, ..]) => self.take_handshake(part)?,
+            _ if interrupts => return Err(unexpected("a record inside a handshake message")),
+            (ContentType::ApplicationData, []) => {}
+            (ContentType::ApplicationData, plain) => {
+                self.idle_records = 0;
+                let start = plain.as_ptr().addr() - address;
+                return Ok(start..start + plain.len());
+            }
+            (ContentType::Alert, [_, alert]) => match AlertDescription::from(*alert) {
+                AlertDescription::CloseNotify => return Err(End::Closed),
+                // Java sends it before it closes.
+                AlertDescription::UserCanceled => {}
+                alert => return Err(Error::AlertReceived(alert).into()),
+            },
+            _ => return Err(unexpected("a record of no known form")),
+        }
+        self.idle_records += 1;
+        if self.idle_records > IDLE_RECORDS_MAX {
+            return Err(unexpected("too many records without data"));
+        }
+        Ok(0..0)
+    }
+
+    #[cold]
+    fn take_handshake(&mut self, part: &[u8]) -> Result<(), End> {
+        if self.schedule.suite().tls13().is_none() {
+            return Err(unexpected("renegotiation"));
+        }
+        let messages = [&std::mem::take(&mut self.begun_message), part].concat();
+        let mut rest = &messages[..];
+        while let [kind, a, b, c, behind @ ..] = rest {
+            let bytes = u32::from_be_bytes([0, *a, *b, *c]) as usize;
+            let is_client = matches!(self.schedule, Schedule::Client(_));
+            match (*kind, bytes, behind) {
+                // Links between nodes last, and are not resumed.
+                (NEW_SESSION_TICKET, ..) if is_client => match behind.get(bytes..) {
+                    Some(next) => rest = next,
+                    None => break,
+                },
+                (KEY_UPDATE, 1, []) => break,
+                // It ends its record, as what follows has the new key.
+                (KEY_UPDATE, 1, [wants_ours @ (0 | 1)]) => {
+                    self.opening = self.schedule.next_opening_key()?;
+                    if *wants_ours == 1 {
+                        self.sealing.number_max = 0;
+                    }
+                    rest = &[];
+                }
+                _ => return Err(unexpected("a handshake message after the handshake")),
+            }
+        }
+        self.begun_message = rest.to_vec();
+        Ok(())
+    }
+}
+
+fn unexpected(what: &'static str) -> End {
+    Error::InvalidMessage(InvalidMessage::UnexpectedMessage(what)).into()
+}
+
+fn alert_for(error: &Error) -> Option<[u8; 2]> {
+    let description = match error {
+        Error::AlertReceived(_) => return None,
+        Error::DecryptError => AlertDescription::BadRecordMac,
+        Error::PeerSentOversizedRecord => AlertDescription::RecordOverflow,
+        _ => AlertDescription::UnexpectedMessage,
+    };
+    Some([FATAL, description.into()])
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,228 @@
+//! From options and the files that they name to what begins handshakes. A context does not change: new certificates make a new
+//! one, and connections go on with the keys that they have.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use rustls::client::{Resumption, UnbufferedClientConnection};
+use rustls::crypto::aws_lc_rs::kx_group::{SECP256R1, SECP384R1, X25519, X25519MLKEM768};
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::pki_types::ServerName;
+use rustls::server::{NoServerSessionStorage, UnbufferedServerConnection};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
+
+use crate::certificate::{Certificate, Expiry};
+use crate::fault::Fault;
+use crate::files::{self, LoadError, Stamps};
+use crate::handshake::{Handshake, Side};
+use crate::tickets::Tickets;
+use crate::trust::{OfClients, Trust};
+use crate::{cipher_list, private_key};
+
+/// Redis's `tls-` directives.
+#[derive(Clone, Default)]
+pub struct Options {
+    pub identity: Identity,
+    /// Shown on outgoing connections, if another.
+    pub client_identity: Option<Identity>,
+    pub authorities_file: Option<PathBuf>,
+    pub authorities_folder: Option<PathBuf>,
+    pub client_auth: ClientAuth,
+    /// These three in OpenSSL's words; empty: all.
+    pub protocols: String,
+    pub ciphers: String,
+    pub ciphersuites: String,
+    pub prefers_own_ciphers: bool,
+    /// For so many seconds a client may resume its session; 0: not at all.
+    pub session_lifetime_s: u32,
+}
+
+#[derive(Clone, Default)]
+pub struct Identity {
+    /// The certificate, then those of intermediate authorities.
+    pub certificate_file: PathBuf,
+    pub key_file: PathBuf,
+    pub pass_phrase: Option<Vec<u8>>,
+}
+
+/// Whether clients show certificates. One that is shown must be valid.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ClientAuth {
+    #[default]
+    Required,
+    Optional,
+    NotAsked,
+}
+
+/// Who connects to a port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Callers {
+    Clients,
+    /// On the cluster bus, which has no passwords: they always show certificates.
+    Nodes,
+}
+
+pub struct Context {
+    pub options: Options,
+    /// Of the files, before they were read.
+    pub stamps: Stamps,
+    pub expiries: Expiries,
+    pub(crate) for_clients: Arc<ServerConfig>,
+    for_nodes: Arc<ServerConfig>,
+    pub(crate) outgoing: Arc<ClientConfig>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Expiries {
+    pub server: Option<Expiry>,
+    pub client: Option<Expiry>,
+    /// The earliest.
+    pub authority: Option<Expiry>,
+}
+
+impl Options {
+    /// Of all files that are named. Blocks.
+    pub fn stamps(&self) -> Stamps {
+        let identities = std::iter::once(&self.identity).chain(&self.client_identity);
+        let files = identities.flat_map(|it| [&it.certificate_file, &it.key_file]);
+        Stamps::of(files.chain(&self.authorities_file), self.authorities_folder.as_deref())
+    }
+
+    fn authorities(&self) -> Result<Vec<Certificate>, LoadError> {
+        let failed = |path, why| LoadError::at("CA certificates", path, why);
+        let mut found = Vec::new();
+        if let Some(file) = &self.authorities_file {
+            found = files::certificates_in_file(file).map_err(|why| failed(file, why))?;
+        }
+        if let Some(folder) = &self.authorities_folder {
+            found.extend(files::certificates_in_folder(folder).map_err(|why| failed(folder, why))?);
+            if found.is_empty() {
+                let why = "it has no certificate under a hashed name; run 'openssl rehash' on it";
+                return Err(failed(folder, why.to_owned()));
+            }
+        }
+        Ok(found)
+    }
+}
+
+impl Context {
+    /// Reads the files. Blocks.
+    pub fn load(options: Options) -> Result<Context, LoadError> {
+        let stamps = options.stamps();
+        let (identity, server) = options.identity.load()?;
+        let of_client = options.client_identity.as_ref().map(Identity::load).transpose()?;
+        let (client_identity, client) = of_client.unzip();
+        let authorities = options.authorities()?;
+        let authority = authorities.iter().map(Certificate::expiry).min();
+
+        let common = Common::new(&options, authorities).map_err(LoadError)?;
+        let mut for_clients = common.server(&identity, options.client_auth);
+        if options.session_lifetime_s > 0 {
+            let tickets = Tickets::new(options.session_lifetime_s);
+            for_clients.ticketer = Arc::new(tickets.map_err(|error| LoadError(error.to_string()))?);
+            for_clients.send_tls13_tickets = 1;
+        }
+        Ok(Context {
+            for_clients: Arc::new(for_clients),
+            for_nodes: Arc::new(common.server(&identity, ClientAuth::Required)),
+            outgoing: Arc::new(common.client(client_identity.unwrap_or(identity))),
+            expiries: Expiries { server: Some(server), client, authority },
+            stamps,
+            options,
+        })
+    }
+
+    /// For a connection that has come in.
+    pub fn accept(&self, callers: Callers) -> Result<Handshake, Fault> {
+        let config = match callers {
+            Callers::Clients => &self.for_clients,
+            Callers::Nodes => &self.for_nodes,
+        };
+        Ok(Handshake::new(Side::Server(UnbufferedServerConnection::new(Arc::clone(config))?)))
+    }
+
+    /// For a connection to `host`. If that is a name the peer is told it (SNI), as load balancers need.
+    pub fn connect(&self, host: &str) -> Result<Handshake, Fault> {
+        let nameless = ServerName::from(std::net::Ipv4Addr::UNSPECIFIED);
+        let name = ServerName::try_from(host.to_owned()).unwrap_or(nameless);
+        let side = UnbufferedClientConnection::new(Arc::clone(&self.outgoing), name)?;
+        Ok(Handshake::new(Side::Client(side)))
+    }
+}
+
+impl Identity {
+    fn load(&self) -> Result<(Arc<SingleCertAndKey>, Expiry), LoadError> {
+        let chain = files::certificates_in_file(&self.certificate_file)
+            .map_err(|why| LoadError::at("certificate", &self.certificate_file, why))?;
+        let failed = |why: &str| LoadError::at("private key", &self.key_file, why);
+        let text = files::read(&self.key_file).map_err(|why| failed(&why))?;
+        let key = private_key::parse(&text, self.pass_phrase.as_deref()).map_err(failed)?;
+        let key = aws_lc_rs::sign::any_supported_type(&key).map_err(|_| {
+            failed("it is none of RSA with 2048 to 8192 bits, ECDSA with P-256, P-384 or P-521, and Ed25519")
+        })?;
+        if key.public_key().is_some_and(|public| public != chain[0].public_key()) {
+            let certificate = self.certificate_file.display();
+            return Err(failed(&format!("it is not the key of the certificate {certificate}")));
+        }
+        let expiry = chain[0].expiry();
+        let chain = chain.into_iter().map(|certificate| certificate.der).collect();
+        Ok((Arc::new(CertifiedKey::new(chain, key).into()), expiry))
+    }
+}
+
+/// What holds on both sides of a connection.
+struct Common {
+    provider: Arc<CryptoProvider>,
+    versions: Vec<&'static SupportedProtocolVersion>,
+    trust: Arc<Trust>,
+    prefers_own_ciphers: bool,
+}
+
+impl Common {
+    fn new(options: &Options, authorities: Vec<Certificate>) -> Result<Common, String> {
+        let versions = cipher_list::versions(&options.protocols)?;
+        let mut cipher_suites = Vec::new();
+        for version in &versions {
+            cipher_suites.extend(cipher_list::suites(
+                version,
+                &options.ciphers,
+                &options.ciphersuites,
+            )?);
+        }
+        // In OpenSSL's order. rustls has P-384 second, for which a Redis on OpenSSL 3.0 stands still for milliseconds.
+        let kx_groups = vec![X25519MLKEM768, X25519, SECP256R1, SECP384R1];
+        let provider =
+            Arc::new(CryptoProvider { cipher_suites, kx_groups, ..aws_lc_rs::default_provider() });
+        let trust = Arc::new(Trust::new(authorities, provider.signature_verification_algorithms));
+        Ok(Common { provider, versions, trust, prefers_own_ciphers: options.prefers_own_ciphers })
+    }
+
+    /// Without sessions.
+    fn server(&self, identity: &Arc<SingleCertAndKey>, auth: ClientAuth) -> ServerConfig {
+        let builder = ServerConfig::builder_with_provider(Arc::clone(&self.provider));
+        let builder = builder.with_protocol_versions(&self.versions).expect("each has a suite");
+        let builder = if auth == ClientAuth::NotAsked {
+            builder.with_no_client_auth()
+        } else {
+            let (trust, is_required) = (Arc::clone(&self.trust), auth == ClientAuth::Required);
+            builder.with_client_cert_verifier(Arc::new(OfClients { trust, is_required }))
+        };
+        let mut config = builder.with_cert_resolver(identity.clone());
+        config.ignore_client_order = self.prefers_own_ciphers;
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        config.enable_secret_extraction = true;
+        config
+    }
+
+    fn client(&self, identity: Arc<SingleCertAndKey>) -> ClientConfig {
+        let builder = ClientConfig::builder_with_provider(Arc::clone(&self.provider));
+        let builder = builder.with_protocol_versions(&self.versions).expect("each has a suite");
+        let builder = builder.dangerous().with_custom_certificate_verifier(self.trust.clone());
+        let mut config = builder.with_client_cert_resolver(identity);
+        config.resumption = Resumption::disabled();
+        config.enable_secret_extraction = true;
+        config
+    }
+}

@@ -1,0 +1,187 @@
+//! Certificates for tests, made by the `openssl` command as users make theirs. Everything here panics when it fails.
+
+use std::collections::VecDeque;
+use std::io::{self, Read, Write};
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::{env, fs, process};
+
+use crate::{Callers, Context, Established, Fault, Identity, Options, Progress};
+
+/// A folder for `NAME.crt` and `NAME.key`, which goes with this value.
+pub struct Folder(PathBuf);
+
+/// What is to be special about a certificate.
+#[derive(Clone, Copy)]
+pub struct Wish<'a> {
+    /// `None`: itself.
+    pub issuer: Option<&'a str>,
+    /// `None`: that of its file.
+    pub common_name: Option<&'a str>,
+    /// Lines of x509v3_config(5). Without any, OpenSSL up to 3.1 makes a certificate of version 1.
+    pub extensions: &'a str,
+    /// From the beginning of one year to that of another.
+    pub years: (u32, u32),
+    /// For `-newkey`.
+    pub key: &'a str,
+}
+
+/// For either side of a connection on this machine.
+pub const USUAL: Wish = Wish {
+    issuer: Some("ca"),
+    common_name: None,
+    extensions: "subjectAltName = DNS:localhost, IP:127.0.0.1",
+    years: (2020, 2120),
+    key: "ec -pkeyopt ec_paramgen_curve:P-256",
+};
+pub const AUTHORITY: Wish = Wish {
+    issuer: None,
+    extensions: "basicConstraints = critical, CA:true\nkeyUsage = keyCertSign, digitalSignature",
+    ..USUAL
+};
+pub const EXPIRED: Wish = Wish { years: (2020, 2021), ..USUAL };
+
+/// `openssl ca` is the one command that takes dates in all versions.
+const CONFIGURATION: &str = "[ca]\ndefault_ca = own\n[own]\ndatabase = index\nnew_certs_dir = .\nrand_serial = yes\n\
+    unique_subject = no\ndefault_md = default\npolicy = names\n[names]\ncommonName = supplied\n";
+
+impl Folder {
+    /// With the authority `ca`, and `node` and `client` from it.
+    pub fn create() -> Folder {
+        static NEXT: AtomicU32 = AtomicU32::new(0);
+        let name = format!("ringfort-tls-{}-{}", process::id(), NEXT.fetch_add(1, Relaxed));
+        let folder = Folder(env::temp_dir().join(name));
+        fs::create_dir_all(&folder.0).unwrap();
+        folder.write("index", "");
+        folder.write("ca.conf", CONFIGURATION);
+        folder.issue("ca", AUTHORITY);
+        folder.issue("node", USUAL);
+        folder.issue("client", USUAL);
+        folder
+    }
+
+    pub fn issue(&self, name: &str, wish: Wish) {
+        let Wish { key, years: (from, to), .. } = wish;
+        let subject = wish.common_name.unwrap_or(name);
+        self.openssl(&format!(
+            "req -new -newkey {key} -nodes -subj /CN={subject} -keyout {name}.key -out request"
+        ));
+        let signer = match wish.issuer {
+            Some(issuer) => format!("-cert {issuer}.crt -keyfile {issuer}.key"),
+            None => format!("-selfsign -keyfile {name}.key"),
+        };
+        self.write("extensions", wish.extensions);
+        let extensions = if wish.extensions.is_empty() { "" } else { "-extfile extensions" };
+        self.openssl(&format!(
+            "ca -config ca.conf -batch -notext -in request -out {name}.crt {signer} {extensions} \
+             -startdate {from}0101000000Z -enddate {to}0101000000Z"
+        ));
+    }
+
+    /// Runs it in this folder; returns what it has printed.
+    pub fn openssl(&self, words: &str) -> String {
+        let mut command = Command::new("openssl");
+        let output = command.args(words.split_whitespace()).current_dir(&self.0).output().unwrap();
+        assert!(output.status.success(), "{words}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    pub fn path(&self, file: &str) -> String {
+        self.0.join(file).into_os_string().into_string().unwrap()
+    }
+
+    pub fn text(&self, file: &str) -> String {
+        fs::read_to_string(self.0.join(file)).unwrap()
+    }
+
+    pub fn write(&self, file: &str, text: &str) {
+        fs::write(self.0.join(file), text).unwrap();
+    }
+
+    /// Of who shows the certificate `name` and trusts `ca`.
+    pub fn options(&self, name: &str) -> Options {
+        let [certificate_file, key_file] =
+            ["crt", "key"].map(|it| self.0.join(format!("{name}.{it}")));
+        Options {
+            identity: Identity { certificate_file, key_file, pass_phrase: None },
+            authorities_file: Some(self.0.join("ca.crt")),
+            session_lifetime_s: 300,
+            ..Options::default()
+        }
+    }
+
+    pub fn context(&self, name: &str) -> Context {
+        Context::load(self.options(name)).unwrap()
+    }
+}
+
+impl Drop for Folder {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+/// rustls's own client on `socket`, which shares no code for records with ours. It shakes hands at its first use.
+pub fn client<S: Read + Write>(context: &Context, socket: S) -> ClientStream<S> {
+    let name = "localhost".try_into().unwrap();
+    ClientStream::new(
+        rustls::ClientConnection::new(context.outgoing.clone(), name).unwrap(),
+        socket,
+    )
+}
+
+pub type ClientStream<S> = rustls::StreamOwned<rustls::ClientConnection, S>;
+
+/// One end of a connection in memory.
+#[derive(Default)]
+pub struct Wire {
+    pub input: VecDeque<u8>,
+    pub output: Vec<u8>,
+}
+
+impl Wire {
+    pub fn exchange(&mut self, other: &mut Wire) {
+        self.input.extend(other.output.drain(..));
+        other.input.extend(self.output.drain(..));
+    }
+}
+
+impl Read for Wire {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.input.is_empty() {
+            Err(io::ErrorKind::WouldBlock.into())
+        } else {
+            self.input.read(buffer)
+        }
+    }
+}
+
+impl Write for Wire {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.output.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// A handshake in memory: the client's end and the server's, or the fault of who has noticed one first.
+pub fn shake_hands(
+    client: &Context,
+    server: &Context,
+    callers: Callers,
+) -> Result<[Established; 2], Fault> {
+    let (mut client, mut server) = (client.connect("localhost")?, server.accept(callers)?);
+    let (mut near, mut far) = (Wire::default(), Wire::default());
+    loop {
+        let progress = [client.advance(&mut near)?, server.advance(&mut far)?];
+        near.exchange(&mut far);
+        if progress == [Progress::Done; 2] {
+            let mut client = client.finish()?;
+            client.unread.extend(near.input);
+            return Ok([client, server.finish()?]);
+        }
+    }
+}

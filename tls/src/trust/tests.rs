@@ -1,0 +1,131 @@
+//! Every kind of certificate on both sides of whole handshakes, in both versions.
+
+use rustls::crypto::aws_lc_rs::sign::any_supported_type;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+
+use super::*;
+use crate::testing::{AUTHORITY, EXPIRED, Folder, USUAL, Wish, shake_hands};
+use crate::{Callers, ClientAuth, Context, Options, files, private_key};
+
+const ACCEPTED: &str = "accepted";
+const UNKNOWN: &str = "no authority that is trusted";
+const WITHOUT_EXTENSIONS: Wish = Wish { extensions: "", ..USUAL };
+
+/// What one who trusts `ca` and `also_trusted` says to `peer` as a client, and as a server.
+fn verdicts(folder: &Folder, peer: &Context, also_trusted: &str) -> [String; 2] {
+    folder
+        .write("trusted", &(folder.text("ca.crt") + &folder.text(&format!("{also_trusted}.crt"))));
+    let [old, new] = ["TLSv1.2", "TLSv1.3"].map(|version| {
+        let (authorities_file, protocols) =
+            (Some(folder.path("trusted").into()), version.to_owned());
+        let judge = Options { authorities_file, protocols, ..folder.options("node") };
+        let judge = Context::load(judge).unwrap();
+        [(peer, &judge), (&judge, peer)].map(|(client, server)| {
+            let outcome = shake_hands(client, server, Callers::Clients);
+            outcome.map_or_else(|fault| fault.to_string(), |_| ACCEPTED.to_owned())
+        })
+    });
+    assert_eq!(old, new);
+    new
+}
+
+#[track_caller]
+fn check(folder: &Folder, wish: Wish, also_trusted: &str, expected: &str) {
+    folder.issue("peer", wish);
+    let verdicts = verdicts(folder, &folder.context("peer"), also_trusted);
+    assert!(verdicts.iter().all(|verdict| verdict.contains(expected)), "{verdicts:?}");
+}
+
+#[test]
+fn certificates_of_either_version_need_a_trusted_issuer_and_their_time() {
+    let folder = Folder::create();
+    folder.issue("other", Wish { key: "rsa:2048", ..AUTHORITY });
+    folder.issue("namesake", Wish { common_name: Some("ca"), ..AUTHORITY });
+    folder.issue("former", Wish { years: EXPIRED.years, ..AUTHORITY });
+    for wish in [USUAL, WITHOUT_EXTENSIONS] {
+        check(&folder, wish, "ca", ACCEPTED);
+        check(&folder, Wish { years: EXPIRED.years, ..wish }, "ca", "expired");
+        check(&folder, Wish { years: (2110, 2120), ..wish }, "ca", "not valid yet");
+        check(&folder, Wish { issuer: Some("other"), ..wish }, "other", ACCEPTED);
+        check(&folder, Wish { issuer: Some("other"), ..wish }, "ca", UNKNOWN);
+        check(&folder, Wish { issuer: Some("namesake"), ..wish }, "ca", UNKNOWN);
+        check(&folder, Wish { issuer: Some("former"), ..wish }, "former", "expired");
+        // It is trusted, and no authority.
+        check(&folder, Wish { issuer: Some("client"), ..wish }, "client", UNKNOWN);
+    }
+}
+
+#[test]
+fn all_usual_kinds_of_keys_work() {
+    let folder = Folder::create();
+    for key in [
+        "rsa:2048",
+        "ed25519",
+        "ec -pkeyopt ec_paramgen_curve:P-384",
+        "ec -pkeyopt ec_paramgen_curve:P-521",
+    ] {
+        check(&folder, Wish { key, ..USUAL }, "ca", ACCEPTED);
+    }
+}
+
+#[test]
+fn a_self_signed_certificate_counts_if_it_is_itself_trusted() {
+    let folder = Folder::create();
+    for wish in [AUTHORITY, USUAL, WITHOUT_EXTENSIONS].map(|it| Wish { issuer: None, ..it }) {
+        check(&folder, wish, "peer", ACCEPTED);
+        check(&folder, Wish { years: EXPIRED.years, ..wish }, "peer", "expired");
+        check(&folder, Wish { common_name: Some("ca"), ..wish }, "ca", UNKNOWN);
+    }
+}
+
+#[test]
+fn a_chain_leads_through_authorities_only() {
+    let folder = Folder::create();
+    folder.issue("between", Wish { issuer: Some("ca"), ..AUTHORITY });
+    for (issuer, is_accepted) in [("between", true), ("client", false)] {
+        check(&folder, Wish { issuer: Some(issuer), ..USUAL }, "ca", UNKNOWN);
+        folder
+            .write("peer.crt", &(folder.text("peer.crt") + &folder.text(&format!("{issuer}.crt"))));
+        let verdicts = verdicts(&folder, &folder.context("peer"), "ca");
+        assert_eq!(verdicts.map(|verdict| verdict == ACCEPTED), [is_accepted; 2]);
+    }
+}
+
+#[test]
+fn a_certificate_for_one_side_does_not_serve_the_other() {
+    let folder = Folder::create();
+    for (side, usage) in ["clientAuth", "serverAuth"].into_iter().enumerate() {
+        folder.issue("peer", Wish { extensions: &format!("extendedKeyUsage = {usage}"), ..USUAL });
+        let verdicts = verdicts(&folder, &folder.context("peer"), "ca");
+        assert!(
+            verdicts[side] == ACCEPTED && verdicts[1 - side].contains("key usage"),
+            "{verdicts:?}"
+        );
+    }
+}
+
+#[test]
+fn a_certificate_is_of_no_use_without_its_key() {
+    let folder = Folder::create();
+    let key = private_key::parse(&folder.text("client.key"), None).unwrap();
+    for borrowed in ["node.crt", "ca.crt"] {
+        let der =
+            files::certificates_in_file(folder.path(borrowed).as_ref()).unwrap().remove(0).der;
+        let shown = CertifiedKey::new(vec![der], any_supported_type(&key).unwrap());
+        let shown = Arc::new(SingleCertAndKey::from(shown));
+        let mut peer = folder.context("client");
+        Arc::make_mut(&mut peer.outgoing).client_auth_cert_resolver = shown.clone();
+        Arc::make_mut(&mut peer.for_clients).cert_resolver = shown;
+        assert!(verdicts(&folder, &peer, "ca").iter().all(|verdict| verdict.contains(UNKNOWN)));
+    }
+}
+
+#[test]
+fn nodes_show_certificates_even_where_clients_need_not() {
+    let folder = Folder::create();
+    folder.issue("stranger", Wish { issuer: None, ..USUAL });
+    let node = Options { client_auth: ClientAuth::NotAsked, ..folder.options("node") };
+    let (node, stranger) = (Context::load(node).unwrap(), folder.context("stranger"));
+    assert!(shake_hands(&stranger, &node, Callers::Clients).unwrap()[1].peer.is_none());
+    assert!(shake_hands(&stranger, &node, Callers::Nodes).is_err());
+}
