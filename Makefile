@@ -17,7 +17,7 @@ TARGET_DIRECTORY = $(shell $(CARGO) metadata --no-deps --format-version 1 | sed 
 # One invocation builds through Cargo's own parallelism; make must not start verbs side by side.
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help run cluster build test tools lint unit loom sim sim-fleets sim-sentinels sim-large fuzz manual bench compare compare-sync compare-types compare-cluster compare-sentinel compare-proxy compare-cores compare-aof instructions flamegraph clean
+.PHONY: help run cluster build test tools lint unit loom sim sim-fleets sim-sentinels sim-large fuzz manual bench compare compare-sync compare-types compare-cluster compare-sentinel compare-proxy compare-cores compare-aof compare-tls instructions flamegraph clean
 
 help: ## list the verbs
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -94,6 +94,9 @@ compare-cores: build ## measure what a request costs a node on 2 to 16 cores, be
 
 compare-aof: build ## measure what an append-only file costs, beside the peers; ARGS='--quick'
 	$(CARGO) run --release -p ringfort-perf -- compare-aof $(ARGS)
+
+compare-tls: build ## measure GETs, new connections and full syncs over TLS, beside the peers; ARGS='--quick'
+	$(CARGO) run --release -p ringfort-perf -- compare-tls $(ARGS)
 
 instructions: build ## count the instructions of a GET by the rules of its user; ARGS='OTHER_BINARY'
 	perf/instructions.sh target/release/ringfort $(ARGS)

@@ -61,13 +61,7 @@ pub enum Figure {
 
 pub const PIPELINES: [usize; 2] = [1, 16];
 
-#[derive(Clone, Copy, Debug)]
-pub struct Value {
-    pub figure: Figure,
-    pub value: f64,
-}
-
-pub type Results = Record<Plan, Value>;
+pub type Results = Record<Plan, (Figure, f64)>;
 
 pub fn run(plan: &Plan, subject: &Program, peers: &[Program]) -> Result<Results, Failure> {
     let programs: Vec<&Program> = std::iter::once(subject).chain(peers).collect();
@@ -77,24 +71,15 @@ pub fn run(plan: &Plan, subject: &Program, peers: &[Program]) -> Result<Results,
     for program in &programs {
         results.introduce(&start(plan, program, &[plan.server_cpu], &["--appendonly", "yes"])?);
     }
-    for round in 0..plan.rounds {
-        for turn in 0..programs.len() {
-            let server = (turn + round) % programs.len();
-            let program = programs[server];
-            for part in [every_second, always, begin_from_file, rewrite] {
-                match part(plan, program) {
-                    Ok(values) => values.into_iter().for_each(|(figure, value)| {
-                        results.note(server, round, Ok(Value { figure, value }));
-                    }),
-                    Err(failure) => results.note(server, round, Err(failure)),
-                }
-            }
-        }
-    }
+    results.measure_in_turns(
+        plan.rounds,
+        &programs,
+        &[every_second, always, begin_from_file, rewrite],
+    );
     Ok(results)
 }
 
-type Measured = Result<Vec<(Figure, f64)>, Failure>;
+type Measured = crate::figures::Measured<Figure>;
 
 fn start(
     plan: &Plan,

@@ -1,13 +1,12 @@
-//! The figures of append-only files as a markdown page, with what was aimed at; and the samples as CSV.
+//! The figures of append-only files as a markdown page, with what was aimed at.
 
 use std::fmt::Write;
 
 use crate::append_only::{CONNECTIONS, Figure, PIPELINES, Results, VALUE_BYTES};
+use crate::figures::{OURS, Row};
 use crate::goals::{self, Goal, Verdict};
 use crate::report;
 use crate::spread::Spread;
-
-const OURS: usize = 0;
 
 pub fn markdown(results: &Results) -> String {
     let mut page = String::new();
@@ -26,20 +25,7 @@ pub fn markdown(results: &Results) -> String {
         gibibytes(plan.file_bytes),
         gibibytes(plan.data_bytes),
     );
-    let _ = write!(page, "| |");
-    for server in 0..results.servers.len() {
-        let _ = write!(page, " {} |", results.label(server));
-    }
-    let _ = writeln!(page, "\n| --- |{}", " ---: |".repeat(results.servers.len()));
-    for (figure, name, digits) in figures() {
-        let _ = write!(page, "| {name} |");
-        for server in 0..results.servers.len() {
-            let spread = Spread::of_rounds(&values(results, server, figure));
-            let _ = write!(page, " {} |", report::cell(spread, digits));
-        }
-        let _ = writeln!(page);
-    }
-    let _ = writeln!(page);
+    results.write_table(&mut page, &figures());
     goals::write_verdicts(&mut page, "Goals", &verdicts(results));
     report::failures(&mut page, &results.failures);
     report::commands(&mut page, &results.command_lines);
@@ -50,8 +36,7 @@ fn gibibytes(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 30)
 }
 
-/// With their names, and digits behind the point.
-fn figures() -> Vec<(Figure, String, usize)> {
+pub fn figures() -> Vec<Row<Figure>> {
     let mut figures = Vec::new();
     for pipeline in PIPELINES {
         let name = |how| format!("CPU per SET {how}, pipeline {pipeline}, µs");
@@ -70,12 +55,8 @@ fn figures() -> Vec<(Figure, String, usize)> {
     figures
 }
 
-fn values(results: &Results, server: usize, figure: Figure) -> Vec<(usize, f64)> {
-    results.values(server, |value| (value.figure == figure).then_some(value.value))
-}
-
 fn verdicts(results: &Results) -> Vec<Verdict> {
-    let ours = |figure| values(results, OURS, figure);
+    let ours = |figure| results.figure(OURS, figure);
     let mut verdicts = Vec::new();
     let mut add = |what: String, goal, measured: Option<Spread>| {
         verdicts.extend(measured.map(|measured| Verdict { what, goal, measured }));
@@ -102,24 +83,8 @@ fn verdicts(results: &Results) -> Vec<Verdict> {
             (Figure::Start, "start", Goal::AtMost(0.5)),
             (Figure::LatencyDuring, "GET p99.9 during a rewrite", Goal::AtMost(1.0)),
         ] {
-            let theirs = values(results, peer, figure);
-            let measured = Spread::of_ratios_by_round(&ours(figure), &theirs);
-            add(format!("{name}: to {label}"), goal, measured);
+            add(format!("{name}: to {label}"), goal, results.ours_to(peer, figure));
         }
     }
     verdicts
-}
-
-/// Every sample, one line each.
-pub fn csv(results: &Results) -> String {
-    let mut text = String::from("server,version,round,figure,value\n");
-    let names = figures();
-    for sample in &results.samples {
-        let (server, version) = &results.servers[sample.server];
-        let name = names.iter().find(|(figure, ..)| *figure == sample.value.figure);
-        let name = name.map_or("", |(_, name, _)| name);
-        let (round, value) = (sample.round + 1, sample.value.value);
-        let _ = writeln!(text, "{server},{version},{round},\"{name}\",{value:.4}");
-    }
-    text
 }

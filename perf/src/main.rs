@@ -15,6 +15,7 @@ mod compare;
 mod cores;
 mod cores_report;
 mod error;
+mod figures;
 mod flamegraph;
 mod generator;
 mod goals;
@@ -39,6 +40,8 @@ mod slot_moves;
 mod spread;
 mod sync;
 mod sync_report;
+mod tls;
+mod tls_report;
 mod tools;
 mod types;
 mod types_report;
@@ -86,6 +89,8 @@ enum What {
     CompareCores(CompareCoresArguments),
     /// Measure what an append-only file costs ringfort and its peers, in turns.
     CompareAof(Common),
+    /// Measure GETs, new connections and a full sync over TLS, of ringfort and its peers, in turns.
+    CompareTls(Common),
     /// Put a closed loop of pipelined requests on a running server.
     Load(LoadArguments),
     /// Profile a node under load and draw a flame graph.
@@ -313,6 +318,7 @@ fn main() -> ExitCode {
         What::CompareProxy(arguments) => compare_proxy(arguments),
         What::CompareCores(arguments) => compare_cores(arguments),
         What::CompareAof(arguments) => compare_aof(arguments),
+        What::CompareTls(arguments) => compare_tls(arguments),
         What::Load(arguments) => load(&arguments),
         What::Flamegraph(arguments) => flamegraph(arguments),
     };
@@ -511,8 +517,23 @@ fn compare_aof(common: Common) -> Result<ExitCode, Failure> {
     let results = append_only::run(&plan, &subject, &peers)?;
 
     let page = append_only_report::markdown(&results);
-    let csv = append_only_report::csv(&results);
+    let csv = results.csv(&append_only_report::figures());
     write_results(common.out, quick, &format!("aof-{}", results.date), &page, &csv)?;
+    Ok(if results.failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn compare_tls(common: Common) -> Result<ExitCode, Failure> {
+    let (server_cpu, load_cpu) = two_cpus(&common.subject)?;
+    let (rounds, seconds, data_bytes) =
+        if common.quick { (1, 1.0, 200 << 20) } else { (5, 3.0, 1 << 30) };
+    let rounds = common.rounds.unwrap_or(rounds).max(1);
+    let ringfort_arguments = words(&common.subject.ringfort_args);
+    let plan = tls::Plan { rounds, seconds, data_bytes, server_cpu, load_cpu, ringfort_arguments };
+    let results =
+        tls::run(&plan, &Program::ringfort(&common.subject.ringfort)?, &common.peers.find()?)?;
+
+    let (page, csv) = (tls_report::markdown(&results), results.csv(&tls_report::figures()));
+    write_results(common.out, common.quick, &format!("tls-{}", results.date), &page, &csv)?;
     Ok(if results.failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 

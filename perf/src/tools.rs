@@ -114,7 +114,20 @@ impl Tool {
         port: u16,
         cpus: &[usize],
     ) -> Result<f64, Failure> {
-        let words = self.command_line(load, requests, &port.to_string());
+        self.run_with(&[], load, requests, port, cpus)
+    }
+
+    /// The same with more options.
+    pub fn run_with(
+        self,
+        options: &[&str],
+        load: &Load,
+        requests: u64,
+        port: u16,
+        cpus: &[usize],
+    ) -> Result<f64, Failure> {
+        let mut words = self.command_line(load, requests, &port.to_string());
+        words.extend(options.iter().map(|word| (*word).to_owned()));
         let output = run_bounded(&words, cpus, RUN_MAX)?;
         let parsed = match self {
             Tool::RedisBenchmark => parse_redis_benchmark_csv(&output, load.verb.name()),
