@@ -7,7 +7,7 @@ use x509_cert::Version;
 use x509_cert::certificate::{CertificateInner, Raw, TbsCertificateInner};
 use x509_cert::der::{AnyRef, Decode, Encode, Reader, SliceReader};
 use x509_cert::ext::pkix::name::GeneralName;
-use x509_cert::ext::pkix::{BasicConstraints, SubjectAltName};
+use x509_cert::ext::pkix::{BasicConstraints, KeyUsage, SubjectAltName};
 
 #[derive(Debug)]
 pub struct Certificate {
@@ -75,11 +75,15 @@ impl Certificate {
         self.fields().issuer() == issuer.fields().subject()
     }
 
-    /// Whether it may issue others. Old roots do not say.
+    /// Whether it may issue others. Old roots say so by the usage of their key, or are of version 1 and cannot.
     pub(crate) fn is_authority(&self) -> bool {
         match self.fields().get_extension::<BasicConstraints>() {
             Ok(Some((_, constraints))) => constraints.ca,
-            Ok(None) => self.names_as_issuer(self),
+            Ok(None) => {
+                let usage = self.fields().get_extension::<KeyUsage>().ok().flatten();
+                let signs = usage.is_some_and(|(_, usage)| usage.key_cert_sign());
+                self.names_as_issuer(self) && (signs || self.is_version_1())
+            }
             Err(_) => false,
         }
     }

@@ -78,6 +78,22 @@ fn a_self_signed_certificate_counts_if_it_is_itself_trusted() {
     }
 }
 
+/// Any that lacked basic constraints passed for an old root: a client that was trusted by itself could name other users.
+#[test]
+fn a_self_signed_certificate_issues_others_only_if_it_says_so() {
+    let folder = Folder::create();
+    for (extensions, expected) in [
+        (USUAL.extensions, UNKNOWN),
+        ("keyUsage = digitalSignature", UNKNOWN),
+        ("keyUsage = keyCertSign", ACCEPTED),
+    ] {
+        folder.issue("own", Wish { issuer: None, extensions, ..USUAL });
+        for wish in [USUAL, WITHOUT_EXTENSIONS] {
+            check(&folder, Wish { issuer: Some("own"), ..wish }, "own", expected);
+        }
+    }
+}
+
 #[test]
 fn a_chain_leads_through_authorities_only() {
     let folder = Folder::create();
