@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::symlink;
+use std::process::Command;
 
 use crate::common::node::free_port;
 use crate::common::replication::{config_set, number};
@@ -12,8 +13,11 @@ const NOT_UPDATED: &str = "Unable to update TLS configuration";
 
 fn shows(node: &Node, folder: &Folder, name: &str) -> bool {
     let serial = folder.openssl(&format!("x509 -noout -serial -in {name}.crt"));
-    let seen =
-        printed_by("openssl", |it| it.args(["s_client", "-connect", &node.address().to_string()]));
+    // Standard output alone: a line of the other stream could come in the middle of the certificate.
+    let seen = Command::new("openssl")
+        .args(["s_client", "-connect", &node.address().to_string()])
+        .output();
+    let seen = String::from_utf8(seen.unwrap().stdout).unwrap();
     seen.contains(&folder.text(&format!("{name}.crt")))
         && serial == format!("serial={}\n", node.info("tls_server_cert_serial"))
 }
