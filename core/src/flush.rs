@@ -12,6 +12,11 @@ use crate::watch::Presence;
 /// Empties a database. Dropping what it returns frees all at once; [`Detached::drop_some`] does so in steps.
 /// Every removed key counts as a change and spoils its watches.
 pub fn flush_database(shard: &mut Shard, database: usize, now: i64) -> Detached {
+    invalidate_all(shard);
+    empty(shard, database, now)
+}
+
+fn empty(shard: &mut Shard, database: usize, now: i64) -> Detached {
     let Shard { databases, hasher, .. } = &*shard;
     let change =
         |key: &[u8]| (presence(&databases[database], &hasher.key(key), now), Presence::Absent);
@@ -24,10 +29,11 @@ pub fn flush_database(shard: &mut Shard, database: usize, now: i64) -> Detached 
 
 /// Empties all databases.
 pub fn flush_all(shard: &mut Shard, now: i64) -> Vec<Detached> {
+    invalidate_all(shard);
     let filled =
         (0..shard.databases.len()).filter(|&database| !shard.databases[database].is_empty());
     let filled: Vec<usize> = filled.collect();
-    filled.into_iter().map(|database| flush_database(shard, database, now)).collect()
+    filled.into_iter().map(|database| empty(shard, database, now)).collect()
 }
 
 /// Puts databases that were loaded in the place of all that there is, as [`flush_all`] removes it. Spoils the watches of
@@ -52,6 +58,7 @@ pub fn swap_databases(shard: &mut Shard, one: usize, other: usize, now: i64) {
     if one == other {
         return;
     }
+    invalidate_all(shard);
     let mut waited = Vec::new();
     for (before, after) in [(one, other), (other, one)] {
         let Shard { databases, hasher, .. } = &*shard;
@@ -65,6 +72,13 @@ pub fn swap_databases(shard: &mut Shard, one: usize, other: usize, now: i64) {
     let [one_of_them, its_partner] = pair.expect("two databases that there are");
     one_of_them.exchange(its_partner);
     touch(shard, waited);
+}
+
+/// Clients drop their caches, of whichever database. One core tells them for all.
+fn invalidate_all(shard: &mut Shard) {
+    if shard.own.has(0) {
+        shard.tracking.invalidate_all();
+    }
 }
 
 /// Tells those who follow keys of a database. Returns the keys that somebody waits for.

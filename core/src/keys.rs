@@ -1,5 +1,5 @@
 //! The key space as commands see it: the databases of a shard with expiry, access times, statistics, WATCH,
-//! keyspace events and effects.
+//! invalidations, keyspace events and effects.
 //!
 //! A command looks keys up with [`Keys::read`] or [`Keys::write`], changes them, then says so once per key with
 //! [`Keys::changed`], and hands over its effect with [`Keys::effect_verbatim`] or [`Keys::effect`].
@@ -13,6 +13,7 @@ use crate::store::{
     Collection, Database, EntryRef, Expiry, Found, Hasher, Key, LargeValue, OwnedEntry, Packing,
     StringValue, Type, Value,
 };
+use crate::tracking::TrackerId;
 use crate::watch::Presence;
 
 /// Whose command it is, as far as keys care.
@@ -31,6 +32,10 @@ pub struct Caller {
     pub is_script: bool,
     /// It has come with TLS: in a cluster it is sent to the ports for that.
     pub is_tls: bool,
+    /// CLIENT TRACKING.
+    pub tracker: Option<TrackerId>,
+    /// The keys that this command reads go into the tracking table.
+    pub caches: bool,
 }
 
 /// What [`Keys::edit`] came to.
@@ -382,11 +387,25 @@ impl<'a> Keys<'a> {
         self.shard.databases[self.database].note_own_expiry(key, !self.caller.is_primary);
     }
 
-    /// Spoils the watches of `key`, and has its blocked clients served when the command is complete.
+    /// Invalidates `key`, spoils its watches, and has its blocked clients served when the command is complete.
     #[inline]
     pub fn touch(&mut self, key: &Key) {
+        self.invalidate(key);
         if self.shard.followers.are_there() {
             self.tell_followers(key);
+        }
+    }
+
+    /// [`Keys::touch`] for what has expired. That is not the caller's doing, who hears of it in spite of NOLOOP.
+    pub fn touch_expired(&mut self, key: &Key) {
+        Keys { caller: Caller::default(), ..self.in_database(self.database) }.touch(key);
+    }
+
+    /// Tells the clients that may have `key` in their caches.
+    #[inline]
+    pub fn invalidate(&mut self, key: &Key) {
+        if self.shard.tracking.is_on() {
+            self.shard.tracking.invalidate(self.database, key, self.caller.tracker);
         }
     }
 
@@ -473,7 +492,7 @@ impl<'a> Keys<'a> {
     /// Says that a key whose time had passed was removed.
     pub fn expired(&mut self, key: &Key) {
         self.shard.stats.expired_keys += 1;
-        self.touch(key);
+        self.touch_expired(key);
         self.notify(key, Classes::EXPIRED, "expired");
         self.effect_removed(key, self.shard.settings.lazyfree_lazy_expire);
     }
@@ -495,7 +514,7 @@ pub fn presence(database: &Database, key: &Key, now: i64) -> Presence {
     }
 }
 
-#[inline]
+#[inline(always)]
 fn string_of(entry: Option<EntryRef<'_>>) -> Result<Option<StringValue<'_>>, Error> {
     match entry {
         None => Ok(None),

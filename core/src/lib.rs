@@ -38,6 +38,7 @@ pub mod shard;
 pub mod slot;
 pub mod snapshot;
 pub mod store;
+pub mod tracking;
 pub mod values;
 pub mod waiters;
 pub mod watch;

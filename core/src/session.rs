@@ -7,6 +7,7 @@ use crate::args::OwnedArgs;
 use crate::command::OwnedCommand;
 use crate::keys::Caller;
 use crate::resp::Protocol;
+use crate::tracking::{self, Mode, Notices};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -100,6 +101,9 @@ pub struct Session {
     /// About what all these hold, in bytes.
     pub subscription_bytes: usize,
     pub monitor: bool,
+    /// `caller` has what commands need to know of these two.
+    tracking: Option<Box<tracking::Options>>,
+    has_opted: bool,
 }
 
 impl Session {
@@ -139,6 +143,7 @@ impl Session {
             && self.subscriptions + self.shard_subscriptions == 0
             && !self.monitor
             && !self.caller.asking
+            && !self.has_opted
     }
 
     /// A RESP2 client with subscriptions may send little else, since pushes and replies look alike there.
@@ -146,10 +151,11 @@ impl Session {
         self.protocol == Protocol::Resp2 && self.subscriptions + self.shard_subscriptions > 0
     }
 
-    /// About what the client holds by what it has agreed on, in bytes: queued commands, watched keys, subscriptions.
+    /// About what the client holds by what it has agreed on, in bytes: queued commands, watched keys, subscriptions, prefixes.
     pub fn memory_bytes(&self) -> usize {
         let queued = self.transaction.as_ref().map_or(0, Transaction::memory_bytes);
-        queued + self.watched.bytes + self.subscription_bytes
+        let tracking = self.tracking().map_or(0, tracking::Options::memory_bytes);
+        queued + self.watched.bytes + self.subscription_bytes + tracking
     }
 
     pub fn in_transaction(&self) -> bool {
@@ -160,6 +166,51 @@ impl Session {
     pub fn fail_transaction(&mut self) {
         if let Some(transaction) = &mut self.transaction {
             transaction.failed = true;
+        }
+    }
+}
+
+/// Client-side caching.
+impl Session {
+    pub fn tracking(&self) -> Option<&tracking::Options> {
+        self.tracking.as_deref()
+    }
+
+    pub fn replace_tracking(
+        &mut self,
+        options: Option<tracking::Options>,
+    ) -> Option<tracking::Options> {
+        self.caller.tracker = options.as_ref().map(|options| options.id);
+        let former = std::mem::replace(&mut self.tracking, options.map(Box::new));
+        self.set_opted(self.has_opted);
+        former.map(|former| *former)
+    }
+
+    /// Whether CLIENT CACHING has made an exception for the next command or transaction.
+    #[inline]
+    pub fn has_opted(&self) -> bool {
+        self.has_opted
+    }
+
+    pub fn set_opted(&mut self, has_opted: bool) {
+        self.has_opted = has_opted;
+        self.caller.caches = self.tracking().is_some_and(|options| match options.mode {
+            Mode::Default => true,
+            Mode::OptIn => has_opted,
+            Mode::OptOut => !has_opted,
+            Mode::Broadcast => false,
+        });
+    }
+
+    /// The reply to CLIENT GETREDIR.
+    pub fn redirect(&self) -> i64 {
+        self.tracking().map_or(-1, |options| options.redirect.unwrap_or(0) as i64)
+    }
+
+    pub fn note_broken_redirect(&mut self, notices: &Notices) {
+        if let Some(options) = &mut self.tracking {
+            options.is_redirect_broken |=
+                options.redirect.is_some_and(|to| notices.tell_of_end_of(to));
         }
     }
 }

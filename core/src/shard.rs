@@ -16,6 +16,7 @@ use crate::number_set::NumberSet;
 use crate::rdb::{Builder, Format, dump};
 use crate::slot::Slot;
 use crate::store::{Before, Cursor, Database, Databases, Hasher, Hold, Own};
+use crate::tracking::{self, Tracking};
 use crate::waiters::WaitedKey;
 
 /// What a shard needs to know of the node's configuration and role.
@@ -179,6 +180,7 @@ pub struct Shard {
     pub events: KeyEvents,
     pub stats: ShardStats,
     pub followers: Arc<Followers>,
+    pub tracking: Tracking,
     /// Keys that somebody waits for and that were changed, in order, each once.
     touched: Vec<WaitedKey>,
     /// State of a xorshift generator: sampling, random keys, LFU.
@@ -195,13 +197,14 @@ impl Shard {
         let databases = (0..databases)
             .map(|_| Database::of_only_core(hasher.clone(), Rc::clone(&hold)))
             .collect();
-        Shard::with(hasher, hold, databases, Arc::default(), Own::ALL, seed)
+        Shard::with(hasher, hold, databases, Arc::default(), Arc::default(), Own::ALL, seed)
     }
 
     /// One core's of several that share databases. To be made on its thread.
     pub fn of_core(hasher: Hasher, shared: &Databases, own: Own, seed: u64) -> Self {
         let (hold, databases) = shared.reach(&hasher, own);
-        Shard::with(hasher, hold, databases, Arc::clone(&shared.followers), own, seed)
+        let (followers, tracking) = (Arc::clone(&shared.followers), Arc::clone(&shared.tracking));
+        Shard::with(hasher, hold, databases, followers, tracking, own, seed)
     }
 
     fn with(
@@ -209,6 +212,7 @@ impl Shard {
         hold: Rc<Hold>,
         databases: Vec<Database>,
         followers: Arc<Followers>,
+        tracking: Arc<tracking::Shared>,
         own: Own,
         seed: u64,
     ) -> Self {
@@ -223,6 +227,7 @@ impl Shard {
             events: KeyEvents::default(),
             stats: ShardStats::default(),
             followers,
+            tracking: Tracking::new(tracking, own.at(0)),
             touched: Vec::new(),
             random: seed,
             expire_cursor: (0, Cursor::START),

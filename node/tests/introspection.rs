@@ -56,7 +56,7 @@ fn info_has_every_field_of_redis() {
     assert_eq!(info_field(&mut client, "run_id").len(), 40);
     assert!(info_field(&mut client, "db0").starts_with("keys=1,expires=1,avg_ttl="));
     if !ours.is_redis() {
-        assert!(info_field(&mut client, "redis_version").starts_with("7.2."));
+        assert!(info_field(&mut client, "redis_version").starts_with("7.4."));
         assert!(!info_field(&mut client, "ringfort_version").is_empty());
     }
 }

@@ -125,10 +125,12 @@ fn finish<R: Role>(role: &mut R, index: u32, generation: u32, reply: &[u8]) {
         return;
     };
     debug_assert_eq!(connection.wait, Wait::Task);
+    connection.write_invalidations();
     connection.wait = Wait::None;
     if connection.take_reply_wish() {
         connection.reply_buffer().extend_from_slice(reply);
     }
     connection.release_pushes();
+    connection.write_invalidations();
     server.resume.push(index);
 }

@@ -13,6 +13,7 @@ use ringfort_net::{ConnectionSlot, Token};
 use crate::kept_input::KeptInput;
 use crate::outgoing::Peer;
 use crate::role::Role;
+use crate::tracking::Invalidations;
 
 /// Why a connection's input is not being run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -212,6 +213,7 @@ pub struct Connection<R: Role> {
     pub owed: VecDeque<Owed>,
     /// Pushes that wait for a reply to come first: a subscription is confirmed before its first message.
     pub held_pushes: Option<Vec<u8>>,
+    pub(crate) invalidations: Option<Invalidations>,
     /// Bytes of replies in `owed`, but for the last of it.
     pub owed_bytes: usize,
     /// How long the last reply from elsewhere was.
@@ -282,6 +284,7 @@ impl<R: Role> Connection<R> {
             output: Vec::new(),
             owed: VecDeque::new(),
             held_pushes: None,
+            invalidations: None,
             owed_bytes: 0,
             last_remote_reply_bytes: 0,
             owed_first: 0,

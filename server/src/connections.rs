@@ -11,6 +11,7 @@ use crate::outgoing;
 use crate::push::Push;
 use crate::role::Role;
 use crate::server::Server;
+use crate::tracking;
 
 pub(crate) struct Connections<R: Role> {
     places: Vec<Entry<R>>,
@@ -208,6 +209,7 @@ pub(crate) fn close<R: Role>(role: &mut R, index: u32) {
     }
     role.forget_connection(index, &mut connection);
     forget_session(role, &mut connection);
+    tracking::closed(role, &connection);
     let server = role.server_mut();
     outgoing::closed(server, &mut connection);
     server.ring.close(connection.slot);
@@ -227,6 +229,7 @@ pub(crate) fn forget_session<R: Role>(role: &mut R, connection: &mut Connection<
         role.server_mut().take_late(index, connection);
     }
     role.forget_session(connection);
+    tracking::end(role, connection);
     if connection.session.monitor {
         role.server_mut().end_monitor(connection);
     }

@@ -10,7 +10,7 @@ use ringfort_core::args::Args;
 use ringfort_core::command::{self, Command, Flags, Handler, NodeCommand, SessionCommand, Spec};
 use ringfort_core::error::Error;
 use ringfort_core::resp::Reply;
-use ringfort_core::session::ReplyMode;
+use ringfort_core::session::{ReplyMode, Session};
 
 use crate::access;
 use crate::connection::{Connection, Wait};
@@ -71,9 +71,19 @@ pub(crate) fn dispatch<R: Role>(
             || matches!(flow, Flow::Wait(_))
             || connection.session.in_transaction()
             || matches!(spec.handler, Handler::Session(SessionCommand::Asking));
+        if connection.session.has_opted() && !matches!(flow, Flow::Wait(_)) {
+            end_caching_exception(&mut connection.session, spec.name);
+        }
         return flow;
     }
     route(role, index, connection, command, prepared)
+}
+
+/// CLIENT CACHING is for one command or one transaction; CLIENT's own do not count.
+fn end_caching_exception(session: &mut Session, command: &str) {
+    if !session.in_transaction() && !command.starts_with("client|") {
+        session.set_opted(false);
+    }
 }
 
 /// Nothing stands in front of the command any more.
@@ -106,6 +116,7 @@ fn dispatch_checked<R: Role>(
         // Messages that the last command brought about come between the two replies.
         role.server_mut().take_late(index, connection);
     }
+    connection.write_invalidations();
     if !connection.session.authenticated && !spec.flags.has(Flags::NO_AUTH) {
         return reject(role, connection, spec, Error::NO_AUTH);
     }
@@ -181,6 +192,8 @@ pub(crate) fn answer_unknown<R: Role>(
     if args.is(0, "post") || args.is(0, "host:") {
         return cross_protocol_request();
     }
+    connection.write_invalidations();
+    end_caching_exception(&mut connection.session, "");
     // Also for those who have not logged in: that there is no such command is no secret.
     connection.session.fail_transaction();
     let Some(spec) = command::lookup::find(R::AUDIENCE, args) else {
@@ -196,6 +209,7 @@ pub(crate) fn answer_unknown<R: Role>(
 /// An EXEC that cannot run ends its transaction all the same, and says so.
 pub fn abort_exec<R: Role>(role: &mut R, connection: &mut Connection<R>, error: &Error) -> Flow {
     role.discard(connection);
+    connection.session.set_opted(false);
     let reason = error.0.strip_prefix("ERR ").unwrap_or(&error.0);
     let text = format!("EXECABORT Transaction discarded because of: {reason}");
     answer_error(role, connection, Error::text(text))

@@ -42,6 +42,7 @@ pub mod slow;
 pub mod subscribe;
 pub mod tasks;
 pub mod tls;
+mod tracking;
 pub mod upkeep;
 
 pub use accept::deal;
@@ -58,8 +59,8 @@ pub use settings::{OutputLimit, Settings};
 pub use shared::{CoreCounters, Shared, lock};
 pub use tasks::Handle;
 
-/// The version of Redis whose behaviour we have, for clients that look at it.
-pub const REDIS_VERSION: &str = "7.2.4";
+/// The version of Redis whose behaviour we have, for clients that look at it. redis-py refuses to cache below 7.4.
+pub const REDIS_VERSION: &str = "7.4.0";
 /// Our own version.
 pub const RINGFORT_VERSION: &str = env!("CARGO_PKG_VERSION");
 

@@ -10,6 +10,7 @@ use crate::monitor;
 use crate::role::Role;
 use crate::server::Server;
 use crate::settings::OutputLimit;
+use crate::tracking;
 
 /// Output that no limit counts, as in Redis, where every client owns such a buffer: limits are for readers that
 /// fall behind, not for one reply.
@@ -72,6 +73,9 @@ pub fn flush<R: Role>(role: &mut R) -> std::io::Result<()> {
     role.server_mut().name_slow_entries();
     role.before_leaving();
     role.before_flush();
+    if tracking::has_work(role) {
+        tracking::end_round(role);
+    }
     if role.server().monitors.has_lines() {
         monitor::send_lines(role);
     }

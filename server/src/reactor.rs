@@ -14,7 +14,7 @@ use crate::connection::Wait;
 use crate::message::Message;
 use crate::role::Role;
 use crate::tasks::{Handle, Tasks};
-use crate::{accept, input, output, upkeep};
+use crate::{accept, input, output, tracking, upkeep};
 
 /// Messages served in one round before the sockets have their turn again.
 const MESSAGES_PER_ROUND: usize = 256;
@@ -114,6 +114,7 @@ fn has_work<R: Role>(role: &mut R) -> bool {
         || server.ring.has_work()
         || server.mailbox.has_work()
         || role.has_work()
+        || tracking::has_work(role)
 }
 
 fn serve_ring<R: Role>(role: &mut R) {

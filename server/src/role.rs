@@ -8,6 +8,7 @@ use ringfort_core::error::Error;
 use ringfort_core::pubsub::Subscribers;
 use ringfort_core::resp::Batch;
 use ringfort_core::session::Session;
+use ringfort_core::tracking::Tracking;
 use ringfort_net::{Stream, Token};
 use ringfort_tls::Callers;
 
@@ -169,6 +170,12 @@ pub trait Role: Sized + 'static {
 
     /// What this core's clients listen to.
     fn subscribers(&self) -> Option<&Subscribers> {
+        None
+    }
+
+    /// `None`: it refuses CLIENT TRACKING.
+    #[inline]
+    fn tracking(&mut self) -> Option<&mut Tracking> {
         None
     }
 

@@ -7,11 +7,14 @@ use crate::pause;
 use crate::process;
 use crate::role::Role;
 use crate::server::Server;
+use crate::tracking;
 
 #[derive(Debug, Default)]
 pub struct Upkeep {
     /// When it is due, in microseconds of the monotonic clock.
     due_us: u64,
+    /// DEBUG PAUSE-CRON.
+    pub is_paused: bool,
     /// Where the walk over idle clients goes on.
     next_client: u32,
     meter: Meter,
@@ -83,8 +86,12 @@ pub(crate) fn run_if_due<R: Role>(role: &mut R) {
     server.upkeep.due_us = server.now.mono_us + period_us;
     server.measure();
     pause::end_if_due(role);
+    if role.server().upkeep.is_paused {
+        return;
+    }
     role.work_by_the_clock();
     close_idle_clients(role);
+    tracking::sweep(role);
     outgoing::close_unused(role);
     role.server_mut().limit_handshakes();
     role.server_mut().watch_soft_limits();

@@ -1,5 +1,7 @@
 //! The commands that a selector allows: a table for the check, and the rules that made it, for who asks.
 
+use std::sync::LazyLock;
+
 use super::rule::{Fault, is_one_word};
 use crate::command::table::{self, ALL, COUNT};
 use crate::command::{Acl, Command, Flags, Spec};
@@ -13,6 +15,14 @@ pub(super) struct Commands {
     /// In lower case, from `+@all` or `-@all` on. One that a later one has replaced is left out.
     rules: Vec<Vec<u8>>,
 }
+
+/// The ids of the commands whose replies a client may cache, in order.
+static READS: LazyLock<Vec<usize>> = LazyLock::new(|| {
+    ALL.iter()
+        .filter(|spec| spec.acl.has(Acl::READ) && !spec.keys.is_empty())
+        .map(Spec::id)
+        .collect()
+});
 
 impl Commands {
     pub fn all(are_allowed: bool) -> Commands {
@@ -59,6 +69,25 @@ impl Commands {
         };
         // Whoever may do nothing may still become another user, or leave.
         self.has(spec) || spec.flags.has(Flags::NO_AUTH) || self.first_arguments.iter().any(fits)
+    }
+
+    /// Whether one of them reads keys, or this key.
+    pub fn reads(&self, key: &[u8]) -> bool {
+        let is_about_key = |(id, first): &(usize, Vec<u8>)| {
+            ALL[*id].only_key().is_none() || first.eq_ignore_ascii_case(key)
+        };
+        READS.iter().any(|id| self.allowed[*id]) || self.reads_by_argument().any(is_about_key)
+    }
+
+    pub fn reads_all_that(&self, other: &Commands) -> bool {
+        READS.iter().all(|id| self.allowed[*id] || !other.allowed[*id])
+            && other
+                .reads_by_argument()
+                .all(|it| self.allowed[it.0] || self.first_arguments.contains(it))
+    }
+
+    fn reads_by_argument(&self) -> impl Iterator<Item = &(usize, Vec<u8>)> {
+        self.first_arguments.iter().filter(|(id, _)| READS.binary_search(id).is_ok())
     }
 
     fn set(&mut self, spec: &Spec, is_allowed: bool) {

@@ -80,6 +80,10 @@ impl KeyPattern {
         glob::is_everything(&self.text) && !self.forbidden.has(deeds)
     }
 
+    pub fn reads_all_that(&self, other: &KeyPattern) -> bool {
+        self.text == other.text && (!self.forbidden.has(READ) || other.forbidden.has(READ))
+    }
+
     #[inline(never)]
     fn matches_rest(&self, key: &[u8]) -> bool {
         match self.rest {

@@ -8,6 +8,7 @@ use super::denial::{Denial, Reason};
 use super::pattern::{self, KeyPattern};
 use super::rule::{Channels, Fault, is_one_word};
 use crate::command::keys::may_have_keys;
+use crate::command::spec::KeyFlags;
 use crate::command::table::ALL;
 use crate::command::{
     Acl, Audience, Command, Flags, Handler, NodeCommand, OtherDatabase, SessionCommand, Spec,
@@ -258,6 +259,31 @@ impl Selector {
 
     fn reads_all_keys(&self) -> bool {
         self.keys.as_ref().is_none_or(|all| all.iter().any(|it| it.allows_all(pattern::READ)))
+    }
+}
+
+/// For caches of clients.
+impl Selector {
+    pub fn reads(&self, key: &[u8], deeds: KeyFlags, database: Option<usize>) -> bool {
+        let has_database =
+            |all: &BTreeSet<_>| database.map_or(!all.is_empty(), |it| all.contains(&it));
+        self.keys.as_ref().is_none_or(|patterns| pattern::allow(patterns, key, deeds))
+            && self.databases.as_ref().is_none_or(has_database)
+            && self.commands.reads(key)
+    }
+
+    pub fn reads_all_that(&self, other: &Selector) -> bool {
+        let has_keys = match (&self.keys, &other.keys) {
+            (Some(own), Some(others)) => {
+                others.iter().all(|it| own.iter().any(|own| own.reads_all_that(it)))
+            }
+            _ => false,
+        };
+        let has_databases =
+            |own| other.databases.as_ref().is_some_and(|others| others.is_subset(own));
+        (has_keys || self.reads_all_keys())
+            && self.databases.as_ref().is_none_or(has_databases)
+            && self.commands.reads_all_that(&other.commands)
     }
 }
 

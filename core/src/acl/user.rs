@@ -2,8 +2,10 @@
 
 use super::denial::Denial;
 use super::password::PasswordHash;
+use super::pattern;
 use super::rule::{BadRule, Channels, Fault, is_one_word, rules_of};
 use super::selector::{Scope, Selector};
+use crate::command::spec::KeyFlags;
 use crate::command::{Command, Spec};
 use crate::resp::Reply;
 
@@ -136,6 +138,21 @@ impl User {
     /// For commands that are about no key, channel or database.
     pub fn may_run(&self, spec: &Spec) -> bool {
         self.selectors().any(|selector| selector.has(spec))
+    }
+
+    /// Whether it has a command that reads this key, in this database or in any.
+    pub fn may_read(&self, key: &[u8], database: Option<usize>) -> bool {
+        !self.is_restricted || self.selectors().any(|it| it.reads(key, pattern::READ, database))
+    }
+
+    /// Whether it may ask about the key at least, as EXISTS does, for which the right to write is enough.
+    pub fn may_name(&self, key: &[u8]) -> bool {
+        !self.is_restricted || self.selectors().any(|it| it.reads(key, KeyFlags::NONE, None))
+    }
+
+    /// Whether it surely may read whatever `other` may. Patterns are compared by their text.
+    pub fn reads_all_that(&self, other: &User) -> bool {
+        other.selectors().all(|others| self.selectors().any(|own| own.reads_all_that(others)))
     }
 
     /// As ACL LIST and an ACL file have it: words with one space between two.

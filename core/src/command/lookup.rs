@@ -232,7 +232,7 @@ mod tests {
         check("CONFIG Get", Err("ERR wrong number of arguments for 'config|get' command"));
         check("config", Err("ERR wrong number of arguments for 'config' command"));
         check("cOnfig foo", Err("ERR unknown subcommand 'foo'. Try CONFIG HELP."));
-        check("client tracking on", Err("ERR unknown subcommand 'tracking'. Try CLIENT HELP."));
+        check("client tracing on", Err("ERR unknown subcommand 'tracing'. Try CLIENT HELP."));
         check("command", Ok("command"));
         check("command count", Ok("command|count"));
         check(

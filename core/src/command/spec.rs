@@ -137,6 +137,7 @@ pub enum SessionCommand {
     ClientReply,
     ClientNoEvict,
     ClientNoTouch,
+    ClientCaching,
     ClientGetredir,
     ClientTrackinginfo,
     Readonly,
@@ -190,6 +191,7 @@ pub enum NodeCommand {
     ClientPause,
     ClientUnpause,
     ClientUnblock,
+    ClientTracking,
     Debug,
     /// All subcommands of each.
     Script,

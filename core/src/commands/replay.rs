@@ -1,5 +1,6 @@
 //! Effects are right if replaying them makes an equal database: random commands run on one shard, what they
-//! hand over as effects runs on another, which is a replica and late, and both must hold the same.
+//! hand over as effects runs on another, which is a replica and late, and both must hold the same. On the way,
+//! every key that a command changes must be invalidated.
 //!
 //! A family of commands joins with a list of templates: lines in which `$k` stands for a key, `$v` a value, `$n`
 //! an integer, `$h` a field of a hash, `$f` a number with a fraction, `$o` a small offset, `$i` an index from either
@@ -10,7 +11,9 @@ use super::testing::{NOW, TestShard};
 use crate::collections::stream::StreamId;
 use crate::rdb::dump;
 use crate::store::Value;
+use crate::tracking::tests::Cache;
 use proptest::prelude::*;
+use std::collections::BTreeSet;
 
 pub const STRINGS: &[&str] = &[
     "GET $k",
@@ -316,6 +319,7 @@ fn check_on(is_replica: bool, templates: &[&[&str]], steps: &[Step]) {
     let templates = templates.concat();
     let mut primary = TestShard::default();
     let mut replica = TestShard::default();
+    let cache = Cache::new(&primary.shard.tracking);
     replica.caller.is_primary = true;
     replica.shard.settings.is_replica = is_replica;
     for (template, draws, database, elapsed_ms) in steps {
@@ -325,7 +329,10 @@ fn check_on(is_replica: bool, templates: &[&[&str]], steps: &[Step]) {
         let changes = |shard: &TestShard| shard.shard.stats.dirty + shard.shard.stats.expired_keys;
         let expired_fields = |shard: &TestShard| shard.shard.stats.expired_fields;
         let before = (changes(&primary), expired_fields(&primary));
-        primary.run(&line);
+        match is_replica {
+            true => run_cached(&mut primary, &cache, &line),
+            false => drop(primary.run(&line)),
+        }
         let effects = primary.take_effects();
         let has_changed = changes(&primary) != before.0;
         // Fields that HSETEX sets in the past count as expired, though there may have been none to remove.
@@ -343,6 +350,27 @@ fn check_on(is_replica: bool, templates: &[&[&str]], steps: &[Step]) {
         }
         assert_eq!(primary.contents(), replica.contents(), "{line}");
         assert_eq!(groups(&primary), groups(&replica), "{line}");
+    }
+}
+
+/// Runs a command while a client caches all keys: it must hear of each one that is different afterwards.
+fn run_cached(test: &mut TestShard, cache: &Cache, line: &str) {
+    let state = |test: &TestShard| -> BTreeSet<_> {
+        let values = test
+            .contents()
+            .into_iter()
+            .map(|it| (it.key.escape_ascii().to_string(), Some(it), None));
+        let groups = groups(test)
+            .into_iter()
+            .map(|it| (it.split(' ').nth(1).unwrap().to_owned(), None, Some(it)));
+        values.chain(groups).collect()
+    };
+    test.shard.tracking.add_prefix(cache.id, b"");
+    let before = state(test);
+    test.run(line);
+    let told = cache.told();
+    for (key, ..) in before.symmetric_difference(&state(test)) {
+        assert!(told.contains(key), "{line}: {key} is not invalidated");
     }
 }
 

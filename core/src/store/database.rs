@@ -45,12 +45,18 @@ pub struct Databases {
     claims: Arc<Claims>,
     all: Vec<Arc<Shared>>,
     pub followers: Arc<Followers>,
+    pub tracking: Arc<crate::tracking::Shared>,
 }
 
 impl Databases {
     pub fn new(count: usize) -> Databases {
         let all = (0..count).map(|_| Arc::new(Shared::new())).collect();
-        Databases { claims: Arc::default(), all, followers: Arc::default() }
+        Databases {
+            claims: Arc::default(),
+            all,
+            followers: Arc::default(),
+            tracking: Arc::default(),
+        }
     }
 
     /// The access of a core that looks after the blocks `own`. To be called on its thread.

@@ -49,6 +49,7 @@ pub(crate) use key::LOOKED_UP;
 pub(crate) use key::same_bytes;
 pub use key::{Hasher, Key};
 pub use layout::ACCESS_MAX;
+pub(crate) use prefetch::{prefetch, prefetch_to_write};
 pub use scan::Cursor;
 pub use sections::Own;
 pub use value::{Collection, Encoding, LargeValue, Packing, StringValue, Type, Value};

@@ -5,7 +5,7 @@ pub(super) const LINE_BYTES: usize = 64;
 
 /// As [`prefetch`], of a line that is about to be written.
 #[inline]
-pub(super) fn prefetch_to_write<T>(target: *const T) {
+pub(crate) fn prefetch_to_write<T>(target: *const T) {
     #[cfg(target_arch = "x86_64")]
     // SAFETY: a prefetch reads nothing that could be seen, whatever the address.
     unsafe {
@@ -18,7 +18,7 @@ pub(super) fn prefetch_to_write<T>(target: *const T) {
 
 /// Asks the processor to fetch the line a reference points to.
 #[inline]
-pub(super) fn prefetch<T>(target: *const T) {
+pub(crate) fn prefetch<T>(target: *const T) {
     #[cfg(target_arch = "x86_64")]
     // SAFETY: a prefetch reads nothing that could be seen, whatever the address.
     unsafe {

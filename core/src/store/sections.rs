@@ -184,7 +184,7 @@ impl Sections {
     }
 
     /// Prefetches the slot's table, whichever core has claimed it.
-    #[inline]
+    #[inline(always)]
     pub(super) fn prefetch_table(&self, slot: Slot) {
         if !self.is_shared {
             if let Some(table) = self.table_at_hand(slot) {

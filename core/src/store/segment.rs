@@ -370,7 +370,7 @@ impl Segment {
 ///
 /// # Safety
 /// As for [`Whereabouts::likely_word`].
-#[inline]
+#[inline(always)]
 pub(super) unsafe fn prefetch_entry(buckets: Whereabouts, position: u32, bytes: usize) {
     // SAFETY: the caller's promise.
     if let Some(word) = unsafe { buckets.likely_word(position) } {

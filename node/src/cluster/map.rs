@@ -117,6 +117,14 @@ impl SlotMap {
         self.own.without(&next.own)
     }
 
+    /// Slots that clients may have read here, and whose changes this node may not see with the `next` map: it has no more to do
+    /// with them, or they begin to migrate, so that new keys are made elsewhere.
+    pub fn unseen_in(&self, next: &SlotMap) -> SlotSet {
+        let readable = self.own.with(&self.copied).with(&self.coming);
+        let opened = next.leaving.keys().filter(|slot| !self.leaving.contains_key(slot));
+        next.without_held(&readable).without(&next.coming).with(&opened.copied().collect())
+    }
+
     /// Those of a set that neither this node owns nor its primary.
     pub fn without_held(&self, slots: &SlotSet) -> SlotSet {
         slots.without(&self.own).without(&self.copied)

@@ -88,6 +88,14 @@ impl Client {
         self.core.borrow().check_role(self.caller, writes)
     }
 
+    /// To be called once the blocks are claimed: changes from now on are invalidated behind the reply.
+    pub fn hold_invalidations(&mut self) {
+        if self.with_connection(|_, connection| connection.hold_invalidations()).is_none() {
+            // It was closed while it waited, and the id may be another tracker's by now.
+            self.caller.tracker = None;
+        }
+    }
+
     /// Undoes [`Client::enter`]: publishes what the command did, then lets others have the blocks.
     pub fn leave(&self, claimed: Claimed) {
         claimed.release_with(&self.core, &mut self.effects.borrow_mut());

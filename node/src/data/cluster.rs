@@ -34,6 +34,7 @@ use super::pubsub::home_of;
 use super::replication::{become_primary, follow, forget_data, writes_settled};
 use super::shared::Shared;
 use super::slot_moves::{SlotMoves, drop_received, give, new_departures};
+use super::tracking::invalidate_slots;
 use crate::cluster::{self, Data, Order, SlotMap};
 
 pub type Control = cluster::Control<NodeData>;
@@ -292,7 +293,12 @@ async fn obey(core: CoreHandle) {
                     claimed.on_all_cores(&core, move |core| core.settle_arrived(&map)).await;
                     claimed.release(&core);
                 }
+                let unseen = core.borrow().cluster.as_ref().map(|it| it.map.unseen_in(&map));
                 on_all_cores(&core, move |core| core.take_map(Arc::clone(&map))).await;
+                let tracks = core.borrow().shard.tracking.is_on();
+                if let Some(slots) = unseen.filter(|slots| tracks && !slots.is_empty()) {
+                    core.borrow_mut().server.spawn(invalidate_slots(Rc::clone(&core), slots));
+                }
                 core.borrow_mut().tell_control(move |control| control.map_in_force(number));
             }
             Order::Follow { host, port } => {

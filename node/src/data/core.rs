@@ -72,6 +72,7 @@ impl Core {
         };
         shard.settings = settings.shard.clone();
         shard.settings.is_replica = shared.replication.is_replica();
+        shard.tracking.set_limit(config.clients.tracking_table_max_keys as usize);
         Core {
             server,
             shared,
@@ -100,6 +101,7 @@ impl Core {
         self.shard.settings.active_expire = old.active_expire;
         self.shard.settings.is_replica = old.is_replica;
         self.shard.settings.writes_held = old.writes_held;
+        self.shard.tracking.set_limit(config.clients.tracking_table_max_keys as usize);
         self.config = config;
         self.configure_cluster();
     }

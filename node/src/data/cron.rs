@@ -15,8 +15,8 @@ pub struct CronState {
     pub expiry_unfinished: bool,
     /// Detached tables that are freed a little at a time.
     pub detached: Vec<ringfort_core::store::Detached>,
-    /// The node was still over its memory when this core's last turn of evicting ended.
-    pub eviction_unfinished: bool,
+    /// The node may be over its memory: a command has taken more, or this core's last turn of evicting was not enough.
+    pub eviction_is_due: bool,
     freed: Freed,
 }
 
@@ -66,7 +66,7 @@ const EVICTIONS_PER_STEP: usize = 64;
 impl CronState {
     /// Whether it wants another round at once.
     pub fn has_work(&self) -> bool {
-        self.eviction_unfinished || !self.detached.is_empty()
+        self.eviction_is_due || !self.detached.is_empty()
     }
 }
 
@@ -85,7 +85,7 @@ impl Core {
         if self.cron.expiry_unfinished {
             self.run_active_expiry();
         }
-        if self.cron.eviction_unfinished {
+        if self.cron.eviction_is_due {
             self.evict_if_over_memory();
         }
     }
@@ -109,7 +109,7 @@ impl Core {
     }
 
     fn evict_if_over_memory(&mut self) {
-        self.cron.eviction_unfinished = false;
+        self.cron.eviction_is_due = false;
         if self.settings.maxmemory > 0 && !self.is_data_partial() && self.is_over_memory() {
             self.evict_in_background();
         }
@@ -165,16 +165,19 @@ impl Core {
         self.counted_memory_bytes() > self.settings.maxmemory
     }
 
-    /// What counts for `maxmemory`. What a script computes with does not, as in Redis: it would cost keys.
     fn counted_memory_bytes(&self) -> u64 {
+        self.memory_bytes().saturating_sub(self.uncounted_memory_bytes())
+    }
+
+    /// What does not count for `maxmemory`. What a script computes with does not, as in Redis: it would cost keys.
+    pub fn uncounted_memory_bytes(&self) -> u64 {
         let scripts_bytes = |shard: &ShardCounters| shard.scripts_bytes.load(Relaxed);
-        let scripts_bytes: u64 = self.shared.shards.iter().map(scripts_bytes).sum();
-        self.memory_bytes().saturating_sub(self.log_excess_bytes() + scripts_bytes)
+        self.log_excess_bytes() + self.shared.shards.iter().map(scripts_bytes).sum::<u64>()
     }
 
     /// What the log holds beyond the backlog, for replicas that are behind. If it counted, a slow replica would cost keys,
     /// and their deletion make it slower still.
-    pub fn log_excess_bytes(&self) -> u64 {
+    fn log_excess_bytes(&self) -> u64 {
         let backlog_bytes = self.config.replication.repl_backlog_size_bytes as u64;
         self.shared.replication.log.memory_bytes().saturating_sub(backlog_bytes)
     }
@@ -210,7 +213,7 @@ impl Core {
             }
             evicted = true;
             if ringfort_net::clock::monotonic_us() - from > self.settings.eviction_slice_us {
-                self.cron.eviction_unfinished = self.is_over_memory();
+                self.cron.eviction_is_due = self.is_over_memory();
                 break;
             }
         }

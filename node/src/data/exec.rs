@@ -73,6 +73,7 @@ pub fn exec(core: &mut Core, index: u32, connection: &mut Connection, command: &
         connection.session.transaction = Some(transaction);
         return core.wait_for_blocks(index, &blocks);
     }
+    connection.invalidate_before_reply();
     let (database, caller) = (connection.session.database, connection.session.caller);
     let permit = match core.admit_all(commands_of(&transaction), database, caller) {
         Ok(permit) => permit,
@@ -226,6 +227,7 @@ async fn run_task(
     // Others ran while it waited: its time must not be before theirs.
     client.now = core.borrow().server.now.wall_ms;
     client.renew_user();
+    client.hold_invalidations();
     let (watcher, now) = (Watcher(client.id), client.now);
     if !claimed.with(&core, |core| core.end_watch(watcher, &watched, now)) {
         feed.tell(&client).await;
@@ -291,6 +293,13 @@ async fn run_task(
         if may_change_rights(spec) {
             client.renew_user();
         }
+        if matches!(
+            spec.handler,
+            Handler::Session(SessionCommand::ClientCaching)
+                | Handler::Node(NodeCommand::ClientTracking)
+        ) {
+            renew_tracking(&mut client);
+        }
     }
     feed.tell(&client).await;
     claimed.release_with(&core, &mut client.effects.borrow_mut());
@@ -301,6 +310,16 @@ fn enforce_rights(client: &Client, command: &Command) -> Result<(), Error> {
     let Some(user) = client.restricted_user() else { return Ok(()) };
     let server = &mut client.core.borrow_mut().server;
     server.enforce(Sender::Client(client.id), user, command, client.database, Context::Exec)
+}
+
+/// The rest of the transaction tracks as the session does now. CLIENT CACHING holds no longer than that.
+fn renew_tracking(client: &mut Client) {
+    let of_session = client.with_connection(|_, connection| {
+        let caller = connection.session.caller;
+        connection.session.set_opted(false);
+        (caller.tracker, caller.caches)
+    });
+    (client.caller.tracker, client.caller.caches) = of_session.unwrap_or_default();
 }
 
 fn may_change_rights(spec: &Spec) -> bool {

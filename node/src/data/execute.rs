@@ -50,7 +50,7 @@ impl Core {
     }
 
     /// Runs a command and appends its reply to `out`. One that would block replies as if its timeout had passed.
-    #[inline]
+    #[inline(always)]
     pub fn run_admitted(&mut self, admitted: &Admitted, out: &mut Vec<u8>) {
         if let Some(wait) = self.attempt(admitted, out) {
             let context = &admitted.context;
@@ -82,6 +82,10 @@ impl Core {
                 true
             }
         };
+        // Asking for `caches` here has the compiler take the flags apart bit by bit: 160 instructions more for every command.
+        if context.caller.tracker.is_some() {
+            self.remember_keys(admitted);
+        }
         if is_cut {
             self.close_overfed(*context);
         }

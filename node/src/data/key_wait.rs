@@ -33,6 +33,7 @@ use ringfort_core::number_set::NumberSet;
 use ringfort_core::resp::Reply;
 use ringfort_core::slot::slot_of;
 use ringfort_core::store::Key;
+use ringfort_core::tracking::Inbox;
 use ringfort_core::waiters::Waiter;
 use ringfort_core::watch::Presence;
 use ringfort_server::access::{self, Sender};
@@ -56,6 +57,7 @@ struct Blocked {
     handler: KeysHandler,
     context: Context,
     permit: Permit,
+    inbox: Option<Arc<Inbox>>,
 }
 
 impl Blocked {
@@ -118,6 +120,7 @@ pub fn start(
     if !core.claim(&blocks) {
         return core.wait_for_blocks(index, &blocks);
     }
+    connection.invalidate_before_reply();
     let context = core.context_of(connection);
     let admitted = match core.admit(*command, handler, context, None) {
         Ok(admitted) => admitted,
@@ -131,7 +134,9 @@ pub fn start(
         core.end_unit();
         return Flow::Next;
     };
-    let parked = core.park_client(&admitted, wait_for);
+    let parked = core.park_client(&admitted, wait_for, connection.inbox().cloned());
+    // The reply at a timeout tells of the keys as they are now.
+    core.remember_keys(&admitted);
     // XREADGROUP may have made its consumer.
     let events = std::mem::take(&mut core.shard.events.list);
     core.publish_events(events);
@@ -197,7 +202,12 @@ fn ended_reply(client: &Client, blocked: &Blocked) -> Vec<u8> {
 
 impl Core {
     /// Puts a client into the queues of its keys, whose blocks are claimed, with its command as [`Command::settled`].
-    fn park_client(&mut self, admitted: &Admitted, wait: KeyWait) -> Parked {
+    fn park_client(
+        &mut self,
+        admitted: &Admitted,
+        wait: KeyWait,
+        inbox: Option<Arc<Inbox>>,
+    ) -> Parked {
         let Admitted { command, handler, context, .. } = *admitted;
         let command = command.settled(&mut context.keys(&mut self.shard, None));
         let (served_call, served) = self.server.calls.expect();
@@ -212,6 +222,7 @@ impl Core {
             handler,
             context,
             permit: admitted.permit(),
+            inbox,
         });
         lock(&waits.blocked).insert(blocked.waiter, Arc::clone(&blocked));
         for key in blocked.sources() {
@@ -291,6 +302,9 @@ impl Core {
             return true;
         }
         self.remove_waiter(blocked);
+        if let Some(inbox) = &blocked.inbox {
+            inbox.hold();
+        }
         let mut reply = Vec::new();
         self.server.start_timing();
         let admitted = blocked.permit.admit(command, blocked.handler, context);

@@ -28,5 +28,6 @@ mod shared;
 mod shutdown;
 mod slot_moves;
 mod start;
+mod tracking;
 
 pub use start::serve;

@@ -2,10 +2,12 @@
 //! that key's memory, on its way into the cache.
 
 use ringfort_core::args::Args;
-use ringfort_core::command::{self, Handler};
+use ringfort_core::command::{self, Flags, Handler};
 use ringfort_core::resp::Batch;
+use ringfort_core::session::Session;
 use ringfort_core::store::lookers::Look;
 use ringfort_core::store::{Database, Key};
+use ringfort_core::tracking::Mode;
 
 use super::core::Core;
 use super::route::Prepared;
@@ -29,27 +31,42 @@ impl Core {
         prepared
     }
 
-    /// Prepares a batch, and brings table lines and entries into the cache: one level of pointers behind the
-    /// other, some commands apart, so that each level has arrived when the next one is asked for, and the misses
-    /// of all commands overlap with the work on the others.
+    #[inline]
     pub fn prepare_batch(
         &self,
-        database: usize,
+        session: &Session,
         batch: &Batch,
         rest: &[u8],
         prepared: &mut Vec<Prepared>,
     ) {
         prepared.clear();
-        let count = batch.len();
-        if count == 1 {
+        if batch.len() == 1 {
             prepared.push(self.prepare_one(&batch.args(0, rest)));
-            return;
+        } else if self.shard.tracking.is_on() {
+            self.prepare_tracked(session, batch, rest, prepared);
+        } else {
+            self.prepare_pipeline(session.database, batch, rest, prepared, |_| {});
         }
+    }
+
+    /// Brings table lines and entries into the cache: one level of pointers behind the other, some commands apart, so that each
+    /// level has arrived when the next one is asked for, and the misses of all commands overlap with the work on the others.
+    fn prepare_pipeline(
+        &self,
+        database: usize,
+        batch: &Batch,
+        rest: &[u8],
+        prepared: &mut Vec<Prepared>,
+        each: impl Fn(&Prepared),
+    ) {
+        let count = batch.len();
         let database = &self.shard.databases[database];
         let (bytes, look) = (database.prefetch_bytes(), database.look());
         for at in 0..count + PREFETCH_WINDOW {
             if at < count {
-                prepared.push(self.prepare_one(&batch.args(at, rest)));
+                let one = self.prepare_one(&batch.args(at, rest));
+                each(&one);
+                prepared.push(one);
             }
             prefetch(at, bytes, &look, |at| {
                 let one = prepared.get(at)?;
@@ -57,6 +74,27 @@ impl Core {
                 (one.first_key > 0).then(|| (database, one.key(b"")))
             });
         }
+    }
+
+    /// The same with the tracking table, in which writes look their keys up, and the reads of a client that may cache them.
+    #[inline(never)]
+    fn prepare_tracked(
+        &self,
+        session: &Session,
+        batch: &Batch,
+        rest: &[u8],
+        prepared: &mut Vec<Prepared>,
+    ) {
+        let caches = session.tracking().is_some_and(|it| it.mode != Mode::Broadcast);
+        let looks = |it: &&Prepared| {
+            it.first_key > 0 && (caches || it.spec.is_some_and(|spec| spec.flags.has(Flags::WRITE)))
+        };
+        self.prepare_pipeline(session.database, batch, rest, prepared, |one| {
+            if looks(&one) {
+                self.shard.tracking.prefetch_entry(&one.key(b""));
+            }
+        });
+        self.shard.tracking.prefetch_found(prepared.iter().filter(looks).map(|it| it.key(b"")));
     }
 }
 

@@ -8,6 +8,7 @@ use ringfort_core::pubsub::Subscribers;
 use ringfort_core::resp::Batch;
 use ringfort_core::session::Session;
 use ringfort_core::store::{garbage, lookers};
+use ringfort_core::tracking::Tracking;
 use ringfort_net::{Stream, Token};
 use ringfort_server::tasks::Tasks;
 use ringfort_server::{Flow, Role, Server, deal};
@@ -40,7 +41,7 @@ impl Role for Core {
         buffer: &[u8],
         prepared: &mut Vec<Prepared>,
     ) {
-        self.prepare_batch(session.database, batch, buffer, prepared);
+        self.prepare_batch(session, batch, buffer, prepared);
     }
 
     #[inline]
@@ -204,6 +205,11 @@ impl Role for Core {
 
     fn subscribers(&self) -> Option<&Subscribers> {
         Some(&self.pubsub.subscribers)
+    }
+
+    #[inline]
+    fn tracking(&mut self) -> Option<&mut Tracking> {
+        Some(&mut self.shard.tracking)
     }
 
     fn end_forbidden_waits(&mut self) {

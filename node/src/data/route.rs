@@ -45,6 +45,7 @@ impl Core {
         }
         // What it asks or tells others comes behind the commands before it.
         self.let_go();
+        connection.invalidate_before_reply();
         match spec.handler {
             Handler::Keys(_) => unreachable!("it has its own way"),
             Handler::Session(SessionCommand::Exec) => exec::exec(self, index, connection, command),
@@ -107,6 +108,7 @@ impl Core {
         if let Err(blocks) = self.claim_keys(command, prepared) {
             return self.wait_for_blocks(index, &blocks);
         }
+        connection.invalidate_before_reply();
         let context = self.context_of(connection);
         let first = (prepared.first_key > 0)
             .then(|| prepared.key(command.args.at(prepared.first_key.into())));

@@ -18,6 +18,7 @@ use ringfort_core::command::{self, Audience, Command, Spec};
 use ringfort_core::pubsub::Subscribers;
 use ringfort_core::resp::{Batch, Value};
 use ringfort_core::session::Session;
+use ringfort_core::tracking::Tracking;
 use ringfort_server::facts::{Fact, Version};
 use ringfort_server::tasks::Tasks;
 use ringfort_server::{Connection, Flow, Role, Server};
@@ -57,6 +58,8 @@ struct Sentinel {
     received: Vec<(ConnectionId, Value)>,
     /// Clients that listen to events.
     subscribers: Subscribers,
+    /// There are no keys to track, but some clients ask for it on every connection.
+    tracking: Tracking,
 }
 
 impl Sentinel {
@@ -169,6 +172,10 @@ impl Role for Sentinel {
 
     fn subscribers(&self) -> Option<&Subscribers> {
         Some(&self.subscribers)
+    }
+
+    fn tracking(&mut self) -> Option<&mut Tracking> {
+        Some(&mut self.tracking)
     }
 
     fn forget_session(&mut self, connection: &mut Connection<Self>) {

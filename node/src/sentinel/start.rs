@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use ringfort_cluster::sentinel::{Machine, Options};
 use ringfort_core::pubsub::Subscribers;
+use ringfort_core::tracking::Tracking;
 use ringfort_server::facts::Fact;
 use ringfort_server::launch::{Start, launch};
 use ringfort_server::listeners::Listeners;
@@ -123,6 +124,7 @@ fn start(
             saving: Saving::default(),
             connections: BTreeMap::new(),
             received: Vec::new(),
+            tracking: Tracking::new(Arc::default(), 0),
             subscribers: Subscribers::default(),
         };
         reactor::run(&Rc::new(RefCell::new(sentinel)))

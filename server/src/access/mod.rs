@@ -20,6 +20,7 @@ use crate::connection::Connection;
 use crate::dispatch::{Flow, abort_exec};
 use crate::role::Role;
 use crate::server::Server;
+use crate::tracking;
 
 pub use certificate::UserField;
 pub(crate) use log::Denied;
@@ -107,6 +108,7 @@ pub(crate) fn log_in<R: Role>(
         connection.session.set_user(Arc::clone(user));
     }
     connection.session.authenticated = true;
+    tracking::user_changed(role, connection);
     // Nobody could take from it what it has as the former user.
     connection.close_after_reply |= review::has_too_much(role, connection);
     Ok(())

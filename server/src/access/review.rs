@@ -13,6 +13,7 @@ use crate::connections::kill;
 use crate::role::Role;
 use crate::server::Server;
 use crate::subscribe::{Change, word};
+use crate::tracking;
 
 /// Gives the connections of this core their users as the settings have them now. `by`: the CLIENT ID of who has changed those.
 pub fn review<R: Role>(role: &mut R, by: u64) {
@@ -30,6 +31,7 @@ pub fn review<R: Role>(role: &mut R, by: u64) {
             connection.session.authenticated |= new.is_open();
             connection.session.set_user(new);
             end_wait_for_replicas(server, &mut connection);
+            tracking::user_changed(role, &connection);
             if is_gone || has_too_much(role, &connection) {
                 closing.push(index);
             }

@@ -5,7 +5,8 @@
 use ringfort_core::args::Args;
 use ringfort_core::command::SessionCommand;
 use ringfort_core::error::{CommandResult, Error};
-use ringfort_core::resp::Protocol;
+use ringfort_core::resp::{Protocol, Reply};
+use ringfort_core::tracking::{self, Mode};
 
 use crate::connection::{Connection, Purpose};
 use crate::dispatch::reply_to;
@@ -110,17 +111,18 @@ pub fn run<R: Role>(
             connection.session.caller.no_touch = switch(args)?;
             reply_to(connection).ok();
         }
-        ClientGetredir => reply_to(connection).int(-1),
+        ClientCaching => {
+            tracking::set_caching(&mut connection.session, args)?;
+            reply_to(connection).ok();
+        }
+        ClientGetredir => {
+            let redirect = connection.session.redirect();
+            reply_to(connection).int(redirect);
+        }
         ClientTrackinginfo => {
-            let mut reply = reply_to(connection);
-            reply.map(3);
-            reply.text("flags");
-            reply.set(1);
-            reply.text("off");
-            reply.text("redirect");
-            reply.int(-1);
-            reply.text("prefixes");
-            reply.array(0);
+            let (session, mut info) = (&connection.session, Vec::new());
+            tracking::write_info(session, &mut Reply::new(&mut info, session.protocol));
+            connection.reply_buffer().extend(info);
         }
         _ => unreachable!("not a command on the client itself"),
     }
@@ -147,7 +149,7 @@ impl<R: Role> Server<R> {
         format!(
             "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={} psub={} ssub={} \
              multi={} watch={} qbuf={} qbuf-free={} argv-mem={} multi-mem={} rbs={} rbp={} obl={} oll={} omem={} \
-             tot-mem={} events={} cmd={} user={} redir=-1 resp={} lib-name={} lib-ver={}",
+             tot-mem={} events={} cmd={} user={} redir={} resp={} lib-name={} lib-ver={}",
             connection.id,
             connection.peer,
             connection.local,
@@ -175,6 +177,7 @@ impl<R: Role> Server<R> {
             events(connection),
             connection.last_command,
             String::from_utf8_lossy(session.user().map_or(b"(superuser)", |user| user.name())),
+            session.redirect(),
             if session.protocol == Protocol::Resp3 { 3 } else { 2 },
             session.library_name,
             session.library_version,
@@ -207,6 +210,9 @@ fn flags<R: Role>(connection: &Connection<R>) -> String {
         (ClientType::of(connection) == ClientType::PubSub, 'P'),
         (session.in_transaction(), 'x'),
         (connection.is_blocked(), 'b'),
+        (session.tracking().is_some(), 't'),
+        (session.tracking().is_some_and(|it| it.is_redirect_broken), 'R'),
+        (session.tracking().is_some_and(|it| it.mode == Mode::Broadcast), 'B'),
         (connection.close_after_reply, 'c'),
         (connection.is_unix(), 'U'),
         (session.no_evict, 'e'),

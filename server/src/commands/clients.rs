@@ -130,6 +130,7 @@ struct Filter {
     address: Option<String>,
     local_address: Option<String>,
     user: Option<Vec<u8>>,
+    age_s_min: u64,
     skip_me: bool,
 }
 
@@ -156,6 +157,13 @@ impl Filter {
                 filter.local_address = text(value);
             } else if args.is(at, "user") {
                 filter.user = Some(known_user(users, value)?);
+            } else if args.is(at, "maxage") {
+                let age_s = number::parse_integer(value)
+                    .ok_or(Error::new("ERR maxage is not an integer or out of range"))?;
+                if age_s <= 0 {
+                    return Err(Error::new("ERR maxage should be greater than 0"));
+                }
+                filter.age_s_min = age_s as u64;
             } else if args.is(at, "skipme") {
                 filter.skip_me = match value.to_ascii_lowercase().as_slice() {
                     b"yes" => true,
@@ -170,13 +178,14 @@ impl Filter {
         Ok(filter)
     }
 
-    fn takes<R: Role>(&self, connection: &Connection<R>, killer: u64) -> bool {
+    fn takes<R: Role>(&self, connection: &Connection<R>, killer: u64, now_ms: u64) -> bool {
         is_listed(connection)
             && self.id.is_none_or(|id| id == connection.id)
             && self.kind.is_none_or(|kind| kind == ClientType::of(connection))
             && self.address.as_ref().is_none_or(|address| *address == connection.peer)
             && self.local_address.as_ref().is_none_or(|address| *address == connection.local)
             && self.user.as_ref().is_none_or(|name| is_of_user(connection, name))
+            && now_ms.saturating_sub(connection.created_ms) / 1000 >= self.age_s_min
             && !(self.skip_me && connection.id == killer)
     }
 }
@@ -185,8 +194,11 @@ async fn kill<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, E
     let filter = Arc::new(Filter::parse(args, &client.core.borrow().server().settings.users)?);
     let killer = client.id;
     let killed: usize = on_all_cores(&client.core, move |core| {
-        let found =
-            core.server().connections().filter(|(_, connection)| filter.takes(connection, killer));
+        let now_ms = core.server().now.mono_ms();
+        let found = core
+            .server()
+            .connections()
+            .filter(|(_, connection)| filter.takes(connection, killer, now_ms));
         let found: Vec<u32> = found.map(|(index, _)| index).collect();
         found.iter().for_each(|index| connections::kill(core, *index, killer));
         found.len()
@@ -286,6 +298,16 @@ mod tests {
         check("user bob", "ERR No such user 'bob'");
         check("skipme maybe", "ERR syntax error");
         check("addr 1.2.3.4:5 laddr", "ERR syntax error");
-        check("maxage 10", "ERR syntax error");
+        check("maxage 0", "ERR maxage should be greater than 0");
+        check("maxage x", "ERR maxage is not an integer or out of range");
+    }
+
+    #[test]
+    fn maxage_spares_younger_clients() {
+        let (filter, connection) = (
+            parse("CLIENT KILL maxage 2").unwrap(),
+            Connection::<crate::role::tests::Bare>::for_test(),
+        );
+        assert_eq!([1999, 2000].map(|now_ms| filter.takes(&connection, 9, now_ms)), [false, true]);
     }
 }

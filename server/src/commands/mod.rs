@@ -13,7 +13,7 @@ use ringfort_core::error::Error;
 
 use crate::client::Client;
 use crate::role::Role;
-use crate::{access, monitor};
+use crate::{access, monitor, tracking};
 
 pub use client::ClientType;
 pub use session::{run as run_session_command, write_time};
@@ -32,6 +32,9 @@ pub async fn run<R: Role>(
         SlowlogGet | SlowlogLen | SlowlogReset => slowlog::run(client, which, args).await,
         LatencyLatest | LatencyHistory | LatencyReset | LatencyGraph | LatencyDoctor
         | LatencyHistogram => latency::run(client, which, args).await,
+        ClientTracking if client.core.borrow_mut().tracking().is_some() => {
+            tracking::switch(client, &args.args()).await
+        }
         Monitor => begin_monitor(client),
         _ => return None,
     };

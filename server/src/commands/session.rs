@@ -65,7 +65,7 @@ pub fn run<R: Role>(
         }
         Lolwut => lolwut::lolwut(&mut reply_to(connection), args),
         ClientInfo | ClientGetname | ClientSetname | ClientSetinfo | ClientNoEvict
-        | ClientNoTouch | ClientGetredir | ClientTrackinginfo => {
+        | ClientNoTouch | ClientCaching | ClientGetredir | ClientTrackinginfo => {
             client::run(role.server(), connection, which, args)
         }
         Select | Multi | Exec | Discard | Watch | Unwatch | Readonly | Readwrite | Asking

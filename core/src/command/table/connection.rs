@@ -71,6 +71,12 @@ pub const COMMANDS: &[Spec] = &[
 ];
 
 const CLIENT_SUBCOMMANDS: &[Spec] = &[
+    Spec::new("client|caching", 3)
+        .session(SessionCommand::ClientCaching)
+        .flags("noscript loading stale sentinel")
+        .acl("connection")
+        .arguments(&[one_of("mode", &[token("yes", "YES"), token("no", "NO")])])
+        .docs("6.0.0", "O(1)", "Says whether the keys of the next command are tracked."),
     Spec::new("client|getname", 2)
         .session(SessionCommand::ClientGetname)
         .flags("noscript loading stale sentinel")
@@ -128,6 +134,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
                         one_of("skipme", &[token("yes", "YES"), token("no", "NO")])
                             .token("SKIPME")
                             .optional(),
+                        integer("maxage").token("MAXAGE").since("7.4.0").optional(),
                     ],
                 )
                 .multiple(),
@@ -140,6 +147,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
             ("3.2.0", "`TYPE` knows `master`."),
             ("5.0.0", "`TYPE` knows `replica`; `slave` stays."),
             ("6.2.0", "`LADDR`."),
+            ("7.4.0", "`MAXAGE`."),
         ]),
     Spec::new("client|list", -2)
         .node(NodeCommand::ClientList)
@@ -228,6 +236,24 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
         .arguments(&[string("connection-name")])
         .docs("2.6.9", "O(1)", "Names the connection.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+    Spec::new("client|tracking", -3)
+        .node(NodeCommand::ClientTracking)
+        .flags("noscript loading stale sentinel")
+        .acl("connection")
+        .arguments(&[
+            one_of("status", &[token("on", "ON"), token("off", "OFF")]),
+            integer("client-id").token("REDIRECT").optional(),
+            string("prefix").token("PREFIX").optional().multiple().multiple_token(),
+            token("bcast", "BCAST").optional(),
+            token("optin", "OPTIN").optional(),
+            token("optout", "OPTOUT").optional(),
+            token("noloop", "NOLOOP").optional(),
+        ])
+        .docs(
+            "6.0.0",
+            "O(N log N) for N prefixes",
+            "Has the connection told when keys that it caches change, or ends that.",
+        ),
     Spec::new("client|trackinginfo", 2)
         .session(SessionCommand::ClientTrackinginfo)
         .flags("noscript loading stale sentinel")

@@ -70,7 +70,7 @@ pub fn named(name: &[u8]) -> Option<&'static Spec> {
 
 /// Whether this is the name, in lower case, of a command of Redis 7.2 that is not here. Configurations may name it all the same.
 pub fn is_missing(name: &[u8]) -> bool {
-    const NAMES: &str = "client|caching client|tracking module module|help module|list module|load module|loadex module|unload";
+    const NAMES: &str = "module module|help module|list module|load module|loadex module|unload";
     NAMES.split(' ').any(|missing| missing.as_bytes() == name)
 }
 

@@ -4,7 +4,7 @@
 //! that finds the same there.
 
 use super::effects::{self, Claim};
-use super::{edit, group_changed, ids, no_group, read, reply};
+use super::{count_group_changes, edit, group_changed, ids, no_group, read, reply};
 use crate::args::Args;
 use crate::collections::Stream;
 use crate::collections::stream::{ConsumerId, Group, GroupMut, Pending, StreamId};
@@ -291,10 +291,10 @@ fn publish(keys: &mut Keys, key: &Key, args: &Args, changes: Changes) {
             effects::consumer_created(keys, key, group, consumer);
         }
     }
-    keys.shard.stats.dirty += changes.claims.len() as u64;
+    count_group_changes(keys, key, changes.claims.len());
     effects::claims(keys, key, group, &changes.claims);
     if let Some((last_delivered_id, entries_read)) = changes.progress {
-        keys.shard.stats.dirty += 1;
+        count_group_changes(keys, key, 1);
         effects::progress(keys, key, group, last_delivered_id, entries_read);
     }
 }

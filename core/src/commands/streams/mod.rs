@@ -73,9 +73,18 @@ fn stream_of(value: Value<'_>) -> Option<&Stream> {
     }
 }
 
-/// Says that something about a stream's groups changed: it counts, but does not spoil watches, as in Redis.
+/// Says that so many things about a stream's groups changed. That spoils no watches, as in Redis. Unlike there it invalidates the
+/// key, since clients cache XPENDING and XINFO.
+fn count_group_changes(keys: &mut Keys, key: &Key, changes: usize) {
+    keys.shard.stats.dirty += changes as u64;
+    if changes > 0 {
+        keys.invalidate(key);
+    }
+}
+
+/// The same of one change that is an event.
 fn group_changed(keys: &mut Keys, key: &Key, event: &'static str) {
-    keys.shard.stats.dirty += 1;
+    count_group_changes(keys, key, 1);
     keys.notify(key, Classes::STREAM, event);
 }
 

@@ -1,6 +1,6 @@
 //! XACK, XPENDING.
 
-use super::{edit, ids, no_group, read, reply};
+use super::{count_group_changes, edit, ids, no_group, read, reply};
 use crate::args::Args;
 use crate::collections::stream::{Group, Pending, StreamId};
 use crate::cx::Cx;
@@ -27,7 +27,7 @@ pub fn xack(cx: &mut Cx, args: &Args) -> CommandResult {
             ids.into_iter().filter(|id| group.acknowledge(*id)).count()
         })?;
         acknowledged = count.unwrap_or(0);
-        cx.keys.shard.stats.dirty += acknowledged as u64;
+        count_group_changes(&mut cx.keys, &key, acknowledged);
         cx.keys.effect_verbatim(args);
     }
     cx.reply.int(acknowledged as i64);

@@ -4,7 +4,7 @@
 
 use super::effects::{self, Claim};
 use super::read_options::{self, Options, Wanted};
-use super::{edit, group_changed, reply, stream_of};
+use super::{count_group_changes, edit, group_changed, reply, stream_of};
 use crate::args::{Args, OwnedArgs};
 use crate::collections::Stream;
 use crate::collections::stream::{ConsumerId, EntryLog, Group, Pending, StreamId};
@@ -250,9 +250,12 @@ impl Reader<'_> {
             }
         }
         if let Some((last_delivered_id, entries_read)) = changes.progress {
-            keys.shard.stats.dirty += 1;
+            count_group_changes(keys, key, 1);
             effects::claims(keys, key, self.group, &changes.claims);
             effects::progress(keys, key, self.group, last_delivered_id, entries_read);
+        } else if changes.served {
+            // Pending entries that are read again have another time and count.
+            keys.invalidate(key);
         }
     }
 }

@@ -116,6 +116,8 @@ impl Core {
         if self.settings.maxmemory == 0 || !spec.flags.has(Flags::DENYOOM) {
             return Ok(());
         }
+        // What this command takes is made up for at the end of the round, also if only reads follow.
+        self.cron.eviction_is_due = true;
         self.make_room()
     }
 

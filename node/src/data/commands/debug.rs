@@ -42,6 +42,11 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         on_all_cores(&client.core, move |core| core.shard.settings.active_expire = on).await;
         return ok();
     }
+    if words.is(1, "pause-cron") && count == 3 {
+        let on = &words[2] != b"0";
+        on_all_cores(&client.core, move |core| core.server.upkeep.is_paused = on).await;
+        return ok();
+    }
     if words.is(1, "set-disable-deny-scripts") && count == 3 {
         let on = &words[2] != b"0";
         on_all_cores(&client.core, move |core| core.scripts.may_debug = on).await;
@@ -319,6 +324,8 @@ fn help(client: &Client) -> Vec<u8> {
         "    Makes a core fail, which ends the node.",
         "OBJECT <key>",
         "    What is stored at a key, and how.",
+        "PAUSE-CRON <0|1>",
+        "    Stops what the cores do by the clock, such as expiry and timeouts of idle clients, or lets it go on.",
         "POPULATE <count> [<prefix>] [<size>]",
         "    Makes string keys that are not there yet.",
         "PROTOCOL <type>",

@@ -12,7 +12,7 @@ mod scripts;
 mod slot_stats;
 
 use ringfort_core::args::OwnedArgs;
-use ringfort_core::command::{Command, NodeCommand, OwnedCommand};
+use ringfort_core::command::{Command, Flags, NodeCommand, OwnedCommand};
 use ringfort_core::error::Error;
 use ringfort_server::commands::run as run_on_clients;
 use ringfort_server::{Flow, Role};
@@ -43,6 +43,10 @@ pub fn start(
     let command = OwnedCommand::from(*command);
     if matches!(which, NodeCommand::Publish | NodeCommand::Spublish) {
         connection.hold_pushes();
+    }
+    // What it changes is invalidated behind its reply, as with every write.
+    if command.spec.flags.has(Flags::WRITE) {
+        connection.hold_invalidations();
     }
     core.start_task(index, connection, move |client| run(client, which, command))
 }
@@ -111,11 +115,11 @@ async fn answer(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result<
         Subscribe | Unsubscribe | Psubscribe | Punsubscribe | Ssubscribe | Sunsubscribe
         | Publish | Spublish | PubsubChannels | PubsubNumsub | PubsubNumpat
         | PubsubShardchannels | PubsubShardnumsub => pubsub::run(client, which, args).await,
-        ClientList | ClientKill | ClientPause | ClientUnpause | ClientUnblock | SlowlogGet
-        | SlowlogLen | SlowlogReset | LatencyLatest | LatencyHistory | LatencyReset
-        | LatencyGraph | LatencyDoctor | LatencyHistogram | Monitor | AclCat | AclDeluser
-        | AclDryrun | AclGenpass | AclGetuser | AclList | AclLoad | AclLog | AclSave
-        | AclSetuser | AclUsers | AclWhoami => {
+        ClientList | ClientKill | ClientPause | ClientUnpause | ClientUnblock | ClientTracking
+        | SlowlogGet | SlowlogLen | SlowlogReset | LatencyLatest | LatencyHistory
+        | LatencyReset | LatencyGraph | LatencyDoctor | LatencyHistogram | Monitor | AclCat
+        | AclDeluser | AclDryrun | AclGenpass | AclGetuser | AclList | AclLoad | AclLog
+        | AclSave | AclSetuser | AclUsers | AclWhoami => {
             unreachable!("every role has it")
         }
         Sentinel | SentinelFailover | ProxyKeep | ProxyMove | ProxySlots => {

@@ -51,6 +51,9 @@ pub fn start(
     if !core.claim(&blocks) {
         return core.wait_for_blocks(index, &blocks);
     }
+    connection.invalidate_before_reply();
+    // It may become a task.
+    connection.hold_invalidations();
     core.server.feed_monitors(connection, command);
     let context = core.context_of(connection);
     let user = connection.session.restricted_user();
@@ -139,6 +142,7 @@ async fn run_with_all(mut client: Client, which: ScriptCommand, command: &Comman
     let now = client.core.borrow().server.now.wall_ms;
     client.now = now;
     client.renew_user();
+    client.hold_invalidations();
     let reply = run_inside(&client, &claimed, which, command).await;
     client.leave(claimed);
     reply

@@ -2,6 +2,7 @@
 
 use ringfort_core::shard::ShardStats;
 use ringfort_core::store::Database;
+use ringfort_core::tracking;
 use ringfort_server::ServerStats;
 use ringfort_server::command_stats::CommandStats;
 use ringfort_server::tasks::on_all_cores;
@@ -77,6 +78,8 @@ pub struct Summary {
     pub clients_bytes: usize,
     pub pubsub: PubSubFigures,
     pub blocked_clients: usize,
+    /// The node's.
+    pub tracking: tracking::Figures,
     pub watching_clients: usize,
     pub watched_keys: usize,
     /// Keys that clients wait for, and those of them that somebody waits for in XREADGROUP.
@@ -97,14 +100,13 @@ pub struct Summary {
 impl Summary {
     pub async fn of_node(core: &CoreHandle) -> Summary {
         let parts = on_all_cores(core, Summary::of_core).await;
-        let mut whole = Summary::default();
+        let tracking = core.borrow().shard.tracking.figures();
+        let mut whole = Summary { tracking, ..Summary::default() };
         parts.iter().for_each(|part| whole.add(part));
         whole
     }
 
     fn of_core(core: &mut Core) -> Summary {
-        // A core that has just started or works on something long has said little of its memory so far.
-        core.server.publish_memory();
         let is_first = core.server.id == 0;
         let mut summary = Summary {
             cores: vec![CoreSummary {
@@ -161,6 +163,9 @@ impl Summary {
             summary.output_bytes_max = summary.output_bytes_max.max(output_bytes);
             summary.clients_bytes += connection.memory_bytes();
         }
+        // A core that has just started or works on something long has said little of its memory so far. With the summary: the asking
+        // core frees it, which would count as less than nothing.
+        core.server.publish_memory();
         summary
     }
 

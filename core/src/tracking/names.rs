@@ -1,0 +1,121 @@
+//! The names of one part of the tracking table, one behind the other in a buffer: a new key costs no allocation.
+//!
+//! The keys of an application mostly begin alike. So the first name is kept as a model, and what a name shares with its beginning is
+//! left out. A name is stored as the number of those bytes, the length of the rest (one byte, or [`LONG`] and four), and the rest.
+
+use crate::store::{prefetch, same_bytes};
+
+#[derive(Debug, Default)]
+pub(super) struct Names {
+    model: Box<[u8]>,
+    bytes: Vec<u8>,
+    /// Those of names that were released.
+    unused_bytes: usize,
+}
+
+/// Where a name is.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct NameAt(u32);
+
+/// There is no room for one more: they take 4 GiB.
+#[derive(Debug)]
+pub(super) struct Full;
+
+const LONG: u8 = u8::MAX;
+
+fn stored_bytes(rest: &[u8]) -> usize {
+    rest.len() + if rest.len() < usize::from(LONG) { 2 } else { 6 }
+}
+
+impl Names {
+    pub fn add(&mut self, name: &[u8]) -> Result<NameAt, Full> {
+        if self.bytes.is_empty() {
+            self.model = name[..name.len().min(u8::MAX.into())].into();
+        }
+        let shared = self.model.iter().zip(name).take_while(|(one, other)| one == other).count();
+        let (at, rest) = (self.bytes.len(), &name[shared..]);
+        let end = at + stored_bytes(rest);
+        u32::try_from(end).map_err(|_| Full)?;
+        if end > self.bytes.capacity() {
+            self.bytes.reserve_exact(stored_bytes(rest) + at / 4);
+        }
+        self.bytes.extend([shared as u8, rest.len().min(LONG.into()) as u8]);
+        if rest.len() >= usize::from(LONG) {
+            self.bytes.extend((rest.len() as u32).to_le_bytes());
+        }
+        self.bytes.extend_from_slice(rest);
+        Ok(NameAt(at as u32))
+    }
+
+    #[inline]
+    pub fn is(&self, at: NameAt, name: &[u8]) -> bool {
+        let [shared, rest] = self.pieces(at);
+        name.split_at_checked(shared.len())
+            .is_some_and(|it| same_bytes(it.0, shared) && same_bytes(it.1, rest))
+    }
+
+    pub fn get<'b>(&self, at: NameAt, buffer: &'b mut Vec<u8>) -> &'b [u8] {
+        buffer.clear();
+        self.pieces(at).iter().for_each(|piece| buffer.extend_from_slice(piece));
+        buffer
+    }
+
+    /// `None`: the place of the next name.
+    #[inline]
+    pub fn prefetch(&self, at: Option<NameAt>) {
+        prefetch(self.model.as_ptr());
+        prefetch(self.bytes.as_ptr().wrapping_add(at.map_or(self.bytes.len(), |at| at.0 as usize)));
+    }
+
+    /// The name can be read until [`Names::compact`].
+    pub fn release(&mut self, at: NameAt) {
+        self.unused_bytes += stored_bytes(self.pieces(at)[1]);
+    }
+
+    /// Gives the room of released names back, if that is over a third. `used`: all others.
+    pub fn compact<'n>(&mut self, used: impl Iterator<Item = &'n mut NameAt>) {
+        if self.unused_bytes <= self.bytes.len() / 3 {
+            return;
+        }
+        let used_bytes = self.bytes.len() - std::mem::take(&mut self.unused_bytes);
+        let mut bytes = Vec::with_capacity(used_bytes + used_bytes / 4);
+        for at in used {
+            let stored = &self.bytes[at.0 as usize..][..stored_bytes(self.pieces(*at)[1])];
+            *at = NameAt(bytes.len() as u32);
+            bytes.extend_from_slice(stored);
+        }
+        self.bytes = bytes;
+    }
+
+    #[inline]
+    fn pieces(&self, at: NameAt) -> [&[u8]; 2] {
+        let stored = &self.bytes[at.0 as usize..];
+        let rest = match *stored {
+            [_, LONG, a, b, c, d, ref rest @ ..] => {
+                &rest[..u32::from_le_bytes([a, b, c, d]) as usize]
+            }
+            _ => &stored[2..][..stored[1].into()],
+        };
+        [&self.model[..stored[0].into()], rest]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_takes_room_for_what_is_its_own_and_gives_it_back() {
+        let mut names = Names::default();
+        let [first, mut second, third] =
+            ["shop:cart:1", "shop:cart:27", "other"].map(|it| names.add(it.as_bytes()).unwrap());
+        assert_eq!(names.bytes.len(), 2 + 4 + 7);
+        [first, third].into_iter().for_each(|at| names.release(at));
+        names.compact([&mut second].into_iter());
+        assert_eq!(
+            (names.bytes.len(), names.get(second, &mut Vec::new())),
+            (4, &b"shop:cart:27"[..])
+        );
+        assert!(!names.is(second, b"shop:card:27") && !names.is(second, b"shop"));
+    }
+}

@@ -1,0 +1,186 @@
+//! What a connection is to be told of keys, and the messages that it becomes.
+
+use std::ops::Range;
+
+use crate::resp::{Protocol, Reply};
+use crate::session::Session;
+use crate::store::same_bytes;
+
+/// Beyond so many bytes that wait, in an inbox or as output, a client is told to drop its whole cache instead of more names.
+pub const BACKLOG_BYTES_MAX: usize = 16 << 20;
+
+/// Where a connection is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Address {
+    pub core: usize,
+    /// CLIENT ID.
+    pub client: u64,
+}
+
+/// One round of one core.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Round(u64);
+
+impl Round {
+    pub fn first_of(core: usize) -> Round {
+        Round((core as u64) << 56)
+    }
+
+    pub fn next(self) -> Round {
+        Round(self.0 + 1)
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Notice<'a> {
+    pub kind: Kind,
+    pub name: &'a [u8],
+    pub is_redirected: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// Of a key that was read.
+    Key,
+    /// Of a key that has a prefix. Those of one round and one prefix make one message.
+    Broadcast { round: Round, database: usize, prefix_bytes: usize },
+    /// Of all keys.
+    Flush,
+    /// The connection to which the tracker redirects is gone.
+    RedirectBroken { client: u64 },
+}
+
+#[derive(Debug, Default)]
+pub struct Notices {
+    list: Vec<Stored>,
+    names: Vec<u8>,
+}
+
+#[derive(Debug)]
+struct Stored {
+    kind: Kind,
+    name: Range<usize>,
+    is_redirected: bool,
+}
+
+impl Notices {
+    pub fn is_empty(&self) -> bool {
+        self.list.is_empty()
+    }
+
+    /// Puts one flush in the place of all.
+    pub fn collapse(&mut self) {
+        let is_redirected = self.list.iter().any(|it| it.is_redirected);
+        *self = Notices::default();
+        self.push(Notice { kind: Kind::Flush, name: b"", is_redirected });
+    }
+
+    /// Whether they tell that this client, to which the connection redirects, is gone.
+    pub fn tell_of_end_of(&self, client: u64) -> bool {
+        self.list.iter().any(|it| it.kind == Kind::RedirectBroken { client })
+    }
+
+    /// Writes the messages for a session. A name that its user may not read becomes a flush.
+    pub fn write(&self, session: &Session, out: &mut Vec<u8>) {
+        let reply = &mut Reply::new(out, session.protocol);
+        let may_read = |name: &[u8], database| {
+            session.restricted_user().is_none_or(|it| it.may_read(name, database))
+        };
+        // In RESP2 only a subscriber can tell a push from a reply.
+        let is_heard = |notice: &Notice| {
+            session.protocol == Protocol::Resp3
+                || notice.is_redirected && session.is_subscriber_only()
+        };
+        let mut notices = self.iter().filter(is_heard).peekable();
+        let mut of_round = Vec::new();
+        while let Some(Notice { kind, name, .. }) = notices.next() {
+            match kind {
+                Kind::Key if may_read(name, None) => write_names(reply, [name].into_iter()),
+                Kind::Broadcast { database, prefix_bytes, .. }
+                    if may_read(name, Some(database)) =>
+                {
+                    of_round.push(Changed { head: 0, name, prefix_bytes });
+                }
+                Kind::Key | Kind::Broadcast { .. } | Kind::Flush => {
+                    begin_invalidation(reply);
+                    reply.null();
+                }
+                Kind::RedirectBroken { client } => {
+                    reply.push(2);
+                    reply.text("tracking-redir-broken");
+                    reply.int(client as i64);
+                }
+            }
+            if notices.peek().and_then(|next| next.kind.round()) != kind.round() {
+                write_by_prefix(reply, &mut of_round);
+            }
+        }
+    }
+
+    pub(super) fn push(&mut self, Notice { kind, name, is_redirected }: Notice) {
+        if self.names.len() + size_of_val(&self.list[..]) > BACKLOG_BYTES_MAX {
+            self.collapse();
+        }
+        let start = self.names.len();
+        self.names.extend_from_slice(name);
+        self.list.push(Stored { kind, name: start..self.names.len(), is_redirected });
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = Notice<'_>> {
+        self.list.iter().map(|it| Notice {
+            kind: it.kind,
+            name: &self.names[it.name.clone()],
+            is_redirected: it.is_redirected,
+        })
+    }
+}
+
+impl Kind {
+    fn round(self) -> Option<Round> {
+        match self {
+            Kind::Broadcast { round, .. } => Some(round),
+            _ => None,
+        }
+    }
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Changed<'a> {
+    /// The first eight bytes in which the names differ: comparing whole names would take most of the time of a broadcast.
+    head: u64,
+    name: &'a [u8],
+    prefix_bytes: usize,
+}
+
+/// Empties `keys`. In order and each once, as Redis has them.
+fn write_by_prefix(reply: &mut Reply, keys: &mut Vec<Changed>) {
+    let Some(first) = keys.first().map(|key| key.name) else { return };
+    let alike = keys.iter().fold(first.len(), |alike, key| {
+        first[..alike].iter().zip(key.name).take_while(|(one, other)| one == other).count()
+    });
+    for key in keys.iter_mut() {
+        key.head = (alike..alike + 8)
+            .fold(0, |head, at| head << 8 | u64::from(*key.name.get(at).unwrap_or(&0)));
+    }
+    keys.sort_unstable();
+    keys.dedup();
+    for of_prefix in keys.chunk_by(|one, other| {
+        same_bytes(&one.name[..one.prefix_bytes], &other.name[..other.prefix_bytes])
+    }) {
+        write_names(reply, of_prefix.iter().map(|key| key.name));
+    }
+    keys.clear();
+}
+
+fn write_names<'a>(reply: &mut Reply, names: impl ExactSizeIterator<Item = &'a [u8]>) {
+    begin_invalidation(reply);
+    reply.array(names.len());
+    names.for_each(|name| reply.bulk(name));
+}
+
+fn begin_invalidation(reply: &mut Reply) {
+    reply.raw(match reply.protocol() {
+        Protocol::Resp3 => b">2\r\n$10\r\ninvalidate\r\n",
+        Protocol::Resp2 => b"*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n",
+    });
+}

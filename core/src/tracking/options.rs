@@ -1,0 +1,194 @@
+//! How a session tracks: the arguments of CLIENT TRACKING and CLIENT CACHING, and the reply to CLIENT TRACKINGINFO.
+
+use std::borrow::Borrow;
+use std::collections::BTreeSet;
+use std::ops::Bound::{Included, Unbounded};
+use std::sync::Arc;
+
+use super::readers::TrackerId;
+use crate::args::Args;
+use crate::error::{CommandResult, Error};
+use crate::number;
+use crate::resp::Reply;
+use crate::session::Session;
+
+/// Of which keys a tracker hears.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// Of all that it has read.
+    Default,
+    /// Of those that it has read after CLIENT CACHING YES.
+    OptIn,
+    /// Of all that it has read, but after CLIENT CACHING NO.
+    OptOut,
+    /// Of all that have one of its prefixes.
+    Broadcast,
+}
+
+/// Of a session that tracks.
+#[derive(Debug)]
+pub struct Options {
+    pub id: TrackerId,
+    pub mode: Mode,
+    pub no_loop: bool,
+    /// The CLIENT ID of who gets the invalidations instead.
+    pub redirect: Option<u64>,
+    pub is_redirect_broken: bool,
+    pub prefixes: BTreeSet<Arc<[u8]>>,
+}
+
+impl Options {
+    /// Without the texts of its prefixes, which belong to all clients that have them.
+    pub fn memory_bytes(&self) -> usize {
+        size_of::<Options>()
+            + self.prefixes.len() * (size_of::<Arc<[u8]>>() + size_of::<TrackerId>())
+    }
+}
+
+/// What follows ON or OFF in CLIENT TRACKING.
+#[derive(Debug, Default)]
+pub struct Request<'a> {
+    pub redirect: Option<u64>,
+    pub no_loop: bool,
+    prefixes: Vec<&'a [u8]>,
+    broadcast: bool,
+    opt_in: bool,
+    opt_out: bool,
+}
+
+impl<'a> Request<'a> {
+    pub fn parse(args: &Args<'a>) -> Result<Request<'a>, Error> {
+        let mut request = Request::default();
+        let mut words = (3..args.len()).map(|at| args.at(at));
+        while let Some(word) = words.next() {
+            match &word.to_ascii_lowercase()[..] {
+                b"bcast" => request.broadcast = true,
+                b"optin" => request.opt_in = true,
+                b"optout" => request.opt_out = true,
+                b"noloop" => request.no_loop = true,
+                b"prefix" => request.prefixes.push(words.next().ok_or(Error::SYNTAX)?),
+                b"redirect" => {
+                    let client = words.next().ok_or(Error::SYNTAX)?;
+                    if request.redirect.is_some() {
+                        return Err(Error::new(
+                            "ERR A client can only redirect to a single other client",
+                        ));
+                    }
+                    // No client has the id 0, nor a negative one.
+                    request.redirect = Some(number::integer(client)?.max(0) as u64);
+                }
+                _ => return Err(Error::SYNTAX),
+            }
+        }
+        Ok(request)
+    }
+
+    /// Error: the options do not go with each other, or with how the session tracks already.
+    pub fn mode(&self, current: Option<&Options>) -> Result<Mode, Error> {
+        let cannot_switch = |what| {
+            Err(Error::text(format!(
+                "ERR You can't switch {what} before disabling tracking for this client, and then re-enabling it with a \
+                 different mode."
+            )))
+        };
+        if !self.broadcast && !self.prefixes.is_empty() {
+            return Err(Error::new("ERR PREFIX option requires BCAST mode to be enabled"));
+        }
+        let before = current.map(|options| options.mode);
+        if before.is_some_and(|mode| (mode == Mode::Broadcast) != self.broadcast) {
+            return cannot_switch("BCAST mode on/off");
+        }
+        match (self.broadcast, self.opt_in, self.opt_out, before) {
+            (true, false, false, _) => self.check_prefixes(current).map(|()| Mode::Broadcast),
+            (true, ..) => Err(Error::new("ERR OPTIN and OPTOUT are not compatible with BCAST")),
+            (_, true, true, _) => {
+                Err(Error::new("ERR You can't specify both OPTIN mode and OPTOUT mode"))
+            }
+            (_, true, _, Some(Mode::OptOut)) | (_, _, true, Some(Mode::OptIn)) => {
+                cannot_switch("OPTIN/OPTOUT mode")
+            }
+            (_, true, ..) => Ok(Mode::OptIn),
+            (_, _, true, _) => Ok(Mode::OptOut),
+            _ => Ok(Mode::Default),
+        }
+    }
+
+    /// Those that it adds. BCAST without any is about all keys.
+    pub fn prefixes(&self) -> &[&'a [u8]] {
+        if self.broadcast && self.prefixes.is_empty() { &[b""] } else { &self.prefixes }
+    }
+
+    fn check_prefixes(&self, current: Option<&Options>) -> CommandResult {
+        let overlap = |one, which, other| {
+            let (one, other) = (String::from_utf8_lossy(one), String::from_utf8_lossy(other));
+            Err(Error::text(format!(
+                "ERR Prefix '{one}' overlaps with {which} prefix '{other}'. Prefixes for a single client must not overlap."
+            )))
+        };
+        let mut given = BTreeSet::new();
+        for &prefix in &self.prefixes {
+            if let Some(earlier) = overlapping(&given, prefix).copied() {
+                return overlap(earlier, "another provided", prefix);
+            }
+            if let Some(known) = current.and_then(|it| overlapping(&it.prefixes, prefix)) {
+                return overlap(prefix, "an existing", known);
+            }
+            given.insert(prefix);
+        }
+        Ok(())
+    }
+}
+
+/// As they do not overlap each other, only the neighbours can; and the empty one, which comes without a check.
+fn overlapping<'s, T: Borrow<[u8]> + Ord>(all: &'s BTreeSet<T>, prefix: &[u8]) -> Option<&'s T> {
+    let before = all.range::<[u8], _>((Unbounded, Included(prefix))).next_back();
+    let after = all.range::<[u8], _>((Included(prefix), Unbounded)).next();
+    let overlaps =
+        |other: &&T| T::borrow(other).iter().zip(prefix).all(|(one, other)| one == other);
+    [all.first(), before, after].into_iter().flatten().find(overlaps)
+}
+
+/// CLIENT CACHING YES | NO
+pub fn set_caching(session: &mut Session, args: &Args) -> CommandResult {
+    let mode = session.tracking().map(|options| options.mode).ok_or(Error::new(
+        "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
+    ))?;
+    let (word, needed, name) = [("YES", Mode::OptIn, "OPTIN"), ("NO", Mode::OptOut, "OPTOUT")]
+        .into_iter()
+        .find(|(word, ..)| args[2].eq_ignore_ascii_case(word.as_bytes()))
+        .ok_or(Error::SYNTAX)?;
+    if mode != needed {
+        return Err(Error::text(format!(
+            "ERR CLIENT CACHING {word} is only valid when tracking is enabled in {name} mode."
+        )));
+    }
+    session.set_opted(true);
+    Ok(())
+}
+
+/// CLIENT TRACKINGINFO
+pub fn write_info(session: &Session, reply: &mut Reply) {
+    let options = session.tracking();
+    let is = |mode| options.is_some_and(|it| it.mode == mode);
+    let flags = [
+        (options.is_none(), "off"),
+        (options.is_some(), "on"),
+        (is(Mode::Broadcast), "bcast"),
+        (is(Mode::OptIn), "optin"),
+        (is(Mode::OptIn) && session.has_opted(), "caching-yes"),
+        (is(Mode::OptOut), "optout"),
+        (is(Mode::OptOut) && session.has_opted(), "caching-no"),
+        (options.is_some_and(|it| it.no_loop), "noloop"),
+        (options.is_some_and(|it| it.is_redirect_broken), "broken_redirect"),
+    ];
+    let flags = flags.iter().filter(|(is_set, _)| *is_set);
+    reply.map(3);
+    reply.text("flags");
+    reply.set(flags.clone().count());
+    flags.for_each(|(_, name)| reply.text(name));
+    reply.text("redirect");
+    reply.int(session.redirect());
+    reply.text("prefixes");
+    reply.array(options.map_or(0, |it| it.prefixes.len()));
+    options.iter().flat_map(|it| &it.prefixes).for_each(|prefix| reply.bulk(prefix));
+}

@@ -1,0 +1,112 @@
+//! A connection's end of client-side caching: what is in its inbox becomes output, between two replies.
+
+use std::sync::Arc;
+
+use ringfort_core::resp::Protocol;
+use ringfort_core::session::ReplyMode;
+use ringfort_core::tracking::{Address, BACKLOG_BYTES_MAX, Inbox, Notices};
+
+use crate::connection::{Connection, Wait};
+use crate::role::Role;
+use crate::server::Server;
+
+/// Of a connection that has tracked, or to which another one has redirected.
+pub(crate) struct Invalidations {
+    inbox: Arc<Inbox>,
+    /// Where in all its output the last flush ends that stood for notices which the client was too slow for.
+    collapsed_at: u64,
+}
+
+impl<R: Role> Connection<R> {
+    #[inline]
+    pub fn inbox(&self) -> Option<&Arc<Inbox>> {
+        self.invalidations.as_ref().map(|it| &it.inbox)
+    }
+
+    /// Its inbox, a new one if it has none. `core`: the connection's.
+    pub(super) fn open_inbox(&mut self, core: usize) -> Arc<Inbox> {
+        let address = Address { core, client: self.id };
+        let new = || Invalidations { inbox: Arc::new(Inbox::new(address)), collapsed_at: 0 };
+        Arc::clone(&self.invalidations.get_or_insert_with(new).inbox)
+    }
+
+    /// For the role to call before it runs a command, when it has claimed the keys. Not if the reply is cut off afterwards, with all
+    /// that was written: `dispatch` has looked then.
+    #[inline]
+    pub fn invalidate_before_reply(&mut self) {
+        if self.has_notices() && self.session.reply_mode == ReplyMode::On {
+            self.take_notices();
+        }
+    }
+
+    /// See [`Inbox::hold`].
+    pub fn hold_invalidations(&self) {
+        if let Some(inbox) = self.inbox() {
+            inbox.hold();
+        }
+    }
+
+    /// Writes the invalidations that need not wait for a reply.
+    #[inline]
+    pub(crate) fn write_invalidations(&mut self) {
+        if self.has_notices() {
+            self.take_notices();
+        }
+    }
+
+    #[inline]
+    fn has_notices(&self) -> bool {
+        self.inbox().is_some_and(|inbox| inbox.has_news())
+    }
+
+    #[cold]
+    fn take_notices(&mut self) {
+        // Those of one that is closing stay, so that the trackers which redirect to it hear of their loss.
+        let Some(inbox) = self.inbox().filter(|_| !self.close_after_reply) else { return };
+        let mut notices = if self.wait == Wait::Task { inbox.take_due() } else { inbox.take_all() };
+        // A replica would take them for a part of its stream.
+        if notices.is_empty() || !self.purpose.is_client() {
+            return;
+        }
+        self.session.note_broken_redirect(&notices);
+        if self.waiting_output_bytes() <= BACKLOG_BYTES_MAX {
+            return self.write_notices(&notices);
+        }
+        // A flush that has not left yet, and has no reply behind it, says all that there is to say.
+        if self.invalidations.as_ref().is_some_and(|it| it.collapsed_at != self.output_end()) {
+            notices.collapse();
+            let before = self.output_end();
+            self.write_notices(&notices);
+            let end = self.output_end();
+            if let Some(invalidations) = self.invalidations.as_mut().filter(|_| end > before) {
+                invalidations.collapsed_at = end;
+            }
+        }
+    }
+
+    fn write_notices(&mut self, notices: &Notices) {
+        let mut messages = Vec::new();
+        notices.write(&self.session, &mut messages);
+        match self.session.protocol {
+            // There they are messages of a channel, which must not come before SUBSCRIBE is confirmed.
+            Protocol::Resp2 => self.push_buffer().extend(messages),
+            Protocol::Resp3 => self.reply_buffer().extend(messages),
+        }
+    }
+
+    fn output_end(&self) -> u64 {
+        self.output_bytes + self.waiting_output_bytes() as u64
+    }
+}
+
+impl<R: Role> Server<R> {
+    /// Notices were posted for the client with this id.
+    pub(super) fn deliver_invalidations(&mut self, client: u64) {
+        if let Some(index) = self.client_index(client)
+            && let Some(connection) = self.connection(index)
+        {
+            connection.write_invalidations();
+            self.list_dirty(index);
+        }
+    }
+}

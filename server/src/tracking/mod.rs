@@ -1,0 +1,116 @@
+//! Client-side caching as far as it is about connections: CLIENT TRACKING, its end, and waking those that have notices.
+//!
+//! See [`ringfort_core::tracking`] for who posts notices, and for their order.
+
+mod invalidations;
+
+use std::sync::Arc;
+
+use ringfort_core::args::Args;
+use ringfort_core::error::{CommandResult, Error};
+use ringfort_core::tracking::{Inbox, Mode, Options, Request, Tracker};
+
+use crate::client::Client;
+use crate::connection::Connection;
+use crate::role::Role;
+use crate::tasks::{Handle, on_all_cores};
+pub(crate) use invalidations::Invalidations;
+
+/// CLIENT TRACKING ON | OFF [REDIRECT id] [PREFIX prefix …] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]
+pub(crate) async fn switch<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, Error> {
+    let request = Request::parse(args)?;
+    let redirect = match request.redirect {
+        Some(id) => Some(inbox_of(&client.core, id).await?),
+        None => None,
+    };
+    if args.is(2, "on") {
+        client.with_connection(|role, it| begin(role, it, &request, redirect)).transpose()?;
+    } else if args.is(2, "off") {
+        client.with_connection(end);
+    } else {
+        return Err(Error::SYNTAX);
+    }
+    Ok(client.reply(|reply| reply.ok()))
+}
+
+async fn inbox_of<R: Role>(core: &Handle<R>, client: u64) -> Result<Arc<Inbox>, Error> {
+    let open = move |role: &mut R| {
+        let here = role.server().id;
+        let connection = role.server_mut().client(client).filter(|it| it.purpose.is_client())?;
+        Some(connection.open_inbox(here))
+    };
+    let found = on_all_cores(core, open).await.into_iter().flatten().next();
+    found.ok_or(Error::new("ERR The client ID you want redirect to does not exist"))
+}
+
+fn begin<R: Role>(
+    role: &mut R,
+    connection: &mut Connection<R>,
+    request: &Request,
+    redirect: Option<Arc<Inbox>>,
+) -> CommandResult {
+    let (mode, no_loop) = (request.mode(connection.session.tracking())?, request.no_loop);
+    let (inbox, session) = (connection.open_inbox(role.server().id), &mut connection.session);
+    // The link to a primary has no user, and no cache.
+    let Some((tracking, user)) = role.tracking().zip(session.user().cloned()) else {
+        return Ok(());
+    };
+    let tracker = Tracker { user, inbox, redirect, no_loop, is_broadcast: mode == Mode::Broadcast };
+    let id = tracking.register(session.caller.tracker, tracker);
+    let mut prefixes = session.replace_tracking(None).map(|it| it.prefixes).unwrap_or_default();
+    prefixes.extend(request.prefixes().iter().map(|prefix| tracking.add_prefix(id, prefix)));
+    let redirect = request.redirect;
+    let options = Options { id, mode, no_loop, redirect, is_redirect_broken: false, prefixes };
+    session.replace_tracking(Some(options));
+    Ok(())
+}
+
+/// Its inbox stays, as others may redirect to it.
+pub(crate) fn end<R: Role>(role: &mut R, Connection { session, .. }: &mut Connection<R>) {
+    if let Some((tracking, options)) = role.tracking().zip(session.replace_tracking(None)) {
+        session.set_opted(false);
+        tracking.end(&options);
+    }
+}
+
+pub(crate) fn closed<R: Role>(role: &mut R, connection: &Connection<R>) {
+    if let Some((tracking, inbox)) = role.tracking().zip(connection.inbox()) {
+        tracking.close(inbox);
+    }
+}
+
+/// The connection has another user, or its user other rules.
+pub(crate) fn user_changed<R: Role>(role: &mut R, Connection { session, .. }: &Connection<R>) {
+    if let (Some(tracking), Some(id), Some(user)) =
+        (role.tracking(), session.caller.tracker, session.user())
+    {
+        tracking.set_user(id, user);
+    }
+}
+
+/// The table is kept within its limit, and the connections to which this round has posted get their notices: by one message for
+/// each core.
+#[cold]
+pub(crate) fn end_round<R: Role>(role: &mut R) {
+    let Some(tracking) = role.tracking() else { return };
+    for of_core in tracking.end_round().chunk_by(|one, other| one.core == other.core) {
+        let clients: Vec<u64> = of_core.iter().map(|address| address.client).collect();
+        role.post(of_core[0].core, move |role| {
+            clients.into_iter().for_each(|client| role.server_mut().deliver_invalidations(client));
+        });
+    }
+}
+
+#[inline]
+pub(crate) fn has_work<R: Role>(role: &mut R) -> bool {
+    role.tracking().is_some_and(|tracking| tracking.has_work())
+}
+
+/// Called by the clock.
+pub(crate) fn sweep<R: Role>(role: &mut R) {
+    if role.server().id == 0
+        && let Some(tracking) = role.tracking()
+    {
+        tracking.sweep();
+    }
+}
