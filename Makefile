@@ -17,7 +17,7 @@ TARGET_DIRECTORY = $(shell $(CARGO) metadata --no-deps --format-version 1 | sed 
 # One invocation builds through Cargo's own parallelism; make must not start verbs side by side.
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help run cluster build test tools lint unit loom sim sim-fleets sim-sentinels sim-large fuzz manual bench compare compare-sync compare-types compare-cluster compare-sentinel compare-proxy compare-cores compare-aof compare-tls instructions flamegraph clean
+.PHONY: help run cluster build test tools lint unit loom sim sim-fleets sim-sentinels sim-large fuzz manual bench compare compare-sync compare-types compare-cluster compare-sentinel compare-proxy compare-cores compare-aof compare-tls compare-tracking instructions flamegraph clean
 
 help: ## list the verbs
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -34,8 +34,9 @@ build: ## optimised build of the node: target/release/ringfort
 
 test: tools lint unit ## everything CI checks: tools, format, lints, tests
 
-tools: ## install what the tests drive (Debian's redis-server, redis-tools, clients and job queues)
+tools: ## install what the tests drive (Debian's redis-server, redis-tools, clients, job queues, suites of others)
 	scripts/install-test-tools
+	scripts/fetch-test-suites
 
 lint: ## format check, and clippy with warnings as errors
 	$(CARGO) fmt --all --check
@@ -46,7 +47,7 @@ lint: ## format check, and clippy with warnings as errors
 unit: ## all tests: unit, property, model, integration, benches once each
 	RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$((2 * $$(nproc)))} $(CARGO) test --workspace --tests --benches --no-fail-fast
 
-loom: ## only the model-checked tests: claims, looks, the meeting of cores, the replication log (part of unit)
+loom: ## only the model-checked tests: claims, looks, inboxes, the meeting of cores, the replication log (part of unit)
 	$(CARGO) test -p ringfort-core -p ringfort-net -p ringfort-replication --lib model
 
 sim: ## run SEEDS simulated clusters, or one and print what its nodes do; SEED=…
@@ -97,6 +98,9 @@ compare-aof: build ## measure what an append-only file costs, beside the peers; 
 
 compare-tls: build ## measure GETs, new connections and full syncs over TLS, beside the peers; ARGS='--quick'
 	$(CARGO) run --release -p ringfort-perf -- compare-tls $(ARGS)
+
+compare-tracking: build ## measure the CPU and the memory of client-side caching, beside the peers; ARGS='--quick'
+	$(CARGO) run --release -p ringfort-perf -- compare-tracking $(ARGS)
 
 instructions: build ## count the instructions of a GET by the rules of its user; ARGS='OTHER_BINARY'
 	perf/instructions.sh target/release/ringfort $(ARGS)

@@ -47,6 +47,7 @@ mod differential_sort;
 mod differential_sorted_sets;
 mod differential_streams;
 mod differential_strings;
+mod differential_tracking;
 mod dump_restore;
 mod dump_restore_sorted_sets;
 mod expiry_and_eviction;
@@ -94,6 +95,9 @@ mod tls_bad_peers;
 mod tls_clients;
 mod tls_configuration;
 mod tls_fleet;
+mod tracking_changes;
+mod tracking_clients;
+mod tracking_order;
 mod wake_ups;
 
 #[test]

@@ -1,0 +1,60 @@
+//! Clients that track, and what they are told.
+
+use super::{Client, Node, Reply};
+
+/// It speaks RESP3, and has sent CLIENT TRACKING ON with these options.
+pub fn tracking(mut client: Client, options: &str) -> Client {
+    assert!(!client.run("HELLO 3").is_error());
+    assert_eq!(client.run(&format!("CLIENT TRACKING ON {options}")), Reply::ok());
+    client
+}
+
+/// The same on a new connection, which has read these keys.
+pub fn caching(node: &Node, options: &str, keys: &[&str]) -> Client {
+    let mut client = tracking(node.connect(), options);
+    keys.iter().for_each(|key| assert!(!client.call(&["EXISTS", key]).is_error()));
+    client
+}
+
+/// Subscribes to invalidations in RESP2. Returns the option that redirects there.
+pub fn listen(client: &mut Client) -> String {
+    let id = client.run("CLIENT ID").integer();
+    assert!(!client.run("SUBSCRIBE __redis__:invalidate").is_error());
+    format!("REDIRECT {id}")
+}
+
+/// The names in an invalidation of either protocol; `*` for a flush. `None`: it is something else.
+pub fn invalidated(message: &Reply) -> Option<Vec<String>> {
+    let names = match message {
+        Reply::Push(parts) if parts[0].text() == "invalidate" => &parts[1],
+        Reply::Array(parts) if parts.get(1) == Some(&Reply::bulk("__redis__:invalidate")) => {
+            &parts[2]
+        }
+        _ => return None,
+    };
+    Some(if names.is_nothing() { vec!["*".to_owned()] } else { names.texts() })
+}
+
+/// The next reply, with the names that were invalidated in front of it.
+pub fn read_reply(client: &mut Client) -> (Vec<String>, Reply) {
+    let mut names = Vec::new();
+    loop {
+        let message = client.read();
+        let Some(more) = invalidated(&message) else { return (names, message) };
+        names.extend(more);
+    }
+}
+
+/// What is invalidated within a round trip, sorted, with spaces between.
+pub fn told(client: &mut Client) -> String {
+    client.send_command(&["PING"]);
+    let (mut names, pong) = read_reply(client);
+    assert!(pong.to_string().to_lowercase().contains("pong"), "{pong}");
+    names.sort();
+    names.join(" ")
+}
+
+/// Waits for the next invalidation, without sending anything.
+pub fn next_told(client: &mut Client) -> String {
+    invalidated(&client.read()).expect("an invalidation").join(" ")
+}

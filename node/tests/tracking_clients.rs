@@ -1,0 +1,103 @@
+//! The caches of real clients work, and the tests that redis-py and Valkey have for them pass. `make tools` fetches those.
+
+use std::fs;
+use std::process::Command;
+
+use crate::common::cluster::cluster;
+use crate::common::node::{TemporaryDirectory, free_port};
+use crate::common::programs::check_script;
+use crate::common::replication::Server;
+use crate::common::tls::{Folder, showing};
+use crate::common::{Node, Start};
+
+const SUITES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/suites");
+
+#[test]
+fn the_cache_of_redis_py_follows_writes_on_all_cores() {
+    check_script("/usr/bin/python3", "python/cache.py");
+}
+
+#[test]
+fn caches_on_node_redis_and_ioredis_follow_writes_on_all_cores() {
+    check_script("node", "javascript/caches.js");
+}
+
+/// They write beside their files.
+fn copy_of(suite: &str) -> TemporaryDirectory {
+    let folder = TemporaryDirectory::new();
+    let copied =
+        Command::new("cp").args(["-r", &format!("{SUITES}/{suite}/.")]).arg(folder.path()).status();
+    assert!(copied.unwrap().success(), "see `make tools`");
+    folder
+}
+
+/// Runs a command that must succeed. Returns what it has printed.
+fn run_in(folder: &TemporaryDirectory, line: &str) -> String {
+    let mut command = Command::new("timeout");
+    let output = command
+        .arg("600")
+        .args(line.split(' '))
+        .env("TERM", "dumb")
+        .current_dir(folder.path())
+        .output()
+        .unwrap();
+    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.success(), "{line}: {}\n{printed}", output.status);
+    printed
+}
+
+fn run_test_cache(folder: &TemporaryDirectory, node: &Node, options: &str) {
+    let url = format!("redis://{}/0", node.address());
+    let printed = run_in(
+        folder,
+        &format!(
+            "/usr/bin/python3 -m pytest tests/test_cache.py -q -rsfE --tb=short -o filterwarnings= --protocol=3 --redis-url={url} \
+             --redis-mod-url={url} {options}"
+        ),
+    );
+    println!("{printed}");
+    // It skips all if the node names a version before 7.4.
+    assert!(printed.contains(" passed") && !printed.contains(" skipped"), "{printed}");
+}
+
+/// Without its tests with sentinels: they pass only if the primary has port 6379, with Redis too.
+#[test]
+fn test_cache_of_redis_py_passes_on_a_node_with_tls_and_a_unix_socket() {
+    let (folder, certificates, tls_port) = (copy_of("redis-py"), Folder::create(), free_port());
+    let expected = folder.path().join("dockers/standalone");
+    fs::create_dir_all(expected.join("tls")).unwrap();
+    for file in ["ca.crt", "client.crt", "client.key"] {
+        fs::copy(certificates.path(file), expected.join("tls").join(file)).unwrap();
+    }
+    let node = showing(Start::ringfort(4), &certificates, "node")
+        .option("--tls-port", &tls_port.to_string())
+        .option("--unixsocket", &expected.join("redis.sock").to_string_lossy())
+        .node();
+    let options = format!(
+        "-m onlynoncluster --redis-ssl-url=rediss://127.0.0.1:{tls_port} --deselect tests/test_cache.py::TestSentinelCache"
+    );
+    run_test_cache(&folder, &node, &options);
+}
+
+#[test]
+fn test_cache_of_redis_py_passes_on_a_cluster() {
+    let ours = Server::Ours(2);
+    let nodes = cluster(&[ours; 3], &[(ours, 0), (ours, 1), (ours, 2)]);
+    run_test_cache(&copy_of("redis-py"), &nodes[0], "-m onlycluster");
+}
+
+#[test]
+fn unit_tracking_of_valkey_passes() {
+    let folder = copy_of("valkey");
+    for cores in [1, 4] {
+        let node = Node::ringfort(cores);
+        // It looks for a port of its own below the base, and our tests take theirs above.
+        let line = format!(
+            "tclsh tests/test_helper.tcl --host 127.0.0.1 --port {} --baseport 11000 --clients 1 --single unit/tracking",
+            node.port()
+        );
+        let printed = run_in(&folder, &line);
+        println!("{printed}");
+        assert!(printed.matches("[ok]").count() > 50 && !printed.contains("[ignore]"), "{printed}");
+    }
+}
