@@ -59,6 +59,11 @@ impl Client {
         read_reply(&mut self.reader)
     }
 
+    /// Reads until the connection ends.
+    pub fn discard_all(&mut self) -> std::io::Result<u64> {
+        std::io::copy(&mut self.reader, &mut std::io::sink())
+    }
+
     /// The text of `INFO section`.
     pub fn info(&mut self, section: &str) -> Result<String, Failure> {
         text(self, &["INFO", section])

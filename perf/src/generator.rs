@@ -88,6 +88,8 @@ pub struct Requests {
     count: usize,
     /// The numbers are below this.
     numbers: u64,
+    /// What each connection sends once, before all.
+    greeting: Vec<u8>,
 }
 
 impl Requests {
@@ -136,7 +138,31 @@ impl Requests {
                 at += filled.len() + 2;
             }
         }
-        Requests { batch, digits_at, count: commands.len(), numbers }
+        Requests { batch, digits_at, count: commands.len(), numbers, greeting: Vec::new() }
+    }
+
+    /// Each connection begins with this command, whose reply must be OK.
+    pub fn after(mut self, words: &[&str]) -> Requests {
+        encode_command(
+            &mut self.greeting,
+            &words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>(),
+        );
+        self
+    }
+
+    fn greet(&self, mut stream: &std::net::TcpStream) -> io::Result<()> {
+        if self.greeting.is_empty() {
+            return Ok(());
+        }
+        let mut reply = [0; 5];
+        stream.set_read_timeout(Some(SILENCE_MAX))?;
+        stream.write_all(&self.greeting)?;
+        stream.read_exact(&mut reply)?;
+        if &reply == b"+OK\r\n" {
+            Ok(())
+        } else {
+            Err(io::Error::other("the first command was refused"))
+        }
     }
 }
 
@@ -180,6 +206,7 @@ impl<'a> Generator<'a> {
             let stream = std::net::TcpStream::connect(address)
                 .and_then(|stream| {
                     stream.set_nodelay(true)?;
+                    requests.greet(&stream)?;
                     stream.set_nonblocking(true)?;
                     Ok(stream)
                 })

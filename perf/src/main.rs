@@ -43,6 +43,8 @@ mod sync_report;
 mod tls;
 mod tls_report;
 mod tools;
+mod tracking;
+mod tracking_report;
 mod types;
 mod types_report;
 mod waiting;
@@ -91,6 +93,8 @@ enum What {
     CompareAof(Common),
     /// Measure GETs, new connections and a full sync over TLS, of ringfort and its peers, in turns.
     CompareTls(Common),
+    /// Measure the CPU and the memory that client-side caching takes, of ringfort and its peers, in turns.
+    CompareTracking(Common),
     /// Put a closed loop of pipelined requests on a running server.
     Load(LoadArguments),
     /// Profile a node under load and draw a flame graph.
@@ -319,6 +323,7 @@ fn main() -> ExitCode {
         What::CompareCores(arguments) => compare_cores(arguments),
         What::CompareAof(arguments) => compare_aof(arguments),
         What::CompareTls(arguments) => compare_tls(arguments),
+        What::CompareTracking(arguments) => compare_tracking(arguments),
         What::Load(arguments) => load(&arguments),
         What::Flamegraph(arguments) => flamegraph(arguments),
     };
@@ -534,6 +539,21 @@ fn compare_tls(common: Common) -> Result<ExitCode, Failure> {
 
     let (page, csv) = (tls_report::markdown(&results), results.csv(&tls_report::figures()));
     write_results(common.out, common.quick, &format!("tls-{}", results.date), &page, &csv)?;
+    Ok(if results.failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn compare_tracking(common: Common) -> Result<ExitCode, Failure> {
+    let (server_cpu, load_cpu) = two_cpus(&common.subject)?;
+    let (rounds, seconds) = if common.quick { (1, 1.0) } else { (5, 2.0) };
+    let rounds = common.rounds.unwrap_or(rounds).max(1);
+    let ringfort_arguments = words(&common.subject.ringfort_args);
+    let plan = tracking::Plan { rounds, seconds, server_cpu, load_cpu, ringfort_arguments };
+    let results =
+        tracking::run(&plan, &Program::ringfort(&common.subject.ringfort)?, &common.peers.find()?)?;
+
+    let (page, csv) =
+        (tracking_report::markdown(&results), results.csv(&tracking_report::figures()));
+    write_results(common.out, common.quick, &format!("tracking-{}", results.date), &page, &csv)?;
     Ok(if results.failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
