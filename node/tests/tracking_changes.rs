@@ -185,6 +185,27 @@ fn a_client_that_does_not_read_is_owed_a_flush_instead_of_ever_more_names() {
     assert_eq!(told(&mut client), "again");
 }
 
+/// The invalidations of an evicted key take more memory than the key gave. While they counted, each eviction called for more,
+/// until no key was left.
+#[test]
+fn the_invalidations_of_evicted_keys_cost_no_further_keys() {
+    for cores in [1, 4] {
+        let node = Node::ringfort(cores);
+        let mut admin = node.connect();
+        run_all(&mut admin, &[&format!("DEBUG POPULATE 40000 {}", "x".repeat(200))]);
+        let mut clients = [0; 20].map(|_| tracking(node.connect(), "BCAST"));
+        let limit = number(&node, "used_memory") - 200_000;
+        let policy = "maxmemory-policy allkeys-random maxmemory-eviction-tenacity 100";
+        run_all(&mut admin, &[&format!("CONFIG SET {policy} maxmemory {limit}")]);
+        for client in &mut clients {
+            run_all(&mut admin, &["SET key value"]);
+            told(client);
+        }
+        let evicted = number(&node, "evicted_keys");
+        assert!((500..10_000).contains(&evicted), "{evicted} with {cores} cores");
+    }
+}
+
 #[test]
 fn a_redirection_breaks_with_its_connection_and_can_be_renewed() {
     let node = Node::ringfort(4);

@@ -181,3 +181,12 @@ fn invalidations_are_not_dropped_with_replies_that_the_client_does_not_want() {
     client.send(b"CLIENT REPLY OFF\r\nSET a 1\r\nSET b 1\r\nCLIENT REPLY ON\r\n");
     transcript(&mut client, ">[\"invalidate\", [\"a\"]]\n>[\"invalidate\", [\"b\"]]\n+OK");
 }
+
+#[test]
+fn what_a_transaction_on_all_cores_changes_is_told_behind_its_reply() {
+    let node = Node::ringfort(CORES);
+    let mut client = tracking(node.connect(), "");
+    run_all(&mut client, &["MULTI", "GET key", "INCR key", "DBSIZE"]);
+    assert_eq!(client.run("EXEC").to_string(), "[_, :1, :1]");
+    assert_eq!(next_told(&mut client), "key");
+}

@@ -11,8 +11,8 @@ use crate::connection::Connection;
 use crate::role::Role;
 use crate::server::Server;
 
-/// A client with less input than this waits for the periodic work to be weighed, in bytes.
-const LARGE_INPUT_BYTES: usize = 1 << 16;
+/// A client with less than this waits for the periodic work to be weighed, in bytes.
+const LARGE_BYTES: usize = 1 << 16;
 
 /// Weighs this core's clients, and closes what is too much for the node.
 pub fn evict_clients<R: Role>(role: &mut R) {
@@ -53,11 +53,15 @@ fn evict_client<R: Role>(role: &mut R, index: u32) {
     role.close_connection(index);
 }
 
-/// Whether a client with a lot of input seems to be too much for the node, going by what all held when they were
-/// weighed.
-pub fn should_evict_before<R: Role>(server: &Server<R>, connection: &Connection<R>) -> bool {
+/// Whether a client with so many bytes of input or of invalidations seems to be too much for the node, going by what all
+/// held when they were weighed.
+pub fn seems_too_much<R: Role>(
+    server: &Server<R>,
+    connection: &Connection<R>,
+    bytes: usize,
+) -> bool {
     let limit = server.settings.client_bytes_max;
-    if limit == 0 || connection.input.len() < LARGE_INPUT_BYTES || !may_be_evicted(connection) {
+    if limit == 0 || bytes < LARGE_BYTES || !may_be_evicted(connection) {
         return false;
     }
     let weighed = server.shared.cores.iter().map(|core| core.clients_bytes.load(Relaxed));

@@ -71,7 +71,7 @@ pub fn received<R: Role>(role: &mut R, index: u32, data: &[u8]) {
         }
     } else {
         connection.input.keep(data, connection.parser.wanted());
-        if eviction::should_evict_before(role.server(), &connection) {
+        if eviction::seems_too_much(role.server(), &connection, connection.input.len()) {
             role.server_mut().put_connection(index, connection);
             eviction::evict_clients(role);
             let Some(spared) = role.server_mut().take_connection(index) else {

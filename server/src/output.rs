@@ -332,6 +332,7 @@ pub fn sent<R: Role>(role: &mut R, token: Token, buffer: Vec<u8>, result: std::i
     }
     connection.is_sending = false;
     connection.sending_bytes = 0;
+    connection.note_invalidations_sent();
     let goes_on =
         connection.wait == Wait::Output && connection.waiting_output_bytes() <= OUTPUT_PAUSE_BYTES;
     if goes_on {

@@ -9,6 +9,7 @@ use std::{cell::RefCell, io};
 
 use ringfort_core::command::Spec;
 use ringfort_core::resp::Batch;
+use ringfort_core::tracking::InFlight;
 use ringfort_net::{Mailbox, Ring, Ticks};
 
 use crate::access::Denied;
@@ -217,8 +218,9 @@ impl<R: Role> Server<R> {
     /// Tells the other cores what this one has allocated.
     pub fn publish_memory(&self) {
         use std::sync::atomic::Ordering::Relaxed;
-        let bytes = alloc::thread_bytes() as i64;
-        self.shared.cores[self.id].memory_bytes.store(bytes, Relaxed);
+        let counters = &self.shared.cores[self.id];
+        counters.memory_bytes.store(alloc::thread_bytes() as i64, Relaxed);
+        counters.invalidation_bytes.store(InFlight::thread_bytes() as i64, Relaxed);
     }
 
     /// See [`Role::sleep`]. `is_woken`: asked after others know that this core is about to sleep; what they do from then on

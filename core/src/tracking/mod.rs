@@ -12,6 +12,7 @@
 //!
 //! Source: redis.io, "Client-side caching reference".
 
+mod in_flight;
 mod inbox;
 mod names;
 mod notices;
@@ -36,6 +37,7 @@ use std::sync::Arc;
 
 use crate::slot::{Slot, slot_of};
 use crate::store::Key;
+pub use in_flight::InFlight;
 pub use inbox::Inbox;
 pub use notices::{Address, BACKLOG_BYTES_MAX, Notices};
 pub use options::{Mode, Options, Request, set_caching, write_info};

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use super::in_flight::InFlight;
 use crate::resp::{Protocol, Reply};
 use crate::session::Session;
 use crate::store::same_bytes;
@@ -54,6 +55,7 @@ pub(super) enum Kind {
 pub struct Notices {
     list: Vec<Stored>,
     names: Vec<u8>,
+    in_flight: InFlight,
 }
 
 #[derive(Debug)]
@@ -124,6 +126,7 @@ impl Notices {
         let start = self.names.len();
         self.names.extend_from_slice(name);
         self.list.push(Stored { kind, name: start..self.names.len(), is_redirected });
+        self.in_flight.set(self.names.capacity() + self.list.capacity() * size_of::<Stored>());
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = Notice<'_>> {

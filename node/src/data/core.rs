@@ -102,6 +102,7 @@ impl Core {
         self.shard.settings.is_replica = old.is_replica;
         self.shard.settings.writes_held = old.writes_held;
         self.shard.tracking.set_limit(config.clients.tracking_table_max_keys as usize);
+        self.cron.eviction_is_due = true;
         self.config = config;
         self.configure_cluster();
     }

@@ -15,7 +15,7 @@ pub struct CronState {
     pub expiry_unfinished: bool,
     /// Detached tables that are freed a little at a time.
     pub detached: Vec<ringfort_core::store::Detached>,
-    /// The node may be over its memory: a command has taken more, or this core's last turn of evicting was not enough.
+    /// The node may be over its memory: a command has taken more, the limit is another, or this core's last turn of evicting was not enough.
     pub eviction_is_due: bool,
     freed: Freed,
 }
@@ -172,7 +172,9 @@ impl Core {
     /// What does not count for `maxmemory`. What a script computes with does not, as in Redis: it would cost keys.
     pub fn uncounted_memory_bytes(&self) -> u64 {
         let scripts_bytes = |shard: &ShardCounters| shard.scripts_bytes.load(Relaxed);
-        self.log_excess_bytes() + self.shared.shards.iter().map(scripts_bytes).sum::<u64>()
+        self.log_excess_bytes()
+            + self.shared.server.invalidation_bytes()
+            + self.shared.shards.iter().map(scripts_bytes).sum::<u64>()
     }
 
     /// What the log holds beyond the backlog, for replicas that are behind. If it counted, a slow replica would cost keys,

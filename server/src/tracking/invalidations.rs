@@ -4,17 +4,19 @@ use std::sync::Arc;
 
 use ringfort_core::resp::Protocol;
 use ringfort_core::session::ReplyMode;
-use ringfort_core::tracking::{Address, BACKLOG_BYTES_MAX, Inbox, Notices};
+use ringfort_core::tracking::{Address, BACKLOG_BYTES_MAX, InFlight, Inbox, Notices};
 
 use crate::connection::{Connection, Wait};
+use crate::eviction;
 use crate::role::Role;
-use crate::server::Server;
 
 /// Of a connection that has tracked, or to which another one has redirected.
 pub(crate) struct Invalidations {
     inbox: Arc<Inbox>,
     /// Where in all its output the last flush ends that stood for notices which the client was too slow for.
     collapsed_at: u64,
+    /// By how much they have made its output buffers grow.
+    in_flight: InFlight,
 }
 
 impl<R: Role> Connection<R> {
@@ -26,7 +28,11 @@ impl<R: Role> Connection<R> {
     /// Its inbox, a new one if it has none. `core`: the connection's.
     pub(super) fn open_inbox(&mut self, core: usize) -> Arc<Inbox> {
         let address = Address { core, client: self.id };
-        let new = || Invalidations { inbox: Arc::new(Inbox::new(address)), collapsed_at: 0 };
+        let new = || Invalidations {
+            inbox: Arc::new(Inbox::new(address)),
+            collapsed_at: 0,
+            in_flight: InFlight::default(),
+        };
         Arc::clone(&self.invalidations.get_or_insert_with(new).inbox)
     }
 
@@ -87,10 +93,24 @@ impl<R: Role> Connection<R> {
     fn write_notices(&mut self, notices: &Notices) {
         let mut messages = Vec::new();
         notices.write(&self.session, &mut messages);
+        let before = self.output_memory_bytes();
         match self.session.protocol {
             // There they are messages of a channel, which must not come before SUBSCRIBE is confirmed.
             Protocol::Resp2 => self.push_buffer().extend(messages),
             Protocol::Resp3 => self.reply_buffer().extend(messages),
+        }
+        let grown = self.output_memory_bytes() - before;
+        if let Some(Invalidations { in_flight, .. }) = &mut self.invalidations {
+            in_flight.set(in_flight.bytes() + grown);
+        }
+    }
+
+    /// A send is over: only what is in the next output is still in flight.
+    #[inline]
+    pub(crate) fn note_invalidations_sent(&mut self) {
+        if let Some(Invalidations { in_flight, .. }) = &mut self.invalidations {
+            let left = if self.output.is_empty() { 0 } else { self.output.capacity() };
+            in_flight.set(in_flight.bytes().min(left));
         }
     }
 
@@ -99,14 +119,17 @@ impl<R: Role> Connection<R> {
     }
 }
 
-impl<R: Role> Server<R> {
-    /// Notices were posted for the client with this id.
-    pub(super) fn deliver_invalidations(&mut self, client: u64) {
-        if let Some(index) = self.client_index(client)
-            && let Some(connection) = self.connection(index)
-        {
-            connection.write_invalidations();
-            self.list_dirty(index);
-        }
+/// Notices were posted for the client with this id.
+pub(super) fn deliver<R: Role>(role: &mut R, client: u64) {
+    let server = role.server_mut();
+    let Some(index) = server.client_index(client) else { return };
+    let Some(mut connection) = server.take_connection(index) else { return };
+    connection.write_invalidations();
+    server.mark_dirty(index, &mut connection);
+    let is_too_much =
+        eviction::seems_too_much(server, &connection, connection.waiting_output_bytes());
+    server.put_connection(index, connection);
+    if is_too_much {
+        eviction::evict_clients(role);
     }
 }

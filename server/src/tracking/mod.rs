@@ -96,7 +96,7 @@ pub(crate) fn end_round<R: Role>(role: &mut R) {
     for of_core in tracking.end_round().chunk_by(|one, other| one.core == other.core) {
         let clients: Vec<u64> = of_core.iter().map(|address| address.client).collect();
         role.post(of_core[0].core, move |role| {
-            clients.into_iter().for_each(|client| role.server_mut().deliver_invalidations(client));
+            clients.into_iter().for_each(|client| invalidations::deliver(role, client));
         });
     }
 }

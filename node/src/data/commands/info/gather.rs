@@ -95,14 +95,18 @@ pub struct Summary {
     /// See [`ringfort_core::snapshot::handed_over_bytes`].
     pub handed_over_bytes: usize,
     pub commands: CommandStats,
+    /// What the summary of the node takes itself.
+    pub own_bytes: u64,
 }
 
 impl Summary {
     pub async fn of_node(core: &CoreHandle) -> Summary {
         let parts = on_all_cores(core, Summary::of_core).await;
         let tracking = core.borrow().shard.tracking.figures();
+        let before = ringfort_server::alloc::thread_bytes();
         let mut whole = Summary { tracking, ..Summary::default() };
         parts.iter().for_each(|part| whole.add(part));
+        whole.own_bytes = (ringfort_server::alloc::thread_bytes() - before) as u64;
         whole
     }
 

@@ -184,7 +184,7 @@ impl Info<'_> {
 
     fn memory(&self, text: &mut String) {
         let shared = &self.core.shared;
-        let used = self.core.memory_bytes();
+        let used = self.core.memory_bytes().saturating_sub(self.summary.own_bytes);
         let peak = shared.peak_memory_bytes.fetch_max(used as i64, Relaxed).max(used as i64) as u64;
         let resident = process::resident_bytes();
         let startup = shared.server.startup_bytes();
