@@ -514,7 +514,7 @@ pub fn presence(database: &Database, key: &Key, now: i64) -> Presence {
     }
 }
 
-#[inline(always)]
+#[inline]
 fn string_of(entry: Option<EntryRef<'_>>) -> Result<Option<StringValue<'_>>, Error> {
     match entry {
         None => Ok(None),
