@@ -174,7 +174,7 @@ pub struct Evicted {
 }
 
 /// Evicts entries, the worst first, until `bytes_wanted` are freed or `entries_max` are gone. `None`: there is
-/// nothing to evict.
+/// nothing to evict in the blocks that are free.
 pub fn evict_some(
     shard: &mut Shard,
     now: i64,
@@ -195,6 +195,15 @@ pub fn evict_some(
         evicted.bytes += entry.get().memory_bytes();
     }
     (evicted.keys > 0).then_some(evicted)
+}
+
+/// Whether there is something to evict, be it in blocks that others have claimed.
+pub fn has_victims(shard: &Shard) -> bool {
+    let volatile = shard.settings.maxmemory_policy.is_volatile();
+    shard
+        .databases
+        .iter()
+        .any(|database| (0..BLOCKS).any(|block| database.block_len(block, volatile) > 0))
 }
 
 /// Database and key of the next entry to go.

@@ -507,3 +507,27 @@ fn evictions_and_expiries_are_announced() {
         assert!(parts[2] == "__keyevent@0__:evicted" && parts[3].starts_with("key:"), "{parts:?}");
     }
 }
+
+/// Writes got OOM with a full node of keys to evict: when another core made room between two looks at the memory and took it again,
+/// and while a command on all cores had every block.
+#[test]
+fn no_write_is_refused_while_other_cores_write_evict_and_count_keys() {
+    let node = Start::ringfort(4).option("--maxmemory-policy", "allkeys-lru").node();
+    let mut admin = node.connect();
+    assert_eq!(admin.run("DEBUG POPULATE 5000 old 1000"), Reply::ok());
+    limit_memory(&mut admin, 0);
+    std::thread::scope(|scope| {
+        for writer in 0..4 {
+            let mut client = node.connect();
+            scope.spawn(move || {
+                let set =
+                    |number| vec!["SET".to_owned(), format!("{writer}:{number}"), "x".repeat(1000)];
+                for batch in 0..300 {
+                    let sets: Vec<_> = (batch * 8..).take(8).map(set).collect();
+                    assert_eq!(client.pipeline(&sets), vec![Reply::ok(); 8]);
+                    assert!(client.run("DBSIZE").integer() < 6000);
+                }
+            });
+        }
+    });
+}

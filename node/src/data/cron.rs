@@ -197,33 +197,37 @@ impl Core {
         if self.evict() { Ok(()) } else { Err(Error::OUT_OF_MEMORY) }
     }
 
-    /// Evicts for a bounded time. `true`: the node is under its limit, or at least some keys went.
+    /// Evicts for a bounded time. `true`: the node is under its limit, or some keys went, or will when their blocks are free.
     fn evict(&mut self) -> bool {
         if self.server.pause.holds_writes() || self.shard.settings.is_replica {
             return false;
         }
         let from = ringfort_net::clock::monotonic_us();
         let mut evicted = false;
-        while self.is_over_memory() {
+        let may_write = loop {
+            // One look decides: other cores take and free memory all the time.
             let excess = self.counted_memory_bytes().saturating_sub(self.settings.maxmemory);
+            if excess == 0 {
+                break true;
+            }
             let now = self.server.now.wall_ms;
             let done =
                 eviction::evict_some(&mut self.shard, now, EVICTIONS_PER_STEP, excess as usize);
             self.end_unit();
             if done.is_none() {
-                break;
+                break evicted || eviction::has_victims(&self.shard) || !self.is_over_memory();
             }
             evicted = true;
             if ringfort_net::clock::monotonic_us() - from > self.settings.eviction_slice_us {
                 self.cron.eviction_is_due = self.is_over_memory();
-                break;
+                break true;
             }
-        }
+        };
         self.server.note_latency("eviction-cycle", ringfort_net::clock::monotonic_us() - from);
         if !self.shard.events.list.is_empty() {
             self.publish_key_events();
         }
-        evicted || !self.is_over_memory()
+        may_write
     }
 
     fn evict_in_background(&mut self) {
