@@ -177,9 +177,8 @@ fn a_client_that_does_not_read_is_owed_a_flush_instead_of_ever_more_names() {
     (0..100).for_each(|_| assert_eq!(writer.call(&["SET", &name, "1"]), Reply::ok()));
     run_all(&mut writer, &["SET last 1"]);
     assert!(number(&node, "used_memory") < 80 << 20);
-    let names =
-        std::iter::repeat_with(|| next_told(&mut client)).take_while(|it| *it == name).count();
-    assert!(names < 60, "{names}");
+    let mut messages = std::iter::repeat_with(|| next_told(&mut client));
+    assert_eq!(messages.find(|names| *names != name).unwrap(), "*");
     told(&mut client);
     run_all(&mut writer, &["SET again 1"]);
     assert_eq!(told(&mut client), "again");

@@ -136,6 +136,9 @@ fn begin_send<R: Role>(role: &mut R, connection: &mut Connection<R>) {
     let mut output = std::mem::take(&mut connection.output);
     connection.is_sending = true;
     connection.sending_bytes = output.len();
+    if let Some(invalidations) = &mut connection.invalidations {
+        invalidations.note_send(output.capacity());
+    }
     if connection.tells_of_writes {
         // What is still to be answered may tell of more.
         connection.tells_of_writes = connection.wait == Wait::Task || !connection.owed.is_empty();
@@ -332,7 +335,9 @@ pub fn sent<R: Role>(role: &mut R, token: Token, buffer: Vec<u8>, result: std::i
     }
     connection.is_sending = false;
     connection.sending_bytes = 0;
-    connection.note_invalidations_sent();
+    if let Some(invalidations) = &mut connection.invalidations {
+        invalidations.note_sent();
+    }
     let goes_on =
         connection.wait == Wait::Output && connection.waiting_output_bytes() <= OUTPUT_PAUSE_BYTES;
     if goes_on {

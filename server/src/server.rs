@@ -218,9 +218,9 @@ impl<R: Role> Server<R> {
     /// Tells the other cores what this one has allocated.
     pub fn publish_memory(&self) {
         use std::sync::atomic::Ordering::Relaxed;
-        let counters = &self.shared.cores[self.id];
-        counters.memory_bytes.store(alloc::thread_bytes() as i64, Relaxed);
-        counters.invalidation_bytes.store(InFlight::thread_bytes() as i64, Relaxed);
+        let (counters, bytes) = (&self.shared.cores[self.id], alloc::thread_bytes());
+        counters.memory_bytes.store(bytes as i64, Relaxed);
+        counters.lasting_bytes.store((bytes - InFlight::thread_bytes()) as i64, Relaxed);
     }
 
     /// See [`Role::sleep`]. `is_woken`: asked after others know that this core is about to sleep; what they do from then on

@@ -1,7 +1,7 @@
 //! The memory of invalidations that have not left yet. It must not count for `maxmemory`: with a few clients the invalidations of an
 //! evicted key take more than the key gave, and each eviction would call for further ones.
 //!
-//! Counted by thread, as allocations are, so that a core publishes both together. Only the sum over all cores means something.
+//! Counted by thread, as allocations are, so that a core can publish their difference. Only the sum over all cores means something.
 
 use std::cell::Cell;
 

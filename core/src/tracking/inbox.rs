@@ -26,7 +26,7 @@ struct State {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Posted {
-    /// The sender has to wake the connection when its round ends.
+    /// The sender has to wake the connection when its round ends. Said again if another core has posted in between.
     FirstOfRound,
     OneMore,
     Closed,

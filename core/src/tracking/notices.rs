@@ -70,6 +70,11 @@ impl Notices {
         self.list.is_empty()
     }
 
+    /// About as many as their messages have.
+    pub fn bytes(&self) -> usize {
+        self.names.len() + size_of_val(&self.list[..])
+    }
+
     /// Puts one flush in the place of all.
     pub fn collapse(&mut self) {
         let is_redirected = self.list.iter().any(|it| it.is_redirected);
@@ -120,7 +125,7 @@ impl Notices {
     }
 
     pub(super) fn push(&mut self, Notice { kind, name, is_redirected }: Notice) {
-        if self.names.len() + size_of_val(&self.list[..]) > BACKLOG_BYTES_MAX {
+        if self.bytes() > BACKLOG_BYTES_MAX {
             self.collapse();
         }
         let start = self.names.len();

@@ -107,12 +107,12 @@ impl Registry {
 /// One core's end of the inboxes. It checks the rights of trackers; those of the receivers are checked when a notice is written.
 pub(super) struct Sender {
     round: Round,
-    receivers: Vec<Address>,
+    receivers: BTreeSet<Address>,
 }
 
 impl Sender {
     pub fn new(core: usize) -> Sender {
-        Sender { round: Round::first_of(core), receivers: Vec::new() }
+        Sender { round: Round::first_of(core), receivers: BTreeSet::new() }
     }
 
     /// One that has lost the key since it read it has lost its cache then, and does not hear that the key changes.
@@ -160,9 +160,7 @@ impl Sender {
 
     pub fn end_round(&mut self) -> Vec<Address> {
         self.round = self.round.next();
-        self.receivers.sort_unstable();
-        self.receivers.dedup();
-        std::mem::take(&mut self.receivers)
+        std::mem::take(&mut self.receivers).into_iter().collect()
     }
 
     fn send(&mut self, tracker: &Tracker, kind: Kind, name: &[u8]) {
@@ -178,7 +176,7 @@ impl Sender {
     fn post(&mut self, inbox: &Inbox, notice: Notice) -> bool {
         let posted = inbox.post(notice, self.round);
         if posted == Posted::FirstOfRound {
-            self.receivers.push(inbox.address);
+            self.receivers.insert(inbox.address);
         }
         posted != Posted::Closed
     }

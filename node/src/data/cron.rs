@@ -165,23 +165,20 @@ impl Core {
         self.counted_memory_bytes() > self.settings.maxmemory
     }
 
-    fn counted_memory_bytes(&self) -> u64 {
-        self.memory_bytes().saturating_sub(self.uncounted_memory_bytes())
-    }
-
-    /// What does not count for `maxmemory`. What a script computes with does not, as in Redis: it would cost keys.
-    pub fn uncounted_memory_bytes(&self) -> u64 {
+    /// What counts for `maxmemory`. What a script computes with does not, as in Redis: it would cost keys.
+    pub fn counted_memory_bytes(&self) -> u64 {
         let scripts_bytes = |shard: &ShardCounters| shard.scripts_bytes.load(Relaxed);
-        self.log_excess_bytes()
-            + self.shared.server.invalidation_bytes()
-            + self.shared.shards.iter().map(scripts_bytes).sum::<u64>()
+        let scripts_bytes: u64 = self.shared.shards.iter().map(scripts_bytes).sum();
+        self.server.publish_memory();
+        (self.shared.server.lasting_bytes() + self.counted_log_bytes())
+            .saturating_sub(scripts_bytes)
     }
 
-    /// What the log holds beyond the backlog, for replicas that are behind. If it counted, a slow replica would cost keys,
+    /// Without what the log holds beyond the backlog, for replicas that are behind. If that counted, a slow replica would cost keys,
     /// and their deletion make it slower still.
-    fn log_excess_bytes(&self) -> u64 {
+    fn counted_log_bytes(&self) -> u64 {
         let backlog_bytes = self.config.replication.repl_backlog_size_bytes as u64;
-        self.shared.replication.log.memory_bytes().saturating_sub(backlog_bytes)
+        self.shared.replication.log.memory_bytes().min(backlog_bytes)
     }
 
     /// Evicts until the node is under its limit. Error: it is over it and nothing can go.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ringfort_core::resp::Protocol;
 use ringfort_core::session::ReplyMode;
-use ringfort_core::tracking::{Address, BACKLOG_BYTES_MAX, InFlight, Inbox, Notices};
+use ringfort_core::tracking::{Address, BACKLOG_BYTES_MAX, InFlight, Inbox};
 
 use crate::connection::{Connection, Wait};
 use crate::eviction;
@@ -13,10 +13,11 @@ use crate::role::Role;
 /// Of a connection that has tracked, or to which another one has redirected.
 pub(crate) struct Invalidations {
     inbox: Arc<Inbox>,
-    /// Where in all its output the last flush ends that stood for notices which the client was too slow for.
-    collapsed_at: u64,
-    /// By how much they have made its output buffers grow.
-    in_flight: InFlight,
+    /// Where in the output that waits the last flush ends that stands for notices which the client was too slow for.
+    collapsed_at: Option<usize>,
+    /// The output that waits and that which is being sent, if they have invalidations.
+    waiting: InFlight,
+    sending: InFlight,
 }
 
 impl<R: Role> Connection<R> {
@@ -30,8 +31,9 @@ impl<R: Role> Connection<R> {
         let address = Address { core, client: self.id };
         let new = || Invalidations {
             inbox: Arc::new(Inbox::new(address)),
-            collapsed_at: 0,
-            in_flight: InFlight::default(),
+            collapsed_at: None,
+            waiting: InFlight::default(),
+            sending: InFlight::default(),
         };
         Arc::clone(&self.invalidations.get_or_insert_with(new).inbox)
     }
@@ -75,47 +77,41 @@ impl<R: Role> Connection<R> {
             return;
         }
         self.session.note_broken_redirect(&notices);
-        if self.waiting_output_bytes() <= BACKLOG_BYTES_MAX {
-            return self.write_notices(&notices);
-        }
+        let waiting_bytes = self.waiting_output_bytes();
         // A flush that has not left yet, and has no reply behind it, says all that there is to say.
-        if self.invalidations.as_ref().is_some_and(|it| it.collapsed_at != self.output_end()) {
-            notices.collapse();
-            let before = self.output_end();
-            self.write_notices(&notices);
-            let end = self.output_end();
-            if let Some(invalidations) = self.invalidations.as_mut().filter(|_| end > before) {
-                invalidations.collapsed_at = end;
-            }
+        if self.invalidations.as_ref().is_some_and(|it| it.collapsed_at == Some(waiting_bytes)) {
+            return;
         }
-    }
-
-    fn write_notices(&mut self, notices: &Notices) {
+        let is_too_slow = self.sending_bytes + waiting_bytes + notices.bytes() > BACKLOG_BYTES_MAX;
+        if is_too_slow {
+            notices.collapse();
+        }
         let mut messages = Vec::new();
         notices.write(&self.session, &mut messages);
-        let before = self.output_memory_bytes();
         match self.session.protocol {
             // There they are messages of a channel, which must not come before SUBSCRIBE is confirmed.
             Protocol::Resp2 => self.push_buffer().extend(messages),
             Protocol::Resp3 => self.reply_buffer().extend(messages),
         }
-        let grown = self.output_memory_bytes() - before;
-        if let Some(Invalidations { in_flight, .. }) = &mut self.invalidations {
-            in_flight.set(in_flight.bytes() + grown);
+        let end = self.waiting_output_bytes();
+        if let Some(invalidations) = self.invalidations.as_mut().filter(|_| end > waiting_bytes) {
+            invalidations.collapsed_at = is_too_slow.then_some(end);
+            invalidations.waiting.set(self.output.capacity());
+        }
+    }
+}
+
+impl Invalidations {
+    /// The output that has waited is being sent, in a buffer of this capacity.
+    pub fn note_send(&mut self, buffer_bytes: usize) {
+        self.collapsed_at = None;
+        if std::mem::take(&mut self.waiting).bytes() > 0 {
+            self.sending.set(buffer_bytes);
         }
     }
 
-    /// A send is over: only what is in the next output is still in flight.
-    #[inline]
-    pub(crate) fn note_invalidations_sent(&mut self) {
-        if let Some(Invalidations { in_flight, .. }) = &mut self.invalidations {
-            let left = if self.output.is_empty() { 0 } else { self.output.capacity() };
-            in_flight.set(in_flight.bytes().min(left));
-        }
-    }
-
-    fn output_end(&self) -> u64 {
-        self.output_bytes + self.waiting_output_bytes() as u64
+    pub fn note_sent(&mut self) {
+        self.sending.set(0);
     }
 }
 

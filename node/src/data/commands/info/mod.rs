@@ -243,7 +243,7 @@ impl Info<'_> {
             "rss_overhead_bytes": 0,
             "mem_fragmentation_ratio": format!("{ratio:.2}"),
             "mem_fragmentation_bytes": excess,
-            "mem_not_counted_for_evict": self.core.uncounted_memory_bytes(),
+            "mem_not_counted_for_evict": self.core.memory_bytes().saturating_sub(self.core.counted_memory_bytes()),
             "mem_replication_backlog": backlog,
             "mem_total_replication_buffers": log_bytes,
             "mem_clients_slaves": log_bytes.saturating_sub(backlog),
