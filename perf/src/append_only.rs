@@ -14,7 +14,6 @@ use crate::client::{ask, encode_command, info_field};
 use crate::error::Failure;
 use crate::generator::{self, Random};
 use crate::keys::KeyShape;
-use crate::machine;
 use crate::probe::{Latencies, Probe};
 use crate::process::tree_pss_bytes;
 use crate::record::Record;
@@ -64,19 +63,11 @@ pub const PIPELINES: [usize; 2] = [1, 16];
 pub type Results = Record<Plan, (Figure, f64)>;
 
 pub fn run(plan: &Plan, subject: &Program, peers: &[Program]) -> Result<Results, Failure> {
-    let programs: Vec<&Program> = std::iter::once(subject).chain(peers).collect();
-    let mut results = Results::new(plan);
-    // The load, the probe and all other threads of this program.
-    machine::pin_to(&[plan.load_cpu])?;
-    for program in &programs {
-        results.introduce(&start(plan, program, &[plan.server_cpu], &["--appendonly", "yes"])?);
-    }
-    results.measure_in_turns(
-        plan.rounds,
-        &programs,
-        &[every_second, always, begin_from_file, rewrite],
-    );
-    Ok(results)
+    let shown = |plan: &Plan, program: &Program| {
+        start(plan, program, &[plan.server_cpu], &["--appendonly", "yes"])
+    };
+    let parts = [every_second, always, begin_from_file, rewrite];
+    Results::measure(plan, plan.rounds, plan.load_cpu, subject, peers, shown, &parts)
 }
 
 type Measured = crate::figures::Measured<Figure>;

@@ -4,8 +4,7 @@ use std::fmt::Write;
 
 use crate::append_only::{CONNECTIONS, Figure, PIPELINES, Results, VALUE_BYTES};
 use crate::figures::{OURS, Row};
-use crate::goals::{self, Goal, Verdict};
-use crate::report;
+use crate::goals::{Goal, Verdict};
 use crate::spread::Spread;
 
 pub fn markdown(results: &Results) -> String {
@@ -25,10 +24,7 @@ pub fn markdown(results: &Results) -> String {
         gibibytes(plan.file_bytes),
         gibibytes(plan.data_bytes),
     );
-    results.write_table(&mut page, &figures());
-    goals::write_verdicts(&mut page, "Goals", &verdicts(results));
-    report::failures(&mut page, &results.failures);
-    report::commands(&mut page, &results.command_lines);
+    results.write_findings(&mut page, &figures(), &verdicts(results));
     page
 }
 

@@ -3,9 +3,11 @@
 use std::fmt::{Debug, Write};
 
 use crate::error::Failure;
+use crate::goals::{self, Verdict};
+use crate::machine;
 use crate::record::Record;
 use crate::report;
-use crate::server::Program;
+use crate::server::{Program, Server};
 use crate::spread::Spread;
 
 /// The server under test.
@@ -19,13 +21,28 @@ pub type Part<Plan, Figure> = fn(&Plan, &Program) -> Measured<Figure>;
 pub type Row<Figure> = (Figure, String, usize);
 
 impl<Plan: Clone, Figure: Copy + Debug + PartialEq> Record<Plan, (Figure, f64)> {
-    /// In each round another one begins.
-    pub fn measure_in_turns(
-        &mut self,
+    /// Pins all threads of this program to `load_cpu`. `start` gives the server whose version and command line the page shows.
+    pub fn measure(
+        plan: &Plan,
         rounds: usize,
-        programs: &[&Program],
+        load_cpu: usize,
+        subject: &Program,
+        peers: &[Program],
+        start: fn(&Plan, &Program) -> Result<Server, Failure>,
         parts: &[Part<Plan, Figure>],
-    ) {
+    ) -> Result<Self, Failure> {
+        let programs: Vec<&Program> = std::iter::once(subject).chain(peers).collect();
+        let mut results = Self::new(plan);
+        machine::pin_to(&[load_cpu])?;
+        for program in &programs {
+            results.introduce(&start(plan, program)?);
+        }
+        results.take_turns(rounds, &programs, parts);
+        Ok(results)
+    }
+
+    /// In each round another one begins.
+    fn take_turns(&mut self, rounds: usize, programs: &[&Program], parts: &[Part<Plan, Figure>]) {
         for round in 0..rounds {
             for part in parts {
                 for turn in 0..programs.len() {
@@ -50,7 +67,15 @@ impl<Plan: Clone, Figure: Copy + Debug + PartialEq> Record<Plan, (Figure, f64)> 
         Spread::of_ratios_by_round(&self.figure(OURS, figure), &self.figure(peer, figure))
     }
 
-    pub fn write_table(&self, page: &mut String, rows: &[Row<Figure>]) {
+    /// All of a page behind its introduction.
+    pub fn write_findings(&self, page: &mut String, rows: &[Row<Figure>], verdicts: &[Verdict]) {
+        self.write_table(page, rows);
+        goals::write_verdicts(page, "Goals", verdicts);
+        report::failures(page, &self.failures);
+        report::commands(page, &self.command_lines);
+    }
+
+    fn write_table(&self, page: &mut String, rows: &[Row<Figure>]) {
         let _ = write!(page, "| |");
         for server in 0..self.servers.len() {
             let _ = write!(page, " {} |", self.label(server));

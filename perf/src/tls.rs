@@ -16,7 +16,6 @@ use ringfort_tls::testing::{self, AUTHORITY, Folder, USUAL, Wish};
 use crate::client::{Client, ask, expect_ok};
 use crate::error::Failure;
 use crate::figures::Measured;
-use crate::machine;
 use crate::probe::{Latencies, Probe};
 use crate::process::{cpu_ns, tree_cpu_ns};
 use crate::record::Record;
@@ -70,18 +69,15 @@ pub enum Figure {
 pub type Results = Record<Plan, (Figure, f64)>;
 
 pub fn run(plan: &Plan, subject: &Program, peers: &[Program]) -> Result<Results, Failure> {
-    let programs: Vec<&Program> = std::iter::once(subject).chain(peers).collect();
-    let mut results = Results::new(plan);
-    machine::pin_to(&[plan.load_cpu])?;
-    for program in &programs {
+    let shown = |plan: &Plan, program: &Program| {
         let (mut server, port) = start(plan, program, plan.server_cpu, &Folder::create())?;
         server.command_line = server.command_line.replace(&port.to_string(), "TLS_PORT");
-        results.introduce(&server);
-    }
+        Ok(server)
+    };
     let with_ecdsa = |plan: &Plan, program: &Program| connect(plan, program, Key::Ecdsa);
     let with_rsa = |plan: &Plan, program: &Program| connect(plan, program, Key::Rsa);
-    results.measure_in_turns(plan.rounds, &programs, &[get, with_ecdsa, with_rsa, full_sync]);
-    Ok(results)
+    let parts = [get, with_ecdsa, with_rsa, full_sync];
+    Results::measure(plan, plan.rounds, plan.load_cpu, subject, peers, shown, &parts)
 }
 
 /// With its port for TLS.

@@ -1,8 +1,7 @@
 //! The figures of TLS as a markdown page, with what was aimed at.
 
 use crate::figures::Row;
-use crate::goals::{self, Goal, Verdict};
-use crate::report;
+use crate::goals::{Goal, Verdict};
 use crate::tls::{CONNECTING, Figure, GETS, Key, PIPELINES, Results, SYNCED_VALUE_BYTES};
 
 pub fn markdown(results: &Results) -> String {
@@ -20,10 +19,7 @@ pub fn markdown(results: &Results) -> String {
         GETS.connections,
         plan.data_bytes >> 20,
     );
-    results.write_table(&mut page, &figures());
-    goals::write_verdicts(&mut page, "Goals", &verdicts(results));
-    report::failures(&mut page, &results.failures);
-    report::commands(&mut page, &results.command_lines);
+    results.write_findings(&mut page, &figures(), &verdicts(results));
     page
 }
 

@@ -10,7 +10,6 @@ use crate::error::Failure;
 use crate::figures::{Measured, Part};
 use crate::generator::{self, Random, Requests};
 use crate::keys::{self, KeyShape};
-use crate::machine;
 use crate::process::settled_pss_bytes;
 use crate::record::Record;
 use crate::server::{Program, Server};
@@ -71,12 +70,6 @@ pub enum Figure {
 pub type Results = Record<Plan, (Figure, f64)>;
 
 pub fn run(plan: &Plan, subject: &Program, peers: &[Program]) -> Result<Results, Failure> {
-    let programs: Vec<&Program> = std::iter::once(subject).chain(peers).collect();
-    let mut results = Results::new(plan);
-    machine::pin_to(&[plan.load_cpu])?;
-    for program in &programs {
-        results.introduce(&start(plan, program)?);
-    }
     let parts: [Part<Plan, Figure>; 7] = [
         |plan, program| cpu(plan, program, Case::Known(1)),
         |plan, program| cpu(plan, program, Case::Known(PIPELINE)),
@@ -86,8 +79,7 @@ pub fn run(plan: &Plan, subject: &Program, peers: &[Program]) -> Result<Results,
         |plan, program| cpu(plan, program, Case::Broadcast),
         |plan, program| NAMES.into_iter().map(|names| memory(plan, program, names)).collect(),
     ];
-    results.measure_in_turns(plan.rounds, &programs, &parts);
-    Ok(results)
+    Results::measure(plan, plan.rounds, plan.load_cpu, subject, peers, start, &parts)
 }
 
 fn start(plan: &Plan, program: &Program) -> Result<Server, Failure> {

@@ -1,8 +1,7 @@
 //! The figures of client-side caching as a markdown page, with what was aimed at.
 
 use crate::figures::{OURS, Row};
-use crate::goals::{self, Goal, Verdict};
-use crate::report;
+use crate::goals::{Goal, Verdict};
 use crate::spread::Spread;
 use crate::tracking::{
     BROADCAST_CLIENTS, CONNECTIONS, Case, Figure, KEYS, MANY_CONNECTIONS, NAMES, Names, PIPELINE,
@@ -18,10 +17,7 @@ pub fn markdown(results: &Results) -> String {
          client reads {KEYS} names. Median with the least and the largest.\n\n",
         plan.rounds, plan.server_cpu, plan.load_cpu,
     );
-    results.write_table(&mut page, &figures());
-    goals::write_verdicts(&mut page, "Goals", &verdicts(results));
-    report::failures(&mut page, &results.failures);
-    report::commands(&mut page, &results.command_lines);
+    results.write_findings(&mut page, &figures(), &verdicts(results));
     page
 }
 
