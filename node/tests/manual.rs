@@ -100,6 +100,11 @@ fn the_page_on_the_proxy_works_as_it_stands() {
 }
 
 #[test]
+fn the_page_on_metrics_works_as_it_stands() {
+    check("docs/monitoring.md");
+}
+
+#[test]
 fn the_page_on_scripts_works_as_it_stands() {
     check("docs/scripts.md");
 }

@@ -17,7 +17,7 @@ pub struct CommandCounter {
     pub rejected: u64,
     pub failed: u64,
     /// Calls by duration; allocated at the first call.
-    pub histogram: Vec<u32>,
+    pub histogram: Vec<u64>,
 }
 
 /// Different error codes counted; more are an attack on memory.
@@ -54,8 +54,7 @@ impl CommandStats {
             if counter.histogram.is_empty() {
                 counter.histogram = vec![0; BUCKETS];
             }
-            let bucket = &mut counter.histogram[bucket_of(ns)];
-            *bucket = bucket.saturating_add(1);
+            counter.histogram[bucket_of(ns)] += 1;
         }
     }
 
@@ -88,7 +87,7 @@ impl CommandStats {
                 own.histogram = other.histogram.clone();
             } else {
                 for (own, other) in own.histogram.iter_mut().zip(&other.histogram) {
-                    *own = own.saturating_add(*other);
+                    *own += other;
                 }
             }
         }
@@ -108,11 +107,11 @@ impl Default for CommandStats {
 impl CommandCounter {
     /// The duration in nanoseconds that `percent` of the calls did not exceed.
     pub fn percentile_ns(&self, percent: f64) -> u64 {
-        let calls: u64 = self.histogram.iter().map(|count| u64::from(*count)).sum();
+        let calls: u64 = self.histogram.iter().sum();
         let wanted = (calls as f64 * percent / 100.0).ceil() as u64;
         let mut seen = 0;
         for (bucket, count) in self.histogram.iter().enumerate() {
-            seen += u64::from(*count);
+            seen += count;
             if *count > 0 && seen >= wanted {
                 return bucket_end_ns(bucket);
             }
@@ -129,7 +128,7 @@ impl CommandCounter {
             if *count == 0 {
                 continue;
             }
-            seen += u64::from(*count);
+            seen += count;
             let us = (bucket_end_ns(bucket).div_ceil(1000)).max(1).next_power_of_two();
             match result.last_mut() {
                 Some(last) if last.0 == us => last.1 = seen,

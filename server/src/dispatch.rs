@@ -190,7 +190,8 @@ pub(crate) fn answer_unknown<R: Role>(
         return Flow::Wait(Wait::None);
     }
     if args.is(0, "post") || args.is(0, "host:") {
-        return cross_protocol_request();
+        note_cross_protocol_request();
+        return Flow::Close;
     }
     connection.write_invalidations();
     end_caching_exception(&mut connection.session, "");
@@ -263,7 +264,7 @@ pub fn reply_to<R: Role>(connection: &mut Connection<R>) -> Reply<'_> {
 /// A browser that was talked into sending HTTP here: it is not answered, and none of what follows the
 /// request's first line is run. Logged once a minute at most, or it would fill the disk.
 #[cold]
-fn cross_protocol_request() -> Flow {
+pub(crate) fn note_cross_protocol_request() {
     static LOGGED_AT_S: AtomicI64 = AtomicI64::new(0);
     let now_s = ringfort_net::clock::wall_clock_us() / 1_000_000;
     if now_s - LOGGED_AT_S.load(Relaxed) >= 60 {
@@ -273,5 +274,4 @@ fn cross_protocol_request() -> Flow {
              This is likely due to an attacker attempting to use Cross Protocol Scripting. Connection aborted."
         );
     }
-    Flow::Close
 }

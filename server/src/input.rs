@@ -8,6 +8,7 @@ use ringfort_tls::looks_like_tls;
 use crate::connection::{Connection, Wait};
 use crate::dispatch::{Flow, dispatch, reply_to};
 use crate::eviction;
+use crate::http;
 use crate::kept_input::KeptInput;
 use crate::outgoing;
 use crate::renamed;
@@ -159,6 +160,11 @@ fn run_input<R: Role>(
     let is_link = connection.purpose.is_link();
     if buffer.is_empty() || is_link && role.is_link_held(connection) {
         return 0;
+    }
+    if connection.commands == 0
+        && let Some(used) = http::take_request(role, index, connection, buffer)
+    {
+        return used;
     }
     let server = role.server_mut();
     if connection.output.capacity() == 0 {

@@ -1,6 +1,6 @@
 //! What every role of the process does with its clients, whatever their commands do: the loop of a core, connections,
 //! replies in the order of the commands, limits, messages between cores, tasks, connections to other processes, CLIENT,
-//! the rights of users, MONITOR, the slow log and statistics.
+//! the rights of users, MONITOR, the slow log and statistics, and those over HTTP.
 //!
 //! A role ([`Role`]) is a struct of its own that has a [`Server`] as a field. The loop ([`reactor::run`]) serves any role and
 //! asks it what only it knows: what a command does, what else is due.
@@ -19,6 +19,7 @@ mod connections;
 mod dispatch;
 mod eviction;
 pub mod facts;
+pub mod http;
 pub mod info;
 mod input;
 mod kept_input;

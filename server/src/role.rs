@@ -14,6 +14,7 @@ use ringfort_tls::Callers;
 
 use crate::connection::Connection;
 use crate::dispatch::Flow;
+use crate::http::{Description, Visitor};
 use crate::message::Message;
 use crate::server::Server;
 use crate::tasks::Tasks;
@@ -87,6 +88,11 @@ pub trait Role: Sized + 'static {
     /// The words for the process and for its part in replication in HELLO.
     fn mode(&self) -> (&'static str, Option<&'static str>) {
         ("standalone", Some("master"))
+    }
+
+    /// For metrics and the page. It keeps no core from its commands for long: see [`Steps`](crate::tasks::Steps).
+    fn describe(_visitor: &Visitor<Self>) -> impl Future<Output = Description> {
+        std::future::ready(Description::default())
     }
 
     // --- A round ----------------------------------------------------------------------------------------

@@ -52,6 +52,9 @@ pub struct Settings {
     /// Events slower than so many milliseconds are kept; 0: none.
     pub latency_ms: u64,
     pub latency_tracking: bool,
+    /// Those that metrics have, ascending.
+    pub latency_percentiles: Vec<f64>,
+    pub http: crate::http::Settings,
     /// How long a core looks around for work before it sleeps.
     pub spin_us: u64,
     /// Turns of the periodic work in a second.
@@ -98,6 +101,8 @@ impl Default for Settings {
             slowlog_max: 128,
             latency_ms: 0,
             latency_tracking: true,
+            latency_percentiles: vec![50.0, 99.0, 99.9],
+            http: Default::default(),
             spin_us: 0,
             hz: 10,
         }

@@ -44,6 +44,7 @@ pub struct Shared {
     pub(crate) monitor_lines: Vec<Mutex<Vec<u8>>>,
     /// ACL LOG.
     pub refusals: Mutex<crate::access::Log>,
+    pub(crate) requests: crate::http::Requests,
     /// No new connections; the cores are going down.
     pub shutting_down: AtomicBool,
     /// See [`Shared::keep_while_serving`].
@@ -68,6 +69,7 @@ impl Shared {
             monitors: AtomicUsize::new(0),
             monitor_lines: (0..cores).map(|_| Mutex::default()).collect(),
             refusals: Mutex::default(),
+            requests: Default::default(),
             shutting_down: AtomicBool::new(false),
             kept: Mutex::new(None),
             run_id,

@@ -16,7 +16,9 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use futures_util::future::{join_all, poll_fn};
 use futures_util::stream::{FuturesUnordered, Stream};
+use ringfort_net::Ticks;
 
+use crate::connection::Connection;
 use crate::message::{CoreId, Message};
 use crate::role::Role;
 
@@ -186,6 +188,52 @@ pub async fn next_round() {
     .await;
 }
 
+/// Work of a task in small steps, between which the core serves its clients.
+pub struct Steps {
+    /// When the core last had a round. `None`: it gets none.
+    since: Option<Ticks>,
+}
+
+impl Steps {
+    /// After so long the core has a round. A command waits for twice that: before it is read, and before its reply leaves.
+    const TURN_NS: u64 = 50_000;
+
+    pub fn begin() -> Steps {
+        Steps { since: Some(Ticks::now()) }
+    }
+
+    /// For the same work where nothing may happen in between.
+    pub fn at_once() -> Steps {
+        Steps { since: None }
+    }
+
+    /// To be awaited between two steps.
+    pub async fn next(&mut self) {
+        if self.since.is_some_and(|since| Ticks::now().since_ns(since) >= Self::TURN_NS) {
+            next_round().await;
+            *self = Steps::begin();
+        }
+    }
+
+    /// Looks at the connections of a core. One that comes or goes meanwhile may be left out.
+    pub async fn each_connection<R: Role>(
+        &mut self,
+        core: &Handle<R>,
+        mut look: impl FnMut(&Connection<R>),
+    ) {
+        const PER_STEP: u32 = 64;
+        let places = core.borrow().server().connection_places();
+        for index in 0..places {
+            if index % PER_STEP == 0 {
+                self.next().await;
+            }
+            if let Some(connection) = core.borrow_mut().server_mut().connection(index) {
+                look(connection);
+            }
+        }
+    }
+}
+
 /// Waits for some milliseconds.
 pub async fn sleep_ms<R: Role>(core: &Handle<R>, ms: u64) {
     let answer = {
@@ -311,6 +359,19 @@ pub async fn on_all_cores<R: Role, T: Send + 'static>(
 ) -> Vec<T> {
     let cores = core.borrow().server().cores;
     on_cores(core, 0..cores, job).await
+}
+
+/// The same with a task on each.
+pub async fn tasks_on_all_cores<R: Role, T: Send + 'static, F: Future<Output = T> + 'static>(
+    core: &Handle<R>,
+    task: impl FnOnce(Handle<R>) -> F + Send + Copy + 'static,
+) -> Vec<T> {
+    let (here, cores) = (core.borrow().server().id, core.borrow().server().cores);
+    let run = async |to| match to == here {
+        true => task(Rc::clone(core)).await,
+        false => task_at(core, CoreId::new(to), task).await,
+    };
+    join_all((0..cores).map(run)).await
 }
 
 #[cfg(test)]

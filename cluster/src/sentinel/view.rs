@@ -232,6 +232,34 @@ impl Machine {
         text
     }
 
+    /// For metrics: what SENTINEL MASTERS and CKQUORUM tell beyond INFO, in lines as INFO's.
+    pub fn watches(&self) -> String {
+        let mut text = String::new();
+        for (at, primary) in self.primaries.values().enumerate() {
+            let (address, settings) = (primary.current_address(), &primary.settings);
+            let usable = primary.usable_sentinels();
+            let is_up = |replica: &&Replica| {
+                replica.process.down_ms.is_none() && replica.process.link.is_connected()
+            };
+            let _ = write!(
+                text,
+                "watch{at}:name={},address={}:{},ok_slaves={},ok_sentinels={usable},has_quorum={},config_epoch={},quorum={},\
+                 down_after={},failover_timeout={},parallel_syncs={}\r\n",
+                primary.name,
+                self.own.names.shown(address),
+                address.port,
+                primary.replicas.iter().filter(is_up).count(),
+                u8::from(usable >= primary.majority().max(settings.quorum as usize)),
+                primary.config_epoch,
+                settings.quorum,
+                settings.down_after_ms,
+                settings.failover_timeout_ms,
+                settings.parallel_syncs
+            );
+        }
+        text
+    }
+
     /// The names of the primaries, for ROLE.
     pub fn primaries(&self) -> impl ExactSizeIterator<Item = &str> {
         self.primaries.keys().map(String::as_str)

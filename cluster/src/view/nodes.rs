@@ -10,8 +10,11 @@ use crate::state::Node;
 
 impl View<'_> {
     pub fn write_nodes(&self, reply: &mut Reply) {
-        let lines: String = self.state.nodes().map(|node| self.line(node) + "\n").collect();
-        reply.verbatim("txt", &lines);
+        reply.verbatim("txt", self.nodes());
+    }
+
+    pub fn nodes(&self) -> String {
+        self.state.nodes().map(|node| self.line(node) + "\n").collect()
     }
 
     /// `primary`: the name that the client gave.

@@ -2,7 +2,7 @@
 
 use ringfort_cluster::machine::{self, Reply as Answer};
 use ringfort_cluster::slots::SlotSet;
-use ringfort_cluster::view::{Client, View, write_links};
+use ringfort_cluster::view::{self, Client, View, write_links};
 use ringfort_core::args::{Args, OwnedArgs};
 use ringfort_core::command;
 use ringfort_core::error::Error;
@@ -101,6 +101,16 @@ impl<D: Data> Control<D> {
             _ => return Err(Error::arity(command::resolve(args)?.name)),
         }
         Ok(())
+    }
+
+    /// The text of CLUSTER INFO.
+    pub fn info(&self) -> String {
+        view::info(self.machine.state(), &self.traffic)
+    }
+
+    /// The text of CLUSTER NODES.
+    pub fn nodes(&self, is_tls: bool) -> String {
+        View { client: Client { is_tls, ..Client::default() }, ..self.view() }.nodes()
     }
 
     /// See [`machine::Machine::hear_streamed`].

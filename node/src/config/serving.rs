@@ -1,10 +1,10 @@
 //! What every role takes of the configuration to serve its clients.
 
 use ringfort_core::resp::Limits;
-use ringfort_server::Settings;
 use ringfort_server::access::UserField;
+use ringfort_server::{Settings, http};
 
-use super::{Config, OutputLimit, TlsUserField};
+use super::{Config, HttpEnabled, OutputLimit, TlsUserField};
 
 impl Config {
     /// What serving clients needs.
@@ -18,6 +18,9 @@ impl Config {
                 *bytes = (*bytes).max(self.replication.repl_backlog_size_bytes as usize);
             }
         }
+        let mut latency_percentiles = monitoring.latency_tracking_info_percentiles.0.clone();
+        latency_percentiles.sort_by(f64::total_cmp);
+        latency_percentiles.dedup();
         Settings {
             maxclients: clients.maxclients as usize,
             client_bytes_max: clients.maxmemory_clients.limit_bytes(self.memory.maxmemory_bytes),
@@ -47,9 +50,26 @@ impl Config {
             slowlog_max: monitoring.slowlog_max_len as usize,
             latency_ms: monitoring.latency_monitor_threshold_ms as u64,
             latency_tracking: monitoring.latency_tracking,
+            latency_percentiles,
+            http: self.of_http(),
             spin_us: self.sharding.io_spin_us.into(),
             hz: self.process.hz as u64,
             ..Settings::default()
+        }
+    }
+
+    fn of_http(&self) -> http::Settings {
+        let announced =
+            [&self.cluster.cluster_announce_hostname, &self.replication.replica_announce_ip];
+        let announced =
+            announced.into_iter().filter(|name| !name.is_empty()).map(ToString::to_string);
+        http::Settings {
+            enabled: match self.monitoring.http_enabled {
+                HttpEnabled::Auto => http::Enabled::IfOpen,
+                HttpEnabled::Yes => http::Enabled::Always,
+                HttpEnabled::No => http::Enabled::Never,
+            },
+            hosts: announced.chain(self.monitoring.http_hosts.0.iter().cloned()).collect(),
         }
     }
 }

@@ -10,6 +10,7 @@ use ringfort_core::session::Session;
 use ringfort_core::store::{garbage, lookers};
 use ringfort_core::tracking::Tracking;
 use ringfort_net::{Stream, Token};
+use ringfort_server::http::{Description, Visitor};
 use ringfort_server::tasks::Tasks;
 use ringfort_server::{Flow, Role, Server, deal};
 
@@ -93,6 +94,10 @@ impl Role for Core {
         let mode = if self.cluster.is_some() { "cluster" } else { "standalone" };
         let is_replica = self.shared.replication.is_replica();
         (mode, Some(if is_replica { "replica" } else { "master" }))
+    }
+
+    async fn describe(visitor: &Visitor<Self>) -> Description {
+        super::commands::info::describe(visitor).await
     }
 
     #[inline]

@@ -6,10 +6,10 @@ use std::fmt::Write;
 use futures_util::future::join_all;
 use ringfort_core::args::OwnedArgs;
 use ringfort_server::info::{self, About};
-use ringfort_server::tasks::on_all_cores;
+use ringfort_server::tasks::{Handle, Steps, tasks_on_all_cores};
 use ringfort_server::{RINGFORT_VERSION, Role, ServerStats, fields};
 
-use super::{Client, Proxy, Stats, everywhere};
+use super::{Client, Connection, Proxy, Stats, everywhere};
 
 const SECTIONS: [&str; 9] =
     ["server", "tls", "clients", "memory", "stats", "replication", "cpu", "keyspace", "proxy"];
@@ -39,14 +39,14 @@ struct NodeState {
 }
 
 impl Part {
-    fn of(proxy: &mut Proxy) -> Part {
-        let clients = proxy.server.connections().map(|(_, connection)| connection);
-        let clients = clients.filter(|connection| connection.purpose.is_client());
+    async fn of(core: Handle<Proxy>) -> Part {
         let (mut count, mut blocked) = (0, 0);
-        clients.for_each(|client| {
-            count += 1;
-            blocked += usize::from(client.blocked_on.is_some());
-        });
+        let look = |connection: &Connection| {
+            count += usize::from(connection.purpose.is_client());
+            blocked += usize::from(connection.blocked_on.is_some());
+        };
+        Steps::begin().each_connection(&core, look).await;
+        let proxy = core.borrow();
         let mut nodes: BTreeMap<String, NodeState> = BTreeMap::new();
         for number in proxy.places.nodes() {
             let address = &proxy.nodes[usize::from(number)].address;
@@ -70,8 +70,14 @@ impl Part {
     }
 }
 
+/// See [`Role::describe`]. Without the keys: the nodes have metrics of their own, and sums would count them twice.
+pub async fn for_visitor(client: &Client) -> String {
+    let words = ["INFO"].into_iter().chain(SECTIONS).filter(|word| *word != "keyspace");
+    text(client, &OwnedArgs::new(words.map(str::as_bytes))).await
+}
+
 pub async fn text(client: &Client, args: &OwnedArgs) -> String {
-    let parts = on_all_cores(&client.core, Part::of).await;
+    let parts = tasks_on_all_cores(&client.core, Part::of).await;
     let keyspace = if info::is_wanted("keyspace", &args.args()) {
         keyspace(client).await
     } else {

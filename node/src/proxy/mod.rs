@@ -35,6 +35,7 @@ use ringfort_core::pubsub::Subscribers;
 use ringfort_core::resp::Batch;
 use ringfort_core::session::Session;
 use ringfort_server::facts::{Fact, Version};
+use ringfort_server::http::{Description, Visitor};
 use ringfort_server::tasks::Tasks;
 use ringfort_server::{Flow, Role, Server};
 
@@ -153,6 +154,10 @@ impl Role for Proxy {
     fn discard(&mut self, connection: &mut Connection) {
         connection.session.transaction = None;
         self.end_watching(connection);
+    }
+
+    async fn describe(visitor: &Visitor<Self>) -> Description {
+        Description { info: info::for_visitor(&visitor.client).await, cluster_nodes: None }
     }
 
     fn work(&mut self, _drained: bool) {

@@ -1,7 +1,9 @@
 //! INFO of a sentinel.
 
-use ringfort_core::args::Args;
+use ringfort_core::args::{Args, OwnedArgs};
+use ringfort_server::http::Visitor;
 use ringfort_server::info::{self, About};
+use ringfort_server::tasks::Steps;
 use ringfort_server::{RINGFORT_VERSION, Role, fields};
 
 use super::Sentinel;
@@ -9,10 +11,28 @@ use super::Sentinel;
 const SECTIONS: [&str; 6] = ["server", "tls", "clients", "cpu", "stats", "sentinel"];
 
 pub fn text(sentinel: &Sentinel, args: &Args) -> String {
+    let clients = sentinel.server.connections().filter(|(_, it)| it.purpose.is_client());
+    // The one that asks is not in its place.
+    sections(sentinel, args, clients.count() + 1)
+}
+
+/// See [`Role::describe`].
+pub async fn for_visitor(visitor: &Visitor<Sentinel>) -> String {
+    let (core, mut steps, mut clients) = (&visitor.client.core, Steps::begin(), 0);
+    steps.each_connection(core, |it| clients += usize::from(it.purpose.is_client())).await;
+    let mut text = sections(&core.borrow(), &OwnedArgs::new([&b"INFO"[..]]).args(), clients);
+    steps.next().await;
+    if visitor.may_run("SENTINEL MASTERS") {
+        text += &core.borrow().machine.watches();
+    }
+    text
+}
+
+fn sections(sentinel: &Sentinel, args: &Args, connected: usize) -> String {
     info::sections(&SECTIONS, args, |section, text| match section {
         "server" => server(sentinel, text),
         "tls" => sentinel.server.shared.certificates.write_info(text),
-        "clients" => clients(sentinel, text),
+        "clients" => clients(sentinel, connected, text),
         "cpu" => info::write_cpu(text),
         "stats" => stats(sentinel, text),
         _ => text.push_str(&sentinel.machine.info()),
@@ -36,12 +56,9 @@ fn server(sentinel: &Sentinel, text: &mut String) {
     fields!(text, "ringfort_version": RINGFORT_VERSION);
 }
 
-fn clients(sentinel: &Sentinel, text: &mut String) {
-    let connections = sentinel.server.connections().map(|(_, connection)| connection);
-    // The one that asks is not in its place.
-    let clients = connections.filter(|connection| connection.purpose.is_client()).count() + 1;
+fn clients(sentinel: &Sentinel, connected: usize, text: &mut String) {
     fields!(text,
-        "connected_clients": clients,
+        "connected_clients": connected,
         "maxclients": sentinel.config.clients.maxclients,
         "blocked_clients": 0,
         "pubsub_clients": sentinel.subscribers.clients(),

@@ -20,6 +20,7 @@ use ringfort_core::resp::{Batch, Value};
 use ringfort_core::session::Session;
 use ringfort_core::tracking::Tracking;
 use ringfort_server::facts::{Fact, Version};
+use ringfort_server::http::{Description, Visitor};
 use ringfort_server::tasks::Tasks;
 use ringfort_server::{Connection, Flow, Role, Server};
 
@@ -137,6 +138,10 @@ impl Role for Sentinel {
 
     fn mode(&self) -> (&'static str, Option<&'static str>) {
         ("sentinel", None)
+    }
+
+    async fn describe(visitor: &Visitor<Self>) -> Description {
+        Description { info: info::for_visitor(visitor).await, cluster_nodes: None }
     }
 
     fn work(&mut self, _drained: bool) {

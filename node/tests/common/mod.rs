@@ -16,6 +16,7 @@ pub mod disk;
 pub mod fake_primary;
 pub mod geo_commands;
 pub mod hash_commands;
+pub mod http;
 pub mod key_commands;
 pub mod list_commands;
 pub mod meeting;

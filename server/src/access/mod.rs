@@ -85,6 +85,24 @@ impl<R: Role> Server<R> {
             Context::Script => denial.error_in_script(user, command),
         })
     }
+
+    /// The user with this name and password. A failure is counted, and logged as one of `way`.
+    pub(crate) fn authenticate(
+        &mut self,
+        connection: &Connection<R>,
+        way: &[u8],
+        name: &[u8],
+        password: &[u8],
+    ) -> Option<Arc<User>> {
+        let user = self.settings.users.authenticate(name, password).cloned();
+        if user.is_none() {
+            let context =
+                if connection.last_command == "exec" { Context::Exec } else { Context::TopLevel };
+            let refusal = Refusal { denied: Denied::Login, context, object: way, user: name };
+            self.note_refusal(Sender::Here(connection), refusal);
+        }
+        user
+    }
 }
 
 /// AUTH, and that of HELLO.
@@ -95,17 +113,12 @@ pub(crate) fn log_in<R: Role>(
     name: &[u8],
     password: &[u8],
 ) -> CommandResult {
-    let server = role.server_mut();
-    let Some(user) = server.settings.users.authenticate(name, password) else {
-        let context =
-            if connection.last_command == "exec" { Context::Exec } else { Context::TopLevel };
-        let refusal = Refusal { denied: Denied::Login, context, object: args.at(0), user: name };
-        server.note_refusal(Sender::Here(connection), refusal);
+    let Some(user) = role.server_mut().authenticate(connection, args.at(0), name, password) else {
         return Err(Error::new("WRONGPASS invalid username-password pair or user is disabled."));
     };
     // The stream of a primary runs whatever it says.
     if connection.session.user().is_some() {
-        connection.session.set_user(Arc::clone(user));
+        connection.session.set_user(user);
     }
     connection.session.authenticated = true;
     tracking::user_changed(role, connection);

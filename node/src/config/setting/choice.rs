@@ -97,6 +97,13 @@ choices! {
         Nothing = "nothing",
     }
 
+    /// Whether metrics and the page are served.
+    pub enum HttpEnabled {
+        Auto = "auto",
+        Yes = "yes",
+        No = "no",
+    }
+
     /// Who started the node and wants to hear when it is ready.
     pub enum Supervised {
         Upstart = "upstart",

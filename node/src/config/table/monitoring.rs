@@ -1,10 +1,10 @@
 //! What the node remembers and tells about its own work.
 
 use crate::config::directive::*;
-use crate::config::setting::{KeyspaceEvents, Percentiles};
+use crate::config::setting::{HostNames, HttpEnabled, KeyspaceEvents, Percentiles};
 
 directives! {
-    /// Slow log, latency, keyspace events.
+    /// Slow log, latency, keyspace events, metrics.
     pub struct Monitoring in monitoring {
         /// -1 logs nothing, 0 everything.
         slowlog_log_slower_than_us: i64 = "slowlog-log-slower-than" / "commandlog-execution-slower-than",
@@ -17,5 +17,9 @@ directives! {
         latency_tracking_info_percentiles: Percentiles = "latency-tracking-info-percentiles", Kind::Own, MULTI,
             "50 99 99.9";
         notify_keyspace_events: KeyspaceEvents = "notify-keyspace-events", Kind::Own, 0, "";
+        /// Ours: [metrics and the page](monitoring.md). `auto`: while clients need no password; `yes`: also then, for users who log in.
+        http_enabled: HttpEnabled = "http-enabled", Kind::Own, 0, "auto";
+        /// Ours: names by which HTTP may ask for this node, besides addresses, `localhost` and those that it announces.
+        http_hosts: HostNames = "http-hosts", Kind::Own, MULTI, "";
     }
 }

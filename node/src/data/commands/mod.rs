@@ -2,7 +2,7 @@
 
 mod cluster;
 mod debug;
-mod info;
+pub mod info;
 mod keyspace;
 mod memory;
 mod migrate;

@@ -108,6 +108,8 @@ pub struct ReplicationCore {
     /// Connections of replicas that are sent the log, and its end when that was last looked at.
     pub readers: Vec<u32>,
     pub log_end_seen: u64,
+    /// Its end when this core had last made it longer.
+    pub log_written_to: u64,
     /// Its end when this core last trimmed it.
     log_trimmed_at: u64,
     /// Replies that wait for the append-only file.

@@ -63,6 +63,7 @@ impl Core {
         const TRIM_BYTES: u64 = 256 << 10;
         self.wake_readers();
         let end = self.shared.replication.log.end();
+        self.replication.log_written_to = end;
         if end.wrapping_sub(self.replication.log_trimmed_at) > TRIM_BYTES {
             self.replication.log_trimmed_at = end;
             self.trim_backlog();

@@ -23,6 +23,7 @@
 
 mod gather;
 mod save;
+mod timeline;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -39,6 +40,7 @@ use ringfort_server::Role;
 use ringfort_server::tasks::{blocking, on_all_cores, on_core, sleep_ms};
 
 use self::gather::{Chunk, Gather, TakerKind};
+use self::timeline::{Purpose, Timeline};
 use super::pace::Pace;
 use super::serve::{Waiting, full_resync_line};
 use super::{Replication, link, load, lock};
@@ -91,6 +93,14 @@ pub struct SnapshotReport {
     pub last_try_s: i64,
     pub keys_done: u64,
     pub keys_total: u64,
+    /// `None`: there has been no cut yet.
+    pub timeline: Option<Timeline>,
+}
+
+impl SnapshotReport {
+    fn since_cut(&mut self) -> &mut Timeline {
+        self.timeline.as_mut().expect("a snapshot begins with its cut")
+    }
 }
 
 /// Whose the snapshot under way is.
@@ -192,6 +202,7 @@ impl Still {
 
 /// How a snapshot is taken.
 struct CutOptions {
+    purpose: Purpose,
     options: snapshot::Options,
     /// Its readers can be told when fields of hashes expire, so they are, where there are such fields.
     field_times: bool,
@@ -211,7 +222,7 @@ async fn cut(core: &CoreHandle, cut_options: CutOptions) -> Cut {
 
 /// [`cut`] for a caller that has a [`Still`] already.
 async fn cut_still(core: &CoreHandle, still: &Still, cut_options: CutOptions) -> Cut {
-    let CutOptions { mut options, field_times, log_it, readers } = cut_options;
+    let CutOptions { purpose, mut options, field_times, log_it, readers } = cut_options;
     if field_times && on_all_cores(core, Core::has_field_times).await.contains(&true) {
         options.format.version = writer::FIELD_TIMES_VERSION;
     }
@@ -255,6 +266,8 @@ async fn cut_still(core: &CoreHandle, still: &Still, cut_options: CutOptions) ->
     let mut report = lock(&replication.snapshot);
     report.cut_us = cut_us;
     report.cuts += 1;
+    report.timeline =
+        Some(Timeline::new(purpose, still.since_us, offset, core.borrow().server.cores));
     report.keys_done = 0;
     report.keys_total = sizes.iter().map(|size| size.keys).sum();
     Cut { offset, replid, database, logged, sizes, version, dirty, readers }
@@ -435,6 +448,7 @@ impl Core {
             None => {
                 let producer = self.replication.snapshot.producer.take();
                 let streamer = producer.expect("asked by the caller").streamer;
+                lock(&self.shared.replication.snapshot).since_cut().swept(self.server.id);
                 self.post(streamer, |core| core.take_end());
             }
         }
@@ -457,7 +471,10 @@ impl Core {
     }
 
     fn take_chunk(&mut self, chunk: Chunk) {
-        lock(&self.shared.replication.snapshot).keys_done += chunk.captured.entries;
+        let mut report = lock(&self.shared.replication.snapshot);
+        report.keys_done += chunk.captured.entries;
+        report.since_cut().brought(chunk.shard, chunk.captured.entries, chunk.captured.bytes.len());
+        drop(report);
         let Some(mut gather) = self.replication.snapshot.gather.take() else { return };
         gather.chunk(self, chunk);
         self.replication.snapshot.gather = Some(gather);
@@ -547,8 +564,9 @@ async fn sync(core: CoreHandle, waiters: Vec<Waiting>, diskless: bool) {
             now: core.server.now.wall_ms,
         }
     };
-    let mut cut =
-        cut(&core, CutOptions { options, field_times, log_it: true, readers: count }).await;
+    let options =
+        CutOptions { purpose: Purpose::Sync, options, field_times, log_it: true, readers: count };
+    let mut cut = cut(&core, options).await;
     let mut readers = std::mem::take(&mut cut.readers).into_iter();
     let replication = Arc::clone(&core.borrow().shared.replication);
     let mark = crate::random::hex();
@@ -585,6 +603,7 @@ async fn sync(core: CoreHandle, waiters: Vec<Waiting>, diskless: bool) {
         file = Some((answer, path));
     }
     stream(&core, cut, takers, mark).await;
+    let mut is_taken = !lock(&replication.snapshot).is_unwanted;
     if let Some((answer, path)) = file {
         let done: Done = *answer.await.downcast().expect("a file's outcome");
         let opened = match done {
@@ -593,6 +612,7 @@ async fn sync(core: CoreHandle, waiters: Vec<Waiting>, diskless: bool) {
         };
         if let Err(error) = &opened {
             crate::warning!("BGSAVE for replication failed: {error}");
+            is_taken &= !streamed.is_empty();
         }
         for waiting in filed {
             let file = opened.as_ref().ok().cloned();
@@ -603,6 +623,7 @@ async fn sync(core: CoreHandle, waiters: Vec<Waiting>, diskless: bool) {
         }
         let _ = blocking(&core, move || std::fs::remove_file(&path)).await;
     }
+    lock(&replication.snapshot).since_cut().end(is_taken);
     release(&core);
 }
 

@@ -4,11 +4,12 @@ use ringfort_core::shard::ShardStats;
 use ringfort_core::store::Database;
 use ringfort_core::tracking;
 use ringfort_server::ServerStats;
+use ringfort_server::alloc::thread_bytes;
 use ringfort_server::command_stats::CommandStats;
-use ringfort_server::tasks::on_all_cores;
+use ringfort_server::tasks::{Steps, tasks_on_all_cores};
 use ringfort_server::upkeep::METERS;
 
-use crate::data::core::{Core, CoreHandle, CoreStats};
+use crate::data::core::{Connection, Core, CoreHandle, CoreStats};
 use crate::data::pubsub::PubSubFigures;
 
 /// One database of one shard, or of the node.
@@ -63,6 +64,10 @@ pub struct CoreSummary {
     pub memory_bytes: i64,
     pub keys: usize,
     pub clients: usize,
+    pub error_replies: u64,
+    /// The time of all its commands.
+    pub commands_ns: u64,
+    pub log_offset: u64,
 }
 
 /// The node, or one core of it.
@@ -100,48 +105,56 @@ pub struct Summary {
 }
 
 impl Summary {
-    pub async fn of_node(core: &CoreHandle) -> Summary {
-        let parts = on_all_cores(core, Summary::of_core).await;
+    /// `is_by_command`: with [`Summary::commands`].
+    pub async fn of_node(core: &CoreHandle, is_by_command: bool, steps: fn() -> Steps) -> Summary {
+        let parts =
+            tasks_on_all_cores(core, move |core| Summary::of_core(core, is_by_command, steps()))
+                .await;
         let tracking = core.borrow().shard.tracking.figures();
-        let before = ringfort_server::alloc::thread_bytes();
+        let (mut before, mut steps) = (thread_bytes(), steps());
         let mut whole = Summary { tracking, ..Summary::default() };
-        parts.iter().for_each(|part| whole.add(part));
-        whole.own_bytes = (ringfort_server::alloc::thread_bytes() - before) as u64;
+        for part in &parts {
+            whole.add(part);
+            whole.own_bytes += (thread_bytes() - before) as u64;
+            steps.next().await;
+            before = thread_bytes();
+        }
         whole
     }
 
-    fn of_core(core: &mut Core) -> Summary {
-        let is_first = core.server.id == 0;
-        let mut summary = Summary {
+    async fn of_core(core: CoreHandle, is_by_command: bool, mut steps: Steps) -> Summary {
+        let mut summary = Summary::of_counters(&core.borrow());
+        if is_by_command {
+            summary.commands.merge(&core.borrow().server.command_stats);
+        }
+        let databases = core.borrow().shard.databases.len();
+        for number in 0..databases {
+            steps.next().await;
+            let core = core.borrow();
+            summary.add_database(&core.shard.databases[number], core.server.now.wall_ms);
+        }
+        steps.each_connection(&core, |connection| summary.add_connection(connection)).await;
+        // A core that has just started or works on something long has said little of its memory so far. With the summary: the asking
+        // core frees it, which would count as less than nothing.
+        core.borrow().server.publish_memory();
+        summary
+    }
+
+    fn of_counters(core: &Core) -> Summary {
+        let (is_first, commands) = (core.server.id == 0, &core.server.command_stats);
+        Summary {
             cores: vec![CoreSummary {
                 stats: core.stats,
                 server: core.server.stats,
                 enters: core.server.ring.enters(),
-                memory_bytes: ringfort_server::alloc::thread_bytes() as i64,
-                keys: core.shard.len(),
-                clients: core.server.connections().count(),
+                memory_bytes: thread_bytes() as i64,
+                error_replies: commands.error_replies,
+                commands_ns: commands.commands.iter().map(|command| command.ns).sum(),
+                log_offset: core.replication.log_written_to,
+                ..CoreSummary::default()
             }],
             shard: core.shard.stats,
-            databases: core
-                .shard
-                .databases
-                .iter()
-                .map(|database| DatabaseSummary::of(database, core.server.now.wall_ms))
-                .collect(),
             rates: core.server.upkeep.rates(),
-            dataset_bytes: core
-                .shard
-                .databases
-                .iter()
-                .map(|database| database.memory_bytes())
-                .sum(),
-            clients: core
-                .server
-                .connections()
-                .filter(|(_, connection)| {
-                    !connection.purpose.is_replica() && !connection.purpose.is_peer()
-                })
-                .count(),
             // The node's, told once.
             waited_keys: if is_first { core.shard.followers.waited_keys() } else { 0 },
             waited_keys_of_groups: if is_first {
@@ -149,28 +162,32 @@ impl Summary {
             } else {
                 0
             },
-            own_expiries: core.shard.databases.iter().map(|database| database.own_expiries()).sum(),
             detached_tables: core.cron.detached.len(),
             scripts_bytes: core.scripts.memory_bytes(),
             handed_over_bytes: ringfort_core::snapshot::handed_over_bytes(&core.shard),
             pubsub: core.pubsub.figures(),
-            commands: core.server.command_stats.clone(),
             ..Summary::default()
-        };
-        for (_, connection) in core.server.connections() {
-            let session = &connection.session;
-            summary.blocked_clients += usize::from(connection.is_blocked());
-            summary.watching_clients += usize::from(!session.watched.is_empty());
-            summary.watched_keys += session.watched.len();
-            let output_bytes = connection.output_memory_bytes();
-            summary.input_bytes_max = summary.input_bytes_max.max(connection.input.capacity());
-            summary.output_bytes_max = summary.output_bytes_max.max(output_bytes);
-            summary.clients_bytes += connection.memory_bytes();
         }
-        // A core that has just started or works on something long has said little of its memory so far. With the summary: the asking
-        // core frees it, which would count as less than nothing.
-        core.server.publish_memory();
-        summary
+    }
+
+    fn add_database(&mut self, database: &Database, now: i64) {
+        let summary = DatabaseSummary::of(database, now);
+        self.databases.push(summary);
+        self.cores[0].keys += summary.keys;
+        self.dataset_bytes += database.memory_bytes();
+        self.own_expiries += database.own_expiries();
+    }
+
+    fn add_connection(&mut self, connection: &Connection) {
+        let (session, purpose) = (&connection.session, &connection.purpose);
+        self.cores[0].clients += 1;
+        self.clients += usize::from(!purpose.is_replica() && !purpose.is_peer());
+        self.blocked_clients += usize::from(connection.is_blocked());
+        self.watching_clients += usize::from(!session.watched.is_empty());
+        self.watched_keys += session.watched.len();
+        self.input_bytes_max = self.input_bytes_max.max(connection.input.capacity());
+        self.output_bytes_max = self.output_bytes_max.max(connection.output_memory_bytes());
+        self.clients_bytes += connection.memory_bytes();
     }
 
     fn add(&mut self, other: &Summary) {

@@ -11,12 +11,14 @@ use gather::Summary;
 use ringfort_core::args::OwnedArgs;
 use ringfort_core::command::table;
 use ringfort_core::error::Error;
+use ringfort_server::http::{Description, Visitor};
 use ringfort_server::info::{self, About};
+use ringfort_server::tasks::{Steps, at_place};
 use ringfort_server::{RINGFORT_VERSION, Role, fields, process};
 
 use crate::config::{Config, Percentiles};
 use crate::data::client::Client;
-use crate::data::core::Core;
+use crate::data::core::{Core, CoreHandle};
 use crate::data::replication::lock;
 
 /// Sections in the order of a whole INFO; those of `default` first.
@@ -51,6 +53,7 @@ const ALL: [&str; 15] = [
     "keyspace",
     "ringfort",
 ];
+const BY_COMMAND: [&str; 3] = ["commandstats", "errorstats", "latencystats"];
 
 pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let mut wanted: Vec<&str> = Vec::new();
@@ -70,17 +73,43 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
             name => wanted.extend(ALL.iter().filter(|known| **known == name)),
         }
     }
-    let summary = Summary::of_node(&client.core).await;
-    let core = client.core.borrow();
-    let info = Info { core: &core, config: &core.config, summary: &summary };
-    let mut text = String::new();
+    let text = text(&client.core, &wanted, Steps::at_once).await;
+    Ok(client.reply(|reply| reply.verbatim("txt", &text)))
+}
+
+/// See [`Role::describe`].
+pub async fn describe(visitor: &Visitor<Core>) -> Description {
+    let core = &visitor.client.core;
+    let wanted: Vec<&str> =
+        ALL.into_iter().filter(|section| !BY_COMMAND.contains(section)).collect();
+    let mut description =
+        Description { info: text(core, &wanted, Steps::begin).await, cluster_nodes: None };
+    let Some(control) = core.borrow().cluster.as_ref().map(|cluster| cluster.control) else {
+        return description;
+    };
+    if visitor.may_run("CLUSTER INFO") {
+        description.info += &at_place(core, control, |control| control.info()).await;
+    }
+    if visitor.is_page() && visitor.may_run("CLUSTER NODES") {
+        let is_tls = visitor.client.caller.is_tls;
+        description.cluster_nodes = Some(at_place(core, control, move |it| it.nodes(is_tls)).await);
+    }
+    description
+}
+
+async fn text(core: &CoreHandle, wanted: &[&str], steps: fn() -> Steps) -> String {
+    let is_by_command = wanted.iter().any(|section| BY_COMMAND.contains(section));
+    let summary = Summary::of_node(core, is_by_command, steps).await;
+    let (mut text, mut steps) = (String::new(), steps());
     for section in ALL.iter().filter(|section| wanted.contains(section)) {
         if !text.is_empty() {
             text.push_str("\r\n");
         }
-        info.section(section, &mut text);
+        steps.next().await;
+        let core = core.borrow();
+        Info { core: &core, config: &core.config, summary: &summary }.section(section, &mut text);
     }
-    Ok(client.reply(|reply| reply.verbatim("txt", &text)))
+    text
 }
 
 struct Info<'a> {
@@ -307,7 +336,7 @@ impl Info<'_> {
             "tracking_total_items": summary.tracking.items,
             "tracking_total_prefixes": summary.tracking.prefixes,
             "unexpected_error_replies": counters.unexpected_errors.load(Relaxed),
-            "total_error_replies": summary.commands.error_replies,
+            "total_error_replies": summary.total(|core| core.error_replies),
             "dump_payload_sanitizations": 0,
             "total_reads_processed": summary.cores.iter().map(|core| core.enters).sum::<u64>(),
             "total_writes_processed": summary.total(|core| core.server.rounds),
@@ -317,8 +346,7 @@ impl Info<'_> {
             "reply_buffer_expands": 0,
             "eventloop_cycles": summary.total(|core| core.server.rounds),
             "eventloop_duration_sum": summary.total(|core| core.server.busy_us),
-            "eventloop_duration_cmd_sum":
-                summary.commands.commands.iter().map(|command| command.ns).sum::<u64>() / 1000,
+            "eventloop_duration_cmd_sum": summary.total(|core| core.commands_ns) / 1000,
             "instantaneous_eventloop_cycles_per_sec": rounds.round() as u64,
             "instantaneous_eventloop_duration_usec":
                 (if rounds > 0.0 { busy_us / rounds } else { 0.0 }).round() as u64,
@@ -417,7 +445,7 @@ impl Info<'_> {
             let _ = write!(
                 text,
                 "core{at}:commands={},claim_waits={},rounds={},enters={},sleeps={},spin_share={:.4},keys={},clients={},\
-                 memory={}\r\n",
+                 memory={},log_offset={}\r\n",
                 core.server.commands,
                 core.stats.claim_waits,
                 core.server.rounds,
@@ -426,7 +454,8 @@ impl Info<'_> {
                 core.server.spin_us as f64 / uptime_us as f64,
                 core.keys,
                 core.clients,
-                core.memory_bytes
+                core.memory_bytes,
+                core.log_offset
             );
         }
     }

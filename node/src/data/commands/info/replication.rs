@@ -186,5 +186,6 @@ impl Info<'_> {
                 replication.counters.unknown_commands.load(Relaxed),
             "primary_link_last_fault": replication.link().last_fault.replace(['\r', '\n'], " "),
         );
+        report.timeline.iter().for_each(|timeline| timeline.write_info(text));
     }
 }

@@ -10,6 +10,7 @@ use ringfort_replication::log::Reader;
 use ringfort_server::lock;
 
 use super::gather::TakerKind;
+use super::timeline::Purpose;
 use super::{
     CHUNK_BYTES, CutOptions, HELD_BYTES_MIN, REFERENCE_BYTES_MIN, Still, WantedBy, claim, cut,
     cut_still, file_taker, give_up, interrupt, release, stream,
@@ -47,7 +48,7 @@ pub async fn save_claimed(core: &CoreHandle, still: Option<&Still>) -> Result<()
         let mut report = lock(&core.shared.replication.snapshot);
         report.saving_since_ms = Some(core.server.now.mono_ms());
         report.last_try_s = core.server.now.wall_ms / 1000;
-        (core.cut_options_for_file(false), path, core.server.now.mono_ms())
+        (core.cut_options_for_file(Purpose::Save, false), path, core.server.now.mono_ms())
     };
     let cut = match still {
         Some(still) => cut_still(core, still, cut_options).await,
@@ -67,6 +68,7 @@ pub async fn save_claimed(core: &CoreHandle, still: Option<&Still>) -> Result<()
     let replication = Arc::clone(&core.shared.replication);
     let mut report = lock(&replication.snapshot);
     report.saving_since_ms = None;
+    report.since_cut().end(done.is_ok());
     report.last_save_took_s = Some((core.server.now.mono_ms() - started_ms) / 1000);
     let result = match done {
         Ok(_) => {
@@ -101,7 +103,7 @@ pub async fn write_base(
     is_logged: bool,
     at_cut: impl AtCut,
 ) -> Result<(), String> {
-    let cut_options = core.borrow().cut_options_for_file(is_logged);
+    let cut_options = core.borrow().cut_options_for_file(Purpose::Rewrite, is_logged);
     let still = Still::begin(core).await;
     let mut cut = cut_still(core, &still, cut_options).await;
     let begun = at_cut(&core.borrow(), cut.readers.pop().flatten(), cut.database);
@@ -112,12 +114,13 @@ pub async fn write_base(
     let (sink, answer) = file_taker(&mut core.borrow_mut(), path);
     stream(core, cut, vec![TakerKind::File(Some(sink))], [0; 40]).await;
     let done: Done = *answer.await.downcast().expect("a file's outcome");
+    lock(&core.borrow().shared.replication.snapshot).since_cut().end(done.is_ok());
     begun.and(done.map(drop))
 }
 
 impl Core {
     /// `is_logged`: the log is to go on behind the snapshot.
-    fn cut_options_for_file(&self, is_logged: bool) -> CutOptions {
+    fn cut_options_for_file(&self, purpose: Purpose, is_logged: bool) -> CutOptions {
         let compress = self.config.persistence.rdbcompression;
         let options = snapshot::Options {
             format: Format { version: self.rdb_version(), compress },
@@ -127,7 +130,13 @@ impl Core {
             now: self.server.now.wall_ms,
         };
         let field_times = !self.is_rdb_compat_9();
-        CutOptions { options, field_times, log_it: is_logged, readers: usize::from(is_logged) }
+        CutOptions {
+            purpose,
+            options,
+            field_times,
+            log_it: is_logged,
+            readers: usize::from(is_logged),
+        }
     }
 
     /// BGSAVE, once it is its turn. `false`: another snapshot is under way.

@@ -1,0 +1,46 @@
+//! `http-hosts`: names of hosts, and domains as `*.example.org`.
+
+use crate::config::directive::{Kind, Line, Reason, Setting};
+
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct HostNames(pub Vec<String>);
+
+impl Setting for HostNames {
+    fn parse(_: &Self, _: &Kind, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
+        let text = String::from_utf8_lossy(&words.join(&b' ')).into_owned();
+        let is_letter = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
+        let is_name = |name: &str| {
+            let name = name.strip_prefix("*.").unwrap_or(name);
+            !name.is_empty() && !name.starts_with('.') && name.chars().all(is_letter)
+        };
+        if !text.split_whitespace().all(is_name) {
+            return Err(
+                "must be names without a port, as cache.example.org or *.example.org".into()
+            );
+        }
+        Ok(HostNames(text.split_whitespace().map(str::to_owned).collect()))
+    }
+
+    fn show(&self, _: &Kind) -> Vec<u8> {
+        self.0.join(" ").into_bytes()
+    }
+
+    fn lines(&self, kind: &Kind, name: &str, _: &Self) -> Vec<Line> {
+        Vec::from_iter((!self.0.is_empty()).then(|| Line::new(name, &self.show(kind), true)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_star_stands_only_for_the_hosts_of_a_domain() {
+        let parse =
+            |word: &str| HostNames::parse(&HostNames::default(), &Kind::Own, &[word.into()], false);
+        assert_eq!(parse("a_1 *.b.example").unwrap().0, ["a_1", "*.b.example"]);
+        for word in ["*", "*.", "*..", "*example", "a.*", "a:6379", "http://a"] {
+            assert!(parse(word).is_err(), "{word}");
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! When the steps of the last snapshot ended, or how far the one under way is: for INFO, and through that for metrics and the page.
+
+use ringfort_net::clock::{monotonic_us, wall_clock_ms};
+use ringfort_server::fields;
+use ringfort_server::info::write_field;
+
+#[derive(Clone, Copy, Debug)]
+pub enum Purpose {
+    Save,
+    Sync,
+    Rewrite,
+}
+
+/// Times are microseconds of the monotonic clock.
+#[derive(Debug)]
+pub struct Timeline {
+    purpose: Purpose,
+    /// Of the replication log at the cut.
+    offset: u64,
+    began_s: i64,
+    began_us: u64,
+    sweeps: Vec<Sweep>,
+    /// With whether anybody has got all of it.
+    end: Option<(u64, bool)>,
+}
+
+/// What one core has brought.
+#[derive(Clone, Debug, Default)]
+struct Sweep {
+    keys: u64,
+    bytes: usize,
+    ended_us: Option<u64>,
+}
+
+impl Timeline {
+    pub(super) fn new(purpose: Purpose, began_us: u64, offset: u64, cores: usize) -> Timeline {
+        let sweeps = vec![Sweep::default(); cores];
+        Timeline { purpose, offset, began_s: wall_clock_ms() / 1000, began_us, sweeps, end: None }
+    }
+
+    pub(super) fn brought(&mut self, core: usize, keys: u64, bytes: usize) {
+        self.sweeps[core].keys += keys;
+        self.sweeps[core].bytes += bytes;
+    }
+
+    pub(super) fn swept(&mut self, core: usize) {
+        self.sweeps[core].ended_us = Some(monotonic_us());
+    }
+
+    pub(super) fn end(&mut self, is_taken: bool) {
+        self.end = Some((monotonic_us(), is_taken));
+    }
+
+    /// Durations count from the beginning of the cut.
+    pub fn write_info(&self, text: &mut String) {
+        let (until_us, state) = match self.end {
+            None => (monotonic_us(), "running"),
+            Some((ended_us, true)) => (ended_us, "done"),
+            Some((ended_us, false)) => (ended_us, "failed"),
+        };
+        fields!(text,
+            "snapshot_last_purpose": ["save", "sync", "rewrite"][self.purpose as usize],
+            "snapshot_last_state": state,
+            "snapshot_last_start_time": self.began_s,
+            "snapshot_last_offset": self.offset,
+            "snapshot_last_usec": until_us - self.began_us,
+        );
+        for (core, Sweep { keys, bytes, ended_us }) in self.sweeps.iter().enumerate() {
+            let us = ended_us.unwrap_or(until_us) - self.began_us;
+            write_field(
+                text,
+                &format!("snapshot_core{core}"),
+                &format_args!("keys={keys},bytes={bytes},usec={us}"),
+            );
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! Who gets an answer over HTTP, and that nobody else gets or does anything that way.
+
+use crate::common::cluster::{OURS, member};
+use crate::common::http::{AS_ANN, AS_DEFAULT, Metrics, get, request, response};
+use crate::common::replication::config_set;
+use crate::common::tls::{Folder, USUAL, connect_as};
+use crate::common::users::set_ann;
+use crate::common::{Node, Reply, Start, eventually};
+
+const DELIBERATE: &str = "X-Ringfort: 1";
+const TARGETS: [&str; 4] = ["/", "/state", "/metrics", "/profile?seconds=1"];
+
+fn statuses(node: &Node, header: &str) -> [u16; 4] {
+    TARGETS.map(|target| get(node, target, &[DELIBERATE, header]).status)
+}
+
+#[test]
+fn a_password_switches_http_off_until_it_is_asked_for() {
+    let node = Node::ringfort(2);
+    let mut admin = node.connect();
+    assert_eq!(statuses(&node, "Accept: */*"), [200; 4]);
+
+    assert_eq!(admin.run("CONFIG SET requirepass secret"), Reply::ok());
+    assert_eq!(statuses(&node, AS_DEFAULT), [403; 4]);
+    assert!(get(&node, "/metrics", &[]).body.contains("http-enabled yes"));
+
+    assert_eq!(admin.run("CONFIG SET http-enabled yes"), Reply::ok());
+    assert_eq!(statuses(&node, "Accept: */*"), [401; 4]);
+    assert!(get(&node, "/", &[]).head.contains("WWW-Authenticate: Basic"));
+    assert_eq!(statuses(&node, AS_DEFAULT), [200; 4]);
+
+    assert_eq!(statuses(&node, AS_ANN), [401; 4]);
+    let logged = admin.run("ACL LOG").members()[0].clone();
+    assert_eq!(logged.field("username").text(), "ann");
+    assert_eq!(logged.field("count").integer(), 4);
+}
+
+#[test]
+fn a_user_sees_what_its_commands_would_tell() {
+    let node = member(OURS).words(&["--slowlog-log-slower-than", "0"]).node();
+    let mut admin = node.connect();
+    admin.run("ECHO confidential");
+    set_ann(&mut admin, "on >secret +get");
+    assert_eq!(statuses(&node, AS_ANN), [403; 4]);
+
+    set_ann(&mut admin, "+info");
+    assert_eq!(statuses(&node, AS_ANN), [200, 200, 200, 403]);
+    let sees = || {
+        let state = get(&node, "/state", &[AS_ANN]).body;
+        let metrics = Metrics::in_response(get(&node, "/metrics", &[AS_ANN]));
+        [
+            state.contains("confidential"),
+            state.contains("myself,master"),
+            metrics.has("redis_cluster_state"),
+            metrics.has("redis_slowlog_length"),
+            metrics.has("redis_commands_latencies_usec_count"),
+        ]
+    };
+    let commands = ["slowlog|get", "cluster|nodes", "cluster|info", "slowlog|len", "latency"];
+    for (allowed, command) in commands.iter().enumerate() {
+        assert_eq!(sees(), std::array::from_fn(|at| at < allowed), "before {command}");
+        set_ann(&mut admin, &format!("+{command}"));
+    }
+    assert_eq!(sees(), [true; 5]);
+
+    set_ann(&mut admin, "+monitor");
+    assert_eq!(statuses(&node, AS_ANN), [200; 4]);
+    set_ann(&mut admin, "off");
+    assert_eq!(statuses(&node, AS_ANN), [401; 4]);
+}
+
+#[test]
+fn a_right_that_is_taken_during_a_profile_is_missed_at_its_end() {
+    let node = Node::ringfort(1);
+    let (mut admin, mut visitor) = (node.connect(), node.connect());
+    set_ann(&mut admin, "on >secret +monitor");
+    visitor.send(&request("/profile?seconds=5", &[DELIBERATE, AS_ANN]));
+    eventually("it has begun", || {
+        admin.run("CLIENT LIST").text().contains("cmd=http").then_some(())
+    });
+    set_ann(&mut admin, "-monitor");
+    assert_eq!(response(visitor).status, 403);
+}
+
+#[test]
+fn what_a_renamed_command_would_tell_is_hidden_too() {
+    let node = Start::ringfort(1).configuration("rename-command INFO hidden\n").node();
+    assert_eq!(statuses(&node, AS_DEFAULT)[..3], [403; 3]);
+}
+
+#[test]
+fn a_name_that_was_pointed_here_is_refused_until_it_is_given() {
+    let node = Node::ringfort(1);
+    let host = "Host: cache.example:6379";
+    assert_eq!(statuses(&node, host), [403; 4]);
+    assert!(get(&node, "/", &[host]).body.contains("http-hosts"));
+    config_set(&node, "http-hosts", "other.example cache.example");
+    assert_eq!(statuses(&node, host), [200; 4]);
+    assert_eq!(statuses(&node, "Origin: http://cache.example"), [403; 4]);
+}
+
+#[test]
+fn another_site_gets_to_guess_no_password() {
+    let node = Start::ringfort(1).option("--http-enabled", "yes").node();
+    for header in ["Origin: http://other.example", "Host: other.example"] {
+        assert_eq!(get(&node, "/metrics", &[header, AS_ANN]).status, 403);
+    }
+    assert_eq!(node.info("acl_access_denied_auth"), "0");
+}
+
+#[test]
+fn other_requests_are_closed_without_a_word_and_run_nothing() {
+    let mut node = Node::ringfort(2);
+    let answer = |node: &Node, first_line: &str| {
+        let mut client = node.connect();
+        client.send(
+            format!("{first_line} HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\nSET a 1\r\n").as_bytes(),
+        );
+        String::from_utf8(client.read_to_close()).unwrap()
+    };
+    for method in ["POST", "PUT", "OPTIONS", "HEAD", "DELETE"] {
+        assert_eq!(answer(&node, &format!("{method} /metrics")), "", "{method}");
+    }
+    assert!(node.wait_for_log("Possible SECURITY ATTACK"));
+    assert!(answer(&node, "GET /metrics").starts_with("HTTP/1.1 200"));
+    assert!(answer(&node, "GET /nothing").starts_with("HTTP/1.1 404"));
+    // Too long for a request: it ends at its header Host, as in Redis.
+    assert!(!answer(&node, &format!("GET /{}", "x".repeat(20_000))).contains("+OK"));
+    config_set(&node, "http-enabled", "no");
+    assert_eq!(answer(&node, "GET /metrics"), "");
+    assert_eq!(node.connect().run("DBSIZE").integer(), 0);
+}
+
+#[test]
+fn a_request_may_come_byte_by_byte_and_its_sender_may_have_ended() {
+    let node = Node::ringfort(2);
+    let (mut visitor, mut admin) = (node.connect(), node.connect());
+    for (sent, byte) in request("/metrics", &[]).into_iter().enumerate() {
+        let kept = format!(" qbuf={sent} ");
+        let has_come = || admin.run("CLIENT LIST").text().contains(&kept).then_some(());
+        eventually("the last byte has come", has_come);
+        visitor.send(&[byte]);
+    }
+    visitor.shutdown_write();
+    assert_eq!(Metrics::in_response(response(visitor)).sum("redis_up"), 1.0);
+}
+
+#[test]
+fn visitors_that_leave_or_never_read_keep_nobody_out() {
+    let node = Node::ringfort(2);
+    let ask = |target| {
+        let mut visitor = node.connect();
+        visitor.send(&request(target, &[]));
+        visitor
+    };
+    let silent: Vec<_> = (0..100).map(|_| ask("/metrics")).collect();
+    (0..100).for_each(|_| drop(ask("/state")));
+    eventually("there is room", || (get(&node, "/metrics", &[]).status == 200).then_some(()));
+    for visitor in silent {
+        assert!(matches!(response(visitor).status, 200 | 503));
+    }
+    eventually("all are gone", || (node.info("connected_clients") == "1").then_some(()));
+}
+
+#[test]
+fn over_tls_a_certificate_names_the_visitor() {
+    let folder = Folder::create();
+    folder.issue("ann", USUAL);
+    let options = ["--tls-auth-clients-user", "CN", "--http-enabled", "yes"];
+    let node = Start::ringfort(2).with_tls(&folder).words(&options).node();
+    let mut admin = node.connect();
+    set_ann(&mut admin, "on >secret +info");
+    assert_eq!(admin.run("CONFIG SET requirepass other"), Reply::ok());
+    assert_eq!(get(&node, "/metrics", &[]).status, 401);
+    let mut ann = connect_as(&node, &folder, "ann");
+    ann.send(&request("/metrics", &[]));
+    assert!(
+        Metrics::in_response(response(ann)).sum("ringfort_tls_server_cert_expires_in_seconds")
+            > 0.0
+    );
+}

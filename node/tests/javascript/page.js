@@ -1,0 +1,156 @@
+// The node's page in Chromium. Arguments: a scene, and the ports of its nodes. CHROMIUM names another browser than that on PATH.
+
+import assert from 'node:assert/strict';
+import { execSync } from 'node:child_process';
+import { once } from 'node:events';
+import { createServer } from 'node:http';
+import Redis from 'ioredis';
+import { chromium } from 'playwright-core';
+
+const [scene, ...ports] = process.argv.slice(2);
+const address = port => `127.0.0.1:${port}`;
+
+const browser = await chromium.launch({
+  executablePath: process.env.CHROMIUM ?? execSync('command -v chromium').toString().trim(),
+  // Names under .test lead here, as one does that was pointed at this address. No other is looked up.
+  args: ['--disable-gpu', '--disable-quic', '--no-proxy-server', '--host-resolver-rules=MAP *.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1'],
+});
+const client = new Redis(+ports[0], '127.0.0.1');
+const faults = [];
+
+async function open(port, options = {}) {
+  const page = await browser.newPage({ viewport: { width: 1280, height: 900 }, ...options });
+  page.setDefaultTimeout(60_000);
+  page.on('pageerror', error => faults.push(error.message));
+  page.on('console', message => message.type() === 'error' && faults.push(message.text()));
+  page.on('request', request => new URL(request.url()).host === address(port) || faults.push(request.url()));
+  await page.goto(`http://${address(port)}/`);
+  return page;
+}
+
+const shows = (page, selector, hasText) => page.locator(selector, { hasText }).first().waitFor();
+
+async function picture(page, name) {
+  const folder = process.env.RINGFORT_SCREENSHOTS;
+  if (folder) await page.screenshot({ path: `${folder}/${name}.png`, fullPage: true });
+}
+
+const scenes = {
+  async load() {
+    let isLoaded = true;
+    const load = Promise.all([client.duplicate(), client.duplicate()].map(async writer => {
+      while (isLoaded) {
+        const keys = Array.from({ length: 500 }, () => `key:${Math.floor(Math.random() * 20_000)}`);
+        await writer.pipeline(keys.flatMap(key => [['set', key, 'x'.repeat(100)], ['get', key]])).exec();
+      }
+      writer.disconnect();
+    }));
+    const page = await open(ports[0]);
+    await shows(page, '#about', 'primary');
+    await shows(page, '#figures div', /^commands a second[1-9]/);
+    await shows(page, '#cores tr', /^0[1-9]\d* %/);
+    await shows(page, '#cores tr', /^1[1-9]\d* %/);
+    await shows(page, '#latency tr', /^set[\d,.]+ [µm]s[\d,.]+ [µm]s/);
+    await shows(page, '#memory tr', /^keys and values[\d.]+ [KM]iB/);
+    await shows(page, '#replication tr', `${address(ports[1])}online`);
+    await client.call('debug', 'sleep', '0.02');
+    await client.save();
+    await shows(page, '#snapshot', /For the RDB file.*done.*core 1 sweeps/);
+    await shows(page, '#slow code', /debug sleep 0.02|set key/);
+
+    await page.fill('#seconds', '3');
+    await page.click('#sample');
+    const frames = page.locator('#flames button');
+    await frames.and(page.locator('[title*="reactor::run"]')).first().waitFor();
+    await picture(page, 'load');
+    await frames.getByText('core 1', { exact: true }).click();
+    assert.equal(await frames.getByText('core 0', { exact: true }).count(), 0);
+    isLoaded = false;
+    await load;
+
+    const replica = await open(ports[1], { viewport: { width: 420, height: 800 }, colorScheme: 'dark' });
+    await shows(replica, '#replication', `Replica of ${address(ports[0])}, link up`);
+    assert.equal(await replica.evaluate(() => document.documentElement.scrollWidth), 420);
+    await picture(replica, 'replica');
+  },
+
+  async roles() {
+    const [member, itsReplica, node, sentinel, proxy] = ports;
+    for (const [name, port, selector, text] of [
+      ['cluster', member, '#slots tr', new RegExp(`${address(member)} \\(myself\\)5,46.0-546.${address(itsReplica)}`)],
+      ['sentinel', sentinel, '#watched tr', `group${address(node)}ok`],
+      ['proxy', proxy, '#backends tr', `${address(node)}ok`],
+    ]) {
+      const page = await open(port);
+      await shows(page, selector, text);
+      assert.doesNotMatch(await page.innerText('body'), /undefined|NaN/);
+      await picture(page, name);
+    }
+  },
+
+  async markup() {
+    const markup = '</script><img/src=x/onerror=alert(1)><b>bold</b>';
+    await client.config('SET', 'slowlog-log-slower-than', '0');
+    await client.client('SETNAME', markup);
+    await client.set(markup, Buffer.from([0xff, 0x1b, 0x0a]));
+    const replica = client.duplicate();
+    await replica.replconf('ip-address', '<b>replica</b>', 'listening-port', '1');
+    replica.stream.removeAllListeners('data').write('PSYNC ? -1\r\n');
+    const page = await open(ports[0]);
+    await shows(page, '#slow code', `set ${markup} \\xff\\x1b\\n`);
+    await shows(page, '#slow td', new RegExp(`:\\d+ </script>`));
+    await shows(page, '#replication td', '<b>replica</b>');
+    assert.equal(await page.locator('img, b').count(), 0);
+    await picture(page, 'markup');
+    replica.disconnect();
+  },
+
+  async login() {
+    await client.acl('SETUSER', 'ann', 'on', '>secret', '+info');
+    await client.config('SET', 'requirepass', 'other', 'http-enabled', 'yes');
+    const page = await open(ports[0], { httpCredentials: { username: 'ann', password: 'secret' } });
+    await shows(page, '#slow', 'may not run SLOWLOG GET');
+    await page.click('#sample');
+    await shows(page, '#sampled', 'users who may run MONITOR');
+    await client.acl('SETUSER', 'ann', '-info');
+    await shows(page, '#trouble', 'users who may run INFO');
+    assert(faults.splice(0).every(fault => fault.includes('403')));
+  },
+
+  async stranger() {
+    const site = createServer((_, response) => response.setHeader('Content-Type', 'text/html').end('<p>Another site'));
+    await once(site.listen(0, '127.0.0.1'), 'listening');
+    const page = await browser.newPage();
+    for (const host of ['other.test', '127.0.0.1']) {
+      await page.goto(`http://${host}:${site.address().port}/`);
+      const got = await page.evaluate(async node => {
+        const tried = [];
+        const attempt = async (path, options) => tried.push(await fetch(node + path, options).then(() => path, () => null));
+        for (const path of ['', 'state', 'metrics', 'profile?seconds=60']) {
+          await attempt(path);
+          await attempt(path, { mode: 'no-cors', referrerPolicy: 'no-referrer' });
+          await attempt(path, { headers: { 'X-Ringfort': '1' } });
+        }
+        await attempt('', { method: 'POST', mode: 'no-cors', body: '\r\nFLUSHALL\r\nSET taken 1\r\n' });
+        const frame = Object.assign(document.createElement('iframe'), { src: node });
+        await new Promise(onload => document.body.append(Object.assign(frame, { onload })));
+        return tried.filter(path => path !== null);
+      }, `http://${address(ports[0])}/`);
+      assert.deepEqual(got, []);
+      assert.equal(await page.frames()[1].locator('#cores').count(), 0);
+    }
+    for (const path of ['', 'state', 'metrics']) {
+      assert.equal((await page.goto(`http://rebound.test:${ports[0]}/${path}`)).status(), 403);
+    }
+    site.close().closeAllConnections();
+  },
+};
+
+try {
+  await scenes[scene]();
+  assert.deepEqual(faults, []);
+  console.log('all held');
+} finally {
+  client.disconnect();
+  await browser.close();
+}

@@ -1,0 +1,51 @@
+//! What differs between processors: the registers from which a stack is unwound.
+
+#[cfg(target_arch = "aarch64")]
+pub use framehop::aarch64::{
+    CacheAarch64 as Cache, UnwindRegsAarch64 as Frame, UnwinderAarch64 as Unwinder,
+};
+#[cfg(not(target_arch = "aarch64"))]
+pub use framehop::x86_64::{
+    CacheX86_64 as Cache, UnwindRegsX86_64 as Frame, UnwinderX86_64 as Unwinder,
+};
+
+pub const IS_KNOWN: bool = cfg!(any(target_arch = "x86_64", target_arch = "aarch64"));
+
+/// Below the stack pointer: a function that is about to return is unwound by registers that it has popped.
+const RED_ZONE_BYTES: u64 = 128;
+
+#[derive(Clone, Copy, Debug)]
+pub struct Registers {
+    pub instruction: u64,
+    pub frame: Frame,
+}
+
+impl Registers {
+    #[cfg(target_arch = "x86_64")]
+    pub fn of(context: &libc::mcontext_t) -> Registers {
+        let read = |register: libc::c_int| context.gregs[register as usize] as u64;
+        let instruction = read(libc::REG_RIP);
+        Registers {
+            instruction,
+            frame: Frame::new(instruction, read(libc::REG_RSP), read(libc::REG_RBP)),
+        }
+    }
+
+    #[cfg(target_arch = "aarch64")]
+    pub fn of(context: &libc::mcontext_t) -> Registers {
+        Registers {
+            instruction: context.pc,
+            frame: Frame::new(context.regs[30], context.sp, context.regs[29]),
+        }
+    }
+
+    #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+    pub fn of(_: &libc::mcontext_t) -> Registers {
+        unreachable!("no sampler starts on such a processor")
+    }
+
+    /// The address at which the copy of the stack begins.
+    pub fn stack_start(&self) -> u64 {
+        self.frame.sp().saturating_sub(RED_ZONE_BYTES)
+    }
+}

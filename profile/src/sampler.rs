@@ -1,0 +1,162 @@
+//! Timers that interrupt threads as they use CPU time, and the handler that copies where they were.
+//!
+//! The handler runs in the middle of anything: it allocates nothing, waits for no lock, and has the kernel read the stack, whose end it
+//! does not know (scripts have stacks of their own). It stays installed, as a signal may come after its timer has gone.
+
+use std::ffi::{c_int, c_void};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::{io, ptr};
+
+use memmap2::MmapMut;
+
+use crate::machine::{self, Registers};
+
+/// 199 samples in a second of CPU time: out of step with what is done by the clock.
+const PERIOD: libc::timespec = libc::timespec { tv_sec: 0, tv_nsec: 1_000_000_000 / 199 };
+/// So much of a stack is copied; callers beyond it are missing.
+const STACK_BYTES: usize = 128 << 10;
+/// Samples that can wait to be collected; more are lost.
+const SLOTS_PER_THREAD: usize = 8;
+
+static SLOTS: [Mutex<Option<Slot>>; 512] = [const { Mutex::new(None) }; 512];
+static TURN: Mutex<()> = Mutex::new(());
+
+struct Slot {
+    /// With the length of its stack.
+    sample: Option<(Sample, usize)>,
+    /// Not of the allocator, where it would count for `maxmemory`.
+    stack: MmapMut,
+}
+
+pub struct Sample {
+    /// Its place among those that are sampled.
+    pub thread: usize,
+    /// More than one if the signal had to wait, as for the end of a long system call.
+    pub periods: u64,
+    pub registers: Registers,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Thread {
+    id: libc::pid_t,
+    cpu_clock: libc::clockid_t,
+}
+
+impl Thread {
+    pub fn current() -> Thread {
+        let mut cpu_clock = 0;
+        // SAFETY: the calling thread is alive, and the pointer is to a local.
+        unsafe { libc::pthread_getcpuclockid(libc::pthread_self(), &mut cpu_clock) };
+        Thread { id: rustix::thread::gettid().as_raw_nonzero().get(), cpu_clock }
+    }
+}
+
+/// Samples are taken until this is dropped.
+pub struct Sampler {
+    timers: Vec<libc::timer_t>,
+    slots: &'static [Mutex<Option<Slot>>],
+    _turn: MutexGuard<'static, ()>,
+}
+
+impl Sampler {
+    pub fn start(threads: impl ExactSizeIterator<Item = Thread>) -> io::Result<Sampler> {
+        if !machine::IS_KNOWN {
+            return Err(io::Error::other("stacks of this kind of processor cannot be unwound"));
+        }
+        read_memory(ptr::from_ref(&TURN) as u64, &mut [0])
+            .map_err(|error| io::Error::other(format!("process_vm_readv: {error}")))?;
+        let busy = |_| io::Error::new(io::ErrorKind::ResourceBusy, "another one is being taken");
+        let slots = &SLOTS[..SLOTS.len().min(threads.len() * SLOTS_PER_THREAD)];
+        let mut sampler =
+            Sampler { _turn: TURN.try_lock().map_err(busy)?, timers: Vec::new(), slots };
+        for slot in slots {
+            *lock(slot) = Some(Slot { sample: None, stack: MmapMut::map_anon(STACK_BYTES)? });
+        }
+        // SAFETY: all-zero bytes are a valid `sigaction`, and the handler has the form that SA_SIGINFO asks for.
+        checked(unsafe {
+            let mut action: libc::sigaction = std::mem::zeroed();
+            action.sa_sigaction = interrupted as *const () as usize;
+            action.sa_flags = libc::SA_SIGINFO | libc::SA_RESTART | libc::SA_ONSTACK;
+            libc::sigaction(libc::SIGPROF, &action, ptr::null_mut())
+        })?;
+        threads.enumerate().try_for_each(|(number, thread)| sampler.add_timer(number, thread))?;
+        Ok(sampler)
+    }
+
+    fn add_timer(&mut self, number: usize, thread: Thread) -> io::Result<()> {
+        // SAFETY: all-zero bytes are a valid `sigevent`.
+        let mut event: libc::sigevent = unsafe { std::mem::zeroed() };
+        event.sigev_notify = libc::SIGEV_THREAD_ID;
+        event.sigev_notify_thread_id = thread.id;
+        event.sigev_signo = libc::SIGPROF;
+        event.sigev_value.sival_ptr = ptr::without_provenance_mut(number);
+        let mut timer = ptr::null_mut();
+        // SAFETY: the pointers are to locals; for a thread that has ended the kernel gives an error.
+        checked(unsafe { libc::timer_create(thread.cpu_clock, &mut event, &mut timer) })?;
+        self.timers.push(timer);
+        let times = libc::itimerspec { it_interval: PERIOD, it_value: PERIOD };
+        // SAFETY: the timer has just been made, and only `drop` deletes it.
+        checked(unsafe { libc::timer_settime(timer, 0, &times, ptr::null_mut()) })
+    }
+
+    /// Hands over the samples since the last call, each with its stack from [`Registers::stack_start`] on.
+    pub fn collect(&self, mut take: impl FnMut(Sample, &[u8])) {
+        for slot in self.slots {
+            if let Some(slot) = &mut *lock(slot)
+                && let Some((sample, length)) = slot.sample.take()
+            {
+                take(sample, &slot.stack[..length]);
+            }
+        }
+    }
+}
+
+impl Drop for Sampler {
+    fn drop(&mut self) {
+        for timer in &self.timers {
+            // SAFETY: each was made by `add_timer`, and is not used again.
+            unsafe { libc::timer_delete(*timer) };
+        }
+        self.slots.iter().for_each(|slot| *lock(slot) = None);
+    }
+}
+
+extern "C" fn interrupted(_: c_int, info: *mut libc::siginfo_t, context: *mut c_void) {
+    // SAFETY: the system gives a handler with SA_SIGINFO valid ones.
+    let (info, context) = unsafe { (&*info, &(*context.cast::<libc::ucontext_t>()).uc_mcontext) };
+    if info.si_code != libc::SI_TIMER {
+        return;
+    }
+    // SAFETY: a timer's signal has a value, and its count of overruns where others have a user. errno is this thread's.
+    let (thread, overruns, errno) =
+        unsafe { (info.si_value().sival_ptr.addr(), info.si_uid(), *libc::__errno_location()) };
+    let registers = Registers::of(context);
+    for slot in &SLOTS {
+        // On Linux this is an atomic operation, and to unlock at most a call of futex.
+        if let Ok(Some(slot @ Slot { sample: None, .. })) = slot.try_lock().as_deref_mut() {
+            let length = read_memory(registers.stack_start(), &mut slot.stack).unwrap_or(0);
+            slot.sample =
+                Some((Sample { thread, periods: 1 + u64::from(overruns), registers }, length));
+            break;
+        }
+    }
+    // SAFETY: as above. What was interrupted may be about to read it.
+    unsafe { *libc::__errno_location() = errno };
+}
+
+/// Copies memory of this process, up to the first page that cannot be read. Returns how many bytes.
+pub fn read_memory(address: u64, into: &mut [u8]) -> io::Result<usize> {
+    let to = libc::iovec { iov_base: into.as_mut_ptr().cast(), iov_len: into.len() };
+    let from = libc::iovec { iov_base: address as *mut c_void, iov_len: into.len() };
+    // SAFETY: the kernel writes only to `into`, and checks the addresses that it reads.
+    let read = unsafe { libc::process_vm_readv(libc::getpid(), &to, 1, &from, 1, 0) };
+    usize::try_from(read).map_err(|_| io::Error::last_os_error())
+}
+
+fn checked(result: c_int) -> io::Result<()> {
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

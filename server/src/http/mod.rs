@@ -1,0 +1,166 @@
+//! HTTP on the ports of clients: metrics, the page, profiles.
+//!
+//! A connection whose first line is a request is a visitor: it gets one response from a task, runs no command, and is closed. Nothing
+//! is gathered until somebody asks. Then the work is done on the cores, in steps between their rounds: a thread beside them would
+//! take a busy core's CPU for a whole time slice.
+
+mod figures;
+mod metrics;
+mod rights;
+mod state;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use ringfort_profile::Thread;
+use ringfort_web::request::{Opening, Request, Resource, opening};
+use ringfort_web::response::{Media, Refusal, Status, head};
+use ringfort_web::{origin, page};
+
+use crate::client::{Client, start_task};
+use crate::connection::{Connection, Wait};
+use crate::dispatch::note_cross_protocol_request;
+use crate::role::Role;
+use crate::server::Server;
+use crate::tasks::{Turn, alone, blocking_io, next_round, on_all_cores};
+use figures::Figures;
+pub use rights::Visitor;
+
+/// Requests that are being answered or wait for that. More are told to come again.
+const REQUESTS_MAX: usize = 32;
+/// So much of a response is sent in a round: the kernel copies it on the core's time.
+const ROUND_BYTES: usize = 16 << 10;
+
+#[derive(Clone, Debug, Default)]
+pub struct Settings {
+    pub enabled: Enabled,
+    /// See [`origin::check`].
+    pub hosts: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Enabled {
+    /// While clients need no password.
+    #[default]
+    IfOpen,
+    Always,
+    Never,
+}
+
+/// What only a role can tell of itself.
+#[derive(Debug, Default)]
+pub struct Description {
+    /// Lines as INFO has them, without those about single commands.
+    pub info: String,
+    /// Lines as CLUSTER NODES has them.
+    pub cluster_nodes: Option<String>,
+}
+
+/// The requests of all cores.
+#[derive(Debug, Default)]
+pub(crate) struct Requests {
+    under_way: AtomicUsize,
+    /// Figures are gathered for one at a time, or the steps of many would add up in a round.
+    turn: Turn,
+}
+
+/// Looks at the input of a connection that has run no command. Returns how many bytes are done with; `None`: it is no HTTP.
+#[cold]
+pub(crate) fn take_request<R: Role>(
+    role: &mut R,
+    index: u32,
+    connection: &mut Connection<R>,
+    input: &[u8],
+) -> Option<usize> {
+    if !connection.purpose.is_client() {
+        return None;
+    }
+    let server = role.server_mut();
+    let is_on = server.settings.http.enabled != Enabled::Never;
+    match opening(input) {
+        Opening::NoHttp => return None,
+        Opening::Partial if is_on => return Some(0),
+        Opening::Get(request) if is_on => match request
+            .and_then(|it| admit(server, connection, &it))
+        {
+            Ok(resource) => {
+                start_task(role, index, connection, |client| serve(Visitor { client, resource }));
+                connection.wait = Wait::Task;
+            }
+            Err(refusal) => connection.output.extend(refusal.response().as_bytes()),
+        },
+        _ => note_cross_protocol_request(),
+    }
+    connection.last_command = "http";
+    connection.close_after_reply = true;
+    Some(input.len())
+}
+
+fn admit<R: Role>(
+    server: &mut Server<R>,
+    connection: &mut Connection<R>,
+    request: &Request,
+) -> Result<Resource, Refusal> {
+    let resource = request.resource()?;
+    // Before any password is looked at: another site must not get to guess.
+    origin::check(request, resource, &server.settings.http.hosts)?;
+    rights::log_in(server, connection, request.credentials.as_ref(), resource)?;
+    Ok(resource)
+}
+
+/// Returns what is still to be sent.
+async fn serve<R: Role>(visitor: Visitor<R>) -> Vec<u8> {
+    let shared = Arc::clone(&visitor.client.core.borrow().server().shared);
+    let outcome = if shared.requests.under_way.fetch_add(1, Relaxed) < REQUESTS_MAX {
+        answer(&visitor).await
+    } else {
+        Err(Refusal::new(Status::Unavailable, "Too many requests are under way."))
+    };
+    shared.requests.under_way.fetch_sub(1, Relaxed);
+    outcome.map_or_else(|refusal| refusal.response().into_bytes(), |()| Vec::new())
+}
+
+async fn answer<R: Role>(visitor: &Visitor<R>) -> Result<(), Refusal> {
+    let client = &visitor.client;
+    let stacks = match visitor.resource {
+        Resource::Profile { seconds } => profile(client, seconds).await?,
+        _ => Vec::new(),
+    };
+    let shared = Arc::clone(&client.core.borrow().server().shared);
+    let _alone = alone(&client.core, shared, |shared| &shared.requests.turn).await;
+    visitor.check_again()?;
+    let (media, parts) = match visitor.resource {
+        Resource::Page => (Media::Page, page::PARTS.map(str::to_owned).into()),
+        Resource::State => (Media::Json, state::write(Figures::gather(visitor).await).await),
+        Resource::Metrics => (Media::Metrics, metrics::write(Figures::gather(visitor).await).await),
+        Resource::Profile { .. } => (Media::Text, stacks),
+    };
+    send(client, media, parts).await;
+    Ok(())
+}
+
+async fn profile<R: Role>(client: &Client<R>, seconds: u64) -> Result<Vec<String>, Refusal> {
+    let thread = |role: &mut R| (format!("core {}", role.server().id), Thread::current());
+    let threads = on_all_cores(&client.core, thread).await;
+    let take = move || ringfort_profile::take(&threads, Duration::from_secs(seconds));
+    let stacks = blocking_io(&client.core, take).await;
+    stacks.map_err(|why| Refusal::new(Status::Unavailable, format!("No profile: {why}.")))
+}
+
+/// Does not wait for a visitor that reads slowly: its output is kept and limited like any client's.
+async fn send<R: Role>(client: &Client<R>, media: Media, parts: Vec<String>) {
+    let head = head(Status::Ok, media, parts.iter().map(String::len).sum());
+    let mut round_bytes = 0;
+    for part in std::iter::once(head).chain(parts) {
+        if round_bytes >= ROUND_BYTES {
+            round_bytes = 0;
+            next_round().await;
+        }
+        round_bytes += part.len();
+        client.with_connection(|role, connection| {
+            connection.output.extend(part.as_bytes());
+            role.server_mut().mark_dirty(client.index, connection);
+        });
+    }
+}

@@ -1,0 +1,69 @@
+//! `/state`: what the page shows, as JSON. Only the page of the same version reads it.
+
+use serde_json::{Value, json};
+
+use super::figures::Figures;
+use crate::tasks::Steps;
+
+/// Of a client's name, which may be of any length.
+const NAME_LETTERS_MAX: usize = 128;
+
+/// The text is the strings that are returned, one after the other.
+pub async fn write(figures: Figures) -> Vec<String> {
+    let mut out = Object { parts: Vec::new(), steps: Steps::begin() };
+    out.lines("info", &figures.description.info).await;
+    if let Some(nodes) = &figures.description.cluster_nodes {
+        out.lines("cluster_nodes", nodes).await;
+    }
+    let cores = figures.cores.iter().map(|core| {
+        json!({
+            "busy": core.busy,
+            "commands_per_second": core.commands_per_second,
+            "commands_per_round": core.commands_per_round,
+            "connections": core.connections,
+        })
+    });
+    out.array("cores", cores).await;
+    let commands = figures.used_commands().map(|(name, counter)| {
+        let percentiles = [50.0, 99.0, 99.9].map(|percent| counter.percentile_ns(percent));
+        json!({ "name": name, "calls": counter.calls, "ns": counter.ns, "percentiles_ns": percentiles })
+    });
+    out.array("commands", commands).await;
+    if let Some(slow) = &figures.slow {
+        let entries = slow.iter().map(|it| {
+            let args: Vec<_> = it.args.iter().map(|arg| readable(arg)).collect();
+            let name: String = it.name.chars().take(NAME_LETTERS_MAX).collect();
+            json!({ "at_us": it.at_us, "took_us": it.took_us, "args": args, "peer": it.peer, "name": name })
+        });
+        out.array("slow", entries).await;
+    }
+    out.parts.push("}".to_owned());
+    out.parts
+}
+
+/// Bytes that are no UTF-8 as redis-cli shows them.
+fn readable(bytes: &[u8]) -> String {
+    str::from_utf8(bytes).map_or_else(|_| bytes.escape_ascii().to_string(), str::to_owned)
+}
+
+/// An object of arrays that is being written, one element in a step.
+struct Object {
+    parts: Vec<String>,
+    steps: Steps,
+}
+
+impl Object {
+    async fn lines(&mut self, name: &str, text: &str) {
+        self.array(name, text.lines().map(Value::from)).await;
+    }
+
+    async fn array(&mut self, name: &str, elements: impl Iterator<Item = Value>) {
+        let before = if self.parts.is_empty() { '{' } else { ',' };
+        self.parts.push(format!("{before}\"{name}\":["));
+        for (at, element) in elements.enumerate() {
+            self.parts.push(format!("{}{element}", if at == 0 { "" } else { "," }));
+            self.steps.next().await;
+        }
+        self.parts.push("]".to_owned());
+    }
+}

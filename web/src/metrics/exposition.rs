@@ -1,0 +1,96 @@
+//! The text format: samples are added in any order, and come out by metric, as it demands.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    Counter,
+    Gauge,
+    Summary,
+    Histogram,
+}
+
+/// The lines of a metric are kept in parts of about so many bytes: one that grew without bound would be copied in one step.
+const PART_BYTES: usize = 8 << 10;
+
+#[derive(Debug, Default)]
+pub struct Exposition {
+    metrics: BTreeMap<String, Vec<String>>,
+}
+
+/// Takes the samples of one metric.
+pub struct Metric<'a> {
+    name: &'a str,
+    lines: &'a mut String,
+}
+
+impl Exposition {
+    /// `help`: one line of our own words.
+    pub fn metric<'a>(&'a mut self, name: &'a str, kind: Kind, help: &str) -> Metric<'a> {
+        let parts = self.metrics.entry(name.to_owned()).or_insert_with(|| {
+            let kind = ["counter", "gauge", "summary", "histogram"][kind as usize];
+            vec![format!("# HELP {name} {help}\n# TYPE {name} {kind}\n")]
+        });
+        if parts.last().is_some_and(|part| part.len() > PART_BYTES) {
+            parts.push(String::new());
+        }
+        Metric { name, lines: parts.last_mut().expect("it begins with one") }
+    }
+
+    /// The text is these, one after the other.
+    pub fn into_parts(self) -> Vec<String> {
+        self.metrics.into_values().flatten().collect()
+    }
+}
+
+impl Metric<'_> {
+    pub fn add(&mut self, labels: &[(&str, &str)], value: f64) {
+        self.add_as("", labels, value);
+    }
+
+    /// `suffix`: `_sum`, `_count` or `_bucket`.
+    pub fn add_as(&mut self, suffix: &str, labels: &[(&str, &str)], value: f64) {
+        let lines = &mut *self.lines;
+        lines.extend([self.name, suffix]);
+        for (at, (name, text)) in labels.iter().enumerate() {
+            lines.extend([if at == 0 { "{" } else { "," }, name, "=\""]);
+            for letter in text.chars() {
+                match letter {
+                    '\\' | '"' => lines.extend(['\\', letter]),
+                    '\n' => lines.push_str("\\n"),
+                    _ => lines.push(letter),
+                }
+            }
+            lines.push('"');
+        }
+        lines.push_str(if labels.is_empty() { " " } else { "} " });
+        if value as i64 as f64 == value {
+            lines.extend([itoa::Buffer::new().format(value as i64), "\n"]);
+        } else {
+            let _ = writeln!(lines, "{value}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn samples_stand_with_their_metric_and_labels_cannot_end_their_line() {
+        let mut out = Exposition::default();
+        out.metric("a", Kind::Counter, "First.").add(&[("x", "1"), ("y", "\"} 1\n\\")], 3.0);
+        out.metric("b", Kind::Summary, "Second.").add_as("_sum", &[], -0.5);
+        out.metric("a", Kind::Counter, "First.").add(&[("x", "2")], 4.0);
+        let expected = r#"# HELP a First.
+# TYPE a counter
+a{x="1",y="\"} 1\n\\"} 3
+a{x="2"} 4
+# HELP b Second.
+# TYPE b summary
+b_sum -0.5
+"#;
+        assert_eq!(out.into_parts().concat(), expected);
+    }
+}

@@ -1,0 +1,115 @@
+//! Whether a request may come from a page of another site, through the browser of somebody who can reach this node.
+//!
+//! Such a page has three ways. It can point its own name at this address (DNS rebinding), and is then of the same origin for the
+//! browser: so `Host` must be an address, or a name that the operator has given. It can fetch, which shows in `Origin` or
+//! `Sec-Fetch-Site`. And it can embed, as an image say, which over plain HTTP need not show at all: then the headers of the response keep
+//! that from the page, and what does more than read wants a header that nothing embedded has.
+
+use std::net::{Ipv4Addr, Ipv6Addr};
+
+use crate::request::{Request, Resource};
+use crate::response::{Refusal, Status};
+
+/// `hosts`: the names of this node; `*.example.org` stands for all that end so.
+pub fn check(request: &Request, resource: Resource, hosts: &[String]) -> Result<(), Refusal> {
+    let refuse = |text: &str| Err(Refusal::new(Status::Forbidden, text));
+    if request.host.as_ref().is_some_and(|host| !is_own(without_port(host), hosts)) {
+        return refuse(
+            "This node does not know the name in the header Host. Use its address, or add the name to \
+             the directive http-hosts.",
+        );
+    }
+    let is_other = |url: &String| {
+        let both = authority_of(url).zip(request.host.as_ref());
+        !both.is_some_and(|(authority, host)| authority.eq_ignore_ascii_case(host))
+    };
+    let is_led_here = request.referer.as_ref().is_some_and(is_other)
+        || !matches!(request.fetch_site.as_deref(), None | Some("same-origin" | "none"));
+    // A link may lead to the page, which is the same for all nodes and shows in no frame.
+    if request.origin.as_ref().is_some_and(is_other) || is_led_here && resource != Resource::Page {
+        return refuse("Pages of other sites are not answered.");
+    }
+    if matches!(resource, Resource::Profile { .. }) && !request.is_deliberate {
+        return refuse("A request for a profile needs the header 'X-Ringfort: 1'.");
+    }
+    Ok(())
+}
+
+fn is_own(name: &str, hosts: &[String]) -> bool {
+    let name = name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase();
+    let in_brackets = name.strip_prefix('[').and_then(|name| name.strip_suffix(']'));
+    let is_named_by = |host: String| match host.strip_prefix('*') {
+        Some(end) => name.ends_with(end),
+        None => name == host,
+    };
+    name == "localhost"
+        || name.parse::<Ipv4Addr>().is_ok()
+        || in_brackets.is_some_and(|address| address.parse::<Ipv6Addr>().is_ok())
+        || hosts.iter().map(|host| host.trim_end_matches('.').to_ascii_lowercase()).any(is_named_by)
+}
+
+fn without_port(host: &str) -> &str {
+    let parts = host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
+    parts.map_or(host, |(name, _)| name)
+}
+
+/// Host and port. The scheme may be either: a reverse proxy can add TLS.
+fn authority_of(url: &str) -> Option<&str> {
+    url.strip_prefix("http://").or(url.strip_prefix("https://"))?.split('/').next()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::request::tests::get;
+
+    fn is_answered(target: &str, headers: &[&str]) -> bool {
+        let request = get(target, headers).unwrap();
+        let hosts = ["Cache.example".to_owned(), "*.fleet.example".to_owned()];
+        check(&request, request.resource().unwrap(), &hosts).is_ok()
+    }
+
+    #[test]
+    fn only_addresses_and_given_names_are_ours() {
+        let is_ours = |host: &str| is_answered("/", &[&format!("Host: {host}")]);
+        for host in
+            ["127.0.0.1:1", "[::1]", "[::1]:1", "LOCALHOST", "cache.example.:1", "a.fleet.example"]
+        {
+            assert!(is_ours(host), "{host}");
+        }
+        for host in [
+            "",
+            "other.example",
+            "127.0.0.1.example",
+            "localhost.example",
+            "afleet.example",
+            "localhost:1@a",
+        ] {
+            assert!(!is_ours(host), "{host}");
+        }
+    }
+
+    #[test]
+    fn other_sites_may_link_to_the_page_and_nothing_else() {
+        for (header, page, figures) in [
+            ("Origin: http://localhost:1", true, true),
+            ("Origin: http://localhost:2", false, false),
+            ("Origin: http://localhost:1.example", false, false),
+            ("Origin: null", false, false),
+            ("Referer: http://localhost:1/?a", true, true),
+            ("Referer: https://wiki.example/localhost:1", true, false),
+            ("Sec-Fetch-Site: none", true, true),
+            ("Sec-Fetch-Site: same-site", true, false),
+            ("Sec-Fetch-Site: cross-site", true, false),
+        ] {
+            let headers = ["Host: localhost:1", "X-Ringfort: 1", header];
+            let found = ["/", "/state", "/metrics", "/profile"].map(|it| is_answered(it, &headers));
+            assert_eq!(found, [page, figures, figures, figures], "{header}");
+        }
+    }
+
+    #[test]
+    fn what_may_be_an_image_of_another_site_starts_no_profile() {
+        assert!(!is_answered("/profile", &["Host: localhost"]));
+    }
+}

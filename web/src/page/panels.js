@@ -1,0 +1,178 @@
+// The panels. Each gets the node's state and returns what its section shows, or nothing where this role has no such thing.
+
+const SLOTS = 16384;
+const HISTORY_SECONDS = 60;
+const rates = [];
+
+const sum = numbers => numbers.reduce((all, one) => all + +one, 0);
+const pairs = (text, pattern) => Object.fromEntries([...text.matchAll(pattern)].map(([, name, value]) => [name, value]));
+
+// The fields of INFO that are numbered, as `slave0:ip=…,port=…`.
+const records = (info, kind) => Object.keys(info)
+  .filter(name => name.replace(/\d+$/, '') === kind)
+  .map(name => pairs(info[name], /(\w+)=(.*?)(?=,\w+=|$)/g));
+
+const withheld = command => [note(`Not shown: this user may not run ${command}.`)];
+
+const panels = {
+  rate() {
+    const peak = Math.max(...rates);
+    const bar = rate => element('i', { title: count(rate), style: { width: share(1, HISTORY_SECONDS), height: share(rate, peak) } });
+    return [element('div', { className: 'chart' }, ...rates.map(bar)), note(`A bar for each second, the highest ${count(peak)}.`)];
+  },
+
+  cores({ info, cores }) {
+    const shards = records(info, 'core');
+    return [table(['core', 'busy', '#', '#commands/s', '#a round', '#connections', '#claim waits'], cores.map((core, at) => [
+      at, track(stretch(0, core.busy, 1)), `${count(core.busy * 100)} %`, count(core.commands_per_second),
+      core.commands_per_round.toFixed(1), count(core.connections), shards[at] ? count(shards[at].claim_waits) : '–',
+    ]))];
+  },
+
+  latency({ commands }) {
+    if (!commands.length) return [note('No commands yet.')];
+    const rows = commands.sort((a, b) => b.ns - a.ns).map(it =>
+      [it.name, count(it.calls), ...[...it.percentiles_ns, it.ns].map(ns => ns ? duration(ns / 1000) : '–')]);
+    return [
+      table(['command', '#calls', '#p50', '#p99', '#p99.9', '#in all'], rows),
+      note('Time in this process, since its start or CONFIG RESETSTAT.'),
+    ];
+  },
+
+  memory({ info }) {
+    if (!info.used_memory_dataset) return;
+    const kinds = {
+      'keys and values': info.used_memory_dataset,
+      'replication log': info.mem_total_replication_buffers,
+      'clients': info.mem_clients_normal,
+      'scripts': sum([info.used_memory_vm_total, info.used_memory_scripts]),
+      'kept for a snapshot': info.snapshot_handed_over_bytes,
+    };
+    kinds['buffers and the rest'] = Math.max(0, info.used_memory - sum(Object.values(kinds)));
+    const rows = Object.entries(kinds).map(([kind, used]) => [kind, track(stretch(0, used, info.used_memory)), bytes(used)]);
+    const limit = +info.maxmemory ? `limit ${bytes(info.maxmemory)} (${info.maxmemory_policy})` : 'no limit';
+    return [table(['kind', '', '#used'], rows), note(`Resident ${bytes(info.used_memory_rss)}, peak ${bytes(info.used_memory_peak)}, ${limit}.`)];
+  },
+
+  replication({ info }) {
+    if (!info.master_replid) return;
+    const link = +info.master_sync_in_progress ? `in a full sync, ${bytes(info.master_sync_read_bytes)} so far` : info.master_link_status;
+    const role = link ? [`Replica of ${info.master_host}:${info.master_port}, link `, verdict(link, link === 'up')] : ['Primary'];
+    const rows = records(info, 'slave').map(it => [
+      `${it.ip}:${it.port}`, verdict(it.state, it.state === 'online'), bytes(Math.max(0, info.master_repl_offset - it.offset)), `${it.lag} s`,
+    ]);
+    return [
+      element('p', {}, ...role, `, at offset ${count(info.master_repl_offset)}.`),
+      rows.length ? table(['replica', 'state', '#not acknowledged', '#lag'], rows) : note('No replicas.'),
+    ];
+  },
+
+  snapshot({ info }) {
+    if (!info.snapshot_cuts) return;
+    if (!info.snapshot_last_purpose) return [note('None since the start.')];
+    const [cut, whole, state] = [+info.snapshot_last_cut_usec, +info.snapshot_last_usec, info.snapshot_last_state];
+    const step = (name, from, to, made = '') => [name, track(stretch(from, to, whole)), duration(to - from), made];
+    const cores = records(info, 'snapshot_core');
+    const swept = Math.max(...cores.map(core => core.usec));
+    const purpose = { save: 'For the RDB file', sync: 'For a full sync', rewrite: 'For the append-only file' }[info.snapshot_last_purpose];
+    return [
+      element('p', {}, `${purpose}, begun ${moment(info.snapshot_last_start_time * 1000)}: `,
+        verdict(state, state !== 'failed'), ` after ${duration(whole)}.`),
+      table(['step', '', '#took', '#written'], [
+        step('cut: commands wait', 0, cut),
+        ...cores.map((core, at) => step(`core ${at} sweeps`, cut, core.usec, `${count(core.keys)} keys, ${bytes(core.bytes)}`)),
+        step('finishing', swept, whole),
+      ]),
+    ];
+  },
+
+  watched({ info }) {
+    return info.sentinel_masters && [table(['name', 'address', 'state', '#replicas', '#sentinels'], records(info, 'master').map(it =>
+      [it.name, it.address, verdict(it.status, it.status === 'ok'), it.slaves, it.sentinels]))];
+  },
+
+  backends({ info }) {
+    return info.ringfort_role === 'proxy' && [table(['address', 'state', '#connections', '#waiting'], records(info, 'proxy_node_').map(it =>
+      [it.address, verdict(it.state, it.state === 'ok'), it.connections, it.waiting]))];
+  },
+
+  slots({ info, cluster_nodes }) {
+    if (info.cluster_enabled !== '1') return;
+    if (!cluster_nodes) return withheld('CLUSTER NODES');
+    const nodes = cluster_nodes.map(line => {
+      const [id, address, flags, primary, , , , , ...slots] = line.split(' ');
+      const ranges = slots.filter(it => it[0] !== '[').map(it => it.split('-')).map(([from, to = from]) => [+from, +to + 1]);
+      const remarks = flags.split(',').filter(flag => flag !== 'master' && flag !== 'slave').map(flag => ` (${flag})`).join('');
+      return { id, primary, slots, ranges, name: verdict(address.split('@')[0] + remarks, !/fail\b/.test(flags)) };
+    });
+    const first = node => node.ranges[0]?.[0] ?? SLOTS;
+    const primaries = nodes.filter(node => node.primary === '-').sort((a, b) => first(a) - first(b));
+    const colour = at => `hsl(${150 + at * 137.5} 45% 55%)`;
+    return [
+      track(...primaries.flatMap((node, at) => node.ranges.map(([from, to]) => stretch(from, to, SLOTS, colour(at))))),
+      table(['owner', '#slots', 'ranges', 'replicas'], primaries.map((node, at) => [
+        element('span', {}, element('i', { className: 'swatch', style: { background: colour(at) } }), node.name),
+        count(sum(node.ranges.map(([from, to]) => to - from))),
+        element('code', {}, node.slots.join(' ')),
+        element('span', {}, ...nodes.filter(other => other.primary === node.id).flatMap(other => [other.name, ' '])),
+      ])),
+    ];
+  },
+
+  slow({ info, slow }) {
+    if (info.sentinel_masters) return;
+    if (!slow) return withheld('SLOWLOG GET');
+    if (!slow.length) return [note('Empty.')];
+    const word = text => /^[^\s\p{C}]+$/u.test(text) ? text : JSON.stringify(text);
+    return [table(['when', '#took', 'command', 'client'], slow.map(it =>
+      [moment(it.at_us / 1000), duration(it.took_us), element('code', {}, it.args.map(word).join(' ')), `${it.peer} ${it.name}`]))];
+  },
+};
+
+function showHeadline(info) {
+  const role = info.ringfort_role ?? { master: 'primary', slave: 'replica' }[info.role] ?? info.redis_mode;
+  const facts = [location.host, role, `version ${info.ringfort_version}`, `up ${duration(Math.max(1, info.uptime_in_seconds) * 1e6)}`];
+  document.title = `${location.host} · Ringfort`;
+  byId('about').textContent = facts.join(' · ');
+  const reads = sum([info.keyspace_hits, info.keyspace_misses]);
+  const figures = {
+    'commands a second': count(info.instantaneous_ops_per_sec),
+    'clients': count(info.connected_clients),
+    'keys': info.keyspace_hits && count(sum(records(info, 'db').map(it => it.keys))),
+    'memory': info.used_memory && bytes(info.used_memory),
+    'hit rate': reads && `${(100 * info.keyspace_hits / reads).toFixed(1)} %`,
+    'loading': info.loading_loaded_perc && `${info.loading_loaded_perc} %`,
+    'cluster': info.cluster_state && verdict(info.cluster_state, info.cluster_state === 'ok'),
+  };
+  byId('figures').replaceChildren(...Object.entries(figures).filter(([, value]) => value).map(([name, value]) =>
+    element('div', {}, element('dt', {}, name), element('dd', {}, value))));
+}
+
+function show(state) {
+  rates.push(+state.info.instantaneous_ops_per_sec);
+  rates.splice(0, rates.length - HISTORY_SECONDS);
+  showHeadline(state.info);
+  for (const [id, panel] of Object.entries(panels)) {
+    const content = panel(state);
+    byId(id).hidden = !content;
+    byId(id).lastElementChild.replaceChildren(...content || []);
+  }
+}
+
+async function refresh() {
+  let trouble = '';
+  try {
+    const state = JSON.parse(await ask('state', 5));
+    show({ ...state, info: pairs(state.info.join('\n'), /^(\w+):(.*)$/gm) });
+  } catch (error) {
+    trouble = `No current figures: ${error.message}`;
+  }
+  Object.assign(byId('trouble'), { textContent: trouble, hidden: !trouble });
+  document.body.classList.toggle('stale', !!trouble);
+}
+
+for (;;) {
+  // A tab that nobody looks at costs the node nothing.
+  if (!document.hidden && !byId('paused').checked) await refresh();
+  await new Promise(resolve => setTimeout(resolve, 1000));
+}

@@ -1,0 +1,225 @@
+//! The first bytes of a connection: whether they are HTTP (RFC 9112), and what they ask for.
+
+use base64ct::{Base64, Encoding};
+
+use crate::response::{Refusal, Status};
+
+/// Of the request line and all headers. Browsers send the cookies of every port of a host.
+const HEAD_BYTES_MAX: usize = 16 << 10;
+const HEADERS_MAX: usize = 100;
+
+/// None is a command. For any other method a browser asks with OPTIONS first.
+const OTHER_METHODS: [&str; 9] =
+    ["POST", "HEAD", "PUT", "DELETE", "OPTIONS", "PATCH", "CONNECT", "TRACE", "PRI"];
+
+const PROFILE_SECONDS_DEFAULT: u64 = 5;
+const PROFILE_SECONDS_MAX: u64 = 60;
+
+/// What a connection begins with.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Opening {
+    /// Commands, or not a whole line yet.
+    NoHttp,
+    /// A GET whose headers go on.
+    Partial,
+    OtherMethod,
+    Get(Result<Box<Request>, Refusal>),
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Request {
+    target: String,
+    /// `None`: HTTP/1.0, which no browser speaks.
+    pub(crate) host: Option<String>,
+    pub(crate) origin: Option<String>,
+    pub(crate) referer: Option<String>,
+    pub(crate) fetch_site: Option<String>,
+    /// It has the header `X-Ringfort`.
+    pub(crate) is_deliberate: bool,
+    pub credentials: Option<Credentials>,
+}
+
+/// Of Basic authentication (RFC 7617).
+#[derive(Debug, PartialEq, Eq)]
+pub struct Credentials {
+    pub user: Vec<u8>,
+    pub password: Vec<u8>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Resource {
+    Page,
+    /// What the page shows.
+    State,
+    Metrics,
+    Profile {
+        seconds: u64,
+    },
+}
+
+pub fn opening(bytes: &[u8]) -> Opening {
+    let head = &bytes[..bytes.len().min(HEAD_BYTES_MAX)];
+    match method_of(head) {
+        Some("GET") => {}
+        Some(method) if OTHER_METHODS.contains(&method) => return Opening::OtherMethod,
+        _ => return Opening::NoHttp,
+    }
+    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
+    let mut parsed = httparse::Request::new(&mut headers);
+    Opening::Get(match parsed.parse(head) {
+        Ok(httparse::Status::Complete(_)) => Request::of(&parsed).map(Box::new),
+        Ok(httparse::Status::Partial) if head.len() < HEAD_BYTES_MAX => return Opening::Partial,
+        Ok(httparse::Status::Partial) | Err(httparse::Error::TooManyHeaders) => Err(Refusal::new(
+            Status::HeadersTooLarge,
+            format!("A request may have {HEAD_BYTES_MAX} bytes and {HEADERS_MAX} headers."),
+        )),
+        Err(error) => Err(malformed(format!("The request is malformed: {error}."))),
+    })
+}
+
+/// The first word of a request line. As an inline command such a GET would have an argument too many, so no command is lost.
+fn method_of(head: &[u8]) -> Option<&str> {
+    let line = &head[..head.iter().position(|byte| *byte == b'\n')?];
+    let mut words = line.trim_ascii_end().split(|byte| *byte == b' ');
+    let (method, target, version) = (words.next()?, words.next()?, words.next()?);
+    let is_version = matches!(version, b"HTTP/1.0" | b"HTTP/1.1" | b"HTTP/2.0");
+    let is_request = is_version && !target.is_empty() && words.next().is_none();
+    str::from_utf8(method).ok().filter(|_| is_request)
+}
+
+fn malformed(text: impl Into<String>) -> Refusal {
+    Refusal::new(Status::BadRequest, text)
+}
+
+impl Request {
+    fn of(parsed: &httparse::Request) -> Result<Request, Refusal> {
+        let header = |name: &str| {
+            let mut all = parsed.headers.iter().filter(|it| it.name.eq_ignore_ascii_case(name));
+            match (all.next(), all.next()) {
+                (one, None) => Ok(one.map(|it| String::from_utf8_lossy(it.value).into_owned())),
+                _ => Err(malformed(format!("The header {name} is there twice."))),
+            }
+        };
+        let host = header("Host")?;
+        if host.is_none() && parsed.version != Some(0) {
+            return Err(malformed("The header Host is missing."));
+        }
+        Ok(Request {
+            target: parsed.path.unwrap_or_default().to_owned(),
+            host,
+            origin: header("Origin")?,
+            referer: header("Referer")?,
+            fetch_site: header("Sec-Fetch-Site")?,
+            is_deliberate: header("X-Ringfort")?.is_some(),
+            credentials: header("Authorization")?.as_deref().and_then(Credentials::of),
+        })
+    }
+
+    pub fn resource(&self) -> Result<Resource, Refusal> {
+        let (path, query) = self.target.split_once('?').unwrap_or((&self.target, ""));
+        match path {
+            "/" => Ok(Resource::Page),
+            "/state" => Ok(Resource::State),
+            "/metrics" => Ok(Resource::Metrics),
+            "/profile" => {
+                let given = query.split('&').find_map(|pair| pair.strip_prefix("seconds="));
+                match given.map_or(Ok(PROFILE_SECONDS_DEFAULT), str::parse) {
+                    Ok(seconds @ 1..=PROFILE_SECONDS_MAX) => Ok(Resource::Profile { seconds }),
+                    _ => Err(malformed(format!("seconds must be 1 to {PROFILE_SECONDS_MAX}."))),
+                }
+            }
+            _ => Err(Refusal::new(Status::NotFound, "There are /, /metrics and /profile.")),
+        }
+    }
+}
+
+impl Credentials {
+    /// `None`: also for other schemes, which may be meant for a reverse proxy.
+    fn of(authorization: &str) -> Option<Credentials> {
+        let is_basic = |(scheme, _): &(&str, &str)| scheme.eq_ignore_ascii_case("basic");
+        let (_, encoded) = authorization.split_once(' ').filter(is_basic)?;
+        let both = Base64::decode_vec(encoded.trim()).ok()?;
+        let colon = both.iter().position(|byte| *byte == b':')?;
+        Some(Credentials { user: both[..colon].to_vec(), password: both[colon + 1..].to_vec() })
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    pub fn get(target: &str, headers: &[&str]) -> Result<Box<Request>, Status> {
+        let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
+        match opening(format!("GET {target} HTTP/1.1\r\n{headers}\r\n").as_bytes()) {
+            Opening::Get(request) => request.map_err(|refusal| refusal.status),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn commands_that_look_like_requests_are_commands() {
+        for command in [
+            "GET /metrics\r\n",
+            "GET  HTTP/1.1\r\n",
+            "GET \"/ HTTP/1.1\"\r\n",
+            "SET / HTTP/1.1\r\n",
+            "MGET / HTTP/1.1\r\n",
+            "*3\r\n$3\r\nGET\r\n$1\r\n/\r\n$8\r\nHTTP/1.1\r\n",
+        ] {
+            assert_eq!(opening(command.as_bytes()), Opening::NoHttp, "{command}");
+        }
+        assert_eq!(opening(b"OPTIONS * HTTP/1.1\r\n"), Opening::OtherMethod);
+    }
+
+    #[test]
+    fn a_request_is_taken_only_when_it_is_whole() {
+        let whole = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n";
+        for length in 0..whole.len() {
+            let expected = if length < 16 { Opening::NoHttp } else { Opening::Partial };
+            assert_eq!(opening(&whole[..length]), expected, "{length}");
+        }
+        assert!(matches!(opening(whole), Opening::Get(Ok(_))));
+    }
+
+    #[test]
+    fn heads_that_are_ambiguous_or_too_large_are_refused() {
+        for headers in [&[][..], &["Host: a", "host: b"], &["Host: a", "FLUSHALL"]] {
+            assert_eq!(get("/", headers), Err(Status::BadRequest), "{headers:?}");
+        }
+        let long = format!("Cookie: {}", "x".repeat(HEAD_BYTES_MAX));
+        assert_eq!(get("/", &["Host: a", &long]), Err(Status::HeadersTooLarge));
+        assert_eq!(get("/", &["A: b"; HEADERS_MAX + 1]), Err(Status::HeadersTooLarge));
+    }
+
+    #[test]
+    fn a_password_may_have_colons() {
+        let request = get("/", &["Host: a", "authorization: BASIC YTpiOmM="]).unwrap();
+        let expected = Credentials { user: b"a".to_vec(), password: b"b:c".to_vec() };
+        assert_eq!(request.credentials, Some(expected));
+    }
+
+    #[test]
+    fn a_profile_takes_a_bounded_time() {
+        let resource = |target| get(target, &["Host: a"]).unwrap().resource().ok();
+        assert_eq!(resource("/profile?x&seconds=60"), Some(Resource::Profile { seconds: 60 }));
+        for target in ["/profile?seconds=0", "/profile?seconds=61", "/profile?seconds=x"] {
+            assert_eq!(resource(target), None);
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn nothing_behind_a_request_line_is_taken_for_commands(
+            lines in "((Host|Origin|Referer|Authorization): (Basic |http://|\\[)?.{0,12}\r\n){0,4}(\r\n)?",
+            rest: Vec<u8>,
+        ) {
+            let found = opening(&[b"GET /state HTTP/1.1\r\n", lines.as_bytes(), &rest].concat());
+            prop_assert_ne!(&found, &Opening::NoHttp);
+            if let Opening::Get(Ok(request)) = found {
+                let _ = crate::origin::check(&request, Resource::State, &["*.a".to_owned()]);
+            }
+        }
+    }
+}

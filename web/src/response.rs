@@ -1,0 +1,70 @@
+//! Responses. Each is the last of its connection, and tells browsers to keep it from other sites.
+
+use crate::page;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Status {
+    Ok,
+    BadRequest,
+    Unauthorized,
+    Forbidden,
+    NotFound,
+    HeadersTooLarge,
+    Unavailable,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Media {
+    Text,
+    Metrics,
+    Json,
+    Page,
+}
+
+/// Why a request is not answered, in words for who has sent it.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Refusal {
+    pub status: Status,
+    text: String,
+}
+
+impl Refusal {
+    pub fn new(status: Status, text: impl Into<String>) -> Refusal {
+        Refusal { status, text: text.into() }
+    }
+
+    pub fn response(&self) -> String {
+        head(self.status, Media::Text, self.text.len() + 1) + &self.text + "\n"
+    }
+}
+
+/// All that stands before the body.
+pub fn head(status: Status, media: Media, body_bytes: usize) -> String {
+    let status = match status {
+        Status::Ok => "200 OK",
+        Status::BadRequest => "400 Bad Request",
+        Status::Unauthorized => {
+            "401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"Ringfort\", charset=\"UTF-8\""
+        }
+        Status::Forbidden => "403 Forbidden",
+        Status::NotFound => "404 Not Found",
+        Status::HeadersTooLarge => "431 Request Header Fields Too Large",
+        Status::Unavailable => "503 Service Unavailable",
+    };
+    let (media, allowed) = match media {
+        Media::Text => ("text/plain", ""),
+        Media::Metrics => ("text/plain; version=0.0.4", ""),
+        Media::Json => ("application/json", ""),
+        Media::Page => ("text/html", page::policy()),
+    };
+    format!(
+        "HTTP/1.1 {status}\r\n\
+         Content-Type: {media}; charset=utf-8\r\n\
+         Content-Length: {body_bytes}\r\n\
+         Connection: close\r\n\
+         Cache-Control: no-store\r\n\
+         X-Content-Type-Options: nosniff\r\n\
+         Cross-Origin-Resource-Policy: same-origin\r\n\
+         Content-Security-Policy: default-src 'none'; frame-ancestors 'none'{allowed}\r\n\r\n"
+    )
+}
