@@ -24,6 +24,8 @@ mod keys;
 mod latency;
 mod machine;
 mod memory;
+mod metrics;
+mod metrics_report;
 mod probe;
 mod process;
 mod proxy;
@@ -95,6 +97,8 @@ enum What {
     CompareTls(Common),
     /// Measure the CPU and the memory that client-side caching takes, of ringfort and its peers, in turns.
     CompareTracking(Common),
+    /// Measure how long commands wait while metrics are fetched, from ringfort and its peers, in turns.
+    CompareMetrics(Common),
     /// Put a closed loop of pipelined requests on a running server.
     Load(LoadArguments),
     /// Profile a node under load and draw a flame graph.
@@ -324,6 +328,7 @@ fn main() -> ExitCode {
         What::CompareAof(arguments) => compare_aof(arguments),
         What::CompareTls(arguments) => compare_tls(arguments),
         What::CompareTracking(arguments) => compare_tracking(arguments),
+        What::CompareMetrics(arguments) => compare_metrics(arguments),
         What::Load(arguments) => load(&arguments),
         What::Flamegraph(arguments) => flamegraph(arguments),
     };
@@ -554,6 +559,20 @@ fn compare_tracking(common: Common) -> Result<ExitCode, Failure> {
     let (page, csv) =
         (tracking_report::markdown(&results), results.csv(&tracking_report::figures()));
     write_results(common.out, common.quick, &format!("tracking-{}", results.date), &page, &csv)?;
+    Ok(if results.failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn compare_metrics(common: Common) -> Result<ExitCode, Failure> {
+    let (server_cpu, load_cpu) = two_cpus(&common.subject)?;
+    let (rounds, seconds) = if common.quick { (1, 1.0) } else { (5, 3.0) };
+    let rounds = common.rounds.unwrap_or(rounds).max(1);
+    let ringfort_arguments = words(&common.subject.ringfort_args);
+    let plan = metrics::Plan { rounds, seconds, server_cpu, load_cpu, ringfort_arguments };
+    let results =
+        metrics::run(&plan, &Program::ringfort(&common.subject.ringfort)?, &common.peers.find()?)?;
+
+    let (page, csv) = (metrics_report::markdown(&results), results.csv(&metrics_report::figures()));
+    write_results(common.out, common.quick, &format!("metrics-{}", results.date), &page, &csv)?;
     Ok(if results.failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
