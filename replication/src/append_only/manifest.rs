@@ -28,6 +28,14 @@ pub struct Entry {
     pub kind: Kind,
 }
 
+impl Entry {
+    /// Whether a crash may have left its end unfinished. `bytes_behind`: the sizes of the files that follow it.
+    pub fn is_last(&self, bytes_behind: &[u64]) -> bool {
+        // A crash while the next increment was begun has left that without a byte. A base was whole before one followed it.
+        bytes_behind.iter().all(|bytes| *bytes == 0 && self.kind != Kind::Base)
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Manifest {
     pub base: Option<Entry>,

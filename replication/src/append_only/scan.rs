@@ -40,6 +40,26 @@ pub fn stamp(now_s: i64) -> String {
     format!("#TS:{now_s}\r\n")
 }
 
+/// The time in an annotation of [`stamp`]. `None`: it is another one.
+pub fn parse_stamp(line: &[u8]) -> Option<i64> {
+    parse_integer(line.strip_prefix(b"#TS:")?.trim_ascii_end())
+}
+
+/// As many as [`begins_with_rdb`] looks at.
+pub const HEAD_BYTES: usize = 21;
+
+/// Whether a file with these first bytes has an RDB in front of its commands.
+///
+/// One whose magic is damaged is known by what follows, its writer's version. Taken for commands it would be none, and be cut off
+/// as a whole like what a crash has left.
+pub fn begins_with_rdb(head: &[u8]) -> bool {
+    let behind_magic = head.get(9..).unwrap_or_default();
+    head.starts_with(b"REDIS0")
+        || head.starts_with(b"VALKEY")
+        || behind_magic.starts_with(b"\xfa\x09redis-ver")
+        || behind_magic.starts_with(b"\xfa\x0avalkey-ver")
+}
+
 /// What is no command, and where it begins in the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fault {
@@ -294,38 +314,69 @@ fn whole_command(bytes: &[u8]) -> Option<usize> {
     Some(at)
 }
 
-/// Whether `bytes`, the end of a file from what is no whole command on, are damage with commands behind it, and not what a crash left.
+/// The end of a file, from what is no whole command on. It need not be in memory as a whole.
+pub trait Tail {
+    fn bytes(&self) -> u64;
+
+    /// What stands from `offset` on, which is before the end: [`TAIL_PIECE_BYTES_MIN`] or more, or all that is left.
+    fn piece(&mut self, offset: u64) -> &[u8];
+}
+
+impl Tail for &[u8] {
+    fn bytes(&self) -> u64 {
+        self.len() as u64
+    }
+
+    fn piece(&mut self, offset: u64) -> &[u8] {
+        &self[offset as usize..]
+    }
+}
+
+/// So that no line with a number is split.
+pub const TAIL_PIECE_BYTES_MIN: usize = HEADER_BYTES_MAX;
+
+/// Twice the longest value that clients usually may send. A longer tail is not what a crash leaves.
+pub const TAIL_BYTES_MAX: u64 = 1 << 30;
+
+/// Whether `tail` is damage with commands behind it, and not what a crash left.
 ///
 /// A value that was cut may have commands in it, and a length that was damaged makes a value of the commands that follow. The two
 /// are told apart by the end of the file, which is that of a command in the second case, and only by chance in the first.
-pub fn has_commands_behind(bytes: &[u8]) -> bool {
-    let claimed = claimed_bytes(bytes);
-    let mut looked_at = 1;
-    for at in memchr::memchr_iter(b'*', bytes) {
-        if at < looked_at {
+pub fn has_commands_behind(mut tail: impl Tail) -> bool {
+    let (claimed, end) = (claimed_bytes(&mut tail), tail.bytes());
+    let mut at = 1;
+    while at < end {
+        let piece = tail.piece(at);
+        let Some(skipped) = memchr::memchr(b'*', piece) else {
+            at += piece.len() as u64;
             continue;
-        }
-        let mut scanner = Scanner::new(at as u64);
-        let end = bytes.len() as u64;
-        while scanner.offset < end && scanner.next(&bytes[scanner.offset as usize..]).is_ok() {}
+        };
+        at += skipped as u64;
+        let mut scanner = Scanner::new(at);
+        while scanner.offset < end
+            && scanner.seen <= claimed
+            && scanner.next(tail.piece(scanner.offset)).is_ok()
+        {}
         if scanner.seen > claimed || scanner.seen > 0 && scanner.whole == end {
             return true;
         }
-        looked_at = scanner.seen as usize;
+        at = scanner.seen.max(at + 1);
     }
     false
 }
 
-/// How far the command at the begin of `bytes` says that it reaches, as far as it can be read.
-fn claimed_bytes(bytes: &[u8]) -> u64 {
-    let Some((arguments, mut at)) = header(b'*', bytes) else { return 0 };
+/// How far the command at the begin of `tail` says that it reaches, as far as it can be read.
+fn claimed_bytes(tail: &mut impl Tail) -> u64 {
+    let mut header_at = |sign, at| {
+        let found = (at < tail.bytes()).then(|| header(sign, tail.piece(at))).flatten();
+        found.map(|(number, line)| (number as u64, line as u64))
+    };
+    let Some((arguments, mut at)) = header_at(b'*', 0) else { return 0 };
     for _ in 0..arguments {
-        let Some((length, line)) = bytes.get(at..).and_then(|rest| header(b'$', rest)) else {
-            break;
-        };
+        let Some((length, line)) = header_at(b'$', at) else { break };
         at += line + length + 2;
     }
-    at as u64
+    at
 }
 
 /// The number in the line that `bytes` begin with, behind `sign`, and the bytes of that line. `None`: there is no such line.
@@ -426,7 +477,7 @@ mod tests {
         #[test]
         fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200), piece_bytes in 1usize..40) {
             scan(&bytes, piece_bytes);
-            has_commands_behind(&bytes);
+            has_commands_behind(&bytes[..]);
         }
     }
 
@@ -458,7 +509,7 @@ mod tests {
     #[test]
     fn a_cut_value_with_commands_in_it_is_no_damage_but_a_length_that_swallows_commands_is() {
         let long: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$900\r\n";
-        let check = |parts: &[&[u8]]| has_commands_behind(&parts.concat());
+        let check = |parts: &[&[u8]]| has_commands_behind(&parts.concat()[..]);
         assert!(!check(&[long, SET, SET, &SET[..9]]));
         assert!(!check(&[long, SET, SET, &[0; 2000]]));
         assert!(check(&[long, b"value\r\n", SET, SET]));

@@ -118,9 +118,7 @@ async fn load_all(
     for (at, (entry, path)) in files.iter().enumerate() {
         let started = Instant::now();
         let is_base = entry.kind == Kind::Base;
-        // A crash while the next increment was begun has left that without a byte. A base was whole before one followed it.
-        let is_last = sizes[at + 1..].iter().all(|bytes| *bytes == 0 && !is_base);
-        let one = load_one(core, claim, path, is_last).await;
+        let one = load_one(core, claim, path, entry.is_last(&sizes[at + 1..])).await;
         place = one.map_err(|error| format!("{}: {error}", path.display()))?;
         let took_s = started.elapsed().as_secs_f64();
         let kind = if is_base { "base" } else { "incr" };
@@ -140,13 +138,13 @@ async fn load_one(
     let magic = {
         let file = Arc::clone(&file);
         let read = move || {
-            let mut magic = [0; 6];
+            let mut magic = [0; scan::HEAD_BYTES];
             file.read_at(&mut magic, 0).map(|_| magic)
         };
         blocking_io(core, read).await?
     };
     let mut from = 0;
-    if &magic == b"REDIS0" || &magic == b"VALKEY" {
+    if scan::begins_with_rdb(&magic) {
         crate::notice!("Reading RDB base file on AOF loading...");
         let read = load::read_file(core, &file, claim, false, false).await;
         (_, from) = read.map_err(|error| error.to_string())?;
@@ -249,19 +247,16 @@ async fn cut_off(
     run: &Run,
     bytes: u64,
 ) -> Result<(), String> {
-    /// Looked at for commands behind the place where the file is to be cut off: twice the longest value that clients usually
-    /// may send. More than that is not what a crash leaves.
-    const LOOKED_AT_BYTES: u64 = 1 << 30;
     let Run { whole_bytes: whole, broken_at, .. } = *run;
     let name = path.file_name().unwrap_or_default().display();
     let look = {
         let file = Arc::clone(file);
         move || {
             let mut rest = vec![0; (bytes - broken_at) as usize];
-            file.read_exact_at(&mut rest, broken_at).map(|()| scan::has_commands_behind(&rest))
+            file.read_exact_at(&mut rest, broken_at).map(|()| scan::has_commands_behind(&rest[..]))
         }
     };
-    if bytes - broken_at > LOOKED_AT_BYTES || blocking_io(core, look).await? {
+    if bytes - broken_at > scan::TAIL_BYTES_MAX || blocking_io(core, look).await? {
         return Err(damaged(whole, "what is there is no command, and commands follow"));
     }
     if run.in_transaction {
