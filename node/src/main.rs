@@ -1,6 +1,7 @@
 //! The `ringfort` binary: reads the configuration, opens the listeners, starts the cores, waits for them.
 
 mod acl;
+mod check;
 mod cluster;
 mod config;
 mod data;
@@ -27,6 +28,9 @@ fn main() -> ExitCode {
         say(panic);
         std::process::abort();
     }));
+    if let Some(code) = check::run(std::env::args_os()) {
+        return code;
+    }
     match config::from_args(std::env::args_os()) {
         Err(error) => {
             eprint!("{error}");

@@ -123,3 +123,8 @@ fn the_page_on_tls_works_as_it_stands() {
 fn the_page_on_client_side_caching_works_as_it_stands() {
     check("docs/client-side-caching.md");
 }
+
+#[test]
+fn the_page_on_checking_files_works_as_it_stands() {
+    check("docs/checking-files.md");
+}

@@ -41,7 +41,7 @@ impl Member {
         let saved = nodes_conf::parse(text.as_bytes(), config.tls.tls_cluster).map_err(|error| {
             format!(
                 "Unrecoverable error: corrupted cluster config file '{}': {error}. Put back a copy of it, or remove it and \
-                 have the node join its cluster anew.",
+                 have the node join its cluster anew. 'ringfort check' tells whether a copy is sound.",
                 path.display()
             )
         })?;

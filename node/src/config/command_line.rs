@@ -30,6 +30,7 @@ in a cluster. The same program watches nodes as a sentinel, and puts many of the
 Usage: ringfort [/path/to/redis.conf] [--option value ...] [-]
        ringfort /path/to/sentinel.conf --sentinel
        ringfort proxy [/path/to/proxy.conf] [--option value ...]
+       ringfort check [--fix | --truncate-to-timestamp SECONDS] FILE
        ringfort --version | --help
 
 Any directive of a configuration file is an option too, and counts more than the file. - reads directives from standard
@@ -59,6 +60,10 @@ A sentinel, in its file, which it writes to:
 A proxy:
   --backend cluster HOST:PORT ...   stands before a cluster
   --backend server HOST:PORT        stands before single nodes, each with its part of the keys; once for each
+
+Checking a file, without starting anything:
+  ringfort check FILE               what is in a snapshot, an append-only file, nodes.conf or a configuration, what is
+                                    damaged, and what to do; more with ringfort check --help
 
 Examples:
   ringfort --port 7777 --maxmemory 128mb

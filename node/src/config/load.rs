@@ -5,12 +5,15 @@
 
 use std::borrow::Cow;
 use std::ffi::OsStr;
+use std::fs::OpenOptions;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, io};
 
 use ringfort_server::{RINGFORT_VERSION, os_error_text};
+use rustix::fs::{Access, access};
+use rustix::io::Errno;
 
 use super::directive::{INERT, MULTI};
 use super::get_set::is_pattern;
@@ -137,7 +140,7 @@ impl fmt::Display for ConfigError {
 impl std::error::Error for ConfigError {}
 
 /// Takes sources one after another.
-pub(super) struct Loader {
+pub struct Loader {
     config: Config,
     /// Every directive given so far, with the place that gave it last.
     given: Vec<(&'static Directive, Place)>,
@@ -190,7 +193,25 @@ impl Loader {
     }
 
     /// The configuration, unless its lines contradict each other.
-    pub fn finish(mut self) -> Result<Loaded, ConfigError> {
+    pub fn finish(self) -> Result<Loaded, ConfigError> {
+        self.finish_with(|log| OpenOptions::new().append(true).create(true).open(log).map(drop))
+    }
+
+    /// The same for who starts nothing, and so must not leave a log file behind.
+    pub fn finish_without_traces(self) -> Result<Loaded, ConfigError> {
+        self.finish_with(|log| {
+            if log.is_dir() {
+                return Err(Errno::ISDIR.into());
+            }
+            let allowed = match (access(log, Access::WRITE_OK), log.parent()) {
+                (Err(Errno::NOENT), Some(folder)) => access(folder, Access::WRITE_OK),
+                (allowed, _) => allowed,
+            };
+            Ok(allowed?)
+        })
+    }
+
+    fn finish_with(mut self, try_log: fn(&Path) -> io::Result<()>) -> Result<Loaded, ConfigError> {
         let defaults = Config::default();
         for (directive, place) in &self.given {
             let differs = directive.show(&self.config) != directive.show(&defaults);
@@ -202,7 +223,7 @@ impl Loader {
         }
         self.config.users = self.config.declared_users(&self.user_lines)?;
         self.config.settle();
-        check_log_file(&self.config)?;
+        check_log_file(&self.config, try_log)?;
         let unused = self
             .given
             .iter()
@@ -346,6 +367,14 @@ impl Loader {
     }
 }
 
+/// Whether a line of some role's configuration may begin with this word.
+pub fn is_first_word(word: &[u8]) -> bool {
+    let word = word.to_ascii_lowercase();
+    let others = ["include", "user", "rename-command", "backend"].into_iter().chain(RETIRED);
+    let mut others = others.chain(GUARDS.map(|(name, _)| name));
+    find(&word).is_some() || others.any(|name| name.as_bytes() == word)
+}
+
 fn guard_error(what: &str, place: Place) -> ConfigError {
     let advice = match what {
         "sentinel" => ". A sentinel is started with --sentinel",
@@ -359,7 +388,8 @@ fn guard_error(what: &str, place: Place) -> ConfigError {
     ConfigError::Line { place, reason: reason.into() }
 }
 
-pub(super) fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+/// A file of text, which is small enough to be read as a whole.
+pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     use std::io::Read;
     let mut text = Vec::new();
     let file = std::fs::File::open(path)?;
@@ -371,15 +401,15 @@ pub(super) fn read_file(path: &Path) -> io::Result<Vec<u8>> {
 }
 
 /// Better now than when nobody can be told any more.
-fn check_log_file(config: &Config) -> Result<(), ConfigError> {
+fn check_log_file(
+    config: &Config,
+    try_log: fn(&Path) -> io::Result<()>,
+) -> Result<(), ConfigError> {
     if config.process.logfile.is_empty() {
         return Ok(());
     }
     let path = config.persistence.dir.as_path().join(config.process.logfile.as_path());
-    match std::fs::OpenOptions::new().append(true).create(true).open(&path) {
-        Ok(_) => Ok(()),
-        Err(error) => Err(ConfigError::LogFile { path, error }),
-    }
+    try_log(&path).map_err(|error| ConfigError::LogFile { path, error })
 }
 
 fn line_count(text: &[u8]) -> usize {

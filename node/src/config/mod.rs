@@ -31,9 +31,7 @@ use ringfort_core::command::Renames;
 pub use command_line::{HELP, Invocation, from_args};
 pub use directive::Directive;
 pub use get_set::{Change, SetError, SetRights};
-pub use load::{ConfigError, Loaded, OwnLine};
-#[cfg(test)]
-pub use load::{Place, Source};
+pub use load::{ConfigError, Loaded, Loader, OwnLine, Place, Source, is_first_word, read_file};
 pub use rewrite::{RewriteError, rewrite_sentinel};
 pub use setting::*;
 

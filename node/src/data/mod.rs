@@ -30,4 +30,6 @@ mod slot_moves;
 mod start;
 mod tracking;
 
+pub use replication::judge_stored;
+pub use scripts::{Functions, Library, Policy, check_library};
 pub use start::serve;

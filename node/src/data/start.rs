@@ -117,6 +117,7 @@ pub fn serve(mut loaded: Loaded) -> ExitCode {
     let mut code = ExitCode::SUCCESS;
     if let Err(error) = began {
         crate::warning!("Can't load {error}");
+        advise_check(&loaded.config);
         code = fail(format_args!("Fatal error loading the DB, check server logs. Exiting."));
     }
     for (core, error) in failures {
@@ -194,6 +195,19 @@ impl Core {
                 self.server.cores
             );
         }
+    }
+}
+
+/// After a load that has failed.
+fn advise_check(config: &Config) {
+    let persistence = &config.persistence;
+    // Without append-only files the snapshot was read, whatever `appendonly` says.
+    let names = persistence.appendonly.then_some(&persistence.appenddirname).into_iter();
+    let mut paths = names
+        .chain([&persistence.dbfilename])
+        .map(|name| persistence.dir.as_path().join(name.as_path()));
+    if let Some(path) = paths.find(|path| path.exists()) {
+        crate::warning!("'ringfort check {}' says what is in it, and what to do", path.display());
     }
 }
 

@@ -46,6 +46,7 @@ use backends::Backends;
 use lane::Lane;
 use places::{Places, View};
 
+pub use backends::{Kind as BackendKind, read as read_backends};
 pub use start::serve;
 
 type Connection = ringfort_server::Connection<Proxy>;

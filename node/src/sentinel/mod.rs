@@ -29,7 +29,7 @@ use crate::reconfigure::Reconfigure;
 use crate::startup::Signals;
 use links::ReplyStream;
 
-pub use start::serve;
+pub use start::{check_file, machine, serve};
 
 /// The configuration file, of which one version is written at a time.
 #[derive(Default)]

@@ -74,7 +74,7 @@ pub fn serve(mut loaded: Loaded) -> ExitCode {
 }
 
 /// It keeps its state in its configuration file, and without state it would vote twice.
-fn check_file(config: &Config) -> Result<(), String> {
+pub fn check_file(config: &Config) -> Result<(), String> {
     let Some(file) = &config.file else {
         return Err("Sentinel needs config file on disk to save state.".to_owned());
     };
@@ -85,7 +85,8 @@ fn check_file(config: &Config) -> Result<(), String> {
     })
 }
 
-fn machine(loaded: &Loaded, seed: u64, now_ms: u64) -> Result<Machine, ConfigError> {
+/// The sentinel that the configuration describes, which has not done anything yet.
+pub fn machine(loaded: &Loaded, seed: u64, now_ms: u64) -> Result<Machine, ConfigError> {
     let config = &loaded.config;
     let password = config.access.requirepass.as_option().unwrap_or_default();
     let options = Options {

@@ -35,22 +35,27 @@ pub fn announce_start(loaded: &Loaded) {
     } else {
         crate::notice!("Configuration loaded");
     }
-    if let Some(warning) = loaded.unused_warning() {
-        crate::warning!("{warning}");
-    }
+    warnings(loaded).iter().for_each(|warning| crate::warning!("{warning}"));
+    warn_of_small_backlog(&loaded.config);
+}
+
+/// What in a configuration is hardly meant, on any machine.
+pub fn warnings(loaded: &Loaded) -> Vec<String> {
+    let mut warnings = Vec::from_iter(loaded.unused_warning());
     if loaded.config.is_requirepass_overruled() {
-        crate::warning!(
+        warnings.push(
             "'requirepass' has no effect: the line 'user default' says who may log in as that user"
+                .to_owned(),
         );
     }
     let maxmemory = loaded.config.memory.maxmemory_bytes;
     if (1..1 << 20).contains(&maxmemory) {
-        crate::warning!(
+        warnings.push(format!(
             "WARNING: You specified a maxmemory value that is less than 1MB (current value is \
              {maxmemory} bytes). Are you sure this is what you really want?"
-        );
+        ));
     }
-    warn_of_small_backlog(&loaded.config);
+    warnings
 }
 
 /// Says how the node runs.

@@ -32,7 +32,7 @@ use supervision::Supervisor;
 use crate::config::{Config, Loaded, LogLevel};
 
 pub use banner::{
-    Listening, announce_initialized, announce_running, failed_listening, version_line,
+    Listening, announce_initialized, announce_running, failed_listening, version_line, warnings,
 };
 pub use listening::open_listeners;
 pub use signals::{ShutdownSignal, Signals};

@@ -9,6 +9,7 @@
 
 pub mod append_only;
 pub mod bit_commands;
+pub mod check;
 pub mod client;
 pub mod cluster;
 pub mod differential;

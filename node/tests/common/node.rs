@@ -257,19 +257,27 @@ impl Start {
         }
     }
 
-    /// Starts a server that will not run: how it ended, and its log.
-    pub fn refused(mut self) -> (ExitStatus, String) {
+    /// Starts a server that may not run: whether it did, and its log.
+    pub fn tried(mut self) -> (Result<(), ExitStatus>, String) {
         let directory = self.own_directory();
         for _ in 0..20 {
             let mut process = Process::spawn(self.command(directory.path(), free_port()));
             let ready = process.wait_for_log("Ready to accept connections");
             let log = process.log();
-            assert!(!ready, "{} was to end:\n{log}", self.binary.display());
-            if !port_was_taken(&log) {
-                return (process.wait(), log);
+            if ready || !port_was_taken(&log) {
+                return (if ready { Ok(()) } else { Err(process.wait()) }, log);
             }
         }
         panic!("no free port");
+    }
+
+    /// Starts a server that will not run: how it ended, and its log.
+    pub fn refused(self) -> (ExitStatus, String) {
+        let binary = self.binary.clone();
+        match self.tried() {
+            (Err(status), log) => (status, log),
+            (Ok(()), log) => panic!("{} was to end:\n{log}", binary.display()),
+        }
     }
 
     fn own_directory(&mut self) -> Arc<TemporaryDirectory> {

@@ -141,6 +141,11 @@ impl Reader {
         self.dropped + self.at as u64
     }
 
+    /// Bytes that the RDB has at least, by the lengths that were read. Who knows that there are fewer can spare itself the rest.
+    pub fn claimed_bytes(&self) -> u64 {
+        self.offset().saturating_add(self.needs as u64)
+    }
+
     /// Bytes that were pushed but not read; after the end, what follows the RDB.
     pub fn unread(&self) -> &[u8] {
         &self.buffer[self.at..]

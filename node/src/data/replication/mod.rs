@@ -48,7 +48,9 @@ use append_only::{AppendOnly, Kept};
 
 pub use ack::{AckWaiters, NextAck, next_ack};
 pub use failover::{command as failover, failover_word, writes_settled};
-pub use link::{Following, LinkReport, LinkState, PrimaryLink, take_output as take_link_output};
+pub use link::{
+    Following, LinkReport, LinkState, PrimaryLink, judge_stored, take_output as take_link_output,
+};
 pub use load::{LoadTarget, Loader};
 pub use ringfort_server::lock;
 pub use role::{become_primary, follow, forget_data};

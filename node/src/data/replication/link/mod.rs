@@ -46,6 +46,7 @@ use crate::data::core::{Connection, Core, CoreHandle};
 const ANNOUNCED_VERSION: &str = "9.2.0";
 
 pub use replay::Replay;
+pub use stream::judge_stored;
 
 /// Between two attempts to link; longer after each that failed for what the primary sent.
 pub fn backoff() -> Backoff {

@@ -22,7 +22,7 @@
 
 use ringfort_cluster::slots::SlotSet;
 use ringfort_core::args::Args;
-use ringfort_core::command::{Command, Flags, Handler, NodeCommand, SessionCommand, Spec};
+use ringfort_core::command::{self, Command, Flags, Handler, NodeCommand, SessionCommand, Spec};
 use ringfort_core::commands::streams::check_options;
 use ringfort_core::slot::Slot;
 use ringfort_server::{Flow, Wait};
@@ -80,44 +80,63 @@ impl Core {
     }
 
     fn place_in_stream(&self, command: &Command) -> Place {
-        use NodeCommand::*;
-        let Command { spec, args } = command;
-        let runs = match spec.handler {
-            Handler::Session(SessionCommand::Select) => {
-                // What comes behind it would be written to the database before.
-                let Err(error) = self.database_named(args.at(1)) else { return Place::Data };
-                let name = String::from_utf8_lossy(args.at(1));
-                let databases = self.settings.databases;
-                return Place::Fault(format!(
-                    "it sent 'SELECT {name}', and there are {databases} databases here: {}",
-                    error.0
-                ));
-            }
-            Handler::Session(which) => {
-                use SessionCommand::{Quit, Reset, Watch};
-                // A transaction that was one for the primary must not fail here over a key that was watched.
-                !matches!(which, Quit | Reset | Watch)
-            }
-            Handler::Node(Flushdb | Flushall | Swapdb | Publish | Spublish | Function) => true,
-            // SCRIPT LOAD, for one: Redis sent it up to 6.2, so that EVALSHA finds its script.
-            Handler::Node(_) => spec.flags.has(Flags::STREAMED),
-            Handler::Keys(_) if spec.flags.has(Flags::NEW_OPTIONS) => {
-                // What Redis adds with IDMP, twice perhaps, would be missing here.
-                let Err(error) = check_options(args) else { return Place::Data };
-                return Place::Fault(format!(
-                    "it sent '{}' with other options: {}",
-                    spec.name, error.0
-                ));
-            }
-            Handler::Keys(_) | Handler::Script(_) | Handler::Container => true,
+        let Handler::Session(SessionCommand::Select) = command.spec.handler else {
+            return place_on_any_node(command);
         };
-        if runs {
-            Place::Data
-        } else if spec.flags.has(Flags::WRITE) {
-            Place::Fault(format!("it sent '{}', which does not belong into a stream", spec.name))
-        } else {
-            Place::Beside
+        // What comes behind it would be written to the database before.
+        let Err(error) = self.database_named(command.args.at(1)) else { return Place::Data };
+        let name = String::from_utf8_lossy(command.args.at(1));
+        let databases = self.settings.databases;
+        Place::Fault(format!(
+            "it sent 'SELECT {name}', and there are {databases} databases here: {}",
+            error.0
+        ))
+    }
+}
+
+/// What a node makes of a command in an append-only file, as far as its configuration has no say: SELECT is the caller's.
+/// `None`: a command of newer servers that is not in the table. Error: why the file is not run past it.
+pub fn judge_stored(args: &Args, in_transaction: bool) -> Result<Option<&'static Spec>, String> {
+    let spec = match command::resolve(args) {
+        Ok(spec) => spec,
+        Err(_) if SAYS_NOTHING_HERE.iter().any(|name| args.is(0, name)) => return Ok(None),
+        Err(_) if !in_transaction && trimmed_slots(args).is_some() => return Ok(None),
+        Err(error) => return Err(error.0.into_owned()),
+    };
+    match place_on_any_node(&Command { spec, args: *args }) {
+        Place::Fault(fault) if !is_for_others(spec) => Err(fault),
+        _ => Ok(Some(spec)),
+    }
+}
+
+fn place_on_any_node(command: &Command) -> Place {
+    use NodeCommand::*;
+    let Command { spec, args } = command;
+    let runs = match spec.handler {
+        Handler::Session(which) => {
+            use SessionCommand::{Quit, Reset, Watch};
+            // A transaction that was one for the primary must not fail here over a key that was watched.
+            !matches!(which, Quit | Reset | Watch)
         }
+        Handler::Node(Flushdb | Flushall | Swapdb | Publish | Spublish | Function) => true,
+        // SCRIPT LOAD, for one: Redis sent it up to 6.2, so that EVALSHA finds its script.
+        Handler::Node(_) => spec.flags.has(Flags::STREAMED),
+        Handler::Keys(_) if spec.flags.has(Flags::NEW_OPTIONS) => {
+            // What Redis adds with IDMP, twice perhaps, would be missing here.
+            let Err(error) = check_options(args) else { return Place::Data };
+            return Place::Fault(format!(
+                "it sent '{}' with other options: {}",
+                spec.name, error.0
+            ));
+        }
+        Handler::Keys(_) | Handler::Script(_) | Handler::Container => true,
+    };
+    if runs {
+        Place::Data
+    } else if spec.flags.has(Flags::WRITE) {
+        Place::Fault(format!("it sent '{}', which does not belong into a stream", spec.name))
+    } else {
+        Place::Beside
     }
 }
 

@@ -1,0 +1,116 @@
+//! The commands of an append-only file: counts them, and finds the first that a node would not run. None is run.
+
+use std::collections::BTreeMap;
+
+use ringfort_core::args::Args;
+use ringfort_core::number;
+use ringfort_core::resp::{Batch, Limits, Parser};
+
+use super::report::{Report, listed, quoted};
+use crate::data::judge_stored;
+
+/// Gathers bytes until they are commands.
+#[derive(Default)]
+pub struct Gatherer {
+    parser: Parser,
+    batch: Batch,
+    /// The beginning of a command.
+    begun: Vec<u8>,
+    /// That command reaches beyond the end of the file.
+    is_over: bool,
+}
+
+#[derive(Default)]
+pub struct Commands {
+    pub count: u64,
+    /// As Redis counts them: one for each number, and one for each argument.
+    pub lines: u64,
+    pub refused: Option<Refused>,
+    by_name: BTreeMap<&'static str, u64>,
+    highest_database: u32,
+    /// Where the transaction began that is open.
+    transaction_at: Option<u64>,
+    /// The name and the offset of the last one that counts if the file is cut before its damage.
+    last_good: Option<(&'static str, u64)>,
+}
+
+/// A command that is whole, and with which a node's start ends.
+pub struct Refused {
+    pub what: String,
+    /// Where it begins, or its transaction.
+    pub whole_bytes: u64,
+}
+
+impl Gatherer {
+    /// `bytes`, which the scanner took for commands, stand at `offset` of a file of `file_bytes`.
+    pub fn push(&mut self, bytes: &[u8], offset: u64, file_bytes: u64, commands: &mut Commands) {
+        let begin = offset - self.begun.len() as u64;
+        // A length that lies would have all the rest of the file gathered.
+        self.is_over |= self.parser.wanted() as u64 > file_bytes - begin;
+        if self.is_over {
+            return;
+        }
+        self.begun.extend_from_slice(bytes);
+        self.batch.clear();
+        let limits = Limits { bulk_bytes_max: usize::MAX, authenticated: true };
+        // What is no command is for the scanner to find, which is the stricter of the two.
+        let (used, _) = self.parser.parse(&self.begun, &limits, usize::MAX, &mut self.batch);
+        let mut at = begin;
+        for index in 0..self.batch.len() {
+            commands.note(&self.batch.args(index, &self.begun), at);
+            at = begin + self.batch.end(index) as u64;
+        }
+        self.begun.drain(..used);
+    }
+}
+
+impl Commands {
+    fn note(&mut self, args: &Args, at: u64) {
+        self.count += 1;
+        self.lines += 1 + 2 * args.len() as u64;
+        let name = self.judge(args).unwrap_or_else(|reason| {
+            self.refused.get_or_insert_with(|| {
+                // The rest of that error quotes values.
+                let reason = reason.split(", with args").next().unwrap_or_default();
+                let name = quoted(args.at(0));
+                let what =
+                    format!("at offset {at} stands {name}, which a node does not run: {reason}");
+                Refused { what, whole_bytes: self.transaction_at.unwrap_or(at) }
+            });
+            "refused"
+        });
+        *self.by_name.entry(name).or_default() += 1;
+        match name {
+            "multi" => self.transaction_at = Some(at),
+            "exec" => self.transaction_at = None,
+            _ => {}
+        }
+        if self.transaction_at.is_none() && self.refused.is_none() {
+            self.last_good = Some((name, at));
+        }
+    }
+
+    /// Its name, or why it is refused.
+    fn judge(&mut self, args: &Args) -> Result<&'static str, String> {
+        let spec = judge_stored(args, self.transaction_at.is_some())?;
+        let name = spec.map_or("other", |spec| spec.name);
+        if name == "select" {
+            let database = number::int32(args.at(1)).ok().and_then(|it| u32::try_from(it).ok());
+            let database = database.ok_or("that is no number of a database")?;
+            self.highest_database = self.highest_database.max(database);
+        }
+        Ok(name)
+    }
+
+    pub fn describe(&self, report: &mut Report, is_damaged: bool) {
+        let mut names: Vec<_> = self.by_name.iter().collect();
+        names.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
+        let names = listed(names.iter().map(|(name, count)| format!("{count} {name}")));
+        let all = if self.count == 0 { names } else { format!("{}: {names}", self.count) };
+        report.add("commands", all);
+        if let Some((name, at)) = self.last_good.filter(|_| is_damaged) {
+            report.add("last good one", format!("{name} at offset {at}"));
+        }
+        report.warn_of_database(self.highest_database);
+    }
+}

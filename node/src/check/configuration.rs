@@ -1,0 +1,225 @@
+//! What a configuration makes of a process, and whom an ACL file lets in.
+//!
+//! Reports are pasted where others read them, so no line of the file is quoted: a password may stand anywhere in a wrong one.
+//! Absent: whether ports are free, and the data that a node would load.
+
+use std::io;
+use std::path::Path;
+
+use ringfort_core::acl::Users;
+use ringfort_server::os_error_text;
+
+use super::input::failure;
+use super::kind::{BYTE_ORDER_MARK, first_word};
+use super::report::{Damage, Report, counted, listed, quoted};
+use crate::config::{Config, ConfigError, Loaded, Loader, Place, Source, is_first_word, read_file};
+use crate::proxy::{self, BackendKind};
+use crate::{cluster, sentinel, startup};
+
+const CORRECT: &str =
+    "Nothing starts with it. Correct that and check again: only the first fault is shown.";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Node,
+    Sentinel,
+    Proxy,
+}
+
+pub fn report(path: &Path) -> Report {
+    let (role, loaded) = load(path);
+    let mut report = Report::new(path, "a configuration");
+    let described = loaded.map_err(damage_of).and_then(|loaded| {
+        report.warnings = startup::warnings(&loaded);
+        match role {
+            Role::Node => describe_node(&loaded.config, &mut report),
+            Role::Sentinel => describe_sentinel(&loaded, &mut report)?,
+            Role::Proxy => describe_proxy(&loaded, &mut report)?,
+        }
+        describe_any(&loaded.config, &mut report);
+        check_listening(&loaded.config, role).map_err(|what| Damage::new(what, CORRECT))
+    });
+    report.damage = described.err();
+    report
+}
+
+pub fn report_users(path: &Path) -> io::Result<Report> {
+    let mut report = Report::new(path, "users (an ACL file)");
+    let (name, channels) = (path.to_string_lossy(), Config::default().new_channels());
+    match Users::new(None).with_file(&name, &read_file(path)?, channels) {
+        Ok(users) => describe_users(&users, &mut report),
+        Err(faults) => {
+            let advice = "Nothing starts with it, and ACL LOAD refuses it. Correct these lines.";
+            report.damage = Some(Damage::new(faults, advice));
+        }
+    }
+    Ok(report)
+}
+
+/// The role shows in the first line that a node does not take, which may stand in an included file.
+fn load(path: &Path) -> (Role, Result<Loaded, ConfigError>) {
+    let with = |mut loader: Loader| {
+        loader.read_main_file(path)?;
+        loader.finish_without_traces()
+    };
+    let as_node = with(Loader::new());
+    let word = match &as_node {
+        Err(ConfigError::Line { place, .. }) => first_word(&place.text).to_ascii_lowercase(),
+        _ => Vec::new(),
+    };
+    match &word[..] {
+        b"sentinel" => (Role::Sentinel, with(Loader::for_sentinel())),
+        b"backend" => (Role::Proxy, with(Loader::for_proxy())),
+        _ => (Role::Node, as_node),
+    }
+}
+
+/// As CONFIG GET has it.
+fn value(config: &Config, directive: &str) -> String {
+    let (_, value) = config.get(&[directive]).pop().expect("a directive of the table");
+    String::from_utf8_lossy(&value).into_owned()
+}
+
+fn describe_node(config: &Config, report: &mut Report) {
+    let value = |directive| value(config, directive);
+    let place = match &config.replication.replicaof.0 {
+        _ if config.cluster.cluster_enabled => {
+            format!("in a cluster, which it remembers in {}", value("cluster-config-file"))
+        }
+        Some((host, port)) => format!("a replica of {host}:{port}"),
+        None => "a primary".to_owned(),
+    };
+    report.add("role", format!("node, {place}"));
+    let (file, points) = (value("dbfilename"), value("save"));
+    let when =
+        if points.is_empty() { "only on request".to_owned() } else { format!("save {points}") };
+    report.add("snapshots", format!("{file}, {when}"));
+    let log = format!("{}, appendfsync {}", value("appenddirname"), value("appendfsync"));
+    report.add("append-only", if config.persistence.appendonly { &log } else { "no" });
+    let limit = format!("{} bytes, then {}", value("maxmemory"), value("maxmemory-policy"));
+    report.add("maxmemory", if config.memory.maxmemory_bytes > 0 { &limit } else { "no limit" });
+}
+
+fn describe_sentinel(loaded: &Loaded, report: &mut Report) -> Result<(), Damage> {
+    report.add("role", "sentinel, started with --sentinel");
+    let machine = sentinel::machine(loaded, 0, 0).map_err(damage_of)?;
+    let monitored =
+        machine.lines().into_iter().filter_map(|line| match (line.name, &line.words[..]) {
+            ("monitor", [name, host, port, quorum]) => {
+                Some(format!("{name} at {host}:{port}, quorum {quorum}"))
+            }
+            _ => None,
+        });
+    report.add_all("monitors", monitored);
+    let advice = "A sentinel keeps its state in this file: the user that it runs as has to be allowed to write it.";
+    sentinel::check_file(&loaded.config).map_err(|what| Damage::new(what, advice))
+}
+
+fn describe_proxy(loaded: &Loaded, report: &mut Report) -> Result<(), Damage> {
+    report.add("role", "proxy, started with 'ringfort proxy'");
+    let backends = proxy::read_backends(&loaded.own_lines).map_err(|bad| {
+        // An address may have been written as a URL, with a password.
+        let words =
+            bad.reason.split(' ').map(|word| if word.contains('@') { "'...'" } else { word });
+        let reason = words.collect::<Vec<_>>().join(" ");
+        match bad.at {
+            Some(at) => damage_at(&loaded.own_lines[at].place, &reason),
+            None => Damage::new(reason, CORRECT),
+        }
+    })?;
+    let behind = match &backends.kind {
+        BackendKind::Cluster(seeds) => {
+            format!("a cluster, found by {}", counted(seeds.len() as u64, "node"))
+        }
+        BackendKind::Ring { servers, .. } => counted(servers.len() as u64, "server"),
+        BackendKind::Groups { groups, .. } => counted(groups.len() as u64, "group"),
+    };
+    report.add("backends", behind);
+    Ok(())
+}
+
+fn describe_any(config: &Config, report: &mut Report) {
+    let ports = ["port", "tls-port", "unixsocket", "bind"].map(|name| (name, value(config, name)));
+    let set = ports.iter().filter(|(_, value)| !matches!(&value[..], "" | "0"));
+    report.add("listens", listed(set.map(|(name, value)| format!("{name} {value}"))));
+    report.add("folder", value(config, "dir"));
+    let log = value(config, "logfile");
+    report.add("log", if log.is_empty() { "standard output" } else { &log });
+    describe_users(&config.users, report);
+    if config.users.default_user().is_open() && !config.access.protected_mode {
+        let open =
+            "Whoever reaches its port gets in: there is no password, and 'protected-mode' is 'no'.";
+        report.warnings.push(open.to_owned());
+    }
+}
+
+fn describe_users(users: &Users, report: &mut Report) {
+    let users = users.iter().map(|user| {
+        let access = match () {
+            () if !user.is_enabled() => "off",
+            () if user.takes_any_password() => "no password",
+            () => "password",
+        };
+        format!("{} ({access})", quoted(user.name()))
+    });
+    report.add("users", listed(users));
+}
+
+/// What a start comes upon only when it opens its ports.
+fn check_listening(config: &Config, role: Role) -> Result<(), String> {
+    config.load_tls().map_err(|error| format!("TLS cannot be set up: {error}"))?;
+    let (plain, tls) = (config.network.listen(), config.listen_for_tls());
+    if ringfort_server::listeners::check_apart(&plain, &tls).is_err() {
+        return Err(format!(
+            "port and tls-port are both {}; for TLS alone, set 'port 0'",
+            tls.port
+        ));
+    }
+    let has_port = config.port_or_other(false) != 0 && !plain.hosts.is_empty();
+    if !has_port && config.network.unixsocket.is_empty() {
+        return Err(
+            "it listens nowhere: it needs a port with an address, or a unixsocket".to_owned()
+        );
+    }
+    if role == Role::Node && config.cluster.cluster_enabled && cluster::bus_port(config).is_none() {
+        return Err(
+            "the cluster bus has no port: set 'cluster-port', or a port below 55536".to_owned()
+        );
+    }
+    Ok(())
+}
+
+fn damage_of(error: ConfigError) -> Damage {
+    match error {
+        ConfigError::Line { place, reason } => damage_at(&place, &reason),
+        ConfigError::Unreadable { path, error, place: Some(place) } => {
+            damage_at(&place, &failure(&path, &error))
+        }
+        ConfigError::Unreadable { error, .. } => Damage::new(os_error_text(&error), CORRECT),
+        ConfigError::AclFile(faults) => Damage::new(format!("its aclfile: {faults}"), CORRECT),
+        ConfigError::LogFile { path, error } => {
+            Damage::new(format!("the log cannot be written: {}", failure(&path, &error)), CORRECT)
+        }
+    }
+}
+
+fn damage_at(place: &Place, reason: &str) -> Damage {
+    let mut at = format!("line {}", place.line);
+    if let Source::File(path) = &place.source {
+        at += &format!(" of {}", path.display());
+    }
+    if place.text.starts_with(BYTE_ORDER_MARK) {
+        let advice = "Nothing starts with it. Save it as UTF-8 without that mark (BOM).";
+        return Damage::new(format!("{at} begins with a byte order mark"), advice);
+    }
+    let word = first_word(&place.text);
+    // A word that stands alone may be a password that has slipped into the next line.
+    let is_misspelt = word.len() < place.text.len()
+        && word.iter().all(|byte| byte.is_ascii_lowercase() || b"-_.".contains(byte));
+    if is_first_word(word) || is_misspelt {
+        at += &format!(", {}", quoted(word));
+    }
+    // The rule that is quoted may be a password.
+    let fault = reason.rsplit_once("': ").filter(|_| word == b"user");
+    Damage::new(format!("{at}: {}", fault.map_or(reason, |(_, fault)| fault)), CORRECT)
+}

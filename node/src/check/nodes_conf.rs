@@ -1,0 +1,77 @@
+//! What a nodes.conf says of its node and its cluster.
+
+use std::io;
+use std::path::Path;
+
+use ringfort_cluster::nodes_conf;
+use ringfort_cluster::slots::SlotSet;
+use ringfort_cluster::state::{Node, State};
+use ringfort_core::slot::Slot;
+
+use super::report::{Damage, Report, counted, listed};
+use crate::config::read_file;
+
+pub fn report(path: &Path) -> io::Result<Report> {
+    let mut report = Report::new(path, "what a node knows of its cluster (nodes.conf)");
+    // Whether the bus has TLS decides only what a port is for.
+    match nodes_conf::parse(&read_file(path)?, false) {
+        Ok(Some(state)) => describe(&state, &mut report),
+        Ok(None) => {
+            let empty = "It is empty: a node starts with a new name, and knows no cluster.";
+            report.warnings.push(empty.to_owned());
+        }
+        Err(error) => {
+            let advice = "A node does not start with it. Put back a copy of it, or remove it and have the node join its \
+                          cluster anew; the others then have to forget its old name (CLUSTER FORGET).";
+            report.damage = Some(Damage::new(error.to_string(), advice));
+        }
+    }
+    Ok(report)
+}
+
+fn describe(state: &State, report: &mut Report) {
+    let myself = state.myself();
+    let role = if myself.is_replica() { "a replica" } else { "a primary" };
+    report.add("this node", format!("{}, {role}", named(myself)));
+    let (current, voted) = (state.current_epoch, state.last_vote_epoch);
+    report.add("epochs", format!("current {current}, last vote {voted}"));
+    let primaries = state.nodes().filter(|node| !node.is_replica()).map(|node| {
+        let (slots, epoch) = (ranges(node.slots()), node.config_epoch);
+        format!("{}, config epoch {epoch}, slots {slots}", named(node))
+    });
+    report.add_all("primaries", primaries);
+    let replicas = state.nodes().filter(|node| node.is_replica()).map(|node| {
+        let primary = node.primary.map_or("nobody".to_owned(), |id| id.to_string());
+        format!("{}, of {primary}", named(node))
+    });
+    report.add_all("replicas", replicas);
+    let mut missing = SlotSet::default();
+    let slots = (0..).map_while(Slot::new);
+    slots.filter(|slot| state.owner(*slot).is_none()).for_each(|slot| missing.insert(slot));
+    let covered = state.slots_assigned();
+    report.add("slots", format!("{covered} of {} covered", covered + missing.len()));
+    if !missing.is_empty() {
+        let count = counted(missing.len() as u64, "slot");
+        report.warnings.push(format!("No node serves {count}: {}.", ranges(&missing)));
+    }
+    for (label, way, open) in
+        [("migrating", "to", &state.migrating), ("importing", "from", &state.importing)]
+    {
+        let moves = open.iter().map(|(slot, id)| format!("{} {way} {id}", slot.number()));
+        report.add_all(label, (!open.is_empty()).then(|| listed(moves)));
+    }
+}
+
+fn named(node: &Node) -> String {
+    let ip = node.ip.map(|ip| ip.to_string()).unwrap_or_default();
+    let port = if node.ports.client == 0 { node.ports.client_tls } else { node.ports.client };
+    let failed = if node.has_failed() { " (failed)" } else { "" };
+    format!("{} at {ip}:{port}{failed}", node.id)
+}
+
+fn ranges(slots: &SlotSet) -> String {
+    listed(slots.ranges().map(|(first, last)| match first == last {
+        true => first.number().to_string(),
+        false => format!("{}-{}", first.number(), last.number()),
+    }))
+}

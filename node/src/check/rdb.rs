@@ -1,0 +1,260 @@
+//! Reads an RDB, a snapshot or the front of an append-only file, and counts what is in it. Every value is built, and dropped.
+
+use std::collections::{BTreeMap, HashSet};
+use std::io;
+
+use ringfort_core::collections::Limits;
+use ringfort_core::number::parse_integer;
+use ringfort_core::rdb::{Builder, DecodeError, Family};
+use ringfort_core::store::Hasher;
+use ringfort_net::clock;
+use ringfort_replication::rdb::error::Reason;
+use ringfort_replication::rdb::{Entry, Item, RdbError, Reader};
+
+use super::input::Input;
+use super::report::{Damage, NAME_BYTES_MAX, Report, counted, listed, moment, quoted};
+use crate::data::{Functions, Library, Policy, check_library};
+use crate::random;
+
+/// Of so many keys a hash is kept, to find one that is there twice: what fits into a table of 18 MiB.
+const REMEMBERED_KEYS_MAX: usize = 1_800_000;
+const DATABASES_SHOWN_MAX: usize = 32;
+const LARGEST_SHOWN: usize = 5;
+
+const REPLACE: &str = "A node does not start with it, and an RDB cannot be repaired. Keep it, and put a backup in its place, or the \
+                       data of a replica or a primary.";
+const CONVERT: &str = "If another server wrote it, it may be whole, but Ringfort does not load it. Load it there, remove what \
+                       Ringfort lacks and save again, or copy the keys with a client. Otherwise put a backup in its place.";
+
+#[derive(Default)]
+pub struct Rdb {
+    /// Up to here it was read.
+    pub end: u64,
+    pub damage: Option<Damage>,
+    /// Whether it ends with a checksum, which is right.
+    pub has_checksum: bool,
+    pub written_s: Option<i64>,
+    pub keys: u64,
+    pub expiring: u64,
+    pub expired: u64,
+    version: Option<(Family, u16)>,
+    writer: Option<String>,
+    /// Keys by database and type.
+    databases: BTreeMap<u32, BTreeMap<&'static str, u64>>,
+    highest_database: u32,
+    empty_keys: u64,
+    /// With their bytes in the file, the largest first.
+    largest: Vec<(u64, Key)>,
+    last: Key,
+    libraries: Vec<Library>,
+    functions: Functions,
+}
+
+#[derive(Clone, Default)]
+struct Key {
+    /// As much as is shown, and a byte that tells that there is more.
+    name: Vec<u8>,
+    database: u32,
+    type_name: &'static str,
+}
+
+/// What is needed only while the file is read.
+struct Reading {
+    hasher: Hasher,
+    seen: HashSet<u64>,
+    database: u32,
+    now_ms: i64,
+}
+
+impl Rdb {
+    pub fn read(input: &Input) -> io::Result<Rdb> {
+        let hasher = Hasher::new(random::seeds());
+        let mut reader = Reader::new(Builder { hasher: hasher.clone(), limits: Limits::default() });
+        let now_ms = clock::wall_clock_ms();
+        let mut reading = Reading { hasher, seen: HashSet::new(), database: 0, now_ms };
+        let (mut rdb, mut pushed) = (Rdb::default(), 0);
+        let outcome = loop {
+            match rdb.take_items(&mut reader, &mut reading) {
+                Ok(false) => {}
+                ended => break ended.map(drop),
+            }
+            // A length that lies would have all the rest of the file gathered.
+            if pushed == input.bytes || reader.claimed_bytes() > input.bytes {
+                let what = format!(
+                    "RDB cut short at offset {}: what begins at offset {} reaches beyond the end",
+                    input.bytes, rdb.end
+                );
+                break Err(Damage::new(what, REPLACE));
+            }
+            let piece = input.piece(pushed)?;
+            pushed += piece.len() as u64;
+            reader.push(&piece);
+        };
+        rdb.damage = outcome.err();
+        if rdb.damage.is_none() && rdb.version.is_some_and(|(_, version)| version >= 5) {
+            rdb.has_checksum = !input.piece(rdb.end - 8)?.starts_with(&[0; 8]);
+        }
+        Ok(rdb)
+    }
+
+    /// `true`: the end was among them.
+    fn take_items(&mut self, reader: &mut Reader, reading: &mut Reading) -> Result<bool, Damage> {
+        while let Some(item) = reader.next().map_err(damage_of)? {
+            let (is_key, is_end) = (matches!(item, Item::Entry(_)), matches!(item, Item::End));
+            match item {
+                Item::Header { family, version } => self.version = Some((family, version)),
+                Item::Aux { name, value } => self.note_aux(&name, &value),
+                Item::Select { database } => {
+                    reading.database = database;
+                    self.highest_database = self.highest_database.max(database);
+                }
+                Item::Function { source } => {
+                    let library = check_library(&source, false);
+                    self.libraries.push(library.map_err(|error| self.bad_functions(&error))?);
+                }
+                Item::Entry(entry) => self.note_key(&entry, reading)?,
+                Item::Empty { .. } => self.empty_keys += 1,
+                Item::Resize { .. } => {}
+                Item::End => {
+                    let all =
+                        self.functions.with(std::mem::take(&mut self.libraries), Policy::Flush);
+                    self.functions = all.map_err(|error| self.bad_functions(&error))?;
+                }
+            }
+            if is_key {
+                self.note_size(reader.offset() - self.end);
+            }
+            self.end = reader.offset();
+            if is_end {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn bad_functions(&self, error: &str) -> Damage {
+        let what = format!("at offset {} a library of functions cannot be loaded", self.end);
+        Damage::new(format!("{what}: {error:.200}"), CONVERT)
+    }
+
+    fn note_aux(&mut self, name: &[u8], value: &[u8]) {
+        let text = |of| Some(format!("{of} {:.40}", String::from_utf8_lossy(value)));
+        match name {
+            // Ringfort, like others, says there which Redis it is compatible with.
+            b"redis-ver" if self.writer.is_none() => {
+                self.writer = text("Redis or a server like it,")
+            }
+            b"valkey-ver" => self.writer = text("Valkey or a server like it,"),
+            b"ctime" => self.written_s = parse_integer(value),
+            _ => {}
+        }
+    }
+
+    fn note_key(&mut self, entry: &Entry, reading: &mut Reading) -> Result<(), Damage> {
+        let database = reading.database;
+        let hash = reading.hasher.hash(&entry.key).wrapping_add(database.into());
+        let is_new = match reading.seen.len() < REMEMBERED_KEYS_MAX {
+            true => reading.seen.insert(hash),
+            false => !reading.seen.contains(&hash),
+        };
+        if !is_new {
+            let (key, at) = (quoted(&entry.key), self.end);
+            let what =
+                format!("at offset {at} the key {key} is in database {database} a second time");
+            return Err(Damage::new(what, REPLACE));
+        }
+        self.keys += 1;
+        self.expiring += u64::from(entry.expire_at.is_some());
+        self.expired += u64::from(entry.expire_at.is_some_and(|at| at < reading.now_ms));
+        let type_name = entry.value.get().value_type().name();
+        if self.databases.len() < DATABASES_SHOWN_MAX || self.databases.contains_key(&database) {
+            *self.databases.entry(database).or_default().entry(type_name).or_default() += 1;
+        }
+        self.last.name.clear();
+        self.last.name.extend(entry.key.iter().take(NAME_BYTES_MAX + 1));
+        (self.last.database, self.last.type_name) = (database, type_name);
+        Ok(())
+    }
+
+    fn note_size(&mut self, bytes: u64) {
+        let place = self.largest.partition_point(|(larger, _)| *larger >= bytes);
+        if place < LARGEST_SHOWN {
+            self.largest.insert(place, (bytes, self.last.clone()));
+            self.largest.truncate(LARGEST_SHOWN);
+        }
+    }
+
+    /// Of a file that is a snapshot.
+    pub fn report(&self, input: &Input) -> Report {
+        let kind = format!("a snapshot (RDB), {}", counted(input.bytes, "byte"));
+        let mut report = Report::new(&input.path, kind);
+        self.describe(&mut report);
+        if self.damage.is_none() && self.end < input.bytes {
+            let rest = counted(input.bytes - self.end, "byte");
+            report.warnings.push(format!("A node ignores the {rest} behind its end."));
+        }
+        report
+    }
+
+    pub fn describe(&self, report: &mut Report) {
+        report.damage = self.damage.clone();
+        let Some((family, version)) = self.version else { return };
+        report.add("version", format!("RDB {version}, as {family:?} counts"));
+        report.add_all("writer", self.writer.clone());
+        report.add_all("written", self.written_s.map(moment));
+        let Rdb { keys, expiring, expired, .. } = self;
+        let part = if self.damage.is_some() { " before the fault" } else { "" };
+        report.add("keys", format!("{keys}{part}, {expiring} with an expiry, {expired} past it"));
+        let mut unlisted = *keys;
+        for (database, types) in &self.databases {
+            unlisted -= types.values().sum::<u64>();
+            let types = types.iter().map(|(name, count)| format!("{count} {name}"));
+            report.add(&format!("database {database}"), listed(types));
+        }
+        report.add_all("others", (unlisted > 0).then(|| counted(unlisted, "key")));
+        let largest =
+            self.largest.iter().map(|(bytes, key)| format!("{bytes} bytes: {}", key.shown()));
+        report.add_all("largest keys", largest);
+        if self.damage.is_some() {
+            report.add_all("last good key", self.last_key());
+            return;
+        }
+        let libraries = self.functions.libraries.values().map(|library| {
+            format!("{} ({})", library.name, counted(library.functions.len() as u64, "function"))
+        });
+        report.add("libraries", listed(libraries));
+        let checksum =
+            if self.has_checksum { "right" } else { "none: a changed value goes unnoticed" };
+        report.add("checksum", checksum);
+        if self.empty_keys > 0 {
+            let keys = counted(self.empty_keys, "key");
+            report.warnings.push(format!("A node leaves out {keys} without any elements."));
+        }
+        if *keys > REMEMBERED_KEYS_MAX as u64 {
+            report.add("duplicates", format!("none of the first {REMEMBERED_KEYS_MAX} keys"));
+        }
+        report.warn_of_database(self.highest_database);
+    }
+
+    pub fn last_key(&self) -> Option<String> {
+        (self.keys > 0).then(|| self.last.shown())
+    }
+}
+
+impl Key {
+    fn shown(&self) -> String {
+        format!("{}, {} in database {}", quoted(&self.name), self.type_name, self.database)
+    }
+}
+
+fn damage_of(error: RdbError) -> Damage {
+    let advice = match error.reason {
+        Reason::Version(_)
+        | Reason::Unsupported(_)
+        | Reason::Decode(DecodeError::NotSupported { .. } | DecodeError::ModuleValue { .. }) => {
+            CONVERT
+        }
+        _ => REPLACE,
+    };
+    Damage::new(error.to_string(), advice)
+}

@@ -1,0 +1,108 @@
+//! Cuts an append-only file: before its damage, or back to a moment. The only place where a check writes.
+//!
+//! Never within an RDB or a transaction, never a file that others build on, and never without saying how much goes. The lines that
+//! scripts look for are those of redis-check-aof 7.0, under any name.
+
+use std::fs::File;
+use std::io::{self, BufRead, Read};
+
+use super::append_only::{AppendOnly, Cause, Judged};
+use super::input::failure;
+use super::report::{moment, print, say};
+
+/// Whether the file is sound now.
+pub fn fix(file: &AppendOnly, judged: Judged) -> bool {
+    let name = &file.name;
+    if file.has_damaged_preamble() {
+        say(format!("Failed to truncate AOF {name} because the damage is in its RDB"));
+        return false;
+    }
+    let Some(harm) = file.harm(judged) else { return true };
+    if !file.is_last {
+        say(format!("Failed to truncate AOF {name} because it is not the last file"));
+        return false;
+    }
+    if harm.cause != Cause::Unfinished {
+        say("That is more than a crash leaves: whole commands would be lost. Keep a copy first.");
+    }
+    announce(file, harm.whole_bytes);
+    if !is_confirmed() {
+        say("Aborting...");
+        return false;
+    }
+    cut(file, harm.whole_bytes, "")
+}
+
+/// Whether anything was cut off. `None`: the file could not be brought to its time.
+pub fn go_back(file: &AppendOnly, judged: Judged) -> Option<bool> {
+    let (name, until_s) = (&file.name, file.until_s?);
+    // Damage in what goes anyway does not matter.
+    let kept = file.later_at.unwrap_or(file.bytes);
+    if file.has_damaged_preamble() || file.harm(judged).is_some_and(|it| it.whole_bytes < kept) {
+        say(format!("AOF {name} is not valid. Use the --fix option to try fixing it."));
+        return None;
+    }
+    let written_s = file.preamble.as_ref().and_then(|rdb| rdb.written_s);
+    if let Some(written_s) = written_s.filter(|written_s| *written_s > until_s) {
+        let written = moment(written_s);
+        say(format!(
+            "Warning: the RDB in {name} has the data of {written}, and no cut goes behind that"
+        ));
+    }
+    match file.later_at {
+        None => {
+            if file.times_s.is_none() && file.commands.count > 0 {
+                say(format!(
+                    "Warning: {name} has no times, which 'aof-timestamp-enabled yes' writes"
+                ));
+            }
+            say(format!("Truncate nothing in AOF {name} to timestamp {until_s}"));
+            return Some(false);
+        }
+        Some(0) => say(format!("AOF {name} has nothing before timestamp {until_s}, aborting...")),
+        Some(at) if !file.is_last => {
+            say(format!(
+                "Failed to truncate AOF {name} to timestamp {until_s} to offset {at} because it is not the last file."
+            ));
+            say(
+                "To give up the files that follow it, keep a copy, remove their lines from the manifest, and try again.",
+            );
+        }
+        Some(at) => {
+            announce(file, at);
+            return cut(file, at, &format!(" to timestamp {until_s}")).then_some(true);
+        }
+    }
+    None
+}
+
+fn announce(file: &AppendOnly, kept: u64) {
+    let (name, bytes, lost) = (&file.name, file.bytes, file.bytes - kept);
+    say(format!(
+        "This will shrink the AOF {name} from {bytes} bytes, with {lost} bytes, to {kept} bytes"
+    ));
+}
+
+/// Without an answer it is no.
+fn is_confirmed() -> bool {
+    print("Continue? [y/N]: ");
+    let mut answer = Vec::new();
+    let read = io::stdin().lock().take(64).read_until(b'\n', &mut answer);
+    read.is_ok() && matches!(answer[..], [b'y' | b'Y', ..])
+}
+
+fn cut(file: &AppendOnly, kept: u64, whereto: &str) -> bool {
+    let done = File::options().write(true).open(&file.path).and_then(|opened| {
+        // What was appended meanwhile has not been looked at, and nobody has agreed to lose it.
+        if opened.metadata()?.len() != file.bytes {
+            return Err(io::Error::other("it has changed since it was read. Stop its node first"));
+        }
+        opened.set_len(kept)?;
+        opened.sync_all()
+    });
+    match &done {
+        Ok(()) => say(format!("Successfully truncated AOF {}{whereto}", file.name)),
+        Err(error) => say(format!("Failed to truncate AOF {}", failure(&file.path, error))),
+    }
+    done.is_ok()
+}

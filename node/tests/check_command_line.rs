@@ -1,0 +1,70 @@
+//! The command line of `ringfort check`, and files that are of no kind.
+
+use std::process::Command;
+
+use crate::common::check::{Desk, fixture};
+use crate::common::node::{Process, free_port, ringfort_binary};
+
+#[test]
+fn wrong_arguments_are_named() {
+    let desk = Desk::new();
+    desk.ours("ringfort", &["check", "--help"], "")
+        .is(0, &["Usage: ringfort check", "Exit status"]);
+    desk.ours("ringfort", &["--help"], "").is(0, &["ringfort check FILE"]);
+    for (arguments, told) in [
+        (&["check"][..], "No file was named"),
+        (&["check", "--fixx", "a"], "Unknown option '--fixx'"),
+        (&["check", "a", "b"], "One file at a time"),
+        (&["check", "--truncate-to-timestamp", "noon", "a"], "Invalid timestamp"),
+        (&["check", "--fix", "--truncate-to-timestamp", "5", "a"], "at a time"),
+    ] {
+        desk.ours("ringfort", arguments, "").is(1, &[told, "Usage: ringfort check"]);
+    }
+    desk.ours("redis-check-rdb", &["--fix", "a"], "").is(1, &["Usage: redis-check-rdb"]);
+    desk.ours("redis-check-aof", &[], "").is(1, &["Usage: redis-check-aof"]);
+    desk.ours("redis-check-aof", &["gone"], "").is(1, &["Cannot open file gone: No such file"]);
+}
+
+#[test]
+fn what_cannot_be_checked_fails_and_says_why() {
+    let desk = Desk::new();
+    desk.run(Command::new("mkfifo").arg("pipe"), "").is(0, &[]);
+    for (name, told) in
+        [("gone", "gone: No such file"), (".", "has no manifest"), ("pipe", "no regular file")]
+    {
+        desk.ours("ringfort", &["check", name], "").is(1, &[told]);
+    }
+    desk.check("letter", "Dear Sir\n").is(1, &["it is no snapshot"]);
+    desk.check("nothing", "").is(1, &["it is empty"]);
+}
+
+#[test]
+fn an_empty_file_is_what_its_name_says() {
+    let desk = Desk::new();
+    desk.check("dump.rdb.1", "").is(1, &["a snapshot", "cut short"]);
+    desk.check("appendonly.aof", "").is(0, &["an append-only file"]);
+    desk.check("appendonly.aof.manifest", "").is(1, &["empty AOF manifest"]);
+    desk.check("users.acl", "").is(0, &["an ACL file"]);
+}
+
+#[test]
+fn a_configuration_that_is_called_check_still_starts_a_node() {
+    let desk = Desk::new();
+    desk.put("check", "port 0\nunixsocket socket\nshards 1\nsave ''\nbind 127.0.0.1\n");
+    for options in [&[][..], &["--port", &free_port().to_string()]] {
+        let mut command = Command::new(ringfort_binary());
+        command.current_dir(desk.path(".")).arg("check").args(options);
+        let mut node = Process::spawn(command);
+        assert!(node.wait_for_log("Configuration loaded"), "{}", node.log());
+    }
+    desk.ours("ringfort", &["check", "check"], "").is(0, &["unixsocket socket"]);
+}
+
+#[test]
+fn the_status_is_right_though_nobody_reads_the_report() {
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    let mut command = Command::new(ringfort_binary());
+    command.arg("check").arg(fixture("released/35cfc23/redis10.rdb"));
+    assert_eq!(command.stdout(writer).status().unwrap().code(), Some(0));
+}

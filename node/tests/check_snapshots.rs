@@ -1,0 +1,165 @@
+//! `ringfort check` and `redis-check-rdb` on snapshots: what they hold, and the verdict of a starting node on damage.
+
+use std::fs;
+use std::process::Command;
+
+use crate::common::append_only::{LOAD_FUNCTION, run_all};
+use crate::common::check::{Desk, fixture};
+use crate::common::{Random, Start};
+
+/// Without a checksum, around these entries.
+fn rdb(entries: &[u8]) -> Vec<u8> {
+    [b"REDIS0010", entries, b"\xff\0\0\0\0\0\0\0\0"].concat()
+}
+
+fn written_by_redis() -> Vec<u8> {
+    let redis = Start::redis().node();
+    let long = format!("SET long {}", "0123456789".repeat(9));
+    let lines = [
+        "RPUSH list a b 3",
+        "SADD numbers 1 2 3",
+        "SADD set a b",
+        "HSET hash f v",
+        "ZADD zset 1 a 2.5 b",
+    ];
+    let others = [
+        &long,
+        "XADD stream 1-1 f v",
+        "XGROUP CREATE stream g 0",
+        LOAD_FUNCTION,
+        "SELECT 3",
+        "SET soon v EX 9999",
+        "SAVE",
+    ];
+    run_all(&mut redis.connect(), &[&lines[..], &others].concat());
+    fs::read(redis.directory().join("dump.rdb")).unwrap()
+}
+
+/// Returns the verdict, which is that of a node.
+#[track_caller]
+fn agrees_with_a_node(desk: &Desk, bytes: &[u8]) -> bool {
+    let said = desk.check("dump.rdb", bytes);
+    // A changed byte may be the number of a database.
+    let start = Start::ringfort(1).option("--databases", "64").with_file("dump.rdb", bytes);
+    let (started, log) = start.tried();
+    assert_eq!(said.status, i32::from(started.is_err()), "{}\n{log}", said.text);
+    assert_eq!(log.contains("'ringfort check /"), started.is_err(), "{log}");
+    started.is_ok()
+}
+
+#[test]
+fn a_snapshot_of_redis_is_described_under_any_name() {
+    let facts = [
+        "a snapshot (RDB)",
+        "RDB 10",
+        "8, 1 with an expiry, 0 past it",
+        "database 0    1 hash, 1 list, 2 set, 1 stream, 1 string, 1 zset",
+        "database 3    1 string",
+        "bytes: \"stream\", stream in database 0",
+        "counting (1 function)",
+        "checksum      right",
+    ];
+    Desk::new().check("redis.conf", written_by_redis()).is(0, &facts);
+}
+
+#[test]
+fn snapshots_of_earlier_releases_and_of_others_get_the_verdict_of_a_node() {
+    let (desk, mut sound) = (Desk::new(), 0);
+    for folder in ["released/35cfc23", "foreign"] {
+        for file in fs::read_dir(fixture(folder)).unwrap() {
+            sound +=
+                usize::from(agrees_with_a_node(&desk, &fs::read(file.unwrap().path()).unwrap()));
+        }
+    }
+    assert!(sound >= 7, "{sound}");
+}
+
+#[test]
+fn cuts_and_changed_bytes_get_the_verdict_of_a_node() {
+    let (desk, whole, mut random) = (Desk::new(), written_by_redis(), Random::new(1));
+    let mut verdicts = [0, 0];
+    for round in 0..48 {
+        let mut bytes = whole.clone();
+        let at = random.below(bytes.len() - 8);
+        bytes[at] ^= 1 << random.below(8);
+        match round % 8 {
+            0 => bytes.truncate(at),
+            1 => {}
+            // Without the checksum only the decoders can tell.
+            _ => bytes[whole.len() - 8..].fill(0),
+        }
+        verdicts[usize::from(agrees_with_a_node(&desk, &bytes))] += 1;
+    }
+    assert!(verdicts[0] > 12 && verdicts[1] > 2, "{verdicts:?}");
+}
+
+#[test]
+fn what_only_a_load_comes_upon_is_found() {
+    let desk = Desk::new();
+    for (entries, status, told) in [
+        (&b"\0\x01k\x01a\0\x01k\x01b"[..], 1, "\"k\" is in database 0 a second time"),
+        (b"\0\x01k\x01a\xfe\x01\0\x01k\x01b", 0, "database 1 "),
+        (b"\xf5\x03lua", 1, "library of functions cannot be loaded"),
+        (b"\0\x01k\x01a\x07\x01m\x01", 1, "If another server wrote it"),
+        (b"\xfe\x14\0\x01k\x01a", 0, "needs 'databases 21'"),
+        (b"\x02\x01k\0", 0, "leaves out 1 key"),
+    ] {
+        assert_eq!(agrees_with_a_node(&desk, &rdb(entries)), status == 0);
+        desk.check("dump.rdb", rdb(entries)).is(status, &[told]);
+    }
+    desk.check("dump.rdb", [rdb(b""), b"rubbish".to_vec()].concat())
+        .is(0, &["ignores the 7 bytes"]);
+}
+
+#[test]
+fn damage_comes_with_its_offset_and_the_last_good_key_which_drives_no_terminal() {
+    let said = Desk::new().check("dump.rdb", rdb(b"\0\x06\x1b[2J\n\x9b\x01v\x63"));
+    said.is(1, &["offset 19", r#"last good key "\x1b[2J\n\x9b""#, "What to do"]).lacks("\x1b");
+}
+
+#[test]
+fn times_are_dates() {
+    let said = Desk::new().check("dump.rdb", rdb(b"\xfa\x05ctime\x0a1709251199"));
+    said.is(0, &["2024-02-29 23:59:59 UTC (1709251199)"]);
+}
+
+#[test]
+fn a_length_that_lies_does_not_bring_the_file_into_memory() {
+    let desk = Desk::new();
+    let command = b"*2\r\n$3\r\nDEL\r\n$999999999999\r\n";
+    for (name, front) in
+        [("dump.rdb", &b"REDIS0010\0\x01k\x81\x7f\0\0\0\0\0\0\0"[..]), ("log.aof", command)]
+    {
+        desk.put(name, front);
+        let file = fs::File::options().write(true).open(desk.path(name)).unwrap();
+        file.set_len(400 << 20).unwrap();
+        let measure = "import resource, subprocess, sys; status = subprocess.call(sys.argv[1:]); \
+                       print(resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss); sys.exit(status)";
+        let arguments = ["-c", measure, env!("CARGO_BIN_EXE_ringfort"), "check", name];
+        let said = desk.run(Command::new("python3").args(arguments), "");
+        let kibibytes: u64 = said.is(1, &["Fault"]).text.lines().last().unwrap().parse().unwrap();
+        assert!(kibibytes < 100 << 10, "{name}: {kibibytes} KiB");
+    }
+}
+
+#[test]
+fn as_redis_check_rdb_it_gives_the_status_and_the_lines_of_that_tool() {
+    let (desk, whole) = (Desk::new(), written_by_redis());
+    let mut changed = whole.clone();
+    *changed.last_mut().unwrap() ^= 1;
+    let sound =
+        ["Checksum OK", "\\o/ RDB looks OK! \\o/", "[info] 8 keys read", "[info] 1 expires"];
+    let damaged = ["--- RDB ERROR DETECTED ---"];
+    for (bytes, status, lines) in [
+        (&whole[..], 0, &sound[..]),
+        (&whole[..200], 1, &damaged),
+        (&changed, 1, &damaged),
+        (b"", 1, &damaged),
+    ] {
+        desk.put("file", bytes);
+        desk.run(Command::new("redis-check-rdb").arg("file"), "").is(status, lines);
+        for name in ["redis-check-rdb", "/usr/bin/valkey-check-rdb", "ringfort-check-rdb"] {
+            desk.ours(name, &["file"], "").is(status, lines);
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! `ringfort check` on nodes.conf, configurations and ACL files.
+
+use std::fs;
+
+use crate::common::Start;
+use crate::common::check::{Desk, fixture};
+
+const NODES_FILES: &str = "../../cluster/src/nodes_conf/fixtures";
+
+#[test]
+fn nodes_files_of_all_servers_are_sound_and_damaged_ones_stop_a_node_too() {
+    let desk = Desk::new();
+    for file in fs::read_dir(fixture(NODES_FILES)).unwrap() {
+        let text = fs::read(file.unwrap().path()).unwrap();
+        desk.check("copy", &text).is(0, &["(nodes.conf)", "this node", "epochs"]);
+        let cut = &text[..text.len() - 5];
+        desk.check("copy", cut).is(1, &["Fault: line ", "cut off"]);
+        let start = Start::ringfort(1).option("--cluster-enabled", "yes");
+        let (_, log) = start.with_file("nodes.conf", cut).refused();
+        assert!(log.contains("cut off") && log.contains("ringfort check"), "{log}");
+    }
+    desk.check("nodes.conf", "").is(0, &["It is empty"]);
+}
+
+#[test]
+fn a_nodes_file_is_described_with_the_slots_that_nobody_serves() {
+    let [a, b] = ["a", "b"].map(|letter| letter.repeat(40));
+    let text = format!(
+        "{a} 127.0.0.1:7000@17000 master - 0 0 3 connected 0-99 101-16000\r\n\
+         {b} 127.0.0.1:7001@17001 myself,slave {a} 0 0 3 connected\r\nvars currentEpoch 5 lastVoteEpoch 4\r\n"
+    );
+    let facts = [
+        &format!("this node     {b} at 127.0.0.1:7001, a replica")[..],
+        "config epoch 3, slots 0-99, 101-16000",
+        &format!("7001, of {a}"),
+        "current 5, last vote 4",
+        "16000 of 16384 covered",
+        "No node serves 384 slots: 100, 16001-16383.",
+    ];
+    Desk::new().check("state", text).is(0, &facts);
+}
+
+#[test]
+fn each_role_is_described_without_its_passwords_and_nothing_is_created() {
+    let desk = Desk::new();
+    desk.put("more", "backend auth hunter2\nbackend server 127.0.0.1:1\n");
+    for (text, facts) in [
+        (
+            "# A node\r\nport 7000\r\nrequirepass hunter2\r\nappendonly yes\r\nlogfile made.log\r\nreplicaof 127.0.0.1 1\r\nmaxmemory 5\r\n",
+            &[
+                "node, a replica of 127.0.0.1:1",
+                "port 7000",
+                "appendfsync everysec",
+                "\"default\" (password)",
+                "less than 1MB",
+            ][..],
+        ),
+        (
+            "sentinel monitor main 127.0.0.1 1 2\nsentinel auth-pass main hunter2\n",
+            &["sentinel", "main at 127.0.0.1:1, quorum 2", "port 26379"],
+        ),
+        ("port 7000\ninclude more\n", &["proxy", "1 server"]),
+        (
+            "user anna on >hunter2 ~* +@all\nport 7000\n",
+            &["node, a primary", "\"anna\" (password)"],
+        ),
+        ("user anna on >hunter2 ~* +@all\nuser bert off\n", &["an ACL file", "\"bert\" (off)"]),
+    ] {
+        desk.check("file", text).is(0, facts).lacks("hunter2");
+        assert_eq!(desk.read("file"), text.as_bytes());
+    }
+    assert_eq!(fs::read_dir(desk.path(".")).unwrap().count(), 2);
+    desk.check("empty.conf", "").is(0, &["port 6379"]);
+    for earlier in
+        ["released/146118a/users.acl", "../../cluster/src/sentinel/fixtures/ringfort_35cfc23.conf"]
+    {
+        let text = fs::read_to_string(fixture(earlier)).unwrap();
+        // The folder of its time is gone.
+        let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with("dir ")).collect();
+        desk.check("file", lines.join("\n")).is(0, &[]);
+    }
+}
+
+#[test]
+fn a_configuration_that_a_node_refuses_is_damaged_and_its_line_is_not_quoted() {
+    let desk = Desk::new();
+    for (text, told) in [
+        ("port 7000\nmaxmemroy 1gb\n", "\"maxmemroy\": Bad directive"),
+        ("requirepass hunter two\n", "wrong number of arguments"),
+        ("port 7000\nhunter\n", "line 2"),
+        ("requirepass \"hunter\n", "Unbalanced quotes"),
+        ("user anna on hunter\n", "Syntax error"),
+        ("\u{feff}port 7000\n", "byte order mark"),
+        ("include /no/such.conf\n", "/no/such.conf: No such file"),
+        ("logfile /no/such/log\n", "the log cannot be written"),
+        ("aclfile /no/such.acl\n", "its aclfile"),
+        ("tls-port 7001\n", "TLS needs tls-cert-file"),
+        ("cluster-enabled yes\nreplicaof 127.0.0.1 1\n", "not allowed in cluster mode"),
+    ] {
+        desk.check("redis.conf", text).is(1, &[told]).lacks("hunter");
+        Start::ringfort(1).configuration(text).refused();
+    }
+}
+
+#[test]
+fn faults_of_sentinels_proxies_ports_and_users_are_found() {
+    let desk = Desk::new();
+    for (text, told) in [
+        ("sentinel monitor main 127.0.0.1 1 0\n", "Quorum must be 1 or greater"),
+        ("sentinel auth-pass other hunter2\n", "No such master"),
+        ("backend auth hunter2\n", "A proxy needs nodes"),
+        ("backend cluster redis://anna:hunter2@localhost\n", "is not host:port"),
+        ("port 0\n", "listens nowhere"),
+        ("port 60000\ncluster-enabled yes\n", "cluster bus has no port"),
+        ("user anna on\nuser bert hunter2\n", "file:2: Syntax error"),
+    ] {
+        desk.check("file", text).is(1, &[told]).lacks("hunter2");
+    }
+}

@@ -1,0 +1,82 @@
+//! Running `ringfort check`, under any of its names, on files in a folder of the test.
+
+use std::fs;
+use std::io::Write;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use super::node::{TemporaryDirectory, ringfort_binary};
+
+pub struct Desk(TemporaryDirectory);
+
+pub struct Said {
+    pub status: i32,
+    /// Standard output, then standard error.
+    pub text: String,
+}
+
+/// A file of the repository, from the folder of these tests.
+pub fn fixture(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests").join(name)
+}
+
+impl Desk {
+    pub fn new() -> Desk {
+        Desk(TemporaryDirectory::new())
+    }
+
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    pub fn put(&self, name: &str, bytes: impl AsRef<[u8]>) {
+        fs::create_dir_all(self.path(name).parent().unwrap()).unwrap();
+        fs::write(self.path(name), bytes).unwrap();
+    }
+
+    pub fn read(&self, name: &str) -> Vec<u8> {
+        fs::read(self.path(name)).unwrap()
+    }
+
+    /// `ringfort check` of a file with these bytes.
+    pub fn check(&self, name: &str, bytes: impl AsRef<[u8]>) -> Said {
+        self.put(name, bytes);
+        self.ours("ringfort", &["check", name], "")
+    }
+
+    /// Our program, called `name`.
+    pub fn ours(&self, name: &str, arguments: &[&str], input: &str) -> Said {
+        self.run(Command::new(ringfort_binary()).arg0(name).args(arguments), input)
+    }
+
+    pub fn run(&self, command: &mut Command, input: &str) -> Said {
+        command.current_dir(self.0.path());
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.spawn().unwrap();
+        // It may have ended without a question.
+        let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
+        let output = child.wait_with_output().unwrap();
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        Said {
+            status: output.status.code().unwrap_or_else(|| panic!("it was killed: {text}")),
+            text,
+        }
+    }
+}
+
+impl Said {
+    #[track_caller]
+    pub fn is(&self, status: i32, parts: &[&str]) -> &Said {
+        assert_eq!(self.status, status, "{}", self.text);
+        for part in parts {
+            assert!(self.text.contains(part), "no \"{part}\" in:\n{}", self.text);
+        }
+        self
+    }
+
+    #[track_caller]
+    pub fn lacks(&self, part: &str) {
+        assert!(!self.text.contains(part), "\"{part}\" in:\n{}", self.text);
+    }
+}
