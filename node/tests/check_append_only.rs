@@ -241,13 +241,17 @@ fn nothing_is_cut_without_a_yes_nor_within_an_rdb() {
 
 /// A node took such a file for commands, found none, cut all of it off as what a crash had left, and started without data.
 #[test]
-fn an_rdb_with_a_damaged_magic_is_not_taken_for_an_unfinished_end() {
+fn an_rdb_with_a_damaged_beginning_is_not_taken_for_an_unfinished_end() {
     let mut bytes = preamble();
     bytes[0] = b'X';
     assert_eq!(node_takes(&bytes), (false, false));
-    Desk::new()
-        .check("log.aof", bytes)
-        .is(1, &["it starts with \"XEDIS0010\"", "A node does not start"]);
+    let desk = Desk::new();
+    desk.check("log.aof", &bytes).is(1, &["it starts with \"XEDIS0010\"", "A node does not start"]);
+
+    bytes[..32].fill(0);
+    assert_eq!(node_takes(&bytes), (false, false));
+    desk.check("log.aof", &bytes).is(1, &["neither an RDB nor a command", "A node does not start"]);
+    desk.check("log.aof.1.incr.aof", &bytes).is(1, &["That is what a crash leaves"]);
 }
 
 #[test]

@@ -17,6 +17,7 @@ pub struct AppendOnly {
     pub bytes: u64,
     /// No file of its manifest builds on it.
     pub is_last: bool,
+    /// Also the single file of older servers.
     pub is_base: bool,
     pub preamble: Option<Rdb>,
     pub commands: Commands,
@@ -26,6 +27,7 @@ pub struct AppendOnly {
     pub later_at: Option<u64>,
     /// The earliest and the latest of its annotations.
     pub times_s: Option<(i64, i64)>,
+    has_lost_beginning: bool,
     end: Option<Harm>,
 }
 
@@ -50,7 +52,7 @@ pub struct Harm {
 pub enum Cause {
     /// Nothing whole follows.
     Unfinished,
-    /// Commands follow.
+    /// Commands follow, or what may be an RDB.
     Broken,
     Refused,
 }
@@ -73,13 +75,19 @@ impl AppendOnly {
             name: input.path.display().to_string(),
             bytes: input.bytes,
             is_last: true,
-            is_base: false,
+            is_base: !input
+                .path
+                .file_name()
+                .unwrap_or_default()
+                .to_string_lossy()
+                .contains(".incr."),
             preamble,
             commands: Commands::default(),
             annotations: 0,
             until_s,
             later_at: None,
             times_s: None,
+            has_lost_beginning: scan::has_lost_beginning(&input.piece(0)?),
             end: None,
         };
         if !file.has_damaged_preamble() {
@@ -148,6 +156,10 @@ impl AppendOnly {
 
     /// The first one behind the preamble.
     pub fn harm(&self, judged: Judged) -> Option<Harm> {
+        if self.is_base && self.has_lost_beginning {
+            let what = "it begins with neither an RDB nor a command".to_owned();
+            return Some(Harm { what, whole_bytes: 0, cause: Cause::Broken });
+        }
         let refused = self.commands.refused.as_ref().filter(|_| judged == Judged::AsByNode);
         let refused = refused.map(|refused| Harm {
             what: refused.what.clone(),

@@ -49,15 +49,19 @@ pub fn parse_stamp(line: &[u8]) -> Option<i64> {
 pub const HEAD_BYTES: usize = 21;
 
 /// Whether a file with these first bytes has an RDB in front of its commands.
-///
-/// One whose magic is damaged is known by what follows, its writer's version. Taken for commands it would be none, and be cut off
-/// as a whole like what a crash has left.
+/// One whose magic is damaged is known by what follows, its writer's version.
 pub fn begins_with_rdb(head: &[u8]) -> bool {
     let behind_magic = head.get(9..).unwrap_or_default();
     head.starts_with(b"REDIS0")
         || head.starts_with(b"VALKEY")
         || behind_magic.starts_with(b"\xfa\x09redis-ver")
         || behind_magic.starts_with(b"\xfa\x0avalkey-ver")
+}
+
+/// Whether these first bytes are those of no RDB, command or annotation. A crash may leave an increment so, but no base: that may be
+/// a whole RDB behind a damaged block, and must not be cut off like an unfinished end.
+pub fn has_lost_beginning(head: &[u8]) -> bool {
+    !begins_with_rdb(head) && head.first().is_some_and(|first| !b"*#".contains(first))
 }
 
 /// What is no command, and where it begins in the file.

@@ -118,7 +118,7 @@ async fn load_all(
     for (at, (entry, path)) in files.iter().enumerate() {
         let started = Instant::now();
         let is_base = entry.kind == Kind::Base;
-        let one = load_one(core, claim, path, entry.is_last(&sizes[at + 1..])).await;
+        let one = load_one(core, claim, path, is_base, entry.is_last(&sizes[at + 1..])).await;
         place = one.map_err(|error| format!("{}: {error}", path.display()))?;
         let took_s = started.elapsed().as_secs_f64();
         let kind = if is_base { "base" } else { "incr" };
@@ -132,19 +132,23 @@ async fn load_one(
     core: &CoreHandle,
     claim: &load::Claim,
     path: &Path,
+    is_base: bool,
     is_last: bool,
 ) -> Result<Option<Place>, String> {
     let file = load::open(core, path).await?;
-    let magic = {
+    let head = {
         let file = Arc::clone(&file);
         let read = move || {
-            let mut magic = [0; scan::HEAD_BYTES];
-            file.read_at(&mut magic, 0).map(|_| magic)
+            let mut head = [0; scan::HEAD_BYTES];
+            file.read_at(&mut head, 0).map(|bytes| head[..bytes].to_vec())
         };
         blocking_io(core, read).await?
     };
+    if is_base && scan::has_lost_beginning(&head) {
+        return Err(damaged(0, "it begins with neither an RDB nor a command"));
+    }
     let mut from = 0;
-    if scan::begins_with_rdb(&magic) {
+    if scan::begins_with_rdb(&head) {
         crate::notice!("Reading RDB base file on AOF loading...");
         let read = load::read_file(core, &file, claim, false, false).await;
         (_, from) = read.map_err(|error| error.to_string())?;
