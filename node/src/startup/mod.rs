@@ -14,6 +14,7 @@ mod listening;
 mod open_files;
 mod pid_file;
 pub mod pinning;
+mod resolver;
 mod signals;
 mod supervision;
 pub mod temporary_files;
@@ -60,6 +61,7 @@ pub fn begin(loaded: &Loaded, reserved_files: u64) -> Result<Process, io::Error>
     let config = &loaded.config;
     configure_log(config);
     crash_report::watch();
+    resolver::keep_to_built_in_sources();
     enter_directory(config).inspect_err(|error| {
         crate::warning!(
             "Can't chdir to '{}': {}",
