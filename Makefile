@@ -17,7 +17,7 @@ TARGET_DIRECTORY = $(shell $(CARGO) metadata --no-deps --format-version 1 | sed 
 # One invocation builds through Cargo's own parallelism; make must not start verbs side by side.
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help run cluster build test tools lint unit loom sim sim-fleets sim-sentinels sim-large fuzz manual bench compare compare-sync compare-types compare-cluster compare-sentinel compare-proxy compare-cores compare-aof compare-tls compare-tracking instructions flamegraph clean
+.PHONY: help run cluster build package test tools lint unit test-shipping loom sim sim-fleets sim-sentinels sim-large fuzz manual bench compare compare-sync compare-types compare-cluster compare-sentinel compare-proxy compare-cores compare-aof compare-tls compare-tracking compare-metrics instructions flamegraph clean
 
 help: ## list the verbs
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -32,7 +32,10 @@ cluster: build ## build and start a cluster of six nodes on PORT (7001) and up, 
 build: ## optimised build of the node: target/release/ringfort
 	$(CARGO) build --release -p ringfort-node
 
-test: tools lint unit ## everything CI checks: tools, format, lints, tests
+package: ## a static binary in an archive and in a .deb, under target/package
+	CARGO="$(CARGO)" packaging/build "$(TARGET_DIRECTORY)"
+
+test: tools lint unit test-shipping ## everything CI checks: tools, format, lints, tests
 
 tools: ## install what the tests drive (Debian's redis-server, redis-tools, clients, job queues, suites of others)
 	scripts/install-test-tools
@@ -46,6 +49,9 @@ lint: ## format check, and clippy with warnings as errors
 # wait for other processes, so more of them run at once than there are cores.
 unit: ## all tests: unit, property, model, integration, benches once each
 	RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$((2 * $$(nproc)))} $(CARGO) test --workspace --tests --benches --no-fail-fast
+
+test-shipping: tools package ## the package under systemd in a fresh Debian, the containers in Podman; needs root; ARGS='-k name'
+	packaging/tests/run "$(TARGET_DIRECTORY)/package" $(ARGS)
 
 loom: ## only the model-checked tests: claims, looks, inboxes, the meeting of cores, the replication log (part of unit)
 	$(CARGO) test -p ringfort-core -p ringfort-net -p ringfort-replication --lib model
@@ -101,6 +107,9 @@ compare-tls: build ## measure GETs, new connections and full syncs over TLS, bes
 
 compare-tracking: build ## measure the CPU and the memory of client-side caching, beside the peers; ARGS='--quick'
 	$(CARGO) run --release -p ringfort-perf -- compare-tracking $(ARGS)
+
+compare-metrics: build ## measure how long commands wait while metrics are fetched, beside the peers; ARGS='--quick'
+	$(CARGO) run --release -p ringfort-perf -- compare-metrics $(ARGS)
 
 instructions: build ## count the instructions of a GET by the rules of its user; ARGS='OTHER_BINARY'
 	perf/instructions.sh target/release/ringfort $(ARGS)

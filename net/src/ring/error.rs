@@ -9,6 +9,11 @@ use std::io;
 use crate::locked_memory;
 use crate::system::{KERNEL_MIN, kernel_version};
 
+/// The one obstacle in containers, told where people meet it.
+const PROFILE: &str = "Ringfort comes with a profile that allows io_uring_setup, io_uring_enter and io_uring_register: \
+    containers/seccomp.json of its source, or under /usr/share/doc/ringfort in its image and its package. Give that to \
+    --security-opt seccomp=FILE, or in Kubernetes to seccompProfile with the type Localhost.";
+
 /// Why a ring could not be made.
 #[derive(Debug)]
 pub enum RingError {
@@ -75,7 +80,7 @@ impl fmt::Display for RingError {
             RingError::Missing(error) => write!(
                 f,
                 "there is no io_uring here ({error}): the kernel was built without it (CONFIG_IO_URING), or a sandbox or \
-                 seccomp profile hides it"
+                 seccomp profile hides it, as Podman's own does. {PROFILE}"
             ),
             RingError::SwitchedOff(1) => write!(
                 f,
@@ -89,9 +94,7 @@ impl fmt::Display for RingError {
             RingError::Forbidden(error) => write!(
                 f,
                 "io_uring is switched on, but forbidden to this process ({error}). In a container that is the seccomp \
-                 profile, Docker's own included: run it with --security-opt seccomp=FILE, a profile that allows \
-                 io_uring_setup, io_uring_enter and io_uring_register. Elsewhere see SystemCallFilter= of the systemd unit, \
-                 and SELinux"
+                 profile, Docker's own included. {PROFILE} Elsewhere see SystemCallFilter= of the systemd unit, and SELinux"
             ),
             RingError::Memory(error, None) => write!(
                 f,
@@ -133,10 +136,10 @@ mod tests {
         };
         check(libc::ENOMEM, 0, None, &["cgroup"], &["ulimit", "LimitMEMLOCK"]);
         check(libc::ENOMEM, 0, Some(8 << 20), &["8192 KiB", "ulimit -l"], &[]);
-        check(libc::EPERM, 0, None, &["seccomp", "Docker"], &["sysctl"]);
+        check(libc::EPERM, 0, None, &["seccomp.json", "Docker"], &["sysctl"]);
         check(libc::EPERM, 1, None, &["kernel.io_uring_group"], &["seccomp"]);
         check(libc::EPERM, 2, None, &["kernel.io_uring_disabled is 2"], &["seccomp", "group"]);
-        check(libc::ENOSYS, 0, None, &["CONFIG_IO_URING"], &["sysctl"]);
+        check(libc::ENOSYS, 0, None, &["CONFIG_IO_URING", "seccomp.json"], &["sysctl"]);
         check(libc::EINVAL, 0, None, &["Linux 6.1"], &["seccomp"]);
         check(libc::EMFILE, 0, None, &["Too many open files"], &["seccomp", "ulimit -l"]);
     }

@@ -1,0 +1,23 @@
+# From the top of a checkout: docker build -f containers/Dockerfile -t ringfort .
+# It runs only with a seccomp profile that allows io_uring: seccomp.json, beside this file.
+
+FROM rust:1-bookworm AS build
+WORKDIR /source
+COPY . .
+# The names of functions stay, for flame graphs.
+RUN cargo build --locked --release -p ringfort-node && mkdir /out && strip --strip-debug -o /out/ringfort target/release/ringfort
+
+FROM debian:bookworm-slim
+# redis-cli is for health checks, and creates clusters.
+RUN apt-get update && apt-get install -y --no-install-recommends redis-tools && rm -rf /var/lib/apt/lists/* \
+    && groupadd --gid 6379 ringfort && useradd --uid 6379 --gid 6379 --home-dir /data ringfort \
+    && install -d -o ringfort -g ringfort /data \
+    && for name in ringfort-sentinel redis-check-rdb redis-check-aof; do ln -s ringfort /usr/local/bin/$name; done
+COPY --from=build /out/ringfort /usr/local/bin/
+COPY LICENSE /usr/share/doc/ringfort/
+COPY containers /usr/share/doc/ringfort/containers
+USER 6379:6379
+WORKDIR /data
+VOLUME /data
+EXPOSE 6379
+ENTRYPOINT ["ringfort"]
