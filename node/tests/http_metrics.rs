@@ -6,11 +6,12 @@ use std::net::Ipv4Addr;
 use std::process::{Command, Stdio};
 
 use crate::common::cluster::{OURS, cluster};
-use crate::common::http::{Metrics, get, request};
+use crate::common::http::{AS_ANN, Metrics, get, request};
 use crate::common::node::{Process, free_port};
 use crate::common::proxy::{before_servers, wait_until_missed};
 use crate::common::replication::{Server, replica_of, wait_until_caught_up};
 use crate::common::sentinel::{GROUP, Settings, wait_until_met, watch};
+use crate::common::users::set_ann;
 use crate::common::{Client, Node, Reply, Start, eventually};
 
 /// What redis_exporter has and we do not, by the beginning of the name: about itself, and about directives. The manual lists them.
@@ -116,8 +117,15 @@ fn a_sentinel_has_the_metrics_of_redis_exporter() {
     eventually("it has reached the replica", || (of("ok_slaves") == 1.0).then_some(()));
     check_with_exporter_and_prometheus(&sentinel, &["redis_db_keys"]);
     assert_eq!(["status", "ok_sentinels", "ckquorum_status"].map(of), [1.0; 3]);
-    sentinel.connect().run(&format!("SENTINEL SET {GROUP} quorum 2"));
+    let mut admin = sentinel.connect();
+    admin.run(&format!("SENTINEL SET {GROUP} quorum 2"));
     assert_eq!(["setting_ckquorum", "ckquorum_status"].map(of), [2.0, 0.0]);
+
+    for (rules, is_shown) in [("on >secret +info", false), ("+sentinel|masters", true)] {
+        set_ann(&mut admin, rules);
+        let metrics = Metrics::in_response(get(&sentinel, "/metrics", &[AS_ANN]));
+        assert_eq!(metrics.has("redis_sentinel_master_ok_slaves"), is_shown, "{rules}");
+    }
 }
 
 #[test]

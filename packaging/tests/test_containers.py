@@ -169,6 +169,7 @@ class Containers(unittest.TestCase):
 
         for pod in reversed(pods):
             podman("stop", "--time=60", pod)
+            self.assertEqual(podman("inspect", "--format={{.State.ExitCode}}", pod), "0")
             podman("rm", pod)
             start(pod)
             eventually(f"{pod} is back", is_whole)

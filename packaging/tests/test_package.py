@@ -97,6 +97,22 @@ class Package(unittest.TestCase):
         self.sh(f"systemctl stop {UNITS}")
         self.assertEqual(self.states(), ["inactive"] * 3)
 
+    def test_what_the_manual_adds_to_a_unit_allows_what_it_says(self):
+        self.install()
+        self.sh("""
+            install -d -o ringfort /srv/data; cd /etc/ringfort
+            printf '%s\\n' 'dir /srv/data' 'port 379' 'unixsocket /run/ringfort/socket' 'unixsocketperm 770' >> ringfort.conf
+            printf '#!/bin/sh\\necho "$1" >> /var/log/ringfort/events\\n' > notify; chmod 755 notify
+            echo "sentinel notification-script main $PWD/notify" >> sentinel.conf
+            cd /etc/systemd/system; mkdir ringfort.service.d ringfort-sentinel.service.d
+            printf '%s\\n' [Service] ReadWritePaths=/srv/data PrivateUsers=no {CapabilityBoundingSet,AmbientCapabilities}=CAP_NET_BIND_SERVICE \\
+              > ringfort.service.d/override.conf
+            printf '%s\\n' [Service] 'ExecPaths=/etc/ringfort/notify /bin/sh' > ringfort-sentinel.service.d/override.conf
+            systemctl daemon-reload; systemctl start ringfort ringfort-sentinel""")
+        self.assertEqual(self.sh("redis-cli -p 379 save; ls /srv/data").split(), ["OK", "dump.rdb"])
+        self.assertEqual(self.sh("runuser -u nobody -g ringfort -- redis-cli -s /run/ringfort/socket ping"), "PONG")
+        eventually("the script has run", lambda: "+sdown" in self.sh("cat /var/log/ringfort/events", check=False))
+
     def test_an_upgrade_and_a_removal_keep_data_and_configuration(self):
         self.install()
         self.sh("""
