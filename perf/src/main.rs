@@ -26,6 +26,7 @@ mod machine;
 mod memory;
 mod metrics;
 mod metrics_report;
+mod plan;
 mod probe;
 mod process;
 mod proxy;
@@ -548,11 +549,7 @@ fn compare_tls(common: Common) -> Result<ExitCode, Failure> {
 }
 
 fn compare_tracking(common: Common) -> Result<ExitCode, Failure> {
-    let (server_cpu, load_cpu) = two_cpus(&common.subject)?;
-    let (rounds, seconds) = if common.quick { (1, 1.0) } else { (5, 2.0) };
-    let rounds = common.rounds.unwrap_or(rounds).max(1);
-    let ringfort_arguments = words(&common.subject.ringfort_args);
-    let plan = tracking::Plan { rounds, seconds, server_cpu, load_cpu, ringfort_arguments };
+    let plan = common.plan(2.0)?;
     let results =
         tracking::run(&plan, &Program::ringfort(&common.subject.ringfort)?, &common.peers.find()?)?;
 
@@ -563,11 +560,7 @@ fn compare_tracking(common: Common) -> Result<ExitCode, Failure> {
 }
 
 fn compare_metrics(common: Common) -> Result<ExitCode, Failure> {
-    let (server_cpu, load_cpu) = two_cpus(&common.subject)?;
-    let (rounds, seconds) = if common.quick { (1, 1.0) } else { (5, 3.0) };
-    let rounds = common.rounds.unwrap_or(rounds).max(1);
-    let ringfort_arguments = words(&common.subject.ringfort_args);
-    let plan = metrics::Plan { rounds, seconds, server_cpu, load_cpu, ringfort_arguments };
+    let plan = common.plan(3.0)?;
     let results =
         metrics::run(&plan, &Program::ringfort(&common.subject.ringfort)?, &common.peers.find()?)?;
 
@@ -592,6 +585,17 @@ fn write_results(
     println!("{page}");
     eprintln!("written: {}", folder.join(format!("{base}.md")).display());
     Ok(())
+}
+
+impl Common {
+    /// `seconds`: of a case, unless it is to be quick.
+    fn plan(&self, seconds: f64) -> Result<plan::Plan, Failure> {
+        let (server_cpu, load_cpu) = two_cpus(&self.subject)?;
+        let (rounds, seconds) = if self.quick { (1, 1.0) } else { (5, seconds) };
+        let rounds = self.rounds.unwrap_or(rounds).max(1);
+        let ringfort_arguments = words(&self.subject.ringfort_args);
+        Ok(plan::Plan { rounds, seconds, server_cpu, load_cpu, ringfort_arguments })
+    }
 }
 
 impl Peers {

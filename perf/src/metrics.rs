@@ -13,21 +13,12 @@ use crate::client::{Client, Reply, ask};
 use crate::error::Failure;
 use crate::figures::{Measured, Part};
 use crate::keys::{self, KeyShape};
+use crate::plan::Plan;
 use crate::probe::{Latencies, Probe};
 use crate::process::cpu_ns;
 use crate::record::Record;
-use crate::server::{Program, Server};
+use crate::server::Program;
 use crate::worker::Worker;
-
-#[derive(Clone, Debug)]
-pub struct Plan {
-    pub rounds: usize,
-    /// How long one case is measured.
-    pub seconds: f64,
-    pub server_cpu: usize,
-    pub load_cpu: usize,
-    pub ringfort_arguments: Vec<String>,
-}
 
 pub const KEYS: u64 = 1_000_000;
 /// Idle ones, which an answer counts.
@@ -68,15 +59,11 @@ pub fn run(plan: &Plan, subject: &Program, peers: &[Program]) -> Result<Results,
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
         .map_err(|error| Failure::Setup(format!("raising the limit on open files: {error}")))?;
     let parts: [Part<Plan, Figure>; 1] = [all_cases];
-    Results::measure(plan, plan.rounds, plan.load_cpu, subject, peers, start, &parts)
-}
-
-fn start(plan: &Plan, program: &Program) -> Result<Server, Failure> {
-    Server::start(program, &[plan.server_cpu], &program.one_shard(&plan.ringfort_arguments))
+    Results::measure(plan, plan.rounds, plan.load_cpu, subject, peers, Plan::start, &parts)
 }
 
 fn all_cases(plan: &Plan, program: &Program) -> Measured<Figure> {
-    let server = start(plan, program)?;
+    let server = plan.start(program)?;
     let mut client = server.client()?;
     keys::fill(&mut client, KeyShape::Benchmark, KEYS, 64)?;
     send_all(&mut client, USED)?;

@@ -10,19 +10,10 @@ use crate::error::Failure;
 use crate::figures::{Measured, Part};
 use crate::generator::{self, Random, Requests};
 use crate::keys::{self, KeyShape};
+use crate::plan::Plan;
 use crate::process::settled_pss_bytes;
 use crate::record::Record;
 use crate::server::{Program, Server};
-
-#[derive(Clone, Debug)]
-pub struct Plan {
-    pub rounds: usize,
-    /// How long one load is measured.
-    pub seconds: f64,
-    pub server_cpu: usize,
-    pub load_cpu: usize,
-    pub ringfort_arguments: Vec<String>,
-}
 
 pub const KEYS: u64 = 1_000_000;
 pub const VALUE_BYTES: usize = 64;
@@ -79,15 +70,11 @@ pub fn run(plan: &Plan, subject: &Program, peers: &[Program]) -> Result<Results,
         |plan, program| cpu(plan, program, Case::Broadcast),
         |plan, program| NAMES.into_iter().map(|names| memory(plan, program, names)).collect(),
     ];
-    Results::measure(plan, plan.rounds, plan.load_cpu, subject, peers, start, &parts)
-}
-
-fn start(plan: &Plan, program: &Program) -> Result<Server, Failure> {
-    Server::start(program, &[plan.server_cpu], &program.one_shard(&plan.ringfort_arguments))
+    Results::measure(plan, plan.rounds, plan.load_cpu, subject, peers, Plan::start, &parts)
 }
 
 fn cpu(plan: &Plan, program: &Program, case: Case) -> Measured<Figure> {
-    let server = start(plan, program)?;
+    let server = plan.start(program)?;
     let mut client = server.client()?;
     keys::fill(&mut client, KeyShape::Benchmark, KEYS, VALUE_BYTES)?;
     let pipeline = if let Case::Known(pipeline) = case { pipeline } else { PIPELINE };
@@ -155,7 +142,7 @@ fn listen(server: &Server) -> Result<String, Failure> {
 
 /// The keys need not exist.
 fn memory(plan: &Plan, program: &Program, names: Names) -> Result<(Figure, f64), Failure> {
-    let server = start(plan, program)?;
+    let server = plan.start(program)?;
     let mut client = server.client()?;
     let settled = || settled_pss_bytes(server.pid, Duration::from_secs(1), Duration::from_secs(10));
     let ask_for_all =
