@@ -74,7 +74,7 @@ fn a_right_that_is_taken_during_a_profile_is_missed_at_its_end() {
     let node = Node::ringfort(1);
     let (mut admin, mut visitor) = (node.connect(), node.connect());
     set_ann(&mut admin, "on >secret +monitor");
-    visitor.send(&request("/profile?seconds=5", &[DELIBERATE, AS_ANN]));
+    visitor.send(&request("/profile?seconds=10", &[DELIBERATE, AS_ANN]));
     eventually("it has begun", || {
         admin.run("CLIENT LIST").text().contains("cmd=http").then_some(())
     });

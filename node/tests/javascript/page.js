@@ -38,7 +38,7 @@ async function picture(page, name) {
 const scenes = {
   async load() {
     let isLoaded = true;
-    const load = Promise.all([client.duplicate(), client.duplicate()].map(async writer => {
+    const load = Promise.all([0, 1, 2, 3].map(() => client.duplicate()).map(async writer => {
       while (isLoaded) {
         const keys = Array.from({ length: 500 }, () => `key:${Math.floor(Math.random() * 20_000)}`);
         await writer.pipeline(keys.flatMap(key => [['set', key, 'x'.repeat(100)], ['get', key]])).exec();
