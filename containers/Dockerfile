@@ -1,6 +1,7 @@
 # From the top of a checkout: docker build -f containers/Dockerfile -t ringfort .
 # It runs only with a seccomp profile that allows io_uring: seccomp.json, beside this file.
 
+# Not the slim one: the build of a library calls git.
 FROM rust:1-bookworm AS build
 WORKDIR /source
 COPY . .
