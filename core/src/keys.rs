@@ -5,9 +5,11 @@
 //! [`Keys::changed`], and hands over its effect with [`Keys::effect_verbatim`] or [`Keys::effect`].
 
 use crate::args::Args;
+use crate::collections::Growth;
 use crate::error::Error;
 use crate::eviction;
 use crate::notify::{Classes, KeyEvent};
+use crate::recreate;
 use crate::shard::Shard;
 use crate::store::{
     Collection, Database, EntryRef, Expiry, Found, Hasher, Key, LargeValue, OwnedEntry, Packing,
@@ -246,12 +248,13 @@ impl<'a> Keys<'a> {
     }
 
     /// As [`Keys::edit`], but an absent collection is created first: empty, and packed, or a stream. Error: also a
-    /// collection that cannot hold any more.
+    /// collection that cannot take `growth`.
     #[inline]
     pub fn edit_or_create<R>(
         &mut self,
         key: &Key,
         new: New,
+        growth: Growth,
         f: impl FnOnce(&mut OwnedEntry, &Hasher) -> R,
     ) -> Result<Edited<R>, Error> {
         let value_type = match new {
@@ -260,18 +263,15 @@ impl<'a> Keys<'a> {
         };
         // One look-up where the collection is there, as it mostly is.
         let mut f = Some(f);
+        let limits = self.shard.settings.limits;
         let mut run = |entry: &mut OwnedEntry, hasher: &Hasher| {
-            let has_room = match entry.get().value() {
-                Value::Set(set) => set.has_room(),
-                Value::Hash(hash) => hash.has_room(),
-                Value::SortedSet(sorted_set) => sorted_set.has_room(),
-                _ => true,
-            };
-            has_room.then(|| f.take().expect("it runs once")(entry, hasher))
+            limits.check_room(entry.get().value().arena_bytes(), growth)?;
+            Ok(f.take().expect("it runs once")(entry, hasher))
         };
         if let Some(Edited { result, removed }) = self.edit(key, value_type, &mut run)? {
-            return Ok(Edited { result: result.ok_or(Error::COLLECTION_FULL)?, removed });
+            return result.map(|result| Edited { result, removed });
         }
+        limits.check_room(0, growth)?;
         self.create(
             key,
             match new {
@@ -280,8 +280,7 @@ impl<'a> Keys<'a> {
             },
         );
         let created = self.edit(key, value_type, &mut run)?.expect("it is there by now");
-        let result = created.result.expect("an empty one has room");
-        Ok(Edited { result, removed: created.removed })
+        created.result.map(|result| Edited { result, removed: created.removed })
     }
 
     /// Puts a new collection where there is none, as [`Keys::edit`] has just found.
@@ -439,6 +438,25 @@ impl<'a> Keys<'a> {
     #[inline]
     pub fn effect(&mut self, parts: &[&[u8]]) {
         self.shard.effects.command(self.database, parts);
+    }
+
+    /// Propagates the value that a command has just stored at `key`, or its absence, instead of the
+    /// command. For options that older replicas do not know.
+    pub fn effect_of_value(&mut self, key: &Key) {
+        let Shard { databases, effects, .. } = &mut *self.shard;
+        if !effects.enabled {
+            return;
+        }
+        let (database, first) = (self.database, effects.len());
+        let entry = databases[database].get(key);
+        if entry.is_none_or(|entry| entry.value_type() != Type::String) {
+            effects.command(database, &[b"DEL", key.bytes]);
+        }
+        if let Some(entry) = entry {
+            let propagate = |words: &[&[u8]]| effects.command(database, words);
+            recreate::each_command(key.bytes, &entry.value(), entry.expire_at(), propagate);
+        }
+        effects.join_from(first);
     }
 
     /// The effect that removes `key`: UNLINK where the removal is a lazy one.

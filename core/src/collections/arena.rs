@@ -43,6 +43,18 @@ const UNITS_BITS: u32 = (PAGE_BYTES / UNIT_BYTES).trailing_zeros();
 /// Pages an arena can have.
 const PAGES_MAX: usize = 1 << (u32::BITS - UNITS_BITS);
 
+/// The bytes of pages that commands may fill. The rest is reserved for garbage collection, which
+/// opens a page before it frees one, and for the unused end of the last page.
+pub const USABLE_BYTES: usize = (PAGES_MAX - 16) * PAGE_BYTES;
+
+/// An upper bound of the page bytes that `count` records with `payload_bytes` in total need.
+#[inline]
+pub fn bytes_for(count: usize, payload_bytes: usize) -> usize {
+    let record_bytes = payload_bytes.min(count * PAYLOAD_MAX) + count * AWAY_BYTES;
+    // A page is closed when the next record does not fit, which wastes less than a fourteenth.
+    record_bytes + record_bytes / 8
+}
+
 /// The number of a record, valid until the record is freed or [`Arena::tidy`] says that it has a new one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RecordId(u32);
@@ -105,6 +117,12 @@ impl Arena {
     /// Whether a record fits whatever its length. If not, [`Self::push`] panics.
     pub fn has_room(&self) -> bool {
         self.pages.len() < PAGES_MAX - 1 || !self.free_pages.is_empty()
+    }
+
+    /// How much of the arena's address space is taken, in whole pages.
+    #[inline]
+    pub fn arena_bytes(&self) -> usize {
+        (self.pages.len() - self.free_pages.len()) * PAGE_BYTES
     }
 
     /// What is allocated, in bytes.

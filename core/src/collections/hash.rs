@@ -69,6 +69,12 @@ impl Hash {
         self.fields.memory_bytes() + self.expiries.len() * EXPIRY_BYTES
     }
 
+    /// As [`Records::arena_bytes`].
+    #[inline]
+    pub fn arena_bytes(&self) -> usize {
+        self.fields.arena_bytes()
+    }
+
     /// As [`Records::has_room`].
     pub fn has_room(&self) -> bool {
         self.fields.has_room()

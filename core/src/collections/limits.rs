@@ -1,5 +1,9 @@
 //! The limits of packed collections and of nodes: the settings `*-max-listpack-*` and their like.
 
+use super::arena;
+use crate::args::Args;
+use crate::error::Error;
+
 /// The settings of one node. Defaults are those of Redis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
@@ -21,6 +25,43 @@ pub struct Limits {
     pub stream_node_max_bytes: usize,
     /// Entries of a stream's node; 0: no limit.
     pub stream_node_max_entries: usize,
+    /// Arena bytes that commands let one set, hash or sorted set occupy. No directive sets this;
+    /// tests lower it.
+    pub collection_bytes_max: usize,
+}
+
+impl Limits {
+    /// Checks that a collection which occupies `used_bytes` of its arena can take `growth`.
+    #[inline]
+    pub fn check_room(&self, used_bytes: usize, growth: Growth) -> Result<(), Error> {
+        let fits = used_bytes + growth.arena_bytes <= self.collection_bytes_max;
+        if fits { Ok(()) } else { Err(Error::COLLECTION_FULL) }
+    }
+}
+
+/// An upper bound of the arena space that a command adds to a collection. Commands check it before
+/// their first change, so that one that is refused leaves its keys as they were.
+#[derive(Clone, Copy, Debug)]
+pub struct Growth {
+    arena_bytes: usize,
+}
+
+impl Growth {
+    pub const NONE: Growth = Growth { arena_bytes: 0 };
+
+    /// For `count` members or fields, whose names and values have `bytes` in total.
+    #[inline]
+    pub fn of(count: usize, bytes: usize) -> Growth {
+        /// A score, or a field's length and expiry time.
+        const LAYOUT_BYTES_MAX: usize = 24;
+        Growth { arena_bytes: arena::bytes_for(count, bytes + count * LAYOUT_BYTES_MAX) }
+    }
+
+    /// For one member or field for each argument.
+    #[inline]
+    pub fn of_args(args: &Args) -> Growth {
+        Growth::of(args.len(), args.bytes())
+    }
 }
 
 impl Default for Limits {
@@ -37,6 +78,7 @@ impl Default for Limits {
             hll_sparse_max_bytes: 3000,
             stream_node_max_bytes: 4096,
             stream_node_max_entries: 100,
+            collection_bytes_max: arena::USABLE_BYTES,
         }
     }
 }

@@ -40,7 +40,7 @@ pub mod zipmap;
 
 pub use buffer::Buffer;
 pub use hash::Hash;
-pub use limits::Limits;
+pub use limits::{Growth, Limits};
 pub use list::List;
 pub use set::Set;
 pub use sorted_set::SortedSet;

@@ -54,15 +54,16 @@ impl<L: Layout> Records<L> {
     /// Whether another record fits, whatever its length. A collection ends at about 16 GiB of records, where those of more than
     /// four kilobytes do not count. Beyond that an insertion panics, which aborts the node.
     ///
-    /// Not everything that inserts asks first:
-    ///
-    /// - Commands that add to a collection ask before they begin ([`Keys::edit_or_create`](crate::keys::Keys::edit_or_create)),
-    ///   and reply with an error. ZADD asks again before each member, the others do not: one with more than 64 KiB of members can
-    ///   still exceed the limit.
-    /// - Sorted sets and hashes that are loaded ask before each element, sets do not.
-    /// - Commands that build a collection anew do not ask: SUNIONSTORE, ZUNIONSTORE, GEOSEARCHSTORE and their kin.
+    /// Loaders ask this before each element. Commands compare [`Self::arena_bytes`] with a
+    /// slightly lower limit before they begin: see [`Growth`](super::Growth).
     pub fn has_room(&self) -> bool {
         self.arena.has_room()
+    }
+
+    /// How much of the arena's 16 GiB is taken.
+    #[inline]
+    pub fn arena_bytes(&self) -> usize {
+        self.arena.arena_bytes()
     }
 
     /// The record with a key. `hash` is [`Hasher::hash`] of it.

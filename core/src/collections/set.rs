@@ -31,6 +31,12 @@ impl Set {
         self.members.memory_bytes()
     }
 
+    /// As [`Records::arena_bytes`].
+    #[inline]
+    pub fn arena_bytes(&self) -> usize {
+        self.members.arena_bytes()
+    }
+
     /// As [`Records::has_room`].
     pub fn has_room(&self) -> bool {
         self.members.has_room()

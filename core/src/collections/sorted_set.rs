@@ -119,6 +119,12 @@ impl SortedSet {
         self.records.memory_bytes() + self.order.memory_bytes()
     }
 
+    /// As [`Records::arena_bytes`].
+    #[inline]
+    pub fn arena_bytes(&self) -> usize {
+        self.records.arena_bytes()
+    }
+
     /// As [`Records::has_room`].
     pub fn has_room(&self) -> bool {
         self.records.has_room()

@@ -12,72 +12,124 @@ enum Operation {
     Or,
     Xor,
     Not,
+    /// Bits of the first source that no other source has.
+    Diff,
+    /// Bits of any other source that the first source lacks.
+    Diff1,
+    /// Bits of the first source that at least one other source has.
+    AndOr,
+    /// Bits that exactly one source has.
+    One,
 }
 
 impl Operation {
     fn of_word(word: &[u8]) -> Option<Operation> {
-        const WORDS: [(&[u8], Operation); 4] = [
+        const WORDS: [(&[u8], Operation); 8] = [
             (b"AND", Operation::And),
             (b"OR", Operation::Or),
             (b"XOR", Operation::Xor),
             (b"NOT", Operation::Not),
+            (b"DIFF", Operation::Diff),
+            (b"DIFF1", Operation::Diff1),
+            (b"ANDOR", Operation::AndOr),
+            (b"ONE", Operation::One),
         ];
         WORDS.iter().find(|(known, _)| word.eq_ignore_ascii_case(known)).map(|(_, found)| *found)
     }
 }
 
-/// BITOP AND | OR | XOR | NOT destination key [key …]
+/// BITOP AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE destination key [key …]
 pub fn bitop(cx: &mut Cx, args: &Args) -> CommandResult {
+    use Operation::*;
     let operation = Operation::of_word(args.at(1)).ok_or(Error::SYNTAX)?;
-    if operation == Operation::Not && args.len() != 4 {
+    if operation == Not && args.len() != 4 {
         return Err(Error::new("ERR BITOP NOT must be called with a single source key."));
     }
-    let mut result = Vec::new();
+    if matches!(operation, Diff | Diff1 | AndOr) && args.len() == 4 {
+        let name = String::from_utf8_lossy(args.at(1)).to_ascii_uppercase();
+        let text = format!("ERR BITOP {name} must be called with at least two source keys.");
+        return Err(Error::text(text));
+    }
+    let (mut result, mut mask) = (Vec::new(), Vec::new());
     for (index, name) in args.from(3).iter().enumerate() {
         let key = cx.keys.key(name);
+        let mut fold = |source: &[u8]| combine(&mut result, &mut mask, operation, source);
         match cx.keys.read_string(&key)? {
             None if index == 0 => {}
-            None => combine(&mut result, operation, b""),
+            None => fold(b""),
             Some(value) if index == 0 => result = value.to_vec(),
-            Some(value) => value.with_bytes(|bytes| combine(&mut result, operation, bytes)),
+            Some(value) => value.with_bytes(fold),
         }
     }
-    if operation == Operation::Not {
-        result.iter_mut().for_each(|byte| *byte = !*byte);
-    }
+    finish(&mut result, &mut mask, operation);
     let target = cx.keys.key(args.at(2));
     if !result.is_empty() {
         cx.keys.set(&target, b"", Expiry::Clear);
         cx.keys.string_mut(&target, result.len()).copy_from_slice(&result);
         cx.keys.changed(&target, Classes::STRING, "set");
-        cx.keys.effect_verbatim(args);
     } else if cx.keys.remove(&target) {
         cx.keys.changed(&target, Classes::GENERIC, "del");
-        cx.keys.effect_verbatim(args);
+    } else {
+        cx.reply.int(0);
+        return Ok(());
+    }
+    match operation {
+        And | Or | Xor | Not => cx.keys.effect_verbatim(args),
+        Diff | Diff1 | AndOr | One => cx.keys.effect_of_value(&target),
     }
     cx.reply.int(result.len() as i64);
     Ok(())
 }
 
-/// Folds one more source into the result; the shorter one goes on with zeros.
-fn combine(result: &mut Vec<u8>, operation: Operation, source: &[u8]) {
+/// Folds one more source into `result`; the shorter operand is padded with zeros. For ONE, `mask`
+/// collects the bits seen twice. For DIFF, DIFF1 and ANDOR it collects the union of the sources
+/// after the first, which stays in `result`.
+fn combine(result: &mut Vec<u8>, mask: &mut Vec<u8>, operation: Operation, source: &[u8]) {
+    use Operation::*;
     let shared = result.len().min(source.len());
     match operation {
-        Operation::And => {
+        And => {
             pairwise(&mut result[..shared], source, |left, right| left & right);
             result[shared..].fill(0);
             result.resize(result.len().max(source.len()), 0);
         }
-        Operation::Or => {
-            pairwise(&mut result[..shared], source, |left, right| left | right);
-            result.extend_from_slice(&source[shared..]);
+        Or => merge(result, source, |left, right| left | right),
+        Xor => merge(result, source, |left, right| left ^ right),
+        Diff | Diff1 | AndOr => merge(mask, source, |left, right| left | right),
+        One => {
+            mask.resize(mask.len().max(shared), 0);
+            for ((twice, seen), new) in mask.iter_mut().zip(&*result).zip(source) {
+                *twice |= seen & new;
+            }
+            merge(result, source, |left, right| left | right);
         }
-        Operation::Xor => {
-            pairwise(&mut result[..shared], source, |left, right| left ^ right);
-            result.extend_from_slice(&source[shared..]);
-        }
-        Operation::Not => {}
+        Not => {}
     }
+}
+
+/// Turns what [`combine`] has collected into the final result.
+fn finish(result: &mut Vec<u8>, mask: &mut Vec<u8>, operation: Operation) {
+    use Operation::*;
+    if matches!(operation, Diff | Diff1 | AndOr | One) {
+        let len = result.len().max(mask.len());
+        result.resize(len, 0);
+        mask.resize(len, 0);
+    }
+    match operation {
+        And | Or | Xor => {}
+        Not => result.iter_mut().for_each(|byte| *byte = !*byte),
+        Diff | One => pairwise(result, mask, |bits, mask| bits & !mask),
+        Diff1 => pairwise(result, mask, |first, others| !first & others),
+        AndOr => pairwise(result, mask, |first, others| first & others),
+    }
+}
+
+/// [`pairwise`] for an operation that leaves a byte unchanged when the other one is zero.
+#[inline]
+fn merge(result: &mut Vec<u8>, source: &[u8], operation: impl Fn(u8, u8) -> u8) {
+    let shared = result.len().min(source.len());
+    pairwise(result, source, operation);
+    result.extend_from_slice(&source[shared..]);
 }
 
 /// One loop per operation, of a form that compiles to vector instructions.
@@ -113,6 +165,16 @@ mod tests {
             ("AND k none a", r"\x00\x00\x00"),
             ("OR k none a", r"\x0f\xffU"),
             ("AND k a", r"\x0f\xffU"),
+            ("DIFF k a b", r"\x03\xf0U"),
+            ("DIFF k none a", r"\x00\x00\x00"),
+            ("DIFF k b a none", r"0\x00\x00"),
+            ("DIFF1 k a b", r"0\x00\x00"),
+            ("DIFF1 k b none a", r"\x03\xf0U"),
+            ("ANDOR k a none b", r"\x0c\x0f\x00"),
+            ("ONE k a", r"\x0f\xffU"),
+            ("ONE k b a", r"3\xf0U"),
+            ("ONE k a b b", r"\x03\xf0U"),
+            ("ONE k b a a a", r"0\x00\x00"),
         ] {
             test.check(&[(&format!("BITOP {line}"), "3"), ("GET k", &format!("\"{result}\""))]);
         }
@@ -128,6 +190,15 @@ mod tests {
     }
 
     #[test]
+    fn newer_operations_are_propagated_as_their_result() {
+        let mut test = example();
+        test.run("MSET x ac y ab");
+        test.check_effects("BITOP ANDOR k x y", &["SET k ab"]);
+        test.check_effects("BITOP DIFF k none e", &["DEL k"]);
+        test.check_effects("BITOP DIFF k none e", &[]);
+    }
+
+    #[test]
     fn the_result_does_not_expire() {
         let mut test = example();
         test.run("SET k v PX 10");
@@ -140,6 +211,7 @@ mod tests {
     fn wrong_operations_are_refused() {
         example().check(&[
             ("BITOP FOO k a", "-ERR syntax error"),
+            ("BITOP diff1 k a", "-ERR BITOP DIFF1 must be called with at least two source keys."),
             ("BITOP NOT k a b", "-ERR BITOP NOT must be called with a single source key."),
         ]);
     }

@@ -17,9 +17,13 @@ pub mod keys;
 pub mod lcs;
 pub mod lists;
 mod multi_pop;
+#[cfg(test)]
+mod newer_option_tests;
 pub mod object;
 pub mod set_algebra;
 pub mod sets;
+#[cfg(test)]
+mod size_limit_tests;
 pub mod sort;
 pub mod sorted_sets;
 pub mod streams;

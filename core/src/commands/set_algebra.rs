@@ -5,6 +5,7 @@
 use super::sets::write_member;
 use crate::args::Args;
 use crate::collections::Set;
+use crate::collections::arena::USABLE_BYTES;
 use crate::collections::listpack::Element;
 use crate::cx::Cx;
 use crate::error::{CommandResult, Error};
@@ -105,7 +106,7 @@ fn answer(cx: &mut Cx, names: &Args, operation: Operation) -> CommandResult {
         return Ok(());
     }
     let mut found = SetBuilder::new(&hasher, limits);
-    collect(&sets, operation, &hasher, &mut found);
+    collect(&sets, operation, &hasher, &mut found)?;
     reply.set(found.view().len());
     found.view().for_each(|member| write_member(reply, member));
     Ok(())
@@ -119,7 +120,7 @@ fn store(cx: &mut Cx, args: &Args, operation: Operation, event: &'static str) ->
     {
         let names = args.from(2);
         let sets = read_all(&mut cx.keys, names.iter())?;
-        collect(&sets, operation, &hasher, &mut found);
+        collect(&sets, operation, &hasher, &mut found)?;
     }
     let count = found.view().len();
     put(&mut cx.keys, &destination, found.finish(), args, event);
@@ -164,27 +165,28 @@ fn read_all<'k, 'n>(
     Ok(views.collect())
 }
 
-/// Puts what comes out into `found`.
+/// Adds the result of the operation to `found`. Error: the result exceeds the size limit of a set.
 fn collect(
     sets: &[Option<SetView>],
     operation: Operation,
     hasher: &Hasher,
     found: &mut SetBuilder,
-) {
+) -> Result<(), Error> {
+    let mut add = |member: Element| {
+        let has_room = !found.is_over_limit();
+        if has_room {
+            found.add(member);
+        }
+        has_room
+    };
     match operation {
-        Operation::Intersection => each_in_all(sets, hasher, |member| {
-            found.add(member);
-            true
-        }),
-        Operation::Union => sets.iter().flatten().for_each(|set| {
-            set.for_each(|member| {
-                found.add(member);
-            });
-        }),
+        Operation::Intersection => each_in_all(sets, hasher, add),
+        Operation::Union => sets.iter().flatten().for_each(|set| set.each_while(&mut add)),
         Operation::Difference => each_in_first_only(sets, hasher, |member| {
-            found.add(member);
+            add(member);
         }),
     }
+    if found.is_over_limit() { Err(Error::COLLECTION_FULL) } else { Ok(()) }
 }
 
 /// Calls `f` with each member that all sets have, as long as it returns true. Goes through the smallest.
@@ -211,7 +213,9 @@ fn each_in_first_only<'a>(
     let Some((Some(first), others)) = sets.split_first() else { return };
     let mut others: Vec<SetView> = others.iter().copied().flatten().collect();
     let members: usize = others.iter().map(|set| set.len()).sum();
-    if first.len() * others.len() > first.len() + members {
+    // That way copies members of the first set, in an order that may need more space.
+    let may_copy = !matches!(first, SetView::Large(set) if set.arena_bytes() > USABLE_BYTES / 2);
+    if may_copy && first.len() * others.len() > first.len() + members {
         return each_not_in_any(*first, &others, hasher, f);
     }
     // What the first has is most likely found in the largest.

@@ -3,6 +3,7 @@
 //! Source of replies, events and effects: redis.io, command reference; checked against redis-server 7.0.15.
 
 use crate::args::Args;
+use crate::collections::Growth;
 use crate::collections::listpack::Element;
 use crate::cx::Cx;
 use crate::error::{CommandResult, Error};
@@ -35,7 +36,7 @@ pub fn sadd(cx: &mut Cx, args: &Args) -> CommandResult {
 fn add_all(keys: &mut Keys, key: &Key, members: &Args) -> Result<u64, Error> {
     let limits = keys.shard.settings.limits;
     let new = New::Packed(set::packing_for(members.at(0)));
-    let edited = keys.edit_or_create(key, new, |entry, hasher| {
+    let edited = keys.edit_or_create(key, new, Growth::of_args(members), |entry, hasher| {
         if members.len() > 1 {
             set::expect_more(entry, hasher, &limits, members.len());
         }
@@ -75,11 +76,13 @@ pub fn smove(cx: &mut Cx, args: &Args) -> CommandResult {
         return Ok(());
     };
     let is_there = SetView::of(there).contains(&hasher, member);
-    cx.keys.write_collection(&destination, Type::Set)?;
+    let target = cx.keys.write_collection(&destination, Type::Set)?;
+    let target_bytes = target.map_or(0, |set| set.arena_bytes());
     if !is_there || source.bytes == destination.bytes {
         cx.reply.int(is_there.into());
         return Ok(());
     }
+    cx.keys.shard.settings.limits.check_room(target_bytes, Growth::of_args(&args.from(3)))?;
     let edited = cx.keys.edit(&source, Type::Set, |entry, hasher| {
         set::remove(entry, hasher, member);
     })?;

@@ -1,8 +1,11 @@
 //! The options of SET and GETEX, and the times at which they let keys expire.
 
+use xxhash_rust::xxh3::xxh3_64;
+
 use crate::args::Args;
 use crate::error::Error;
 use crate::number::integer;
+use crate::store::StringValue;
 
 /// How an expiry time is given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,14 +80,57 @@ fn take_time<'a>(
     Ok(TimeOption { time, text })
 }
 
+/// A condition of SET on the current value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Comparison {
+    /// IFEQ
+    Equal,
+    /// IFNE
+    NotEqual,
+    /// IFDEQ
+    DigestEqual,
+    /// IFDNE
+    DigestNotEqual,
+}
+
+impl Comparison {
+    fn of_word(word: &[u8]) -> Option<Comparison> {
+        const WORDS: [(&[u8], Comparison); 4] = [
+            (b"IFEQ", Comparison::Equal),
+            (b"IFNE", Comparison::NotEqual),
+            (b"IFDEQ", Comparison::DigestEqual),
+            (b"IFDNE", Comparison::DigestNotEqual),
+        ];
+        WORDS.iter().find(|(known, _)| word.eq_ignore_ascii_case(known)).map(|(_, found)| *found)
+    }
+
+    /// Whether the condition holds for the key's `current` value. A digest is the 64-bit XXH3 of
+    /// the value in hexadecimal. As in Redis, its length is checked only if the key exists.
+    pub fn holds(self, current: Option<StringValue>, operand: &[u8]) -> Result<bool, Error> {
+        use Comparison::*;
+        let is_equal = match (current, self) {
+            (None, _) => false,
+            (Some(value), Equal | NotEqual) => value.with_bytes(|bytes| bytes == operand),
+            (Some(_), _) if operand.len() != 16 => {
+                return Err(Error::new("ERR must be exactly 16 hexadecimal characters"));
+            }
+            (Some(value), _) => {
+                let digest = format!("{:016x}", value.with_bytes(xxh3_64));
+                operand.eq_ignore_ascii_case(digest.as_bytes())
+            }
+        };
+        Ok(is_equal == matches!(self, Equal | DigestEqual))
+    }
+}
+
 #[derive(Debug, Default)]
 pub struct SetOptions<'a> {
     /// NX
     pub only_absent: bool,
     /// XX
     pub only_present: bool,
-    /// IFEQ
-    pub only_equal: Option<&'a [u8]>,
+    /// With its operand.
+    pub comparison: Option<(Comparison, &'a [u8])>,
     pub get: bool,
     pub keep_ttl: bool,
     pub time: Option<TimeOption<'a>>,
@@ -96,16 +142,17 @@ impl<'a> SetOptions<'a> {
         let mut options = SetOptions::default();
         let mut words = args.iter();
         while let Some(word) = words.next() {
-            let compares = options.only_equal.is_some();
+            let compares = options.comparison.is_some();
             if word.eq_ignore_ascii_case(b"NX") && !options.only_present && !compares {
                 options.only_absent = true;
             } else if word.eq_ignore_ascii_case(b"XX") && !options.only_absent && !compares {
                 options.only_present = true;
-            } else if word.eq_ignore_ascii_case(b"IFEQ")
+            } else if let Some(comparison) = Comparison::of_word(word)
+                && options.comparison.is_none_or(|(earlier, _)| earlier == comparison)
                 && !options.only_absent
                 && !options.only_present
             {
-                options.only_equal = Some(words.next().ok_or(Error::SYNTAX)?);
+                options.comparison = Some((comparison, words.next().ok_or(Error::SYNTAX)?));
             } else if word.eq_ignore_ascii_case(b"GET") {
                 options.get = true;
             } else if word.eq_ignore_ascii_case(b"KEEPTTL") && options.time.is_none() {

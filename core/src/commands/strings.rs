@@ -2,7 +2,7 @@
 //!
 //! Source of replies, events and effects: redis.io, command reference; checked against redis-server 7.0.15.
 
-use super::string_options::{GetexOptions, SetOptions, Time, deadline};
+use super::string_options::{Comparison, GetexOptions, SetOptions, Time, deadline};
 use crate::args::Args;
 use crate::cx::Cx;
 use crate::error::{CommandResult, Error};
@@ -18,7 +18,8 @@ pub fn get(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// SET key value [NX | XX | IFEQ value] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]
+/// SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET]
+/// [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]
 pub fn set(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     if args.len() == 3 {
@@ -37,13 +38,13 @@ fn set_with_options(cx: &mut Cx, key: &Key, args: &Args) -> CommandResult {
         Some(time) => Some(time.deadline(cx.keys.now, "set")?),
         None => None,
     };
+    let differs = match options.comparison {
+        Some((comparison, operand)) => !comparison.holds(cx.keys.read_string(key)?, operand)?,
+        None => false,
+    };
     if options.get {
         reply_current(cx, key)?;
     }
-    let differs = match options.only_equal {
-        Some(expected) => !holds(cx, key, expected)?,
-        None => false,
-    };
     let exists = cx.keys.write(key).is_some();
     if options.only_absent && exists || options.only_present && !exists || differs {
         if !options.get {
@@ -56,12 +57,6 @@ fn set_with_options(cx: &mut Cx, key: &Key, args: &Args) -> CommandResult {
         cx.reply.ok();
     }
     Ok(())
-}
-
-/// Whether there is a string at `key` that equals `expected`. Error: it holds another type.
-fn holds(cx: &mut Cx, key: &Key, expected: &[u8]) -> Result<bool, Error> {
-    let value = cx.keys.read_string(key)?;
-    Ok(value.is_some_and(|value| value.with_bytes(|bytes| bytes == expected)))
 }
 
 fn set_until(cx: &mut Cx, key: &Key, value: &[u8], expire_at: Option<i64>, keep_ttl: bool) {
@@ -245,7 +240,7 @@ pub fn msetex(cx: &mut Cx, args: &Args) -> CommandResult {
         return Err(Error::SYNTAX);
     }
     let options = SetOptions::parse(&args.from(end))?;
-    if options.get || options.only_equal.is_some() {
+    if options.get || options.comparison.is_some() {
         return Err(Error::SYNTAX);
     }
     let expire_at = match options.time {
@@ -274,7 +269,7 @@ pub fn msetex(cx: &mut Cx, args: &Args) -> CommandResult {
 /// DELIFEQ key value
 pub fn delifeq(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
-    let holds = holds(cx, &key, args.at(2))?;
+    let holds = Comparison::Equal.holds(cx.keys.read_string(&key)?, args.at(2))?;
     if holds {
         cx.keys.remove(&key);
         cx.keys.changed(&key, Classes::GENERIC, "del");

@@ -1,23 +1,25 @@
 //! Which cells of the grid cover an area: the one in which its centre lies, and those around it.
 
 use super::distance::{EARTH_RADIUS, degrees, distance, latitude_distance, radians};
-use super::hash::{Cell, Edges, Position, STEPS_MAX};
+use super::hash::{Cell, Edges, LATITUDE_MAX, Position, STEPS_MAX};
+use super::polygon::Polygon;
 
 /// Half of the equator in the grid's projection, in meters.
 const MERCATOR_MAX: f64 = 20037726.37;
 
 /// An area around a centre. Lengths are in a unit of so many meters as `unit` says.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Shape {
     pub center: Position,
     pub unit: f64,
     pub extent: Extent,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum Extent {
     Circle { radius: f64 },
     Rectangle { width: f64, height: f64 },
+    Polygon(Polygon),
 }
 
 impl Shape {
@@ -39,6 +41,9 @@ impl Shape {
                 }
                 Some(distance(self.center, point))
             }
+            Extent::Polygon(ref polygon) => {
+                polygon.contains(point).then(|| distance(self.center, point))
+            }
         }
     }
 
@@ -47,6 +52,7 @@ impl Shape {
         let (width, height) = match self.extent {
             Extent::Circle { radius } => (radius, radius),
             Extent::Rectangle { width, height } => (width / 2.0, height / 2.0),
+            Extent::Polygon(ref polygon) => return polygon.bounds(),
         };
         let (width, height) = (self.unit * width, self.unit * height);
         let Position { longitude, latitude } = self.center;
@@ -73,6 +79,13 @@ impl Shape {
             Extent::Circle { radius } => radius,
             Extent::Rectangle { width, height } => {
                 ((width / 2.0) * (width / 2.0) + (height / 2.0) * (height / 2.0)).sqrt()
+            }
+            Extent::Polygon(ref polygon) => {
+                let Edges { west, east, south, north } = polygon.bounds();
+                let corners = [(west, north), (east, north), (west, south), (east, south)];
+                let to =
+                    |(longitude, latitude)| distance(self.center, Position { longitude, latitude });
+                corners.into_iter().map(to).fold(0.0, f64::max)
             }
         };
         reach * self.unit
@@ -104,13 +117,16 @@ fn steps_for(mut radius: f64, latitude: f64) -> u32 {
 pub fn cover(shape: &Shape) -> Vec<Cell> {
     let bounds = shape.bounds();
     let steps = steps_for(shape.reach(), shape.center.latitude);
-    let mut cell = Cell::of(&shape.center, steps);
+    // The center of a polygon around a pole can lie outside the grid.
+    let latitude = shape.center.latitude.clamp(-LATITUDE_MAX, LATITUDE_MAX);
+    let center = Position { latitude, ..shape.center };
+    let mut cell = Cell::of(&center, steps);
     let falls_short = cell.moved(0, 1).edges().north < bounds.north
         || cell.moved(0, -1).edges().south > bounds.south
         || cell.moved(1, 0).edges().east < bounds.east
         || cell.moved(-1, 0).edges().west > bounds.west;
     if steps > 1 && falls_short {
-        cell = Cell::of(&shape.center, steps - 1);
+        cell = Cell::of(&center, steps - 1);
     }
     // Neighbours beyond an edge that the shape does not reach are left out.
     let edges = cell.edges();

@@ -8,7 +8,9 @@
 pub mod cover;
 pub mod distance;
 pub mod hash;
+pub mod polygon;
 
 pub use cover::{Shape, cover};
 pub use distance::distance;
 pub use hash::{Cell, Position};
+pub use polygon::Polygon;

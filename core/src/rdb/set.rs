@@ -117,6 +117,9 @@ fn parse_members(
     let mut set = SetBuilder::new(&builder.hasher, builder.limits);
     for _ in 0..length::parse_plain(input)? {
         let member = string::parse_bytes(input)?;
+        if !set.has_room() {
+            return Err(Input::malformed(at, "a set is too large"));
+        }
         if !set.add(Element::of(&member)) {
             return Err(twice(at));
         }

@@ -164,6 +164,17 @@ impl Value<'_> {
         }
     }
 
+    /// How much of its arena a large set, hash or sorted set occupies; 0 for all other values.
+    #[inline]
+    pub fn arena_bytes(&self) -> usize {
+        match self {
+            Value::Set(set) => set.arena_bytes(),
+            Value::Hash(hash) => hash.arena_bytes(),
+            Value::SortedSet(sorted_set) => sorted_set.arena_bytes(),
+            _ => 0,
+        }
+    }
+
     /// Bytes of a large collection outside of its entry.
     pub fn outside_bytes(&self) -> usize {
         match self {

@@ -259,6 +259,16 @@ impl<'h> SetBuilder<'h> {
         SetBuilder { hasher, limits, form: Form::Intset(intset::new_empty().to_vec()) }
     }
 
+    /// Whether any further member fits; see [`Set::has_room`].
+    pub fn has_room(&self) -> bool {
+        !matches!(&self.form, Form::Large(set) if !set.has_room())
+    }
+
+    /// Whether the set has grown beyond what a command may build.
+    pub fn is_over_limit(&self) -> bool {
+        matches!(&self.form, Form::Large(set) if set.arena_bytes() > self.limits.collection_bytes_max)
+    }
+
     /// Puts a member in; false if it was there.
     pub fn add(&mut self, member: Element) -> bool {
         if let (Form::Intset(bytes), Some(integer)) = (&mut self.form, member.integer()) {

@@ -144,6 +144,7 @@ fn shard_settings(config: &Config) -> ShardSettings {
 fn collection_limits(config: &Config) -> collections::Limits {
     let encoding = &config.encoding;
     collections::Limits {
+        collection_bytes_max: collections::Limits::default().collection_bytes_max,
         list_max_listpack_size: encoding.list_max_listpack_size,
         hash_max_listpack_entries: encoding.hash_max_listpack_entries as usize,
         hash_max_listpack_value: encoding.hash_max_listpack_value_bytes as usize,

@@ -55,7 +55,16 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[
             one_of(
                 "operation",
-                &[token("and", "AND"), token("or", "OR"), token("xor", "XOR"), token("not", "NOT")],
+                &[
+                    token("and", "AND"),
+                    token("or", "OR"),
+                    token("xor", "XOR"),
+                    token("not", "NOT"),
+                    token("diff", "DIFF").since("8.2.0"),
+                    token("diff1", "DIFF1").since("8.2.0"),
+                    token("andor", "ANDOR").since("8.2.0"),
+                    token("one", "ONE").since("8.2.0"),
+                ],
             ),
             key("destkey"),
             KEY.key_spec(1).multiple(),

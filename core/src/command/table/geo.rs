@@ -1,8 +1,17 @@
 //! The commands on places, which lie in sorted sets.
 
 use crate::command::build::*;
-use crate::command::spec::{Begin, Find, KeySpec, Spec};
+use crate::command::spec::{Argument, Begin, Find, KeySpec, Spec};
 use crate::commands::geo::{radius, read, search, write};
+
+const POLYGON: Argument = block(
+    "polygon",
+    &[
+        integer("num-vertices").token("BYPOLYGON"),
+        block("vertices", &[double("longitude"), double("latitude")]).multiple(),
+    ],
+)
+.since("9.0.0");
 
 pub const COMMANDS: &[Spec] = &[
     Spec::new("geoadd", -5)
@@ -204,7 +213,8 @@ pub const COMMANDS: &[Spec] = &[
                     block("longitude_latitude", &[double("longitude"), double("latitude")])
                         .token("FROMLONLAT"),
                 ],
-            ),
+            )
+            .optional(),
             one_of(
                 "by",
                 &[
@@ -239,6 +249,7 @@ pub const COMMANDS: &[Spec] = &[
                             ),
                         ],
                     ),
+                    POLYGON,
                 ],
             ),
             one_of("order", &[token("asc", "ASC"), token("desc", "DESC")]).optional(),
@@ -269,7 +280,8 @@ pub const COMMANDS: &[Spec] = &[
                     block("longitude_latitude", &[double("longitude"), double("latitude")])
                         .token("FROMLONLAT"),
                 ],
-            ),
+            )
+            .optional(),
             one_of(
                 "by",
                 &[
@@ -304,6 +316,7 @@ pub const COMMANDS: &[Spec] = &[
                             ),
                         ],
                     ),
+                    POLYGON,
                 ],
             ),
             one_of("order", &[token("asc", "ASC"), token("desc", "DESC")]).optional(),

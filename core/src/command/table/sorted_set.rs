@@ -54,14 +54,14 @@ pub const COMMANDS: &[Spec] = &[
         .flags("write denyoom")
         .acl("sortedset")
         .keys(&[KeySpec::at(1, "OW update"), KeySpec::counted(2, "RO access")])
-        .arguments(&[key("destination"), integer("numkeys"), key("key").key_spec(1).multiple(), integer("weight").token("WEIGHTS").optional().multiple(), one_of("aggregate", &[token("sum", "SUM"), token("min", "MIN"), token("max", "MAX")]).token("AGGREGATE").optional()])
+        .arguments(&[key("destination"), integer("numkeys"), key("key").key_spec(1).multiple(), integer("weight").token("WEIGHTS").optional().multiple(), one_of("aggregate", &[token("sum", "SUM"), token("min", "MIN"), token("max", "MAX"), token("count", "COUNT").since("8.8.0")]).token("AGGREGATE").optional()])
         .docs("2.0.0", "O(N+M*log(M)), N the members of all, M those of the result", "Stores the union of sorted sets under a key."),
     Spec::new("zinterstore", -4)
         .run(combine::zinterstore)
         .flags("write denyoom")
         .acl("sortedset")
         .keys(&[KeySpec::at(1, "OW update"), KeySpec::counted(2, "RO access")])
-        .arguments(&[key("destination"), integer("numkeys"), key("key").key_spec(1).multiple(), integer("weight").token("WEIGHTS").optional().multiple(), one_of("aggregate", &[token("sum", "SUM"), token("min", "MIN"), token("max", "MAX")]).token("AGGREGATE").optional()])
+        .arguments(&[key("destination"), integer("numkeys"), key("key").key_spec(1).multiple(), integer("weight").token("WEIGHTS").optional().multiple(), one_of("aggregate", &[token("sum", "SUM"), token("min", "MIN"), token("max", "MAX"), token("count", "COUNT").since("8.8.0")]).token("AGGREGATE").optional()])
         .docs("2.0.0", "O(N*K+M*log(M)), N the members of the smallest of K, M those of the result", "Stores the intersection of sorted sets under a key."),
     Spec::new("zdiffstore", -4)
         .run(combine::zdiffstore)
@@ -75,14 +75,14 @@ pub const COMMANDS: &[Spec] = &[
         .flags("readonly")
         .acl("sortedset")
         .keys(&[KeySpec::counted(1, "RO access")])
-        .arguments(&[integer("numkeys"), KEY.multiple(), integer("weight").token("WEIGHTS").optional().multiple(), one_of("aggregate", &[token("sum", "SUM"), token("min", "MIN"), token("max", "MAX")]).token("AGGREGATE").optional(), token("withscores", "WITHSCORES").optional()])
+        .arguments(&[integer("numkeys"), KEY.multiple(), integer("weight").token("WEIGHTS").optional().multiple(), one_of("aggregate", &[token("sum", "SUM"), token("min", "MIN"), token("max", "MAX"), token("count", "COUNT").since("8.8.0")]).token("AGGREGATE").optional(), token("withscores", "WITHSCORES").optional()])
         .docs("6.2.0", "O(N+M*log(M)), N the members of all, M those of the result", "Returns the union of sorted sets."),
     Spec::new("zinter", -3)
         .run(combine::zinter)
         .flags("readonly")
         .acl("sortedset")
         .keys(&[KeySpec::counted(1, "RO access")])
-        .arguments(&[integer("numkeys"), KEY.multiple(), integer("weight").token("WEIGHTS").optional().multiple(), one_of("aggregate", &[token("sum", "SUM"), token("min", "MIN"), token("max", "MAX")]).token("AGGREGATE").optional(), token("withscores", "WITHSCORES").optional()])
+        .arguments(&[integer("numkeys"), KEY.multiple(), integer("weight").token("WEIGHTS").optional().multiple(), one_of("aggregate", &[token("sum", "SUM"), token("min", "MIN"), token("max", "MAX"), token("count", "COUNT").since("8.8.0")]).token("AGGREGATE").optional(), token("withscores", "WITHSCORES").optional()])
         .docs("6.2.0", "O(N*K+M*log(M)), N the members of the smallest of K, M those of the result", "Returns the intersection of sorted sets."),
     Spec::new("zintercard", -3)
         .run(combine::zintercard)

@@ -22,6 +22,9 @@ pub const COMMANDS: &[Spec] = &[
                     token("nx", "NX"),
                     token("xx", "XX"),
                     string("comparison-value").token("IFEQ").since("8.1.0"),
+                    string("ifne-value").token("IFNE").since("8.4.0"),
+                    string("ifdeq-digest").token("IFDEQ").since("8.4.0"),
+                    string("ifdne-digest").token("IFDNE").since("8.4.0"),
                 ],
             )
             .since("2.6.12")
@@ -46,6 +49,7 @@ pub const COMMANDS: &[Spec] = &[
             ("6.2.0", "`GET`, `EXAT` and `PXAT`."),
             ("7.0.0", "`NX` and `GET` may stand together."),
             ("8.1.0", "`IFEQ`."),
+            ("8.4.0", "`IFNE`, `IFDEQ` and `IFDNE`."),
         ]),
     Spec::new("get", 2)
         .run(strings::get)

@@ -7,10 +7,10 @@ use crate::commands::sorted_sets::store;
 use crate::cx::Cx;
 use crate::error::{CommandResult, Error};
 use crate::geo::cover::Extent;
-use crate::geo::{Position, Shape, cover};
+use crate::geo::{Polygon, Position, Shape, cover};
 use crate::number;
 use crate::store::Type;
-use crate::values::sorted_set::{ScoreRange, View, collect};
+use crate::values::sorted_set::{ScoreRange, View};
 
 const UNDECODABLE: Error = Error::new("ERR could not decode requested zset member");
 
@@ -91,7 +91,23 @@ fn parse_box(width: &[u8], height: &[u8], unit: &[u8]) -> Result<(Extent, f64), 
     Ok((Extent::Rectangle { width, height }, parse_unit(unit)?))
 }
 
+/// The polygon that `args` begin with, and how many arguments it takes.
+fn parse_polygon(args: &Args) -> Result<(Polygon, usize), Error> {
+    const TOO_FEW: Error = Error::new("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices");
+    let count =
+        number::int32(args.at(0)).map_err(|_| Error::new("ERR invalid number of vertices"))?;
+    let count =
+        usize::try_from(count).ok().filter(|count| 2 * count < args.len()).ok_or(TOO_FEW)?;
+    let vertex = |index: usize| parse_position(args.at(1 + 2 * index), args.at(2 + 2 * index));
+    let vertices = (0..count).map(vertex).collect::<Result<_, Error>>()?;
+    Ok((Polygon::new(vertices).ok_or(TOO_FEW)?, 1 + 2 * count))
+}
+
 impl<'a> Request<'a> {
+    fn is_polygon(&self) -> bool {
+        matches!(self.extent, Some((Extent::Polygon(_), _)))
+    }
+
     /// `position_of` tells where a member is; `None` where there is no sorted set.
     fn parse(
         args: &Args<'a>,
@@ -163,6 +179,9 @@ impl<'a> Request<'a> {
         while at < args.len() {
             // How many arguments stand behind this one.
             let left = args.len() - at - 1;
+            // A polygon is both the center and the extent.
+            let takes_polygon = is_search && !(by_radius || by_box || from_member || from_position);
+            let is_search = is_search && !self.is_polygon();
             match () {
                 () if args.is(at, "withdist") => self.with_distance = true,
                 () if args.is(at, "withhash") => self.with_hash = true,
@@ -209,6 +228,12 @@ impl<'a> Request<'a> {
                     by_box = true;
                     at += 3;
                 }
+                () if takes_polygon && left >= 2 && args.is(at, "bypolygon") => {
+                    let (polygon, taken) = parse_polygon(&args.from(at + 1))?;
+                    self.center = Some(polygon.center());
+                    self.extent = Some((Extent::Polygon(polygon), 1.0));
+                    at += taken;
+                }
                 () if form == Form::SearchStore && args.is(at, "storedist") => {
                     self.target = Some(Target { key: args.at(1), distances: true });
                 }
@@ -216,7 +241,7 @@ impl<'a> Request<'a> {
             }
             at += 1;
         }
-        self.has_center = from_member || from_position;
+        self.has_center = from_member || from_position || self.is_polygon();
         Ok(())
     }
 
@@ -248,7 +273,7 @@ impl<'a> Request<'a> {
     }
 
     fn shape(&self) -> Option<Shape> {
-        let (extent, unit) = self.extent?;
+        let (extent, unit) = self.extent.clone()?;
         Some(Shape { center: self.center?, unit, extent })
     }
 
@@ -313,7 +338,17 @@ pub(super) fn search(cx: &mut Cx, args: &Args, form: Form) -> CommandResult {
     match request.target {
         Some(target) => {
             let event = if form.is_search() { "geosearchstore" } else { "georadiusstore" };
-            store_found(cx, args, target, found, unit, event);
+            let key = cx.keys.key(target.key);
+            let count = found.len();
+            if store(cx, &key, scored(found, target, unit), event)? {
+                // Each member counts as a change, of which one is counted already.
+                cx.keys.shard.stats.dirty += count.saturating_sub(1) as u64;
+                match request.is_polygon() {
+                    true => cx.keys.effect_of_value(&key),
+                    false => cx.keys.effect_verbatim(args),
+                }
+            }
+            cx.reply.int(count as i64);
         }
         None => reply_found(cx, &request, &found, unit),
     }
@@ -341,34 +376,19 @@ fn reply_found(cx: &mut Cx, request: &Request, found: &[Found], unit: f64) {
     }
 }
 
-fn store_found(
-    cx: &mut Cx,
-    args: &Args,
-    target: Target,
-    found: Vec<Found>,
-    unit: f64,
-    event: &'static str,
-) {
-    let count = found.len();
-    let score = |place: &Found| if target.distances { place.distance / unit } else { place.score };
-    let members = found.into_iter().map(|place| {
-        let score = score(&place);
-        (place.member, score)
-    });
-    let members: Vec<_> = members.collect();
-    let limits = cx.keys.shard.settings.limits;
-    let made = (count > 0).then(|| collect(members, &cx.keys.shard.hasher, &limits));
-    let key = cx.keys.key(target.key);
-    if store(cx, &key, made, event) {
-        // Each member counts as a change, of which one is counted already.
-        cx.keys.shard.stats.dirty += count.saturating_sub(1) as u64;
-        cx.keys.effect_verbatim(args);
-    }
-    cx.reply.int(count as i64);
+/// The members to store, with their scores.
+fn scored(found: Vec<Found>, target: Target, unit: f64) -> Vec<(Vec<u8>, f64)> {
+    let with_score = |place: Found| {
+        (place.member, if target.distances { place.distance / unit } else { place.score })
+    };
+    found.into_iter().map(with_score).collect()
 }
 
 /// GEOSEARCH key FROMMEMBER member | FROMLONLAT longitude latitude BYRADIUS radius unit | BYBOX width height unit
 /// [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]
+///
+/// `BYPOLYGON count longitude latitude …` replaces both the center and the extent, also in
+/// GEOSEARCHSTORE.
 pub fn geosearch(cx: &mut Cx, args: &Args) -> CommandResult {
     search(cx, args, Form::Search)
 }

@@ -2,6 +2,7 @@
 
 use super::{NEW, drop_due};
 use crate::args::Args;
+use crate::collections::Growth;
 use crate::collections::hash::FieldExpiry;
 use crate::collections::listpack::Element;
 use crate::cx::Cx;
@@ -14,6 +15,10 @@ use crate::values::hash::{self, Found};
 const NOT_AN_INTEGER: Error = Error::new("ERR hash value is not an integer");
 const NOT_A_FLOAT: Error = Error::new("ERR hash value is not a float");
 
+/// The longest texts of a sum.
+const INTEGER_BYTES_MAX: usize = 20;
+const FLOAT_BYTES_MAX: usize = 5 << 10;
+
 /// HINCRBY key field increment
 pub fn hincrby(cx: &mut Cx, args: &Args) -> CommandResult {
     let increment = integer(args.at(3))?;
@@ -23,17 +28,22 @@ pub fn hincrby(cx: &mut Cx, args: &Args) -> CommandResult {
     drop_due(keys, &key, [name].into_iter());
     let limits = keys.shard.settings.limits;
     let new = keys
-        .edit_or_create(&key, NEW, |entry, hasher| {
-            let old = match hash::get(entry, hasher, name) {
-                Some(found) => found.value.integer().ok_or(NOT_AN_INTEGER)?,
-                None => 0,
-            };
-            let new = old.checked_add(increment).ok_or(Error::OVERFLOW)?;
-            let mut digits = itoa::Buffer::new();
-            let text = digits.format(new).as_bytes();
-            hash::set(entry, hasher, &limits, name, text, FieldExpiry::Keep);
-            Ok(new)
-        })?
+        .edit_or_create(
+            &key,
+            NEW,
+            Growth::of(1, name.len() + INTEGER_BYTES_MAX),
+            |entry, hasher| {
+                let old = match hash::get(entry, hasher, name) {
+                    Some(found) => found.value.integer().ok_or(NOT_AN_INTEGER)?,
+                    None => 0,
+                };
+                let new = old.checked_add(increment).ok_or(Error::OVERFLOW)?;
+                let mut digits = itoa::Buffer::new();
+                let text = digits.format(new).as_bytes();
+                hash::set(entry, hasher, &limits, name, text, FieldExpiry::Keep);
+                Ok(new)
+            },
+        )?
         .result?;
     keys.changed(&key, Classes::HASH, "hincrby");
     keys.effect_verbatim(args);
@@ -53,7 +63,7 @@ pub fn hincrbyfloat(cx: &mut Cx, args: &Args) -> CommandResult {
     drop_due(keys, &key, [name].into_iter());
     let limits = keys.shard.settings.limits;
     let (new, expire_at) = keys
-        .edit_or_create(&key, NEW, |entry, hasher| {
+        .edit_or_create(&key, NEW, Growth::of(1, name.len() + FLOAT_BYTES_MAX), |entry, hasher| {
             let (old, expire_at) = match hash::get(entry, hasher, name) {
                 Some(Found { value: Element::Integer(number), expire_at }) => {
                     (LongDouble::from(number), expire_at)

@@ -4,7 +4,7 @@
 //! Their effects carry the fields that changed and absolute times. A Redis older than 7.4 knows none of these commands,
 //! so it cannot follow as a replica where they are used.
 
-use super::{drop_due, effect_on_fields, view};
+use super::{check_room_to_rewrite, drop_due, effect_on_fields, view};
 use crate::args::Args;
 use crate::commands::expire::{Conditions, remaining, seconds};
 use crate::cx::Cx;
@@ -47,31 +47,57 @@ pub fn hpexpireat(cx: &mut Cx, args: &Args) -> CommandResult {
     set_expiry(cx, args, "hpexpireat", 0, 1)
 }
 
-/// Where FIELDS stands, from an argument on, with something behind it.
-pub(super) fn position_of_fields(args: &Args, from: usize) -> Result<usize, Error> {
-    let position = (from..args.len() - 1).find(|index| args.is(*index, "fields"));
-    position.ok_or(WRONG_NUMBER_OF_FIELDS)
-}
-
-/// The fields behind `FIELDS numfields`, each of so many arguments, which are all that is left.
+/// The fields after `FIELDS numfields` at `position`, which must be the last arguments.
 pub(super) fn fields_at<'a>(
     args: &Args<'a>,
     position: usize,
-    arguments_each: usize,
     wrong_number: Error,
 ) -> Result<Args<'a>, Error> {
+    match split_fields(args, position, 1)? {
+        Some((fields, rest)) if rest.is_empty() => Ok(fields),
+        _ => Err(wrong_number),
+    }
+}
+
+/// The fields after `FIELDS numfields` at `position`, `arguments_each` for each field, and the
+/// arguments that follow them. `None`: `numfields` is not positive, or too large.
+fn split_fields<'a>(
+    args: &Args<'a>,
+    position: usize,
+    arguments_each: usize,
+) -> Result<Option<(Args<'a>, Args<'a>)>, Error> {
     let count = integer(args.get(position + 1).ok_or(Error::SYNTAX)?)?;
-    let fields = args.from(position + 2);
-    let is_right = usize::try_from(count)
-        .is_ok_and(|count| count > 0 && count.checked_mul(arguments_each) == Some(fields.len()));
-    if is_right { Ok(fields) } else { Err(wrong_number) }
+    let rest = args.from(position + 2);
+    let len = usize::try_from(count).ok().and_then(|count| count.checked_mul(arguments_each));
+    let len = len.filter(|len| (1..=rest.len()).contains(len));
+    Ok(len.map(|len| (rest.first(len), rest.from(len))))
+}
+
+/// Parses `[options] FIELDS numfields fields… [options]` from argument `from` on. Redis 8.6 accepts
+/// options on both sides and propagates them in the client's order. Trailing arguments that are no
+/// valid options are reported as a wrong `numfields`, as Valkey does.
+pub(super) fn options_and_fields<'a, T>(
+    args: &Args<'a>,
+    from: usize,
+    arguments_each: usize,
+    parse: impl Fn(&mut dyn Iterator<Item = &'a [u8]>) -> Result<T, Error>,
+) -> Result<(T, Args<'a>), Error> {
+    let position = (from..args.len() - 1).find(|index| args.is(*index, "fields"));
+    let position = position.ok_or(WRONG_NUMBER_OF_FIELDS)?;
+    let leading = args.first(position).from(from);
+    let mut options = parse(&mut leading.iter())?;
+    let (fields, trailing) =
+        split_fields(args, position, arguments_each)?.ok_or(WRONG_NUMBER_OF_FIELDS)?;
+    if !trailing.is_empty() {
+        let all = parse(&mut leading.iter().chain(trailing.iter()));
+        options = all.map_err(|_| WRONG_NUMBER_OF_FIELDS)?;
+    }
+    Ok((options, fields))
 }
 
 /// `base`: the time that the argument counts from; `unit_ms`: what one of it stands for.
 fn set_expiry(cx: &mut Cx, args: &Args, name: &str, base: i64, unit_ms: i64) -> CommandResult {
-    let position = position_of_fields(args, 3)?;
-    let conditions = Conditions::parse((3..position).map(|index| args.at(index)))?;
-    let fields = fields_at(args, position, 1, WRONG_NUMBER_OF_FIELDS)?;
+    let (conditions, fields) = options_and_fields(args, 3, 1, |words| Conditions::parse(words))?;
     let at = integer(args.at(2))?
         .checked_mul(unit_ms)
         .filter(|time| *time >= 0)
@@ -82,6 +108,9 @@ fn set_expiry(cx: &mut Cx, args: &Args, name: &str, base: i64, unit_ms: i64) -> 
     let key = keys.key(args.at(1));
     drop_due(keys, &key, fields.iter());
     let is_past = keys.is_past(at);
+    if !is_past {
+        check_room_to_rewrite(keys, &key, fields.len())?;
+    }
     let mut done: Vec<&[u8]> = Vec::new();
     let edited = keys.edit(&key, Type::Hash, |entry, hasher| {
         let answer = |name| {
@@ -156,10 +185,11 @@ pub fn hpersist(cx: &mut Cx, args: &Args) -> CommandResult {
     if !args.is(2, "fields") {
         return Err(Error::SYNTAX);
     }
-    let fields = fields_at(args, 2, 1, WRONG_NUMBER_OF_FIELDS)?;
+    let fields = fields_at(args, 2, WRONG_NUMBER_OF_FIELDS)?;
     let keys = &mut cx.keys;
     let key = keys.key(args.at(1));
     drop_due(keys, &key, fields.iter());
+    check_room_to_rewrite(keys, &key, fields.len())?;
     let mut done: Vec<&[u8]> = Vec::new();
     let edited = keys.edit(&key, Type::Hash, |entry, hasher| {
         let answer = |name| match hash::get(entry, hasher, name) {
@@ -208,7 +238,7 @@ fn reply_expiries(cx: &mut Cx, args: &Args, shown: impl Fn(i64) -> i64) -> Comma
     if !args.is(2, "fields") {
         return Err(Error::SYNTAX);
     }
-    let fields = fields_at(args, 2, 1, Error::SYNTAX)?;
+    let fields = fields_at(args, 2, Error::SYNTAX)?;
     let key = cx.keys.key(args.at(1));
     let hasher = cx.keys.shard.hasher.clone();
     let hash = view(&mut cx.keys, &key)?;
@@ -274,7 +304,7 @@ mod tests {
             ("HEXPIRE h 9223372036854775 FIELDS 1 a", invalid),
             ("HEXPIRE h 100 FIELDS 3 a b", WRONG_NUMBER),
             ("HEXPIRE h 100 FIELDS 1 a b", WRONG_NUMBER),
-            ("HEXPIRE h 100 FIELDS 1 a NX", WRONG_NUMBER),
+            ("HEXPIRE h 100 FIELDS 1 a NEW", WRONG_NUMBER),
             ("HEXPIRE h 100 FIELDS -1 a NX", WRONG_NUMBER),
             ("HEXPIRE h 100 a b c", WRONG_NUMBER),
             ("HEXPIRE h 100 FOO FOO FIELDS", WRONG_NUMBER),

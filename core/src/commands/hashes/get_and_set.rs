@@ -2,10 +2,11 @@
 
 use super::expiry::{
     WRONG_NUMBER_OF_FIELDS, fields_at, fields_expire_at, fields_persist, fields_removed_by_time,
-    position_of_fields,
+    options_and_fields,
 };
-use super::{NEW, drop_due, effect_on_fields, view};
+use super::{NEW, check_room_to_rewrite, drop_due, effect_on_fields, view};
 use crate::args::Args;
+use crate::collections::Growth;
 use crate::collections::hash::FieldExpiry;
 use crate::cx::Cx;
 use crate::error::{CommandResult, Error};
@@ -17,70 +18,71 @@ use crate::values::hash;
 
 /// What an option says about the time.
 #[derive(Clone, Copy, Debug)]
-enum Time {
+enum Time<'a> {
     Persist,
     Keep,
     /// EX, PX, EXAT, PXAT: the number, what one of it stands for, and whether it counts from now.
     At {
-        text_at: usize,
+        text: &'a [u8],
         unit_ms: i64,
         is_relative: bool,
     },
 }
 
-/// The options before FIELDS.
+/// The options of HGETEX and HSETEX.
 #[derive(Debug, Default)]
-struct Options {
-    time: Option<Time>,
+struct Options<'a> {
+    time: Option<Time<'a>>,
     /// NX and XX (for the key), FNX and FXX (for the fields): whether it must be there.
     key_is_there: Option<bool>,
     fields_are_there: Option<bool>,
 }
 
-impl Options {
-    fn parse(args: &Args, end: usize, is_set: bool) -> Result<Options, Error> {
+impl<'a> Options<'a> {
+    fn parse(words: &mut dyn Iterator<Item = &'a [u8]>, is_set: bool) -> Result<Self, Error> {
         let mut options = Options::default();
-        let mut at = 2;
-        while at < end {
-            let relative = |unit_ms| Time::At { text_at: at + 1, unit_ms, is_relative: true };
-            let absolute = |unit_ms| Time::At { text_at: at + 1, unit_ms, is_relative: false };
+        while let Some(word) = words.next() {
+            let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
+            let mut at = |unit_ms, is_relative| {
+                words
+                    .next()
+                    .map(|text| Time::At { text, unit_ms, is_relative })
+                    .ok_or(Error::SYNTAX)
+            };
             let time = match () {
-                () if args.is(at, "ex") => Some(relative(1000)),
-                () if args.is(at, "px") => Some(relative(1)),
-                () if args.is(at, "exat") => Some(absolute(1000)),
-                () if args.is(at, "pxat") => Some(absolute(1)),
-                () if args.is(at, "persist") && !is_set => Some(Time::Persist),
-                () if args.is(at, "keepttl") && is_set => Some(Time::Keep),
+                () if is("ex") => Some(at(1000, true)?),
+                () if is("px") => Some(at(1, true)?),
+                () if is("exat") => Some(at(1000, false)?),
+                () if is("pxat") => Some(at(1, false)?),
+                () if is("persist") && !is_set => Some(Time::Persist),
+                () if is("keepttl") && is_set => Some(Time::Keep),
                 () => None,
             };
             if let Some(time) = time {
-                let has_number = matches!(time, Time::At { .. });
-                if options.time.replace(time).is_some() || has_number && at + 1 >= end {
+                if options.time.replace(time).is_some() {
                     return Err(Error::SYNTAX);
                 }
-                at += if has_number { 2 } else { 1 };
                 continue;
             }
             let (condition, wanted) = match () {
-                () if args.is(at, "nx") => (&mut options.key_is_there, false),
-                () if args.is(at, "xx") => (&mut options.key_is_there, true),
-                () if args.is(at, "fnx") => (&mut options.fields_are_there, false),
-                () if args.is(at, "fxx") => (&mut options.fields_are_there, true),
+                () if is("nx") => (&mut options.key_is_there, false),
+                () if is("xx") => (&mut options.key_is_there, true),
+                () if is("fnx") => (&mut options.fields_are_there, false),
+                () if is("fxx") => (&mut options.fields_are_there, true),
                 () => return Err(Error::SYNTAX),
             };
             if !is_set || condition.is_some_and(|already| already != wanted) {
                 return Err(Error::SYNTAX);
             }
             *condition = Some(wanted);
-            at += 1;
         }
         Ok(options)
     }
 
     /// The time in milliseconds since the Unix epoch, if the options give one.
-    fn deadline(&self, args: &Args, now: i64, command: &str) -> Result<Option<i64>, Error> {
-        let Some(Time::At { text_at, unit_ms, is_relative }) = self.time else { return Ok(None) };
-        integer(args.at(text_at))?
+    fn deadline(&self, now: i64, command: &str) -> Result<Option<i64>, Error> {
+        let Some(Time::At { text, unit_ms, is_relative }) = self.time else { return Ok(None) };
+        integer(text)?
             .checked_mul(unit_ms)
             .filter(|time| *time >= 0)
             .and_then(|time| time.checked_add(if is_relative { now } else { 0 }))
@@ -104,12 +106,13 @@ fn reply_values(cx: &mut Cx, key: &Key, hasher: &Hasher, fields: &Args) -> Resul
 
 /// HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS numfields field [field …]
 pub fn hgetex(cx: &mut Cx, args: &Args) -> CommandResult {
-    let position = position_of_fields(args, 2)?;
-    let options = Options::parse(args, position, false)?;
-    let fields = fields_at(args, position, 1, WRONG_NUMBER_OF_FIELDS)?;
-    let at = options.deadline(args, cx.keys.now, "hgetex")?;
+    let (options, fields) = options_and_fields(args, 2, 1, |words| Options::parse(words, false))?;
+    let at = options.deadline(cx.keys.now, "hgetex")?;
     let key = cx.keys.key(args.at(1));
     let hasher = cx.keys.shard.hasher.clone();
+    if options.time.is_some() {
+        check_room_to_rewrite(&mut cx.keys, &key, fields.len())?;
+    }
     reply_values(cx, &key, &hasher, &fields)?;
     if options.time.is_none() {
         return Ok(());
@@ -145,7 +148,7 @@ pub fn hgetdel(cx: &mut Cx, args: &Args) -> CommandResult {
     if !args.is(2, "fields") {
         return Err(Error::SYNTAX);
     }
-    let fields = fields_at(args, 2, 1, WRONG_NUMBER_OF_FIELDS)?;
+    let fields = fields_at(args, 2, WRONG_NUMBER_OF_FIELDS)?;
     let key = cx.keys.key(args.at(1));
     drop_due(&mut cx.keys, &key, fields.iter());
     // The look-up is counted as one that reads.
@@ -183,10 +186,8 @@ pub fn hgetdel(cx: &mut Cx, args: &Args) -> CommandResult {
 /// HSETEX key [NX | XX] [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS numfields field value
 /// [field value …]: all fields are set, or none where a condition is not met.
 pub fn hsetex(cx: &mut Cx, args: &Args) -> CommandResult {
-    let position = position_of_fields(args, 2)?;
-    let options = Options::parse(args, position, true)?;
-    let pairs = fields_at(args, position, 2, WRONG_NUMBER_OF_FIELDS)?;
-    let at = options.deadline(args, cx.keys.now, "hsetex")?;
+    let (options, pairs) = options_and_fields(args, 2, 2, |words| Options::parse(words, true))?;
+    let at = options.deadline(cx.keys.now, "hsetex")?;
     let keys = &mut cx.keys;
     let key = keys.key(args.at(1));
     let names = || pairs.iter().step_by(2);
@@ -212,7 +213,7 @@ pub fn hsetex(cx: &mut Cx, args: &Args) -> CommandResult {
         _ => FieldExpiry::Clear,
     };
     let limits = keys.shard.settings.limits;
-    keys.edit_or_create(&key, NEW, |entry, hasher| {
+    keys.edit_or_create(&key, NEW, Growth::of_args(&pairs), |entry, hasher| {
         for index in (0..pairs.len()).step_by(2) {
             let (name, value) = (pairs.at(index), pairs.at(index + 1));
             hash::set(entry, hasher, &limits, name, value, expiry);
@@ -328,7 +329,7 @@ mod tests {
             ("HSETEX h FIELDS 0 a 1", WRONG_NUMBER),
             ("HSETEX h FIELDS x a 1", NOT_INTEGER),
             ("HSETEX h KEEPTTL KEEPTTL KEEPTTL FIELDS", WRONG_NUMBER),
-            ("HSETEX h FIELDS 1 a 1 EX 10", WRONG_NUMBER),
+            ("HSETEX h FIELDS 1 a 1 NEW 10", WRONG_NUMBER),
             ("HSETEX h FOO FIELDS 1 a 1", SYNTAX),
             ("HSETEX h EX FIELDS 1 a 1", SYNTAX),
             ("HSETEX h PERSIST FIELDS 1 a 1", SYNTAX),

@@ -16,6 +16,7 @@ pub mod read;
 pub mod scan;
 pub mod write;
 
+use crate::collections::Growth;
 use crate::error::Error;
 use crate::keys::{Edited, Keys, New};
 use crate::notify::Classes;
@@ -34,6 +35,13 @@ fn view<'k>(keys: &'k mut Keys<'_>, key: &Key) -> Result<Option<HashView<'k>>, E
 #[inline]
 pub(super) fn seen_from(keys: &Keys) -> i64 {
     if keys.caller.is_primary { i64::MIN } else { keys.now }
+}
+
+/// Checks that the hash at `key` has room to change the expiry times of `count` fields, each of
+/// which is written anew before its old copy is collected.
+fn check_room_to_rewrite(keys: &mut Keys, key: &Key, count: usize) -> Result<(), Error> {
+    let used_bytes = keys.peek(key).map_or(0, |entry| entry.value().arena_bytes());
+    keys.shard.settings.limits.check_room(used_bytes, Growth::of(count, used_bytes))
 }
 
 /// How a hash begins.

@@ -2,6 +2,7 @@
 
 use super::{NEW, drop_due};
 use crate::args::Args;
+use crate::collections::Growth;
 use crate::collections::hash::FieldExpiry;
 use crate::cx::Cx;
 use crate::error::{CommandResult, Error};
@@ -33,13 +34,14 @@ fn set_all(cx: &mut Cx, args: &Args, command: &str) -> Result<i64, Error> {
     let key = keys.key(args.at(1));
     drop_due(keys, &key, args.from(2).iter().step_by(2));
     let limits = keys.shard.settings.limits;
-    let edited = keys.edit_or_create(&key, NEW, |entry, hasher| {
-        let set = |at| {
-            let (name, value) = (args.at(at), args.at(at + 1));
-            hash::set(entry, hasher, &limits, name, value, FieldExpiry::Clear)
-        };
-        (2..args.len()).step_by(2).map(set).filter(|is_new| *is_new).count() as i64
-    })?;
+    let edited =
+        keys.edit_or_create(&key, NEW, Growth::of_args(&args.from(2)), |entry, hasher| {
+            let set = |at| {
+                let (name, value) = (args.at(at), args.at(at + 1));
+                hash::set(entry, hasher, &limits, name, value, FieldExpiry::Clear)
+            };
+            (2..args.len()).step_by(2).map(set).filter(|is_new| *is_new).count() as i64
+        })?;
     keys.changed_many(&key, Classes::HASH, "hset", args.len() as u64 / 2 - 1);
     keys.effect_verbatim(args);
     Ok(edited.result)
@@ -53,7 +55,7 @@ pub fn hsetnx(cx: &mut Cx, args: &Args) -> CommandResult {
     drop_due(keys, &key, [name].into_iter());
     let limits = keys.shard.settings.limits;
     let is_new = keys
-        .edit_or_create(&key, NEW, |entry, hasher| {
+        .edit_or_create(&key, NEW, Growth::of_args(&args.from(2)), |entry, hasher| {
             hash::get(entry, hasher, name).is_none()
                 && hash::set(entry, hasher, &limits, name, value, FieldExpiry::Clear)
         })?

@@ -11,7 +11,7 @@ use crate::error::{CommandResult, Error};
 use crate::keys::Keys;
 use crate::number;
 use crate::store::{Hasher, Packing, Type, Value};
-use crate::values::sorted_set::{View, collect, sort};
+use crate::values::sorted_set::{View, sort};
 use std::collections::HashMap;
 use std::ops::ControlFlow;
 
@@ -29,13 +29,20 @@ enum Aggregate {
     Sum,
     Min,
     Max,
+    /// The sum of the weights of the sources that have the member.
+    Count,
 }
 
 impl Aggregate {
+    /// What a source contributes for a member that it has with `score`.
+    fn weigh(self, score: f64, weight: f64) -> f64 {
+        if self == Aggregate::Count { weight } else { score * weight }
+    }
+
     fn of(self, one: f64, other: f64) -> f64 {
         match self {
             // Infinity and its opposite come to nothing.
-            Aggregate::Sum => zero_if_nan(one + other),
+            Aggregate::Sum | Aggregate::Count => zero_if_nan(one + other),
             Aggregate::Min => {
                 if other < one {
                     other
@@ -181,6 +188,7 @@ impl<'a> Request<'a> {
                     () if options.is(at + 1, "sum") => Aggregate::Sum,
                     () if options.is(at + 1, "min") => Aggregate::Min,
                     () if options.is(at + 1, "max") => Aggregate::Max,
+                    () if options.is(at + 1, "count") => Aggregate::Count,
                     () => return Err(Error::SYNTAX),
                 };
                 at += 2;
@@ -236,12 +244,12 @@ fn intersect(
     let mut digits = itoa::Buffer::new();
     first.walk(|member, score| {
         let text = member.text(&mut digits);
-        let mut sum = zero_if_nan(score * first.weight);
+        let mut sum = zero_if_nan(aggregate.weigh(score, first.weight));
         for other in others {
             let found =
                 if other.key == first.key { Some(score) } else { other.score(hasher, text) };
             let Some(found) = found else { return ControlFlow::Continue(()) };
-            sum = aggregate.of(sum, found * other.weight);
+            sum = aggregate.of(sum, aggregate.weigh(found, other.weight));
         }
         f(Element::Bytes(text), sum)
     });
@@ -263,7 +271,7 @@ fn combine(
             let mut sums: HashMap<Vec<u8>, f64> = HashMap::new();
             for source in &sources {
                 source.walk(|member, score| {
-                    let score = zero_if_nan(score * source.weight);
+                    let score = zero_if_nan(aggregate.weigh(score, source.weight));
                     let entry = sums.entry(member.to_vec());
                     entry.and_modify(|sum| *sum = aggregate.of(*sum, score)).or_insert(score);
                     ControlFlow::Continue(())
@@ -334,22 +342,23 @@ fn store_combined(
     let hasher = &cx.keys.shard.hasher;
     let members = combine(operation, sources, request.aggregate, hasher);
     let count = members.len();
-    let limits = cx.keys.shard.settings.limits;
-    let made = (count > 0).then(|| collect(members, hasher, &limits));
     let to = cx.keys.key(args.at(1));
-    if store(cx, &to, made, event) {
-        cx.keys.effect_verbatim(args);
+    if store(cx, &to, members, event)? {
+        match request.aggregate {
+            Aggregate::Count => cx.keys.effect_of_value(&to),
+            _ => cx.keys.effect_verbatim(args),
+        }
     }
     cx.reply.int(count as i64);
     Ok(())
 }
 
-/// ZUNION numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]
+/// ZUNION numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]
 pub fn zunion(cx: &mut Cx, args: &Args) -> CommandResult {
     reply_combined(cx, args, Operation::Union)
 }
 
-/// ZINTER numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]
+/// ZINTER numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]
 pub fn zinter(cx: &mut Cx, args: &Args) -> CommandResult {
     reply_combined(cx, args, Operation::Intersection)
 }
@@ -359,12 +368,12 @@ pub fn zdiff(cx: &mut Cx, args: &Args) -> CommandResult {
     reply_combined(cx, args, Operation::Difference)
 }
 
-/// ZUNIONSTORE destination numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX]
+/// ZUNIONSTORE destination numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX | COUNT]
 pub fn zunionstore(cx: &mut Cx, args: &Args) -> CommandResult {
     store_combined(cx, args, Operation::Union, "zunionstore")
 }
 
-/// ZINTERSTORE destination numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX]
+/// ZINTERSTORE destination numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX | COUNT]
 pub fn zinterstore(cx: &mut Cx, args: &Args) -> CommandResult {
     store_combined(cx, args, Operation::Intersection, "zinterstore")
 }

@@ -12,13 +12,14 @@ pub mod write;
 #[cfg(test)]
 mod tests;
 
+use crate::collections::Growth;
 use crate::cx::Cx;
 use crate::error::Error;
 use crate::eviction;
 use crate::keys::Keys;
 use crate::notify::Classes;
-use crate::store::{Collection, Key, OwnedEntry, Type};
-use crate::values::sorted_set::View;
+use crate::store::{Key, OwnedEntry, Type};
+use crate::values::sorted_set::{View, collect};
 
 /// The sorted set at a key to be read. Error: the key holds another type.
 #[inline]
@@ -34,22 +35,31 @@ fn members_went(keys: &mut Keys, key: &Key, event: &'static str, count: usize, r
     }
 }
 
-/// What a command makes takes the place of whatever the key holds; where there are no members the key goes. Whether
-/// anything has changed.
-pub(super) fn store(cx: &mut Cx, key: &Key, made: Option<Collection>, event: &'static str) -> bool {
+/// Replaces whatever `key` holds with a sorted set of `members`, or deletes the key if there are
+/// none. Returns whether anything has changed. Error: the members exceed the size limit.
+pub(super) fn store(
+    cx: &mut Cx,
+    key: &Key,
+    members: Vec<(Vec<u8>, f64)>,
+    event: &'static str,
+) -> Result<bool, Error> {
     let keys = &mut cx.keys;
+    let limits = keys.shard.settings.limits;
+    let bytes = members.iter().map(|(member, _)| member.len()).sum();
+    limits.check_room(0, Growth::of(members.len(), bytes))?;
     let was_there = keys.remove(key);
-    let Some(collection) = made else {
+    if members.is_empty() {
         if was_there {
             keys.changed(key, Classes::GENERIC, "del");
         }
-        return was_there;
-    };
+        return Ok(was_there);
+    }
+    let collection = collect(members, &keys.shard.hasher, &limits);
     let access = eviction::first_access(&keys.shard.settings, keys.now);
     keys.put(key, OwnedEntry::collection(key.bytes, collection, None, access));
     if !was_there {
         keys.notify(key, Classes::NEW, "new");
     }
     keys.changed(key, Classes::ZSET, event);
-    true
+    Ok(true)
 }

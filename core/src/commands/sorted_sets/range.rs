@@ -6,7 +6,7 @@ use crate::cx::Cx;
 use crate::error::{CommandResult, Error};
 use crate::number;
 use crate::resp::Reply;
-use crate::values::sorted_set::{MemberRange, ScoreRange, View, collect};
+use crate::values::sorted_set::{MemberRange, ScoreRange, View};
 use std::ops::Range;
 
 /// What a range is measured in.
@@ -194,9 +194,7 @@ pub fn zrangestore(cx: &mut Cx, args: &Args) -> CommandResult {
         view.walk(ranks, false, |member, score| members.push((member.to_vec(), score)));
     }
     let count = members.len();
-    let settings = &cx.keys.shard.settings;
-    let made = (count > 0).then(|| collect(members, &cx.keys.shard.hasher, &settings.limits));
-    if store(cx, &to, made, "zrangestore") {
+    if store(cx, &to, members, "zrangestore")? {
         cx.keys.effect_verbatim(args);
     }
     cx.reply.int(count as i64);

@@ -2,6 +2,7 @@
 
 use super::members_went;
 use crate::args::Args;
+use crate::collections::Growth;
 use crate::cx::Cx;
 use crate::error::{CommandResult, Error};
 use crate::keys::New;
@@ -82,8 +83,6 @@ struct Outcome {
     /// The score of the last one that the options did not pass over.
     score: Option<f64>,
     not_a_number: bool,
-    /// There was no room for all.
-    is_full: bool,
 }
 
 /// Puts members in, as many as have a score.
@@ -97,10 +96,6 @@ fn add_members<'m>(
     let apply = |entry: &mut OwnedEntry, hasher: &Hasher| {
         let mut outcome = Outcome::default();
         for (given, member) in members.clone() {
-            if !sorted_set::has_room(entry) {
-                outcome.is_full = true;
-                break;
-            }
             sorted_set::update(entry, hasher, &limits, member, |old| {
                 let Some(old) = old else {
                     if options.only_present {
@@ -132,7 +127,11 @@ fn add_members<'m>(
         let edited = cx.keys.edit(key, Type::SortedSet, apply)?;
         return Ok(edited.map_or_else(Outcome::default, |edited| edited.result));
     }
-    Ok(cx.keys.edit_or_create(key, New::Packed(Packing::SortedSet), apply)?.result)
+    let (count, bytes) = members
+        .clone()
+        .fold((0, 0), |(count, bytes), (_, member)| (count + 1, bytes + member.len()));
+    let new = New::Packed(Packing::SortedSet);
+    Ok(cx.keys.edit_or_create(key, new, Growth::of(count, bytes), apply)?.result)
 }
 
 /// ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member …]
@@ -173,9 +172,6 @@ fn finish_add(
         return Err(NOT_A_NUMBER);
     }
     let changes = outcome.added + outcome.changed;
-    if outcome.is_full && changes == 0 {
-        return Err(Error::COLLECTION_FULL);
-    }
     if changes > 0 {
         let event = if options.increment { "zincr" } else { "zadd" };
         cx.keys.changed_many(key, Classes::ZSET, event, changes as u64);

@@ -4,6 +4,7 @@ use super::reply;
 use super::trim_options::{Options, Settled};
 use super::{look, with_stream};
 use crate::args::Args;
+use crate::collections::Growth;
 use crate::collections::stream::{AppendError, NewId, NodeLimits, StreamId};
 use crate::cx::Cx;
 use crate::error::{CommandResult, Error};
@@ -39,7 +40,7 @@ pub fn xadd(cx: &mut Cx, args: &Args) -> CommandResult {
         entries: limits.stream_node_max_entries as u64,
     };
     let has_effects = cx.keys.shard.effects.enabled;
-    let edited = cx.keys.edit_or_create(&key, New::Stream, |entry, _| {
+    let edited = cx.keys.edit_or_create(&key, New::Stream, Growth::NONE, |entry, _| {
         with_stream(entry, |stream| {
             let log = &mut stream.log;
             if log.last_id == StreamId::MAX {

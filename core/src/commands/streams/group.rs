@@ -3,6 +3,7 @@
 use super::with_stream;
 use super::{NO_SUCH_KEY_FOR_GROUP, edit, group_changed, ids, look, no_group_of_key};
 use crate::args::Args;
+use crate::collections::Growth;
 use crate::collections::Stream;
 use crate::collections::stream::{Group, StreamId};
 use crate::cx::Cx;
@@ -28,7 +29,7 @@ pub fn create(cx: &mut Cx, args: &Args) -> CommandResult {
     if id != b"$" {
         ids::strict(id)?;
     }
-    let edited = cx.keys.edit_or_create(&key, New::Stream, |entry, _| {
+    let edited = cx.keys.edit_or_create(&key, New::Stream, Growth::NONE, |entry, _| {
         with_stream(entry, |stream| {
             let id = if id == b"$" { stream.log.last_id } else { ids::strict(id)? };
             let group = Group::new(id, options.entries_read);
