@@ -106,6 +106,8 @@ struct Connection {
     closing: bool,
     /// The send in flight.
     send: Option<Send>,
+    /// Bytes that the socket has accepted.
+    sent_bytes: u64,
     /// Zero copy is of no use on this socket.
     copies: bool,
     encrypted: Option<Box<Encrypted>>,
@@ -198,6 +200,7 @@ impl Ring {
                     ended: false,
                     closing: false,
                     send: None,
+                    sent_bytes: 0,
                     copies: false,
                     encrypted: None,
                 });

@@ -239,7 +239,10 @@ pub struct Connection<R: Role> {
     pub file: i32,
     /// Milliseconds of the monotonic clock.
     pub created_ms: u64,
+    /// When the peer last sent something or, if it is a client, received something.
     pub active_ms: u64,
+    /// The last reading of [`Ring::send_progress`](ringfort_net::Ring::send_progress).
+    pub(crate) send_progress: u64,
     /// See [`crate::activity`].
     pub(crate) active_window: u32,
     /// Since when the output is over its soft limit.
@@ -302,6 +305,7 @@ impl<R: Role> Connection<R> {
             file,
             created_ms: now_ms,
             active_ms: now_ms,
+            send_progress: 0,
             active_window: 0,
             over_soft_limit_since_ms: None,
             last_command: "NULL",
@@ -330,6 +334,11 @@ impl<R: Role> Connection<R> {
             String::new(),
             0,
         )
+    }
+
+    /// Its place in the worker's connection table.
+    pub fn index(&self) -> u32 {
+        self.token.0 as u32
     }
 
     /// It waits for something other than the node's work on its command.

@@ -25,7 +25,7 @@ pub fn evict_clients<R: Role>(role: &mut R) {
     let mut clients: Vec<(usize, u32)> = Vec::new();
     for connection in server.connections_mut().filter(|connection| may_be_evicted(connection)) {
         connection.weighed_bytes = connection.memory_bytes();
-        clients.push((connection.weighed_bytes, connection.token.0 as u32));
+        clients.push((connection.weighed_bytes, connection.index()));
     }
     clients.sort_unstable_by_key(|client| Reverse(*client));
     let mut own_bytes: usize = clients.iter().map(|(bytes, _)| bytes).sum();

@@ -160,14 +160,7 @@ fn is_over_output_limit<R: Role>(role: &R, connection: &mut Connection<R>) -> bo
         return false;
     }
     let server = role.server();
-    let session = &connection.session;
-    let limit = if is_replica {
-        server.settings.output_replica
-    } else if session.subscriptions + session.shard_subscriptions > 0 {
-        server.settings.output_pubsub
-    } else {
-        server.settings.output_normal
-    };
+    let limit = server.output_limit(connection);
     if limit.hard_bytes == 0 && limit.soft_bytes == 0 {
         return false;
     }
@@ -214,6 +207,25 @@ fn end_overfed<R: Role>(role: &mut R) {
 }
 
 impl<R: Role> Server<R> {
+    fn output_limit(&self, connection: &Connection<R>) -> OutputLimit {
+        let session = &connection.session;
+        if connection.purpose.is_replica() {
+            self.settings.output_replica
+        } else if session.subscriptions + session.shard_subscriptions > 0 {
+            self.settings.output_pubsub
+        } else {
+            self.settings.output_normal
+        }
+    }
+
+    /// The length above which a reply alone exceeds the connection's hard output limit.
+    pub fn reply_bytes_max(&self, connection: &Connection<R>) -> usize {
+        match self.output_limit(connection).hard_bytes {
+            0 => usize::MAX,
+            bytes => bytes.saturating_add(OUTPUT_UNLIMITED_BYTES),
+        }
+    }
+
     /// Whether the round's end has something to do.
     pub(crate) fn has_dirty(&self) -> bool {
         !self.output.dirty.is_empty()
@@ -323,6 +335,7 @@ impl<R: Role> Server<R> {
 pub fn sent<R: Role>(role: &mut R, token: Token, buffer: Vec<u8>, result: std::io::Result<()>) {
     let server = role.server_mut();
     server.buffers.reuse(buffer);
+    let now_ms = server.now.mono_ms();
     let Some(index) = server.index_of(token) else {
         return;
     };
@@ -335,6 +348,9 @@ pub fn sent<R: Role>(role: &mut R, token: Token, buffer: Vec<u8>, result: std::i
     }
     connection.is_sending = false;
     connection.sending_bytes = 0;
+    if connection.purpose.is_client() {
+        connection.active_ms = now_ms;
+    }
     if let Some(invalidations) = &mut connection.invalidations {
         invalidations.note_sent();
     }

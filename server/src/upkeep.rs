@@ -115,6 +115,30 @@ impl<R: Role> Server<R> {
             [stats.commands, stats.input_bytes, stats.output_bytes, stats.rounds, stats.busy_us];
         self.upkeep.meter.sample(self.now.mono_us, totals);
     }
+
+    /// How long client `index` has neither sent nor received anything. Zero for a connection that
+    /// `timeout` does not apply to, such as a subscriber or a client that waits for the server.
+    fn idle_ms(&mut self, index: u32) -> u64 {
+        let Some(connection) = self.connection(index) else { return 0 };
+        let session = &connection.session;
+        let listens = session.subscriptions + session.shard_subscriptions > 0
+            || session.monitor
+            || !connection.purpose.is_client();
+        let waits = !matches!(connection.wait, Wait::None | Wait::Output) || connection.remote > 0;
+        let (slot, is_sending) = (connection.slot, connection.is_sending);
+        let waits_for_disk = is_sending && !self.ring.is_sending(slot);
+        if listens || waits || waits_for_disk {
+            return 0;
+        }
+        let (progress, now_ms) =
+            (is_sending.then(|| self.ring.send_progress(slot)), self.now.mono_ms());
+        let Some(connection) = self.connection(index) else { return 0 };
+        if let Some(progress) = progress.filter(|it| *it != connection.send_progress) {
+            connection.send_progress = progress;
+            connection.active_ms = now_ms;
+        }
+        now_ms.saturating_sub(connection.active_ms)
+    }
 }
 
 /// `timeout`: closes clients that have been idle too long, some at a time.
@@ -125,22 +149,11 @@ fn close_idle_clients<R: Role>(role: &mut R) {
     if timeout_ms == 0 || places == 0 {
         return;
     }
-    let now_ms = role.server().now.mono_ms();
     for _ in 0..LOOKED_AT.min(places) {
         let server = role.server_mut();
         let index = server.upkeep.next_client % places;
         server.upkeep.next_client = index + 1;
-        let Some(connection) = server.connection(index) else {
-            continue;
-        };
-        let session = &connection.session;
-        let listens = session.subscriptions + session.shard_subscriptions > 0
-            || session.monitor
-            || !connection.purpose.is_client();
-        if !listens
-            && connection.wait == Wait::None
-            && now_ms.saturating_sub(connection.active_ms) > timeout_ms
-        {
+        if server.idle_ms(index) > timeout_ms {
             role.close_connection(index);
         }
     }

@@ -140,6 +140,22 @@ impl Ring {
             .is_some_and(|c| c.generation == slot.generation && c.send.is_some())
     }
 
+    /// A number that changes whenever the peer receives more of the connection's output, also in
+    /// the middle of a send. Costs a system call.
+    pub fn send_progress(&self, slot: ConnectionSlot) -> u64 {
+        let connection = self.connections.get(slot.index as usize);
+        let Some(connection) = connection.filter(|it| it.generation == slot.generation) else {
+            return 0;
+        };
+        // The socket's buffer holds megabytes, and accepts more only after a large part has left.
+        let mut buffered_bytes: libc::c_int = 0;
+        if let Some(socket) = &connection.socket {
+            // SAFETY: TIOCOUTQ writes one int through the pointer, which is valid for the call.
+            unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &mut buffered_bytes) };
+        }
+        connection.sent_bytes.wrapping_sub(buffered_bytes as u64)
+    }
+
     /// Bytes that [`Ring::send_pieces`] sent without a copy, since the start.
     pub fn zero_copied_bytes(&self) -> u64 {
         self.piece_sending.zero_copied_bytes
@@ -157,14 +173,15 @@ impl Ring {
             return;
         };
         let socket = Fd(socket.as_raw_fd());
-        let flags = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
         let entry = match send {
             Send::Buffer(send) => {
                 let rest = &send.buffer[send.sent_bytes..];
                 let bytes = rest.len().min(SEND_BYTES_MAX) as u32;
-                opcode::Send::new(socket, rest.as_ptr(), bytes).flags(flags).build()
+                // Without MSG_WAITALL, so that `send_progress` sees each part of a long buffer.
+                opcode::Send::new(socket, rest.as_ptr(), bytes).flags(libc::MSG_NOSIGNAL).build()
             }
             Send::Pieces(send) => {
+                let flags = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
                 let zero_copy_bytes_min = match connection.copies {
                     true => usize::MAX,
                     false => self.piece_sending.zero_copy_bytes_min,
@@ -226,6 +243,7 @@ impl Ring {
         let (again, sent) = match -result {
             ..=0 => {
                 send.sent_bytes += result as usize;
+                connection.sent_bytes += result as u64;
                 (send.sent_bytes < send.buffer.len(), Ok(()))
             }
             libc::EINTR | libc::EAGAIN => (true, Ok(())),
@@ -256,6 +274,7 @@ impl Ring {
             return None;
         }
         connection.copies |= outcome.copied;
+        connection.sent_bytes += outcome.result.max(0) as u64;
         let (again, sent) = match -outcome.result {
             ..=0 => (!send.advance(outcome.result as usize), Ok(())),
             libc::EINTR | libc::EAGAIN => (true, Ok(())),

@@ -7,7 +7,7 @@ directives! {
     /// How many clients, how long idle, how much each may hold.
     pub struct Clients in clients {
         maxclients: u32 = "maxclients", number(1, UINT_MAX), 0, "10000";
-        /// Close a client that was idle for so many seconds; zero never.
+        /// Close a client that has sent and received nothing for this many seconds; 0 disables it.
         timeout_seconds: u32 = "timeout", number(0, INT_MAX), 0, "0";
         client_query_buffer_limit_bytes: i64 = "client-query-buffer-limit", memory(1 << 20, LONG_MAX), 0, "1gb";
         client_output_buffer_limit: OutputLimits = "client-output-buffer-limit", Kind::Own, MULTI,
