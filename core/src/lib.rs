@@ -13,6 +13,7 @@ pub mod commands;
 pub mod cx;
 pub mod debug;
 pub mod digest;
+pub mod dry_run;
 pub mod effect;
 pub mod error;
 pub mod eviction;

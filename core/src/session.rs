@@ -26,7 +26,9 @@ pub enum ReplyMode {
 /// Commands between MULTI and EXEC.
 #[derive(Debug, Default)]
 pub struct Transaction {
+    /// Add commands with [`Transaction::push`].
     pub queued: Vec<OwnedCommand>,
+    queued_bytes: usize,
     /// A command could not be queued: EXEC refuses.
     pub failed: bool,
     /// What the last SELECT among them names. Kept for users with restrictions only.
@@ -34,10 +36,14 @@ pub struct Transaction {
 }
 
 impl Transaction {
+    pub fn push(&mut self, command: OwnedCommand) {
+        self.queued_bytes += command.args.memory_bytes() + size_of::<OwnedArgs>();
+        self.queued.push(command);
+    }
+
     /// Heap bytes of the queued commands (CLIENT LIST multi-mem).
     pub fn memory_bytes(&self) -> usize {
-        let bytes = |it: &OwnedCommand| it.args.memory_bytes() + size_of::<OwnedArgs>();
-        self.queued.iter().map(bytes).sum()
+        self.queued_bytes
     }
 }
 
@@ -153,9 +159,13 @@ impl Session {
 
     /// About what the client holds by what it has agreed on, in bytes: queued commands, watched keys, subscriptions, prefixes.
     pub fn memory_bytes(&self) -> usize {
-        let queued = self.transaction.as_ref().map_or(0, Transaction::memory_bytes);
         let tracking = self.tracking().map_or(0, tracking::Options::memory_bytes);
-        queued + self.watched.bytes + self.subscription_bytes + tracking
+        self.queued_bytes() + self.watched.bytes + self.subscription_bytes + tracking
+    }
+
+    /// Heap bytes of the commands queued since MULTI.
+    pub fn queued_bytes(&self) -> usize {
+        self.transaction.as_ref().map_or(0, Transaction::memory_bytes)
     }
 
     pub fn in_transaction(&self) -> bool {

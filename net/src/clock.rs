@@ -53,6 +53,11 @@ impl Ticks {
         ((u128::from(ticks) * u128::from(scale().ns_per_tick_32)) >> 32) as u64
     }
 
+    /// The reading that the counter will have `ns` nanoseconds after this one.
+    pub fn plus_ns(self, ns: u32) -> Ticks {
+        Ticks(self.0 + (u64::from(ns) << 32) / scale().ns_per_tick_32.max(1))
+    }
+
     /// Microseconds from `earlier` to `self`; 0 if that is negative.
     pub fn since_us(self, earlier: Ticks) -> u64 {
         self.since_ns(earlier) / 1000
@@ -149,6 +154,7 @@ mod tests {
             "{measured_us} {elapsed_us}"
         );
         assert_eq!(ticks.since_ns(Ticks::now()), 0);
+        assert!(ticks.plus_ns(1_000_000).since_ns(ticks).abs_diff(1_000_000) < 1000);
     }
 
     #[test]

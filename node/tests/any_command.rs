@@ -2,10 +2,12 @@
 //! in a way of its own could end the process.
 //!
 //! Commands are made from what COMMAND DOCS says of their arguments. They run by themselves, in transactions and in scripts, on a
-//! node of its own, in a cluster with slots that are being resharded, and on a replica.
+//! node of its own, in a cluster with slots that are being resharded, on a replica, and in a full cache during a snapshot.
 
 use crate::common::cluster::{cluster, id};
-use crate::common::replication::{Server, config_set, replica_of};
+use crate::common::replication::{
+    Server, assert_same_data, config_set, number, number_over, replica_of,
+};
 use crate::common::{Client, Node, Random, Reply};
 
 /// Commands that end the node or the connection, change its role, or wait for what does not come.
@@ -135,11 +137,15 @@ fn command(random: &mut Random, known: &[Known]) -> Vec<String> {
 ///
 /// `RINGFORT_SEEDS=n` does so with so many seeds.
 fn try_commands(nodes: &[&Node]) {
-    let seeds = std::env::var("RINGFORT_SEEDS").map_or(1, |text| text.parse().expect("a number"));
-    (1..=seeds).for_each(|seed| try_seed(nodes, seed));
+    try_commands_with(nodes, &mut || {});
 }
 
-fn try_seed(nodes: &[&Node], seed: u64) {
+fn try_commands_with(nodes: &[&Node], before_step: &mut dyn FnMut()) {
+    let seeds = std::env::var("RINGFORT_SEEDS").map_or(1, |text| text.parse().expect("a number"));
+    (1..=seeds).for_each(|seed| try_seed(nodes, seed, before_step));
+}
+
+fn try_seed(nodes: &[&Node], seed: u64, before_step: &mut dyn FnMut()) {
     const STEPS: usize = 3000;
     let random = &mut Random::new(seed);
     let mut clients: Vec<Client> = nodes.iter().map(|node| node.connect()).collect();
@@ -148,6 +154,7 @@ fn try_seed(nodes: &[&Node], seed: u64) {
     for step in 0..STEPS {
         let client = random.below(clients.len());
         let client = &mut clients[client];
+        before_step();
         let mut run = |words: Vec<String>| match client.try_call(&words) {
             Ok(reply) => served += usize::from(!reply.is_error()),
             Err(error) => panic!("seed {seed}, step {step}: {words:?}: {error}"),
@@ -197,4 +204,28 @@ fn no_command_ends_a_replica() {
     let replica = replica_of(&primary, Server::Ours(2));
     config_set(&replica, "replica-read-only", "no");
     try_commands(&[&primary, &replica]);
+    assert!(!replica.log().contains("cannot follow"), "{}", replica.log());
+}
+
+/// Before each step a large write keeps the cache full, and a snapshot starts if none is running.
+#[test]
+fn no_command_ends_a_full_cache_during_a_snapshot() {
+    for workers in [1, 4] {
+        let node = Server::Ours(workers).start().option("--rdb-key-save-delay", "2000").node();
+        let replica = replica_of(&node, Server::Ours(2));
+        config_set(&node, "maxmemory-policy", "allkeys-lru");
+        config_set(&node, "maxmemory", &(number(&node, "used_memory") + (2 << 20)).to_string());
+        let (mut steps, mut evicting, mut saving, mut evicted) = (0, 0, 0, 0);
+        let client = &mut node.connect();
+        try_commands_with(&[&node], &mut || {
+            steps += 1;
+            client.run(&format!("SETRANGE filler:{steps} 100000 x"));
+            saving += usize::from(client.run("BGSAVE").is_error());
+            let before = std::mem::replace(&mut evicted, number_over(client, "evicted_keys"));
+            evicting += usize::from(evicted > before);
+        });
+        assert!(saving > steps / 2, "a snapshot was running in {saving} of {steps} steps");
+        assert!(evicting > steps / 10, "keys were evicted in {evicting} of {steps} steps");
+        assert_same_data(&[&node, &replica]);
+    }
 }

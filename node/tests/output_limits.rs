@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use crate::common::client::words;
+use crate::common::client::{frame, words};
+use crate::common::node::info_field;
+use crate::common::replication::config_set;
 use crate::common::words::command;
 use crate::common::{Node, Reply, Start};
 
@@ -63,4 +65,76 @@ fn a_reply_without_end_costs_its_client_only() {
     let closed = 2 * commands.len();
     assert_eq!(node.info("client_output_buffer_limit_disconnections"), closed.to_string());
     assert!(peak_bytes(&node) < 400 << 20, "{} bytes at the peak", peak_bytes(&node));
+}
+
+/// Regression: the output limit applies to the reply of EXEC as a whole. The transaction still runs
+/// to its end.
+#[test]
+fn the_reply_of_a_transaction_stops_at_the_limit() {
+    for workers in [1, 4] {
+        let limit = "normal 8mb 0 0 pubsub 0 0 0";
+        let node = Start::ringfort(workers).option("--client-output-buffer-limit", limit).node();
+        let mut client = node.connect();
+        client.run("SETRANGE big 5000000 x");
+        let reads = ["GET big", "EVAL \"return redis.call('GET', 'big')\" 0"];
+        for (number, read) in reads.into_iter().enumerate() {
+            let mut greedy = node.connect();
+            greedy.run("MULTI");
+            greedy.pipeline(&vec![words(read); 100]);
+            greedy.run("INCR finished");
+            greedy.send_command(&["EXEC"]);
+            assert_eq!(greedy.read_to_close(), b"", "{read}");
+            assert_eq!(client.run("GET finished"), Reply::bulk((number + 1).to_string()));
+        }
+        assert_eq!(node.info("client_output_buffer_limit_disconnections"), "2");
+        assert!(peak_bytes(&node) < 300 << 20, "{} bytes at the peak", peak_bytes(&node));
+    }
+}
+
+/// Regression: queued commands count against `client-query-buffer-limit`, also in a proxy.
+#[test]
+fn the_queue_of_a_transaction_counts_as_input() {
+    let backend = Node::ringfort(1);
+    let proxy = crate::common::proxy::before_servers(&[&backend], &[]);
+    for node in [&Node::ringfort(1), &Node::ringfort(4), &proxy] {
+        config_set(node, "client-query-buffer-limit", "1mb");
+        let (mut client, value) = (node.connect(), "x".repeat(100_000));
+        let mut queue = |count| {
+            client.try_call(&["MULTI"])?;
+            (0..count).try_for_each(|_| client.try_call(&["SET", "key", &value]).map(drop))?;
+            client.try_call(&["EXEC"])
+        };
+        for _ in 0..3 {
+            assert_eq!(queue(5).unwrap().members().len(), 5, "below the limit");
+        }
+        assert!(queue(20).is_err(), "the client is disconnected");
+    }
+}
+
+/// Regression: `timeout` spares a client that is still reading a reply. It closes one that has
+/// stopped reading, like one that is idle.
+#[test]
+fn a_client_that_is_reading_a_reply_is_not_idle() {
+    const VALUE_BYTES: usize = 64 << 20;
+    const STEP_BYTES: usize = 128 << 10;
+    let node = Start::ringfort(2).option("--timeout", "2").node();
+    let mut control = node.connect();
+    control.run(&format!("SETRANGE big {} x", VALUE_BYTES - 1));
+    let [mut reader, mut stalled, mut stalled_pipeline] = [(); 3].map(|()| node.connect());
+    reader.send_command(&["GET", "big"]);
+    let mut left =
+        format!("${VALUE_BYTES}\r\n").len() + VALUE_BYTES + 2 - reader.read_bytes(1).len();
+    stalled.send_command(&["GET", "big"]);
+    stalled_pipeline.send(&[frame(&["GET", "big"]), frame(&["PING"])].concat());
+    for client in [&mut stalled, &mut stalled_pipeline] {
+        assert_eq!(client.read_bytes(1), b"$");
+    }
+    // The reader's last command is older than those of the clients that time out.
+    while info_field(&mut control, "connected_clients").parse::<u32>().unwrap() > 2 {
+        assert!(left > STEP_BYTES, "the stalled clients were not closed");
+        left -= reader.read_bytes(STEP_BYTES).len();
+        control.run("BLPOP nothing 0.02");
+    }
+    assert!(reader.read_bytes(left).ends_with(b"x\r\n"));
+    assert_eq!(reader.run("GET none"), Reply::NullBulk);
 }

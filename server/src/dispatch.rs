@@ -95,9 +95,8 @@ fn route<R: Role>(
     command: &Command,
     prepared: &R::Prepared,
 ) -> Flow {
-    let flags = command.spec.flags;
-    connection.wrote |= flags.has(Flags::WRITE.and(Flags::MAY_REPLICATE));
-    connection.tells_of_writes |= flags.has(Flags::WRITE);
+    connection.wrote |= command.spec.may_write();
+    connection.tells_of_writes |= command.spec.flags.has(Flags::WRITE);
     role.route(index, connection, command, prepared)
 }
 
@@ -144,9 +143,8 @@ fn dispatch_checked<R: Role>(
     if connection.session.in_transaction() && !controls_transaction {
         return role.queue(connection, command);
     }
-    let server = role.server_mut();
-    if server.pause.holds(spec, connection, server.now.mono_ms()) {
-        server.pause.waiters.push(index);
+    if role.server().pause.holds(role, command, connection) {
+        role.server_mut().pause.waiters.push(index);
         return Flow::Wait(Wait::Paused);
     }
     if connection.session.reply_mode == ReplyMode::On {

@@ -120,7 +120,13 @@ fn settle_input<R: Role>(role: &mut R, index: u32, mut connection: Box<Connectio
     let waiting_bytes = connection.input.len();
     let is_link = connection.purpose.is_link();
     // What a primary sends has to be taken, or the link would end at the same command for ever.
-    if waiting_bytes > role.server().settings.query_buffer_bytes_max && !is_link {
+    let pending_bytes = waiting_bytes + connection.session.queued_bytes();
+    if pending_bytes > role.server().settings.query_buffer_bytes_max && !is_link {
+        crate::warning!(
+            "Closing client that reached max query buffer length: id={} addr={}",
+            connection.id,
+            connection.peer
+        );
         let server = role.server_mut();
         server.stats.query_limit_disconnections += 1;
         server.put_connection(index, connection);

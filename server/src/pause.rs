@@ -1,6 +1,6 @@
 //! CLIENT PAUSE, and the pauses of a failover and of a shutdown: until when commands wait, and which.
 
-use ringfort_core::command::{Flags, Handler, NodeCommand, SessionCommand, Spec};
+use ringfort_core::command::{Command, Flags, Handler, NodeCommand, SessionCommand};
 
 use crate::connection::{Connection, Wait};
 use crate::role::Role;
@@ -69,7 +69,8 @@ impl Pause {
     }
 
     /// Whether this command has to wait.
-    pub fn holds<R: Role>(&self, spec: &Spec, connection: &Connection<R>, now_ms: u64) -> bool {
+    pub fn holds<R: Role>(&self, role: &R, command: &Command, connection: &Connection<R>) -> bool {
+        let (spec, now_ms) = (command.spec, role.server().now.mono_ms());
         let mut pauses = self.by;
         if matches!(spec.handler, Handler::Node(NodeCommand::Cluster)) {
             // Two nodes that give each other slots would each hold what the other one sends.
@@ -78,26 +79,24 @@ impl Pause {
         if connection.session.caller.is_primary || !connection.purpose.is_client() {
             return false;
         }
-        let concerns = |test: fn(&Spec) -> bool| match spec.handler {
+        let concerns = |test: &dyn Fn(&Command) -> bool| match spec.handler {
             Handler::Session(SessionCommand::Exec) => {
                 let transaction = connection.session.transaction.as_ref();
-                transaction.is_some_and(|it| it.queued.iter().any(|it| test(it.spec)))
+                transaction.is_some_and(|it| it.queued.iter().any(|it| test(&it.get())))
             }
-            _ => test(spec),
+            _ => test(command),
         };
         let goes_on = |(until, _): &(u64, PauseMode)| now_ms < *until;
         let loading = pauses[PauseBy::Loading as usize].take();
         if loading.is_some_and(|pause| goes_on(&pause))
-            && concerns(|spec| !spec.flags.has(Flags::LOADING))
+            && concerns(&|command| !command.spec.flags.has(Flags::LOADING))
         {
             return true;
         }
         let modes = pauses.into_iter().flatten().filter(goes_on).map(|(_, mode)| mode);
         match modes.max() {
             None => false,
-            Some(PauseMode::Write) => concerns(|spec| {
-                spec.flags.has(Flags::WRITE) || spec.flags.has(Flags::MAY_REPLICATE)
-            }),
+            Some(PauseMode::Write) => concerns(&|command| role.may_write(command)),
             // Or nobody could end the pause.
             Some(PauseMode::All) => {
                 !matches!(spec.handler, Handler::Node(NodeCommand::ClientUnpause))

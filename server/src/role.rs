@@ -72,6 +72,12 @@ pub trait Role: Sized + 'static {
         None
     }
 
+    /// Whether a command may change data or append to the replication log, so that a pause of
+    /// writes delays it.
+    fn may_write(&self, command: &Command) -> bool {
+        command.spec.may_write()
+    }
+
     /// Keeps a command for EXEC.
     fn queue(&mut self, connection: &mut Connection<Self>, command: &Command) -> Flow {
         crate::dispatch::reject(self, connection, command.spec, Error::NESTED_MULTI)

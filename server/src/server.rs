@@ -31,12 +31,14 @@ use crate::tasks::{Calls, Handle, Task, Tasks};
 use crate::tls::{Complaints, Handshakes};
 use crate::upkeep::Upkeep;
 
-/// The time of a round.
+/// A worker's cached time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Now {
-    /// Milliseconds since the Unix epoch.
+    /// Milliseconds since the Unix epoch. TTLs depend on it, so it is refreshed between commands
+    /// ([`Server::refresh_wall_clock`]). A transaction or script keeps its own copy.
     pub wall_ms: i64,
-    /// Microseconds of the monotonic clock.
+    /// Microseconds of the monotonic clock at the start of the event loop iteration. Timeouts
+    /// depend on it: a slow command must not make a peer look silent whose input is still unread.
     pub mono_us: u64,
 }
 
@@ -79,6 +81,8 @@ pub struct Server<R: Role> {
     pub shared: Arc<Shared>,
     pub settings: Settings,
     pub now: Now,
+    /// When `now.wall_ms` becomes too old for the next command.
+    wall_clock_due: Ticks,
     pub ring: Ring,
     pub mailbox: Mailbox<Message>,
     pub(crate) connections: Connections<R>,
@@ -126,6 +130,7 @@ impl<R: Role> Server<R> {
             cores,
             settings,
             now: Now::default(),
+            wall_clock_due: Ticks::now(),
             ring,
             connections: Connections::default(),
             output: Output::default(),
@@ -178,19 +183,39 @@ impl<R: Role> Server<R> {
         self.new_tasks.push(Box::pin(task));
     }
 
-    /// Reads the clocks. Once per round: all commands of a round see one time.
+    /// Reads the clocks at the start of an event loop iteration.
     pub fn tick(&mut self) {
-        self.now = Now {
-            wall_ms: ringfort_net::clock::wall_clock_ms(),
-            mono_us: ringfort_net::clock::monotonic_us(),
-        };
+        self.read_wall_clock(Ticks::now());
+        self.now.mono_us = ringfort_net::clock::monotonic_us();
         self.activity.tick(self.now.mono_us);
+    }
+
+    /// Brings `now.wall_ms` up to date. Timing a command does the same at no extra cost; call this
+    /// after other work that can take long and can precede a command.
+    #[inline]
+    pub fn refresh_wall_clock(&mut self) {
+        self.refresh_wall_clock_at(Ticks::now());
+    }
+
+    #[inline]
+    fn refresh_wall_clock_at(&mut self, now: Ticks) {
+        if now >= self.wall_clock_due {
+            self.read_wall_clock(now);
+        }
+    }
+
+    #[cold]
+    fn read_wall_clock(&mut self, now: Ticks) {
+        const AGE_NS_MAX: u32 = 250_000;
+        self.now.wall_ms = ringfort_net::clock::wall_clock_ms();
+        self.wall_clock_due = now.plus_ns(AGE_NS_MAX);
     }
 
     /// Commands are timed back to back: the end of one is the beginning of the next, one reading each.
     #[inline]
     pub fn start_timing(&mut self) {
         self.timed_until = Ticks::now();
+        self.refresh_wall_clock_at(self.timed_until);
     }
 
     /// Counts a command that has just run; returns how many nanoseconds it took.
@@ -199,6 +224,7 @@ impl<R: Role> Server<R> {
         let now = Ticks::now();
         let ns = now.since_ns(self.timed_until);
         self.timed_until = now;
+        self.refresh_wall_clock_at(now);
         self.stats.commands += 1;
         self.command_stats.ran(spec, ns, failed);
         ns

@@ -267,6 +267,12 @@ impl Spec {
         if self.only_key == 0 { None } else { Some(self.only_key as usize) }
     }
 
+    /// Whether some call of the command changes data or appends to the replication log.
+    #[inline]
+    pub const fn may_write(&self) -> bool {
+        self.flags.has(Flags::WRITE.and(Flags::MAY_REPLICATE))
+    }
+
     #[inline]
     pub fn is_container(&self) -> bool {
         self.children.1 != 0
@@ -473,12 +479,10 @@ flags! {
         ONLY_PROXY = 23, "only_proxy";
         // It may read keys that patterns among its arguments name.
         PATTERN_KEYS = 24, "pattern_keys";
-        // Newer versions of Redis have options of it that change which data it leaves.
-        NEW_OPTIONS = 25, "new_options";
         // Replicas run it when their primary sends it, unlike other subcommands of its container.
-        STREAMED = 26, "streamed";
+        STREAMED = 25, "streamed";
         // It changes all databases, whichever is selected.
-        ALL_DATABASES = 27, "all_databases";
+        ALL_DATABASES = 26, "all_databases";
     }
 }
 
@@ -490,7 +494,6 @@ impl Flags {
         .and(Flags::ONLY_SENTINEL)
         .and(Flags::ONLY_PROXY)
         .and(Flags::PATTERN_KEYS)
-        .and(Flags::NEW_OPTIONS)
         .and(Flags::STREAMED)
         .and(Flags::ALL_DATABASES);
 }

@@ -1,13 +1,17 @@
-//! The commands of an append-only file: counts them, and finds the first that a node would not run. None is run.
+//! The commands of an append-only file: counts them, and finds the first that a node would not run. Writes are only
+//! tried on an empty database.
 
 use std::collections::BTreeMap;
 
 use ringfort_core::args::Args;
+use ringfort_core::command::Command;
+use ringfort_core::dry_run::DryRun;
 use ringfort_core::number;
 use ringfort_core::resp::{Batch, Limits, Parser};
+use ringfort_core::store::garbage;
 
 use super::report::{Report, listed, quoted};
-use crate::data::judge_stored;
+use crate::data::{check_stored, judge_stored};
 
 /// Gathers bytes until they are commands.
 #[derive(Default)]
@@ -28,6 +32,7 @@ pub struct Commands {
     pub refused: Option<Refused>,
     by_name: BTreeMap<&'static str, u64>,
     highest_database: u32,
+    dry_run: DryRun,
     /// Where the transaction began that is open.
     transaction_at: Option<u64>,
     /// The name and the offset of the last one that counts if the file is cut before its damage.
@@ -93,6 +98,12 @@ impl Commands {
     /// Its name, or why it is refused.
     fn judge(&mut self, args: &Args) -> Result<&'static str, String> {
         let spec = judge_stored(args, self.transaction_at.is_some())?;
+        if let Some(spec) = spec {
+            let checked = check_stored(&Command { spec, args: *args }, &mut self.dry_run);
+            // Large values are freed in steps, which only a worker's event loop does by itself.
+            while garbage::free_some(1 << 20) {}
+            checked.map_err(|error| format!("it cannot be applied: {}", error.0))?;
+        }
         let name = spec.map_or("other", |spec| spec.name);
         if name == "select" {
             let database = number::int32(args.at(1)).ok().and_then(|it| u32::try_from(it).ok());

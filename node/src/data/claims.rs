@@ -210,6 +210,7 @@ async fn claim_or_refuse(
                 // What this core did with them so far comes before.
                 core.publish_effects();
                 core.shard.park(&blocks);
+                core.server.refresh_wall_clock();
                 return Ok(Claimed { blocks, is_own: true });
             }
             // Those who wait are told once, which may have been before.

@@ -57,12 +57,22 @@ impl Client {
         }
     }
 
-    /// [`Client::enter`] for a command that writes and was let in a while ago: writes may be held back since then, and whoever holds
-    /// them has seen the last one.
+    /// [`Client::enter`] for a write that was admitted a while ago. It waits for the end of a pause
+    /// of writes that has begun since.
     pub async fn enter_late(&self, blocks: NumberSet) -> Result<Claimed, Error> {
+        self.enter_late_if(blocks, |_| true).await
+    }
+
+    /// [`Client::enter_late`] for a command that may be read-only. `may_write` is evaluated with
+    /// the stripes locked, because a function's flags can change until then.
+    pub async fn enter_late_if(
+        &self,
+        blocks: NumberSet,
+        may_write: impl Fn(&Core) -> bool,
+    ) -> Result<Claimed, Error> {
         loop {
             let claimed = self.enter(blocks).await?;
-            if !self.is_held() {
+            if !self.is_held() || !may_write(&self.core.borrow()) {
                 return Ok(claimed);
             }
             self.leave(claimed);

@@ -2,6 +2,9 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use ringfort_core::error::Error;
+use ringfort_core::keys::Caller;
+use ringfort_core::shard::Policy;
 use ringfort_core::{active_expiry, eviction};
 use ringfort_server::alloc;
 
@@ -181,10 +184,17 @@ impl Core {
         self.shared.replication.log.memory_bytes().min(backlog_bytes)
     }
 
+    /// [`Core::make_room`] for a command of `caller`. A primary's writes are never refused.
+    pub fn make_room_for(&mut self, caller: Caller) -> Result<(), Error> {
+        if self.settings.maxmemory == 0 || caller.is_primary { Ok(()) } else { self.make_room() }
+    }
+
     /// Evicts until the node is under its limit. Error: it is over it and nothing can go.
-    pub fn make_room(&mut self) -> Result<(), ringfort_core::error::Error> {
-        use ringfort_core::error::Error;
-        use ringfort_core::shard::Policy;
+    ///
+    /// Call this before locking stripes. Eviction unlocks every stripe that the worker holds, and
+    /// logs its deletions at once, ahead of the writes of an unfinished transaction.
+    pub fn make_room(&mut self) -> Result<(), Error> {
+        debug_assert!(!self.is_inside, "eviction in the middle of a transaction");
         if !self.is_over_memory() || self.leaves_memory_to_primary() {
             return Ok(());
         }
@@ -220,6 +230,7 @@ impl Core {
                 break true;
             }
         };
+        self.server.refresh_wall_clock();
         self.server.note_latency("eviction-cycle", ringfort_net::clock::monotonic_us() - from);
         if !self.shard.events.list.is_empty() {
             self.publish_key_events();
@@ -228,7 +239,6 @@ impl Core {
     }
 
     fn evict_in_background(&mut self) {
-        use ringfort_core::shard::Policy;
         if self.shard.settings.maxmemory_policy != Policy::NoEviction {
             self.evict();
         }

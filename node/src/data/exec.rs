@@ -26,7 +26,7 @@ use crate::data::admission::Permit;
 use crate::data::claims::{Claimed, all_blocks, claim_all};
 use crate::data::client::Client;
 use crate::data::core::{Connection, Core};
-use crate::data::{commands, scripts};
+use crate::data::{commands, execute, scripts};
 
 /// Runs the transaction of a connection.
 pub fn exec(core: &mut Core, index: u32, connection: &mut Connection, command: &Command) -> Flow {
@@ -42,11 +42,13 @@ pub fn exec(core: &mut Core, index: u32, connection: &mut Connection, command: &
     }
     // All of it runs or none: memory is asked for once, before.
     let wants_memory = transaction.queued.iter().any(|it| it.spec.flags.has(Flags::DENYOOM));
-    if wants_memory
-        && !connection.session.caller.is_primary
-        && core.settings.maxmemory > 0
-        && let Err(error) = core.make_room()
-    {
+    let has_script =
+        transaction.queued.iter().any(|it| matches!(it.spec.handler, Handler::Script(_)));
+    let room = match wants_memory || has_script {
+        true => core.make_room_for(connection.session.caller),
+        false => Ok(()),
+    };
+    if wants_memory && let Err(error) = &room {
         core.unwatch(connection);
         core.server.feed_monitors(connection, command);
         let text = format!("EXECABORT Transaction discarded because of: {}", error.0);
@@ -60,7 +62,7 @@ pub fn exec(core: &mut Core, index: u32, connection: &mut Connection, command: &
     }
     let is_task = |spec: &Spec| matches!(spec.handler, Handler::Node(_) | Handler::Script(_));
     if transaction.queued.iter().any(|it| is_task(it.spec)) {
-        return start(core, index, connection, command, transaction);
+        return start(core, index, connection, command, transaction, room.is_err());
     }
     let watched = watched_blocks(connection);
     let mut blocks = watched;
@@ -83,7 +85,8 @@ pub fn exec(core: &mut Core, index: u32, connection: &mut Connection, command: &
             return core.reject(connection, spec, error);
         }
     };
-    let started = Ticks::now();
+    core.server.start_timing();
+    let started = core.server.timed_until;
     connection.wrote = true;
     connection.tells_of_writes |= writes(&transaction.queued);
     core.run_whole(|core| run(core, index, connection, transaction.queued, permit, &watched));
@@ -123,6 +126,8 @@ fn run(
         Reply::new(connection.reply_buffer(), protocol).null_array();
         return;
     }
+    let mut limit =
+        ReplyLimit::new(core.server.reply_bytes_max(connection), connection.reply_buffer());
     Reply::new(connection.reply_buffer(), protocol).array(queue.len());
     for command in &queue {
         let command = command.get();
@@ -133,7 +138,8 @@ fn run(
         }
         match command.spec.handler {
             Handler::Keys(handler) => {
-                let admitted = permit.admit(command, handler, core.context_of(connection));
+                let context = execute::Context { now, ..core.context_of(connection) };
+                let admitted = permit.admit(command, handler, context);
                 core.run_admitted(&admitted, connection.reply_buffer());
             }
             Handler::Session(which) => {
@@ -143,7 +149,34 @@ fn run(
                 unreachable!("checked by the caller")
             }
         }
+        limit.enforce(core, core.context_of(connection), connection.reply_buffer());
         core.server.feed_monitors(connection, &command);
+    }
+}
+
+/// Applies the output limit to the reply of EXEC as a whole. When the reply exceeds it, the
+/// transaction still runs to its end, but the reply is discarded and the client is disconnected.
+struct ReplyLimit {
+    /// Where the reply begins in its buffer.
+    start: usize,
+    bytes_max: usize,
+    is_exceeded: bool,
+}
+
+impl ReplyLimit {
+    fn new(bytes_max: usize, buffer: &[u8]) -> ReplyLimit {
+        ReplyLimit { start: buffer.len(), bytes_max, is_exceeded: false }
+    }
+
+    /// Call this after each command's reply.
+    fn enforce(&mut self, core: &mut Core, context: execute::Context, buffer: &mut Vec<u8>) {
+        if !self.is_exceeded && buffer.len().saturating_sub(self.start) > self.bytes_max {
+            self.is_exceeded = true;
+            core.close_overfed(context);
+        }
+        if self.is_exceeded {
+            buffer.truncate(self.start);
+        }
     }
 }
 
@@ -154,6 +187,7 @@ fn start(
     connection: &mut Connection,
     exec: &Command,
     transaction: Transaction,
+    out_of_memory: bool,
 ) -> Flow {
     let watched = watched_blocks(connection);
     connection.wrote = true;
@@ -168,12 +202,11 @@ fn start(
     core.start_task(index, connection, move |client| async move {
         let (core, id, started) = (client.core.clone(), client.id, Ticks::now());
         let queue = transaction.queued;
-        let entered = match writes(&queue) {
-            true => client.enter_late(all_blocks()).await,
-            false => client.enter(all_blocks()).await,
-        };
-        let reply = match entered {
-            Ok(claimed) => run_task(client.clone(), queue, claimed, watched, feed).await,
+        let may_write = |core: &Core| queue.iter().any(|it| core.may_write(&it.get()));
+        let reply = match client.enter_late_if(all_blocks(), may_write).await {
+            Ok(claimed) => {
+                run_task(client.clone(), queue, claimed, watched, feed, out_of_memory).await
+            }
             Err(error) => {
                 core.borrow().shard.followers.unwatch(Watcher(id), &watched);
                 client.error(Error::text(format!(
@@ -220,6 +253,7 @@ async fn run_task(
     mut claimed: Claimed,
     watched: NumberSet,
     mut feed: MonitorFeed,
+    out_of_memory: bool,
 ) -> Vec<u8> {
     let core = client.core.clone();
     client.inside = true;
@@ -246,6 +280,9 @@ async fn run_task(
             return client.error(error);
         }
     };
+    // A client that has disconnected needs no reply.
+    let bytes_max = client.with_connection(|core, it| core.server.reply_bytes_max(it));
+    let mut limit = ReplyLimit::new(bytes_max.unwrap_or(0), &[]);
     let mut reply = client.reply(|reply| reply.array(queue.len()));
     for command in queue {
         if let Err(error) = enforce_rights(&client, &command.get()) {
@@ -284,11 +321,12 @@ async fn run_task(
             }
             Handler::Node(which) => run_for_node(&client, which, command).await,
             Handler::Script(which) => {
-                scripts::run_inside(&client, &claimed, which, &command.get()).await
+                scripts::run_inside(&client, &claimed, which, &command.get(), out_of_memory).await
             }
             Handler::Container => unreachable!("a container is never queued"),
         };
         reply.extend_from_slice(&answer);
+        limit.enforce(&mut core.borrow_mut(), client.context(), &mut reply);
         // Only then: what others change meanwhile would leave the transaction half done.
         if may_change_rights(spec) {
             client.renew_user();
@@ -390,7 +428,10 @@ impl Core {
     /// to other cores, come behind that.
     fn run_whole(&mut self, run: impl FnOnce(&mut Core)) {
         self.publish_effects();
+        // Otherwise a message to another worker would log the first half of the transaction.
+        self.is_inside = true;
         let events = self.collect_key_events(run);
+        self.is_inside = false;
         let mut effects = self.take_effects();
         self.publish_transaction(&mut effects);
         self.publish_events(events);

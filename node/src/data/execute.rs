@@ -76,8 +76,10 @@ impl Core {
             None => false,
             Some(text) => {
                 self.server.command_stats.error(text);
-                if context.caller.is_primary {
-                    self.shared.replication.note_primary_error(command.spec, text);
+                // A script may expect the error, and has had it on the primary too.
+                if context.caller.is_primary && !context.caller.is_script {
+                    let text = text.to_vec();
+                    self.note_primary_key_error(command, &text);
                 }
                 true
             }

@@ -30,6 +30,7 @@ mod slot_moves;
 mod start;
 mod tracking;
 
+pub use commands::check_stored;
 pub use replication::judge_stored;
 pub use scripts::{Functions, Library, Policy, check_library};
 pub use start::serve;

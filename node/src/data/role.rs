@@ -10,6 +10,7 @@ use ringfort_core::session::Session;
 use ringfort_core::store::{garbage, lookers};
 use ringfort_core::tracking::Tracking;
 use ringfort_net::{Stream, Token};
+use ringfort_script::FunctionFlags;
 use ringfort_server::http::{Description, Visitor};
 use ringfort_server::tasks::Tasks;
 use ringfort_server::{Flow, Role, Server, deal};
@@ -70,6 +71,11 @@ impl Role for Core {
         self.refuse_restricted(connection, command)
     }
 
+    fn may_write(&self, command: &Command) -> bool {
+        let is_read_only = |flags: FunctionFlags| flags.has(FunctionFlags::NO_WRITES);
+        command.spec.may_write() && !self.declared_flags(command).is_some_and(is_read_only)
+    }
+
     fn accepted(&mut self, listener: usize, socket: Stream) {
         match listener {
             OWN_PORT => self.server.keep_connection(socket),
@@ -87,7 +93,7 @@ impl Role for Core {
     }
 
     fn failed_for_primary(&mut self, spec: &Spec, text: &[u8]) {
-        self.shared.replication.note_primary_error(spec, text);
+        self.note_primary_error(spec, text);
     }
 
     fn mode(&self) -> (&'static str, Option<&'static str>) {
@@ -253,11 +259,7 @@ impl Role for Core {
     }
 
     fn link_ran(&mut self, connection: &mut Connection, end: usize) {
-        if !connection.session.in_transaction()
-            && let Some(link) = connection.purpose.link_mut()
-        {
-            link.whole_in_run = Some(end);
-        }
+        self.note_ran(connection, end);
     }
 
     fn link_begun(&mut self, connection: &mut Connection, bytes: &[u8]) {

@@ -162,10 +162,7 @@ impl Core {
             return self.reject(connection, spec, error);
         }
         // A queue takes memory whatever is in it.
-        if self.settings.maxmemory > 0
-            && !connection.session.caller.is_primary
-            && let Err(error) = self.make_room()
-        {
+        if let Err(error) = self.make_room_for(connection.session.caller) {
             return self.reject(connection, spec, error);
         }
         if spec.flags.has(Flags::PROTECTED)
@@ -179,7 +176,7 @@ impl Core {
             return self.reject(connection, spec, error);
         }
         let transaction = connection.session.transaction.as_mut().expect("checked by the caller");
-        transaction.queued.push((*command).into());
+        transaction.push((*command).into());
         let silent = connection.session.reply_mode != ReplyMode::On;
         if !silent {
             connection.reply_buffer().extend_from_slice(b"+QUEUED\r\n");

@@ -27,8 +27,7 @@ impl Core {
             Err(error) => {
                 self.server.command_stats.error(error.0.as_bytes());
                 if connection.session.caller.is_primary {
-                    let replication = &self.shared.replication;
-                    replication.note_primary_error(command.spec, error.0.as_bytes());
+                    self.note_primary_error(command.spec, error.0.as_bytes());
                 }
                 let protocol = connection.session.protocol;
                 Reply::new(connection.reply_buffer(), protocol).error(&error);

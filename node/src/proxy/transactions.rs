@@ -44,7 +44,7 @@ impl Proxy {
             return self.reject(connection, spec, Error::text(text));
         }
         let transaction = connection.session.transaction.as_mut().expect("checked by the caller");
-        transaction.queued.push((*command).into());
+        transaction.push((*command).into());
         if connection.session.reply_mode == ReplyMode::On {
             connection.reply_buffer().extend_from_slice(b"+QUEUED\r\n");
         }

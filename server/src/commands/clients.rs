@@ -230,7 +230,7 @@ async fn pause<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, 
     if timeout_ms > i64::MAX - client.now {
         return Err(Error::new("ERR timeout is out of range"));
     }
-    let until_ms = client.core.borrow().server().now.mono_ms() + timeout_ms as u64;
+    let until_ms = ringfort_net::clock::monotonic_us() / 1000 + timeout_ms as u64;
     let start = move |role: &mut R| pause::start(role, PauseBy::Client, until_ms, mode);
     on_all_cores(&client.core, start).await;
     Ok(client.reply(|reply| reply.ok()))

@@ -32,7 +32,7 @@ const BLOCK: Argument = integer("milliseconds").token("BLOCK").optional();
 pub const COMMANDS: &[Spec] = &[
     Spec::new("xadd", -5)
         .run(add::xadd)
-        .flags("write denyoom fast new_options")
+        .flags("write denyoom fast")
         .acl("stream")
         .keys(&[KeySpec::at(1, "RW update")
             .notes("UPDATE instead of INSERT because of the optional trimming feature")])
@@ -93,7 +93,7 @@ pub const COMMANDS: &[Spec] = &[
         .docs("5.0.0", "O(1) for each id", "Deletes entries of a stream, and tells how many."),
     Spec::new("xtrim", -4)
         .run(trim::xtrim)
-        .flags("write new_options")
+        .flags("write")
         .acl("stream")
         .keys(&[KeySpec::at(1, "RW delete")])
         .arguments(&[KEY, block("trim", TRIM)])

@@ -24,8 +24,6 @@ mod tests;
 pub mod trim;
 mod trim_options;
 
-pub use trim_options::check_options;
-
 use crate::collections::Stream;
 use crate::error::Error;
 use crate::keys::{Edited, Keys};

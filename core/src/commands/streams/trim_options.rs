@@ -36,15 +36,6 @@ pub(super) struct Options {
     pub id_at: usize,
 }
 
-/// Whether the options of an XADD or an XTRIM are known here. Newer servers have more of them.
-pub fn check_options(args: &Args) -> Result<(), Error> {
-    if args.is(0, "xadd") {
-        Options::of_xadd(args, 0).map(drop)
-    } else {
-        Options::of_xtrim(args).map(drop)
-    }
-}
-
 impl Options {
     /// Of XADD, up to the id.
     #[inline]

@@ -35,6 +35,7 @@ directives! {
         repl_diskless_sync_delay_seconds: u32 = "repl-diskless-sync-delay", number(0, INT_MAX), 0, "5";
         repl_diskless_sync_max_replicas: u32 = "repl-diskless-sync-max-replicas", number(0, INT_MAX), 0, "0";
         repl_diskless_load: DisklessLoad = "repl-diskless-load", Kind::Own, DENY_LOADING, "disabled";
-        propagation_error_behavior: PropagationError = "propagation-error-behavior", Kind::Own, INERT, "ignore";
+        /// What happens when a command from the primary or the AOF fails; see [Replication](replication.md#when-a-replica-refuses-its-primary).
+        propagation_error_behavior: PropagationError = "propagation-error-behavior", Kind::Own, 0, "ignore";
     }
 }

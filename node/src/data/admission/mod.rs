@@ -143,9 +143,7 @@ impl Core {
             self.check_restrictions_of_scripts(queued.clone(), caller)
         };
         let error = busy.or_else(|| refused().err())?;
-        if error == Error::LOADING
-            && self.server.pause.holds(spec, connection, self.server.now.mono_ms())
-        {
+        if error == Error::LOADING && self.server.pause.holds(self, command, connection) {
             // It waits with those that are held back: the data may be here in a moment.
             return None;
         }

@@ -164,6 +164,16 @@ async fn draw_key(client: &Client, claimed: &Claimed) -> Option<Vec<u8>> {
     found
 }
 
+/// The option of FLUSHDB and FLUSHALL. `None`: there is none.
+pub(super) fn is_async_flush(args: &Args) -> Result<Option<bool>, Error> {
+    match args.len() {
+        1 => Ok(None),
+        2 if args.is(1, "async") => Ok(Some(true)),
+        2 if args.is(1, "sync") => Ok(Some(false)),
+        _ => Err(Error::SYNTAX),
+    }
+}
+
 /// FLUSHDB and FLUSHALL. The tables are detached at once and freed a little per round, so that nobody else waits for it;
 /// with SYNC the reply comes when that is done.
 async fn flush(
@@ -172,12 +182,8 @@ async fn flush(
     database: Option<usize>,
 ) -> Result<Vec<u8>, Error> {
     let args = args.args();
-    let lazy = match args.len() {
-        1 => client.core.borrow().config.memory.lazyfree_lazy_user_flush,
-        2 if args.is(1, "async") => true,
-        2 if args.is(1, "sync") => false,
-        _ => return Err(Error::SYNTAX),
-    };
+    let lazy = is_async_flush(&args)?;
+    let lazy = lazy.unwrap_or(client.core.borrow().config.memory.lazyfree_lazy_user_flush);
     let now = client.now;
     let control = client.core.borrow().cluster.as_ref().map(|cluster| cluster.control);
     if let Some(control) = control.filter(|_| !client.caller.is_primary) {

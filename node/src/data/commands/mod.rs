@@ -12,7 +12,8 @@ mod scripts;
 mod slot_stats;
 
 use ringfort_core::args::OwnedArgs;
-use ringfort_core::command::{Command, Flags, NodeCommand, OwnedCommand};
+use ringfort_core::command::{Command, Flags, Handler, NodeCommand, OwnedCommand};
+use ringfort_core::dry_run::DryRun;
 use ringfort_core::error::Error;
 use ringfort_server::commands::run as run_on_clients;
 use ringfort_server::{Flow, Role};
@@ -26,6 +27,18 @@ use crate::{acl, reconfigure};
 
 pub use migrate::KeysOnTheirWay;
 pub use pubsub::leave_channels;
+
+/// Finds the errors that stop an AOF load at a command, without a node: see
+/// `replication/link/errors.rs`.
+pub fn check_stored(command: &Command, dry_run: &mut DryRun) -> Result<(), Error> {
+    match command.spec.handler {
+        Handler::Node(NodeCommand::Flushall | NodeCommand::Flushdb) => {
+            keyspace::is_async_flush(&command.args).map(drop)
+        }
+        Handler::Node(NodeCommand::Function) => scripts::check_stored_libraries(&command.args),
+        _ => dry_run.check(command),
+    }
+}
 
 /// Starts the command of a connection.
 pub fn start(
@@ -60,9 +73,8 @@ pub async fn run(client: Client, which: NodeCommand, command: OwnedCommand) -> V
     let (reply, failed) = match result {
         Ok(reply) => (reply, false),
         Err(error) => {
-            if client.caller.is_primary {
-                let replication = &core.borrow().shared.replication;
-                replication.note_primary_error(command.spec, error.0.as_bytes());
+            if client.caller.is_primary && !client.caller.is_script {
+                core.borrow_mut().note_primary_error(command.spec, error.0.as_bytes());
             }
             (client.error(error), true)
         }

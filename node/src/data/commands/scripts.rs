@@ -135,13 +135,27 @@ pub async fn function(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error
                     ));
                 }
             };
-            let (payload, _) = dump::unsealed(&parts[2]).map_err(|_| Error::BAD_PAYLOAD)?;
-            let libraries = read_libraries(payload, is_new).map_err(failure)?;
+            let libraries = libraries_of_dump(&parts[2], is_new)?;
             change(&client, args, |all| all.with(libraries, policy)).await?;
             Ok(client.reply(|reply| reply.ok()))
         }
         _ => unreachable!("the table has no other"),
     }
+}
+
+fn libraries_of_dump(dump: &[u8], is_new: bool) -> Result<Vec<Library>, Error> {
+    let (payload, _) = dump::unsealed(dump).map_err(|_| Error::BAD_PAYLOAD)?;
+    read_libraries(payload, is_new).map_err(failure)
+}
+
+/// Checks the code in a stored FUNCTION LOAD or FUNCTION RESTORE.
+pub(super) fn check_stored_libraries(args: &Args) -> Result<(), Error> {
+    if args.is(1, "load") {
+        check_library(args.at(args.len() - 1), false).map_err(failure)?;
+    } else if args.is(1, "restore") {
+        libraries_of_dump(args.at(2), false)?;
+    }
+    Ok(())
 }
 
 fn failure(text: String) -> Error {

@@ -37,7 +37,6 @@ use std::sync::atomic::{
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use ringfort_cluster::id::NodeId;
-use ringfort_core::command::Spec;
 use ringfort_replication::failover::Failover;
 use ringfort_replication::identity::{Identity, Replid};
 use ringfort_replication::log::Log;
@@ -134,6 +133,7 @@ pub struct ReplicationCore {
     finishing_sync: bool,
     /// The database that the primary's stream stands in.
     stream_database: usize,
+    errors: link::StreamErrors,
 }
 
 /// INFO's counters.
@@ -165,16 +165,6 @@ impl Counters {
         let counters = [sync_full, sync_partial_ok, sync_partial_err, input_bytes, output_bytes];
         counters.into_iter().for_each(|counter| counter.store(0, Relaxed));
         unexpected_errors.store(0, Relaxed);
-    }
-
-    #[cold]
-    fn note_primary_error(&self, spec: &Spec, text: &[u8]) {
-        self.unexpected_errors.fetch_add(1, Relaxed);
-        crate::warning!(
-            "== CRITICAL == This replica is sending an error to its master: '{}' after processing the command '{}'",
-            String::from_utf8_lossy(text),
-            spec.name
-        );
     }
 }
 
@@ -253,17 +243,6 @@ impl Replica {
 }
 
 impl Replication {
-    /// A command of the primary failed here, which it did not do there: the data differ. Or one of an append-only file, as may have
-    /// happened when it was first run.
-    #[cold]
-    pub fn note_primary_error(&self, spec: &Spec, text: &[u8]) {
-        if self.loading.mode.load(Relaxed) == Loading::NO {
-            return self.counters.note_primary_error(spec, text);
-        }
-        let text = String::from_utf8_lossy(text);
-        crate::verbose!("'{}' in the append-only file came to an error: {text}", spec.name);
-    }
-
     pub fn new(replid: &str, cores: usize) -> Replication {
         let replid = Replid::parse(replid.as_bytes()).expect("forty hexadecimal digits");
         Replication {

@@ -38,6 +38,8 @@ impl Core {
         log.append_effects(effects.runs_in(next..effects.len()));
         effects.clear();
         self.replication.has_appended = true;
+        // Copying a large value takes long.
+        self.server.refresh_wall_clock();
     }
 
     /// Publishes effects that need not be atomic, or those on keys of slots that are still arriving. Such work may go on when

@@ -8,7 +8,7 @@
 //! 4. A command that other cores take part in, or that needs the client's connection, is run by that task while the script is
 //!    suspended.
 
-use ringfort_core::command::{Command, Flags, Handler, OwnedCommand, ScriptCommand};
+use ringfort_core::command::{Command, Handler, OwnedCommand, ScriptCommand};
 use ringfort_core::effect::Effects;
 use ringfort_core::number_set::NumberSet;
 use ringfort_net::Ticks;
@@ -47,6 +47,7 @@ pub fn start(
     if let Err(error) = core.check_slots(std::iter::once(*command), connection.session.caller) {
         return core.reject(connection, command.spec, error);
     }
+    let out_of_memory = core.make_room_for(connection.session.caller).is_err();
     let blocks = core.blocks_of_script(command);
     if !core.claim(&blocks) {
         return core.wait_for_blocks(index, &blocks);
@@ -57,7 +58,7 @@ pub fn start(
     core.server.feed_monitors(connection, command);
     let context = core.context_of(connection);
     let user = connection.session.restricted_user();
-    let request = Request { which, command: *command, context, user, blocks };
+    let request = Request { which, command: *command, context, user, blocks, out_of_memory };
     let mut run = match core.begin_script(&request) {
         Ok(run) => run,
         Err(error) => {
@@ -85,7 +86,7 @@ pub fn start(
             core.end_unit();
             let command = OwnedCommand::from(*command);
             core.start_task(index, connection, move |client| async move {
-                run_with_all(client, which, &command.get()).await
+                run_with_all(client, which, &command.get(), out_of_memory).await
             })
         }
         Step::GoesOn => {
@@ -94,7 +95,7 @@ pub fn start(
             core.start_task(index, connection, move |client| async move {
                 match go_on_parked(&client, claimed, run, &command.get()).await {
                     Some(reply) => reply,
-                    None => run_with_all(client, which, &command.get()).await,
+                    None => run_with_all(client, which, &command.get(), out_of_memory).await,
                 }
             })
         }
@@ -127,13 +128,15 @@ fn end_effects(client: &Client, effects: Effects) {
 }
 
 /// Runs a script with all blocks claimed.
-async fn run_with_all(mut client: Client, which: ScriptCommand, command: &Command<'_>) -> Vec<u8> {
+async fn run_with_all(
+    mut client: Client,
+    which: ScriptCommand,
+    command: &Command<'_>,
+    out_of_memory: bool,
+) -> Vec<u8> {
     client.core.borrow_mut().stats.transactions += 1;
     // It may have run for long before it had to begin again.
-    let entered = match command.spec.flags.has(Flags::MAY_REPLICATE) {
-        true => client.enter_late(all_blocks()).await,
-        false => client.enter(all_blocks()).await,
-    };
+    let entered = client.enter_late_if(all_blocks(), |core| core.may_write(command)).await;
     let claimed = match entered {
         Ok(claimed) => claimed,
         Err(error) => return client.error(error),
@@ -143,7 +146,7 @@ async fn run_with_all(mut client: Client, which: ScriptCommand, command: &Comman
     client.now = now;
     client.renew_user();
     client.hold_invalidations();
-    let reply = run_inside(&client, &claimed, which, command).await;
+    let reply = run_inside(&client, &claimed, which, command, out_of_memory).await;
     client.leave(claimed);
     reply
 }
@@ -154,11 +157,12 @@ pub async fn run_inside(
     claimed: &Claimed,
     which: ScriptCommand,
     command: &Command<'_>,
+    out_of_memory: bool,
 ) -> Vec<u8> {
     let core = &client.core;
     let (context, blocks) = (client.context(), claimed.blocks);
-    let request =
-        Request { which, command: *command, context, user: client.restricted_user(), blocks };
+    let user = client.restricted_user();
+    let request = Request { which, command: *command, context, user, blocks, out_of_memory };
     let begun = claimed.with(core, |core| core.begin_script(&request));
     let mut run = match begun {
         Ok(run) => run,

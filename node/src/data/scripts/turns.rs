@@ -36,6 +36,8 @@ pub struct Request<'a> {
     pub user: Option<&'a Arc<User>>,
     /// The blocks that are claimed for it.
     pub blocks: NumberSet,
+    /// The result of [`Core::make_room_for`], which runs before the stripes are locked.
+    pub out_of_memory: bool,
 }
 
 /// A script under way. It owns the core's Lua interpreter for so long.
@@ -89,7 +91,7 @@ impl Core {
 
     /// Finds the script or function, compiles it if necessary, and prepares its call.
     pub fn begin_script(&mut self, request: &Request) -> Result<Run, Error> {
-        let Request { which, command, context, user, blocks } = request;
+        let Request { which, command, context, user, blocks, out_of_memory } = request;
         let args = &command.args;
         let started = Ticks::now();
         if *which == ScriptCommand::Evalsha && args[1].len() != 40 {
@@ -127,7 +129,7 @@ impl Core {
                 reads_only || flags.is_none_or(|flags| flags.has(FunctionFlags::NO_WRITES));
             self.check_keys(std::iter::once(*command), context.database, caller)?;
         }
-        let out_of_memory = self.admit_script(flags, reads_only, *context)?;
+        let out_of_memory = self.admit_script(flags, reads_only, *context, *out_of_memory)?;
         let call = Call {
             name: name.clone(),
             keys,
@@ -194,13 +196,12 @@ impl Core {
 
     /// Whether a script with these flags may run now. Returns whether there is no memory for it to write.
     fn admit_script(
-        &mut self,
+        &self,
         flags: Option<FunctionFlags>,
         reads_only: bool,
         context: Context,
+        out_of_memory: bool,
     ) -> Result<bool, Error> {
-        let is_held = self.settings.maxmemory > 0 && !context.caller.is_primary;
-        let out_of_memory = is_held && self.make_room().is_err();
         let Some(flags) = flags else {
             // Whether it writes shows when it does.
             self.check_restrictions_of_script(FunctionFlags::NO_WRITES, context.caller)?;
@@ -294,6 +295,9 @@ impl Core {
         let error = outcome.reply.strip_prefix(b"-").and_then(|text| text.strip_suffix(b"\r\n"));
         if let Some(text) = error.filter(|_| !outcome.is_counted) {
             self.server.command_stats.error(text);
+        }
+        if let Some(text) = error.filter(|_| context.caller.is_primary) {
+            self.note_primary_error(command.spec, text);
         }
         self.server.timed_until = run.started;
         self.count_command(command, context.client, error.is_some());

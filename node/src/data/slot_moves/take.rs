@@ -70,6 +70,7 @@ pub async fn sync_slots(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Err
         let shard = usize::try_from(number::integer(args.at(4))?).ok();
         let shard = shard.filter(|shard| *shard < core.borrow().server.cores);
         let commands = args.at(5).to_vec();
+        core.borrow_mut().make_room_for_import()?;
         let run = move |core: &mut Core| core.run_arriving(name, &commands);
         while_it_moves(core, shard.ok_or(Error::SYNTAX)?, |_| false, run).await?;
     } else if args.is(2, "snapshot-eof") && args.len() == 4 {
@@ -247,14 +248,15 @@ impl Core {
         moves.map(|each| each.arrival.shard())
     }
 
+    fn make_room_for_import(&mut self) -> Result<(), Error> {
+        let spec = command::lookup(b"set").expect("a command of ours");
+        let room = self.check_memory(spec);
+        room.map_err(|_| Error::new("ERR Ran out of memory (OOM) during slot import"))
+    }
+
     fn run_arriving(&mut self, name: NodeId, commands: &[u8]) -> Result<(), Error> {
         const TELL_MS: u64 = 100;
         let (now, now_ms) = (self.server.now.wall_ms, self.server.now.mono_ms());
-        if self.settings.maxmemory > 0 {
-            let spec = command::lookup(b"set").expect("a command of ours");
-            self.check_memory(spec)
-                .map_err(|_| Error::new("ERR Ran out of memory (OOM) during slot import"))?;
-        }
         let arriving = self.arriving(name).filter(|arriving| !arriving.is_over).ok_or(NO_MOVE)?;
         let result = arriving.arrival.run(commands, now);
         let effects = arriving.arrival.effects().take();

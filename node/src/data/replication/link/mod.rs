@@ -14,6 +14,7 @@
 //! **The end of a link.** A link ends only when everything that it began has been applied. Until then its connection stays,
 //! without its socket. What was received and not begun, half a transaction too, is dropped, and asked for again by the next link.
 
+mod errors;
 mod receive;
 mod refused;
 mod replay;
@@ -45,6 +46,7 @@ use crate::data::core::{Connection, Core, CoreHandle};
 /// type that only the newer one has, and nobody here would know why.
 const ANNOUNCED_VERSION: &str = "9.2.0";
 
+pub use errors::StreamErrors;
 pub use replay::Replay;
 pub use stream::judge_stored;
 
@@ -133,12 +135,12 @@ pub struct PrimaryLink {
     begun_bytes: u64,
     /// Of these, bytes up to the last place outside of MULTI … EXEC.
     whole_bytes: u64,
+    /// The value of `whole_bytes` before the last command, in case that command fails.
+    whole_bytes_before_last: u64,
     logged_bytes: u64,
     /// The primary asked how far we are, in the input that is being run, or when so many bytes had been begun.
     ack_asked: bool,
     ack_asked_at: Option<u64>,
-    /// Where in the input that is being run the last command outside of a transaction ended.
-    pub whole_in_run: Option<usize>,
     /// A command of the stream was not run, which the log says once.
     has_passed_over: bool,
     /// Nothing more is begun for now.
@@ -169,10 +171,10 @@ impl PrimaryLink {
             unapplied: Vec::new(),
             begun_bytes: 0,
             whole_bytes: 0,
+            whole_bytes_before_last: 0,
             logged_bytes: 0,
             ack_asked: false,
             ack_asked_at: None,
-            whole_in_run: None,
             has_passed_over: false,
             held: false,
             closing: false,
@@ -497,6 +499,16 @@ impl Core {
 
     // --- The stream -----------------------------------------------------------------------------------------
 
+    /// A command has run or was started. It ends `end` bytes into the input that is being run.
+    pub fn note_ran(&mut self, connection: &mut Connection, end: usize) {
+        let in_transaction = connection.session.in_transaction();
+        let Some(link) = connection.purpose.link_mut() else { return };
+        link.whole_bytes_before_last = link.whole_bytes;
+        if !in_transaction {
+            link.whole_bytes = link.begun_bytes + end as u64;
+        }
+    }
+
     /// Bytes of commands that have been begun.
     pub fn note_begun(&mut self, connection: &mut Connection, bytes: &[u8]) {
         let Some(link) = connection.purpose.link_mut() else { return };
@@ -504,9 +516,6 @@ impl Core {
             return link.note_run(bytes.len());
         }
         link.unapplied.extend_from_slice(bytes);
-        if let Some(whole) = link.whole_in_run.take() {
-            link.whole_bytes = link.begun_bytes + whole as u64;
-        }
         if std::mem::take(&mut link.ack_asked) {
             link.ack_asked_at = Some(link.whole_bytes);
         }
@@ -518,9 +527,13 @@ impl Core {
     pub fn settle_link(&mut self, connection: &mut Connection) -> bool {
         // What is a task may not have done anything yet.
         let is_settled = is_drained(connection);
+        if is_settled {
+            self.break_link_after_error(connection);
+        }
         let database = connection.session.database;
         let Some(link) = connection.purpose.link_mut() else { return true };
-        let applied = if is_settled { link.whole_bytes } else { link.logged_bytes };
+        let is_logged = is_settled && !link.is_file();
+        let applied = if is_logged { link.whole_bytes } else { link.logged_bytes };
         if applied > link.logged_bytes {
             let bytes = (applied - link.logged_bytes) as usize;
             self.shared.replication.log.append_raw(&link.unapplied[..bytes]);

@@ -10,7 +10,7 @@ use ringfort_server::tasks::next_round;
 use ringfort_server::{Purpose, Role, Wait};
 
 use super::{Phase, PrimaryLink};
-use crate::data::core::{Connection, CoreHandle};
+use crate::data::core::{Connection, Core, CoreHandle};
 
 pub struct Replay {
     core: CoreHandle,
@@ -24,7 +24,7 @@ pub struct Replay {
 #[derive(Debug)]
 pub struct Refused {
     pub reason: String,
-    /// Bytes before the command that was refused.
+    /// Bytes before the command that was refused, or before its transaction.
     pub run_bytes: u64,
 }
 
@@ -59,9 +59,12 @@ impl Replay {
             if self.core.borrow().server.resume.contains(&self.index) {
                 continue;
             }
-            let is_through = self.with_connection(|connection| {
+            let is_through = self.with_connection(|core, connection| {
+                if connection.wait == Wait::None {
+                    core.break_link_after_error(connection);
+                }
                 let link = connection.purpose.link_mut().expect("it was made one");
-                let run_bytes = link.begun_bytes;
+                let run_bytes = link.whole_bytes;
                 match link.file.as_mut().and_then(|file| file.refused.take()) {
                     Some(reason) => Err(Refused { reason, run_bytes }),
                     None => Ok(connection.wait == Wait::None),
@@ -73,10 +76,14 @@ impl Replay {
         }
     }
 
-    fn with_connection<T>(&self, work: impl FnOnce(&mut Connection) -> T) -> T {
+    fn with_connection<T>(&self, work: impl FnOnce(&mut Core, &mut Connection) -> T) -> T {
         let mut core = self.core.borrow_mut();
-        let connection = core.server.connection_of(self.index, self.generation);
-        work(connection.expect("only its end closes it"))
+        let is_open = core.server.connection_of(self.index, self.generation).is_some();
+        let connection = core.server.take_connection(self.index).filter(|_| is_open);
+        let mut connection = connection.expect("only its end closes it");
+        let result = work(&mut core, &mut connection);
+        core.server.put_connection(self.index, connection);
+        result
     }
 
     pub fn end(self) {
@@ -93,7 +100,6 @@ impl PrimaryLink {
     /// So many bytes of the file have been run. They count neither for the log nor for a primary.
     pub(super) fn note_run(&mut self, bytes: usize) {
         self.begun_bytes += bytes as u64;
-        self.whole_in_run = None;
         self.ack_asked = false;
     }
 

@@ -17,13 +17,11 @@
 //!
 //! A **broken** link leaves data and offset as they are. To go on would make the data differ from the primary's.
 //!
-//! A command that runs and fails here, though it did not on the primary, is counted and logged (`Replication::note_primary_error`),
-//! and the stream goes on.
+//! For commands that run and fail, see [`errors`](super::errors).
 
 use ringfort_cluster::slots::SlotSet;
 use ringfort_core::args::Args;
 use ringfort_core::command::{self, Command, Flags, Handler, NodeCommand, SessionCommand, Spec};
-use ringfort_core::commands::streams::check_options;
 use ringfort_core::slot::Slot;
 use ringfort_server::{Flow, Wait};
 
@@ -55,6 +53,9 @@ impl Core {
     ) -> Option<Flow> {
         // Replies to a primary go nowhere.
         connection.output.clear();
+        if self.break_link_after_error(connection) {
+            return Some(Flow::Wait(Wait::None));
+        }
         let Some(spec) = prepared.spec else {
             if let Some(name) = SAYS_NOTHING_HERE.into_iter().find(|name| args.is(0, name)) {
                 return Some(pass_over(connection, name));
@@ -69,7 +70,14 @@ impl Core {
         if is_file && is_for_others(spec) {
             return Some(Flow::Next);
         }
-        match self.place_in_stream(&Command { spec, args: *args }) {
+        let command = Command { spec, args: *args };
+        if connection.session.in_transaction()
+            && let Err(fault) = self.replication.errors.validate_queued(&command)
+        {
+            self.break_link(index, connection, &fault);
+            return Some(Flow::Wait(Wait::None));
+        }
+        match self.place_in_stream(&command) {
             Place::Data => None,
             Place::Beside => Some(pass_over(connection, spec.name)),
             Place::Fault(fault) => {
@@ -111,7 +119,7 @@ pub fn judge_stored(args: &Args, in_transaction: bool) -> Result<Option<&'static
 
 fn place_on_any_node(command: &Command) -> Place {
     use NodeCommand::*;
-    let Command { spec, args } = command;
+    let spec = command.spec;
     let runs = match spec.handler {
         Handler::Session(which) => {
             use SessionCommand::{Quit, Reset, Watch};
@@ -121,14 +129,6 @@ fn place_on_any_node(command: &Command) -> Place {
         Handler::Node(Flushdb | Flushall | Swapdb | Publish | Spublish | Function) => true,
         // SCRIPT LOAD, for one: Redis sent it up to 6.2, so that EVALSHA finds its script.
         Handler::Node(_) => spec.flags.has(Flags::STREAMED),
-        Handler::Keys(_) if spec.flags.has(Flags::NEW_OPTIONS) => {
-            // What Redis adds with IDMP, twice perhaps, would be missing here.
-            let Err(error) = check_options(args) else { return Place::Data };
-            return Place::Fault(format!(
-                "it sent '{}' with other options: {}",
-                spec.name, error.0
-            ));
-        }
         Handler::Keys(_) | Handler::Script(_) | Handler::Container => true,
     };
     if runs {

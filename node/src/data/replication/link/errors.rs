@@ -1,0 +1,151 @@
+//! Handles a command from the primary or from an AOF that fails on this node.
+//!
+//! | error | primary's stream | AOF |
+//! | --- | --- | --- |
+//! | a write with unknown syntax or payload | breaks the link | stops the load |
+//! | any other, by default | is logged and skipped | is logged and skipped |
+//! | any other, with `propagation-error-behavior panic` | ends the process | stops the load |
+//!
+//! The offset never includes a command that broke the link, so the write is never acknowledged.
+//! Commands of a transaction that have options are validated when they are queued. If a transaction
+//! still fails halfway, the data matches no offset, and the replica gives up its replication ID so
+//! that the next link makes a full sync.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringfort_core::command::{Command, Flags, Handler, NodeCommand, SessionCommand, Spec};
+use ringfort_core::dry_run::{DryRun, has_options_or_payload};
+use ringfort_core::error::Error;
+
+use super::super::Loading;
+use crate::config::PropagationError;
+use crate::data::core::{Connection, Core};
+use crate::startup::temporary_files;
+
+/// One worker's state for errors of replicated commands.
+#[derive(Default)]
+pub struct StreamErrors {
+    /// A handler cannot reach the connection, so the link picks this up before it runs or logs
+    /// anything else.
+    pending: Option<FatalError>,
+    /// Created at its first use.
+    dry_run: Option<Box<DryRun>>,
+}
+
+/// Why the last command must break its link.
+struct FatalError {
+    reason: String,
+    /// During DEBUG LOADAOF a worker can have a link for the AOF and one to the primary.
+    is_file: bool,
+}
+
+impl StreamErrors {
+    fn dry_run(&mut self, command: &Command) -> Result<(), Error> {
+        self.dry_run.get_or_insert_default().check(command)
+    }
+
+    /// Checks a command that is about to be queued for EXEC. Error: why it cannot be applied.
+    pub(super) fn validate_queued(&mut self, command: &Command) -> Result<(), String> {
+        if !has_options_or_payload(command) {
+            return Ok(());
+        }
+        self.dry_run(command).map_err(|error| unsupported(command.spec, &error.0))
+    }
+}
+
+impl Core {
+    /// A replicated command on keys has failed with `text`.
+    #[cold]
+    pub fn note_primary_key_error(&mut self, command: &Command, text: &[u8]) {
+        let is_malformed = self.replication.errors.dry_run(command).is_err();
+        self.handle_primary_error(command.spec, text, is_malformed);
+    }
+
+    /// Any other replicated command has failed with `text`.
+    #[cold]
+    pub fn note_primary_error(&mut self, spec: &Spec, text: &[u8]) {
+        self.handle_primary_error(spec, text, false);
+    }
+
+    fn handle_primary_error(&mut self, spec: &Spec, text: &[u8], is_malformed: bool) {
+        let (name, text) = (spec.name, String::from_utf8_lossy(text));
+        let replication = &self.shared.replication;
+        let is_file = replication.loading.mode.load(Relaxed) != Loading::NO;
+        if !is_file {
+            replication.counters.unexpected_errors.fetch_add(1, Relaxed);
+        }
+        if is_malformed || is_unsupported_write(spec, &text) {
+            let reason = unsupported(spec, &text);
+            self.replication.errors.pending.get_or_insert(FatalError { reason, is_file });
+            return;
+        }
+        let settings = &self.config.replication;
+        let is_fatal = match settings.propagation_error_behavior {
+            PropagationError::Ignore => false,
+            PropagationError::Panic => true,
+            PropagationError::PanicOnReplicas => !is_file && settings.replica_read_only,
+        };
+        if is_file && is_fatal {
+            let reason =
+                format!("'{name}' failed, and propagation-error-behavior is panic: {text}");
+            self.replication.errors.pending.get_or_insert(FatalError { reason, is_file });
+        } else if is_file {
+            crate::warning!("Skipping the command '{name}' in the AOF, which failed: {text}");
+        } else {
+            crate::warning!(
+                "== CRITICAL == This replica is sending an error to its master: '{text}' after \
+                 processing the command '{name}'"
+            );
+            if is_fatal {
+                crate::warning!("Exiting, as propagation-error-behavior requires.");
+                temporary_files::exit(1);
+            }
+        }
+    }
+
+    /// Breaks the link if its last command failed in a way that requires it, and takes that command
+    /// out of the offset. Returns whether it did.
+    #[inline]
+    pub(super) fn break_link_after_error(&mut self, connection: &mut Connection) -> bool {
+        let Some(link) = connection.purpose.link_mut() else { return false };
+        let error = self.replication.errors.pending.take_if(|it| it.is_file == link.is_file());
+        let Some(FatalError { reason, is_file }) = error else { return false };
+        link.whole_bytes = link.whole_bytes_before_last;
+        let is_half_applied = !is_file && connection.last_command == "exec";
+        self.break_link(connection.index(), connection, &reason);
+        if is_half_applied {
+            crate::warning!("A transaction was applied only in part. A full sync is required.");
+            self.shared.replication.identity().replace(crate::random::replid());
+            self.shared.replication.is_whole.store(false, Relaxed);
+        }
+        true
+    }
+}
+
+/// Recognizes the syntax and payload errors that a dry run does not find: those of commands without
+/// keys, and those reported only when the key exists. A write that exceeds the size limit of a
+/// collection is lost in the same way, and so is a transaction that is aborted.
+fn is_unsupported_write(spec: &Spec, text: &str) -> bool {
+    let prefixes = [
+        &*Error::SYNTAX.0,
+        &*Error::COLLECTION_FULL.0,
+        "ERR unknown subcommand",
+        "ERR Invalid stream ID",
+    ];
+    match spec.handler {
+        Handler::Session(SessionCommand::Exec) => text.starts_with("EXECABORT"),
+        _ if !spec.flags.has(Flags::WRITE) => false,
+        // All other errors of FUNCTION concern its options, its code or its payload.
+        Handler::Node(NodeCommand::Function) => {
+            !text.ends_with("already exists") && !text.ends_with("Library not found")
+        }
+        _ => prefixes.iter().any(|prefix| text.starts_with(prefix)),
+    }
+}
+
+fn unsupported(spec: &Spec, text: &str) -> String {
+    format!(
+        "the command '{}' cannot be applied, probably because a newer server wrote it: {text}",
+        spec.name
+    )
+}
