@@ -8,11 +8,12 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::mpsc;
 use std::time::Duration;
+use std::{io, thread};
 
 use futures_channel::mpsc::{UnboundedSender, unbounded};
 use futures_util::StreamExt;
-use glommio::{LocalExecutorBuilder, Placement};
-use io_uring::IoUring;
+use glommio::{LocalExecutor, LocalExecutorBuilder, Placement};
+use io_uring::{IoUring, Probe};
 use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 
 use crate::locked_memory;
@@ -52,27 +53,19 @@ impl Files {
                 LOCKED_BYTES_MIN / 1024
             ));
         }
-        // Glommio panics if there is no memory for the ring that it asks first what the kernel can do.
-        IoUring::new(2).map_err(|error| RingError::new(error).to_string())?;
         let (jobs, taken) = unbounded::<Job>();
-        let (running, runs) = mpsc::channel();
-        let executor = LocalExecutorBuilder::new(Placement::Unbound)
-            .name(name)
-            .io_memory(IO_MEMORY_BYTES)
-            .preempt_timer(NEVER);
-        without_huge_pages(|| {
-            let executor = executor.spawn(move || {
-                let _ = running.send(());
-                taken.for_each_concurrent(None, |job| job())
-            });
-            let executor = executor.map_err(|error| error.to_string())?;
-            // It drops the sender if it cannot begin.
-            match runs.recv() {
-                Ok(()) => Ok(Files { jobs }),
-                Err(_) => {
-                    Err(executor.join().map_or_else(|e| e.to_string(), |()| "it ended".into()))
-                }
+        let (started, outcome) = mpsc::channel();
+        let run = move || match make_executor() {
+            Ok(executor) => {
+                let _ = started.send(Ok(()));
+                executor.run(taken.for_each_concurrent(None, |job| job()));
             }
+            Err(error) => drop(started.send(Err(error))),
+        };
+        without_huge_pages(|| {
+            thread::Builder::new().name(name.to_owned()).spawn(run).map_err(no_thread)?;
+            outcome.recv().map_err(|_| "its thread ended".to_owned())??;
+            Ok(Files { jobs })
         })
     }
 
@@ -82,6 +75,21 @@ impl Files {
         // It ends only after the last handle has gone, and this is one.
         let _ = self.jobs.unbounded_send(job);
     }
+}
+
+/// glommio panics if it cannot create a ring, probe the kernel's operations, or start the thread for
+/// its blocking calls. Trying each first turns these cases into errors.
+fn make_executor() -> Result<LocalExecutor, String> {
+    let probed =
+        IoUring::new(2).and_then(|ring| ring.submitter().register_probe(&mut Probe::new()));
+    probed.map_err(|error| RingError::new(error).to_string())?;
+    let _ = thread::Builder::new().spawn(|| ()).map_err(no_thread)?.join();
+    let builder = LocalExecutorBuilder::new(Placement::Unbound);
+    builder.io_memory(IO_MEMORY_BYTES).preempt_timer(NEVER).make().map_err(|it| it.to_string())
+}
+
+fn no_thread(error: io::Error) -> String {
+    format!("cannot start a thread: {error}")
 }
 
 /// Has memory that is touched meanwhile be in small pages. Of a huge page that is registered in part, the whole counts as

@@ -2,15 +2,24 @@
 //!
 //! Not by glommio's stream writers: in 0.9 they take a write that the system has cut short for a whole one, so a disk that filled up
 //! within the last buffer left a damaged file and no error.
+//!
+//! Direct I/O keeps a large file out of the page cache. glommio's `DmaFile` is not used for it: in
+//! 0.9 it reads the geometry of `/sys/dev/block/MAJOR:0`, which may be a different device, and
+//! panics if that is a partition. This module sets `O_DIRECT` on a `BufferedFile` instead, and needs
+//! no geometry: it writes only full buffers directly, and falls back to buffered I/O after `EINVAL`.
 
 use std::collections::VecDeque;
 use std::io;
+use std::os::fd::{AsRawFd, BorrowedFd};
 use std::path::Path;
 use std::rc::Rc;
 
-use glommio::io::{BufferedFile, DmaBuffer, DmaFile};
-use glommio::{Task, allocate_dma_buffer, spawn_local};
+use glommio::io::BufferedFile;
+use glommio::{GlommioError, Task, spawn_local};
+use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 
+/// A multiple of every sector size. mimalloc also aligns allocations of this size to a page, which
+/// direct I/O needs; with another allocator the writer falls back to buffered I/O.
 const BUFFER_BYTES: usize = 256 << 10;
 
 /// Buffers that are being written while the next is filled.
@@ -18,38 +27,29 @@ const WRITES_MAX: usize = 4;
 
 /// To be used in the executor of [`Files`](super::Files).
 pub struct Writer {
-    file: Rc<File>,
-    buffer: DmaBuffer,
-    filled: usize,
+    file: Rc<BufferedFile>,
+    buffer: Vec<u8>,
     /// Of the buffer in the file.
     offset: u64,
     writes: VecDeque<Task<io::Result<()>>>,
 }
 
-/// With direct IO where the file system has it, which keeps a large file out of the page cache.
-enum File {
-    Direct(DmaFile),
-    Buffered(BufferedFile),
-}
-
 impl Writer {
     /// Creates the file, or empties it.
     pub async fn create(path: &Path) -> io::Result<Writer> {
-        let file = match DmaFile::create(path).await {
-            Ok(file) => File::Direct(file),
-            Err(_) => File::Buffered(BufferedFile::create(path).await?),
-        };
-        let buffer = allocate_dma_buffer(BUFFER_BYTES);
-        Ok(Writer { file: Rc::new(file), buffer, filled: 0, offset: 0, writes: VecDeque::new() })
+        let file = BufferedFile::create(path).await.map_err(os_error)?;
+        // A file system without direct I/O rejects the flag, and the file stays buffered.
+        let _ = set_direct(&file, true);
+        let buffer = Vec::with_capacity(BUFFER_BYTES);
+        Ok(Writer { file: Rc::new(file), buffer, offset: 0, writes: VecDeque::new() })
     }
 
     pub async fn write_all(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             let taken;
-            (taken, bytes) = bytes.split_at(bytes.len().min(BUFFER_BYTES - self.filled));
-            self.buffer.as_bytes_mut()[self.filled..][..taken.len()].copy_from_slice(taken);
-            self.filled += taken.len();
-            if self.filled == BUFFER_BYTES {
+            (taken, bytes) = bytes.split_at(bytes.len().min(BUFFER_BYTES - self.buffer.len()));
+            self.buffer.extend_from_slice(taken);
+            if self.buffer.len() == BUFFER_BYTES {
                 self.begin_write();
                 self.wait_for_all_but(WRITES_MAX).await?;
             }
@@ -59,29 +59,22 @@ impl Writer {
 
     /// To the disk, and closed.
     pub async fn close(mut self) -> io::Result<()> {
-        if self.filled > 0 {
-            self.begin_write();
-        }
         self.wait_for_all_but(0).await?;
-        match Rc::into_inner(self.file).expect("no write is left") {
-            File::Direct(file) => {
-                file.truncate(self.offset).await?;
-                file.fdatasync().await?;
-                Ok(file.close().await?)
-            }
-            File::Buffered(file) => {
-                file.fdatasync().await?;
-                Ok(file.close().await?)
-            }
+        let file = Rc::into_inner(self.file).expect("no write is left");
+        if !self.buffer.is_empty() {
+            // The tail does not end on a sector boundary.
+            set_direct(&file, false)?;
+            write(&file, &self.buffer, self.offset).await?;
         }
+        file.fdatasync().await.map_err(os_error)?;
+        file.close().await.map_err(os_error)
     }
 
     fn begin_write(&mut self) {
-        let buffer = std::mem::replace(&mut self.buffer, allocate_dma_buffer(BUFFER_BYTES));
-        let (file, bytes, offset) =
-            (Rc::clone(&self.file), std::mem::take(&mut self.filled), self.offset);
-        self.offset += bytes as u64;
-        self.writes.push_back(spawn_local(file.write(buffer, bytes, offset)));
+        let buffer = std::mem::replace(&mut self.buffer, Vec::with_capacity(BUFFER_BYTES));
+        let (file, offset) = (Rc::clone(&self.file), self.offset);
+        self.offset += buffer.len() as u64;
+        self.writes.push_back(spawn_local(async move { write(&file, &buffer, offset).await }));
     }
 
     async fn wait_for_all_but(&mut self, writes: usize) -> io::Result<()> {
@@ -92,25 +85,86 @@ impl Writer {
     }
 }
 
-impl File {
-    /// Writes the first `bytes` of `buffer`; direct IO fills the last block up.
-    async fn write(
-        self: Rc<File>,
-        mut buffer: DmaBuffer,
-        bytes: usize,
-        offset: u64,
-    ) -> io::Result<()> {
-        let written = match &*self {
-            File::Direct(file) => {
-                buffer.trim_to_size(file.align_up(bytes as u64) as usize);
-                buffer.as_bytes_mut()[bytes..].fill(0);
-                file.write_at(buffer, offset).await?
-            }
-            File::Buffered(file) => {
-                file.write_at(buffer.as_bytes()[..bytes].to_vec(), offset).await?
-            }
-        };
-        // The ring goes on by itself with the rest of a write to a file, unless there is no room for it.
-        if written < bytes { Err(io::Error::from_raw_os_error(libc::ENOSPC)) } else { Ok(()) }
+/// Copies `bytes` for each attempt, because glommio does not return the buffer of a failed write.
+async fn write(file: &BufferedFile, bytes: &[u8], offset: u64) -> io::Result<()> {
+    let written = match file.write_at(bytes.to_vec(), offset).await {
+        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
+            set_direct(file, false)?;
+            file.write_at(bytes.to_vec(), offset).await
+        }
+        result => result,
+    };
+    // The ring goes on by itself with the rest of a write to a file, unless there is no room for it.
+    if written.map_err(os_error)? < bytes.len() {
+        return Err(io::Error::from_raw_os_error(libc::ENOSPC));
+    }
+    Ok(())
+}
+
+fn set_direct(file: &BufferedFile, is_direct: bool) -> io::Result<()> {
+    // SAFETY: `file` owns the descriptor, and keeps it open while it is borrowed.
+    let fd = unsafe { BorrowedFd::borrow_raw(file.as_raw_fd()) };
+    let mut flags = fcntl_getfl(fd)?;
+    flags.set(OFlags::DIRECT, is_direct);
+    Ok(fcntl_setfl(fd, flags)?)
+}
+
+/// glommio's own conversion drops the error number.
+fn os_error(error: GlommioError<()>) -> io::Error {
+    error.raw_os_error().map_or_else(|| error.into(), io::Error::from_raw_os_error)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::*;
+    use crate::files::Files;
+
+    /// Runs `job` on a new path, and returns the content of the file. The path is next to the test
+    /// binary, because `/tmp` is often a tmpfs, which accepts any alignment.
+    fn written_by<F: Future<Output = io::Result<()>> + 'static>(
+        name: &str,
+        job: impl FnOnce(Box<Path>) -> F + Send + 'static,
+    ) -> Vec<u8> {
+        let name = format!("writer-{name}-{}", std::process::id());
+        let path = std::env::current_exe().unwrap().with_file_name(name);
+        let (done, result) = mpsc::channel();
+        let for_job = path.as_path().into();
+        let files = Files::start("test-files").unwrap();
+        files.run(move || async move { done.send(job(for_job).await).unwrap() });
+        let (result, content) = (result.recv().unwrap(), std::fs::read(&path));
+        std::fs::remove_file(path).unwrap();
+        result.unwrap();
+        content.unwrap()
+    }
+
+    fn pattern(length: usize) -> Vec<u8> {
+        (0..length).map(|at| (at % 251) as u8).collect()
+    }
+
+    #[test]
+    fn a_file_of_any_length_is_written_exactly() {
+        for length in [0, 1, 512, BUFFER_BYTES, (WRITES_MAX + 3) * BUFFER_BYTES + 513] {
+            let content = written_by("length", move |path| async move {
+                let mut writer = Writer::create(&path).await?;
+                for piece in pattern(length).chunks(100_000) {
+                    writer.write_all(piece).await?;
+                }
+                writer.close().await
+            });
+            assert!(content == pattern(length), "{length} bytes");
+        }
+    }
+
+    /// Regression: a direct write that the disk rejects as misaligned is repeated as a buffered one.
+    #[test]
+    fn a_misaligned_write_falls_back_to_buffered_io() {
+        let content = written_by("misaligned", |path| async move {
+            let writer = Writer::create(&path).await?;
+            write(&writer.file, b"odd", 1).await?;
+            writer.close().await
+        });
+        assert_eq!(content, b"\0odd");
     }
 }
