@@ -122,18 +122,21 @@ impl Primary {
         if self.failover.step != Step::None {
             return None;
         }
+        let has_replica = self.has_good_replica(own, Kind::Elected);
         if let Some(attempted_ms) = self.failover.attempted_ms {
             let next_ms = attempted_ms + self.settings.failover_timeout_ms * 2;
             let leader = self.voted_for.as_ref().and_then(|leader| self.opinions.get(leader));
             let leader_lost_ms = leader.and_then(|leader| leader.down_ms);
             let earlier_ms = self.failover.retry_ms.or(leader_lost_ms);
             // Else the next attempt would end as the last, again and again.
-            let may_succeed = self.usable_sentinels() >= self.votes_needed()
-                && self.has_good_replica(own, Kind::Elected);
+            let may_succeed = self.usable_sentinels() >= self.votes_needed() && has_replica;
             let earlier_ms = earlier_ms.filter(|_| may_succeed);
             from_ms = from_ms.max(earlier_ms.unwrap_or(next_ms).min(next_ms));
         }
-        Some(from_ms + self.rank(own) * RANK_MS)
+        // A sentinel without a replica to promote stands after all others. Otherwise it could win
+        // every election against a sentinel that has one.
+        let behind = if has_replica { 0 } else { self.opinions.len() as u64 + 1 };
+        Some(from_ms + (self.rank(own) + behind) * RANK_MS)
     }
 
     pub fn start_failover_if_due(&mut self, own: &mut Own) {

@@ -234,7 +234,10 @@ impl Primary {
     /// the primary hands over has to be with it.
     fn good_replicas(&self, own: &Own, kind: Kind) -> Vec<usize> {
         let (now_ms, periods) = (own.now_ms(), &own.periods);
-        let down_for_ms = self.process.down_ms.map_or(0, |ms| now_ms - ms);
+        // SDOWN is not set in TILT mode, so it can be much later than the last valid reply. It is
+        // the earlier one if the primary still replies, but reports that it is a replica.
+        let valid_ping_ms = self.process.link.valid_ping_ms;
+        let down_for_ms = self.process.down_ms.map_or(0, |ms| now_ms - ms.min(valid_ping_ms));
         let cut_off_ms_max = down_for_ms + self.settings.down_after_ms * 10;
         let info_ms_max = match self.process.down_ms {
             Some(_) => periods.ping * 5,

@@ -21,7 +21,9 @@ pub(super) enum Request {
     /// The end of one that lets clients go.
     Release,
     Auth,
-    Ping,
+    Ping {
+        sent_ms: u64,
+    },
     Info,
     /// For the primary of this name.
     Publish(String),
@@ -123,6 +125,9 @@ pub(super) struct Link {
     /// When it last said that it is there, and when it last said anything.
     pub alive_ms: u64,
     pub replied_ms: u64,
+    /// When the last ping that got a valid reply was sent. Unlike `alive_ms`, this is not moved
+    /// forward by a reply that waited in the socket while this sentinel was frozen.
+    pub valid_ping_ms: u64,
     /// Our end's address.
     pub local_ip: Option<String>,
 }
@@ -141,6 +146,7 @@ impl Link {
             pinged_ms: None,
             alive_ms: now_ms,
             replied_ms: now_ms,
+            valid_ping_ms: now_ms,
             local_ip: None,
         }
     }
@@ -298,7 +304,7 @@ impl Link {
     }
 
     pub fn ping(&mut self, out: &mut Out, renames: &Renames) {
-        if self.ask(out, renames, &["PING"], Request::Ping) {
+        if self.ask(out, renames, &["PING"], Request::Ping { sent_ms: out.now_ms }) {
             self.pinged_ms = Some(out.now_ms);
             self.unanswered_ms.get_or_insert(out.now_ms);
         }
@@ -329,7 +335,7 @@ impl Link {
     }
 
     /// It has answered a ping. `false`: not as one that works.
-    pub fn handle_pong(&mut self, now_ms: u64, reply: &Value) -> bool {
+    pub fn handle_pong(&mut self, now_ms: u64, sent_ms: u64, reply: &Value) -> bool {
         let words = [&b"PONG"[..], b"LOADING", b"MASTERDOWN"];
         let text = reply.bytes().unwrap_or_default();
         if !words.iter().any(|word| text.starts_with(word)) {
@@ -337,6 +343,7 @@ impl Link {
         }
         self.failures = 0;
         self.alive_ms = now_ms;
+        self.valid_ping_ms = sent_ms;
         self.unanswered_ms = None;
         true
     }

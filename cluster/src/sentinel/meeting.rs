@@ -127,9 +127,9 @@ impl Machine {
     pub(super) fn handle_fellow(&mut self, id: &str, request: Request, reply: &Value) {
         let now_ms = self.own.out.now_ms;
         match request {
-            Request::Ping => {
+            Request::Ping { sent_ms } => {
                 if let Some(fellow) = self.own.fellows.get_mut(id) {
-                    fellow.link.handle_pong(now_ms, reply);
+                    fellow.link.handle_pong(now_ms, sent_ms, reply);
                 }
             }
             Request::IsDown { primary, number } => {

@@ -215,8 +215,8 @@ impl Machine {
                     self.meet(message);
                 }
             }
-            Some(Request::Ping) => {
-                let is_back = process.handle_pong(&mut own.out, &renames, reply);
+            Some(Request::Ping { sent_ms }) => {
+                let is_back = process.handle_pong(&mut own.out, &renames, sent_ms, reply);
                 if replica.is_none() && reply.bytes() == Some(b"PONG") {
                     // It has loaded its data.
                     primary.rebooted_ms = None;

@@ -82,8 +82,14 @@ impl Process {
     }
 
     /// It has answered a ping. Returns whether it was taken for down, and answers as one that works.
-    pub fn handle_pong(&mut self, out: &mut Out, renames: &Renames, reply: &Value) -> bool {
-        if self.link.handle_pong(out.now_ms, reply) {
+    pub fn handle_pong(
+        &mut self,
+        out: &mut Out,
+        renames: &Renames,
+        sent_ms: u64,
+        reply: &Value,
+    ) -> bool {
+        if self.link.handle_pong(out.now_ms, sent_ms, reply) {
             return self.down_ms.is_some();
         }
         if reply.bytes().is_some_and(|text| text.starts_with(b"BUSY"))

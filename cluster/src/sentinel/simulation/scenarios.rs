@@ -252,6 +252,69 @@ fn a_replica_that_returns_later_is_promoted_then() {
     assert!(took_ms < 3000, "{took_ms} ms");
 }
 
+/// Regression: a primary that dies while sentinels are in TILT mode is replaced when TILT ends.
+#[test]
+fn a_primary_that_dies_during_tilt_is_replaced_afterwards() {
+    for tilted in [2, 3] {
+        let mut world = quiet(Settings::default());
+        let frozen = world.by_rank()[..tilted].to_vec();
+        frozen.iter().for_each(|host| world.stop(*host));
+        world.run_ms(3000);
+        frozen.iter().for_each(|host| world.go_on(*host));
+        world.run_ms(500);
+        assert!(frozen.iter().all(|host| world.machine(*host).own.tilt.since_ms.is_some()));
+        world.kill(3);
+        let took_ms = world.run_until("the primary is replaced", |world| world.is_replaced(3));
+        assert!(took_ms < 32_000, "{took_ms} ms");
+    }
+}
+
+/// Regression: a reply that waited for a frozen sentinel does not prove that the primary was still
+/// alive when the sentinel read it.
+#[test]
+fn a_primary_that_dies_while_the_sentinels_are_frozen_is_replaced_afterwards() {
+    let mut world = quiet(Settings { sentinels: 1, quorum: 1, ..Settings::default() });
+    let is_pinging = |world: &World| {
+        let link = &world.machine(0).primaries[NAME].process.link;
+        link.unanswered_ms.is_some()
+    };
+    while !is_pinging(&world) {
+        world.step();
+    }
+    world.stop(0);
+    world.run_ms(100);
+    world.kill(1);
+    world.run_ms(60_000);
+    world.go_on(0);
+    let took_ms = world.run_until("the primary is replaced", |world| world.is_replaced(1));
+    assert!(took_ms < 32_000, "{took_ms} ms");
+}
+
+/// Regression: sentinels that start long after the primary died find every replica too stale. They
+/// must not keep winning the elections against a sentinel that saw it die.
+#[test]
+fn a_sentinel_that_has_a_replica_to_promote_gets_elected() {
+    let mut world = quiet(Settings::default());
+    let restarted = world.by_rank()[..2].to_vec();
+    restarted.iter().for_each(|host| world.kill(*host));
+    world.kill(3);
+    world.run_ms(30_000);
+    restarted.iter().for_each(|host| world.start(*host));
+    let took_ms = world.run_until("the primary is replaced", |world| world.is_replaced(3));
+    assert!(took_ms < 25_000, "{took_ms} ms");
+}
+
+#[test]
+fn a_replica_that_was_disconnected_long_before_the_primary_died_is_not_promoted() {
+    let mut world = quiet(Settings::default());
+    [4, 5].into_iter().for_each(|replica| world.cut(3, replica));
+    world.run_ms(120_000);
+    assert!(!world.nodes[1].is_linked && !world.nodes[2].is_linked);
+    world.kill(3);
+    world.run_ms(60_000);
+    assert!((0..3).all(|host| world.primary_at(host) == 3));
+}
+
 #[test]
 fn a_primary_that_hands_over_changes_places_with_its_replica_and_lets_its_clients_go() {
     let mut world = quiet(Settings::default());
