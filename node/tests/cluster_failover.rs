@@ -55,6 +55,23 @@ fn a_primary_that_is_back_at_once_and_empty_gives_way_to_its_replica() {
     assert_same_data(&[&nodes[3], &nodes[0]]);
 }
 
+/// Regression: a restarted primary does not wait for a replica that may not take over. The node
+/// timeout is an hour, so any wait that depends on it fails the test.
+#[test]
+fn a_restarted_primary_does_not_wait_for_a_no_failover_replica() {
+    let start = || member(OURS).option("--cluster-node-timeout", "3600000");
+    let mut nodes = [start().node(), start().option("--cluster-replica-no-failover", "yes").node()];
+    join(&nodes, &[0]);
+    assert_eq!(nodes[0].connect().run("SET key lost"), Reply::ok());
+    wait_until_caught_up(&nodes[0], &nodes[1]);
+    nodes[0].signal(9);
+    nodes[0].wait();
+    nodes[0].start_again();
+    let mut client = nodes[0].connect();
+    eventually("it takes writes", || (client.run("SET key new") == Reply::ok()).then_some(()));
+    assert_same_data(&[&nodes[0], &nodes[1]]);
+}
+
 #[test]
 fn a_failover_by_hand_loses_no_write() {
     let nodes = cluster(&[OURS; 2], &[(OURS, 0), (OURS, 1)]);

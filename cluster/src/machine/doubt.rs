@@ -12,8 +12,11 @@
 //! If a primary crashes and is back within the node timeout, no other node notices. But it may have lost writes that were not
 //! on disk. So it announces its restart and its offset. A replica with a greater offset stands for election (see `election`).
 //! Until it has won, or all replicas have answered and none has more data, no replica may sync from the restarted primary.
+//! The primary does not wait for a replica that cannot win: one with `cluster-replica-no-failover`,
+//! or one that has failed since it answered.
 
 use crate::id::NodeId;
+use crate::message::NodeFlags;
 use crate::state::{Node, State};
 
 use super::{Level, Machine, Peer};
@@ -60,10 +63,11 @@ impl Machine {
         !self.doubt.is_some_and(|doubt| doubt.has_restarted)
     }
 
-    /// A primary that may have been replaced does not vote, except for the replica that is to take its own place.
-    pub(super) fn is_too_doubtful_to_vote_for(&self, candidate: &Node) -> bool {
-        let gives_way = |doubt| self.is_confirmed(doubt) && candidate.primary == Some(self.my_id());
-        self.doubt.is_some_and(|doubt| !gives_way(doubt))
+    /// A primary that may have been replaced does not vote. Once a majority has confirmed it, it
+    /// votes even while it waits for a successor: otherwise primaries that restart together would
+    /// leave each other's replicas without a majority.
+    pub(super) fn is_too_doubtful_to_vote(&self) -> bool {
+        self.doubt.is_some_and(|doubt| !self.is_confirmed(doubt))
     }
 
     /// The machine was not called for so long: the process or its host was stopped.
@@ -135,6 +139,7 @@ impl Machine {
             .filter(|(node, _)| node.primary == Some(myself));
         let ours = replicas.filter(|(_, peer)| peer.is_ringfort || peer.answered_ms.is_none());
         let mut ahead: Option<NodeId> = None;
+        let mut has_candidate = false;
         for (node, peer) in ours {
             if !Self::has_answered(peer, doubt) {
                 if age_ms <= SILENCE_MS {
@@ -142,18 +147,17 @@ impl Machine {
                 }
             } else if node.offset > self.facts.offset {
                 ahead = Some(node.id);
+                has_candidate |= !node.flags.has(NodeFlags::NO_FAILOVER) && !node.is_suspect();
             }
         }
         let Some(ahead) = ahead else { return true };
-        if age_ms > TIMEOUTS_FOR_REPLICAS * self.config.node_timeout_ms {
-            self.log(
-                Level::Warning,
-                format!(
-                    "{ahead} has more data than we, but did not take over: we go on without it"
-                ),
-            );
-            return true;
+        if has_candidate && age_ms <= TIMEOUTS_FOR_REPLICAS * self.config.node_timeout_ms {
+            return false;
         }
-        false
+        self.log(
+            Level::Warning,
+            format!("{ahead} has more data than we, but did not take over: we go on without it"),
+        );
+        true
     }
 }

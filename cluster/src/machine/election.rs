@@ -327,7 +327,7 @@ impl Machine {
         let node = self.state.node(&candidate).expect("a member");
         let primary = node.primary.and_then(|id| self.state.node(&id));
         let (asked, current) = (header.current_epoch, self.state.current_epoch);
-        let reason = if self.is_too_doubtful_to_vote_for(node) {
+        let reason = if self.is_too_doubtful_to_vote() {
             Some("we do not know yet whether we are still a master")
         } else if asked < current {
             return Some(format!("reqEpoch ({asked}) < curEpoch({current})"));

@@ -244,6 +244,69 @@ fn a_dead_replica_does_not_hold_a_primary_up_for_long() {
     assert!(took_ms < 2500, "{took_ms} ms");
 }
 
+fn forbid_failover(world: &mut World, host: Host) {
+    world.hosts[host].config.replica_no_failover = true;
+    let config = world.hosts[host].config.clone();
+    world.with(host, |machine| machine.set_config(config));
+}
+
+/// Regression: a restarted primary does not wait for a replica that never stands for election.
+#[test]
+fn a_no_failover_replica_does_not_delay_a_restarted_primary() {
+    let mut world = cluster(1);
+    forbid_failover(&mut world, 3);
+    world.kill(0);
+    world.start(0);
+    assert!(world.hosts[3].data.now.offset > world.hosts[0].data.now.offset);
+    let took_ms = world.run_until("it takes writes", |world| world.takes_writes(0));
+    assert!(took_ms < 500, "{took_ms} ms");
+}
+
+#[test]
+fn a_restarted_primary_still_waits_for_the_sibling_of_a_no_failover_replica() {
+    for (forbidden, successor) in [(3, 6), (6, 3)] {
+        let mut world = cluster(2);
+        forbid_failover(&mut world, forbidden);
+        world.kill(0);
+        world.start(0);
+        world.run_until("the sibling owns the slots", |world| {
+            assert!(!world.takes_writes(0));
+            world.all_see_owner(successor)
+        });
+    }
+}
+
+/// Regression: a restarted primary stops waiting for a replica that reported more data and then
+/// failed.
+#[test]
+fn a_replica_that_dies_before_its_election_does_not_delay_a_restarted_primary() {
+    let mut world = cluster(1);
+    // The replica can answer its primary, but cannot collect a majority.
+    world.network.cuts.extend([(3, 1), (3, 2)]);
+    world.kill(0);
+    world.start(0);
+    world.run_ms(500);
+    assert!(world.machine(0).state().node(&world.id(3)).unwrap().offset > 0);
+    assert!(!world.takes_writes(0));
+    world.kill(3);
+    let took_ms = world.run_until("it takes writes", |world| world.takes_writes(0));
+    assert!(took_ms < 2 * NODE_TIMEOUT_MS, "{took_ms} ms");
+}
+
+/// Regression: primaries that restart together vote for each other's replicas. Each replica needs
+/// more votes than that of its own primary.
+#[test]
+fn primaries_that_all_lost_their_data_give_way_to_their_replicas() {
+    let mut world = cluster(1);
+    (0..3).for_each(|host| world.kill(host));
+    (0..3).for_each(|host| world.start(host));
+    let took_ms = world.run_until("the replicas take writes", |world| {
+        assert!((0..3).all(|host| !world.takes_writes(host)));
+        (3..6).all(|host| world.takes_writes(host))
+    });
+    assert!(took_ms < NODE_TIMEOUT_MS, "{took_ms} ms");
+}
+
 #[test]
 fn the_smaller_side_of_a_partition_stops_and_returns() {
     let mut world = cluster(0);
