@@ -118,7 +118,7 @@ fn other_requests_are_closed_without_a_word_and_run_nothing() {
         );
         String::from_utf8(client.read_to_close()).unwrap()
     };
-    for method in ["POST", "PUT", "OPTIONS", "HEAD", "DELETE"] {
+    for method in ["POST", "PUT", "PATCH", "DELETE"] {
         assert_eq!(answer(&node, &format!("{method} /metrics")), "", "{method}");
     }
     assert!(node.wait_for_log("Possible SECURITY ATTACK"));
@@ -127,8 +127,66 @@ fn other_requests_are_closed_without_a_word_and_run_nothing() {
     // Too long for a request: it ends at its header Host, as in Redis.
     assert!(!answer(&node, &format!("GET /{}", "x".repeat(20_000))).contains("+OK"));
     config_set(&node, "http-enabled", "no");
-    assert_eq!(answer(&node, "GET /metrics"), "");
+    for method in ["GET", "HEAD", "OPTIONS"] {
+        assert_eq!(answer(&node, &format!("{method} /metrics")), "", "{method}");
+    }
     assert_eq!(node.connect().run("DBSIZE").integer(), 0);
+}
+
+/// Regression: HEAD and OPTIONS get a response without a body, and are not logged as an attack.
+#[test]
+fn health_checks_are_answered_under_the_same_rules_as_get() {
+    let mut node = Node::ringfort(2);
+    let head_of = |node: &Node, request: &str| {
+        let mut client = node.connect();
+        client.send(format!("{request}\r\n\r\nSET a 1\r\n").as_bytes());
+        let text = String::from_utf8(client.read_to_close()).unwrap();
+        let (head, body) = text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("{request}"));
+        assert!(body.is_empty() || request.starts_with("OPTIONS") && !head.contains("200 OK"));
+        assert!(!head.contains("Access-Control"), "{head}");
+        head.to_owned()
+    };
+    assert_eq!(head_of(&node, "HEAD / HTTP/1.1\r\nHost: localhost"), get(&node, "/", &[]).head);
+    assert!(head_of(&node, "OPTIONS / HTTP/1.0").ends_with("Allow: GET, HEAD, OPTIONS"));
+    for (request, status) in [
+        ("HEAD /metrics HTTP/1.0", "200"),
+        ("HEAD /nothing HTTP/1.0", "404"),
+        ("HEAD / HTTP/1.1", "400"),
+        ("HEAD / HTTP/1.1\r\nHost: other.example", "403"),
+        ("OPTIONS * HTTP/1.1\r\nHost: localhost", "200"),
+        ("OPTIONS /state HTTP/1.1\r\nHost: localhost\r\nOrigin: http://other.example", "403"),
+    ] {
+        assert_eq!(&head_of(&node, request)[9..12], status, "{request}");
+    }
+    let mut admin = node.connect();
+    assert_eq!(admin.run("CONFIG SET http-enabled yes requirepass secret"), Reply::ok());
+    assert_eq!(&head_of(&node, "HEAD /metrics HTTP/1.0")[9..12], "401");
+    assert_eq!(admin.run("DBSIZE").integer(), 0);
+    node.signal(15);
+    assert!(node.wait_for_log("ready to exit"));
+    assert!(!node.log().contains("SECURITY ATTACK"), "{}", node.log());
+}
+
+/// Regression: the log names the host and the reason of a 403, once for repeated requests.
+#[test]
+fn forbidden_requests_are_logged_at_a_limited_rate() {
+    let mut node = Node::ringfort(4);
+    for _ in 0..20 {
+        assert_eq!(get(&node, "/metrics", &["Host: cache.example:6379"]).status, 403);
+    }
+    let mut admin = node.connect();
+    assert_eq!(admin.run("CONFIG SET requirepass secret"), Reply::ok());
+    assert_eq!(get(&node, "/metrics", &[]).status, 403);
+    for number in 0..100 {
+        assert_eq!(get(&node, "/metrics", &[&format!("Host: host{number}.example")]).status, 403);
+    }
+    node.signal(15);
+    assert!(node.wait_for_log("ready to exit"));
+    let log = node.log();
+    let lines: Vec<&str> = log.lines().filter(|line| line.contains("refused with 403")).collect();
+    assert!((2..=32).contains(&lines.len()), "{log}");
+    assert!(lines[0].contains("cache.example:6379") && lines[0].contains("http-hosts"), "{log}");
+    assert!(lines[1].contains("http-enabled yes"), "{log}");
 }
 
 #[test]

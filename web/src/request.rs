@@ -8,9 +8,9 @@ use crate::response::{Refusal, Status};
 const HEAD_BYTES_MAX: usize = 16 << 10;
 const HEADERS_MAX: usize = 100;
 
-/// None is a command. For any other method a browser asks with OPTIONS first.
-const OTHER_METHODS: [&str; 9] =
-    ["POST", "HEAD", "PUT", "DELETE", "OPTIONS", "PATCH", "CONNECT", "TRACE", "PRI"];
+/// Methods that are not served. None is a command. For any other method a browser asks with OPTIONS
+/// first.
+const OTHER_METHODS: [&str; 7] = ["POST", "PUT", "DELETE", "PATCH", "CONNECT", "TRACE", "PRI"];
 
 const PROFILE_SECONDS_DEFAULT: u64 = 5;
 const PROFILE_SECONDS_MAX: u64 = 60;
@@ -20,10 +20,18 @@ const PROFILE_SECONDS_MAX: u64 = 60;
 pub enum Opening {
     /// Commands, or not a whole line yet.
     NoHttp,
-    /// A GET whose headers go on.
+    /// A request whose headers are incomplete.
     Partial,
     OtherMethod,
-    Get(Result<Box<Request>, Refusal>),
+    Request(Method, Result<Box<Request>, Refusal>),
+}
+
+/// The methods that are served. Health checks use HEAD and OPTIONS.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Method {
+    Get,
+    Head,
+    Options,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -59,14 +67,16 @@ pub enum Resource {
 
 pub fn opening(bytes: &[u8]) -> Opening {
     let head = &bytes[..bytes.len().min(HEAD_BYTES_MAX)];
-    match method_of(head) {
-        Some("GET") => {}
+    let method = match method_of(head) {
+        Some("GET") => Method::Get,
+        Some("HEAD") => Method::Head,
+        Some("OPTIONS") => Method::Options,
         Some(method) if OTHER_METHODS.contains(&method) => return Opening::OtherMethod,
         _ => return Opening::NoHttp,
-    }
+    };
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut parsed = httparse::Request::new(&mut headers);
-    Opening::Get(match parsed.parse(head) {
+    let request = match parsed.parse(head) {
         Ok(httparse::Status::Complete(_)) => Request::of(&parsed).map(Box::new),
         Ok(httparse::Status::Partial) if head.len() < HEAD_BYTES_MAX => return Opening::Partial,
         Ok(httparse::Status::Partial) | Err(httparse::Error::TooManyHeaders) => Err(Refusal::new(
@@ -74,7 +84,8 @@ pub fn opening(bytes: &[u8]) -> Opening {
             format!("A request may have {HEAD_BYTES_MAX} bytes and {HEADERS_MAX} headers."),
         )),
         Err(error) => Err(malformed(format!("The request is malformed: {error}."))),
-    })
+    };
+    Opening::Request(method, request)
 }
 
 /// The first word of a request line. As an inline command such a GET would have an argument too many, so no command is lost.
@@ -104,8 +115,13 @@ impl Request {
         if host.is_none() && parsed.version != Some(0) {
             return Err(malformed("The header Host is missing."));
         }
+        let target = match (parsed.method, parsed.path) {
+            // This form asks about the server as a whole.
+            (Some("OPTIONS"), Some("*")) => "/",
+            (_, path) => path.unwrap_or_default(),
+        };
         Ok(Request {
-            target: parsed.path.unwrap_or_default().to_owned(),
+            target: target.to_owned(),
             host,
             origin: header("Origin")?,
             referer: header("Referer")?,
@@ -113,6 +129,11 @@ impl Request {
             is_deliberate: header("X-Ringfort")?.is_some(),
             credentials: header("Authorization")?.as_deref().and_then(Credentials::of),
         })
+    }
+
+    /// The value of the `Host` header, as the client sent it.
+    pub fn host(&self) -> Option<&str> {
+        self.host.as_deref()
     }
 
     pub fn resource(&self) -> Result<Resource, Refusal> {
@@ -153,7 +174,7 @@ pub(crate) mod tests {
     pub fn get(target: &str, headers: &[&str]) -> Result<Box<Request>, Status> {
         let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
         match opening(format!("GET {target} HTTP/1.1\r\n{headers}\r\n").as_bytes()) {
-            Opening::Get(request) => request.map_err(|refusal| refusal.status),
+            Opening::Request(_, request) => request.map_err(|refusal| refusal.status),
             other => panic!("{other:?}"),
         }
     }
@@ -170,7 +191,7 @@ pub(crate) mod tests {
         ] {
             assert_eq!(opening(command.as_bytes()), Opening::NoHttp, "{command}");
         }
-        assert_eq!(opening(b"OPTIONS * HTTP/1.1\r\n"), Opening::OtherMethod);
+        assert_eq!(opening(b"POST / HTTP/1.1\r\n"), Opening::OtherMethod);
     }
 
     #[test]
@@ -180,7 +201,7 @@ pub(crate) mod tests {
             let expected = if length < 16 { Opening::NoHttp } else { Opening::Partial };
             assert_eq!(opening(&whole[..length]), expected, "{length}");
         }
-        assert!(matches!(opening(whole), Opening::Get(Ok(_))));
+        assert!(matches!(opening(whole), Opening::Request(Method::Get, Ok(_))));
     }
 
     #[test]
@@ -217,7 +238,7 @@ pub(crate) mod tests {
         ) {
             let found = opening(&[b"GET /state HTTP/1.1\r\n", lines.as_bytes(), &rest].concat());
             prop_assert_ne!(&found, &Opening::NoHttp);
-            if let Opening::Get(Ok(request)) = found {
+            if let Opening::Request(Method::Get, Ok(request)) = found {
                 let _ = crate::origin::check(&request, Resource::State, &["*.a".to_owned()]);
             }
         }

@@ -1,6 +1,7 @@
 //! Responses. Each is the last of its connection, and tells browsers to keep it from other sites.
 
 use crate::page;
+use crate::request::Method;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
@@ -33,9 +34,20 @@ impl Refusal {
         Refusal { status, text: text.into() }
     }
 
-    pub fn response(&self) -> String {
-        head(self.status, Media::Text, self.text.len() + 1) + &self.text + "\n"
+    pub fn text(&self) -> &str {
+        &self.text
     }
+
+    pub fn response(&self, method: Method) -> String {
+        let head = head(self.status, Media::Text, self.text.len() + 1);
+        if method == Method::Head { head } else { head + &self.text + "\n" }
+    }
+}
+
+/// The response to OPTIONS. It has no CORS headers, so it permits nothing to other sites.
+pub fn options() -> String {
+    let head = head(Status::Ok, Media::Text, 0);
+    format!("{}\r\nAllow: GET, HEAD, OPTIONS\r\n\r\n", head.trim_end())
 }
 
 /// All that stands before the body.

@@ -9,13 +9,13 @@ mod metrics;
 mod rights;
 mod state;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ringfort_profile::Thread;
-use ringfort_web::request::{Opening, Request, Resource, opening};
-use ringfort_web::response::{Media, Refusal, Status, head};
+use ringfort_web::request::{Method, Opening, Request, Resource, opening};
+use ringfort_web::response::{Media, Refusal, Status, head, options};
 use ringfort_web::{origin, page};
 
 use crate::client::{Client, start_task};
@@ -24,6 +24,7 @@ use crate::dispatch::note_cross_protocol_request;
 use crate::role::Role;
 use crate::server::Server;
 use crate::tasks::{Turn, alone, blocking_io, next_round, on_all_cores};
+use crate::tls::Complaints;
 use figures::Figures;
 pub use rights::Visitor;
 
@@ -63,6 +64,8 @@ pub(crate) struct Requests {
     under_way: AtomicUsize,
     /// Figures are gathered for one at a time, or the steps of many would add up in a round.
     turn: Turn,
+    /// Limits the warnings about forbidden requests.
+    forbidden: Mutex<Complaints>,
 }
 
 /// Looks at the input of a connection that has run no command. Returns how many bytes are done with; `None`: it is no HTTP.
@@ -81,15 +84,23 @@ pub(crate) fn take_request<R: Role>(
     match opening(input) {
         Opening::NoHttp => return None,
         Opening::Partial if is_on => return Some(0),
-        Opening::Get(request) if is_on => match request
-            .and_then(|it| admit(server, connection, &it))
-        {
-            Ok(resource) => {
-                start_task(role, index, connection, |client| serve(Visitor { client, resource }));
-                connection.wait = Wait::Task;
+        Opening::Request(method, request) if is_on => {
+            let admitted = request.and_then(|request| {
+                admit(server, connection, &request)
+                    .inspect_err(|refusal| log_if_forbidden(server, connection, &request, refusal))
+            });
+            match admitted {
+                Ok(_) if method == Method::Options => {
+                    connection.output.extend(options().as_bytes())
+                }
+                Ok(resource) => {
+                    let task = move |client| serve(Visitor { client, resource }, method);
+                    start_task(role, index, connection, task);
+                    connection.wait = Wait::Task;
+                }
+                Err(refusal) => connection.output.extend(refusal.response(method).as_bytes()),
             }
-            Err(refusal) => connection.output.extend(refusal.response().as_bytes()),
-        },
+        }
         _ => note_cross_protocol_request(),
     }
     connection.last_command = "http";
@@ -109,19 +120,41 @@ fn admit<R: Role>(
     Ok(resource)
 }
 
+/// Prometheus shows only the status of a failed scrape, so the reason for a 403 goes to the log.
+/// Each combination of host and reason is a warning once a minute, and verbose otherwise.
+fn log_if_forbidden<R: Role>(
+    server: &Server<R>,
+    connection: &Connection<R>,
+    request: &Request,
+    refusal: &Refusal,
+) {
+    if refusal.status != Status::Forbidden {
+        return;
+    }
+    // The client chooses this text, so it is shortened and escaped.
+    let host: String = request.host().unwrap_or_default().chars().take(260).collect();
+    let reason = format!("(Host: {host:?}): {}", refusal.text());
+    let line = format!("HTTP request from {} refused with 403 {reason}", connection.peer);
+    if crate::lock(&server.shared.requests.forbidden).is_news(&reason, server.now.mono_ms()) {
+        crate::warning!("{line}");
+    } else {
+        crate::verbose!("{line}");
+    }
+}
+
 /// Returns what is still to be sent.
-async fn serve<R: Role>(visitor: Visitor<R>) -> Vec<u8> {
+async fn serve<R: Role>(visitor: Visitor<R>, method: Method) -> Vec<u8> {
     let shared = Arc::clone(&visitor.client.core.borrow().server().shared);
     let outcome = if shared.requests.under_way.fetch_add(1, Relaxed) < REQUESTS_MAX {
-        answer(&visitor).await
+        answer(&visitor, method).await
     } else {
         Err(Refusal::new(Status::Unavailable, "Too many requests are under way."))
     };
     shared.requests.under_way.fetch_sub(1, Relaxed);
-    outcome.map_or_else(|refusal| refusal.response().into_bytes(), |()| Vec::new())
+    outcome.map_or_else(|refusal| refusal.response(method).into_bytes(), |()| Vec::new())
 }
 
-async fn answer<R: Role>(visitor: &Visitor<R>) -> Result<(), Refusal> {
+async fn answer<R: Role>(visitor: &Visitor<R>, method: Method) -> Result<(), Refusal> {
     let client = &visitor.client;
     let stacks = match visitor.resource {
         Resource::Profile { seconds } => profile(client, seconds).await?,
@@ -136,7 +169,7 @@ async fn answer<R: Role>(visitor: &Visitor<R>) -> Result<(), Refusal> {
         Resource::Metrics => (Media::Metrics, metrics::write(Figures::gather(visitor).await).await),
         Resource::Profile { .. } => (Media::Text, stacks),
     };
-    send(client, media, parts).await;
+    send(client, method, media, parts).await;
     Ok(())
 }
 
@@ -149,10 +182,11 @@ async fn profile<R: Role>(client: &Client<R>, seconds: u64) -> Result<Vec<String
 }
 
 /// Does not wait for a visitor that reads slowly: its output is kept and limited like any client's.
-async fn send<R: Role>(client: &Client<R>, media: Media, parts: Vec<String>) {
+async fn send<R: Role>(client: &Client<R>, method: Method, media: Media, parts: Vec<String>) {
     let head = head(Status::Ok, media, parts.iter().map(String::len).sum());
+    let body = if method == Method::Head { Vec::new() } else { parts };
     let mut round_bytes = 0;
-    for part in std::iter::once(head).chain(parts) {
+    for part in std::iter::once(head).chain(body) {
         if round_bytes >= ROUND_BYTES {
             round_bytes = 0;
             next_round().await;

@@ -10,7 +10,7 @@ const PERIOD_MS: u64 = 60_000;
 /// In a period: a peer can vary some reasons.
 const WARNINGS_MAX: usize = 16;
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Complaints {
     told: Vec<String>,
     /// The end of the period, in milliseconds of the monotonic clock.
@@ -18,7 +18,7 @@ pub(crate) struct Complaints {
 }
 
 impl Complaints {
-    fn is_news(&mut self, reason: &str, now_ms: u64) -> bool {
+    pub(crate) fn is_news(&mut self, reason: &str, now_ms: u64) -> bool {
         if now_ms >= self.until_ms {
             *self = Complaints { told: Vec::new(), until_ms: now_ms + PERIOD_MS };
         }
