@@ -427,13 +427,16 @@ impl Info<'_> {
         fields!(text,
             "ringfort_version": RINGFORT_VERSION,
             "shards": self.core.server.cores,
-            // Any core runs any command: none is sent to another.
+            // Deprecated: a worker never forwards a command to another one.
             "hops": 0,
+            "hop_batches": 0,
             "claim_waits": summary.total(|core| core.stats.claim_waits),
             "multi_shard_commands": summary.total(|core| core.stats.transactions),
             "ring_rounds": summary.total(|core| core.server.rounds),
             "ring_enters": summary.cores.iter().map(|core| core.enters).sum::<u64>(),
             "sleeps": summary.total(|core| core.server.sleeps),
+            // Deprecated: the former name of `sleeps`.
+            "parks": summary.total(|core| core.server.sleeps),
             "spins": summary.total(|core| core.server.spins),
             "spins_fruitful": summary.total(|core| core.server.spins_fruitful),
         );
@@ -445,7 +448,7 @@ impl Info<'_> {
             let _ = write!(
                 text,
                 "core{at}:commands={},claim_waits={},rounds={},enters={},sleeps={},spin_share={:.4},keys={},clients={},\
-                 memory={},log_offset={}\r\n",
+                 memory={},log_offset={},hops=0\r\n",
                 core.server.commands,
                 core.stats.claim_waits,
                 core.server.rounds,
