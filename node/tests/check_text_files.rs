@@ -2,8 +2,9 @@
 
 use std::fs;
 
-use crate::common::Start;
 use crate::common::check::{Desk, fixture};
+use crate::common::node::free_port;
+use crate::common::{Client, Start};
 
 const NODES_FILES: &str = "../../cluster/src/nodes_conf/fixtures";
 
@@ -116,4 +117,76 @@ fn faults_of_sentinels_proxies_ports_and_users_are_found() {
     ] {
         desk.check("file", text).is(1, &[told]).lacks("hunter2");
     }
+}
+
+/// Regression: a file whose name says what it is gets the verdict of startup, even if its content
+/// is valid for another type of file.
+#[test]
+fn content_of_another_file_type_is_a_fault() {
+    let desk = Desk::new();
+    let node = format!("{} :0@0 myself,master - 0 0 0 connected\n", "a".repeat(40));
+    let (acl, cluster) = (["--aclfile", "users.acl"], ["--cluster-enabled", "yes"]);
+    let rdb = ["--dbfilename", "dump.rdb"];
+    for (name, options, text) in [
+        ("users.acl", acl, "requirepass hunter2\nuser anna on\n"),
+        ("users.acl", acl, "USER anna on >hunter2\n"),
+        ("users.acl", acl, "include /dev/null\n"),
+        ("users.acl", acl, &node),
+        ("nodes.conf", cluster, "cluster-enabled yes\n"),
+        ("nodes.conf", cluster, "user anna on\n"),
+        ("dump.rdb", rdb, "*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\nb\r\n"),
+        ("dump.rdb", rdb, "port 7000\n"),
+    ] {
+        desk.check(name, text).is(1, &["Fault: "]).lacks("hunter2");
+        Start::ringfort(1).words(&options).with_file(name, text.as_bytes()).refused();
+    }
+    desk.check("redis.conf", &node).is(1, &["Bad directive"]);
+    desk.check("proxy.conf", "port 7000\n").is(1, &["A proxy needs nodes"]);
+    desk.check("sentinel.conf", "maxclients 100\n").is(0, &["port 26379"]);
+}
+
+#[test]
+fn users_that_load_only_in_some_setups_get_a_warning() {
+    let desk = Desk::new();
+    desk.check("users.conf", "user anna on \">hunter2\"\n").is(0, &["not valid as an 'aclfile'"]);
+    desk.check("users.acl", "user anna on &news\n").is(0, &["acl-pubsub-default allchannels"]);
+    desk.check("users.acl", "user anna on resetchannels &news\n").is(0, &[]).lacks("Warning");
+}
+
+/// Regression: `check` finds the faults that startup finds after it has parsed the configuration.
+#[test]
+fn a_configuration_that_fails_late_in_startup_is_a_fault() {
+    let desk = Desk::new();
+    let port = free_port();
+    let long_name = format!("unixsocket {}", "x".repeat(120));
+    let same_port = format!("cluster-enabled yes\ncluster-port {port}");
+    let monitor = "sentinel monitor main 127.0.0.1 1 2";
+    for (arguments, lines, fault) in [
+        (&["file"][..], "shards 257", "at most 256 shards"),
+        (&["file"], &same_port, "both clients and the cluster bus"),
+        (&["file"], "bind 127.0.0.1 127.0.0.1", "overlaps"),
+        (&["file"], "unixsocket missing/socket", "Unix socket"),
+        (&["file"], &long_name, "Unix socket"),
+        (&["file", "--sentinel"], &format!("{monitor}\nunixsocket missing/socket"), "Unix socket"),
+        (
+            &["proxy", "file"],
+            "backend server 127.0.0.1:1\nunixsocket missing/socket",
+            "Unix socket",
+        ),
+    ] {
+        desk.check("file", format!("port {port}\nbind 127.0.0.1\n{lines}\n")).is(1, &[fault]);
+        desk.ours("ringfort", arguments, "").is(1, &[]);
+    }
+    let shard_ports = "port 7000\nshards 4\ncluster-enabled yes\ncluster-shard-ports yes";
+    desk.check("file", format!("{shard_ports}\ncluster-port 7004\n")).is(1, &["port 7004"]);
+    desk.check("file", format!("{shard_ports}\ncluster-port 7005\n")).is(0, &[]);
+}
+
+#[test]
+fn the_configuration_of_a_running_server_is_sound() {
+    let desk = Desk::new();
+    let socket = desk.path("socket");
+    let node = Start::ringfort(1).option("--unixsocket", socket.to_str().unwrap()).node();
+    desk.check("file", format!("port {}\nunixsocket socket\n", node.port())).is(0, &[]);
+    assert_eq!(Client::connect_unix(&socket).run("PING").text(), "PONG");
 }

@@ -6,7 +6,7 @@
 use std::io;
 use std::path::Path;
 
-use ringfort_core::acl::Users;
+use ringfort_core::acl::{Channels, Users};
 use ringfort_server::os_error_text;
 
 use super::input::failure;
@@ -14,7 +14,7 @@ use super::kind::{BYTE_ORDER_MARK, first_word};
 use super::report::{Damage, Report, counted, listed, quoted};
 use crate::config::{Config, ConfigError, Loaded, Loader, Place, Source, is_first_word, read_file};
 use crate::proxy::{self, BackendKind};
-use crate::{cluster, sentinel, startup};
+use crate::{cluster, data, sentinel, startup};
 
 const CORRECT: &str =
     "Nothing starts with it. Correct that and check again: only the first fault is shown.";
@@ -31,13 +31,14 @@ pub fn report(path: &Path) -> Report {
     let mut report = Report::new(path, "a configuration");
     let described = loaded.map_err(damage_of).and_then(|loaded| {
         report.warnings = startup::warnings(&loaded);
+        warn_if_invalid_acl_file(path, &mut report);
         match role {
             Role::Node => describe_node(&loaded.config, &mut report),
             Role::Sentinel => describe_sentinel(&loaded, &mut report)?,
             Role::Proxy => describe_proxy(&loaded, &mut report)?,
         }
         describe_any(&loaded.config, &mut report);
-        check_listening(&loaded.config, role).map_err(|what| Damage::new(what, CORRECT))
+        validate(&loaded.config, role).map_err(|what| Damage::new(what, CORRECT))
     });
     report.damage = described.err();
     report
@@ -45,9 +46,15 @@ pub fn report(path: &Path) -> Report {
 
 pub fn report_users(path: &Path) -> io::Result<Report> {
     let mut report = Report::new(path, "users (an ACL file)");
-    let (name, channels) = (path.to_string_lossy(), Config::default().new_channels());
-    match Users::new(None).with_file(&name, &read_file(path)?, channels) {
-        Ok(users) => describe_users(&users, &mut report),
+    let text = read_file(path)?;
+    match parse_acl_file(path, &text, Config::default().new_channels()) {
+        Ok(users) => {
+            describe_users(&users, &mut report);
+            if let Err(faults) = parse_acl_file(path, &text, Channels::All) {
+                let when = "With 'acl-pubsub-default allchannels' a server rejects this file";
+                report.warnings.push(format!("{when}: {faults}"));
+            }
+        }
         Err(faults) => {
             let advice = "Nothing starts with it, and ACL LOAD refuses it. Correct these lines.";
             report.damage = Some(Damage::new(faults, advice));
@@ -56,7 +63,28 @@ pub fn report_users(path: &Path) -> io::Result<Report> {
     Ok(report)
 }
 
+/// The parser of startup and ACL LOAD.
+fn parse_acl_file(path: &Path, text: &[u8], channels: Channels) -> Result<Users, String> {
+    Users::new(None).with_file(&path.to_string_lossy(), text, channels)
+}
+
+/// A file with only `user` lines may be meant as an `aclfile`, whose syntax is stricter: no quotes,
+/// and the keyword in lower case.
+fn warn_if_invalid_acl_file(path: &Path, report: &mut Report) {
+    let Ok(text) = read_file(path) else { return };
+    let words = text.split(|byte| *byte == b'\n').map(|line| first_word(line.trim_ascii()));
+    let mut words = words.filter(|word| !matches!(word, [] | [b'#', ..]));
+    if words.all(|word| word.eq_ignore_ascii_case(b"user"))
+        && parse_acl_file(path, &text, Config::default().new_channels()).is_err()
+    {
+        let warning = "It is not valid as an 'aclfile'. To check it as one, give it a name that \
+                       ends with .acl.";
+        report.warnings.push(warning.to_owned());
+    }
+}
+
 /// The role shows in the first line that a node does not take, which may stand in an included file.
+/// Without such a line, the names `sentinel.conf` and `proxy.conf` decide.
 fn load(path: &Path) -> (Role, Result<Loaded, ConfigError>) {
     let with = |mut loader: Loader| {
         loader.read_main_file(path)?;
@@ -70,6 +98,8 @@ fn load(path: &Path) -> (Role, Result<Loaded, ConfigError>) {
     match &word[..] {
         b"sentinel" => (Role::Sentinel, with(Loader::for_sentinel())),
         b"backend" => (Role::Proxy, with(Loader::for_proxy())),
+        _ if path.ends_with("sentinel.conf") => (Role::Sentinel, with(Loader::for_sentinel())),
+        _ if path.ends_with("proxy.conf") => (Role::Proxy, with(Loader::for_proxy())),
         _ => (Role::Node, as_node),
     }
 }
@@ -165,28 +195,18 @@ fn describe_users(users: &Users, report: &mut Report) {
     report.add("users", listed(users));
 }
 
-/// What a start comes upon only when it opens its ports.
-fn check_listening(config: &Config, role: Role) -> Result<(), String> {
-    config.load_tls().map_err(|error| format!("TLS cannot be set up: {error}"))?;
-    let (plain, tls) = (config.network.listen(), config.listen_for_tls());
-    if ringfort_server::listeners::check_apart(&plain, &tls).is_err() {
-        return Err(format!(
-            "port and tls-port are both {}; for TLS alone, set 'port 0'",
-            tls.port
-        ));
+/// The checks that startup makes after it has read the configuration.
+fn validate(config: &Config, role: Role) -> Result<(), String> {
+    if role == Role::Node {
+        // 0 lets startup choose by the number of CPUs.
+        let workers = config.sharding.shards.max(1) as usize;
+        data::validate_workers(workers)?;
+        if config.cluster.cluster_enabled {
+            cluster::validate_ports(config, workers)?;
+        }
     }
-    let has_port = config.port_or_other(false) != 0 && !plain.hosts.is_empty();
-    if !has_port && config.network.unixsocket.is_empty() {
-        return Err(
-            "it listens nowhere: it needs a port with an address, or a unixsocket".to_owned()
-        );
-    }
-    if role == Role::Node && config.cluster.cluster_enabled && cluster::bus_port(config).is_none() {
-        return Err(
-            "the cluster bus has no port: set 'cluster-port', or a port below 55536".to_owned()
-        );
-    }
-    Ok(())
+    config.validate_listeners()?;
+    config.probe_listeners()
 }
 
 fn damage_of(error: ConfigError) -> Damage {

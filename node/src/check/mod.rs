@@ -15,6 +15,7 @@ mod rdb;
 mod redis_tools;
 mod repair;
 mod report;
+mod reserved_names;
 
 use std::ffi::OsString;
 use std::io;
@@ -69,7 +70,7 @@ fn check(path: &Path, action: Action) -> io::Result<bool> {
     let path = &manifest::in_place_of_folder(path)?;
     let input = Input::open(path)?;
     let until_s = action.until_s();
-    let report = match kind::of(&input)? {
+    let report = match reserved_names::kind_of(&input)? {
         Kind::Manifest => return Ok(check_log(&Files::of_manifest(path, until_s)?, action)),
         Kind::AppendOnly => {
             return Ok(check_log(&Files::of_one(AppendOnly::read(&input, until_s)?), action));

@@ -13,11 +13,30 @@ use crate::config::{Config, EndpointType};
 /// Above the port for clients, unless `cluster-port` is set.
 const BUS_PORT_ABOVE: u16 = 10_000;
 
-/// Where the node listens for others. `None`: there is no such port.
-pub fn bus_port(config: &Config) -> Option<u16> {
-    match config.cluster.cluster_port {
+/// The port of the cluster bus, for a node with this many workers. Startup and `ringfort check` both
+/// call this. Error: there is no such port, or two of the node's listeners need the same port.
+pub fn validate_ports(config: &Config, workers: usize) -> Result<u16, String> {
+    let bus = match config.cluster.cluster_port {
         0 => config.port_or_other(config.tls.tls_cluster).checked_add(BUS_PORT_ABOVE),
         port => Some(port),
+    };
+    let bus = bus.ok_or(
+        "Redis port number too high for cluster mode: the cluster bus has no port. Please set \
+         'cluster-port', or a port below 55536",
+    )?;
+    let (plain, tls) = (config.network.port, config.tls.tls_port);
+    if bus == plain || bus == tls {
+        return Err(format!("Port {bus} cannot serve both clients and the cluster bus"));
+    }
+    let is_shard_port = |port: &u16| {
+        let ports = shard_ports(config, plain, workers);
+        ports.is_some_and(|it| port.checked_sub(it.first()).is_some_and(|at| at < it.shards()))
+    };
+    match [bus, tls].into_iter().find(is_shard_port) {
+        Some(port) => {
+            Err(format!("'cluster-shard-ports' needs port {port}, which has another use"))
+        }
+        None => Ok(bus),
     }
 }
 

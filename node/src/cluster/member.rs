@@ -13,7 +13,7 @@ use ringfort_cluster::view::{Client, Endpoint, View};
 use ringfort_net::clock;
 use ringfort_server::listeners::{self, Listen};
 
-use super::{SlotMap, StateFile, bus_port, endpoint, machine_config, source_ip};
+use super::{SlotMap, StateFile, endpoint, machine_config, source_ip, validate_ports};
 use crate::config::Config;
 
 pub struct Member {
@@ -54,9 +54,7 @@ impl Member {
             State::new(Node::new(id, NodeFlags::PRIMARY))
         });
         state.unix_zero_ms = unix_zero_ms;
-        let port = bus_port(config).ok_or(
-            "Redis port number too high for cluster mode. Please set 'cluster-port', or a port below 55536",
-        )?;
+        let port = validate_ports(config, cores)?;
         let listen = Listen { port, ..config.network.listen() };
         let listeners = listeners::open(&listen)
             .map_err(|_| format!("Failed listening on port {port} (cluster), aborting."))?;

@@ -37,8 +37,8 @@ use crate::config::Config;
 use bus::BusLink;
 
 pub use commands::{Keys, answer};
-pub use config::{bus_port, shard_ports};
 use config::{endpoint, machine_config, source_ip};
+pub use config::{shard_ports, validate_ports};
 use connecting::Attempts;
 pub use faults::FAULTS;
 use faults::Faults;

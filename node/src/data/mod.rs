@@ -33,4 +33,4 @@ mod tracking;
 pub use commands::check_stored;
 pub use replication::judge_stored;
 pub use scripts::{Functions, Library, Policy, check_library};
-pub use start::serve;
+pub use start::{serve, validate_workers};

@@ -35,8 +35,8 @@ pub fn serve(mut loaded: Loaded) -> ExitCode {
         Err(error) => return fail(format_args!("Can't ask for the allowed CPUs: {error}")),
     };
     let shards = layout.shards;
-    if shards > ringfort_core::number_set::NUMBERS_MAX {
-        eprintln!("ringfort: at most {} shards", ringfort_core::number_set::NUMBERS_MAX);
+    if let Err(error) = validate_workers(shards) {
+        eprintln!("ringfort: {error}");
         return ExitCode::FAILURE;
     }
     let reserved = startup::FILES_RESERVED + shards as u64 * FILES_PER_CORE;
@@ -125,6 +125,12 @@ pub fn serve(mut loaded: Loaded) -> ExitCode {
     }
     process.end();
     code
+}
+
+/// Startup and `ringfort check` both call this.
+pub fn validate_workers(workers: usize) -> Result<(), String> {
+    let max = ringfort_core::number_set::NUMBERS_MAX;
+    if workers > max { Err(format!("at most {max} shards")) } else { Ok(()) }
 }
 
 /// The start of one core; the one with listeners loads what was saved, and tells `loaded`. `own_port`: where clients come who

@@ -1,25 +1,101 @@
 //! The sockets on which clients come, and the certificates that they are shown.
 
+use std::io;
+use std::net::SocketAddr;
+use std::os::unix::net::SocketAddr as UnixAddress;
+
 use ringfort_net::listen;
 use ringfort_server::listeners::{self, CannotListen, Listeners, PLAIN, TLS};
+use ringfort_server::os_error_text;
 use ringfort_server::tls::Certificates;
+use ringfort_tls::{Context, LoadError};
+use rustix::fs::{Access, access};
 
-use super::{Listening, failed_listening};
+use super::{Listening, failed_listening, resolver};
 use crate::config::Config;
+
+impl Config {
+    /// Validates the directives for listeners and loads the TLS files, without opening a socket.
+    /// Startup and `ringfort check` both call this.
+    pub fn validate_listeners(&self) -> Result<Option<Context>, String> {
+        let tls_failed = |error: LoadError| format!("Failed to configure TLS. {error}");
+        let context = self.load_tls().map_err(tls_failed)?;
+        let (plain, tls) = (self.network.listen(), self.listen_for_tls());
+        listeners::check_apart(&plain, &tls)
+            .map_err(|_| "Each listener needs its own port: port and tls-port are equal.")?;
+        let has_port = self.port_or_other(false) != 0 && !plain.hosts.is_empty();
+        if !has_port && self.network.unixsocket.is_empty() {
+            return Err("Configured to not listen anywhere, exiting. A server listens nowhere \
+                        without a port and an address, or a unixsocket."
+                .to_owned());
+        }
+        Ok(context)
+    }
+
+    /// A dry run of [`open_listeners`]. It binds each address to a port that the system chooses, so
+    /// it does not disturb a server that runs with this configuration.
+    pub fn probe_listeners(&self) -> Result<(), String> {
+        if self.port_or_other(false) != 0 {
+            self.probe_addresses()?;
+        }
+        if !self.network.unixsocket.is_empty() {
+            self.probe_unix_socket().map_err(|error| {
+                format!("Failed opening Unix socket: {}", os_error_text(&error))
+            })?;
+        }
+        Ok(())
+    }
+
+    fn probe_addresses(&self) -> Result<(), String> {
+        resolver::keep_to_built_in_sources();
+        let hosts = self.network.listen().hosts;
+        let mut bound: Vec<SocketAddr> = Vec::new();
+        for host in &hosts {
+            match listen::listen_tcp(&host.name, 0, 0) {
+                Ok(_) => {}
+                Err(error) if host.optional && error.is_unavailable() => continue,
+                Err(error) => return Err(error.to_string()),
+            }
+            let address = listen::listening_address(&host.name, 0).and_then(|it| it.parse().ok());
+            let Some::<SocketAddr>(address) = address else { continue };
+            let overlaps = |other: &SocketAddr| {
+                let has_wildcard = other.ip().is_unspecified() || address.ip().is_unspecified();
+                *other == address || has_wildcard && other.is_ipv4() == address.is_ipv4()
+            };
+            if bound.iter().any(overlaps) {
+                return Err(format!("The bind address {} overlaps an earlier one.", host.name));
+            }
+            bound.push(address);
+        }
+        if bound.is_empty() && !hosts.is_empty() {
+            return Err("None of the bind addresses is available.".to_owned());
+        }
+        Ok(())
+    }
+
+    fn probe_unix_socket(&self) -> io::Result<()> {
+        let name = self.network.unixsocket.as_path();
+        UnixAddress::from_pathname(name)?;
+        let path = self.persistence.dir.as_path().join(name);
+        if path.is_dir() {
+            return Err(io::ErrorKind::IsADirectory.into());
+        }
+        Ok(access(path.parent().unwrap_or(&path), Access::WRITE_OK | Access::EXEC_OK)?)
+    }
+}
 
 /// All sockets to accept on. Loads `certificates` first: no port opens that could not serve.
 pub fn open_listeners(
     config: &Config,
     certificates: &Certificates,
 ) -> Result<(Listeners, Listening), CannotListen> {
-    let context = config.load_tls().map_err(|error| {
-        crate::warning!("Failed to configure TLS. {error}");
+    let context = config.validate_listeners().map_err(|error| {
+        crate::warning!("{error}");
         CannotListen
     })?;
     certificates.put(context, config.tls.tls_auto_reload_interval_seconds);
     let network = &config.network;
     let (plain, tls) = (network.listen(), config.listen_for_tls());
-    listeners::check_apart(&plain, &tls)?;
     let (mut sockets, mut listening) = (Listeners::default(), Listening::new());
     for (number, kind, wanted) in [(PLAIN, "tcp", &plain), (TLS, "tls", &tls)] {
         let opened =
@@ -37,10 +113,6 @@ pub fn open_listeners(
             }
         }
         listening.push("unix");
-    }
-    if listening.is_empty() {
-        crate::warning!("Configured to not listen anywhere, exiting.");
-        return Err(CannotListen);
     }
     Ok((sockets, listening))
 }

@@ -1,0 +1,37 @@
+//! File names that say how startup will read a file.
+//!
+//! Startup never guesses from the content: it parses `users.acl` as an ACL file even if the file
+//! holds a valid configuration. For these names the content must not decide in `check` either.
+
+use std::io;
+
+use ringfort_replication::append_only::scan::begins_with_rdb;
+
+use super::input::Input;
+use super::kind::{self, Kind};
+
+/// The kind that the name demands, or else the kind of the content.
+pub fn kind_of(input: &Input) -> io::Result<Kind> {
+    let name = input.path.file_name().unwrap_or_default().to_string_lossy();
+    match by_name(&name) {
+        // A snapshot is unmistakable, and its report is more useful than a syntax error in line 1.
+        Some(Kind::Configuration) if begins_with_rdb(&input.piece(0)?) => Ok(Kind::Rdb),
+        Some(kind) => Ok(kind),
+        None => kind::of(input),
+    }
+}
+
+fn by_name(name: &str) -> Option<Kind> {
+    let is_port = |text: &str| text.parse::<u16>().is_ok();
+    match name.rsplit_once('.')? {
+        (_, "acl") => Some(Kind::Users),
+        // The base of an AOF may hold commands.
+        (stem, "rdb") if !stem.ends_with(".base") => Some(Kind::Rdb),
+        ("nodes", "conf") => Some(Kind::NodesConf),
+        (stem, "conf") if stem.strip_prefix("nodes-").is_some_and(is_port) => Some(Kind::NodesConf),
+        ("redis" | "valkey" | "ringfort" | "sentinel" | "proxy", "conf") => {
+            Some(Kind::Configuration)
+        }
+        _ => None,
+    }
+}
