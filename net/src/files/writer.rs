@@ -94,7 +94,7 @@ async fn write(file: &BufferedFile, bytes: &[u8], offset: u64) -> io::Result<()>
         }
         result => result,
     };
-    // The ring goes on by itself with the rest of a write to a file, unless there is no room for it.
+    // io_uring continues a partial write to a file by itself, unless the disk is full.
     if written.map_err(os_error)? < bytes.len() {
         return Err(io::Error::from_raw_os_error(libc::ENOSPC));
     }
