@@ -177,6 +177,7 @@ fn a_configuration_that_fails_late_in_startup_is_a_fault() {
         desk.check("file", format!("port {port}\nbind 127.0.0.1\n{lines}\n")).is(1, &[fault]);
         desk.ours("ringfort", arguments, "").is(1, &[]);
     }
+    desk.check("file", "unixsocket file\n").is(1, &["is not a socket"]);
     let shard_ports = "port 7000\nshards 4\ncluster-enabled yes\ncluster-shard-ports yes";
     desk.check("file", format!("{shard_ports}\ncluster-port 7004\n")).is(1, &["port 7004"]);
     desk.check("file", format!("{shard_ports}\ncluster-port 7005\n")).is(0, &[]);

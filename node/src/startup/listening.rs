@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::SocketAddr as UnixAddress;
 
 use ringfort_net::listen;
@@ -77,8 +78,8 @@ impl Config {
         let name = self.network.unixsocket.as_path();
         UnixAddress::from_pathname(name)?;
         let path = self.persistence.dir.as_path().join(name);
-        if path.is_dir() {
-            return Err(io::ErrorKind::IsADirectory.into());
+        if path.metadata().is_ok_and(|file| !file.file_type().is_socket()) {
+            return Err(io::Error::other("the path exists and is not a socket"));
         }
         Ok(access(path.parent().unwrap_or(&path), Access::WRITE_OK | Access::EXEC_OK)?)
     }
