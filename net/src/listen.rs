@@ -7,7 +7,7 @@ use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::os::fd::{BorrowedFd, OwnedFd, RawFd};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::Path;
 use std::time::Duration;
 
@@ -109,7 +109,35 @@ pub fn listening_address(host: &str, port: u16) -> Option<String> {
     resolve(host, port).ok().map(|address| address.to_string())
 }
 
-/// Listens on a Unix socket, replacing what is at `path`. `permissions` of 0 leaves them to the umask.
+/// Whether `path` is a Unix socket on which no process listens.
+pub fn is_stale_socket(path: &Path) -> bool {
+    let connect = || {
+        let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+        // A blocking connect would wait for a listener whose backlog is full.
+        socket.set_nonblocking(true)?;
+        socket.connect(&SockAddr::unix(path)?)
+    };
+    is_socket(path) && connect().is_err_and(|it| it.kind() == io::ErrorKind::ConnectionRefused)
+}
+
+fn is_socket(path: &Path) -> bool {
+    path.metadata().is_ok_and(|file| file.file_type().is_socket())
+}
+
+/// Waits briefly for a listener to go away: its process may be exiting, as in a restart.
+fn remove_stale_socket(path: &Path) {
+    const ATTEMPTS: u32 = 100;
+    for _ in (0..ATTEMPTS).take_while(|_| is_socket(path)) {
+        if is_stale_socket(path) {
+            let _ = std::fs::remove_file(path);
+            return;
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+/// Listens on a Unix socket. A stale socket at `path` is replaced; any other file, and a socket in
+/// use, is an error. `permissions` of 0 leaves them to the umask.
 pub fn listen_unix(path: &Path, permissions: u32, backlog: i32) -> Result<OwnedFd, ListenError> {
     let step = |step: &'static str| {
         move |source: io::Error| ListenError {
@@ -117,7 +145,10 @@ pub fn listen_unix(path: &Path, permissions: u32, backlog: i32) -> Result<OwnedF
             source,
         }
     };
-    let _ = std::fs::remove_file(path);
+    if path.exists() && !is_socket(path) {
+        return Err(step("bind: ")(io::Error::other("the path exists and is not a socket")));
+    }
+    remove_stale_socket(path);
     let address = SockAddr::unix(path).map_err(step("bind: "))?;
     let socket =
         Socket::new(Domain::UNIX, Type::STREAM, None).map_err(step("creating socket: "))?;

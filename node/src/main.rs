@@ -5,6 +5,7 @@ mod check;
 mod cluster;
 mod config;
 mod data;
+mod disk;
 #[cfg(test)]
 mod manual;
 mod proxy;

@@ -13,6 +13,8 @@ use ringfort_net::Waker;
 use ringfort_net::blocking::{Pending, Worker};
 use ringfort_server::lock;
 
+use crate::disk::{sync_directory_of, with_suffix};
+
 pub struct StateFile {
     path: PathBuf,
     /// The file as it is now, locked for as long as this lives.
@@ -55,7 +57,7 @@ impl StateFile {
         let (path, locked) = (self.path.clone(), Arc::clone(&self.locked));
         let replaced = self.replaced.clone();
         self.writer.run(waker, move || {
-            let temporary = path.with_extension(format!("conf.tmp-{}", std::process::id()));
+            let temporary = with_suffix(&path, &format!(".tmp-{}", std::process::id()));
             let file = replace(&path, &temporary, &text, synced).inspect_err(|_| {
                 let _ = std::fs::remove_file(&temporary);
             })?;
@@ -73,11 +75,6 @@ impl StateFile {
             sync_directory_of(&path)
         }
     }
-}
-
-/// A new name is on the disk when its directory is.
-fn sync_directory_of(path: &Path) -> io::Result<()> {
-    File::open(path.parent().unwrap_or(Path::new("/")))?.sync_all()
 }
 
 fn replace(path: &Path, temporary: &Path, text: &str, synced: bool) -> io::Result<File> {

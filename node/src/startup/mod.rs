@@ -21,11 +21,11 @@ pub mod temporary_files;
 
 use std::cell::Cell;
 use std::io;
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use daemon::Waiting;
 use pid_file::PidFile;
+use ringfort_net::listen::is_stale_socket;
 use ringfort_server::log::{self, Level};
 use ringfort_server::os_error_text;
 use supervision::Supervisor;
@@ -76,6 +76,7 @@ pub fn begin(loaded: &Loaded, reserved_files: u64) -> Result<Process, io::Error>
         crate::warning!("Can't run in the background: {}", os_error_text(error));
     })?;
     // From here on the process has its final id.
+    temporary_files::initialize();
     banner::announce_start(loaded);
     let signals = Signals::watch().inspect_err(|error| {
         crate::warning!("Can't watch for signals: {}", os_error_text(error));
@@ -143,8 +144,7 @@ impl Process {
     /// Cleans up and says goodbye, after a node that listened. Nothing is served any more.
     pub fn end(self) {
         // Clients saw their connections close a while ago, and the next node may be there already. Ours does not answer.
-        let is_ours = |path: &PathBuf| UnixStream::connect(path).is_err();
-        if let Some(path) = self.unix_socket.filter(is_ours) {
+        if let Some(path) = self.unix_socket.filter(|path| is_stale_socket(path)) {
             crate::notice!("Removing the unix socket file.");
             let _ = std::fs::remove_file(path);
         }

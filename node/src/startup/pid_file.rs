@@ -1,6 +1,7 @@
 //! `pidfile`: the process id, for whoever must find the node.
 
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 
 use ringfort_server::os_error_text;
 
@@ -21,7 +22,11 @@ impl PidFile {
             true if background => PathBuf::from(DAEMON_DEFAULT),
             true => return None,
         };
-        match std::fs::write(&path, format!("{}\n", std::process::id())) {
+        let written = match holds_other_data(&path) {
+            true => Err(io::Error::other("the file exists and does not hold a process ID")),
+            false => std::fs::write(&path, format!("{}\n", std::process::id())),
+        };
+        match written {
             Ok(()) => Some(PidFile(path)),
             Err(error) => {
                 let error = os_error_text(&error);
@@ -30,6 +35,17 @@ impl PidFile {
             }
         }
     }
+}
+
+/// A mistyped `pidfile` must not destroy a snapshot or a configuration file.
+fn holds_other_data(path: &Path) -> bool {
+    const PID_FILE_BYTES_MAX: u64 = 32;
+    // A power loss can leave zeros in a pid file.
+    let is_pid = |text: Vec<u8>| text.trim_ascii().iter().all(|it| it.is_ascii_digit() || *it == 0);
+    path.metadata().is_ok_and(|file| {
+        file.is_file()
+            && (file.len() > PID_FILE_BYTES_MAX || !std::fs::read(path).is_ok_and(is_pid))
+    })
 }
 
 impl Drop for PidFile {

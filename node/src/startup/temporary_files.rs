@@ -1,10 +1,21 @@
 //! Names of files that are being written or sent, and their removal when the process ends in the middle of that.
 //!
-//! They lie in the directory of the process, which may be another one's too: the process id in the name says whose they are. What a
-//! killed process has left stays, as with Redis, until one with the same id writes.
+//! Several processes may share the working directory, and in containers they may all have the same
+//! process ID. So each name also has a random token that identifies the process. The files of a
+//! killed process stay: nothing tells them from those of a process that is still running.
 
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// Initialized at startup, after a daemon has forked and while a descriptor is sure to be free.
+static OWNER: LazyLock<String> = LazyLock::new(|| {
+    format!("{}-{:08x}", std::process::id(), u32::from_ne_bytes(crate::random::bytes()))
+});
+
+pub(super) fn initialize() {
+    LazyLock::force(&OWNER);
+}
 
 /// Of a file that is being written and gets its own name later.
 pub fn name() -> PathBuf {
@@ -18,7 +29,7 @@ pub fn name_for_sync() -> PathBuf {
 
 fn stem() -> String {
     static NEXT: AtomicU64 = AtomicU64::new(0);
-    format!("{}-{}", std::process::id(), NEXT.fetch_add(1, Relaxed))
+    format!("{}-{}", *OWNER, NEXT.fetch_add(1, Relaxed))
 }
 
 /// Ends the process at once, whatever is under way.
@@ -29,17 +40,28 @@ pub fn exit(code: i32) -> ! {
 
 /// Removes all that this process has there. Whoever still writes to one finds no file to rename.
 pub fn remove_all(directory: &Path) {
-    let own = format!("{}-", std::process::id());
-    let is_own = |name: &str| {
-        let stem =
-            name.strip_prefix("temp-").map(|rest| rest.strip_prefix("sync-").unwrap_or(rest));
-        stem.is_some_and(|stem| stem.starts_with(&own)) && name.ends_with(".rdb")
-    };
-    for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
-        if entry.file_name().to_str().is_some_and(is_own) {
-            let _ = std::fs::remove_file(entry.path());
-        }
+    for (path, _) in list(directory).filter(|(_, is_own)| *is_own) {
+        let _ = std::fs::remove_file(path);
     }
+}
+
+pub fn warn_of_leftovers() {
+    for (path, _) in list(Path::new(".")).filter(|(_, is_own)| !is_own) {
+        crate::warning!(
+            "{} is a temporary file of another process. Delete it if that process has ended",
+            path.display()
+        );
+    }
+}
+
+/// The temporary files in a directory, and whether each belongs to this process.
+fn list(directory: &Path) -> impl Iterator<Item = (PathBuf, bool)> {
+    std::fs::read_dir(directory).into_iter().flatten().flatten().filter_map(|entry| {
+        let name = entry.file_name().into_string().ok()?;
+        let stem = name.strip_prefix("temp-")?.strip_suffix(".rdb")?;
+        let (owner, _) = stem.strip_prefix("sync-").unwrap_or(stem).rsplit_once('-')?;
+        Some((entry.path(), owner == *OWNER))
+    })
 }
 
 #[cfg(test)]
@@ -55,7 +77,7 @@ mod tests {
             scratch.file(name.to_str().unwrap(), "half");
         }
         let id = std::process::id();
-        let others = [format!("temp-{id}1-0.rdb"), "temp-sync-0-0.rdb".into(), "dump.rdb".into()];
+        let others = [format!("temp-{id}-0.rdb"), "temp-sync-0-0.rdb".into(), "dump.rdb".into()];
         let others = others.map(|name| scratch.file(&name, "whole"));
         let directory = others[0].parent().unwrap();
         remove_all(directory);
