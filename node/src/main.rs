@@ -1,6 +1,7 @@
 //! The `ringfort` binary: reads the configuration, opens the listeners, starts the cores, waits for them.
 
 mod acl;
+mod aof;
 mod check;
 mod cluster;
 mod config;

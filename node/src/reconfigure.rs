@@ -29,6 +29,11 @@ pub trait Reconfigure: Role {
         false
     }
 
+    /// Runs before anything is changed, and may refuse the whole change.
+    async fn validate(_client: &Client<Self>, _change: &Change) -> Result<(), SetError> {
+        Ok(())
+    }
+
     /// Every core has the change; called on one, before the client is answered. The next change begins when `turn` is dropped.
     async fn reconfigured(
         _client: &Client<Self>,
@@ -128,6 +133,7 @@ async fn set<R: Reconfigure>(client: &Client<R>, args: &OwnedArgs) -> Result<Vec
             "Cores have ports of their own (cluster-shard-ports), which stay where they are.";
         return Err(refused(could_not_apply(&change, name, reason.to_owned())));
     }
+    R::validate(client, &change).await.map_err(refused)?;
     // Also where a value stays as it is: that is how files are read again.
     let tls = match pairs.iter().find(|(name, _)| name.to_ascii_lowercase().starts_with(b"tls-")) {
         Some((name, _)) => Some(load_tls(client, &change.config, name).await?),
@@ -180,7 +186,7 @@ fn cannot_listen(change: &Change, name: &str) -> SetError {
     could_not_apply(change, name, reason.to_owned())
 }
 
-fn could_not_apply(change: &Change, name: &str, reason: String) -> SetError {
+pub fn could_not_apply(change: &Change, name: &str, reason: String) -> SetError {
     let directive = change.changed.iter().find(|directive| directive.name == name);
     SetError::could_not_apply(directive.expect("asked about a directive that changes"), reason)
 }

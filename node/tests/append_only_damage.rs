@@ -2,8 +2,10 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 
 use crate::common::append_only::{appending, files, folder, kill, last_file, rewrite};
+use crate::common::check::Desk;
 use crate::common::client::{frame, words};
 use crate::common::node::testing_redis;
 use crate::common::{Node, Random};
@@ -78,6 +80,11 @@ fn starts_with(
     let dropped = bytes.len() - end;
     let told = format!("at offset {end}: {dropped} bytes");
     assert_eq!(node.log().contains(&told), dropped > 0, "{what}: {}", node.log());
+    if dropped > 0 {
+        let side_file = path.with_extension(format!("aof.cut-{end}"));
+        assert!(fs::read(&side_file).unwrap() == bytes[end..], "{what}");
+        fs::remove_file(side_file).unwrap();
+    }
     // What is written next follows what is whole.
     client.run("SET later value");
     kill(node);
@@ -112,25 +119,64 @@ fn a_file_cut_anywhere_is_used_up_to_its_last_whole_piece() {
 }
 
 #[test]
-fn a_tail_of_zeros_or_of_rubbish_is_dropped() {
+fn a_tail_of_zeros_is_dropped() {
     if testing_redis() {
         return; // It refuses them.
     }
     let mut random = Random::new(12);
     let (mut node, path) = killed();
-    for round in 0..24 {
+    for round in 0..12 {
         let file = File::new(&mut random, 300);
         let length = random.below(file.bytes.len() + 1);
         let mut bytes = file.bytes[..length].to_vec();
         let tail = 1 + random.below(40_000);
         let what = format!("round {round}, {tail} bytes behind {length}");
-        match round % 2 {
-            0 => bytes.resize(length + tail, 0),
-            // Without line ends: a value that was cut may well go on with that, but it never ends.
-            _ => bytes.extend(random.bytes(tail).iter().map(|byte| byte | 0x80)),
-        }
+        bytes.resize(length + tail, 0);
         starts_with(&mut node, &path, &file, &bytes, length, &what);
     }
+}
+
+/// Regression: damage that a crash cannot cause must stop startup, name its cause, and leave the
+/// file unchanged. `check --fix` gets past it, and keeps the bytes that it cuts.
+#[test]
+fn a_tail_that_no_crash_leaves_is_refused_until_it_is_fixed() {
+    if testing_redis() {
+        return;
+    }
+    let (mut node, path) = killed();
+    let set = frame(&words("SET key value"));
+    let text = String::from_utf8(set.repeat(50)).unwrap();
+    fs::write(&path, &text).unwrap();
+    let gzipped = Command::new("gzip").arg("-c").arg(&path).output().unwrap().stdout;
+    let not_a_command = "not the beginning of a command";
+    let cases: [(&[u8], Vec<u8>, &str); 8] = [
+        (b"", text.replace("\r\n", "\n").into(), "line endings are not CRLF"),
+        (&set, text.replace("\r\n", "\r\r\n").into(), "line endings are not CRLF"),
+        (b"", gzipped, "gzip-compressed"),
+        (b"", b"<html>404</html>\n".into(), not_a_command),
+        (&set, vec![0x93; 9000], not_a_command),
+        (&set, b"*3\r\nSET".into(), not_a_command),
+        (&set, b"\0\0\0\0alue\r\n".into(), not_a_command),
+        (&set, [&frame(&["MULTI"]), &set[..], b"?"].concat(), not_a_command),
+    ];
+    let directory = folder(&node);
+    let (desk, directory) = (Desk::new(), directory.to_str().unwrap());
+    for (valid, tail, cause) in cases {
+        let bytes = [valid, &tail].concat();
+        fs::write(&path, &bytes).unwrap();
+        let (status, log) = appending("no").in_directory_of(&node).refused();
+        assert!(!status.success() && log.contains(cause), "{log}");
+        assert_eq!(fs::read(&path).unwrap(), bytes);
+        desk.ours("ringfort", &["check", directory], "").is(1, &[cause]).lacks("a crash leaves");
+        let fixed = desk.ours("ringfort", &["check", "--fix", directory], "y\n");
+        let saved = fixed.is(0, &[]).text.split("are saved in ").nth(1).unwrap().lines().next();
+        assert_eq!(fs::read(saved.unwrap()).unwrap(), tail);
+        assert_eq!(fs::read(&path).unwrap(), valid);
+    }
+    // Each cut has its own side file, besides the manifest, the base and the increment.
+    assert_eq!(fs::read_dir(directory).unwrap().count(), 8 + 3);
+    node.start_again();
+    assert_eq!(node.connect().run("GET key").text(), "value");
 }
 
 #[test]

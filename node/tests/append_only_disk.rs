@@ -11,6 +11,7 @@ use crate::common::append_only::{
     wait_for_info, wait_for_rewrite,
 };
 use crate::common::client::words;
+use crate::common::cluster::member;
 use crate::common::disk::{Fault, cut_power, on_faulty_disk};
 use crate::common::node::TemporaryDirectory;
 use crate::common::replication::{Server, assert_same_data, config_set, digest, follow, number};
@@ -191,9 +192,13 @@ const DISK_BYTES: usize = 16 << 20;
 
 /// A node with a small file system of its own at `place`, and a name for a file on that.
 fn on_small_disk(start: Start, place: &TemporaryDirectory) -> Option<(Node, PathBuf)> {
+    on_disk_of(DISK_BYTES, start, place)
+}
+
+fn on_disk_of(bytes: usize, start: Start, place: &TemporaryDirectory) -> Option<(Node, PathBuf)> {
     let place = place.path().to_str().unwrap();
     let is_root = fs::metadata("/proc/self").unwrap().uid() == 0;
-    let mount = format!("mount -t tmpfs -o size={DISK_BYTES} none '{place}' && exec \"$0\" \"$@\"");
+    let mount = format!("mount -t tmpfs -o size={bytes} none '{place}' && exec \"$0\" \"$@\"");
     let apart = ["unshare", if is_root { "-m" } else { "-rm" }, "sh", "-c", &mount];
     if !Command::new(apart[0]).args(&apart[1..]).arg("true").status().is_ok_and(|it| it.success()) {
         eprintln!("not run: this system allows no namespace of mounts");
@@ -256,4 +261,65 @@ fn a_replica_confirms_what_its_disk_has_and_outlasts_its_failure() {
     cut_power(&mut replica);
     replica.start_again();
     assert_eq!(replica.connect().run("GET key").text(), "2");
+}
+
+/// Regression: the reserve for a full disk must not keep a node from using a small one.
+#[test]
+fn an_aof_works_with_one_megabyte_of_free_space() {
+    let place = TemporaryDirectory::new();
+    let Some((node, _)) = on_disk_of(1 << 20, appending("always"), &place) else { return };
+    let (mut client, value) = (node.connect(), "x".repeat(10_000));
+    run_all(&mut client, &["SET key value"]);
+    assert_eq!(rewrite(&mut client), "ok");
+    let taken = (0..200).filter(|_| !client.call(&["RPUSH", "list", &value]).is_error()).count();
+    assert!((50..105).contains(&taken), "{taken}");
+    assert_only_reads(&node, &mut client, "No space left on device");
+}
+
+/// Regression: `CONFIG SET appendonly yes` must fail, and change nothing, if no AOF can be created.
+#[test]
+fn the_aof_is_not_turned_on_where_it_cannot_be_written() {
+    // Permissions would not stop a test that runs as root.
+    let mut node = Start::ringfort(2).with_file("appendonlydir", b"not a directory").node();
+    let mut client = node.connect();
+    let reply = client.run("CONFIG SET appendonly yes timeout 77");
+    assert!(reply.error().ends_with("Unable to turn on AOF. Check server logs."), "{reply}");
+    assert_eq!(client.run("CONFIG GET timeout").field("timeout").text(), "0");
+    assert_eq!(node.info("aof_enabled"), "0");
+    node.signal(15);
+    assert!(node.wait().success());
+}
+
+/// Regression: a first rewrite that keeps failing must not block shutdown. If the disk has
+/// recovered by then, the data is stored.
+#[test]
+fn sigterm_stops_a_node_whose_first_rewrite_failed() {
+    for recovers in [false, true] {
+        let mut node = Start::ringfort(2).in_memory().node();
+        let obstacle = folder(&node).join("appendonly.aof.1.base.rdb");
+        fs::create_dir_all(&obstacle).unwrap();
+        run_all(&mut node.connect(), &["SET key value", "CONFIG SET appendonly yes"]);
+        wait_for_info(&node, "aof_last_bgrewrite_status", "err");
+        if recovers {
+            fs::remove_dir(&obstacle).unwrap();
+        }
+        node.signal(15);
+        assert!(node.wait().success());
+        if recovers {
+            let node = appending("no").in_directory_of(&node).node();
+            assert_eq!(node.connect().run("GET key").text(), "value");
+        } else {
+            assert!(node.log().contains("no AOF has the current data"), "{}", node.log());
+        }
+    }
+}
+
+/// Regression: EINVAL from the fsync of a directory means that the file system has no such
+/// operation, and must be ignored.
+#[test]
+fn a_file_system_that_cannot_sync_directories_is_usable() {
+    let start = on_faulty_disk(member(Server::Ours(1))).option("--appendonly", "yes");
+    let start = start.configuration("").with_file("appendonly.aof", b"*1\r\n$4\r\nPI");
+    let node = start.with_file(&format!("{:?}", Fault::DirectorySyncUnsupported), b"").node();
+    run_all(&mut node.connect(), &["CONFIG REWRITE", "CLUSTER SAVECONFIG"]);
 }

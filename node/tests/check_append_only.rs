@@ -251,7 +251,7 @@ fn an_rdb_with_a_damaged_beginning_is_not_taken_for_an_unfinished_end() {
     bytes[..32].fill(0);
     assert_eq!(node_takes(&bytes), (false, false));
     desk.check("log.aof", &bytes).is(1, &["neither an RDB nor a command", "A node does not start"]);
-    desk.check("log.aof.1.incr.aof", &bytes).is(1, &["That is what a crash leaves"]);
+    desk.check("log.aof.1.incr.aof", &bytes).is(1, &["A node does not start"]);
 }
 
 #[test]

@@ -25,12 +25,14 @@ pub enum PauseBy {
     SlotMove,
     /// A replica puts other data in the place of its own. Commands wait that would be refused for that.
     Loading,
+    /// A writable replica stores its clients' writes before it becomes a primary.
+    Promotion,
 }
 
 #[derive(Debug, Default)]
 pub struct Pause {
     /// Of each [`PauseBy`]: until which time of the monotonic clock, in milliseconds.
-    by: [Option<(u64, PauseMode)>; 6],
+    by: [Option<(u64, PauseMode)>; 7],
     /// Whether there is any, which every command asks.
     is_active: bool,
     /// Connections that wait for its end.

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use ringfort_replication::append_only::damage::{self, TailDamage};
 use ringfort_replication::append_only::{Found, Scanner, scan};
 
 use super::commands::{Commands, Gatherer};
@@ -28,6 +29,8 @@ pub struct AppendOnly {
     /// The earliest and the latest of its annotations.
     pub times_s: Option<(i64, i64)>,
     has_lost_beginning: bool,
+    /// The cause of damage, if the first bytes reveal one.
+    head_damage: Option<TailDamage>,
     end: Option<Harm>,
 }
 
@@ -50,10 +53,10 @@ pub struct Harm {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
-    /// Nothing whole follows.
+    /// A write that a crash interrupted.
     Unfinished,
-    /// Commands follow, or what may be an RDB.
-    Broken,
+    /// Any other bytes that cannot be parsed.
+    Broken(TailDamage),
     Refused,
 }
 
@@ -88,6 +91,7 @@ impl AppendOnly {
             later_at: None,
             times_s: None,
             has_lost_beginning: scan::has_lost_beginning(&input.piece(0)?),
+            head_damage: damage::identify(&input.piece(0)?),
             end: None,
         };
         if !file.has_damaged_preamble() {
@@ -126,14 +130,12 @@ impl AppendOnly {
         if whole_bytes == input.bytes {
             return Ok(());
         }
-        let (cause, what) = if input.has_commands_behind(at)? {
-            (
-                Cause::Broken,
-                format!("what stands at offset {at} is no command, and commands follow"),
-            )
-        } else {
-            let piece = if scanner.in_transaction() { "transaction" } else { "command" };
-            (Cause::Unfinished, format!("from offset {whole_bytes} on it has no whole {piece}"))
+        let (cause, what) = match input.diagnose_tail(at)? {
+            TailDamage::Torn => {
+                let piece = if scanner.in_transaction() { "transaction" } else { "command" };
+                (Cause::Unfinished, format!("from offset {whole_bytes} on it has no whole {piece}"))
+            }
+            damage => (Cause::Broken(damage), format!("at offset {at}: {damage}")),
         };
         self.end = Some(Harm { what, whole_bytes, cause });
         Ok(())
@@ -156,9 +158,9 @@ impl AppendOnly {
 
     /// The first one behind the preamble.
     pub fn harm(&self, judged: Judged) -> Option<Harm> {
-        if self.is_base && self.has_lost_beginning {
+        if self.is_base && self.has_lost_beginning && self.head_damage.is_none() {
             let what = "it begins with neither an RDB nor a command".to_owned();
-            return Some(Harm { what, whole_bytes: 0, cause: Cause::Broken });
+            return Some(Harm { what, whole_bytes: 0, cause: Cause::Broken(TailDamage::Garbage) });
         }
         let refused = self.commands.refused.as_ref().filter(|_| judged == Judged::AsByNode);
         let refused = refused.map(|refused| Harm {
@@ -190,9 +192,14 @@ impl AppendOnly {
         let (at, lost) = (harm.whole_bytes, counted(self.bytes - harm.whole_bytes, "byte"));
         if harm.cause == Cause::Unfinished && self.is_last {
             return format!(
-                "That is what a crash leaves. A node cuts off these {lost} and starts, unless 'aof-load-truncated' is 'no'; \
+                "That is what a crash leaves. A node moves these {lost} to a side file and starts, unless 'aof-load-truncated' is 'no'; \
                  'ringfort check --fix' does it now."
             );
+        }
+        if let Cause::Broken(damage) = harm.cause
+            && let Some(remedy) = damage.remedy()
+        {
+            return format!("A node does not start with it. {remedy}.");
         }
         let refusal = match harm.cause {
             Cause::Refused => {

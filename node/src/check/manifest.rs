@@ -8,6 +8,7 @@ use ringfort_replication::append_only::{Entry, Kind, Manifest};
 use super::append_only::AppendOnly;
 use super::input::{Input, failure};
 use super::report::{Damage, Report, listed};
+use crate::aof::layout::{self, Layout, ListedFile};
 use crate::config::read_file;
 
 #[derive(Default)]
@@ -16,6 +17,8 @@ pub struct Files {
     manifest: Option<(PathBuf, Manifest)>,
     /// Of the manifest, or a file of it that cannot be read.
     pub damage: Option<Damage>,
+    /// AOF files in the directory that the manifest does not list.
+    unlisted: Vec<String>,
     pub files: Vec<AppendOnly>,
 }
 
@@ -28,8 +31,18 @@ impl Files {
             all.damage = Some(Damage::new(format!("{:.300}", error.to_string()), advice));
             Manifest::default()
         });
-        for (entry, file_path, is_last) in places(path, &manifest) {
-            match Input::open(&file_path).and_then(|input| AppendOnly::read(&input, until_s)) {
+        let layout = Layout::of_manifest(path);
+        if all.damage.is_none() {
+            let refusal = layout.require_manifest(&manifest).err();
+            all.damage = refusal.map(|what| Damage::new(what, "A node does not start with it."));
+            all.unlisted = layout.unlisted_files(&manifest).unwrap_or_default();
+        }
+        for ListedFile { entry, path, is_last, bytes } in layout.listed_files(&manifest) {
+            let read = bytes.and_then(|_| {
+                let read = Input::open(&path).and_then(|input| AppendOnly::read(&input, until_s));
+                read.map_err(|error| failure(&path, &error))
+            });
+            match read {
                 Ok(mut file) => {
                     (file.is_last, file.is_base) = (is_last, entry.kind == Kind::Base);
                     file.name.clone_from(&entry.name);
@@ -37,7 +50,7 @@ impl Files {
                 }
                 Err(error) => {
                     let advice = "A node does not start without it. Put it back, or a backup of the whole folder.";
-                    all.damage.get_or_insert(Damage::new(failure(&file_path, &error), advice));
+                    all.damage.get_or_insert(Damage::new(error, advice));
                 }
             }
         }
@@ -50,10 +63,11 @@ impl Files {
         let beside = manifests_in(&file.path.with_file_name(".")).unwrap_or_default();
         file.is_last = beside.iter().all(|path| {
             let manifest = read_file(path).ok().and_then(|text| Manifest::parse(&text).ok());
-            let is_followed = |(_, other, is_last): &(_, PathBuf, bool)| {
-                !is_last && other.file_name() == file.path.file_name()
+            let is_followed = |listed: &ListedFile| {
+                !listed.is_last && listed.path.file_name() == file.path.file_name()
             };
-            !places(path, &manifest.unwrap_or_default()).iter().any(is_followed)
+            let listed = Layout::of_manifest(path).listed_files(&manifest.unwrap_or_default());
+            !listed.iter().any(is_followed)
         });
         Files { files: vec![file], ..Files::default() }
     }
@@ -68,6 +82,9 @@ impl Files {
                 report.add("increments", names(&manifest.increments));
                 let history = (!manifest.history.is_empty()).then(|| names(&manifest.history));
                 report.add_all("not needed", history);
+                let unlisted =
+                    |name| format!("It does not list {name}, so a node ignores that file.");
+                report.warnings.extend(self.unlisted.iter().map(unlisted));
             } else if self.damage.is_none() {
                 report.warnings.push("It names no data: a node loads its snapshot.".to_owned());
             }
@@ -84,9 +101,19 @@ pub fn in_place_of_folder(path: &Path) -> io::Result<PathBuf> {
     }
     match &manifests_in(path)?[..] {
         [only] => Ok(only.clone()),
-        [] => Err(io::Error::other(
-            "this folder has no manifest of append-only files. Name a file, or the folder appendonlydir",
-        )),
+        [] => {
+            for file in
+                layout::file_names(path)?.iter().filter_map(|it| layout::appendfilename_of(it))
+            {
+                let layout = Layout::of_manifest(&path.join(format!("{file}.manifest")));
+                layout.require_manifest(&Manifest::default()).map_err(|reason| {
+                    io::Error::other(format!("a node does not start with it: {reason}"))
+                })?;
+            }
+            Err(io::Error::other(
+                "this folder has no manifest of append-only files. Name a file, or the folder appendonlydir",
+            ))
+        }
         _ => Err(io::Error::other("this folder has several manifests. Name one of them")),
     }
 }
@@ -102,22 +129,4 @@ fn manifests_in(folder: &Path) -> io::Result<Vec<PathBuf>> {
         }
     }
     Ok(found)
-}
-
-/// The files of the manifest at `path`: where each is, and whether it is the last.
-fn places<'m>(path: &Path, manifest: &'m Manifest) -> Vec<(&'m Entry, PathBuf, bool)> {
-    let place = |entry: &Entry| {
-        let (inside, beside) =
-            (path.with_file_name(&entry.name), path.with_file_name("..").join(&entry.name));
-        // A node that ended while it took over the single file of an older server finds that beside the folder.
-        let is_taken_over =
-            manifest.increments.is_empty() && path.file_stem() == inside.file_name();
-        if is_taken_over && !inside.exists() && beside.is_file() { beside } else { inside }
-    };
-    let paths: Vec<PathBuf> = manifest.files().map(place).collect();
-    // One that is missing may have had anything.
-    let sizes: Vec<u64> =
-        paths.iter().map(|path| path.metadata().map_or(1, |it| it.len())).collect();
-    let files = manifest.files().zip(paths).enumerate();
-    files.map(|(at, (entry, path))| (entry, path, entry.is_last(&sizes[at + 1..]))).collect()
 }

@@ -3,12 +3,12 @@
 //! Never within an RDB or a transaction, never a file that others build on, and never without saying how much goes. The lines that
 //! scripts look for are those of redis-check-aof 7.0, under any name.
 
-use std::fs::File;
 use std::io::{self, BufRead, Read};
 
 use super::append_only::{AppendOnly, Cause, Judged};
 use super::input::failure;
 use super::report::{moment, print, say};
+use crate::aof::tail;
 
 /// Whether the file is sound now.
 pub fn fix(file: &AppendOnly, judged: Judged) -> bool {
@@ -22,8 +22,18 @@ pub fn fix(file: &AppendOnly, judged: Judged) -> bool {
         say(format!("Failed to truncate AOF {name} because it is not the last file"));
         return false;
     }
-    if harm.cause != Cause::Unfinished {
-        say("That is more than a crash leaves: whole commands would be lost. Keep a copy first.");
+    match harm.cause {
+        Cause::Unfinished => {}
+        Cause::Broken(damage) => {
+            say("A crash does not cause this damage: the bytes to be cut may hold data.");
+            damage
+                .remedy()
+                .iter()
+                .for_each(|remedy| say(format!("To keep that data, answer no. {remedy}.")));
+        }
+        Cause::Refused => say(
+            "That is more than a crash leaves: whole commands would be lost. Keep a copy first.",
+        ),
     }
     announce(file, harm.whole_bytes);
     if !is_confirmed() {
@@ -92,16 +102,12 @@ fn is_confirmed() -> bool {
 }
 
 fn cut(file: &AppendOnly, kept: u64, whereto: &str) -> bool {
-    let done = File::options().write(true).open(&file.path).and_then(|opened| {
-        // What was appended meanwhile has not been looked at, and nobody has agreed to lose it.
-        if opened.metadata()?.len() != file.bytes {
-            return Err(io::Error::other("it has changed since it was read. Stop its node first"));
-        }
-        opened.set_len(kept)?;
-        opened.sync_all()
-    });
+    let done = tail::cut(&file.path, kept..file.bytes);
     match &done {
-        Ok(()) => say(format!("Successfully truncated AOF {}{whereto}", file.name)),
+        Ok(saved) => {
+            say(format!("The removed bytes are saved in {}", saved.display()));
+            say(format!("Successfully truncated AOF {}{whereto}", file.name));
+        }
         Err(error) => say(format!("Failed to truncate AOF {}", failure(&file.path, error))),
     }
     done.is_ok()

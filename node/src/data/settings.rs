@@ -1,5 +1,6 @@
 //! What the hot paths need of the configuration, unpacked once per change.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -10,11 +11,12 @@ use ringfort_replication::rdb::writer;
 use ringfort_server::Client;
 use ringfort_server::OUTPUT_UNLIMITED_BYTES;
 use ringfort_server::facts::{Change, Fact, Version};
+use ringfort_server::tasks::blocking_io;
 
 use super::core::Core;
-use crate::config::{self, Config, Directive, EvictionPolicy, RdbCompat};
+use crate::config::{self, Config, Directive, EvictionPolicy, RdbCompat, SetError};
 use crate::data::replication::{Loading, append_only};
-use crate::reconfigure::Reconfigure;
+use crate::reconfigure::{Reconfigure, could_not_apply};
 
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -57,6 +59,23 @@ impl Reconfigure for Core {
 
     fn is_loading(&self) -> bool {
         self.shared.replication.loading.mode.load(Relaxed) != Loading::NO
+    }
+
+    async fn validate(client: &Client<Core>, change: &config::Change) -> Result<(), SetError> {
+        let persistence = &change.config.persistence;
+        if !(change.touches("appendonly") && persistence.appendonly) {
+            return Ok(());
+        }
+        let dir = if change.touches("dir") { persistence.dir.as_path() } else { Path::new(".") };
+        let (folder, dir) = (append_only::Folder::of(&client.core.borrow()), dir.to_owned());
+        blocking_io(&client.core, move || folder.probe(&dir)).await.map_err(|error| {
+            crate::warning!(
+                "Can't turn on the AOF in {}: {error}",
+                persistence.dir.as_path().display()
+            );
+            let reason = "Unable to turn on AOF. Check server logs.";
+            could_not_apply(change, "appendonly", reason.to_owned())
+        })
     }
 
     async fn reconfigured(

@@ -162,7 +162,7 @@ async fn carry_out(core: &CoreHandle, how: ShutdownOn) -> bool {
         }
         crate::warning!("{text} Exit anyway.");
     }
-    if !replication::append_only::has_all_data(core).await {
+    if replication::append_only::is_awaiting_base(core, how.force).await {
         if !how.force {
             crate::warning!("Writing initial AOF, can't exit.");
             return false;

@@ -32,6 +32,14 @@ ssize_t writev(int fd, const struct iovec *pieces, int count) {
     return -1;
 }
 
+int fsync(int fd) {
+    struct stat file;
+    if (!is_told("DirectorySyncUnsupported") || fstat(fd, &file) || !S_ISDIR(file.st_mode))
+        return syscall(SYS_fsync, fd);
+    errno = EINVAL;
+    return -1;
+}
+
 int fdatasync(int fd) {
     char path[PATH_MAX];
     struct stat before;

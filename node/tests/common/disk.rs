@@ -12,6 +12,7 @@ pub enum Fault {
     WriteFails,
     SyncFails,
     SyncHangs,
+    DirectorySyncUnsupported,
 }
 
 impl Fault {

@@ -151,6 +151,25 @@ impl Manifest {
         self.base.iter().chain(&self.increments)
     }
 
+    /// Whether any entry has this name, history included.
+    pub fn mentions(&self, name: &str) -> bool {
+        self.files().chain(&self.history).any(|entry| entry.name == name)
+    }
+
+    /// Advances the sequence numbers until the names of the next base and the next increment are
+    /// neither in the manifest nor taken by a file that it does not list.
+    pub fn skip_taken_names(&mut self, file: &str, is_taken: impl Fn(&str) -> bool) {
+        let is_taken = |manifest: &Manifest, entry: Entry| {
+            manifest.mentions(&entry.name) || is_taken(&entry.name)
+        };
+        while [true, false].iter().any(|is_rdb| is_taken(self, self.next_base(file, *is_rdb))) {
+            self.last_base += 1;
+        }
+        while is_taken(self, self.next_increment(file)) {
+            self.last_increment += 1;
+        }
+    }
+
     /// The one file of a server before Redis 7.0.
     pub fn of_single_file(name: &str) -> Manifest {
         let base = Entry { name: name.to_owned(), sequence: 1, kind: Kind::Base };
@@ -159,12 +178,15 @@ impl Manifest {
 
     /// Adds an increment behind the others. `file`: `appendfilename`.
     pub fn add_increment(&mut self, file: &str) -> Entry {
-        self.last_increment += 1;
-        let sequence = self.last_increment;
-        let name = format!("{file}.{sequence}.incr.aof");
-        let entry = Entry { name, sequence, kind: Kind::Increment };
+        let entry = self.next_increment(file);
+        self.last_increment = entry.sequence;
         self.increments.push(entry.clone());
         entry
+    }
+
+    fn next_increment(&self, file: &str) -> Entry {
+        let sequence = self.last_increment + 1;
+        Entry { name: format!("{file}.{sequence}.incr.aof"), sequence, kind: Kind::Increment }
     }
 
     /// The next base, which is not in the manifest yet. `is_rdb`: it is written as an RDB, not as commands.

@@ -8,21 +8,25 @@ use ringfort_core::number::parse_integer;
 
 use crate::identity::Replid;
 
-/// Where in which replication stream an append-only file stands: `#PLACE:replid:offset:database`.
+/// Where in which replication stream an append-only file stands: `#PLACE:replid:offset:database:checksum`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
     pub replid: Replid,
     pub offset: u64,
     /// The database that the stream stands in.
     pub database: u32,
+    /// Covers all files up to this annotation. If they no longer match it, they were edited or
+    /// replaced, and their data is not that of the stream at `offset`.
+    pub checksum: u64,
 }
 
 impl Place {
     pub fn line(&self) -> String {
-        format!("#PLACE:{}:{}:{}\r\n", self.replid, self.offset, self.database)
+        let Place { replid, offset, database, checksum } = self;
+        format!("#PLACE:{replid}:{offset}:{database}:{checksum:016x}\r\n")
     }
 
-    /// `None`: it is another annotation.
+    /// `None`: it is another annotation, or one of an earlier release, which has no checksum.
     pub fn parse(line: &[u8]) -> Option<Place> {
         let text = std::str::from_utf8(line).ok()?.trim_end().strip_prefix("#PLACE:")?;
         let mut parts = text.split(':');
@@ -30,6 +34,7 @@ impl Place {
             replid: Replid::parse(parts.next()?.as_bytes())?,
             offset: parts.next()?.parse().ok()?,
             database: parts.next()?.parse().ok()?,
+            checksum: u64::from_str_radix(parts.next()?, 16).ok()?,
         };
         parts.next().is_none().then_some(place)
     }
@@ -144,6 +149,33 @@ impl Scanner {
         match self.state {
             State::Between => self.offset,
             _ => self.begin,
+        }
+    }
+
+    /// The offset of the next byte.
+    pub fn offset(&self) -> u64 {
+        self.offset
+    }
+
+    /// Whether the line in progress begins like one that a server writes. [`Scanner::next`]
+    /// validates a line only at its end.
+    pub fn can_be_completed(&self) -> bool {
+        match &self.state {
+            State::Between | State::Argument(_) => true,
+            State::Header(sign) => {
+                let completed = |end: &[u8]| header(*sign, &[&self.begun[..], end].concat());
+                let found = completed(b"1\r\n").or(completed(b"\r\n")).or(completed(b"\n"));
+                self.begun.is_empty() || found.is_some_and(|(count, _)| count > 0 || *sign == b'$')
+            }
+            State::Annotation(line) => {
+                let line = line.strip_suffix(b"\r").unwrap_or(line);
+                let continues = |name: &[u8], is_valid: fn(&u8) -> bool| {
+                    name.starts_with(line)
+                        || line.strip_prefix(name).is_some_and(|rest| rest.iter().all(is_valid))
+                };
+                continues(b"#TS:", u8::is_ascii_digit)
+                    || continues(b"#PLACE:", |byte| byte.is_ascii_alphanumeric() || *byte == b':')
+            }
         }
     }
 
@@ -339,9 +371,6 @@ impl Tail for &[u8] {
 /// So that no line with a number is split.
 pub const TAIL_PIECE_BYTES_MIN: usize = HEADER_BYTES_MAX;
 
-/// Twice the longest value that clients usually may send. A longer tail is not what a crash leaves.
-pub const TAIL_BYTES_MAX: u64 = 1 << 30;
-
 /// Whether `tail` is damage with commands behind it, and not what a crash left.
 ///
 /// A value that was cut may have commands in it, and a length that was damaged makes a value of the commands that follow. The two
@@ -524,9 +553,10 @@ mod tests {
     #[test]
     fn a_place_is_read_as_it_was_written() {
         let replid = Replid::parse(&[b'a'; 40]).unwrap();
-        let place = Place { replid, offset: 17, database: 3 };
+        let place = Place { replid, offset: 17, database: 3, checksum: 0xab };
         assert_eq!(Place::parse(place.line().as_bytes()), Some(place));
         assert_eq!(Place::parse(b"#TS:17\r\n"), None);
         assert_eq!(Place::parse(place.line().replace(":3", ":3:4").as_bytes()), None);
+        assert_eq!(Place::parse(format!("#PLACE:{replid}:17:3\r\n").as_bytes()), None);
     }
 }

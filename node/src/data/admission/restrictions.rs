@@ -29,9 +29,11 @@ pub mod restriction {
     pub const BUSY: u32 = 32;
     /// The append-only file cannot be written or synced.
     pub const UNWRITTEN: u32 = 64;
+    /// The node is a replica. This refuses nothing, but lets it notice its clients' writes.
+    pub const REPLICA: u32 = 128;
 
     /// Those that refuse nothing but writes.
-    pub const OF_WRITES: u32 = READ_ONLY | FEW_REPLICAS;
+    pub const OF_WRITES: u32 = READ_ONLY | FEW_REPLICAS | REPLICA;
 }
 
 impl Core {
@@ -68,6 +70,9 @@ impl Core {
         }
         if has(restriction::LOADING) {
             all().try_for_each(|spec| self.check_loading(spec))?;
+        }
+        if follows && writes {
+            self.shared.replication.has_local_writes.store(true, Relaxed);
         }
         Ok(())
     }
@@ -118,10 +123,12 @@ impl Core {
     /// Whether a command may write here. For tasks, once they have claimed their blocks: the node may have become a replica while
     /// the command waited, and what it writes would be in no log.
     pub fn check_role(&self, caller: Caller, writes: bool) -> Result<(), Error> {
-        let refused = writes
-            && !caller.is_primary
-            && self.shared.replication.is_replica()
-            && self.config.replication.replica_read_only;
-        if refused { Err(Error::READ_ONLY) } else { Ok(()) }
+        if writes && !caller.is_primary && self.shared.replication.is_replica() {
+            if self.config.replication.replica_read_only {
+                return Err(Error::READ_ONLY);
+            }
+            self.shared.replication.has_local_writes.store(true, Relaxed);
+        }
+        Ok(())
     }
 }

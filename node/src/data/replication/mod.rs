@@ -86,6 +86,9 @@ pub struct Replication {
     /// The data are a whole copy of what a primary had at some time: from a sync that is over, from a file that knows its place, or
     /// of the time when this node was one. Not while they make way for others.
     pub is_whole: AtomicBool,
+    /// A client has written to this node since it became a replica (`replica-read-only no`). Such
+    /// writes are in neither the log nor the AOF. Only a promotion clears this.
+    pub has_local_writes: AtomicBool,
     /// See [`role::restriction`].
     pub restrictions: AtomicU32,
     /// `replica-serve-stale-data`.
@@ -260,6 +263,7 @@ impl Replication {
             link_io_ms: AtomicU64::new(0),
             in_step_ms: AtomicU64::new(0),
             is_whole: AtomicBool::new(false),
+            has_local_writes: AtomicBool::new(false),
             restrictions: AtomicU32::new(0),
             serves_stale: AtomicBool::new(true),
             snapshot: Mutex::default(),

@@ -9,6 +9,7 @@ use ringfort_core::args::OwnedArgs;
 use ringfort_core::command::{Flags, Spec};
 use ringfort_core::flush;
 use ringfort_core::store::Database;
+use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::{alone, on_all_cores, on_core, sleep_ms};
 use ringfort_server::{facts, log};
 
@@ -56,6 +57,7 @@ impl Replication {
     }
 
     fn set_replica(&self, is_replica: bool) {
+        self.restrict(restriction::REPLICA, is_replica);
         self.is_replica.store(is_replica, Relaxed);
         log::set_role(if is_replica { log::Role::Replica } else { log::Role::Primary });
     }
@@ -152,6 +154,9 @@ async fn remember_primary(core: &CoreHandle, primary: Option<(String, u16)>) {
 /// blocks claimed, the log's end is then the offset where the histories part: the node gets a new replid, the old one stays valid
 /// up to there, and the next effect is preceded by SELECT. The node's own replicas are disconnected, and get the new replid with
 /// a partial resynchronization.
+///
+/// A replica whose clients have written to it has data that the log never described. It rewrites
+/// its AOF first, and drops the old replid, so that other nodes get that data by a full sync.
 pub async fn become_primary(core: &CoreHandle) {
     let replication = Arc::clone(&core.borrow().shared.replication);
     let _alone =
@@ -160,13 +165,24 @@ pub async fn become_primary(core: &CoreHandle) {
         return;
     }
     stop_following(core).await;
+    let pause_writes =
+        |core: &mut Core| pause::start(core, PauseBy::Promotion, u64::MAX, PauseMode::Write);
+    on_all_cores(core, pause_writes).await;
+    super::failover::writes_settled(core).await;
+    if replication.has_local_writes.load(Relaxed) {
+        super::append_only::store_local_writes(core).await;
+    }
     super::append_only::wait_for_base(core).await;
     let claimed = claim_all(core).await;
     // Before the role changes: from then on PINGs and messages are appended, which are this node's own.
     let replid = crate::random::replid();
     let end = replication.log.end();
     let old = replication.identity().replid();
-    replication.identity().shift(replid, end);
+    let has_diverged = replication.has_local_writes.swap(false, Relaxed);
+    match has_diverged {
+        true => replication.identity().replace(replid),
+        false => replication.identity().shift(replid, end),
+    }
     replication.log.forget_database();
     replication.set_replica(false);
     let logged = replication.log.is_active();
@@ -176,14 +192,25 @@ pub async fn become_primary(core: &CoreHandle) {
         core.shard.effects.enabled = logged;
     };
     claimed.on_all_cores(core, begin).await;
-    crate::warning!(
-        "Setting secondary replication ID to {old}, valid up to offset: {}. New replication ID is {replid}",
-        end + 1
-    );
+    if has_diverged {
+        crate::warning!(
+            "Clients wrote to this node while it was a replica, so its replicas need a full sync. \
+             New replication ID is {replid}"
+        );
+    } else {
+        crate::warning!(
+            "Setting secondary replication ID to {old}, valid up to offset: {}. New replication ID is {replid}",
+            end + 1
+        );
+    }
     claimed.release(core);
     remember_primary(core, None).await;
     core.borrow().update_restrictions();
-    on_all_cores(core, Core::close_replicas).await;
+    let resume = |core: &mut Core| {
+        core.close_replicas();
+        pause::end(core, PauseBy::Promotion);
+    };
+    on_all_cores(core, resume).await;
 }
 
 /// REPLICAOF host port. `failover`: that node is asked to take this one's place. A primary stops collecting effects with all

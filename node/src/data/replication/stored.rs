@@ -12,7 +12,8 @@ use super::snapshot::{self, Still};
 use super::{Loading, append_only};
 use crate::data::claims::claim_all;
 use crate::data::core::{Core, CoreHandle};
-use crate::data::file_sink;
+use crate::disk;
+use crate::startup::temporary_files;
 
 /// The file of a full sync, whose data is in place, becomes what the next start loads. The caller has the streamer.
 pub async fn keep_received(core: &CoreHandle, path: &Path) {
@@ -22,7 +23,7 @@ pub async fn keep_received(core: &CoreHandle, path: &Path) {
     let name = PathBuf::from(core.borrow().config.persistence.dbfilename.to_string());
     let path = path.to_owned();
     let rename = move || {
-        file_sink::rename(&path, &name).inspect_err(|_| {
+        disk::rename(&path, &name).inspect_err(|_| {
             let _ = std::fs::remove_file(&path);
         })
     };
@@ -89,10 +90,11 @@ pub async fn load_at_start(core: &CoreHandle) -> Result<(), String> {
 }
 
 async fn load_files(core: &CoreHandle, claim: &Claim) -> Result<(), String> {
+    temporary_files::warn_of_leftovers();
     if core.borrow().config.persistence.appendonly {
         return append_only::begin(core, claim).await;
     }
-    if let Some(found) = append_only::Folder::of(&core.borrow().config).found() {
+    if let Some(found) = append_only::Folder::of(&core.borrow()).found() {
         crate::warning!(
             "{} is not read, as 'appendonly' is 'no'. Data that stands only there is missing: start with 'appendonly yes' to have it",
             found.display()
@@ -108,7 +110,11 @@ pub async fn load_snapshot(core: &CoreHandle, claim: &Claim) -> Result<(), Strin
     let path = PathBuf::from(core.borrow().config.persistence.dbfilename.to_string());
     let replication = Arc::clone(&core.borrow().shared.replication);
     let follows = replication.is_replica();
-    let Ok(metadata) = std::fs::metadata(&path) else { return Ok(()) };
+    let metadata = match std::fs::metadata(&path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
+        // After any other error the file may exist, and the next save would replace it.
+        metadata => metadata.map_err(|error| format!("{}: {error}", path.display()))?,
+    };
     let at_fault = |fault: Fault| format!("{}: {fault}", path.display());
     let started = std::time::Instant::now();
     crate::notice!("Loading RDB file {}, {} bytes", path.display(), metadata.len());
@@ -117,12 +123,20 @@ pub async fn load_snapshot(core: &CoreHandle, claim: &Claim) -> Result<(), Strin
     replication.loading.begin(Loading::REFUSING, metadata.len(), now_s);
     replication.update_loading();
     let file = open(core, &path).await.map_err(|error| at_fault(error.into()))?;
-    let (position, _) = read_file(core, &file, claim, !follows, false).await.map_err(at_fault)?;
+    let (position, end) = read_file(core, &file, claim, !follows, false).await.map_err(at_fault)?;
+    let stored = blocking_io(core, move || append_only::checksum::stored_in_rdb(&file, end)).await;
+    let has_checksum = stored.map_err(|error| at_fault(error.into()))?.is_some();
     // No snapshot is under way: none begins while clients are refused.
     commit(core, claim, Duplicates::Refuse, |core| {
-        if let (Some(replid), Some(offset)) = (position.replid, position.offset) {
-            core.go_on_from(replid, offset, position.database.unwrap_or(0));
+        let (Some(replid), Some(offset)) = (position.replid, position.offset) else { return };
+        if has_checksum {
+            return core.go_on_from(replid, offset, position.database.unwrap_or(0));
         }
+        replication.is_whole.store(true, Relaxed);
+        crate::notice!(
+            "The RDB has no checksum, so an edit would go unnoticed. Its replication offset is \
+             ignored, and replication resumes with a full sync"
+        );
     })
     .await
     .map_err(|error| at_fault(error.into()))?;

@@ -342,7 +342,8 @@ impl Appender {
 
     /// `false`: there is no next increment.
     fn take_next(&self, output: &mut Output) -> bool {
-        let Some(next) = lock(&self.next).pop_front() else { return false };
+        let Some(mut next) = lock(&self.next).pop_front() else { return false };
+        (next.checksum_before, next.room_bytes) = (output.checksum(), output.room_bytes);
         self.figures.closed_bytes.fetch_add(self.figures.open_bytes.swap(0, Relaxed), Relaxed);
         std::mem::replace(output, next).end();
         true
@@ -383,18 +384,26 @@ impl Appender {
         self.write_all().and(self.sync())
     }
 
-    /// The same, with a last line behind it.
-    pub(super) fn flush_with(&self, line: String) -> io::Result<()> {
+    /// The size of the reserve for a full disk, which the next increment needs too.
+    pub(super) fn room_bytes(&self) -> u64 {
+        lock(&self.output).as_ref().map_or(0, |output| output.room_bytes)
+    }
+
+    /// Flushes, and appends a last line that is made from the checksum of all files.
+    pub(super) fn flush_with(&self, line: impl FnOnce(u64) -> String) -> io::Result<()> {
         self.flush()?;
-        lock(&self.output).iter_mut().for_each(|output| output.add(line.clone().into_bytes()));
+        if let Some(output) = &mut *lock(&self.output) {
+            output.add(line(output.checksum()).into_bytes());
+        }
         self.flush()
     }
 
     /// A base of `bytes` has taken the place of all increments but the last one begun. What went wrong with those matters no more.
     /// `failed_syncs`: as of its cut.
-    pub(super) fn rebase(&self, bytes: u64, failed_syncs: u64) {
+    pub(super) fn rebase(&self, bytes: u64, checksum: u64, failed_syncs: u64) {
         if let Some(output) = &mut *lock(&self.output) {
             while self.take_next(output) {}
+            output.checksum_before = checksum;
         }
         let _alone = lock(&self.syncing);
         if self.figures.failed_syncs.load(Relaxed) == failed_syncs && self.fails(Step::Sync) {

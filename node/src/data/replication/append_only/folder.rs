@@ -1,54 +1,56 @@
 //! The folder of the append-only files, with its manifest. All of it blocks: not for a core.
+//!
+//! A file is deleted only if it is provably obsolete: a manifest lists it as history, or the
+//! journal of a rewrite names it and no manifest does. New files get names that hold no data.
 
+use std::collections::HashSet;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 
 use ringfort_core::rdb::Builder;
 use ringfort_replication::append_only::{Entry, Manifest, Transcript, scan};
+use ringfort_server::lock;
 
-use crate::config::Config;
-use crate::data::file_sink::rename;
+use crate::aof::layout::Layout;
+use crate::data::core::Core;
+use crate::disk::{self, rename};
 use crate::startup::temporary_files;
 
 #[derive(Clone, Debug)]
 pub struct Folder {
-    directory: PathBuf,
-    /// `appendfilename`, with which the names of all files begin.
-    pub file: String,
+    pub layout: Layout,
+    /// See [`AppendOnly::known_files`](super::AppendOnly).
+    known_files: Arc<Mutex<HashSet<PathBuf>>>,
 }
 
 impl Folder {
-    pub fn of(config: &Config) -> Folder {
-        let persistence = &config.persistence;
+    pub fn of(core: &Core) -> Folder {
+        let persistence = &core.config.persistence;
+        let file = persistence.appendfilename.to_string();
+        let directory = persistence.appenddirname.as_path().to_owned();
         Folder {
-            directory: persistence.appenddirname.as_path().to_owned(),
-            file: persistence.appendfilename.to_string(),
+            layout: Layout { directory, legacy_path: PathBuf::from(&file), file },
+            known_files: Arc::clone(&core.shared.replication.append_only.known_files),
         }
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
-        self.directory.join(name)
-    }
-
-    fn manifest_path(&self) -> PathBuf {
-        self.path(&format!("{}.manifest", self.file))
-    }
-
-    /// The file of a server before Redis 7.0, which lies beside the folder.
-    fn single_path(&self) -> &Path {
-        Path::new(&self.file)
+        self.layout.path(name)
     }
 
     /// What is there to be read, if anything: for who does not.
     pub fn found(&self) -> Option<PathBuf> {
-        let paths = [self.manifest_path(), self.single_path().to_owned()];
+        let paths = [self.layout.manifest_path(), self.layout.legacy_path.clone()];
         paths.into_iter().find(|path| path.exists())
     }
 
+    /// The manifest; an empty one if the file does not exist.
     pub fn read(&self) -> Result<Manifest, String> {
-        let path = self.manifest_path();
-        let manifest = match fs::read(&path) {
+        let path = self.layout.manifest_path();
+        match fs::read(&path) {
             Ok(text) => Manifest::parse(&text).map_err(|error| {
                 crate::warning!("*** FATAL AOF MANIFEST FILE ERROR ***");
                 if error.line > 0 {
@@ -56,31 +58,31 @@ impl Folder {
                     crate::warning!(">>> '{}'", error.text);
                 }
                 format!("{}: {error}", path.display())
-            })?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Manifest::default(),
-            Err(error) => return Err(format!("{}: {error}", path.display())),
-        };
-        self.take_over_single(manifest)
+            }),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Manifest::default()),
+            Err(error) => Err(format!("{}: {error}", path.display())),
+        }
+    }
+
+    /// The manifest, validated against the directory, of the files that are to be loaded.
+    pub fn read_for_loading(&self) -> Result<Manifest, String> {
+        let manifest = self.read()?;
+        self.layout.require_manifest(&manifest)?;
+        match self.layout.awaits_legacy_file(&manifest) {
+            true => self.take_over_single(),
+            false => Ok(manifest),
+        }
     }
 
     /// A file of a server before Redis 7.0 becomes the base of a new folder. Can be cut off anywhere, and is then done again.
-    fn take_over_single(&self, manifest: Manifest) -> Result<Manifest, String> {
-        let single = self.single_path();
-        let was_begun = manifest.increments.is_empty()
-            && manifest.base.as_ref().is_some_and(|base| base.name == self.file)
-            && !self.path(&self.file).exists();
-        if !single.is_file() || !(manifest.is_empty() || was_begun) {
-            return Ok(manifest);
-        }
-        let manifest = Manifest::of_single_file(&self.file);
-        let moved = self.write(&manifest).and_then(|()| rename(single, &self.path(&self.file)));
-        moved.map_err(|error| {
-            format!("Error trying to move the old AOF file {}: {error}", self.file)
-        })?;
+    fn take_over_single(&self) -> Result<Manifest, String> {
+        let Layout { directory, file, legacy_path } = &self.layout;
+        let manifest = Manifest::of_single_file(file);
+        let moved = self.write(&manifest).and_then(|()| rename(legacy_path, &self.path(file)));
+        moved.map_err(|error| format!("Error trying to move the old AOF file {file}: {error}"))?;
         crate::notice!(
-            "Successfully migrated an old-style AOF file ({}) into the AOF directory ({}).",
-            self.file,
-            self.directory.display()
+            "Successfully migrated an old-style AOF file ({file}) into the AOF directory ({}).",
+            directory.display()
         );
         Ok(manifest)
     }
@@ -88,31 +90,108 @@ impl Folder {
     /// Puts a manifest in the place of the last, at once and for good.
     pub fn write(&self, manifest: &Manifest) -> io::Result<()> {
         self.make()?;
-        let temporary = self.path(&format!("temp-{}.manifest", self.file));
-        let mut file = File::create(&temporary)?;
-        file.write_all(manifest.to_string().as_bytes())?;
-        file.sync_all()?;
-        rename(&temporary, &self.manifest_path())
+        let temporary = self.path(&format!("temp-{}.manifest", self.layout.file));
+        write_synced(&temporary, manifest)?;
+        rename(&temporary, &self.layout.manifest_path())
     }
 
     pub fn make(&self) -> io::Result<()> {
-        match fs::create_dir(&self.directory) {
+        match fs::create_dir(&self.layout.directory) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-            // Its name is on the disk when the folder above it is.
-            made => made.and_then(|()| File::open(".")?.sync_all()),
+            made => made.and_then(|()| disk::sync_directory_of(&self.layout.directory)),
         }
     }
 
-    /// A new increment. What lies there under its name belongs to no manifest, but a thread may still be writing to it.
+    /// Checks that a rewrite could begin if the working directory were `dir`.
+    pub fn probe(mut self, dir: &Path) -> io::Result<()> {
+        self.layout.directory = dir.join(&self.layout.directory);
+        self.make()?;
+        self.read().map_err(io::Error::other)?;
+        // A base is written in the working directory and then moved.
+        for directory in [dir, &self.layout.directory] {
+            let probe = Temporary(directory.join(temporary_files::name()));
+            File::create_new(probe.path())?.write_all(b"\n")?;
+        }
+        Ok(())
+    }
+
+    /// Makes the next base and the next increment of `manifest` get names that hold no data.
+    pub fn skip_taken_names(&self, manifest: &mut Manifest) {
+        manifest.skip_taken_names(&self.layout.file, |name| self.layout.holds_data(name));
+    }
+
+    /// Creates an increment. An empty file with its name is unlinked, not reused: the thread of a
+    /// closed appender may still write to it.
     pub fn create(&self, increment: &Entry) -> io::Result<File> {
         self.make()?;
-        self.remove(increment);
-        File::create_new(self.path(&increment.name))
+        if !self.layout.holds_data(&increment.name) {
+            self.remove(increment);
+        }
+        let file = File::create_new(self.path(&increment.name))?;
+        self.mark_known(increment);
+        Ok(file)
     }
 
     /// A file that is not needed, and does no harm if it stays.
-    pub fn remove(&self, entry: &Entry) {
+    fn remove(&self, entry: &Entry) {
+        lock(&self.known_files).remove(&self.absolute_path(entry));
         let _ = fs::remove_file(self.path(&entry.name));
+    }
+
+    /// Records that this process has loaded or written the file.
+    pub fn mark_known(&self, entry: &Entry) {
+        lock(&self.known_files).insert(self.absolute_path(entry));
+    }
+
+    pub fn is_known(&self, entry: &Entry) -> bool {
+        lock(&self.known_files).contains(&self.absolute_path(entry))
+    }
+
+    /// `CONFIG SET dir` changes the meaning of a relative path.
+    fn absolute_path(&self, entry: &Entry) -> PathBuf {
+        let path = self.path(&entry.name);
+        std::path::absolute(&path).unwrap_or(path)
+    }
+
+    /// Records the files that a rewrite is about to create and that no manifest lists yet.
+    pub fn open_journal(&self, base: &Entry, increment: Option<&Entry>) -> io::Result<()> {
+        let mut journal = Manifest::default();
+        journal.base = Some(base.clone());
+        journal.increments.extend(increment.cloned());
+        write_synced(&self.layout.journal_path(), &journal)
+    }
+
+    /// Deletes the leftovers of a rewrite that failed or crashed, and then its journal.
+    pub fn close_journal(&self) {
+        let path = self.layout.journal_path();
+        if !path.exists() {
+            return;
+        }
+        let Ok(manifest) = self.read() else { return };
+        let journal = self.layout.journal();
+        let leftovers = journal.files().filter(|entry| !manifest.mentions(&entry.name));
+        leftovers.for_each(|entry| self.remove(entry));
+        // After a failure the next rewrite or startup tries again.
+        let _ = fs::remove_file(&path).and_then(|()| disk::sync_directory_of(&path));
+    }
+
+    /// Before `manifest` is replaced: if it lists files that this process never loaded, saves a
+    /// copy of it, and returns those files. They must not become history.
+    pub fn preserve_unknown(&self, manifest: &Manifest) -> io::Result<Vec<Entry>> {
+        let is_unknown = |it: &&Entry| !self.is_known(it) && self.layout.holds_data(&it.name);
+        let unknown: Vec<Entry> = manifest.files().filter(is_unknown).cloned().collect();
+        if !unknown.is_empty() {
+            let path = self.layout.manifest_path();
+            let old = File::open(&path)?;
+            let mode = old.metadata()?.permissions().mode();
+            let copy = disk::save_copy(&disk::with_suffix(&path, ".replaced"), mode, old)?;
+            crate::warning!(
+                "The rewrite replaces an AOF that this node never loaded. Its files are kept, and \
+                 {} lists them. Delete them if their data is not needed",
+                copy.display()
+            );
+        }
+        Ok(unknown)
     }
 
     /// Opens the last increment to go on behind what it has, which are so many bytes.
@@ -181,7 +260,8 @@ impl Folder {
         if history.is_empty() {
             return;
         }
-        for entry in &history {
+        // A manifest that was edited by hand may list a file both as history and as data.
+        for entry in history.iter().filter(|entry| !manifest.mentions(&entry.name)) {
             crate::notice!("Removing the history file {} in the background", entry.name);
             self.remove(entry);
         }
@@ -189,6 +269,12 @@ impl Folder {
             crate::warning!("Error removing history files of the AOF: {error}");
         }
     }
+}
+
+fn write_synced(path: &Path, manifest: &Manifest) -> io::Result<()> {
+    let mut file = File::create(path)?;
+    file.write_all(manifest.to_string().as_bytes())?;
+    file.sync_all()
 }
 
 /// The name of a file that is removed with this value, if it is there and has got no other name.

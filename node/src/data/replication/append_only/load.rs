@@ -3,26 +3,29 @@
 //! A base that is an RDB is loaded as any other. Commands are run as a primary's stream ([`super::super::link`]), one after the other
 //! on one core, while clients are refused.
 //!
-//! **Damage.** What a crash leaves at the end of the last file is cut off: part of a command or of a transaction, or bytes that are no
-//! command, if no commands follow. Anything else is damage, and the node does not start.
+//! **Damage.** An incomplete write at the end of the last file is saved to a side file and cut off.
+//! Any other damage stops the load and leaves the files unchanged.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-use ringfort_replication::append_only::{Entry, Found, Kind, Manifest, Place, Scanner, scan};
+use ringfort_replication::append_only::damage::{self, TailDamage};
+use ringfort_replication::append_only::{Found, Kind, Manifest, Place, Scanner, scan};
 use ringfort_server::tasks::{blocking_io, on_all_cores};
 
 use super::super::link::{self, Replay};
 use super::super::load::{self, Duplicates};
 use super::super::snapshot::{self, start_log};
 use super::super::{Loading, lock, role, stored};
-use super::Folder;
 use super::output::Output;
 use super::rewrite::Rewrite;
+use super::{Folder, checksum};
+use crate::aof::layout::ListedFile;
+use crate::aof::tail;
 use crate::data::claims::claim_all;
 use crate::data::core::{Core, CoreHandle};
 use crate::data::file_source::FileSource;
@@ -31,7 +34,7 @@ use crate::data::file_source::FileSource;
 /// append-only file the snapshot is the first base. Error: what is wrong; the node must not go on.
 pub async fn begin(core: &CoreHandle, claim: &load::Claim) -> Result<(), String> {
     let replication = Arc::clone(&core.borrow().shared.replication);
-    let folder = Folder::of(&core.borrow().config);
+    let folder = Folder::of(&core.borrow());
     let manifest = read_manifest(core, &folder).await?;
     if manifest.is_empty() {
         stored::load_snapshot(core, claim).await?;
@@ -44,22 +47,22 @@ pub async fn begin(core: &CoreHandle, claim: &load::Claim) -> Result<(), String>
         return written.map_err(unwritable);
     }
     let started = Instant::now();
-    let place = load_all(core, claim, &folder, &manifest).await?;
+    let loaded = load_all(core, claim, &folder, &manifest).await?;
     let took_s = started.elapsed().as_secs_f64();
     crate::notice!("DB loaded from append only file: {took_s:.3} seconds");
     // The commands of files are nobody's.
     on_all_cores(core, Core::reset_statistics).await;
-    go_on(core, folder, manifest, place).await
+    go_on(core, folder, manifest, loaded).await
 }
 
 async fn read_manifest(core: &CoreHandle, folder: &Folder) -> Result<Manifest, String> {
     let folder = folder.clone();
-    blocking_io(core, move || Ok(folder.read())).await?
+    blocking_io(core, move || Ok(folder.read_for_loading())).await?
 }
 
 /// DEBUG LOADAOF: what the files have takes the place of the data. Nothing is written meanwhile.
 pub async fn reload(core: &CoreHandle) -> Result<(), String> {
-    let folder = Folder::of(&core.borrow().config);
+    let folder = Folder::of(&core.borrow());
     let replication = Arc::clone(&core.borrow().shared.replication);
     let claim = core.borrow().claim_load().ok_or("data is being loaded already")?;
     snapshot::interrupt(core).await;
@@ -94,48 +97,48 @@ async fn reload_files(
     load_all(core, claim, folder, &manifest).await.map(drop)
 }
 
-/// Returns where in a replication stream the data stands, if the last file ends with that.
+/// The state after the files that have been loaded so far.
+#[derive(Clone, Copy, Default)]
+struct LoadedFiles {
+    checksum: u64,
+    /// The replication offset that the last file ends with, if the files match its checksum.
+    place: Option<Place>,
+}
+
 async fn load_all(
     core: &CoreHandle,
     claim: &load::Claim,
     folder: &Folder,
     manifest: &Manifest,
-) -> Result<Option<Place>, String> {
-    let mut place = None;
-    let files: Vec<(&Entry, PathBuf)> =
-        manifest.files().map(|entry| (entry, folder.path(&entry.name))).collect();
-    let sizes = {
-        let paths: Vec<PathBuf> = files.iter().map(|(_, path)| path.clone()).collect();
-        let size = |path: &PathBuf| {
-            let metadata = std::fs::metadata(path);
-            let missing = |error| format!("{} of the manifest: {error}", path.display());
-            metadata.map(|it| it.len()).map_err(missing)
-        };
-        let sizes = move || Ok(paths.iter().map(size).collect::<Result<Vec<u64>, String>>());
-        blocking_io(core, sizes).await??
+) -> Result<LoadedFiles, String> {
+    let files = {
+        let (layout, manifest) = (folder.layout.clone(), manifest.clone());
+        blocking_io(core, move || Ok(layout.listed_files(&manifest))).await?
     };
-    core.borrow().shared.replication.loading.total_bytes.store(sizes.iter().sum(), Relaxed);
-    for (at, (entry, path)) in files.iter().enumerate() {
-        let started = Instant::now();
-        let is_base = entry.kind == Kind::Base;
-        let one = load_one(core, claim, path, is_base, entry.is_last(&sizes[at + 1..])).await;
-        place = one.map_err(|error| format!("{}: {error}", path.display()))?;
+    let total_bytes = files.iter().map(|file| file.bytes.clone()).sum::<Result<u64, String>>();
+    let total_bytes = total_bytes.map_err(|error| format!("a file of the manifest: {error}"))?;
+    core.borrow().shared.replication.loading.total_bytes.store(total_bytes, Relaxed);
+    let mut loaded = LoadedFiles::default();
+    for file in &files {
+        let (started, entry) = (Instant::now(), &file.entry);
+        let one = load_one(core, claim, file, loaded.checksum).await;
+        loaded = one.map_err(|error| format!("{}: {error}", file.path.display()))?;
         let took_s = started.elapsed().as_secs_f64();
-        let kind = if is_base { "base" } else { "incr" };
+        let kind = if entry.kind == Kind::Base { "base" } else { "incr" };
         crate::notice!("DB loaded from {kind} file {}: {took_s:.3} seconds", entry.name);
     }
-    Ok(place)
+    manifest.files().for_each(|entry| folder.mark_known(entry));
+    Ok(loaded)
 }
 
-/// Returns the place with which the file ends.
+/// `checksum_before` covers the files that precede this one.
 async fn load_one(
     core: &CoreHandle,
     claim: &load::Claim,
-    path: &Path,
-    is_base: bool,
-    is_last: bool,
-) -> Result<Option<Place>, String> {
-    let file = load::open(core, path).await?;
+    listed: &ListedFile,
+    checksum_before: u64,
+) -> Result<LoadedFiles, String> {
+    let file = load::open(core, &listed.path).await?;
     let head = {
         let file = Arc::clone(&file);
         let read = move || {
@@ -144,8 +147,11 @@ async fn load_one(
         };
         blocking_io(core, read).await?
     };
-    if is_base && scan::has_lost_beginning(&head) {
-        return Err(damaged(0, "it begins with neither an RDB nor a command"));
+    if listed.entry.kind == Kind::Base && scan::has_lost_beginning(&head) {
+        return Err(match damage::identify(&head) {
+            Some(damage) => diagnosed(0, damage),
+            None => damaged(0, "it begins with neither an RDB nor a command"),
+        });
     }
     let mut from = 0;
     if scan::begins_with_rdb(&head) {
@@ -157,15 +163,41 @@ async fn load_one(
     let run = run_commands(core, &file, from).await?;
     let bytes = file.metadata().map_or(0, |metadata| metadata.len());
     if run.whole_bytes < bytes {
-        if !is_last {
-            return Err(damaged(
-                run.whole_bytes,
-                "it is not the last file, so that is no crash's doing",
-            ));
+        let (file, range) = (Arc::clone(&file), run.broken_at..bytes);
+        match blocking_io(core, move || tail::diagnose(&file, range)).await? {
+            TailDamage::Torn if listed.is_last => cut_off(core, &listed.path, &run, bytes).await?,
+            TailDamage::Torn => {
+                let reason = "it is not the last file, so that is no crash's doing";
+                return Err(damaged(run.whole_bytes, reason));
+            }
+            damage => return Err(diagnosed(run.whole_bytes, damage)),
         }
-        cut_off(core, path, &file, &run, bytes).await?;
     }
-    Ok(run.place)
+    blocking_io(core, move || verify_place(&file, from, &run, checksum_before)).await
+}
+
+/// Extends the checksum over a file whose commands begin at `rdb_end`, and compares it with the
+/// one in the file's last line.
+fn verify_place(
+    file: &File,
+    rdb_end: u64,
+    run: &Run,
+    checksum_before: u64,
+) -> std::io::Result<LoadedFiles> {
+    let seed = if rdb_end > 0 { checksum::of_rdb(file, rdb_end)? } else { checksum_before };
+    let place_at = run.place.map_or(run.whole_bytes, |(_, at)| at);
+    let at_place = checksum::extend(seed, file, rdb_end..place_at)?;
+    let place = run.place.map(|(place, _)| place).filter(|place| place.checksum == at_place);
+    if run.place.is_some() && place.is_none() {
+        crate::warning!(
+            "The AOF was changed after its replication offset was written. The offset is \
+             ignored, so replication resumes with a full sync"
+        );
+    }
+    Ok(LoadedFiles {
+        checksum: checksum::extend(at_place, file, place_at..run.whole_bytes)?,
+        place,
+    })
 }
 
 /// What the commands of a file came to.
@@ -174,8 +206,8 @@ struct Run {
     whole_bytes: u64,
     /// Here begins what is no whole command. That may be later, in a transaction.
     broken_at: u64,
-    /// It ends with where it stands in a replication stream.
-    place: Option<Place>,
+    /// The `#PLACE:` annotation that the file ends with, and its offset in the file.
+    place: Option<(Place, u64)>,
     in_transaction: bool,
 }
 
@@ -213,7 +245,9 @@ async fn run_commands(core: &CoreHandle, file: &Arc<File>, from: u64) -> Result<
                     bytes
                 }
                 Ok(Found::Annotation(bytes, line)) => {
-                    place = line.as_deref().and_then(Place::parse);
+                    place = line.and_then(|line| {
+                        Some((Place::parse(&line)?, scanner.offset() - line.len() as u64))
+                    });
                     annotation_bytes += bytes as u64;
                     bytes
                 }
@@ -235,34 +269,27 @@ async fn run_commands(core: &CoreHandle, file: &Arc<File>, from: u64) -> Result<
     })
 }
 
-fn damaged(offset: u64, reason: &str) -> String {
-    format!(
-        "Bad file format reading the append only file at offset {offset}: {reason}. Keep a copy of the folder. To start with what \
-         comes before, cut the file off there (truncate -s {offset} FILE) and empty those that follow it in the manifest; what comes \
-         behind is lost then"
-    )
+fn diagnosed(offset: u64, damage: TailDamage) -> String {
+    match damage.remedy() {
+        Some(remedy) => bad_format(offset, &damage.to_string(), remedy),
+        None => damaged(offset, &damage.to_string()),
+    }
 }
 
-/// The last file ends with what a crash has left. It goes, if nothing whole follows.
-async fn cut_off(
-    core: &CoreHandle,
-    path: &Path,
-    file: &Arc<File>,
-    run: &Run,
-    bytes: u64,
-) -> Result<(), String> {
-    let Run { whole_bytes: whole, broken_at, .. } = *run;
+fn damaged(offset: u64, reason: &str) -> String {
+    let advice = "Restore a backup, or run 'ringfort check --fix' on the AOF directory to start \
+                  with the data before that offset";
+    bad_format(offset, reason, advice)
+}
+
+fn bad_format(offset: u64, reason: &str, advice: &str) -> String {
+    format!("Bad file format reading the append only file at offset {offset}: {reason}. {advice}")
+}
+
+/// Cuts off the incomplete write that a crash left at the end of the last file.
+async fn cut_off(core: &CoreHandle, path: &Path, run: &Run, bytes: u64) -> Result<(), String> {
+    let whole = run.whole_bytes;
     let name = path.file_name().unwrap_or_default().display();
-    let look = {
-        let file = Arc::clone(file);
-        move || {
-            let mut rest = vec![0; (bytes - broken_at) as usize];
-            file.read_exact_at(&mut rest, broken_at).map(|()| scan::has_commands_behind(&rest[..]))
-        }
-    };
-    if bytes - broken_at > scan::TAIL_BYTES_MAX || blocking_io(core, look).await? {
-        return Err(damaged(whole, "what is there is no command, and commands follow"));
-    }
     if run.in_transaction {
         crate::warning!("Revert incomplete MULTI/EXEC transaction in AOF file {name}");
     }
@@ -279,13 +306,9 @@ async fn cut_off(
         bytes - whole
     );
     let path = path.to_owned();
-    let cut = move || {
-        let file = File::options().write(true).open(path)?;
-        file.set_len(whole)?;
-        file.sync_all()
-    };
-    let cut = blocking_io(core, cut).await;
-    cut.map_err(|error| format!("Error truncating the AOF file: {error}"))?;
+    let cut = blocking_io(core, move || tail::cut(&path, whole..bytes)).await;
+    let saved = cut.map_err(|error| format!("Error truncating the AOF file: {error}"))?;
+    crate::warning!("The removed bytes are saved in {}", saved.display());
     crate::warning!("AOF {name} loaded anyway because aof-load-truncated is enabled");
     Ok(())
 }
@@ -295,10 +318,14 @@ async fn go_on(
     core: &CoreHandle,
     folder: Folder,
     mut manifest: Manifest,
-    place: Option<Place>,
+    loaded: LoadedFiles,
 ) -> Result<(), String> {
     let keeps_history = core.borrow().config.persistence.aof_disable_auto_gc;
     let open = move || {
+        folder.close_journal();
+        for name in folder.layout.unlisted_files(&manifest).unwrap_or_default() {
+            crate::warning!("The AOF manifest does not list {name}: it is kept, but not loaded");
+        }
         if !keeps_history {
             folder.delete_history(&mut manifest);
         }
@@ -311,7 +338,8 @@ async fn go_on(
             crate::notice!("Opening AOF incr file {} on server start", last.name);
             return Ok((folder.reopen(last)?, bytes));
         }
-        let first = manifest.add_increment(&folder.file);
+        folder.skip_taken_names(&mut manifest);
+        let first = manifest.add_increment(&folder.layout.file);
         let file = folder.create(&first)?;
         folder.write(&manifest)?;
         crate::notice!("Creating AOF incr file {} on server start", first.name);
@@ -323,12 +351,13 @@ async fn go_on(
     lock(&replication.append_only.report).base_bytes = base_bytes;
     // A change of role claims them too.
     let claimed = claim_all(core).await;
-    match place {
+    match loaded.place {
         Some(place) => core.borrow_mut().go_on_from(place.replid, place.offset, place.database),
         None => start_log(&replication),
     }
     let reader = replication.log.reader_at(replication.log.end()).expect("it has just begun");
-    let output = Output::new(file, open_bytes, reader);
+    let mut output = Output::new(file, open_bytes, reader);
+    output.checksum_before = loaded.checksum;
     let opened = core.borrow().open_append_only(output, replication.append_only.generation());
     claimed.on_all_cores(core, Core::log_own_writes).await;
     claimed.release(core);

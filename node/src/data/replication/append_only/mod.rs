@@ -4,6 +4,7 @@
 //! | module | what it does |
 //! | --- | --- |
 //! | `folder` | the files and their manifest |
+//! | `checksum` | binds the replication offset in the last file to the content of all files |
 //! | `output` | from the log to the file that is open |
 //! | `appender` | who writes and syncs, when, and what follows from a failure |
 //! | `gather` | one sync for many replies |
@@ -16,6 +17,7 @@
 //! a rewrite or with the snapshot that was received.
 
 mod appender;
+pub mod checksum;
 mod folder;
 mod gather;
 mod load;
@@ -24,6 +26,8 @@ mod replies;
 mod rewrite;
 mod upkeep;
 
+use std::collections::HashSet;
+use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::{Arc, Mutex};
@@ -35,7 +39,7 @@ pub use folder::Folder;
 pub use load::{begin, reload};
 pub use replies::Kept;
 pub use rewrite::{Report, begin_with};
-pub use upkeep::{end, has_all_data, reconfigure, sync, wait_for_base};
+pub use upkeep::{end, is_awaiting_base, reconfigure, store_local_writes, sync, wait_for_base};
 
 use super::{Replication, lock};
 use crate::data::admission::restriction;
@@ -52,6 +56,9 @@ pub struct AppendOnly {
     failure: Mutex<String>,
     /// Who locks both locks this before [`Replication::snapshot`].
     pub report: Mutex<Report>,
+    /// The absolute paths of the files that this process has loaded or written. A rewrite makes
+    /// only these obsolete: the data of any other file was never in memory.
+    known_files: Arc<Mutex<HashSet<PathBuf>>>,
 }
 
 impl AppendOnly {

@@ -6,9 +6,10 @@ use std::io::{self, IoSlice, Write};
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
+use ringfort_core::rdb::crc64;
 use ringfort_replication::append_only::{Sieve, scan};
 use ringfort_replication::log::Reader;
-use rustix::fs::{FallocateFlags, fallocate};
+use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 use rustix::io::Errno;
 
 /// Pieces given to one write; each is a block of the log at most.
@@ -18,11 +19,21 @@ const WRITE_PIECES_MAX: usize = 16;
 /// matters: new writes are refused, and those that were taken still fit.
 const ROOM_BYTES: u64 = 1 << 20;
 
+/// An AOF that is opened on a nearly full disk reserves less, but at least this much.
+const ROOM_BYTES_MIN: u64 = 16 << 10;
+
 pub struct Output {
     pub file: Arc<File>,
     pub file_bytes: u64,
     /// The file can get so long on a full disk.
     reserved_bytes: u64,
+    /// The size of the reserve. It never shrinks, so a disk that fills up is still noticed early.
+    pub room_bytes: u64,
+    /// The [checksum](super::checksum) of everything that precedes this value's first write.
+    pub checksum_before: u64,
+    /// The CRC and the length of all writes since then.
+    written_crc: u64,
+    written_bytes: u64,
     reader: Reader,
     sieve: Sieve,
     /// Read and not written.
@@ -40,6 +51,10 @@ impl Output {
             file: Arc::new(file),
             file_bytes,
             reserved_bytes: 0,
+            room_bytes: 0,
+            checksum_before: 0,
+            written_crc: 0,
+            written_bytes: 0,
             reader,
             sieve: Sieve::default(),
             rest: VecDeque::new(),
@@ -51,6 +66,11 @@ impl Output {
     /// How far the log was read. After a [`Output::write`] that went well, it is written so far.
     pub fn offset(&self) -> u64 {
         self.reader.offset()
+    }
+
+    /// The checksum of all files, up to the last byte written.
+    pub fn checksum(&self) -> u64 {
+        crc64::combine(self.checksum_before, self.written_crc, self.written_bytes)
     }
 
     /// What is not in the log, and comes next in the file.
@@ -80,8 +100,9 @@ impl Output {
 
     /// Error: the disk is full.
     pub fn keep_room(&mut self) -> io::Result<()> {
-        if self.reserved_bytes < self.file_bytes + ROOM_BYTES {
-            self.reserved_bytes = reserve(&self.file, self.file_bytes)?;
+        if self.reserved_bytes <= self.file_bytes + self.room_bytes {
+            self.room_bytes = self.room_bytes.max(affordable_room(&self.file));
+            self.reserved_bytes = reserve(&self.file, self.file_bytes, self.room_bytes)?;
         }
         Ok(())
     }
@@ -108,9 +129,11 @@ impl Output {
 
     fn advance(&mut self, mut bytes: usize) {
         self.file_bytes += bytes as u64;
+        self.written_bytes += bytes as u64;
         while bytes > 0 {
             let piece = self.rest.front_mut().expect("so much was written of it");
             let taken = bytes.min(piece.len());
+            self.written_crc = crc64::checksum(self.written_crc, &piece[..taken]);
             piece.advance(taken);
             bytes -= taken;
             if piece.is_empty() {
@@ -120,11 +143,19 @@ impl Output {
     }
 }
 
+/// A reserve that leaves most of the free space to the base and to other files.
+pub fn affordable_room(file: &File) -> u64 {
+    // Some file systems report no size.
+    let disk = fstatvfs(file).ok().filter(|disk| disk.f_blocks > 0);
+    let free_bytes = disk.map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+    (free_bytes / 8).clamp(ROOM_BYTES_MIN, ROOM_BYTES)
+}
+
 /// Sets room aside behind `end`, without making the file longer, and returns where that ends. Error: there is none.
-pub fn reserve(file: &File, end: u64) -> io::Result<u64> {
-    match fallocate(file, FallocateFlags::KEEP_SIZE, end, 2 * ROOM_BYTES) {
+pub fn reserve(file: &File, end: u64, room_bytes: u64) -> io::Result<u64> {
+    match fallocate(file, FallocateFlags::KEEP_SIZE, end, 2 * room_bytes) {
         Err(error @ (Errno::NOSPC | Errno::DQUOT)) => Err(error.into()),
         // Not every file system can. Of other faults the writes tell.
-        _ => Ok(end + 2 * ROOM_BYTES),
+        _ => Ok(end + 2 * room_bytes),
     }
 }

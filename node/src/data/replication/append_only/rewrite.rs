@@ -14,15 +14,15 @@ use ringfort_core::effect::write_command;
 use ringfort_net::clock::monotonic_us;
 use ringfort_replication::append_only::{Entry, Manifest};
 use ringfort_replication::log::Reader;
-use ringfort_server::tasks::blocking_io;
+use ringfort_server::tasks::{blocking, blocking_io};
 
 use super::super::lock;
 use super::super::snapshot::{self, AtCut};
 use super::folder::Temporary;
 use super::output::{self, Output};
-use super::{Appender, Folder};
+use super::{Appender, Folder, checksum};
 use crate::data::core::{Core, CoreHandle};
-use crate::data::file_sink::rename;
+use crate::disk::rename;
 
 /// What INFO says of rewrites.
 #[derive(Clone, Copy, Debug, Default)]
@@ -133,7 +133,7 @@ impl Rewrite {
         let file = &core.shared.replication.append_only;
         let (generation, appender) = (file.generation(), file.appender());
         Rewrite {
-            folder: Folder::of(&core.config),
+            folder: Folder::of(core),
             is_logged: appender.is_some() || core.config.persistence.appendonly,
             is_first: appender.is_none(),
             appender,
@@ -182,38 +182,57 @@ impl Rewrite {
 
     /// Returns the bytes of all files. `received`: the base is there already, under this name.
     async fn write(&mut self, core: &CoreHandle, received: Option<&Path>) -> Result<u64, String> {
+        let result = self.write_files(core, received).await;
+        if result.is_err() {
+            let folder = self.folder.clone();
+            let _ = blocking(core, move || folder.close_journal()).await;
+        }
+        result
+    }
+
+    async fn write_files(
+        &mut self,
+        core: &CoreHandle,
+        received: Option<&Path>,
+    ) -> Result<u64, String> {
         let config = Arc::clone(&core.borrow().config);
-        let (folder, is_logged, is_first) = (self.folder.clone(), self.is_logged, self.is_first);
-        let begun = blocking_io(core, move || begin(&folder, is_logged, is_first));
-        let (mut manifest, increment) = begun.await?;
+        let is_rdb = config.persistence.aof_use_rdb_preamble;
+        let (folder, is_logged, appender) =
+            (self.folder.clone(), self.is_logged, self.appender.clone());
+        let begun =
+            blocking_io(core, move || begin(&folder, is_rdb, is_logged, appender.as_deref()));
+        let RewriteFiles { mut manifest, base, increment } = begun.await?;
         let (first, file) = increment.unzip();
         let folder = self.folder.clone();
-        let is_rdb = config.persistence.aof_use_rdb_preamble;
-        let base = manifest.next_base(&folder.file, is_rdb);
         let at_cut = |core: &Core, reader, database| {
             file.map_or(Ok(()), |file| self.go_on(core, reader, database, file))
         };
         let path = folder.path(&base.name);
-        let written = match received {
+        match received {
             Some(received) => take_received(core, received.to_owned(), path, at_cut).await,
             None if is_rdb => snapshot::write_base(core, path, is_logged, at_cut).await,
             None => write_commands(core, &folder, &base, is_logged, at_cut).await,
-        };
+        }?;
         let appender = self.appender.clone().zip(self.failed_syncs);
         let keeps_history = config.persistence.aof_disable_auto_gc;
         let finish = move || {
-            if let Err(error) = written {
-                first.filter(|_| is_first).inspect(|unlisted| folder.remove(unlisted));
-                return Err(std::io::Error::other(error));
-            }
-            let base_bytes = folder.bytes([&base]);
+            let file = File::open(folder.path(&base.name))?;
+            let base_bytes = file.metadata()?.len();
+            let base_checksum = match is_rdb {
+                true => checksum::of_rdb(&file, base_bytes)?,
+                false => checksum::extend(0, &file, 0..base_bytes)?,
+            };
+            folder.mark_known(&base);
+            let unknown = folder.preserve_unknown(&manifest)?;
             manifest.replace(base, first.map_or(u64::MAX, |first| first.sequence));
+            manifest.history.retain(|entry| unknown.iter().all(|it| it.name != entry.name));
             // If that fails it refuses writes; the new base is the better one all the same.
             let _ = appender.as_ref().map(|(appender, _)| appender.flush());
             folder.write(&manifest)?;
             if let Some((appender, failed_syncs)) = appender {
-                appender.rebase(base_bytes, failed_syncs);
+                appender.rebase(base_bytes, base_checksum, failed_syncs);
             }
+            folder.close_journal();
             let bytes = folder.bytes(manifest.files());
             if !keeps_history {
                 folder.delete_history(&mut manifest);
@@ -284,24 +303,43 @@ async fn write_commands(
     blocking_io(core, write).await
 }
 
-/// The manifest, with the next increment if the log is to go on in one. Its first record may come at any
-/// time, so the manifest on the disk has it from now on. Not for the first rewrite: what is there then is of other data.
+struct RewriteFiles {
+    /// It has the new increment, but not the new base.
+    manifest: Manifest,
+    base: Entry,
+    /// `None`: the log does not continue in a file.
+    increment: Option<(Entry, File)>,
+}
+
+/// Names the new files and creates the increment. `appender` is `None` for a first rewrite.
 fn begin(
     folder: &Folder,
+    is_rdb: bool,
     is_logged: bool,
-    is_first: bool,
-) -> std::io::Result<(Manifest, Option<(Entry, File)>)> {
+    appender: Option<&Appender>,
+) -> std::io::Result<RewriteFiles> {
     folder.make()?;
+    folder.close_journal();
     let mut manifest = folder.read().map_err(std::io::Error::other)?;
-    if !is_logged {
-        return Ok((manifest, None));
-    }
-    let increment = manifest.add_increment(&folder.file);
+    folder.skip_taken_names(&mut manifest);
+    // The increment's first write may come at any time, so the manifest on disk must list it from
+    // now on. The exception is a manifest whose files hold other data: before a first rewrite, or
+    // after `CONFIG SET dir`.
+    let continues_manifest =
+        appender.is_some() && manifest.increments.last().is_some_and(|last| folder.is_known(last));
+    let base = manifest.next_base(&folder.layout.file, is_rdb);
+    let increment = is_logged.then(|| manifest.add_increment(&folder.layout.file));
+    // A running appender stays in the new increment even if the rewrite fails.
+    folder.open_journal(&base, increment.as_ref().filter(|_| appender.is_none()))?;
+    let Some(increment) = increment else {
+        return Ok(RewriteFiles { manifest, base, increment: None });
+    };
     let file = folder.create(&increment)?;
-    output::reserve(&file, 0)?;
+    let room_bytes = output::affordable_room(&file).max(appender.map_or(0, Appender::room_bytes));
+    output::reserve(&file, 0, room_bytes)?;
     crate::notice!("Creating AOF incr file {} on background rewrite", increment.name);
-    if !is_first {
+    if continues_manifest {
         folder.write(&manifest)?;
     }
-    Ok((manifest, Some((increment, file))))
+    Ok(RewriteFiles { manifest, base, increment: Some((increment, file)) })
 }

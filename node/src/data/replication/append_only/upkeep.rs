@@ -9,6 +9,7 @@ use ringfort_server::facts::Change;
 use ringfort_server::tasks::{blocking_io, on_core, sleep_ms};
 
 use super::super::{link, lock, snapshot};
+use super::rewrite::Rewrite;
 use crate::config::{AppendFsync, Config};
 use crate::data::core::{Core, CoreHandle};
 
@@ -93,15 +94,55 @@ pub async fn sync(core: &CoreHandle) -> Result<(), String> {
     blocking_io(core, move || appender.flush()).await
 }
 
-/// Whether the next start would not take older files for the data. They are older until the first rewrite is over, for which this
-/// waits a moment.
-pub async fn has_all_data(core: &CoreHandle) -> bool {
+/// At shutdown: whether the first rewrite is still running after a short wait. Exiting now would
+/// leave older files for the next startup to load.
+///
+/// After a failed rewrite this instead awaits one more attempt, unless `is_forced`. If that fails
+/// too, waiting would not help, and the node may exit.
+pub async fn is_awaiting_base(core: &CoreHandle, is_forced: bool) -> bool {
     const PATIENCE_US: u64 = 2_000_000;
+    let replication = Arc::clone(&core.borrow().shared.replication);
+    let report = &replication.append_only.report;
+    if !lacks_base(&core.borrow()) {
+        return false;
+    }
+    let failures = {
+        let mut report = lock(report);
+        if report.since_ms.is_none() {
+            report.schedule(true);
+        }
+        report.failures_in_a_row
+    };
+    core.borrow_mut().rewrite_if_due();
     let deadline_us = monotonic_us() + PATIENCE_US;
-    while lacks_base(&core.borrow()) && monotonic_us() < deadline_us {
+    while lacks_base(&core.borrow()) {
+        if lock(report).failures_in_a_row > failures {
+            crate::warning!("The initial AOF cannot be written, so no AOF has the current data.");
+            return false;
+        }
+        if (failures == 0 || is_forced) && monotonic_us() >= deadline_us {
+            return true;
+        }
         sleep_ms(core, 5).await;
     }
-    !lacks_base(&core.borrow())
+    false
+}
+
+/// Before the promotion of a replica that has accepted writes from its own clients, with writes
+/// paused. Those writes are not in the log, so only a rewrite can store them.
+pub async fn store_local_writes(core: &CoreHandle) {
+    if !core.borrow().config.persistence.appendonly {
+        return;
+    }
+    crate::notice!("The promotion waits for an AOF rewrite that stores this replica's own writes");
+    snapshot::interrupt(core).await;
+    let rewrite = Rewrite::begin(&core.borrow());
+    if rewrite.run(core).await.is_err() {
+        // Commands appended to the old files would be replayed on the wrong data. The rewrite is
+        // retried in the background.
+        let replication = &core.borrow().shared.replication;
+        replication.append_only.close(replication);
+    }
 }
 
 /// Before a promotion: a write that was answered while the files are still those of older data would be lost in a crash. A disk that
@@ -132,11 +173,15 @@ pub async fn end(core: &CoreHandle) {
     let last = on_core(core, 0, move |core| {
         let (replid, offset) = (replication.identity().replid(), replication.log.end());
         let database = core.replication.stream_database as u32;
-        Some((replication.append_only.appender()?, Place { replid, offset, database }))
+        // With its own writes, a replica's data is not that of any offset in the stream.
+        let is_exact = !replication.has_local_writes.load(Relaxed);
+        let line = move |checksum| Place { replid, offset, database, checksum }.line();
+        Some((replication.append_only.appender()?, is_exact.then_some(line)))
     });
-    let Some((appender, place)) = last.await else { return };
+    let Some((appender, line)) = last.await else { return };
     crate::notice!("Calling fsync() on the AOF file.");
-    if let Err(error) = blocking_io(core, move || appender.flush_with(place.line())).await {
+    let flush = move || line.map_or_else(|| appender.flush(), |line| appender.flush_with(line));
+    if let Err(error) = blocking_io(core, flush).await {
         crate::warning!("Fail to fsync the AOF file: {error}.");
     }
 }

@@ -1,0 +1,163 @@
+//! The files of an AOF directory, and whether they agree with the manifest. Nothing here writes.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use ringfort_replication::append_only::{Entry, Kind, Manifest};
+use ringfort_server::os_error_text;
+
+#[derive(Clone, Debug)]
+pub struct Layout {
+    pub directory: PathBuf,
+    /// `appendfilename`, the prefix of all file names.
+    pub file: String,
+    /// The single AOF of a server before Redis 7.0, next to the directory.
+    pub legacy_path: PathBuf,
+}
+
+/// A file that the manifest lists as a base or an increment.
+pub struct ListedFile {
+    pub entry: Entry,
+    pub path: PathBuf,
+    /// No later file depends on it, so a crash may have left its end incomplete.
+    pub is_last: bool,
+    /// Its size, or why it cannot be loaded.
+    pub bytes: Result<u64, String>,
+}
+
+impl Layout {
+    pub fn of_manifest(path: &Path) -> Layout {
+        let directory = path.parent().unwrap_or(Path::new("")).to_owned();
+        let file = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+        Layout { legacy_path: directory.join("..").join(&file), directory, file }
+    }
+
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.directory.join(name)
+    }
+
+    pub fn manifest_path(&self) -> PathBuf {
+        self.path(&format!("{}.manifest", self.file))
+    }
+
+    /// The journal names the files that a rewrite creates, in the format of a manifest. After a
+    /// crash it proves that those which the manifest does not list are leftovers.
+    pub fn journal_path(&self) -> PathBuf {
+        self.path(&format!("temp-{}.rewrite", self.file))
+    }
+
+    pub fn journal(&self) -> Manifest {
+        let text = fs::read(self.journal_path()).unwrap_or_default();
+        Manifest::parse(&text).unwrap_or_default()
+    }
+
+    /// Whether the legacy file has yet to be moved into the directory. A crash may have
+    /// interrupted the move after the manifest was written.
+    pub fn awaits_legacy_file(&self, manifest: &Manifest) -> bool {
+        let was_begun = manifest.increments.is_empty()
+            && manifest.base.as_ref().is_some_and(|base| base.name == self.file)
+            && !self.path(&self.file).exists();
+        (manifest.is_empty() || was_begun) && self.legacy_path.is_file()
+    }
+
+    /// The files to load, in order.
+    pub fn listed_files(&self, manifest: &Manifest) -> Vec<ListedFile> {
+        let is_legacy = self.awaits_legacy_file(manifest);
+        let list = |entry: &Entry| {
+            let path = if is_legacy { self.legacy_path.clone() } else { self.path(&entry.name) };
+            let bytes = loadable_bytes(entry, &path)
+                .map_err(|error| format!("{}: {}", path.display(), os_error_text(&error)));
+            ListedFile { entry: entry.clone(), path, is_last: false, bytes }
+        };
+        let mut files: Vec<ListedFile> = manifest.files().map(list).collect();
+        // A missing file may have held data.
+        let sizes: Vec<u64> = files.iter().map(|file| file.bytes.clone().unwrap_or(1)).collect();
+        for (at, file) in files.iter_mut().enumerate() {
+            file.is_last = file.entry.is_last(&sizes[at + 1..]);
+        }
+        files
+    }
+
+    /// The names of non-empty AOF files that neither the manifest nor the journal accounts for.
+    pub fn unlisted_files(&self, manifest: &Manifest) -> io::Result<Vec<String>> {
+        let journal = self.journal();
+        let is_accounted_for = |name: &str| {
+            // History is obsolete only if the manifest names the files that replaced it.
+            !manifest.is_empty() && manifest.mentions(name) || journal.mentions(name)
+        };
+        let mut names = file_names(&self.directory)?;
+        names.retain(|name| {
+            let is_legacy = without_compression_suffix(name) == self.file;
+            (is_legacy || appendfilename_of(name) == Some(&self.file))
+                && !is_accounted_for(name)
+                && self.holds_data(name)
+        });
+        Ok(names)
+    }
+
+    /// Fails if the directory holds data but the manifest is missing or names no files. A node
+    /// would otherwise serve without that data.
+    pub fn require_manifest(&self, manifest: &Manifest) -> Result<(), String> {
+        if !manifest.is_empty() {
+            return Ok(());
+        }
+        let directory = self.directory.display();
+        let unlisted = self.unlisted_files(manifest);
+        let names = unlisted.map_err(|error| format!("{directory}: {}", os_error_text(&error)))?;
+        if names.is_empty() {
+            return Ok(());
+        }
+        Err(format!(
+            "the AOF manifest {} is missing or names no files, but the directory holds {}. \
+             Decompress any compressed files. Restore the manifest, or write a new one: a line \
+             'file NAME seq N type b' for the newest base, then a line with 'type i' for each \
+             later incremental file. To start without this data, move the files out of the \
+             directory",
+            self.manifest_path().display(),
+            names.join(", ")
+        ))
+    }
+
+    /// Whether creating a file with this name would destroy anything.
+    pub fn holds_data(&self, name: &str) -> bool {
+        fs::symlink_metadata(self.path(name)).is_ok_and(|it| !it.is_dir() && it.len() > 0)
+    }
+}
+
+fn loadable_bytes(entry: &Entry, path: &Path) -> io::Result<u64> {
+    let metadata = fs::metadata(path)?;
+    if !metadata.is_file() {
+        return Err(io::Error::other("not a regular file"));
+    }
+    // A base is synced before the manifest names it, and even an RDB without keys has a header.
+    if metadata.len() == 0 && entry.kind == Kind::Base && entry.name.ends_with(".base.rdb") {
+        return Err(io::Error::other("the base RDB is empty, probably after a failed copy"));
+    }
+    Ok(metadata.len())
+}
+
+/// The sorted names in a directory; none if it does not exist.
+pub fn file_names(directory: &Path) -> io::Result<Vec<String>> {
+    let entries = match fs::read_dir(Path::new(".").join(directory)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    let mut names = names.collect::<io::Result<Vec<String>>>()?;
+    names.sort();
+    Ok(names)
+}
+
+/// The `appendfilename` from which the name of a base or an increment, compressed or not, derives.
+pub fn appendfilename_of(name: &str) -> Option<&str> {
+    let name = without_compression_suffix(name);
+    let stem = [".base.rdb", ".base.aof", ".incr.aof"].iter().find_map(|it| name.strip_suffix(it));
+    let (file, sequence) = stem?.rsplit_once('.')?;
+    sequence.parse::<u64>().is_ok().then_some(file)
+}
+
+fn without_compression_suffix(name: &str) -> &str {
+    let suffixes = [".gz", ".zst", ".xz", ".bz2", ".lz4", ".zip"];
+    suffixes.iter().find_map(|suffix| name.strip_suffix(suffix)).unwrap_or(name)
+}
