@@ -8,7 +8,7 @@ use ringfort_core::number::parse_integer;
 
 use crate::identity::Replid;
 
-/// Where in which replication stream an append-only file stands: `#PLACE:replid:offset:database:checksum`.
+/// The replication offset that an AOF has reached: `#PLACE:replid:offset:database:checksum`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
     pub replid: Replid,

@@ -74,7 +74,7 @@ impl Folder {
         }
     }
 
-    /// A file of a server before Redis 7.0 becomes the base of a new folder. Can be cut off anywhere, and is then done again.
+    /// Makes the legacy file the base of a new directory. After a crash, startup repeats this.
     fn take_over_single(&self) -> Result<Manifest, String> {
         let Layout { directory, file, legacy_path } = &self.layout;
         let manifest = Manifest::of_single_file(file);
