@@ -1,8 +1,5 @@
 //! Clients with TLS: who is let in and as which user, and that a connection is then like any other.
 
-use std::io::{Read, Write};
-use std::process::{Command, Stdio};
-
 use crate::common::client::frame;
 use crate::common::replication::{config_set, number};
 use crate::common::tls::*;
@@ -147,22 +144,22 @@ fn a_client_that_does_not_read_is_held_to_its_limit() {
     assert_eq!(number(&node, "client_output_buffer_limit_disconnections"), 1);
 }
 
-/// What `openssl s_client` prints of a connection on which it asks who it is.
-fn s_client(node: &Node, folder: &Folder, options: &str) -> String {
-    let words = format!(
-        "s_client -connect {} -CAfile ca.crt -cert client.crt -key client.key -ign_eof {options}",
-        node.address()
-    );
-    let mut command = Command::new("openssl");
-    command.args(words.split_whitespace()).current_dir(folder.path(""));
-    let mut child =
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-    // It may have been refused already.
-    let _ = child.stdin.take().unwrap().write_all(b"ACL WHOAMI\r\nQUIT\r\n");
-    let mut printed = String::new();
-    child.stdout.take().unwrap().read_to_string(&mut printed).unwrap();
-    child.wait().unwrap();
-    printed
+/// Regression: a server name (SNI) that is not a DNS name is ignored, as in Redis.
+#[test]
+fn any_server_name_is_accepted() {
+    let folder = Folder::create();
+    let node = Start::ringfort(1).with_tls(&folder).node();
+    for name in ["redis:6379", "[::1]:6379", "-a..b", "bücher", "10.0.0.1", "redis.example.test"] {
+        // X448 is not supported, so that client has to send a second ClientHello.
+        for version in ["-tls1_2", "-tls1_3", "-tls1_3 -groups X448:X25519"] {
+            for (session, expected) in [("-sess_out", "New, "), ("-sess_in", "Reused, ")] {
+                let options = format!("-servername {name} {version} {session} session");
+                let printed = s_client(&node, &folder, &options);
+                assert!(printed.contains("default\r\n+OK"), "{options}: {printed}");
+                assert!(printed.contains(expected), "{options}: {printed}");
+            }
+        }
+    }
 }
 
 #[test]

@@ -1,18 +1,45 @@
 //! The fields of an X.509 certificate that are looked at here. Source: RFC 5280 section 4.
 
-use std::ops::RangeInclusive;
+mod extensions;
+mod general_name;
+mod key;
+mod name;
 
-use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer};
-use x509_cert::Version;
-use x509_cert::certificate::{CertificateInner, Raw, TbsCertificateInner};
-use x509_cert::der::{AnyRef, Decode, Encode, Reader, SliceReader};
-use x509_cert::ext::pkix::name::GeneralName;
-use x509_cert::ext::pkix::{BasicConstraints, KeyUsage, SubjectAltName};
+use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm};
+
+pub(crate) use self::extensions::{Extensions, NameConstraints, key_usage, netscape_type};
+pub(crate) use self::general_name::GeneralName;
+pub(crate) use self::key::{KeyType, PublicKey};
+pub(crate) use self::name::Name;
+use crate::asn1::{self, BIT_STRING, INTEGER, OCTET_STRING, Reader, SEQUENCE, UTF8_STRING};
+use crate::asn1::{constructed, primitive};
+
+pub(crate) type Algorithms = &'static [&'static dyn SignatureVerificationAlgorithm];
 
 #[derive(Debug)]
 pub struct Certificate {
     pub(crate) der: CertificateDer<'static>,
-    parsed: CertificateInner<Raw>,
+    pub(crate) is_version_1: bool,
+    serial: Vec<u8>,
+    issuer: Name,
+    pub(crate) subject: Name,
+    /// Both in seconds since the Unix epoch.
+    pub(crate) not_before_s: u64,
+    pub(crate) not_after_s: u64,
+    pub(crate) key: PublicKey,
+    pub(crate) extensions: Box<Extensions>,
+    pub(crate) trust_settings: TrustSettings,
+    /// The content of the signature's AlgorithmIdentifier.
+    signature_algorithm: Vec<u8>,
+}
+
+/// The purposes, as object identifiers, that `openssl x509 -addtrust` and `-addreject` store behind
+/// a certificate. They come from local files only, never from a peer.
+#[derive(Debug, Default)]
+pub(crate) struct TrustSettings {
+    /// If present, all other purposes are rejected.
+    pub trusted: Option<Vec<String>>,
+    pub rejected: Vec<String>,
 }
 
 /// When a certificate ends, and which one it is.
@@ -25,99 +52,130 @@ pub struct Expiry {
 }
 
 impl Certificate {
+    /// A malformed extension is not an error here (see [`Extensions::defect`]), so that one such
+    /// certificate does not make a whole CA file unusable.
     pub(crate) fn parse(der: CertificateDer) -> Option<Certificate> {
-        let parsed = CertificateInner::from_der(&der).ok()?;
-        Some(Certificate { der: der.into_owned(), parsed })
+        let [signed, ..] = signed_parts(&der)?;
+        let mut fields = Reader(signed).enter(SEQUENCE)?;
+        let version = match fields.enter(constructed(0)) {
+            Some(mut version) => asn1::unsigned(version.take(INTEGER)?)?,
+            None => 0,
+        };
+        let serial = fields.take(INTEGER).filter(|it| asn1::is_minimal_integer(it))?.to_vec();
+        let signature_algorithm = fields.take(SEQUENCE)?;
+        let issuer = Name::read(&mut fields)?;
+        let mut validity = fields.enter(SEQUENCE)?;
+        let (not_before_s, not_after_s) = (validity.time_s()?, validity.time_s()?);
+        validity.end()?;
+        let subject = Name::read(&mut fields)?;
+        let key = PublicKey::read(&mut fields)?;
+        let _unique_ids = (fields.take(primitive(1)), fields.take(primitive(2)));
+        let extensions = match fields.enter(constructed(3)) {
+            Some(mut list) => Extensions::read(&mut list)?,
+            None => Extensions::default(),
+        };
+        fields.end()?;
+        Some(Certificate {
+            is_version_1: version == 0,
+            serial,
+            issuer,
+            subject,
+            not_before_s,
+            not_after_s,
+            key,
+            extensions: Box::new(extensions),
+            trust_settings: TrustSettings::default(),
+            signature_algorithm: signature_algorithm.to_vec(),
+            der: der.into_owned(),
+        })
+    }
+
+    /// Parses a `TRUSTED CERTIFICATE` section: a certificate, then optional settings.
+    pub(crate) fn parse_with_trust_settings(bytes: &[u8]) -> Option<Certificate> {
+        let mut input = Reader(bytes);
+        let mut certificate = Certificate::parse(input.take_encoded(SEQUENCE)?.into())?;
+        if let Some(mut fields) = input.enter(SEQUENCE) {
+            let settings = &mut certificate.trust_settings;
+            if let Some(purposes) = fields.enter(SEQUENCE) {
+                settings.trusted = Some(purposes.all(Reader::oid)?);
+            }
+            if let Some(purposes) = fields.enter(constructed(0)) {
+                settings.rejected = purposes.all(Reader::oid)?;
+            }
+            let _alias_key_id_other =
+                [UTF8_STRING, OCTET_STRING, constructed(1)].map(|tag| fields.take(tag));
+            fields.end()?;
+        }
+        input.end().map(|()| certificate)
     }
 
     /// The first one of the subject.
     pub fn common_name(&self) -> Option<String> {
-        Some(self.fields().subject().common_name().ok()??.value().into_owned())
+        self.subject.common_names().next()?.map(str::to_owned)
     }
 
     /// Those among the subject's alternative names.
     pub fn uris(&self) -> Vec<String> {
-        let names = self.fields().get_extension::<SubjectAltName>().ok().flatten();
-        let uris = names.into_iter().flat_map(|(_, names)| names.0).filter_map(|name| match name {
-            GeneralName::UniformResourceIdentifier(uri) => Some(uri.to_string()),
+        let uris = self.extensions.alternative_names.iter().filter_map(|name| match name {
+            GeneralName::Uri(uri) if uri.is_ascii() => String::from_utf8(uri.clone()).ok(),
             _ => None,
         });
         uris.collect()
     }
 
     pub(crate) fn expiry(&self) -> Expiry {
-        let number = match self.fields().serial_number().as_bytes() {
+        let number = match &self.serial[..] {
             // It only keeps the number positive.
             [0, rest @ ..] if !rest.is_empty() => rest,
             number => number,
         };
         let serial = number.iter().map(|byte| format!("{byte:02X}")).collect();
-        Expiry { at_s: *self.validity_s().end(), serial }
+        Expiry { at_s: self.not_after_s, serial }
     }
 
-    /// In seconds since the Unix epoch.
-    pub(crate) fn validity_s(&self) -> RangeInclusive<u64> {
-        let validity = self.fields().validity();
-        let [from, to] = [validity.not_before, validity.not_after].map(|it| it.to_unix_duration());
-        from.as_secs()..=to.as_secs()
+    /// Whether the subject and the issuer have the same name, as in a root or after a key rollover.
+    pub(crate) fn is_self_issued(&self) -> bool {
+        self.issuer == self.subject
     }
 
-    pub(crate) fn public_key(&self) -> SubjectPublicKeyInfoDer<'static> {
-        self.fields().subject_public_key_info().to_der().unwrap_or_default().into()
+    /// Like OpenSSL, this does not verify the signature.
+    pub(crate) fn is_self_signed(&self) -> bool {
+        self.names_as_issuer(self)
     }
 
-    /// Such a one has no extensions, so nothing limits its use.
-    pub(crate) fn is_version_1(&self) -> bool {
-        self.fields().version() == Version::V1 && self.fields().extensions().is_none()
-    }
-
+    /// Whether `issuer` matches by name, authority key identifier and key type. Does not verify the
+    /// signature.
     pub(crate) fn names_as_issuer(&self, issuer: &Certificate) -> bool {
-        self.fields().issuer() == issuer.fields().subject()
-    }
-
-    /// Whether it may issue others. Old roots say so by the usage of their key, or are of version 1 and cannot.
-    pub(crate) fn is_authority(&self) -> bool {
-        match self.fields().get_extension::<BasicConstraints>() {
-            Ok(Some((_, constraints))) => constraints.ca,
-            Ok(None) => {
-                let usage = self.fields().get_extension::<KeyUsage>().ok().flatten();
-                let signs = usage.is_some_and(|(_, usage)| usage.key_cert_sign());
-                self.names_as_issuer(self) && (signs || self.is_version_1())
-            }
-            Err(_) => false,
+        fn agree<T: PartialEq>(one: Option<&T>, other: Option<&T>) -> bool {
+            one.zip(other).is_none_or(|(one, other)| one == other)
         }
+        let wanted = &self.extensions.authority_key;
+        self.issuer == issuer.subject
+            && agree(wanted.id.as_ref(), issuer.extensions.key_id.as_ref())
+            && agree(wanted.serial.as_ref(), Some(&issuer.serial))
+            && agree(wanted.issuer.as_ref(), Some(&issuer.issuer))
+            && KeyType::of_algorithm(&self.signature_algorithm) == issuer.key.key_type()
     }
 
-    pub(crate) fn is_signed_by(
-        &self,
-        issuer: &Certificate,
-        algorithms: &[&dyn SignatureVerificationAlgorithm],
-    ) -> bool {
-        let Some([signed, algorithm, signature]) = self.signed_parts() else { return false };
+    pub(crate) fn has_supported_signature(&self, algorithms: Algorithms) -> bool {
+        algorithms.iter().any(|it| *it.signature_alg_id() == *self.signature_algorithm)
+    }
+
+    pub(crate) fn is_signed_by(&self, issuer: &Certificate, algorithms: Algorithms) -> bool {
+        // The first byte of a BIT STRING counts its unused bits.
+        let Some([signed, algorithm, [0, signature @ ..]]) = signed_parts(&self.der) else {
+            return false;
+        };
         let mut named = algorithms.iter().filter(|it| *it.signature_alg_id() == *algorithm);
-        named.any(|algorithm| issuer.has_signed(signed, signature, *algorithm))
+        *algorithm == *self.signature_algorithm
+            && named.any(|algorithm| issuer.key.has_signed(signed, signature, *algorithm))
     }
+}
 
-    /// Whether the key of this certificate has made `signature`.
-    pub(crate) fn has_signed(
-        &self,
-        message: &[u8],
-        signature: &[u8],
-        algorithm: &dyn SignatureVerificationAlgorithm,
-    ) -> bool {
-        webpki::RawPublicKeyEntity::try_from(&self.public_key())
-            .is_ok_and(|key| key.verify_signature(algorithm, message, signature).is_ok())
-    }
-
-    /// What was signed, byte for byte; with which algorithm; the signature.
-    fn signed_parts(&self) -> Option<[&[u8]; 3]> {
-        let mut parts = SliceReader::new(AnyRef::from_der(&self.der).ok()?.value()).ok()?;
-        let signed = parts.tlv_bytes().ok()?;
-        let algorithm = AnyRef::decode(&mut parts).ok()?.value();
-        Some([signed, algorithm, self.parsed.signature().as_bytes()?])
-    }
-
-    fn fields(&self) -> &TbsCertificateInner<Raw> {
-        self.parsed.tbs_certificate()
-    }
+/// The signed bytes, the signature algorithm and the signature.
+fn signed_parts(der: &[u8]) -> Option<[&[u8]; 3]> {
+    let mut input = Reader(der);
+    let mut fields = input.enter(SEQUENCE)?;
+    let parts = [fields.take_encoded(SEQUENCE)?, fields.take(SEQUENCE)?, fields.take(BIT_STRING)?];
+    fields.end().and(input.end()).map(|()| parts)
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use rustls::client::{Resumption, UnbufferedClientConnection};
 use rustls::crypto::aws_lc_rs::kx_group::{SECP256R1, SECP384R1, X25519, X25519MLKEM768};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{ServerName, UnixTime};
 use rustls::server::{NoServerSessionStorage, UnbufferedServerConnection};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
@@ -17,8 +17,8 @@ use crate::fault::Fault;
 use crate::files::{self, LoadError, Stamps};
 use crate::handshake::{Handshake, Side};
 use crate::tickets::Tickets;
-use crate::trust::{OfClients, Trust};
-use crate::{cipher_list, private_key};
+use crate::trust::{OfClients, Store, Trust};
+use crate::{cipher_list, private_key, sni};
 
 /// Redis's `tls-` directives.
 #[derive(Clone, Default)]
@@ -40,7 +40,8 @@ pub struct Options {
 
 #[derive(Clone, Default)]
 pub struct Identity {
-    /// The certificate, then those of intermediate authorities.
+    /// The certificate, then its intermediate CAs. A file with only the certificate is completed
+    /// from the CA certificates.
     pub certificate_file: PathBuf,
     pub key_file: PathBuf,
     pub pass_phrase: Option<Vec<u8>>,
@@ -68,6 +69,8 @@ pub struct Context {
     /// Of the files, before they were read.
     pub stamps: Stamps,
     pub expiries: Expiries,
+    /// There are CA certificates, but no chain can end at any of them.
+    pub lacks_anchor: bool,
     pub(crate) for_clients: Arc<ServerConfig>,
     for_nodes: Arc<ServerConfig>,
     pub(crate) outgoing: Arc<ClientConfig>,
@@ -96,7 +99,11 @@ impl Options {
             found = files::certificates_in_file(file).map_err(|why| failed(file, why))?;
         }
         if let Some(folder) = &self.authorities_folder {
-            found.extend(files::certificates_in_folder(folder).map_err(|why| failed(folder, why))?);
+            let mut more =
+                files::certificates_in_folder(folder).map_err(|why| failed(folder, why))?;
+            // OpenSSL searches the directory only for subjects that the file lacks.
+            more.retain(|it| found.iter().all(|in_file| in_file.subject != it.subject));
+            found.extend(more);
             if found.is_empty() {
                 let why = "it has no certificate under a hashed name; run 'openssl rehash' on it";
                 return Err(failed(folder, why.to_owned()));
@@ -110,13 +117,15 @@ impl Context {
     /// Reads the files. Blocks.
     pub fn load(options: Options) -> Result<Context, LoadError> {
         let stamps = options.stamps();
-        let (identity, server) = options.identity.load()?;
-        let of_client = options.client_identity.as_ref().map(Identity::load).transpose()?;
-        let (client_identity, client) = of_client.unzip();
         let authorities = options.authorities()?;
         let authority = authorities.iter().map(Certificate::expiry).min();
+        let store = Store::new(authorities);
+        let (identity, server) = options.identity.load(&store)?;
+        let of_client = options.client_identity.as_ref().map(|it| it.load(&store)).transpose()?;
+        let (client_identity, client) = of_client.unzip();
 
-        let common = Common::new(&options, authorities).map_err(LoadError)?;
+        let lacks_anchor = store.lacks_anchor();
+        let common = Common::new(&options, store).map_err(LoadError)?;
         let mut for_clients = common.server(&identity, options.client_auth);
         if options.session_lifetime_s > 0 {
             let tickets = Tickets::new(options.session_lifetime_s);
@@ -128,6 +137,7 @@ impl Context {
             for_nodes: Arc::new(common.server(&identity, ClientAuth::Required)),
             outgoing: Arc::new(common.client(client_identity.unwrap_or(identity))),
             expiries: Expiries { server: Some(server), client, authority },
+            lacks_anchor,
             stamps,
             options,
         })
@@ -152,7 +162,7 @@ impl Context {
 }
 
 impl Identity {
-    fn load(&self) -> Result<(Arc<SingleCertAndKey>, Expiry), LoadError> {
+    fn load(&self, store: &Store) -> Result<(Arc<SingleCertAndKey>, Expiry), LoadError> {
         let chain = files::certificates_in_file(&self.certificate_file)
             .map_err(|why| LoadError::at("certificate", &self.certificate_file, why))?;
         let failed = |why: &str| LoadError::at("private key", &self.key_file, why);
@@ -161,12 +171,16 @@ impl Identity {
         let key = aws_lc_rs::sign::any_supported_type(&key).map_err(|_| {
             failed("it is none of RSA with 2048 to 8192 bits, ECDSA with P-256, P-384 or P-521, and Ed25519")
         })?;
-        if key.public_key().is_some_and(|public| public != chain[0].public_key()) {
+        if key.public_key().is_some_and(|public| public != chain[0].key.info) {
             let certificate = self.certificate_file.display();
             return Err(failed(&format!("it is not the key of the certificate {certificate}")));
         }
         let expiry = chain[0].expiry();
-        let chain = chain.into_iter().map(|certificate| certificate.der).collect();
+        let chain = match &chain[..] {
+            [leaf] => store.build_chain(leaf, &[], UnixTime::now()).certificates,
+            all => all.iter().collect(),
+        };
+        let chain = chain.into_iter().map(|certificate| certificate.der.clone()).collect();
         Ok((Arc::new(CertifiedKey::new(chain, key).into()), expiry))
     }
 }
@@ -180,7 +194,7 @@ struct Common {
 }
 
 impl Common {
-    fn new(options: &Options, authorities: Vec<Certificate>) -> Result<Common, String> {
+    fn new(options: &Options, store: Store) -> Result<Common, String> {
         let versions = cipher_list::versions(&options.protocols)?;
         let mut cipher_suites = Vec::new();
         for version in &versions {
@@ -194,13 +208,15 @@ impl Common {
         let kx_groups = vec![X25519MLKEM768, X25519, SECP256R1, SECP384R1];
         let provider =
             Arc::new(CryptoProvider { cipher_suites, kx_groups, ..aws_lc_rs::default_provider() });
-        let trust = Arc::new(Trust::new(authorities, provider.signature_verification_algorithms));
+        let trust = Arc::new(Trust::new(store, provider.signature_verification_algorithms));
         Ok(Common { provider, versions, trust, prefers_own_ciphers: options.prefers_own_ciphers })
     }
 
     /// Without sessions.
     fn server(&self, identity: &Arc<SingleCertAndKey>, auth: ClientAuth) -> ServerConfig {
-        let builder = ServerConfig::builder_with_provider(Arc::clone(&self.provider));
+        let mut provider = CryptoProvider::clone(&self.provider);
+        provider.cipher_suites.iter_mut().for_each(|suite| *suite = sni::unmasking(*suite));
+        let builder = ServerConfig::builder_with_provider(Arc::new(provider));
         let builder = builder.with_protocol_versions(&self.versions).expect("each has a suite");
         let builder = if auth == ClientAuth::NotAsked {
             builder.with_no_client_auth()

@@ -4,6 +4,9 @@ use std::{fmt, io};
 
 use rustls::{AlertDescription, CertificateError, Error};
 
+pub(crate) const UNTRUSTED: &str =
+    "the peer's certificate is from no authority that is trusted here";
+
 #[derive(Debug)]
 pub enum Fault {
     /// The peer has gone before its first byte, as a health check does.
@@ -42,26 +45,29 @@ impl std::error::Error for Fault {}
 
 /// What operators meet, with the side that has to be mended.
 fn describe(error: &Error, out: &mut fmt::Formatter) -> fmt::Result {
-    use AlertDescription::{BadCertificate, CertificateExpired, CertificateUnknown, UnknownCA};
+    use AlertDescription::*;
     out.write_str(match error {
         Error::NoCertificatesPresented => "the peer has shown no certificate",
         Error::InvalidCertificate(why) => match why {
-            CertificateError::Expired => "the peer's certificate has expired, or its issuer's",
-            CertificateError::NotValidYet => {
-                "the peer's certificate is not valid yet, or its issuer's"
+            CertificateError::Expired => "the peer's certificate has expired",
+            CertificateError::NotValidYet => "the peer's certificate is not valid yet",
+            CertificateError::UnknownIssuer => UNTRUSTED,
+            CertificateError::BadSignature => {
+                "the peer's handshake signature does not match its certificate"
             }
-            CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-                "the peer's certificate is from no authority that is trusted here"
-            }
-            CertificateError::InvalidPurpose => {
-                "the peer's certificate is not meant for its side of a connection (extended key usage)"
-            }
+            CertificateError::BadEncoding => "the peer sent a malformed certificate",
+            CertificateError::Other(rejection) => return write!(out, "{rejection}"),
             _ => return write!(out, "the peer's certificate is refused: {why}"),
         },
         Error::AlertReceived(alert @ (UnknownCA | BadCertificate | CertificateUnknown)) => {
             return write!(out, "the peer does not trust our certificate ({alert:?})");
         }
-        Error::AlertReceived(CertificateExpired) => "the peer says that our certificate has expired",
+        Error::AlertReceived(UnsupportedCertificate) => {
+            "the peer rejects the type or the key usage of our certificate"
+        }
+        Error::AlertReceived(CertificateExpired) => {
+            "the peer says that our certificate has expired"
+        }
         _ => return write!(out, "{error}"),
     })
 }

@@ -10,6 +10,9 @@ use rustls::pki_types::pem::PemObject;
 
 use crate::certificate::Certificate;
 
+/// OpenSSL's PEM label for a certificate followed by trust settings.
+const TRUSTED_LABEL: &str = "TRUSTED CERTIFICATE";
+
 /// Why options cannot be followed; displays as a sentence for the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoadError(pub String);
@@ -44,20 +47,53 @@ pub(crate) fn read(path: &Path) -> Result<String, String> {
 /// At least one.
 pub(crate) fn certificates_in_file(path: &Path) -> Result<Vec<Certificate>, String> {
     let text = read(path)?;
-    let found = CertificateDer::pem_slice_iter(text.as_bytes()).enumerate().map(|(at, der)| {
+    let found = certificate_sections(&text).enumerate().map(|(at, (label, section))| {
         let damaged = || format!("its certificate number {} is damaged or cut off", at + 1);
-        der.ok().and_then(Certificate::parse).ok_or_else(damaged)
+        parse_section(label, section).ok_or_else(damaged)
     });
     let found: Vec<_> = found.collect::<Result<_, _>>()?;
     if found.is_empty() { Err("it has no certificate in PEM form".to_owned()) } else { Ok(found) }
 }
 
-/// As for OpenSSL, only files count that `openssl rehash` has named (`5ad8a5d6.0`): others in the folder were not trusted before.
+/// The label and the text of each PEM section that holds a certificate.
+fn certificate_sections(text: &str) -> impl Iterator<Item = (&str, &str)> {
+    const BEGIN: &str = "-----BEGIN ";
+    let starts = text.match_indices(BEGIN).map(|(at, _)| at);
+    starts.filter(|at| *at == 0 || text[..*at].ends_with(['\n', '\r'])).filter_map(|at| {
+        let rest = &text[at + BEGIN.len()..];
+        let (label, _) = rest.split_once("-----")?;
+        let end = rest.find(BEGIN).map_or(text.len(), |next| at + BEGIN.len() + next);
+        let is_certificate = ["CERTIFICATE", "X509 CERTIFICATE", TRUSTED_LABEL].contains(&label);
+        is_certificate.then(|| (label, &text[at..end]))
+    })
+}
+
+fn parse_section(label: &str, section: &str) -> Option<Certificate> {
+    // The PEM reader knows only the standard label.
+    let der = CertificateDer::from_pem_slice(section.replace(label, "CERTIFICATE").as_bytes());
+    match label {
+        TRUSTED_LABEL => Certificate::parse_with_trust_settings(&der.ok()?),
+        _ => Certificate::parse(der.ok()?),
+    }
+}
+
+/// The certificates that OpenSSL would find. It opens `HASH.0`, `HASH.1` and so on until one is
+/// missing, where `HASH` is the hash of the subject that it wants (see openssl-rehash(1)).
 pub(crate) fn certificates_in_folder(folder: &Path) -> Result<Vec<Certificate>, String> {
     let files = hashed_files(folder).map_err(|error| error.to_string())?;
-    // Links outlast the files that they name.
-    let found = files.iter().flat_map(|file| certificates_in_file(file).unwrap_or_default());
-    Ok(found.collect())
+    let hashes = files.iter().filter_map(|file| file.file_name()?.to_str()?.strip_suffix(".0"));
+    let mut found = Vec::new();
+    for hash in hashes {
+        let numbered = (0..).map(|number| folder.join(format!("{hash}.{number}")));
+        for file in numbered.take_while(|file| file.exists()) {
+            let certificates = certificates_in_file(&file).unwrap_or_default();
+            // A link keeps its name when its target is replaced by another CA.
+            if certificates.iter().any(|it| it.subject.file_hash() == hash) {
+                found.extend(certificates);
+            }
+        }
+    }
+    Ok(found)
 }
 
 fn hashed_files(folder: &Path) -> std::io::Result<Vec<PathBuf>> {

@@ -16,6 +16,7 @@ use crate::certificate::Certificate;
 use crate::cipher::Cipher;
 use crate::fault::Fault;
 use crate::record::{looks_like_tls, wanted_bytes};
+use crate::sni;
 use crate::traffic_keys::Schedule;
 use crate::trust::check_time;
 
@@ -102,6 +103,9 @@ impl Handshake {
             let end = self.shown_bytes + wanted_bytes(&self.input[self.shown_bytes..])?;
             let is_whole = end <= self.input.len();
             if is_whole {
+                if matches!(self.side, Side::Server(_)) {
+                    sni::mask_in_record(&mut self.input[self.shown_bytes..end]);
+                }
                 self.shown_bytes = end;
             }
             // Without a record too: a client begins.

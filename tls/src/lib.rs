@@ -6,6 +6,7 @@
 //! Absent: sockets and threads. A handshake is given something to read and write, a cipher is given bytes.
 #![forbid(unsafe_code)]
 
+mod asn1;
 mod certificate;
 mod cipher;
 mod cipher_list;
@@ -15,6 +16,7 @@ mod files;
 mod handshake;
 mod private_key;
 mod record;
+mod sni;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 mod tickets;

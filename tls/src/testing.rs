@@ -81,9 +81,18 @@ impl Folder {
 
     /// Runs it in this folder; returns what it has printed.
     pub fn openssl(&self, words: &str) -> String {
+        self.openssl_with(words.split_whitespace())
+    }
+
+    /// Like [`Folder::openssl`], for arguments that contain spaces.
+    pub fn openssl_with<'a>(&self, arguments: impl Iterator<Item = &'a str>) -> String {
         let mut command = Command::new("openssl");
-        let output = command.args(words.split_whitespace()).current_dir(&self.0).output().unwrap();
-        assert!(output.status.success(), "{words}: {}", String::from_utf8_lossy(&output.stderr));
+        let output = command.args(arguments).current_dir(&self.0).output().unwrap();
+        assert!(
+            output.status.success(),
+            "{command:?}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         String::from_utf8(output.stdout).unwrap()
     }
 

@@ -1,30 +1,38 @@
-//! Which certificates of peers are accepted: those that lead to an authority of the configuration and are valid now. As in
-//! Redis, no host name is compared: nodes know each other by addresses that change.
+//! Verifies the certificates of peers for rustls. As in Redis, no host name is compared: nodes
+//! know each other by addresses that change.
 //!
-//! webpki checks chains. It refuses two kinds of certificates that OpenSSL takes and that fleets of Redis are full of, so these
-//! are checked here:
-//! - version 1, which `openssl x509 -req` makes up to OpenSSL 3.1. Its issuer must itself be among the trusted ones.
-//! - a self-signed one that is among the trusted ones (`openssl req -x509`).
+//! The rules are OpenSSL's, with the options that Redis uses, so that one set of files admits the
+//! same peers in both servers. webpki cannot express them: it drops the constraints of a trust
+//! anchor, ignores key usage and the common name, and rejects version 1, `CA:TRUE` in a leaf and
+//! critical certificate policies. Signatures are still verified by rustls's crypto provider.
 //!
-//! And it trusts whatever it is given, so it is given only what is an authority and has not expired.
+//! Verification has two steps: [`store`] builds one chain, and [`chain`] checks it.
+//!
+//! Source: openssl-verification-options(1), RFC 5280 section 6. `node/tests/tls_chains.rs`
+//! compares the result with redis-server.
+
+mod chain;
+mod name_constraints;
+mod rejection;
+mod store;
 
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
-use rustls::pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error};
-use rustls::{OtherError, SignatureScheme};
-use webpki::{EndEntityCert, KeyUsage};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use crate::certificate::Certificate;
+use self::chain::Purpose;
+use self::rejection::Reason;
+pub(crate) use self::store::Store;
+use crate::certificate::{Certificate, KeyType, key_usage};
+use crate::sni;
 
 #[derive(Debug)]
 pub(crate) struct Trust {
-    trusted: Vec<Certificate>,
-    /// The authorities among them, each with its place there.
-    anchors: Vec<(usize, TrustAnchor<'static>)>,
+    store: Store,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -36,56 +44,36 @@ pub(crate) struct OfClients {
 }
 
 impl Trust {
-    pub fn new(trusted: Vec<Certificate>, algorithms: WebPkiSupportedAlgorithms) -> Trust {
-        let authorities = trusted.iter().enumerate().filter(|(_, it)| it.is_authority());
-        let anchors = authorities.filter_map(|(at, authority)| {
-            Some((at, webpki::anchor_from_trusted_cert(&authority.der).ok()?.to_owned()))
-        });
-        Trust { anchors: anchors.collect(), trusted, algorithms }
+    pub fn new(store: Store, algorithms: WebPkiSupportedAlgorithms) -> Trust {
+        Trust { store, algorithms }
     }
 
     fn check(
         &self,
-        der: &CertificateDer,
+        peer: &CertificateDer,
         intermediates: &[CertificateDer],
-        usage: KeyUsage,
+        purpose: Purpose,
         now: UnixTime,
     ) -> Result<(), CertificateError> {
-        let peer = parse(der)?;
+        let peer = parse(peer)?;
         check_time(&peer, now)?;
-        if peer.names_as_issuer(&peer) && self.trusted.iter().any(|it| it.der == *der) {
-            return Ok(());
-        }
-        let valid =
-            self.anchors.iter().filter(|(at, _)| check_time(&self.trusted[*at], now).is_ok());
-        let checked = if peer.is_version_1() {
-            self.check_version_1(&peer, valid)
-        } else {
-            let anchors: Vec<_> = valid.map(|(_, anchor)| anchor.clone()).collect();
-            let (chain, all) = (EndEntityCert::try_from(der).map_err(reason)?, self.algorithms.all);
-            let path = chain.verify_for_usage(all, &anchors, intermediates, now, usage, None, None);
-            path.map(drop).map_err(reason)
-        };
-        checked.map_err(|why| {
-            // An issuer that is out of its time is not unknown, to who reads the log.
-            let issuer = self.trusted.iter().find(|it| peer.names_as_issuer(it));
-            let issuer = issuer.filter(|_| why == CertificateError::UnknownIssuer);
-            issuer.and_then(|it| check_time(it, now).err()).unwrap_or(why)
-        })
+        let sent = intermediates.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
+        self.store.build_chain(&peer, &sent, now).verify(purpose, now, self.algorithms.all)
     }
 
-    fn check_version_1<'a>(
+    fn check_tls12_signature(
         &self,
+        message: &[u8],
         peer: &Certificate,
-        anchors: impl Iterator<Item = &'a (usize, TrustAnchor<'static>)>,
-    ) -> Result<(), CertificateError> {
-        // Only webpki could tell whether an authority keeps to the names that it may give.
-        let unconstrained = anchors.filter(|(_, anchor)| anchor.name_constraints.is_none());
-        let mut issuers = unconstrained.map(|(at, _)| &self.trusted[*at]);
-        issuers
-            .any(|it| peer.names_as_issuer(it) && peer.is_signed_by(it, self.algorithms.all))
-            .then_some(())
-            .ok_or(CertificateError::UnknownIssuer)
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        // A scheme of TLS 1.2 does not name its curve, so it stands for several algorithms.
+        let named = self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
+        named
+            .flat_map(|(_, algorithms)| *algorithms)
+            .any(|algorithm| peer.key.has_signed(message, signed.signature(), *algorithm))
+            .then(HandshakeSignatureValid::assertion)
+            .ok_or(CertificateError::BadSignature.into())
     }
 }
 
@@ -93,24 +81,12 @@ fn parse(der: &CertificateDer) -> Result<Certificate, CertificateError> {
     Certificate::parse(der.clone()).ok_or(CertificateError::BadEncoding)
 }
 
+/// As in OpenSSL 3.0, a certificate expires at the start of its last second.
 pub(crate) fn check_time(certificate: &Certificate, now: UnixTime) -> Result<(), CertificateError> {
-    match certificate.validity_s() {
-        valid if now.as_secs() > *valid.end() => Err(CertificateError::Expired),
-        valid if now.as_secs() < *valid.start() => Err(CertificateError::NotValidYet),
+    match now.as_secs() {
+        now_s if now_s >= certificate.not_after_s => Err(CertificateError::Expired),
+        now_s if now_s < certificate.not_before_s => Err(CertificateError::NotValidYet),
         _ => Ok(()),
-    }
-}
-
-/// rustls chooses the alert by it.
-fn reason(error: webpki::Error) -> CertificateError {
-    use webpki::Error::*;
-    match error {
-        CertExpired { .. } => CertificateError::Expired,
-        CertNotValidYet { .. } => CertificateError::NotValidYet,
-        UnknownIssuer | CaUsedAsEndEntity => CertificateError::UnknownIssuer,
-        InvalidSignatureForPublicKey => CertificateError::BadSignature,
-        RequiredEkuNotFoundContext(_) => CertificateError::InvalidPurpose,
-        other => CertificateError::Other(OtherError(Arc::new(other))),
     }
 }
 
@@ -123,7 +99,7 @@ impl ServerCertVerifier for Trust {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.check(peer, intermediates, KeyUsage::server_auth(), now)?;
+        self.check(peer, intermediates, Purpose::Server, now)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -134,13 +110,13 @@ impl ServerCertVerifier for Trust {
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let peer = parse(peer)?;
-        // A scheme of TLS 1.2 does not name its curve, so it stands for several algorithms.
-        let named = self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
-        named
-            .flat_map(|(_, algorithms)| *algorithms)
-            .any(|algorithm| peer.has_signed(message, signed.signature(), *algorithm))
-            .then(HandshakeSignatureValid::assertion)
-            .ok_or(CertificateError::BadSignature.into())
+        // OpenSSL makes this check for no other key type or TLS version.
+        if peer.key.key_type() == Some(KeyType::Ec)
+            && !peer.extensions.allows_key_usage(key_usage::DIGITAL_SIGNATURE)
+        {
+            return Err(Reason::KeyUsage(Purpose::Server).of(&peer).into());
+        }
+        self.check_tls12_signature(message, &peer, signed)
     }
 
     fn verify_tls13_signature(
@@ -149,7 +125,7 @@ impl ServerCertVerifier for Trust {
         peer: &CertificateDer,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let key = parse(peer)?.public_key();
+        let key = parse(peer)?.key.info;
         verify_tls13_signature_with_raw_key(message, &key, signed, &self.algorithms)
     }
 
@@ -174,7 +150,7 @@ impl ClientCertVerifier for OfClients {
         intermediates: &[CertificateDer],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.trust.check(peer, intermediates, KeyUsage::client_auth(), now)?;
+        self.trust.check(peer, intermediates, Purpose::Client, now)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -184,7 +160,8 @@ impl ClientCertVerifier for OfClients {
         peer: &CertificateDer,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.trust.verify_tls12_signature(message, peer, signed)
+        // The message is the whole transcript, which starts with the ClientHello.
+        self.trust.check_tls12_signature(&sni::unmasked(message), &parse(peer)?, signed)
     }
 
     fn verify_tls13_signature(

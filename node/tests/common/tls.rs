@@ -1,6 +1,7 @@
 //! Servers and tools with certificates of a [`Folder`].
 
-use std::process::Command;
+use std::io::{Read, Write};
+use std::process::{Command, Stdio};
 
 pub use ringfort_tls::testing::{AUTHORITY, EXPIRED, Folder, USUAL, Wish};
 
@@ -41,4 +42,22 @@ pub fn printed_by(program: &str, arguments: impl FnOnce(&mut Command) -> &mut Co
     let mut process = Process::spawn(command);
     process.wait();
     process.log()
+}
+
+/// What `openssl s_client` prints of a connection on which it asks who it is.
+pub fn s_client(node: &Node, folder: &Folder, options: &str) -> String {
+    let words = format!(
+        "s_client -connect {} -CAfile ca.crt -cert client.crt -key client.key -ign_eof {options}",
+        node.address()
+    );
+    let mut command = Command::new("openssl");
+    command.args(words.split_whitespace()).current_dir(folder.path(""));
+    let mut child =
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    // It may have been refused already.
+    let _ = child.stdin.take().unwrap().write_all(b"ACL WHOAMI\r\nQUIT\r\n");
+    let mut printed = String::new();
+    child.stdout.take().unwrap().read_to_string(&mut printed).unwrap();
+    child.wait().unwrap();
+    printed
 }

@@ -34,7 +34,7 @@ impl Certificates {
     /// New connections have `context` from now on; without one, those that need TLS fail. Its files are looked at every
     /// `reload_s` seconds, unless that is 0.
     pub fn put(&self, context: Option<Context>, reload_s: u32) {
-        context.iter().for_each(warn_of_expired);
+        context.iter().for_each(warn_of_unusable);
         let mut state = lock(&self.0);
         (state.context, state.reload_s) = (context.map(Arc::new), reload_s);
         if state.context.is_some() && reload_s > 0 && !state.is_watched {
@@ -69,10 +69,16 @@ fn left_s(expiry: &Expiry) -> u64 {
 }
 
 /// It is still used, as in Redis: a node that would not start could not be given a new one by CONFIG SET.
-fn warn_of_expired(context: &Context) {
+fn warn_of_unusable(context: &Context) {
     let own = [&context.expiries.server, &context.expiries.client];
     for expired in own.into_iter().flatten().filter(|it| left_s(it) == 0) {
         crate::warning!("Our TLS certificate {} has expired: peers will refuse it", expired.serial);
+    }
+    if context.lacks_anchor {
+        crate::warning!(
+            "The TLS CA certificates include no root, so every peer certificate will be rejected. \
+             Add the root CA, or mark an intermediate CA as trusted with 'openssl x509 -addtrust'"
+        );
     }
 }
 
@@ -99,7 +105,7 @@ fn reload(state: &Mutex<State>, refused: &mut Option<Stamps>) {
     }
     match Context::load(old.options.clone()) {
         Ok(new) => {
-            warn_of_expired(&new);
+            warn_of_unusable(&new);
             match &mut lock(state).context {
                 Some(current) if Arc::ptr_eq(current, &old) => *current = Arc::new(new),
                 // CONFIG SET has come between.

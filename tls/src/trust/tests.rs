@@ -1,6 +1,6 @@
 //! Every kind of certificate on both sides of whole handshakes, in both versions.
 
-use rustls::crypto::aws_lc_rs::sign::any_supported_type;
+use rustls::crypto::aws_lc_rs::{self, sign::any_supported_type};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 use super::*;
@@ -132,7 +132,8 @@ fn a_certificate_is_of_no_use_without_its_key() {
         let mut peer = folder.context("client");
         Arc::make_mut(&mut peer.outgoing).client_auth_cert_resolver = shown.clone();
         Arc::make_mut(&mut peer.for_clients).cert_resolver = shown;
-        assert!(verdicts(&folder, &peer, "ca").iter().all(|verdict| verdict.contains(UNKNOWN)));
+        let verdicts = verdicts(&folder, &peer, "ca");
+        assert!(verdicts.iter().all(|verdict| verdict.contains("handshake signature")));
     }
 }
 
@@ -144,4 +145,29 @@ fn nodes_show_certificates_even_where_clients_need_not() {
     let (node, stranger) = (Context::load(node).unwrap(), folder.context("stranger"));
     assert!(shake_hands(&stranger, &node, Callers::Clients).unwrap()[1].peer.is_none());
     assert!(shake_hands(&stranger, &node, Callers::Nodes).is_err());
+}
+
+#[test]
+fn a_changed_or_truncated_certificate_is_rejected_without_a_panic() {
+    let folder = Folder::create();
+    let extensions = "basicConstraints = critical, CA:true, pathlen:1\n\
+        keyUsage = digitalSignature\nextendedKeyUsage = clientAuth\nnsCertType = client\n\
+        subjectAltName = DNS:a.test, URI:a://b/c, IP:10.0.0.1, otherName:1.2.3;UTF8:a\n\
+        nameConstraints = permitted;DNS:a.test, excluded;IP:10.0.0.0/255.0.0.0\n\
+        authorityKeyIdentifier = keyid, issuer:always\ncrlDistributionPoints = URI:http://a.test";
+    folder.issue("peer", Wish { extensions, ..USUAL });
+    let read = |file| files::certificates_in_file(folder.path(file).as_ref()).unwrap();
+    let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms;
+    let trust = Trust::new(Store::new(read("ca.crt")), algorithms);
+    let accepts = |der: &[u8]| trust.check(&der.into(), &[], Purpose::Client, UnixTime::now());
+    let original = read("peer.crt").remove(0).der;
+    assert_eq!(accepts(&original), Ok(()));
+    for at in 0..original.len() {
+        assert!(accepts(&original[..at]).is_err());
+        for bits in [0x01, 0x20, 0x80, 0xff] {
+            let mut changed = original.to_vec();
+            changed[at] ^= bits;
+            assert!(accepts(&changed).is_err(), "byte {at} ^ {bits:#x}");
+        }
+    }
 }

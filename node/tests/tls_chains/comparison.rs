@@ -1,0 +1,111 @@
+//! A redis-server and a Ringfort node with the same CA file, and their verdicts on a peer.
+
+use std::cell::RefCell;
+use std::net::{Ipv4Addr, TcpListener};
+
+use ringfort_tls::{Callers, ClientAuth, Context, Options, Progress};
+
+use super::hierarchy::{Issued, Spec};
+use crate::common::node::DEADLINE;
+use crate::common::tls::{Folder, answers};
+use crate::common::{Client, Node, Reply, Start, eventually};
+
+pub const VERSIONS: [&str; 2] = ["TLSv1.2", "TLSv1.3"];
+
+/// The role of the peer whose certificate is verified.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Side {
+    Client,
+    Primary,
+}
+
+pub struct Comparison {
+    redis: Verifier,
+    pub ours: Verifier,
+    pub folder: Folder,
+    issued: Issued,
+}
+
+pub struct Verifier {
+    pub node: Node,
+    /// Opened before the CA file changes, after which the test's own certificate is not trusted.
+    admin: RefCell<Client>,
+}
+
+impl Comparison {
+    pub fn start() -> Comparison {
+        let folder = Folder::create();
+        let ours = Start::ringfort(1).option("--tls-auto-reload-interval", "0");
+        let [redis, ours] = [Start::redis(), ours].map(|it| {
+            let node = it.with_tls(&folder).option("--loglevel", "verbose").node();
+            let verifier = Verifier { admin: RefCell::new(node.connect()), node };
+            verifier.run(&["CONFIG", "SET", "tls-session-caching", "no"]);
+            verifier
+        });
+        Comparison { redis, ours, folder, issued: Issued::default() }
+    }
+
+    pub fn install(&mut self, hierarchy: &[Spec]) {
+        self.issued.write(&self.folder, hierarchy);
+        self.configure("tls-ca-cert-file", &self.folder.path("trusted.crt"));
+    }
+
+    pub fn configure(&self, name: &str, value: &str) {
+        for verifier in [&self.redis, &self.ours] {
+            verifier.run(&["CONFIG", "SET", name, value]);
+        }
+    }
+
+    /// Whether Redis and Ringfort accept the peer, in that order.
+    pub fn verdicts(&self, side: Side, version: &str) -> [bool; 2] {
+        let peer = Context::load(Options {
+            protocols: version.to_owned(),
+            client_auth: ClientAuth::NotAsked,
+            session_lifetime_s: 0,
+            ..self.folder.options("peer")
+        });
+        let peer = peer.unwrap();
+        [&self.redis, &self.ours].map(|verifier| match side {
+            Side::Client => answers(Client::connect(verifier.node.address()).with_tls(&peer)),
+            Side::Primary => verifier.accepts_primary(&peer),
+        })
+    }
+
+    /// Waits for Ringfort's reason for a rejection, beyond `offset` bytes of its log.
+    pub fn reason_after(&self, offset: usize) -> String {
+        eventually("the rejection is logged", || {
+            let log = self.ours.node.log();
+            let mut lines = log[offset..].split_inclusive('\n').filter(|it| it.ends_with('\n'));
+            lines
+                .find(|it| it.contains("TLS with") && it.contains("certificate"))
+                .map(str::to_owned)
+        })
+    }
+}
+
+impl Verifier {
+    fn run(&self, command: &[&str]) {
+        assert_eq!(self.admin.borrow_mut().call(command), Reply::ok(), "{command:?}");
+    }
+
+    /// A replica finishes the handshake only after it has verified the primary.
+    fn accepts_primary(&self, peer: &Context) -> bool {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        listener.set_nonblocking(true).unwrap();
+        self.run(&["REPLICAOF", "127.0.0.1", &listener.local_addr().unwrap().port().to_string()]);
+        let (mut socket, _) = eventually("the replica connects", || listener.accept().ok());
+        socket.set_read_timeout(Some(DEADLINE)).unwrap();
+        socket.set_nodelay(true).unwrap();
+        let progress = peer.accept(Callers::Clients).unwrap().advance(&mut socket);
+        assert!(!matches!(progress, Ok(Progress::WantsRead)), "the handshake has stalled");
+        if progress.is_err() && !self.node.is_redis() {
+            // Leaving the primary now could discard the reason before it is logged.
+            let failure = format!("{} failed", listener.local_addr().unwrap());
+            eventually("the failure is logged", || {
+                self.node.log().contains(&failure).then_some(())
+            });
+        }
+        self.run(&["REPLICAOF", "NO", "ONE"]);
+        progress.is_ok()
+    }
+}

@@ -1,0 +1,207 @@
+//! Describes CA hierarchies and has the `openssl` command issue them.
+
+use std::collections::HashMap;
+use std::path::Path;
+
+use crate::common::tls::Folder;
+
+/// Where the verifier can get a certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Location {
+    File,
+    Sent,
+    Both,
+    Nowhere,
+}
+
+/// One certificate. A hierarchy is a list of them that ends with the peer's own.
+#[derive(Clone, Debug)]
+pub struct Spec {
+    subject: String,
+    /// Lines of x509v3_config(5). Without any, the certificate has version 1.
+    extensions: Vec<String>,
+    pub years: (u32, u32),
+    /// `TYPE:LABEL`. Certificates with the same value share a key.
+    key: String,
+    /// Options of `openssl ca`.
+    signature: &'static str,
+    issuer: Issuer,
+    pub location: Location,
+    /// Options of `openssl x509` that make it a `TRUSTED CERTIFICATE` in the CA file.
+    pub trust: &'static str,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Issuer {
+    Itself,
+    Previous,
+    At(usize),
+}
+
+pub const PAST: (u32, u32) = (2020, 2021);
+pub const FUTURE: (u32, u32) = (2110, 2120);
+
+pub fn root() -> Spec {
+    Spec { issuer: Issuer::Itself, ..ca().named("root").location(Location::File) }
+}
+
+pub fn ca() -> Spec {
+    leaf().named("intermediate").with("basicConstraints = critical, CA:true")
+}
+
+pub fn leaf() -> Spec {
+    Spec {
+        subject: "/O=Test/CN=leaf".to_owned(),
+        extensions: vec!["nsComment = version 3".to_owned()],
+        years: (2020, 2120),
+        key: "ec:leaf".to_owned(),
+        signature: "",
+        issuer: Issuer::Previous,
+        location: Location::Sent,
+        trust: "",
+    }
+}
+
+impl Spec {
+    /// Sets the common name, and a key that belongs to it.
+    pub fn named(self, name: &str) -> Spec {
+        self.subject(&format!("/O=Test/CN={name}")).key(&format!("ec:{name}"))
+    }
+
+    pub fn subject(self, subject: &str) -> Spec {
+        Spec { subject: subject.to_owned(), ..self }
+    }
+
+    /// Adds an extension, or replaces the one with the same name.
+    pub fn with(self, line: &str) -> Spec {
+        let mut spec = self.without(line.split(' ').next().unwrap());
+        spec.extensions.push(line.to_owned());
+        spec
+    }
+
+    pub fn without(mut self, name: &str) -> Spec {
+        self.extensions.retain(|line| line.split(' ').next() != Some(name));
+        self
+    }
+
+    pub fn without_key_ids(self) -> Spec {
+        self.with("subjectKeyIdentifier = none").with("authorityKeyIdentifier = none")
+    }
+
+    pub fn version_1(self) -> Spec {
+        Spec { extensions: Vec::new(), ..self }
+    }
+
+    pub fn years(self, years: (u32, u32)) -> Spec {
+        Spec { years, ..self }
+    }
+
+    pub fn key(self, key: &str) -> Spec {
+        Spec { key: key.to_owned(), ..self }
+    }
+
+    pub fn signature(self, signature: &'static str) -> Spec {
+        Spec { signature, ..self }
+    }
+
+    /// By default the previous certificate of the list is the issuer.
+    pub fn issued_by(self, index: usize) -> Spec {
+        Spec { issuer: Issuer::At(index), ..self }
+    }
+
+    pub fn location(self, location: Location) -> Spec {
+        Spec { location, ..self }
+    }
+
+    pub fn trust(self, trust: &'static str) -> Spec {
+        Spec { trust, ..self }
+    }
+}
+
+const CONFIGURATION: &str = "[ca]\ndefault_ca = own\n[own]\ndatabase = index\nnew_certs_dir = .\n\
+    rand_serial = yes\nunique_subject = no\ndefault_md = default\npolicy = any\n[any]\n";
+
+/// Sections that extensions can refer to.
+const SECTIONS: &str = "\n[test]\nO = test\n[other]\nO = Other\n";
+
+/// Issues each distinct certificate once, because starting `openssl` takes most of the time.
+#[derive(Default)]
+pub struct Issued(HashMap<String, String>);
+
+impl Issued {
+    /// Writes the CA file `trusted.crt`, and the peer's `peer.crt` and `peer.key`.
+    pub fn write(&mut self, folder: &Folder, hierarchy: &[Spec]) {
+        let mut files: Vec<String> = Vec::new();
+        let (mut trusted, mut sent) = (String::new(), String::new());
+        for (index, spec) in hierarchy.iter().enumerate() {
+            let signer = match spec.issuer {
+                Issuer::Itself => None,
+                Issuer::Previous => Some(index - 1),
+                Issuer::At(index) => Some(index),
+            };
+            let signer = match signer {
+                Some(at) => format!("-cert {} -keyfile {}.key", files[at], hierarchy[at].key),
+                None => format!("-selfsign -keyfile {}.key", spec.key),
+            };
+            let file = self.issue(folder, spec, &signer);
+            if matches!(spec.location, Location::File | Location::Both) {
+                trusted += &match spec.trust {
+                    "" => folder.text(&file),
+                    options => folder.openssl(&format!("x509 -in {file} -trustout {options}")),
+                };
+            }
+            if matches!(spec.location, Location::Sent | Location::Both)
+                || index == hierarchy.len() - 1
+            {
+                sent.insert_str(0, &folder.text(&file));
+            }
+            files.push(file);
+        }
+        // A CA file must not be empty.
+        folder.write(
+            "trusted.crt",
+            &if trusted.is_empty() { folder.text("ca.crt") } else { trusted },
+        );
+        folder.write("peer.crt", &sent);
+        folder.write("peer.key", &folder.text(&format!("{}.key", hierarchy.last().unwrap().key)));
+    }
+
+    fn issue(&mut self, folder: &Folder, spec: &Spec, signer: &str) -> String {
+        let Spec { subject, key, signature, years: (from, to), .. } = spec;
+        let extensions = spec.extensions.join("\n");
+        let options = format!(
+            "-in {key}.csr {signer} {signature} -startdate {from}0101000000Z -enddate \
+             {to}0101000000Z {}",
+            if extensions.is_empty() { "" } else { "-extfile extensions" }
+        );
+        let file = format!("{}.crt", self.0.len());
+        let entry = self.0.entry(format!("{subject} {options} {extensions}"));
+        let file = entry.or_insert_with(|| {
+            create_key(folder, key);
+            folder.write("index", "");
+            folder.write("hierarchy.conf", CONFIGURATION);
+            folder.write("extensions", &(extensions + SECTIONS));
+            let command = format!(
+                "ca -config hierarchy.conf -batch -notext -preserveDN -utf8 -out {file} {options}"
+            );
+            folder.openssl_with(command.split_whitespace().chain(["-subj", subject]));
+            file
+        });
+        file.clone()
+    }
+}
+
+fn create_key(folder: &Folder, key: &str) {
+    if Path::new(&folder.path(&format!("{key}.csr"))).exists() {
+        return;
+    }
+    let algorithm = match key.split_once(':').unwrap() {
+        ("ec", _) => "ec -pkeyopt ec_paramgen_curve:P-256".to_owned(),
+        ("curve", name) => format!("ec -pkeyopt ec_paramgen_curve:{name}"),
+        ("rsa", _) => key.to_owned(),
+        (other, _) => other.to_owned(),
+    };
+    folder.openssl(&format!(
+        "req -new -newkey {algorithm} -nodes -subj /CN=unused -keyout {key}.key -out {key}.csr"
+    ));
+}

@@ -1,0 +1,79 @@
+//! The public key of a certificate. Source: RFC 5280 section 4.1.2.7.
+
+use rustls::pki_types::{SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer};
+
+use super::Algorithms;
+use crate::asn1::{BIT_STRING, INTEGER, Reader, SEQUENCE};
+
+#[derive(Debug)]
+pub(crate) struct PublicKey {
+    pub info: SubjectPublicKeyInfoDer<'static>,
+    /// The content of its AlgorithmIdentifier, which includes the curve.
+    algorithm: Vec<u8>,
+    bytes: Vec<u8>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum KeyType {
+    Rsa,
+    Ec,
+    Dsa,
+    /// Newer algorithms use one object identifier for both keys and signatures.
+    Other(String),
+}
+
+impl PublicKey {
+    pub fn read(input: &mut Reader) -> Option<PublicKey> {
+        let info = input.take_encoded(SEQUENCE)?;
+        let mut fields = Reader(info).enter(SEQUENCE)?;
+        let algorithm = fields.take(SEQUENCE)?.to_vec();
+        let bytes = fields.take(BIT_STRING)?.strip_prefix(&[0])?.to_vec();
+        fields.end().map(|()| PublicKey { info: info.to_vec().into(), algorithm, bytes })
+    }
+
+    pub fn key_type(&self) -> Option<KeyType> {
+        KeyType::of_algorithm(&self.algorithm)
+    }
+
+    /// Signatures of any other key fail to verify. This check lets the log give the real reason.
+    pub fn is_supported(&self, algorithms: Algorithms) -> bool {
+        algorithms.iter().any(|it| *it.public_key_alg_id() == *self.algorithm)
+            && (self.key_type() != Some(KeyType::Rsa)
+                || self.modulus_bits().is_some_and(|bits| (2048..=8192).contains(&bits)))
+    }
+
+    pub fn has_signed(
+        &self,
+        message: &[u8],
+        signature: &[u8],
+        algorithm: &dyn SignatureVerificationAlgorithm,
+    ) -> bool {
+        *algorithm.public_key_alg_id() == *self.algorithm
+            && algorithm.verify_signature(&self.bytes, message, signature).is_ok()
+    }
+
+    fn modulus_bits(&self) -> Option<usize> {
+        let modulus = Reader(&self.bytes).enter(SEQUENCE)?.take(INTEGER)?;
+        Some(modulus.len() * 8 - modulus.first()?.leading_zeros() as usize)
+    }
+}
+
+impl KeyType {
+    /// `identifier` is the content of the AlgorithmIdentifier of a key or of a signature.
+    pub fn of_algorithm(identifier: &[u8]) -> Option<KeyType> {
+        let oid = Reader(identifier).oid()?;
+        Some(match oid.rsplit_once('.')? {
+            ("1.2.840.113549.1.1", _) | ("1.3.14.3.2", "29") => KeyType::Rsa,
+            ("1.2.840.10045.2" | "1.2.840.10045.4" | "1.2.840.10045.4.3", _) => KeyType::Ec,
+            ("1.2.840.10040.4", _) => KeyType::Dsa,
+            // NIST's signatures with SHA-2 and SHA-3.
+            ("2.16.840.1.101.3.4.3", number) => match number.parse() {
+                Ok(1..=8) => KeyType::Dsa,
+                Ok(9..=12) => KeyType::Ec,
+                Ok(13..=16) => KeyType::Rsa,
+                _ => KeyType::Other(oid),
+            },
+            _ => KeyType::Other(oid),
+        })
+    }
+}

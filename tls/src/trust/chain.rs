@@ -1,0 +1,172 @@
+//! Checks a certificate chain. The constraints of every certificate apply, including the root's.
+
+use rustls::CertificateError;
+use rustls::pki_types::UnixTime;
+
+use super::rejection::Reason;
+use super::{check_time, name_constraints};
+use crate::certificate::{Algorithms, Certificate, key_usage, netscape_type};
+
+const SERVER_AUTH: &str = "1.3.6.1.5.5.7.3.1";
+const CLIENT_AUTH: &str = "1.3.6.1.5.5.7.3.2";
+const ANY_PURPOSE: &str = "2.5.29.37.0";
+/// Netscape's and Microsoft's "server gated cryptography", which old CAs have for `serverAuth`.
+const GATED_SERVER: [&str; 2] = ["2.16.840.1.113730.4.1", "1.3.6.1.4.1.311.10.3.3"];
+
+/// The peer's side of the connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Client,
+    Server,
+}
+
+pub(crate) struct Chain<'a> {
+    /// The leaf, then the issuer of each certificate.
+    pub certificates: Vec<&'a Certificate>,
+    /// How many of them came from the peer. The rest are from the store.
+    pub sent_count: usize,
+    /// The chain ends in a self-signed certificate, and the store has another with its name.
+    pub is_shadowed: bool,
+}
+
+impl Chain<'_> {
+    /// The caller checks the validity period of the leaf.
+    pub fn verify(
+        &self,
+        purpose: Purpose,
+        now: UnixTime,
+        algorithms: Algorithms,
+    ) -> Result<(), CertificateError> {
+        let path = &self.certificates[..=self.find_anchor(purpose)?];
+        // From the anchor down, so that a forged chain costs one failed signature.
+        for (depth, certificate) in path.iter().enumerate().rev() {
+            check_signature(certificate, path.get(depth + 1).copied(), algorithms)
+                .and_then(|()| check_extensions(path, depth))
+                .and_then(|()| match check_time(certificate, now) {
+                    Ok(()) => Ok(()),
+                    Err(CertificateError::Expired) => Err(Reason::Expired),
+                    Err(_) => Err(Reason::NotValidYet),
+                })
+                .and_then(|()| purpose.check(certificate, depth == 0))
+                .and_then(|()| name_constraints::check(path, depth))
+                .map_err(|reason| reason.of(certificate))?;
+        }
+        Ok(())
+    }
+
+    /// The depth of the first certificate from the store that is a root or explicitly trusted. An
+    /// intermediate CA in the store is not trusted by itself.
+    fn find_anchor(&self, purpose: Purpose) -> Result<usize, CertificateError> {
+        for (depth, certificate) in self.certificates.iter().enumerate().skip(self.sent_count) {
+            match purpose.trust_setting(certificate) {
+                Some(false) => return Err(Reason::TrustSettings(purpose).of(certificate)),
+                None if !certificate.is_self_signed() => {}
+                _ => return Ok(depth),
+            }
+        }
+        Err(match self.certificates[..] {
+            [.., last] if self.is_shadowed => Reason::Shadowed.of(last),
+            [.., last] if self.sent_count < self.certificates.len() => Reason::NoRoot.of(last),
+            _ => CertificateError::UnknownIssuer,
+        })
+    }
+}
+
+/// The anchor has no `issuer`: its signature proves nothing, so it may be of any algorithm.
+fn check_signature(
+    certificate: &Certificate,
+    issuer: Option<&Certificate>,
+    algorithms: Algorithms,
+) -> Result<(), Reason> {
+    match issuer {
+        Some(_) if !certificate.has_supported_signature(algorithms) => {
+            Err(Reason::UnsupportedSignature)
+        }
+        Some(issuer) if !certificate.is_signed_by(issuer, algorithms) => Err(Reason::BadSignature),
+        _ if !certificate.key.is_supported(algorithms) => Err(Reason::UnsupportedKey),
+        _ => Ok(()),
+    }
+}
+
+fn check_extensions(path: &[&Certificate], depth: usize) -> Result<(), Reason> {
+    let (certificate, extensions) = (path[depth], &path[depth].extensions);
+    if let Some(oid) = &extensions.defect {
+        return Err(Reason::MalformedExtension(oid.clone()));
+    }
+    if let Some(oid) = &extensions.unsupported {
+        return Err(Reason::UnsupportedExtension(oid.clone()));
+    }
+    if depth == 0 {
+        // OpenSSL requires them to be a subset of each issuer's, which is not implemented here.
+        return if extensions.has_resources { Err(Reason::Resources) } else { Ok(()) };
+    }
+    // Old roots have no basic constraints.
+    let is_old_root = || {
+        (certificate.is_version_1 && certificate.is_self_signed())
+            || extensions.key_usage.is_some()
+            || extensions.netscape_type.is_some_and(|it| it & netscape_type::ANY_CA != 0)
+    };
+    if !extensions.is_ca.unwrap_or_else(|| depth == path.len() - 1 && is_old_root()) {
+        return Err(Reason::NotCa);
+    }
+    if !extensions.allows_key_usage(key_usage::KEY_CERT_SIGN) {
+        return Err(Reason::NoKeyCertSign);
+    }
+    let cas_below = path[1..depth].iter().filter(|it| !it.is_self_issued()).count();
+    match extensions.path_length_max {
+        Some(limit) if cas_below > limit => Err(Reason::PathLength(limit)),
+        _ => Ok(()),
+    }
+}
+
+impl Purpose {
+    pub const BOTH: [Purpose; 2] = [Purpose::Client, Purpose::Server];
+
+    /// Whether the certificate's file explicitly trusts or rejects it for this purpose.
+    pub fn trust_setting(self, certificate: &Certificate) -> Option<bool> {
+        let covers =
+            |list: &Vec<String>| list.iter().any(|it| it == self.oid() || it == ANY_PURPOSE);
+        let settings = &certificate.trust_settings;
+        if covers(&settings.rejected) { Some(false) } else { settings.trusted.as_ref().map(covers) }
+    }
+
+    fn oid(self) -> &'static str {
+        match self {
+            Purpose::Client => CLIENT_AUTH,
+            Purpose::Server => SERVER_AUTH,
+        }
+    }
+
+    fn check(self, certificate: &Certificate, is_leaf: bool) -> Result<(), Reason> {
+        if self.trust_setting(certificate) == Some(true) {
+            return Ok(());
+        }
+        let extensions = &certificate.extensions;
+        // `anyExtendedKeyUsage` does not count here.
+        let fits = |oid: &String| {
+            oid == self.oid() || (self == Purpose::Server && GATED_SERVER.contains(&oid.as_str()))
+        };
+        if extensions.extended_key_usage.as_ref().is_some_and(|list| !list.iter().any(fits)) {
+            return Err(Reason::ExtendedKeyUsage(self));
+        }
+        let signs_or_agrees = key_usage::DIGITAL_SIGNATURE | key_usage::KEY_AGREEMENT;
+        let (usage, netscape) = match self {
+            // `nsCertType` matters for a CA only if nothing else marks it as one.
+            _ if !is_leaf => {
+                let is_marked = extensions.is_ca.is_some() || extensions.key_usage.is_some();
+                (key_usage::KEY_CERT_SIGN, (!is_marked).then_some(netscape_type::SSL_CA))
+            }
+            Purpose::Client => (signs_or_agrees, Some(netscape_type::CLIENT)),
+            Purpose::Server => {
+                (signs_or_agrees | key_usage::KEY_ENCIPHERMENT, Some(netscape_type::SERVER))
+            }
+        };
+        if !extensions.allows_key_usage(usage) {
+            return Err(Reason::KeyUsage(self));
+        }
+        match extensions.netscape_type.zip(netscape) {
+            Some((bits, needed)) if bits & needed == 0 => Err(Reason::NetscapeType(self)),
+            _ => Ok(()),
+        }
+    }
+}
