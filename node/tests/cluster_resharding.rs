@@ -167,8 +167,8 @@ fn read_until(socket: &mut TcpStream, text: &str) {
     }
 }
 
-/// A key was deleted while a copy of it was on its way. Whoever wrote it anew was sent to the target, which confirmed that; then
-/// MIGRATE had the target delete the copy, and it deleted what was written.
+/// Regression: a write to a key whose copy is in transit must not be lost. It waits for MIGRATE,
+/// and is then redirected to the target.
 #[test]
 fn nobody_is_sent_after_a_key_while_its_copy_is_on_its_way() {
     let nodes = cluster(&[OURS, OURS], &[]);
@@ -183,17 +183,14 @@ fn nobody_is_sent_after_a_key_while_its_copy_is_on_its_way() {
     target.set_read_timeout(Some(crate::common::client::TIMEOUT)).unwrap();
     read_until(&mut target, "RESTORE-ASKING");
 
-    assert_eq!(client.run("DEL {b}key"), Reply::Integer(1));
-    let refused = client.run("SET {b}key new");
-    assert!(refused.error().starts_with("TRYAGAIN"), "{refused:?}");
+    let waits = nodes[0].info("claim_waits");
+    client.send_command(&["DEL", "{b}key"]);
+    eventually("DEL waits for the lock", || (nodes[0].info("claim_waits") != waits).then_some(()));
     target.write_all(b"+OK\r\n").unwrap();
-    read_until(&mut target, "DEL");
-    let refused = client.run("GET {b}key");
-    assert!(refused.error().starts_with("TRYAGAIN"), "{refused:?}");
-    target.write_all(b"+OK\r\n:1\r\n").unwrap();
 
     assert_eq!(mover.read(), Reply::ok());
     let sent_on = format!("ASK 3300 {}", address(&nodes[1]));
+    assert_eq!(client.read().error(), sent_on);
     assert_eq!(client.run("SET {b}key new").error(), sent_on);
 }
 

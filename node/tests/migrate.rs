@@ -4,8 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 
 use crate::common::node::free_port;
-use crate::common::valve::Valve;
-use crate::common::{Client, Node, Reply, Start};
+use crate::common::{Client, Node, Reply, Start, eventually};
 
 fn migrate(client: &mut Client, to: &Node, rest: &str) -> Reply {
     client.run(&format!("MIGRATE 127.0.0.1 {} {rest}", to.port()))
@@ -74,8 +73,7 @@ fn what_does_not_arrive_stays_and_the_answer_says_why() {
     assert_eq!(there.run("GET key"), Reply::bulk("here"));
 }
 
-/// Clients may write while a key is on its way, so what arrives must be sent again or held. Each increment that was
-/// acknowledged is in the end on one side or on the other.
+/// Every acknowledged increment ends up on the source or on the target.
 #[test]
 fn keys_that_are_written_all_the_time_lose_nothing_on_the_way() {
     const KEYS: usize = 20;
@@ -100,7 +98,7 @@ fn keys_that_are_written_all_the_time_lose_nothing_on_the_way() {
             .collect();
         let mut client = ours.connect();
         for key in 0..KEYS {
-            crate::common::eventually("a key is there", || {
+            eventually("a key is there", || {
                 (client.run(&format!("EXISTS key{key}")) == Reply::Integer(1)).then_some(())
             });
             let moved = migrate(&mut client, &other, &format!("key{key} 0 10000"));
@@ -130,41 +128,95 @@ fn a_transaction_moves_what_it_has_written() {
     assert_eq!(other.connect().run("GET key"), Reply::bulk("value"));
 }
 
-/// The target's answer came when writes were held back, and the key was deleted all the same: behind the offset at which a replica
-/// was told that it has everything.
+/// Starts `MIGRATE key ... REPLACE` and returns once its RESTORE waits at the paused target.
+fn start_stalled_migrate(source: &Node, target: &Node) -> Client {
+    assert_eq!(target.connect().run("CLIENT PAUSE 100000 WRITE"), Reply::ok());
+    let mut client = source.connect();
+    send(&mut client, &format!("MIGRATE 127.0.0.1 {} key 0 60000 REPLACE", target.port()));
+    eventually("RESTORE waits", || (target.info("blocked_clients") == "1").then_some(()));
+    client
+}
+
+fn send(client: &mut Client, line: &str) {
+    client.send_command(&line.split(' ').collect::<Vec<_>>());
+}
+
+/// Sends commands, the last of which is `name`, and waits until the node has started that one.
+fn start_commands(node: &Node, lines: &[&str], name: &str) -> Client {
+    let mut client = node.connect();
+    let id = client.run("CLIENT ID").integer();
+    lines.iter().for_each(|line| send(&mut client, line));
+    let mut observer = node.connect();
+    eventually(name, || {
+        let listed = observer.run(&format!("CLIENT LIST ID {id}")).text();
+        listed.contains(&format!("cmd={name}")).then_some(())
+    });
+    client
+}
+
+/// Regression: a command that overlaps a MIGRATE runs after it, and the target keeps the key.
 #[test]
-fn a_key_stays_while_writes_are_held() {
-    let (ours, other) = (Node::ringfort(2), Node::ringfort(1));
-    let valve = Valve::to(other.port());
-    let (mut client, mut here, mut there) = (ours.connect(), ours.connect(), other.connect());
-    for (number, key) in ["one", "two"].into_iter().enumerate() {
-        assert_eq!(client.call(&["SET", key, "value"]), Reply::ok());
-        valve.set_shut(true);
-        client.send_command(&[
-            "MIGRATE",
-            "127.0.0.1",
-            &valve.port().to_string(),
-            key,
-            "0",
-            "60000",
-        ]);
-        crate::common::eventually("it is on its way", || {
-            let known = here.run("CLIENT LIST").text();
-            known.contains("cmd=migrate").then_some(())
-        });
-        assert_eq!(here.run("CLIENT PAUSE 100000 WRITE"), Reply::ok());
-        valve.set_shut(false);
-        crate::common::eventually("the target has it", || {
-            (there.call(&["EXISTS", key]) == Reply::Integer(1)).then_some(())
-        });
-        // The answer needs far less than so many questions.
-        for _ in 0..1000 {
-            assert_eq!(here.call(&["EXISTS", key]), Reply::Integer(1), "{number}");
+fn migrate_is_atomic_for_its_keys() {
+    for workers in [1, 4] {
+        let (source, target, third) =
+            (Node::ringfort(workers), Node::ringfort(1), Node::ringfort(1));
+        let again = format!("MIGRATE 127.0.0.1 {} key 0 60000 REPLACE", target.port());
+        let elsewhere = format!("MIGRATE 127.0.0.1 {} key 0 60000", third.port());
+        let no_key = || Reply::Simple("NOKEY".into());
+        for (lines, name, expected) in [
+            (&[&*again][..], "migrate", no_key()),
+            (&[&elsewhere], "migrate", no_key()),
+            (&["MULTI", &again, "EXEC"], "exec", Reply::Array(vec![no_key()])),
+            (&["DEL key"], "del", Reply::Integer(0)),
+            (&["PEXPIREAT key 1"], "pexpireat", Reply::Integer(0)),
+            (&["MOVE key 1"], "move", Reply::Integer(0)),
+            (&["FLUSHALL"], "flushall", Reply::ok()),
+        ] {
+            assert_eq!(target.connect().run("SET key old"), Reply::ok());
+            assert_eq!(source.connect().run("SET key value"), Reply::ok());
+            let mut first = start_stalled_migrate(&source, &target);
+            let mut second = start_commands(&source, lines, name);
+            assert_eq!(target.connect().run("CLIENT UNPAUSE"), Reply::ok());
+            assert_eq!(first.read(), Reply::ok(), "{lines:?}");
+            let replies: Vec<Reply> = lines.iter().map(|_| second.read()).collect();
+            assert_eq!(replies.last(), Some(&expected), "{lines:?}");
+            assert_eq!(target.connect().run("GET key"), Reply::bulk("value"), "{lines:?}");
+            assert_eq!(source.connect().run("GET key"), Reply::NullBulk, "{lines:?}");
         }
-        assert_eq!(here.run("CLIENT UNPAUSE"), Reply::ok());
-        assert_eq!(client.read(), Reply::ok());
-        assert_eq!(here.call(&["EXISTS", key]), Reply::Integer(0));
     }
+}
+
+/// Regression: eviction at the source must not delete the target's copy. Keys of other stripes
+/// stay available while MIGRATE waits.
+#[test]
+fn a_key_in_transit_survives_eviction_at_the_source() {
+    for workers in [1, 4] {
+        let (source, target) = (Node::ringfort(workers), Node::ringfort(1));
+        let mut client = source.connect();
+        assert_eq!(client.run("MSET key value other value"), Reply::ok());
+        assert_eq!(client.run("CONFIG SET maxmemory-policy allkeys-random"), Reply::ok());
+        let mut mover = start_stalled_migrate(&source, &target);
+        assert_eq!(client.run("GET other"), Reply::bulk("value"));
+        assert_eq!(client.run("CONFIG SET maxmemory 1"), Reply::ok());
+        eventually("eviction", || (client.run("EXISTS other") == Reply::Integer(0)).then_some(()));
+        assert_eq!(target.connect().run("CLIENT UNPAUSE"), Reply::ok());
+        assert_eq!(mover.read(), Reply::ok());
+        assert_eq!(target.connect().run("GET key"), Reply::bulk("value"));
+    }
+}
+
+/// Regression: MIGRATE must not delete a key once CLIENT PAUSE has replied, because a failover
+/// relies on the replication offset standing still from then on.
+#[test]
+fn client_pause_waits_for_a_running_migrate() {
+    let (source, target) = (Node::ringfort(2), Node::ringfort(1));
+    assert_eq!(source.connect().run("SET key value"), Reply::ok());
+    let mut mover = start_stalled_migrate(&source, &target);
+    let lines = ["CLIENT PAUSE 100000 WRITE", "EXISTS key"];
+    let mut pauser = start_commands(&source, &lines, "client|pause");
+    assert_eq!(target.connect().run("CLIENT UNPAUSE"), Reply::ok());
+    assert_eq!([pauser.read(), pauser.read()], [Reply::ok(), Reply::Integer(0)]);
+    assert_eq!(mover.read(), Reply::ok());
 }
 
 /// All shards waited for the target for as long as the client liked.

@@ -7,7 +7,6 @@ use ringfort_core::store::Databases;
 use ringfort_net::files::Files;
 use ringfort_server::facts::Fact;
 
-use super::commands::KeysOnTheirWay;
 use super::key_wait::KeyWaits;
 use super::replication::Replication;
 use super::scripts;
@@ -56,7 +55,6 @@ pub struct Shared {
     /// All keys.
     pub databases: Databases,
     pub key_waits: KeyWaits,
-    pub keys_on_their_way: KeysOnTheirWay,
 }
 
 impl Shared {
@@ -88,7 +86,6 @@ impl Shared {
             hash_seeds,
             databases: Databases::new(databases),
             key_waits: KeyWaits::default(),
-            keys_on_their_way: KeysOnTheirWay::default(),
         }
     }
 }

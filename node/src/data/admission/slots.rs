@@ -151,10 +151,7 @@ impl Core {
                 let entry = self.shard.databases[database].get(&key);
                 match entry.filter(|entry| entry.expire_at().is_none_or(|at| at >= now)) {
                     Some(_) => here = true,
-                    None => {
-                        here |= self.shared.keys_on_their_way.has(database, key.bytes);
-                        missing = Some(key.slot);
-                    }
+                    None => missing = Some(key.slot),
                 }
             }
         }

@@ -25,7 +25,6 @@ use super::replication::writes_settled;
 use super::shutdown;
 use crate::{acl, reconfigure};
 
-pub use migrate::KeysOnTheirWay;
 pub use pubsub::leave_channels;
 
 /// Finds the errors that stop an AOF load at a command, without a node: see
