@@ -219,6 +219,34 @@ fn client_pause_waits_for_a_running_migrate() {
     assert_eq!(mover.read(), Reply::ok());
 }
 
+/// Regression: MIGRATEs that keep overlapping must not starve commands that lock all stripes.
+#[test]
+fn overlapping_migrates_leave_room_for_commands_on_all_keys() {
+    let (source, target) = (Node::ringfort(4), Node::ringfort(1));
+    let (port, done) = (target.port().to_string(), AtomicBool::new(false));
+    thread::scope(|scope| {
+        for key in (0..8).map(|number| format!("key{number}")) {
+            let (mut client, port, done) = (source.connect(), &port, &done);
+            assert_eq!(client.call(&["SET", &key, "value"]), Reply::ok());
+            scope.spawn(move || {
+                let copy =
+                    vec!["MIGRATE", "127.0.0.1", port, &key, "0", "60000", "COPY", "REPLACE"];
+                while !done.load(Relaxed) {
+                    client.pipeline(&vec![copy.clone(); 100]);
+                }
+            });
+        }
+        let reader = scope.spawn(|| {
+            eventually("all run", || (target.connect().run("DBSIZE").integer() == 8).then_some(()));
+            let mut client = source.connect();
+            (0..5).for_each(|_| assert_eq!(client.run("DBSIZE"), Reply::Integer(8)));
+        });
+        let outcome = reader.join();
+        done.store(true, Relaxed);
+        outcome.expect("DBSIZE was answered");
+    });
+}
+
 /// All shards waited for the target for as long as the client liked.
 #[test]
 fn who_has_all_shards_does_not_wait_for_long() {

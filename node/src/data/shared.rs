@@ -7,6 +7,7 @@ use ringfort_core::store::Databases;
 use ringfort_net::files::Files;
 use ringfort_server::facts::Fact;
 
+use super::commands::MigrateGate;
 use super::key_wait::KeyWaits;
 use super::replication::Replication;
 use super::scripts;
@@ -55,6 +56,7 @@ pub struct Shared {
     /// All keys.
     pub databases: Databases,
     pub key_waits: KeyWaits,
+    pub migrate_gate: MigrateGate,
 }
 
 impl Shared {
@@ -86,6 +88,7 @@ impl Shared {
             hash_seeds,
             databases: Databases::new(databases),
             key_waits: KeyWaits::default(),
+            migrate_gate: MigrateGate::default(),
         }
     }
 }

@@ -5,6 +5,8 @@
 //! in transit, so a copy is sent once and never revoked. Other stripes stay available. CLIENT PAUSE
 //! and failovers wait for the locks, so the deletion cannot fall into a pause.
 
+use std::sync::{Arc, Mutex};
+
 use futures_util::future::join_all;
 use ringfort_core::args::{Args, OwnedArgs};
 use ringfort_core::command::Command;
@@ -14,7 +16,10 @@ use ringfort_core::number;
 use ringfort_core::rdb::dump;
 use ringfort_core::resp::Value;
 use ringfort_core::slot::slot_of;
+use ringfort_net::clock::monotonic_us;
+use ringfort_server::lock;
 use ringfort_server::outgoing::{AskError, Target, ask};
+use ringfort_server::tasks::sleep_ms;
 
 use crate::data::claims::Claimed;
 use crate::data::client::Client;
@@ -97,12 +102,29 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         order.timeout_ms = order.timeout_ms.min(TRANSACTION_TIMEOUT_MS_MAX);
     }
     let command = Command::of(args.args())?;
-    let stripes = order.keys.iter().map(|key| slot_of(key).block()).collect();
-    let locks = client.enter_late(stripes).await?;
-    let found = migrate(&client, &locks, command, &order).await;
-    client.leave(locks);
+    let shared = Arc::clone(&client.core.borrow().shared);
+    // A transaction has its locks already, and other MIGRATEs wait for them.
+    while !client.inside && !shared.migrate_gate.try_enter(monotonic_us()) {
+        sleep_ms(&client.core, 1).await;
+    }
+    let found = lock_and_migrate(&client, command, &order).await;
+    if !client.inside {
+        shared.migrate_gate.leave(monotonic_us());
+    }
     let found = found?;
     Ok(client.reply(|reply| if found { reply.ok() } else { reply.simple("NOKEY") }))
+}
+
+async fn lock_and_migrate(
+    client: &Client,
+    command: Command<'_>,
+    order: &Order,
+) -> Result<bool, Error> {
+    let stripes = order.keys.iter().map(|key| slot_of(key).block()).collect();
+    let locks = client.enter_late(stripes).await?;
+    let found = migrate(client, &locks, command, order).await;
+    client.leave(locks);
+    found
 }
 
 /// Returns whether any of the keys existed. A key that the target refuses stays here, and the
@@ -177,6 +199,40 @@ impl<'a> KeyDump<'a> {
             words.push(b"REPLACE");
         }
         ask(&client.core, &order.target, words, order.timeout_ms).await
+    }
+}
+
+/// Leaves short gaps in a stream of MIGRATEs. Locks have no queue, so MIGRATEs that keep
+/// overlapping would starve every command that needs all stripes, such as a proxy's lease script.
+#[derive(Default)]
+pub struct MigrateGate(Mutex<GateState>);
+
+#[derive(Default)]
+struct GateState {
+    running: usize,
+    /// No MIGRATE starts from this time until the next gap has passed.
+    closes_us: u64,
+    last_end_us: u64,
+}
+
+impl MigrateGate {
+    const OPEN_US: u64 = 50_000;
+    const GAP_US: u64 = 2_000;
+
+    fn try_enter(&self, now_us: u64) -> bool {
+        let mut state = lock(&self.0);
+        if state.running == 0 && now_us >= state.last_end_us + Self::GAP_US {
+            state.closes_us = now_us + Self::OPEN_US;
+        }
+        let is_open = now_us < state.closes_us;
+        state.running += usize::from(is_open);
+        is_open
+    }
+
+    fn leave(&self, now_us: u64) {
+        let mut state = lock(&self.0);
+        state.running -= 1;
+        state.last_end_us = now_us;
     }
 }
 

@@ -25,6 +25,7 @@ use super::replication::writes_settled;
 use super::shutdown;
 use crate::{acl, reconfigure};
 
+pub use migrate::MigrateGate;
 pub use pubsub::leave_channels;
 
 /// Finds the errors that stop an AOF load at a command, without a node: see
