@@ -10,7 +10,7 @@ use crate::common::cluster::{
 };
 use crate::common::proxy::{before_cluster, wait_until_missed};
 use crate::common::replication::{Server, wait_until_caught_up};
-use crate::common::{Client, Node, Reply, eventually};
+use crate::common::{Client, Node, Reply, Start, eventually};
 
 /// Clients that each count in keys of their own, in pipelines, and check every answer.
 struct Counters {
@@ -183,4 +183,30 @@ fn clients_do_not_notice_that_slots_move() {
 #[test]
 fn clients_do_not_notice_that_slots_of_redis_move() {
     move_slots(Server::Redis);
+}
+
+/// Regression: blocked clients follow a failover, although the old primary hangs and never closes
+/// their connections.
+#[test]
+fn blocked_clients_follow_a_failover_from_a_hung_primary() {
+    let mut nodes = cluster(&[OURS; 3], &[(OURS, 0)]);
+    let lines = [format!("cluster {}", nodes[1].address()), "timeout 60000".to_owned()];
+    let proxies = ["1", "4"].map(|workers| Start::proxy(&lines).option("--shards", workers).node());
+    wait_until_caught_up(&nodes[0], &nodes[3]);
+    // `{b}` is in slot 3300, which the first node owns.
+    let mut clients = proxies.each_ref().map(|proxy| {
+        let (mut patient, mut impatient) = (proxy.connect(), proxy.connect());
+        patient.send_command(&["BLPOP", "{b}jobs", "0"]);
+        impatient.send_command(&["BLPOP", "{b}none", "4"]);
+        (patient, impatient)
+    });
+    eventually("all block", || (nodes[0].info("blocked_clients") == "4").then_some(()));
+    nodes[0].signal(19);
+    wait_until_primary(&nodes[3]);
+    let mut producer = nodes[3].connect();
+    eventually("it takes writes", || (!producer.run("RPUSH {b}jobs a a").is_error()).then_some(()));
+    for (patient, impatient) in &mut clients {
+        assert_eq!(patient.read().texts(), ["{b}jobs", "a"]);
+        assert_eq!(impatient.read(), Reply::NullArray);
+    }
 }

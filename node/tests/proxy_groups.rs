@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::thread;
 
+use ringfort_proxy::groups::Slot;
+
 use crate::common::proxy::{before_groups, wait_until_missed};
 use crate::common::replication::{Server, wait_until_caught_up};
 use crate::common::{Client, Node, Reply, Start, eventually, sentinel};
@@ -166,4 +168,177 @@ fn a_proxy_that_is_stopped_leaves_nothing_that_others_wait_for() {
     assert_eq!(proxies[1].wait().code(), Some(0));
     assert_eq!(client.read_to_close(), b"");
     assert_eq!(nodes.each_ref().map(leases), [1, 1]);
+}
+
+/// The hash tags of the tests below. Only their slots are assigned, which keeps the proxy's scripts
+/// short enough for slots to close in time on a loaded machine.
+const TAGS: [&str; 4] = ["t", "u", "v", "w"];
+
+/// A proxy whose first group has the slots of [`TAGS`].
+fn proxy_for_tags(nodes: &[Node; 2], workers: usize) -> Node {
+    let slots = TAGS.map(|tag| Slot::of(tag.as_bytes()).to_string()).join(" ");
+    let lines = [
+        format!("group 0 {} {slots}", nodes[0].address()),
+        format!("group 1 {}", nodes[1].address()),
+        "timeout 30000".to_owned(),
+    ];
+    Start::proxy(&lines).option("--shards", &workers.to_string()).node()
+}
+
+fn wait_until_tags_moved(proxy: &Node, group: usize) {
+    let (mut client, place) = (proxy.connect(), format!(": at group {group}\n"));
+    eventually("all slots are there", || {
+        (client.run("PROXY SLOTS").text().matches(&place).count() == TAGS.len()).then_some(())
+    });
+}
+
+fn key_name(number: usize) -> String {
+    format!("{{{}}}{number}", TAGS[number % TAGS.len()])
+}
+
+/// Sets each key to its number.
+fn fill(client: &mut Client, keys: usize) {
+    let set = |key| vec!["SET".to_owned(), key_name(key), key.to_string()];
+    let replies = client.pipeline(&(0..keys).map(set).collect::<Vec<_>>());
+    assert!(replies.iter().all(|reply| *reply == Reply::ok()));
+}
+
+fn check_filled(client: &mut Client, keys: usize) {
+    let value = |reply: &Reply| reply.text().parse::<usize>().expect("a number");
+    let gets: Vec<_> = (0..keys).map(|key| vec!["GET".to_owned(), key_name(key)]).collect();
+    assert!(client.pipeline(&gets).iter().map(value).eq(0..keys));
+    let mget: Vec<_> = std::iter::once("MGET".to_owned()).chain((0..keys).map(key_name)).collect();
+    assert!(client.call(&mget).members().iter().map(value).eq(0..keys));
+}
+
+/// Regression: workers that fetch the same key at the same time must not lose it.
+#[test]
+fn slots_move_between_nodes_with_four_workers_while_clients_read() {
+    const KEYS: usize = 300;
+    let nodes = [0; 2].map(|_| Node::ringfort(4));
+    let proxy = proxy_for_tags(&nodes, 4);
+    fill(&mut proxy.connect(), KEYS);
+    let stops = Arc::new(AtomicBool::new(false));
+    let readers = [0; 4].map(|_| {
+        let (mut client, stops) = (proxy.connect(), Arc::clone(&stops));
+        thread::spawn(move || {
+            while !stops.load(SeqCst) {
+                check_filled(&mut client, KEYS);
+            }
+        })
+    });
+    for group in [1, 0, 1] {
+        assert_eq!(proxy.connect().run(&format!("PROXY MOVE 0 1023 {group}")), Reply::ok());
+        wait_until_tags_moved(&proxy, group);
+    }
+    stops.store(true, SeqCst);
+    readers.into_iter().for_each(|reader| reader.join().expect("all values were right"));
+    check_filled(&mut proxy.connect(), KEYS);
+}
+
+/// Regression: moved slots stay moved when the nodes evict the slot map.
+#[test]
+fn the_slot_map_survives_eviction() {
+    let nodes = [Server::Redis, Server::Ours(1)].map(Server::node);
+    let mut proxy = proxy_for_tags(&nodes, 1);
+    fill(&mut proxy.connect(), 100);
+    assert_eq!(proxy.connect().run("PROXY MOVE 0 1023 1"), Reply::ok());
+    wait_until_tags_moved(&proxy, 1);
+    let evict = |command: &str| nodes.iter().for_each(|node| drop(node.connect().run(command)));
+
+    // A running proxy restores everything.
+    evict("DEL {ringfort-proxy}:slots {ringfort-proxy}:state {ringfort-proxy}:leases");
+    for node in &nodes {
+        let records = || node.connect().run("HLEN {ringfort-proxy}:slots").integer();
+        eventually("the map is restored", || (records() == TAGS.len() as i64).then_some(()));
+    }
+
+    for warning in ["No group stores a slot map", "has lost the slot map"] {
+        assert!(proxy.wait_for_log(warning));
+    }
+
+    // Without a proxy, the nodes' copy does.
+    proxy.signal(9);
+    proxy.wait();
+    evict("DEL {ringfort-proxy}:slots");
+    let proxy = proxy_for_tags(&nodes, 1);
+    check_filled(&mut proxy.connect(), 100);
+    wait_until_tags_moved(&proxy, 1);
+}
+
+/// Regression: when the target of a move runs out of memory or dies, the source serves the keys
+/// that it still has, and the operator can move the slots back.
+fn move_to_a_full_group(server: Server, workers: usize) {
+    const KEYS: usize = 20;
+    let mut nodes = [server; 2].map(Server::node);
+    let proxy = proxy_for_tags(&nodes, workers);
+    let mut client = proxy.connect();
+    fill(&mut client, KEYS);
+    assert_eq!(client.run("MSET {t}here 1 {t}there 2"), Reply::ok());
+    assert_eq!(client.run("SADD {t}set member"), Reply::Integer(1));
+    let set_maxmemory = |node: &Node, bytes: &str| {
+        assert_eq!(node.connect().call(&["CONFIG", "SET", "maxmemory", bytes]), Reply::ok());
+    };
+    let start_move = |client: &mut Client| {
+        assert_eq!(client.run("PROXY MOVE 0 1023 1"), Reply::ok());
+        let is_stuck = |text: String| text.contains("in the way") && text.contains("OOM");
+        eventually("the move is stuck", || {
+            is_stuck(client.run("PROXY SLOTS").text()).then_some(())
+        });
+    };
+    set_maxmemory(&nodes[1], "1");
+    start_move(&mut client);
+
+    // One key has arrived, and the source is full too. The mover must not get through meanwhile,
+    // so the key is written directly.
+    let put = "redis.call('DEL', KEYS[1]) return redis.call('SET', KEYS[1], 2)";
+    assert_eq!(nodes[1].connect().call(&["EVAL", put, "1", "{t}there"]), Reply::ok());
+    assert_eq!(nodes[0].connect().run("DEL {t}there"), Reply::Integer(1));
+    set_maxmemory(&nodes[0], "1");
+    check_filled(&mut client, KEYS);
+    let values = vec![Reply::bulk("1"), Reply::bulk("2"), Reply::NullBulk];
+    assert_eq!(client.run("MGET {t}here {t}there {t}none"), Reply::Array(values));
+    assert_eq!(client.run("SUNION {t}set {t}none").texts(), ["member"]);
+    assert_eq!(proxy.connect_resp3().run("GET {t}here"), Reply::bulk("1"));
+
+    set_maxmemory(&nodes[0], "0");
+    assert_eq!(client.run("PROXY MOVE 0 1023 0"), Reply::ok());
+    wait_until_tags_moved(&proxy, 0);
+    check_filled(&mut client, KEYS);
+    assert_eq!(client.run("INCR {t}there"), Reply::Integer(3));
+
+    start_move(&mut client);
+    nodes[1].signal(9);
+    nodes[1].wait();
+    check_filled(&mut client, KEYS);
+    eventually("the lease ends", || {
+        client.run("PROXY SLOTS").text().contains("no lease").then_some(())
+    });
+    check_filled(&mut client, KEYS);
+}
+
+#[test]
+fn a_move_to_a_full_group_of_redis_keeps_keys_readable() {
+    move_to_a_full_group(Server::Redis, 1);
+}
+
+#[test]
+fn a_move_to_a_full_group_of_ours_keeps_keys_readable() {
+    move_to_a_full_group(Server::Ours(4), 4);
+}
+
+/// Regression: BUSYKEY for one key of a command must not remove its other keys from the source.
+#[test]
+fn a_busy_key_does_not_take_other_keys_with_it() {
+    let nodes = [0; 2].map(|_| Server::Redis.node());
+    let proxy = proxy_for_tags(&nodes, 1);
+    let (mut client, mut target) = (proxy.connect(), nodes[1].connect());
+    assert_eq!(client.run("MSET {t}busy 1 {t}refused 2"), Reply::ok());
+    assert_eq!(target.run("ACL SETUSER default -restore"), Reply::ok());
+    assert_eq!(client.run("PROXY MOVE 0 1023 1"), Reply::ok());
+    eventually("it is stuck", || client.run("PROXY SLOTS").text().contains("NOPERM").then_some(()));
+    // A MIGRATE that timed out leaves a key at both groups.
+    assert_eq!(target.run("SET {t}busy 1"), Reply::ok());
+    assert_eq!(target.call(&["ACL", "SETUSER", "default", "(+restore ~{t}busy)"]), Reply::ok());
+    assert_eq!(client.run("MGET {t}busy {t}refused").texts(), ["1", "2"]);
 }

@@ -303,3 +303,70 @@ fn functions_are_told_in_the_clients_protocol() {
         }
     }
 }
+
+/// Regression: a blocking command on a hung node ends soon after its own timeout.
+#[test]
+fn a_blocked_client_does_not_outwait_its_timeout_on_a_hung_server() {
+    let mut node = Server::Redis.node();
+    let proxy = before_servers(&[&node], &["timeout 500"]);
+    node.signal(19);
+    let commands = ["BLPOP list 0.1", "BZMPOP 0.1 1 set MIN", "XREAD BLOCK 100 STREAMS stream $"];
+    let mut clients = commands.map(|_| proxy.connect());
+    for (client, command) in clients.iter_mut().zip(commands) {
+        client.send_command(&command.split(' ').collect::<Vec<_>>());
+    }
+    // The node never answers this connection's HELLO.
+    let reply = proxy.connect_resp3().run("BLPOP list 0");
+    for reply in clients.iter_mut().map(Client::read).chain([reply]) {
+        assert!(reply.error().contains(&node.address().to_string()), "{reply}");
+    }
+}
+
+/// Regression: a blocked client follows its key when a server leaves the ring and when it returns.
+#[test]
+fn a_blocked_client_follows_changes_of_the_ring() {
+    let mut nodes = redis_nodes(2);
+    let proxy = before_servers(&nodes.iter().collect::<Vec<_>>(), &["eject yes", "timeout 60000"]);
+    let mut client = proxy.connect();
+    let [key, _] = keys_of_each(&mut client, &nodes);
+    assert_eq!(client.call(&["DEL", &key]), Reply::Integer(1));
+    let wait_until_blocked_at = |node: &Node| {
+        eventually("it blocks", || (node.info("blocked_clients") == "1").then_some(()));
+    };
+    client.send_command(&["BLPOP", &key, "0"]);
+    wait_until_blocked_at(&nodes[0]);
+    nodes[0].signal(19);
+    wait_until_blocked_at(&nodes[1]);
+    nodes[0].signal(18);
+    eventually("it leaves", || (nodes[1].info("blocked_clients") == "0").then_some(()));
+    assert_eq!(proxy.connect().call(&["RPUSH", &key, "job"]), Reply::Integer(1));
+    assert_eq!(client.read().texts(), [&key, "job"]);
+}
+
+/// Regression: the proxy fetches only a few large replies for a client that does not read, even if
+/// the client's earlier replies were small.
+#[test]
+fn a_slow_reader_makes_the_proxy_buffer_few_replies() {
+    const COMMANDS: usize = 300;
+    let node = Server::Redis.node();
+    let value = vec![b'x'; 1 << 20];
+    let mut direct = node.connect();
+    assert_eq!(direct.call(&[b"SET", b"big", &value[..]]), Reply::ok());
+    for (workers, is_warm) in [("1", false), ("4", true)] {
+        let lines = [format!("server {}", node.address()), "timeout 60000".to_owned()];
+        let proxy = Start::proxy(&lines).option("--shards", workers).node();
+        let mut client = proxy.connect();
+        if is_warm {
+            assert_eq!(client.run("GET none"), NOTHING);
+        }
+        assert_eq!(direct.run("CONFIG RESETSTAT"), Reply::ok());
+        client.send(&b"GET big\r\n".repeat(COMMANDS));
+        // The proxy sends the commands of a window together, before the first reply arrives.
+        for read in 0..40 {
+            assert_eq!(client.read(), Reply::bulk(&value));
+            let fetched: usize = node.info("keyspace_hits").parse().expect("a number");
+            // The sockets' buffers hold some replies too.
+            assert!(fetched < read + 100, "{fetched} replies fetched, {read} read");
+        }
+    }
+}

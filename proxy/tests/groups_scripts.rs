@@ -114,10 +114,11 @@ impl Random {
     fn record(&mut self) -> Record {
         let mut group = || Group::new(self.below(3) as u16).expect("a small one");
         let (from, to) = (group(), group());
-        let place = match self.below(4) {
+        let place = match self.below(5) {
             0 => Location::At(from),
             1 => Location::Between { stage: Stage::Leaving, from, to },
             2 => Location::Between { stage: Stage::Closing, from, to },
+            3 => Location::Between { stage: Stage::Reversing, from, to },
             _ => Location::Between { stage: Stage::Moving, from, to },
         };
         Record { epoch: self.epoch(), place }
@@ -207,6 +208,13 @@ impl Pair {
         assert_eq!(theirs, ours);
     }
 
+    fn evict(&mut self, random: &mut Random, lease_ms: u64) {
+        let key = ["slots", "leases", "state"][random.below(3) as usize];
+        self.redis.ask_words(&format!("DEL {{ringfort-proxy}}:{key}"));
+        self.tables.evict(key);
+        self.lease(random, lease_ms);
+    }
+
     fn remove(&mut self, random: &mut Random, lease_ms: u64) {
         let key = |random: &mut Random| format!("key{}", random.below(20)).into_bytes();
         let keys: Vec<_> =
@@ -246,7 +254,8 @@ fn scripts_do_what_the_simulation_takes_them_to_do() {
         pair.lease(&mut random, first_ms);
         for _ in 0..60 {
             let lease_ms = if random.below(4) == 0 { 0 } else { FOREVER_MS };
-            match random.below(8) {
+            match random.below(9) {
+                8 => pair.evict(&mut random, lease_ms),
                 0..=2 => pair.lease(&mut random, lease_ms),
                 3 | 4 => pair.change(&mut random, lease_ms),
                 5 | 6 => pair.survey(&mut random, lease_ms),

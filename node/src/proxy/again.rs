@@ -1,7 +1,8 @@
 //! Retries: a command is sent again if its keys have moved (MOVED, ASK), after a failover, or if its node could not be
 //! reached.
 //!
-//! - A command that a node may have run is sent again only if it reads.
+//! - A command that a node may have run is sent again only if it reads, or if it blocks and
+//!   another node has taken over its keys (see `blocked`).
 //! - All attempts together take no longer than `backend timeout`.
 
 use ringfort_core::command::{Handler, NodeCommand};
@@ -16,7 +17,7 @@ use super::lane::{Alone, Lane, LaneKind, Origin, Waiting};
 use super::places::{NodeNumber, Places};
 
 /// Between two attempts, in microseconds.
-const PAUSE_US: u64 = 10_000;
+pub const PAUSE_US: u64 = 10_000;
 
 /// What follows the error code if a node has not run a command. A script can return any error, but then it has run.
 const REFUSALS: [&str; 7] = [
@@ -47,13 +48,20 @@ pub enum To {
     Asked(NodeNumber),
     /// Its keys have just been moved from the one group to the other.
     Moved(Group, Group),
+    /// Like `ItsPlace`, but if its slot is moving, only the key at this position is moved next.
+    MoveKey(usize),
+    /// Like `ItsPlace`, but if its slot is moving, it reads at the source (see `source_reads`).
+    Source,
 }
 
 /// What becomes of a command that is due.
+#[derive(PartialEq, Eq)]
 pub enum Turn {
     Send(NodeNumber),
     /// Its keys have to be moved first, from the one group to the other.
     Move(Group, Group),
+    /// Its slot is moving between these groups, and the target is unreachable.
+    SourceOnly(Group, Group),
     Wait,
 }
 
@@ -207,22 +215,34 @@ impl Proxy {
             }
             let turn = match again.to {
                 To::Asked(node) => Turn::Send(node),
-                To::ItsPlace => self.turn_of(&again.command, None),
+                To::ItsPlace | To::MoveKey(_) | To::Source => self.turn_of(&again.command, None),
                 To::Moved(from, to) => self.turn_of(&again.command, Some((from, to))),
             };
             match turn {
                 Turn::Send(node) => self.send_to(node, again),
-                Turn::Move(from, to) => self.move_keys_first(again, from, to),
-                Turn::Wait => {
-                    let due_us = now_us + PAUSE_US;
-                    self.again.push(Again { due_us, to: To::ItsPlace, ..again });
+                Turn::Move(from, to) if again.to == To::Source => {
+                    self.read_at_source(again, from, to);
                 }
+                Turn::Move(from, to) => self.move_keys_first(again, from, to),
+                Turn::SourceOnly(from, to) if again.may_read_at_source() => {
+                    self.read_at_source(again, from, to);
+                }
+                Turn::SourceOnly(..) | Turn::Wait => self.retry_later(again),
             }
         }
     }
 
+    /// Routes the command again after a pause.
+    pub(super) fn retry_later(&mut self, again: Again) {
+        let due_us = self.server.now.mono_us + PAUSE_US;
+        self.again.push(Again { due_us, to: To::ItsPlace, ..again });
+    }
+
     fn send_to(&mut self, node: NodeNumber, again: Again) {
-        let Again { kind, command, waiting, to, .. } = again;
+        let Again { kind, mut command, waiting, to, .. } = again;
+        if waiting.alone == Alone::Blocked {
+            command = self.resend_blocked(waiting.origin).unwrap_or(command);
+        }
         let kind = LaneKind { node, ..kind };
         self.stats.sent_again += 1;
         let lane = match waiting.origin {
@@ -242,7 +262,7 @@ impl Proxy {
     }
 
     /// Where a command goes, or the first of several that has keys.
-    fn turn_of(&self, commands: &[u8], moved: Option<(Group, Group)>) -> Turn {
+    pub(super) fn turn_of(&self, commands: &[u8], moved: Option<(Group, Group)>) -> Turn {
         if let Some(channel) = channel_in(commands) {
             return self.channel_node(&channel).map_or(Turn::Wait, Turn::Send);
         }

@@ -15,6 +15,14 @@ use super::{Connection, Proxy};
 /// Commands of one client that wait for replies of nodes.
 const REMOTE_MAX: u32 = 1024;
 
+/// The limit for commands whose replies may be large. A shared lane must be read even if a client
+/// does not read, and the size of a reply is unknown until it arrives. So this is the number of
+/// large replies that a slow client can make the proxy buffer.
+const REMOTE_LARGE_MAX: u32 = 32;
+
+/// The same until the client's first reply has shown what size to expect.
+const REMOTE_LARGE_FIRST_MAX: u32 = 4;
+
 /// Where the keys of a command live.
 pub enum Spread {
     One(Place),
@@ -32,7 +40,7 @@ impl Proxy {
         connection: &mut Connection,
         command: &Command,
     ) -> Flow {
-        if self.must_wait(index, connection) {
+        if self.must_wait(index, connection, command) {
             return Flow::Wait(Wait::Remote);
         }
         let place = match command.spec.only_key() {
@@ -101,7 +109,7 @@ impl Proxy {
         connection: &mut Connection,
         command: &Command,
     ) -> Flow {
-        if self.must_wait(index, connection) {
+        if self.must_wait(index, connection, command) {
             return Flow::Wait(Wait::Remote);
         }
         let channel = command.args.at(1);
@@ -131,9 +139,14 @@ impl Proxy {
 
     /// Whether the client's next command has to wait for those before it.
     #[inline]
-    pub(super) fn must_wait(&self, index: u32, connection: &Connection) -> bool {
+    pub(super) fn must_wait(&self, index: u32, connection: &Connection, command: &Command) -> bool {
+        let large_max = match connection.last_remote_reply_bytes {
+            0 => REMOTE_LARGE_FIRST_MAX,
+            _ => REMOTE_LARGE_MAX,
+        };
         connection.remote > 0
             && (connection.remote >= REMOTE_MAX
+                || connection.remote >= large_max && !has_short_reply(command)
                 || connection.remote as usize * connection.last_remote_reply_bytes
                     > OUTPUT_PAUSE_BYTES
                 || !self.held.is_empty() && self.held.contains(&index))
@@ -292,5 +305,25 @@ impl Proxy {
             return Error::text(format!("ERR slot {place} cannot be used now: {reason}"));
         }
         Error::new("ERR none of the nodes behind this proxy can be reached")
+    }
+}
+
+/// Whether the reply is a status or a number, whatever the keys hold. Lists the commands that are
+/// common in deep pipelines, such as bulk loads.
+#[rustfmt::skip]
+fn has_short_reply(command: &Command) -> bool {
+    let args = &command.args;
+    match command.spec.name {
+        "set" => !(3..args.len()).any(|at| args.is(at, "get")),
+        name => matches!(
+            name,
+            "setex" | "psetex" | "setnx" | "mset" | "append" | "setbit" | "restore"
+                | "incr" | "incrby" | "decr" | "decrby"
+                | "del" | "unlink" | "exists" | "type" | "ttl" | "pttl"
+                | "expire" | "pexpire" | "expireat" | "pexpireat"
+                | "hset" | "hmset" | "hdel" | "hincrby" | "lpush" | "rpush" | "ltrim"
+                | "sadd" | "srem" | "sismember" | "zadd" | "zrem" | "zincrby"
+                | "xadd" | "xack" | "pfadd" | "geoadd" | "publish" | "spublish"
+        ),
     }
 }

@@ -18,10 +18,11 @@ use ringfort_server::Role;
 use ringfort_server::outgoing::{ask, encoded};
 use ringfort_server::tasks::on_core;
 
-use super::again::{Again, To, Turn, keys_in};
+use super::again::{Again, PAUSE_US, To, Turn, keys_in};
 use super::backends::GroupLine;
 use super::lane::{Alone, LaneKind, Origin, Waiting};
 use super::places::{NOBODY, NodeNumber, Place, Places, group_slot};
+use super::source_reads::SourceRead;
 use super::{Client, Handle, Proxy};
 
 /// For a node to answer the machine.
@@ -48,11 +49,12 @@ pub struct Moves {
     draining: Option<Draining>,
 }
 
-/// What a MIGRATE is for.
-enum Mover {
+/// What a MIGRATE, or another command that the proxy sends for a moving slot, is for.
+pub enum Mover {
     /// A command, and between which groups.
     Command(Again, Group, Group),
     Machine(Call),
+    SourceRead(SourceRead),
 }
 
 /// A map against which something may still be under way: of each lane how many commands have to be answered first.
@@ -102,7 +104,7 @@ pub async fn leave(core: &Handle) {
         Action::Ask { group, command, .. } => {
             Some(async move { ask_group(core, group, &command).await })
         }
-        Action::MoveKeys { .. } | Action::PutInForce(_) => None,
+        Action::MoveKeys { .. } | Action::PutInForce(_) | Action::Warn(_) => None,
     });
     join_all(told).await;
 }
@@ -132,8 +134,11 @@ impl Proxy {
     }
 
     fn address_of(&self, group: Group) -> Option<Address> {
-        let node = self.moves.nodes.get(group.index()).filter(|node| **node != NOBODY)?;
-        Some(self.nodes[usize::from(*node)].address.clone())
+        Some(self.nodes[usize::from(self.primary_of(group)?)].address.clone())
+    }
+
+    pub(super) fn primary_of(&self, group: Group) -> Option<NodeNumber> {
+        self.moves.nodes.get(group.index()).copied().filter(|node| *node != NOBODY)
     }
 
     fn carry_out(&mut self, action: Action) {
@@ -152,6 +157,7 @@ impl Proxy {
                 self.move_keys(Mover::Machine(call), from, to, keys);
             }
             Action::PutInForce(map) => self.post_all(move |proxy| proxy.take_map(map.clone())),
+            Action::Warn(text) => crate::warning!("{text}"),
         }
     }
 
@@ -210,7 +216,7 @@ impl Proxy {
     fn end_waits_for_keys(&mut self) {
         for number in 0..self.lanes.len() {
             let Some(lane) = self.lanes[number].as_deref_mut() else { continue };
-            let Some(command) = lane.waits_for_keys() else { continue };
+            let Some((command, _)) = lane.blocked_command() else { continue };
             let slot = keys_in(command).first().map(|key| Slot::of(key));
             let is_closed = match &self.places {
                 Places::Groups(map, _) => slot.is_some_and(|slot| map.is_closed(slot)),
@@ -275,12 +281,16 @@ impl Proxy {
         let Places::Groups(map, nodes) = &self.places else {
             return self.node_of(place, false).map_or(Turn::Wait, Turn::Send);
         };
-        let route = group_slot(place).map(|slot| map.route(slot, self.server.now.mono_ms()));
-        let group = match route {
-            Some(Route::To(group)) => group,
-            Some(Route::Through { from, to }) if moved == Some((from, to)) => to,
-            Some(Route::Through { from, to }) => return Turn::Move(from, to),
-            _ => return Turn::Wait,
+        let Some(slot) = group_slot(place) else { return Turn::Wait };
+        let now_ms = self.server.now.mono_ms();
+        let group = match map.route(slot, now_ms) {
+            Route::To(group) => group,
+            Route::Through { from, to } if moved == Some((from, to)) => to,
+            Route::Through { from, to } => return Turn::Move(from, to),
+            Route::Held | Route::Nowhere(_) => {
+                let source = map.readable_source(slot, now_ms);
+                return source.map_or(Turn::Wait, |(from, to)| Turn::SourceOnly(from, to));
+            }
         };
         let node = nodes.get(group.index()).copied().filter(|node| *node != NOBODY);
         node.map_or(Turn::Wait, Turn::Send)
@@ -296,7 +306,10 @@ impl Proxy {
     }
 
     pub(super) fn move_keys_first(&mut self, again: Again, from: Group, to: Group) {
-        let keys = keys_in(&again.command);
+        let mut keys = keys_in(&again.command);
+        if let To::MoveKey(position) = again.to {
+            keys = vec![keys.swap_remove(position)];
+        }
         if keys.is_empty() {
             return self.again.push(Again { to: To::Moved(from, to), ..again });
         }
@@ -304,15 +317,13 @@ impl Proxy {
     }
 
     fn move_keys(&mut self, mover: Mover, from: Group, to: Group, keys: Vec<Vec<u8>>) {
-        self.moves.last += 1;
-        let number = self.moves.last;
-        self.moves.movers.insert(number, mover);
-        let source = self.moves.nodes.get(from.index()).copied().filter(|node| *node != NOBODY);
+        let number = self.add_mover(mover);
+        let source = self.primary_of(from);
         let target = self.address_of(to);
         let (Some(node), Some(target)) = (source, target) else {
             return self.mover_failed(number, "ERR a group has no primary".to_owned());
         };
-        let may_move = target_node(&self.moves.nodes, to).is_some_and(|to| self.holds_lease(to));
+        let may_move = self.primary_of(to).is_some_and(|to| self.holds_lease(to));
         if !may_move || !self.holds_lease(node) {
             return self.mover_failed(number, "ERR a group does not answer".to_owned());
         }
@@ -335,6 +346,21 @@ impl Proxy {
             reads_copies: false,
             number: 0,
         };
+        self.submit_for_mover(number, kind, &command);
+    }
+
+    pub(super) fn add_mover(&mut self, mover: Mover) -> u64 {
+        self.moves.last += 1;
+        self.moves.movers.insert(self.moves.last, mover);
+        self.moves.last
+    }
+
+    /// Makes a mover wait for one more reply.
+    pub(super) fn keep_mover(&mut self, number: u64, mover: Mover) {
+        self.moves.movers.insert(number, mover);
+    }
+
+    pub(super) fn submit_for_mover(&mut self, number: u64, kind: LaneKind, command: &[u8]) {
         let waiting = Waiting {
             origin: Origin::Mover(number),
             bytes: 0,
@@ -346,7 +372,7 @@ impl Proxy {
             sent_us: 0,
         };
         let lane = self.shared_lane(kind);
-        self.submit(lane, &command, waiting);
+        self.submit(lane, command, waiting);
     }
 
     /// What a node has answered to MIGRATE.
@@ -364,19 +390,33 @@ impl Proxy {
                     None => machine.handle_failure(now_ms, call),
                 });
             }
-            Some(Mover::Command(again, from, to)) if reply[0] != b'-' => {
-                self.again.push(Again { due_us: 0, to: To::Moved(from, to), ..again });
-            }
-            Some(Mover::Command(again, from, to)) => {
-                let text = String::from_utf8_lossy(&reply[1..]).trim_end().to_owned();
-                if text.contains("BUSYKEY") {
-                    return self.remove_left(again, from, to);
-                }
-                let due_us = self.server.now.mono_us + 10_000;
-                self.again.push(Again { due_us, to: To::ItsPlace, reason: text, ..again });
-            }
+            Some(Mover::Command(again, from, to)) => self.keys_moved(again, from, to, reply),
+            Some(Mover::SourceRead(read)) => self.source_read_answered(number, read, reply),
             None => {}
         }
+    }
+
+    /// Handles the reply to the MIGRATE that precedes a command.
+    fn keys_moved(&mut self, mut again: Again, from: Group, to: Group, reply: &[u8]) {
+        again.due_us = 0;
+        if let Some(error) = reply.strip_prefix(b"-") {
+            again.reason = String::from_utf8_lossy(error).trim_end().to_owned();
+            if again.reason.contains("BUSYKEY") {
+                return self.remove_left(again, from, to);
+            }
+            if again.may_read_at_source() {
+                again.to = To::Source;
+            } else {
+                (again.due_us, again.to) = (self.server.now.mono_us + PAUSE_US, To::ItsPlace);
+            }
+        } else {
+            again.to = match again.to {
+                To::MoveKey(at) if at + 1 < keys_in(&again.command).len() => To::MoveKey(at + 1),
+                To::MoveKey(_) => To::ItsPlace,
+                _ => To::Moved(from, to),
+            };
+        }
+        self.again.push(again);
     }
 
     pub(super) fn mover_failed(&mut self, number: u64, reason: String) {
@@ -390,38 +430,40 @@ impl Proxy {
                     });
                 });
             }
-            Some(Mover::Command(again, ..)) => {
-                let due_us = self.server.now.mono_us + 10_000;
+            Some(Mover::Command(again, ..) | Mover::SourceRead(SourceRead { again, .. })) => {
+                let due_us = self.server.now.mono_us + PAUSE_US;
                 self.again.push(Again { due_us, to: To::ItsPlace, reason, ..again });
             }
             None => {}
         }
     }
 
-    /// The keys have been moved before, and what is left of them at their old place is removed.
+    /// The target already has one of the command's keys: removes the source's stale copy, then
+    /// starts over. BUSYKEY does not name the key, and the others may have failed for another
+    /// reason, so several keys are first moved one at a time.
     fn remove_left(&mut self, again: Again, from: Group, to: Group) {
-        let (handle, shared) = (self.server.handle(), self.shared.clone());
-        let address = self.address_of(from);
+        let mut keys = keys_in(&again.command);
+        let key = match again.to {
+            To::MoveKey(position) => keys.swap_remove(position),
+            _ if keys.len() == 1 => keys.swap_remove(0),
+            _ => return self.again.push(Again { to: To::MoveKey(0), ..again }),
+        };
+        let handle = self.server.handle();
         self.server.spawn(async move {
-            for key in keys_in(&again.command) {
-                let removal = on_core(&handle, 0, move |proxy| {
-                    proxy.groups.as_ref().and_then(|groups| groups.machine.removal(&key))
-                });
-                if let (Some(command), Some(address)) = (removal.await, &address) {
-                    let target = shared.target(address, 0);
-                    let words = command.iter().map(Vec::as_slice);
-                    // If it fails, the next attempt finds the key busy again.
-                    let _ = ask(&handle, &target, words, PATIENCE_MS).await;
-                }
-            }
-            let again = Again { due_us: 0, to: To::Moved(from, to), ..again };
-            handle.borrow_mut().again.push(again);
+            let removal = on_core(&handle, 0, move |proxy| {
+                proxy.groups.as_ref().and_then(|groups| groups.machine.removal(&key, from, to))
+            });
+            let removed = match removal.await {
+                Some(command) => ask_group(&handle, from, &command).await,
+                None => None,
+            };
+            // If the removal failed, the next attempt finds the key busy again.
+            let pause_us = if removed == Some(Value::Integer(1)) { 0 } else { PAUSE_US };
+            let mut proxy = handle.borrow_mut();
+            let due_us = proxy.server.now.mono_us + pause_us;
+            proxy.again.push(Again { due_us, to: To::ItsPlace, ..again });
         });
     }
-}
-
-fn target_node(nodes: &[NodeNumber], group: Group) -> Option<NodeNumber> {
-    nodes.get(group.index()).copied()
 }
 
 /// PROXY: sees and changes which group has which slots.

@@ -200,9 +200,9 @@ impl Lane {
     }
 
     /// The command that waits for keys at the node, if there is one.
-    pub fn waits_for_keys(&self) -> Option<&[u8]> {
+    pub fn blocked_command(&self) -> Option<(&[u8], Waiting)> {
         let front = self.waiting.front()?;
-        (front.alone == Alone::Blocked).then(|| self.answered_command(front))
+        (front.alone == Alone::Blocked).then(|| (self.answered_command(front), *front))
     }
 
     /// See [`Waiting::is_called_back`].
@@ -233,9 +233,9 @@ impl Lane {
         }
     }
 
-    /// Its command waits for keys.
+    /// Its command waits for keys, and the node has accepted the connection.
     pub fn may_wait_for_long(&self) -> bool {
-        self.waiting.front().is_some_and(|waiting| waiting.alone == Alone::Blocked)
+        self.greetings == 0 && self.blocked_command().is_some()
     }
 
     pub fn waiting_len(&self) -> usize {

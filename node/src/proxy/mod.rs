@@ -10,6 +10,7 @@
 mod again;
 mod answer;
 mod backends;
+mod blocked;
 mod commands;
 mod everywhere;
 mod forward;
@@ -20,6 +21,7 @@ mod lanes;
 mod own_lanes;
 mod places;
 mod reach;
+mod source_reads;
 mod start;
 mod stop;
 mod subscriptions;
@@ -179,6 +181,7 @@ impl Role for Proxy {
             self.stop();
         }
         self.give_up_on_silent_nodes();
+        self.check_blocked();
         self.close_unused_lanes();
     }
 

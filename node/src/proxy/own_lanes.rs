@@ -7,13 +7,14 @@
 
 use std::collections::HashMap;
 
-use ringfort_core::command::{Command, OwnedCommand, Spec, WaitsFor};
+use ringfort_core::command::{Command, Spec, WaitsFor};
 use ringfort_core::error::Error;
 use ringfort_core::resp::{Protocol, Reply};
 use ringfort_server::access::{Context, Sender};
 use ringfort_server::outgoing::encoded;
 use ringfort_server::{Flow, Role, Unblock, Wait};
 
+use super::blocked::Blocked;
 use super::lane::{Alone, LaneKind, Origin, State, Waiting};
 use super::places::Place;
 use super::{Connection, Proxy};
@@ -30,7 +31,9 @@ pub struct OwnLanes {
     /// Without a connection.
     closed: Vec<usize>,
     /// The commands that wait for keys, by the calls that end their waits.
-    blocked: HashMap<u64, (OwnedCommand, Waiting)>,
+    pub blocked: HashMap<u64, Blocked>,
+    /// When they were last checked, in milliseconds of the monotonic clock.
+    pub checked_ms: u64,
 }
 
 #[derive(Clone, Copy)]
@@ -157,13 +160,19 @@ impl Proxy {
 
         let (call, ended) = self.server.calls.expect();
         connection.blocked_on = Some(call);
-        self.own_lanes.blocked.insert(call, ((*command).into(), waiting));
+        self.own_lanes.blocked.insert(call, Blocked::new((*command).into(), waiting, node));
         let handle = self.server.handle();
         self.server.spawn(async move {
             ended.await;
             handle.borrow_mut().unblock(call);
         });
         Flow::Taken(Wait::Remote)
+    }
+
+    /// The exclusive lane of the client that sent a command.
+    pub(super) fn lane_of_client(&self, origin: Origin) -> Option<usize> {
+        let Origin::Client { index, .. } = origin else { return None };
+        Some(self.own_lanes.clients.get(&index)?.number)
     }
 
     /// The client of a command, if it still waits for the reply.
@@ -174,7 +183,9 @@ impl Proxy {
 
     /// CLIENT UNBLOCK, or the reply has come.
     fn unblock(&mut self, call: u64) {
-        let Some((command, waiting)) = self.own_lanes.blocked.remove(&call) else { return };
+        let Some(Blocked { command, waiting, .. }) = self.own_lanes.blocked.remove(&call) else {
+            return;
+        };
         let Origin::Client { index, generation, .. } = waiting.origin else { return };
         let Some(client) = self.server.connection_of(index, generation) else { return };
         let null = null_of(command.spec, client.session.protocol);
@@ -190,7 +201,7 @@ impl Proxy {
     /// After a change of users.
     pub(super) fn unblock_forbidden(&mut self) {
         let blocked = std::mem::take(&mut self.own_lanes.blocked);
-        for (command, waiting) in blocked.values() {
+        for Blocked { command, waiting, .. } in blocked.values() {
             let Some(client) = self.waiting_client(waiting) else { continue };
             let Some(user) = client.session.restricted_user().cloned() else { continue };
             let (sender, database) = (Sender::Client(client.id), client.session.database);

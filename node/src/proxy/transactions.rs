@@ -86,7 +86,8 @@ impl Proxy {
             return self.fail(connection, command, Error::EXEC_WITHOUT_MULTI);
         }
         let watching = self.watching_lane(index);
-        if self.must_wait(index, connection) || watching.is_some() && connection.remote > 0 {
+        if self.must_wait(index, connection, command) || watching.is_some() && connection.remote > 0
+        {
             return Flow::Wait(Wait::Remote);
         }
         let transaction = connection.session.transaction.take().expect("looked at above");

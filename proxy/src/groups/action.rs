@@ -22,6 +22,8 @@ pub enum Action {
     MoveKeys { call: Call, from: Group, to: Group, keys: Vec<Vec<u8>> },
     /// All cores go by this map from now on. Where its serial is a new one, `drained` is told when they do.
     PutInForce(Map),
+    /// Log this as a warning.
+    Warn(String),
 }
 
 #[derive(Clone, Debug)]

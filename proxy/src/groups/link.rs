@@ -6,7 +6,7 @@ use ringfort_core::resp::Value;
 
 #[cfg(test)]
 use super::Fault;
-use super::action::Purpose;
+use super::action::{Action, Purpose};
 use super::record::{Epoch, Group, Location, Record, Table};
 use super::scripts::{self, Expected, Lease, Part, Version};
 use super::slot::Slot;
@@ -16,6 +16,8 @@ use super::{LEASE_MS, MARGIN_MS, Machine, RETRY_MS, refusal};
 pub(super) struct Link {
     /// Its life is empty until the group has been heard.
     pub known: Version,
+    /// The group's records in that version.
+    table: Table,
     /// Whether the group had no record of any slot when it was last heard.
     pub is_bare: bool,
     pub until_ms: u64,
@@ -132,36 +134,40 @@ impl Machine {
         } else {
             link.told = in_force;
         }
-        if link.known == lease.version {
-            return;
+        if link.known != lease.version {
+            if link.known.run() != lease.version.run() {
+                // They have ended with the process, and others have their numbers.
+                link.given_up.clear();
+            }
+            link.known = lease.version;
+            // Comes into force with the next map, together with the lease.
+            link.coming.push_back((self.map.serial + 1, link.known.number));
+            self.is_table_new = true;
+            let stored = Table::read(lease.records);
+            if stored.is_empty() && !link.table.is_empty() {
+                let text = format!("Group {group} has lost the slot map; restoring it");
+                self.out.actions.push_back(Action::Warn(text));
+            }
+            for (slot, record) in stored.iter() {
+                self.table.merge(slot, record);
+            }
+            link.table = stored;
         }
-        if link.known.run() != lease.version.run() {
-            // They have ended with the process, and others have their numbers.
-            link.given_up.clear();
-        }
-        link.known = lease.version;
-        // Comes into force with the next map, together with the lease.
-        link.coming.push_back((self.map.serial + 1, link.known.number));
-        self.is_table_new = true;
-        let theirs = Table::read(lease.records);
-        link.is_bare = theirs.is_empty();
-        for (slot, record) in theirs.iter() {
-            self.table.merge(slot, record);
-        }
-        self.tell(group, &theirs, is_new_life);
+        link.is_bare = link.table.is_empty();
+        self.tell(group);
     }
 
-    /// Sends a group the records that it lacks. It may have lost its last writes in a failover, it may be new, or the proxy
-    /// that moved a slot away may have ended before it said so there.
-    fn tell(&mut self, group: Group, theirs: &Table, is_new_life: bool) {
-        let lacks = self.table.iter().filter(|(slot, record)| match theirs.get(*slot) {
-            Some(known) => {
-                known.epoch < record.epoch && (is_new_life || known.place.owner() == group)
-            }
-            None => true,
-        });
-        let changes: Vec<_> = lacks.map(|(slot, record)| (slot, Expected::Older, record)).collect();
+    /// Sends a group the records that it lacks or has in an older epoch. Every group stores where
+    /// all slots have settled, so any one can restore the map after the others have lost it. The
+    /// stages of a move go only to their arbiter: more writes would delay slots that are closing.
+    fn tell(&mut self, group: Group) {
         let Some(link) = self.links.get_mut(&group) else { return };
+        let missing = self.table.iter().filter(|(slot, record)| {
+            let is_needed = matches!(record.place, Location::At(_)) || record.arbiter() == group;
+            link.table.get(*slot).is_none_or(|stored| is_needed && stored.epoch < record.epoch)
+        });
+        let changes: Vec<_> =
+            missing.map(|(slot, record)| (slot, Expected::Older, record)).collect();
         if changes.is_empty() || link.is_being_told {
             return;
         }
@@ -170,16 +176,13 @@ impl Machine {
         self.out.ask(group, command, Purpose::Tell(group));
     }
 
+    /// After a failure, the next renewal of the lease tries again.
     pub(super) fn handle_told(&mut self, group: Group, is_done: bool) {
         let Some(link) = self.links.get_mut(&group) else { return };
-        link.is_being_told = false;
+        (link.is_being_told, link.is_bare) = (false, false);
         if is_done {
-            link.is_bare = false;
-        } else {
-            // All of its table comes again, and with it the question what it lacks.
-            link.known = Version::default();
+            link.due_ms = link.due_ms.min(self.now_ms + RETRY_MS);
         }
-        link.due_ms = link.due_ms.min(self.now_ms + RETRY_MS);
     }
 
     /// The first proxy ever writes the slots of its configuration, at one group only, so that two proxies do not write
@@ -191,7 +194,7 @@ impl Machine {
         let bare = self.links.iter().filter(|(_, link)| link.is_bare && !link.is_being_told);
         let bare: Vec<Group> = bare.map(|(group, _)| *group).collect();
         if !self.table.is_empty() {
-            bare.into_iter().for_each(|group| self.tell(group, &Table::default(), true));
+            bare.into_iter().for_each(|group| self.tell(group));
             return;
         }
         let Some((group, link)) = self.links.iter_mut().next() else { return };
@@ -199,6 +202,11 @@ impl Machine {
             return;
         }
         link.is_being_told = true;
+        // A first startup cannot be told apart from the loss of the map at every group.
+        let text = "No group stores a slot map, so the slots are assigned as configured. This is \
+                    normal at the first startup. Otherwise the map was flushed or evicted, and \
+                    keys in slots that had been moved are unreachable";
+        self.out.actions.push_back(Action::Warn(text.to_owned()));
         let epoch = Epoch::default().after(Epoch::default(), 0);
         let place = |group: &Group| Location::At(*group);
         let records = self

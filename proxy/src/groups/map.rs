@@ -15,7 +15,7 @@ pub enum Route {
         from: Group,
         to: Group,
     },
-    /// Not now: ask the next map. Slots that are closing are open again within a second, mostly within milliseconds. A group
+    /// Not now: ask the next map. Slots that are closing are open again within seconds, mostly within milliseconds. A group
     /// without a lease may take longer ([`Map::is_closed`] tells which it is): it cannot be reached.
     Held,
     Nowhere(Reason),
@@ -65,6 +65,15 @@ impl Map {
         if is_open { route } else { Route::Held }
     }
 
+    /// The source and target of a moving slot whose source has a lease. The source can serve reads
+    /// of the keys that it still has, even if the target is unreachable.
+    pub fn readable_source(&self, slot: Slot, now_ms: u64) -> Option<(Group, Group)> {
+        match self.routes[slot.index()] {
+            Route::Through { from, to } if self.holds(from, now_ms) => Some((from, to)),
+            _ => None,
+        }
+    }
+
     /// Whether this map closes the slot, whatever the leases are. `drained` is about these slots.
     pub fn is_closed(&self, slot: Slot) -> bool {
         self.routes[slot.index()] == Route::Held
@@ -108,7 +117,7 @@ fn route_of(record: Record, is_known: impl Fn(Group) -> bool) -> Route {
         Location::At(group) | Location::Between { stage: Stage::Leaving, from: group, .. } => {
             Route::To(group)
         }
-        Location::Between { stage: Stage::Closing, .. } => Route::Held,
+        Location::Between { stage: Stage::Closing | Stage::Reversing, .. } => Route::Held,
         Location::Between { stage: Stage::Moving, from, to } => Route::Through { from, to },
     };
     let is_known = match route {

@@ -10,6 +10,8 @@
 //! - A lease limits when commands are sent, not when they arrive. So before keys move, the node ends the connections of
 //!   proxies without a lease, and those that a proxy has given up (`given_up`).
 //! - While keys move, a proxy moves the keys of a command first, and then sends the command to the target.
+//! - A move can be reversed while its keys move. The slots close at both groups, as above, and then
+//!   move in the opposite direction. The target's record decides between settling and reversing.
 //! - Every step compares the slot's epoch with the one that it knows. So any proxy may take a step, and take it twice.
 //!
 //! [`Machine`] is the state machine of one proxy. Inputs are replies, failures and the clock. [`Machine::poll_action`] gives
@@ -24,6 +26,9 @@
 //! - A command is under way until it is answered, or until the node has closed the connection. If the caller closes a
 //!   connection with commands under way, it calls [`Machine::given_up`] before it reports `drained` or a failure.
 //! - If MIGRATE fails with BUSYKEY, the key was moved before. [`Machine::removal`] deletes what is left of it.
+//!   Repeat the MIGRATE afterwards.
+//! - If the keys of a read cannot be moved, send the read to the source, followed by EXISTS. Its
+//!   reply is valid if all keys still exist: no command writes a key before it has left the source.
 //!
 //! # Limits
 //!
@@ -32,6 +37,8 @@
 //! - Nodes measure leases by their own clocks. If a clock is set ahead by seconds, just when a proxy is frozen and slots
 //!   close, the lease ends too early.
 //! - A failover loses writes that replicas did not have yet. The table of slots is not lost: the proxies write it again.
+//! - If every group loses the table while no proxy runs, the configured slots apply again, with a
+//!   warning.
 
 mod action;
 mod link;
@@ -188,9 +195,9 @@ impl Machine {
 
     /// The command for the group `from` of a [`Route::Through`] that removes what is left there of a key, after MIGRATE has found
     /// the key at its target. It does nothing if the slot's move has ended. `None`: this is no longer known to be so.
-    pub fn removal(&self, key: &[u8]) -> Option<Vec<Vec<u8>>> {
+    pub fn removal(&self, key: &[u8], from: Group, to: Group) -> Option<Vec<Vec<u8>>> {
         let record = self.table.get(Slot::of(key))?;
-        let is_moving = matches!(record.place, Location::Between { stage: Stage::Moving, .. });
+        let is_moving = record.place == Location::Between { stage: Stage::Moving, from, to };
         is_moving.then(|| scripts::remove(LEASE_MS, &[(key.to_vec(), record.epoch)]))
     }
 
@@ -199,7 +206,11 @@ impl Machine {
     pub fn leave(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
         self.out.actions.clear();
+        // A group may have lost the map since the last renewal, and this may be the last proxy.
+        let records = self.table.iter().map(|(slot, it)| (slot, scripts::Expected::Older, it));
+        let restore = scripts::change(LEASE_MS, &records.collect::<Vec<_>>());
         for (group, link) in &self.links {
+            self.out.ask(*group, restore.clone(), Purpose::Tell(*group));
             let command = scripts::lease(LEASE_MS, &self.id, 0, &link.known, scripts::Part::Gone);
             self.out.ask(*group, command, Purpose::Tell(*group));
         }

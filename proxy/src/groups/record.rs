@@ -61,6 +61,9 @@ pub enum Stage {
     Closing,
     /// Its keys are on their way: a command comes after its key.
     Moving,
+    /// Its keys were moving from `to` to `from`, and are about to move back. Its commands wait as
+    /// in `Closing`, but both groups hold keys, so it cannot reopen before it is `Moving`.
+    Reversing,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,7 +79,7 @@ pub struct Record {
 }
 
 impl Location {
-    /// Where its record is changed: the group that has it, or that it leaves.
+    /// The group that has the slot, or that it leaves.
     pub fn owner(self) -> Group {
         match self {
             Location::At(group) | Location::Between { from: group, .. } => group,
@@ -85,8 +88,16 @@ impl Location {
 }
 
 impl Record {
+    /// The group at which the record is replaced, by compare-and-swap.
+    pub fn arbiter(self) -> Group {
+        match self.place {
+            Location::Between { stage: Stage::Moving, to, .. } => to,
+            place => place.owner(),
+        }
+    }
+
     pub fn is_closing(self) -> bool {
-        matches!(self.place, Location::Between { stage: Stage::Closing, .. })
+        matches!(self.place, Location::Between { stage: Stage::Closing | Stage::Reversing, .. })
     }
 
     /// `None`: it is none of ours, or of a newer version.
@@ -97,6 +108,7 @@ impl Record {
             "leaving" => Some(Stage::Leaving),
             "closing" => Some(Stage::Closing),
             "moving" => Some(Stage::Moving),
+            "reversing" => Some(Stage::Reversing),
             _ => None,
         };
         let (epoch, place) = match words[..] {
@@ -122,6 +134,7 @@ impl fmt::Display for Record {
                     Stage::Leaving => "leaving",
                     Stage::Closing => "closing",
                     Stage::Moving => "moving",
+                    Stage::Reversing => "reversing",
                 };
                 write!(out, "{epoch} {stage} {from} {to}")
             }
@@ -176,9 +189,13 @@ mod tests {
 
     #[test]
     fn records_are_read_as_they_are_written() {
-        for text in
-            ["65537 at 3", "1 leaving 0 1023", "9 closing 2 1", "9007199254740991 moving 1 2"]
-        {
+        for text in [
+            "65537 at 3",
+            "1 leaving 0 1023",
+            "9 closing 2 1",
+            "9 reversing 2 1",
+            "9007199254740991 moving 1 2",
+        ] {
             assert_eq!(Record::read(text.as_bytes()).unwrap().to_string(), text);
         }
         for text in

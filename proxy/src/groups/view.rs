@@ -57,6 +57,9 @@ impl Machine {
                 Stage::Leaving => format!("at group {from}, will move to group {to}"),
                 Stage::Closing => format!("closing at group {from}, to move to group {to}"),
                 Stage::Moving => format!("moving from group {from} to group {to}"),
+                Stage::Reversing => {
+                    format!("closing, to move back from group {from} to group {to}")
+                }
             },
         };
         match self.wishes.get(&slot) {

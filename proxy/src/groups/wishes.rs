@@ -46,13 +46,20 @@ impl std::error::Error for Refusal {}
 impl Wish {
     /// What the record has to become. `None`: nothing, or nothing yet.
     fn next(self, place: Location) -> Option<Location> {
-        use Stage::{Closing, Leaving};
+        use Stage::{Closing, Leaving, Moving, Reversing};
         match (self, place) {
             (Wish::Move(to), Location::At(from)) if from != to => {
                 Some(Location::Between { stage: Leaving, from, to })
             }
             (Wish::Stay, Location::Between { stage: Leaving | Closing, from, .. }) => {
                 Some(Location::At(from))
+            }
+            (Wish::Move(wanted), Location::Between { stage, from, to }) if wanted == from => {
+                match stage {
+                    Leaving | Closing => Some(Location::At(from)),
+                    Moving => Some(Location::Between { stage: Reversing, from: to, to: from }),
+                    Reversing => None,
+                }
             }
             _ => None,
         }
@@ -69,6 +76,8 @@ impl Wish {
 impl Machine {
     /// Begins to move slots to a group. Those that are on the way to another one go on from there. How far it is, `describe`
     /// says; it goes on if this proxy ends, as soon as the groups know of it.
+    ///
+    /// A running move is reversed once all of its slots are wanted back at its source.
     pub fn move_slots(
         &mut self,
         now_ms: u64,
@@ -124,9 +133,13 @@ impl Machine {
         });
         let asked: BTreeSet<Group> = asked.collect();
         let mut wanted: BTreeMap<Group, Vec<(Slot, Record, Location)>> = BTreeMap::new();
+        let continuing = self.continuing_moves();
         for (slot, wish) in &self.wishes {
             let Some(record) = self.table.get(*slot) else { continue };
-            let owner = record.place.owner();
+            if continuing.contains(&record.place) {
+                continue;
+            }
+            let owner = record.arbiter();
             if let Some(place) = wish.next(record.place).filter(|_| !asked.contains(&owner)) {
                 wanted.entry(owner).or_default().push((*slot, record, place));
             }
@@ -134,6 +147,21 @@ impl Machine {
         for (group, changes) in wanted {
             self.change(group, &changes, Purpose::Wish(group));
         }
+    }
+
+    /// Running moves with a slot that is not wanted back. Reversing only their other slots would
+    /// make two nodes send each other keys, and each MIGRATE would wait for the other to time out.
+    fn continuing_moves(&self) -> Vec<Location> {
+        let mut places = Vec::new();
+        for (slot, Record { place, .. }) in self.table.iter() {
+            if let Location::Between { stage: Stage::Moving, from, .. } = place
+                && self.wishes.get(&slot) != Some(&Wish::Move(from))
+                && !places.contains(&place)
+            {
+                places.push(place);
+            }
+        }
+        places
     }
 
     /// Asks for new places of slots, each if its record is still the one known here. The call, and the epoch of all new records.

@@ -15,7 +15,7 @@ use super::action::Call;
 use super::record::{Epoch, Group, Location, Record, Stage};
 use super::scripts::Version;
 use super::slot::Slot;
-use super::{CALM_MS, Machine};
+use super::{CALM_MS, Machine, RETRY_MS};
 
 use steps::Step;
 
@@ -24,6 +24,9 @@ pub(super) const NAME_PREFIX: &str = "ringfort-proxy:";
 
 /// Clients wait at most so long for a slot to close. Then it is open again for a while.
 const CLOSING_MS_MAX: u64 = 500;
+/// That limit doubles after so many failed attempts, at most twice. A silent proxy's lease has
+/// expired by then, so the cause is slow or distant nodes, whose slots would otherwise never close.
+const ATTEMPTS_PER_LIMIT: u32 = 5;
 /// How long it stays open, twice as long after every further time.
 const OPEN_MS: u64 = 1000;
 const OPEN_MS_MAX: u64 = 60_000;
@@ -48,6 +51,8 @@ pub(super) struct Mover {
     clean: Option<(String, BTreeSet<Slot>)>,
     /// How often clients have waited in vain since slots were last closed.
     openings: u32,
+    /// Attempts to close slots that have timed out since keys last began to move.
+    failed_closings: u32,
     pub trouble: Option<String>,
     pub keys_moved: u64,
 }
@@ -61,6 +66,11 @@ struct Batch {
 }
 
 impl Batch {
+    /// Whether clients wait for its slots.
+    fn is_closed(&self) -> bool {
+        matches!(self.stage, Stage::Closing | Stage::Reversing)
+    }
+
     /// With the epoch that its slot has meanwhile.
     fn with_epoch(&self, key: Vec<u8>) -> Option<(Vec<u8>, Epoch)> {
         let epoch = self.slots.get(&Slot::of(&key))?.epoch;
@@ -83,6 +93,7 @@ impl Mover {
     fn reopened(&mut self, now_ms: u64) {
         let open_ms = OPEN_MS << self.openings.min(10);
         self.openings += 1;
+        self.failed_closings += 1;
         self.rest(now_ms, open_ms.min(OPEN_MS_MAX));
     }
 
@@ -108,7 +119,7 @@ impl Mover {
                 Step::Advance(Stage::Closing),
             ],
             // At the target too: proxies may have keys on their way from there, if the slots were there before.
-            Stage::Closing => vec![
+            Stage::Closing | Stage::Reversing => vec![
                 Step::Share(from),
                 Step::Share(to),
                 Step::Survey(from),
@@ -122,6 +133,7 @@ impl Mover {
                 Step::Share(from),
                 Step::Empty { cursor: b"0".to_vec() },
                 Step::Share(from),
+                Step::Share(to),
                 Step::Settle,
             ],
         };
@@ -131,7 +143,11 @@ impl Mover {
         });
         self.plan.retain(|step| !is_clean || !matches!(step, Step::Clean { .. }));
         let is_closing = batch.stage == Stage::Closing;
-        self.limit_ms = is_closing.then_some(now_ms + CLOSING_MS_MAX);
+        let closing_ms = CLOSING_MS_MAX << (self.failed_closings / ATTEMPTS_PER_LIMIT).min(2);
+        self.limit_ms = is_closing.then_some(now_ms + closing_ms);
+        if batch.stage == Stage::Moving {
+            self.failed_closings = 0;
+        }
         self.versions.clear();
         self.holders.clear();
         self.batch = Some(batch);
@@ -144,7 +160,7 @@ impl Machine {
         let moves = self.moves.iter().filter(|(from, to, _)| group == *from || group == *to);
         let paces = moves.map(|(.., stage)| match stage {
             Stage::Leaving => 50,
-            Stage::Closing => 10,
+            Stage::Closing | Stage::Reversing => 10,
             Stage::Moving => 250,
         });
         paces.fold(CALM_MS, u64::min)
@@ -204,9 +220,17 @@ impl Machine {
         if mover.asked.is_some() {
             return;
         }
-        if let Some(batch) = &mut mover.batch
-            && !matches!(mover.plan.front(), Some(Step::Announce { .. }))
+        let mut moves = self.moves.iter();
+        if moves
+            .any(|it| (it.0, it.2) == (from, Stage::Reversing) && self.can_move(from, it.1, it.2))
         {
+            // Clients wait for these slots, and the current batch may be stuck.
+            if mover.batch.as_ref().is_some_and(|batch| !batch.is_closed()) {
+                mover.begin_again();
+            }
+            mover.wake_ms = mover.wake_ms.min(self.now_ms + RETRY_MS);
+        }
+        if let Some(batch) = &mut mover.batch {
             // Some may have been kept, or have gone on by way of another proxy.
             batch.slots.retain(|slot, record| self.table.get(*slot) == Some(*record));
             if batch.slots.is_empty() {

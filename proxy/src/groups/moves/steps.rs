@@ -42,11 +42,18 @@ pub(super) enum Step {
     Advance(Stage),
     /// All keys are at the target.
     Settle,
-    /// The group knows that the slots are at the target.
-    Announce {
-        group: Group,
-        records: Vec<(Slot, Record)>,
-    },
+}
+
+impl Step {
+    /// Where the batch's slots are after [`Step::Advance`] or [`Step::Settle`].
+    fn next_place(&self, batch: &Batch) -> Location {
+        match self {
+            Step::Advance(stage) => {
+                Location::Between { stage: *stage, from: batch.from, to: batch.to }
+            }
+            _ => Location::At(batch.to),
+        }
+    }
 }
 
 impl Machine {
@@ -69,7 +76,13 @@ impl Machine {
             Step::Empty { cursor } => (from, scan(cursor)),
             Step::Remove(group, keys) => (*group, scripts::remove(LEASE_MS, keys)),
             Step::Carry(keys) => {
-                let (to, keys) = (batch.to, keys.clone());
+                let (to, mut keys) = (batch.to, keys.clone());
+                // A slot may have left the batch since the scan, and its keys may be moving back.
+                keys.retain(|key| batch.slots.contains_key(&Slot::of(key)));
+                if keys.is_empty() {
+                    mover.plan.pop_front();
+                    return self.take_step(from, mover);
+                }
                 if !self.map.holds(from, self.now_ms) || !self.map.holds(to, self.now_ms) {
                     return mover.rest(self.now_ms, RETRY_MS);
                 }
@@ -83,27 +96,16 @@ impl Machine {
             Step::Advance(Stage::Closing) if self.waits_for_others(from, batch.to, batch.stage) => {
                 return mover.begin_again();
             }
-            Step::Advance(stage) => {
-                let place = Location::Between { stage: *stage, from, to: batch.to };
+            Step::Advance(_) | Step::Settle => {
+                let place = step.next_place(batch);
+                let Some(arbiter) = batch.slots.values().next().map(|it| it.arbiter()) else {
+                    return;
+                };
                 let slots = batch.slots.iter().map(|(slot, record)| (*slot, *record, place));
                 let changes: Vec<_> = slots.collect();
-                mover.asked = Some(self.change(from, &changes, purpose));
+                mover.asked = Some(self.change(arbiter, &changes, purpose));
                 mover.epoch = self.epoch;
                 return;
-            }
-            Step::Settle => {
-                let epoch = self.next_epoch(batch.slots.values().map(|record| record.epoch));
-                let record = Record { epoch, place: Location::At(batch.to) };
-                let records: Vec<_> = batch.slots.keys().map(|slot| (*slot, record)).collect();
-                // First where they are, so that they are never nowhere.
-                let announce = |group| Step::Announce { group, records: records.clone() };
-                mover.plan = [announce(batch.to), announce(from)].into();
-                return self.take_step(from, mover);
-            }
-            Step::Announce { group, records } => {
-                let records =
-                    records.iter().map(|(slot, record)| (*slot, Expected::Older, *record));
-                (*group, scripts::change(LEASE_MS, &records.collect::<Vec<_>>()))
             }
         };
         mover.asked = Some(self.out.ask(group, command, purpose));
@@ -133,8 +135,7 @@ impl Machine {
             Some(Next::Step) => {}
             Some(Next::Again) => {
                 mover.plan.push_front(step);
-                let is_closing = batch.stage == Stage::Closing;
-                mover.rest(self.now_ms, if is_closing { SURVEY_MS } else { RETRY_MS });
+                mover.rest(self.now_ms, if batch.is_closed() { SURVEY_MS } else { RETRY_MS });
             }
             Some(Next::Batch) => mover.plan.clear(),
             None => {
@@ -181,7 +182,7 @@ impl Machine {
                 strangers.for_each(|client| mover.plan.push_front(Step::Kill(*group, client)));
             }
             // That there is no such client is an error too.
-            Step::Kill(..) | Step::Settle => {}
+            Step::Kill(..) => {}
             Step::Remove(..) => return (!reply.is_error()).then_some(Next::Step),
             Step::Clean { .. } => {
                 let (cursor, keys) = page(reply, batch)?;
@@ -220,31 +221,25 @@ impl Machine {
                 }
                 _ => mover.keys_moved += keys.len() as u64,
             },
-            Step::Advance(stage) => {
+            Step::Advance(_) | Step::Settle => {
                 let written = Changed::read(reply)?.written;
-                let place = Location::Between { stage: *stage, from: batch.from, to: batch.to };
-                let record = Record { epoch: mover.epoch, place };
+                let record = Record { epoch: mover.epoch, place: step.next_place(batch) };
                 for slot in &written {
                     self.is_table_new |= self.table.merge(*slot, record);
                 }
-                match stage {
-                    Stage::Leaving => mover.reopened(self.now_ms),
+                match step {
+                    Step::Advance(Stage::Leaving) => mover.reopened(self.now_ms),
                     _ if written.len() == batch.slots.len() => mover.openings = 0,
                     // Another proxy has changed a record. The table will show how.
                     _ => mover.rest(self.now_ms, SURVEY_MS),
                 }
-                if let Some(link) = self.links.get_mut(&batch.from) {
-                    link.hurry(0);
-                }
-                return Some(Next::Batch);
-            }
-            Step::Announce { records, .. } => {
-                Changed::read(reply)?;
-                if mover.plan.is_empty() {
-                    for (slot, record) in records {
-                        self.is_table_new |= self.table.merge(*slot, *record);
+                // The renewals pass the new records on to the group that does not have them yet.
+                for group in [batch.from, batch.to] {
+                    if let Some(link) = self.links.get_mut(&group) {
+                        link.hurry(0);
                     }
                 }
+                return Some(Next::Batch);
             }
         }
         Some(Next::Step)

@@ -24,11 +24,31 @@ elseif is_new then
   redis.call('DEL', leases)
   redis.call('HSET', state, 'run', run, 'life', run .. ':' .. time[1] .. '.' .. time[2],
     'trusted', after_lease(), 'granted', now)
-elseif is_quiet then
+elseif is_quiet or redis.call('HLEN', leases) == 0 then
+  -- The leases may have been evicted while their proxies still rely on them.
   redis.call('HSET', state, 'trusted', after_lease(), 'granted', now)
 end
 local life = redis.call('HGET', state, 'life')
 local version = tonumber(redis.call('HGET', state, 'version') or 0)
+-- A node may evict any of these keys, so the state holds a copy of the records. Each key is read
+-- on every call, which keeps it recently used.
+local function copy_records()
+  redis.call('HSET', state, 'copy', table.concat(redis.call('HGETALL', slots), ','), 'copied', version)
+end
+if not refusal then
+  if redis.call('HLEN', slots) == 0 then
+    local copy = redis.call('HGET', state, 'copy')
+    if copy then
+      for slot, record in string.gmatch(copy, '([^,]+),([^,]+)') do
+        redis.call('HSET', slots, slot, record)
+      end
+      -- Earlier releases do not update the copy. A new version makes the proxies check it.
+      version = redis.call('HINCRBY', state, 'version', 1)
+    end
+  elseif tonumber(redis.call('HGET', state, 'copied') or -1) ~= version then
+    copy_records()
+  end
+end
 -- The proxies whose leases hold, with the table version that each has in force. Forgets the other leases.
 local function holders()
   local held, all = {}, redis.call('HGETALL', leases)

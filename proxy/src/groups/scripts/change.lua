@@ -12,5 +12,6 @@ for at = 2, #ARGV, 3 do
 end
 if #written > 0 then
   version = redis.call('HINCRBY', state, 'version', 1)
+  copy_records()
 end
 return { life, version, written }

@@ -102,6 +102,9 @@ struct World {
     answered: u64,
     /// The longest time that a command took.
     slowest_ms: u64,
+    /// Reads that the source of a move has answered.
+    source_reads: u64,
+    warnings: Vec<String>,
 }
 
 impl World {
@@ -124,6 +127,8 @@ impl World {
             is_loud: false,
             answered: 0,
             slowest_ms: 0,
+            source_reads: 0,
+            warnings: Vec::new(),
         };
         world.after(0, Event::Replicate);
         world

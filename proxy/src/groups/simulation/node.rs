@@ -19,6 +19,8 @@ pub(super) struct Node {
     /// What a replica has.
     replicated: Data,
     run: u64,
+    /// It is out of memory, and refuses commands that add keys.
+    pub is_full: bool,
 }
 
 /// Keys that one SCAN gives: few, so that much happens between two.
@@ -44,6 +46,10 @@ impl Node {
     /// It takes no writes, or does so again.
     pub fn set_shut(&mut self, is_shut: bool) {
         self.data.tables.is_shut = is_shut;
+    }
+
+    pub fn evict(&mut self, key: &str) {
+        self.data.tables.evict(key);
     }
 
     fn is_shut(&self) -> bool {
@@ -116,6 +122,15 @@ impl World {
                 self.check_read(key, value);
                 value.map_or(Value::Null, |value| Value::Integer(value as i64))
             }
+            // Stands for GET and EXISTS at the source of a move.
+            [b"GET-IF-PRESENT", key] => {
+                let Some(value) = self.nodes[at].data.keys.get(key).copied() else {
+                    return Value::Null;
+                };
+                self.check_read(key, Some(value));
+                Value::Integer(value as i64)
+            }
+            [b"SET", ..] if self.nodes[at].is_full => Value::Error(b"OOM".to_vec()),
             [b"SET", key, value] => {
                 let value = std::str::from_utf8(value).unwrap().parse().unwrap();
                 self.check_command(at, key);
@@ -149,6 +164,9 @@ impl World {
             }
             if self.nodes[to].is_shut() {
                 return error("ERR Target instance replied with error: NOREPLICAS");
+            }
+            if self.nodes[to].is_full {
+                return error("ERR Target instance replied with error: OOM");
             }
             let target = &mut self.nodes[to].data.keys;
             if target.contains_key(key) {

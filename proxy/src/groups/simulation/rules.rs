@@ -4,9 +4,11 @@ use super::{Location, Record, Slot, TAGS, World, group, slot};
 use crate::groups::Stage;
 
 impl World {
-    /// The newest that any group has.
+    /// The newest that any group has, or any proxy if all groups have evicted it.
     fn record(&self, slot: Slot) -> Option<Record> {
-        self.nodes.iter().filter_map(|node| node.record(slot)).max_by_key(|record| record.epoch)
+        let stored = self.nodes.iter().filter_map(|node| node.record(slot));
+        let known = self.proxies.iter().filter_map(|proxy| proxy.machine.as_ref()?.table.get(slot));
+        stored.max_by_key(|it| it.epoch).or_else(|| known.max_by_key(|it| it.epoch))
     }
 
     /// No command reaches a node that does not have its slot, or not its key yet.
@@ -17,7 +19,9 @@ impl World {
         let record = self.record(Slot::of(key)).expect("somebody has it");
         let name = String::from_utf8_lossy(key);
         let has = match record.place {
-            Location::Between { stage: Stage::Moving, from, to } => {
+            // Commands of the move that is being reversed may still be in flight.
+            Location::Between { stage: Stage::Moving, from, to }
+            | Location::Between { stage: Stage::Reversing, from: to, to: from } => {
                 let left = self.nodes[from.index()].keys().get(key);
                 assert!(left.is_none(), "{name} is used at group {at} before it has moved");
                 to
@@ -41,7 +45,12 @@ impl World {
             let moving =
                 Location::Between { stage: Stage::Moving, from: group(from), to: group(to) };
             let name = String::from_utf8_lossy(key);
-            assert_eq!(record.place, moving, "{name} moves from group {from} to group {to}");
+            let reversing =
+                Location::Between { stage: Stage::Reversing, from: group(to), to: group(from) };
+            assert!(
+                [moving, reversing].contains(&record.place),
+                "{name} moves from group {from} to group {to}: {record}"
+            );
         }
     }
 

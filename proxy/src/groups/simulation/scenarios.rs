@@ -3,6 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::*;
+use crate::groups::Stage;
 
 fn settled(proxies: usize) -> World {
     let mut world = World::new(1, proxies, 2);
@@ -174,6 +175,144 @@ fn grant_a_lease_late(fault: Option<Fault>) {
 fn a_lease_counts_from_before_it_was_asked_for() {
     grant_a_lease_late(None);
     check_harm(|| grant_a_lease_late(Some(Fault::LeaseFromReply)));
+}
+
+/// Regression: slots move even if closing them takes longer than the first limit allows.
+#[test]
+fn slots_move_between_distant_groups() {
+    let mut world = settled(2);
+    world.delay_ms_max = 150;
+    world.move_all(0, 1);
+    world.run_until_moved();
+}
+
+/// Three groups, after all slots have moved to group 1.
+fn moved_to_group_1() -> World {
+    let mut world = World::new(1, 1, 3);
+    world.start_all();
+    world.run_until("all agree", |world| world.disagreement().is_none());
+    world.move_all(0, 1);
+    world.run_until_moved();
+    world.run_ms(LEASE_MS);
+    world.warnings.clear();
+    world
+}
+
+impl World {
+    fn evict(&mut self, groups: &[usize], keys: &[&str]) {
+        for at in groups {
+            keys.iter().for_each(|key| self.nodes[*at].evict(key));
+        }
+    }
+
+    /// Starts the proxy, which must find all slots at group 1.
+    fn check_map_after_start(&mut self) {
+        self.start(0);
+        self.run_until_moved();
+        check_told(self, "at group 1");
+    }
+}
+
+/// Regression: the slot map survives as long as a proxy or a key at any group has it.
+#[test]
+fn an_evicted_map_is_restored() {
+    let all = ["slots", "leases", "state"];
+    for (groups, keys) in [(&[0, 1, 2][..], &all[..1]), (&[0, 1, 2], &all[1..]), (&[0, 1], &all)] {
+        let mut world = moved_to_group_1();
+        world.kill(0);
+        world.run_ms(10);
+        world.evict(groups, keys);
+        world.check_map_after_start();
+    }
+    for leaves in [false, true] {
+        let mut world = moved_to_group_1();
+        world.evict(&[0, 1, 2], &all);
+        let now_ms = world.now_ms;
+        if leaves {
+            world.with(0, |machine| machine.leave(now_ms));
+        }
+        world.run_ms(if leaves { 5 } else { LEASE_MS });
+        world.kill(0);
+        world.check_map_after_start();
+    }
+}
+
+/// Regression: the configured slots never replace a lost map silently.
+#[test]
+fn a_map_that_is_lost_everywhere_is_reported() {
+    let mut world = moved_to_group_1();
+    world.kill(0);
+    world.run_ms(10);
+    world.nodes.iter_mut().for_each(Node::lose_all);
+    world.truth.clear();
+    world.start(0);
+    world.run_until_moved();
+    assert!(world.warnings[0].starts_with("No group stores a slot map"), "{:?}", world.warnings);
+}
+
+/// Regression: a move waits for a silent proxy even if its lease was evicted.
+#[test]
+fn evicted_leases_are_waited_for() {
+    let mut world = settled(2);
+    world.cuts.extend([(1, 0, true), (1, 1, true)]);
+    world.evict(&[0, 1], &["leases"]);
+    world.move_all(0, 1);
+    world.run_until("the slot has moved", World::has_moved);
+    world.cuts.clear();
+    world.release_held();
+    world.run_until_moved();
+}
+
+/// Group 1 runs out of memory when it has received some of group 0's keys.
+fn stuck_move(seed: u64) -> World {
+    let mut world = World::new(seed, 2, 2);
+    world.start_all();
+    world.run_ms(2 * LEASE_MS);
+    world.move_all(0, 1);
+    let is_moving =
+        |record: Record| matches!(record.place, Location::Between { stage: Stage::Moving, .. });
+    while !world.nodes[0].record(slot(0)).is_some_and(is_moving) {
+        world.run_next();
+    }
+    let arrived = world.nodes[0].keys().keys().next().expect("clients have written").clone();
+    world.run_command(0, &[b"MIGRATE".to_vec(), b"1".to_vec(), arrived]);
+    world.nodes[1].is_full = true;
+    assert!(!world.nodes[0].keys().is_empty());
+    world
+}
+
+/// Regression: the source serves reads while its keys cannot move, and the move can be reversed.
+#[test]
+fn a_move_to_a_full_group_serves_reads_and_can_be_reversed() {
+    for seed in 0..10 {
+        let mut world = stuck_move(seed);
+        world.run_until("the source answers reads", |world| world.source_reads > 0);
+        world.move_all(1, 0);
+        world.run_until_moved();
+        assert!(world.nodes[1].keys().is_empty());
+    }
+}
+
+/// Regression: the source serves reads while the target is unreachable.
+#[test]
+fn a_move_to_an_unreachable_group_serves_reads() {
+    let mut world = stuck_move(1);
+    world.cuts.extend((0..2).flat_map(|proxy| [(proxy, 1, true), (proxy, 1, false)]));
+    world.run_ms(2 * LEASE_MS);
+    world.source_reads = 0;
+    world.run_until("the source answers reads", |world| world.source_reads > 0);
+}
+
+#[test]
+fn a_move_is_not_reversed_in_part() {
+    let mut world = stuck_move(1);
+    let (now_ms, number) = (world.now_ms, slot(0).number());
+    world.with(0, |machine| machine.move_slots(now_ms, number..=number, group(0)).unwrap());
+    world.run_ms(LEASE_MS);
+    assert_eq!(world.nodes[1].record(slot(0)), world.nodes[1].record(slot(2)));
+    world.nodes[1].is_full = false;
+    world.run_until_moved();
+    assert_eq!(world.nodes[0].record(slot(0)).unwrap().place, Location::At(group(0)));
 }
 
 fn check_harm(run: impl Fn()) {

@@ -5,7 +5,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::*;
-use crate::groups::Refusal;
+use crate::groups::{Refusal, scripts};
 
 const SEEDS: u64 = 300;
 
@@ -54,13 +54,20 @@ impl World {
         self.tell(|| "the trouble is over".to_owned());
         self.cuts.clear();
         self.is_migration_cut = false;
-        self.nodes.iter_mut().for_each(|node| node.set_shut(false));
+        self.accept_writes();
         for proxy in 0..self.proxies.len() {
             self.start(proxy);
             self.go_on(proxy);
         }
         self.release_held();
         self.run_until("all agree after the trouble", |world| world.disagreement().is_none());
+    }
+
+    fn accept_writes(&mut self) {
+        for node in &mut self.nodes {
+            node.set_shut(false);
+            node.is_full = false;
+        }
     }
 
     fn wish(&mut self, random: &mut Random) {
@@ -88,7 +95,7 @@ impl World {
     fn trouble(&mut self, random: &mut Random, has_failovers: bool) {
         let proxy = random.below(self.proxies.len() as u64) as usize;
         let group = random.below(self.nodes.len() as u64) as usize;
-        match random.below(if has_failovers { 15 } else { 13 }) {
+        match random.below(if has_failovers { 18 } else { 16 }) {
             0..=3 => self.wish(random),
             4 | 5 => self.pause(proxy, random.below_one_of([50, 1000, 8000])),
             6 => {
@@ -109,12 +116,23 @@ impl World {
                 self.tell(|| "all ways are open".to_owned());
                 self.cuts.clear();
                 self.is_migration_cut = false;
-                self.nodes.iter_mut().for_each(|node| node.set_shut(false));
+                self.accept_writes();
                 self.release_held();
             }
             12 => {
                 self.tell(|| format!("group {group} takes no writes"));
                 self.nodes[group].set_shut(true);
+            }
+            13 | 14 => {
+                self.tell(|| format!("group {group} is out of memory"));
+                self.nodes[group].is_full = true;
+            }
+            15 => {
+                let key = ["slots", "leases", "state"][random.below(3) as usize];
+                self.tell(|| format!("group {group} evicts its {key}"));
+                self.nodes[group].evict(key);
+                // The group repairs the loss before the next one.
+                self.run_command(group, &scripts::change(LEASE_MS, &[]));
             }
             _ => self.fail_over(group, random.below(4) == 0),
         }

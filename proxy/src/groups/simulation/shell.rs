@@ -49,7 +49,8 @@ pub(super) enum Expected {
 pub(super) enum Sent {
     Command,
     Move(Group, Group),
-    Removal(Group, Group),
+    Removal,
+    SourceRead(Group, Group),
 }
 
 #[derive(Clone, Debug)]
@@ -59,6 +60,8 @@ pub(super) struct Op {
     since_ms: u64,
     /// Its key has moved between these groups.
     moved: Option<(Group, Group)>,
+    /// The last MIGRATE of its key failed.
+    is_stuck: bool,
 }
 
 impl Op {
@@ -169,6 +172,7 @@ impl World {
                     self.later(at, ms, Event::Map { core, map: map.clone() });
                 }
             }
+            Action::Warn(text) => self.warnings.push(text),
             Action::Ask { call, group, command } => {
                 self.tell(|| {
                     let words = command.iter().filter(|word| word.len() < 100);
@@ -244,7 +248,10 @@ impl World {
                 if self.proxies[at].has_clients {
                     let command = self.clients_command();
                     let core = self.random.below(CORES as u64) as usize;
-                    self.attempt(at, Op { core, command, since_ms: now_ms, moved: None });
+                    self.attempt(
+                        at,
+                        Op { core, command, since_ms: now_ms, moved: None, is_stuck: false },
+                    );
                 }
             }
             Event::Try(op) => self.attempt(at, op),
@@ -279,6 +286,15 @@ impl World {
         let (now_ms, slot) = (self.now_ms, op.slot());
         let map = self.proxies[at].cores[op.core].map.as_ref();
         let route = map.map_or(Route::Held, |map| map.route(slot, now_ms));
+        let is_stuck = std::mem::take(&mut op.is_stuck) || route == Route::Held;
+        if let Some((from, to)) = map.and_then(|map| map.readable_source(slot, now_ms))
+            && is_stuck
+            && op.command[0] == b"GET"
+            && now_ms < op.since_ms + PATIENCE_MS
+        {
+            let command = vec![b"GET-IF-PRESENT".to_vec(), op.command[1].clone()];
+            return self.begin(at, op, from, command, Sent::SourceRead(from, to));
+        }
         let (to, command, sent) = match route {
             Route::To(to) => (to, op.command.clone(), Sent::Command),
             Route::Through { from, to } if op.moved == Some((from, to)) => {
@@ -328,7 +344,18 @@ impl World {
         let under_way = core.under_way.get_mut(&op.slot()).expect("it is counted");
         *under_way -= 1;
         match (sent, reply) {
-            (Sent::Command, Some(_)) => {
+            (Sent::SourceRead(from, to), Some(Value::Null)) => {
+                // Without a lease at the target, the read would be repeated without a pause.
+                let map = self.proxies[at].cores[op.core].map.as_ref();
+                if map.is_some_and(|map| map.holds(to, now_ms)) {
+                    op.moved = Some((from, to));
+                    self.attempt(at, op);
+                } else {
+                    self.later(at, 50, Event::Try(op));
+                }
+            }
+            (Sent::Command | Sent::SourceRead(..), Some(_)) => {
+                self.source_reads += u64::from(sent != Sent::Command);
                 self.answered += 1;
                 self.slowest_ms = self.slowest_ms.max(now_ms - op.since_ms);
             }
@@ -336,16 +363,21 @@ impl World {
             (Sent::Command, None) => {}
             (Sent::Move(from, to), Some(Value::Error(text))) if text.starts_with(BUSY) => {
                 let machine = self.proxies[at].machine.as_ref();
-                match machine.and_then(|machine| machine.removal(&op.command[1])) {
-                    Some(command) => self.begin(at, op, from, command, Sent::Removal(from, to)),
+                match machine.and_then(|machine| machine.removal(&op.command[1], from, to)) {
+                    Some(command) => self.begin(at, op, from, command, Sent::Removal),
                     None => self.later(at, 1, Event::Try(op)),
                 }
             }
-            (Sent::Move(from, to) | Sent::Removal(from, to), Some(reply)) if !reply.is_error() => {
+            (Sent::Move(from, to), Some(reply)) if !reply.is_error() => {
                 op.moved = Some((from, to));
                 self.attempt(at, op);
             }
-            (Sent::Move(..) | Sent::Removal(..), _) => self.later(at, 5, Event::Try(op)),
+            (Sent::Move(..) | Sent::Removal | Sent::SourceRead(..), reply) => {
+                op.is_stuck = matches!(sent, Sent::Move(..)) && reply.is_some();
+                if now_ms < op.since_ms + PATIENCE_MS {
+                    self.later(at, 5, Event::Try(op));
+                }
+            }
         }
         self.look_if_drained(at);
     }

@@ -15,6 +15,8 @@ pub struct Tables {
     /// By proxy: when the lease ends, and the version that it has in force.
     leases: BTreeMap<String, (u64, i64)>,
     version: i64,
+    /// A copy of `slots`, and the version that it was made of.
+    copy: Option<(BTreeMap<String, String>, i64)>,
     mover: Option<(String, u64)>,
     /// The process that the rest is of, a name for its life, and since when its leases are all there.
     life: Option<(u64, String, u64)>,
@@ -63,9 +65,14 @@ impl Tables {
             let name = format!("{run}:{}.{}", self.now_ms, self.lives);
             self.life = Some((run, name, self.now_ms + lease_ms));
             self.granted_ms = self.now_ms;
-        } else if let Some((.., trusted_ms)) = self.life.as_mut().filter(|_| is_quiet) {
+        } else if let Some((.., trusted_ms)) = self.life.as_mut()
+            && (is_quiet || self.leases.is_empty())
+        {
             *trusted_ms = self.now_ms + lease_ms;
             self.granted_ms = self.now_ms;
+        }
+        if !self.is_shut {
+            self.restore_or_copy();
         }
         if grants {
             self.lease(lease_ms, &words[1..])
@@ -76,6 +83,30 @@ impl Tables {
         } else {
             assert!(returns("removed"), "{}", script.escape_ascii());
             self.remove(&keys[3..], &words[1..], remove)
+        }
+    }
+
+    /// Removes one of the three keys, by the end of its name.
+    pub fn evict(&mut self, key: &str) {
+        match key {
+            "slots" => self.slots.clear(),
+            "leases" => self.leases.clear(),
+            _ => {
+                (self.version, self.granted_ms) = (0, 0);
+                (self.copy, self.mover, self.life) = (None, None, None);
+            }
+        }
+    }
+
+    fn restore_or_copy(&mut self) {
+        match &self.copy {
+            Some((copy, _)) if self.slots.is_empty() => {
+                self.slots = copy.clone();
+                self.version += 1;
+            }
+            Some((_, version)) if *version == self.version => {}
+            None if self.slots.is_empty() => {}
+            _ => self.copy = Some((self.slots.clone(), self.version)),
         }
     }
 
@@ -138,6 +169,9 @@ impl Tables {
             }
         }
         self.version += i64::from(!written.is_empty());
+        if !written.is_empty() {
+            self.copy = Some((self.slots.clone(), self.version));
+        }
         let written = texts(written.into_iter());
         Value::Array(vec![text(self.life()), Value::Integer(self.version), written])
     }

@@ -1,0 +1,103 @@
+//! Supervises blocking commands such as BLPOP. Silence is normal for them, so the check for silent
+//! nodes (`lanes`) does not notice when their node hangs or its host dies.
+//!
+//! - If another node has taken over the keys, the command is sent there with its remaining timeout.
+//! - If the reply is `backend timeout` later than the command's own timeout, the command fails.
+
+use ringfort_core::command::OwnedCommand;
+use ringfort_proxy::blocking;
+
+use super::Proxy;
+use super::again::To;
+use super::lane::{Origin, State, Waiting};
+use super::places::NodeNumber;
+
+/// A command is sent to the new owner of its keys at the second check that finds one. In between,
+/// an old node that is alive redirects the command itself, or delivers an element it has popped.
+const CHECK_PERIOD_MS: u64 = 500;
+
+/// A blocking command that has no reply yet.
+pub struct Blocked {
+    pub command: OwnedCommand,
+    /// As of the first attempt.
+    pub waiting: Waiting,
+    /// The node that owned its keys when it was last sent. After ASK it waits at another node.
+    owner: Option<NodeNumber>,
+    /// The last check found a new owner.
+    is_displaced: bool,
+}
+
+impl Blocked {
+    pub fn new(command: OwnedCommand, waiting: Waiting, owner: Option<NodeNumber>) -> Blocked {
+        Blocked { command, waiting, owner, is_displaced: false }
+    }
+
+    /// When its own timeout ends, on the monotonic clock.
+    fn deadline_ms(&self) -> Option<u64> {
+        let timeout_ms = blocking::timeout_ms(&self.command.get())?;
+        Some((self.waiting.began_us / 1000).saturating_add(timeout_ms))
+    }
+}
+
+impl Proxy {
+    /// Called by the clock.
+    pub(super) fn check_blocked(&mut self) {
+        let now_ms = self.server.now.mono_ms();
+        if now_ms < self.own_lanes.checked_ms + CHECK_PERIOD_MS {
+            return;
+        }
+        self.own_lanes.checked_ms = now_ms;
+        let mut all = std::mem::take(&mut self.own_lanes.blocked);
+        all.values_mut().for_each(|blocked| self.check_one_blocked(blocked, now_ms));
+        self.own_lanes.blocked = all;
+    }
+
+    fn check_one_blocked(&mut self, blocked: &mut Blocked, now_ms: u64) {
+        let Some(number) = self.lane_of_client(blocked.waiting.origin) else { return };
+        let (owner, timeout_ms) = (self.owner_of(blocked), self.shared.backends.timeout_ms);
+        let lane = self.lane(number);
+        let (State::Open { index, generation }, Some((command, waiting))) =
+            (&lane.state, lane.blocked_command())
+        else {
+            return;
+        };
+        if waiting.origin != blocked.waiting.origin || lane.fault.is_some() {
+            return;
+        }
+        let (connection, kind) = ((*index, *generation), lane.kind);
+        let is_displaced = owner.is_some_and(|owner| owner != kind.node) && owner != blocked.owner;
+        let is_overdue = blocked.deadline_ms().is_some_and(|deadline_ms| {
+            now_ms >= deadline_ms.max(lane.quiet_since_ms).saturating_add(timeout_ms)
+        });
+        if std::mem::replace(&mut blocked.is_displaced, is_displaced) && is_displaced {
+            let command = command.to_vec();
+            lane.forget_waiting();
+            lane.fault = Some("no longer has the keys".to_owned());
+            let waiting = waiting.once_more(self.server.now.mono_us);
+            let reason = "ERR the node that took over the keys cannot be reached".to_owned();
+            self.keep(0, kind, command, waiting, To::ItsPlace, reason);
+        } else if is_overdue && !is_displaced {
+            lane.fault = Some(format!("did not answer within {timeout_ms} ms after the timeout"));
+        } else {
+            return;
+        }
+        self.faulty.push(connection);
+    }
+
+    fn owner_of(&self, blocked: &Blocked) -> Option<NodeNumber> {
+        let key = blocked.command.get().keys().next()?;
+        self.node_of(self.places.place_of(key), false)
+    }
+
+    /// Notes that a blocking command is sent again. If it has a timeout, returns the command with
+    /// the time that remains.
+    pub(super) fn resend_blocked(&mut self, origin: Origin) -> Option<Vec<u8>> {
+        let Origin::Client { index, generation, .. } = origin else { return None };
+        let call = self.server.connection_of(index, generation)?.blocked_on?;
+        let owner = self.owner_of(self.own_lanes.blocked.get(&call)?);
+        let blocked = self.own_lanes.blocked.get_mut(&call)?;
+        (blocked.owner, blocked.is_displaced) = (owner, false);
+        let remaining_ms = blocked.deadline_ms()?.saturating_sub(self.server.now.mono_ms());
+        blocking::with_timeout(&blocked.command.get(), remaining_ms)
+    }
+}

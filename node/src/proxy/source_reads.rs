@@ -1,0 +1,115 @@
+//! Serves reads from the source of a move whose target is full, unreachable or read-only.
+//!
+//! While a slot moves, a key is written only after it has left the source, and no key appears at
+//! the source. So the proxy sends the read to the source, followed by EXISTS: if all keys still
+//! exist, the reply is current. MULTI is not used, because a full node refuses to queue commands.
+
+use std::cell::Cell;
+
+use ringfort_core::number;
+use ringfort_proxy::gather::take_apart;
+use ringfort_proxy::groups::Group;
+use ringfort_server::outgoing::encoded;
+
+use super::Proxy;
+use super::again::{Again, To, Turn, keys_in};
+use super::answer::each_command;
+use super::groups::Mover;
+use super::lane::{LaneKind, Origin, Waiting};
+
+pub struct SourceRead {
+    pub again: Again,
+    from: Group,
+    to: Group,
+    awaited: Awaited,
+}
+
+/// The next reply of a [`SourceRead`]. The later steps carry the source's reply to the read.
+enum Awaited {
+    Read,
+    ExistsAtSource(Vec<u8>),
+    ExistsAtTarget(Vec<u8>),
+}
+
+impl Again {
+    /// Only keys of database 0 move.
+    pub fn may_read_at_source(&self) -> bool {
+        self.waiting.is_read && self.kind.database == 0 && !keys_in(&self.command).is_empty()
+    }
+
+    fn exists_command(&self) -> Vec<u8> {
+        let keys = keys_in(&self.command);
+        encoded(std::iter::once(&b"EXISTS"[..]).chain(keys.iter().map(Vec::as_slice)))
+    }
+}
+
+impl Proxy {
+    pub(super) fn read_at_source(&mut self, again: Again, from: Group, to: Group) {
+        let Some(node) = self.primary_of(from) else { return self.retry_later(again) };
+        let kind = LaneKind { node, ..again.kind };
+        let commands = [again.command.clone(), again.exists_command()];
+        let read = SourceRead { again, from, to, awaited: Awaited::Read };
+        let number = self.add_mover(Mover::SourceRead(read));
+        commands.iter().for_each(|command| self.submit_for_mover(number, kind, command));
+    }
+
+    pub(super) fn source_read_answered(&mut self, number: u64, read: SourceRead, reply: &[u8]) {
+        let SourceRead { again, from, to, awaited } = read;
+        let count = reply.strip_prefix(b":");
+        let count = count.and_then(|count| number::parse_integer(count.trim_ascii_end()));
+        match (awaited, count) {
+            (Awaited::Read, _) => {
+                let awaited = Awaited::ExistsAtSource(reply.to_vec());
+                self.keep_mover(number, Mover::SourceRead(SourceRead { again, from, to, awaited }));
+            }
+            (Awaited::ExistsAtSource(_), Some(0)) => {
+                if self.is_moving(&again, from, to) {
+                    self.again.push(Again { due_us: 0, to: To::Moved(from, to), ..again });
+                } else {
+                    self.retry_later(again);
+                }
+            }
+            (Awaited::ExistsAtSource(result), Some(count)) => {
+                if count == keys_in(&again.command).len() as i64 {
+                    self.answer(again.waiting.origin, &result);
+                } else if !self.retry_each_key(&again) {
+                    self.check_target(again, from, to, result);
+                }
+            }
+            (Awaited::ExistsAtTarget(result), Some(0)) => {
+                self.answer(again.waiting.origin, &result)
+            }
+            _ => self.retry_later(again),
+        }
+    }
+
+    /// Whether the command's slot still moves between these groups, and both have a lease.
+    fn is_moving(&self, again: &Again, from: Group, to: Group) -> bool {
+        self.turn_of(&again.command, None) == Turn::Move(from, to)
+    }
+
+    /// Splits a command such as MGET into one command per key. `false`: it cannot be split.
+    fn retry_each_key(&mut self, again: &Again) -> bool {
+        let (mut split, position) = (None, Cell::new(0));
+        each_command(&again.command, |command| {
+            split = take_apart(&command, |_| position.replace(position.get() + 1));
+        });
+        let Some((parts, gather)) = split else { return false };
+        let gather = self.gathers.add(gather, again.waiting.origin);
+        for (part, piece) in (0..).zip(parts) {
+            let waiting = Waiting { origin: Origin::Part { gather, part }, ..again.waiting };
+            self.keep(0, again.kind, piece.command, waiting, To::Source, again.reason.clone());
+        }
+        true
+    }
+
+    /// The source lacks some of the keys. Its reply is still valid if the target has none of them.
+    fn check_target(&mut self, again: Again, from: Group, to: Group, result: Vec<u8>) {
+        let node = self.primary_of(to).filter(|_| self.is_moving(&again, from, to));
+        let Some(node) = node else { return self.retry_later(again) };
+        let (kind, command) = (LaneKind { node, ..again.kind }, again.exists_command());
+        let read = SourceRead { again, from, to, awaited: Awaited::ExistsAtTarget(result) };
+        let number = self.add_mover(Mover::SourceRead(read));
+        self.submit_for_mover(number, kind, &command);
+    }
+}

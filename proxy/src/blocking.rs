@@ -1,0 +1,84 @@
+//! The timeout argument of blocking commands such as BLPOP and XREAD BLOCK.
+
+use ringfort_core::command::{Command, WaitsFor};
+use ringfort_core::effect::write_command;
+use ringfort_core::number;
+
+/// How long the command blocks at most. `None`: forever, or the timeout is invalid.
+pub fn timeout_ms(command: &Command) -> Option<u64> {
+    let value = number::parse_double(command.args.at(timeout_position(command)?))?;
+    let ms = if reads_streams(command) { value } else { value * 1000.0 };
+    (ms > 0.0).then(|| ms.ceil() as u64)
+}
+
+/// Encodes the command with a timeout of at least `ms`. `None`: it has no timeout argument.
+pub fn with_timeout(command: &Command, ms: u64) -> Option<Vec<u8>> {
+    let position = timeout_position(command)?;
+    // A node that rounds the timeout down to 0 would block forever.
+    let ms = ms.max(2);
+    let timeout = if reads_streams(command) {
+        ms.to_string()
+    } else if number::parse_integer(command.args.at(position)).is_some() {
+        // Redis 5 takes whole seconds only.
+        ms.div_ceil(1000).to_string()
+    } else {
+        format!("{}.{:03}", ms / 1000, ms % 1000)
+    };
+    let words = command.args.iter().enumerate();
+    let words = words.map(|(at, word)| if at == position { timeout.as_bytes() } else { word });
+    let mut bytes = Vec::new();
+    write_command(&mut bytes, words);
+    Some(bytes)
+}
+
+fn reads_streams(command: &Command) -> bool {
+    matches!(command.spec.waits_for, WaitsFor::Entries | WaitsFor::EntriesForGroup)
+}
+
+fn timeout_position(command: &Command) -> Option<usize> {
+    let args = &command.args;
+    if !reads_streams(command) {
+        let is_first = matches!(command.spec.name, "blmpop" | "bzmpop");
+        return Some(if is_first { 1 } else { args.len() - 1 });
+    }
+    let (mut at, mut position) = (1, None);
+    while at + 1 < args.len() && !args.is(at, "streams") {
+        if args.is(at, "block") {
+            position = Some(at + 1);
+        }
+        // A group or a consumer may be named like an option.
+        at += if args.is(at, "group") { 3 } else { 1 };
+    }
+    position
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringfort_core::args::OwnedArgs;
+
+    #[test]
+    fn the_timeout_is_found_and_replaced() {
+        for (line, ms, shortened) in [
+            ("BLPOP a b 5", Some(5000), "BLPOP a b 2"),
+            ("BLMOVE a b LEFT LEFT 2.5", Some(2500), "BLMOVE a b LEFT LEFT 1.050"),
+            ("BZMPOP 0 1 a MIN", None, "BZMPOP 2 1 a MIN"),
+            ("XREAD BLOCK 7000 STREAMS block 0", Some(7000), "XREAD BLOCK 1050 STREAMS block 0"),
+            (
+                "XREADGROUP BLOCK 9 GROUP block 1 STREAMS a >",
+                Some(9),
+                "XREADGROUP BLOCK 1050 GROUP block 1 STREAMS a >",
+            ),
+        ] {
+            let args = OwnedArgs::new(line.split(' ').map(str::as_bytes));
+            let command = Command::of(args.args()).unwrap();
+            assert_eq!(timeout_ms(&command), ms, "{line}");
+            let mut expected = Vec::new();
+            write_command(
+                &mut expected,
+                shortened.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter(),
+            );
+            assert_eq!(with_timeout(&command, 1050), Some(expected), "{line}");
+        }
+    }
+}
