@@ -321,5 +321,6 @@ fn a_file_system_that_cannot_sync_directories_is_usable() {
     let start = on_faulty_disk(member(Server::Ours(1))).option("--appendonly", "yes");
     let start = start.configuration("").with_file("appendonly.aof", b"*1\r\n$4\r\nPI");
     let node = start.with_file(&format!("{:?}", Fault::DirectorySyncUnsupported), b"").node();
-    run_all(&mut node.connect(), &["CONFIG REWRITE", "CLUSTER SAVECONFIG"]);
+    run_all(&mut node.connect(), &["CONFIG REWRITE", "CLUSTER SAVECONFIG", "SAVE"]);
+    assert_eq!(rewrite(&mut node.connect()), "ok");
 }

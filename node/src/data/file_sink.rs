@@ -14,6 +14,7 @@ use futures_util::StreamExt;
 use ringfort_net::files::Writer;
 
 use crate::data::core::Core;
+use crate::disk::rename;
 use crate::startup::temporary_files;
 
 /// From the core to the writer. If the pieces stop without an end, the file is not wanted.
@@ -131,12 +132,4 @@ async fn write_whole(
         }
     }
     Err(io::Error::other("given up"))
-}
-
-/// Gives a file its name, for good. Blocks.
-pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    std::fs::rename(from, to)?;
-    // The name is on the disk when its directory is.
-    let directory = to.parent().filter(|parent| !parent.as_os_str().is_empty());
-    std::fs::File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
 }
