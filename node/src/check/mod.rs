@@ -1,7 +1,7 @@
 //! `ringfort check`: what is in a file, what is damaged, and what to do. Also under the names of Redis's tools ([`redis_tools`]).
 //!
 //! Every verdict is that of the code with which a node reads the file at its start; nothing here knows a format by itself.
-//! Absent: cores, rings, ports, and any change to a file but in [`repair`].
+//! Absent: workers, rings, clients, and any change to a file but in [`repair`].
 
 mod append_only;
 mod arguments;
