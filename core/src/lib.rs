@@ -12,6 +12,7 @@ pub mod command;
 pub mod commands;
 pub mod cx;
 pub mod debug;
+pub mod defrag;
 pub mod digest;
 pub mod dry_run;
 pub mod effect;

@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::collections::Limits;
+use crate::defrag::DefragStats;
 use crate::effect::Effects;
 use crate::eviction::Pool;
 use crate::followers::Followers;
@@ -130,6 +131,7 @@ pub struct ShardStats {
     pub active_expired_keys: u64,
     pub expire_cycle_cpu_us: u64,
     pub expired_time_cap_reached: u64,
+    pub defrag: DefragStats,
 }
 
 impl ShardStats {
@@ -146,6 +148,7 @@ impl ShardStats {
             active_expired_keys,
             expire_cycle_cpu_us,
             expired_time_cap_reached,
+            defrag,
         } = other;
         self.expired_keys += expired_keys;
         self.expired_fields += expired_fields;
@@ -156,6 +159,7 @@ impl ShardStats {
         self.active_expired_keys += active_expired_keys;
         self.expire_cycle_cpu_us += expire_cycle_cpu_us;
         self.expired_time_cap_reached += expired_time_cap_reached;
+        self.defrag.add(defrag);
     }
 }
 

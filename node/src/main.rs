@@ -17,11 +17,10 @@ mod startup;
 
 use std::process::ExitCode;
 
-use ringfort_server::alloc;
 pub(crate) use ringfort_server::{notice, verbose, warning};
 
 #[global_allocator]
-static ALLOCATOR: alloc::Counting = alloc::Counting;
+static ALLOCATOR: ringfort_heap::Allocator = ringfort_heap::Allocator;
 
 fn main() -> ExitCode {
     // A core that panics must not leave the others waiting for it.

@@ -33,13 +33,13 @@ pub fn launch(
     let mailboxes = mesh::<Message>(starts.len(), LANE_MESSAGES)
         .map_err(|error| format!("Can't make the mailboxes of the cores: {error}"))?;
     let wakers: Arc<[Waker]> = mailboxes.iter().map(|mailbox| mailbox.waker().clone()).collect();
-    shared.base_memory_bytes.store(crate::alloc::bytes_beside_cores() as i64, Relaxed);
+    shared.base_memory_bytes.store(ringfort_heap::bytes_of_other_threads() as i64, Relaxed);
     // Each core drops its end when it is known whether it has a ring.
     let (begins, begun) = mpsc::channel::<()>();
     let starts = starts.into_iter().zip(mailboxes).map(|(start, mailbox)| {
         let (shared, wakers, begins) = (Arc::clone(shared), Arc::clone(&wakers), begins.clone());
         move || {
-            crate::alloc::count_as_core();
+            ringfort_heap::register_worker();
             // What was this core's is gone: the others must not go on without it.
             let stop_all = || {
                 let others_did = shared.shutting_down.swap(true, Relaxed);

@@ -10,7 +10,6 @@
 mod accept;
 pub mod access;
 mod activity;
-pub mod alloc;
 mod client;
 pub mod command_stats;
 pub mod commands;
@@ -26,6 +25,7 @@ mod kept_input;
 pub mod launch;
 pub mod listeners;
 pub mod log;
+pub mod memory;
 mod message;
 pub mod monitor;
 pub mod outgoing;

@@ -9,12 +9,10 @@ use std::{cell::RefCell, io};
 
 use ringfort_core::command::Spec;
 use ringfort_core::resp::Batch;
-use ringfort_core::tracking::InFlight;
 use ringfort_net::{Mailbox, Ring, Ticks};
 
 use crate::access::Denied;
 use crate::activity::Activity;
-use crate::alloc;
 use crate::command_stats::CommandStats;
 use crate::connection::Wait;
 use crate::connections::Connections;
@@ -244,9 +242,9 @@ impl<R: Role> Server<R> {
     /// Tells the other cores what this one has allocated.
     pub fn publish_memory(&self) {
         use std::sync::atomic::Ordering::Relaxed;
-        let (counters, bytes) = (&self.shared.cores[self.id], alloc::thread_bytes());
-        counters.memory_bytes.store(bytes as i64, Relaxed);
-        counters.lasting_bytes.store((bytes - InFlight::thread_bytes()) as i64, Relaxed);
+        self.shared.cores[self.id]
+            .memory_bytes
+            .store(ringfort_heap::thread_bytes() as i64, Relaxed);
     }
 
     /// See [`Role::sleep`]. `is_woken`: asked after others know that this core is about to sleep; what they do from then on

@@ -12,8 +12,6 @@ use crate::tls::Certificates;
 pub struct CoreCounters {
     /// Bytes allocated less bytes freed by the core's thread.
     pub memory_bytes: AtomicI64,
-    /// The same without [`ringfort_core::tracking::InFlight`]. As one number, since both parts change by much at once.
-    pub lasting_bytes: AtomicI64,
     /// `memory_bytes` when the core had just started.
     pub startup_bytes: AtomicI64,
     /// Connections dealt to the core and not closed yet.
@@ -98,12 +96,7 @@ impl Shared {
 
     /// Bytes allocated in the process, as of each core's last round.
     pub fn memory_bytes(&self) -> u64 {
-        self.sum_of(|core| &core.memory_bytes, crate::alloc::bytes_beside_cores() as i64)
-    }
-
-    /// The same without the invalidations that have not left yet.
-    pub fn lasting_bytes(&self) -> u64 {
-        self.sum_of(|core| &core.lasting_bytes, crate::alloc::bytes_beside_cores() as i64)
+        self.sum_of(|core| &core.memory_bytes, ringfort_heap::bytes_of_other_threads() as i64)
     }
 
     /// Bytes allocated when the cores had just started.

@@ -2,6 +2,7 @@
 
 use crate::connection::Wait;
 use crate::eviction;
+use crate::memory::HeapMaintenance;
 use crate::outgoing;
 use crate::pause;
 use crate::process;
@@ -18,6 +19,7 @@ pub struct Upkeep {
     /// Where the walk over idle clients goes on.
     next_client: u32,
     meter: Meter,
+    pub(crate) heaps: HeapMaintenance,
     /// Processor time and spins of this core's thread when [`ServerStats::busy_us`](crate::ServerStats::busy_us) was
     /// brought up to date.
     cpu_us: u64,
@@ -96,6 +98,7 @@ pub(crate) fn run_if_due<R: Role>(role: &mut R) {
     role.server_mut().limit_handshakes();
     role.server_mut().watch_soft_limits();
     eviction::evict_clients(role);
+    role.server_mut().maintain_heaps();
 }
 
 impl<R: Role> Server<R> {
@@ -103,7 +106,7 @@ impl<R: Role> Server<R> {
         use std::sync::atomic::Ordering::Relaxed;
         let startup_bytes = &self.shared.cores[self.id].startup_bytes;
         if startup_bytes.load(Relaxed) == 0 {
-            startup_bytes.store(crate::alloc::thread_bytes() as i64, Relaxed);
+            startup_bytes.store(ringfort_heap::thread_bytes() as i64, Relaxed);
         }
         let cpu_us = process::cpu_times(libc::RUSAGE_THREAD).total_us();
         let spin_us = self.stats.spin_us;

@@ -32,6 +32,7 @@ mod tidy;
 
 use super::cow::{COUNTS_BYTES, CopyOnWrite};
 use super::pool::Pool;
+use crate::defrag::{Defragment, Mover};
 use page::{
     AWAY_BYTES, Header, PAGE_BYTES, PAGE_RECORDS_BYTES, PAYLOAD_MAX, Page, UNIT_BYTES, capacity_for,
 };
@@ -361,6 +362,18 @@ impl Arena {
 /// Bytes that are allocated for a payload outside of pages.
 fn away_bytes(payload: &CopyOnWrite<[u8]>) -> usize {
     if payload.is_empty() { 0 } else { payload.len() + COUNTS_BYTES }
+}
+
+impl Defragment for Arena {
+    fn defragment(&mut self, mover: &mut Mover) {
+        mover.vec(&mut self.pages);
+        mover.vec(&mut self.free_pages);
+        mover.vec(&mut self.free_away);
+        mover.parts(self.pages.iter_mut(), |mover, page| page.defragment(mover));
+        self.away.defragment(mover, |mover, payload| {
+            payload.defragment(mover);
+        });
+    }
 }
 
 #[cfg(test)]

@@ -13,6 +13,8 @@
 //! Only the leading bits of a position count, eight more than it takes to number the buckets, so that home and tag together give
 //! all of them. Between two powers of two the bucket count can therefore change without a look at the records.
 
+use crate::defrag::{Defragment, Mover};
+
 /// Numbers that a bucket has room for.
 pub(super) const SLOTS: usize = 12;
 
@@ -376,6 +378,14 @@ pub(super) fn bucket_counts() -> impl Iterator<Item = usize> {
 pub(super) const fn capacity(buckets: usize) -> usize {
     // A single bucket cannot overflow, so it can as well be full.
     if buckets == 1 { SLOTS } else { buckets * SLOTS * 7 / 8 }
+}
+
+impl Defragment for Buckets {
+    fn defragment(&mut self, mover: &mut Mover) {
+        if mover.wants_value(&*self.buckets) {
+            self.buckets = self.buckets.clone();
+        }
+    }
 }
 
 #[cfg(test)]

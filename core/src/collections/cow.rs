@@ -8,6 +8,7 @@
 //!
 //! Deliberately absent: weak references. So a count of one means that nothing else can reach the value.
 
+use crate::defrag::Mover;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
@@ -123,6 +124,20 @@ where
 impl<T: ?Sized + std::fmt::Debug> std::fmt::Debug for CopyOnWrite<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.value.fmt(f)
+    }
+}
+
+impl<T: Default> CopyOnWrite<T> {
+    /// As [`Mover::arc`].
+    pub fn defragment(&mut self, mover: &mut Mover) -> Option<&mut T> {
+        mover.arc(&mut self.value)
+    }
+}
+
+impl<T: Clone> CopyOnWrite<[T]> {
+    /// As [`Mover::arc_slice`].
+    pub fn defragment(&mut self, mover: &mut Mover) -> Option<&mut [T]> {
+        mover.arc_slice(&mut self.value)
     }
 }
 

@@ -9,6 +9,7 @@
 //! Deliberately absent: small hashes, which are listpacks, and when a hash becomes large (`crate::values::hash`).
 
 use super::records::{Field, RecordId, Records, StillRecords};
+use crate::defrag::{Defragment, Mover};
 use crate::store::Hasher;
 use std::collections::BTreeSet;
 
@@ -281,6 +282,12 @@ impl std::fmt::Debug for Hash {
         let text = |bytes: &[u8]| bytes.escape_ascii().to_string();
         let shown = |field: FieldRef| (text(field.name), (text(field.value), field.expire_at));
         f.debug_map().entries(fields.into_iter().map(shown)).finish()
+    }
+}
+
+impl Defragment for Hash {
+    fn defragment(&mut self, mover: &mut Mover) {
+        self.fields.defragment(mover);
     }
 }
 

@@ -13,6 +13,7 @@
 //! of a number's key is.
 
 use super::buckets::{BUCKETS_MAX, Buckets, SLOTS, bucket_counts, capacity};
+use crate::defrag::{Defragment, Mover};
 
 /// Segments have at most this many leading bits in common.
 const DEPTH_MAX: u32 = 28;
@@ -421,6 +422,14 @@ fn mixed(bits: u64) -> u64 {
     bits = (bits ^ bits >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     bits = (bits ^ bits >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
     bits ^ bits >> 31
+}
+
+impl Defragment for HashIndex {
+    fn defragment(&mut self, mover: &mut Mover) {
+        mover.vec(&mut self.segments);
+        mover.vec(&mut self.directory);
+        mover.parts(self.segments.iter_mut(), |mover, segment| segment.buckets.defragment(mover));
+    }
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ mod tests;
 pub use iter::{Backward, Forward};
 
 use super::pool::Pool;
+use crate::defrag::{Defragment, Mover};
 use node::{Inner, Leaf, before_member};
 
 /// No node.
@@ -296,5 +297,12 @@ impl Ordered {
             let child = self.inners[parent].children()[at];
             self.set_parent(level, child, parent);
         }
+    }
+}
+
+impl Defragment for Ordered {
+    fn defragment(&mut self, mover: &mut Mover) {
+        self.leaves.defragment(mover, |_, _| {});
+        self.inners.defragment(mover, |_, _| {});
     }
 }

@@ -6,6 +6,7 @@
 //! Deliberately absent: the content of items, and references between them.
 
 use super::cow::{COUNTS_BYTES, CopyOnWrite};
+use crate::defrag::Mover;
 use std::ops::{Index, IndexMut};
 
 const CHUNK_BITS: u32 = 6;
@@ -158,6 +159,16 @@ impl<T: Clone> IndexMut<u32> for Pool<T> {
     #[inline]
     fn index_mut(&mut self, index: u32) -> &mut T {
         &mut self.chunks[(index >> CHUNK_BITS) as usize].to_mut()[index as usize % CHUNK]
+    }
+}
+
+impl<T: Clone> Pool<T> {
+    /// Moves the chunks. `f` moves what an item owns.
+    pub fn defragment(&mut self, mover: &mut Mover, mut f: impl FnMut(&mut Mover, &mut T)) {
+        mover.vec(&mut self.chunks);
+        mover.parts(self.chunks.iter_mut(), |mover, chunk| {
+            chunk.defragment(mover).into_iter().flatten().for_each(|item| f(mover, item));
+        });
     }
 }
 

@@ -22,6 +22,7 @@ pub use still::StillRecords;
 
 use super::arena::Arena;
 use super::hash_index::HashIndex;
+use crate::defrag::{Defragment, Mover};
 use crate::store::{Hasher, same_bytes};
 use std::marker::PhantomData;
 
@@ -259,6 +260,13 @@ impl<L> Clone for Records<L> {
 #[inline]
 fn hash_of<L: Layout>(arena: &Arena, hasher: &Hasher) -> impl Fn(u32) -> u64 {
     |number| hasher.hash(L::key(arena.get(RecordId::from_bits(number))))
+}
+
+impl<L> Defragment for Records<L> {
+    fn defragment(&mut self, mover: &mut Mover) {
+        self.arena.defragment(mover);
+        self.index.defragment(mover);
+    }
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 //! The members are bytes, in no order. Deliberately absent: small sets, which are packed, and when a set becomes large.
 
 use super::records::{Member, Records, StillRecords};
+use crate::defrag::{Defragment, Mover};
 use crate::store::Hasher;
 use std::fmt;
 
@@ -100,6 +101,12 @@ impl Set {
 impl fmt::Debug for Set {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Set").field("len", &self.len()).finish_non_exhaustive()
+    }
+}
+
+impl Defragment for Set {
+    fn defragment(&mut self, mover: &mut Mover) {
+        self.members.defragment(mover);
     }
 }
 

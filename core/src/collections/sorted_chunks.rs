@@ -13,6 +13,7 @@
 //! values, which the owner counts.
 
 use super::cow::{COUNTS_BYTES, CopyOnWrite};
+use crate::defrag::Mover;
 use std::ops::{Bound, RangeBounds};
 
 /// Children of an inner node.
@@ -507,6 +508,48 @@ impl<K: Copy + Ord, V: Clone, const N: usize> Range<'_, K, V, N> {
                 let start = self.start;
                 self.back = &part[part.partition_point(|&(key, _)| !after(start, key))..];
                 self.root = None;
+            }
+        }
+    }
+}
+
+impl<K, V, const N: usize> Default for Node<K, V, N> {
+    fn default() -> Self {
+        Node::Chunk(Vec::new())
+    }
+}
+
+impl<K, V, const N: usize> SortedChunks<K, V, N> {
+    /// Moves the nodes. `f` moves what a value owns.
+    pub fn defragment(&mut self, mover: &mut Mover, f: &mut impl FnMut(&mut Mover, &mut V)) {
+        if let Some(root) = &mut self.root {
+            Self::defragment_node(root, mover, f);
+        }
+    }
+
+    fn defragment_node(
+        node: &mut CopyOnWrite<Node<K, V, N>>,
+        mover: &mut Mover,
+        f: &mut impl FnMut(&mut Mover, &mut V),
+    ) {
+        match node.defragment(mover) {
+            None => {}
+            Some(Node::Chunk(pairs)) => {
+                mover.vec(pairs);
+                pairs.iter_mut().for_each(|(_, value)| f(mover, value));
+            }
+            Some(Node::Inner(children)) => {
+                mover.vec(children);
+                // Chunks are the parts: higher levels are few, and are visited in each step.
+                let is_lowest = matches!(*children[0].1, Node::Chunk(_));
+                let mut visit = |mover: &mut Mover, (_, child): &mut Child<K, V, N>| {
+                    Self::defragment_node(child, mover, f);
+                };
+                if is_lowest {
+                    mover.parts(children.iter_mut(), visit);
+                } else {
+                    children.iter_mut().for_each(|child| visit(mover, child));
+                }
             }
         }
     }

@@ -10,6 +10,7 @@ pub mod packed;
 
 use super::ordered::{Element, Members, Moved, Ordered};
 use super::records::{Layout, RecordId, Records, Scored, StillRecords};
+use crate::defrag::{Defragment, Mover};
 use crate::store::Hasher;
 use std::collections::HashMap;
 
@@ -349,6 +350,13 @@ impl SortedSet {
         let id = self.insert_record(hasher, hash, member, score);
         self.order.push_back(score, id.to_bits());
         true
+    }
+}
+
+impl Defragment for SortedSet {
+    fn defragment(&mut self, mover: &mut Mover) {
+        self.records.defragment(mover);
+        self.order.defragment(mover);
     }
 }
 

@@ -32,6 +32,8 @@ pub use node::{Entry, Fields};
 pub use range::{Range, RangeBack};
 pub use trim::{Keep, Trim};
 
+use crate::defrag::{Defragment, Mover};
+
 /// The entries and the groups. They are apart so that a group can be changed while entries are read. Cloning costs by
 /// the number of consumers, not of entries.
 #[derive(Clone, Debug, Default)]
@@ -58,5 +60,11 @@ impl Stream {
     /// Frees about `budget` allocations. The stream must be used for nothing else any more. `true`: something is left.
     pub fn drop_some(&mut self, budget: usize) -> bool {
         self.log.drop_some(budget) || self.groups.drop_some(budget)
+    }
+}
+
+impl Defragment for Stream {
+    fn defragment(&mut self, mover: &mut Mover) {
+        self.log.nodes.defragment(mover);
     }
 }

@@ -30,11 +30,12 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::lookers;
+use crate::defrag::Mover;
 
 /// Words of a bucket.
 pub(super) const WORDS: usize = 8;
 
-/// Bucket counts in use: those whose bytes are an allocator's size class, so that nothing is lost there.
+/// Bucket counts in use: four per doubling.
 const BUCKET_COUNTS: [u16; 33] = [
     0, 1, 2, 3, 4, 5, 6, 7, 8, 10, 12, 14, 16, 20, 24, 28, 32, 40, 48, 56, 64, 80, 96, 112, 128,
     160, 192, 224, 256, 320, 384, 448, 512,
@@ -103,6 +104,8 @@ pub(super) struct Buckets {
 
 impl Buckets {
     pub(super) fn new(count: usize) -> Buckets {
+        // Tables also shrink during expiry and eviction, outside any write command.
+        let _scope = ringfort_heap::Scope::data();
         Buckets { buckets: (0..count).map(|_| Bucket::empty()).collect() }
     }
 
@@ -253,6 +256,17 @@ impl Buckets {
             }
         }
         Some(resized)
+    }
+
+    /// Moves the buckets out of sparse memory. Other workers may be prefetching from the old ones,
+    /// so those are retired like any others.
+    pub(super) fn defragment(&mut self, mover: &mut Mover) {
+        if mover.wants_value(&*self.buckets) {
+            let copy = |bucket: &Bucket| {
+                Bucket(bucket.0.each_ref().map(|word| Word(AtomicU64::new(word.get()))))
+            };
+            *self = Buckets { buckets: self.buckets.iter().map(copy).collect() };
+        }
     }
 
     /// The leading bits of the position of a word in this bucket.

@@ -15,9 +15,11 @@ use super::value::{
     Collection, EMBSTR_BYTES_MAX, Encoding, LargeValue, Packing, StringValue, Type, Value,
 };
 use crate::collections::{Buffer, Hash, List, Set, SortedSet, Stream};
+use crate::defrag::Mover;
 use crate::number::parse_integer;
 use bytes::Bytes;
-use std::alloc::{alloc, dealloc, handle_alloc_error};
+use ringfort_heap::deallocate;
+use std::alloc::handle_alloc_error;
 use std::marker::PhantomData;
 use std::mem::ManuallyDrop;
 use std::ptr::{self, NonNull};
@@ -323,6 +325,13 @@ impl<'a> EntryRef<'a> {
             _ => 0,
         };
         Footprint { shape, outside_bytes }
+    }
+
+    /// Whether [`OwnedEntry::defragment`] may find something to move.
+    pub(super) fn may_be_worth_moving(&self) -> bool {
+        let shape = self.shape();
+        shape.kind.is_outside()
+            || ringfort_heap::is_worth_moving(self.start.addr().get(), shape.layout())
     }
 
     /// A copy under another key, with the same expiry and access clock. Strings are copied. Large collections share their parts,
@@ -683,6 +692,32 @@ impl OwnedEntry {
         }
     }
 
+    /// Moves the entry and the parts of its value out of sparse memory. Nothing else changes.
+    pub(super) fn defragment(&mut self, mover: &mut Mover) {
+        let entry = self.get();
+        let (shape, expire_at, access) = (entry.shape(), entry.expire_at(), entry.access());
+        if mover.wants(self.start.addr().get(), shape.layout()) {
+            let start = allocate(shape);
+            // SAFETY: both allocations have this layout. The copy takes over a value outside, and
+            // the original is freed without dropping it.
+            unsafe {
+                start.copy_from_nonoverlapping(self.start, shape.layout().size());
+                deallocate(self.start.as_ptr(), shape.layout());
+            }
+            self.start = start;
+        }
+        if shape.kind == Kind::Large {
+            let mut large = self.take_large();
+            if let Some(bytes) = mover.arc(&mut large) {
+                mover.vec(bytes);
+            }
+            self.set_content(Content::Large(large), expire_at, access);
+        } else if shape.kind.is_boxed() {
+            let large = self.take_boxed().defragment(mover);
+            self.set_content(Content::Boxed(large), expire_at, access);
+        }
+    }
+
     fn mark_raw(&mut self) {
         let shape = self.get().shape();
         if shape.kind == Kind::Inline {
@@ -778,7 +813,7 @@ impl OwnedEntry {
             self.start
                 .add(old.key_offset())
                 .copy_to_nonoverlapping(start.add(new.key_offset()), moved);
-            dealloc(self.start.as_ptr(), old.layout());
+            deallocate(self.start.as_ptr(), old.layout());
         }
         self.start = start;
     }
@@ -810,8 +845,8 @@ impl Drop for OwnedEntry {
         if shape.kind.is_outside() {
             self.drop_outside();
         }
-        // SAFETY: it is ours, and was allocated with this layout (its kind has no part in it).
-        unsafe { dealloc(self.start.as_ptr(), shape.layout()) }
+        // SAFETY: it is ours, and was allocated with this layout.
+        unsafe { deallocate(self.start.as_ptr(), shape.layout()) }
     }
 }
 
@@ -890,7 +925,7 @@ impl Buffer for PackedMut<'_> {
             let tail = entry.start.add(old_offset + at + removed);
             tail.copy_to_nonoverlapping(start.add(new_offset + at + inserted), behind);
             write_front(start, new, expire_at, access);
-            dealloc(entry.start.as_ptr(), old.layout());
+            deallocate(entry.start.as_ptr(), old.layout());
         }
         entry.start = start;
     }
@@ -908,7 +943,9 @@ fn allocate(shape: Shape) -> NonNull<u8> {
     let layout = shape.layout();
     // SAFETY: no layout of an entry is empty, and all have room for 8 bytes.
     unsafe {
-        let Some(start) = NonNull::new(alloc(layout)) else { handle_alloc_error(layout) };
+        let Some(start) = NonNull::new(ringfort_heap::allocate(layout)) else {
+            handle_alloc_error(layout)
+        };
         start.cast::<u64>().write(0);
         start
     }

@@ -11,8 +11,8 @@
 //! | … | key |
 //! | … | value, or for a large string or collection the pointer to it |
 //!
-//! So an 11-byte key with a 32-byte value is 48 bytes. The size of the allocation is not stored: it always is the size class
-//! ([`size_class`]) of what the header describes, and a value is overwritten in place when the class stays the same.
+//! So an 11-byte key with a 32-byte value is 48 bytes. The size of the allocation is not stored: it follows
+//! from the header ([`Shape::allocated_bytes`]), and a value is overwritten in place when it stays the same.
 
 use super::value::{Packing, Type};
 use std::alloc::Layout;
@@ -38,7 +38,9 @@ pub(super) const HEADER_MASK: u64 = (1 << 40) - 1;
 
 /// Entries larger than this, key included, keep their value in an allocation of its own, unless it is so short
 /// that nothing would be gained.
-const INLINE_BYTES_MAX: usize = 1024;
+const INLINE_BYTES_MAX: usize = ringfort_heap::SMALL_BYTES_MAX - FRONT_BYTES_MAX;
+/// The header, both long lengths and an expiry time.
+const FRONT_BYTES_MAX: usize = HEADER_BYTES + 16;
 const SHORT_VALUE_BYTES: usize = 64;
 
 /// Alignment of every entry, so that three bits of a pointer to it are free.
@@ -103,6 +105,11 @@ impl Kind {
         }
     }
 
+    #[inline]
+    fn is_packed(self) -> bool {
+        (Kind::PackedList as u8..=Kind::PackedSortedSet as u8).contains(&(self as u8))
+    }
+
     /// Whether the value is the pointer to a large collection.
     #[inline]
     pub(super) fn is_boxed(self) -> bool {
@@ -128,16 +135,14 @@ impl Kind {
     }
 }
 
-/// The size that an allocator with four classes per doubling (mimalloc, jemalloc) really uses for `bytes`.
+/// The capacity for a packed collection's entry of `bytes`: four steps per doubling, so that most
+/// insertions find room in place.
 #[inline]
-pub(super) const fn size_class(bytes: usize) -> usize {
-    if bytes <= 8 {
-        8
-    } else if bytes <= 128 {
-        (bytes + 15) & !15
+const fn with_room_to_grow(bytes: usize) -> usize {
+    if bytes <= 128 {
+        bytes.next_multiple_of(16)
     } else {
-        let step = 1usize << (usize::BITS - 1 - (bytes - 1).leading_zeros() - 2);
-        (bytes + step - 1) & !(step - 1)
+        bytes.next_multiple_of(1 << ((bytes - 1).ilog2() - 2))
     }
 }
 
@@ -172,7 +177,12 @@ impl Shape {
 
     #[inline]
     pub(super) fn allocated_bytes(&self) -> usize {
-        size_class(self.value_offset() + self.value_bytes)
+        let bytes = self.value_offset() + self.value_bytes;
+        if self.kind.is_packed() {
+            with_room_to_grow(bytes)
+        } else {
+            ringfort_heap::rounded_size(bytes)
+        }
     }
 
     #[inline]
@@ -236,16 +246,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn size_classes_are_four_per_doubling() {
-        let classes: Vec<usize> = (1..=2049).map(size_class).collect();
+    fn packed_collections_grow_in_four_steps_per_doubling() {
+        let classes: Vec<usize> = (1..=2049).map(with_room_to_grow).collect();
         let mut distinct = classes.clone();
         distinct.dedup();
         assert!(classes.iter().zip(1..).all(|(&class, bytes)| class >= bytes));
         assert_eq!(
             distinct,
             [
-                8, 16, 32, 48, 64, 80, 96, 112, 128, 160, 192, 224, 256, 320, 384, 448, 512, 640,
-                768, 896, 1024, 1280, 1536, 1792, 2048, 2560
+                16, 32, 48, 64, 80, 96, 112, 128, 160, 192, 224, 256, 320, 384, 448, 512, 640, 768,
+                896, 1024, 1280, 1536, 1792, 2048, 2560
             ]
         );
     }

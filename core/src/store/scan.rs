@@ -67,7 +67,7 @@ impl Cursor {
         self.0 as u32
     }
 
-    fn at(slot: usize, position: u32) -> Cursor {
+    pub(super) fn at(slot: usize, position: u32) -> Cursor {
         Cursor((slot as u64) << 32 | u64::from(position))
     }
 }

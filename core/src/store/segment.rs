@@ -7,6 +7,7 @@ use super::buckets::{
 };
 use super::entry::{EntryRef, OwnedEntry};
 use super::prefetch::{LINE_BYTES, prefetch};
+use crate::defrag::Mover;
 use std::mem::ManuallyDrop;
 use std::ptr::{self, NonNull};
 
@@ -206,6 +207,10 @@ impl Segment {
             self.next_expiry.min(std::mem::replace(&mut other.next_expiry, i64::MAX));
         other.len = 0;
         true
+    }
+
+    pub(super) fn defragment_buckets(&mut self, mover: &mut Mover) {
+        self.buckets.defragment(mover);
     }
 
     /// Takes all entries out, in no order.

@@ -3,6 +3,7 @@
 //! The core that has claimed the block updates them. Any core may read them at any time, so a node counts its keys without a
 //! claim.
 
+use std::cell::Cell;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
@@ -12,8 +13,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 pub(super) struct Sums {
     pub(super) len: Sum,
     pub(super) expiring: Sum,
-    pub(super) entry_bytes: Sum,
-    pub(super) table_bytes: Sum,
+    pub(super) entry_bytes: DatasetBytes,
+    pub(super) table_bytes: DatasetBytes,
     /// Hashes with fields that expire.
     pub(super) field_expiries: Sum,
     /// Keys whose time a replica keeps itself.
@@ -45,6 +46,47 @@ impl Sum {
     }
 }
 
+thread_local! {
+    static DATASET_BYTES: Cell<isize> = const { Cell::new(0) };
+}
+
+/// The bytes of entries and tables that this thread added to any database, minus those that it
+/// removed. The sum over all workers is the size of the dataset. A removed value no longer counts
+/// here, even while a snapshot or lazy freeing keeps it in memory.
+#[inline]
+pub fn thread_dataset_bytes() -> isize {
+    DATASET_BYTES.get()
+}
+
+/// A [`Sum`] that is part of [`thread_dataset_bytes`].
+#[derive(Debug, Default)]
+pub(super) struct DatasetBytes(Sum);
+
+impl DatasetBytes {
+    #[inline]
+    pub(super) fn get(&self) -> usize {
+        self.0.get()
+    }
+
+    fn set(&self, bytes: usize) {
+        self.change(self.get(), bytes);
+    }
+
+    #[inline]
+    pub(super) fn change(&self, before: usize, after: usize) {
+        if before != after {
+            self.0.change(before, after);
+            DATASET_BYTES.set(DATASET_BYTES.get() + after as isize - before as isize);
+        }
+    }
+}
+
+impl Drop for DatasetBytes {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
 impl Sums {
     /// No entry expires earlier.
     #[inline]
@@ -69,7 +111,9 @@ impl Sums {
         self.entry_bytes.get() + self.table_bytes.get()
     }
 
-    fn parts(&self) -> [&Sum; 6] {
+    /// The block has nothing any more, or what another one had.
+    pub(super) fn become_those_of(&self, other: &Sums) {
+        // Destructured, so that a new field cannot be forgotten here.
         let Sums {
             len,
             expiring,
@@ -77,15 +121,15 @@ impl Sums {
             table_bytes,
             field_expiries,
             own_expiries,
-            earliness: _,
-        } = self;
-        [len, expiring, entry_bytes, table_bytes, field_expiries, own_expiries]
-    }
-
-    /// The block has nothing any more, or what another one had.
-    pub(super) fn become_those_of(&self, other: &Sums) {
-        self.parts().iter().zip(other.parts()).for_each(|(own, other)| own.set(other.get()));
-        self.set_next_expiry(other.next_expiry());
+            earliness,
+        } = other;
+        self.len.set(len.get());
+        self.expiring.set(expiring.get());
+        self.entry_bytes.set(entry_bytes.get());
+        self.table_bytes.set(table_bytes.get());
+        self.field_expiries.set(field_expiries.get());
+        self.own_expiries.set(own_expiries.get());
+        self.earliness.store(earliness.load(Relaxed), Relaxed);
     }
 
     pub(super) fn exchange(&self, other: &Sums) {

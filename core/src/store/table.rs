@@ -9,6 +9,7 @@ use super::buckets::{Place, Whereabouts};
 use super::entry::{EntryRef, OwnedEntry};
 use super::key::Hasher;
 use super::segment::Segment;
+use crate::defrag::Mover;
 
 /// Ranges of positions are halved at most this often: further, only entries with nearly the same hash would be split,
 /// which a hash with a secret seed does not bring.
@@ -350,6 +351,17 @@ impl SlotTable {
             from = next?;
             if *looked_at >= limit {
                 return Some(from);
+            }
+        }
+    }
+
+    /// Moves the buckets of the segment that holds `position` out of sparse memory.
+    pub(super) fn defragment_buckets(&mut self, position: u32, mover: &mut Mover) {
+        match &mut self.0 {
+            Form::Single(segment) => segment.defragment_buckets(mover),
+            Form::Split(directory) => {
+                let (number, _) = directory.part(position);
+                directory.parts[number as usize].segment.defragment_buckets(mover);
             }
         }
     }

@@ -2,6 +2,7 @@
 
 use super::garbage::DropSome;
 use crate::collections::{Hash, List, Set, SortedSet, Stream};
+use crate::defrag::Mover;
 
 /// Strings up to this length that were set as a whole report the encoding `embstr`, as in Redis.
 pub(super) const EMBSTR_BYTES_MAX: usize = 44;
@@ -102,6 +103,16 @@ impl DropSome for LargeValue {
 }
 
 impl LargeValue {
+    pub(super) fn defragment(self, mover: &mut Mover) -> LargeValue {
+        match self {
+            LargeValue::List(list) => LargeValue::List(mover.boxed(list)),
+            LargeValue::Set(set) => LargeValue::Set(mover.boxed(set)),
+            LargeValue::Hash(hash) => LargeValue::Hash(mover.boxed(hash)),
+            LargeValue::SortedSet(sorted_set) => LargeValue::SortedSet(mover.boxed(sorted_set)),
+            LargeValue::Stream(stream) => LargeValue::Stream(mover.boxed(stream)),
+        }
+    }
+
     /// The value as others see it.
     pub fn get(&self) -> Value<'_> {
         match self {

@@ -561,9 +561,9 @@ mod tests {
 
     #[test]
     fn directives_without_effect_are_named_once() {
-        let loaded = load("io-threads 4\nactivedefrag no\nio-threads 2\nport 7").unwrap();
-        assert_eq!(loaded.unused, ["io-threads", "activedefrag"]);
-        assert!(loaded.unused_warning().unwrap().ends_with(": io-threads, activedefrag"));
+        let loaded = load("io-threads 4\nactiverehashing no\nio-threads 2\nport 7").unwrap();
+        assert_eq!(loaded.unused, ["io-threads", "activerehashing"]);
+        assert!(loaded.unused_warning().unwrap().ends_with(": io-threads, activerehashing"));
         assert!(load("port 7").unwrap().unused_warning().is_none());
     }
 

@@ -13,6 +13,8 @@ use ringfort_server::{Server, tasks};
 use super::claims::BlockWaits;
 use super::cluster::ClusterCore;
 use super::cron::CronState;
+use super::defrag::DefragSchedule;
+use super::memory_use::MemoryUse;
 use super::pubsub::PubSub;
 use super::replication::ReplicationCore;
 use super::scripts::Scripts;
@@ -54,6 +56,8 @@ pub struct Core {
 
     pub pubsub: PubSub,
     pub cron: CronState,
+    pub memory_use: MemoryUse,
+    pub defrag: DefragSchedule,
     pub replication: ReplicationCore,
     pub scripts: Scripts,
     /// `None`: this node is in no cluster.
@@ -86,6 +90,8 @@ impl Core {
             backlogged: Vec::new(),
             pubsub: PubSub::default(),
             cron: CronState::default(),
+            memory_use: MemoryUse::default(),
+            defrag: DefragSchedule::default(),
             replication: ReplicationCore::default(),
             scripts: Scripts::default(),
             cluster: None,

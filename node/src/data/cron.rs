@@ -6,10 +6,8 @@ use ringfort_core::error::Error;
 use ringfort_core::keys::Caller;
 use ringfort_core::shard::Policy;
 use ringfort_core::{active_expiry, eviction};
-use ringfort_server::alloc;
 
 use crate::data::core::Core;
-use crate::data::shared::ShardCounters;
 
 /// When the core's periodic work is due, in microseconds of the monotonic clock.
 #[derive(Default)]
@@ -20,38 +18,6 @@ pub struct CronState {
     pub detached: Vec<ringfort_core::store::Detached>,
     /// The node may be over its memory: a command has taken more, the limit is another, or this core's last turn of evicting was not enough.
     pub eviction_is_due: bool,
-    freed: Freed,
-}
-
-/// Tells when what is left free in a core's heap is worth giving back.
-#[derive(Debug, Default)]
-struct Freed {
-    /// The most bytes in use since memory was given back, and those in use at the last look.
-    most: isize,
-    last: isize,
-}
-
-impl Freed {
-    /// Less than this is not worth the step.
-    const BYTES_MIN: isize = 4 << 20;
-    /// With more in use, to go through it would hold the core up; what it leaves free is little beside it.
-    const LEFT_BYTES_MAX: isize = 256 << 20;
-
-    /// To be told the bytes in use by the clock. Whether most of them went, and no more are going.
-    fn is_due(&mut self, bytes: isize) -> bool {
-        let rests = bytes >= self.last - Self::BYTES_MIN / 16;
-        self.last = bytes;
-        self.most = self.most.max(bytes);
-        let went = self.most - bytes;
-        let is_due = rests
-            && went >= Self::BYTES_MIN
-            && went >= self.most / 2
-            && bytes <= Self::LEFT_BYTES_MAX;
-        if is_due {
-            self.most = bytes;
-        }
-        is_due
-    }
 }
 
 /// Entries looked at between two looks at the clock.
@@ -99,11 +65,8 @@ impl Core {
         self.evict_if_over_memory();
         self.run_replication_cron();
         self.shared.peak_memory_bytes.fetch_max(self.memory_bytes() as i64, Relaxed);
-        // What one core allocates any other may free, so only the sum says what is left in each heap.
-        let heap_bytes = self.memory_bytes() / self.server.cores as u64;
-        if self.cron.freed.is_due(heap_bytes as isize) {
-            alloc::give_back();
-        }
+        self.sample_memory_use();
+        self.defragment_if_due();
         let random = self.shard.next_random();
         self.shard.databases.iter_mut().for_each(|database| database.measure(random));
         let counters = &self.shared.shards[self.server.id];
@@ -168,22 +131,6 @@ impl Core {
         self.counted_memory_bytes() > self.settings.maxmemory
     }
 
-    /// What counts for `maxmemory`. What a script computes with does not, as in Redis: it would cost keys.
-    pub fn counted_memory_bytes(&self) -> u64 {
-        let scripts_bytes = |shard: &ShardCounters| shard.scripts_bytes.load(Relaxed);
-        let scripts_bytes: u64 = self.shared.shards.iter().map(scripts_bytes).sum();
-        self.server.publish_memory();
-        (self.shared.server.lasting_bytes() + self.counted_log_bytes())
-            .saturating_sub(scripts_bytes)
-    }
-
-    /// Without what the log holds beyond the backlog, for replicas that are behind. If that counted, a slow replica would cost keys,
-    /// and their deletion make it slower still.
-    fn counted_log_bytes(&self) -> u64 {
-        let backlog_bytes = self.config.replication.repl_backlog_size_bytes as u64;
-        self.shared.replication.log.memory_bytes().min(backlog_bytes)
-    }
-
     /// [`Core::make_room`] for a command of `caller`. A primary's writes are never refused.
     pub fn make_room_for(&mut self, caller: Caller) -> Result<(), Error> {
         if self.settings.maxmemory == 0 || caller.is_primary { Ok(()) } else { self.make_room() }
@@ -242,23 +189,5 @@ impl Core {
         if self.shard.settings.maxmemory_policy != Policy::NoEviction {
             self.evict();
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn memory_is_given_back_once_most_of_it_is_free() {
-        const MEGABYTE: isize = 1 << 20;
-        let mut freed = Freed::default();
-        // Growing, falling, at rest; then nothing new.
-        let steps = [(100, false), (60, false), (10, false), (10, true), (10, false), (8, false)];
-        for (megabytes, is_due) in steps {
-            assert_eq!(freed.is_due(megabytes * MEGABYTE), is_due, "{megabytes}");
-        }
-        assert!(!freed.is_due(2000 * MEGABYTE) && !freed.is_due(900 * MEGABYTE));
-        assert!(!freed.is_due(900 * MEGABYTE), "too much is left to go through");
     }
 }

@@ -1,10 +1,12 @@
 //! Running commands on keys whose blocks are claimed.
 
+use ringfort_core::command::Flags;
 use ringfort_core::cx::{Cx, Wait};
 use ringfort_core::keys::{Caller, Keys};
 use ringfort_core::resp::{Protocol, Reply};
 use ringfort_core::shard::Shard;
 use ringfort_core::store::Key;
+use ringfort_heap::Scope;
 use ringfort_server::Role;
 
 use crate::data::admission::Admitted;
@@ -65,9 +67,11 @@ impl Core {
         let Admitted { command, handler, context, first, .. } = admitted;
         let keys = context.keys(&mut self.shard, *first);
         let mut cx = Cx::new(keys, Reply::new(out, context.protocol));
+        let scope = Scope::data_if(command.spec.flags.has(Flags::WRITE));
         if let Err(error) = handler(&mut cx, &command.args) {
             cx.reply.error(&error);
         }
+        drop(scope);
         if cx.wait.is_some() {
             return cx.wait;
         }

@@ -167,6 +167,7 @@ impl Role for Core {
             self.server.ring.round()?;
             self.produce_chunk();
         }
+        self.publish_memory_use();
         Ok(())
     }
 

@@ -9,6 +9,7 @@ use ringfort_server::facts::Fact;
 
 use super::commands::MigrateGate;
 use super::key_wait::KeyWaits;
+use super::memory_use::PublishedUse;
 use super::replication::Replication;
 use super::scripts;
 use super::settings::Settings;
@@ -24,8 +25,9 @@ pub struct ShardCounters {
     pub keys: AtomicU64,
     /// Changes since the start.
     pub changes: AtomicU64,
-    /// What the core's Lua holds.
-    pub scripts_bytes: AtomicU64,
+    /// The former values that a snapshot has copied from this worker's stripes and not yet sent.
+    pub handed_over_bytes: AtomicUsize,
+    pub memory: PublishedUse,
 }
 
 pub struct Shared {

@@ -11,7 +11,7 @@ use ringfort_net::files::Files;
 use ringfort_net::system;
 use ringfort_server::launch::{Start, launch};
 use ringfort_server::listeners::{CannotListen, Listen, Listeners};
-use ringfort_server::{CoreId, Role, Server, Settings, alloc, listeners, reactor};
+use ringfort_server::{CoreId, Role, Server, Settings, listeners, reactor};
 
 use super::cluster::{ClusterCore, Control, NodeData, tell_of_keys};
 use super::core::{Core, CoreHandle};
@@ -29,7 +29,6 @@ const FILES_PER_CORE: u64 = 24;
 
 /// Runs the node until it is shut down.
 pub fn serve(mut loaded: Loaded) -> ExitCode {
-    alloc::give_back_as_freed();
     let layout = match startup::layout::choose(loaded.config.sharding.shards as usize) {
         Ok(layout) => layout,
         Err(error) => return fail(format_args!("Can't ask for the allowed CPUs: {error}")),

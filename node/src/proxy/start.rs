@@ -11,7 +11,7 @@ use ringfort_proxy::cluster_slots::Address;
 use ringfort_server::facts::Fact;
 use ringfort_server::launch::{Start, launch};
 use ringfort_server::listeners::Listeners;
-use ringfort_server::{Server, alloc, reactor};
+use ringfort_server::{Server, reactor};
 
 use super::backends::{self, Kind};
 use super::groups::{Groups, Moves};
@@ -26,7 +26,6 @@ const FILES_FOR_NODES: u64 = 4096;
 
 /// Runs the proxy until it is shut down.
 pub fn serve(mut loaded: Loaded) -> ExitCode {
-    alloc::give_back_as_freed();
     let backends = match backends::read(&loaded.own_lines) {
         Ok(backends) => backends,
         Err(bad) => {

@@ -59,6 +59,7 @@ pub const FILES_RESERVED: u64 = 64;
 /// Errors have been logged; the process should end with status 1.
 pub fn begin(loaded: &Loaded, reserved_files: u64) -> Result<Process, io::Error> {
     let config = &loaded.config;
+    ringfort_heap::configure(!config.process.disable_thp);
     configure_log(config);
     crash_report::watch();
     resolver::keep_to_built_in_sources();

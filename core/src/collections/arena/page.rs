@@ -1,6 +1,7 @@
 //! One page of an arena, and the encoding of records in it.
 
 use crate::collections::cow::{COUNTS_BYTES, CopyOnWrite};
+use crate::defrag::{Defragment, Mover};
 use std::ops::Range;
 
 /// The largest page. Every place in a page is below it.
@@ -252,5 +253,11 @@ impl Page {
             at += header.size();
             Some((begin, header, record))
         })
+    }
+}
+
+impl Defragment for Page {
+    fn defragment(&mut self, mover: &mut Mover) {
+        self.memory.defragment(mover);
     }
 }

@@ -31,6 +31,7 @@ pub use limit::Limit;
 
 use super::cow::{COUNTS_BYTES, CopyOnWrite};
 use super::listpack::{Element, Listpack};
+use crate::defrag::{Defragment, Mover};
 use node::Node;
 use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};
@@ -387,4 +388,16 @@ fn locate(
         }
     }
     unreachable!("the parts hold {total} elements and an index of {index}");
+}
+
+impl Defragment for List {
+    fn defragment(&mut self, mover: &mut Mover) {
+        mover.deque(&mut self.chunks);
+        mover.parts(self.chunks.iter_mut(), |mover, chunk| {
+            if let Some(Nodes(nodes)) = chunk.nodes.defragment(mover) {
+                mover.deque(nodes);
+                nodes.iter_mut().for_each(|node| node.defragment(mover));
+            }
+        });
+    }
 }

@@ -4,6 +4,7 @@ use super::Limit;
 use crate::collections::buffer::Buffer;
 use crate::collections::cow::COUNTS_BYTES;
 use crate::collections::listpack::{self, Element, Listpack, ListpackMut, Needle};
+use crate::defrag::{Defragment, Mover};
 use std::sync::Arc;
 
 /// What new room is a multiple of.
@@ -347,6 +348,15 @@ impl Buffer for Packed {
             if len < room / 4 && room > ROOM_BYTES_KEPT {
                 self.move_to(len * 2);
             }
+        }
+    }
+}
+
+impl Defragment for Node {
+    fn defragment(&mut self, mover: &mut Mover) {
+        match self {
+            Node::Packed(packed) => mover.vec(&mut packed.buffer),
+            Node::Plain(element) => _ = mover.arc_slice(element),
         }
     }
 }

@@ -10,6 +10,7 @@ use super::id::StreamId;
 use super::node::Node;
 use crate::collections::cow::{COUNTS_BYTES, CopyOnWrite};
 use crate::collections::sorted_chunks::SortedChunks;
+use crate::defrag::{Defragment, Mover};
 use std::ops::{Bound, RangeBounds};
 
 /// How large a node that lies apart may be, in bytes: four times what the default limit allows.
@@ -179,6 +180,19 @@ impl Clone for Nodes {
 
 fn node((key, bytes): (StreamId, &CopyOnWrite<Vec<u8>>)) -> Node<'_> {
     Node::new(key, bytes)
+}
+
+impl Defragment for Nodes {
+    fn defragment(&mut self, mover: &mut Mover) {
+        self.full.defragment(mover, &mut |mover, node| {
+            if let Some(bytes) = node.defragment(mover) {
+                mover.vec(bytes);
+            }
+        });
+        if let Some((_, bytes)) = &mut self.tail {
+            mover.vec(bytes);
+        }
+    }
 }
 
 #[cfg(test)]

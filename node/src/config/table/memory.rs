@@ -22,12 +22,17 @@ directives! {
         lazyfree_lazy_user_del: bool = "lazyfree-lazy-user-del", Kind::Own, 0, "no";
         lazyfree_lazy_user_flush: bool = "lazyfree-lazy-user-flush", Kind::Own, 0, "no";
         activerehashing: bool = "activerehashing", Kind::Own, INERT, "yes";
-        activedefrag: bool = "activedefrag", Kind::Own, INERT, "no";
-        active_defrag_ignore_bytes: i64 = "active-defrag-ignore-bytes", memory(1, LONG_MAX), INERT, "100mb";
-        active_defrag_cycle_min: u32 = "active-defrag-cycle-min", number(1, 99), INERT, "1";
-        active_defrag_cycle_max: u32 = "active-defrag-cycle-max", number(1, 99), INERT, "25";
-        active_defrag_threshold_lower: u32 = "active-defrag-threshold-lower", number(0, 1000), INERT, "10";
-        active_defrag_threshold_upper: u32 = "active-defrag-threshold-upper", number(0, 1000), INERT, "100";
+        /// Moves values out of sparse memory. Off by default in Redis.
+        activedefrag: bool = "activedefrag", Kind::Own, 0, "yes";
+        /// Less waste than this is ignored. 100mb by default in Redis.
+        active_defrag_ignore_bytes: i64 = "active-defrag-ignore-bytes", memory(1, LONG_MAX), 0, "8mb";
+        /// Percent of each worker's time, at the lower threshold.
+        active_defrag_cycle_min: u32 = "active-defrag-cycle-min", number(1, 99), 0, "1";
+        /// The same at the upper threshold, and while waste takes a node over `maxmemory`.
+        active_defrag_cycle_max: u32 = "active-defrag-cycle-max", number(1, 99), 0, "25";
+        /// Waste in percent of the allocated memory at which defragmentation starts.
+        active_defrag_threshold_lower: u32 = "active-defrag-threshold-lower", number(0, 1000), 0, "10";
+        active_defrag_threshold_upper: u32 = "active-defrag-threshold-upper", number(0, 1000), 0, "100";
         active_defrag_max_scan_fields: i64 = "active-defrag-max-scan-fields", number(1, LONG_MAX), INERT, "1000";
         jemalloc_bg_thread: bool = "jemalloc-bg-thread", Kind::Own, INERT, "yes";
     }

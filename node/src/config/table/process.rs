@@ -33,7 +33,8 @@ directives! {
         crash_memcheck_enabled: bool = "crash-memcheck-enabled", Kind::Own, INERT, "yes";
         use_exit_on_panic: bool = "use-exit-on-panic", Kind::Own, HIDDEN | INERT, "no";
         watchdog_period: u32 = "watchdog-period", number(0, INT_MAX), HIDDEN | INERT, "0";
-        disable_thp: bool = "disable-thp", Kind::Own, IMMUTABLE | INERT, "yes";
+        /// Keys and values use transparent huge pages unless this is `yes`, the default of Redis.
+        disable_thp: bool = "disable-thp", Kind::Own, IMMUTABLE, "no";
         oom_score_adj: OomScoreAdj = "oom-score-adj", Kind::Own, INERT, "no";
         oom_score_adj_values: OomScoreAdjValues = "oom-score-adj-values", Kind::Own, MULTI | INERT, "0 200 800";
         ignore_warnings: Text = "ignore-warnings", TEXT, INERT, "";

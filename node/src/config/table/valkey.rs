@@ -36,7 +36,7 @@ directives! {
             HIDDEN | INERT, "16384";
         min_string_size_avoid_copy_reply_threaded: u32 = "min-string-size-avoid-copy-reply-threaded",
             number(0, INT_MAX), HIDDEN | INERT, "65536";
-        active_defrag_cycle_us: u32 = "active-defrag-cycle-us", number(0, 100_000), HIDDEN | INERT, "500";
+        active_defrag_cycle_us: u32 = "active-defrag-cycle-us", number(0, 100_000), HIDDEN, "500";
 
         unixsocketgroup: Text = "unixsocketgroup", OPTIONAL_TEXT, IMMUTABLE | HIDDEN | INERT, "";
         mptcp: bool = "mptcp", Kind::Own, IMMUTABLE | HIDDEN | INERT, "no";

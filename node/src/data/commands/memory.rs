@@ -22,11 +22,14 @@ pub async fn run(client: Client, which: NodeCommand) -> Result<Vec<u8>, Error> {
             for (at, counters) in core.shared.server.cores.iter().enumerate() {
                 text.push_str(&format!("core {at}: {}\n", counters.memory_bytes.load(Relaxed)));
             }
+            let heap = ringfort_heap::usage();
+            text.push_str(&format!("data heap allocated: {}\n", heap.allocated_bytes));
+            text.push_str(&format!("data heap resident: {}\n", heap.resident_bytes));
             text.push_str(&format!("resident: {}\n", process::resident_bytes()));
             Ok(client.reply(|reply| reply.verbatim("txt", &text)))
         }
         NodeCommand::MemoryPurge => {
-            on_all_cores(&client.core, |_: &mut Core| ringfort_server::alloc::give_back()).await;
+            ringfort_server::memory::purge(&client.core).await;
             Ok(client.reply(|reply| reply.ok()))
         }
         _ => unreachable!("not a MEMORY command"),
@@ -52,6 +55,7 @@ async fn stats(client: &Client) -> Vec<u8> {
     let peak = core.shared.peak_memory_bytes.load(Relaxed).max(used as i64) as u64;
     let startup = core.shared.server.startup_bytes();
     let resident = process::resident_bytes();
+    let active = used + ringfort_heap::usage().wasted_bytes() as u64;
     let keys: u64 = databases.iter().map(|database| database.keys as u64).sum();
     let dataset: u64 = databases.iter().map(|database| database.entry_bytes as u64).sum();
     let overhead = used.saturating_sub(dataset);
@@ -91,17 +95,18 @@ async fn stats(client: &Client) -> Vec<u8> {
         reply.text("peak.percentage");
         reply.double(percent(used, peak));
         int(reply, "allocator.allocated", used);
-        int(reply, "allocator.active", resident);
-        int(reply, "allocator.resident", resident);
+        int(reply, "allocator.active", active);
+        int(reply, "allocator.resident", active);
         reply.text("allocator-fragmentation.ratio");
-        reply.double(ratio);
-        int(reply, "allocator-fragmentation.bytes", resident.saturating_sub(used));
+        reply.double(active as f64 / used.max(1) as f64);
+        int(reply, "allocator-fragmentation.bytes", active - used);
         reply.text("allocator-rss.ratio");
         reply.double(1.0);
         int(reply, "allocator-rss.bytes", 0);
         reply.text("rss-overhead.ratio");
-        reply.double(1.0);
-        int(reply, "rss-overhead.bytes", 0);
+        reply.double(resident as f64 / active.max(1) as f64);
+        reply.text("rss-overhead.bytes");
+        reply.int(resident as i64 - active as i64);
         reply.text("fragmentation");
         reply.double(ratio);
         reply.text("fragmentation.bytes");
@@ -116,7 +121,7 @@ fn doctor(client: &Client) -> Vec<u8> {
     let text = if used < 5 << 20 {
         "There is too little data here to say anything about its memory."
     } else if resident > used + used / 2 {
-        "Resident memory is over one and a half times what is allocated: MEMORY PURGE gives free pages back."
+        "Resident memory is over one and a half times what is allocated: activedefrag compacts it, and MEMORY PURGE gives free pages back."
     } else {
         "Nothing unusual was found."
     };

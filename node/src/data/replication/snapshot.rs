@@ -121,6 +121,8 @@ pub struct SnapshotCore {
     gather: Option<Gather>,
     /// A task has claimed all blocks, and lends this core those that it looks after.
     is_lent: bool,
+    /// The worker has passed the snapshot point, and has no producer yet.
+    is_starting: bool,
 }
 
 struct Producer {
@@ -150,6 +152,11 @@ struct Cut {
 }
 
 impl SnapshotCore {
+    /// Whether this worker takes part in a snapshot.
+    pub fn is_running(&self) -> bool {
+        self.is_starting || self.producer.is_some() || self.gather.is_some()
+    }
+
     /// Whether a round would bring something.
     pub fn has_work(&self) -> bool {
         self.producer.as_ref().is_some_and(|producer| producer.credit > 0 && !producer.rests)
@@ -238,6 +245,8 @@ async fn cut_still(core: &CoreHandle, still: &Still, cut_options: CutOptions) ->
     let begin = move |core: &mut Core| {
         // Only a change of role switches them off.
         core.shard.effects.enabled |= primary && logged;
+        core.replication.snapshot.is_starting = true;
+        core.publish_memory_use();
         let mut sizes = snapshot::begin(&mut core.shard, options);
         core.begin_arrivals_capture(options, is_for_replicas, &mut sizes, primary && logged);
         (sizes, core.shard.stats.dirty)
@@ -416,6 +425,7 @@ async fn stream(core: &CoreHandle, cut: Cut, takers: Vec<TakerKind>, mark: [u8; 
         let (streamer, credit) = (core.server.id, CREDIT_BYTES / cores as i64);
         core.post_all(move |core| {
             let pace = Pace::begin();
+            core.replication.snapshot.is_starting = false;
             core.replication.snapshot.producer =
                 Some(Producer { streamer, credit, pace, rests: false, hurries: false });
         });

@@ -4,7 +4,6 @@
 //! as one transaction, and the events are published ([`Core::publish_script`]).
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::acl::User;
 use ringfort_core::args::{Args, OwnedArgs};
@@ -238,8 +237,7 @@ impl Core {
         let events = self.collect_key_events(|core| {
             outcome = run.machine.go_on(&mut Turn { core, progress: &mut run.progress });
         });
-        let scripts_bytes = &self.shared.shards[self.server.id].scripts_bytes;
-        scripts_bytes.store(run.machine.used_bytes() as u64, Relaxed);
+        self.memory_use.scripts_bytes = run.machine.used_bytes();
         let progress = &mut run.progress;
         progress.events.extend(events);
         if !self.shard.effects.is_empty() {

@@ -3,8 +3,8 @@
 use ringfort_core::shard::ShardStats;
 use ringfort_core::store::Database;
 use ringfort_core::tracking;
+use ringfort_heap::thread_bytes;
 use ringfort_server::ServerStats;
-use ringfort_server::alloc::thread_bytes;
 use ringfort_server::command_stats::CommandStats;
 use ringfort_server::tasks::{Steps, tasks_on_all_cores};
 use ringfort_server::upkeep::METERS;
@@ -99,6 +99,9 @@ pub struct Summary {
     pub scripts_bytes: usize,
     /// See [`ringfort_core::snapshot::handed_over_bytes`].
     pub handed_over_bytes: usize,
+    /// Of the defragmentation passes in progress: the highest CPU share, and the longest duration.
+    pub defrag_cpu_percent: u32,
+    pub defrag_running_ms: u64,
     pub commands: CommandStats,
     /// What the summary of the node takes itself.
     pub own_bytes: u64,
@@ -137,6 +140,7 @@ impl Summary {
         // A core that has just started or works on something long has said little of its memory so far. With the summary: the asking
         // core frees it, which would count as less than nothing.
         core.borrow().server.publish_memory();
+        core.borrow().publish_memory_use();
         summary
     }
 
@@ -165,6 +169,8 @@ impl Summary {
             detached_tables: core.cron.detached.len(),
             scripts_bytes: core.scripts.memory_bytes(),
             handed_over_bytes: ringfort_core::snapshot::handed_over_bytes(&core.shard),
+            defrag_cpu_percent: core.defrag.cpu_percent(),
+            defrag_running_ms: core.defrag.running_ms(core.server.now.mono_ms()),
             pubsub: core.pubsub.figures(),
             ..Summary::default()
         }
@@ -218,6 +224,8 @@ impl Summary {
         self.detached_tables += other.detached_tables;
         self.scripts_bytes += other.scripts_bytes;
         self.handed_over_bytes += other.handed_over_bytes;
+        self.defrag_cpu_percent = self.defrag_cpu_percent.max(other.defrag_cpu_percent);
+        self.defrag_running_ms = self.defrag_running_ms.max(other.defrag_running_ms);
         self.commands.merge(&other.commands);
     }
 

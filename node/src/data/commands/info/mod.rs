@@ -227,6 +227,7 @@ impl Info<'_> {
         let backlog = log.backlog_bytes().min(log_bytes);
         let ratio = if used > 0 { resident as f64 / used as f64 } else { 0.0 };
         let excess = resident as i64 - used as i64;
+        let active = used + ringfort_heap::usage().wasted_bytes() as u64;
         // Scripts and functions run in the same machines.
         let machines = self.summary.scripts_bytes as u64;
         let (scripts, functions) = (shared.scripts.figures(), shared.functions.current());
@@ -244,8 +245,8 @@ impl Info<'_> {
             "used_memory_dataset_perc":
                 format!("{:.2}%", dataset as f64 / used.saturating_sub(startup).max(1) as f64 * 100.0),
             "allocator_allocated": used,
-            "allocator_active": resident,
-            "allocator_resident": resident,
+            "allocator_active": active,
+            "allocator_resident": active,
             "total_system_memory": system,
             "total_system_memory_human": human(system),
             "used_memory_lua": machines,
@@ -264,12 +265,12 @@ impl Info<'_> {
             "maxmemory": limit,
             "maxmemory_human": human(limit),
             "maxmemory_policy": self.config.memory.maxmemory_policy.word(),
-            "allocator_frag_ratio": format!("{ratio:.2}"),
-            "allocator_frag_bytes": excess.max(0),
+            "allocator_frag_ratio": format!("{:.2}", active as f64 / used.max(1) as f64),
+            "allocator_frag_bytes": active - used,
             "allocator_rss_ratio": "1.00",
             "allocator_rss_bytes": 0,
-            "rss_overhead_ratio": "1.00",
-            "rss_overhead_bytes": 0,
+            "rss_overhead_ratio": format!("{:.2}", resident as f64 / active.max(1) as f64),
+            "rss_overhead_bytes": resident as i64 - active as i64,
             "mem_fragmentation_ratio": format!("{ratio:.2}"),
             "mem_fragmentation_bytes": excess,
             "mem_not_counted_for_evict": self.core.memory_bytes().saturating_sub(self.core.counted_memory_bytes()),
@@ -280,7 +281,7 @@ impl Info<'_> {
             "mem_cluster_links": 0,
             "mem_aof_buffer": shared.replication.append_only.unwritten_bytes(),
             "mem_allocator": "mimalloc",
-            "active_defrag_running": 0,
+            "active_defrag_running": self.summary.defrag_cpu_percent,
             "lazyfree_pending_objects": self.summary.detached_tables,
             "lazyfreed_objects": 0,
         );
@@ -326,12 +327,12 @@ impl Info<'_> {
             "total_forks": 0,
             "migrate_cached_sockets": 0,
             "slave_expires_tracked_keys": summary.own_expiries,
-            "active_defrag_hits": 0,
-            "active_defrag_misses": 0,
-            "active_defrag_key_hits": 0,
-            "active_defrag_key_misses": 0,
-            "total_active_defrag_time": 0,
-            "current_active_defrag_time": 0,
+            "active_defrag_hits": shard.defrag.hits,
+            "active_defrag_misses": shard.defrag.misses,
+            "active_defrag_key_hits": shard.defrag.key_hits,
+            "active_defrag_key_misses": shard.defrag.key_misses,
+            "total_active_defrag_time": shard.defrag.cpu_us / 1000,
+            "current_active_defrag_time": summary.defrag_running_ms,
             "tracking_total_keys": summary.tracking.keys,
             "tracking_total_items": summary.tracking.items,
             "tracking_total_prefixes": summary.tracking.prefixes,

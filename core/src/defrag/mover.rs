@@ -1,0 +1,152 @@
+//! Moves the allocations of one value, within a budget.
+
+use std::alloc::Layout;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// Copying this many bytes is one unit of work, as is looking at one allocation.
+const BYTES_PER_UNIT: usize = 256;
+
+/// A structure whose allocations can be moved.
+pub trait Defragment {
+    /// Passes each allocation to `mover`. Contents and capacities must stay the same, because the
+    /// store's byte counts are not updated.
+    fn defragment(&mut self, mover: &mut Mover);
+}
+
+/// A large value takes several steps. Its *parts* (pages, nodes, chunks) are numbered in the order
+/// of [`Mover::parts`], and each step skips those that are done. If the value changes between
+/// steps, a part may be skipped or visited twice, which is harmless.
+pub struct Mover {
+    work_left: usize,
+    /// The number of the current value's next part, and of the first one that is not done.
+    next_part: usize,
+    first_part: usize,
+    unfinished_at: Option<usize>,
+    hits: u64,
+    misses: u64,
+}
+
+impl Mover {
+    pub(super) fn new(work: usize) -> Mover {
+        Mover {
+            work_left: work,
+            next_part: 0,
+            first_part: 0,
+            unfinished_at: None,
+            hits: 0,
+            misses: 0,
+        }
+    }
+
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.work_left == 0
+    }
+
+    pub(super) fn begin_value(&mut self, first_part: usize) {
+        (self.next_part, self.first_part, self.unfinished_at) = (0, first_part, None);
+    }
+
+    /// The part at which the budget ended, if the current value is not finished.
+    pub(super) fn unfinished_at(&self) -> Option<usize> {
+        self.unfinished_at
+    }
+
+    pub(super) fn hits(&self) -> u64 {
+        self.hits
+    }
+
+    pub(super) fn misses(&self) -> u64 {
+        self.misses
+    }
+
+    pub(crate) fn count_visit(&mut self) {
+        self.work_left = self.work_left.saturating_sub(1);
+    }
+
+    /// Calls `f` for the parts that this step covers. `f` must not call this method.
+    pub(crate) fn parts<T>(
+        &mut self,
+        parts: impl ExactSizeIterator<Item = T>,
+        mut f: impl FnMut(&mut Mover, T),
+    ) {
+        let first = self.next_part;
+        self.next_part += parts.len();
+        for (number, part) in (first..).zip(parts).skip(self.first_part.saturating_sub(first)) {
+            // Each step processes at least one part, whatever the rest of the value costs.
+            if self.is_exhausted() && number > self.first_part {
+                self.unfinished_at.get_or_insert(number);
+                return;
+            }
+            f(self, part);
+        }
+    }
+
+    /// Whether the caller should move the allocation at `address`. If so, it counts as moved.
+    pub(crate) fn wants(&mut self, address: usize, layout: Layout) -> bool {
+        self.count_visit();
+        let is_wanted = ringfort_heap::is_worth_moving(address, layout);
+        if is_wanted {
+            self.hits += 1;
+            self.work_left = self.work_left.saturating_sub(layout.size() / BYTES_PER_UNIT);
+        } else {
+            self.misses += 1;
+        }
+        is_wanted
+    }
+
+    /// [`Self::wants`] for the contents of a `Box`.
+    pub(crate) fn wants_value<T: ?Sized>(&mut self, value: &T) -> bool {
+        self.wants(std::ptr::from_ref(value).addr(), Layout::for_value(value))
+    }
+
+    /// [`Self::wants`] for an `Arc`, which allocates two counts in front of its value.
+    fn wants_arc<T: ?Sized>(&mut self, arc: &Arc<T>) -> bool {
+        let layout = Layout::new::<[usize; 2]>().extend(Layout::for_value(&**arc));
+        let (layout, offset) = layout.expect("the Arc was allocated with this layout");
+        self.wants(Arc::as_ptr(arc).addr() - offset, layout.pad_to_align())
+    }
+
+    /// Moves a box, and then what its value owns.
+    pub(crate) fn boxed<T: Defragment>(&mut self, mut value: Box<T>) -> Box<T> {
+        if self.wants_value(&*value) {
+            value = Box::new(*value);
+        }
+        value.defragment(self);
+        value
+    }
+
+    pub(crate) fn vec<T>(&mut self, items: &mut Vec<T>) {
+        let layout = Layout::array::<T>(items.capacity()).expect("the Vec has this capacity");
+        if self.wants(items.as_ptr().addr(), layout) {
+            let mut moved = Vec::with_capacity(items.capacity());
+            moved.append(items);
+            *items = moved;
+        }
+    }
+
+    pub(crate) fn deque<T>(&mut self, items: &mut VecDeque<T>) {
+        // Only a `Vec` reveals where its buffer starts. Neither conversion allocates.
+        let mut buffer = Vec::from(std::mem::take(items));
+        self.vec(&mut buffer);
+        *items = buffer.into();
+    }
+
+    /// Moves an `Arc` and returns its value, unless it is shared.
+    pub(crate) fn arc<'a, T: Default>(&mut self, arc: &'a mut Arc<T>) -> Option<&'a mut T> {
+        Arc::get_mut(arc)?;
+        if self.wants_arc(arc) {
+            *arc = Arc::new(std::mem::take(Arc::get_mut(arc)?));
+        }
+        Arc::get_mut(arc)
+    }
+
+    /// [`Self::arc`] for a slice.
+    pub(crate) fn arc_slice<'a, T: Clone>(&mut self, arc: &'a mut Arc<[T]>) -> Option<&'a mut [T]> {
+        Arc::get_mut(arc)?;
+        if self.wants_arc(arc) {
+            *arc = Arc::from(&**arc);
+        }
+        Arc::get_mut(arc)
+    }
+}

@@ -1,0 +1,55 @@
+//! The store's part in defragmentation: see [`crate::defrag`].
+
+use super::database::Database;
+use super::key::Key;
+use super::scan::Cursor;
+use crate::defrag::Mover;
+use crate::slot::BLOCK_SLOTS;
+
+/// Entries that one call of [`Database::defragment_table`] looks at.
+const SCANNED_ENTRIES: usize = 64;
+
+impl Database {
+    /// Looks at the next few entries of the worker's own stripes: moves their buckets, and reports
+    /// the keys for [`Self::defragment_entry`]. Returns where to continue. It skips a stripe that
+    /// another worker has locked.
+    pub fn defragment_table(
+        &mut self,
+        at: Cursor,
+        mover: &mut Mover,
+        mut report: impl FnMut(&[u8]),
+    ) -> Cursor {
+        let Some(slot) = at.slot() else { return Cursor::END };
+        let (stripe, number) = (slot.block(), usize::from(slot.number()));
+        if !self.sections.own.has(stripe)
+            || self.block_len(stripe, false) == 0
+            || !self.sections.try_take(stripe)
+        {
+            return Cursor::at_slot((stripe + 1) * BLOCK_SLOTS);
+        }
+        let Some(table) = self.sections.get_mut(stripe).table_mut(slot) else {
+            return Cursor::at_slot(number + 1);
+        };
+        table.defragment_buckets(at.position(), mover);
+        let rest = table.scan(at.position(), SCANNED_ENTRIES, &mut 0, &mut |entry| {
+            mover.count_visit();
+            if entry.may_be_worth_moving() {
+                report(entry.key());
+            }
+        });
+        self.sections.tell(slot);
+        rest.map_or(Cursor::at_slot(number + 1), |position| Cursor::at(number, position))
+    }
+
+    /// Moves the entry of `key` and its value, unless it is gone or its stripe is locked. This is
+    /// not a change: a snapshot in progress does not need the entry first.
+    pub fn defragment_entry(&mut self, key: &Key<'_>, mover: &mut Mover) {
+        if !self.sections.try_take(key.slot.block()) {
+            return;
+        }
+        let section = self.sections.get_mut(key.slot.block());
+        if let (Some(place), Some(table)) = (section.find(key), section.table_mut(key.slot)) {
+            table.update(place, |entry| entry.defragment(mover));
+        }
+    }
+}

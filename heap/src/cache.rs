@@ -1,0 +1,148 @@
+//! A thread's cache of free blocks.
+//!
+//! A freed block goes to the cache of the thread that frees it, whichever thread allocated it. So
+//! a worker that evicts a key reuses that memory for its next write. Only workers enable their
+//! caches, because they flush them periodically and live as long as the process.
+
+use std::alloc::Layout;
+use std::cell::Cell;
+use std::ptr::NonNull;
+
+use crate::class::{Class, STEP, allocated_bytes};
+use crate::extents;
+use crate::slabs::{self, FreeList, block_at};
+
+/// A class exchanges about this many bytes with the slabs at a time, and caches twice as many.
+const BATCH_BYTES: usize = 4 << 10;
+const BATCH_BLOCKS_MAX: usize = 64;
+
+/// The last few extents up to this size are kept for requests of exactly their size.
+const EXTENT_BYTES_MAX: usize = 64 << 10;
+const EXTENTS: usize = 4;
+
+#[derive(Clone, Copy)]
+struct Bin {
+    list: FreeList,
+    len: u32,
+    /// 0 while the cache is disabled, and until the bin is first used.
+    limit: u32,
+}
+
+const EMPTY_BIN: Bin = Bin { list: FreeList::EMPTY, len: 0, limit: 0 };
+
+pub(crate) struct Cache {
+    bins: [Cell<Bin>; Class::COUNT],
+    /// Start and size of each cached extent, the most recent first. Unused places have size 0.
+    extents: Cell<[(usize, usize); EXTENTS]>,
+    is_enabled: Cell<bool>,
+}
+
+impl Cache {
+    pub(crate) const fn new() -> Cache {
+        Cache {
+            bins: [const { Cell::new(EMPTY_BIN) }; _],
+            extents: Cell::new([(0, 0); _]),
+            is_enabled: Cell::new(false),
+        }
+    }
+
+    /// Returns the previous setting.
+    pub(crate) fn set_enabled(&self, is_enabled: bool) -> bool {
+        self.flush();
+        self.is_enabled.replace(is_enabled)
+    }
+
+    /// The layout must not be empty, and must fit a region.
+    #[inline]
+    pub(crate) fn allocate(&self, layout: Layout) -> Option<NonNull<u8>> {
+        let Some(class) = Class::of(layout) else { return self.allocate_extent(layout) };
+        let cell = &self.bins[class.index()];
+        let mut bin = cell.get();
+        let Some(block) = bin.list.pop() else { return self.refill(class) };
+        bin.len -= 1;
+        cell.set(bin);
+        Some(block)
+    }
+
+    /// # Safety
+    /// `block` came from [`Self::allocate`] of any cache with this layout, and is not used again.
+    #[inline]
+    pub(crate) unsafe fn free(&self, block: NonNull<u8>, layout: Layout) {
+        let Some(class) = Class::of(layout) else { return self.free_extent(block, layout) };
+        let cell = &self.bins[class.index()];
+        let mut bin = cell.get();
+        // SAFETY: the caller gives the block up, and its layout determines its class.
+        unsafe { bin.list.push(block) };
+        bin.len += 1;
+        cell.set(bin);
+        if bin.len > bin.limit {
+            self.trim(class);
+        }
+    }
+
+    fn batch(&self, class: Class) -> usize {
+        if self.is_enabled.get() { (BATCH_BYTES / class.bytes()).min(BATCH_BLOCKS_MAX) } else { 0 }
+    }
+
+    #[cold]
+    fn refill(&self, class: Class) -> Option<NonNull<u8>> {
+        let batch = self.batch(class);
+        let (mut list, taken) = slabs::take(class, batch + 1);
+        let block = list.pop()?;
+        self.bins[class.index()].set(Bin { list, len: taken as u32 - 1, limit: 2 * batch as u32 });
+        Some(block)
+    }
+
+    #[cold]
+    fn trim(&self, class: Class) {
+        let batch = self.batch(class) as u32;
+        self.shrink(class, batch, 2 * batch);
+    }
+
+    fn shrink(&self, class: Class, len_max: u32, limit: u32) {
+        let Bin { mut list, len, .. } = self.bins[class.index()].get();
+        if len > len_max {
+            // SAFETY: a bin holds only blocks of its class.
+            unsafe { slabs::release(class, &mut list, (len - len_max) as usize) };
+        }
+        self.bins[class.index()].set(Bin { list, len: len.min(len_max), limit });
+    }
+
+    #[inline(never)]
+    fn allocate_extent(&self, layout: Layout) -> Option<NonNull<u8>> {
+        let (bytes, align) = (allocated_bytes(layout), layout.align().max(STEP));
+        let mut cached = self.extents.get();
+        let fits = |&(start, size): &(usize, usize)| size == bytes && start.is_multiple_of(align);
+        let Some(index) = cached.iter().position(fits) else {
+            return block_at(extents::lock().allocate(bytes, align)?);
+        };
+        let (start, _) = std::mem::take(&mut cached[index]);
+        cached[index..].rotate_left(1);
+        self.extents.set(cached);
+        block_at(start)
+    }
+
+    #[inline(never)]
+    fn free_extent(&self, block: NonNull<u8>, layout: Layout) {
+        let mut extent = (block.addr().get(), allocated_bytes(layout));
+        if self.is_enabled.get() && extent.1 <= EXTENT_BYTES_MAX {
+            let mut cached = self.extents.get();
+            cached.rotate_right(1);
+            extent = std::mem::replace(&mut cached[0], extent);
+            self.extents.set(cached);
+        }
+        release_extent(extent);
+    }
+
+    /// Returns all blocks to the shared heap.
+    pub(crate) fn flush(&self) {
+        Class::all().for_each(|class| self.shrink(class, 0, 0));
+        self.extents.take().into_iter().for_each(release_extent);
+    }
+}
+
+fn release_extent((start, bytes): (usize, usize)) {
+    if bytes > 0 {
+        extents::lock().free(start, bytes);
+    }
+}

@@ -1,0 +1,240 @@
+//! Extents: blocks of any size, placed by best fit and merged with their neighbors when freed.
+//!
+//! This file computes with addresses and never touches the memory. Free memory is *dirty* (still
+//! resident) or *clean* (whole pages that the kernel has not supplied, or has taken back). Blocks
+//! are only cut from dirty memory; when nothing fits, clean pages become dirty first. So the
+//! resident size is the allocated plus the dirty bytes.
+//!
+//! Dirty pages are *purged*, that is, returned to the kernel, on two occasions: when the heap
+//! would grow although it has many, and when they have been idle for a while. Memory that is freed
+//! and soon needed again costs no system call.
+
+mod set;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::ops::{Deref, DerefMut, Range};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use crate::local::Scope;
+use crate::system::Kernel;
+use set::RangeSet;
+
+const HUGE_PAGE_BYTES: usize = 2 << 20;
+
+/// Huge pages are switched off and on for ranges of this size. Each range may become a mapping of
+/// its own, and a process may have only 65,530 by default.
+const ZONE_BYTES: usize = 16 << 20;
+
+/// One system call purges about this much at most, because it holds the lock.
+const PURGE_STEP_BYTES: usize = 4 << 20;
+
+/// Dirty bytes that are never purged by themselves: this much, or 1/64 of the allocated bytes.
+/// It exceeds a huge page, so that the one being filled is not split.
+const DIRTY_BYTES_KEPT: usize = 3 << 20;
+
+/// Larger blocks are not moved. The partial pages at their ends are at most 3 % of them.
+const MOVED_BYTES_MAX: usize = 256 << 10;
+
+/// The source of memory.
+pub(crate) trait Pages {
+    fn page_bytes(&self) -> usize;
+
+    /// New address space that ends at a multiple of [`ZONE_BYTES`], with huge pages allowed.
+    fn map(&mut self) -> Option<Range<usize>>;
+
+    /// Returns whole pages to the kernel. They stay mapped.
+    fn purge(&mut self, range: Range<usize>);
+
+    fn allow_huge_pages(&mut self, range: Range<usize>, is_allowed: bool);
+}
+
+pub(crate) struct Extents<P> {
+    pages: P,
+    dirty: RangeSet,
+    clean: RangeSet,
+    allocated_bytes: usize,
+    /// The minimum of the dirty bytes since [`Self::schedule_idle_pages`].
+    idle_bytes: usize,
+    /// What [`Self::purge_step`] has yet to purge.
+    scheduled_bytes: usize,
+    /// The starts of the zones in which a huge page was purged in part. The kernel must not
+    /// collapse their pages, because that would make the purged ones resident again.
+    small_page_zones: BTreeSet<usize>,
+}
+
+static EXTENTS: Mutex<Extents<Kernel>> = Mutex::new(Extents::new(Kernel));
+
+/// The locked extents of the process.
+pub(crate) struct Guard {
+    extents: MutexGuard<'static, Extents<Kernel>>,
+    /// The indexes must not allocate from the heap that they describe.
+    _scope: Scope,
+}
+
+pub(crate) fn lock() -> Guard {
+    let _scope = Scope::general();
+    Guard { extents: EXTENTS.lock().unwrap_or_else(PoisonError::into_inner), _scope }
+}
+
+impl Deref for Guard {
+    type Target = Extents<Kernel>;
+
+    fn deref(&self) -> &Extents<Kernel> {
+        &self.extents
+    }
+}
+
+impl DerefMut for Guard {
+    fn deref_mut(&mut self) -> &mut Extents<Kernel> {
+        &mut self.extents
+    }
+}
+
+impl<P: Pages> Extents<P> {
+    const fn new(pages: P) -> Self {
+        Extents {
+            pages,
+            dirty: RangeSet::new(),
+            clean: RangeSet::new(),
+            allocated_bytes: 0,
+            idle_bytes: 0,
+            scheduled_bytes: 0,
+            small_page_zones: BTreeSet::new(),
+        }
+    }
+
+    pub(crate) fn allocated_bytes(&self) -> usize {
+        self.allocated_bytes
+    }
+
+    pub(crate) fn resident_bytes(&self) -> usize {
+        self.allocated_bytes + self.dirty.bytes()
+    }
+
+    /// The address of a new block, which must fit a region. `None` if the kernel has no memory.
+    pub(crate) fn allocate(&mut self, bytes: usize, align: usize) -> Option<usize> {
+        let free = match self.dirty.best_fit(bytes, align) {
+            Some(free) => free,
+            None => self.grow(bytes, align)?,
+        };
+        let start = free.start.next_multiple_of(align);
+        self.dirty.remove(free, start..start + bytes);
+        self.allocated_bytes += bytes;
+        self.idle_bytes = self.idle_bytes.min(self.dirty.bytes());
+        Some(start)
+    }
+
+    pub(crate) fn free(&mut self, start: usize, bytes: usize) {
+        self.allocated_bytes -= bytes;
+        self.dirty.insert(start..start + bytes);
+    }
+
+    /// Makes clean pages dirty, and returns a dirty range with room for the block.
+    fn grow(&mut self, bytes: usize, align: usize) -> Option<Range<usize>> {
+        let excess = self.dirty.bytes().saturating_sub(2 * self.dirty_bytes_kept());
+        let mut left = excess.min(bytes + HUGE_PAGE_BYTES);
+        while left > 0
+            && let Some(purged) = self.purge_longest()
+        {
+            left = left.saturating_sub(purged);
+        }
+        let clean = match self.clean.best_fit(bytes, align) {
+            Some(clean) => clean,
+            None => self.clean.insert(self.pages.map()?),
+        };
+        // The first touch makes a whole huge page resident.
+        let end = (clean.start.next_multiple_of(align) + bytes).next_multiple_of(HUGE_PAGE_BYTES);
+        let taken = clean.start..end.min(clean.end);
+        self.clean.remove(clean, taken.clone());
+        Some(self.dirty.insert(taken))
+    }
+
+    fn dirty_bytes_kept(&self) -> usize {
+        DIRTY_BYTES_KEPT.max(self.allocated_bytes / 64)
+    }
+
+    pub(crate) fn schedule_idle_pages(&mut self) {
+        let idle_bytes = std::mem::replace(&mut self.idle_bytes, self.dirty.bytes());
+        let excess = idle_bytes.saturating_sub(self.dirty_bytes_kept());
+        self.scheduled_bytes = self.scheduled_bytes.max(excess);
+    }
+
+    pub(crate) fn schedule_all_pages(&mut self) {
+        self.scheduled_bytes = self.dirty.bytes();
+    }
+
+    /// Purges one range. Returns whether more is scheduled.
+    pub(crate) fn purge_step(&mut self) -> bool {
+        if self.scheduled_bytes > 0 {
+            let purged = self.purge_longest().unwrap_or(usize::MAX);
+            self.scheduled_bytes = self.scheduled_bytes.saturating_sub(purged);
+        }
+        self.scheduled_bytes > 0
+    }
+
+    /// Purges the end of the longest dirty range, which best fit would use last. Returns the
+    /// bytes purged, or `None` if the longest ranges contain no whole page.
+    fn purge_longest(&mut self) -> Option<usize> {
+        const TRIES: usize = 32;
+        let page_bytes = self.pages.page_bytes();
+        let mut longest = self.dirty.at_least(page_bytes).rev().take(TRIES);
+        let dirty = longest.find(|range| !whole_units(range, page_bytes).is_empty())?;
+        drop(longest);
+        let mut pages = whole_units(&dirty, page_bytes);
+        if pages.len() > PURGE_STEP_BYTES {
+            pages.start = (pages.end - PURGE_STEP_BYTES).next_multiple_of(HUGE_PAGE_BYTES);
+        }
+        self.dirty.remove(dirty, pages.clone());
+        self.idle_bytes = self.idle_bytes.min(self.dirty.bytes());
+        let clean = self.clean.insert(pages.clone());
+        self.pages.purge(pages.clone());
+        self.choose_page_sizes(&clean);
+        Some(pages.len())
+    }
+
+    /// After a purge, of which `clean` is the merged result.
+    fn choose_page_sizes(&mut self, clean: &Range<usize>) {
+        for edge in [clean.start, clean.end] {
+            let zone = edge / ZONE_BYTES * ZONE_BYTES;
+            if !edge.is_multiple_of(HUGE_PAGE_BYTES) && self.small_page_zones.insert(zone) {
+                self.pages.allow_huge_pages(zone..zone + ZONE_BYTES, false);
+            }
+        }
+        let zones = whole_units(clean, ZONE_BYTES);
+        while let Some(&zone) = self.small_page_zones.range(zones.clone()).next() {
+            self.small_page_zones.remove(&zone);
+            // This frees the empty page tables, which would prevent huge page faults.
+            self.pages.purge(zone..zone + ZONE_BYTES);
+            self.pages.allow_huge_pages(zone..zone + ZONE_BYTES, true);
+        }
+    }
+
+    /// Whether moving a block fills a smaller hole than it leaves, or frees more pages than it
+    /// takes. A few passes over all blocks consolidate the free memory.
+    pub(crate) fn is_worth_moving(&self, start: usize, bytes: usize) -> bool {
+        if bytes > MOVED_BYTES_MAX {
+            return false;
+        }
+        let hole = self.dirty.with_neighbors(start..start + bytes);
+        if hole.len() == bytes {
+            return false;
+        }
+        let is_elsewhere = |target: &Range<usize>| !hole.contains(&target.start);
+        let target = self.dirty.best_fit(bytes, 1);
+        if target.as_ref().is_some_and(|target| is_elsewhere(target) && target.len() < hole.len()) {
+            return true;
+        }
+        let page_bytes = self.pages.page_bytes();
+        let purgeable = |range: Range<usize>| whole_units(&range, page_bytes).len();
+        let before = purgeable(hole.start..start) + purgeable(start + bytes..hole.end);
+        target.as_ref().is_none_or(is_elsewhere) && purgeable(hole.clone()) - before > bytes
+    }
+}
+
+/// The part of `range` that consists of whole, aligned units.
+fn whole_units(range: &Range<usize>, unit_bytes: usize) -> Range<usize> {
+    let start = range.start.next_multiple_of(unit_bytes);
+    start..(range.end / unit_bytes * unit_bytes).max(start)
+}

@@ -1,0 +1,89 @@
+//! The data heap: the allocator for keys and values.
+//!
+//! A general-purpose allocator does not keep a cache near `maxmemory`, for three reasons. It has a
+//! heap per thread, but any worker frees what any other allocated. Its size classes waste up to a
+//! quarter of a value. And it does not say which blocks are worth moving. The data heap is shared
+//! by all threads, rounds by at most 15 bytes, and supports defragmentation.
+//!
+//! ```text
+//! global.rs    the global allocator: chooses between this heap and mimalloc, counts bytes
+//! cache.rs     a worker's free blocks; most calls end here, without a lock
+//! slabs.rs     blocks of up to 2 KiB, in slabs of 64 KiB; one lock per size class
+//! extents.rs   slabs and larger blocks, by best fit; one lock; returns free pages to the kernel
+//! system.rs    regions of address space, and system calls
+//! ```
+//!
+//! Blocks have no header, because Rust passes the size to `dealloc`. The heap's own indexes are
+//! ordinary collections in mimalloc's memory.
+
+mod cache;
+mod class;
+mod extents;
+mod global;
+mod local;
+mod slabs;
+mod system;
+#[cfg(test)]
+mod tests;
+
+use std::alloc::Layout;
+
+pub use class::{SMALL_BYTES_MAX, rounded_size};
+pub use global::{Allocator, allocate, collect_general, configure, deallocate};
+pub use local::{Scope, bytes_of_other_threads, flush_cache, register_worker, thread_bytes};
+
+use class::{Class, allocated_bytes};
+
+/// The state of the data heap.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// Bytes of blocks that are in use or in a worker's cache.
+    pub allocated_bytes: usize,
+    /// Bytes that the heap has taken from the kernel and not returned.
+    pub resident_bytes: usize,
+}
+
+impl Usage {
+    /// Resident bytes that hold nothing.
+    pub fn wasted_bytes(&self) -> usize {
+        self.resident_bytes.saturating_sub(self.allocated_bytes)
+    }
+}
+
+/// Takes each of the heap's locks in turn, so the two figures are not from one instant.
+pub fn usage() -> Usage {
+    let unused_bytes = slabs::unused_bytes();
+    let extents = extents::lock();
+    Usage {
+        allocated_bytes: extents.allocated_bytes().saturating_sub(unused_bytes),
+        resident_bytes: extents.resident_bytes(),
+    }
+}
+
+/// Whether copying the block at `address` inside [`Scope::compacting`], and freeing the original,
+/// helps to free pages. The block itself is not read.
+pub fn is_worth_moving(address: usize, layout: Layout) -> bool {
+    if layout.size() == 0 || !system::owns(address) {
+        return false;
+    }
+    match Class::of(layout) {
+        Some(class) => slabs::is_worth_moving(class, address),
+        None => extents::lock().is_worth_moving(address, allocated_bytes(layout)),
+    }
+}
+
+/// Schedules the free pages that were not needed since the last call for [`purge_step`]. Call it
+/// at a fixed interval.
+pub fn schedule_idle_pages() {
+    extents::lock().schedule_idle_pages();
+}
+
+/// Schedules all free pages for [`purge_step`].
+pub fn schedule_all_pages() {
+    extents::lock().schedule_all_pages();
+}
+
+/// Returns a few megabytes of scheduled pages to the kernel. Returns whether more are scheduled.
+pub fn purge_step() -> bool {
+    extents::lock().purge_step()
+}

@@ -1,0 +1,122 @@
+//! The allocator's state in each thread: the byte count, the scope and the cache.
+//!
+//! `maxmemory` needs the allocated bytes before every write, so each worker counts in a plain
+//! thread-local variable. A block that another thread frees counts negative there, so only the sum
+//! over all threads is meaningful. Threads that are not workers share one atomic counter.
+
+use std::cell::Cell;
+use std::marker::PhantomData;
+use std::sync::atomic::AtomicIsize;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::cache::Cache;
+
+pub(crate) struct Local {
+    bytes: Cell<isize>,
+    is_worker: Cell<bool>,
+    is_in_data_scope: Cell<bool>,
+    pub(crate) cache: Cache,
+}
+
+thread_local! {
+    // Without a destructor, so that it can be used at any point of a thread's life.
+    pub(crate) static LOCAL: Local = const {
+        Local {
+            bytes: Cell::new(0),
+            is_worker: Cell::new(false),
+            is_in_data_scope: Cell::new(false),
+            cache: Cache::new(),
+        }
+    };
+}
+
+static BYTES_OF_OTHER_THREADS: AtomicIsize = AtomicIsize::new(0);
+
+impl Local {
+    #[inline]
+    pub(crate) fn count(&self, bytes: isize) {
+        if self.is_worker.get() {
+            self.bytes.set(self.bytes.get() + bytes);
+        } else {
+            BYTES_OF_OTHER_THREADS.fetch_add(bytes, Relaxed);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_in_data_scope(&self) -> bool {
+        self.is_in_data_scope.get()
+    }
+}
+
+/// Gives the calling thread its own byte count and a cache. It must call [`flush_cache`]
+/// periodically.
+pub fn register_worker() {
+    LOCAL.with(|local| {
+        local.is_worker.set(true);
+        local.cache.set_enabled(true);
+    });
+}
+
+/// Makes the calling thread's free blocks available to all threads.
+pub fn flush_cache() {
+    LOCAL.with(|local| local.cache.flush());
+}
+
+/// The bytes that this worker allocated minus those that it freed, in both heaps.
+#[inline]
+pub fn thread_bytes() -> isize {
+    LOCAL.with(|local| local.bytes.get())
+}
+
+/// The same for all threads that are not workers.
+#[inline]
+pub fn bytes_of_other_threads() -> isize {
+    BYTES_OF_OTHER_THREADS.load(Relaxed)
+}
+
+/// Selects the heap for the calling thread's `Box`, `Vec` and `Arc` allocations until it is
+/// dropped. Stable Rust has no allocator parameter for these types.
+///
+/// The choice affects only memory efficiency: any thread can free any block in any scope.
+#[must_use]
+pub struct Scope {
+    was_in_data_scope: bool,
+    is_not_send: PhantomData<*const ()>,
+}
+
+impl Scope {
+    /// Allocates from the data heap.
+    #[inline]
+    pub fn data() -> Scope {
+        Scope::data_if(true)
+    }
+
+    /// Allocates from mimalloc, as outside any scope.
+    #[inline]
+    pub fn general() -> Scope {
+        Scope::data_if(false)
+    }
+
+    #[inline]
+    pub fn data_if(is_data: bool) -> Scope {
+        let was_in_data_scope = LOCAL.with(|local| local.is_in_data_scope.replace(is_data));
+        Scope { was_in_data_scope, is_not_send: PhantomData }
+    }
+
+    /// Runs `f` in the data scope without the thread's cache, which would hand out the blocks that
+    /// defragmentation has just vacated.
+    pub fn compacting<R>(f: impl FnOnce() -> R) -> R {
+        let _scope = Scope::data();
+        let was_enabled = LOCAL.with(|local| local.cache.set_enabled(false));
+        let result = f();
+        LOCAL.with(|local| local.cache.set_enabled(was_enabled));
+        result
+    }
+}
+
+impl Drop for Scope {
+    #[inline]
+    fn drop(&mut self) {
+        LOCAL.with(|local| local.is_in_data_scope.set(self.was_in_data_scope));
+    }
+}

@@ -1,0 +1,90 @@
+//! Regions of address space, and the system calls on them.
+//!
+//! A region is aligned to its size and is never unmapped. Its first [`HEADER_BYTES`] hold the
+//! headers of its slabs.
+
+use std::ops::Range;
+use std::ptr;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::extents::Pages;
+
+pub(crate) const REGION_BYTES: usize = 256 << 20;
+pub(crate) const HEADER_BYTES: usize = 64 << 10;
+
+/// Linux maps nothing higher unless a process asks for it.
+const ADDRESS_BITS: u32 = 48;
+
+/// Which aligned ranges of the address space are regions. Only a page or two of it are touched.
+static IS_REGION: [AtomicBool; (1 << ADDRESS_BITS) / REGION_BYTES] =
+    [const { AtomicBool::new(false) }; _];
+
+static USES_HUGE_PAGES: AtomicBool = AtomicBool::new(true);
+
+/// Whether `address` is in the data heap. A relaxed load is enough: a thread that has a block's
+/// address received it, directly or not, through the lock under which the region was mapped.
+#[inline]
+pub(crate) fn owns(address: usize) -> bool {
+    IS_REGION[address / REGION_BYTES % IS_REGION.len()].load(Relaxed)
+}
+
+/// Turns transparent huge pages off for the whole process.
+pub(crate) fn disable_huge_pages() {
+    USES_HUGE_PAGES.store(false, Relaxed);
+    // SAFETY: this operation takes only numbers.
+    unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 1, 0, 0, 0) };
+}
+
+/// Tells the kernel whether to back a mapped range with huge pages. A kernel without them refuses,
+/// which is harmless.
+pub(crate) fn advise_huge_pages(range: Range<usize>, is_wanted: bool) {
+    let is_wanted = is_wanted && USES_HUGE_PAGES.load(Relaxed);
+    let advice = if is_wanted { libc::MADV_HUGEPAGE } else { libc::MADV_NOHUGEPAGE };
+    // SAFETY: neither advice changes the contents of memory.
+    unsafe { libc::madvise(ptr::without_provenance_mut(range.start), range.len(), advice) };
+}
+
+/// The kernel as the source of the data heap's pages. Only the heap's [`crate::extents::Extents`]
+/// has one.
+pub(crate) struct Kernel;
+
+impl Pages for Kernel {
+    fn page_bytes(&self) -> usize {
+        // SAFETY: sysconf takes and returns numbers.
+        unsafe { libc::sysconf(libc::_SC_PAGESIZE) as usize }
+    }
+
+    fn map(&mut self) -> Option<Range<usize>> {
+        let protection = libc::PROT_READ | libc::PROT_WRITE;
+        let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE;
+        // SAFETY: a new anonymous mapping at an address that the kernel chooses aliases nothing.
+        let mapped =
+            unsafe { libc::mmap(ptr::null_mut(), 2 * REGION_BYTES, protection, flags, -1, 0) };
+        if mapped == libc::MAP_FAILED {
+            return None;
+        }
+        let first = mapped.expose_provenance();
+        let start = first.next_multiple_of(REGION_BYTES);
+        let end = start + REGION_BYTES;
+        for excess in [first..start, end..first + 2 * REGION_BYTES] {
+            if !excess.is_empty() {
+                // SAFETY: the range is part of the new mapping, and nothing refers to it.
+                unsafe { libc::munmap(mapped.with_addr(excess.start), excess.len()) };
+            }
+        }
+        IS_REGION.get(start / REGION_BYTES)?.store(true, Relaxed);
+        advise_huge_pages(start..end, true);
+        Some(start + HEADER_BYTES..end)
+    }
+
+    fn purge(&mut self, range: Range<usize>) {
+        let start = ptr::with_exposed_provenance_mut(range.start);
+        // SAFETY: `Extents` purges only free pages of its regions, and holds its lock meanwhile.
+        unsafe { libc::madvise(start, range.len(), libc::MADV_DONTNEED) };
+    }
+
+    fn allow_huge_pages(&mut self, range: Range<usize>, is_allowed: bool) {
+        advise_huge_pages(range, is_allowed);
+    }
+}

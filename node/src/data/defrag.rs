@@ -1,0 +1,188 @@
+//! When a worker runs a defragmentation pass ([`ringfort_core::defrag`]), and how fast.
+//!
+//! Each worker decides by itself, from the state of the shared heap, and walks its own stripes.
+
+use ringfort_core::defrag::Pass;
+use ringfort_heap::{Scope, Usage};
+use ringfort_net::clock::monotonic_us;
+use ringfort_server::tasks::sleep_ms;
+
+use super::core::{Core, CoreHandle};
+use crate::config::Config;
+
+/// The work between two readings of the clock: some tens of microseconds.
+const STEP_WORK: usize = 200;
+
+/// After a pass the pages that it freed need this long to return to the kernel.
+const PAUSE_MS_MIN: u64 = 1_000;
+const PAUSE_MS_MAX: u64 = 3_600_000;
+
+#[derive(Debug, Default)]
+pub struct DefragSchedule {
+    running: Option<Running>,
+    last: Option<Finished>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Running {
+    since_ms: u64,
+    cpu_percent: u32,
+    wasted_bytes: usize,
+    /// How long to wait afterwards.
+    pause_ms: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Finished {
+    at_ms: u64,
+    /// The waste when that pass started.
+    wasted_bytes: usize,
+    pause_ms: u64,
+}
+
+impl DefragSchedule {
+    /// 0 while no pass runs.
+    pub fn cpu_percent(&self) -> u32 {
+        self.running.map_or(0, |running| running.cpu_percent)
+    }
+
+    pub fn running_ms(&self, now_ms: u64) -> u64 {
+        self.running.map_or(0, |running| now_ms.saturating_sub(running.since_ms))
+    }
+
+    /// Notes that the heap calls for a pass at `cpu_percent`. Returns whether one starts now.
+    ///
+    /// Some waste cannot be repaired. While passes leave the waste as it was, the pause between them
+    /// doubles, so an idle node stays idle.
+    fn request(&mut self, cpu_percent: u32, wasted_bytes: usize, now_ms: u64) -> bool {
+        if let Some(running) = &mut self.running {
+            running.cpu_percent = running.cpu_percent.max(cpu_percent);
+            return false;
+        }
+        let (waited_ms, pause_ms) = match self.last {
+            None => (0, PAUSE_MS_MIN),
+            Some(last) if wasted_bytes.abs_diff(last.wasted_bytes) > last.wasted_bytes / 10 => {
+                (PAUSE_MS_MIN, PAUSE_MS_MIN)
+            }
+            Some(last) => (last.pause_ms, (2 * last.pause_ms).min(PAUSE_MS_MAX)),
+        };
+        if self.last.is_some_and(|last| now_ms < last.at_ms + waited_ms) {
+            return false;
+        }
+        self.running = Some(Running { since_ms: now_ms, cpu_percent, wasted_bytes, pause_ms });
+        true
+    }
+
+    fn finish(&mut self, now_ms: u64) {
+        self.last = self.running.take().map(|Running { wasted_bytes, pause_ms, .. }| Finished {
+            at_ms: now_ms,
+            wasted_bytes,
+            pause_ms,
+        });
+    }
+}
+
+/// The share of a worker's time that a pass should take. `None` if no pass is needed.
+fn wanted_cpu_percent(config: &Config, maxmemory: u64, heap: Usage) -> Option<u32> {
+    let memory = &config.memory;
+    let percent = (heap.wasted_bytes() * 100 / heap.allocated_bytes.max(1)) as u64;
+    let lower = u64::from(memory.active_defrag_threshold_lower);
+    let upper = u64::from(memory.active_defrag_threshold_upper).max(lower + 1);
+    if percent < lower || (heap.wasted_bytes() as i64) < memory.active_defrag_ignore_bytes {
+        return None;
+    }
+    let min = memory.active_defrag_cycle_min;
+    let max = memory.active_defrag_cycle_max.max(min);
+    // The container of a cache has little room above `maxmemory`.
+    if maxmemory > 0 && heap.resident_bytes as u64 > maxmemory {
+        return Some(max);
+    }
+    Some(min + (u64::from(max - min) * (percent.min(upper) - lower) / (upper - lower)) as u32)
+}
+
+impl Core {
+    /// Runs with the periodic work.
+    pub fn defragment_if_due(&mut self) {
+        if !self.may_defragment() {
+            return;
+        }
+        let heap = ringfort_heap::usage();
+        if let Some(percent) = wanted_cpu_percent(&self.config, self.settings.maxmemory, heap)
+            && self.defrag.request(percent, heap.wasted_bytes(), self.server.now.mono_ms())
+        {
+            let worker = self.server.handle();
+            self.server.spawn(run_pass(worker));
+        }
+    }
+
+    fn may_defragment(&self) -> bool {
+        self.config.memory.activedefrag && !self.is_data_partial()
+    }
+
+    /// Works on `pass` for one time slice. Returns the milliseconds to rest, or `None` at its end.
+    fn defragment_slice(&mut self, pass: &mut Pass) -> Option<u64> {
+        // A step unlocks all stripes, so earlier writes must be in the log.
+        self.end_unit();
+        let slice_us = u64::from(self.config.valkey.active_defrag_cycle_us);
+        let started_us = monotonic_us();
+        let has_more = self.may_defragment()
+            && Scope::compacting(|| {
+                let mut has_more = pass.step(&mut self.shard, STEP_WORK);
+                while has_more && monotonic_us() - started_us < slice_us {
+                    has_more = pass.step(&mut self.shard, STEP_WORK);
+                }
+                has_more
+            });
+        let took_us = monotonic_us() - started_us;
+        self.shard.stats.defrag.cpu_us += took_us;
+        self.server.note_latency("active-defrag-cycle", took_us);
+        let percent = u64::from(self.defrag.cpu_percent());
+        has_more.then(|| (took_us * (100 - percent) / percent).div_ceil(1000))
+    }
+}
+
+async fn run_pass(worker: CoreHandle) {
+    let mut pass = Pass::default();
+    loop {
+        let Some(rest_ms) = worker.borrow_mut().defragment_slice(&mut pass) else { break };
+        sleep_ms(&worker, rest_ms).await;
+    }
+    let mut worker = worker.borrow_mut();
+    let now_ms = worker.server.now.mono_ms();
+    worker.defrag.finish(now_ms);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_effort_grows_with_the_waste() {
+        const MB: usize = 1 << 20;
+        let percent = |allocated: usize, resident: usize, maxmemory: usize| {
+            let heap = Usage { allocated_bytes: allocated * MB, resident_bytes: resident * MB };
+            wanted_cpu_percent(&Config::default(), (maxmemory * MB) as u64, heap)
+        };
+        assert_eq!(percent(1, 8, 0), None);
+        assert_eq!(percent(1000, 1099, 0), None);
+        assert_eq!(percent(1000, 1100, 0), Some(1));
+        assert_eq!(percent(1000, 1550, 0), Some(13));
+        assert_eq!(percent(1000, 5000, 0), Some(25));
+        assert_eq!(percent(1000, 1100, 1000), Some(25));
+    }
+
+    #[test]
+    fn futile_passes_become_rare_until_the_waste_changes() {
+        let (mut schedule, mut starts) = (DefragSchedule::default(), Vec::new());
+        for second in 0..100 {
+            let wasted_bytes = if second < 98 { 1000 } else { 2000 };
+            if schedule.request(5, wasted_bytes, second * 1000) {
+                starts.push(second);
+                assert!(!schedule.request(9, wasted_bytes, second * 1000));
+                assert_eq!(schedule.cpu_percent(), 9);
+                schedule.finish(second * 1000);
+            }
+        }
+        assert_eq!(starts, [0, 1, 3, 7, 15, 31, 63, 98, 99]);
+    }
+}

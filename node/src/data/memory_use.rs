@@ -1,0 +1,184 @@
+//! What counts against `maxmemory`.
+//!
+//! Allocated memory has two parts: the *dataset* (keys, values and their tables) and the *overhead*
+//! (everything else, such as client buffers). Normally both count, as in Redis.
+//!
+//! At times the overhead holds values that have left the dataset: a snapshot or a slot migration
+//! has yet to send them, or they are being freed in steps. Evicting a key then frees nothing at
+//! first, so eviction would continue until the cache is empty. While any worker *retains* values
+//! like this, the overhead counts only up to its last size before. This rule covers every buffer,
+//! without a list of them.
+//!
+//! Never counted, because they would cost keys for no gain: the memory of running scripts,
+//! invalidations that wait to be sent, and the replication log beyond the backlog.
+
+use std::cell::Cell;
+use std::sync::atomic::AtomicI64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringfort_core::store::{garbage, thread_dataset_bytes};
+use ringfort_core::tracking::InFlight;
+
+use super::core::Core;
+
+/// A transfer's last buffers are sent and freed after its end, partly by other threads.
+const LINGER_MS: u64 = 300;
+
+/// One worker's share of the node's memory. Any worker frees what another allocated, so a share may
+/// be negative.
+#[derive(Debug, Default)]
+pub struct PublishedUse {
+    dataset_bytes: AtomicI64,
+    /// Twice the overhead, plus 1 while the worker retains values. In one word, so that no reader
+    /// sees a retained value without the flag.
+    overhead: AtomicI64,
+}
+
+impl PublishedUse {
+    fn store(&self, share: Sample) {
+        self.dataset_bytes.store(share.dataset_bytes, Relaxed);
+        self.overhead.store(share.overhead_bytes << 1 | i64::from(share.is_retaining), Relaxed);
+    }
+
+    fn add_to(&self, sum: &mut Sample) {
+        let overhead = self.overhead.load(Relaxed);
+        sum.dataset_bytes += self.dataset_bytes.load(Relaxed);
+        sum.overhead_bytes += overhead >> 1;
+        sum.is_retaining |= overhead & 1 == 1;
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Sample {
+    dataset_bytes: i64,
+    overhead_bytes: i64,
+    is_retaining: bool,
+}
+
+/// A worker's own state.
+#[derive(Debug, Default)]
+pub struct MemoryUse {
+    /// What the worker's Lua holds.
+    pub scripts_bytes: usize,
+    /// The node's overhead when no worker was retaining values. `None` before the first sample.
+    normal_overhead_bytes: Cell<Option<i64>>,
+    /// Until then, by the monotonic clock, a transfer counts as running.
+    transfers_until_ms: Cell<u64>,
+}
+
+/// The node's memory, divided by whether it counts against `maxmemory`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Accounted {
+    pub counted_bytes: u64,
+    /// The overhead's growth since workers began to retain values.
+    pub retained_bytes: u64,
+    /// The log that is kept for replicas that lag, beyond the backlog.
+    pub lagging_log_bytes: u64,
+}
+
+impl MemoryUse {
+    fn account(&self, node: Sample, log_bytes: u64, backlog_bytes: u64) -> Accounted {
+        let overhead_bytes = match self.normal_overhead_bytes.get() {
+            Some(normal_bytes) if node.is_retaining => normal_bytes.min(node.overhead_bytes),
+            _ => {
+                self.normal_overhead_bytes.set(Some(node.overhead_bytes));
+                node.overhead_bytes
+            }
+        };
+        let counted_bytes = (node.dataset_bytes + overhead_bytes).max(0) as u64;
+        Accounted {
+            counted_bytes: counted_bytes + log_bytes.min(backlog_bytes),
+            retained_bytes: (node.overhead_bytes - overhead_bytes) as u64,
+            lagging_log_bytes: log_bytes.saturating_sub(backlog_bytes),
+        }
+    }
+}
+
+impl Core {
+    /// Tells the other workers this one's share. Runs at the end of each event loop iteration.
+    #[inline]
+    pub fn publish_memory_use(&self) {
+        let (state, now_ms) = (&self.memory_use, self.server.now.mono_ms());
+        if self.replication.snapshot.is_running() || self.gives_slots() {
+            state.transfers_until_ms.set(now_ms + LINGER_MS);
+        }
+        let dataset_bytes = thread_dataset_bytes();
+        let uncounted_bytes = InFlight::thread_bytes() + state.scripts_bytes as isize;
+        self.shared.shards[self.server.id].memory.store(Sample {
+            dataset_bytes: dataset_bytes as i64,
+            overhead_bytes: (ringfort_heap::thread_bytes() - dataset_bytes - uncounted_bytes)
+                as i64,
+            is_retaining: now_ms < state.transfers_until_ms.get()
+                || garbage::pending() > 0
+                || !self.cron.detached.is_empty(),
+        });
+    }
+
+    /// This worker's share is current, the others' as of their last write or iteration.
+    #[inline]
+    pub fn account_memory(&self) -> Accounted {
+        self.publish_memory_use();
+        let mut node = Sample::default();
+        self.shared.shards.iter().for_each(|worker| worker.memory.add_to(&mut node));
+        // A cluster's control thread holds no keys.
+        let control = self.shared.server.cores[self.shared.shards.len()..].iter();
+        node.overhead_bytes += control.map(|thread| thread.memory_bytes.load(Relaxed)).sum::<i64>();
+        node.overhead_bytes += ringfort_heap::bytes_of_other_threads() as i64;
+        let backlog_bytes = self.config.replication.repl_backlog_size_bytes as u64;
+        self.memory_use.account(node, self.shared.replication.log.memory_bytes(), backlog_bytes)
+    }
+
+    pub fn counted_memory_bytes(&self) -> u64 {
+        self.account_memory().counted_bytes
+    }
+
+    /// Runs with the periodic work, so that the normal overhead is recent without any writes.
+    pub fn sample_memory_use(&self) {
+        self.account_memory();
+        let handed_over_bytes = match self.replication.snapshot.is_running() {
+            true => ringfort_core::snapshot::handed_over_bytes(&self.shard),
+            false => 0,
+        };
+        self.shared.shards[self.server.id].handed_over_bytes.store(handed_over_bytes, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sample(dataset_bytes: i64, overhead_bytes: i64, is_retaining: bool) -> Sample {
+        Sample { dataset_bytes, overhead_bytes, is_retaining }
+    }
+
+    #[test]
+    fn only_the_dataset_counts_more_while_values_are_retained() {
+        let state = MemoryUse::default();
+        let account = |node| {
+            let accounted = state.account(node, 0, 0);
+            (accounted.counted_bytes, accounted.retained_bytes)
+        };
+        assert_eq!(account(sample(100, 10, false)), (110, 0));
+        assert_eq!(account(sample(70, 40, true)), (80, 30));
+        assert_eq!(account(sample(100, 40, true)), (110, 30));
+        assert_eq!(account(sample(100, 5, true)), (105, 0));
+        assert_eq!(account(sample(100, 40, false)), (140, 0));
+    }
+
+    #[test]
+    fn the_log_counts_up_to_the_backlog() {
+        let accounted = MemoryUse::default().account(sample(100, 0, false), 50, 20);
+        assert_eq!((accounted.counted_bytes, accounted.lagging_log_bytes), (120, 30));
+    }
+
+    #[test]
+    fn a_negative_share_keeps_its_sign_and_its_flag() {
+        for is_retaining in [false, true] {
+            let (published, mut sum) = (PublishedUse::default(), sample(10, 10, false));
+            published.store(sample(-3, -7, is_retaining));
+            published.add_to(&mut sum);
+            assert_eq!((sum.dataset_bytes, sum.overhead_bytes), (7, 3));
+            assert_eq!(sum.is_retaining, is_retaining);
+        }
+    }
+}

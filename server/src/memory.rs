@@ -1,0 +1,57 @@
+//! Periodic maintenance of the heaps: free memory goes to other workers, and back to the kernel.
+
+use ringfort_heap as heap;
+
+use crate::role::Role;
+use crate::server::Server;
+use crate::tasks::{Handle, on_all_cores, sleep_ms};
+
+/// Free pages return to the kernel when they have been unused for a whole period.
+const PERIOD_MS: u64 = 500;
+
+#[derive(Debug, Default)]
+pub(crate) struct HeapMaintenance {
+    due_ms: u64,
+}
+
+impl<R: Role> Server<R> {
+    /// Runs with the periodic work.
+    pub(crate) fn maintain_heaps(&mut self) {
+        heap::flush_cache();
+        let now_ms = self.now.mono_ms();
+        if now_ms < self.upkeep.heaps.due_ms {
+            return;
+        }
+        self.upkeep.heaps.due_ms = now_ms + PERIOD_MS;
+        heap::collect_general();
+        if self.id == 0 {
+            heap::schedule_idle_pages();
+            if heap::purge_step() {
+                let worker = self.handle();
+                self.spawn(async move { purge_scheduled(&worker).await });
+            }
+        }
+    }
+}
+
+/// MEMORY PURGE: returns all free pages to the kernel.
+pub async fn purge<R: Role>(worker: &Handle<R>) {
+    on_all_cores(worker, |_| {
+        heap::flush_cache();
+        heap::collect_general();
+    })
+    .await;
+    heap::schedule_all_pages();
+    purge_scheduled(worker).await;
+}
+
+async fn purge_scheduled<R: Role>(worker: &Handle<R>) {
+    const SLICE_US: u64 = 250;
+    let mut started_us = ringfort_net::clock::monotonic_us();
+    while heap::purge_step() {
+        if ringfort_net::clock::monotonic_us() - started_us > SLICE_US {
+            sleep_ms(worker, 1).await;
+            started_us = ringfort_net::clock::monotonic_us();
+        }
+    }
+}
