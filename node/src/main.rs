@@ -2,6 +2,7 @@
 
 mod acl;
 mod aof;
+mod cgroup;
 mod check;
 mod cluster;
 mod config;

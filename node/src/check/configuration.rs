@@ -126,8 +126,15 @@ fn describe_node(config: &Config, report: &mut Report) {
     report.add("snapshots", format!("{file}, {when}"));
     let log = format!("{}, appendfsync {}", value("appenddirname"), value("appendfsync"));
     report.add("append-only", if config.persistence.appendonly { &log } else { "no" });
-    let limit = format!("{} bytes, then {}", value("maxmemory"), value("maxmemory-policy"));
-    report.add("maxmemory", if config.memory.maxmemory_bytes > 0 { &limit } else { "no limit" });
+    let (maxmemory, policy) = (config.memory.maxmemory, value("maxmemory-policy"));
+    let limit = match (maxmemory.percent(), maxmemory.bytes()) {
+        (Some(percent), bytes) => {
+            format!("{percent}% of the available memory ({bytes} bytes here), then {policy}")
+        }
+        (None, 0) => "no limit".to_owned(),
+        (None, bytes) => format!("{bytes} bytes, then {policy}"),
+    };
+    report.add("maxmemory", limit);
 }
 
 fn describe_sentinel(loaded: &Loaded, report: &mut Report) -> Result<(), Damage> {

@@ -48,7 +48,7 @@ In any role:
 A node that holds data:
   --dir FOLDER                      where its files are
   --save 'SECONDS CHANGES ...'      when it saves by itself; '' for never
-  --maxmemory BYTES                 how much memory it may use, as in 4gb
+  --maxmemory BYTES                 memory limit, as in 4gb, or 75% of the container or machine
   --maxmemory-policy POLICY         what goes when that is full, as in allkeys-lru (default: noeviction)
   --replicaof HOST PORT             follows that node
   --cluster-enabled yes             is to join a cluster, with redis-cli --cluster create
@@ -231,7 +231,7 @@ mod tests {
     #[test]
     fn one_argument_may_hold_option_and_value() {
         let config = serve(&["--maxmemory 700mb", "--save", "900 1", "--shards", "2"], "").config;
-        assert_eq!(config.memory.maxmemory_bytes, 700 << 20);
+        assert_eq!(config.memory.maxmemory.bytes(), 700 << 20);
         assert_eq!(config.persistence.save.0.len(), 1);
         assert_eq!(config.sharding.shards, 2);
     }

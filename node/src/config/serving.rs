@@ -23,7 +23,7 @@ impl Config {
         latency_percentiles.dedup();
         Settings {
             maxclients: clients.maxclients as usize,
-            client_bytes_max: clients.maxmemory_clients.limit_bytes(self.memory.maxmemory_bytes),
+            client_bytes_max: clients.maxmemory_clients.limit_bytes(self.memory.maxmemory.bytes()),
             limits: Limits {
                 bulk_bytes_max: clients.proto_max_bulk_len_bytes as usize,
                 authenticated: true,

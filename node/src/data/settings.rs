@@ -32,7 +32,7 @@ impl Settings {
     pub fn from_config(config: &Config) -> Self {
         Settings {
             databases: config.databases(),
-            maxmemory: config.memory.maxmemory_bytes,
+            maxmemory: config.memory.maxmemory.bytes(),
             eviction_slice_us: eviction_slice_us(config.memory.maxmemory_eviction_tenacity),
             shard: shard_settings(config),
         }

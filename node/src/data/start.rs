@@ -192,7 +192,7 @@ async fn begin(core: CoreHandle, loaded: mpsc::Sender<Result<(), String>>) {
 impl Core {
     /// A node without keys uses some memory for each shard, and more for each pair. With less it takes no writes.
     fn warn_of_small_maxmemory(&self) {
-        let (used, limit) = (self.memory_bytes(), self.config.memory.maxmemory_bytes);
+        let (used, limit) = (self.memory_bytes(), self.config.memory.maxmemory.bytes());
         if limit > 0 && used > limit {
             crate::warning!(
                 "maxmemory is {limit} bytes, and this node uses {used} already: it will take no writes that need memory. Give it \

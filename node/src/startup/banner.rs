@@ -48,7 +48,7 @@ pub fn warnings(loaded: &Loaded) -> Vec<String> {
                 .to_owned(),
         );
     }
-    let maxmemory = loaded.config.memory.maxmemory_bytes;
+    let maxmemory = loaded.config.memory.maxmemory.bytes();
     if (1..1 << 20).contains(&maxmemory) {
         warnings.push(format!(
             "WARNING: You specified a maxmemory value that is less than 1MB (current value is \

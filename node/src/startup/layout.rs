@@ -1,10 +1,9 @@
 //! How many shards the node has, and on which CPUs.
 
 use std::io;
-use std::path::Path;
 
-use super::cpu_quota;
 use super::pinning::Pinned;
+use crate::cgroup;
 
 /// Where the cores run.
 #[derive(Debug)]
@@ -23,7 +22,7 @@ pub struct Layout {
 /// Errors: the system does not say which CPUs the process may use.
 pub fn choose(configured: usize) -> io::Result<Layout> {
     let cpus = ringfort_net::cpu::allowed_cpus()?;
-    let quota = cpu_quota::read(Path::new("/")).filter(|quota| *quota < cpus.len() as f64);
+    let quota = cgroup::cpu_quota().filter(|quota| *quota < cpus.len() as f64);
     let (shards, remark) = shards(configured, cpus.len(), quota);
     // A core alone goes where there is room, like any other process: pinned, it would share its CPU with whoever comes. So
     // would cores with a quota, which is there because others have the rest of the machine.

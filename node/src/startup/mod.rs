@@ -6,7 +6,6 @@
 //! after the last core has stopped, [`Process::end`].
 
 mod banner;
-mod cpu_quota;
 mod crash_report;
 mod daemon;
 pub mod layout;
@@ -62,6 +61,8 @@ pub fn begin(loaded: &Loaded, reserved_files: u64) -> Result<Process, io::Error>
     ringfort_heap::configure(!config.process.disable_thp);
     configure_log(config);
     crash_report::watch();
+    // Caches the limit, so that no worker has to read the cgroup files.
+    crate::cgroup::memory_limit();
     resolver::keep_to_built_in_sources();
     enter_directory(config).inspect_err(|error| {
         crate::warning!(

@@ -90,6 +90,7 @@ fn irregular(field: &str) -> Option<(&'static str, Kind, f64)> {
         "aof_last_rewrite_time_sec" => gauge("redis_aof_last_rewrite_duration_sec"),
         "cluster_stats_messages_received" => gauge("redis_cluster_messages_received_total"),
         "cluster_stats_messages_sent" => gauge("redis_cluster_messages_sent_total"),
+        "container_memory_limit" => gauge("ringfort_container_memory_limit_bytes"),
         "current_eviction_exceeded_time" => gauge("redis_current_eviction_exceeded_time_ms"),
         "current_save_keys_total" => gauge("ringfort_snapshot_keys_to_write"),
         "expire_cycle_cpu_milliseconds" => counter("redis_expire_cycle_cpu_time_ms_total"),

@@ -1,13 +1,14 @@
 //! Memory: how much, what goes when it is full, how it is given back.
 
 use crate::config::directive::*;
-use crate::config::setting::EvictionPolicy;
+use crate::config::setting::{EvictionPolicy, MaxMemory};
 
 directives! {
     /// Eviction, expiry, lazy freeing, defragmentation.
     pub struct Memory in memory {
-        /// The whole node's; zero is no limit.
-        maxmemory_bytes: u64 = "maxmemory", memory(0, ULONG_MAX), 0, "0";
+        /// For the whole node; zero is no limit. Bytes, or a percentage of the container's memory limit or
+        /// else the machine's RAM, as in `75%`.
+        maxmemory: MaxMemory = "maxmemory", memory(0, ULONG_MAX), 0, "0";
         maxmemory_policy: EvictionPolicy = "maxmemory-policy", Kind::Own, 0, "noeviction";
         maxmemory_samples: u32 = "maxmemory-samples", number(1, INT_MAX), 0, "5";
         maxmemory_eviction_tenacity: u32 = "maxmemory-eviction-tenacity", number(0, 100), 0, "10";

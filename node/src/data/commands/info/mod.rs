@@ -220,7 +220,8 @@ impl Info<'_> {
         let dataset = self.summary.dataset_bytes as u64;
         let overhead = used.saturating_sub(dataset);
         let system = process::system_memory_bytes();
-        let limit = self.config.memory.maxmemory_bytes;
+        let container = crate::cgroup::memory_limit().unwrap_or(0);
+        let limit = self.config.memory.maxmemory.bytes();
         // Replicas and backlog share the log's blocks: what is more than the backlog is kept for those that lag.
         let log = &shared.replication.log;
         let log_bytes = log.memory_bytes();
@@ -249,6 +250,8 @@ impl Info<'_> {
             "allocator_resident": active,
             "total_system_memory": system,
             "total_system_memory_human": human(system),
+            "container_memory_limit": container,
+            "container_memory_limit_human": human(container),
             "used_memory_lua": machines,
             "used_memory_vm_eval": machines,
             "used_memory_lua_human": human(machines),
