@@ -10,8 +10,8 @@ use std::thread;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Messages that fit into a lane, as in the node.
-const LANE_MESSAGES: usize = 1024;
+/// As in the node.
+const WINDOW_MESSAGES: u32 = 1024;
 
 /// Messages sent before the answers are taken.
 const BATCHES: [u64; 4] = [1, 16, 100, 1000];
@@ -61,7 +61,7 @@ fn take_answers(mailbox: &mut Mailbox<u64>, first: u64, count: u64) {
 }
 
 fn there_and_back(criterion: &mut Criterion) {
-    let mut mailboxes = mesh::<u64>(2, LANE_MESSAGES).expect("two eventfds");
+    let mut mailboxes = mesh::<u64>(2, WINDOW_MESSAGES).expect("two eventfds");
     let other = mailboxes.pop().expect("the second of two");
     let mut mailbox = mailboxes.pop().expect("the first of two");
     let server = thread::spawn(move || serve(other));
@@ -85,9 +85,9 @@ fn there_and_back(criterion: &mut Criterion) {
     assert!(!mailbox.has_work());
 }
 
-/// Sending and receiving on one thread: what the lanes themselves cost.
+/// Sending and receiving on one thread: what the queue itself costs.
 fn one_way(criterion: &mut Criterion) {
-    let mut mailboxes = mesh::<u64>(2, LANE_MESSAGES).expect("two eventfds");
+    let mut mailboxes = mesh::<u64>(2, WINDOW_MESSAGES).expect("two eventfds");
     let mut group = criterion.benchmark_group("mailbox one way");
     for count in BATCHES {
         group.throughput(Throughput::Elements(count));

@@ -1,9 +1,9 @@
 //! The ring, sockets, buffers and mailboxes of pinned cores; knows no command.
 //!
 //! One core of the node is one thread pinned to one CPU ([`cpu`]). In it live one socket ring ([`ring`]) and one mailbox
-//! ([`mailbox`]) with a lane to and from every other core. When there is nothing to do it sleeps in its ring, until a
+//! ([`mailbox`]) to which every other core can send. When there is nothing to do it sleeps in its ring, until a
 //! completion, the next timer or another core's [`park::Waker`] wakes it. Nothing here is shared between cores except the
-//! lanes and the parked flag. What blocks goes to other threads ([`blocking`], [`files`]), and so do the
+//! mailboxes and the parked flag. What blocks goes to other threads ([`blocking`], [`files`]), and so do the
 //! handshakes of TLS ([`handshaker`]).
 //!
 //! Absent on purpose: commands, slots, roles, and any use of `glommio::net`.

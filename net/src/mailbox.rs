@@ -1,154 +1,147 @@
-//! Messages between cores: a mesh of bounded single-producer single-consumer lanes, one for each ordered pair.
+//! Messages between workers. Each worker has one multi-producer queue, which allocates memory only
+//! for the messages in it. Messages from one sender arrive in order.
 //!
-//! A message that finds its lane full waits in an overflow queue of the sender, in order, so that no core ever
-//! waits for another and full lanes in both directions cannot deadlock. The sender bounds that queue itself:
-//! [`Mailbox::overflow_len`] tells when to stop taking requests that lead there.
+//! Sending never blocks or fails, so two workers that flood each other cannot deadlock. The sender
+//! bounds the queue instead: it may have a window of unreceived messages per receiver, and
+//! [`Mailbox::overflow_len`] tells it when to stop accepting requests that would send more. The
+//! window is per sender, so that one busy sender cannot starve the others.
 //!
-//! Per round: receive, work, [`Mailbox::flush`]. A core is woken only if it sleeps, at flush: the receivers of
-//! new messages, and senders whose overflow now finds room. One thread owns a mailbox.
+//! Each event loop iteration receives, works and calls [`Mailbox::flush`]. That wakes, if they
+//! sleep, the receivers of new messages and the stalled senders whose messages were received. One
+//! thread owns a mailbox.
 
-use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering, fence};
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU32, fence};
 
-use rtrb::{Consumer, Producer, RingBuffer};
+use crossbeam_queue::SegQueue;
 
 use crate::park::Waker;
 
-struct Outgoing<T> {
-    lane: Producer<T>,
-    overflow: VecDeque<T>,
-    /// Set while `overflow` holds something, for the receiver to see when it makes room.
-    stalled: Arc<AtomicBool>,
+/// The part of a mailbox that other workers use.
+struct Inbox<T> {
+    /// Messages with the numbers of their senders.
+    queue: SegQueue<(usize, T)>,
+    /// Indexed by sender.
+    flows: Box<[FlowControl]>,
     waker: Waker,
-    /// Something was pushed since the last flush.
-    unannounced: bool,
 }
 
-struct Incoming<T> {
-    lane: Consumer<T>,
-    stalled: Arc<AtomicBool>,
-    waker: Waker,
-    /// Something was popped since the last flush.
-    drained: bool,
+/// Shared by one sender and one receiver.
+#[derive(Default)]
+struct FlowControl {
+    /// Messages received so far; wraps. Only the receiver writes it.
+    received: AtomicU32,
+    /// The sender has exceeded its window and must be woken when `received` changes. Only the
+    /// sender writes it.
+    stalled: AtomicBool,
 }
 
-/// One core's end of the mesh.
+/// A worker's private state about another worker.
+#[derive(Clone, Default)]
+struct Peer {
+    /// Messages sent so far; wraps.
+    sent: u32,
+    /// The last value read from [`FlowControl::received`]. It is read only when the window seems
+    /// full, because the receiver keeps writing that cache line.
+    acknowledged: u32,
+    sent_since_flush: bool,
+    received_since_flush: bool,
+}
+
+impl Peer {
+    fn overflow_len(&self, window: u32) -> u32 {
+        self.sent.wrapping_sub(self.acknowledged).saturating_sub(window)
+    }
+
+    /// Catches up with the receiver, and tells it whether the window is still exceeded.
+    fn synchronize(&mut self, flow: &FlowControl, window: u32) {
+        self.acknowledged = flow.received.load(Relaxed);
+        flow.stalled.store(self.overflow_len(window) > 0, Relaxed);
+    }
+}
+
+/// One worker's end of the mesh.
 pub struct Mailbox<T> {
     core: usize,
-    waker: Waker,
-    outgoing: Vec<Option<Outgoing<T>>>,
-    incoming: Vec<Option<Incoming<T>>>,
-    /// Where the next receive starts looking, so that a busy core does not hide the others.
-    turn: usize,
+    window: u32,
+    inboxes: Arc<[Inbox<T>]>,
+    peers: Box<[Peer]>,
 }
 
-/// Makes the mailboxes of `cores` threads, with lanes of `capacity` messages each. Errors: out of descriptors
-/// (one eventfd per core).
-pub fn mesh<T: Send>(cores: usize, capacity: usize) -> io::Result<Vec<Mailbox<T>>> {
-    assert!(capacity > 0, "a lane holds at least one message");
-    let mut mailboxes = (0..cores)
-        .map(|core| {
-            Ok(Mailbox {
-                core,
-                waker: Waker::new()?,
-                outgoing: (0..cores).map(|_| None).collect(),
-                incoming: (0..cores).map(|_| None).collect(),
-                turn: 0,
-            })
-        })
-        .collect::<io::Result<Vec<_>>>()?;
-    for from in 0..cores {
-        for to in (0..cores).filter(|to| *to != from) {
-            let (producer, consumer) = RingBuffer::new(capacity);
-            let stalled = Arc::new(AtomicBool::new(false));
-            mailboxes[from].outgoing[to] = Some(Outgoing {
-                lane: producer,
-                overflow: VecDeque::new(),
-                stalled: Arc::clone(&stalled),
-                waker: mailboxes[to].waker.clone(),
-                unannounced: false,
-            });
-            mailboxes[to].incoming[from] = Some(Incoming {
-                lane: consumer,
-                stalled,
-                waker: mailboxes[from].waker.clone(),
-                drained: false,
-            });
-        }
-    }
-    Ok(mailboxes)
+/// Makes the mailboxes of `cores` threads. Each may have `window` unreceived messages at another
+/// before [`Mailbox::overflow_len`] counts them.
+///
+/// Errors: out of file descriptors (one eventfd per mailbox).
+pub fn mesh<T: Send>(cores: usize, window: u32) -> io::Result<Vec<Mailbox<T>>> {
+    let inbox = |_| {
+        let flows = (0..cores).map(|_| FlowControl::default()).collect();
+        Ok(Inbox { queue: SegQueue::new(), flows, waker: Waker::new()? })
+    };
+    let inboxes: Arc<[Inbox<T>]> = (0..cores).map(inbox).collect::<io::Result<_>>()?;
+    let mailbox = |core| Mailbox {
+        core,
+        window,
+        inboxes: Arc::clone(&inboxes),
+        peers: vec![Peer::default(); cores].into(),
+    };
+    Ok((0..cores).map(mailbox).collect())
 }
 
 impl<T: Send> Mailbox<T> {
-    /// The number of this core in the mesh.
+    /// The number of this worker in the mesh.
     pub fn core(&self) -> usize {
         self.core
     }
 
-    /// Cores in the mesh.
+    /// Workers in the mesh.
     pub fn cores(&self) -> usize {
-        self.outgoing.len()
+        self.peers.len()
     }
 
-    /// What wakes this core; for its ring, and for threads outside the mesh.
+    /// Wakes this worker; for its ring, and for threads outside the mesh.
     pub fn waker(&self) -> &Waker {
-        &self.waker
+        self.waker_of(self.core)
     }
 
-    /// What wakes core `core`.
     pub fn waker_of(&self, core: usize) -> &Waker {
-        match &self.outgoing[core] {
-            Some(outgoing) => &outgoing.waker,
-            None => &self.waker,
-        }
+        &self.inboxes[core].waker
     }
 
-    /// Sends without waiting. The receiver may see the message at once; it is woken at [`Mailbox::flush`].
+    /// Sends without waiting. The receiver can see the message at once; it is woken at
+    /// [`Mailbox::flush`].
     ///
-    /// Panics if `to` is this core or none of the mesh.
+    /// Panics if `to` is this worker or is not in the mesh.
     pub fn send(&mut self, to: usize, message: T) {
-        let outgoing = self.outgoing[to].as_mut().expect("another core");
-        let rejected = if outgoing.overflow.is_empty() {
-            outgoing.lane.push(message).err().map(|full| match full {
-                rtrb::PushError::Full(message) => message,
-            })
-        } else {
-            Some(message)
-        };
-        match rejected {
-            None => outgoing.unannounced = true,
-            Some(message) => {
-                outgoing.overflow.push_back(message);
-                outgoing.stalled.store(true, Ordering::Relaxed);
-            }
+        assert_ne!(to, self.core, "a worker sends only to others");
+        let (inbox, peer) = (&self.inboxes[to], &mut self.peers[to]);
+        inbox.queue.push((self.core, message));
+        peer.sent = peer.sent.wrapping_add(1);
+        peer.sent_since_flush = true;
+        if peer.overflow_len(self.window) == 1 {
+            peer.synchronize(&inbox.flows[self.core], self.window);
         }
     }
 
-    /// Messages for `to` that found no room so far.
+    /// Unreceived messages to `to` beyond the window. Only [`Mailbox::flush`] lowers the number, so
+    /// a caller that checks after each flush misses no decrease.
     pub fn overflow_len(&self, to: usize) -> usize {
-        self.outgoing[to].as_ref().map_or(0, |o| o.overflow.len())
+        self.peers[to].overflow_len(self.window) as usize
     }
 
-    /// The next message and who sent it, the senders in turns.
+    /// The oldest message and its sender.
     pub fn receive_one(&mut self) -> Option<(usize, T)> {
-        let cores = self.incoming.len();
-        for _ in 0..cores {
-            let from = self.turn;
-            self.turn = if from + 1 == cores { 0 } else { from + 1 };
-            if let Some(incoming) = &mut self.incoming[from]
-                && let Ok(message) = incoming.lane.pop()
-            {
-                incoming.drained = true;
-                return Some((from, message));
-            }
-        }
-        None
+        let inbox = &self.inboxes[self.core];
+        let (from, message) = inbox.queue.pop()?;
+        let received = &inbox.flows[from].received;
+        received.store(received.load(Relaxed).wrapping_add(1), Relaxed);
+        self.peers[from].received_since_flush = true;
+        Some((from, message))
     }
 
-    /// Hands up to `budget` messages to `handle`; returns how many. Where handling needs the mailbox itself, use
-    /// [`Mailbox::receive_one`].
+    /// Passes up to `budget` messages to `handle` and returns their number. If handling needs the
+    /// mailbox itself, use [`Mailbox::receive_one`].
     pub fn receive(&mut self, budget: usize, mut handle: impl FnMut(usize, T)) -> usize {
         for count in 0..budget {
             match self.receive_one() {
@@ -159,46 +152,35 @@ impl<T: Send> Mailbox<T> {
         budget
     }
 
-    /// Ends a round: moves overflow into the lanes as far as there is room, and wakes the sleeping cores that have
-    /// something to do because of this round.
+    /// Ends an event loop iteration: updates [`Mailbox::overflow_len`] and wakes the sleeping
+    /// workers for which this iteration made work.
     pub fn flush(&mut self) {
-        for outgoing in self.outgoing.iter_mut().flatten() {
-            if !outgoing.overflow.is_empty() {
-                outgoing.move_overflow();
+        let own_flows = &self.inboxes[self.core].flows;
+        for ((peer, inbox), incoming) in self.peers.iter_mut().zip(&*self.inboxes).zip(own_flows) {
+            if peer.overflow_len(self.window) > 0 {
+                peer.synchronize(&inbox.flows[self.core], self.window);
             }
-            if std::mem::take(&mut outgoing.unannounced) {
-                outgoing.waker.wake();
+            let mut wake = std::mem::take(&mut peer.sent_since_flush);
+            if std::mem::take(&mut peer.received_since_flush) && !wake {
+                // The receiver stores `received`, fences and loads `stalled`. The sender stores
+                // `stalled`, fences before it sleeps and loads `received`. So at least one of them
+                // sees the other's store.
+                fence(SeqCst);
+                wake = incoming.stalled.load(Relaxed);
             }
-        }
-        for incoming in self.incoming.iter_mut().flatten() {
-            if std::mem::take(&mut incoming.drained) {
-                // The pops before this fence, the flag after it; the sender sets the flag, fences as it goes to sleep, and
-                // then looks for room. So one of the two sees the other.
-                fence(Ordering::SeqCst);
-                if incoming.stalled.load(Ordering::Relaxed) {
-                    incoming.waker.wake();
-                }
+            if wake {
+                inbox.waker.wake();
             }
         }
     }
 
-    /// True if there is something to receive, or overflow that now finds room. Ask before sleeping.
+    /// Whether there is a message, or a flush would lower an overflow. Ask before sleeping.
     pub fn has_work(&self) -> bool {
-        self.incoming.iter().flatten().any(|i| !i.lane.is_empty())
-            || self.outgoing.iter().flatten().any(|o| !o.overflow.is_empty() && !o.lane.is_full())
-    }
-}
-
-impl<T> Outgoing<T> {
-    fn move_overflow(&mut self) {
-        while let Some(message) = self.overflow.pop_front() {
-            if let Err(rtrb::PushError::Full(message)) = self.lane.push(message) {
-                self.overflow.push_front(message);
-                return;
-            }
-            self.unannounced = true;
-        }
-        self.stalled.store(false, Ordering::Relaxed);
+        !self.inboxes[self.core].queue.is_empty()
+            || self.peers.iter().zip(&*self.inboxes).any(|(peer, inbox)| {
+                peer.overflow_len(self.window) > 0
+                    && inbox.flows[self.core].received.load(Relaxed) != peer.acknowledged
+            })
     }
 }
 
@@ -207,55 +189,106 @@ mod tests {
     use super::*;
     use crate::{Ring, RingOptions};
 
-    #[test]
-    fn messages_keep_their_order_through_the_overflow() {
-        let mut mailboxes = mesh::<u32>(2, 4).unwrap();
-        let mut other = mailboxes.pop().unwrap();
-        let mut one = mailboxes.pop().unwrap();
-        for message in 0..10 {
-            one.send(1, message);
-        }
-        assert_eq!(one.overflow_len(1), 6);
-        let mut seen = Vec::new();
-        while seen.len() < 10 {
-            one.flush();
-            let count = other.receive(3, |from, message| {
-                assert_eq!(from, 0);
-                seen.push(message);
-            });
-            assert!(count > 0);
-            other.flush();
-        }
-        assert_eq!(seen, (0..10).collect::<Vec<_>>());
-        assert_eq!(one.overflow_len(1), 0);
-        assert!(!other.has_work() && !one.has_work());
+    fn mailboxes<const N: usize>(window: u32) -> [Mailbox<u32>; N] {
+        mesh(N, window).unwrap().try_into().ok().unwrap()
+    }
+
+    fn ring_for(mailbox: &Mailbox<u32>) -> Ring {
+        let mut ring = Ring::new(RingOptions::default()).unwrap();
+        ring.set_waker(mailbox.waker());
+        ring
+    }
+
+    fn sleep(ring: &mut Ring, mailbox: &Mailbox<u32>) {
+        ring.wait(u64::MAX, || mailbox.has_work()).unwrap();
+        assert!(ring.next_event().is_none());
     }
 
     #[test]
-    fn senders_are_served_in_turns() {
-        let mut mailboxes = mesh::<u32>(3, 4).unwrap();
-        for sender in &mut mailboxes[1..] {
-            for message in 0..2 {
-                sender.send(0, message);
+    fn messages_beyond_the_window_are_counted_and_keep_their_order() {
+        // The second start makes the counters wrap.
+        for start in [0, u32::MAX - 5] {
+            let [mut sender, mut receiver] = mailboxes(4);
+            sender.peers[1] = Peer { sent: start, acknowledged: start, ..Peer::default() };
+            sender.inboxes[1].flows[0].received.store(start, Relaxed);
+            (0..10).for_each(|message| sender.send(1, message));
+            assert_eq!(sender.overflow_len(1), 6);
+            assert!(!sender.has_work());
+            let mut seen = Vec::new();
+            for overflow in [2, 0, 0] {
+                receiver.receive(4, |from, message| seen.push((from, message)));
+                assert_eq!(sender.has_work(), sender.overflow_len(1) > 0);
+                sender.flush();
+                assert_eq!(sender.overflow_len(1), overflow);
             }
+            assert_eq!(seen, (0..10).map(|message| (0, message)).collect::<Vec<_>>());
+            assert!(!receiver.has_work() && !sender.has_work());
         }
-        let order: Vec<usize> =
-            std::iter::from_fn(|| mailboxes[0].receive_one()).map(|(from, _)| from).collect();
-        assert_eq!(order, [1, 2, 1, 2]);
     }
 
-    /// Both cores send far more than the lanes hold, sleeping whenever they see nothing to do: a deadlock or a lost
-    /// wake-up hangs here.
     #[test]
-    fn full_lanes_both_ways_do_not_deadlock_sleeping_cores() {
+    fn a_receiver_that_keeps_up_causes_no_overflow() {
+        let [mut sender, mut receiver] = mailboxes(4);
+        for message in 0..100 {
+            sender.send(1, message);
+            assert_eq!(sender.overflow_len(1), 0);
+            assert_eq!(receiver.receive_one(), Some((0, message)));
+        }
+    }
+
+    #[test]
+    fn one_sender_does_not_use_up_the_window_of_another() {
+        let [_receiver, mut busy, mut quiet] = mailboxes(4);
+        (0..100).for_each(|message| busy.send(0, message));
+        quiet.send(0, 0);
+        quiet.flush();
+        assert_eq!((busy.overflow_len(0), quiet.overflow_len(0)), (96, 0));
+    }
+
+    /// The receiver never replies, so only flow control wakes the senders. A lost wake-up hangs.
+    #[test]
+    fn stalled_senders_are_woken() {
+        const MESSAGES: u32 = 10_000;
+        let [mut receiver, senders @ ..] = mailboxes::<4>(2);
+        let threads = senders.map(|mut mailbox| {
+            std::thread::spawn(move || {
+                let mut ring = ring_for(&mailbox);
+                for message in 0..MESSAGES {
+                    mailbox.send(0, message);
+                    mailbox.flush();
+                    while mailbox.overflow_len(0) > 0 {
+                        sleep(&mut ring, &mailbox);
+                        mailbox.flush();
+                    }
+                }
+            })
+        });
+        let mut ring = ring_for(&receiver);
+        let mut expected = [MESSAGES, 0, 0, 0];
+        while expected != [MESSAGES; 4] {
+            sleep(&mut ring, &receiver);
+            receiver.receive(5, |from, message| {
+                assert_eq!(message, expected[from]);
+                expected[from] += 1;
+            });
+            receiver.flush();
+        }
+        for thread in threads {
+            thread.join().unwrap();
+        }
+    }
+
+    /// Both workers send far more than the window and sleep whenever they see nothing to do. A
+    /// deadlock or a lost wake-up hangs.
+    #[test]
+    fn full_windows_in_both_directions_do_not_deadlock() {
         const MESSAGES: u32 = 50_000;
         let threads: Vec<_> = mesh::<u32>(2, 8)
             .unwrap()
             .into_iter()
             .map(|mut mailbox| {
                 std::thread::spawn(move || {
-                    let mut ring = Ring::new(RingOptions::default()).unwrap();
-                    ring.set_waker(mailbox.waker());
+                    let mut ring = ring_for(&mailbox);
                     let to = 1 - mailbox.core();
                     let (mut sent, mut received) = (0, 0);
                     while sent < MESSAGES || received < MESSAGES || mailbox.overflow_len(to) > 0 {
@@ -270,8 +303,7 @@ mod tests {
                         mailbox.flush();
                         let done = received == MESSAGES && mailbox.overflow_len(to) == 0;
                         if !done && (sent == MESSAGES || mailbox.overflow_len(to) >= 4) {
-                            ring.wait(u64::MAX, || mailbox.has_work()).unwrap();
-                            assert!(ring.next_event().is_none());
+                            sleep(&mut ring, &mailbox);
                         }
                     }
                 })

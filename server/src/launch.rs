@@ -9,8 +9,8 @@ use ringfort_net::{Mailbox, Ring, RingOptions, Waker, cpu, mesh};
 use crate::message::Message;
 use crate::shared::Shared;
 
-/// Messages that fit into the lane between two cores.
-const LANE_MESSAGES: usize = 1024;
+/// Unreceived messages that one worker may have at another before backpressure begins.
+const WINDOW_MESSAGES: u32 = 1024;
 
 /// Makes a core's role and runs it ([`reactor::run`](crate::reactor::run)), on the core's own thread.
 pub type Start = Box<dyn FnOnce(Ring, Mailbox<Message>) -> io::Result<()> + Send>;
@@ -30,7 +30,7 @@ pub fn launch(
     shared: &Arc<Shared>,
     starts: Vec<Start>,
 ) -> Result<Running, String> {
-    let mailboxes = mesh::<Message>(starts.len(), LANE_MESSAGES)
+    let mailboxes = mesh::<Message>(starts.len(), WINDOW_MESSAGES)
         .map_err(|error| format!("Can't make the mailboxes of the cores: {error}"))?;
     let wakers: Arc<[Waker]> = mailboxes.iter().map(|mailbox| mailbox.waker().clone()).collect();
     shared.base_memory_bytes.store(ringfort_heap::bytes_of_other_threads() as i64, Relaxed);

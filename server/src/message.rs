@@ -63,5 +63,6 @@ impl<R> Clone for CoreId<R> {
 
 impl<R> Copy for CoreId<R> {}
 
-/// Backpressure: with so many messages waiting for room on the way to a core, connections that need that core have to wait.
+/// Backpressure: with this many messages to a worker beyond the mailbox's window, connections that
+/// need that worker have to wait.
 pub const BACKLOG_MESSAGES_MAX: usize = 64;

@@ -50,7 +50,7 @@ pub fn run<R: Role>(handle: &Handle<R>) -> std::io::Result<()> {
         output::flush(role)?;
         let server = role.server();
         server.publish_memory();
-        // The flag too: the message may be stuck behind a full lane, in a queue that went with its core.
+        // The flag too: the message may be far back in the mailbox, and a failed worker sends none.
         if server.stopped || server.shared.shutting_down.load(Relaxed) {
             server.shared.let_go();
             return Ok(());
@@ -138,7 +138,7 @@ fn serve_ring<R: Role>(role: &mut R) {
     }
 }
 
-/// Returns whether a look into all lanes found them empty.
+/// Returns whether the mailbox was emptied.
 fn serve_mailbox<R: Role>(role: &mut R) -> bool {
     for _ in 0..MESSAGES_PER_ROUND {
         let Some((from, message)) = role.server_mut().mailbox.receive_one() else {

@@ -107,7 +107,7 @@ pub trait Role: Sized + 'static {
     #[inline]
     fn input_ran(&mut self) {}
 
-    /// Sockets and lanes have been served. `drained`: a look into all lanes has found them empty.
+    /// Sockets and the mailbox have been served. `drained`: the mailbox was emptied.
     fn work(&mut self, _drained: bool) {}
 
     /// Some ten times a second.

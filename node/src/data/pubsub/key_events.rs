@@ -2,8 +2,8 @@
 //!
 //! Commands do not wait for the homes of their events' channels, and one home may get events of several cores. So each event is
 //! stamped with the node's next number when it is published, and a home sorts its events by these numbers. It publishes them only
-//! after it has found all lanes from other cores empty. An event that was caused by an earlier one, say by the next command of a
-//! client that got its reply, has a higher number, and the earlier one is in its lane by then.
+//! after it has found its mailbox empty. An event that was caused by an earlier one, say by the next command of a
+//! client that got its reply, has a higher number, and the earlier one is in the mailbox by then.
 //!
 //! Source: redis.io, "Redis keyspace notifications".
 
@@ -24,7 +24,7 @@ pub struct StampedEvent {
     message: Box<[u8]>,
 }
 
-/// A home whose lanes are never empty publishes when it has so many events.
+/// A home whose mailbox is never empty publishes when it has so many events.
 const EVENTS_MAX: usize = 10_000;
 
 impl Core {
@@ -73,7 +73,7 @@ impl Core {
         self.post(home, move |core| core.pubsub.events.push(event));
     }
 
-    /// Publishes the events that have come to this home. `drained`: all lanes from other cores were empty.
+    /// Publishes the events that have come to this home. `drained`: the mailbox was emptied.
     #[cold]
     pub fn publish_stamped_events(&mut self, drained: bool) {
         if !drained && self.pubsub.events.len() < EVENTS_MAX {
