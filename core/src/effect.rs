@@ -141,6 +141,13 @@ impl Effects {
         self.ends.clear();
         self.joined.clear();
     }
+
+    /// Frees the capacity that an earlier large command or batch left behind.
+    pub fn shrink_to_fit(&mut self) {
+        self.bytes.shrink_to_fit();
+        self.ends.shrink_to_fit();
+        self.joined.shrink_to_fit();
+    }
 }
 
 /// Appends a command as an array of bulk strings.

@@ -1,17 +1,21 @@
-//! The provided-buffer ring: receive buffers that belong to the core, not to a connection.
+//! The provided-buffer ring: receive buffers that belong to the worker, not to a connection.
 //!
-//! The kernel takes a buffer from the ring when bytes arrive and names it in the completion; the loop reads it
-//! and gives it back. So an idle connection holds no receive memory. A [`ReceiveBuffer`] is the proof that a
-//! buffer is in user hands: it derefs to the bytes and gives the buffer back when dropped.
+//! The kernel takes a buffer from the ring when bytes arrive and names it in the completion. The
+//! event loop reads it and returns it, so an idle connection holds no receive memory. A
+//! [`ReceiveBuffer`] derefs to the received bytes and returns the buffer when it is dropped.
 //!
-//! One thread owns all of it. Given-back buffers become visible to the kernel at [`BufferRing::publish`], once
-//! per round.
+//! The kernel cycles through all buffers in the ring, so each one is resident. The ring therefore
+//! starts with a few, doubles them when the kernel runs out, and frees those that recent event loop
+//! iterations did not need.
 //!
-//! The layout is io_uring_register_buf_ring(3): a page-aligned array of 16-byte entries (address, length, buffer
-//! id) whose first entry's reserved field is the ring's tail.
+//! One thread owns all of it. Returned buffers become visible to the kernel at
+//! [`BufferRing::publish`], once per iteration.
+//!
+//! The layout is that of io_uring_register_buf_ring(3): a page-aligned array of 16-byte entries
+//! (address, length, buffer ID). The first entry's reserved field is the ring's tail.
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::ops::{Deref, Range};
 use std::ptr::NonNull;
@@ -24,78 +28,80 @@ use io_uring::types::BufRingEntry;
 /// The buffer group id; a ring has one group.
 pub(crate) const GROUP: u16 = 0;
 
+/// Buffers that a ring starts with and never frees.
+const BUFFERS_MIN: usize = 4;
+
 /// The memory of the ring and of its buffers.
 pub(crate) struct BufferRing {
     entries: NonNull<BufRingEntry>,
     entries_layout: Layout,
-    memory: NonNull<u8>,
-    memory_layout: Layout,
-    buffers: u16,
+    /// The number of entries, and so the most buffers that can exist.
+    capacity: usize,
     buffer_bytes: u32,
-    /// Tail including buffers that were given back but are not published yet.
+    /// The tail, including buffers that were returned but are not published yet.
     tail: Cell<u16>,
-    /// Buffers in user hands.
-    held: Cell<u16>,
+    /// Indexed by buffer ID. `Some` from when the buffer enters the ring until a completion names
+    /// it; the kernel may write to its spare capacity during that time.
+    offered: RefCell<Vec<Option<Vec<u8>>>>,
+    /// IDs of buffers that were freed.
+    unused_ids: RefCell<Vec<u16>>,
+    /// Buffers that a [`ReceiveBuffer`] holds.
+    held: Cell<usize>,
+    /// The ring does not grow beyond this many buffers.
+    limit: Cell<usize>,
+    /// A receive has found the ring empty since the last publication.
+    ran_out: Cell<bool>,
+    /// Buffers that were held at the last publication or have been taken since.
+    demand: Cell<usize>,
+    /// The highest `demand` since [`BufferRing::take_surplus`].
+    peak_demand: Cell<usize>,
 }
 
-/// Whole pages of the system with room for `bytes`. The kernel takes the ring of buffers only at the beginning of a page, and
-/// pins all of its last one, which should then hold nothing else.
+/// Whole pages with room for `bytes`. The kernel accepts the ring only at the start of a page, and
+/// pins all of its last page, which should therefore hold nothing else.
 fn pages_for(bytes: usize, page_bytes: usize) -> io::Result<Layout> {
     Layout::from_size_align(bytes.next_multiple_of(page_bytes), page_bytes)
         .map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))
 }
 
 impl BufferRing {
-    /// Allocates `buffers` (a power of two, at most 32,768) of `buffer_bytes` each and offers them to the ring.
-    ///
-    /// All of it is resident from the start.
+    /// Registers a ring for up to `capacity` buffers (a power of two, at most 32,768) of
+    /// `buffer_bytes` each.
     pub(crate) fn register(
         submitter: &Submitter<'_>,
-        buffers: u16,
+        capacity: u16,
         buffer_bytes: u32,
     ) -> io::Result<Rc<BufferRing>> {
-        assert!(
-            buffers.is_power_of_two() && buffers <= 1 << 15,
-            "buffers must be a power of two up to 32768"
-        );
+        assert!(capacity.is_power_of_two(), "buffers must be a power of two up to 32768");
         assert!(buffer_bytes > 0, "a buffer holds at least one byte");
-        let page_bytes = rustix::param::page_size();
-        let entries_layout =
-            pages_for(usize::from(buffers) * size_of::<BufRingEntry>(), page_bytes)?;
-        let memory_layout = pages_for(usize::from(buffers) * buffer_bytes as usize, page_bytes)?;
-        // SAFETY: both layouts have a size above zero (asserted above).
-        let (entries, memory) =
-            unsafe { (alloc_zeroed(entries_layout), alloc_zeroed(memory_layout)) };
-        let (Some(entries), Some(memory)) = (NonNull::new(entries), NonNull::new(memory)) else {
-            handle_alloc_error(memory_layout)
+        let entries_bytes = usize::from(capacity) * size_of::<BufRingEntry>();
+        let entries_layout = pages_for(entries_bytes, rustix::param::page_size())?;
+        // SAFETY: the layout's size is above zero, because `capacity` is.
+        let Some(entries) = NonNull::new(unsafe { alloc_zeroed(entries_layout) }) else {
+            handle_alloc_error(entries_layout)
         };
-        // The kernel goes through all buffers in turn, so each page will be used: have them now, rather than as
-        // page faults of the first requests.
-        for page in (0..memory_layout.size()).step_by(page_bytes) {
-            // Volatile, or the compiler makes one zeroed allocation of it that touches nothing.
-            // SAFETY: the byte is inside our block, which nobody else knows yet.
-            unsafe { memory.add(page).write_volatile(0) };
-        }
         let ring = BufferRing {
             entries: entries.cast(),
             entries_layout,
-            memory,
-            memory_layout,
-            buffers,
+            capacity: capacity.into(),
             buffer_bytes,
             tail: Cell::new(0),
-            held: Cell::new(buffers),
+            offered: RefCell::default(),
+            unused_ids: RefCell::default(),
+            held: Cell::new(0),
+            limit: Cell::new(capacity.into()),
+            ran_out: Cell::new(false),
+            demand: Cell::new(0),
+            peak_demand: Cell::new(0),
         };
-        for id in 0..buffers {
-            ring.give_back(id);
-        }
+        ring.grow_to(BUFFERS_MIN);
         ring.publish();
-        // SAFETY: the entries are page-aligned, `buffers` long, and live as long as `BufferRing`, which the socket
-        // ring frees only after no operation is in flight and its file is closed (Ring::drop).
+        // SAFETY: the entries are page-aligned, `capacity` long, and live as long as `BufferRing`,
+        // which `Ring::drop` frees only when no operation is in flight and the io_uring is closed.
         unsafe {
             submitter.register_buf_ring_with_flags(
                 ring.entries.as_ptr() as u64,
-                buffers,
+                capacity,
                 GROUP,
                 0,
             )?;
@@ -103,92 +109,144 @@ impl BufferRing {
         Ok(Rc::new(ring))
     }
 
-    /// Makes buffers given back since the last call available to the kernel.
+    /// Makes the buffers that were returned since the last call available to the kernel, and adds
+    /// buffers if it ran out.
     pub(crate) fn publish(&self) {
+        if self.ran_out.take() {
+            self.grow_to(2 * self.allocated());
+        }
+        self.record_demand();
         // SAFETY: the tail lives in the first entry of our allocation, is 2-byte aligned, and apart from this
         // store is only read (by the kernel); AtomicU16 has the layout of u16.
         let tail = unsafe { &*BufRingEntry::tail(self.entries.as_ptr()).cast::<AtomicU16>() };
         tail.store(self.tail.get(), Ordering::Release);
     }
 
-    /// True while at least one buffer is in the kernel's hands or on the way back to it.
-    pub(crate) fn has_free(&self) -> bool {
-        self.held.get() < self.buffers
+    /// Buffers that are in the ring or in a completion that has not been handled.
+    pub(crate) fn available(&self) -> usize {
+        self.allocated() - self.held.get()
     }
 
-    /// Takes over buffer `id`, of which the kernel filled `bytes`.
+    pub(crate) fn allocated_bytes(&self) -> usize {
+        self.allocated() * self.buffer_bytes as usize
+    }
+
+    /// Records that a receive failed with ENOBUFS.
+    pub(crate) fn note_exhaustion(&self) {
+        self.ran_out.set(true);
+    }
+
+    /// Stops growth at `bytes`, as far as the minimum number of buffers allows.
+    pub(crate) fn set_limit(&self, bytes: usize) {
+        self.limit.set((bytes / self.buffer_bytes as usize).max(BUFFERS_MIN).min(self.capacity));
+    }
+
+    /// The number of buffers that exceed the limit or were not needed since the last call.
+    pub(crate) fn take_surplus(&self) -> usize {
+        self.record_demand();
+        let needed = self.peak_demand.take().next_power_of_two().max(BUFFERS_MIN);
+        self.allocated().saturating_sub(needed.min(self.limit.get()))
+    }
+
+    /// Takes buffer `id`, of which a completion says that the kernel filled `bytes`.
     ///
     /// Panics if the kernel names a buffer or length that it was never given.
     pub(crate) fn take(self: &Rc<Self>, id: u16, bytes: usize) -> ReceiveBuffer {
-        assert!(id < self.buffers && bytes <= self.buffer_bytes as usize);
+        assert!(bytes <= self.buffer_bytes as usize);
+        let mut memory = self.withdraw(id);
+        // SAFETY: the capacity is at least `buffer_bytes`, and the kernel has initialized the first
+        // `bytes`. It does not write again until the buffer is offered again.
+        unsafe { memory.set_len(bytes) };
         self.held.set(self.held.get() + 1);
-        ReceiveBuffer { memory: Memory::Lent(Loan { ring: Rc::clone(self), id }), range: 0..bytes }
+        self.demand.set(self.demand.get() + 1);
+        ReceiveBuffer { memory, range: 0..bytes, origin: Some((Rc::clone(self), id)) }
     }
 
-    fn buffer(&self, id: u16) -> *mut u8 {
-        // SAFETY: id < buffers (checked in `take`, iterated in `register`), so the offset is inside the allocation.
-        unsafe { self.memory.as_ptr().add(usize::from(id) * self.buffer_bytes as usize) }
+    /// Frees buffer `id`, which a completion has named, unless the ring is at its minimum.
+    pub(crate) fn retire(&self, id: u16) {
+        let memory = self.withdraw(id);
+        if self.allocated() > BUFFERS_MIN {
+            self.unused_ids.borrow_mut().push(id);
+        } else {
+            self.offer(id, memory);
+        }
     }
 
-    fn give_back(&self, id: u16) {
+    fn record_demand(&self) {
+        let demand = self.demand.replace(self.held.get());
+        self.peak_demand.set(self.peak_demand.get().max(demand));
+    }
+
+    fn allocated(&self) -> usize {
+        self.offered.borrow().len() - self.unused_ids.borrow().len()
+    }
+
+    #[cold]
+    fn grow_to(&self, buffers: usize) {
+        for _ in self.allocated()..buffers.min(self.limit.get()) {
+            let id = self.unused_ids.borrow_mut().pop().unwrap_or_else(|| {
+                let mut offered = self.offered.borrow_mut();
+                offered.push(None);
+                (offered.len() - 1) as u16
+            });
+            // Left uninitialized, so that short requests make only the first page resident.
+            self.offer(id, Vec::with_capacity(self.buffer_bytes as usize));
+        }
+    }
+
+    fn withdraw(&self, id: u16) -> Vec<u8> {
+        self.offered.borrow_mut()[usize::from(id)].take().expect("the buffer was in the ring")
+    }
+
+    fn offer(&self, id: u16, mut memory: Vec<u8>) {
+        memory.clear();
         let tail = self.tail.get();
-        let at = usize::from(tail & (self.buffers - 1));
-        // SAFETY: `at` < buffers. At most `buffers` entries lie between the kernel's head and our tail because each
-        // id is given back once per take; so this entry is not the kernel's until the tail passes it. The fields
-        // are written one by one: the first entry's reserved field is the ring's tail and must be left alone.
+        let at = usize::from(tail) & (self.capacity - 1);
+        // SAFETY: `at` < `capacity`. At most `capacity` buffers exist and this one is not in the
+        // ring, so the kernel does not read this entry until the tail passes it. The fields are
+        // written one by one, because the first entry's reserved field is the ring's tail.
         unsafe {
             let entry = &mut *self.entries.as_ptr().add(at);
-            entry.set_addr(self.buffer(id) as u64);
+            entry.set_addr(memory.as_mut_ptr() as u64);
             entry.set_len(self.buffer_bytes);
             entry.set_bid(id);
         }
+        self.offered.borrow_mut()[usize::from(id)] = Some(memory);
         self.tail.set(tail.wrapping_add(1));
-        self.held.set(self.held.get() - 1);
     }
 }
 
 impl Drop for BufferRing {
     fn drop(&mut self) {
-        // SAFETY: allocated in `register` with these layouts. The last owner is gone: no ReceiveBuffer is alive, and
-        // Ring::drop lets go of its share only when the kernel has no operation left that could write here.
-        unsafe {
-            dealloc(self.entries.as_ptr().cast(), self.entries_layout);
-            dealloc(self.memory.as_ptr(), self.memory_layout);
-        }
+        // SAFETY: allocated in `register` with this layout. `Ring::drop` releases its reference
+        // only when the kernel has no operation left that could use the entries or the buffers.
+        unsafe { dealloc(self.entries.as_ptr().cast(), self.entries_layout) };
     }
 }
 
-/// Received bytes, lent by the core's buffer ring. Dropping it gives the buffer back: do so within the round,
-/// because the kernel receives nothing once all buffers are held.
+/// Received bytes in a buffer of the worker's ring. Drop it within the event loop iteration: the
+/// kernel receives nothing while all buffers are held.
 pub struct ReceiveBuffer {
-    memory: Memory,
+    memory: Vec<u8>,
     range: Range<usize>,
-}
-
-enum Memory {
-    Lent(Loan),
-    /// A record of TLS that came in parts.
-    Owned(Vec<u8>),
+    /// The ring and the buffer's ID in it. `None` for a TLS record that arrived in parts.
+    origin: Option<(Rc<BufferRing>, u16)>,
 }
 
 impl ReceiveBuffer {
-    pub(crate) fn owning(bytes: Vec<u8>) -> ReceiveBuffer {
-        ReceiveBuffer { range: 0..bytes.len(), memory: Memory::Owned(bytes) }
+    pub(crate) fn owning(memory: Vec<u8>) -> ReceiveBuffer {
+        ReceiveBuffer { range: 0..memory.len(), memory, origin: None }
     }
 
     /// Only this part of its bytes.
-    pub(crate) fn narrowed(self, part: Range<usize>) -> ReceiveBuffer {
+    pub(crate) fn narrowed(mut self, part: Range<usize>) -> ReceiveBuffer {
         let start = self.range.start;
-        ReceiveBuffer { range: start + part.start..start + part.end, ..self }
+        self.range = start + part.start..start + part.end;
+        self
     }
 
     pub(crate) fn bytes_mut(&mut self) -> &mut [u8] {
-        let all = match &mut self.memory {
-            // SAFETY: as in `deref`, and the loan is borrowed exclusively for as long.
-            Memory::Lent(loan) => unsafe { &mut *loan.bytes() },
-            Memory::Owned(bytes) => bytes,
-        };
-        &mut all[self.range.clone()]
+        &mut self.memory[self.range.clone()]
     }
 }
 
@@ -196,40 +254,22 @@ impl Deref for ReceiveBuffer {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
-        let all = match &self.memory {
-            // SAFETY: from `take` to `drop` this id belongs to the loan alone: the kernel writes to a buffer only between
-            // our offering it in the ring and its completion, and one completion makes one loan. The memory was zeroed
-            // once, so it is initialised.
-            Memory::Lent(loan) => unsafe { &*loan.bytes() },
-            Memory::Owned(bytes) => bytes,
-        };
-        &all[self.range.clone()]
+        &self.memory[self.range.clone()]
+    }
+}
+
+impl Drop for ReceiveBuffer {
+    fn drop(&mut self) {
+        if let Some((ring, id)) = &self.origin {
+            ring.offer(*id, std::mem::take(&mut self.memory));
+            ring.held.set(ring.held.get() - 1);
+        }
     }
 }
 
 impl std::fmt::Debug for ReceiveBuffer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "ReceiveBuffer({} bytes)", self.len())
-    }
-}
-
-struct Loan {
-    ring: Rc<BufferRing>,
-    id: u16,
-}
-
-impl Loan {
-    fn bytes(&self) -> *mut [u8] {
-        std::ptr::slice_from_raw_parts_mut(
-            self.ring.buffer(self.id),
-            self.ring.buffer_bytes as usize,
-        )
-    }
-}
-
-impl Drop for Loan {
-    fn drop(&mut self) {
-        self.ring.give_back(self.id);
     }
 }
 

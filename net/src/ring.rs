@@ -18,9 +18,11 @@ mod event;
 mod file;
 mod pieces;
 mod send;
+mod trim;
 mod wait;
 
-use std::collections::VecDeque;
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
 use std::io;
 use std::net::Shutdown;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
@@ -67,6 +69,8 @@ enum Operation {
     Wake = 5,
     /// The time limit of a wait.
     Limit = 6,
+    /// Takes a surplus receive buffer out of the ring.
+    Trim = 7,
 }
 
 impl Operation {
@@ -83,6 +87,7 @@ impl Operation {
             4 => Some(Operation::AcceptRetry),
             5 => Some(Operation::Wake),
             6 => Some(Operation::Limit),
+            7 => Some(Operation::Trim),
             _ => None,
         };
         (operation, user_data as u32, (user_data >> 32) as u32 & 0x00ff_ffff)
@@ -100,6 +105,8 @@ struct Connection {
     receiving: bool,
     /// Waits in `rearm`.
     rearming: bool,
+    /// The value of `Ring::receives` when bytes last arrived.
+    last_receive: u64,
     /// `Ended` was handed out.
     ended: bool,
     /// Closed by the node; goes when nothing is in flight.
@@ -124,8 +131,13 @@ pub struct Ring {
     listeners: Vec<Option<Listener>>,
     /// Operations for which the submission queue had no room, in order.
     backlog: VecDeque<squeue::Entry>,
-    /// Connections whose receive must be armed before the next submission.
-    rearm: Vec<u32>,
+    /// Connections whose receive must be armed again, least recently served first. The order
+    /// keeps a connection that streams from starving the others when buffers are scarce.
+    rearm: BinaryHeap<Reverse<(u64, u32)>>,
+    /// Completions that brought bytes, since startup.
+    receives: u64,
+    /// See [`trim`].
+    always_readable: OwnedFd,
     completions: VecDeque<cqueue::Entry>,
     /// Events that come before the next completion's: with a cipher one completion may make several.
     ready: VecDeque<(ConnectionSlot, Event)>,
@@ -164,8 +176,10 @@ impl Ring {
             free: Vec::new(),
             listeners: Vec::new(),
             backlog: VecDeque::new(),
-            rearm: Vec::new(),
-            completions: VecDeque::with_capacity(1024),
+            rearm: BinaryHeap::new(),
+            receives: 0,
+            always_readable: trim::always_readable().map_err(RingError::new)?,
+            completions: VecDeque::new(),
             ready: VecDeque::new(),
             attached: 0,
             in_flight: 0,
@@ -197,6 +211,7 @@ impl Ring {
                     wanted: false,
                     receiving: false,
                     rearming: false,
+                    last_receive: 0,
                     ended: false,
                     closing: false,
                     send: None,
@@ -296,8 +311,7 @@ impl Ring {
     ///
     /// Errors: only what says that the ring itself is broken.
     pub fn round(&mut self) -> io::Result<usize> {
-        self.rearm_receives();
-        self.buffers().publish();
+        self.prepare_receives();
         // After a wait the completions are in hand already; a second enter would bring nothing.
         if self.completions.is_empty() || self.kernel_has_work() {
             self.enter(Wait::No)?;
@@ -305,12 +319,11 @@ impl Ring {
         Ok(self.events_in_hand())
     }
 
-    /// Like [`Ring::round`], but blocks the thread until there is at least one completion. For threads without a
+    /// Like [`Ring::round`], but blocks the thread until there is a completion or other work. For threads without a
     /// waker (tests, tools); a core waits with [`Ring::wait`].
     pub fn round_waiting(&mut self) -> io::Result<usize> {
-        self.rearm_receives();
-        self.buffers().publish();
-        let wait = if self.events_in_hand() == 0 { Wait::One } else { Wait::No };
+        let all_armed = self.prepare_receives();
+        let wait = if all_armed && self.events_in_hand() == 0 { Wait::One } else { Wait::No };
         self.enter(wait)?;
         Ok(self.events_in_hand())
     }
@@ -422,24 +435,31 @@ impl Ring {
         let connection = &mut self.connections[index as usize];
         if !connection.rearming {
             connection.rearming = true;
-            self.rearm.push(index);
+            self.rearm.push(Reverse((connection.last_receive, index)));
         }
     }
 
-    fn rearm_receives(&mut self) {
-        // Without a free buffer a receive would only fail again; the node holds them all, so wait for it.
-        if self.rearm.is_empty() || !self.buffers().has_free() {
-            return;
+    /// Publishes the returned buffers and arms the receives that have stopped. Returns `false` if
+    /// more can be armed after the next enter, which therefore must not block.
+    fn prepare_receives(&mut self) -> bool {
+        self.buffers().publish();
+        // More receives than buffers would only fail again. With many busy connections, most of
+        // each iteration would go into such failures.
+        let mut available = self.buffers().available();
+        if available == 0 {
+            return true;
         }
-        let mut rearm = std::mem::take(&mut self.rearm);
-        for index in rearm.drain(..) {
+        while available > 0
+            && let Some(Reverse((_, index))) = self.rearm.pop()
+        {
             let connection = &mut self.connections[index as usize];
             connection.rearming = false;
             if connection.wanted && !connection.receiving && !connection.ended {
                 self.arm_receive(index);
+                available -= 1;
             }
         }
-        self.rearm = rearm;
+        self.rearm.is_empty()
     }
 
     // --- Submitting and reaping -----------------------------------------------------------------------------
@@ -509,6 +529,10 @@ impl Ring {
                 self.limit.armed_us = None;
                 None
             }
+            Operation::Trim => {
+                self.complete_trim(completion);
+                None
+            }
             Operation::AcceptRetry => {
                 self.in_flight -= 1;
                 self.accept_stopped(index as usize);
@@ -528,6 +552,9 @@ impl Ring {
         // Taken before anything else, so that it goes back to the kernel on every path.
         let buffer = cqueue::buffer_select(completion.flags())
             .map(|id| self.buffers().take(id, result.max(0) as usize));
+        if result == -libc::ENOBUFS {
+            self.buffers().note_exhaustion();
+        }
         let connection = &mut self.connections[index as usize];
         debug_assert_eq!(connection.generation & 0x00ff_ffff, generation);
         if !more {
@@ -542,6 +569,8 @@ impl Ring {
         }
         let token = connection.token;
         if result > 0 {
+            self.receives += 1;
+            connection.last_receive = self.receives;
             if !more && connection.wanted {
                 self.rearm_later(index);
             }

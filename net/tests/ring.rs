@@ -553,3 +553,120 @@ fn sleeping_core_wakes_for_bytes_and_for_wakers() {
     drop(peer);
     core.join().unwrap();
 }
+
+/// Makes every peer send `bytes` before the ring runs, and receives them all.
+fn receive_burst(server: &mut Echo, peers: &mut [UnixStream], bytes: usize) {
+    let expected = server.received_bytes + peers.len() * bytes;
+    for peer in peers {
+        peer.write_all(&pattern(bytes)).unwrap();
+    }
+    while server.received_bytes < expected {
+        server.round();
+    }
+}
+
+/// Returns the number of buffers that remain.
+fn trim(server: &mut Echo) -> usize {
+    server.ring.trim_receive_buffers();
+    server.ring.round().unwrap();
+    while let Some(event) = server.ring.next_event() {
+        server.handle(event);
+    }
+    buffers(server)
+}
+
+fn buffers(server: &Echo) -> usize {
+    server.ring.receive_buffer_bytes() / SMALL.buffer_bytes as usize
+}
+
+#[test]
+fn receive_buffers_grow_with_the_load_and_shrink_without_it() {
+    let mut server = Echo::new(RingOptions { buffers: 64, ..SMALL });
+    server.echo = false;
+    let mut peers: Vec<_> = (0..20).map(|_| server.pair().1).collect();
+    receive_burst(&mut server, &mut peers[..2], 100);
+    assert_eq!(buffers(&server), 4);
+    // Repeated, so that buffer IDs are reused.
+    for _ in 0..3 {
+        receive_burst(&mut server, &mut peers, 10_000);
+        assert_eq!(trim(&mut server), 64, "all were needed");
+        receive_burst(&mut server, &mut peers[..12], 100);
+        assert_eq!(trim(&mut server), 16);
+        assert_eq!(trim(&mut server), 4, "an idle ring shrinks too");
+    }
+}
+
+#[test]
+fn receive_buffers_stay_within_their_limit() {
+    let mut server = Echo::new(RingOptions { buffers: 64, ..SMALL });
+    server.echo = false;
+    let mut peers: Vec<_> = (0..100).map(|_| server.pair().1).collect();
+    for limit in [10, 40, 6] {
+        server.ring.limit_receive_buffers(limit * SMALL.buffer_bytes as usize);
+        assert!(trim(&mut server) <= limit);
+        receive_burst(&mut server, &mut peers, 5000);
+        assert_eq!(buffers(&server), limit);
+    }
+}
+
+#[test]
+fn trimming_under_load_loses_nothing() {
+    let mut server = Echo::new(SMALL);
+    let (_, mut peer) = server.pair();
+    for bytes in [20_000, 10, 3000, 1, 20_000, 600] {
+        let expected = server.received_bytes + bytes;
+        peer.write_all(&pattern(bytes)).unwrap();
+        while server.received_bytes < expected
+            || server.connections.values().any(|c| c.sending || !c.output.is_empty())
+        {
+            // The second call finds every buffer unneeded.
+            server.ring.trim_receive_buffers();
+            server.ring.trim_receive_buffers();
+            server.round();
+        }
+        let mut echoed = vec![0; bytes];
+        peer.read_exact(&mut echoed).unwrap();
+        assert!(echoed == pattern(bytes));
+    }
+}
+
+#[test]
+fn a_streaming_connection_does_not_starve_others_of_buffers() {
+    let mut server = Echo::new(RingOptions { buffers: 4, ..SMALL });
+    let mut peers: Vec<_> = (0..10).map(|_| server.pair().1).collect();
+    for peer in &mut peers {
+        peer.write_all(&pattern(50_000)).unwrap();
+    }
+    let mut received: HashMap<Token, usize> = HashMap::new();
+    while received.len() < peers.len() {
+        server.ring.round_waiting().unwrap();
+        while let Some(event) = server.ring.next_event() {
+            let Event::Received { token, buffer } = event else { panic!("{event:?}") };
+            *received.entry(token).or_default() += buffer.len();
+        }
+    }
+    assert!(received.values().all(|bytes| *bytes <= 2 * 4 * 512), "{received:?}");
+}
+
+/// Only as many receives as there are buffers are armed at once. The ring must not sleep before it
+/// has armed the rest.
+#[test]
+fn resuming_more_connections_than_buffers_reaches_the_last() {
+    let mut server = Echo::new(RingOptions { buffers: 2, ..SMALL });
+    server.echo = false;
+    let mut pairs: Vec<_> = (0..20).map(|_| server.pair()).collect();
+    let slots: Vec<_> = pairs.iter().map(|(token, _)| server.slot(*token)).collect();
+    slots.iter().for_each(|slot| server.ring.pause(*slot));
+    while server.ring.has_work() {
+        server.ring.round().unwrap();
+        assert!(server.ring.next_event().is_none());
+    }
+    slots.iter().for_each(|slot| server.ring.resume(*slot));
+    pairs[19].1.write_all(b"last").unwrap();
+    while server.received_bytes < 4 {
+        server.ring.wait(u64::MAX, || false).unwrap();
+        while let Some(event) = server.ring.next_event() {
+            server.handle(event);
+        }
+    }
+}

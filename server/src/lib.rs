@@ -10,6 +10,7 @@
 mod accept;
 pub mod access;
 mod activity;
+mod buffer_pool;
 mod client;
 pub mod command_stats;
 pub mod commands;

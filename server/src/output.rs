@@ -29,42 +29,6 @@ pub(crate) struct Output {
     overfed: Vec<u64>,
 }
 
-/// Buffers that were used and are kept for the next who needs one.
-#[derive(Debug, Default)]
-pub(crate) struct Buffers {
-    spare: Vec<Vec<u8>>,
-    /// Their capacities' sum.
-    spare_bytes: usize,
-}
-
-impl Buffers {
-    /// A new buffer has room for so many bytes: the replies of a usual pipeline.
-    const BYTES: usize = 1 << 12;
-    /// Longer ones are not kept.
-    const BYTES_MAX: usize = 1 << 16;
-    /// All of a core together: more would be memory that keys could use.
-    const SUM_BYTES_MAX: usize = 1 << 20;
-
-    pub fn take(&mut self) -> Vec<u8> {
-        let Some(buffer) = self.spare.pop() else {
-            return Vec::with_capacity(Self::BYTES);
-        };
-        self.spare_bytes -= buffer.capacity();
-        buffer
-    }
-
-    pub fn reuse(&mut self, mut buffer: Vec<u8>) {
-        let bytes = buffer.capacity();
-        if (Self::BYTES..=Self::BYTES_MAX).contains(&bytes)
-            && self.spare_bytes + bytes <= Self::SUM_BYTES_MAX
-        {
-            buffer.clear();
-            self.spare_bytes += bytes;
-            self.spare.push(buffer);
-        }
-    }
-}
-
 /// Sends the output of every connection that has some and no send under way.
 pub fn flush<R: Role>(role: &mut R) -> std::io::Result<()> {
     if !role.server().output.overfed.is_empty() {

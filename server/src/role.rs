@@ -113,6 +113,10 @@ pub trait Role: Sized + 'static {
     /// Some ten times a second.
     fn work_by_the_clock(&mut self) {}
 
+    /// Called every few seconds. Frees the spare capacity of the role's reusable buffers, which
+    /// would otherwise keep the size of the largest command or burst.
+    fn trim_buffers(&mut self) {}
+
     /// Something is about to leave this core: a reply or a message.
     #[inline]
     fn before_leaving(&mut self) {}

@@ -13,13 +13,14 @@ use ringfort_net::{Mailbox, Ring, Ticks};
 
 use crate::access::Denied;
 use crate::activity::Activity;
+use crate::buffer_pool::BufferPool;
 use crate::command_stats::CommandStats;
 use crate::connection::Wait;
 use crate::connections::Connections;
 use crate::message::Message;
 use crate::monitor::Monitors;
 use crate::outgoing::Outgoing;
-use crate::output::{Buffers, Output};
+use crate::output::Output;
 use crate::pause::Pause;
 use crate::role::Role;
 use crate::settings::Settings;
@@ -85,7 +86,7 @@ pub struct Server<R: Role> {
     pub mailbox: Mailbox<Message>,
     pub(crate) connections: Connections<R>,
     pub(crate) output: Output,
-    pub(crate) buffers: Buffers,
+    pub(crate) buffers: BufferPool,
     pub(crate) outgoing: Outgoing,
     pub(crate) handshakes: Handshakes,
     pub(crate) complaints: Complaints,
@@ -132,7 +133,7 @@ impl<R: Role> Server<R> {
             ring,
             connections: Connections::default(),
             output: Output::default(),
-            buffers: Buffers::default(),
+            buffers: BufferPool::default(),
             outgoing: Outgoing::default(),
             handshakes: Handshakes::default(),
             complaints: Complaints::default(),

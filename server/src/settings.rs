@@ -24,6 +24,8 @@ pub struct Settings {
     pub query_buffer_bytes_max: usize,
     /// What all clients together may hold; 0: no limit.
     pub client_bytes_max: u64,
+    /// `maxmemory`, which bounds the workers' buffers; 0: no limit.
+    pub maxmemory_bytes: u64,
     pub output_normal: OutputLimit,
     pub output_pubsub: OutputLimit,
     pub output_replica: OutputLimit,
@@ -62,6 +64,16 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// The limit on one worker's receive buffers, and also on its spare output buffers. Both count
+    /// against `maxmemory`, so a burst of traffic must not let them displace many keys.
+    pub fn buffer_limit_bytes(&self, workers: usize) -> Option<usize> {
+        /// Below this, large values would cost too many system calls.
+        const BYTES_MIN: usize = 64 << 10;
+        const MAXMEMORY_DIVISOR: usize = 64;
+        let share = self.maxmemory_bytes as usize / MAXMEMORY_DIVISOR / workers;
+        (self.maxmemory_bytes > 0).then_some(share.max(BYTES_MIN))
+    }
+
     #[inline]
     pub fn meant_by(&self, args: &Args) -> Meant {
         self.renames.as_ref().map_or(Meant::Itself, |renames| renames.meant_by(args))
@@ -76,6 +88,7 @@ impl Default for Settings {
             limits: Limits::default(),
             query_buffer_bytes_max: 1 << 30,
             client_bytes_max: 0,
+            maxmemory_bytes: 0,
             output_normal: OutputLimit::default(),
             output_pubsub: OutputLimit {
                 hard_bytes: 32 << 20,

@@ -18,6 +18,8 @@ pub struct Upkeep {
     pub is_paused: bool,
     /// Where the walk over idle clients goes on.
     next_client: u32,
+    /// When unneeded buffers are freed next, in microseconds of the monotonic clock.
+    trim_due_us: u64,
     meter: Meter,
     pub(crate) heaps: HeapMaintenance,
     /// Processor time and spins of this core's thread when [`ServerStats::busy_us`](crate::ServerStats::busy_us) was
@@ -97,6 +99,7 @@ pub(crate) fn run_if_due<R: Role>(role: &mut R) {
     outgoing::close_unused(role);
     role.server_mut().limit_handshakes();
     role.server_mut().watch_soft_limits();
+    size_buffers(role);
     eviction::evict_clients(role);
     role.server_mut().maintain_heaps();
 }
@@ -142,6 +145,26 @@ impl<R: Role> Server<R> {
         }
         now_ms.saturating_sub(connection.active_ms)
     }
+}
+
+/// Applies the limit on buffers, and periodically frees those that the load no longer needs.
+fn size_buffers<R: Role>(role: &mut R) {
+    /// Growing again takes only a few event loop iterations, so the period can be short.
+    const TRIM_PERIOD_US: u64 = 2_000_000;
+    let server = role.server_mut();
+    let limit_bytes = server.settings.buffer_limit_bytes(server.cores).unwrap_or(usize::MAX);
+    server.ring.limit_receive_buffers(limit_bytes);
+    server.buffers.set_limit(limit_bytes);
+    if server.now.mono_us < server.upkeep.trim_due_us {
+        return;
+    }
+    server.upkeep.trim_due_us = server.now.mono_us + TRIM_PERIOD_US;
+    server.ring.trim_receive_buffers();
+    server.buffers.trim();
+    // These grow to the largest command that the worker has parsed.
+    server.batch = Default::default();
+    server.prepared = Vec::new();
+    role.trim_buffers();
 }
 
 /// `timeout`: closes clients that have been idle too long, some at a time.

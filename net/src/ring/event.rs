@@ -10,7 +10,7 @@ use crate::buffers::ReceiveBuffer;
 pub struct RingOptions {
     /// Submission queue entries, a power of two. More operations than this in one round cost a further enter.
     pub entries: u32,
-    /// Receive buffers of the core, a power of two up to 32,768.
+    /// The most receive buffers that the ring grows to, a power of two up to 32,768.
     pub buffers: u16,
     /// Bytes of one receive buffer: the most that one [`Event::Received`] carries, but for a longer record of TLS.
     pub buffer_bytes: u32,

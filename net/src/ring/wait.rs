@@ -45,13 +45,12 @@ impl Ring {
     ///
     /// `has_work` is asked after wakers see that we sleep, so nothing that they publish before or after is slept through.
     pub fn wait(&mut self, until_us: u64, has_work: impl FnOnce() -> bool) -> io::Result<()> {
-        self.rearm_receives();
-        self.buffers().publish();
+        let all_armed = self.prepare_receives();
         let waker = self.wake.as_ref().map(|wake| wake.waker.clone());
         if let Some(waker) = &waker {
             waker.parked().prepare();
         }
-        let waited = if self.events_in_hand() == 0 && !has_work() {
+        let waited = if all_armed && self.events_in_hand() == 0 && !has_work() {
             self.limit_wait(until_us);
             self.enter(Wait::One)
         } else {

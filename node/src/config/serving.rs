@@ -24,6 +24,7 @@ impl Config {
         Settings {
             maxclients: clients.maxclients as usize,
             client_bytes_max: clients.maxmemory_clients.limit_bytes(self.memory.maxmemory.bytes()),
+            maxmemory_bytes: self.memory.maxmemory.bytes(),
             limits: Limits {
                 bulk_bytes_max: clients.proto_max_bulk_len_bytes as usize,
                 authenticated: true,

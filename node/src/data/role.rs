@@ -132,6 +132,12 @@ impl Role for Core {
         self.run_periodic_cron();
     }
 
+    fn trim_buffers(&mut self) {
+        self.shard.effects.shrink_to_fit();
+        self.shard.events.list.shrink_to_fit();
+        self.pubsub.trim_buffers();
+    }
+
     #[inline]
     fn before_leaving(&mut self) {
         self.publish_effects();

@@ -59,6 +59,10 @@ struct Published {
 }
 
 impl PubSub {
+    pub fn trim_buffers(&mut self) {
+        self.events.shrink_to_fit();
+    }
+
     #[inline]
     pub fn has_events(&self) -> bool {
         !self.events.is_empty()

@@ -1,0 +1,63 @@
+//! Limits the receive buffers and frees those that are not needed.
+//!
+//! A buffer that is in the ring belongs to the kernel, and io_uring has no operation that removes
+//! one. The kernel gives a buffer up only by reading into it. So for each surplus buffer the ring
+//! submits one read from an eventfd that is always readable, and frees the buffer that the
+//! completion names.
+
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+
+use io_uring::types::Fd;
+use io_uring::{cqueue, opcode, squeue};
+use rustix::event::{EventfdFlags, eventfd};
+
+use super::{Operation, Ring};
+use crate::buffers::GROUP;
+
+/// A semaphore that never runs out: each read takes 1 from the largest possible count.
+pub(super) fn always_readable() -> io::Result<OwnedFd> {
+    let semaphore = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::SEMAPHORE)?;
+    rustix::io::write(&semaphore, &(u64::MAX - 1).to_ne_bytes())?;
+    Ok(semaphore)
+}
+
+impl Ring {
+    /// The memory of the receive buffers.
+    pub fn receive_buffer_bytes(&self) -> usize {
+        self.buffers().allocated_bytes()
+    }
+
+    /// Stops the receive buffers from growing beyond `bytes`. A few buffers always exist. The next
+    /// [`Ring::trim_receive_buffers`] frees an excess.
+    pub fn limit_receive_buffers(&mut self, bytes: usize) {
+        self.buffers().set_limit(bytes);
+    }
+
+    /// Frees, in the next [`Ring::round`], the receive buffers that were not needed since the last
+    /// call. Call it every few seconds.
+    pub fn trim_receive_buffers(&mut self) {
+        self.completions.shrink_to_fit();
+        self.ready.shrink_to_fit();
+        for _ in 0..self.buffers().take_surplus() {
+            let source = Fd(self.always_readable.as_raw_fd());
+            let entry = opcode::Read::new(source, std::ptr::null_mut(), size_of::<u64>() as u32)
+                .buf_group(GROUP)
+                .build()
+                .flags(squeue::Flags::BUFFER_SELECT)
+                .user_data(Operation::Trim.user_data(0, 0));
+            self.in_flight += 1;
+            // SAFETY: the eventfd and the buffers live as long as the ring, and `Ring::drop` waits
+            // for every operation that `in_flight` counts.
+            unsafe { self.push(entry) };
+        }
+    }
+
+    /// A read that found no buffer frees none: the buffers are in use after all.
+    pub(super) fn complete_trim(&mut self, completion: &cqueue::Entry) {
+        self.in_flight -= 1;
+        if let Some(id) = cqueue::buffer_select(completion.flags()) {
+            self.buffers().retire(id);
+        }
+    }
+}
