@@ -642,8 +642,3 @@ fn an_append_only_file_that_is_passed_over_is_named() {
     let node = start.node_that_says("appendonly.aof is not read");
     assert_eq!(node.connect().run("DBSIZE"), Reply::Integer(0));
 }
-
-#[test]
-fn a_maxmemory_that_the_empty_node_exceeds_is_named() {
-    Start::ringfort(8).option("--maxmemory", "4mb").node_that_says("maxmemory is 4194304 bytes");
-}

@@ -18,6 +18,7 @@ mod file_sink;
 mod file_source;
 mod key_wait;
 mod memory_use;
+mod maxmemory_warnings;
 mod prepare;
 mod pubsub;
 mod replication;

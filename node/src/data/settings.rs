@@ -14,6 +14,7 @@ use ringfort_server::facts::{Change, Fact, Version};
 use ringfort_server::tasks::blocking_io;
 
 use super::core::Core;
+use super::maxmemory_warnings;
 use crate::config::{self, Config, Directive, EvictionPolicy, RdbCompat, SetError};
 use crate::data::replication::{Loading, append_only};
 use crate::reconfigure::{Reconfigure, could_not_apply};
@@ -88,6 +89,7 @@ impl Reconfigure for Core {
         core.borrow().configure_appender();
         let has_changed = |name| change.iter().any(|directive| directive.name == name);
         if has_changed("maxmemory") {
+            maxmemory_warnings::warn_about_setting(&core.borrow());
             core.borrow().note_low_memory();
         }
         if has_changed("appendonly") {

@@ -15,6 +15,7 @@ use ringfort_server::{CoreId, Role, Server, Settings, listeners, reactor};
 
 use super::cluster::{ClusterCore, Control, NodeData, tell_of_keys};
 use super::core::{Core, CoreHandle};
+use super::maxmemory_warnings;
 use super::replication::{self, Loading};
 use super::shared::Shared;
 use crate::cluster::{self, SlotMap};
@@ -179,28 +180,14 @@ async fn begin(core: CoreHandle, loaded: mpsc::Sender<Result<(), String>>) {
         core.borrow_mut().post_all(|core| core.server.stopped = true);
     } else {
         tell_of_keys(&core).await;
-        core.borrow().warn_of_small_maxmemory();
         let primary = core.borrow().config.replication.replicaof.0.clone();
         if let Some((host, port)) = primary {
             replication::follow(&core, host.to_string(), port, false).await;
         }
+        maxmemory_warnings::warn_at_startup(&core).await;
     }
     // Nobody listens any more if the node is going down.
     let _ = loaded.send(result);
-}
-
-impl Core {
-    /// A node without keys uses some memory for each shard, and more for each pair. With less it takes no writes.
-    fn warn_of_small_maxmemory(&self) {
-        let (used, limit) = (self.memory_bytes(), self.config.memory.maxmemory.bytes());
-        if limit > 0 && used > limit {
-            crate::warning!(
-                "maxmemory is {limit} bytes, and this node uses {used} already: it will take no writes that need memory. Give it \
-                 more, or fewer shards (it has {})",
-                self.server.cores
-            );
-        }
-    }
 }
 
 /// After a load that has failed.

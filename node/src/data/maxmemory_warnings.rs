@@ -1,0 +1,133 @@
+//! Warnings about a `maxmemory` that is too small for the node or too large for its container.
+
+use ringfort_server::tasks::tasks_on_all_cores;
+
+use super::core::{Core, CoreHandle};
+use crate::cgroup;
+
+/// Resident memory may reach `maxmemory` plus a tenth plus this much.
+const RSS_OVERHEAD_BYTES: u64 = 16 << 20;
+
+/// Allowance for a few connections and for the tables that the first keys need.
+const FIRST_KEYS_BYTES: u64 = 512 << 10;
+
+/// Call after the dataset has been loaded.
+pub async fn warn_at_startup(core: &CoreHandle) {
+    if core.borrow().settings.maxmemory > 0 {
+        // A worker has published its startup memory by the time it runs a task.
+        tasks_on_all_cores(core, async |_| ()).await;
+    }
+    let core = core.borrow();
+    if !warn_about_setting(&core) && core.settings.maxmemory > 0 && core.is_over_memory() {
+        crate::warning!(
+            "maxmemory is {} bytes, and the node uses {} after loading its data: keys will be \
+             evicted or writes refused, according to maxmemory-policy",
+            core.settings.maxmemory,
+            core.counted_memory_bytes()
+        );
+    }
+}
+
+/// Returns whether `maxmemory` leaves no room for keys.
+pub fn warn_about_setting(core: &Core) -> bool {
+    let maxmemory = core.settings.maxmemory;
+    let (limit, available) = (cgroup::memory_limit(), cgroup::available_memory_bytes());
+    if let Some(warning) = out_of_memory_risk(maxmemory, limit, available) {
+        crate::warning!("{warning}");
+    }
+    let (overhead, backlog) = (overhead_bytes(core), backlog_bytes(core));
+    let is_too_small = (1..overhead + backlog).contains(&maxmemory);
+    if is_too_small {
+        let backlog = match backlog {
+            0 => String::new(),
+            bytes => format!(", and {bytes} for repl-backlog-size"),
+        };
+        crate::warning!(
+            "maxmemory is {maxmemory} bytes, which leaves little or no room for keys: under load \
+             the node needs about {overhead} bytes for itself with {} worker(s){backlog}. Writes \
+             may fail with OOM. Raise maxmemory or lower 'shards'",
+            core.server.cores
+        );
+    }
+    is_too_small
+}
+
+/// Memory that counts against `maxmemory` on a busy node without keys.
+fn overhead_bytes(core: &Core) -> u64 {
+    let workers = core.server.cores;
+    // Each worker has receive buffers and spare output buffers.
+    let buffer_bytes = core.server.settings.buffer_limit_bytes(workers).unwrap_or(0) * 2 * workers;
+    core.shared.server.startup_bytes() + buffer_bytes as u64 + FIRST_KEYS_BYTES
+}
+
+/// The size of the replication backlog, if the node is known to keep one.
+fn backlog_bytes(core: &Core) -> u64 {
+    let config = &core.config;
+    let keeps_log = config.persistence.appendonly
+        || config.replication.replicaof.0.is_some()
+        || core.shared.replication.log.memory_bytes() > 0;
+    if keeps_log { config.replication.repl_backlog_size_bytes as u64 } else { 0 }
+}
+
+/// `available` is the smaller of the container's `limit` and the machine's RAM.
+fn out_of_memory_risk(maxmemory: u64, limit: Option<u64>, available: u64) -> Option<String> {
+    let safe = available.saturating_sub(RSS_OVERHEAD_BYTES) / 11 * 10;
+    let bound = match limit == Some(available) {
+        true => format!("the container's memory limit of {available} bytes"),
+        false => format!("the machine's RAM of {available} bytes"),
+    };
+    let advice = match safe * 100 / available.max(1) {
+        0 => "Provide more memory".to_owned(),
+        percent => format!("Set maxmemory to at most {safe} bytes or {percent}%"),
+    };
+    match maxmemory {
+        0 => limit.map(|_| {
+            format!(
+                "maxmemory is not set: the kernel will kill the node when it reaches {bound}. \
+                 {advice}"
+            )
+        }),
+        _ => (maxmemory > safe).then(|| {
+            format!(
+                "maxmemory of {maxmemory} bytes does not fit in {bound}: resident memory can reach \
+                 1.1 times maxmemory plus 16 MB, and the kernel may kill the node. {advice}"
+            )
+        }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MB: u64 = 1 << 20;
+
+    #[track_caller]
+    fn check(maxmemory: u64, limit: Option<u64>, expected: &[&str]) {
+        let available = limit.unwrap_or(u64::MAX).min(1024 * MB);
+        let warning = out_of_memory_risk(maxmemory, limit, available).unwrap_or_default();
+        assert_eq!(warning.is_empty(), expected.is_empty(), "{warning}");
+        assert!(expected.iter().all(|part| warning.contains(part)), "{warning}");
+    }
+
+    #[test]
+    fn an_unset_maxmemory_is_reported_only_in_a_container() {
+        check(0, None, &[]);
+        check(0, Some(256 * MB), &["is not set", "limit of 268435456 bytes", "or 85%"]);
+        check(0, Some(8 * MB), &["is not set", "Provide more memory"]);
+    }
+
+    #[test]
+    fn maxmemory_must_leave_a_tenth_and_16_mb() {
+        check(100 * MB, Some(126 * MB), &[]);
+        check(
+            100 * MB + 1,
+            Some(126 * MB),
+            &["does not fit in the container's", "104857600 bytes"],
+        );
+        check(u64::MAX, Some(126 * MB), &["does not fit"]);
+        check(900 * MB, None, &[]);
+        check(1000 * MB, None, &["does not fit in the machine's RAM"]);
+        check(1000 * MB, Some(4096 * MB), &["does not fit in the machine's RAM"]);
+    }
+}

@@ -1,0 +1,141 @@
+//! The memory that a node uses for itself: when empty, under load, and after load.
+
+use crate::common::client::frame;
+use crate::common::node::info_field;
+use crate::common::{Client, Node, Reply, Start, eventually};
+
+const KB: usize = 1 << 10;
+
+fn used_memory(client: &mut Client) -> usize {
+    info_field(client, "used_memory").parse().unwrap()
+}
+
+/// Has one database, so that [`overhead_bytes_max`] is about the workers only.
+fn start(workers: usize) -> Node {
+    Start::ringfort(workers).option("--databases", "1").node()
+}
+
+fn overhead_bytes_max(workers: usize) -> usize {
+    600 * KB + workers * 100 * KB
+}
+
+/// Sends each request on all connections before it reads a reply, so that all are busy at once.
+fn run_on_all(clients: &mut [Client], command: &[&str], depth: usize) {
+    let pipeline = frame(command).repeat(depth);
+    for client in clients.iter_mut() {
+        client.send(&pipeline);
+    }
+    for client in clients.iter_mut() {
+        for _ in 0..depth {
+            let reply = client.read();
+            assert!(!reply.is_error(), "{reply}");
+        }
+    }
+}
+
+fn run_load(node: &Node) {
+    let mut clients: Vec<_> = (0..50).map(|_| node.connect()).collect();
+    let value = "v".repeat(10 * KB);
+    run_on_all(&mut clients, &["SET", "key", &value], 16);
+    run_on_all(&mut clients, &["GET", "key"], 4);
+    run_on_all(&mut clients, &["PUBLISH", "channel", "message"], 16);
+}
+
+/// Regression: an empty node needs little memory, however many workers it has. It once used 4 MB
+/// per worker for receive buffers and 32 KB per pair of workers for queues.
+#[test]
+fn an_empty_node_uses_little_memory() {
+    for workers in [1, 4, 24, 64] {
+        let used = used_memory(&mut start(workers).connect());
+        assert!(used <= overhead_bytes_max(workers), "{used} bytes with {workers} workers");
+        let used = used_memory(&mut Node::ringfort(workers).connect());
+        assert!(used <= 2048 * KB + workers * 256 * KB, "{used} bytes with {workers} workers");
+    }
+}
+
+#[test]
+fn buffers_are_freed_after_load() {
+    let nodes = [1, 4, 24].map(|workers| {
+        let node = start(workers);
+        run_load(&node);
+        let many_arguments = [vec!["DEL"], vec!["key"; 200_000]].concat();
+        assert_eq!(node.connect().call(&many_arguments), Reply::Integer(1));
+        (workers, node)
+    });
+    for (workers, node) in nodes {
+        let mut client = node.connect();
+        eventually(&format!("{workers} workers free their buffers"), || {
+            (used_memory(&mut client) <= overhead_bytes_max(workers)).then_some(())
+        });
+    }
+}
+
+/// Regression: a worker does not keep a copy of the largest write that it has propagated.
+#[test]
+fn a_large_propagated_command_leaves_no_buffer_behind() {
+    for workers in [1, 4] {
+        let node = Start::ringfort(workers).option("--appendonly", "yes").node();
+        let mut client = node.connect();
+        let before = used_memory(&mut client);
+        assert_eq!(client.call(&["SET", "key", &"v".repeat(8192 * KB)]), Reply::ok());
+        assert_eq!(client.run("DEL key"), Reply::Integer(1));
+        eventually("the buffer is freed", || {
+            let log: usize =
+                info_field(&mut client, "mem_total_replication_buffers").parse().unwrap();
+            (used_memory(&mut client) < before + log + 1024 * KB).then_some(())
+        });
+    }
+}
+
+/// Regression: a small cache accepts writes, and a burst of traffic does not evict its keys.
+#[test]
+fn a_small_cache_keeps_its_keys_under_load() {
+    for (workers, maxmemory) in [(1, "5mb"), (4, "5mb"), (24, "10mb")] {
+        let start = Start::ringfort(workers).option("--maxmemory", maxmemory);
+        let node = start.option("--maxmemory-policy", "allkeys-lru").node();
+        let mut client = node.connect();
+        let value = "v".repeat(10 * KB);
+        for key in 0..100 {
+            assert_eq!(client.call(&["SET", &key.to_string(), &value]), Reply::ok());
+        }
+        let mut clients: Vec<_> = (0..50).map(|_| node.connect()).collect();
+        run_on_all(&mut clients, &["SET", "key", &value], 16);
+        assert_eq!(node.info("evicted_keys"), "0", "{workers} workers");
+        assert!(!node.log().contains("maxmemory"), "{}", node.log());
+    }
+}
+
+/// Regression: startup warns about every `maxmemory` that makes the node refuse writes. It once
+/// counted only the workers that had already started.
+#[test]
+fn a_maxmemory_without_room_for_keys_is_reported() {
+    for workers in [1, 4, 24] {
+        let mut maxmemory = used_memory(&mut Node::ringfort(workers).connect()) * 9 / 10;
+        let mut warnings = 0;
+        // Finds the smallest setting without a warning, to within a quarter.
+        let node = loop {
+            let start = Start::ringfort(workers).option("--maxmemory", &maxmemory.to_string());
+            let node = start.option("--maxmemory-policy", "allkeys-lru").node();
+            if !node.log().contains("little or no room for keys") {
+                break node;
+            }
+            warnings += 1;
+            maxmemory += maxmemory / 4;
+        };
+        assert!(warnings > 0, "no warning for {maxmemory} bytes and {workers} workers");
+        let value = "v".repeat(KB);
+        let writes: Vec<_> =
+            (0..1000).map(|key| vec!["SET".to_owned(), key.to_string(), value.clone()]).collect();
+        let mut clients: Vec<_> = (0..workers).map(|_| node.connect()).collect();
+        for client in &mut clients {
+            assert!(client.pipeline(&writes).iter().all(|reply| *reply == Reply::ok()));
+        }
+        assert!(clients[0].run("DBSIZE").integer() > 0);
+    }
+}
+
+#[test]
+fn the_warning_counts_the_replication_backlog() {
+    let start = Start::ringfort(1).option("--maxmemory", "8mb").option("--appendonly", "yes");
+    start.option("--repl-backlog-size", "8mb").node_that_says("8388608 for repl-backlog-size");
+}
