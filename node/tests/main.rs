@@ -18,6 +18,7 @@ mod append_only_preservation;
 mod append_only_rewrite;
 mod atomicity;
 mod bad_input;
+mod big_key_load;
 mod blocking;
 mod check_append_only;
 mod check_command_line;

@@ -22,6 +22,7 @@ mod template;
 
 pub use template::Templates;
 
+use super::decoder::{Repeat, once};
 use super::input::{DecodeError, Input};
 use super::length;
 use super::slices::{Slices, write_items};
@@ -148,49 +149,90 @@ impl Slices for HashSlices {
     }
 }
 
-/// The value of type `type_byte` that comes next.
-pub fn parse(
+/// A hash that is being decoded.
+pub(super) struct HashDecoder {
+    fields: Fields,
+    items: Repeat,
+    /// The earliest time of type 24.
+    earliest: Option<i64>,
+    /// The template's number of type 32, and how many of its fields have their value.
+    template: Option<(u64, usize)>,
+}
+
+impl HashDecoder {
+    pub(super) fn new(start: usize) -> HashDecoder {
+        let fields = Fields::new(start);
+        HashDecoder { fields, items: Repeat::default(), earliest: None, template: None }
+    }
+
+    pub(super) fn resume(
+        &mut self,
+        type_byte: u8,
+        input: &mut Input,
+        builder: &Builder,
+        templates: &Templates,
+    ) -> Result<Collection, DecodeError> {
+        let HashDecoder { fields, items, earliest, template } = self;
+        match type_byte {
+            type_byte::HASH => items.run(input, |input| {
+                let (name, value) = (string::parse_bytes(input)?, string::parse_bytes(input)?);
+                fields.add(builder, &name, &value, None)
+            })?,
+            type_byte::HASH_2 => items.run(input, |input| {
+                let (name, value) = (string::parse_bytes(input)?, string::parse_bytes(input)?);
+                let expire_at = i64::from_le_bytes(input.array()?);
+                fields.add(builder, &name, &value, (expire_at != NEVER).then_some(expire_at))
+            })?,
+            type_byte::HASH_METADATA => {
+                let earliest = *once(earliest, input, |it| it.array().map(i64::from_le_bytes))?;
+                items.run(input, |input| {
+                    let expire_at =
+                        match length::parse_plain(input)? {
+                            0 => None,
+                            behind => Some(earliest.checked_add_unsigned(behind - 1).ok_or_else(
+                                || fields.malformed("a field expires beyond all times"),
+                            )?),
+                        };
+                    let (name, value) = (string::parse_bytes(input)?, string::parse_bytes(input)?);
+                    fields.add(builder, &name, &value, expire_at)
+                })?;
+            }
+            type_byte::HASH_TEMPLATE_ARRAY_REF => {
+                let (number, done) = once(template, input, |it| Ok((length::parse_plain(it)?, 0)))?;
+                for name in &templates.names(*number, fields.at)?[*done..] {
+                    fields.add(builder, name, &string::parse_bytes(input)?, None)?;
+                    *done += 1;
+                    input.set_checkpoint();
+                }
+            }
+            type_byte::HASH_TEMPLATE_LISTPACK..=type_byte::HASH_TEMPLATE_ARRAY => {
+                return templates.parse(type_byte, input, builder);
+            }
+            _ => return parse_packed(type_byte, input, builder, fields),
+        }
+        fields.finish(builder)
+    }
+
+    pub(super) fn discard_elements(&mut self) {
+        self.fields = Fields::new(self.fields.at);
+    }
+}
+
+/// A hash that is stored as one string.
+fn parse_packed(
     type_byte: u8,
     input: &mut Input,
     builder: &Builder,
+    fields: &mut Fields,
 ) -> Result<Collection, DecodeError> {
     let at = input.position();
     let malformed = |reason| Input::malformed(at, reason);
-    let mut fields = Fields::new(builder, at);
     match type_byte {
-        type_byte::HASH => {
-            for _ in 0..length::parse_plain(input)? {
-                let (name, value) = (string::parse_bytes(input)?, string::parse_bytes(input)?);
-                fields.add(&name, &value, None)?;
-            }
-        }
-        type_byte::HASH_2 => {
-            for _ in 0..length::parse_plain(input)? {
-                let (name, value) = (string::parse_bytes(input)?, string::parse_bytes(input)?);
-                let expire_at = i64::from_le_bytes(input.array()?);
-                fields.add(&name, &value, (expire_at != NEVER).then_some(expire_at))?;
-            }
-        }
-        type_byte::HASH_METADATA => {
-            let earliest = i64::from_le_bytes(input.array()?);
-            for _ in 0..length::parse_plain(input)? {
-                let expire_at = match length::parse_plain(input)? {
-                    0 => None,
-                    behind => Some(
-                        earliest
-                            .checked_add_unsigned(behind - 1)
-                            .ok_or_else(|| malformed("a field expires beyond all times"))?,
-                    ),
-                };
-                let (name, value) = (string::parse_bytes(input)?, string::parse_bytes(input)?);
-                fields.add(&name, &value, expire_at)?;
-            }
-        }
         type_byte::HASH_ZIPMAP => {
             let blob = string::parse_bytes(input)?;
             let zipmap = Zipmap::parse(&blob).map_err(|_| malformed("a zipmap is corrupt"))?;
             for (name, value) in zipmap.iter() {
-                fields.add(name, value, None)?;
+                fields.add(builder, name, value, None)?;
             }
         }
         type_byte::HASH_ZIPLIST => {
@@ -199,7 +241,7 @@ pub fn parse(
             if ziplist.len() % 2 != 0 {
                 return Err(malformed("a hash has a field without a value"));
             }
-            fields.add_elements(ziplist.iter(), false)?;
+            fields.add_elements(builder, ziplist.iter(), false)?;
         }
         type_byte::HASH_LISTPACK => {
             let blob = string::parse_bytes(input)?;
@@ -208,7 +250,7 @@ pub fn parse(
             if elements % 2 != 0 {
                 return Err(malformed("a hash has a field without a value"));
             }
-            return fields.whole_listpack(blob, elements / 2);
+            return fields.whole_listpack(builder, blob, elements / 2);
         }
         type_byte::HASH_LISTPACK_EX => {
             // The times say which is the earliest.
@@ -219,27 +261,26 @@ pub fn parse(
             if elements % 3 != 0 {
                 return Err(malformed("a hash has a field without a value or a time"));
             }
-            fields.add_elements(Listpack::new(&blob).iter(), true)?;
+            fields.add_elements(builder, Listpack::new(&blob).iter(), true)?;
         }
         _ => return Err(malformed("no type of value has this byte")),
     }
-    fields.finish()
+    fields.finish(builder)
 }
 
 const EMPTY: &str = "a hash has no fields";
 
 /// A hash that is being read: packed as long as the limits allow.
-struct Fields<'b> {
-    builder: &'b Builder,
+struct Fields {
     /// Where it begins, for errors.
     at: usize,
     packed: Vec<u8>,
     large: Option<Box<Hash>>,
 }
 
-impl<'b> Fields<'b> {
-    fn new(builder: &'b Builder, at: usize) -> Fields<'b> {
-        Fields { builder, at, packed: listpack::new_empty().to_vec(), large: None }
+impl Fields {
+    fn new(at: usize) -> Fields {
+        Fields { at, packed: listpack::new_empty().to_vec(), large: None }
     }
 
     fn malformed(&self, reason: &'static str) -> DecodeError {
@@ -253,11 +294,12 @@ impl<'b> Fields<'b> {
     #[inline]
     fn add(
         &mut self,
+        builder: &Builder,
         name: &[u8],
         value: &[u8],
         expire_at: Option<i64>,
     ) -> Result<(), DecodeError> {
-        let limits = &self.builder.limits;
+        let limits = &builder.limits;
         if self.large.is_none() {
             let longest = limits.hash_max_listpack_value;
             let view = Listpack::new(&self.packed);
@@ -271,9 +313,9 @@ impl<'b> Fields<'b> {
                 ListpackMut::new(&mut self.packed).exchange(end..end, 0, &pair);
                 return Ok(());
             }
-            self.become_large()?;
+            self.become_large(builder)?;
         }
-        let hasher = &self.builder.hasher;
+        let hasher = &builder.hasher;
         let hash = self.large.as_mut().expect("it has just become large");
         if !hash.has_room() {
             return Err(self.malformed("a hash has too many fields"));
@@ -283,8 +325,8 @@ impl<'b> Fields<'b> {
         if is_new { Ok(()) } else { Err(self.duplicate()) }
     }
 
-    fn become_large(&mut self) -> Result<(), DecodeError> {
-        let hash = unpacked(&self.packed, &self.builder.hasher);
+    fn become_large(&mut self, builder: &Builder) -> Result<(), DecodeError> {
+        let hash = unpacked(&self.packed, &builder.hasher);
         if hash.len() * 2 != Listpack::new(&self.packed).len() {
             return Err(self.duplicate());
         }
@@ -296,6 +338,7 @@ impl<'b> Fields<'b> {
     /// Fields as names, values and perhaps times in one sequence.
     fn add_elements<'e>(
         &mut self,
+        builder: &Builder,
         mut elements: impl Iterator<Item = Element<'e>>,
         with_times: bool,
     ) -> Result<(), DecodeError> {
@@ -308,14 +351,24 @@ impl<'b> Fields<'b> {
                     return Err(self.malformed("a field expires at a time that is no number"));
                 }
             };
-            self.add(name.text(&mut name_digits), value.text(&mut value_digits), expire_at)?;
+            self.add(
+                builder,
+                name.text(&mut name_digits),
+                value.text(&mut value_digits),
+                expire_at,
+            )?;
         }
         Ok(())
     }
 
     /// A listpack that was checked and holds so many fields. It stays as it lies if the limits allow.
-    fn whole_listpack(mut self, blob: Cow<[u8]>, fields: usize) -> Result<Collection, DecodeError> {
-        let limits = &self.builder.limits;
+    fn whole_listpack(
+        &mut self,
+        builder: &Builder,
+        blob: Cow<[u8]>,
+        fields: usize,
+    ) -> Result<Collection, DecodeError> {
+        let limits = &builder.limits;
         let longest = limits.hash_max_listpack_value;
         let listpack = Listpack::new(&blob);
         let fits = fields <= limits.hash_max_listpack_entries
@@ -323,14 +376,14 @@ impl<'b> Fields<'b> {
         if fits {
             self.packed = blob.into_owned();
         } else {
-            self.become_large()?;
-            self.add_elements(listpack.iter(), false)?;
+            self.become_large(builder)?;
+            self.add_elements(builder, listpack.iter(), false)?;
         }
-        self.finish()
+        self.finish(builder)
     }
 
-    fn finish(self) -> Result<Collection, DecodeError> {
-        if let Some(hash) = self.large {
+    fn finish(&mut self, builder: &Builder) -> Result<Collection, DecodeError> {
+        if let Some(hash) = self.large.take() {
             return if hash.is_empty() {
                 Err(DecodeError::Empty { at: self.at, reason: EMPTY })
             } else {
@@ -341,10 +394,10 @@ impl<'b> Fields<'b> {
         if listpack.is_empty() {
             return Err(DecodeError::Empty { at: self.at, reason: EMPTY });
         }
-        if has_duplicates(listpack, &self.builder.hasher) {
+        if has_duplicates(listpack, &builder.hasher) {
             return Err(self.duplicate());
         }
-        Ok(Collection::Packed(Packing::Hash, self.packed))
+        Ok(Collection::Packed(Packing::Hash, std::mem::take(&mut self.packed)))
     }
 }
 
@@ -377,6 +430,7 @@ mod tests {
     use super::super::dump;
     use super::*;
     use crate::collections::Limits;
+    use crate::rdb::decoder::testing::parse;
     use crate::store::OwnedEntry;
     use proptest::prelude::*;
     use std::collections::BTreeMap;
@@ -410,11 +464,11 @@ mod tests {
 
     fn collection(model: &Model) -> Collection {
         let builder = builder();
-        let mut fields = Fields::new(&builder, 0);
+        let mut fields = Fields::new(0);
         for (name, (value, expire_at)) in model {
-            fields.add(name, value, *expire_at).expect("no name is there twice");
+            fields.add(&builder, name, value, *expire_at).expect("no name is there twice");
         }
-        fields.finish().expect("it has fields")
+        fields.finish(&builder).expect("it has fields")
     }
 
     const TIME: i64 = 4_102_444_800_123;

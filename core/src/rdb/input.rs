@@ -3,10 +3,10 @@
 use super::module;
 use std::fmt;
 
-/// Why bytes could not be decoded. Positions count from the start of the [`Input`].
+/// Why bytes could not be decoded. Positions are those of the [`Input`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DecodeError {
-    /// The input ends too early. Less than `needs` bytes in all will not get further.
+    /// The input ends too early. It must reach position `needs` to get any further.
     CutShort { needs: usize },
     /// The bytes from `at` on are not what the format allows.
     Malformed { at: usize, reason: &'static str },
@@ -42,29 +42,51 @@ impl std::error::Error for DecodeError {}
 #[derive(Clone, Debug)]
 pub struct Input<'a> {
     bytes: &'a [u8],
+    /// The position of the first of `bytes`.
+    offset: usize,
+    /// Indexes into `bytes`.
     at: usize,
+    checkpoint: usize,
 }
 
 impl<'a> Input<'a> {
     pub fn new(bytes: &'a [u8]) -> Self {
-        Input { bytes, at: 0 }
+        Input::at_offset(bytes, 0)
     }
 
-    /// How many bytes were read.
+    /// A part of a longer input, which begins at position `offset` of that input.
+    #[inline]
+    pub fn at_offset(bytes: &'a [u8], offset: usize) -> Self {
+        Input { bytes, offset, at: 0, checkpoint: 0 }
+    }
+
+    /// The position of the next byte.
     #[inline]
     pub fn position(&self) -> usize {
-        self.at
+        self.offset + self.at
     }
 
-    /// All bytes, those that were read too.
+    /// The position from which a decoder continues after [`DecodeError::CutShort`].
     #[inline]
-    pub fn all(&self) -> &'a [u8] {
-        self.bytes
+    pub fn checkpoint(&self) -> usize {
+        self.offset + self.checkpoint
+    }
+
+    /// Declares that the bytes read so far are not needed again.
+    #[inline]
+    pub(super) fn set_checkpoint(&mut self) {
+        self.checkpoint = self.at;
+    }
+
+    /// The bytes that have not been read.
+    #[inline]
+    pub(super) fn rest(&self) -> &'a [u8] {
+        &self.bytes[self.at..]
     }
 
     #[inline]
     pub fn byte(&mut self) -> Result<u8, DecodeError> {
-        let byte = *self.bytes.get(self.at).ok_or(DecodeError::CutShort { needs: self.at + 1 })?;
+        let byte = *self.bytes.get(self.at).ok_or_else(|| self.cut_short(1))?;
         self.at += 1;
         Ok(byte)
     }
@@ -72,10 +94,15 @@ impl<'a> Input<'a> {
     /// The next `count` bytes.
     #[inline]
     pub fn take(&mut self, count: usize) -> Result<&'a [u8], DecodeError> {
-        let needs = self.at.saturating_add(count);
-        let taken = self.bytes.get(self.at..needs).ok_or(DecodeError::CutShort { needs })?;
-        self.at = needs;
+        let end = self.at.saturating_add(count);
+        let taken = self.bytes.get(self.at..end).ok_or_else(|| self.cut_short(count))?;
+        self.at = end;
         Ok(taken)
+    }
+
+    #[inline]
+    fn cut_short(&self, count: usize) -> DecodeError {
+        DecodeError::CutShort { needs: self.position().saturating_add(count) }
     }
 
     #[inline]

@@ -3,6 +3,7 @@
 //!
 //! Source: `rdbSaveObject` and `rdbLoadObject` in `src/rdb.c` of Redis 7.2.
 
+use super::decoder::Repeat;
 use super::input::{DecodeError, Input};
 use super::slices::{Slices, write_items};
 use super::value::{Builder, Format, type_byte};
@@ -92,42 +93,54 @@ impl Slices for ListSlices {
     }
 }
 
-/// The value of type `type_byte` that comes next.
-pub fn parse(
-    type_byte: u8,
-    input: &mut Input,
-    builder: &Builder,
-) -> Result<Collection, DecodeError> {
-    let limit = Limit::of_setting(builder.limits.list_max_listpack_size.into());
-    let start = input.position();
-    let mut list = List::new();
-    match type_byte {
-        type_byte::LIST => {
-            for _ in 0..length::parse_plain(input)? {
-                let text = string::parse_bytes(input)?;
-                list.push_back(Element::of(&text), limit);
+/// A list that is being decoded.
+#[derive(Default)]
+pub(super) struct ListDecoder {
+    list: List,
+    /// Elements or nodes.
+    items: Repeat,
+}
+
+impl ListDecoder {
+    pub(super) fn resume(
+        &mut self,
+        type_byte: u8,
+        start: usize,
+        input: &mut Input,
+        builder: &Builder,
+    ) -> Result<Collection, DecodeError> {
+        let limit = Limit::of_setting(builder.limits.list_max_listpack_size.into());
+        let ListDecoder { list, items } = self;
+        match type_byte {
+            type_byte::LIST => items.run(input, |input| {
+                list.push_back(Element::of(&string::parse_bytes(input)?), limit);
+                Ok(())
+            })?,
+            type_byte::LIST_ZIPLIST => push_ziplist(list, input, limit)?,
+            type_byte::LIST_QUICKLIST => {
+                items.run(input, |input| push_ziplist(list, input, limit))?
             }
-        }
-        type_byte::LIST_ZIPLIST => push_ziplist(&mut list, input, limit)?,
-        type_byte::LIST_QUICKLIST => {
-            for _ in 0..length::parse_plain(input)? {
-                push_ziplist(&mut list, input, limit)?;
-            }
-        }
-        _ => {
-            let nodes = length::parse_plain(input)?;
-            for _ in 0..nodes {
-                let packed = push_node(&mut list, input, limit, nodes == 1)?;
+            _ => {
+                let is_only = items.count(input)? == 1;
+                let mut packed = None;
+                items.run(input, |input| {
+                    packed = push_node(list, input, limit, is_only)?;
+                    Ok(())
+                })?;
                 if let Some(packed) = packed {
                     return Ok(packed);
                 }
             }
         }
+        if list.is_empty() {
+            return Err(DecodeError::Empty { at: start, reason: "a list has no elements" });
+        }
+        Ok(list::loaded(std::mem::take(list), limit))
     }
-    if list.is_empty() {
-        return Err(DecodeError::Empty { at: start, reason: "a list has no elements" });
+
+    pub(super) fn discard_elements(&mut self) {
+        self.list = List::new();
     }
-    Ok(list::loaded(list, limit))
 }
 
 /// Appends what a node holds. If that is the whole list, and is to stay packed, it is given back instead.
@@ -176,6 +189,7 @@ mod tests {
     use super::*;
     use crate::collections::Limits;
     use crate::collections::ziplist::tests::ziplist;
+    use crate::rdb::decoder::testing::parse;
     use crate::store::Hasher;
     use crate::values::list::End;
     use proptest::prelude::*;

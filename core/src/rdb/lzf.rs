@@ -131,22 +131,58 @@ pub fn decompress(input: &[u8], length: usize) -> Result<Vec<u8>, Corrupt> {
         return Err(Corrupt);
     }
     let mut out = Vec::with_capacity(length);
-    let mut rest = input;
-    while let Some((run, behind)) = Run::split(rest) {
-        rest = behind;
-        match run {
-            Run::Literals(bytes) => out.extend_from_slice(bytes),
-            Run::Reference { length, distance } => {
-                let start = out.len().checked_sub(distance).ok_or(Corrupt)?;
-                if distance >= length {
-                    out.extend_from_within(start..start + length);
-                } else {
-                    repeat(&mut out, start, length);
+    Decompressor::new(length).feed(input, true, Some(&mut out))?;
+    Ok(out)
+}
+
+/// Decompresses a stream that arrives in pieces.
+pub(super) struct Decompressor {
+    /// The length that the result must have.
+    length: usize,
+    produced_bytes: usize,
+}
+
+impl Decompressor {
+    pub(super) fn new(length: usize) -> Decompressor {
+        Decompressor { length, produced_bytes: 0 }
+    }
+
+    /// Decodes the complete runs at the front of `input` and returns how many bytes they occupy.
+    /// `out` holds the output of all earlier calls. Without it the runs are only validated.
+    #[inline]
+    pub(super) fn feed(
+        &mut self,
+        input: &[u8],
+        is_last: bool,
+        mut out: Option<&mut Vec<u8>>,
+    ) -> Result<usize, Corrupt> {
+        let mut rest = input;
+        while let Some((run, behind)) = Run::split(rest) {
+            rest = behind;
+            let before = self.produced_bytes;
+            self.produced_bytes += run.length();
+            if self.produced_bytes > self.length {
+                return Err(Corrupt);
+            }
+            match (run, &mut out) {
+                (Run::Reference { distance, .. }, _) if distance > before => return Err(Corrupt),
+                (_, None) => {}
+                (Run::Literals(bytes), Some(out)) => out.extend_from_slice(bytes),
+                (Run::Reference { length, distance }, Some(out)) => {
+                    let start = before - distance;
+                    if distance >= length {
+                        out.extend_from_within(start..start + length);
+                    } else {
+                        repeat(out, start, length);
+                    }
                 }
             }
         }
+        if is_last && (!rest.is_empty() || self.produced_bytes != self.length) {
+            return Err(Corrupt);
+        }
+        Ok(input.len() - rest.len())
     }
-    Ok(out)
 }
 
 /// A reference into what it makes itself: the bytes from `start` to the end, over and over.
@@ -165,10 +201,7 @@ fn decompressed_bytes(input: &[u8]) -> Option<usize> {
     while !rest.is_empty() {
         let (run, behind) = Run::split(rest)?;
         rest = behind;
-        bytes += match run {
-            Run::Literals(literals) => literals.len(),
-            Run::Reference { length, .. } => length,
-        };
+        bytes += run.length();
     }
     Some(bytes)
 }
@@ -179,6 +212,15 @@ enum Run<'a> {
 }
 
 impl<'a> Run<'a> {
+    /// How many bytes it produces.
+    #[inline]
+    fn length(&self) -> usize {
+        match self {
+            Run::Literals(literals) => literals.len(),
+            Run::Reference { length, .. } => *length,
+        }
+    }
+
     /// The first run and what follows it; `None` at the end, or where the run is cut.
     #[inline]
     fn split(input: &'a [u8]) -> Option<(Run<'a>, &'a [u8])> {

@@ -3,6 +3,7 @@
 //! A count of members that are said to come reserves nothing, and a set of one member twice, or of none, is refused, as
 //! Redis does.
 
+use super::decoder::Repeat;
 use super::input::{DecodeError, Input};
 use super::slices::{Slices, write_items};
 use super::value::{Builder, Format, type_byte as byte};
@@ -71,60 +72,86 @@ impl Slices for SetSlices {
     }
 }
 
-/// The value of type `type_byte` that comes next.
-pub fn parse(
-    type_byte: u8,
-    input: &mut Input,
-    builder: &Builder,
-) -> Result<Collection, DecodeError> {
-    let at = input.position();
-    let set = match type_byte {
-        byte::SET => parse_members(input, builder, at)?,
-        byte::SET_INTSET => {
-            let bytes = string::parse_bytes(input)?;
-            let len = intset::validate(&bytes)
-                .map_err(|_| Input::malformed(at, "the integers of a set are not in order"))?;
-            if len <= builder.limits.set_max_intset_entries {
-                Collection::Packed(Packing::Intset, bytes.into_owned())
-            } else {
-                unpacked(SetView::of(Value::Packed(Packing::Intset, &bytes)), builder, at)?
-            }
-        }
-        _ => {
-            let bytes = string::parse_bytes(input)?;
-            let len = listpack::validate(&bytes)
-                .map_err(|_| Input::malformed(at, "the listpack of a set is corrupt"))?;
-            let view = SetView::Listpack(Listpack::new(&bytes));
-            if len <= builder.limits.set_max_listpack_entries && fits(view, builder) {
-                refuse_duplicates(view, builder, at)?;
-                Collection::Packed(Packing::Set, bytes.into_owned())
-            } else {
-                unpacked(view, builder, at)?
-            }
-        }
-    };
-    if SetView::of(set.get()).is_empty() {
-        return Err(DecodeError::Empty { at, reason: "a set has no members" });
-    }
-    Ok(set)
+/// A set that is being decoded.
+#[derive(Default)]
+pub(super) struct SetDecoder {
+    /// The members that earlier calls have read.
+    set: Option<Collection>,
+    members: Repeat,
 }
 
-fn parse_members(
-    input: &mut Input,
-    builder: &Builder,
-    at: usize,
-) -> Result<Collection, DecodeError> {
-    let mut set = SetBuilder::new(&builder.hasher, builder.limits);
-    for _ in 0..length::parse_plain(input)? {
-        let member = string::parse_bytes(input)?;
-        if !set.has_room() {
-            return Err(Input::malformed(at, "a set is too large"));
+impl SetDecoder {
+    pub(super) fn resume(
+        &mut self,
+        type_byte: u8,
+        start: usize,
+        input: &mut Input,
+        builder: &Builder,
+    ) -> Result<Collection, DecodeError> {
+        let set = match type_byte {
+            byte::SET => self.resume_members(start, input, builder)?,
+            byte::SET_INTSET => parse_intset(input, builder)?,
+            _ => parse_listpack(input, builder)?,
+        };
+        if SetView::of(set.get()).is_empty() {
+            return Err(DecodeError::Empty { at: start, reason: "a set has no members" });
         }
-        if !set.add(Element::of(&member)) {
-            return Err(twice(at));
-        }
+        Ok(set)
     }
-    Ok(set.finish())
+
+    pub(super) fn discard_elements(&mut self) {
+        self.set = None;
+    }
+
+    fn resume_members(
+        &mut self,
+        start: usize,
+        input: &mut Input,
+        builder: &Builder,
+    ) -> Result<Collection, DecodeError> {
+        let mut set = match self.set.take() {
+            Some(set) => SetBuilder::resume(set, &builder.hasher, builder.limits),
+            None => SetBuilder::new(&builder.hasher, builder.limits),
+        };
+        let result = self.members.run(input, |input| {
+            let member = string::parse_bytes(input)?;
+            if !set.has_room() {
+                return Err(Input::malformed(start, "a set is too large"));
+            }
+            if set.add(Element::of(&member)) { Ok(()) } else { Err(twice(start)) }
+        });
+        if let Err(error) = result {
+            self.set = Some(set.finish());
+            return Err(error);
+        }
+        Ok(set.finish())
+    }
+}
+
+fn parse_intset(input: &mut Input, builder: &Builder) -> Result<Collection, DecodeError> {
+    let at = input.position();
+    let bytes = string::parse_bytes(input)?;
+    let len = intset::validate(&bytes)
+        .map_err(|_| Input::malformed(at, "the integers of a set are not in order"))?;
+    if len <= builder.limits.set_max_intset_entries {
+        Ok(Collection::Packed(Packing::Intset, bytes.into_owned()))
+    } else {
+        unpacked(SetView::of(Value::Packed(Packing::Intset, &bytes)), builder, at)
+    }
+}
+
+fn parse_listpack(input: &mut Input, builder: &Builder) -> Result<Collection, DecodeError> {
+    let at = input.position();
+    let bytes = string::parse_bytes(input)?;
+    let len = listpack::validate(&bytes)
+        .map_err(|_| Input::malformed(at, "the listpack of a set is corrupt"))?;
+    let view = SetView::Listpack(Listpack::new(&bytes));
+    if len <= builder.limits.set_max_listpack_entries && fits(view, builder) {
+        refuse_duplicates(view, builder, at)?;
+        Ok(Collection::Packed(Packing::Set, bytes.into_owned()))
+    } else {
+        unpacked(view, builder, at)
+    }
 }
 
 /// The set of these members, in another form if they are too many or too long.
@@ -166,6 +193,7 @@ fn twice(at: usize) -> DecodeError {
 mod tests {
     use super::*;
     use crate::collections::Limits;
+    use crate::rdb::decoder::testing::parse;
     use crate::store::Hasher;
     use proptest::prelude::*;
     use std::collections::BTreeSet;

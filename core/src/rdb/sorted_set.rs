@@ -5,8 +5,9 @@
 //!
 //! Source: `src/rdb.c` of Redis 7.2.
 
+use super::decoder::Repeat;
 use super::input::{DecodeError, Input};
-use super::length::{self, Length};
+use super::length;
 use super::slices::Slices;
 use super::string;
 use super::value::{Builder, Format, type_byte};
@@ -18,8 +19,8 @@ use crate::collections::ziplist::Ziplist;
 use crate::number;
 use crate::store::{Collection, DropSome, LargeValue, Packing, Value};
 use crate::values::sorted_set::{View, collect, to_large};
-use std::borrow::Cow;
 use std::collections::HashSet;
+use std::ops::Range;
 
 /// What a slice has at most: members lie anywhere in memory, so each is waited for.
 const SLICE_PAIRS: usize = 512;
@@ -90,23 +91,94 @@ impl Slices for SortedSetSlices {
     }
 }
 
-/// The value of type `type_byte` that comes next.
-pub fn parse(
+/// A sorted set that is being decoded.
+#[derive(Default)]
+pub(super) struct SortedSetDecoder {
+    pairs: Repeat,
+    /// While the set may still become a listpack: its members back to back, and the range and score
+    /// of each.
+    small_bytes: Vec<u8>,
+    small_pairs: Vec<(Range<usize>, f64)>,
+    large: Option<Box<SortedSet>>,
+}
+
+impl SortedSetDecoder {
+    pub(super) fn resume(
+        &mut self,
+        type_byte: u8,
+        start: usize,
+        input: &mut Input,
+        builder: &Builder,
+    ) -> Result<Collection, DecodeError> {
+        match type_byte {
+            type_byte::ZSET => self.resume_pairs(start, input, builder, parse_score_text),
+            type_byte::ZSET_2 => self.resume_pairs(start, input, builder, |input| {
+                let score = f64::from_le_bytes(input.array()?);
+                if score.is_nan() {
+                    Err(Input::malformed(start, "a score is no number"))
+                } else {
+                    Ok(score)
+                }
+            }),
+            _ => parse_packed(type_byte, input, builder),
+        }
+    }
+
+    pub(super) fn discard_elements(&mut self) {
+        self.large = None;
+    }
+
+    fn resume_pairs(
+        &mut self,
+        start: usize,
+        input: &mut Input,
+        builder: &Builder,
+        mut parse_score: impl FnMut(&mut Input) -> Result<f64, DecodeError>,
+    ) -> Result<Collection, DecodeError> {
+        let SortedSetDecoder { pairs, small_bytes, small_pairs, large } = self;
+        let Builder { hasher, limits } = builder;
+        let twice = || Input::malformed(start, "a sorted set has a member twice");
+        let add = |set: &mut SortedSet, member: &[u8], score: f64| {
+            if !set.has_room() {
+                return Err(Input::malformed(start, "a sorted set is too large"));
+            }
+            if set.set(hasher, member, score).is_some() { Err(twice()) } else { Ok(()) }
+        };
+        let count = pairs.count(input)?;
+        if count == 0 {
+            return Err(DecodeError::Empty { at: start, reason: EMPTY });
+        }
+        let is_few = count <= limits.zset_max_listpack_entries as u64;
+        pairs.run(input, |input| {
+            let (member, score) = (string::parse_bytes(input)?, parse_score(input)?);
+            if large.is_none() && is_few && member.len() <= limits.zset_max_listpack_value {
+                small_pairs.push((small_bytes.len()..small_bytes.len() + member.len(), score));
+                small_bytes.extend_from_slice(&member);
+                return Ok(());
+            }
+            let set = large.get_or_insert_default();
+            while let Some((range, score)) = small_pairs.pop() {
+                add(set, &small_bytes[range], score)?;
+            }
+            add(set, &member, score)
+        })?;
+        if let Some(set) = large.take() {
+            return Ok(Collection::Large(LargeValue::SortedSet(set)));
+        }
+        let members: Vec<(&[u8], f64)> =
+            small_pairs.drain(..).map(|(range, score)| (&small_bytes[range], score)).collect();
+        if is_unique(&members) { Ok(collect(members, hasher, limits)) } else { Err(twice()) }
+    }
+}
+
+/// A sorted set that is stored as one string.
+fn parse_packed(
     type_byte: u8,
     input: &mut Input,
     builder: &Builder,
 ) -> Result<Collection, DecodeError> {
     let at = input.position();
     match type_byte {
-        type_byte::ZSET => parse_members(input, builder, parse_score_text),
-        type_byte::ZSET_2 => parse_members(input, builder, |input| {
-            let score = f64::from_le_bytes(input.array()?);
-            if score.is_nan() {
-                Err(Input::malformed(at, "a score is no number"))
-            } else {
-                Ok(score)
-            }
-        }),
         type_byte::ZSET_LISTPACK => {
             let bytes = string::parse_bytes(input)?;
             let packed = packed::load(&bytes)
@@ -156,43 +228,6 @@ fn is_unique<M: AsRef<[u8]>>(members: &[(M, f64)]) -> bool {
     unique.len() == members.len()
 }
 
-fn parse_members(
-    input: &mut Input,
-    builder: &Builder,
-    mut parse_score: impl FnMut(&mut Input) -> Result<f64, DecodeError>,
-) -> Result<Collection, DecodeError> {
-    let at = input.position();
-    let count = match length::parse(input)? {
-        Length::Plain(0) => return Err(DecodeError::Empty { at, reason: EMPTY }),
-        Length::Plain(count) => count,
-        Length::Special(_) => return Err(Input::malformed(at, "no number of members")),
-    };
-    let twice = || Input::malformed(at, "a sorted set has a member twice");
-    if count <= builder.limits.zset_max_listpack_entries as u64 {
-        let mut members: Vec<(Cow<[u8]>, f64)> = Vec::new();
-        for _ in 0..count {
-            let member = string::parse_bytes(input)?;
-            members.push((member, parse_score(input)?));
-        }
-        if !is_unique(&members) {
-            return Err(twice());
-        }
-        return Ok(collect(members, &builder.hasher, &builder.limits));
-    }
-    let mut set = SortedSet::new();
-    for _ in 0..count {
-        let member = string::parse_bytes(input)?;
-        let score = parse_score(input)?;
-        if !set.has_room() {
-            return Err(Input::malformed(at, "a sorted set is too large"));
-        }
-        if set.set(&builder.hasher, &member, score).is_some() {
-            return Err(twice());
-        }
-    }
-    Ok(Collection::Large(LargeValue::SortedSet(Box::new(set))))
-}
-
 /// A score as RDBs of old have it: a length, then digits; or one of three words.
 fn parse_score_text(input: &mut Input) -> Result<f64, DecodeError> {
     let at = input.position();
@@ -211,6 +246,7 @@ fn parse_score_text(input: &mut Input) -> Result<f64, DecodeError> {
 mod tests {
     use super::*;
     use crate::collections::Limits;
+    use crate::rdb::decoder::testing::parse;
     use crate::store::Hasher;
     use proptest::prelude::*;
 

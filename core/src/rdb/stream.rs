@@ -23,13 +23,13 @@ mod writer;
 
 pub use writer::{StreamSlices, write};
 
+use super::decoder::{Repeat, once};
 use super::input::{DecodeError, Input};
-use super::value::{Builder, Format, type_byte};
+use super::value::{Format, type_byte};
 use super::{length, string};
 use crate::collections::Stream;
-use crate::collections::stream::{Group, Pending, StreamId};
+use crate::collections::stream::{ConsumerId, Group, StreamId};
 use crate::store::{Collection, LargeValue};
-use std::collections::BTreeMap;
 
 /// Written for a group where it is not known how many entries it has read.
 const ENTRIES_READ_UNKNOWN: u64 = u64::MAX;
@@ -46,43 +46,73 @@ pub fn type_byte(format: Format) -> u8 {
     }
 }
 
-/// The value of type `type_byte` that comes next.
-pub fn parse(
-    type_byte: u8,
-    input: &mut Input,
-    _builder: &Builder,
-) -> Result<Collection, DecodeError> {
-    let mut stream = Box::<Stream>::default();
-    parse_entries(type_byte, input, &mut stream)?;
-    for _ in 0..length::parse_plain(input)? {
-        let at = input.position();
-        let name = string::parse_bytes(input)?;
-        let group = parse_group(type_byte, input, &stream)?;
-        if !stream.groups.insert(&name, group) {
-            return Err(Input::malformed(at, "a stream has two groups of one name"));
-        }
-    }
-    if type_byte >= type_byte::STREAM_4 {
-        pass_producers(input)?;
-    }
-    Ok(Collection::Large(LargeValue::Stream(stream)))
+/// A stream that is being decoded.
+#[derive(Default)]
+pub(super) struct StreamDecoder {
+    stream: Stream,
+    nodes: Repeat,
+    has_discarded_nodes: bool,
+    counters: Option<()>,
+    groups: Repeat,
+    group: Option<GroupDecoder>,
+    producers: ProducersSkipper,
 }
 
-fn parse_entries(type_byte: u8, input: &mut Input, stream: &mut Stream) -> Result<(), DecodeError> {
-    let log = &mut stream.log;
-    for _ in 0..length::parse_plain(input)? {
-        let at = input.position();
-        let key = string::parse_bytes(input)?;
-        let key: [u8; 16] = (*key)
-            .try_into()
-            .map_err(|_| Input::malformed(at, "the key of a stream's node is no id"))?;
-        let node = string::parse_bytes(input)?.into_owned();
-        log.push_node(StreamId::from_bytes(key), node)
-            .map_err(|_| Input::malformed(at, "a stream's node is corrupt"))?;
+impl StreamDecoder {
+    pub(super) fn resume(
+        &mut self,
+        type_byte: u8,
+        input: &mut Input,
+    ) -> Result<Collection, DecodeError> {
+        let stream = &mut self.stream;
+        self.nodes.run(input, |input| parse_node(input, stream))?;
+        once(&mut self.counters, input, |input| {
+            parse_counters(type_byte, input, stream, self.has_discarded_nodes)
+        })?;
+        self.groups.run(input, |input| {
+            once(&mut self.group, input, |input| GroupDecoder::begin(type_byte, input, stream))?
+                .resume(type_byte, input)?;
+            let GroupDecoder { start, name, group, .. } = self.group.take().expect("it was begun");
+            if !stream.groups.insert(&name, group) {
+                return Err(Input::malformed(start, "a stream has two groups of one name"));
+            }
+            Ok(())
+        })?;
+        if type_byte >= type_byte::STREAM_4 {
+            self.producers.resume(input)?;
+        }
+        Ok(Collection::Large(LargeValue::Stream(Box::new(std::mem::take(stream)))))
     }
+
+    /// The current group stays, because its consumers are validated against its pending entries.
+    pub(super) fn discard_elements(&mut self) {
+        self.has_discarded_nodes |= !self.stream.log.is_empty();
+        self.stream = Stream::default();
+    }
+}
+
+fn parse_node(input: &mut Input, stream: &mut Stream) -> Result<(), DecodeError> {
+    let at = input.position();
+    let key = string::parse_bytes(input)?;
+    let key: [u8; 16] = (*key)
+        .try_into()
+        .map_err(|_| Input::malformed(at, "the key of a stream's node is no id"))?;
+    let node = string::parse_bytes(input)?.into_owned();
+    let pushed = stream.log.push_node(StreamId::from_bytes(key), node);
+    pushed.map_err(|_| Input::malformed(at, "a stream's node is corrupt"))
+}
+
+/// Only assigns, so it may be repeated after the input was cut short.
+fn parse_counters(
+    type_byte: u8,
+    input: &mut Input,
+    stream: &mut Stream,
+    has_discarded_nodes: bool,
+) -> Result<(), DecodeError> {
+    let log = &mut stream.log;
     let at = input.position();
     let len = length::parse_plain(input)?;
-    if len > 0 && log.is_empty() {
+    if len > 0 && log.is_empty() && !has_discarded_nodes {
         return Err(Input::malformed(at, "a stream has a length but no entries"));
     }
     let at = input.position();
@@ -101,82 +131,101 @@ fn parse_entries(type_byte: u8, input: &mut Input, stream: &mut Stream) -> Resul
     Ok(())
 }
 
-fn parse_group(type_byte: u8, input: &mut Input, stream: &Stream) -> Result<Group, DecodeError> {
-    let last_delivered_id = parse_id(input)?;
-    let entries_read = if type_byte >= type_byte::STREAM_2 {
-        let count = length::parse_plain(input)?;
-        // No count is so high; Redis takes it for a negative number.
-        (count <= i64::MAX as u64).then_some(count)
-    } else {
-        stream.log.entries_up_to(last_delivered_id)
-    };
-    let mut group = Group::new(last_delivered_id, entries_read);
-    let pending_at = input.position();
-    let mut pending = BTreeMap::new();
-    for _ in 0..length::parse_plain(input)? {
-        let at = input.position();
-        let id = StreamId::from_bytes(input.array()?);
-        let delivered_at = i64::from_le_bytes(input.array()?);
-        let deliveries = length::parse_plain(input)?;
-        if pending.insert(id, (delivered_at, deliveries)).is_some() {
-            return Err(Input::malformed(at, "a stream's entry is pending twice"));
-        }
-    }
-    for _ in 0..length::parse_plain(input)? {
-        parse_consumer(type_byte, input, &mut group, &mut pending)?;
-    }
-    if type_byte >= type_byte::STREAM_5 {
-        parse_given_back(input, &mut group, &mut pending)?;
-    }
-    if !pending.is_empty() {
-        return Err(Input::malformed(pending_at, "a stream's pending entry has no consumer"));
-    }
-    Ok(group)
+/// A consumer group that is being decoded.
+struct GroupDecoder {
+    start: usize,
+    name: Vec<u8>,
+    group: Group,
+    pending_start: usize,
+    pending: Repeat,
+    /// How many pending entries have got their consumer.
+    assigned: usize,
+    consumers: Repeat,
+    /// The current consumer, and the progress through its pending entries.
+    consumer: Option<(ConsumerId, Repeat)>,
+    given_back: Repeat,
 }
 
-/// Entries that consumers gave back with XNACK, to be delivered again. Here each pending entry belongs to a consumer, so these
-/// get one without a name, as XPENDING of Redis shows them. Their delivery time is so long ago that any claim gets them.
-fn parse_given_back(
-    input: &mut Input,
-    group: &mut Group,
-    pending: &mut BTreeMap<StreamId, (i64, u64)>,
-) -> Result<(), DecodeError> {
-    for _ in 0..length::parse_plain(input)? {
-        let at = input.position();
-        let id = StreamId::from_bytes(input.array()?);
-        let (delivered_at, deliveries) = pending.remove(&id).ok_or_else(|| {
-            Input::malformed(at, "an entry that was given back is not pending with its group")
+impl GroupDecoder {
+    fn begin(type_byte: u8, input: &mut Input, stream: &Stream) -> Result<Self, DecodeError> {
+        let start = input.position();
+        let name = string::parse_bytes(input)?.into_owned();
+        let last_delivered_id = parse_id(input)?;
+        let entries_read = if type_byte >= type_byte::STREAM_2 {
+            let count = length::parse_plain(input)?;
+            // No count is so high; Redis takes it for a negative number.
+            (count <= i64::MAX as u64).then_some(count)
+        } else {
+            stream.log.entries_up_to(last_delivered_id)
+        };
+        Ok(GroupDecoder {
+            start,
+            name,
+            group: Group::new(last_delivered_id, entries_read),
+            pending_start: input.position(),
+            pending: Repeat::default(),
+            assigned: 0,
+            consumers: Repeat::default(),
+            consumer: None,
+            given_back: Repeat::default(),
+        })
+    }
+
+    fn resume(&mut self, type_byte: u8, input: &mut Input) -> Result<(), DecodeError> {
+        let GroupDecoder { group, assigned, .. } = self;
+        self.pending.run(input, |input| parse_pending(input, group))?;
+        let mut assign = |input: &mut Input, group: &mut Group, consumer, reason| {
+            let at = input.position();
+            if !group.assign_pending(StreamId::from_bytes(input.array()?), consumer) {
+                return Err(Input::malformed(at, reason));
+            }
+            *assigned += 1;
+            Ok(())
+        };
+        self.consumers.run(input, |input| {
+            let (consumer, ids) = once(&mut self.consumer, input, |input| {
+                Ok((parse_consumer(type_byte, input, group)?, Repeat::default()))
+            })?;
+            let reason = "a consumer's entry is not pending with its group";
+            ids.run(input, |input| assign(input, group, *consumer, reason))?;
+            self.consumer = None;
+            Ok(())
         })?;
-        let nobody = group.find_consumer(b"").or_else(|| group.create_consumer(b"", 0));
-        let consumer = nobody.expect("made where it is not there");
-        group.set_pending(id, Pending { delivered_at, deliveries, consumer });
-    }
-    Ok(())
-}
-
-fn pass_producers(input: &mut Input) -> Result<(), DecodeError> {
-    for _ in 0..2 {
-        length::parse_plain(input)?;
-    }
-    for _ in 0..length::parse_plain(input)? {
-        string::skip(input)?;
-        for _ in 0..length::parse_plain(input)? {
-            string::skip(input)?;
-            parse_id(input)?;
+        if type_byte >= type_byte::STREAM_5 {
+            // Entries that consumers gave back with XNACK, to be delivered again. Here each pending
+            // entry belongs to a consumer, so these get one without a name, as XPENDING of Redis
+            // shows them. Their delivery time is so long ago that any claim gets them.
+            self.given_back.run(input, |input| {
+                let nameless = group.find_consumer(b"").or_else(|| group.create_consumer(b"", 0));
+                let reason = "an entry that was given back is not pending with its group";
+                assign(input, group, nameless.expect("it was found or created"), reason)
+            })?;
         }
+        if self.assigned != self.group.pending_len() {
+            let reason = "a stream's pending entry has no consumer";
+            return Err(Input::malformed(self.pending_start, reason));
+        }
+        Ok(())
     }
-    for _ in 0..2 {
-        length::parse_plain(input)?;
+}
+
+fn parse_pending(input: &mut Input, group: &mut Group) -> Result<(), DecodeError> {
+    let at = input.position();
+    let id = StreamId::from_bytes(input.array()?);
+    let delivered_at = i64::from_le_bytes(input.array()?);
+    let deliveries = length::parse_plain(input)?;
+    if !group.add_unassigned_pending(id, delivered_at, deliveries) {
+        return Err(Input::malformed(at, "a stream's entry is pending twice"));
     }
     Ok(())
 }
 
+/// A consumer without its pending entries.
 fn parse_consumer(
     type_byte: u8,
     input: &mut Input,
     group: &mut Group,
-    pending: &mut BTreeMap<StreamId, (i64, u64)>,
-) -> Result<(), DecodeError> {
+) -> Result<ConsumerId, DecodeError> {
     let at = input.position();
     let name = string::parse_bytes(input)?;
     let seen_at = i64::from_le_bytes(input.array()?);
@@ -188,15 +237,37 @@ fn parse_consumer(
     if active_at != NEVER {
         group.consumer_active(consumer, active_at);
     }
-    for _ in 0..length::parse_plain(input)? {
-        let at = input.position();
-        let id = StreamId::from_bytes(input.array()?);
-        let (delivered_at, deliveries) = pending.remove(&id).ok_or_else(|| {
-            Input::malformed(at, "a consumer's entry is not pending with its group")
+    Ok(consumer)
+}
+
+/// Skips the messages that a stream remembers of its producers.
+#[derive(Default)]
+struct ProducersSkipper {
+    settings: Option<()>,
+    producers: Repeat,
+    /// Of the current producer.
+    messages: Option<Repeat>,
+}
+
+impl ProducersSkipper {
+    fn resume(&mut self, input: &mut Input) -> Result<(), DecodeError> {
+        once(&mut self.settings, input, skip_two_lengths)?;
+        self.producers.run(input, |input| {
+            let skip_name = |input: &mut Input| string::skip(input).map(|()| Repeat::default());
+            once(&mut self.messages, input, skip_name)?.run(input, |input| {
+                string::skip(input)?;
+                skip_two_lengths(input)
+            })?;
+            self.messages = None;
+            Ok(())
         })?;
-        group.set_pending(id, Pending { delivered_at, deliveries, consumer });
+        skip_two_lengths(input)
     }
-    Ok(())
+}
+
+fn skip_two_lengths(input: &mut Input) -> Result<(), DecodeError> {
+    length::parse_plain(input)?;
+    length::parse_plain(input).map(drop)
 }
 
 fn parse_id(input: &mut Input) -> Result<StreamId, DecodeError> {
@@ -207,7 +278,10 @@ fn parse_id(input: &mut Input) -> Result<StreamId, DecodeError> {
 mod tests {
     use super::*;
     use crate::collections::Limits;
+    use crate::collections::stream::Pending;
     use crate::collections::stream::{Consumer, NewId, NodeLimits};
+    use crate::rdb::Builder;
+    use crate::rdb::decoder::testing::parse;
     use crate::store::Hasher;
     use proptest::prelude::*;
 

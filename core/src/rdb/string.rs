@@ -82,19 +82,39 @@ fn write_compressed(out: &mut Vec<u8>, bytes: &[u8]) -> bool {
     true
 }
 
+/// The front of a string: how it is stored. No length exceeds [`BYTES_MAX`].
+pub(super) enum Header {
+    Plain { length: usize },
+    Compressed { stored_bytes: usize, length: usize },
+    Integer(i64),
+}
+
+#[inline]
+pub(super) fn parse_header(input: &mut Input) -> Result<Header, DecodeError> {
+    let at = input.position();
+    let checked =
+        |bytes: u64| if bytes > BYTES_MAX { Err(too_long(at)) } else { Ok(bytes as usize) };
+    Ok(match length::parse(input)? {
+        Length::Plain(length) => Header::Plain { length: checked(length)? },
+        Length::Special(LZF) => {
+            let (stored_bytes, length) = (length::parse_plain(input)?, length::parse_plain(input)?);
+            Header::Compressed { stored_bytes: checked(stored_bytes)?, length: checked(length)? }
+        }
+        Length::Special(encoding) => Header::Integer(integer(input, at, encoding)?),
+    })
+}
+
 /// The string that comes next.
 #[inline]
 pub fn parse<'a>(input: &mut Input<'a>) -> Result<StoredValue<'a>, DecodeError> {
     let at = input.position();
-    match length::parse(input)? {
-        Length::Plain(bytes) => Ok(StoredValue::String(Cow::Borrowed(take(input, at, bytes)?))),
-        Length::Special(LZF) => {
-            let (compressed, bytes) = compressed(input, at)?;
-            let string = lzf::decompress(compressed, bytes)
-                .map_err(|_| Input::malformed(at, "a compressed string is corrupt"))?;
-            Ok(StoredValue::String(Cow::Owned(string)))
+    match parse_header(input)? {
+        Header::Plain { length } => Ok(StoredValue::String(Cow::Borrowed(input.take(length)?))),
+        Header::Compressed { stored_bytes, length } => {
+            let string = lzf::decompress(input.take(stored_bytes)?, length);
+            Ok(StoredValue::String(Cow::Owned(string.map_err(|_| corrupt(at))?)))
         }
-        Length::Special(encoding) => integer(input, at, encoding).map(StoredValue::Integer),
+        Header::Integer(number) => Ok(StoredValue::Integer(number)),
     }
 }
 
@@ -110,11 +130,11 @@ pub fn parse_bytes<'a>(input: &mut Input<'a>) -> Result<Cow<'a, [u8]>, DecodeErr
 
 /// Passes over the string that comes next, without decompressing it.
 pub fn skip(input: &mut Input) -> Result<(), DecodeError> {
-    let at = input.position();
-    match length::parse(input)? {
-        Length::Plain(bytes) => take(input, at, bytes).map(drop),
-        Length::Special(LZF) => compressed(input, at).map(drop),
-        Length::Special(encoding) => integer(input, at, encoding).map(drop),
+    match parse_header(input)? {
+        Header::Plain { length: stored_bytes } | Header::Compressed { stored_bytes, .. } => {
+            input.take(stored_bytes).map(drop)
+        }
+        Header::Integer(_) => Ok(()),
     }
 }
 
@@ -128,23 +148,9 @@ fn integer(input: &mut Input, at: usize, encoding: u8) -> Result<i64, DecodeErro
     })
 }
 
-/// The bytes of a compressed string, and how many they stand for.
-fn compressed<'a>(input: &mut Input<'a>, at: usize) -> Result<(&'a [u8], usize), DecodeError> {
-    let compressed_bytes = length::parse_plain(input)?;
-    let bytes = length::parse_plain(input)?;
-    if bytes > BYTES_MAX {
-        return Err(too_long(at));
-    }
-    Ok((take(input, at, compressed_bytes)?, bytes as usize))
-}
-
-/// `at`: where the string started.
-#[inline]
-fn take<'a>(input: &mut Input<'a>, at: usize, bytes: u64) -> Result<&'a [u8], DecodeError> {
-    if bytes > BYTES_MAX {
-        return Err(too_long(at));
-    }
-    input.take(bytes as usize)
+#[cold]
+pub(super) fn corrupt(at: usize) -> DecodeError {
+    Input::malformed(at, "a compressed string is corrupt")
 }
 
 #[cold]

@@ -3,9 +3,10 @@
 //! Source: `src/rdb.h` of Redis 8.8 and Valkey 9.1 and of Valkey's main branch; for the types of Redis 8.10 and 8.12,
 //! which were not at hand, its tests and what RedisShake reads.
 
+use super::decoder::ValueDecoder;
 use super::hash::Templates;
 use super::input::{DecodeError, Input};
-use super::{hash, length, list, set, sorted_set, stream, string};
+use super::{hash, list, set, sorted_set, stream, string};
 use crate::collections::Limits;
 use crate::store::{Collection, Hasher, Packing, StringValue, Value};
 use std::borrow::Cow;
@@ -252,26 +253,7 @@ pub fn parse<'a>(
     if type_byte == STRING {
         return string::parse(input);
     }
-    parse_collection(type_byte, input, builder, templates).map(StoredValue::Collection)
-}
-
-fn parse_collection(
-    type_byte: u8,
-    input: &mut Input,
-    builder: &Builder,
-    templates: &Templates,
-) -> Result<Collection, DecodeError> {
-    let at = input.position();
-    match type_byte {
-        1 | 10 | 14 | 18 => list::parse(type_byte, input, builder),
-        2 | 11 | 20 => set::parse(type_byte, input, builder),
-        3 | 5 | 12 | 17 => sorted_set::parse(type_byte, input, builder),
-        4 | 9 | 13 | 16 | 22 | 24 | 25 => hash::parse(type_byte, input, builder),
-        7 => Err(DecodeError::ModuleValue { at, module_type: length::parse_plain(input)? }),
-        15 | 19 | 21 | 26 | 27 => stream::parse(type_byte, input, builder),
-        29..=32 => templates.parse(type_byte, input, builder),
-        _ => Err(Input::malformed(at, "no type of value has this byte")),
-    }
+    ValueDecoder::of_collection(type_byte, input)?.resume(input, builder, templates)
 }
 
 #[cfg(test)]

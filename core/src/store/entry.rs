@@ -429,6 +429,14 @@ impl OwnedEntry {
         }
     }
 
+    /// As [`Self::string`], but a value that is stored outside of the entry is not copied.
+    pub fn from_vec(key: &[u8], value: Vec<u8>, expire_at: Option<i64>, access: u32) -> OwnedEntry {
+        if fits_inline(key.len(), value.len()) {
+            return OwnedEntry::string(key, &value, expire_at, access);
+        }
+        OwnedEntry::new(key, Content::Large(Arc::new(value)), expire_at, access)
+    }
+
     /// An entry for a string, stored as bytes even if it looks like an integer.
     #[inline]
     pub fn plain_string(

@@ -259,6 +259,17 @@ impl<'h> SetBuilder<'h> {
         SetBuilder { hasher, limits, form: Form::Intset(intset::new_empty().to_vec()) }
     }
 
+    /// Continues with a set that [`Self::finish`] has returned. Panics on any other type.
+    pub fn resume(set: Collection, hasher: &'h Hasher, limits: Limits) -> SetBuilder<'h> {
+        let form = match set {
+            Collection::Packed(Packing::Intset, bytes) => Form::Intset(bytes),
+            Collection::Packed(Packing::Set, bytes) => Form::Listpack(bytes),
+            Collection::Large(LargeValue::Set(set)) => Form::Large(set),
+            _ => unreachable!("the collection is a set"),
+        };
+        SetBuilder { hasher, limits, form }
+    }
+
     /// Whether any further member fits; see [`Set::has_room`].
     pub fn has_room(&self) -> bool {
         !matches!(&self.form, Form::Large(set) if !set.has_room())

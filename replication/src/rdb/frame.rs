@@ -4,17 +4,21 @@
 //! peer can make long without limit (module data, slot ranges, opcodes before a key) is cut into steps, so that none is looked at
 //! over and over while it arrives.
 //!
+//! A collection or a long string is the exception: its decoder consumes the elements that have
+//! arrived, and the next step continues at the input's checkpoint.
+//!
 //! What has no counterpart here and changes no data is passed over.
 
 use super::error::Reason;
 use super::item::{Entry, Item};
 use ringfort_core::rdb::dump::{REDIS_VERSIONS, VALKEY_VERSIONS};
-use ringfort_core::rdb::extent::Extent;
 use ringfort_core::rdb::hash::Templates;
 use ringfort_core::rdb::value::type_byte;
 use ringfort_core::rdb::{
-    AccessHint, Builder, DecodeError, Family, Input, length, module, opcode, string, value,
+    AccessHint, Builder, DecodeError, Family, Input, StoredValue, ValueDecoder, length, module,
+    opcode, string, value,
 };
+use std::borrow::Cow;
 
 /// From this version on there is a checksum at the end.
 const CHECKSUM_VERSION: u16 = 5;
@@ -29,15 +33,31 @@ pub(super) struct Frame {
     /// Of the next entry.
     expire_at: Option<i64>,
     access: AccessHint,
-    /// A collection that has not arrived whole, with where its value begins.
-    arriving: Option<(Extent, usize)>,
+    /// Set in [`Place::Value`] only.
+    arriving: Option<Box<ArrivingEntry>>,
+    /// See [`Reader::validating`](super::Reader::validating).
+    validates_only: bool,
 }
+
+/// An entry whose value has arrived in part.
+#[derive(Debug)]
+struct ArrivingEntry {
+    key: Vec<u8>,
+    decoder: ValueDecoder,
+    /// The position from which the decoder holds all elements.
+    kept_from: usize,
+}
+
+/// A frame that only validates discards a value's elements after this much input.
+const VALIDATED_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone, Copy, Debug, Default)]
 enum Place {
     #[default]
     Header,
     Items,
+    /// In the value of an entry.
+    Value,
     /// In module data, up to its end mark. Behind it, that of so many modules with the next key.
     ModuleData {
         more: u64,
@@ -66,7 +86,7 @@ pub(super) enum Step<'a> {
     },
 }
 
-/// Why a step took nothing. Positions count from the start of its input.
+/// Why a step did not finish. Positions are those of its input.
 pub(super) enum Stop {
     CutShort { needs: usize },
     Wrong { at: usize, reason: Reason },
@@ -95,6 +115,15 @@ pub(super) struct PlainEntry<'a> {
 }
 
 impl Frame {
+    pub(super) fn validating() -> Frame {
+        Frame { validates_only: true, ..Frame::default() }
+    }
+
+    /// See [`ValueDecoder::announced_bytes`].
+    pub(super) fn announced_bytes(&self) -> usize {
+        self.arriving.as_ref().map_or(0, |entry| entry.decoder.announced_bytes())
+    }
+
     /// What nearly every step of a full sync comes upon, apart from the rest, because a [`Step`] that is handed on and
     /// on costs more than all else (64 ns an entry of 47 bytes, and 34 so). `None`: something else, or not all of it.
     #[inline(always)]
@@ -121,6 +150,7 @@ impl Frame {
     ) -> Result<Step<'a>, Stop> {
         match self.place {
             Place::Items => self.item(input, builder),
+            Place::Value => self.resume_value(input, builder),
             Place::Header => self.header(input),
             Place::ModuleData { more } => {
                 if module::pass_part(input)? == module::Part::End {
@@ -182,7 +212,7 @@ impl Frame {
     #[inline]
     fn item<'a>(&mut self, input: &mut Input<'a>, builder: &Builder) -> Result<Step<'a>, Stop> {
         match input.byte()? {
-            value::STRING => self.entry(input),
+            value::STRING => self.string_entry(input, builder),
             opcode::EXPIRE_AT_MS => {
                 self.expire_at = Some(i64::from_le_bytes(input.array()?));
                 Ok(Step::Passed)
@@ -200,37 +230,71 @@ impl Frame {
     }
 
     #[inline]
-    fn entry<'a>(&mut self, input: &mut Input<'a>) -> Result<Step<'a>, Stop> {
-        let key = string::parse_bytes(input)?;
-        let value = string::parse(input)?;
-        let (expire_at, access) = self.take_attributes();
-        Ok(Step::Item(Item::Entry(Entry { key, value, expire_at, access })))
-    }
-
-    /// A key with a collection. One that is cut short is looked at again from where it was cut, and built only once
-    /// all of it is there.
-    fn collection<'a>(
+    fn string_entry<'a>(
         &mut self,
-        type_byte: u8,
         input: &mut Input<'a>,
         builder: &Builder,
     ) -> Result<Step<'a>, Stop> {
-        if let Some((extent, start)) = &mut self.arriving {
-            if let Err(DecodeError::CutShort { needs }) = extent.find(&input.all()[*start..]) {
-                return Err(Stop::CutShort { needs: *start + needs });
-            }
-            // Whole, or wrong, which is for the value's parser to say.
-            self.arriving = None;
-        }
         let key = string::parse_bytes(input)?;
-        let start = input.position();
-        let value = match value::parse(type_byte, input, builder, &self.templates) {
+        if let Some(decoder) = ValueDecoder::of_long_string(input) {
+            return self.begin_value(key, decoder, input, builder);
+        }
+        self.end_entry(key, string::parse(input))
+    }
+
+    #[inline]
+    fn begin_value<'a>(
+        &mut self,
+        key: Cow<'a, [u8]>,
+        mut decoder: ValueDecoder,
+        input: &mut Input<'a>,
+        builder: &Builder,
+    ) -> Result<Step<'a>, Stop> {
+        let kept_from = input.position();
+        let value = decoder.resume(input, builder, &self.templates);
+        if let Err(DecodeError::CutShort { needs }) = value {
+            let entry = Box::new(ArrivingEntry { key: key.into_owned(), decoder, kept_from });
+            return Err(self.suspend_value(entry, input, needs));
+        }
+        self.end_entry(key, value)
+    }
+
+    fn resume_value<'a>(
+        &mut self,
+        input: &mut Input<'a>,
+        builder: &Builder,
+    ) -> Result<Step<'a>, Stop> {
+        let mut entry = self.arriving.take().expect("it is set in this place");
+        let value = entry.decoder.resume(input, builder, &self.templates);
+        if let Err(DecodeError::CutShort { needs }) = value {
+            return Err(self.suspend_value(entry, input, needs));
+        }
+        self.place = Place::Items;
+        self.end_entry(entry.key.into(), value)
+    }
+
+    fn suspend_value(
+        &mut self,
+        mut entry: Box<ArrivingEntry>,
+        input: &Input,
+        needs: usize,
+    ) -> Stop {
+        if self.validates_only && input.checkpoint() - entry.kept_from > VALIDATED_BYTES_MAX {
+            entry.decoder.discard_elements();
+            entry.kept_from = input.checkpoint();
+        }
+        (self.place, self.arriving) = (Place::Value, Some(entry));
+        Stop::CutShort { needs }
+    }
+
+    #[inline]
+    fn end_entry<'a>(
+        &mut self,
+        key: Cow<'a, [u8]>,
+        value: Result<StoredValue<'a>, DecodeError>,
+    ) -> Result<Step<'a>, Stop> {
+        let value = match value {
             Ok(value) => value,
-            Err(DecodeError::CutShort { needs }) => {
-                let extent = self.templates.extent(type_byte, &input.all()[start..]);
-                self.arriving = extent.map(|extent| (extent, start));
-                return Err(Stop::CutShort { needs });
-            }
             Err(DecodeError::Empty { .. }) => {
                 self.take_attributes();
                 return Ok(Step::Item(Item::Empty { key }));
@@ -247,6 +311,7 @@ impl Frame {
         input: &mut Input<'a>,
         builder: &Builder,
     ) -> Result<Step<'a>, Stop> {
+        let at = input.position() - 1;
         match first {
             opcode::AUX => {
                 let name = string::parse_bytes(input)?;
@@ -256,7 +321,7 @@ impl Frame {
             opcode::SELECT_DATABASE => {
                 let database = length::parse_plain(input)?;
                 let database = u32::try_from(database).map_err(|_| {
-                    Input::malformed(1, "a database has a number of more than 32 bits")
+                    Input::malformed(at + 1, "a database has a number of more than 32 bits")
                 })?;
                 return Ok(Step::Item(Item::Select { database }));
             }
@@ -282,7 +347,7 @@ impl Frame {
                 let reason = Reason::Unsupported(
                     "functions in the format of a release candidate of Redis 7.0 are not supported",
                 );
-                return Err(Stop::Wrong { at: 0, reason });
+                return Err(Stop::Wrong { at, reason });
             }
             opcode::MODULE_AUX => {
                 module::pass_front(input)?;
@@ -297,7 +362,7 @@ impl Frame {
             }
             opcode::COMMAND if self.family == Family::Valkey => {
                 let name = "command that ran while the data was saved";
-                return Err(DecodeError::NotSupported { at: 0, type_byte: first, name }.into());
+                return Err(DecodeError::NotSupported { at, type_byte: first, name }.into());
             }
             opcode::KEY_MODULE_DATA if self.family == Family::Redis => {
                 self.place = in_front_of_modules(length::parse_plain(input)?);
@@ -309,16 +374,18 @@ impl Frame {
                     ranges => Place::SlotRanges(ranges),
                 };
             }
-            // Their ends are not looked for as they arrive: payloads are there as a whole.
+            // These are decoded in one piece only, which is enough for a payload.
             type_byte::HASH_TEMPLATE_LISTPACK | type_byte::HASH_TEMPLATE_ARRAY => {
                 let reason = Reason::Unsupported("a hash is in the form of a DUMP payload");
-                return Err(Stop::Wrong { at: 0, reason });
+                return Err(Stop::Wrong { at, reason });
             }
             type_byte if value::type_name(self.family, type_byte).is_some() => {
-                value::check_type(self.family, type_byte, 0)?;
-                return self.collection(type_byte, input, builder);
+                value::check_type(self.family, type_byte, at)?;
+                let key = string::parse_bytes(input)?;
+                let decoder = ValueDecoder::of_collection(type_byte, input)?;
+                return self.begin_value(key, decoder, input, builder);
             }
-            byte => return Err(Stop::Wrong { at: 0, reason: Reason::Opcode(byte) }),
+            byte => return Err(Stop::Wrong { at, reason: Reason::Opcode(byte) }),
         }
         Ok(Step::Passed)
     }

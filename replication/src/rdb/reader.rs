@@ -1,8 +1,9 @@
 //! Reads an RDB as it arrives.
 //!
-//! Bytes go in with [`Reader::push`], in pieces of any size; [`Reader::next`] gives what they hold, one item at a
-//! time, borrowed from the reader's buffer. What was not whole is looked at again once enough has arrived for it to
-//! go on, so a value of any length costs time in proportion to it; and memory is reserved only for what arrived.
+//! Bytes go in with [`Reader::push`], in pieces of any size; [`Reader::next`] gives what they hold,
+//! one item at a time, borrowed from the reader's buffer. A large value is built while it arrives,
+//! so the buffer holds only the last piece and one incomplete element, or up to 8 MB of a string.
+//! `push` allocates only that buffer, and `next` allocates the values.
 //!
 //! The buffer is one piece with a position in it. What was read stays in front of the position until it is at least
 //! half of the buffer. The checksum is counted over what was read, in pieces that are still in the cache.
@@ -27,7 +28,7 @@ pub struct Reader {
     /// What was read, in `buffer`.
     at: usize,
     /// Bytes of the RDB before `buffer`.
-    dropped: u64,
+    dropped: usize,
     /// With fewer unread bytes there is nothing new to see.
     needs: usize,
     sum: Sum,
@@ -66,6 +67,13 @@ impl Reader {
         }
     }
 
+    /// A reader for a caller that only wants to know whether the RDB is valid. It needs no memory
+    /// for large values, and its entries do not have them. In a collection of more than 1 MB it may
+    /// miss a duplicate element.
+    pub fn validating(builder: Builder) -> Self {
+        Reader { frame: Frame::validating(), ..Reader::new(builder) }
+    }
+
     /// Takes the next bytes. Costs their copy, and now and then that of what is unread.
     pub fn push(&mut self, bytes: &[u8]) {
         let unread_bytes = self.buffer.len() - self.at;
@@ -73,7 +81,7 @@ impl Reader {
             self.sum.count(&self.buffer, self.at);
             self.sum.counted = 0;
             self.buffer.drain(..self.at);
-            self.dropped += self.at as u64;
+            self.dropped += self.at;
             self.at = 0;
             if self.buffer.capacity() > BUFFER_BYTES_KEPT.max(4 * (unread_bytes + bytes.len())) {
                 self.buffer.shrink_to(unread_bytes + bytes.len());
@@ -101,20 +109,21 @@ impl Reader {
                 let value = StoredValue::String(value);
                 return Ok(Some(Item::Entry(Entry { key, value, expire_at, access })));
             }
-            let mut input = Input::new(&self.buffer[start..]);
+            let mut input = Input::at_offset(&self.buffer[start..], self.dropped + start);
             let step = match self.frame.step(&mut input, &self.builder) {
                 Ok(step) => step,
                 Err(Stop::CutShort { needs }) => {
-                    self.needs = needs;
+                    self.at = input.checkpoint() - self.dropped;
+                    self.needs = needs - input.checkpoint();
                     return Ok(None);
                 }
                 Err(Stop::Wrong { at, reason }) => {
-                    let error = RdbError { offset: self.dropped + (start + at) as u64, reason };
+                    let error = RdbError { offset: at as u64, reason };
                     self.outcome = Some(Err(error.clone()));
                     return Err(error);
                 }
             };
-            self.at = start + input.position();
+            self.at = input.position() - self.dropped;
             self.needs = 1;
             match step {
                 Step::Item(item) => return Ok(Some(item)),
@@ -125,7 +134,7 @@ impl Reader {
                         Some(stored) if stored != 0 && stored != self.sum.checksum => {
                             let counted = self.sum.checksum;
                             let reason = Reason::Checksum { counted, stored };
-                            Err(RdbError { offset: self.dropped + start as u64 + 1, reason })
+                            Err(RdbError { offset: (self.dropped + start + 1) as u64, reason })
                         }
                         _ => Ok(()),
                     };
@@ -138,12 +147,12 @@ impl Reader {
 
     /// Bytes of the RDB that were read.
     pub fn offset(&self) -> u64 {
-        self.dropped + self.at as u64
+        (self.dropped + self.at) as u64
     }
 
     /// Bytes that the RDB has at least, by the lengths that were read. Who knows that there are fewer can spare itself the rest.
     pub fn claimed_bytes(&self) -> u64 {
-        self.offset().saturating_add(self.needs as u64)
+        self.offset().saturating_add(self.needs.max(self.frame.announced_bytes()) as u64)
     }
 
     /// Bytes that were pushed but not read; after the end, what follows the RDB.
@@ -153,12 +162,12 @@ impl Reader {
 
     /// What the RDB came to, when no more bytes will come. Error: it is wrong, or has no end.
     pub fn finish(&self) -> Result<(), RdbError> {
-        let offset = self.dropped + self.buffer.len() as u64;
+        let offset = (self.dropped + self.buffer.len()) as u64;
         let cut = Err(RdbError { offset, reason: Reason::CutShort });
         self.outcome.clone().unwrap_or(cut)
     }
 
-    /// Bytes that the reader has reserved.
+    /// Bytes that the reader has reserved for its input.
     pub fn memory_bytes(&self) -> usize {
         self.buffer.capacity()
     }

@@ -1,17 +1,23 @@
 //! What is written is read, what is not an RDB is refused, and how it is cut into pieces makes no difference.
 
-use super::error::{RdbError, Reason};
+use super::error::RdbError;
 use super::item::{Entry, Item};
 use super::reader::Reader;
 use super::writer;
 use proptest::prelude::*;
 use ringfort_core::collections::Limits;
 use ringfort_core::rdb::entry::{write_entry, write_entry_front};
-use ringfort_core::rdb::{AccessHint, Builder, Family, Format, StoredValue, crc64, string, value};
+use ringfort_core::rdb::{
+    AccessHint, Builder, Family, Format, StoredValue, crc64, length, string, value,
+};
 use ringfort_core::store::{Collection, Hasher, StringValue, Value};
 
+fn builder() -> Builder {
+    Builder { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() }
+}
+
 fn reader() -> Reader {
-    Reader::new(Builder { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() })
+    Reader::new(builder())
 }
 
 /// An item that does not borrow, the value as text.
@@ -314,14 +320,65 @@ fn a_long_value_costs_time_and_memory_in_proportion() {
     for piece in value.chunks(1 << 10) {
         while reader.next().unwrap().is_some() {}
         reader.push(piece);
+        assert!(reader.memory_bytes() < 4 << 20, "{}", reader.memory_bytes());
     }
     let Some(Item::Entry(entry)) = reader.next().unwrap() else { panic!("no entry") };
     assert!(entry.value == StoredValue::String((&value[..]).into()));
-    assert!(reader.memory_bytes() < 3 * value.len());
-    // The buffer gives back what only this value needed.
-    reader.push(b"\x00");
-    reader.push(b"\x01");
-    assert!(reader.memory_bytes() < 4 << 20, "{}", reader.memory_bytes());
+}
+
+/// Entries with a collection of `count` elements of each type that lists them one by one.
+fn collections(count: usize, compress: bool) -> Vec<u8> {
+    let mut out = Vec::new();
+    for type_byte in [1, 2, 3, 4, 5, 24] {
+        out.extend_from_slice(b"\xfc\x01\0\0\0\0\0\0\0");
+        out.extend_from_slice(&[type_byte, 1, b'a' + type_byte]);
+        if type_byte == 24 {
+            out.extend_from_slice(&1_700_000_000_000i64.to_le_bytes());
+        }
+        length::write(&mut out, count as u64);
+        for number in 0..count {
+            if type_byte == 24 {
+                length::write(&mut out, number as u64 % 3);
+            }
+            let element = format!("{number:0width$}", width = number % 60);
+            string::write(&mut out, element.as_bytes(), compress);
+            match type_byte {
+                3 => out.extend_from_slice(b"\x031.5"),
+                4 | 24 => string::write(&mut out, b"value", compress),
+                5 => out.extend_from_slice(&(number as f64).to_le_bytes()),
+                _ => {}
+            }
+        }
+    }
+    out
+}
+
+/// Regression: the reader does not keep the encoded form of a collection until its end arrives.
+#[test]
+fn a_large_collection_needs_no_large_buffer() {
+    let bytes = file("REDIS0012", &collections(50_000, false));
+    for (mut reader, keeps_values) in [(reader(), true), (Reader::validating(builder()), false)] {
+        let mut entries = 0;
+        for piece in bytes.chunks(4096) {
+            reader.push(piece);
+            while let Some(item) = reader.next().unwrap() {
+                if let Item::Entry(Entry { value: StoredValue::Collection(value), .. }) = item {
+                    assert_eq!(as_written(&value).len() > 1_400_000, keeps_values);
+                    entries += 1;
+                }
+            }
+            assert!(reader.memory_bytes() <= 4 * 4096, "{}", reader.memory_bytes());
+        }
+        assert_eq!((entries, reader.finish()), (6, Ok(())));
+    }
+}
+
+#[test]
+fn the_length_of_a_long_string_is_known_before_it_arrives() {
+    let mut reader = reader();
+    reader.push(b"REDIS0011\x00\x01k\x80\x10\x00\x00\x00");
+    while reader.next().unwrap().is_some() {}
+    assert_eq!(reader.claimed_bytes(), 17 + (256 << 20));
 }
 
 /// What an entry is made of.
@@ -383,15 +440,11 @@ fn written(entries: &[Given], compress: bool) -> Vec<u8> {
     out
 }
 
-/// Whatever pieces the bytes come in, the same is read. One thing may differ: what is wrong with a collection is found
-/// once all of it is there, so where its end is missing, that may be all that is said of it.
+/// Whatever pieces the bytes come in, the items and the error are the same.
 fn check_pieces(bytes: &[u8], pieces: &[usize]) -> Result<(), TestCaseError> {
     let whole = read(bytes, bytes.len());
     for piece in pieces {
-        let found = read(bytes, *piece);
-        prop_assert_eq!(&found.0, &whole.0);
-        let is_cut = matches!(&found.1, Err(error) if error.reason == Reason::CutShort);
-        prop_assert!(found.1 == whole.1 || is_cut && whole.1.is_err(), "{found:?} {whole:?}");
+        prop_assert_eq!(&read(bytes, *piece), &whole);
     }
     Ok(())
 }
@@ -444,6 +497,21 @@ proptest! {
         }
         if cut {
             bytes.truncate(end.index(bytes.len()));
+        }
+        check_pieces(&bytes, &[1, piece])?;
+    }
+
+    #[test]
+    fn collections_are_read_or_refused_the_same_however_they_arrive(
+        count in prop_oneof![4 => 0usize..8, 1 => 120usize..140],
+        compress: bool,
+        damage in prop::option::of((any::<prop::sample::Index>(), any::<u8>())),
+        piece in 2usize..300,
+    ) {
+        let mut bytes = file("REDIS0012", &collections(count, compress));
+        prop_assert_eq!(read(&bytes, piece).1, Ok(()));
+        if let Some((index, byte)) = damage {
+            *index.get_mut(&mut bytes) = byte;
         }
         check_pieces(&bytes, &[1, piece])?;
     }

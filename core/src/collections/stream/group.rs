@@ -24,6 +24,10 @@ type Ids = SortedChunks<StreamId, (), PENDING_PER_CHUNK>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConsumerId(u64);
 
+/// The consumer of a pending entry between [`Group::add_unassigned_pending`] and
+/// [`Group::assign_pending`].
+const UNASSIGNED: ConsumerId = ConsumerId(u64::MAX);
+
 /// An entry that was delivered and not acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pending {
@@ -223,6 +227,28 @@ impl Group {
             None => {}
         }
         self.change_pending_of(pending.consumer, |ids| ids.insert(id, ()));
+    }
+
+    /// Adds a pending entry without a consumer, as an RDB lists all entries before the consumers.
+    /// The group must not be used until each such entry is assigned. `false`: `id` was pending.
+    pub fn add_unassigned_pending(
+        &mut self,
+        id: StreamId,
+        delivered_at: i64,
+        deliveries: u64,
+    ) -> bool {
+        self.pending
+            .insert(id, Pending { delivered_at, deliveries, consumer: UNASSIGNED })
+            .is_none()
+    }
+
+    /// Gives a pending entry its first consumer. `false`: it is not pending, or has a consumer.
+    pub fn assign_pending(&mut self, id: StreamId, consumer: ConsumerId) -> bool {
+        let pending = self.pending.get_mut(id).filter(|pending| pending.consumer == UNASSIGNED);
+        let Some(pending) = pending else { return false };
+        pending.consumer = consumer;
+        self.change_pending_of(consumer, |ids| ids.insert(id, ()));
+        true
     }
 
     /// Changes when and how often a pending entry was delivered. `false`: it is not pending.

@@ -16,7 +16,6 @@
 
 use super::Fields;
 use crate::collections::listpack::{self, Element, Listpack};
-use crate::rdb::extent::Extent;
 use crate::rdb::input::{DecodeError, Input};
 use crate::rdb::value::{Builder, type_byte};
 use crate::rdb::{length, string};
@@ -50,66 +49,50 @@ impl Templates {
         self.0.entry(number).or_default().push(name.into());
     }
 
-    /// How to find the end of a hash that begins with `value`, if it can be long.
-    pub fn extent(&self, type_byte: u8, value: &[u8]) -> Option<Extent> {
-        if type_byte != type_byte::HASH_TEMPLATE_ARRAY_REF {
-            return Extent::of(type_byte);
-        }
-        let number = length::parse_plain(&mut Input::new(value)).ok()?;
-        Some(Extent::of_numbered_strings(self.0.get(&number)?.len() as u64))
+    /// The names of a template. `at`: the position of the hash that refers to it.
+    pub(super) fn names(&self, number: u64, at: usize) -> Result<&Names, DecodeError> {
+        let missing =
+            || Input::malformed(at, "a hash is of a template that the file does not have");
+        self.0.get(&number).ok_or_else(missing)
     }
 
-    /// The hash of one of the types above that comes next.
-    pub(in crate::rdb) fn parse(
+    /// The hash of type 29, 30 or 31 that comes next, in one piece. Only type 32 can be long and
+    /// occur in a file.
+    pub(super) fn parse(
         &self,
         type_byte: u8,
         input: &mut Input,
         builder: &Builder,
     ) -> Result<Collection, DecodeError> {
         let at = input.position();
-        let mut fields = Fields::new(builder, at);
-        let own_names = match type_byte {
-            type_byte::HASH_TEMPLATE_LISTPACK | type_byte::HASH_TEMPLATE_ARRAY => {
-                Some(parse_names(input)?)
+        let mut fields = Fields::new(at);
+        if type_byte == type_byte::HASH_TEMPLATE_ARRAY {
+            for name in parse_names(input)? {
+                fields.add(builder, &name, &string::parse_bytes(input)?, None)?;
             }
+            return fields.finish(builder);
+        }
+        let own_names = match type_byte {
+            type_byte::HASH_TEMPLATE_LISTPACK => Some(parse_names(input)?),
             _ => None,
         };
-        let names = |number: u64| match &own_names {
-            Some(names) => Ok(names),
-            None => self.0.get(&number).ok_or_else(|| {
-                Input::malformed(at, "a hash is of a template that the file does not have")
-            }),
+        let (blob, elements) = parse_listpack(input)?;
+        let mut values = Listpack::new(&blob).iter();
+        let Some(Element::Integer(number)) = values.next() else {
+            return Err(Input::malformed(at, "a hash does not say which template it is of"));
         };
-        match type_byte {
-            type_byte::HASH_TEMPLATE_LISTPACK | type_byte::HASH_TEMPLATE_LISTPACK_REF => {
-                let (blob, elements) = parse_listpack(input)?;
-                let mut values = Listpack::new(&blob).iter();
-                let Some(Element::Integer(number)) = values.next() else {
-                    return Err(Input::malformed(
-                        at,
-                        "a hash does not say which template it is of",
-                    ));
-                };
-                let names = names(number as u64)?;
-                if names.len() + 1 != elements {
-                    return Err(Input::malformed(at, "a hash has more or less values than fields"));
-                }
-                let mut digits = itoa::Buffer::new();
-                for (name, value) in names.iter().zip(values) {
-                    fields.add(name, value.text(&mut digits), None)?;
-                }
-            }
-            _ => {
-                let number = match own_names {
-                    Some(_) => 0,
-                    None => length::parse_plain(input)?,
-                };
-                for name in names(number)? {
-                    fields.add(name, &string::parse_bytes(input)?, None)?;
-                }
-            }
+        let names = match &own_names {
+            Some(names) => names,
+            None => self.names(number as u64, at)?,
+        };
+        if names.len() + 1 != elements {
+            return Err(Input::malformed(at, "a hash has more or less values than fields"));
         }
-        fields.finish()
+        let mut digits = itoa::Buffer::new();
+        for (name, value) in names.iter().zip(values) {
+            fields.add(builder, name, value.text(&mut digits), None)?;
+        }
+        fields.finish(builder)
     }
 }
 
@@ -146,6 +129,7 @@ mod tests {
     use super::*;
     use crate::collections::Limits;
     use crate::rdb::StoredValue;
+    use crate::rdb::decoder::testing::parse_with;
     use crate::rdb::dump::{self, LoadError};
     use crate::store::Hasher;
     use crate::values::hash::HashView;
@@ -195,7 +179,7 @@ mod tests {
     }
 
     fn of_file(type_byte: u8, body: &[u8]) -> Result<String, String> {
-        let hash = templates().parse(type_byte, &mut Input::new(body), &builder());
+        let hash = parse_with(type_byte, &mut Input::new(body), &builder(), &templates());
         hash.map(|hash| contents(&hash)).map_err(|error| error.to_string())
     }
 
@@ -241,18 +225,6 @@ mod tests {
         let refusal = |record| templates().begin(&mut Input::new(record)).unwrap_err().to_string();
         assert_eq!(refusal(b"\x05\x01"), "two templates have one number");
         assert_eq!(refusal(b"\x06\x00"), "a template has no fields");
-    }
-
-    #[test]
-    fn the_end_of_a_hash_is_found_as_it_arrives() {
-        let value = b"\x05\x01x\x03yyy";
-        let mut extent = templates().extent(32, value).unwrap();
-        for arrived in 0..value.len() {
-            assert!(matches!(extent.find(&value[..arrived]), Err(DecodeError::CutShort { .. })));
-        }
-        assert_eq!(extent.find(&[&value[..], b"more"].concat()), Ok(value.len()));
-        assert!(templates().extent(32, b"\x06").is_none());
-        assert!(templates().extent(32, b"").is_none());
     }
 
     proptest! {
@@ -306,7 +278,7 @@ mod tests {
                 (32, [&[9][..], &strings(&values)].concat()),
             ] {
                 let mut input = Input::new(&body);
-                let hash = templates.parse(type_byte, &mut input, &builder()).unwrap();
+                let hash = parse_with(type_byte, &mut input, &builder(), &templates).unwrap();
                 prop_assert_eq!(contents(&hash), &*wanted);
                 prop_assert_eq!(input.position(), body.len());
             }

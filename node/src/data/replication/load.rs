@@ -8,6 +8,7 @@
 //! A load that fails leaves everything as it was. The exception is a full sync by a file, for which the old data is emptied
 //! first: the file had been found good, and could not be read again.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::fs::File;
 use std::path::Path;
@@ -71,8 +72,8 @@ pub struct LoadTarget {
 struct LoadBatch {
     bytes: Vec<u8>,
     entries: Vec<BatchEntry>,
-    /// Bytes of the collections among them.
-    collection_bytes: usize,
+    /// Bytes of the values that have allocations of their own.
+    owned_bytes: usize,
 }
 
 struct BatchEntry {
@@ -86,6 +87,8 @@ struct BatchEntry {
 enum BatchValue {
     /// A string of so many bytes, which lies behind the key.
     String(u32),
+    /// A string that is too long to be copied.
+    LongString(Vec<u8>),
     Integer(i64),
     Collection(Collection),
 }
@@ -181,9 +184,10 @@ impl Loader {
                 });
             });
         }
+        let new_reader = if verifies_only { Reader::validating } else { Reader::new };
         Loader {
             number,
-            reader: Some(Reader::new(core.shard.builder())),
+            reader: Some(new_reader(core.shard.builder())),
             database: 0,
             batches: (0..core.server.cores).map(|_| LoadBatch::default()).collect(),
             in_flight_bytes: 0,
@@ -347,13 +351,17 @@ impl Loader {
         let batch = &mut self.batches[shard];
         batch.bytes.extend_from_slice(&entry.key);
         let value = match entry.value {
+            StoredValue::String(Cow::Owned(bytes)) if bytes.len() >= BATCH_BYTES => {
+                batch.owned_bytes += bytes.len();
+                BatchValue::LongString(bytes)
+            }
             StoredValue::String(bytes) => {
                 batch.bytes.extend_from_slice(&bytes);
                 BatchValue::String(bytes.len() as u32)
             }
             StoredValue::Integer(number) => BatchValue::Integer(number),
             StoredValue::Collection(collection) => {
-                batch.collection_bytes += collection.memory_bytes();
+                batch.owned_bytes += collection.memory_bytes();
                 BatchValue::Collection(collection)
             }
         };
@@ -364,7 +372,7 @@ impl Loader {
             expire_at: entry.expire_at,
             access,
         });
-        if batch.bytes.len() + batch.collection_bytes >= BATCH_BYTES {
+        if batch.bytes.len() + batch.owned_bytes >= BATCH_BYTES {
             self.send(core, shard);
         }
     }
@@ -374,7 +382,7 @@ impl Loader {
         if batch.entries.is_empty() {
             return;
         }
-        let bytes = batch.bytes.len() + batch.collection_bytes;
+        let bytes = batch.bytes.len() + batch.owned_bytes;
         self.in_flight_bytes += bytes;
         let (reader, number) = (core.server.id, self.number);
         core.post(shard, move |core| {
@@ -399,7 +407,12 @@ impl LoadTarget {
     ) {
         let database = &mut self.databases[database];
         let entry = match value {
-            StoredValue::String(bytes) => OwnedEntry::string(key, &bytes, expire_at, access),
+            StoredValue::String(Cow::Borrowed(bytes)) => {
+                OwnedEntry::string(key, bytes, expire_at, access)
+            }
+            StoredValue::String(Cow::Owned(bytes)) => {
+                OwnedEntry::from_vec(key, bytes, expire_at, access)
+            }
             StoredValue::Integer(number) => OwnedEntry::integer(key, number, expire_at, access),
             StoredValue::Collection(collection) => {
                 OwnedEntry::collection(key, collection, expire_at, access)
@@ -422,6 +435,7 @@ impl LoadTarget {
             let key = next(entry.key_bytes);
             let value = match entry.value {
                 BatchValue::String(bytes) => StoredValue::String(next(bytes).into()),
+                BatchValue::LongString(bytes) => StoredValue::String(bytes.into()),
                 BatchValue::Integer(number) => StoredValue::Integer(number),
                 BatchValue::Collection(collection) => StoredValue::Collection(collection),
             };

@@ -1,0 +1,237 @@
+//! Decodes a value from input that arrives in pieces, so that its encoded form is never in memory
+//! as a whole.
+//!
+//! A decoder adds one element at a time to the value and sets a checkpoint in the [`Input`] behind
+//! it. When the input is cut short, the caller discards the bytes before the checkpoint and calls
+//! the decoder again with the rest and more. The decoder then runs from its top and skips the
+//! parts that it has finished ([`Repeat`], [`once`]). An element must therefore be parsed
+//! completely before it changes any state.
+//!
+//! The unit of input is one element, or one listpack, ziplist or intset. Only a string value is
+//! split further ([`LongString`]). No count in the input reserves memory.
+
+use super::hash::{HashDecoder, Templates};
+use super::input::{DecodeError, Input};
+use super::length;
+use super::list::ListDecoder;
+use super::long_string::LongString;
+use super::set::SetDecoder;
+use super::sorted_set::SortedSetDecoder;
+use super::stream::StreamDecoder;
+use super::value::{Builder, StoredValue};
+
+/// One value that is being decoded.
+pub struct ValueDecoder {
+    type_byte: u8,
+    /// The position of the value's first byte, for errors that concern all of it.
+    start: usize,
+    partial: PartialValue,
+}
+
+enum PartialValue {
+    String(LongString),
+    List(ListDecoder),
+    Set(SetDecoder),
+    SortedSet(SortedSetDecoder),
+    Hash(HashDecoder),
+    Stream(Box<StreamDecoder>),
+}
+
+impl ValueDecoder {
+    /// A decoder for the collection that comes next. `type_byte` has passed
+    /// [`check_type`](super::value::check_type).
+    #[inline]
+    pub fn of_collection(type_byte: u8, input: &mut Input) -> Result<ValueDecoder, DecodeError> {
+        let start = input.position();
+        let partial = match type_byte {
+            1 | 10 | 14 | 18 => PartialValue::List(ListDecoder::default()),
+            2 | 11 | 20 => PartialValue::Set(SetDecoder::default()),
+            3 | 5 | 12 | 17 => PartialValue::SortedSet(SortedSetDecoder::default()),
+            4 | 9 | 13 | 16 | 22 | 24 | 25 | 29..=32 => PartialValue::Hash(HashDecoder::new(start)),
+            15 | 19 | 21 | 26 | 27 => PartialValue::Stream(Box::default()),
+            7 => {
+                let module_type = length::parse_plain(input)?;
+                return Err(DecodeError::ModuleValue { at: start, module_type });
+            }
+            _ => return Err(Input::malformed(start, "no type of value has this byte")),
+        };
+        input.set_checkpoint();
+        Ok(ValueDecoder { type_byte, start, partial })
+    }
+
+    /// A decoder for the string that comes next, if that is long. Otherwise `input` is unchanged.
+    #[inline]
+    pub fn of_long_string(input: &mut Input) -> Option<ValueDecoder> {
+        let start = input.position();
+        let partial = PartialValue::String(LongString::begin(input)?);
+        Some(ValueDecoder { type_byte: super::value::STRING, start, partial })
+    }
+
+    /// Continues with `input`, which starts at the last checkpoint. After any result other than
+    /// [`DecodeError::CutShort`] the decoder is spent.
+    #[inline]
+    pub fn resume(
+        &mut self,
+        input: &mut Input,
+        builder: &Builder,
+        templates: &Templates,
+    ) -> Result<StoredValue<'static>, DecodeError> {
+        let (type_byte, start) = (self.type_byte, self.start);
+        let collection = match &mut self.partial {
+            PartialValue::String(string) => {
+                return string.resume(start, input).map(|bytes| StoredValue::String(bytes.into()));
+            }
+            PartialValue::List(list) => list.resume(type_byte, start, input, builder),
+            PartialValue::Set(set) => set.resume(type_byte, start, input, builder),
+            PartialValue::SortedSet(set) => set.resume(type_byte, start, input, builder),
+            PartialValue::Hash(hash) => hash.resume(type_byte, input, builder, templates),
+            PartialValue::Stream(stream) => stream.resume(type_byte, input),
+        };
+        collection.map(StoredValue::Collection)
+    }
+
+    /// Frees the elements decoded so far, for a caller that only validates the input. The result
+    /// is then not the value, and may be [`DecodeError::Empty`]. Checks that compare a later
+    /// element with a discarded one, such as that for duplicates, are lost.
+    pub fn discard_elements(&mut self) {
+        match &mut self.partial {
+            PartialValue::String(string) => string.discard_elements(),
+            PartialValue::List(list) => list.discard_elements(),
+            PartialValue::Set(set) => set.discard_elements(),
+            PartialValue::SortedSet(set) => set.discard_elements(),
+            PartialValue::Hash(hash) => hash.discard_elements(),
+            PartialValue::Stream(stream) => stream.discard_elements(),
+        }
+    }
+
+    /// Bytes behind the last checkpoint that the value is already known to have.
+    pub fn announced_bytes(&self) -> usize {
+        match &self.partial {
+            PartialValue::String(string) => string.unread_bytes(),
+            _ => 0,
+        }
+    }
+}
+
+impl std::fmt::Debug for ValueDecoder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "a value of type {} from position {}", self.type_byte, self.start)
+    }
+}
+
+/// Progress through a count that is followed by so many elements.
+#[derive(Default)]
+pub(super) struct Repeat {
+    count: Option<u64>,
+    done: u64,
+}
+
+impl Repeat {
+    /// Reads the count, unless an earlier call has.
+    #[inline]
+    pub(super) fn count(&mut self, input: &mut Input) -> Result<u64, DecodeError> {
+        once(&mut self.count, input, length::parse_plain).copied()
+    }
+
+    /// Calls `element` for each element that no earlier call has finished.
+    #[inline]
+    pub(super) fn run<'a>(
+        &mut self,
+        input: &mut Input<'a>,
+        mut element: impl FnMut(&mut Input<'a>) -> Result<(), DecodeError>,
+    ) -> Result<(), DecodeError> {
+        let count = self.count(input)?;
+        while self.done < count {
+            element(input)?;
+            self.done += 1;
+            input.set_checkpoint();
+        }
+        Ok(())
+    }
+}
+
+/// Parses a part into `slot`, unless an earlier call has.
+#[inline]
+pub(super) fn once<'s, 'a, T>(
+    slot: &'s mut Option<T>,
+    input: &mut Input<'a>,
+    parse: impl FnOnce(&mut Input<'a>) -> Result<T, DecodeError>,
+) -> Result<&'s mut T, DecodeError> {
+    match slot {
+        Some(parsed) => Ok(parsed),
+        None => {
+            let parsed = parse(input)?;
+            input.set_checkpoint();
+            Ok(slot.insert(parsed))
+        }
+    }
+}
+
+/// The tests of every type decode through these functions, so each of their inputs, valid or not,
+/// also shows that a split of the input does not change the result.
+#[cfg(test)]
+pub(super) mod testing {
+    use super::*;
+    use crate::rdb::value;
+    use crate::store::Collection;
+
+    pub fn parse(
+        type_byte: u8,
+        input: &mut Input,
+        builder: &Builder,
+    ) -> Result<Collection, DecodeError> {
+        parse_with(type_byte, input, builder, &Templates::default())
+    }
+
+    pub fn parse_with(
+        type_byte: u8,
+        input: &mut Input,
+        builder: &Builder,
+        templates: &Templates,
+    ) -> Result<Collection, DecodeError> {
+        let front = input.clone();
+        let whole = value::parse(type_byte, input, builder, templates);
+        let splits: &[usize] = match (type_byte, &whole) {
+            // Only payloads have these types, and those never arrive in pieces.
+            (
+                value::type_byte::HASH_TEMPLATE_LISTPACK | value::type_byte::HASH_TEMPLATE_ARRAY,
+                _,
+            ) => &[],
+            // Some tests try every prefix of a value, which is slow enough.
+            (_, Err(DecodeError::CutShort { .. })) => &[23],
+            _ => &[1, 23],
+        };
+        for &piece_bytes in splits {
+            let mut decoder = ValueDecoder::of_collection(type_byte, &mut front.clone())?;
+            let (pieces, end) =
+                in_pieces(&front, piece_bytes, |input| decoder.resume(input, builder, templates));
+            assert_eq!(pieces, whole, "in pieces of {piece_bytes} bytes");
+            assert!(whole.is_err() || end == input.position());
+        }
+        match whole? {
+            StoredValue::Collection(collection) => Ok(collection),
+            other => panic!("no collection: {other:?}"),
+        }
+    }
+
+    /// Lets the rest of `input` arrive in pieces. Returns the last result and position.
+    pub fn in_pieces<T>(
+        input: &Input,
+        piece_bytes: usize,
+        mut resume: impl FnMut(&mut Input) -> Result<T, DecodeError>,
+    ) -> (Result<T, DecodeError>, usize) {
+        let (bytes, start) = (input.rest(), input.position());
+        let (mut from, mut arrived) = (0, 0);
+        loop {
+            let mut input = Input::at_offset(&bytes[from..arrived], start + from);
+            match resume(&mut input) {
+                Err(DecodeError::CutShort { needs }) if arrived < bytes.len() => {
+                    assert!(needs > start + arrived);
+                    from = input.checkpoint() - start;
+                    arrived = (needs - start).max(arrived + piece_bytes).min(bytes.len());
+                }
+                result => return (result, input.position()),
+            }
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Decodes a long string straight into the buffer that the store will keep.
+//!
+//! The buffer is allocated once, because growing it would hold the old and the new one at the same
+//! time. The announced length is not trusted until a part of the string has arrived
+//! ([`deposit_bytes`]), so a corrupt length reserves at most 64 times the input, in pages that are
+//! never touched.
+
+use super::input::{DecodeError, Input};
+use super::lzf::{self, Decompressor};
+use super::string::{self, Header};
+
+/// A string that occupies no more input than this is parsed in one piece.
+const SHORT_BYTES_MAX: usize = 64 << 10;
+
+/// The input that must have arrived before a buffer of `length` bytes is allocated: at most 8 MB.
+fn deposit_bytes(length: usize) -> usize {
+    (length / 64).max(SHORT_BYTES_MAX)
+}
+
+pub(super) struct LongString {
+    /// The decoded length.
+    length: usize,
+    /// Bytes of input that are still to be read.
+    unread_bytes: usize,
+    decompressor: Option<Decompressor>,
+    output: Output,
+}
+
+enum Output {
+    Unallocated,
+    Buffer(Vec<u8>),
+    Discarded,
+}
+
+impl LongString {
+    /// Reads the header of the string that comes next, if the string is long. Otherwise, or if the
+    /// header is invalid or incomplete, `input` is unchanged and [`string::parse`] has the answer.
+    #[inline]
+    pub(super) fn begin(input: &mut Input) -> Option<LongString> {
+        let mut ahead = input.clone();
+        let (length, unread_bytes, decompressor) = match string::parse_header(&mut ahead).ok()? {
+            Header::Plain { length } => (length, length, None),
+            Header::Compressed { stored_bytes, length } => {
+                (length, stored_bytes, Some(Decompressor::new(length)))
+            }
+            Header::Integer(_) => return None,
+        };
+        if unread_bytes <= deposit_bytes(length) {
+            return None;
+        }
+        *input = ahead;
+        input.set_checkpoint();
+        Some(LongString { length, unread_bytes, decompressor, output: Output::Unallocated })
+    }
+
+    /// `start`: the position of the header.
+    pub(super) fn resume(
+        &mut self,
+        start: usize,
+        input: &mut Input,
+    ) -> Result<Vec<u8>, DecodeError> {
+        if let Output::Unallocated = self.output {
+            input.clone().take(deposit_bytes(self.length))?;
+            self.output = Output::Buffer(Vec::with_capacity(self.length));
+        }
+        let arrived = &input.rest()[..input.rest().len().min(self.unread_bytes)];
+        let is_last = arrived.len() == self.unread_bytes;
+        let buffer = match &mut self.output {
+            Output::Buffer(buffer) => Some(buffer),
+            _ => None,
+        };
+        let used = match (&mut self.decompressor, buffer) {
+            (Some(decompressor), buffer) => decompressor
+                .feed(arrived, is_last, buffer)
+                .map_err(|lzf::Corrupt| string::corrupt(start))?,
+            (None, Some(buffer)) => {
+                buffer.extend_from_slice(arrived);
+                arrived.len()
+            }
+            (None, None) => arrived.len(),
+        };
+        let needs = input.position() + arrived.len() + 1;
+        input.take(used)?;
+        input.set_checkpoint();
+        self.unread_bytes -= used;
+        if !is_last {
+            return Err(DecodeError::CutShort { needs });
+        }
+        match std::mem::replace(&mut self.output, Output::Discarded) {
+            Output::Buffer(buffer) => Ok(buffer),
+            _ => Ok(Vec::new()),
+        }
+    }
+
+    pub(super) fn discard_elements(&mut self) {
+        self.output = Output::Discarded;
+    }
+
+    pub(super) fn unread_bytes(&self) -> usize {
+        self.unread_bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rdb::decoder::testing::in_pieces;
+    use proptest::prelude::*;
+
+    /// A string of which about half can be compressed.
+    fn text(length: usize, mut seed: u64) -> Vec<u8> {
+        let byte = |at: usize| {
+            seed = seed.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
+            if at % 100 < 50 { (seed >> 56) as u8 } else { b'-' }
+        };
+        (0..length).map(byte).collect()
+    }
+
+    #[test]
+    fn nothing_is_allocated_before_a_part_has_arrived() {
+        let bytes = [&b"\x80\x20\0\0\0"[..], &[0; 1 << 20]].concat();
+        let mut input = Input::new(&bytes);
+        let mut string = LongString::begin(&mut input).unwrap();
+        assert_eq!(
+            string.resume(0, &mut input),
+            Err(DecodeError::CutShort { needs: 5 + (8 << 20) })
+        );
+        assert!(matches!(string.output, Output::Unallocated));
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 48, failure_persistence: None, ..Default::default() })]
+
+        #[test]
+        fn any_split_gives_what_the_plain_parser_gives(
+            length in 150_000usize..200_000,
+            seed: u64,
+            compress: bool,
+            piece_bytes in prop_oneof![1usize..40, 1usize..200_000],
+            damage in prop::option::of((any::<prop::sample::Index>(), any::<u8>())),
+        ) {
+            let mut bytes = Vec::new();
+            string::write(&mut bytes, &text(length, seed), compress);
+            if let Some((index, byte)) = damage {
+                // Behind the header, so that the string stays long.
+                let at = 11 + index.index(bytes.len() - 11);
+                bytes[at] = byte;
+            }
+            let end = bytes.len();
+            bytes.extend_from_slice(b"the next key");
+            let expected = string::parse_bytes(&mut Input::new(&bytes)).map(|it| it.into_owned());
+            for discards in [false, true] {
+                let mut input = Input::new(&bytes);
+                let mut string = LongString::begin(&mut input).expect("it is long");
+                if discards {
+                    string.discard_elements();
+                }
+                let (found, position) = in_pieces(&input, piece_bytes, |it| string.resume(0, it));
+                prop_assert_eq!(found.as_ref().err(), expected.as_ref().err());
+                if let Ok(found) = found {
+                    prop_assert_eq!(position, end);
+                    prop_assert_eq!(found.capacity(), if discards { 0 } else { length });
+                    prop_assert!(discards || Ok(found) == expected);
+                }
+            }
+        }
+    }
+}
