@@ -28,6 +28,7 @@ mod client_command;
 mod clients;
 mod cluster_addresses;
 mod cluster_databases;
+mod cluster_export_limits;
 mod cluster_failover;
 mod cluster_membership;
 mod cluster_mixed;

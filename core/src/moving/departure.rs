@@ -9,6 +9,8 @@
 //!   they are after the command. From then on they count as sent.
 //!
 //! Nothing is copied when a migration begins. Memory is needed only for what was swept or changed, and not fetched yet.
+//! The sweep adds only about as much as is fetched. Bounding the changes is up to the caller
+//! ([`Departure::backlog_bytes`]).
 
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 
@@ -35,6 +37,10 @@ pub struct Departure {
     lanes: Vec<Lane>,
     /// Large values that occupy so many bytes are held, and sent in parts.
     held_bytes_min: usize,
+    /// The lane that is served first by the next call of [`Departure::next`].
+    next_lane: usize,
+    /// After so many more bytes have been taken, the sweep continues although changes are waiting.
+    sweep_after_bytes: usize,
     /// Scratch space.
     parsed: Batch,
 }
@@ -43,6 +49,10 @@ pub struct Departure {
 struct Lane {
     queue: VecDeque<Item>,
     bytes: usize,
+    /// How many items of the queue are held values.
+    held_len: usize,
+    /// How many items have left the queue.
+    taken_len: usize,
     /// In the last part, and the database that it stands in.
     commands_len: usize,
     database: usize,
@@ -57,6 +67,14 @@ enum Item {
 /// Commands are gathered in parts of about so many bytes, and so many commands: what the target's shard runs at a time.
 const PART_BYTES: usize = 32 << 10;
 const PART_COMMANDS: usize = 200;
+
+/// One call of [`Departure::sweep`] stops after about so many bytes, which it checks every so many
+/// entries.
+const SWEEP_BYTES_MAX: usize = 4 * PART_BYTES;
+const SWEEP_STRIDE_ENTRIES: usize = 16;
+
+/// The ends of a departure's queues at some moment.
+pub struct QueueMark(Vec<usize>);
 
 /// What comes next of what leaves.
 #[derive(Debug, PartialEq, Eq)]
@@ -80,6 +98,8 @@ impl Departure {
             early: BTreeMap::new(),
             lanes: (0..lanes).map(|_| Lane::default()).collect(),
             held_bytes_min,
+            next_lane: 0,
+            sweep_after_bytes: 0,
             parsed: Batch::default(),
         }
     }
@@ -104,6 +124,26 @@ impl Departure {
         self.lanes.iter().map(|lane| lane.bytes).sum()
     }
 
+    /// [`Self::waiting_bytes`] without the one part per lane that may wait to be filled.
+    pub fn backlog_bytes(&self) -> usize {
+        self.lanes.iter().map(|lane| lane.bytes.saturating_sub(PART_BYTES)).sum()
+    }
+
+    pub fn has_slot(&self, slot: Slot) -> bool {
+        self.slots.binary_search(&slot).is_ok()
+    }
+
+    /// Marks everything that is queued now. `None`: the sweep has more to add.
+    pub fn mark(&self) -> Option<QueueMark> {
+        let ends = self.lanes.iter().map(|lane| lane.taken_len + lane.queue.len());
+        self.is_swept().then(|| QueueMark(ends.collect()))
+    }
+
+    /// Whether everything that was queued at the mark has been taken.
+    pub fn has_passed(&self, mark: &QueueMark) -> bool {
+        self.lanes.iter().zip(&mark.0).all(|(lane, end)| lane.taken_len >= *end)
+    }
+
     /// Takes in the effects of all commands on the shard, before anything is swept that they have changed.
     pub fn follow(&mut self, shard: &Shard, effects: &Effects) {
         if self.slots.is_empty() {
@@ -125,7 +165,7 @@ impl Departure {
                 let places = own.chain(moved);
                 places.map(|(at, other)| (other.unwrap_or(database), shard.hasher.key(args.at(at))))
             };
-            let Some((_, first)) = keys().next().filter(|(_, key)| self.leaves(key)) else {
+            let Some((_, first)) = keys().next().filter(|(_, key)| self.has_slot(key.slot)) else {
                 continue;
             };
             let (mut sent, mut missing, mut is_torn) = (false, false, false);
@@ -165,19 +205,22 @@ impl Departure {
         }
     }
 
-    /// Goes on through the slots, until about `entries_max` entries were sent.
+    /// Goes on through the slots, until about `entries_max` entries or [`SWEEP_BYTES_MAX`] were
+    /// queued.
     pub fn sweep(&mut self, shard: &Shard, entries_max: usize) {
-        let mut sent = 0;
+        let (mut sent, mut queued_bytes) = (0, 0);
+        let bytes_before = self.waiting_bytes();
         // Of a slot that another core has, the next time.
         while let Some(&slot) = self.slots.get(self.at)
             && sent < entries_max
+            && queued_bytes < SWEEP_BYTES_MAX
             && shard.hold().try_take(slot.block())
         {
             let (database, from) = (self.database, self.position);
             let next = shard.databases[database].scan_slot(
                 slot,
                 from,
-                entries_max - sent,
+                (entries_max - sent).min(SWEEP_STRIDE_ENTRIES),
                 |position, entry| {
                     // A table that has become smaller since begins with some that were seen.
                     let early = self.early.get_mut(&database);
@@ -193,23 +236,36 @@ impl Departure {
                 self.database = (database + 1) % shard.databases.len();
                 self.at += usize::from(self.database == 0);
             }
+            queued_bytes = self.waiting_bytes() - bytes_before;
+        }
+        // Under continuous writes, the sweep and the changes each get about half of the link.
+        self.sweep_after_bytes = (2 * queued_bytes).max(PART_BYTES);
+        if self.is_swept() {
+            self.early.clear();
         }
     }
 
     /// What to send next. Goes on through some `entries_max` entries where that is not enough to be worth sending.
     pub fn next(&mut self, shard: &Shard, entries_max: usize) -> Next {
         let is_swept = self.is_swept();
-        // One behind which others wait is complete.
+        // A held value has an unknown size, and the sweep's output would pile up behind it.
+        let is_sweep_due = !is_swept
+            && self.sweep_after_bytes == 0
+            && self.lanes.iter().all(|lane| lane.held_len == 0);
         let is_due = |lane: &Lane| match lane.queue.front() {
             Some(Item::Held(..)) => true,
-            Some(Item::Commands(_)) => is_swept || lane.queue.len() > 1,
+            Some(Item::Commands(part)) => {
+                is_swept || lane.queue.len() > 1 || part.len() >= PART_BYTES
+            }
             None => false,
         };
-        let due = self.lanes.iter().enumerate().filter(|(_, lane)| is_due(lane));
-        let fullest = due.max_by_key(|(_, lane)| lane.bytes).map(|(number, _)| number);
-        match fullest {
+        // Round robin, so that writes to one lane do not starve the others.
+        let mut lanes = (self.next_lane..self.lanes.len()).chain(0..self.next_lane);
+        match lanes.find(|lane| is_due(&self.lanes[*lane])).filter(|_| !is_sweep_due) {
             Some(lane) => {
+                self.next_lane = (lane + 1) % self.lanes.len();
                 let commands = self.take(lane, PART_BYTES).expect("there is something");
+                self.sweep_after_bytes = self.sweep_after_bytes.saturating_sub(commands.len());
                 if commands.is_empty() { Next::Later } else { Next::Part(lane, commands) }
             }
             None if is_swept => Next::Nothing,
@@ -235,6 +291,8 @@ impl Departure {
                 }
                 if is_last {
                     lane.queue.pop_front();
+                    lane.held_len -= 1;
+                    lane.taken_len += 1;
                 }
                 Some(commands)
             }
@@ -243,13 +301,10 @@ impl Departure {
                     unreachable!("just seen")
                 };
                 lane.bytes -= commands.len();
+                lane.taken_len += 1;
                 Some(commands)
             }
         }
-    }
-
-    fn leaves(&self, key: &Key<'_>) -> bool {
-        self.slots.binary_search(&key.slot).is_ok()
     }
 
     /// Whether the target has the key, or knows that it is not there.
@@ -272,7 +327,9 @@ impl Departure {
     /// An entry as it is now, whatever the target has under its key.
     fn send(&mut self, slot: Slot, database: usize, entry: EntryRef<'_>) {
         if let Some(held) = Held::of(&entry, self.held_bytes_min) {
-            self.lane_of(slot).queue.push_back(Item::Held(database, held));
+            let lane = self.lane_of(slot);
+            lane.push(Item::Held(database, held));
+            lane.held_len += 1;
             return;
         }
         let (key, mut digits) = (entry.key(), itoa::Buffer::new());
@@ -298,13 +355,27 @@ impl Departure {
 }
 
 impl Lane {
+    fn push(&mut self, item: Item) {
+        /// Parts in a shorter queue are about to be sent, and not worth a copy.
+        const SHORT_QUEUE_LEN: usize = 4;
+        // The limits count bytes of commands, so a long queue must not occupy much more. A part of
+        // short commands uses a tenth of its buffer, which `shrink_to_fit` may leave in place.
+        if self.queue.len() >= SHORT_QUEUE_LEN
+            && let Some(Item::Commands(last)) = self.queue.back_mut()
+            && last.capacity() > last.len() + last.len() / 8
+        {
+            *last = last.as_slice().into();
+        }
+        self.queue.push_back(item);
+    }
+
     /// Adds a command, which runs in `database`.
     fn add(&mut self, database: usize, write: impl FnOnce(&mut Vec<u8>)) {
         let has_room = self.commands_len < PART_COMMANDS
             && matches!(self.queue.back(), Some(Item::Commands(last)) if last.len() < PART_BYTES);
         if !has_room {
             // The allocator hands buffers of one size from one part to the next; those that grow take fresh memory.
-            self.queue.push_back(Item::Commands(Vec::with_capacity(2 * PART_BYTES)));
+            self.push(Item::Commands(Vec::with_capacity(2 * PART_BYTES)));
             (self.commands_len, self.database) = (0, 0);
         }
         self.commands_len += 1;

@@ -13,4 +13,4 @@ mod held;
 mod tests;
 
 pub use arrival::Arrival;
-pub use departure::{Departure, Next};
+pub use departure::{Departure, Next, QueueMark};

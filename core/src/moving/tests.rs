@@ -145,6 +145,36 @@ fn each_shard_of_the_target_has_a_lane() {
     assert_eq!(source.contents(), target.contents());
 }
 
+/// Regression: changes that arrive as fast as they are taken do not starve the sweep, and the sweep
+/// does not let the queues grow.
+#[test]
+fn the_sweep_ends_under_continuous_writes() {
+    const BACKLOG_BYTES: usize = 100_000;
+    let mut source = TestShard::default();
+    let value = "v".repeat(1000);
+    for number in 0..3000 {
+        source.run(&format!("SET key:{number} {value}"));
+    }
+    source.shard.effects.clear();
+    let mut departure = Departure::new(Slot::all().collect(), 2, 1 << 16);
+    // Slot 0 is swept first, so every write to this key is queued.
+    let hot_key = "{06S}hot";
+    assert_eq!(crate::slot::slot_of(hot_key.as_bytes()).number(), 0);
+    departure.sweep(&source.shard, 10);
+    let mut mark = None;
+    for _ in 0..1000 {
+        while departure.backlog_bytes() < BACKLOG_BYTES {
+            source.run(&format!("SET {hot_key} {value}"));
+            let effects = source.shard.effects.take();
+            departure.follow(&source.shard, &effects);
+        }
+        assert_ne!(departure.next(&source.shard, 256), Next::Nothing);
+        assert!(departure.backlog_bytes() < 4 * BACKLOG_BYTES);
+        mark = mark.or_else(|| departure.mark());
+    }
+    assert!(departure.has_passed(&mark.expect("the sweep has ended")));
+}
+
 #[test]
 fn what_is_no_command_on_keys_does_not_arrive() {
     let mut home = TestShard::default();

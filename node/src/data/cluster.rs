@@ -33,7 +33,7 @@ use super::execute::Context;
 use super::pubsub::home_of;
 use super::replication::{become_primary, follow, forget_data, writes_settled};
 use super::shared::Shared;
-use super::slot_moves::{SlotMoves, drop_received, give, new_departures};
+use super::slot_moves::{Export, SlotMoves, drop_received, give};
 use super::tracking::invalidate_slots;
 use crate::cluster::{self, Data, Order, SlotMap};
 
@@ -334,8 +334,9 @@ async fn obey(core: CoreHandle) {
                 forget_data(&core).await;
             }
             Order::CopySlots { name, slots, host, port } => {
-                let parts = new_departures(core.borrow().server.cores);
-                on_all_cores(&core, move |core| core.begin_leaving(name, Arc::clone(&parts))).await;
+                let export = Export::new(core.borrow().server.cores);
+                on_all_cores(&core, move |core| core.begin_leaving(name, Arc::clone(&export)))
+                    .await;
                 let giving = give(Rc::clone(&core), name, slots, host, port);
                 core.borrow_mut().server.spawn(giving);
             }

@@ -40,6 +40,11 @@ impl Core {
         prepared: &Prepared,
     ) -> Flow {
         let spec = command.spec;
+        if self.gives_slots()
+            && let Some(flow) = self.throttle_for_export(index, connection, command)
+        {
+            return flow;
+        }
         if let Handler::Keys(handler) = spec.handler {
             return self.route_keys(index, connection, command, prepared, handler);
         }

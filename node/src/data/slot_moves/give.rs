@@ -5,13 +5,15 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use ringfort_cluster::id::NodeId;
 use ringfort_cluster::machine::Stage;
 use ringfort_cluster::slots::SlotSet;
-use ringfort_core::moving::{Departure, Next};
+use ringfort_core::moving::{Departure, Next, QueueMark};
 use ringfort_core::resp::Value;
 use ringfort_server::outgoing::{AskError, Target, ask};
 use ringfort_server::pause::{self, PauseBy, PauseMode};
@@ -20,17 +22,13 @@ use ringfort_server::{CoreId, lock};
 
 use super::super::core::{Core, CoreHandle};
 use super::super::replication::{begin_log, writes_settled};
-use super::{Departures, HELD_BYTES_MIN, Halts, Leaving};
+use super::{Export, HELD_BYTES_MIN, Halts, Leaving};
 
 /// Entries that the sweep looks at per round. Clients wait for that.
 const ENTRIES_PER_ROUND: usize = 256;
 
 /// Parts in flight from one core (pipelining), so that the target never waits for the next one.
-const PARTS_AWAY: usize = 8;
-
-/// Writes are paused when no more than this is left to send, in bytes, or after so many attempts to get there.
-const WAITING_BYTES_MAX: usize = 64 << 10;
-const ATTEMPTS: usize = 20;
+const PARTS_AWAY: usize = 16;
 
 /// The target has so long to get the rest while writes are paused, in milliseconds. It needs a few.
 const HELD_MS: u64 = 5_000;
@@ -38,15 +36,20 @@ const HELD_MS: u64 = 5_000;
 /// How often a migration that has to wait looks whether it may go on.
 const HALT_MS: u64 = 10;
 
+/// How often an export is checked for a failure and against the soft limit.
+const WATCH_MS: u64 = 10;
+
 #[derive(Clone)]
 struct Destination {
     name: NodeId,
+    export: Arc<Export>,
     target: Arc<Target>,
     timeout_ms: u64,
 }
 
 /// Sends the slots, and tells the cluster how that goes.
 pub async fn give(core: CoreHandle, name: NodeId, slots: SlotSet, host: String, port: u16) {
+    let Some(export) = core.borrow_mut().export(name) else { return };
     let destination = {
         let core = core.borrow();
         let replication = &core.config.replication;
@@ -60,14 +63,40 @@ pub async fn give(core: CoreHandle, name: NodeId, slots: SlotSet, host: String, 
             ..Target::default()
         };
         let timeout_ms = core.config.cluster.cluster_node_timeout_ms.max(1_000) as u64;
-        Destination { name, target: Arc::new(target), timeout_ms }
+        Destination { name, export, target: Arc::new(target), timeout_ms }
     };
-    if let Err(why) = destination.send_all(&core, slots).await {
-        core.borrow_mut().tell_control(move |control| control.copy_failed(name, &why));
-    }
+    let send = async {
+        if let Err(why) = destination.send_all(&core, slots).await {
+            destination.export.fail(why);
+        }
+    };
+    join(send, destination.watch(&core)).await;
 }
 
 impl Destination {
+    /// Enforces the soft limit and reports a failure to the cluster, until the export ends. The
+    /// senders cannot do that, because they may be waiting for a stalled target.
+    async fn watch(&self, core: &CoreHandle) {
+        let name = self.name;
+        let mut over_since_ms = None;
+        while core.borrow_mut().leaving(name).is_some() {
+            let (limit, now_ms) = {
+                let server = &core.borrow().server;
+                (server.settings.output_replica, server.now.mono_ms())
+            };
+            if limit.soft_bytes == 0 || self.export.backlog_bytes() <= limit.soft_bytes {
+                over_since_ms = None;
+            } else if now_ms - *over_since_ms.get_or_insert(now_ms) > limit.soft_ms {
+                self.export.fail_at_limit("soft", limit.soft_bytes);
+            }
+            if let Err(why) = self.export.check() {
+                core.borrow_mut().tell_control(move |control| control.copy_failed(name, &why));
+                return;
+            }
+            sleep_ms(core, WATCH_MS).await;
+        }
+    }
+
     async fn send_all(&self, core: &CoreHandle, slots: SlotSet) -> Result<(), String> {
         let name = self.name;
         let lanes = self.establish(core, &slots).await?;
@@ -77,23 +106,16 @@ impl Destination {
         on_all_cores(core, move |core| {
             core.publish_effects();
             let departure = Departure::new(core.own_slots(&slots), lanes, HELD_BYTES_MIN);
-            if let Some(departures) = core.departures(name) {
-                *lock(&departures[core.server.id]) = departure;
+            if let Some(export) = core.export(name) {
+                *lock(&export.departures[core.server.id]) = departure;
             }
         })
         .await;
         self.catch_up(core).await?;
         // Only for who looks at the target.
         let _ = self.ask(core, &[b"SNAPSHOT-EOF", name.as_bytes()]).await;
-        for _ in 0..ATTEMPTS {
-            let waiting = on_all_cores(core, move |core| core.waiting_bytes(name)).await;
-            let waiting: usize = waiting.into_iter().sum();
-            self.tell(core, Stage::Following, waiting);
-            if waiting <= WAITING_BYTES_MAX {
-                break;
-            }
-            self.catch_up(core).await?;
-        }
+        self.tell(core, Stage::Following, self.export.backlog_bytes());
+        self.catch_up(core).await?;
         while core.borrow().halts().before_pause || !self.may_hold_writes(core).await {
             self.halt(core, Stage::Following).await?;
         }
@@ -109,6 +131,7 @@ impl Destination {
         if held.await.contains(&false) {
             return Err("Timed out before streaming completed".to_owned());
         }
+        self.export.check()?;
         core.borrow_mut().tell_control(move |control| control.slots_copied(name));
         Ok(())
     }
@@ -156,7 +179,10 @@ impl Destination {
         let words = [&b"CLUSTER"[..], b"SYNCSLOTS"].into_iter().chain(words.iter().copied());
         match ask(core, &self.target, words, self.timeout_ms).await {
             Ok(Value::Error(text)) => Err(String::from_utf8_lossy(&text).into_owned()),
-            Ok(value) => Ok(value),
+            Ok(value) => {
+                self.export.note_answer(core.borrow().server.now.mono_ms());
+                Ok(value)
+            }
             Err(AskError::Unreachable(reason)) => {
                 Err(format!("Unable to connect to target node: {reason}"))
             }
@@ -167,35 +193,45 @@ impl Destination {
         }
     }
 
-    /// Returns when the target has run all that there was for it on each core.
+    /// Returns when the target has run the sweep and all changes made before the call, and few
+    /// later changes are queued. While writes are paused for the export, none are queued.
     async fn catch_up(&self, core: &CoreHandle) -> Result<(), String> {
         let (here, cores) = (core.borrow().server.id, core.borrow().server.cores);
-        let sent = (0..cores).map(async |shard| {
-            let destination = self.clone();
-            if shard == here {
-                return destination.send_shard(Rc::clone(core)).await;
+        let behind = Arc::new(AtomicUsize::new(cores));
+        let sent = (0..cores).map(async |worker| {
+            let (destination, behind) = (self.clone(), Arc::clone(&behind));
+            let send = async move |core: CoreHandle| {
+                if let Err(why) = destination.send_queues(&core, &behind).await {
+                    destination.export.fail(why);
+                }
+            };
+            if worker == here {
+                return send(Rc::clone(core)).await;
             }
-            task_at(core, CoreId::new(shard), move |core| destination.send_shard(core)).await
+            task_at(core, CoreId::new(worker), send).await
         });
-        join_all(sent).await.into_iter().collect()
+        join_all(sent).await;
+        self.export.check()
     }
 
-    /// One core's part. Its connection to the target keeps the order.
-    async fn send_shard(self, core: CoreHandle) -> Result<(), String> {
+    /// One worker's part. Its connection to the target keeps the order. `behind` counts the workers
+    /// that have not caught up. The others keep sending, or their queues would grow meanwhile.
+    async fn send_queues(&self, core: &CoreHandle, behind: &AtomicUsize) -> Result<(), String> {
         type Answer<'a> = Pin<Box<dyn Future<Output = Result<Value, String>> + 'a>>;
         let mut away: VecDeque<Answer<'_>> = VecDeque::new();
         let name = self.name;
-        let mut told_ms = 0;
+        let (mut mark, mut has_caught_up) = (None, false);
+        let (mut told_ms, mut parts_in_a_row) = (0, 0);
         loop {
-            let next = core.borrow_mut().next_leaving(name)?;
-            let is_through = next == Next::Nothing;
+            let (next, is_close) = core.borrow_mut().next_leaving(name, &mut mark)?;
+            if is_close && !std::mem::replace(&mut has_caught_up, true) {
+                behind.fetch_sub(1, Relaxed);
+            }
+            let (is_idle, is_part) = (next == Next::Nothing, matches!(next, Next::Part(..)));
             if let Next::Part(lane, commands) = next {
-                let (destination, core) = (&self, &core);
                 let mut answer: Answer<'_> = Box::pin(async move {
                     let lane = lane.to_string();
-                    destination
-                        .ask(core, &[b"RUN", name.as_bytes(), lane.as_bytes(), &commands])
-                        .await
+                    self.ask(core, &[b"RUN", name.as_bytes(), lane.as_bytes(), &commands]).await
                 });
                 // The first poll sends it.
                 let asked = poll_fn(|context| Poll::Ready(answer.as_mut().poll(context))).await;
@@ -204,19 +240,29 @@ impl Destination {
                     Poll::Pending => away.push_back(answer),
                 }
             }
-            while away.len() >= PARTS_AWAY || is_through && !away.is_empty() {
+            let is_done = is_close && behind.load(Relaxed) == 0;
+            while away.len() >= PARTS_AWAY || (is_idle || is_done) && !away.is_empty() {
                 away.pop_front().expect("there is one").await?;
             }
-            if is_through {
+            if is_done {
                 return Ok(());
             }
             let now_ms = core.borrow().server.now.mono_ms();
             if now_ms >= told_ms + 100 {
                 told_ms = now_ms;
-                let waiting = core.borrow_mut().waiting_bytes(name);
-                self.tell(&core, Stage::Copying, waiting);
+                self.tell(core, Stage::Copying, self.export.backlog_bytes());
             }
-            next_round().await;
+            // Clients can write many parts in one event loop iteration, so one is not enough.
+            parts_in_a_row += 1;
+            if is_part && parts_in_a_row < PARTS_AWAY {
+                continue;
+            }
+            parts_in_a_row = 0;
+            if is_idle {
+                sleep_ms(core, 1).await;
+            } else {
+                next_round().await;
+            }
         }
     }
 }
@@ -230,29 +276,41 @@ impl Core {
         self.cluster.as_mut()?.moves.leaving.iter_mut().find(|leaving| leaving.name == name)
     }
 
-    fn departures(&mut self, name: NodeId) -> Option<Departures> {
-        self.leaving(name).map(|leaving| Arc::clone(&leaving.departures))
+    fn export(&mut self, name: NodeId) -> Option<Arc<Export>> {
+        self.leaving(name).map(|leaving| Arc::clone(&leaving.export))
     }
 
-    fn next_leaving(&mut self, name: NodeId) -> Result<Next, String> {
+    /// Returns what to send next, and whether this worker has caught up once that is sent. `mark`
+    /// is set by the first call after the sweep.
+    fn next_leaving(
+        &mut self,
+        name: NodeId,
+        mark: &mut Option<QueueMark>,
+    ) -> Result<(Next, bool), String> {
         // What was changed in this round is told before it is looked at.
         self.publish_effects();
-        let departures = self.departures(name).ok_or("It was ended")?;
-        let next = lock(&departures[self.server.id]).next(&self.shard, ENTRIES_PER_ROUND);
+        let leaving = self.leaving(name).ok_or("It was ended")?;
+        let (export, holds_writes) = (Arc::clone(&leaving.export), leaving.holds_writes);
+        let mut departure = lock(&export.departures[self.server.id]);
+        if mark.is_none() {
+            *mark = departure.mark();
+        }
+        let next = departure.next(&self.shard, ENTRIES_PER_ROUND);
+        let is_close = next == Next::Nothing
+            || !holds_writes
+                && mark.as_ref().is_some_and(|mark| departure.has_passed(mark))
+                && !self.is_export_behind(&departure);
+        drop(departure);
         self.end_unit();
-        Ok(next)
-    }
-
-    fn waiting_bytes(&mut self, name: NodeId) -> usize {
-        let departures = self.departures(name);
-        departures.map_or(0, |departures| lock(&departures[self.server.id]).waiting_bytes())
+        export.check()?;
+        Ok((next, is_close))
     }
 
     /// The control core has ordered a migration, and will order its end, which undoes whatever was done for it. So nothing
     /// must be done for a migration that is not here any more.
-    pub fn begin_leaving(&mut self, name: NodeId, departures: Departures) {
+    pub fn begin_leaving(&mut self, name: NodeId, export: Arc<Export>) {
         if let Some(cluster) = &mut self.cluster {
-            cluster.moves.leaving.push(Leaving { name, departures, holds_writes: false });
+            cluster.moves.leaving.push(Leaving { name, export, holds_writes: false });
         }
     }
 
@@ -270,16 +328,19 @@ impl Core {
             return false;
         }
         self.hold_writes(name, u64::MAX);
-        let departures = self.departures(name);
-        departures.map(|departures| lock(&departures[self.server.id]).end()).is_some()
+        let export = self.export(name);
+        export.map(|export| lock(&export.departures[self.server.id]).end()).is_some()
     }
 
     /// Nothing more is sent, and writes go on.
     pub fn end_leaving(&mut self, name: NodeId) {
         let Some(cluster) = &mut self.cluster else { return };
         let ended = cluster.moves.leaving.extract_if(.., |leaving| leaving.name == name);
+        let Some(ended) = ended.last() else { return };
+        // A sender that waits for a stalled target keeps the export alive, so free its queues now.
+        ended.export.fail("It was ended".to_owned());
         // Others go on.
-        if ended.last().is_some_and(|leaving| leaving.holds_writes) {
+        if ended.holds_writes {
             pause::end(self, PauseBy::SlotMove);
         }
     }

@@ -2,6 +2,7 @@
 //! machine of the cluster decides when that happens, and who owns the slots.
 //!
 //! - `give`, the source: every core sends the keys that it looks after, and then what changes.
+//! - `export`, `throttle`: how the source bounds the changes that wait to be sent.
 //! - `take`, the target: keys that arrive are kept apart until a slot map gives the slots to this node. So no client sees
 //!   half a slot.
 //!
@@ -22,11 +23,13 @@
 //!
 //! A replica that takes over in between deletes the keys of those slots that it does not own by then.
 
+mod export;
 mod give;
 mod take;
+mod throttle;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use ringfort_cluster::id::NodeId;
 use ringfort_cluster::slots::SlotSet;
@@ -38,6 +41,7 @@ use ringfort_server::lock;
 
 use super::core::Core;
 
+pub use export::Export;
 pub use give::give;
 pub use take::{drop_received, sync_slots};
 
@@ -48,22 +52,13 @@ pub struct Halts {
     pub before_grant: bool,
 }
 
-/// A migration from this node has one [`Departure`] per core, which sweeps the slots that the core looks after. A core that
-/// changes keys reports the change to all of them.
-pub type Departures = Arc<[Mutex<Departure>]>;
-
 /// Values that occupy so many bytes are sent in parts.
 const HELD_BYTES_MIN: usize = 64 << 10;
-
-/// None has anything to do yet.
-pub fn new_departures(cores: usize) -> Departures {
-    (0..cores).map(|_| Mutex::new(Departure::new(Vec::new(), 0, HELD_BYTES_MIN))).collect()
-}
 
 /// A move from here, as one core knows it.
 struct Leaving {
     name: NodeId,
-    departures: Departures,
+    export: Arc<Export>,
     /// Writes are paused for it.
     holds_writes: bool,
 }
@@ -74,6 +69,8 @@ pub struct SlotMoves {
     /// On core 0.
     pub halts: Halts,
     leaving: Vec<Leaving>,
+    /// Connections whose next write waits for an export.
+    throttled: Vec<u32>,
     arriving: Vec<take::Arriving>,
     /// On core 0: migrations from this node whose end replicas have not been told.
     told: BTreeMap<NodeId, SlotSet>,
@@ -91,8 +88,17 @@ impl Core {
 
     fn tell_departures(&self, tell: impl Fn(&mut Departure, &Shard)) {
         let leaving = self.cluster.iter().flat_map(|cluster| &cluster.moves.leaving);
-        for departure in leaving.flat_map(|leaving| leaving.departures.iter()) {
-            tell(&mut lock(departure), &self.shard);
+        for Leaving { export, .. } in leaving {
+            let mut backlog_bytes = 0;
+            for departure in &export.departures {
+                let mut departure = lock(departure);
+                tell(&mut departure, &self.shard);
+                backlog_bytes += departure.backlog_bytes();
+            }
+            let limit_bytes = self.server.settings.output_replica.hard_bytes;
+            if limit_bytes > 0 && backlog_bytes > limit_bytes {
+                export.fail_at_limit("hard", limit_bytes);
+            }
         }
     }
 
@@ -107,6 +113,7 @@ impl Core {
         self.shard.effects.take()
     }
 
+    #[inline]
     pub fn gives_slots(&self) -> bool {
         self.cluster.as_ref().is_some_and(|cluster| !cluster.moves.leaving.is_empty())
     }

@@ -1,0 +1,72 @@
+//! The state of a slot export that all workers share, and the limit on its queues.
+//!
+//! Writes to keys that have already been sent are queued for the target. While the target answers,
+//! [`throttle`](super::throttle) keeps the queues short. When it does not, they grow up to the
+//! replica class of `client-output-buffer-limit`, and then the export fails. The source still has
+//! every key, so nothing is lost.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, OnceLock};
+
+use ringfort_core::moving::Departure;
+use ringfort_server::lock;
+
+use super::HELD_BYTES_MIN;
+
+/// A target that has not answered for so long counts as stalled.
+const STALL_MS: u64 = 500;
+
+pub struct Export {
+    /// One per worker, which sweeps the slots that the worker owns. A worker that changes keys
+    /// reports the change to all of them.
+    pub(super) departures: Box<[Mutex<Departure>]>,
+    /// When the target last answered, by the monotonic clock.
+    answered_ms: AtomicU64,
+    failure: OnceLock<String>,
+}
+
+impl Export {
+    /// An export whose departures have nothing to do yet.
+    pub fn new(workers: usize) -> Arc<Export> {
+        let idle = |_| Mutex::new(Departure::new(Vec::new(), 0, HELD_BYTES_MIN));
+        Arc::new(Export {
+            departures: (0..workers).map(idle).collect(),
+            answered_ms: AtomicU64::new(0),
+            failure: OnceLock::new(),
+        })
+    }
+
+    pub(super) fn backlog_bytes(&self) -> usize {
+        self.departures.iter().map(|departure| lock(departure).backlog_bytes()).sum()
+    }
+
+    pub(super) fn note_answer(&self, now_ms: u64) {
+        self.answered_ms.fetch_max(now_ms, Relaxed);
+    }
+
+    pub(super) fn is_stalled(&self, now_ms: u64) -> bool {
+        now_ms > self.answered_ms.load(Relaxed) + STALL_MS
+    }
+
+    /// Frees the queues and stops following writes. The first reason is kept.
+    pub(super) fn fail(&self, reason: String) {
+        if self.failure.set(reason).is_ok() {
+            self.departures.iter().for_each(|departure| lock(departure).end());
+        }
+    }
+
+    #[cold]
+    pub(super) fn fail_at_limit(&self, kind: &str, limit_bytes: usize) {
+        self.fail(format!(
+            "The writes queued for the target exceeded the {kind} limit of \
+             client-output-buffer-limit replica ({limit_bytes} bytes)"
+        ));
+    }
+
+    /// Error: why the export has failed. The departures of a failed export look as if everything
+    /// had been sent, so call this after looking at one and before trusting the result.
+    pub(super) fn check(&self) -> Result<(), String> {
+        self.failure.get().cloned().map_or(Ok(()), Err)
+    }
+}

@@ -1,0 +1,98 @@
+//! Slows writes to the slots of an export down to the rate at which the target takes them.
+//!
+//! Without this an export never catches up with clients that write faster than the target applies
+//! the writes. A delayed command has not started and holds no locks. Reads and writes to other
+//! slots are not delayed, except behind a delayed command on the same connection. A stalled target
+//! delays no client: its export fails at a limit instead ([`export`](super::export)).
+
+use ringfort_core::command::{Command, Handler, OwnedCommand, SessionCommand};
+use ringfort_core::moving::Departure;
+use ringfort_core::slot::{Slot, slot_of};
+use ringfort_server::tasks::sleep_ms;
+use ringfort_server::{Flow, Role, Wait, lock};
+
+use super::super::core::{Connection, Core};
+
+/// The backlog of all workers together at which writes are delayed. It absorbs bursts.
+const BACKLOG_BYTES_MAX: usize = 4 << 20;
+
+/// The backlog of one worker at which writes are delayed after its sweep. So much may be left to
+/// send when all writes are paused for the handover.
+const SWEPT_BACKLOG_BYTES_MAX: usize = 256 << 10;
+
+/// Delayed commands are tried again after so long.
+const RETRY_MS: u64 = 1;
+
+impl Core {
+    /// Makes the connection wait if its command writes to a slot whose export is behind.
+    #[cold]
+    pub fn throttle_for_export(
+        &mut self,
+        index: u32,
+        connection: &Connection,
+        command: &Command,
+    ) -> Option<Flow> {
+        // With one worker, effects would otherwise reach the queues only once per iteration.
+        self.publish_effects();
+        let must_wait = match (command.spec.handler, &connection.session.transaction) {
+            (Handler::Session(SessionCommand::Exec), Some(transaction)) => {
+                transaction.queued.iter().map(OwnedCommand::get).any(|it| self.must_wait(&it))
+            }
+            _ => self.must_wait(command),
+        };
+        if !must_wait || connection.session.caller.is_primary {
+            return None;
+        }
+        let throttled = &mut self.cluster.as_mut()?.moves.throttled;
+        throttled.push(index);
+        if throttled.len() == 1 {
+            let core = self.server.handle();
+            self.server.spawn(async move {
+                sleep_ms(&core, RETRY_MS).await;
+                core.borrow_mut().retry_throttled();
+            });
+        }
+        Some(Flow::Wait(Wait::Backlog))
+    }
+
+    /// Whether writers wait for `departure`, as long as the target answers.
+    pub(super) fn is_export_behind(&self, departure: &Departure) -> bool {
+        // Writers must slow down well before the export fails.
+        let limit = self.server.settings.output_replica;
+        let limits = [limit.hard_bytes, limit.soft_bytes].into_iter().filter(|bytes| *bytes > 0);
+        let total_bytes = limits.map(|bytes| bytes / 4).fold(BACKLOG_BYTES_MAX, usize::min);
+        let mut bytes_max = total_bytes / self.server.cores;
+        if departure.is_swept() {
+            bytes_max = bytes_max.min(SWEPT_BACKLOG_BYTES_MAX);
+        }
+        departure.backlog_bytes() > bytes_max
+    }
+
+    fn must_wait(&self, command: &Command) -> bool {
+        if !self.may_write(command) {
+            return false;
+        }
+        // In a cluster all keys of a command are in one slot.
+        let slot = command.keys().next().map(slot_of);
+        // A script that declares no keys may write to any slot.
+        if slot.is_none() && !matches!(command.spec.handler, Handler::Script(_)) {
+            return false;
+        }
+        let exports = self.cluster.iter().flat_map(|cluster| &cluster.moves.leaving);
+        let now_ms = self.server.now.mono_ms();
+        let is_behind = |departure: &Departure, slot: Option<Slot>| {
+            slot.is_none_or(|slot| departure.has_slot(slot)) && self.is_export_behind(departure)
+        };
+        exports
+            .filter(|leaving| !leaving.export.is_stalled(now_ms))
+            .flat_map(|leaving| &leaving.export.departures)
+            .any(|departure| is_behind(&lock(departure), slot))
+    }
+
+    fn retry_throttled(&mut self) {
+        let Some(cluster) = &mut self.cluster else { return };
+        for index in std::mem::take(&mut cluster.moves.throttled) {
+            self.server.end_wait(index, Wait::Backlog);
+        }
+    }
+}
