@@ -88,6 +88,7 @@ mod rdb_files;
 mod redis_files;
 mod released_files;
 mod released_names;
+mod replica_eviction;
 mod replication_bad_peers;
 mod replication_chain;
 mod replication_errors;

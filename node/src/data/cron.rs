@@ -131,9 +131,20 @@ impl Core {
         self.counted_memory_bytes() > self.settings.maxmemory
     }
 
-    /// [`Core::make_room`] for a command of `caller`. A primary's writes are never refused.
+    /// [`Core::make_room`] for a command of `caller`. A primary's writes are never refused, but
+    /// a replica with its own limit evicts for them.
     pub fn make_room_for(&mut self, caller: Caller) -> Result<(), Error> {
-        if self.settings.maxmemory == 0 || caller.is_primary { Ok(()) } else { self.make_room() }
+        if self.settings.maxmemory == 0 {
+            return Ok(());
+        }
+        if !caller.is_primary {
+            return self.make_room();
+        }
+        if self.may_evict_as_replica() {
+            self.cron.eviction_is_due = true;
+            let _ = self.make_room();
+        }
+        Ok(())
     }
 
     /// Evicts until the node is under its limit. Error: it is over it and nothing can go.
@@ -153,7 +164,8 @@ impl Core {
 
     /// Evicts for a bounded time. `true`: the node is under its limit, or some keys went, or will when their blocks are free.
     fn evict(&mut self) -> bool {
-        if self.server.pause.holds_writes() || self.shard.settings.is_replica {
+        let is_replica = self.shard.settings.is_replica;
+        if self.server.pause.holds_writes() || is_replica && !self.may_evict_as_replica() {
             return false;
         }
         let from = ringfort_net::clock::monotonic_us();
@@ -167,6 +179,9 @@ impl Core {
             let now = self.server.now.wall_ms;
             let done =
                 eviction::evict_some(&mut self.shard, now, EVICTIONS_PER_STEP, excess as usize);
+            if is_replica && done.is_some() {
+                self.note_replica_eviction();
+            }
             self.end_unit();
             if done.is_none() {
                 break evicted || eviction::has_victims(&self.shard) || !self.is_over_memory();

@@ -83,7 +83,7 @@ impl Core {
                 // A script may expect the error, and has had it on the primary too.
                 if context.caller.is_primary && !context.caller.is_script {
                     let text = text.to_vec();
-                    self.note_primary_key_error(command, &text);
+                    self.note_primary_key_error(command, context, &text);
                 }
                 true
             }

@@ -109,6 +109,9 @@ impl Core {
             if command.waits_for_keys() {
                 return key_wait::start(self, index, connection, command, handler);
             }
+        } else if spec.flags.has(Flags::DENYOOM) {
+            // This never fails for a primary.
+            let _ = self.make_room_for(caller);
         }
         if let Err(blocks) = self.claim_keys(command, prepared) {
             return self.wait_for_blocks(index, &blocks);

@@ -18,6 +18,7 @@
 mod ack;
 pub mod append_only;
 mod cron;
+mod eviction;
 mod failover;
 mod link;
 mod load;
@@ -89,6 +90,8 @@ pub struct Replication {
     /// A client has written to this node since it became a replica (`replica-read-only no`). Such
     /// writes are in neither the log nor the AOF. Only a promotion clears this.
     pub has_local_writes: AtomicBool,
+    /// This replica has evicted keys since its last full sync; see [`eviction`].
+    pub has_evicted: AtomicBool,
     /// See [`role::restriction`].
     pub restrictions: AtomicU32,
     /// `replica-serve-stale-data`.
@@ -264,6 +267,7 @@ impl Replication {
             in_step_ms: AtomicU64::new(0),
             is_whole: AtomicBool::new(false),
             has_local_writes: AtomicBool::new(false),
+            has_evicted: AtomicBool::new(false),
             restrictions: AtomicU32::new(0),
             serves_stale: AtomicBool::new(true),
             snapshot: Mutex::default(),

@@ -29,6 +29,11 @@ impl Replication {
             && (restrictions & !restriction::OF_WRITES != 0 || spec.flags.has(Flags::WRITE))
     }
 
+    /// Whether this replica's data differs from the data that its log describes.
+    pub fn has_diverged(&self) -> bool {
+        self.has_local_writes.load(Relaxed) || self.has_evicted.load(Relaxed)
+    }
+
     pub fn set_busy(&self, is_busy: bool) {
         self.restrict(restriction::BUSY, is_busy);
     }
@@ -155,8 +160,9 @@ async fn remember_primary(core: &CoreHandle, primary: Option<(String, u16)>) {
 /// up to there, and the next effect is preceded by SELECT. The node's own replicas are disconnected, and get the new replid with
 /// a partial resynchronization.
 ///
-/// A replica whose clients have written to it has data that the log never described. It rewrites
-/// its AOF first, and drops the old replid, so that other nodes get that data by a full sync.
+/// A replica that has evicted keys, or whose clients have written to it, has data that the log
+/// never described. It rewrites its AOF first, and drops the old replid, so that other nodes get
+/// that data by a full sync.
 pub async fn become_primary(core: &CoreHandle) {
     let replication = Arc::clone(&core.borrow().shared.replication);
     let _alone =
@@ -169,7 +175,7 @@ pub async fn become_primary(core: &CoreHandle) {
         |core: &mut Core| pause::start(core, PauseBy::Promotion, u64::MAX, PauseMode::Write);
     on_all_cores(core, pause_writes).await;
     super::failover::writes_settled(core).await;
-    if replication.has_local_writes.load(Relaxed) {
+    if replication.has_diverged() {
         super::append_only::store_local_writes(core).await;
     }
     super::append_only::wait_for_base(core).await;
@@ -178,7 +184,9 @@ pub async fn become_primary(core: &CoreHandle) {
     let replid = crate::random::replid();
     let end = replication.log.end();
     let old = replication.identity().replid();
-    let has_diverged = replication.has_local_writes.swap(false, Relaxed);
+    let has_diverged = replication.has_diverged();
+    replication.has_local_writes.store(false, Relaxed);
+    replication.has_evicted.store(false, Relaxed);
     match has_diverged {
         true => replication.identity().replace(replid),
         false => replication.identity().shift(replid, end),
@@ -194,8 +202,8 @@ pub async fn become_primary(core: &CoreHandle) {
     claimed.on_all_cores(core, begin).await;
     if has_diverged {
         crate::warning!(
-            "Clients wrote to this node while it was a replica, so its replicas need a full sync. \
-             New replication ID is {replid}"
+            "This node evicted keys or accepted writes while it was a replica, so its replicas need \
+             a full sync. New replication ID is {replid}"
         );
     } else {
         crate::warning!(

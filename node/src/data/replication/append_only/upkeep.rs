@@ -128,13 +128,13 @@ pub async fn is_awaiting_base(core: &CoreHandle, is_forced: bool) -> bool {
     false
 }
 
-/// Before the promotion of a replica that has accepted writes from its own clients, with writes
-/// paused. Those writes are not in the log, so only a rewrite can store them.
+/// Before the promotion of a replica that has evicted keys or accepted writes, with writes
+/// paused. Those changes are not in the log, so only a rewrite can store them.
 pub async fn store_local_writes(core: &CoreHandle) {
     if !core.borrow().config.persistence.appendonly {
         return;
     }
-    crate::notice!("The promotion waits for an AOF rewrite that stores this replica's own writes");
+    crate::notice!("The promotion waits for an AOF rewrite that stores this replica's own changes");
     snapshot::interrupt(core).await;
     let rewrite = Rewrite::begin(&core.borrow());
     if rewrite.run(core).await.is_err() {
@@ -173,8 +173,8 @@ pub async fn end(core: &CoreHandle) {
     let last = on_core(core, 0, move |core| {
         let (replid, offset) = (replication.identity().replid(), replication.log.end());
         let database = core.replication.stream_database as u32;
-        // With its own writes, a replica's data is not that of any offset in the stream.
-        let is_exact = !replication.has_local_writes.load(Relaxed);
+        // After its own writes or evictions, a replica's data matches no offset in the stream.
+        let is_exact = !replication.has_diverged();
         let line = move |checksum| Place { replid, offset, database, checksum }.line();
         Some((replication.append_only.appender()?, is_exact.then_some(line)))
     });

@@ -3,6 +3,7 @@
 //! | error | primary's stream | AOF |
 //! | --- | --- | --- |
 //! | a write with unknown syntax or payload | breaks the link | stops the load |
+//! | any other, on a replica that evicts | evicts the command's keys | evicts the command's keys |
 //! | any other, by default | is logged and skipped | is logged and skipped |
 //! | any other, with `propagation-error-behavior panic` | ends the process | stops the load |
 //!
@@ -20,6 +21,7 @@ use ringfort_core::error::Error;
 use super::super::Loading;
 use crate::config::PropagationError;
 use crate::data::core::{Connection, Core};
+use crate::data::execute::Context;
 use crate::startup::temporary_files;
 
 /// One worker's state for errors of replicated commands.
@@ -56,25 +58,35 @@ impl StreamErrors {
 impl Core {
     /// A replicated command on keys has failed with `text`.
     #[cold]
-    pub fn note_primary_key_error(&mut self, command: &Command, text: &[u8]) {
+    pub fn note_primary_key_error(&mut self, command: &Command, context: &Context, text: &[u8]) {
         let is_malformed = self.replication.errors.dry_run(command).is_err();
-        self.handle_primary_error(command.spec, text, is_malformed);
+        let is_unsupported =
+            is_malformed || is_unsupported_write(command.spec, &String::from_utf8_lossy(text));
+        if !is_unsupported && self.may_lack_keys() {
+            return self.drop_keys_of_failed(command, context);
+        }
+        self.handle_primary_error(command.spec, text, is_unsupported);
     }
 
     /// Any other replicated command has failed with `text`.
     #[cold]
     pub fn note_primary_error(&mut self, spec: &Spec, text: &[u8]) {
-        self.handle_primary_error(spec, text, false);
+        // Redis up to version 6 replicates whole scripts, which may fail on an evicted key too.
+        if matches!(spec.handler, Handler::Script(_)) && self.may_lack_keys() {
+            return;
+        }
+        let is_unsupported = is_unsupported_write(spec, &String::from_utf8_lossy(text));
+        self.handle_primary_error(spec, text, is_unsupported);
     }
 
-    fn handle_primary_error(&mut self, spec: &Spec, text: &[u8], is_malformed: bool) {
+    fn handle_primary_error(&mut self, spec: &Spec, text: &[u8], is_unsupported: bool) {
         let (name, text) = (spec.name, String::from_utf8_lossy(text));
         let replication = &self.shared.replication;
         let is_file = replication.loading.mode.load(Relaxed) != Loading::NO;
         if !is_file {
             replication.counters.unexpected_errors.fetch_add(1, Relaxed);
         }
-        if is_malformed || is_unsupported_write(spec, &text) {
+        if is_unsupported {
             let reason = unsupported(spec, &text);
             self.replication.errors.pending.get_or_insert(FatalError { reason, is_file });
             return;

@@ -664,6 +664,7 @@ impl Core {
     /// By the clock: acknowledgements, signs of life, and the end of a link that is silent.
     pub fn watch_link(&mut self) {
         const ACK_MS: u64 = 1000;
+        const UNAPPLIED_BYTES_KEPT: usize = 64 << 10;
         let replication = Arc::clone(&self.shared.replication);
         let now_ms = self.server.now.mono_ms();
         let timeout_ms = u64::from(self.config.replication.repl_timeout_seconds) * 1000;
@@ -673,6 +674,8 @@ impl Core {
         if link.closing {
             return;
         }
+        // The buffer counts against `maxmemory`, so it must not stay as large as the largest burst.
+        link.unapplied.shrink_to(UNAPPLIED_BYTES_KEPT.max(2 * link.unapplied.len()));
         let is_finishing = matches!(link.phase, Phase::Finishing);
         if !is_finishing && now_ms.saturating_sub(link.last_io_ms) > timeout_ms {
             crate::warning!("MASTER timeout: no data nor PING received...");

@@ -413,6 +413,7 @@ async fn take_over(
         replication.append_only.close(&replication);
         replication.log.start(offset);
         replication.is_whole.store(true, Relaxed);
+        replication.has_evicted.store(false, Relaxed);
         core.replication.stream_database = position.database.unwrap_or(0) as usize;
         core.post_all(Core::close_replicas);
     })

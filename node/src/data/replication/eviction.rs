@@ -1,0 +1,74 @@
+//! What follows from eviction on a replica (`replica-ignore-maxmemory no`).
+//!
+//! The replica evicts by its own policy. The deletions reach tracking clients and keyspace
+//! notifications, but not the log, which stays the primary's byte for byte. So they reach neither
+//! sub-replicas nor the AOF, and a promotion treats them like the writes of a writable replica.
+//!
+//! A replicated command can fail because its key was evicted (RENAME, LSET, XCLAIM). That is
+//! expected, so `propagation-error-behavior` does not apply.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringfort_core::command::{Command, Flags};
+use ringfort_core::notify::Classes;
+use ringfort_core::shard::Policy;
+
+use super::Loading;
+use crate::data::core::Core;
+use crate::data::execute::Context;
+
+impl Core {
+    /// Whether this node is a replica that may evict now. It may not during a load: the new data
+    /// counts as used memory, and with `swapdb` it would push out the data that is still served.
+    pub fn may_evict_as_replica(&self) -> bool {
+        self.is_evicting_replica()
+            && self.shared.replication.loading.mode.load(Relaxed) == Loading::NO
+    }
+
+    /// Call this before the stripes of the evicted keys are unlocked.
+    pub fn note_replica_eviction(&self) {
+        let has_evicted = &self.shared.replication.has_evicted;
+        if !has_evicted.load(Relaxed) && !has_evicted.swap(true, Relaxed) {
+            crate::notice!(
+                "This replica is over maxmemory and evicts keys that its primary still has \
+                 (replica-ignore-maxmemory no)"
+            );
+        }
+    }
+
+    /// Whether eviction may have removed keys that the primary has. The configuration counts too,
+    /// because an earlier process may have evicted them and then written the RDB or AOF base.
+    pub(super) fn may_lack_keys(&self) -> bool {
+        self.is_evicting_replica() || self.shared.replication.has_evicted.load(Relaxed)
+    }
+
+    /// Evicts the keys of a replicated write that has failed, while their stripes are still locked
+    /// for it. The write succeeded on the primary, so a key that it should have changed is stale,
+    /// like the destination of a RENAME whose source was evicted.
+    pub(super) fn drop_keys_of_failed(&mut self, command: &Command, context: &Context) {
+        if !command.spec.flags.has(Flags::WRITE) {
+            return;
+        }
+        let mut has_removed = false;
+        let mut keys = context.keys(&mut self.shard, None);
+        for name in command.keys() {
+            let key = keys.key(name);
+            if keys.remove(&key) {
+                keys.shard.stats.evicted_keys += 1;
+                keys.touch(&key);
+                keys.notify(&key, Classes::EVICTED, "evicted");
+                has_removed = true;
+            }
+        }
+        if has_removed {
+            self.shared.replication.has_evicted.store(true, Relaxed);
+        }
+    }
+
+    fn is_evicting_replica(&self) -> bool {
+        self.shard.settings.is_replica
+            && !self.config.replication.replica_ignore_maxmemory
+            && self.settings.maxmemory > 0
+            && self.shard.settings.maxmemory_policy != Policy::NoEviction
+    }
+}
