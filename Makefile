@@ -17,7 +17,7 @@ TARGET_DIRECTORY = $(shell $(CARGO) metadata --no-deps --format-version 1 | sed 
 # One invocation builds through Cargo's own parallelism; make must not start verbs side by side.
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help run cluster build package test tools lint unit test-shipping loom sim sim-fleets sim-sentinels sim-large fuzz manual bench compare compare-sync compare-types compare-cluster compare-sentinel compare-proxy compare-cores compare-aof compare-tls compare-tracking compare-metrics instructions flamegraph clean
+.PHONY: help run cluster build package test tools lint unit test-shipping loom sim sim-fleets sim-sentinels sim-large fuzz manual bench compare compare-sync compare-types compare-cluster compare-sentinel compare-proxy compare-cores compare-aof compare-tls compare-tracking compare-metrics compare-cache instructions flamegraph clean
 
 help: ## list the verbs
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -110,6 +110,9 @@ compare-tracking: build ## measure the CPU and the memory of client-side caching
 
 compare-metrics: build ## measure how long commands wait while metrics are fetched, beside the peers; ARGS='--quick'
 	$(CARGO) run --release -p ringfort-perf -- compare-metrics $(ARGS)
+
+compare-cache: build ## measure a cache's hit rate, bytes per key and RSS, compared with the peers; ARGS='--quick'
+	$(CARGO) run --release -p ringfort-perf -- compare-cache $(ARGS)
 
 instructions: build ## count the instructions of a GET by the rules of its user; ARGS='OTHER_BINARY'
 	perf/instructions.sh target/release/ringfort $(ARGS)

@@ -7,6 +7,7 @@
 
 mod append_only;
 mod append_only_report;
+mod cache;
 mod chart;
 mod client;
 mod cluster;
@@ -100,6 +101,8 @@ enum What {
     CompareTracking(Common),
     /// Measure how long commands wait while metrics are fetched, from ringfort and its peers, in turns.
     CompareMetrics(Common),
+    /// Measure a cache's hit rate, its bytes per key and its RSS under maxmemory.
+    CompareCache(CompareCacheArguments),
     /// Put a closed loop of pipelined requests on a running server.
     Load(LoadArguments),
     /// Profile a node under load and draw a flame graph.
@@ -256,6 +259,15 @@ struct CompareClusterArguments {
     cluster_node_timeout: u64,
 }
 
+#[derive(Args)]
+struct CompareCacheArguments {
+    #[command(flatten)]
+    common: Common,
+    /// What to measure.
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [cache::Part::HitRate, cache::Part::BytesPerKey, cache::Part::Rss])]
+    only: Vec<cache::Part>,
+}
+
 #[derive(Clone, Copy, ValueEnum)]
 enum VerbName {
     Get,
@@ -330,6 +342,7 @@ fn main() -> ExitCode {
         What::CompareTls(arguments) => compare_tls(arguments),
         What::CompareTracking(arguments) => compare_tracking(arguments),
         What::CompareMetrics(arguments) => compare_metrics(arguments),
+        What::CompareCache(arguments) => compare_cache(arguments),
         What::Load(arguments) => load(&arguments),
         What::Flamegraph(arguments) => flamegraph(arguments),
     };
@@ -566,6 +579,23 @@ fn compare_metrics(common: Common) -> Result<ExitCode, Failure> {
 
     let (page, csv) = (metrics_report::markdown(&results), results.csv(&metrics_report::figures()));
     write_results(common.out, common.quick, &format!("metrics-{}", results.date), &page, &csv)?;
+    Ok(if results.failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn compare_cache(arguments: CompareCacheArguments) -> Result<ExitCode, Failure> {
+    let common = arguments.common;
+    let plan = cache::Plan {
+        parts: arguments.only,
+        rounds: common.rounds.unwrap_or(1).max(1),
+        quick: common.quick,
+        cpus: two_cpus(&common.subject)?.into(),
+        ringfort_arguments: words(&common.subject.ringfort_args),
+    };
+    let results =
+        cache::run(&plan, &Program::ringfort(&common.subject.ringfort)?, &common.peers.find()?)?;
+
+    let (page, csv) = (cache::report::markdown(&results), cache::report::csv(&results));
+    write_results(common.out, common.quick, &format!("cache-{}", results.date), &page, &csv)?;
     Ok(if results.failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 

@@ -62,9 +62,23 @@ pub fn parse_stat_children_ticks(text: &str) -> Option<u64> {
 
 /// Proportional set size of the process, in bytes.
 pub fn pss_bytes(pid: u32) -> Result<u64, Failure> {
-    let path = format!("/proc/{pid}/smaps_rollup");
+    read_kib_field(pid, "smaps_rollup", "Pss:")
+}
+
+/// Resident set size of the process, in bytes.
+pub fn rss_bytes(pid: u32) -> Result<u64, Failure> {
+    read_kib_field(pid, "smaps_rollup", "Rss:")
+}
+
+/// The largest resident set size since the process started, in bytes.
+pub fn peak_rss_bytes(pid: u32) -> Result<u64, Failure> {
+    read_kib_field(pid, "status", "VmHWM:")
+}
+
+fn read_kib_field(pid: u32, file: &str, name: &str) -> Result<u64, Failure> {
+    let path = format!("/proc/{pid}/{file}");
     let text = fs::read_to_string(&path).map_err(Failure::io(format!("reading {path}")))?;
-    parse_kib_field(&text, "Pss:").ok_or_else(|| Failure::Setup(format!("no Pss in {path}")))
+    parse_kib_field(&text, name).ok_or_else(|| Failure::Setup(format!("no '{name}' in {path}")))
 }
 
 /// A `Name:   123 kB` line of a /proc file, in bytes.
@@ -78,12 +92,21 @@ pub fn parse_kib_field(text: &str, name: &str) -> Option<u64> {
 /// Servers tidy up behind a load (rehash a table, shrink idle clients' buffers), and what they hold after
 /// that is the figure.
 pub fn settled_pss_bytes(pid: u32, quiet: Duration, patience: Duration) -> Result<u64, Failure> {
+    settled(|| pss_bytes(pid), quiet, patience)
+}
+
+/// The same for any figure that `read` returns.
+pub fn settled(
+    read: impl Fn() -> Result<u64, Failure>,
+    quiet: Duration,
+    patience: Duration,
+) -> Result<u64, Failure> {
     let deadline = Instant::now() + patience;
-    let mut last = pss_bytes(pid)?;
+    let mut last = read()?;
     let mut unchanged_since = Instant::now();
     loop {
         std::thread::sleep(Duration::from_millis(100));
-        let now = pss_bytes(pid)?;
+        let now = read()?;
         if now.abs_diff(last) > last / 1000 {
             last = now;
             unchanged_since = Instant::now();
