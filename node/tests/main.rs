@@ -20,6 +20,7 @@ mod atomicity;
 mod bad_input;
 mod big_key_load;
 mod blocking;
+mod cache;
 mod check_append_only;
 mod check_command_line;
 mod check_snapshots;

@@ -9,6 +9,8 @@
 
 pub mod append_only;
 pub mod bit_commands;
+pub mod cache_client;
+pub mod cgroup;
 pub mod check;
 pub mod client;
 pub mod cluster;

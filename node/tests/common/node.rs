@@ -211,6 +211,14 @@ impl Start {
         self
     }
 
+    /// With its files in the build directory. `/tmp` may be a tmpfs, whose files count against a
+    /// memory limit and cannot be reclaimed.
+    pub fn on_disk(mut self) -> Start {
+        let parent = Path::new(env!("CARGO_TARGET_TMPDIR"));
+        self.directory = Some(Arc::new(TemporaryDirectory::under(parent)));
+        self
+    }
+
     /// In the directory of another node, with the files that it left there.
     pub fn in_directory_of(mut self, node: &Node) -> Start {
         self.directory = Some(Arc::clone(&node.directory));
@@ -534,10 +542,15 @@ impl Node {
 
     /// Resident memory of the process in bytes.
     pub fn resident_bytes(&self) -> u64 {
+        self.status_bytes("VmRSS")
+    }
+
+    /// A memory field of `/proc/PID/status`, in bytes.
+    pub fn status_bytes(&self, field: &str) -> u64 {
         let path = format!("/proc/{}/status", self.pid());
         let status = fs::read_to_string(path).expect("read status");
-        let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-        resident.unwrap().trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1024
+        let value = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+        value.unwrap().trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1024
     }
 
     pub fn redis_cli(&self, arguments: &[&str]) -> Output {

@@ -1,0 +1,174 @@
+//! A node under a container's memory limit: a full cache stays full, correct and within the limit
+//! while it writes snapshots, serves replicas and runs scripts.
+
+use std::thread;
+
+use crate::common::append_only::{run_all, wait_for_info, wait_for_rewrite};
+use crate::common::cache_client::CacheClient;
+use crate::common::cgroup::MemoryLimit;
+use crate::common::replication::{
+    Server, assert_same_data, config_set, digest, follow, number, syncs, wait_until_caught_up,
+};
+use crate::common::{Node, Start, eventually};
+
+const MB: u64 = 1 << 20;
+const MAXMEMORY: u64 = 48 * MB;
+/// Allows for snapshot buffers, and for what the process needs besides its data.
+const ANONYMOUS_BYTES_MAX: u64 = MAXMEMORY * 115 / 100 + 16 * MB;
+/// The cgroup is also charged for kernel memory and for the page cache of the node's files.
+const CONTAINER_BYTES: u64 = ANONYMOUS_BYTES_MAX / MB * MB + 16 * MB;
+
+#[test]
+fn a_full_cache_on_one_worker_survives_snapshots_replicas_and_scripts() {
+    check_full_cache(1);
+}
+
+#[test]
+fn a_full_cache_on_four_workers_survives_snapshots_replicas_and_scripts() {
+    check_full_cache(4);
+}
+
+#[test]
+fn info_shows_the_container_s_limit_and_a_percentage_of_maxmemory_follows_it() {
+    for bytes in [200 * MB, 320 * MB] {
+        let limit = MemoryLimit::new(bytes);
+        if !limit.is_enforced() {
+            // The user has opted out of cgroups, and was told. There is no limit to read.
+            return;
+        }
+        let node = limit.apply_to(Start::ringfort(1).option("--maxmemory", "75%")).node();
+        assert_eq!(number(&node, "container_memory_limit") as u64, bytes);
+        assert_eq!(number(&node, "maxmemory") as u64, bytes / 4 * 3);
+        config_set(&node, "maxmemory", "50%");
+        assert_eq!(number(&node, "maxmemory") as u64, bytes / 2);
+    }
+}
+
+/// Regression: loading a collection must not hold its whole serialized form in memory as well.
+#[test]
+fn a_node_with_one_big_hash_restarts_in_one_and_a_half_times_its_size() {
+    let start = |workers| Start::ringfort(workers).option("--rdbcompression", "no");
+    let source = start(1).on_disk().node();
+    let empty_bytes = number(&source, "used_memory");
+    let script = "for field = ARGV[1] * 1000, ARGV[1] * 1000 + 999 do \
+                  redis.call('HSET', KEYS[1], field, string.rep('x', 900) .. field) end";
+    let mut client = source.connect();
+    for part in 0..100 {
+        assert!(!client.call(&["EVAL", script, "1", "big", &part.to_string()]).is_error());
+    }
+    let hash_bytes = (number(&source, "used_memory") - empty_bytes) as u64;
+    run_all(&mut client, &["SAVE"]);
+    let expected = digest(&source);
+
+    for workers in [1, 4] {
+        let limit = MemoryLimit::new(hash_bytes * 3 / 2);
+        let mut node = limit.apply_to(start(workers).in_directory_of(&source)).node();
+        wait_for_info(&node, "loading", "0");
+        limit.assert_respected_by(&mut node);
+        assert_eq!(digest(&node), expected);
+    }
+}
+
+/// Regression: a snapshot must not make a full cache evict its keys or refuse writes.
+fn check_full_cache(workers: usize) {
+    let limit = MemoryLimit::new(CONTAINER_BYTES);
+    let start = Server::Ours(workers)
+        .start()
+        .on_disk()
+        .option("--maxmemory", &MAXMEMORY.to_string())
+        .option("--maxmemory-policy", "allkeys-lru")
+        .option("--repl-backlog-size", "1mb")
+        .option("--appendonly", "yes")
+        .option("--auto-aof-rewrite-percentage", "0")
+        // Compression would take most of a debug build's time.
+        .option("--rdbcompression", "no");
+    let mut node = limit.apply_to(start).node();
+    let replicas = [Server::Ours(workers).node(), Server::Ours(2).node()];
+    let mut cache = FullCache::fill(&node);
+    let mut admin = node.connect();
+
+    cache.run_during_snapshot("an AOF rewrite", "aof_rewrite_in_progress", || {
+        run_all(&mut admin, &["BGREWRITEAOF"]);
+    });
+    assert_eq!(wait_for_rewrite(&mut admin), "ok");
+
+    cache.run_during_snapshot("a full sync", "rdb_bgsave_in_progress", || {
+        follow(&replicas[0], &node);
+    });
+    wait_until_caught_up(&node, &replicas[0]);
+
+    // The node takes one snapshot at a time, so the rewrite and the second replica have to wait.
+    cache.run_during_snapshot("all at once", "rdb_bgsave_in_progress", || {
+        run_all(&mut admin, &["BGSAVE", "BGREWRITEAOF"]);
+        follow(&replicas[1], &node);
+    });
+    assert_eq!(wait_for_rewrite(&mut admin), "ok");
+    wait_until_caught_up(&node, &replicas[1]);
+    wait_for_info(&node, "rdb_bgsave_in_progress", "0");
+    assert_eq!(node.info("rdb_last_bgsave_status"), "ok");
+
+    for _ in 0..12 {
+        cache.run_round("with live replicas");
+        replicas.iter().for_each(|replica| wait_until_caught_up(&node, replica));
+    }
+    for client in &cache.clients {
+        assert!(client.hits > 100 && client.misses > 100, "{} {}", client.hits, client.misses);
+    }
+    assert_same_data(&[&node, &replicas[0], &replicas[1]]);
+    assert_eq!(syncs(&node).full, 2, "a replica had to sync again");
+    limit.assert_respected_by(&mut node);
+}
+
+struct FullCache<'a> {
+    node: &'a Node,
+    /// One for each of up to four workers.
+    clients: Vec<CacheClient>,
+    keys_when_full: i64,
+}
+
+impl<'a> FullCache<'a> {
+    fn fill(node: &'a Node) -> FullCache<'a> {
+        let clients = (1..=4).map(|seed| CacheClient::new(node, seed)).collect();
+        let mut cache = FullCache { node, clients, keys_when_full: 0 };
+        while number(node, "evicted_keys") < 1_000 {
+            cache.on_all_clients(|client| client.write_new_keys(250));
+        }
+        cache.keys_when_full = cache.keys();
+        cache.run_round("before any snapshot");
+        cache
+    }
+
+    /// The snapshot is held open during a fixed amount of writes, a few percent of the cache. So
+    /// the two always overlap, and the buffers that they need do not depend on the machine's speed.
+    fn run_during_snapshot(&mut self, phase: &str, in_progress: &str, begin: impl FnOnce()) {
+        config_set(self.node, "rdb-key-save-delay", "100000000");
+        begin();
+        eventually(phase, || (number(self.node, in_progress) == 1).then_some(()));
+        (0..3).for_each(|_| self.run_round(phase));
+        assert_eq!(number(self.node, in_progress), 1, "{phase}: the snapshot has ended");
+        config_set(self.node, "rdb-key-save-delay", "0");
+        self.run_round(phase);
+    }
+
+    fn run_round(&mut self, phase: &str) {
+        self.on_all_clients(|client| client.run_mixed(200));
+        // The count varies by a few percent with the sizes of the values that are cached.
+        let (keys, full) = (self.keys(), self.keys_when_full);
+        assert!(keys >= full * 9 / 10, "{phase}: {keys} of {full} keys are left");
+        // Total RSS would include some 30 MB of a debug build's code.
+        let anonymous = self.node.status_bytes("RssAnon");
+        assert!(anonymous <= ANONYMOUS_BYTES_MAX, "{phase}: RssAnon is {} MB", anonymous / MB);
+    }
+
+    fn on_all_clients(&mut self, work: fn(&mut CacheClient)) {
+        thread::scope(|scope| {
+            for client in &mut self.clients {
+                scope.spawn(move || work(client));
+            }
+        });
+    }
+
+    fn keys(&self) -> i64 {
+        self.node.connect().run("DBSIZE").integer()
+    }
+}

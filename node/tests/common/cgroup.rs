@@ -1,0 +1,176 @@
+//! Runs a node under a real memory limit, in a new child of the test process's own cgroup.
+//!
+//! No existing cgroup is changed, and no process but the node is moved. With cgroup v1 this needs
+//! root. With v2 the memory controller must already be enabled for the children of the test's
+//! cgroup. Otherwise the tests fail, unless `RINGFORT_WITHOUT_CGROUPS` is set: then they compare
+//! the node's peak RSS with the limit instead, and say so on the terminal.
+
+use std::fs;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::node::{DEADLINE, Node, Start};
+
+const OPT_OUT: &str = "RINGFORT_WITHOUT_CGROUPS";
+
+/// Create it before the node, so that it is dropped after the node.
+pub struct MemoryLimit {
+    bytes: u64,
+    cgroup: Option<Cgroup>,
+}
+
+impl MemoryLimit {
+    pub fn new(bytes: u64) -> MemoryLimit {
+        if std::env::var_os(OPT_OUT).is_some() {
+            // The test harness would capture `eprintln!`.
+            let test = thread::current().name().unwrap_or_default().to_owned();
+            let _ = writeln!(io::stderr(), "WEAKER CHECK: {test} has no cgroup ({OPT_OUT})");
+            return MemoryLimit { bytes, cgroup: None };
+        }
+        let cgroup = Cgroup::create(bytes).unwrap_or_else(|error| {
+            panic!(
+                "cannot create a cgroup with a memory limit: {error}\n\
+                 Set {OPT_OUT}=1 to check the node's peak RSS against the limit instead."
+            )
+        });
+        MemoryLimit { bytes, cgroup: Some(cgroup) }
+    }
+
+    /// Whether the kernel enforces the limit, and the node can see it.
+    pub fn is_enforced(&self) -> bool {
+        self.cgroup.is_some()
+    }
+
+    /// Makes the node join the cgroup before it allocates anything.
+    pub fn apply_to(&self, start: Start) -> Start {
+        let Some(cgroup) = &self.cgroup else { return start };
+        let processes = cgroup.path.join("cgroup.procs");
+        start.through(&["sh", "-c", r#"echo $$ > "$0" && exec "$@""#, processes.to_str().unwrap()])
+    }
+
+    #[track_caller]
+    pub fn assert_respected_by(&self, node: &mut Node) {
+        assert!(node.is_running(), "the node has exited:\n{}", node.log());
+        match &self.cgroup {
+            Some(cgroup) => assert_eq!(cgroup.oom_kills(), Some(0), "OOM kills"),
+            None => {
+                // The kernel could reclaim the binary's pages, of which a debug build has many.
+                let peak = node.status_bytes("VmHWM") - node.status_bytes("RssFile");
+                assert!(peak <= self.bytes, "peak RSS {peak}, limit {}", self.bytes);
+            }
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Version {
+    V1,
+    V2,
+}
+
+struct Cgroup {
+    path: PathBuf,
+    version: Version,
+}
+
+impl Cgroup {
+    fn create(limit_bytes: u64) -> io::Result<Cgroup> {
+        static NEXT: AtomicU32 = AtomicU32::new(0);
+        let memberships = fs::read_to_string("/proc/self/cgroup")?;
+        let mounts = fs::read_to_string("/proc/self/mountinfo")?;
+        let (version, parent) = own_cgroup(&memberships, &mounts)
+            .ok_or_else(|| io::Error::other("no memory controller is mounted"))?;
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
+        let path = parent.join(format!("ringfort-test-{}-{number}", std::process::id()));
+        fs::create_dir(&path).map_err(|error| with_path(&path, error))?;
+        let cgroup = Cgroup { path, version };
+
+        // Swap would hide a node that is over its limit.
+        let (limit_file, swap_file) = match version {
+            Version::V1 => ("memory.limit_in_bytes", "memory.swappiness"),
+            Version::V2 => ("memory.max", "memory.swap.max"),
+        };
+        cgroup.set(limit_file, limit_bytes)?;
+        if cgroup.path.join(swap_file).exists() {
+            cgroup.set(swap_file, 0)?;
+        }
+        Ok(cgroup)
+    }
+
+    fn set(&self, file: &str, value: u64) -> io::Result<()> {
+        let path = self.path.join(file);
+        let opened = fs::OpenOptions::new().write(true).open(&path);
+        opened
+            .and_then(|mut file| file.write_all(value.to_string().as_bytes()))
+            .map_err(|error| with_path(&path, error))
+    }
+
+    fn oom_kills(&self) -> Option<u64> {
+        let file = match self.version {
+            Version::V1 => "memory.oom_control",
+            Version::V2 => "memory.events",
+        };
+        let text = fs::read_to_string(self.path.join(file)).ok()?;
+        text.lines().find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok())
+    }
+}
+
+impl Drop for Cgroup {
+    fn drop(&mut self) {
+        // A test only sees a killed node as a closed connection.
+        if self.oom_kills().is_some_and(|kills| kills > 0) {
+            eprintln!("the kernel killed the node for exceeding its cgroup's memory limit");
+        }
+        // The last threads of the node may still be exiting.
+        let start = Instant::now();
+        while let Err(error) = fs::remove_dir(&self.path) {
+            if start.elapsed() > DEADLINE {
+                assert!(thread::panicking(), "remove {}: {error}", self.path.display());
+                return;
+            }
+            thread::sleep(Duration::from_millis(5));
+        }
+    }
+}
+
+fn with_path(path: &Path, error: io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
+/// The directory of this process's memory cgroup, from `/proc/self/cgroup` and `mountinfo`.
+fn own_cgroup(memberships: &str, mounts: &str) -> Option<(Version, PathBuf)> {
+    let has_memory = |list: &str| list.split(',').any(|name| name == "memory");
+    let v1 = memberships.lines().find_map(|line| {
+        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
+        has_memory(controllers).then_some((Version::V1, path))
+    });
+    let v2 = memberships.lines().find_map(|line| Some((Version::V2, line.strip_prefix("0::")?)));
+    let (version, path) = v1.or(v2)?;
+    mounts.lines().find_map(|line| {
+        let (mount, filesystem) = line.split_once(" - ")?;
+        let is_wanted = match filesystem.split(' ').collect::<Vec<_>>()[..] {
+            ["cgroup", _, options] => version == Version::V1 && has_memory(options),
+            ["cgroup2", ..] => version == Version::V2,
+            _ => false,
+        };
+        // In a container the mount's root may be a cgroup below the hierarchy's root.
+        let mut fields = mount.split(' ').skip(3);
+        let (root, mount_point) = (fields.next()?, fields.next()?);
+        let relative = Path::new(path).strip_prefix(root).ok()?;
+        is_wanted.then(|| (version, Path::new(mount_point).join(relative)))
+    })
+}
+
+#[test]
+fn the_own_cgroup_is_found_in_both_versions() {
+    let mounts = "30 25 0:26 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n\
+                  31 25 0:27 /pod /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu\n\
+                  32 25 0:28 /pod /sys/fs/cgroup/memory rw shared:9 - cgroup cgroup rw,memory\n";
+    let v1 = own_cgroup("4:memory:/pod/job\n1:cpu:/pod\n0::/\n", mounts);
+    assert_eq!(v1, Some((Version::V1, "/sys/fs/cgroup/memory/job".into())));
+    let v2 = own_cgroup("0::/user.slice\n", mounts);
+    assert_eq!(v2, Some((Version::V2, "/sys/fs/cgroup/unified/user.slice".into())));
+}
