@@ -153,8 +153,13 @@ async fn set<R: Reconfigure>(client: &Client<R>, args: &OwnedArgs) -> Result<Vec
         let reload_s = change.config.tls.tls_auto_reload_interval_seconds;
         client.core.borrow().server().shared.certificates.put(context, reload_s);
     }
+    // The limit on clients may be a percentage of `maxmemory`.
+    let limits_clients = change.touches("maxmemory-clients") || change.touches("maxmemory");
     put_change(client, &begun, change.config).await;
     R::reconfigured(client, &change.changed, begun).await;
+    if limits_clients {
+        client.enforce_client_limit().await;
+    }
     Ok(client.reply(|reply| reply.ok()))
 }
 

@@ -391,6 +391,34 @@ fn the_largest_clients_are_closed_when_all_hold_too_much() {
     assert!(spared.read() == Reply::Bulk(vec![b'x'; 20_000_000]));
 }
 
+/// Opens a connection with an incomplete command, of whose last argument `bytes` have arrived.
+fn client_holding(node: &Node, admin: &mut Client, bytes: usize) -> Client {
+    let mut client = node.connect();
+    let id = client.run("CLIENT ID").integer();
+    client.send(format!("*2\r\n$4\r\nECHO\r\n${bytes}\r\n{}", "x".repeat(bytes)).as_bytes());
+    eventually("qbuf shows the part that is not parsed yet", || {
+        let line = admin.run(&format!("CLIENT LIST ID {id}")).text();
+        line.contains(&format!(" qbuf={bytes} ")).then_some(())
+    });
+    client
+}
+
+/// Regression: CONFIG SET applies a lower limit before it replies. It evicts the largest clients
+/// and no more than necessary, even if clients of equal size are on different workers.
+#[test]
+fn a_lower_limit_evicts_just_enough_clients_at_once() {
+    for workers in [1, 4] {
+        let node = Node::ringfort(workers);
+        let admin = &mut node.connect();
+        let mut holding = |bytes| client_holding(&node, admin, bytes);
+        let _medium: Vec<Client> = (0..12).map(|_| holding(1_000_000)).collect();
+        let mut large = holding(3_000_000);
+        assert_eq!(admin.run("CONFIG SET maxmemory-clients 6500000"), Reply::ok());
+        assert_eq!(crate::common::node::info_field(admin, "evicted_clients"), "7");
+        large.read_to_close();
+    }
+}
+
 /// The command ran, and its memory was free again before anybody looked.
 #[test]
 fn a_command_that_is_too_large_for_all_clients_is_not_run() {

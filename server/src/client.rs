@@ -10,6 +10,7 @@ use ringfort_core::resp::{Protocol, Reply};
 
 use crate::connection::{Connection, Wait};
 use crate::dispatch::Flow;
+use crate::eviction;
 use crate::role::Role;
 use crate::tasks::Handle;
 
@@ -39,6 +40,11 @@ impl<R: Role> Clone for Client<R> {
 }
 
 impl<R: Role> Client<R> {
+    /// Evicts clients until the rest fit `maxmemory-clients`. This client may be one of them.
+    pub async fn enforce_client_limit(&self) {
+        eviction::enforce_client_limit(&self.core).await;
+    }
+
     /// `None`: it may do everything.
     pub fn restricted_user(&self) -> Option<&Arc<User>> {
         self.user.as_ref().filter(|user| user.is_restricted())

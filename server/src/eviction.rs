@@ -1,47 +1,91 @@
-//! `maxmemory-clients`: when the clients of the node together hold more memory, those that hold most are closed.
+//! `maxmemory-clients`: when all clients together use more memory, the largest ones are closed.
 //!
-//! Each core weighs its own clients with its periodic work and publishes their sum and the largest; the core
-//! that has the node's largest client closes it, until the rest fits. A client that sends a lot is looked at in between,
-//! before its command runs: afterwards the memory is free again, and nothing would have come of the limit.
+//! Each worker weighs its own clients during maintenance and publishes their sum and the largest.
+//! Only the worker with the node's largest client evicts, so that two workers never close clients
+//! for the same excess. When the next client is on another worker, it asks that worker to continue.
+//! A client that sends a lot is also checked before its command runs, because afterwards the memory
+//! is free again and the limit would have had no effect.
 
 use std::cmp::Reverse;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
 use crate::connection::Connection;
 use crate::role::Role;
 use crate::server::Server;
+use crate::tasks::{Handle, on_all_cores, on_core};
 
 /// A client with less than this waits for the periodic work to be weighed, in bytes.
 const LARGE_BYTES: usize = 1 << 16;
 
-/// Weighs this core's clients, and closes what is too much for the node.
+/// Starts evicting clients if the node is over its limit. Other workers may finish the job later.
 pub fn evict_clients<R: Role>(role: &mut R) {
-    let server = role.server_mut();
-    let limit = server.settings.client_bytes_max;
-    if limit == 0 {
-        server.publish_client_bytes(0, 0);
-        return;
+    if let Some(worker) = evict_own_clients(role) {
+        role.post(worker, evict_clients);
     }
-    let mut clients: Vec<(usize, u32)> = Vec::new();
-    for connection in server.connections_mut().filter(|connection| may_be_evicted(connection)) {
-        connection.weighed_bytes = connection.memory_bytes();
-        clients.push((connection.weighed_bytes, connection.index()));
+}
+
+/// Returns when the clients of all workers fit the limit.
+pub async fn enforce_client_limit<R: Role>(core: &Handle<R>) {
+    // Workers publish nothing while there is no limit.
+    on_all_cores(core, |role| drop(weigh_and_publish(role.server_mut()))).await;
+    let mut next = Some(core.borrow().server().id);
+    while let Some(worker) = next {
+        next = on_core(core, worker, evict_own_clients).await;
+    }
+}
+
+/// Closes this worker's clients while they are the node's largest and the node is over its limit.
+/// Returns the worker that has to continue, if any.
+fn evict_own_clients<R: Role>(role: &mut R) -> Option<usize> {
+    let server = role.server_mut();
+    let (limit, own) = (server.settings.client_bytes_max, server.id);
+    let mut clients = weigh_and_publish(server);
+    if limit == 0 {
+        return None;
+    }
+    let others = || server.shared.cores.iter().enumerate().filter(|(worker, _)| *worker != own);
+    // The worker's number breaks ties.
+    let rival = others().map(|(worker, it)| (it.largest_client_bytes.load(Acquire), worker)).max();
+    let elsewhere: u64 = others().map(|(_, it)| it.clients_bytes.load(Relaxed)).sum();
+    let mut own_bytes: usize = clients.iter().map(|(bytes, _)| bytes).sum();
+    let is_over = |own_bytes: usize| elsewhere + own_bytes as u64 > limit;
+    if !is_over(own_bytes) {
+        return None;
     }
     clients.sort_unstable_by_key(|client| Reverse(*client));
-    let mut own_bytes: usize = clients.iter().map(|(bytes, _)| bytes).sum();
     let mut candidates = clients.into_iter().peekable();
-    let others = || server.shared.cores.iter().enumerate().filter(|(core, _)| *core != server.id);
-    let elsewhere: u64 = others().map(|(_, core)| core.clients_bytes.load(Relaxed)).sum();
-    let largest_elsewhere = others().map(|(_, core)| core.largest_client_bytes.load(Relaxed)).max();
-    while elsewhere + own_bytes as u64 > limit
+    while is_over(own_bytes)
         && let Some((bytes, index)) =
-            candidates.next_if(|(bytes, _)| *bytes as u64 >= largest_elsewhere.unwrap_or_default())
+            candidates.next_if(|(bytes, _)| Some((*bytes as u64, own)) > rival)
     {
         own_bytes -= bytes;
         evict_client(role, index);
     }
     let largest = candidates.peek().map_or(0, |(bytes, _)| *bytes);
     role.server().publish_client_bytes(own_bytes, largest);
+    rival.filter(|(bytes, _)| *bytes > 0 && is_over(own_bytes)).map(|(_, worker)| worker)
+}
+
+/// Returns the bytes and the index of each client that counts toward the limit.
+fn weigh_and_publish<R: Role>(server: &mut Server<R>) -> Vec<(usize, u32)> {
+    let mut clients = Vec::new();
+    if server.settings.client_bytes_max > 0 {
+        // A client over its hard output limit is closed in this iteration anyway. Counting it would
+        // cost another client its connection.
+        let is_closing = |connection: &Connection<R>| {
+            connection.output_memory_bytes() > server.reply_bytes_max(connection)
+        };
+        let counted = server.connections().filter(|(_, it)| may_be_evicted(it) && !is_closing(it));
+        clients.extend(counted.map(|(_, it)| (it.memory_bytes(), it.index())));
+    }
+    for &(bytes, index) in &clients {
+        if let Some(connection) = server.connection(index) {
+            connection.weighed_bytes = bytes;
+        }
+    }
+    let sizes = || clients.iter().map(|(bytes, _)| *bytes);
+    server.publish_client_bytes(sizes().sum(), sizes().max().unwrap_or(0));
+    clients
 }
 
 fn evict_client<R: Role>(role: &mut R, index: u32) {
@@ -73,7 +117,8 @@ impl<R: Role> Server<R> {
     fn publish_client_bytes(&self, all: usize, largest: usize) {
         let counters = &self.shared.cores[self.id];
         counters.clients_bytes.store(all as u64, Relaxed);
-        counters.largest_client_bytes.store(largest as u64, Relaxed);
+        // A worker that sees the new largest client may start evicting, so it must see the new sum.
+        counters.largest_client_bytes.store(largest as u64, Release);
     }
 }
 

@@ -176,6 +176,15 @@ impl Parser {
         self.partial.as_ref().map_or(0, |partial| partial.wanted)
     }
 
+    /// Bytes at the front of `buffer` that belong to the cut command and are parsed already: its
+    /// complete arguments, and the length line of the argument that is still arriving.
+    pub fn parsed_bytes(&self, buffer: &[u8]) -> usize {
+        let Some(partial) = &self.partial else { return 0 };
+        let at = partial.at.min(buffer.len());
+        let has_length = partial.wanted > 0 && at < buffer.len();
+        has_length.then(|| line_number(buffer, at + 1)).flatten().map_or(at, |(_, end)| end)
+    }
+
     /// Forgets the cut command, when its beginning is to be presented again as a new one.
     pub fn restart(&mut self) {
         self.partial = None;

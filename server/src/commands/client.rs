@@ -138,6 +138,8 @@ impl<R: Role> Server<R> {
         let queued = session.transaction.as_ref();
         let queued_count = queued.map_or(-1, |transaction| transaction.queued.len() as i64);
         let queued_bytes = queued.map_or(0, |transaction| transaction.memory_bytes());
+        // As in Redis, the parsed part of an incomplete command counts as argv-mem, not as qbuf.
+        let parsed_bytes = connection.parser.parsed_bytes(&connection.input);
         let input_free = connection.input.capacity() - connection.input.len();
         let output_bytes = connection.output_memory_bytes();
         /// Redis's reply buffer has so much. What goes beyond waits in its list of replies, by which slow clients are found.
@@ -164,9 +166,9 @@ impl<R: Role> Server<R> {
             session.shard_subscriptions,
             queued_count,
             session.watched.len(),
-            connection.input.len(),
+            connection.input.len() - parsed_bytes,
             input_free,
-            argument_bytes,
+            argument_bytes + parsed_bytes,
             queued_bytes,
             buffer_bytes,
             buffer_bytes,

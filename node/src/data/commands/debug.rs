@@ -47,6 +47,9 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         on_all_cores(&client.core, move |core| core.server.upkeep.is_paused = on).await;
         return ok();
     }
+    if words.is(1, "replybuffer") && count == 4 && words.is(2, "resizing") {
+        return ok();
+    }
     if words.is(1, "set-disable-deny-scripts") && count == 3 {
         let on = &words[2] != b"0";
         on_all_cores(&client.core, move |core| core.scripts.may_debug = on).await;
@@ -334,6 +337,8 @@ fn help(client: &Client) -> Vec<u8> {
         "    Saves, unless told not to, and loads what was saved in place of the data.",
         "REPLICATE <command> [<arg> ...]",
         "    Sends replicas a command that does not run here.",
+        "REPLYBUFFER RESIZING <0|1>",
+        "    Has no effect: an idle client has no reply buffer to resize.",
         "SEGFAULT",
         "    Ends the node as a crash does, with a report in the log.",
         "SET-ACTIVE-EXPIRE <0|1>",
