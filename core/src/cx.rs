@@ -1,5 +1,6 @@
 //! The context in which a command runs: its keys, the place for its reply, and its wish to block.
 
+use crate::eviction::CountedUses;
 use crate::keys::Keys;
 use crate::resp::Reply;
 
@@ -36,6 +37,7 @@ impl<'a> Cx<'a> {
             true => SCRIPT_REPLY_BYTES_MAX,
             false => keys.shard.settings.reply_bytes_max,
         };
+        keys.shard.counted_uses = CountedUses::default();
         Cx { keys, reply: reply.limited(bytes_max), wait: None }
     }
 

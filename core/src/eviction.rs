@@ -11,7 +11,7 @@ use crate::notify::Classes;
 use crate::rdb::AccessHint;
 use crate::shard::{Policy, Shard, ShardSettings, next_random};
 use crate::slot::BLOCKS;
-use crate::store::{Database, EntryRef};
+use crate::store::{Database, EntryRef, Key};
 
 const CLOCK_BITS: u32 = 21;
 const CLOCK_MASK: u32 = (1 << CLOCK_BITS) - 1;
@@ -69,40 +69,60 @@ pub fn access_hint(access: u32, settings: &ShardSettings, now: i64) -> AccessHin
     }
 }
 
-/// Renews the access clock of an entry that is used now. `random` is the state of the shard's generator.
-#[inline]
-pub fn renew(entry: &EntryRef, settings: &ShardSettings, random: &mut u64, now: i64) {
-    let access = entry.access();
-    let renewed = if settings.maxmemory_policy.is_lfu() {
-        let counter = frequency(access, settings, now);
-        minutes_clock(now) << 8 | increment(counter, settings.lfu_log_factor, next_random(random))
-    } else {
-        lru_clock(now)
-    };
-    // Most reads come within the second of the last one: their cache line stays clean.
-    if renewed != access {
-        entry.set_access(renewed);
+/// The keys whose use the running command has counted, by hash.
+///
+/// A handler may look a key up several times, but its LFU counter must see one use. Two keys are
+/// enough: a source and a destination.
+#[derive(Debug, Default)]
+pub struct CountedUses([u64; 2]);
+
+impl CountedUses {
+    /// Returns `false` if the key was counted already.
+    #[inline]
+    pub fn insert(&mut self, key: &Key) -> bool {
+        let is_new = self.0[0] != key.hash && self.0[1] != key.hash;
+        if is_new {
+            self.0 = [key.hash, self.0[0]];
+        }
+        is_new
     }
 }
 
-/// One more use: the higher the counter, the less likely it grows.
-fn increment(counter: u32, log_factor: u32, random: u64) -> u32 {
-    if counter >= 255 {
-        return 255;
+/// The access clock of an entry after a use at `now`. `is_first_use` is asked only under LFU, and
+/// says whether the command has yet to count this key. `random` is the state of the generator.
+#[inline]
+pub fn renewed(
+    access: u32,
+    settings: &ShardSettings,
+    random: &mut u64,
+    now: i64,
+    is_first_use: impl FnOnce() -> bool,
+) -> u32 {
+    if !settings.maxmemory_policy.is_lfu() {
+        return lru_clock(now);
     }
-    let base = f64::from(counter.saturating_sub(LFU_FIRST));
-    let chance = 1.0 / (base * f64::from(log_factor) + 1.0);
-    let drawn = (random >> 11) as f64 / (1u64 << 53) as f64;
-    counter + u32::from(drawn < chance)
+    if !is_first_use() {
+        return access;
+    }
+    let counter = frequency(access, settings, now);
+    minutes_clock(now) << 8 | increment(counter, settings.lfu_log_factor, next_random(random))
+}
+
+/// One more use: the counter grows with a probability of 1 / ((counter - 5) × factor + 1).
+#[inline]
+fn increment(counter: u32, log_factor: u32, random: u64) -> u32 {
+    let odds = counter.saturating_sub(LFU_FIRST) as usize * log_factor as usize + 1;
+    counter + u32::from(counter < 255 && below(random, odds) == 0)
 }
 
 /// The LFU counter after its decay until now (OBJECT FREQ).
+#[inline]
 pub fn frequency(access: u32, settings: &ShardSettings, now: i64) -> u32 {
     let counter = access & 0xff;
-    if settings.lfu_decay_minutes == 0 {
+    let elapsed = minutes_clock(now).wrapping_sub(access >> 8) & MINUTES_MASK;
+    if elapsed == 0 || settings.lfu_decay_minutes == 0 {
         return counter;
     }
-    let elapsed = minutes_clock(now).wrapping_sub(access >> 8) & MINUTES_MASK;
     counter.saturating_sub(elapsed / settings.lfu_decay_minutes)
 }
 
@@ -319,7 +339,7 @@ fn entry_score(entry: &EntryRef, settings: &ShardSettings, now: i64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::{Expiry, Hasher, OwnedEntry};
+    use crate::store::{Expiry, Hasher};
     use proptest::prelude::*;
 
     #[test]
@@ -335,16 +355,16 @@ mod tests {
         let settings =
             ShardSettings { maxmemory_policy: Policy::AllKeysLfu, ..ShardSettings::default() };
         let mut random = 7;
-        let entry = OwnedEntry::string(b"k", b"v", None, first_access(&settings, 0));
+        let mut access = first_access(&settings, 0);
         let mut used = |times: u32| {
-            (0..times).for_each(|_| renew(&entry.get(), &settings, &mut random, 0));
-            frequency(entry.get().access(), &settings, 0)
+            (0..times).for_each(|_| access = renewed(access, &settings, &mut random, 0, || true));
+            frequency(access, &settings, 0)
         };
         let hundred = used(100);
         let many = used(10_000);
         assert!((6..30).contains(&hundred), "{hundred}");
         assert!(many > hundred && many < 255, "{many}");
-        assert_eq!(frequency(entry.get().access(), &settings, 60_000 * 5), many - 5);
+        assert_eq!(frequency(access, &settings, 60_000 * 5), many - 5);
     }
 
     fn shard(policy: Policy, samples: usize) -> Shard {

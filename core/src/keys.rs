@@ -21,7 +21,7 @@ use crate::watch::Presence;
 /// Whose command it is, as far as keys care.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Caller {
-    /// CLIENT NO-TOUCH: reads leave access times alone.
+    /// CLIENT NO-TOUCH: commands leave access times alone.
     pub no_touch: bool,
     /// The link to the primary, or an append-only file: its commands see keys past their time until one of them
     /// removes these, and are not held to limits that the primary has checked.
@@ -92,13 +92,21 @@ impl<'a> Keys<'a> {
             self.notify(key, Classes::KEY_MISS, "keymiss");
             return None;
         };
-        let Shard { databases, settings, random, stats, .. } = &mut *self.shard;
-        stats.keyspace_hits += 1;
+        self.shard.stats.keyspace_hits += 1;
+        Some(self.use_entry(key, found))
+    }
+
+    /// The entry that was found, with its access clock renewed.
+    #[inline(always)]
+    fn use_entry(&mut self, key: &Key, found: Found) -> EntryRef<'_> {
+        let Shard { databases, settings, random, counted_uses, .. } = &mut *self.shard;
         let entry = databases[self.database].entry(found);
         if !self.caller.no_touch {
-            eviction::renew(&entry, settings, random, self.now);
+            let is_first_use = || counted_uses.insert(key);
+            let access = entry.access();
+            entry.set_access(eviction::renewed(access, settings, random, self.now, is_first_use));
         }
-        Some(entry)
+        entry
     }
 
     /// Looks a key up as [`Keys::read`] does, but leaves its access time alone (EXISTS, TTL, TYPE).
@@ -139,10 +147,14 @@ impl<'a> Keys<'a> {
     #[inline]
     pub fn write(&mut self, key: &Key) -> Option<EntryRef<'_>> {
         let found = self.find(key, false)?;
-        let Shard { databases, settings, random, .. } = &mut *self.shard;
-        let entry = databases[self.database].entry(found);
-        eviction::renew(&entry, settings, random, self.now);
-        Some(entry)
+        Some(self.use_entry(key, found))
+    }
+
+    /// The access clock for a value that replaces whatever `key` holds: that of the present entry
+    /// after one more use, or that of a new key.
+    pub fn access_of_replacement(&mut self, key: &Key) -> u32 {
+        let first = eviction::first_access(&self.shard.settings, self.now);
+        self.write(key).map_or(first, |entry| entry.access())
     }
 
     /// On a replica, and while writes are held back, a look at a key does not remove it.
@@ -216,7 +228,7 @@ impl<'a> Keys<'a> {
     ) -> Result<Option<Edited<R>>, Error> {
         self.drop_if_expired(key);
         let (now, caller) = (self.now, self.caller);
-        let Shard { databases, settings, random, .. } = &mut *self.shard;
+        let Shard { databases, settings, random, counted_uses, .. } = &mut *self.shard;
         let edited = databases[self.database].edit(key, |entry, hasher| {
             let seen = entry.get();
             if is_hidden(&seen, now, caller) {
@@ -225,7 +237,11 @@ impl<'a> Keys<'a> {
             if seen.value_type() != value_type {
                 return Err(Error::WRONG_TYPE);
             }
-            eviction::renew(&seen, settings, random, now);
+            if !caller.no_touch {
+                let is_first_use = || counted_uses.insert(key);
+                let access = seen.access();
+                seen.set_access(eviction::renewed(access, settings, random, now, is_first_use));
+            }
             let result = f(entry, hasher);
             Ok(Some(Edited { result, removed: entry.get().value().is_to_be_removed() }))
         });
@@ -287,21 +303,38 @@ impl<'a> Keys<'a> {
     pub fn create(&mut self, key: &Key, collection: Collection) {
         let access = eviction::first_access(&self.shard.settings, self.now);
         let entry = OwnedEntry::collection(key.bytes, collection, None, access);
+        self.shard.counted_uses.insert(key);
         // Over one that is hidden, because a replica does not remove it, if there is one.
         self.shard.databases[self.database].insert(key, entry);
         self.notify(key, Classes::NEW, "new");
     }
 
-    /// Writes a string over whatever the key holds.
+    /// Writes a string over whatever the key holds, which counts as a use of an existing key.
     #[inline]
     pub fn set(&mut self, key: &Key, value: &[u8], expiry: Expiry) {
         self.drop_if_expired(key);
-        let access = eviction::first_access(&self.shard.settings, self.now);
         self.notify_if_new(key);
+        if self.shard.settings.maxmemory_policy.is_lfu() || self.caller.no_touch {
+            return self.set_keeping_history(key, value, expiry);
+        }
+        let access = eviction::first_access(&self.shard.settings, self.now);
         self.shard.databases[self.database].set_string(key, value, expiry, access);
     }
 
-    /// As [`Keys::set`], but a text that looks like an integer stays a text.
+    /// The rest of [`Keys::set`] when the new access clock depends on the old one.
+    #[inline(never)]
+    fn set_keeping_history(&mut self, key: &Key, value: &[u8], expiry: Expiry) {
+        let (now, no_touch) = (self.now, self.caller.no_touch);
+        let Shard { databases, settings, random, counted_uses, .. } = &mut *self.shard;
+        databases[self.database].set_string_with(key, value, expiry, |old| match old {
+            None => eviction::first_access(settings, now),
+            Some(old) if no_touch => old,
+            Some(old) => eviction::renewed(old, settings, random, now, || counted_uses.insert(key)),
+        });
+    }
+
+    /// Writes a string that stays a text even if it looks like an integer. An existing key keeps
+    /// its access clock: the caller has counted the use with [`Keys::write`].
     pub fn set_text(&mut self, key: &Key, value: &[u8], expiry: Expiry) {
         self.drop_if_expired(key);
         let access = eviction::first_access(&self.shard.settings, self.now);
@@ -309,7 +342,7 @@ impl<'a> Keys<'a> {
         self.shard.databases[self.database].set_plain_string(key, value, expiry, access);
     }
 
-    /// Writes an integer as [`Keys::set`] writes a string; keeps the expiry.
+    /// Writes an integer after [`Keys::write`]. Keeps the expiry and the access clock.
     #[inline]
     pub fn set_integer(&mut self, key: &Key, value: i64) {
         let access = eviction::first_access(&self.shard.settings, self.now);
@@ -326,7 +359,8 @@ impl<'a> Keys<'a> {
     }
 
     /// The bytes of the string at `key` to be changed in place, made `len` bytes long (longer: filled with
-    /// zeros; an absent key is created). Keeps the expiry. The key must not hold another type.
+    /// zeros; an absent key is created). Keeps the expiry and the access clock. The key must not
+    /// hold another type.
     pub fn string_mut(&mut self, key: &Key, len: usize) -> &mut [u8] {
         let access = eviction::first_access(&self.shard.settings, self.now);
         if self.visible(key).is_none() {

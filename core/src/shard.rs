@@ -10,7 +10,7 @@ use std::sync::Arc;
 use crate::collections::Limits;
 use crate::defrag::DefragStats;
 use crate::effect::Effects;
-use crate::eviction::Pool;
+use crate::eviction::{CountedUses, Pool};
 use crate::followers::Followers;
 use crate::notify::{self, KeyEvents};
 use crate::number_set::NumberSet;
@@ -192,6 +192,8 @@ pub struct Shard {
     /// Where active expiry goes on.
     pub expire_cursor: (usize, Cursor),
     pub eviction_pool: Pool,
+    /// Cleared at the start of each command.
+    pub counted_uses: CountedUses,
 }
 
 impl Shard {
@@ -236,6 +238,7 @@ impl Shard {
             random: seed,
             expire_cursor: (0, Cursor::START),
             eviction_pool: Pool::default(),
+            counted_uses: CountedUses::default(),
         }
     }
 

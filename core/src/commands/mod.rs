@@ -3,6 +3,8 @@
 //! A handler takes its arguments, changes keys through `crate::keys::Keys`, writes one reply, and hands over
 //! its effect. Which handler a command has is in `crate::command::table`.
 
+#[cfg(test)]
+mod access_clock_tests;
 pub mod bitfield;
 pub mod bitop;
 pub mod bits;

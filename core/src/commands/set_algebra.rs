@@ -9,7 +9,6 @@ use crate::collections::arena::USABLE_BYTES;
 use crate::collections::listpack::Element;
 use crate::cx::Cx;
 use crate::error::{CommandResult, Error};
-use crate::eviction;
 use crate::keys::Keys;
 use crate::notify::Classes;
 use crate::number;
@@ -131,9 +130,9 @@ fn store(cx: &mut Cx, args: &Args, operation: Operation, event: &'static str) ->
 /// Puts a set in the place of whatever is at a key; one without members only removes that.
 fn put(keys: &mut Keys, key: &Key, set: Collection, args: &Args, event: &'static str) {
     let is_empty = SetView::of(set.get()).is_empty();
+    let access = keys.access_of_replacement(key);
     let was_there = keys.remove(key);
     if !is_empty {
-        let access = eviction::first_access(&keys.shard.settings, keys.now);
         if !was_there {
             keys.notify(key, Classes::NEW, "new");
         }

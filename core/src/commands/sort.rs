@@ -13,7 +13,7 @@ use crate::error::{CommandResult, Error};
 use crate::keys::Keys;
 use crate::notify::Classes;
 use crate::number::{integer, parse_double};
-use crate::store::{Key, Type, Value};
+use crate::store::{Key, OwnedEntry, Type, Value};
 use crate::values::hash::HashView;
 use crate::values::list::{self, End, ListRef};
 use crate::values::set::SetView;
@@ -331,6 +331,7 @@ fn store(keys: &mut Keys, destination: &[u8], sorted: Vec<Vec<u8>>, gets: &[Patt
         found
     };
     let key = keys.key(destination);
+    let access = keys.access_of_replacement(&key);
     let replaced = keys.remove(&key);
     if replaced {
         keys.effect_removed(&key, false);
@@ -343,7 +344,9 @@ fn store(keys: &mut Keys, destination: &[u8], sorted: Vec<Vec<u8>>, gets: &[Patt
     }
     let limit = list::Limit::of_setting(keys.shard.settings.limits.list_max_listpack_size.into());
     let texts = elements.iter().map(Vec::as_slice);
-    keys.create(&key, list::created(End::Right, texts, limit));
+    let list = list::created(End::Right, texts, limit);
+    keys.put(&key, OwnedEntry::collection(key.bytes, list, None, access));
+    keys.notify(&key, Classes::NEW, "new");
     keys.changed_many(&key, Classes::LIST, "sortstore", elements.len() as u64);
     if keys.shard.effects.enabled {
         for part in elements.chunks(ELEMENTS_PER_EFFECT) {

@@ -45,7 +45,8 @@ fn set_with_options(cx: &mut Cx, key: &Key, args: &Args) -> CommandResult {
     if options.get {
         reply_current(cx, key)?;
     }
-    let exists = cx.keys.write(key).is_some();
+    let is_conditional = options.only_absent || options.only_present;
+    let exists = is_conditional && cx.keys.write(key).is_some();
     if options.only_absent && exists || options.only_present && !exists || differs {
         if !options.get {
             cx.reply.null();
@@ -250,7 +251,8 @@ pub fn msetex(cx: &mut Cx, args: &Args) -> CommandResult {
     let pairs = (2..end).step_by(2);
     for at in pairs.clone() {
         let key = cx.keys.key(args.at(at));
-        let exists = cx.keys.write(&key).is_some();
+        // The write below counts the use.
+        let exists = cx.keys.peek(&key).is_some();
         if options.only_absent && exists || options.only_present && !exists {
             cx.reply.int(0);
             return Ok(());

@@ -206,8 +206,37 @@ impl Database {
     /// Sets a string, whatever was there; it is stored as an integer if it is the canonical form of one.
     #[inline]
     pub fn set_string(&mut self, key: &Key<'_>, value: &[u8], expiry: Expiry, access: u32) {
+        self.set_string_at(key, value, expiry, |_, _| access);
+    }
+
+    /// As [`Self::set_string`]. `access` computes the access clock from that of the old entry, if
+    /// there is one.
+    #[inline]
+    pub fn set_string_with(
+        &mut self,
+        key: &Key<'_>,
+        value: &[u8],
+        expiry: Expiry,
+        access: impl FnOnce(Option<u32>) -> u32,
+    ) {
+        self.set_string_at(key, value, expiry, |section, place| {
+            let old = place.zip(section.table(key.slot));
+            access(old.map(|(place, table)| table.entry(place).access()))
+        });
+    }
+
+    #[inline(always)]
+    fn set_string_at(
+        &mut self,
+        key: &Key<'_>,
+        value: &[u8],
+        expiry: Expiry,
+        access: impl FnOnce(&Section, Option<TablePlace>) -> u32,
+    ) {
         let (section, beside) = self.section_mut(key.slot);
-        let Some(place) = section.find(key) else {
+        let place = section.find(key);
+        let access = access(section, place);
+        let Some(place) = place else {
             let entry = OwnedEntry::string(key.bytes, value, expiry.after(None), access);
             section.insert_new(beside, key, entry);
             self.sections.tell(key.slot);
@@ -224,35 +253,39 @@ impl Database {
     }
 
     /// As [`Self::set_string`], but the string stays as it is even if it looks like an integer.
+    /// `access` is for a new key only.
     #[inline]
     pub fn set_plain_string(&mut self, key: &Key<'_>, value: &[u8], expiry: Expiry, access: u32) {
         self.upsert(
             key,
-            |entry| entry.set_plain_string(value, expiry.after(entry.get().expire_at()), access),
+            |entry| {
+                let old = entry.get();
+                entry.set_plain_string(value, expiry.after(old.expire_at()), old.access());
+            },
             || OwnedEntry::plain_string(key.bytes, value, expiry.after(None), access),
         );
     }
 
-    /// Sets an integer, whatever was there.
+    /// Sets an integer, whatever was there. `access` is for a new key only.
     #[inline]
     pub fn set_integer(&mut self, key: &Key<'_>, number: i64, expiry: Expiry, access: u32) {
         self.upsert(
             key,
-            |entry| entry.set_integer(number, expiry.after(entry.get().expire_at()), access),
+            |entry| {
+                let old = entry.get();
+                entry.set_integer(number, expiry.after(old.expire_at()), old.access());
+            },
             || OwnedEntry::integer(key.bytes, number, expiry.after(None), access),
         );
     }
 
     /// Makes the value a string of `bytes` bytes, filled up with zeros, and gives it for writing. An integer becomes
     /// the string it stands for, a key that is not there an empty string that does not expire. Repeated growth costs
-    /// amortised constant time per byte.
+    /// amortised constant time per byte. `access` is for a new key only.
     pub fn resize_string(&mut self, key: &Key<'_>, bytes: usize, access: u32) -> &mut [u8] {
         let place = self.upsert(
             key,
-            |entry| {
-                entry.resize_string(bytes);
-                entry.get().set_access(access);
-            },
+            |entry| entry.resize_string(bytes),
             || {
                 let mut entry = OwnedEntry::plain_string(key.bytes, b"", None, access);
                 entry.resize_string(bytes);

@@ -15,7 +15,6 @@ mod tests;
 use crate::collections::Growth;
 use crate::cx::Cx;
 use crate::error::Error;
-use crate::eviction;
 use crate::keys::Keys;
 use crate::notify::Classes;
 use crate::store::{Key, OwnedEntry, Type};
@@ -47,6 +46,7 @@ pub(super) fn store(
     let limits = keys.shard.settings.limits;
     let bytes = members.iter().map(|(member, _)| member.len()).sum();
     limits.check_room(0, Growth::of(members.len(), bytes))?;
+    let access = keys.access_of_replacement(key);
     let was_there = keys.remove(key);
     if members.is_empty() {
         if was_there {
@@ -55,7 +55,6 @@ pub(super) fn store(
         return Ok(was_there);
     }
     let collection = collect(members, &keys.shard.hasher, &limits);
-    let access = eviction::first_access(&keys.shard.settings, keys.now);
     keys.put(key, OwnedEntry::collection(key.bytes, collection, None, access));
     if !was_there {
         keys.notify(key, Classes::NEW, "new");
