@@ -1,7 +1,8 @@
 //! Active expiry: removes expired keys, and expired fields of hashes, that no command asks for.
 //!
-//! The tables know when their next entry expires, and the databases in which hash the next field does. So a step costs what it
-//! removes, not what there is. The node calls [`step`] in time slices and decides how many there are; there is no clock here.
+//! Each stripe knows when its next key may expire and queues the soonest ones, and it knows in
+//! which hash the next field expires. So the cost is proportional to what is removed, not to what
+//! is stored. The node calls [`step`] in time slices and decides how many; there is no clock here.
 
 use crate::commands::hashes::fields_expired;
 use crate::keys::{Caller, Keys};

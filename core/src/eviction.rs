@@ -6,12 +6,18 @@
 //!
 //! The node decides how much is to go, and that a replica evicts nothing; here is which entries go.
 
+mod pool;
+mod sampler;
+#[cfg(test)]
+mod sampling_tests;
+
 use crate::keys::{Caller, Keys};
 use crate::notify::Classes;
 use crate::rdb::AccessHint;
-use crate::shard::{Policy, Shard, ShardSettings, next_random};
-use crate::slot::BLOCKS;
-use crate::store::{Database, EntryRef, Key};
+use crate::shard::{Policy, Shard, ShardSettings, below, next_random};
+use crate::store::{EntryRef, Key};
+use pool::Pool;
+use sampler::Sampler;
 
 const CLOCK_BITS: u32 = 21;
 const CLOCK_MASK: u32 = (1 << CLOCK_BITS) - 1;
@@ -142,48 +148,24 @@ pub fn score(access: u32, expire_at: Option<i64>, settings: &ShardSettings, now:
     }
 }
 
-/// Entries that sampling found worth evicting, kept from one eviction to the next so that a few samples each
-/// time come near to the best of all. With Redis's size, 16.
-#[derive(Debug)]
-pub struct Pool {
-    policy: Policy,
-    /// By rising score.
-    candidates: Vec<Candidate>,
+/// What a worker keeps from one eviction to the next.
+#[derive(Debug, Default)]
+pub struct Evictor {
+    /// The policy that the pool's scores belong to.
+    policy: Option<Policy>,
+    pool: Pool,
+    sampler: Sampler,
+    /// The key of the last victim.
+    key: Vec<u8>,
 }
 
-const POOL_ENTRIES: usize = 16;
+/// An eviction looks at this many times `maxmemory-samples` keys. Consecutive keys are cheap to
+/// sample, and the second batch gains about 0.4 points of hit rate under LFU with Zipf traffic.
+const SAMPLES_FACTOR: usize = 2;
 
-#[derive(Debug)]
-struct Candidate {
-    score: u64,
-    database: usize,
-    key: Box<[u8]>,
-}
-
-impl Default for Pool {
-    fn default() -> Self {
-        Pool { policy: Policy::NoEviction, candidates: Vec::new() }
-    }
-}
-
-impl Pool {
-    fn offer(&mut self, score: u64, database: usize, key: &[u8]) {
-        let full = self.candidates.len() == POOL_ENTRIES;
-        if full && score <= self.candidates[0].score {
-            return;
-        }
-        // A later look replaces an earlier one.
-        let known =
-            |candidate: &Candidate| candidate.database == database && *candidate.key == *key;
-        if let Some(index) = self.candidates.iter().position(known) {
-            self.candidates.remove(index);
-        } else if full {
-            self.candidates.remove(0);
-        }
-        let at = self.candidates.partition_point(|candidate| candidate.score < score);
-        self.candidates.insert(at, Candidate { score, database, key: key.into() });
-    }
-}
+/// The most consecutive keys that are taken from one stripe. Neighbours may share a hash tag, and
+/// then they are not independent.
+const WINDOW_MAX: usize = 8;
 
 /// What an eviction freed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -194,7 +176,7 @@ pub struct Evicted {
 }
 
 /// Evicts entries, the worst first, until `bytes_wanted` are freed or `entries_max` are gone. `None`: there is
-/// nothing to evict in the blocks that are free.
+/// nothing to evict, or other workers have locked the stripes that have the victims.
 pub fn evict_some(
     shard: &mut Shard,
     now: i64,
@@ -202,10 +184,11 @@ pub fn evict_some(
     bytes_wanted: usize,
 ) -> Option<Evicted> {
     let mut evicted = Evicted::default();
+    let mut evictor = std::mem::take(&mut shard.evictor);
     while evicted.keys < entries_max && evicted.bytes < bytes_wanted {
-        let Some((database, key)) = victim(shard, now) else { break };
+        let Some(database) = evictor.choose_victim(shard, now) else { break };
         let mut keys = Keys { shard, database, now, caller: Caller::default(), first: None };
-        let key = keys.key(&key);
+        let key = keys.key(&evictor.key);
         let Some(entry) = keys.shard.databases[database].remove(&key) else { break };
         keys.shard.stats.evicted_keys += 1;
         keys.touch(&key);
@@ -214,122 +197,66 @@ pub fn evict_some(
         evicted.keys += 1;
         evicted.bytes += entry.get().memory_bytes();
     }
+    pool::trim(&mut evictor.key);
+    shard.evictor = evictor;
     (evicted.keys > 0).then_some(evicted)
 }
 
 /// Whether there is something to evict, be it in blocks that others have claimed.
 pub fn has_victims(shard: &Shard) -> bool {
     let volatile = shard.settings.maxmemory_policy.is_volatile();
-    shard
-        .databases
-        .iter()
-        .any(|database| (0..BLOCKS).any(|block| database.block_len(block, volatile) > 0))
+    shard.databases.iter().any(|database| database.block_lens(volatile).next().is_some())
 }
 
-/// Database and key of the next entry to go.
-fn victim(shard: &mut Shard, now: i64) -> Option<(usize, Box<[u8]>)> {
-    let policy = shard.settings.maxmemory_policy;
-    if policy == Policy::NoEviction {
-        return None;
+impl Evictor {
+    /// Locks the stripe of the next entry to go, puts its key in `self.key`, and returns its database.
+    fn choose_victim(&mut self, shard: &mut Shard, now: i64) -> Option<usize> {
+        let policy = shard.settings.maxmemory_policy;
+        if self.policy != Some(policy) {
+            *self = Evictor { policy: Some(policy), ..Evictor::default() };
+        }
+        self.sampler.begin_eviction();
+        match policy {
+            Policy::NoEviction => None,
+            Policy::AllKeysRandom | Policy::VolatileRandom => self.choose_at_random(shard, now),
+            _ => self.choose_by_score(shard, now),
+        }
     }
-    if matches!(policy, Policy::AllKeysRandom | Policy::VolatileRandom) {
-        return random_victim(shard);
+
+    fn choose_at_random(&mut self, shard: &mut Shard, now: i64) -> Option<usize> {
+        let mut chosen = None;
+        self.sampler.sample(shard, now, 1, 1, |_, database, entry| {
+            entry.key().clone_into(&mut self.key);
+            chosen = Some(database);
+        })?;
+        chosen
     }
-    if shard.eviction_pool.policy != policy {
-        shard.eviction_pool = Pool { policy, candidates: Vec::new() };
-    }
-    loop {
-        sample(shard, now)?;
-        while let Some(candidate) = shard.eviction_pool.candidates.pop() {
-            let key = shard.hasher.key(&candidate.key);
-            if !shard.hold().try_take(key.slot.block()) {
-                continue;
+
+    fn choose_by_score(&mut self, shard: &mut Shard, now: i64) -> Option<usize> {
+        let samples = shard.settings.maxmemory_samples.max(1);
+        let (count, window) = (samples.saturating_mul(SAMPLES_FACTOR), samples.min(WINDOW_MAX));
+        loop {
+            self.sampler.sample(shard, now, count, window, |settings, database, entry| {
+                self.pool.offer(entry_score(&entry, settings, now), database, entry.key());
+            })?;
+            while let Some((score, database)) = self.pool.pop(&mut self.key) {
+                let key = shard.hasher.key(&self.key);
+                if !self.sampler.lock(shard, key.slot.block())? {
+                    continue;
+                }
+                let settings = &shard.settings;
+                // It may have gone, or have been used, since it was seen.
+                let is_still_victim = shard.databases[database].get(&key).is_some_and(|entry| {
+                    (!settings.maxmemory_policy.is_volatile() || entry.expires())
+                        && entry_score(&entry, settings, now) >= score
+                });
+                if is_still_victim {
+                    return Some(database);
+                }
             }
-            let Shard { databases, settings, .. } = &*shard;
-            // It may have gone, or have been used, since it was seen.
-            let entry = databases[candidate.database].get(&key);
-            let still = entry.is_some_and(|entry| {
-                (!policy.is_volatile() || entry.expires())
-                    && entry_score(&entry, settings, now) >= candidate.score
-            });
-            if still {
-                return Some((candidate.database, candidate.key));
-            }
-        }
-        // What the next samples find is fresh and will be taken.
-    }
-}
-
-/// Looks at a few entries that lie together at a place chosen by chance, and offers them to the pool. `None`: there are none.
-fn sample(shard: &mut Shard, now: i64) -> Option<()> {
-    let Place { database: number, block: first } = place_by_chance(shard)?;
-    let random = shard.next_random();
-    let mut pool = std::mem::take(&mut shard.eviction_pool);
-    let (settings, database) = (&shard.settings, &shard.databases[number]);
-    let volatile = settings.maxmemory_policy.is_volatile();
-    let mut left = settings.maxmemory_samples.max(1);
-    // Where keys are few and large, a block has too few of them to choose from.
-    for block in (first..BLOCKS).chain(0..first) {
-        if database.block_len(block, volatile) > 0 && shard.hold().take_if_free(block) {
-            left -= database.sample_block(block, random, left, volatile, |entry| {
-                pool.offer(entry_score(&entry, settings, now), number, entry.key());
-            });
-        }
-        if left == 0 {
-            break;
+            // What the next samples find is fresh and will be taken.
         }
     }
-    shard.eviction_pool = pool;
-    Some(())
-}
-
-/// A victim by chance: neighbours in a table lie together by hash, so one of a few is as good as any.
-fn random_victim(shard: &mut Shard) -> Option<(usize, Box<[u8]>)> {
-    let volatile = shard.settings.maxmemory_policy.is_volatile();
-    let Place { database: number, block } = place_by_chance(shard)?;
-    let random = shard.next_random();
-    let database = &shard.databases[number];
-    let mut key = None;
-    if volatile {
-        database.sample_block(block, random, 1, true, |entry| key = Some(entry.key().into()));
-    } else {
-        key = database.random_of_block(block, random).map(|entry| entry.key().into());
-    }
-    Some((number, key?))
-}
-
-/// Where there are victims.
-struct Place {
-    database: usize,
-    block: usize,
-}
-
-/// Of the databases that have victims in a block one is the more likely the more it has there. Blocks are drawn without regard
-/// to that, as all have about as many keys.
-fn place_by_chance(shard: &mut Shard) -> Option<Place> {
-    let volatile = shard.settings.maxmemory_policy.is_volatile();
-    let first = below(shard.next_random(), BLOCKS);
-    for block in (first..BLOCKS).chain(0..first) {
-        let eligible = |database: &Database| database.block_len(block, volatile);
-        let all: usize = shard.databases.iter().map(eligible).sum();
-        if all == 0 || !shard.hold().try_take(block) {
-            continue;
-        }
-        let mut drawn = below(next_random(&mut shard.random), all);
-        let database = shard.databases.iter().position(|database| {
-            let here = eligible(database);
-            let found = drawn < here;
-            drawn = drawn.saturating_sub(here);
-            found
-        });
-        return Some(Place { database: database?, block });
-    }
-    None
-}
-
-/// A number below `bound`, of a random one.
-fn below(random: u64, bound: usize) -> usize {
-    ((u128::from(random) * bound as u128) >> 64) as usize
 }
 
 fn entry_score(entry: &EntryRef, settings: &ShardSettings, now: i64) -> u64 {
@@ -394,7 +321,7 @@ mod tests {
         let mut shard = shard(Policy::AllKeysLru, 5);
         set(&mut shard, 2, "k", Expiry::Clear, 0);
         let bytes = shard.databases[2].entry_bytes();
-        assert!(place_by_chance(&mut shard).is_some());
+        assert!(has_victims(&shard));
         assert_eq!(evict_some(&mut shard, 0, 10, usize::MAX), Some(Evicted { keys: 1, bytes }));
         assert_eq!(evict_some(&mut shard, 0, 10, usize::MAX), None);
         assert_eq!(shard.stats.evicted_keys, 1);
@@ -444,7 +371,7 @@ mod tests {
                 evicted += some.keys;
             }
             assert_eq!((evicted, shard.len()), (10, 90), "{policy:?}");
-            assert!(place_by_chance(&mut shard).is_none());
+            assert!(!has_victims(&shard));
         }
     }
 

@@ -12,8 +12,8 @@ use crate::notify::{Classes, KeyEvent};
 use crate::recreate;
 use crate::shard::Shard;
 use crate::store::{
-    Collection, Database, EntryRef, Expiry, Found, Hasher, Key, LargeValue, OwnedEntry, Packing,
-    StringValue, Type, Value,
+    Collection, Database, EntryRef, Expiry, Found, Hasher, Key, LargeValue, OldAccess, OwnedEntry,
+    Packing, Previous, StringValue, Type, Value,
 };
 use crate::tracking::TrackerId;
 use crate::watch::Presence;
@@ -166,9 +166,8 @@ impl<'a> Keys<'a> {
     /// Where the entry of a key is that the caller sees. One whose time has passed is removed, unless the caller `keeps` it.
     #[inline]
     fn find(&mut self, key: &Key, keeps: bool) -> Option<Found> {
-        let database = &self.shard.databases[self.database];
-        let found = database.find(key)?;
-        if database.entry(found).expire_at().is_some_and(|at| self.now > at) {
+        let (found, entry) = self.shard.databases[self.database].find(key)?;
+        if entry.expire_at().is_some_and(|at| self.now > at) {
             return self.find_expired(key, found, keeps);
         }
         Some(found)
@@ -312,25 +311,40 @@ impl<'a> Keys<'a> {
     /// Writes a string over whatever the key holds, which counts as a use of an existing key.
     #[inline]
     pub fn set(&mut self, key: &Key, value: &[u8], expiry: Expiry) {
-        self.drop_if_expired(key);
-        self.notify_if_new(key);
-        if self.shard.settings.maxmemory_policy.is_lfu() || self.caller.no_touch {
-            return self.set_keeping_history(key, value, expiry);
+        let previous = if self.shard.settings.maxmemory_policy.is_lfu() || self.caller.no_touch {
+            self.set_keeping_history(key, value, expiry)
+        } else {
+            let Keys { shard, database, now, caller, .. } = self;
+            let access = eviction::first_access(&shard.settings, *now);
+            let is_expired = |at| *now > at && !caller.is_primary;
+            shard.databases[*database].set_string_with(key, value, expiry, |_| access, is_expired)
+        };
+        match previous {
+            Previous::Live => {}
+            Previous::Absent => self.notify(key, Classes::NEW, "new"),
+            Previous::Expired => self.set_over_expired(key, value, expiry),
         }
-        let access = eviction::first_access(&self.shard.settings, self.now);
-        self.shard.databases[self.database].set_string(key, value, expiry, access);
     }
 
-    /// The rest of [`Keys::set`] when the new access clock depends on the old one.
+    /// The write of [`Keys::set`] when the new access clock depends on the old one.
     #[inline(never)]
-    fn set_keeping_history(&mut self, key: &Key, value: &[u8], expiry: Expiry) {
-        let (now, no_touch) = (self.now, self.caller.no_touch);
+    fn set_keeping_history(&mut self, key: &Key, value: &[u8], expiry: Expiry) -> Previous {
+        let (now, caller) = (self.now, self.caller);
         let Shard { databases, settings, random, counted_uses, .. } = &mut *self.shard;
-        databases[self.database].set_string_with(key, value, expiry, |old| match old {
+        let access = |old: OldAccess| match old.get() {
             None => eviction::first_access(settings, now),
-            Some(old) if no_touch => old,
+            Some(old) if caller.no_touch => old,
             Some(old) => eviction::renewed(old, settings, random, now, || counted_uses.insert(key)),
-        });
+        };
+        let is_expired = |at| now > at && !caller.is_primary;
+        databases[self.database].set_string_with(key, value, expiry, access, is_expired)
+    }
+
+    #[cold]
+    fn set_over_expired(&mut self, key: &Key, value: &[u8], expiry: Expiry) {
+        self.expire(key);
+        self.set_keeping_history(key, value, expiry);
+        self.notify(key, Classes::NEW, "new");
     }
 
     /// Writes a string that stays a text even if it looks like an integer. An existing key keeps

@@ -58,6 +58,12 @@ impl NumberCells {
 impl NumberSet {
     pub const FULL: NumberSet = NumberSet([u64::MAX; NUMBERS_MAX / 64]);
 
+    /// Bit `n % 64` of word `n / 64` stands for `n`.
+    #[inline]
+    pub fn from_words(words: [u64; NUMBERS_MAX / 64]) -> Self {
+        NumberSet(words)
+    }
+
     /// One number.
     #[inline]
     pub fn of(number: usize) -> Self {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use crate::collections::Limits;
 use crate::defrag::DefragStats;
 use crate::effect::Effects;
-use crate::eviction::{CountedUses, Pool};
+use crate::eviction::{CountedUses, Evictor};
 use crate::followers::Followers;
 use crate::notify::{self, KeyEvents};
 use crate::number_set::NumberSet;
@@ -171,6 +171,12 @@ pub fn next_random(state: &mut u64) -> u64 {
     state.wrapping_mul(0x2545_f491_4f6c_dd1d)
 }
 
+/// Maps a uniform random number to one below `bound`.
+#[inline]
+pub(crate) fn below(random: u64, bound: usize) -> usize {
+    ((u128::from(random) * bound as u128) >> u64::BITS) as usize
+}
+
 /// The slots and keys that one core looks after, and its way to those of all others.
 pub struct Shard {
     /// The blocks of slots that it has claimed. First, so that they are given back after all that leads to them has gone.
@@ -191,7 +197,7 @@ pub struct Shard {
     pub random: u64,
     /// Where active expiry goes on.
     pub expire_cursor: (usize, Cursor),
-    pub eviction_pool: Pool,
+    pub evictor: Evictor,
     /// Cleared at the start of each command.
     pub counted_uses: CountedUses,
 }
@@ -237,7 +243,7 @@ impl Shard {
             touched: Vec::new(),
             random: seed,
             expire_cursor: (0, Cursor::START),
-            eviction_pool: Pool::default(),
+            evictor: Evictor::default(),
             counted_uses: CountedUses::default(),
         }
     }

@@ -72,6 +72,7 @@ mod introspection;
 mod limits_of_the_system;
 mod log_lines;
 mod manual;
+mod many_databases;
 mod maxmemory_percent;
 mod memory_given_back;
 mod memory_overhead;

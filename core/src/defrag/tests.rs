@@ -10,7 +10,7 @@ use crate::store::{CaptureOptions, Database, garbage, thread_dataset_bytes};
 #[global_allocator]
 static ALLOCATOR: ringfort_heap::Allocator = ringfort_heap::Allocator;
 
-const KEYS: usize = 600;
+const KEYS: usize = 2000;
 
 /// Runs `command` with `KEY`, `NUMBER` and `TEXT` replaced, `elements` times for each of many keys.
 /// Then deletes three keys in four.
@@ -29,7 +29,7 @@ fn with_holes(command: &str, text_bytes: usize, elements: usize, keys: usize) ->
     for key in (0..keys).filter(|key| key % 4 != 0) {
         assert_eq!(test.run(&format!("DEL key:{key}")), "1");
     }
-    while garbage::free_some(usize::MAX) {}
+    while garbage::free_some(1000) {}
     test
 }
 

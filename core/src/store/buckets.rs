@@ -41,6 +41,9 @@ const BUCKET_COUNTS: [u16; 33] = [
     160, 192, 224, 256, 320, 384, 448, 512,
 ];
 
+/// The most entries that a segment holds.
+pub(super) const ENTRIES_MAX: usize = capacity(BUCKET_COUNTS[BUCKET_COUNTS.len() - 1] as usize);
+
 /// The word's payload: what buckets carry without looking at it.
 pub(super) const PAYLOAD: u64 = POINTER | EXPIRES;
 pub(super) const POINTER: u64 = (1 << 48) - 8;

@@ -23,11 +23,12 @@
 //! Source: the versioned snapshots that Dragonfly describes (its docs/rdbsave.md), with a bit per entry in place of a version per
 //! bucket: one snapshot at a time needs no more.
 
+use super::block::Block;
 use super::database::Database;
 use super::detached::Detached;
 use super::entry::EntryRef;
 use super::garbage;
-use super::section::{Block, Section};
+use super::section::Section;
 use crate::eviction::access_hint;
 use crate::rdb::Format;
 use crate::rdb::entry::{write_entry, write_entry_front, write_key};
@@ -92,7 +93,7 @@ pub(super) struct Capture {
 }
 
 struct EmptiedBlock {
-    block: Box<Block>,
+    block: Block,
     table: usize,
     position: u32,
 }
@@ -249,9 +250,14 @@ impl Capture {
     }
 
     /// Keeps tables that were taken out until the sweep has been through them.
-    pub(super) fn keep(&mut self, block: Box<Block>) {
+    pub(super) fn keep(&mut self, block: Block) {
         // What it has been through has nothing left to take.
         self.emptied.push(EmptiedBlock { block, table: self.table, position: self.position });
+    }
+
+    /// The entries have moved to other tables. The sweep skips those that it has taken already.
+    pub(super) fn restart_sweep(&mut self) {
+        (self.table, self.position) = (0, 0);
     }
 
     /// What was handed over is not wanted.
@@ -335,10 +341,8 @@ impl Section {
                 continue;
             }
             let (mut table, mut position) = (capture.table, capture.position);
-            through = self.block.as_ref().is_none_or(|block| {
-                let take = |entry: EntryRef<'_>| take(entry, &mut capture);
-                sweep(block, &mut table, &mut position, STEP_ENTRIES, take)
-            });
+            let take = |entry: EntryRef<'_>| take(entry, &mut capture);
+            through = sweep(&self.block, &mut table, &mut position, STEP_ENTRIES, take);
             (capture.table, capture.position) = (table, position);
             if through && capture.held.is_empty() {
                 break;
@@ -369,8 +373,9 @@ impl Database {
         settings: &ShardSettings,
     ) {
         assert!(self.captured.is_empty(), "one snapshot at a time");
-        for block in self.sections.own.iter() {
-            let (section, sums) = self.sections.get_mut_with_sums(block);
+        self.sections.phase = !self.sections.phase;
+        for block in self.sections.own_used() {
+            let (section, sums) = self.sections.get_or_create(block);
             let has_entries = sums.len.get() > 0;
             if let Some(progress) = section.begin_capture(number, options, settings, has_entries) {
                 self.captured.push(CapturedBlock { block, progress, is_open: false });
@@ -424,7 +429,7 @@ impl Database {
                 self.captured.iter_mut().find(|captured| sections.try_take(captured.block))
             };
             let Some(next) = next else { return Some(Captured::default()) };
-            let section = sections.get_mut(next.block);
+            let (section, _) = sections.get_or_create(next.block);
             let part = section.capture_some(entries_max, freed);
             next.is_open = part.as_ref().is_some_and(|part| part.is_open);
             let (block, is_over) = (next.block, section.capture.is_none());

@@ -109,6 +109,11 @@ impl Hold {
         is_taken
     }
 
+    /// Whether a task has parked the block, so that waiting for it is useless.
+    pub fn is_parked(&self, block: usize) -> bool {
+        !self.has(block) && self.claims.as_ref().is_none_or(|claims| claims.0[block].is_parked())
+    }
+
     /// Claims a block, unless another core has it for longer than a moment.
     #[inline]
     pub fn try_take(&self, block: usize) -> bool {

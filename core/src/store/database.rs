@@ -6,18 +6,20 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use super::block::DueKeys;
 use super::capture::CapturedBlock;
 use super::claims::{Claims, Hold};
 use super::detached::Detached;
 use super::entry::{EntryRef, OwnedEntry};
 use super::key::{Hasher, Key};
 use super::lookers::Look;
-use super::section::{Beside, Block, Section};
+use super::section::{Beside, Section};
 use super::sections::{Own, Sections, Shared};
 use super::segment::prefetch_entry;
 use super::sums::Sums;
-use super::table::{SlotTable, TablePlace};
+use super::table::{TablePlace, part_with};
 use crate::followers::Followers;
+use crate::shard::below;
 use crate::slot::Slot;
 
 /// What a write does to the expiry that the key had.
@@ -50,7 +52,7 @@ pub struct Databases {
 
 impl Databases {
     pub fn new(count: usize) -> Databases {
-        let all = (0..count).map(|_| Arc::new(Shared::new())).collect();
+        let all = (0..count).map(|_| Arc::default()).collect();
         Databases {
             claims: Arc::default(),
             all,
@@ -71,11 +73,35 @@ impl Databases {
     }
 }
 
+/// What [`Database::set_string_with`] found at its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Previous {
+    Absent,
+    Live,
+    /// Nothing was written.
+    Expired,
+}
+
 /// The place of an entry.
 #[derive(Clone, Copy)]
 pub struct Found {
     slot: Slot,
     place: TablePlace,
+}
+
+/// The access clock of the entry that a write replaces, read only on demand.
+pub struct OldAccess<'a> {
+    section: &'a Section,
+    slot: Slot,
+    place: Option<TablePlace>,
+}
+
+impl OldAccess<'_> {
+    /// `None`: the key is new.
+    #[inline]
+    pub fn get(&self) -> Option<u32> {
+        self.place.map(|place| self.section.entry(self.slot, place).access())
+    }
 }
 
 pub struct Database {
@@ -129,8 +155,14 @@ impl Database {
     /// Entries of a block, or those of them that expire.
     #[inline]
     pub fn block_len(&self, block: usize, expiring_only: bool) -> usize {
-        let sums = self.sections.sums(block);
-        if expiring_only { sums.expiring.get() } else { sums.len.get() }
+        let len = |sums: &Sums| if expiring_only { sums.expiring.get() } else { sums.len.get() };
+        self.sections.sums(block).map_or(0, len)
+    }
+
+    /// The stripes for which [`Self::block_len`] is not 0, with that number, whoever owns them.
+    pub fn block_lens(&self, expiring_only: bool) -> impl Iterator<Item = (usize, usize)> {
+        let with_len = move |block| (block, self.block_len(block, expiring_only));
+        self.sections.used().iter().map(with_len).filter(|(_, len)| *len > 0)
     }
 
     /// Bytes of all entries with their values.
@@ -163,93 +195,94 @@ impl Database {
     /// Whether any entry of the key's block may expire.
     #[inline]
     pub fn may_expire(&self, key: &Key<'_>) -> bool {
-        self.sections.get(key.slot.block()).may_expire
+        self.sections.get(key.slot.block()).is_some_and(|section| section.may_expire)
     }
 
     /// Whether any hash of the key's block has fields that expire.
     #[inline]
     pub fn may_expire_fields(&self, key: &Key<'_>) -> bool {
-        self.sections.sums(key.slot.block()).field_expiries.get() > 0
+        self.sections.sums(key.slot.block()).is_some_and(|sums| sums.field_expiries.get() > 0)
     }
 
     /// Number of entries of a slot.
     pub fn slot_len(&self, slot: Slot) -> usize {
-        self.sections.get(slot.block()).table(slot).map_or(0, SlotTable::len)
+        self.sections.filled(slot.block()).map_or(0, |block| block.slot_len(slot))
     }
 
     /// The entry of a key. It stays where it is until it or its table is changed.
     #[inline]
     pub fn get(&self, key: &Key<'_>) -> Option<EntryRef<'_>> {
-        self.sections.get(key.slot.block()).get(key)
+        self.find(key).map(|(_, entry)| entry)
     }
 
-    /// Where the entry of a key is, until it or its table is changed.
+    /// The entry of a key, and where it is until it or its table is changed.
     #[inline]
-    pub fn find(&self, key: &Key<'_>) -> Option<Found> {
-        let place = self.sections.get(key.slot.block()).find(key)?;
-        Some(Found { slot: key.slot, place })
+    pub fn find(&self, key: &Key<'_>) -> Option<(Found, EntryRef<'_>)> {
+        let (place, entry) = self.sections.get(key.slot.block())?.find(key)?;
+        Some((Found { slot: key.slot, place }, entry))
     }
 
     /// The entry that was found there.
     #[inline]
     pub fn entry(&self, found: Found) -> EntryRef<'_> {
-        let table = self.sections.get(found.slot.block()).table(found.slot);
-        table.expect("an entry was found there").entry(found.place)
+        let section = self.sections.get(found.slot.block()).expect("an entry was found there");
+        section.entry(found.slot, found.place)
     }
 
+    /// The section to insert into.
     #[inline]
     fn section_mut(&mut self, slot: Slot) -> (&mut Section, Beside<'_>) {
-        let (section, sums) = self.sections.get_mut_with_sums(slot.block());
+        let (section, sums) = self.sections.get_or_create(slot.block());
         (section, Beside { hasher: &self.hasher, sums })
+    }
+
+    /// As [`Self::section_mut`], but allocates nothing for a stripe that never had a key.
+    #[inline]
+    fn used_section_mut(&mut self, slot: Slot) -> Option<(&mut Section, Beside<'_>)> {
+        let (section, sums) = self.sections.get_mut(slot.block())?;
+        Some((section, Beside { hasher: &self.hasher, sums }))
     }
 
     /// Sets a string, whatever was there; it is stored as an integer if it is the canonical form of one.
     #[inline]
     pub fn set_string(&mut self, key: &Key<'_>, value: &[u8], expiry: Expiry, access: u32) {
-        self.set_string_at(key, value, expiry, |_, _| access);
+        self.set_string_with(key, value, expiry, |_| access, |_| false);
     }
 
-    /// As [`Self::set_string`]. `access` computes the access clock from that of the old entry, if
-    /// there is one.
-    #[inline]
+    /// As [`Self::set_string`], with one lookup for all that SET needs. `access` computes the
+    /// access clock; its argument reads that of the old entry. If `is_expired` accepts the old
+    /// entry's expiry time, nothing is written.
+    #[inline(always)]
     pub fn set_string_with(
         &mut self,
         key: &Key<'_>,
         value: &[u8],
         expiry: Expiry,
-        access: impl FnOnce(Option<u32>) -> u32,
-    ) {
-        self.set_string_at(key, value, expiry, |section, place| {
-            let old = place.zip(section.table(key.slot));
-            access(old.map(|(place, table)| table.entry(place).access()))
-        });
-    }
-
-    #[inline(always)]
-    fn set_string_at(
-        &mut self,
-        key: &Key<'_>,
-        value: &[u8],
-        expiry: Expiry,
-        access: impl FnOnce(&Section, Option<TablePlace>) -> u32,
-    ) {
+        access: impl FnOnce(OldAccess<'_>) -> u32,
+        is_expired: impl FnOnce(i64) -> bool,
+    ) -> Previous {
         let (section, beside) = self.section_mut(key.slot);
-        let place = section.find(key);
-        let access = access(section, place);
+        let place = section.place_of(key);
+        let access = access(OldAccess { section, slot: key.slot, place });
         let Some(place) = place else {
             let entry = OwnedEntry::string(key.bytes, value, expiry.after(None), access);
             section.insert_new(beside, key, entry);
             self.sections.tell(key.slot);
-            return;
+            return Previous::Absent;
         };
         section.hand_over(key.slot, place);
         let sets_expiry = matches!(expiry, Expiry::At(_));
-        let table = section.table_mut(key.slot).expect("an entry was found there");
+        let table = section.block.table_mut(key.slot).expect("an entry was found there");
         if sets_expiry || !table.overwrite_same_shape(place, value, access) {
+            let old_expiry = table.entry(place).expire_at();
+            if old_expiry.is_some_and(is_expired) {
+                return Previous::Expired;
+            }
             section.update(beside, key.slot, place, |entry, _| {
-                entry.set_string(value, expiry.after(entry.get().expire_at()), access);
+                entry.set_string(value, expiry.after(old_expiry), access);
             });
         }
+        Previous::Live
     }
 
     /// As [`Self::set_string`], but the string stays as it is even if it looks like an integer.
@@ -293,7 +326,7 @@ impl Database {
             },
         );
         let (section, _) = self.section_mut(key.slot);
-        section.table_mut(key.slot).expect("it was just put there").string_mut(place)
+        section.block.table_mut(key.slot).expect("it was just put there").string_mut(place)
     }
 
     #[inline]
@@ -304,7 +337,7 @@ impl Database {
         create: impl FnOnce() -> OwnedEntry,
     ) -> TablePlace {
         let (section, beside) = self.section_mut(key.slot);
-        match section.find(key) {
+        match section.place_of(key) {
             Some(place) => {
                 section.update(beside, key.slot, place, |entry, _| update(entry));
                 place
@@ -325,8 +358,8 @@ impl Database {
         key: &Key<'_>,
         f: impl FnOnce(&mut OwnedEntry, &Hasher) -> R,
     ) -> Option<R> {
-        let (section, beside) = self.section_mut(key.slot);
-        let place = section.find(key)?;
+        let (section, beside) = self.used_section_mut(key.slot)?;
+        let place = section.place_of(key)?;
         Some(section.update(beside, key.slot, place, f))
     }
 
@@ -353,7 +386,7 @@ impl Database {
 
     /// Takes an entry out.
     pub fn remove(&mut self, key: &Key<'_>) -> Option<OwnedEntry> {
-        let (section, beside) = self.section_mut(key.slot);
+        let (section, beside) = self.used_section_mut(key.slot)?;
         let removed = section.remove(beside, key);
         self.sections.tell(key.slot);
         removed
@@ -367,26 +400,28 @@ impl Database {
     /// Stays in step with the captures of `other`, which is to [`Self::absorb`] it.
     pub fn begin_in_phase_of(&mut self, other: &Database) {
         assert!(self.is_empty() && !self.is_captured(), "entries have a phase already");
-        for block in other.sections.own.iter() {
-            self.sections.get_mut(block).phase = other.sections.get(block).phase;
+        self.sections.phase = other.sections.phase;
+        for block in self.sections.own_used() {
+            self.sections.get_or_create(block).0.phase = other.sections.phase;
         }
     }
 
     /// Takes all entries of another database, which was told to stay in step with this one, over those that have the same
-    /// keys. Costs nothing for each where this one has no keys in their slots.
+    /// keys. The cost per stripe is bounded if this one has no keys in their slots.
     ///
     /// # Panics
     /// If `other` is being captured.
     pub fn absorb(&mut self, mut other: Database) {
-        for block in self.sections.own.iter() {
-            if other.sections.sums(block).len.get() == 0 {
+        let own = self.sections.own;
+        for block in other.sections.used().iter().filter(|block| own.has(*block)) {
+            if other.block_len(block, false) == 0 {
                 continue;
             }
-            let (section, sums) = other.sections.get_mut_with_sums(block);
-            let others = Beside { hasher: &other.hasher, sums };
-            let section = std::mem::take(section);
-            let (own, sums) = self.sections.get_mut_with_sums(block);
-            own.absorb(Beside { hasher: &self.hasher, sums }, section, others, Slot::all_of(block));
+            let (theirs, their_sums) = other.sections.get_or_create(block);
+            let (section, sums) = self.sections.get_or_create(block);
+            let beside = Beside { hasher: &self.hasher, sums };
+            section.absorb(beside, std::mem::take(theirs), their_sums);
+            their_sums.become_those_of(&Sums::default());
             self.sections.tell_of_block(block);
         }
     }
@@ -394,32 +429,35 @@ impl Database {
     /// Puts all of another database in the place of what there is.
     pub fn replace(&mut self, mut other: Database) {
         assert!(!self.is_captured() && !other.is_captured(), "what is captured would be missed");
-        for block in self.sections.own.iter() {
-            *self.sections.get_mut(block) = std::mem::take(other.sections.get_mut(block));
-            self.sections.sums(block).become_those_of(other.sections.sums(block));
-            self.sections.tell_of_block(block);
-        }
+        self.exchange(&mut other);
     }
 
     /// Exchanges the contents of two databases, with the captures under way.
     pub fn exchange(&mut self, other: &mut Database) {
         std::mem::swap(&mut self.captured, &mut other.captured);
-        for block in self.sections.own.iter() {
-            std::mem::swap(self.sections.get_mut(block), other.sections.get_mut(block));
-            self.sections.sums(block).exchange(other.sections.sums(block));
+        let (own, used) = (self.sections.own, self.sections.used().union(other.sections.used()));
+        for block in used.iter().filter(|block| own.has(*block)) {
+            let (section, sums) = self.sections.get_or_create(block);
+            let (theirs, their_sums) = other.sections.get_or_create(block);
+            std::mem::swap(section, theirs);
+            sums.exchange(their_sums);
             self.sections.tell_of_block(block);
             other.sections.tell_of_block(block);
         }
+        std::mem::swap(&mut self.sections.phase, &mut other.sections.phase);
     }
 
     /// Empties the database at once; what was in it can be freed later. Returns how many entries that were.
     pub fn clear(&mut self) -> (usize, Detached) {
         let (mut all, mut detached) = (0, Detached::default());
-        for number in self.sections.own.iter() {
-            let (section, sums) = self.sections.get_mut_with_sums(number);
-            let Some(block) = section.block.take() else { continue };
+        for number in self.sections.own_used() {
+            let (section, sums) = self.sections.get_or_create(number);
             let len = sums.len.get();
+            if len == 0 {
+                continue;
+            }
             all += len;
+            let block = std::mem::take(&mut section.block);
             match &mut section.capture {
                 Some(capture) => capture.keep(block),
                 None => detached.add(block, len, sums.memory_bytes()),
@@ -432,47 +470,36 @@ impl Database {
 
     /// A hash with a field that expires before `now`.
     pub fn field_due(&self, now: i64) -> Option<&[u8]> {
-        self.own_due(|sums| sums.field_expiries.get(), |block| block.field_expiries.due(now))
+        self.own_due(|sums| sums.field_expiries.get(), |keys| keys.field_expiries.due(now))
     }
 
     /// A key whose time came before `now`, of those that a replica keeps the time of.
     pub fn own_expiry_due(&self, now: i64) -> Option<&[u8]> {
-        self.own_due(|sums| sums.own_expiries.get(), |block| block.own_expiries.due(now))
+        self.own_due(|sums| sums.own_expiries.get(), |keys| keys.own_expiries.due(now))
     }
 
     fn own_due<'a>(
         &'a self,
         count: impl Fn(&Sums) -> usize,
-        due: impl Fn(&'a Block) -> Option<&'a [u8]>,
+        due: impl Fn(&'a DueKeys) -> Option<&'a [u8]>,
     ) -> Option<&'a [u8]> {
         let sections = &self.sections;
-        let may_have =
-            |block: &usize| count(sections.sums(*block)) > 0 && sections.try_take(*block);
-        let mut blocks = sections.own.iter().filter(may_have);
-        blocks.find_map(|block| sections.get(block).block.as_deref().and_then(&due))
+        let may_have = |block: &usize| {
+            sections.sums(*block).is_some_and(|sums| count(sums) > 0) && sections.try_take(*block)
+        };
+        let mut blocks = sections.own_used().filter(may_have);
+        blocks.find_map(|block| due(sections.get(block)?.block.due_keys.as_deref()?))
     }
 
-    /// An entry by chance, all with about the same chance. `random` is uniform over all numbers.
+    /// A random entry, all with the same probability. `random` is uniform over all numbers.
     pub fn random(&self, random: u64) -> Option<EntryRef<'_>> {
-        let mut index = below(random, self.len())?;
-        for number in self.sections.own.iter() {
-            let len = self.sections.sums(number).len.get();
-            if index < len {
-                return nth(self.sections.filled(number)?, index);
-            }
-            index -= len;
-        }
-        None
+        let mut found = None;
+        self.sample(random, 1, false, |entry| found = Some(entry));
+        found
     }
 
-    /// The same of the entries of one block, whichever core looks after it.
-    pub fn random_of_block(&self, block: usize, random: u64) -> Option<EntryRef<'_>> {
-        let index = below(random, self.sections.sums(block).len.get())?;
-        nth(self.sections.filled(block)?, index)
-    }
-
-    /// Visits up to `limit` entries (of those that expire, if so wanted) that lie together around a place chosen by
-    /// chance: cheap, but only the place is random. Returns how many.
+    /// Visits up to `limit` consecutive entries (of those that expire, if so wanted), from a
+    /// uniformly random one on. Skips stripes that other workers have locked. Returns how many.
     pub fn sample<'a>(
         &'a self,
         random: u64,
@@ -480,22 +507,26 @@ impl Database {
         expiring_only: bool,
         mut f: impl FnMut(EntryRef<'a>),
     ) -> usize {
-        let own = self.sections.own;
-        let first = below(random, own.count()).expect("a core has blocks");
+        let is_own = |(block, _): &(usize, usize)| self.sections.own.has(*block);
+        let blocks: Vec<_> = self.block_lens(expiring_only).filter(is_own).collect();
+        let lens = || blocks.iter().map(|(_, len)| *len);
+        if blocks.is_empty() {
+            return 0;
+        }
+        let mut index = below(random, lens().sum());
+        let (before, behind) = blocks.split_at(part_with(&mut index, lens()));
         let mut visited = 0;
-        for block in (first..first + own.count()).map(|index| own.at(index)) {
-            if self.block_len(block, expiring_only) > 0 && self.sections.try_take(block) {
+        for &(block, _) in behind.iter().chain(before) {
+            if visited < limit && self.sections.try_take(block) {
                 let left = limit - visited;
-                visited += self.sample_block(block, random, left, expiring_only, &mut f);
-            }
-            if visited >= limit {
-                break;
+                let start = |_| std::mem::take(&mut index);
+                visited += self.sample_from(block, start, random, left, expiring_only, &mut f);
             }
         }
         visited
     }
 
-    /// The same of one block, whichever core looks after it. For eviction.
+    /// The same within one locked stripe, whichever worker owns it. For eviction.
     pub fn sample_block<'a>(
         &'a self,
         block: usize,
@@ -504,30 +535,27 @@ impl Database {
         expiring_only: bool,
         mut f: impl FnMut(EntryRef<'a>),
     ) -> usize {
-        // Other bits than those that chose the block, and others again within a table.
-        let random = random.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let in_table = random.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let Some(tables) = self.sections.filled(block).map(|block| &block.tables) else { return 0 };
-        let len = |table: &SlotTable| {
-            let counts = table.counts();
-            if expiring_only { counts.expiring } else { counts.len }
-        };
-        let Some(mut index) = below(random, tables.iter().map(len).sum()) else { return 0 };
-        let first = tables.iter().position(|table| {
-            let here = len(table);
-            let is_here = index < here;
-            index = index.saturating_sub(here);
-            is_here
-        });
-        let (before, behind) = tables.split_at(first.unwrap_or(0));
-        let mut visited = 0;
-        for table in behind.iter().chain(before).filter(|table| len(table) > 0) {
-            visited += table.sample(in_table, limit - visited, expiring_only, &mut f);
-            if visited >= limit {
-                break;
-            }
-        }
-        visited
+        self.sample_from(block, |len| below(random, len), random, limit, expiring_only, &mut f)
+    }
+
+    /// `start` chooses an index, given the number of eligible entries.
+    fn sample_from<'a>(
+        &'a self,
+        block: usize,
+        start: impl FnOnce(usize) -> usize,
+        random: u64,
+        limit: usize,
+        expiring_only: bool,
+        f: &mut impl FnMut(EntryRef<'a>),
+    ) -> usize {
+        let len = self.block_len(block, expiring_only);
+        let Some(block) = self.sections.filled(block).filter(|_| len > 0) else { return 0 };
+        // Further draws must not depend on the leading bits, which chose the index.
+        let mut state = random.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+        // The stripe may have shrunk between the choice of the index and the lock.
+        let (index, count) = (start(len).min(len - 1), limit.min(len));
+        block.sample(index, count, expiring_only, &mut state, f);
+        count
     }
 
     /// Visits all entries.
@@ -539,16 +567,17 @@ impl Database {
 
     /// On a replica, after a change of `key`: whether the replica itself has to delete the key when it expires.
     pub fn note_own_expiry(&mut self, key: &Key<'_>, is_own: bool) {
-        let (section, beside) = self.section_mut(key.slot);
-        section.note_own_expiry(beside.sums, key, is_own);
+        if let Some((section, beside)) = self.used_section_mut(key.slot) {
+            section.note_own_expiry(beside.sums, key, is_own);
+        }
     }
 
     /// The node has become a primary, which deletes all expired keys.
     pub fn forget_own_expiries(&mut self) {
-        for block in self.sections.own.iter() {
-            let (section, sums) = self.sections.get_mut_with_sums(block);
-            if let Some(block) = &mut section.block {
-                block.own_expiries = Default::default();
+        for block in self.sections.own_used() {
+            let (section, sums) = self.sections.get_or_create(block);
+            if let Some(due_keys) = &mut section.block.due_keys {
+                due_keys.own_expiries = Default::default();
                 sums.own_expiries.set(0);
             }
         }
@@ -591,38 +620,22 @@ impl Database {
         self.prefetch_bytes
     }
 
-    /// To be called now and then: finds out how long entries are here, by those of one block.
-    pub fn measure(&mut self, random: u64) {
-        let own = self.sections.own;
-        let first = below(random, own.count()).expect("a core has blocks");
-        let mut sums = (first..first + own.count()).map(|index| self.sections.sums(own.at(index)));
-        if let Some(sums) = sums.find(|sums| sums.len.get() > 0) {
-            let average = sums.entry_bytes.get() / sums.len.get().max(1);
+    /// To be called now and then: keeps prefetching effective, by the average size of entries.
+    pub fn measure(&mut self) {
+        self.sections.refresh();
+        let add =
+            |(bytes, len), sums: &Sums| (bytes + sums.entry_bytes.get(), len + sums.len.get());
+        let (bytes, len): (usize, usize) = self.sections.own_sums().fold((0, 0), add);
+        if let Some(average) = bytes.checked_div(len) {
             self.prefetch_bytes = average.clamp(1, 256) - 1;
         }
     }
 
     #[cfg(test)]
     pub(crate) fn check_invariants(&self) {
-        for block in self.sections.own.iter() {
-            let beside = Beside { hasher: &self.hasher, sums: self.sections.sums(block) };
-            self.sections.get(block).check_invariants(beside);
+        for block in self.sections.own_used() {
+            let (section, sums) = self.sections.get(block).zip(self.sections.sums(block)).unwrap();
+            section.check_invariants(Beside { hasher: &self.hasher, sums });
         }
     }
-}
-
-fn nth(block: &Block, mut index: usize) -> Option<EntryRef<'_>> {
-    for table in &block.tables {
-        if index < table.len() {
-            return table.nth(index);
-        }
-        index -= table.len();
-    }
-    None
-}
-
-/// A number below `bound`, or `None` if there is none.
-#[inline]
-fn below(random: u64, bound: usize) -> Option<usize> {
-    (bound > 0).then(|| ((u128::from(random) * bound as u128) >> u64::BITS) as usize)
 }

@@ -25,10 +25,13 @@ impl Database {
             || self.block_len(stripe, false) == 0
             || !self.sections.try_take(stripe)
         {
-            return Cursor::at_slot((stripe + 1) * BLOCK_SLOTS);
+            let next = self.sections.own_used().find(|next| *next > stripe);
+            return next.map_or(Cursor::END, |next| Cursor::at_slot(next * BLOCK_SLOTS));
         }
-        let Some(table) = self.sections.get_mut(stripe).table_mut(slot) else {
-            return Cursor::at_slot(number + 1);
+        // This cursor's slot numbers the stripe's tables. A compact stripe has only the first.
+        let (section, _) = self.sections.get_or_create(stripe);
+        let Some(table) = section.block.tables.get_mut(slot.place_in_block()) else {
+            return Cursor::at_slot((stripe + 1) * BLOCK_SLOTS);
         };
         table.defragment_buckets(at.position(), mover);
         let rest = table.scan(at.position(), SCANNED_ENTRIES, &mut 0, &mut |entry| {
@@ -47,9 +50,11 @@ impl Database {
         if !self.sections.try_take(key.slot.block()) {
             return;
         }
-        let section = self.sections.get_mut(key.slot.block());
-        if let (Some(place), Some(table)) = (section.find(key), section.table_mut(key.slot)) {
-            table.update(place, |entry| entry.defragment(mover));
+        if let Some((section, _)) = self.sections.get_mut(key.slot.block())
+            && let Some(place) = section.place_of(key)
+        {
+            let number = section.block.table_number(key.slot);
+            section.block.tables[number].update(place, |entry| entry.defragment(mover));
         }
     }
 }

@@ -1,18 +1,17 @@
 //! Tables that were taken out of a database by FLUSHALL and the like, to be freed in steps.
 
-use super::section::Block;
+use super::block::Block;
 
 /// The former contents of a database. Dropping it frees all of it at once; [`Detached::drop_some`] does so in steps.
 #[derive(Default)]
 pub struct Detached {
-    #[expect(clippy::vec_box, reason = "blocks come as boxes, and are not worth copying")]
-    blocks: Vec<Box<Block>>,
+    blocks: Vec<Block>,
     len: usize,
     memory_bytes: usize,
 }
 
 impl Detached {
-    pub(super) fn add(&mut self, block: Box<Block>, len: usize, memory_bytes: usize) {
+    pub(super) fn add(&mut self, block: Block, len: usize, memory_bytes: usize) {
         self.len += len;
         self.memory_bytes += memory_bytes;
         self.blocks.push(block);
@@ -46,7 +45,8 @@ impl Detached {
                     left = left.saturating_sub(dropped);
                 }
             }
-            if block.field_expiries.drop_some(left.max(1)) {
+            let due_keys = block.due_keys.as_mut();
+            if due_keys.is_some_and(|due| due.field_expiries.drop_some(left.max(1))) {
                 return true;
             }
             self.blocks.pop();

@@ -1,6 +1,6 @@
 //! A key with its slot and hash, each computed once on the key's way to a table.
 
-use crate::slot::{Slot, slot_of};
+use crate::slot::{BLOCK_SLOTS, Slot, slot_of};
 use std::hash::{BuildHasher, Hasher as _};
 
 /// A key's bytes, its slot, and its hash under this process's seed.
@@ -18,6 +18,48 @@ impl Key<'_> {
     #[inline]
     pub(crate) fn position(&self) -> u32 {
         (self.hash >> 32) as u32
+    }
+
+    /// The key's position in the table of a compact block.
+    #[inline]
+    pub(super) fn compact_position(&self) -> u32 {
+        compact_position(self.slot.place_in_block(), self.position())
+    }
+}
+
+const PLACE_BITS: u32 = BLOCK_SLOTS.ilog2();
+
+/// The position in a compact block's table for a position in the slot at `place` of the block.
+#[inline]
+pub(super) fn compact_position(place: usize, position: u32) -> u32 {
+    (place as u32) << (u32::BITS - PLACE_BITS) | position >> PLACE_BITS
+}
+
+/// The place of the slot, and the least position in it, that [`compact_position`] maps to this.
+pub(super) fn split_compact_position(compact: u32) -> (usize, u32) {
+    ((compact >> (u32::BITS - PLACE_BITS)) as usize, compact << PLACE_BITS)
+}
+
+/// Computes the positions of keys in the tables of one block.
+#[derive(Clone, Copy)]
+pub(super) struct Positions<'a> {
+    pub(super) hasher: &'a Hasher,
+    pub(super) is_compact: bool,
+}
+
+impl Positions<'_> {
+    #[inline]
+    pub(super) fn of(self, key: &[u8]) -> u32 {
+        let position = self.hasher.position(key);
+        if !self.is_compact {
+            return position;
+        }
+        compact_position(slot_of(key).place_in_block(), position)
+    }
+
+    #[inline]
+    pub(super) fn of_key(self, key: &Key<'_>) -> u32 {
+        if self.is_compact { key.compact_position() } else { key.position() }
     }
 }
 

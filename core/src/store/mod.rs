@@ -3,8 +3,8 @@
 //! ```text
 //! Databases          all databases of a node                            database.rs
 //! └ Database         one core's access to one of them                   database.rs, sections.rs
-//!   └ Section        the part in one block of 64 slots                  section.rs
-//!     └ SlotTable    the hash table of one slot                         table.rs
+//!   └ Section        the part in one block of 64 slots                  section.rs, block.rs
+//!     └ SlotTable    the hash table of one slot, or of a small section  table.rs
 //!       └ Segment    a bounded part of it; most tables have only one    segment.rs, buckets.rs
 //!         └ entry    a key with its value, in one allocation            entry.rs, layout.rs
 //! ```
@@ -15,6 +15,7 @@
 //! Deliberately absent: a clock (expiry times are compared with a `now` that is passed in), the rules of single commands, and
 //! eviction policy. An expired entry stays visible here until it is removed.
 
+mod block;
 mod buckets;
 mod capture;
 mod claims;
@@ -23,6 +24,9 @@ mod defrag;
 mod detached;
 mod due_times;
 mod entry;
+mod expiry_queue;
+#[cfg(test)]
+mod expiry_tests;
 pub mod garbage;
 mod key;
 mod layout;
@@ -40,7 +44,7 @@ mod value;
 
 pub use capture::{CaptureOptions, Captured};
 pub use claims::{Before, Claims, Hold};
-pub use database::{Database, Databases, Expiry, Found};
+pub use database::{Database, Databases, Expiry, Found, OldAccess, Previous};
 pub use detached::Detached;
 pub use due_times::DueTimes;
 pub use entry::{EntryRef, OwnedEntry, PackedMut, ValueMut};

@@ -9,7 +9,8 @@
 //! bits that say which node a cursor belongs to.
 
 use super::database::Database;
-use super::entry::EntryRef;
+use super::entry::{EntryRef, OwnedEntry};
+use super::expiry_queue::ExpiryStep;
 use super::section::Beside;
 use crate::slot::{BLOCK_SLOTS, SLOTS, Slot};
 use std::ops::Range;
@@ -96,13 +97,15 @@ impl Database {
                 at = Cursor::at_slot((slot / BLOCK_SLOTS + 1) * BLOCK_SLOTS);
                 continue;
             };
-            let table = &block.tables[slot % BLOCK_SLOTS];
-            at = match table.scan(at.position(), limit, &mut visited, &mut f) {
-                Some(position) => return Cursor::at(slot, position),
-                None => Cursor::at_slot(slot + 1),
+            let first = slot - slot % BLOCK_SLOTS;
+            let end = slots.end.min(first + BLOCK_SLOTS);
+            let places = slot - first..end - first;
+            at = match block.scan(places, at.position(), limit, &mut visited, &mut f) {
+                Some((place, position)) => return Cursor::at(first + place, position),
+                None => Cursor::at_slot(end),
             };
             if visited >= limit {
-                return at.min(Cursor::at_slot(slots.end));
+                return at;
             }
         }
         Cursor::at_slot(slots.end).max(from)
@@ -166,45 +169,37 @@ impl Database {
         let block = self.sections.filled(slot.block())?;
         let hasher = self.hasher();
         let mut visit = |entry: EntryRef<'a>| f(hasher.position(entry.key()), entry);
-        block.tables[slot.place_in_block()].scan(from, limit, &mut 0, &mut visit)
+        let place = slot.place_in_block();
+        block.scan(place..place + 1, from, limit, &mut 0, &mut visit).map(|(_, position)| position)
     }
 
-    /// Active expiry: takes out entries that expire before `now` and hands them to `f`, from the cursor on, until about `limit`
-    /// entries were looked at or the end is reached; the cursor then is [`Cursor::END`]. Segments in which nothing is due cost
-    /// nothing, those in which something is due are looked through whole. Returns how many entries were looked at.
+    /// Active expiry: removes entries that expire before `now` and hands them to `f`, from the
+    /// cursor's stripe on, until about `limit` entries were looked at. At the end the cursor is
+    /// [`Cursor::END`]. Returns how many entries were looked at: see [`super::expiry_queue`].
     pub fn expire_step(
         &mut self,
         cursor: &mut Cursor,
         now: i64,
         limit: usize,
-        mut f: impl FnMut(super::entry::OwnedEntry),
+        mut f: impl FnMut(OwnedEntry),
     ) -> usize {
-        let mut looked_at = 0;
-        let mut at = *cursor;
-        while let (Some(slot), true) = (at.slot(), looked_at < limit) {
-            let block = slot.block();
-            // One that another core has is looked at the next time.
-            if !self.sections.own.has(block)
-                || self.sections.sums(block).next_expiry() >= now
-                || !self.sections.try_take(block)
-            {
-                at = Cursor::at_slot((block + 1) * BLOCK_SLOTS);
+        let first = std::mem::replace(cursor, Cursor::END).slot_number() / BLOCK_SLOTS;
+        let mut step = ExpiryStep { now, limit, looked_at: 0, removed: Vec::new() };
+        for block in self.sections.own_used().filter(|block| *block >= first) {
+            let is_due = self.sections.sums(block).is_some_and(|sums| sums.next_expiry() < now);
+            // A stripe that another worker has locked waits for the next pass.
+            if !is_due || !self.sections.try_take(block) {
                 continue;
             }
-            let (section, sums) = self.sections.get_mut_with_sums(block);
-            let (beside, from) = (Beside { hasher: &self.hasher, sums }, (slot, at.position()));
-            let rest = section.expire_in_slot(beside, from, now, limit, &mut looked_at, &mut f);
-            at = match rest {
-                Some(position) => Cursor::at(slot.number().into(), position),
-                None => Cursor::at_slot(usize::from(slot.number()) + 1),
-            };
-            self.sections.tell(slot);
-            if at.slot_number().is_multiple_of(BLOCK_SLOTS) && at.position() == 0 {
-                let (section, sums) = self.sections.get_mut_with_sums(block);
-                section.refresh_next_expiry(sums);
+            let (section, sums) = self.sections.get_or_create(block);
+            let is_done = section.expire(Beside { hasher: &self.hasher, sums }, &mut step);
+            self.sections.tell_of_block(block);
+            step.removed.drain(..).for_each(&mut f);
+            if step.is_over() {
+                *cursor = Cursor::at_slot((block + usize::from(is_done)) * BLOCK_SLOTS);
+                break;
             }
         }
-        *cursor = at;
-        looked_at
+        step.looked_at
     }
 }

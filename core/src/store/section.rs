@@ -1,34 +1,28 @@
 //! A section: the part of a database in one block of 64 slots, with the tables of these slots and the state of a capture.
 //!
-//! The tables are allocated when the first key comes, so an empty section costs next to nothing. A core that reaches a section
+//! The form of the tables follows the number of keys ([`super::block`]). A core that reaches a section
 //! through `&mut` has claimed its block ([`super::claims`]). The sums over the tables lie beside the section, where all cores may
 //! read them ([`super::sums`]).
 
+use super::block::Block;
 use super::capture::Capture;
-use super::due_times::DueTimes;
 use super::entry::{EntryRef, OwnedEntry};
+use super::expiry_queue::{self, ExpiryStep};
 use super::key::{Hasher, Key};
 use super::sums::Sums;
+use super::table::TablePlace;
 #[cfg(test)]
-use super::table::Counts;
-use super::table::{SlotTable, TablePlace};
+use super::table::{Counts, SlotTable};
 use crate::slot::{BLOCK_SLOTS, Slot};
 
 #[derive(Default)]
 pub(super) struct Section {
-    pub(super) block: Option<Box<Block>>,
+    pub(super) block: Block,
     pub(super) capture: Option<Box<Capture>>,
     /// That of all entries which a capture under way has taken or passes by.
     pub(super) phase: bool,
     /// Some entry expires, or did since the last look through all.
     pub(super) may_expire: bool,
-}
-
-/// The tables of neighbouring slots.
-pub(super) struct Block {
-    pub(super) tables: [SlotTable; BLOCK_SLOTS],
-    pub(super) field_expiries: DueTimes,
-    pub(super) own_expiries: DueTimes,
 }
 
 /// What changes of a section need beside it.
@@ -38,37 +32,24 @@ pub(super) struct Beside<'a> {
     pub(super) sums: &'a Sums,
 }
 
-impl Block {
-    fn new() -> Box<Block> {
-        Box::new(Block {
-            tables: std::array::from_fn(|_| SlotTable::new()),
-            field_expiries: DueTimes::default(),
-            own_expiries: DueTimes::default(),
-        })
-    }
-}
-
 impl Section {
     #[inline]
-    pub(super) fn table(&self, slot: Slot) -> Option<&SlotTable> {
-        self.block.as_ref().map(|block| &block.tables[slot.place_in_block()])
+    pub(super) fn find(&self, key: &Key<'_>) -> Option<(TablePlace, EntryRef<'_>)> {
+        let (table, position) = self.block.locate(key)?;
+        let place = table.find(position, key.bytes)?;
+        Some((place, table.entry(place)))
     }
 
     #[inline]
-    pub(super) fn table_mut(&mut self, slot: Slot) -> Option<&mut SlotTable> {
-        self.block.as_mut().map(|block| &mut block.tables[slot.place_in_block()])
+    pub(super) fn place_of(&self, key: &Key<'_>) -> Option<TablePlace> {
+        let (table, position) = self.block.locate(key)?;
+        table.find(position, key.bytes)
     }
 
+    /// The entry that was found at a place.
     #[inline]
-    pub(super) fn find(&self, key: &Key<'_>) -> Option<TablePlace> {
-        self.table(key.slot)?.find(key.position(), key.bytes)
-    }
-
-    #[inline]
-    pub(super) fn get(&self, key: &Key<'_>) -> Option<EntryRef<'_>> {
-        let table = self.table(key.slot)?;
-        let place = table.find(key.position(), key.bytes)?;
-        Some(table.entry(place))
+    pub(super) fn entry(&self, slot: Slot, place: TablePlace) -> EntryRef<'_> {
+        self.block.table(slot).expect("an entry was found there").entry(place)
     }
 
     /// Before an entry is changed or goes: its present state is handed over if a capture still wants it.
@@ -81,10 +62,8 @@ impl Section {
 
     #[cold]
     fn hand_over_to_capture(&mut self, slot: Slot, place: TablePlace) {
-        let Section { block: Some(block), capture: Some(capture), phase, .. } = self else {
-            return;
-        };
-        let entry = block.tables[slot.place_in_block()].entry(place);
+        let Section { block, capture: Some(capture), phase, .. } = self else { return };
+        let entry = block.table(slot).expect("an entry was found there").entry(place);
         if entry.phase() != *phase {
             capture.take(entry, *phase);
         }
@@ -101,25 +80,28 @@ impl Section {
     ) -> R {
         self.hand_over(slot, place);
         let phase = self.phase;
-        let block = self.block.as_deref_mut().expect("an entry was found there");
-        let Block { tables, field_expiries, .. } = block;
-        let table = &mut tables[slot.place_in_block()];
-        let (result, before, after, expire_at) = table.update(place, |entry| {
-            let before = entry.get().footprint();
+        let number = self.block.table_number(slot);
+        let Block { tables, due_keys, .. } = &mut self.block;
+        let (result, before, after, earlier_expiry) = tables[number].update(place, |entry| {
+            let (before, old_expiry) = (entry.get().footprint(), entry.get().expire_at());
             let next_field = entry.get().next_field_expiry();
             let result = f(entry, hasher);
             let next_field_now = entry.get().next_field_expiry();
             if next_field != next_field_now {
+                let field_expiries = &mut due_keys.get_or_insert_default().field_expiries;
                 field_expiries.set(entry.get().key(), next_field_now);
                 sums.field_expiries.set(field_expiries.len());
             }
             // It may be another entry, from a database of another phase.
             entry.get().set_phase(phase);
-            (result, before, entry.get().footprint(), entry.get().expire_at())
+            let is_earlier = |at: &i64| old_expiry.is_none_or(|old| *at < old);
+            (result, before, entry.get().footprint(), entry.get().expire_at().filter(is_earlier))
         });
-        if let Some(at) = expire_at {
-            sums.expires_at(at);
+        if let Some(at) = earlier_expiry {
             self.may_expire = true;
+            expiry_queue::schedule(&mut self.block, sums, number, at, |block| {
+                block.positions(hasher).of(block.tables[number].entry(place).key())
+            });
         }
         if before != after {
             sums.entry_bytes.change(before.bytes(), after.bytes());
@@ -135,96 +117,106 @@ impl Section {
         key: &Key<'_>,
         entry: OwnedEntry,
     ) -> TablePlace {
-        let sums = beside.sums;
+        if let Some(count) = self.block.tables_to_grow() {
+            self.rebuild(beside, count);
+        }
+        let (block, sums) = (&mut self.block, beside.sums);
+        let positions = block.positions(beside.hasher);
+        let (number, position) = (block.table_number(key.slot), positions.of_key(key));
         entry.get().set_phase(self.phase);
-        self.may_expire |= entry.get().expires();
-        let block = self.block.get_or_insert_with(|| {
-            sums.table_bytes.change(0, size_of::<Block>());
-            Block::new()
-        });
         sums.entry_bytes.change(0, entry.get().memory_bytes());
         if let Some(next) = entry.get().next_field_expiry() {
-            block.field_expiries.set(key.bytes, Some(next));
-            sums.field_expiries.set(block.field_expiries.len());
+            block.set_field_expiry(sums, key.bytes, Some(next));
         }
-        block.change(sums, key.slot, |table| table.insert(key.position(), entry, beside.hasher))
+        if let Some(at) = entry.get().expire_at() {
+            self.may_expire = true;
+            expiry_queue::schedule(block, sums, number, at, |_| position);
+        }
+        block.change(sums, number, |table| table.insert(position, entry, positions))
+    }
+
+    /// Changes the form of the block to one of `count` tables.
+    #[cold]
+    fn rebuild(&mut self, Beside { hasher, sums }: Beside<'_>, count: usize) {
+        self.block.rebuild(hasher, sums, count);
+        if let Some(capture) = &mut self.capture {
+            capture.restart_sweep();
+        }
     }
 
     /// Takes an entry out.
     pub(super) fn remove(&mut self, beside: Beside<'_>, key: &Key<'_>) -> Option<OwnedEntry> {
-        let place = self.find(key)?;
-        self.hand_over(key.slot, place);
-        let sums = beside.sums;
-        let block = self.block.as_deref_mut().expect("an entry was found there");
-        let entry = block.change(sums, key.slot, |table| table.remove(place, beside.hasher));
-        sums.entry_bytes.change(entry.get().memory_bytes(), 0);
-        if !block.field_expiries.is_empty() {
-            block.field_expiries.set(key.bytes, None);
-            sums.field_expiries.set(block.field_expiries.len());
-        }
-        if !block.own_expiries.is_empty() {
-            block.own_expiries.set(key.bytes, None);
-            sums.own_expiries.set(block.own_expiries.len());
-        }
+        let place = self.place_of(key)?;
+        let (number, positions) =
+            (self.block.table_number(key.slot), self.block.positions(beside.hasher));
+        let entry = self.block.change(beside.sums, number, |table| table.remove(place, positions));
+        self.note_removed(beside.sums, entry.get());
+        self.shrink(beside);
         Some(entry)
     }
 
-    /// Takes all entries of another section of the same block, over those that have the same keys. Costs nothing for each where
-    /// this one has no keys in their slots.
+    /// The bookkeeping for an entry that has left its table.
+    #[inline]
+    fn note_removed(&mut self, sums: &Sums, entry: EntryRef<'_>) {
+        if let Some(capture) = &mut self.capture
+            && entry.phase() != self.phase
+        {
+            capture.take(entry, self.phase);
+        }
+        sums.entry_bytes.change(entry.memory_bytes(), 0);
+        if let Some(due) = &mut self.block.due_keys {
+            due.field_expiries.set(entry.key(), None);
+            sums.field_expiries.set(due.field_expiries.len());
+            due.own_expiries.set(entry.key(), None);
+            sums.own_expiries.set(due.own_expiries.len());
+        }
+    }
+
+    #[inline]
+    fn shrink(&mut self, beside: Beside<'_>) {
+        if let Some(count) = self.block.tables_to_shrink(beside.sums.len.get()) {
+            self.rebuild(beside, count);
+        }
+    }
+
+    /// Takes all entries of another section of the same stripe, over those that have the same keys.
+    /// Entries move one by one only if their table is compact or both sections have their slot.
     ///
     /// # Panics
     /// If `other` is being captured, or was not kept in step.
-    pub(super) fn absorb(
-        &mut self,
-        beside: Beside<'_>,
-        mut other: Section,
-        others: Beside<'_>,
-        slots: impl Iterator<Item = Slot> + Clone,
-    ) {
+    pub(super) fn absorb(&mut self, beside: Beside<'_>, other: Section, other_sums: &Sums) {
         assert!(other.capture.is_none(), "what is captured would be missed");
         assert_eq!(self.phase, other.phase, "a capture took only one of the two");
-        let len = |section: &Section, slot| section.table(slot).map_or(0, SlotTable::len);
-        for slot in slots.clone() {
-            if len(&other, slot) > 0 && len(self, slot) > 0 {
-                self.absorb_entries(beside, &mut other, others, slot);
-            }
-        }
         self.may_expire |= other.may_expire;
-        let Some(mut theirs) = other.block else { return };
         let sums = beside.sums;
-        let block = self.block.get_or_insert_with(|| {
-            sums.table_bytes.change(0, size_of::<Block>());
-            Block::new()
-        });
-        for (slot, table) in slots.zip(&mut theirs.tables) {
-            if table.len() > 0 {
-                let table = std::mem::replace(table, SlotTable::new());
-                block.change(sums, slot, |own| *own = table);
+        if self.block.tables.is_empty() {
+            self.block = other.block;
+            sums.become_those_of(other_sums);
+            return;
+        }
+        let is_per_slot = other.block.is_per_slot();
+        if is_per_slot && !self.block.is_per_slot() {
+            self.rebuild(beside, BLOCK_SLOTS);
+        }
+        // The queue would miss the entries of tables that move as a whole.
+        sums.table_bytes.change(self.block.expiry_queue_bytes(), 0);
+        self.block.expiry_queue = None;
+        sums.expires_at(other_sums.next_expiry());
+        let mut moved_bytes = other_sums.entry_bytes.get();
+        for (number, table) in other.block.tables.into_iter().enumerate() {
+            if is_per_slot && self.block.tables[number].len() == 0 {
+                self.block.change(sums, number, |own| *own = table);
+                continue;
+            }
+            for entry in table.into_entries() {
+                moved_bytes -= entry.get().memory_bytes();
+                let bytes = entry.get().key().to_vec();
+                self.insert(beside, &beside.hasher.key(&bytes), entry);
             }
         }
-        sums.entry_bytes.change(0, others.sums.entry_bytes.get());
-        for (key, next) in theirs.field_expiries.iter() {
-            block.field_expiries.set(key, Some(next));
-        }
-        sums.field_expiries.set(block.field_expiries.len());
-    }
-
-    /// One by one, where both have keys in a slot.
-    fn absorb_entries(
-        &mut self,
-        beside: Beside<'_>,
-        other: &mut Section,
-        others: Beside<'_>,
-        slot: Slot,
-    ) {
-        let mut keys: Vec<Box<[u8]>> = Vec::new();
-        if let Some(table) = other.table(slot) {
-            table.for_each(&mut |entry| keys.push(entry.key().into()));
-        }
-        for bytes in keys {
-            let key = beside.hasher.key(&bytes);
-            let entry = other.remove(others, &key).expect("just seen");
-            self.insert(beside, &key, entry);
+        sums.entry_bytes.change(0, moved_bytes);
+        for (key, next) in other.block.due_keys.iter().flat_map(|due| due.field_expiries.iter()) {
+            self.block.set_field_expiry(sums, key, Some(next));
         }
     }
 
@@ -235,7 +227,7 @@ impl Section {
         key: &Key<'_>,
         entry: OwnedEntry,
     ) -> Option<OwnedEntry> {
-        match self.find(key) {
+        match self.place_of(key) {
             Some(place) => {
                 let replace = |old: &mut OwnedEntry, _: &Hasher| std::mem::replace(old, entry);
                 Some(self.update(beside, key.slot, place, replace))
@@ -249,83 +241,46 @@ impl Section {
 
     /// See [`super::Database::note_own_expiry`].
     pub(super) fn note_own_expiry(&mut self, sums: &Sums, key: &Key<'_>, is_own: bool) {
-        let expire_at = self.get(key).and_then(|entry| entry.expire_at()).filter(|_| is_own);
-        if let Some(block) = &mut self.block {
-            block.own_expiries.set(key.bytes, expire_at);
-            sums.own_expiries.set(block.own_expiries.len());
+        let expire_at = self.find(key).and_then(|(_, entry)| entry.expire_at()).filter(|_| is_own);
+        if expire_at.is_some() || self.block.due_keys.is_some() {
+            let own_expiries = &mut self.block.due_keys.get_or_insert_default().own_expiries;
+            own_expiries.set(key.bytes, expire_at);
+            sums.own_expiries.set(own_expiries.len());
         }
     }
 
-    /// After a look through the section: makes the bound as sharp as its tables' are.
-    pub(super) fn refresh_next_expiry(&mut self, sums: &Sums) {
-        if let Some(block) = &self.block {
-            let all = block.tables.iter().map(SlotTable::next_expiry);
-            sums.set_next_expiry(all.min().unwrap_or(i64::MAX));
-            self.may_expire = sums.expiring.get() > 0;
+    /// This stripe's part of [`super::Database::expire_step`]; `step.removed` must be empty.
+    /// Returns `false` if the step was over before the stripe was done.
+    pub(super) fn expire(&mut self, beside: Beside<'_>, step: &mut ExpiryStep) -> bool {
+        let Beside { hasher, sums } = beside;
+        let is_done = expiry_queue::expire(&mut self.block, hasher, sums, step);
+        for entry in &step.removed {
+            self.note_removed(sums, entry.get());
         }
-    }
-
-    /// One slot's part of [`super::Database::expire_step`]. Returns where to go on in it, or `None` at its end.
-    pub(super) fn expire_in_slot(
-        &mut self,
-        Beside { hasher, sums }: Beside<'_>,
-        (slot, from): (Slot, u32),
-        now: i64,
-        limit: usize,
-        looked_at: &mut usize,
-        f: &mut impl FnMut(OwnedEntry),
-    ) -> Option<u32> {
-        if self.table(slot)?.next_expiry() >= now {
-            return None;
-        }
-        let phase = self.phase;
-        let mut capture = self.capture.take();
-        let block = self.block.as_deref_mut().expect("its table was just seen");
-        let mut bytes = 0;
-        let mut field_expiries = std::mem::take(&mut block.field_expiries);
-        let rest = block.change(sums, slot, |table| {
-            table.expire(from, now, limit, looked_at, hasher, &mut |entry| {
-                bytes += entry.get().memory_bytes();
-                if !field_expiries.is_empty() {
-                    field_expiries.set(entry.get().key(), None);
-                }
-                if let Some(capture) = &mut capture
-                    && entry.get().phase() != phase
-                {
-                    capture.take(entry.get(), phase);
-                }
-                f(entry);
-            })
-        });
-        sums.field_expiries.set(field_expiries.len());
-        block.field_expiries = field_expiries;
-        sums.entry_bytes.change(bytes, 0);
-        self.capture = capture;
-        rest
+        self.may_expire = sums.expiring.get() > 0;
+        self.shrink(beside);
+        is_done
     }
 
     #[cfg(test)]
     pub(super) fn check_invariants(&self, Beside { hasher, sums }: Beside<'_>) {
-        let Some(block) = &self.block else {
-            assert_eq!(sums.len.get() + sums.table_bytes.get() + sums.entry_bytes.get(), 0);
-            return;
-        };
+        let block = &self.block;
+        assert_eq!(block.tables_to_shrink(sums.len.get()), None);
         assert!(self.may_expire || sums.expiring.get() == 0);
         let counts = || block.tables.iter().map(SlotTable::counts);
-        let tables_bytes: usize = counts().map(|counts| counts.table_bytes).sum();
         let counted = Counts {
             len: counts().map(|counts| counts.len).sum(),
             expiring: counts().map(|counts| counts.expiring).sum(),
-            table_bytes: size_of::<Block>() + tables_bytes,
+            table_bytes: block.memory_bytes(),
         };
         let (len, expiring, table_bytes) =
             (sums.len.get(), sums.expiring.get(), sums.table_bytes.get());
         assert_eq!(counted, Counts { len, expiring, table_bytes });
         let (mut entry_bytes, mut with_times, mut first) = (0, 0, None);
         for table in &block.tables {
-            assert!(sums.next_expiry() <= table.next_expiry());
-            table.check_invariants(hasher);
+            table.check_invariants(block.positions(hasher));
             table.for_each(&mut |entry| {
+                assert!(entry.expire_at().is_none_or(|at| at >= sums.next_expiry()));
                 entry_bytes += entry.memory_bytes();
                 if let Some(next) = entry.next_field_expiry() {
                     with_times += 1;
@@ -334,26 +289,12 @@ impl Section {
             });
         }
         assert_eq!(entry_bytes, sums.entry_bytes.get());
-        assert_eq!(
-            (block.field_expiries.len(), sums.field_expiries.get()),
-            (with_times, with_times)
-        );
-        assert_eq!(block.field_expiries.first(), first);
-    }
-}
-
-impl Block {
-    /// Changes a table, and keeps the sums except for the entries' bytes.
-    #[inline]
-    fn change<R>(&mut self, sums: &Sums, slot: Slot, f: impl FnOnce(&mut SlotTable) -> R) -> R {
-        let table = &mut self.tables[slot.place_in_block()];
-        let before = table.counts();
-        let result = f(table);
-        let after = table.counts();
-        sums.expires_at(table.next_expiry());
-        sums.len.change(before.len, after.len);
-        sums.expiring.change(before.expiring, after.expiring);
-        sums.table_bytes.change(before.table_bytes, after.table_bytes);
-        result
+        let field_expiries = block.due_keys.as_ref().map(|due| &due.field_expiries);
+        assert_eq!(field_expiries.map_or(0, |times| times.len()), with_times);
+        assert_eq!(sums.field_expiries.get(), with_times);
+        assert_eq!(field_expiries.and_then(|times| times.first()), first);
+        if let Some(queue) = &block.expiry_queue {
+            queue.check_invariants(block, hasher);
+        }
     }
 }

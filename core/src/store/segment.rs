@@ -1,20 +1,17 @@
 //! Segments: hash tables of at most 512 buckets, which own their entries. The arrangement of the words is that of [`Buckets`].
-//!
-//! A segment knows a lower bound of its entries' expiry times, so active expiry skips segments in which nothing has expired.
 
 use super::buckets::{
-    Buckets, EXPIRES, POINTER, Place, Whereabouts, Word, bucket_counts, capacity,
+    Buckets, EXPIRES, POINTER, Place, WORDS, Whereabouts, Word, bucket_counts, capacity,
 };
 use super::entry::{EntryRef, OwnedEntry};
 use super::prefetch::{LINE_BYTES, prefetch};
 use crate::defrag::Mover;
+use crate::shard::{below, next_random};
 use std::mem::ManuallyDrop;
 use std::ptr::{self, NonNull};
 
 pub(super) struct Segment {
     buckets: Buckets,
-    /// No entry expires earlier; `i64::MAX` when none expires.
-    next_expiry: i64,
     len: u16,
     expiring: u16,
 }
@@ -24,7 +21,7 @@ unsafe impl Send for Segment {}
 
 impl Segment {
     pub(super) fn new() -> Segment {
-        Segment { buckets: Buckets::default(), next_expiry: i64::MAX, len: 0, expiring: 0 }
+        Segment { buckets: Buckets::default(), len: 0, expiring: 0 }
     }
 
     #[inline]
@@ -38,9 +35,10 @@ impl Segment {
         self.expiring as usize
     }
 
+    /// Entries that a sample may have.
     #[inline]
-    pub(super) fn next_expiry(&self) -> i64 {
-        self.next_expiry
+    pub(super) fn eligible(&self, expiring_only: bool) -> usize {
+        if expiring_only { self.expiring() } else { self.len() }
     }
 
     /// Bytes of the buckets.
@@ -51,10 +49,20 @@ impl Segment {
 
     #[inline]
     pub(super) fn find(&self, position: u32, key: &[u8]) -> Option<Place> {
+        self.find_by(position, |entry| entry.has_key(key))
+    }
+
+    /// The first entry with this position's tag that `is_it` accepts.
+    #[inline(always)]
+    pub(super) fn find_by(
+        &self,
+        position: u32,
+        mut is_it: impl FnMut(EntryRef<'_>) -> bool,
+    ) -> Option<Place> {
         if self.len == 0 {
             return None;
         }
-        self.buckets.find(position, |word| entry(word).has_key(key))
+        self.buckets.find(position, |word| is_it(entry(word)))
     }
 
     /// The entry at a place that [`Self::find`] or [`Self::insert`] gave, nothing having moved since.
@@ -76,18 +84,12 @@ impl Segment {
         impl Drop for Taken<'_> {
             #[inline]
             fn drop(&mut self) {
-                let expire_at = self.entry.get().expire_at();
+                let expires = self.entry.get().expires();
                 // SAFETY: the entry is not used again.
                 let entry = unsafe { ManuallyDrop::take(&mut self.entry) };
                 let segment = &mut *self.segment;
                 segment.buckets.set_payload(self.place, into_payload(entry));
-                segment.expiring =
-                    segment.expiring + u16::from(expire_at.is_some()) - u16::from(self.expired);
-                segment.next_expiry = match expire_at {
-                    Some(at) => segment.next_expiry.min(at),
-                    None if segment.expiring == 0 => i64::MAX,
-                    None => segment.next_expiry,
-                };
+                segment.expiring = segment.expiring + u16::from(expires) - u16::from(self.expired);
             }
         }
         let word = self.buckets.word(place).get();
@@ -121,21 +123,18 @@ impl Segment {
         if self.len() >= capacity(self.buckets.count()) {
             return Err(entry);
         }
-        let expire_at = entry.get().expire_at();
+        let expires = entry.get().expires();
         let Some(place) = self.buckets.place(position, payload(&entry)) else { return Err(entry) };
         // The word owns it now.
         let _ = entry.into_raw();
-        self.count(expire_at);
+        self.count(expires);
         Ok(place)
     }
 
     #[inline]
-    fn count(&mut self, expire_at: Option<i64>) {
+    fn count(&mut self, expires: bool) {
         self.len += 1;
-        if let Some(at) = expire_at {
-            self.expiring += 1;
-            self.next_expiry = self.next_expiry.min(at);
-        }
+        self.expiring += u16::from(expires);
     }
 
     /// Takes an entry out. Places are no longer valid.
@@ -143,12 +142,7 @@ impl Segment {
         let word = self.buckets.word(place).get();
         self.buckets.remove(place);
         self.len -= 1;
-        if word & EXPIRES != 0 {
-            self.expiring -= 1;
-            if self.expiring == 0 {
-                self.next_expiry = i64::MAX;
-            }
-        }
+        self.expiring -= u16::from(word & EXPIRES != 0);
         // SAFETY: the word owned the entry, and is gone.
         unsafe { OwnedEntry::from_raw(pointer(word)) }
     }
@@ -203,8 +197,6 @@ impl Segment {
         other.buckets = Buckets::default();
         self.len = len as u16;
         self.expiring += std::mem::take(&mut other.expiring);
-        self.next_expiry =
-            self.next_expiry.min(std::mem::replace(&mut other.next_expiry, i64::MAX));
         other.len = 0;
         true
     }
@@ -239,7 +231,7 @@ impl Segment {
                 let mut segment = Segment::new();
                 segment.buckets = buckets;
                 for (_, entry) in entries {
-                    segment.count(entry.get().expire_at());
+                    segment.count(entry.get().expires());
                     // The word owns it now.
                     let _ = entry.into_raw();
                 }
@@ -295,34 +287,69 @@ impl Segment {
         self.buckets.words().for_each(|word| f(entry(word)));
     }
 
-    /// Visits up to `limit` entries (of those that expire, if so wanted) that lie together, from a place that
-    /// `random` chooses. Returns how many.
-    pub(super) fn sample<'a>(
-        &'a self,
-        random: u32,
-        limit: usize,
+    /// The eligible entries from the word at `offset` on, each prefetched.
+    #[inline]
+    pub(super) fn entries_from(
+        &self,
+        offset: usize,
         expiring_only: bool,
-        f: &mut impl FnMut(EntryRef<'a>),
+    ) -> impl Iterator<Item = EntryRef<'_>> {
+        let end = if self.eligible(expiring_only) == 0 { 0 } else { self.buckets.count() * WORDS };
+        (offset..end).filter_map(move |offset| {
+            let word = self.eligible_word(offset, expiring_only)?;
+            prefetch(pointer(word.get()).as_ptr());
+            Some(entry(word))
+        })
+    }
+
+    #[inline]
+    fn eligible_word(&self, offset: usize, expiring_only: bool) -> Option<&Word> {
+        let word = self.buckets.word(self.buckets.place_at(offset / WORDS, offset % WORDS)?);
+        (!expiring_only || word.get() & EXPIRES != 0).then_some(word)
+    }
+
+    /// The offset of the word of an eligible entry. All are equally likely if `index` is uniform
+    /// below their number. A large segment first probes random words, which is as uniform and
+    /// faster than counting up to `index`.
+    pub(super) fn random_offset(
+        &self,
+        index: usize,
+        expiring_only: bool,
+        random: &mut u64,
     ) -> usize {
-        let count = self.buckets.count();
-        let first = (random as usize * count) >> u32::BITS;
-        let words = (first..count).chain(0..first).flat_map(|bucket| self.buckets.words_in(bucket));
-        let wanted = words.filter(|word| !expiring_only || word.get() & EXPIRES != 0).take(limit);
-        wanted.map(|word| f(entry(word))).count()
+        const COUNTED_LEN_MAX: usize = 64;
+        let words = self.buckets.count() * WORDS;
+        let is_eligible = |offset: &usize| self.eligible_word(*offset, expiring_only).is_some();
+        let probes = if self.len() > COUNTED_LEN_MAX { self.buckets.count() } else { 0 };
+        let probed = (0..probes).map(|_| below(next_random(random), words)).find(is_eligible);
+        let counted = || (0..words).filter(is_eligible).nth(index);
+        probed.or_else(counted).expect("the index is that of an eligible entry")
     }
 
-    /// The entry number `index`, in an order that only changes with the segment.
-    pub(super) fn nth(&self, index: usize) -> Option<EntryRef<'_>> {
-        self.buckets.words().nth(index).map(entry)
-    }
-
-    /// Takes out what expires before `now` and hands it to `f`. Returns how many entries it looked at.
-    pub(super) fn expire(&mut self, now: i64, f: &mut impl FnMut(OwnedEntry)) -> usize {
-        let mut looked_at = 0;
-        let mut next_expiry = i64::MAX;
+    /// Moves the entries that expire before `now` to `removed`, and shows the others that expire
+    /// to `keep`, with their times. Returns the cost, in entries looked at.
+    pub(super) fn expire(
+        &mut self,
+        now: i64,
+        removed: &mut Vec<OwnedEntry>,
+        keep: &mut impl FnMut(EntryRef<'_>, i64),
+    ) -> usize {
+        if self.expiring == 0 {
+            return 0;
+        }
+        // Buckets are read in sequence, which is cheap but not free.
+        let mut looked_at = self.buckets.count() / 8;
+        let prefetch_bucket = |buckets: &Buckets, bucket: usize| {
+            if bucket < buckets.count() {
+                let expiring = buckets.words_in(bucket).filter(|word| word.get() & EXPIRES != 0);
+                expiring.for_each(|word| prefetch(pointer(word.get()).as_ptr()));
+            }
+        };
+        prefetch_bucket(&self.buckets, 0);
         // A removal fills its hole with words of later buckets, or, round the end, with words looked at before: none
         // slips through.
         for bucket in 0..self.buckets.count() {
+            prefetch_bucket(&self.buckets, bucket + 1);
             let mut index = 0;
             while let Some(place) = self.buckets.place_at(bucket, index) {
                 index += 1;
@@ -332,15 +359,14 @@ impl Segment {
                 looked_at += 1;
                 match self.entry(place).expire_at() {
                     Some(at) if at < now => {
-                        f(self.remove(place));
+                        removed.push(self.remove(place));
                         index -= 1;
                     }
-                    Some(at) => next_expiry = next_expiry.min(at),
+                    Some(at) => keep(self.entry(place), at),
                     None => {}
                 }
             }
         }
-        self.next_expiry = next_expiry;
         looked_at
     }
 
@@ -351,13 +377,9 @@ impl Segment {
         assert_eq!(self.len(), self.buckets.words().count());
         let expiring = self.buckets.words().filter(|word| word.get() & EXPIRES != 0).count();
         assert_eq!(self.expiring(), expiring);
-        if expiring == 0 {
-            assert_eq!(self.next_expiry, i64::MAX);
-        }
         for word in self.buckets.words() {
             let entry = entry(word);
             assert_eq!(word.get() & EXPIRES != 0, entry.expires());
-            assert!(entry.expire_at().is_none_or(|at| at >= self.next_expiry));
             let place =
                 self.find(check(entry), entry.key()).expect("every entry is found by its key");
             assert!(std::ptr::eq(self.buckets.word(place), word), "a key is there twice");

@@ -5,11 +5,13 @@
 //! split in two, and two nearly empty neighbours are merged. So no step of growth or shrinking moves more than a few thousand
 //! entries, however large the slot is. (Doubling the directory copies four bytes per segment.)
 
-use super::buckets::{Place, Whereabouts};
+use super::buckets::{ENTRIES_MAX, Place, Whereabouts};
 use super::entry::{EntryRef, OwnedEntry};
-use super::key::Hasher;
+use super::expiry_queue::ExpiryStep;
+use super::key::Positions;
 use super::segment::Segment;
 use crate::defrag::Mover;
+use crate::shard::{below, next_random};
 
 /// Ranges of positions are halved at most this often: further, only entries with nearly the same hash would be split,
 /// which a hash with a secret seed does not bring.
@@ -47,7 +49,6 @@ struct Directory {
     parts: Vec<Part>,
     len: usize,
     expiring: usize,
-    next_expiry: i64,
     bucket_bytes: usize,
 }
 
@@ -95,12 +96,13 @@ impl SlotTable {
         }
     }
 
-    /// No entry expires earlier; `i64::MAX` when none expires.
+    /// Entries that a sample may have.
     #[inline]
-    pub(super) fn next_expiry(&self) -> i64 {
+    pub(super) fn eligible(&self, expiring_only: bool) -> usize {
         match &self.0 {
-            Form::Single(segment) => segment.next_expiry(),
-            Form::Split(directory) => directory.next_expiry,
+            Form::Single(segment) => segment.eligible(expiring_only),
+            Form::Split(directory) if expiring_only => directory.expiring,
+            Form::Split(directory) => directory.len,
         }
     }
 
@@ -116,6 +118,22 @@ impl SlotTable {
                 Some(TablePlace { segment: number, place })
             }
         }
+    }
+
+    /// As [`Segment::find_by`].
+    pub(super) fn find_by(
+        &self,
+        position: u32,
+        is_it: impl FnMut(EntryRef<'_>) -> bool,
+    ) -> Option<TablePlace> {
+        let (number, segment, local) = match &self.0 {
+            Form::Single(segment) => (0, segment, position),
+            Form::Split(directory) => {
+                let (number, part) = directory.part(position);
+                (number, &part.segment, part.local(position))
+            }
+        };
+        Some(TablePlace { segment: number, place: segment.find_by(local, is_it)? })
     }
 
     #[inline]
@@ -172,7 +190,7 @@ impl SlotTable {
         &mut self,
         position: u32,
         mut entry: OwnedEntry,
-        hasher: &Hasher,
+        positions: Positions<'_>,
     ) -> TablePlace {
         loop {
             match &mut self.0 {
@@ -180,10 +198,10 @@ impl SlotTable {
                     Ok(place) => return TablePlace { segment: 0, place },
                     Err(back) => {
                         entry = back;
-                        if !segment.grow(|entry| hasher.position(entry.key())) {
+                        if !segment.grow(|entry| positions.of(entry.key())) {
                             let whole = std::mem::replace(segment, Segment::new());
                             let mut directory = Box::new(Directory::new(whole));
-                            directory.split(0, hasher);
+                            directory.split(0, positions);
                             self.0 = Form::Split(directory);
                         }
                     }
@@ -198,8 +216,8 @@ impl SlotTable {
                         Ok(place) => return TablePlace { segment: number, place },
                         Err(back) => {
                             entry = back;
-                            if !directory.change(number, |part| part.grow(hasher)) {
-                                directory.split(number, hasher);
+                            if !directory.change(number, |part| part.grow(positions)) {
+                                directory.split(number, positions);
                             }
                         }
                     }
@@ -209,27 +227,27 @@ impl SlotTable {
     }
 
     /// Takes an entry out. Places are no longer valid.
-    pub(super) fn remove(&mut self, place: TablePlace, hasher: &Hasher) -> OwnedEntry {
+    pub(super) fn remove(&mut self, place: TablePlace, positions: Positions<'_>) -> OwnedEntry {
         let entry = match &mut self.0 {
             Form::Single(segment) => segment.remove(place.place),
             Form::Split(directory) => {
                 directory.change(place.segment, |part| part.segment.remove(place.place))
             }
         };
-        self.tidy(place.segment, hasher);
+        self.tidy(place.segment, positions);
         entry
     }
 
     /// After removals: gives back buckets of a segment, or the segment, or the directory.
-    fn tidy(&mut self, number: u32, hasher: &Hasher) {
+    fn tidy(&mut self, number: u32, positions: Positions<'_>) {
         match &mut self.0 {
             Form::Single(segment) => {
                 if segment.is_sparse() {
-                    segment.shrink(|entry| hasher.position(entry.key()));
+                    segment.shrink(|entry| positions.of(entry.key()));
                 }
             }
             Form::Split(directory) => {
-                directory.tidy(number, hasher);
+                directory.tidy(number, positions);
                 if let [part] = &mut directory.parts[..] {
                     self.0 = Form::Single(std::mem::replace(&mut part.segment, Segment::new()));
                 }
@@ -269,41 +287,29 @@ impl SlotTable {
         self.segments().for_each(|segment| segment.for_each(f));
     }
 
-    /// As [`Segment::sample`].
-    pub(super) fn sample<'a>(
-        &'a self,
-        random: u64,
-        limit: usize,
-        expiring_only: bool,
-        f: &mut impl FnMut(EntryRef<'a>),
-    ) -> usize {
-        let directory = match &self.0 {
-            Form::Single(segment) => return segment.sample(random as u32, limit, expiring_only, f),
-            Form::Split(directory) => directory,
-        };
-        let first = directory.part((random >> 32) as u32).0 as usize;
-        let (before, behind) = directory.parts.split_at(first);
-        let mut visited = 0;
-        for part in behind.iter().chain(before) {
-            if visited == limit {
-                break;
-            }
-            if !expiring_only || part.segment.expiring() > 0 {
-                visited += part.segment.sample(random as u32, limit - visited, expiring_only, f);
-            }
-        }
-        visited
+    /// The eligible entries, in an order that only changes with the table.
+    pub(super) fn entries(&self, expiring_only: bool) -> impl Iterator<Item = EntryRef<'_>> {
+        self.segments().flat_map(move |segment| segment.entries_from(0, expiring_only))
     }
 
-    /// The entry number `index`, in an order that only changes with the table.
-    pub(super) fn nth(&self, mut index: usize) -> Option<EntryRef<'_>> {
-        for segment in self.segments() {
-            if index < segment.len() {
-                return segment.nth(index);
+    /// The rest of [`Self::entries`] from a random one on. All are equally likely to be the first
+    /// if `index` is uniform below their number. `random` is the state of a generator.
+    pub(super) fn entries_from_random<'a>(
+        &'a self,
+        mut index: usize,
+        expiring_only: bool,
+        random: &mut u64,
+    ) -> impl Iterator<Item = EntryRef<'a>> + use<'a> {
+        let (first, later): (&Segment, &[Part]) = match &self.0 {
+            Form::Single(segment) => (segment, &[]),
+            Form::Split(directory) => {
+                let number = directory.random_part(&mut index, expiring_only, random);
+                (&directory.parts[number].segment, &directory.parts[number + 1..])
             }
-            index -= segment.len();
-        }
-        None
+        };
+        let later = later.iter().flat_map(move |part| part.segment.entries_from(0, expiring_only));
+        let offset = first.random_offset(index, expiring_only, random);
+        first.entries_from(offset, expiring_only).chain(later)
     }
 
     fn segments(&self) -> impl Iterator<Item = &Segment> {
@@ -314,43 +320,12 @@ impl SlotTable {
         single.into_iter().chain(parts.iter().map(|part| &part.segment))
     }
 
-    /// Takes out what expires before `now`, from the segment of a position on, until `looked_at` reaches `limit`.
-    /// Returns the position to go on from, or `None` at the end.
-    pub(super) fn expire(
-        &mut self,
-        from: u32,
-        now: i64,
-        limit: usize,
-        looked_at: &mut usize,
-        hasher: &Hasher,
-        f: &mut impl FnMut(OwnedEntry),
-    ) -> Option<u32> {
-        let mut from = from;
-        loop {
-            let (number, next) = match &mut self.0 {
-                Form::Single(segment) => {
-                    if segment.next_expiry() < now {
-                        *looked_at += segment.expire(now, f);
-                    }
-                    (0, None)
-                }
-                Form::Split(directory) => {
-                    let (number, part) = directory.part(from);
-                    let next = part.end();
-                    if part.segment.next_expiry() < now {
-                        *looked_at += directory.change(number, |part| part.segment.expire(now, f));
-                    }
-                    if next.is_none() {
-                        directory.refresh_next_expiry();
-                    }
-                    (number, next)
-                }
-            };
-            // May merge this segment with one before or after it; the positions stay where they are.
-            self.tidy(number, hasher);
-            from = next?;
-            if *looked_at >= limit {
-                return Some(from);
+    /// All entries, in no order.
+    pub(super) fn into_entries(self) -> Vec<OwnedEntry> {
+        match self.0 {
+            Form::Single(mut segment) => segment.take_all(),
+            Form::Split(mut directory) => {
+                directory.parts.iter_mut().flat_map(|part| part.segment.take_all()).collect()
             }
         }
     }
@@ -364,6 +339,38 @@ impl SlotTable {
                 directory.parts[number as usize].segment.defragment_buckets(mover);
             }
         }
+    }
+
+    /// [`Segment::expire`] for the segment of a position. Returns the position after that segment,
+    /// or `None` at the end.
+    pub(super) fn expire_segment(
+        &mut self,
+        from: u32,
+        positions: Positions<'_>,
+        step: &mut ExpiryStep,
+        keep: &mut impl FnMut(EntryRef<'_>, i64),
+    ) -> Option<u32> {
+        let ExpiryStep { now, looked_at, removed, .. } = step;
+        let removed_before = removed.len();
+        let (number, next) = match &mut self.0 {
+            Form::Single(segment) => {
+                *looked_at += segment.expire(*now, removed, keep);
+                (0, None)
+            }
+            Form::Split(directory) => {
+                let (number, part) = directory.part(from);
+                let next = part.end();
+                // A segment in which nothing expires counts too, as there may be thousands.
+                *looked_at +=
+                    1 + directory.change(number, |part| part.segment.expire(*now, removed, keep));
+                (number, next)
+            }
+        };
+        if removed.len() > removed_before {
+            // May merge this segment with a neighbour; the positions stay where they are.
+            self.tidy(number, positions);
+        }
+        next
     }
 
     /// Frees some entries, at least `limit` or all, and returns how many.
@@ -406,10 +413,10 @@ impl SlotTable {
     }
 
     #[cfg(test)]
-    pub(super) fn check_invariants(&self, hasher: &Hasher) {
+    pub(super) fn check_invariants(&self, positions: Positions<'_>) {
         let check = |segment: &Segment, prefix: u32, depth: u32| {
             segment.check_invariants(|entry| {
-                let position = hasher.position(entry.key());
+                let position = positions.of(entry.key());
                 assert_eq!(u64::from(position) >> (32 - depth), u64::from(prefix));
                 ((u64::from(position)) << depth) as u32
             });
@@ -424,7 +431,6 @@ impl SlotTable {
                         directory.index.iter().filter(|&&other| other == number as u32).count();
                     assert_eq!(places, 1 << (directory.depth - part.depth));
                     assert_eq!(directory.part(part.global(0)).0, number as u32);
-                    assert!(directory.next_expiry <= part.segment.next_expiry());
                 }
                 assert_eq!(directory.index.len(), 1 << directory.depth);
                 assert_eq!(directory.len, self.segments().map(Segment::len).sum());
@@ -436,6 +442,22 @@ impl SlotTable {
             }
         }
     }
+}
+
+/// The number of the part that has item `index` of a sequence, given the lengths of its parts.
+/// `index` becomes the index within that part.
+///
+/// # Panics
+/// If the sequence is too short.
+#[inline]
+pub(super) fn part_with(index: &mut usize, lengths: impl Iterator<Item = usize>) -> usize {
+    for (number, len) in lengths.enumerate() {
+        if *index < len {
+            return number;
+        }
+        *index -= len;
+    }
+    panic!("the index is beyond the last part");
 }
 
 impl Part {
@@ -456,15 +478,15 @@ impl Part {
         u32::try_from((u64::from(self.prefix) + 1) << (u32::BITS - self.depth)).ok()
     }
 
-    fn grow(&mut self, hasher: &Hasher) -> bool {
+    fn grow(&mut self, positions: Positions<'_>) -> bool {
         let depth = self.depth;
-        self.segment.grow(|entry| hasher.position(entry.key()) << depth)
+        self.segment.grow(|entry| positions.of(entry.key()) << depth)
     }
 
     /// A part of these entries.
-    fn of(entries: Vec<OwnedEntry>, prefix: u32, depth: u32, hasher: &Hasher) -> Part {
+    fn of(entries: Vec<OwnedEntry>, prefix: u32, depth: u32, positions: Positions<'_>) -> Part {
         let positioned =
-            entries.into_iter().map(|entry| (hasher.position(entry.get().key()) << depth, entry));
+            entries.into_iter().map(|entry| (positions.of(entry.get().key()) << depth, entry));
         let Ok(segment) = Segment::from_entries(positioned.collect()) else {
             panic!("more than 64 keys share 23 bits of a hash with a secret seed");
         };
@@ -479,7 +501,6 @@ impl Directory {
             depth: 0,
             len: segment.len(),
             expiring: segment.expiring(),
-            next_expiry: segment.next_expiry(),
             bucket_bytes: segment.memory_bytes(),
             parts: vec![Part { segment, prefix: 0, depth: 0 }],
         }
@@ -516,16 +537,25 @@ impl Directory {
         self.len += segment.len();
         self.expiring += segment.expiring();
         self.bucket_bytes += segment.memory_bytes();
-        self.next_expiry = self.next_expiry.min(segment.next_expiry());
     }
 
-    fn refresh_next_expiry(&mut self) {
-        let all = self.parts.iter().map(|part| part.segment.next_expiry());
-        self.next_expiry = all.min().unwrap_or(i64::MAX);
+    /// The number of a part, chosen in proportion to its eligible entries if `index` is uniform
+    /// below their total. `index` becomes a uniform index within that part.
+    fn random_part(&self, index: &mut usize, expiring_only: bool, random: &mut u64) -> usize {
+        // Rejection sampling takes a few attempts, unless eligible entries are rare.
+        for _ in 0..self.parts.len() / 4 {
+            let number = below(next_random(random), self.parts.len());
+            let drawn = below(next_random(random), ENTRIES_MAX);
+            if drawn < self.parts[number].segment.eligible(expiring_only) {
+                *index = drawn;
+                return number;
+            }
+        }
+        part_with(index, self.parts.iter().map(|part| part.segment.eligible(expiring_only)))
     }
 
     /// Splits a part into the two halves of its range.
-    fn split(&mut self, number: u32, hasher: &Hasher) {
+    fn split(&mut self, number: u32, positions: Positions<'_>) {
         let Part { prefix, depth, .. } = self.parts[number as usize];
         assert!(depth < DEPTH_MAX, "more than 64 keys share 32 bits of a hash with a secret seed");
         if depth == self.depth {
@@ -534,14 +564,14 @@ impl Directory {
         }
         let entries = self.change(number, |part| part.segment.take_all());
         let is_upper = |entry: &OwnedEntry| {
-            let position = hasher.position(entry.get().key());
+            let position = positions.of(entry.get().key());
             position >> (u32::BITS - 1 - depth) & 1 == 1
         };
         let (upper, lower): (Vec<_>, Vec<_>) = entries.into_iter().partition(is_upper);
-        self.parts[number as usize] = Part::of(lower, prefix << 1, depth + 1, hasher);
+        self.parts[number as usize] = Part::of(lower, prefix << 1, depth + 1, positions);
         self.count(number);
         let new = self.parts.len() as u32;
-        self.parts.push(Part::of(upper, prefix << 1 | 1, depth + 1, hasher));
+        self.parts.push(Part::of(upper, prefix << 1 | 1, depth + 1, positions));
         self.count(new);
         self.point_to(new);
     }
@@ -555,32 +585,32 @@ impl Directory {
     }
 
     /// Shrinks a part's segment, or merges it with its other half.
-    fn tidy(&mut self, number: u32, hasher: &Hasher) {
+    fn tidy(&mut self, number: u32, positions: Positions<'_>) {
         let mut number = number;
         let len = |directory: &Directory| directory.parts[number as usize].segment.len();
         // Now and then only, as it may be in vain.
         if len(self) % MERGE_EVERY != 0 {
-            return self.shrink(number, hasher);
+            return self.shrink(number, positions);
         }
         while self.parts[number as usize].segment.len() <= MERGE_LEN_MAX / 2 {
-            let Some(merged) = self.merge(number, hasher) else { break };
+            let Some(merged) = self.merge(number, positions) else { break };
             number = merged;
         }
-        self.shrink(number, hasher);
+        self.shrink(number, positions);
     }
 
-    fn shrink(&mut self, number: u32, hasher: &Hasher) {
+    fn shrink(&mut self, number: u32, positions: Positions<'_>) {
         if self.parts[number as usize].segment.is_sparse() {
             self.change(number, |part| {
                 let depth = part.depth;
-                part.segment.shrink(|entry| hasher.position(entry.key()) << depth);
+                part.segment.shrink(|entry| positions.of(entry.key()) << depth);
             });
         }
     }
 
     /// Merges a part with the other half of the range that both came from, if both are small enough and their entries do
     /// not crowd, as those do that a deletion in the order of SCAN has left. Returns the number of the merged part.
-    fn merge(&mut self, number: u32, hasher: &Hasher) -> Option<u32> {
+    fn merge(&mut self, number: u32, positions: Positions<'_>) -> Option<u32> {
         let Part { prefix, depth, ref segment } = self.parts[number as usize];
         if depth == 0 {
             return None;
@@ -593,7 +623,7 @@ impl Directory {
         let mut half =
             self.change(other, |part| std::mem::replace(&mut part.segment, Segment::new()));
         let is_merged = self.change(number, |part| {
-            part.segment.absorb(&mut half, |entry| hasher.position(entry.key()) << (depth - 1))
+            part.segment.absorb(&mut half, |entry| positions.of(entry.key()) << (depth - 1))
         });
         if !is_merged {
             self.change(other, |part| part.segment = half);

@@ -1,7 +1,7 @@
 //! Tests of the database against a plain model, and of its guarantees about scans, expiry and memory.
 
 use super::*;
-use crate::slot::{SLOTS, Slot};
+use crate::slot::{SLOTS, Slot, slot_of};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -160,7 +160,10 @@ fn run(steps: &[Step], name: impl Fn(u16) -> Vec<u8>) {
             Step::Remove(key) => checked.remove(&name(*key)),
             Step::Rename(from, to) if from != to => checked.rename(&name(*from), &name(*to)),
             Step::Rename(..) => {}
-            Step::Expire(now, limit) => checked.expire(*now, *limit),
+            Step::Expire(now, limit) => {
+                checked.database.check_invariants();
+                checked.expire(*now, *limit);
+            }
             Step::RemoveMany(from) => {
                 (*from..*from + 50).for_each(|key| checked.remove(&name(key)))
             }
@@ -183,6 +186,12 @@ proptest! {
     }
 
     #[test]
+    fn stripe_behaves_like_a_map(steps in proptest::collection::vec(step(300), 1..600)) {
+        let tags = stripe_keys(8);
+        run(&steps, |key| format!("{{{}}}{key}", tags[usize::from(key) % tags.len()]).into_bytes());
+    }
+
+    #[test]
     fn slot_behaves_like_a_map(steps in proptest::collection::vec(step(300), 1..600)) {
         run(&steps, |key| format!("{{tag}}{key}").into_bytes());
     }
@@ -190,6 +199,143 @@ proptest! {
 
 fn tagged(number: usize) -> Vec<u8> {
     format!("{{tag}}:{number}").into_bytes()
+}
+
+/// Keys of the first stripe.
+fn stripe_keys(count: usize) -> Vec<String> {
+    let keys = (0..).map(|number: u32| number.to_string());
+    keys.filter(|key| slot_of(key.as_bytes()).block() == 0).take(count).collect()
+}
+
+#[test]
+fn slots_are_counted_and_scanned_in_every_form_of_a_stripe() {
+    let keys = stripe_keys(700);
+    let mut checked = Checked::new();
+    let check = |checked: &Checked| {
+        checked.check();
+        for slot in Slot::all_of(0) {
+            let expected = checked.model.keys().filter(|key| slot_of(key) == slot).count();
+            assert_eq!(checked.database.slot_len(slot), expected);
+            let (mut next, mut seen) = (Some(0), 0);
+            while let Some(from) = next {
+                let mut positions = Vec::new();
+                next = checked.database.scan_slot(slot, from, 1, |at, _| positions.push(at));
+                assert!(positions.iter().all(|at| *at >= from && next.is_none_or(|end| *at < end)));
+                seen += positions.len();
+            }
+            assert_eq!(seen, expected);
+        }
+    };
+    for (number, key) in keys.iter().enumerate() {
+        checked.set(key.as_bytes(), b"v", Expiry::At(number as i64));
+        if number % 50 == 0 {
+            check(&checked);
+        }
+    }
+    for (number, key) in keys.iter().enumerate() {
+        checked.remove(key.as_bytes());
+        if number % 25 == 0 {
+            check(&checked);
+        }
+    }
+    assert_eq!(checked.database.memory_bytes(), 0);
+}
+
+#[test]
+fn a_scan_visits_each_key_once_while_its_stripe_changes_form() {
+    let keys = stripe_keys(600);
+    let (stay, others) = keys.split_at(30);
+    let mut checked = Checked::new();
+    stay.iter().for_each(|key| checked.set(key.as_bytes(), b"v", Expiry::Clear));
+    let (mut cursor, mut seen) = (Cursor::START, HashSet::new());
+    for grow in [true, false].into_iter().cycle() {
+        cursor = checked.database.scan_cells(0..SLOTS, cursor, 3, |entry| {
+            assert!(seen.insert(entry.key().to_vec()), "visited twice");
+        });
+        if cursor == Cursor::END {
+            break;
+        }
+        cursor = Cursor::from_number(cursor.number());
+        for key in others.iter().map(String::as_bytes) {
+            if grow { checked.set(key, b"v", Expiry::Clear) } else { checked.remove(key) }
+        }
+    }
+    assert!(stay.iter().all(|key| seen.contains(key.as_bytes())));
+}
+
+#[test]
+fn a_snapshot_takes_each_key_once_while_its_stripe_changes_form() {
+    let keys = stripe_keys(600);
+    let settings = crate::shard::ShardSettings::default();
+    let options = CaptureOptions {
+        format: settings.dump_format(),
+        reference_bytes_min: usize::MAX,
+        held_bytes_min: usize::MAX,
+        part_bytes: 1 << 20,
+        now: 0,
+    };
+    for (before, after) in [(200, 600), (600, 20)] {
+        let mut checked = Checked::new();
+        keys[..before].iter().for_each(|key| checked.set(key.as_bytes(), b"v", Expiry::Clear));
+        checked.database.begin_capture(0, options, &settings);
+        let mut taken = checked.database.capture_some(100, &mut Vec::new()).unwrap().entries;
+        assert!(taken > 0 && taken < before as u64);
+        keys[..after].iter().skip(before).for_each(|key| {
+            checked.set(key.as_bytes(), b"v", Expiry::Clear);
+        });
+        keys[after..].iter().for_each(|key| checked.remove(key.as_bytes()));
+        while let Some(part) = checked.database.capture_some(100, &mut Vec::new()) {
+            taken += part.entries;
+        }
+        assert_eq!(taken, before as u64);
+    }
+}
+
+#[test]
+fn stripes_of_any_two_forms_can_be_joined() {
+    let keys = stripe_keys(1200);
+    for (own, others) in [0, 100, 600].into_iter().flat_map(|own| [(own, 100), (own, 600)]) {
+        let (mut checked, mut other) = (Checked::new(), Checked::new());
+        keys[..own].iter().for_each(|key| checked.set(key.as_bytes(), b"a", Expiry::At(900)));
+        checked.set(keys[1199].as_bytes(), b"a", Expiry::At(1));
+        checked.expire(2, 100);
+        for key in keys.iter().skip(50).take(others) {
+            other.set(key.as_bytes(), b"other", Expiry::At(500));
+        }
+        checked.database.absorb(other.database);
+        checked.model.extend(other.model);
+        checked.check();
+        checked.expire(600, 100);
+        checked.check();
+    }
+}
+
+/// Regression: tables cost memory in proportion to their keys. They took 570 bytes per key at 1,000
+/// keys, and 65 at 19,000.
+#[test]
+fn tables_of_a_small_database_are_small() {
+    let hasher = Hasher::new(SEED);
+    let mut database = database();
+    for (keys, bytes_max) in [(10, 96), (1_000, 30), (19_000, 12)] {
+        for number in database.len()..keys {
+            let key = format!("key:{number}").into_bytes();
+            database.set_string(&hasher.key(&key), b"v", Expiry::Clear, 0);
+        }
+        let bytes = database.table_bytes();
+        assert!(bytes <= keys * bytes_max, "{bytes} bytes for {keys} keys");
+    }
+}
+
+#[test]
+fn reading_and_deleting_allocate_no_stripes() {
+    let mut database = database();
+    let key = Hasher::new(SEED).key(b"k");
+    assert!(database.get(&key).is_none() && database.remove(&key).is_none());
+    assert!(!database.set_expiry(&key, Some(1)));
+    database.note_own_expiry(&key, true);
+    assert!(database.sections.used().is_empty());
+    database.set_string(&key, b"v", Expiry::Clear, 0);
+    assert_eq!(database.sections.used().len(), 1);
 }
 
 #[test]
@@ -414,28 +560,6 @@ fn sample_of_a_small_database_is_all_of_it() {
         assert!(database.sample(random << 58, 5, false, |entry| _ = keys.insert(entry.key())) >= 3);
         assert_eq!(keys.len(), 3);
     }
-}
-
-#[test]
-fn expiry_passes_over_what_is_not_due() {
-    let hasher = Hasher::new(SEED);
-    let mut database = database();
-    for number in 0..10_000 {
-        let at = if number == 77 { 50 } else { 1000 + number as i64 };
-        database.set_string(&hasher.key(&tagged(number)), b"v", Expiry::At(at), 0);
-    }
-    let mut step = |now| {
-        let mut cursor = Cursor::START;
-        let mut expired = 0;
-        let looked_at = database.expire_step(&mut cursor, now, usize::MAX, |_| expired += 1);
-        (looked_at, expired)
-    };
-    assert_eq!(step(50), (0, 0));
-    let (looked_at, expired) = step(51);
-    assert_eq!(expired, 1);
-    assert!(looked_at < 5_000, "looked at {looked_at} entries for one");
-    assert_eq!(step(1000), (0, 0));
-    assert_eq!(step(20_000).1, 9_999);
 }
 
 #[test]

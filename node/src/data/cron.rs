@@ -67,8 +67,7 @@ impl Core {
         self.shared.peak_memory_bytes.fetch_max(self.memory_bytes() as i64, Relaxed);
         self.sample_memory_use();
         self.defragment_if_due();
-        let random = self.shard.next_random();
-        self.shard.databases.iter_mut().for_each(|database| database.measure(random));
+        self.shard.databases.iter_mut().for_each(|database| database.measure());
         let counters = &self.shared.shards[self.server.id];
         counters.keys.store(self.shard.len() as u64, Relaxed);
         counters.changes.store(self.shard.stats.dirty, Relaxed);

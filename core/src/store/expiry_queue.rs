@@ -1,0 +1,260 @@
+//! The keys of a stripe that expire soonest, so that active expiry has a constant amortised cost
+//! per key without an index of all keys that have a TTL.
+//!
+//! When a stripe has a key due and no queue, a sample of its expiry times gives a **horizon**
+//! before which about an eighth of them lie. A scan, in bounded steps, then queues the time and
+//! position of every entry that expires before the horizon. Expiry is served from the queue until
+//! the horizon has passed. By then an eighth of the keys have expired or been rewritten, which pays
+//! for the next scan. The queue costs about one byte per key with a TTL.
+//!
+//! Invariant: once the scan has passed it, an entry that expires before the horizon has an item
+//! with its position and a time no later than its own. An item is only a hint. Deleting a key or
+//! extending its TTL leaves the item in place; when its time comes, it is dropped or queued again.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+use super::block::Block;
+use super::entry::{EntryRef, OwnedEntry};
+use super::key::Hasher;
+use super::sums::Sums;
+use crate::slot::BLOCK_SLOTS;
+
+/// An item holds, from its high bits to its low ones, a time, a table number and a position.
+const TIME_SHIFT: u32 = u32::BITS + BLOCK_SLOTS.ilog2();
+
+/// The milliseconds before the horizon that an item can express: 18 hours.
+const SPAN_MS: i64 = 1 << (u64::BITS - TIME_SHIFT);
+
+/// The sample that the horizon is chosen from.
+const SAMPLE_WINDOWS: usize = 8;
+const WINDOW_ENTRIES: usize = 8;
+
+pub(super) struct ExpiryQueue {
+    items: BinaryHeap<Reverse<u64>>,
+    /// Milliseconds since the Unix epoch.
+    horizon: i64,
+    /// The table and position at which the scan continues; `None` once it is complete.
+    scan: Option<(usize, u32)>,
+}
+
+/// The limits and the progress of one step of active expiry.
+pub(super) struct ExpiryStep {
+    /// Entries that expire before this time are removed.
+    pub(super) now: i64,
+    /// The step ends when it has looked at this many entries, or at most a segment's more.
+    pub(super) limit: usize,
+    pub(super) looked_at: usize,
+    pub(super) removed: Vec<OwnedEntry>,
+}
+
+impl ExpiryStep {
+    pub(super) fn is_over(&self) -> bool {
+        self.looked_at >= self.limit
+    }
+}
+
+/// How many items a scan aims for. A scan also reads the buckets of keys without a TTL, so it
+/// queues a larger share where those are the majority.
+fn target_len(sums: &Sums) -> usize {
+    (sums.expiring.get() / 8).max(sums.len.get() / 64).max(16)
+}
+
+/// Records that an entry expires `at`, which is its first expiry time or earlier than its last.
+/// `position` is called only if the entry has to be queued.
+#[inline]
+pub(super) fn schedule(
+    block: &mut Block,
+    sums: &Sums,
+    table: usize,
+    at: i64,
+    position: impl FnOnce(&Block) -> u32,
+) {
+    sums.expires_at(at);
+    if block.expiry_queue.as_ref().is_some_and(|queue| at < queue.horizon) {
+        let position = position(block);
+        enqueue(block, sums, table, position, at);
+    }
+}
+
+#[inline(never)]
+fn enqueue(block: &mut Block, sums: &Sums, table: usize, position: u32, at: i64) {
+    let bytes = block.expiry_queue_bytes();
+    match &mut block.expiry_queue {
+        Some(queue) if queue.items.len() < 3 * target_len(sums) => queue.push(table, position, at),
+        // The horizon is too far for these writes. They have paid for another scan.
+        queue => *queue = None,
+    }
+    sums.table_bytes.change(bytes, block.expiry_queue_bytes());
+}
+
+/// Moves due entries from the block's tables to `step.removed`. Returns `false` if the step was
+/// over before the block was done.
+pub(super) fn expire(
+    block: &mut Block,
+    hasher: &Hasher,
+    sums: &Sums,
+    step: &mut ExpiryStep,
+) -> bool {
+    let bytes = block.expiry_queue_bytes();
+    let mut queue = block.expiry_queue.take().and_then(|mut queue| {
+        let is_current = queue.scan.is_some() || queue.horizon >= step.now;
+        (is_current && queue.serve(block, hasher, sums, step)).then_some(queue)
+    });
+    let mut is_done = true;
+    if queue.is_none() && sums.expiring.get() == 0 {
+        sums.set_next_expiry(i64::MAX);
+    } else {
+        let queue = queue.get_or_insert_with(|| ExpiryQueue::new(block, sums, step));
+        queue.continue_scan(block, hasher, sums, step);
+        // A horizon that passed during the scan waits for the next pass, so other stripes get a turn.
+        is_done = queue.scan.is_none() && queue.next_time() >= step.now.min(queue.horizon);
+        if queue.scan.is_none() {
+            sums.set_next_expiry(queue.next_time());
+        }
+    }
+    block.expiry_queue = queue;
+    sums.table_bytes.change(bytes, block.expiry_queue_bytes());
+    is_done
+}
+
+impl ExpiryQueue {
+    /// An empty queue whose scan has yet to start. The block must have entries that expire.
+    fn new(block: &Block, sums: &Sums, step: &mut ExpiryStep) -> Box<ExpiryQueue> {
+        let (expiring, target) = (sums.expiring.get(), target_len(sums));
+        let mut horizon = i64::MAX;
+        if target < expiring {
+            let mut times = Vec::with_capacity(SAMPLE_WINDOWS * WINDOW_ENTRIES);
+            let count = WINDOW_ENTRIES.min(expiring / SAMPLE_WINDOWS);
+            let mut random = step.now as u64 | 1;
+            for window in 0..SAMPLE_WINDOWS {
+                let index = window * expiring / SAMPLE_WINDOWS;
+                let mut note = |entry: EntryRef<'_>| times.extend(entry.expire_at());
+                block.sample(index, count, true, &mut random, &mut note);
+            }
+            step.looked_at += times.len();
+            let rank = times.len() * target / expiring;
+            horizon = *times.select_nth_unstable(rank).1;
+        }
+        Box::new(ExpiryQueue {
+            items: BinaryHeap::with_capacity(expiring.min(target + target / 2)),
+            horizon: horizon.clamp(step.now, step.now.saturating_add(SPAN_MS - 1)),
+            scan: Some((0, 0)),
+        })
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        size_of::<ExpiryQueue>() + self.items.capacity() * size_of::<u64>()
+    }
+
+    /// An item's time counts from here. Items for this time or an earlier one are always due.
+    fn origin(&self) -> i64 {
+        self.horizon.saturating_sub(SPAN_MS)
+    }
+
+    fn push(&mut self, table: usize, position: u32, at: i64) {
+        let time = at.saturating_sub(self.origin()).max(0) as u64;
+        let item = time << TIME_SHIFT | (table as u64) << u32::BITS | u64::from(position);
+        self.items.push(Reverse(item));
+    }
+
+    /// Table, position and time of an item.
+    fn decode(&self, item: u64) -> (usize, u32, i64) {
+        let time = (item >> TIME_SHIFT) as i64;
+        let at = if time == 0 { i64::MIN } else { self.origin() + time };
+        ((item >> u32::BITS) as usize % BLOCK_SLOTS, item as u32, at)
+    }
+
+    /// After a complete scan: no entry expires earlier.
+    fn next_time(&self) -> i64 {
+        self.items.peek().map_or(self.horizon, |item| self.decode(item.0).2)
+    }
+
+    /// Removes the entries of due items. Returns `false` if the clock has gone back beyond the
+    /// times that items can express, which makes the queue useless.
+    fn serve(
+        &mut self,
+        block: &mut Block,
+        hasher: &Hasher,
+        sums: &Sums,
+        step: &mut ExpiryStep,
+    ) -> bool {
+        let (now, positions) = (step.now, block.positions(hasher));
+        while !step.is_over()
+            && self.next_time() < now
+            && let Some(Reverse(item)) = self.items.pop()
+        {
+            let (table, position, _) = self.decode(item);
+            step.looked_at += 1;
+            // Several keys may share the position.
+            let mut renewed_at = self.horizon;
+            let mut is_due = |entry: EntryRef<'_>| {
+                let Some(at) = entry.expire_at() else { return false };
+                if at >= now && at < renewed_at && positions.of(entry.key()) == position {
+                    renewed_at = at;
+                }
+                at < now
+            };
+            while let Some(place) = block.tables[table].find_by(position, &mut is_due) {
+                let entry = block.change(sums, table, |table| table.remove(place, positions));
+                step.removed.push(entry);
+            }
+            if renewed_at <= self.origin() {
+                return false;
+            }
+            if renewed_at < self.horizon {
+                self.push(table, position, renewed_at);
+            }
+        }
+        true
+    }
+
+    /// Removes due entries and queues those before the horizon, a segment at a time.
+    fn continue_scan(
+        &mut self,
+        block: &mut Block,
+        hasher: &Hasher,
+        sums: &Sums,
+        step: &mut ExpiryStep,
+    ) {
+        let positions = block.positions(hasher);
+        while !step.is_over()
+            && let Some((number, from)) = self.scan
+        {
+            let mut note = |entry: EntryRef<'_>, at: i64| {
+                if at < self.horizon {
+                    self.push(number, positions.of(entry.key()), at);
+                }
+            };
+            let next = block.change(sums, number, |table| {
+                table.expire_segment(from, positions, step, &mut note)
+            });
+            self.scan = match next {
+                Some(position) => Some((number, position)),
+                None => (number + 1 < block.tables.len()).then_some((number + 1, 0)),
+            };
+            if self.scan.is_none() && self.items.len() < self.items.capacity() / 2 {
+                self.items.shrink_to_fit();
+            }
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn check_invariants(&self, block: &Block, hasher: &Hasher) {
+        let mut queued = std::collections::HashMap::new();
+        for (table, position, at) in self.items.iter().map(|item| self.decode(item.0)) {
+            let earliest = queued.entry((table, position)).or_insert(at);
+            *earliest = at.min(*earliest);
+        }
+        for (number, table) in block.tables.iter().enumerate() {
+            table.for_each(&mut |entry| {
+                let address = (number, block.positions(hasher).of(entry.key()));
+                if let Some(at) = entry.expire_at().filter(|at| *at < self.horizon)
+                    && self.scan.is_none_or(|next| address < next)
+                {
+                    assert!(queued.get(&address).is_some_and(|time| *time <= at), "{entry:?}");
+                }
+            });
+        }
+    }
+}
