@@ -221,15 +221,21 @@ impl<P: Pages> Extents<P> {
         if hole.len() == bytes {
             return false;
         }
-        let is_elsewhere = |target: &Range<usize>| !hole.contains(&target.start);
-        let target = self.dirty.best_fit(bytes, 1);
-        if target.as_ref().is_some_and(|target| is_elsewhere(target) && target.len() < hole.len()) {
-            return true;
-        }
         let page_bytes = self.pages.page_bytes();
         let purgeable = |range: Range<usize>| whole_units(&range, page_bytes).len();
-        let before = purgeable(hole.start..start) + purgeable(start + bytes..hole.end);
-        target.as_ref().is_none_or(is_elsewhere) && purgeable(hole.clone()) - before > bytes
+        let freed = purgeable(hole.clone())
+            - purgeable(hole.start..start)
+            - purgeable(start + bytes..hole.end);
+        let target = self.dirty.best_fit(bytes, 1).or_else(|| {
+            // New pages would extend the free range in front of them.
+            let clean = self.clean.best_fit(bytes, 1)?;
+            Some(self.dirty.with_neighbors(clean.clone()).start..clean.end)
+        });
+        let Some(target) = target.filter(|target| !hole.contains(&target.start)) else {
+            return false;
+        };
+        let taken = purgeable(target.clone()) - purgeable(target.start + bytes..target.end);
+        freed > taken || target.len() < hole.len()
     }
 }
 

@@ -21,6 +21,7 @@ mod bad_input;
 mod big_key_load;
 mod blocking;
 mod cache;
+mod cache_memory;
 mod check_append_only;
 mod check_command_line;
 mod check_snapshots;

@@ -65,6 +65,7 @@ impl Arrival {
                 out.clear();
                 let keys = Keys { shard: &mut self.shard, database, now, caller, first: None };
                 let mut cx = Cx::new(keys, Reply::new(&mut out, Protocol::Resp2));
+                let _scope = ringfort_heap::Scope::data();
                 handler(&mut cx, &args)?;
                 if let Some(text) = cx.reply.last_error() {
                     return Err(Error::text(String::from_utf8_lossy(text)));

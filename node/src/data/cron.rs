@@ -2,10 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::error::Error;
-use ringfort_core::keys::Caller;
-use ringfort_core::shard::Policy;
-use ringfort_core::{active_expiry, eviction};
+use ringfort_core::active_expiry;
 
 use crate::data::core::Core;
 
@@ -28,9 +25,6 @@ const EXPIRY_SLICE_US: u64 = 1_000;
 
 /// Entries freed per round of a table that was flushed.
 const FREED_PER_ROUND: usize = 2_000;
-
-/// Keys evicted by one command before it goes on to be refused, and per round in the background.
-const EVICTIONS_PER_STEP: usize = 64;
 
 impl CronState {
     /// Whether it wants another round at once.
@@ -73,13 +67,6 @@ impl Core {
         counters.changes.store(self.shard.stats.dirty, Relaxed);
     }
 
-    fn evict_if_over_memory(&mut self) {
-        self.cron.eviction_is_due = false;
-        if self.settings.maxmemory > 0 && !self.is_data_partial() && self.is_over_memory() {
-            self.evict_in_background();
-        }
-    }
-
     /// Removes keys whose time has passed, for a bounded time.
     fn run_active_expiry(&mut self) {
         self.cron.expiry_unfinished = false;
@@ -116,92 +103,6 @@ impl Core {
             && !detached.drop_some(FREED_PER_ROUND)
         {
             self.cron.detached.pop();
-        }
-    }
-
-    // --- Memory ------------------------------------------------------------------------------------------
-
-    /// A replica holds what its primary holds.
-    fn leaves_memory_to_primary(&self) -> bool {
-        self.shard.settings.is_replica && self.config.replication.replica_ignore_maxmemory
-    }
-
-    pub fn is_over_memory(&self) -> bool {
-        self.counted_memory_bytes() > self.settings.maxmemory
-    }
-
-    /// [`Core::make_room`] for a command of `caller`. A primary's writes are never refused, but
-    /// a replica with its own limit evicts for them.
-    pub fn make_room_for(&mut self, caller: Caller) -> Result<(), Error> {
-        if self.settings.maxmemory == 0 {
-            return Ok(());
-        }
-        if !caller.is_primary {
-            return self.make_room();
-        }
-        if self.may_evict_as_replica() {
-            self.cron.eviction_is_due = true;
-            let _ = self.make_room();
-        }
-        Ok(())
-    }
-
-    /// Evicts until the node is under its limit. Error: it is over it and nothing can go.
-    ///
-    /// Call this before locking stripes. Eviction unlocks every stripe that the worker holds, and
-    /// logs its deletions at once, ahead of the writes of an unfinished transaction.
-    pub fn make_room(&mut self) -> Result<(), Error> {
-        debug_assert!(!self.is_inside, "eviction in the middle of a transaction");
-        if !self.is_over_memory() || self.leaves_memory_to_primary() {
-            return Ok(());
-        }
-        if self.shard.settings.maxmemory_policy == Policy::NoEviction {
-            return Err(Error::OUT_OF_MEMORY);
-        }
-        if self.evict() { Ok(()) } else { Err(Error::OUT_OF_MEMORY) }
-    }
-
-    /// Evicts for a bounded time. `true`: the node is under its limit, or some keys went, or will when their blocks are free.
-    fn evict(&mut self) -> bool {
-        let is_replica = self.shard.settings.is_replica;
-        if self.server.pause.holds_writes() || is_replica && !self.may_evict_as_replica() {
-            return false;
-        }
-        let from = ringfort_net::clock::monotonic_us();
-        let mut evicted = false;
-        let may_write = loop {
-            // One look decides: other cores take and free memory all the time.
-            let excess = self.counted_memory_bytes().saturating_sub(self.settings.maxmemory);
-            if excess == 0 {
-                break true;
-            }
-            let now = self.server.now.wall_ms;
-            let done =
-                eviction::evict_some(&mut self.shard, now, EVICTIONS_PER_STEP, excess as usize);
-            if is_replica && done.is_some() {
-                self.note_replica_eviction();
-            }
-            self.end_unit();
-            if done.is_none() {
-                break evicted || eviction::has_victims(&self.shard) || !self.is_over_memory();
-            }
-            evicted = true;
-            if ringfort_net::clock::monotonic_us() - from > self.settings.eviction_slice_us {
-                self.cron.eviction_is_due = self.is_over_memory();
-                break true;
-            }
-        };
-        self.server.refresh_wall_clock();
-        self.server.note_latency("eviction-cycle", ringfort_net::clock::monotonic_us() - from);
-        if !self.shard.events.list.is_empty() {
-            self.publish_key_events();
-        }
-        may_write
-    }
-
-    fn evict_in_background(&mut self) {
-        if self.shard.settings.maxmemory_policy != Policy::NoEviction {
-            self.evict();
         }
     }
 }

@@ -17,6 +17,7 @@ mod execute;
 mod file_sink;
 mod file_source;
 mod key_wait;
+mod maxmemory;
 mod maxmemory_warnings;
 mod memory_use;
 mod prepare;

@@ -296,6 +296,8 @@ impl Role for Core {
 
     fn replica_bytes(&self, connection: &Connection) -> usize {
         let end = self.shared.replication.log.end();
-        connection.purpose.replica().map_or(0, |replica| replica.limited_bytes(end) as usize)
+        let Some(replica) = connection.purpose.replica() else { return 0 };
+        let log_bytes = replica.limited_bytes(end) as usize;
+        log_bytes + self.snapshot_bytes_for(replica.stage(), log_bytes)
     }
 }

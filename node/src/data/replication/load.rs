@@ -20,6 +20,7 @@ use ringfort_core::error::Error;
 use ringfort_core::rdb::value::StoredValue;
 use ringfort_core::store::{Collection, Database, OwnedEntry};
 use ringfort_core::{eviction, flush, slot};
+use ringfort_heap::Scope;
 use ringfort_net::clock;
 use ringfort_replication::identity::Replid;
 use ringfort_replication::rdb::{Entry, Item, RdbError, Reader};
@@ -237,7 +238,9 @@ impl Loader {
         let mut reader = self.reader.take().expect("it is put back below");
         reader.push(bytes);
         core.shared.replication.loading.loaded_bytes.fetch_add(bytes.len() as u64, Relaxed);
+        let scope = Scope::data();
         let result = self.take_items(core, &mut reader);
+        drop(scope);
         self.reader = Some(reader);
         self.keep_pace(core.config.persistence.key_load_delay);
         result
@@ -425,6 +428,7 @@ impl LoadTarget {
     }
 
     fn insert_all(&mut self, batch: LoadBatch) {
+        let _scope = Scope::data();
         let mut at = 0;
         let mut next = |bytes: u32| {
             let taken = &batch.bytes[at..at + bytes as usize];

@@ -17,6 +17,7 @@
 
 mod ack;
 pub mod append_only;
+mod buffer_limits;
 mod cron;
 mod eviction;
 mod failover;
@@ -119,6 +120,8 @@ pub struct ReplicationCore {
     pub log_written_to: u64,
     /// Its end when this core last trimmed it.
     log_trimmed_at: u64,
+    /// When this worker last found buffers too large for the container, by the monotonic clock.
+    buffers_limited_ms: u64,
     /// Replies that wait for the append-only file.
     pub kept: Kept,
     /// Commands have made it longer in this round.

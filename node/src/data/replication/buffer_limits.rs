@@ -1,0 +1,102 @@
+//! Limits on the buffers of snapshots and of lagging replicas.
+//!
+//! They do not count against `maxmemory`, because evicting for them would make them grow. So a node
+//! with `maxmemory` gives up a transfer whose buffers outgrow the replica's output limit or the
+//! container's memory limit.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringfort_server::Role;
+
+use super::session::Stage;
+use super::{lock, snapshot};
+use crate::cgroup;
+use crate::data::core::Core;
+use crate::data::memory_use::Accounted;
+
+/// Resident memory that is not allocated: code, stacks and the allocators' free pages.
+const RESERVE_BYTES: u64 = 16 << 20;
+
+/// A transfer always gets this much, so that it can complete in a tight container.
+const ROOM_BYTES_MIN: u64 = 8 << 20;
+
+/// The room for buffers in a container, given the bytes that count against `maxmemory`.
+fn room_bytes(container_bytes: u64, counted_bytes: u64) -> u64 {
+    let needed = counted_bytes + counted_bytes / 16 + RESERVE_BYTES;
+    container_bytes.saturating_sub(needed).max(ROOM_BYTES_MIN)
+}
+
+impl Core {
+    /// The bytes of the snapshot that count against the output limit of a replica that lacks
+    /// `log_bytes` of the log.
+    ///
+    /// A deleted value that waits to be sent takes no additional memory until new values take its
+    /// place, and those pass through the log. So a mass deletion does not end a sync.
+    pub fn snapshot_bytes_for(&self, stage: Stage, log_bytes: usize) -> usize {
+        if self.settings.maxmemory == 0 || stage != Stage::Receiving {
+            return 0;
+        }
+        let workers = self.shared.shards.iter();
+        log_bytes.min(workers.map(|worker| worker.handed_over_bytes.load(Relaxed)).sum())
+    }
+
+    /// Ends the transfers that would otherwise have the kernel kill the process.
+    pub fn limit_buffers_to_container(&mut self, accounted: Accounted) {
+        const RETRY_MS: u64 = 20;
+        let Accounted { counted_bytes, retained_bytes, lagging_log_bytes } = accounted;
+        let Some(container_bytes) = cgroup::memory_limit() else { return };
+        let (room, now_ms) =
+            (room_bytes(container_bytes, counted_bytes), self.server.now.mono_ms());
+        // A node that is over the limit and still runs has swap.
+        if retained_bytes + lagging_log_bytes <= room
+            || counted_bytes > container_bytes
+            || now_ms < self.replication.buffers_limited_ms + RETRY_MS
+        {
+            return;
+        }
+        self.replication.buffers_limited_ms = now_ms;
+        if lagging_log_bytes >= room / 2 {
+            self.post_all(move |core| core.close_lagging_replicas(room / 2));
+        }
+        let is_running = {
+            let report = lock(&self.shared.replication.snapshot);
+            report.busy && !report.is_unwanted
+        };
+        if retained_bytes >= room / 2 && is_running {
+            crate::warning!(
+                "Aborting the snapshot: its buffers ({} bytes) no longer fit the container's memory limit \
+                 ({container_bytes} bytes). Lower maxmemory or raise the limit.",
+                retained_bytes + lagging_log_bytes
+            );
+            snapshot::give_up(self);
+        }
+    }
+
+    fn close_lagging_replicas(&mut self, bytes_max: u64) {
+        let log_end = self.shared.replication.log.end();
+        let lagging = self.server.connections().filter_map(|(index, connection)| {
+            let replica = connection.purpose.replica()?;
+            let (bytes, name) = (replica.limited_bytes(log_end), replica.shared.as_ref()?.name());
+            (bytes >= bytes_max).then_some((index, name, bytes))
+        });
+        for (index, name, bytes) in lagging.collect::<Vec<_>>() {
+            crate::warning!(
+                "Disconnecting replica {name}: the {bytes} bytes that it lags no longer fit the container's \
+                 memory limit. Lower maxmemory or raise the limit."
+            );
+            self.close_connection(index);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_room_is_what_the_data_leaves_and_never_nothing() {
+        const MB: u64 = 1 << 20;
+        assert_eq!(room_bytes(256 * MB, 192 * MB), 36 * MB);
+        assert_eq!(room_bytes(256 * MB, 250 * MB), ROOM_BYTES_MIN);
+    }
+}

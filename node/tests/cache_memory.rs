@@ -1,0 +1,247 @@
+//! The resident memory of a full cache, and the keys that it keeps while values are retained.
+
+use crate::common::cgroup::MemoryLimit;
+use crate::common::replication::{
+    Server, assert_same_data, config_set, follow, number, syncs, wait_for_link,
+};
+use crate::common::{Client, Node, Random, Reply, Start, eventually};
+
+const MB: u64 = 1 << 20;
+
+fn cache(workers: usize, maxmemory: u64) -> Start {
+    Start::ringfort(workers)
+        .option("maxmemory", &maxmemory.to_string())
+        .option("maxmemory-policy", "allkeys-lru")
+        .option("repl-diskless-sync-delay", "0")
+}
+
+/// Resident memory without the program's code, which is large in a debug build.
+fn anonymous_bytes(node: &Node) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid())).unwrap();
+    let field = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
+    field.trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1024
+}
+
+/// Runs `command` with each of `keys` as its first argument. No command may fail.
+fn write_all(client: &mut Client, command: &[&[u8]], keys: impl Iterator<Item = String>) {
+    let bytes: usize = command.iter().map(|word| word.len()).sum();
+    let keys: Vec<String> = keys.collect();
+    for batch in keys.chunks((100_000 / bytes).clamp(1, 500)) {
+        let commands: Vec<Vec<&[u8]>> = batch
+            .iter()
+            .map(|key| [&[command[0], key.as_bytes()], &command[1..]].concat())
+            .collect();
+        let replies = client.pipeline(&commands);
+        assert_eq!(replies.iter().find(|reply| reply.is_error()), None);
+    }
+}
+
+fn keys(prefix: &str, count: u64) -> impl Iterator<Item = String> {
+    (0..count).map(move |number| format!("{prefix}:{number}"))
+}
+
+/// Writes `total_bytes` of incompressible strings under new keys.
+fn write_strings(client: &mut Client, prefix: &str, value_bytes: u64, total_bytes: u64) {
+    let value = Random::new(value_bytes).bytes(value_bytes as usize);
+    write_all(client, &[b"SET", &value], keys(prefix, total_bytes.div_ceil(value_bytes)));
+}
+
+fn key_count(client: &mut Client) -> i64 {
+    let Reply::Integer(count) = client.run("DBSIZE") else { panic!("DBSIZE returns a number") };
+    count
+}
+
+/// Regression: memory that one worker frees is reused by the others, and nothing is lost to size
+/// classes. Each worker kept a whole `maxmemory`, and 70,000-byte values took almost twice their size.
+#[test]
+fn resident_memory_stays_near_maxmemory_when_workers_write_in_turn() {
+    const LIMIT: u64 = 48 * MB;
+    for value_bytes in [1_100, 5_000, 70_000, 300_000, 10 * MB] {
+        let node = cache(4, LIMIT).option("activedefrag", "no").node();
+        for (writer, client) in [(); 4].map(|()| node.connect()).iter_mut().enumerate() {
+            write_strings(client, &writer.to_string(), value_bytes, LIMIT);
+            let resident = anonymous_bytes(&node);
+            assert!(resident <= LIMIT * 11 / 10 + 16 * MB, "{value_bytes}: {resident}");
+        }
+        assert!(number(&node, "evicted_keys") > 0);
+    }
+}
+
+/// The same for collections, which allocate through the global allocator.
+#[test]
+fn workers_reuse_the_memory_of_each_others_collections() {
+    const LIMIT: u64 = 32 * MB;
+    let value = [b'v'; 1500];
+    let hash: &[&[u8]] = &[b"HSET", b"a", &value, b"b", &value];
+    let node = cache(4, LIMIT).option("activedefrag", "no").node();
+    for (writer, client) in [(); 4].map(|()| node.connect()).iter_mut().enumerate() {
+        write_all(client, hash, keys(&writer.to_string(), LIMIT / 3000));
+    }
+    assert!(number(&node, "evicted_keys") > 0);
+    assert!(anonymous_bytes(&node) <= LIMIT * 11 / 10 + 16 * MB, "{}", anonymous_bytes(&node));
+}
+
+#[test]
+fn a_key_costs_little_more_than_its_value() {
+    let node = Node::ringfort(1);
+    let mut client = node.connect();
+    for value_bytes in [500, 1000, 1025, 2040, 2100, 4100, 70_000, 300_000] {
+        client.call(&[&b"SET"[..], b"key:1234567", &vec![b'v'; value_bytes]]);
+        let Reply::Integer(bytes) = client.run("MEMORY USAGE key:1234567") else { panic!() };
+        assert!(
+            bytes as usize <= value_bytes + 100.min(value_bytes / 10),
+            "{value_bytes}: {bytes}"
+        );
+    }
+}
+
+#[test]
+fn defragmentation_returns_the_holes_between_values_and_changes_no_data() {
+    let element = [b'e'; 700];
+    let commands: [&[&[u8]]; 4] = [
+        &[b"SET", &element],
+        &[b"SET", &[b's'; 3000]],
+        &[b"HSET", b"a", &element, b"b", &element],
+        &[b"ZADD", b"1", &element],
+    ];
+    for workers in [1, 4] {
+        let primary = Server::Ours(workers).start().option("activedefrag", "no").node();
+        let (mut client, empty_bytes) = (primary.connect(), anonymous_bytes(&primary));
+        for (kind, command) in commands.iter().enumerate() {
+            write_all(&mut client, command, keys(&kind.to_string(), 12_000));
+        }
+        for kind in 0..commands.len() {
+            let kind = kind.to_string();
+            let doomed = keys(&kind, 12_000).enumerate().filter(|(number, _)| number % 3 != 0);
+            write_all(&mut client, &[b"DEL"], doomed.map(|(_, key)| key));
+        }
+        assert_eq!(client.run("MEMORY PURGE"), Reply::ok());
+        let used_bytes = number(&primary, "used_memory_dataset") as u64;
+        assert!(anonymous_bytes(&primary) > empty_bytes + 2 * used_bytes, "it is fragmented");
+        assert_eq!(number(&primary, "active_defrag_hits"), 0);
+        let digest = client.run("DEBUG DIGEST");
+
+        config_set(&primary, "activedefrag", "yes");
+        let replica = Server::Ours(1).node();
+        follow(&replica, &primary);
+        eventually("the holes are returned", || {
+            (anonymous_bytes(&primary) < empty_bytes + used_bytes + 12 * MB).then_some(())
+        });
+        assert!(number(&primary, "active_defrag_key_hits") > 0);
+        wait_for_link(&replica);
+        assert_eq!(client.run("DEBUG DIGEST"), digest);
+        assert_same_data(&[&primary, &replica]);
+    }
+}
+
+/// Regression: a snapshot's copies of evicted values do not count against `maxmemory`. They did, so
+/// eviction freed nothing and emptied the cache.
+#[test]
+fn a_slow_snapshot_costs_a_full_cache_no_keys() {
+    const LIMIT: u64 = 16 * MB;
+    let (small, large) = ([b's'; 1000], [b'l'; 40_000]);
+    let commands: [(&[&[u8]], u64); 3] = [
+        (&[b"SET", &small], 1000),
+        (&[b"SET", &large], 40_000),
+        (&[b"RPUSH", &large, &large], 80_000),
+    ];
+    for workers in [1, 4] {
+        for ((command, bytes), start) in commands.iter().zip(["BGSAVE", "BGREWRITEAOF", "BGSAVE"]) {
+            let node = cache(workers, LIMIT).option("rdb-key-save-delay", "1000000").node();
+            let mut client = node.connect();
+            write_all(&mut client, command, keys("old", LIMIT * 5 / 4 / bytes));
+            let before = key_count(&mut client);
+            assert!(!client.run(start).is_error());
+            eventually("the snapshot begins", || {
+                (number(&node, "snapshot_cuts") > 0).then_some(())
+            });
+            write_all(&mut client, command, keys("new", LIMIT / 2 / bytes));
+            assert!(number(&node, "mem_not_counted_for_evict") as u64 > LIMIT / 4);
+            let after = key_count(&mut client);
+            assert!(after.abs_diff(before) <= before as u64 * 3 / 100, "{before} to {after}");
+        }
+    }
+}
+
+/// Regression: a large collection that is freed in steps is all that its eviction costs.
+#[test]
+fn evicting_a_large_collection_evicts_nothing_else() {
+    for workers in [1, 4] {
+        let node = cache(workers, 0).option("maxmemory-policy", "volatile-ttl").node();
+        let mut client = node.connect();
+        let element = [b'e'; 10_000];
+        write_all(&mut client, &[b"RPUSH", &element], std::iter::repeat_n("big".to_owned(), 2000));
+        assert_eq!(client.run("EXPIRE big 100"), Reply::Integer(1));
+        write_all(&mut client, &[b"SET", &element, b"EX", b"10000"], keys("small", 20));
+        config_set(&node, "maxmemory-samples", "64");
+        config_set(
+            &node,
+            "maxmemory",
+            &(number(&node, "used_memory") as u64 - 10 * MB).to_string(),
+        );
+        assert_eq!(client.run("SET next write"), Reply::ok());
+        eventually("the list is evicted", || {
+            (client.run("EXISTS big") == Reply::Integer(0)).then_some(())
+        });
+        assert!(key_count(&mut client) > 15, "{} keys", key_count(&mut client));
+    }
+}
+
+/// Heavy writes end a sync that cannot keep up, at the replica's output limit. They cost no keys.
+#[test]
+fn a_sync_that_outgrows_its_limit_is_aborted_instead_of_evicting() {
+    const LIMIT: u64 = 32 * MB;
+    for workers in [1, 4] {
+        let mut primary = cache(workers, LIMIT)
+            .option("rdb-key-save-delay", "1000000")
+            .option("repl-backlog-size", "16kb")
+            .node();
+        config_set(&primary, "client-output-buffer-limit", "replica 16mb 0 0");
+        let mut client = primary.connect();
+        write_strings(&mut client, "old", 10_000, LIMIT * 5 / 4);
+        let (before, replica) = (key_count(&mut client), Server::Ours(1).node());
+        follow(&replica, &primary);
+        eventually("the sync begins", || (syncs(&primary).full > 0).then_some(()));
+        // The log alone stays below the limit; with the snapshot's copies it exceeds it.
+        write_strings(&mut client, "new", 10_000, 12 * MB);
+        assert!(primary.wait_for_log("overcoming of output buffer limits"));
+        assert!(key_count(&mut client) >= before * 97 / 100);
+        config_set(&primary, "rdb-key-save-delay", "0");
+        wait_for_link(&replica);
+        assert_same_data(&[&primary, &replica]);
+    }
+}
+
+/// Buffers that would outgrow the container end their transfer, not the process.
+#[test]
+fn a_stalled_transfer_is_aborted_before_the_container_runs_out_of_memory() {
+    const LIMIT: u64 = 64 * MB;
+    for (workers, is_sync) in [(1, true), (4, true), (4, false)] {
+        let container = MemoryLimit::new(112 * MB);
+        assert!(container.is_enforced(), "this test needs to create a cgroup");
+        let start = cache(workers, LIMIT).option("rdb-key-save-delay", "1000000");
+        let mut primary = container.apply_to(start).node();
+        let (mut client, replica) = (primary.connect(), Server::Ours(1).node());
+        write_strings(&mut client, "old", 10_000, LIMIT * 5 / 4);
+        let before = key_count(&mut client);
+        match is_sync {
+            true => follow(&replica, &primary),
+            false => assert!(!client.run("BGSAVE").is_error()),
+        }
+        eventually("the snapshot begins", || (number(&primary, "snapshot_cuts") > 0).then_some(()));
+        write_strings(&mut client, "new", 10_000, 2 * LIMIT);
+        assert!(primary.wait_for_log("no longer fit the container's memory limit"));
+        assert!(key_count(&mut client) >= before * 97 / 100);
+        container.assert_respected_by(&mut primary);
+    }
+}
+
+#[test]
+fn disable_thp_turns_huge_pages_off() {
+    for (setting, is_enabled) in [("no", "1"), ("yes", "0")] {
+        let node = Start::ringfort(1).option("disable-thp", setting).node();
+        let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid())).unwrap();
+        let field = status.lines().find_map(|line| line.strip_prefix("THP_enabled:"));
+        assert_eq!(field.map(str::trim), Some(is_enabled));
+    }
+}
