@@ -68,7 +68,7 @@ impl DatasetBytes {
         self.0.get()
     }
 
-    fn set(&self, bytes: usize) {
+    pub(super) fn set(&self, bytes: usize) {
         self.change(self.get(), bytes);
     }
 
