@@ -13,7 +13,8 @@ fn empty_databases_cost_little() {
     const DATABASES: u64 = 10_000;
     for workers in [1, 4] {
         let [few, many] = [16, DATABASES].map(|databases| {
-            let node = Start::ringfort(workers).option("databases", &databases.to_string()).node();
+            let node =
+                Start::ringfort(workers).option("--databases", &databases.to_string()).node();
             used_memory(&mut node.connect())
         });
         let each = many.saturating_sub(few) / DATABASES;
@@ -26,7 +27,7 @@ fn empty_databases_cost_little() {
 fn small_databases_cost_little() {
     const DATABASES: u64 = 500;
     for workers in [1, 4] {
-        let node = Start::ringfort(workers).option("databases", &DATABASES.to_string()).node();
+        let node = Start::ringfort(workers).option("--databases", &DATABASES.to_string()).node();
         let mut client = node.connect();
         let before = used_memory(&mut client);
         for database in 0..DATABASES {
