@@ -136,6 +136,11 @@ impl BufferRing {
         self.ran_out.set(true);
     }
 
+    /// Whether the kernel has run out of buffers since the last publication and no more can be added.
+    pub(crate) fn is_exhausted_at_limit(&self) -> bool {
+        self.ran_out.get() && self.allocated() >= self.limit.get()
+    }
+
     /// Stops growth at `bytes`, as far as the minimum number of buffers allows.
     pub(crate) fn set_limit(&self, bytes: usize) {
         self.limit.set((bytes / self.buffer_bytes as usize).max(BUFFERS_MIN).min(self.capacity));

@@ -136,6 +136,10 @@ pub struct Ring {
     rearm: BinaryHeap<Reverse<(u64, u32)>>,
     /// Completions that brought bytes, since startup.
     receives: u64,
+    /// The value of `receives` at the last [`Ring::prepare_receives`].
+    receives_at_prepare: u64,
+    /// Connections that have received bytes since then.
+    served: usize,
     /// See [`trim`].
     always_readable: OwnedFd,
     completions: VecDeque<cqueue::Entry>,
@@ -178,6 +182,8 @@ impl Ring {
             backlog: VecDeque::new(),
             rearm: BinaryHeap::new(),
             receives: 0,
+            receives_at_prepare: 0,
+            served: 0,
             always_readable: trim::always_readable().map_err(RingError::new)?,
             completions: VecDeque::new(),
             ready: VecDeque::new(),
@@ -442,21 +448,29 @@ impl Ring {
     /// Publishes the returned buffers and arms the receives that have stopped. Returns `false` if
     /// more can be armed after the next enter, which therefore must not block.
     fn prepare_receives(&mut self) -> bool {
+        let was_exhausted = self.buffers().is_exhausted_at_limit();
+        let served = std::mem::take(&mut self.served);
+        self.receives_at_prepare = self.receives;
         self.buffers().publish();
-        // More receives than buffers would only fail again. With many busy connections, most of
-        // each iteration would go into such failures.
-        let mut available = self.buffers().available();
-        if available == 0 {
+        // Receives that find no buffer fail again. With many busy connections, most of each
+        // iteration would go into such failures.
+        let mut budget = self.buffers().available();
+        if budget == 0 {
             return true;
         }
-        while available > 0
+        if was_exhausted {
+            // A connection with large requests takes many buffers, so the last iteration is the
+            // better estimate of how many connections the buffers can serve.
+            budget = budget.min(served + served / 2 + 1);
+        }
+        while budget > 0
             && let Some(Reverse((_, index))) = self.rearm.pop()
         {
             let connection = &mut self.connections[index as usize];
             connection.rearming = false;
             if connection.wanted && !connection.receiving && !connection.ended {
                 self.arm_receive(index);
-                available -= 1;
+                budget -= 1;
             }
         }
         self.rearm.is_empty()
@@ -569,6 +583,7 @@ impl Ring {
         }
         let token = connection.token;
         if result > 0 {
+            self.served += usize::from(connection.last_receive <= self.receives_at_prepare);
             self.receives += 1;
             connection.last_receive = self.receives;
             if !more && connection.wanted {
