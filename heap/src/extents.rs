@@ -34,6 +34,10 @@ const PURGE_STEP_BYTES: usize = 4 << 20;
 /// It exceeds a huge page, so that the one being filled is not split.
 const DIRTY_BYTES_KEPT: usize = 3 << 20;
 
+/// Shorter clean ranges wait until their neighbors are freed. A few blocks in each of them would
+/// leave many partial pages.
+const GROWTH_BYTES_MIN: usize = 256 << 10;
+
 /// Larger blocks are not moved. The partial pages at their ends are at most 3 % of them.
 const MOVED_BYTES_MAX: usize = 256 << 10;
 
@@ -140,7 +144,7 @@ impl<P: Pages> Extents<P> {
         {
             left = left.saturating_sub(purged);
         }
-        let clean = match self.clean.best_fit(bytes, align) {
+        let clean = match self.clean.best_fit(bytes.max(GROWTH_BYTES_MIN), align) {
             Some(clean) => clean,
             None => self.clean.insert(self.pages.map()?),
         };
@@ -211,8 +215,9 @@ impl<P: Pages> Extents<P> {
         }
     }
 
-    /// Whether moving a block fills a smaller hole than it leaves, or frees more pages than it
-    /// takes. A few passes over all blocks consolidate the free memory.
+    /// Whether moving a block fills a smaller hole than it leaves, or releases partial pages that it
+    /// keeps resident. Each pass over all blocks wears down the short runs between holes. Some
+    /// blocks move in every pass, so the caller must stop by the waste, not by the moves.
     pub(crate) fn is_worth_moving(&self, start: usize, bytes: usize) -> bool {
         if bytes > MOVED_BYTES_MAX {
             return false;
@@ -222,20 +227,13 @@ impl<P: Pages> Extents<P> {
             return false;
         }
         let page_bytes = self.pages.page_bytes();
-        let purgeable = |range: Range<usize>| whole_units(&range, page_bytes).len();
-        let freed = purgeable(hole.clone())
-            - purgeable(hole.start..start)
-            - purgeable(start + bytes..hole.end);
-        let target = self.dirty.best_fit(bytes, 1).or_else(|| {
-            // New pages would extend the free range in front of them.
-            let clean = self.clean.best_fit(bytes, 1)?;
-            Some(self.dirty.with_neighbors(clean.clone()).start..clean.end)
-        });
-        let Some(target) = target.filter(|target| !hole.contains(&target.start)) else {
-            return false;
-        };
-        let taken = purgeable(target.clone()) - purgeable(target.start + bytes..target.end);
-        freed > taken || target.len() < hole.len()
+        let stuck = |range: Range<usize>| range.len() - whole_units(&range, page_bytes).len();
+        let is_wasteful = stuck(hole.start..start) + stuck(start + bytes..hole.end) > bytes / 4;
+        match self.dirty.best_fit(bytes, 1) {
+            Some(target) if hole.contains(&target.start) => false,
+            Some(target) => is_wasteful || target.len() < hole.len(),
+            None => is_wasteful,
+        }
     }
 }
 

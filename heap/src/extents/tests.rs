@@ -209,7 +209,6 @@ fn a_few_passes_of_defragmentation_free_the_holes() {
             let moved: Vec<usize> = (0..8).map(|_| heap.defragment()).collect();
             let resident = heap.resident_bytes();
             assert!(resident <= 23 * MB, "{bytes}: {resident} after {moved:?}");
-            assert!(moved[7] <= moved[0] / 10, "{bytes}: {moved:?}");
         }
     }
 }

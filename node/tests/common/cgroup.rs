@@ -1,9 +1,8 @@
-//! Runs a node under a real memory limit, in a new child of the test process's own cgroup.
+//! Runs a node under a real memory limit, in a new cgroup.
 //!
-//! No existing cgroup is changed, and no process but the node is moved. With cgroup v1 this needs
-//! root. With v2 the memory controller must already be enabled for the children of the test's
-//! cgroup. Otherwise the tests fail, unless `RINGFORT_WITHOUT_CGROUPS` is set: then they compare
-//! the node's peak RSS with the limit instead, and say so on the terminal.
+//! No existing cgroup is changed, and no process but the node is moved. This needs root, or with
+//! cgroup v2 a delegated subtree. Otherwise the tests fail, unless `RINGFORT_WITHOUT_CGROUPS` is
+//! set: then they compare the node's peak RSS with the limit instead, and say so on the terminal.
 
 use std::fs;
 use std::io::{self, Write};
@@ -81,8 +80,17 @@ impl Cgroup {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let memberships = fs::read_to_string("/proc/self/cgroup")?;
         let mounts = fs::read_to_string("/proc/self/mountinfo")?;
-        let (version, parent) = own_cgroup(&memberships, &mounts)
+        let (version, own) = own_cgroup(&memberships, &mounts)
             .ok_or_else(|| io::Error::other("no memory controller is mounted"))?;
+        // In v2 a cgroup that has processes cannot give a controller to its children.
+        let offers_memory = |cgroup: &&Path| {
+            let controllers = fs::read_to_string(cgroup.join("cgroup.subtree_control"));
+            controllers.is_ok_and(|list| list.split_whitespace().any(|name| name == "memory"))
+        };
+        let parent = match version {
+            Version::V1 => &own,
+            Version::V2 => own.ancestors().find(offers_memory).unwrap_or(&own),
+        };
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let path = parent.join(format!("ringfort-test-{}-{number}", std::process::id()));
         fs::create_dir(&path).map_err(|error| with_path(&path, error))?;
