@@ -3,23 +3,15 @@
 
 #[derive(Debug)]
 pub(crate) struct BufferPool {
-    /// A stack, so that the buffers at the bottom stay unused when there are too many.
     spare: Vec<Vec<u8>>,
     /// The sum of their capacities.
     spare_bytes: usize,
     limit_bytes: usize,
-    /// The lowest `spare.len()` since the last [`BufferPool::trim`].
-    unused: usize,
 }
 
 impl Default for BufferPool {
     fn default() -> Self {
-        BufferPool {
-            spare: Vec::new(),
-            spare_bytes: 0,
-            limit_bytes: Self::TOTAL_BYTES_MAX,
-            unused: 0,
-        }
+        BufferPool { spare: Vec::new(), spare_bytes: 0, limit_bytes: Self::TOTAL_BYTES_MAX }
     }
 }
 
@@ -35,7 +27,6 @@ impl BufferPool {
             return Vec::with_capacity(Self::BYTES);
         };
         self.spare_bytes -= buffer.capacity();
-        self.unused = self.unused.min(self.spare.len());
         buffer
     }
 
@@ -55,11 +46,11 @@ impl BufferPool {
         self.limit_bytes = bytes.min(Self::TOTAL_BYTES_MAX);
     }
 
-    /// Frees the buffers that were not taken since the last call.
-    pub fn trim(&mut self) {
-        let freed: usize = self.spare.drain(..self.unused).map(|buffer| buffer.capacity()).sum();
-        self.spare_bytes -= freed;
-        self.unused = self.spare.len();
+    /// Frees all spare buffers. Keeping the recently used ones would let small replies keep large
+    /// buffers alive, and a busy worker refills the pool within one event loop iteration.
+    pub fn clear(&mut self) {
+        self.spare = Vec::new();
+        self.spare_bytes = 0;
     }
 }
 
@@ -73,20 +64,12 @@ mod tests {
     }
 
     #[test]
-    fn trimming_keeps_only_the_buffers_that_were_needed() {
-        let mut pool = BufferPool::default();
-        for needed in [50, 3, 3, 0, 7] {
-            use_at_once(&mut pool, needed);
-            use_at_once(&mut pool, needed / 2);
-            pool.trim();
-            assert_eq!((pool.spare.len(), pool.spare_bytes), (needed, needed * BufferPool::BYTES));
-        }
-    }
-
-    #[test]
     fn buffers_beyond_the_limit_are_not_kept() {
         let mut pool = BufferPool::default();
         pool.set_limit(10 * BufferPool::BYTES);
+        use_at_once(&mut pool, 50);
+        assert_eq!(pool.spare.len(), 10);
+        pool.clear();
         use_at_once(&mut pool, 50);
         assert_eq!(pool.spare.len(), 10);
     }

@@ -160,7 +160,7 @@ fn size_buffers<R: Role>(role: &mut R) {
     }
     server.upkeep.trim_due_us = server.now.mono_us + TRIM_PERIOD_US;
     server.ring.trim_receive_buffers();
-    server.buffers.trim();
+    server.buffers.clear();
     // These grow to the largest command that the worker has parsed.
     server.batch = Default::default();
     server.prepared = Vec::new();
