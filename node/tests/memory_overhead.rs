@@ -10,9 +10,11 @@ fn used_memory(client: &mut Client) -> usize {
     info_field(client, "used_memory").parse().unwrap()
 }
 
-/// Has one database, so that [`overhead_bytes_max`] is about the workers only.
+/// Has one database, so that [`overhead_bytes_max`] is about the workers only. The slow log is off
+/// because its size depends on how busy the machine is.
 fn start(workers: usize) -> Node {
-    Start::ringfort(workers).option("--databases", "1").node()
+    let start = Start::ringfort(workers).option("--databases", "1");
+    start.option("--slowlog-log-slower-than", "-1").node()
 }
 
 fn overhead_bytes_max(workers: usize) -> usize {
