@@ -419,6 +419,21 @@ fn a_lower_limit_evicts_just_enough_clients_at_once() {
     }
 }
 
+/// Regression: replies count toward the limit when they are produced, not at the next maintenance
+/// tick, by which time they may have caused keys to be evicted.
+#[test]
+fn a_client_is_evicted_as_soon_as_its_replies_exceed_the_limit() {
+    for workers in [1, 4] {
+        let node = Node::ringfort(workers);
+        let admin = &mut node.connect();
+        assert_eq!(admin.run("SETRANGE big 4000000 x"), Reply::Integer(4_000_001));
+        assert_eq!(admin.run("CONFIG SET maxmemory-clients 3mb"), Reply::ok());
+        assert_eq!(admin.run("DEBUG PAUSE-CRON 1"), Reply::ok());
+        assert!(node.connect().try_call(&["GET", "big"]).is_err());
+        assert_eq!(crate::common::node::info_field(admin, "evicted_clients"), "1");
+    }
+}
+
 /// The command ran, and its memory was free again before anybody looked.
 #[test]
 fn a_command_that_is_too_large_for_all_clients_is_not_run() {

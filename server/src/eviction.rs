@@ -113,6 +113,23 @@ pub fn seems_too_much<R: Role>(
     weighed.sum::<u64>() + grown as u64 > limit
 }
 
+/// Adds the growth of a client with much output to this worker's published sum, and returns whether
+/// the node now seems over its limit. Between two maintenance ticks, many clients that each stay
+/// below the limit could otherwise push keys out of a cache.
+#[inline]
+pub fn count_output<R: Role>(server: &Server<R>, connection: &mut Connection<R>) -> bool {
+    let limit = server.settings.client_bytes_max;
+    if limit == 0 || connection.waiting_output_bytes() < LARGE_BYTES || !may_be_evicted(connection)
+    {
+        return false;
+    }
+    let grown = connection.memory_bytes().saturating_sub(connection.weighed_bytes);
+    connection.weighed_bytes += grown;
+    let workers = &server.shared.cores;
+    workers[server.id].clients_bytes.fetch_add(grown as u64, Relaxed);
+    grown > 0 && workers.iter().map(|it| it.clients_bytes.load(Relaxed)).sum::<u64>() > limit
+}
+
 impl<R: Role> Server<R> {
     fn publish_client_bytes(&self, all: usize, largest: usize) {
         let counters = &self.shared.cores[self.id];

@@ -153,7 +153,11 @@ fn settle_input<R: Role>(role: &mut R, index: u32, mut connection: Box<Connectio
     if has_output {
         server.mark_dirty(index, &mut connection);
     }
+    let is_over_client_limit = eviction::count_output(server, &mut connection);
     server.put_connection(index, connection);
+    if is_over_client_limit {
+        eviction::evict_clients(role);
+    }
 }
 
 /// Runs the commands at the front of `buffer`; returns how many bytes are done with.
