@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use futures_util::FutureExt;
 use ringfort_core::acl::User;
 use ringfort_core::error::Error;
 use ringfort_core::keys::Caller;
@@ -104,6 +105,8 @@ where
     T: Future<Output = Vec<u8>> + 'static,
 {
     let server = role.server_mut();
+    // INFO reports this figure, which does not include its own task.
+    server.publish_memory();
     let (core, generation) = (server.handle(), server.generation(index));
     let future = task(Client {
         core: Rc::clone(&core),
@@ -117,10 +120,9 @@ where
         now: server.now.wall_ms,
         inside: false,
     });
-    server.spawn(async move {
-        let reply = future.await;
-        finish(&mut *core.borrow_mut(), index, generation, &reply);
-    });
+    // An async block would hold the future twice: as a capture, and while it awaits it.
+    server
+        .spawn(future.map(move |reply| finish(&mut *core.borrow_mut(), index, generation, &reply)));
     Flow::Taken(Wait::Task)
 }
 

@@ -10,7 +10,7 @@ use ringfort_core::command::{Spec, table};
 const STEPS: usize = 4;
 const BUCKETS: usize = 40 * STEPS;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct CommandCounter {
     pub calls: u64,
     pub ns: u64,
@@ -23,7 +23,9 @@ pub struct CommandCounter {
 /// Different error codes counted; more are an attack on memory.
 const ERROR_CODES_MAX: usize = 128;
 
-#[derive(Clone, Debug)]
+/// The default value has no counters and only serves as the target of [`CommandStats::merge`]. Every
+/// INFO creates one per worker, and unneeded counters would make a full cache evict keys.
+#[derive(Clone, Debug, Default)]
 pub struct CommandStats {
     pub commands: Vec<CommandCounter>,
     pub errors: BTreeMap<Box<str>, u64>,
@@ -33,10 +35,8 @@ pub struct CommandStats {
 
 impl CommandStats {
     pub fn new() -> Self {
-        let counter =
-            CommandCounter { calls: 0, ns: 0, rejected: 0, failed: 0, histogram: Vec::new() };
         CommandStats {
-            commands: vec![counter; table::COUNT],
+            commands: vec![CommandCounter::default(); table::COUNT],
             errors: BTreeMap::new(),
             error_replies: 0,
             track_latency: true,
@@ -78,6 +78,7 @@ impl CommandStats {
 
     /// Adds the counts of another core.
     pub fn merge(&mut self, other: &CommandStats) {
+        self.commands.resize_with(self.commands.len().max(other.commands.len()), Default::default);
         for (own, other) in self.commands.iter_mut().zip(&other.commands) {
             own.calls += other.calls;
             own.ns += other.ns;
@@ -91,16 +92,15 @@ impl CommandStats {
                 }
             }
         }
+        self.merge_errors(other);
+    }
+
+    /// Adds only the error counts of another worker.
+    pub fn merge_errors(&mut self, other: &CommandStats) {
         for (code, count) in &other.errors {
             *self.errors.entry(code.clone()).or_default() += count;
         }
         self.error_replies += other.error_replies;
-    }
-}
-
-impl Default for CommandStats {
-    fn default() -> Self {
-        Self::new()
     }
 }
 

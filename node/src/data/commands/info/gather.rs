@@ -103,24 +103,20 @@ pub struct Summary {
     pub defrag_cpu_percent: u32,
     pub defrag_running_ms: u64,
     pub commands: CommandStats,
-    /// What the summary of the node takes itself.
-    pub own_bytes: u64,
 }
 
 impl Summary {
-    /// `is_by_command`: with [`Summary::commands`].
+    /// `is_by_command`: with the counters of each command in [`Summary::commands`].
     pub async fn of_node(core: &CoreHandle, is_by_command: bool, steps: fn() -> Steps) -> Summary {
         let parts =
             tasks_on_all_cores(core, move |core| Summary::of_core(core, is_by_command, steps()))
                 .await;
         let tracking = core.borrow().shard.tracking.figures();
-        let (mut before, mut steps) = (thread_bytes(), steps());
+        let mut steps = steps();
         let mut whole = Summary { tracking, ..Summary::default() };
         for part in &parts {
             whole.add(part);
-            whole.own_bytes += (thread_bytes() - before) as u64;
             steps.next().await;
-            before = thread_bytes();
         }
         whole
     }
@@ -129,6 +125,8 @@ impl Summary {
         let mut summary = Summary::of_counters(&core.borrow());
         if is_by_command {
             summary.commands.merge(&core.borrow().server.command_stats);
+        } else {
+            summary.commands.merge_errors(&core.borrow().server.command_stats);
         }
         let databases = core.borrow().shard.databases.len();
         for number in 0..databases {
@@ -137,9 +135,6 @@ impl Summary {
             summary.add_database(&core.shard.databases[number], core.server.now.wall_ms);
         }
         steps.each_connection(&core, |connection| summary.add_connection(connection)).await;
-        // A core that has just started or works on something long has said little of its memory so far. With the summary: the asking
-        // core frees it, which would count as less than nothing.
-        core.borrow().server.publish_memory();
         core.borrow().publish_memory_use();
         summary
     }

@@ -3,6 +3,7 @@
 //! Gathers from all cores without stopping any: the figures of two cores may be some microseconds apart.
 
 mod gather;
+mod used_memory;
 
 use std::fmt::Write;
 use std::sync::atomic::Ordering::Relaxed;
@@ -56,6 +57,7 @@ const ALL: [&str; 15] = [
 const BY_COMMAND: [&str; 3] = ["commandstats", "errorstats", "latencystats"];
 
 pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
+    let used_bytes = used_memory::before_task(&client).await;
     let mut wanted: Vec<&str> = Vec::new();
     let asked: Vec<String> = args
         .args()
@@ -73,17 +75,20 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
             name => wanted.extend(ALL.iter().filter(|known| **known == name)),
         }
     }
-    let text = text(&client.core, &wanted, Steps::at_once).await;
+    let text = text(&client.core, &wanted, used_bytes, Steps::at_once).await;
     Ok(client.reply(|reply| reply.verbatim("txt", &text)))
 }
 
 /// See [`Role::describe`].
 pub async fn describe(visitor: &Visitor<Core>) -> Description {
+    let used_bytes = used_memory::before_task(&visitor.client).await;
     let core = &visitor.client.core;
     let wanted: Vec<&str> =
         ALL.into_iter().filter(|section| !BY_COMMAND.contains(section)).collect();
-    let mut description =
-        Description { info: text(core, &wanted, Steps::begin).await, cluster_nodes: None };
+    let mut description = Description {
+        info: text(core, &wanted, used_bytes, Steps::begin).await,
+        cluster_nodes: None,
+    };
     let Some(control) = core.borrow().cluster.as_ref().map(|cluster| cluster.control) else {
         return description;
     };
@@ -97,8 +102,8 @@ pub async fn describe(visitor: &Visitor<Core>) -> Description {
     description
 }
 
-async fn text(core: &CoreHandle, wanted: &[&str], steps: fn() -> Steps) -> String {
-    let is_by_command = wanted.iter().any(|section| BY_COMMAND.contains(section));
+async fn text(core: &CoreHandle, wanted: &[&str], used_bytes: u64, steps: fn() -> Steps) -> String {
+    let is_by_command = wanted.contains(&"commandstats") || wanted.contains(&"latencystats");
     let summary = Summary::of_node(core, is_by_command, steps).await;
     let (mut text, mut steps) = (String::new(), steps());
     for section in ALL.iter().filter(|section| wanted.contains(section)) {
@@ -107,7 +112,8 @@ async fn text(core: &CoreHandle, wanted: &[&str], steps: fn() -> Steps) -> Strin
         }
         steps.next().await;
         let core = core.borrow();
-        Info { core: &core, config: &core.config, summary: &summary }.section(section, &mut text);
+        Info { core: &core, config: &core.config, summary: &summary, used_bytes }
+            .section(section, &mut text);
     }
     text
 }
@@ -116,6 +122,7 @@ struct Info<'a> {
     core: &'a Core,
     config: &'a Config,
     summary: &'a Summary,
+    used_bytes: u64,
 }
 
 mod replication;
@@ -213,7 +220,7 @@ impl Info<'_> {
 
     fn memory(&self, text: &mut String) {
         let shared = &self.core.shared;
-        let used = self.core.memory_bytes().saturating_sub(self.summary.own_bytes);
+        let used = self.used_bytes;
         let peak = shared.peak_memory_bytes.fetch_max(used as i64, Relaxed).max(used as i64) as u64;
         let resident = process::resident_bytes();
         let startup = shared.server.startup_bytes();
@@ -225,7 +232,11 @@ impl Info<'_> {
         // Replicas and backlog share the log's blocks: what is more than the backlog is kept for those that lag.
         let log = &shared.replication.log;
         let log_bytes = log.memory_bytes();
-        let backlog = log.backlog_bytes().min(log_bytes);
+        let backlog = if shared.replication.replicas().is_empty() {
+            log_bytes
+        } else {
+            log_bytes.min(self.config.replication.repl_backlog_size_bytes as u64)
+        };
         let ratio = if used > 0 { resident as f64 / used as f64 } else { 0.0 };
         let excess = resident as i64 - used as i64;
         let active = used + ringfort_heap::usage().wasted_bytes() as u64;
