@@ -24,11 +24,11 @@ pub struct Step {
 }
 
 /// Removes what expired before `now`, from where the last step stopped, until about `entries_max` entries were
-/// looked at or a round over all databases is finished. While writes are paused, and with `active_expire` off, a round
+/// looked at or a round over all databases is finished. While writes are paused, in import mode, and with `active_expire` off, a round
 /// is finished at once. On a replica only those go whose time its own clients have set.
 pub fn step(shard: &mut Shard, now: i64, entries_max: usize) -> Step {
     let mut step = Step::default();
-    if shard.settings.writes_held || !shard.settings.active_expire {
+    if shard.settings.writes_held || shard.settings.import_mode || !shard.settings.active_expire {
         step.finished_round = true;
         return step;
     }

@@ -4,7 +4,7 @@
 //! 8-bit logarithmic counter that decays with time. Source of the LFU rules: redis.io, "Key eviction", "The
 //! new LFU mode".
 //!
-//! The node decides how much is to go, and that a replica evicts nothing; here is which entries go.
+//! The node decides how much is to go, and whether a replica evicts; here is which entries go.
 
 mod pool;
 mod sampler;

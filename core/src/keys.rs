@@ -26,6 +26,9 @@ pub struct Caller {
     /// The link to the primary, or an append-only file: its commands see keys past their time until one of them
     /// removes these, and are not held to limits that the primary has checked.
     pub is_primary: bool,
+    /// CLIENT IMPORT-SOURCE: a tool that copies another server's writes. It sees expired keys as a
+    /// primary's link does.
+    pub is_import_source: bool,
     /// READONLY: in a cluster, reads of slots that are copied here run here.
     pub reads_copies: bool,
     /// ASKING: in a cluster, commands on slots that are on their way here run here.
@@ -38,6 +41,14 @@ pub struct Caller {
     pub tracker: Option<TrackerId>,
     /// The keys that this command reads go into the tracking table.
     pub caches: bool,
+}
+
+impl Caller {
+    /// Whether keys and fields past their time still exist for this caller.
+    #[inline]
+    pub fn sees_expired(self) -> bool {
+        self.is_primary || self.is_import_source
+    }
 }
 
 /// What [`Keys::edit`] came to.
@@ -177,8 +188,8 @@ impl<'a> Keys<'a> {
     /// kept.
     #[cold]
     fn find_expired(&mut self, key: &Key, found: Found, keeps: bool) -> Option<Found> {
-        if keeps || self.caller.is_primary {
-            return self.caller.is_primary.then_some(found);
+        if keeps || self.caller.sees_expired() {
+            return self.caller.sees_expired().then_some(found);
         }
         self.expire(key);
         None
@@ -316,7 +327,7 @@ impl<'a> Keys<'a> {
         } else {
             let Keys { shard, database, now, caller, .. } = self;
             let access = eviction::first_access(&shard.settings, *now);
-            let is_expired = |at| *now > at && !caller.is_primary;
+            let is_expired = |at| *now > at && !caller.sees_expired();
             shard.databases[*database].set_string_with(key, value, expiry, |_| access, is_expired)
         };
         match previous {
@@ -336,7 +347,7 @@ impl<'a> Keys<'a> {
             Some(old) if caller.no_touch => old,
             Some(old) => eviction::renewed(old, settings, random, now, || counted_uses.insert(key)),
         };
-        let is_expired = |at| now > at && !caller.is_primary;
+        let is_expired = |at| now > at && !caller.sees_expired();
         databases[self.database].set_string_with(key, value, expiry, access, is_expired)
     }
 
@@ -534,14 +545,15 @@ impl<'a> Keys<'a> {
     /// Whether what is to expire `at` goes at once. Not for commands that ran earlier or elsewhere: a later one may have given it
     /// more time.
     pub fn is_past(&self, at: i64) -> bool {
-        at <= self.now && !self.shard.settings.is_replica && !self.caller.is_primary
+        let settings = &self.shard.settings;
+        at <= self.now && !settings.is_replica && !settings.import_mode && !self.caller.is_primary
     }
 
     /// Before a change of the key, whatever is there.
     #[inline]
     fn drop_if_expired(&mut self, key: &Key) {
         if self.shard.databases[self.database].may_expire(key)
-            && !self.caller.is_primary
+            && !self.caller.sees_expired()
             && self.is_expired(key)
         {
             self.expire(key);
@@ -568,7 +580,7 @@ impl<'a> Keys<'a> {
 /// commands.
 #[inline]
 fn is_hidden(entry: &EntryRef, now: i64, caller: Caller) -> bool {
-    entry.expire_at().is_some_and(|at| now > at && !caller.is_primary)
+    entry.expire_at().is_some_and(|at| now > at && !caller.sees_expired())
 }
 
 /// What is there at `key` of a database.

@@ -45,6 +45,8 @@ pub struct ShardSettings {
     pub is_replica: bool,
     /// While writes are paused (CLIENT PAUSE) they are not deleted either.
     pub writes_held: bool,
+    /// `import-mode`: nor while a tool imports data, and nothing is evicted.
+    pub import_mode: bool,
     pub active_expire: bool,
     pub lazyfree_lazy_expire: bool,
     pub lazyfree_lazy_eviction: bool,
@@ -60,7 +62,7 @@ impl ShardSettings {
     /// Expired keys are hidden, not deleted.
     #[inline]
     pub fn keeps_expired(&self) -> bool {
-        self.is_replica || self.writes_held
+        self.is_replica || self.writes_held || self.import_mode
     }
 }
 
@@ -79,6 +81,7 @@ impl Default for ShardSettings {
             dump_compress: true,
             is_replica: false,
             writes_held: false,
+            import_mode: false,
             active_expire: true,
             lazyfree_lazy_expire: false,
             lazyfree_lazy_eviction: false,

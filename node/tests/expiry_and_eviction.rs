@@ -531,3 +531,30 @@ fn no_write_is_refused_while_other_cores_write_evict_and_count_keys() {
         }
     });
 }
+
+#[test]
+fn import_mode_suspends_expiry_and_eviction() {
+    for workers in [1, 4] {
+        let node = Node::ringfort(workers);
+        let (mut tool, mut client) = (node.connect(), node.connect());
+        assert_eq!(
+            tool.run("CLIENT IMPORT-SOURCE ON").to_string(),
+            "-ERR Server is not in import mode"
+        );
+        assert_eq!(client.run("CONFIG SET import-mode yes"), Reply::ok());
+        for line in
+            ["CLIENT IMPORT-SOURCE ON", "SET old 1 PXAT 1", "SET kept 1", "SET gone 1 PXAT 1"]
+        {
+            assert_eq!(tool.run(line), Reply::ok(), "{line}");
+        }
+        assert_eq!(client.run("EXISTS old gone"), Reply::Integer(0));
+        assert_eq!(tool.run("INCR old"), Reply::Integer(2));
+        assert_eq!(tool.run("PERSIST old"), Reply::Integer(1));
+        assert_eq!(client.run("CONFIG SET maxmemory-policy allkeys-lru maxmemory 1"), Reply::ok());
+        assert!(tool.run("SET more 1").to_string().starts_with("-OOM"));
+        assert_eq!(client.run("DBSIZE"), Reply::Integer(3));
+
+        assert_eq!(client.run("CONFIG SET import-mode no maxmemory 0"), Reply::ok());
+        assert_eq!(tool.run("EXISTS old kept gone"), Reply::Integer(2));
+    }
+}

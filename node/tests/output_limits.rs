@@ -6,7 +6,7 @@ use crate::common::client::{frame, words};
 use crate::common::node::info_field;
 use crate::common::replication::config_set;
 use crate::common::words::command;
-use crate::common::{Node, Reply, Start};
+use crate::common::{Node, Reply, Start, eventually};
 
 /// The most memory that the node has had so far, in bytes.
 fn peak_bytes(node: &Node) -> u64 {
@@ -137,4 +137,23 @@ fn a_client_that_is_reading_a_reply_is_not_idle() {
     }
     assert!(reader.read_bytes(left).ends_with(b"x\r\n"));
     assert_eq!(reader.run("GET none"), Reply::NullBulk);
+}
+
+/// As in Redis, commands behind unread replies take effect, though only up to a bound.
+#[test]
+fn a_stalled_client_is_served_up_to_a_bound_and_loses_no_reply() {
+    let node = Node::ringfort(1);
+    let (mut stalled, mut witness) = (node.connect(), node.connect());
+    witness.run("SETRANGE big 999999 x");
+    for _ in 0..60 {
+        stalled.send_command(&["GET", "big"]);
+        stalled.send_command(&["INCR", "served"]);
+    }
+    let mut served = || witness.run("INCRBY served 0").integer();
+    eventually("it gets more room", || (served() >= 16).then_some(()));
+    assert!(served() < 40);
+    for number in 1..=60 {
+        assert_eq!(stalled.read().text().len(), 1_000_000);
+        assert_eq!(stalled.read(), Reply::Integer(number));
+    }
 }

@@ -211,7 +211,7 @@ fn run_input<R: Role>(
             };
             let flow = if let Some(flow) = refused {
                 flow
-            } else if connection.waiting_output_bytes() > OUTPUT_PAUSE_BYTES && !is_link {
+            } else if role.server_mut().must_pause_for_output(connection) && !is_link {
                 Flow::Wait(Wait::Output)
             } else if let Some(spec) = R::spec_of(prepared) {
                 dispatch(role, index, connection, &Command { spec, args: args() }, prepared)

@@ -41,6 +41,7 @@ mod server;
 mod settings;
 mod shared;
 pub mod slow;
+mod stalled;
 pub mod subscribe;
 pub mod tasks;
 pub mod tls;

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use ringfort_net::Token;
 
 use crate::connection::{Connection, Wait};
+use crate::eviction;
 use crate::input::OUTPUT_PAUSE_BYTES;
 use crate::monitor;
 use crate::role::Role;
@@ -86,12 +87,16 @@ fn flush_connection<R: Role>(role: &mut R, index: u32) {
     if connection.over_soft_limit_since_ms.is_some() && !was_over_soft {
         server.output.over_soft_limit.push(index);
     }
+    // Published messages make a client's output grow without any input of its own.
+    let is_over_client_limit = eviction::count_output(server, &mut connection);
     server.put_connection(index, connection);
     if over {
         server.note_output_limit(index);
     }
     if done || over {
         role.close_connection(index);
+    } else if is_over_client_limit {
+        eviction::evict_clients(role);
     }
 }
 

@@ -26,6 +26,7 @@ use crate::role::Role;
 use crate::settings::Settings;
 use crate::shared::Shared;
 use crate::slow::{LatencyMonitor, SlowLog};
+use crate::stalled::StalledClients;
 use crate::tasks::{Calls, Handle, Task, Tasks};
 use crate::tls::{Complaints, Handshakes};
 use crate::upkeep::Upkeep;
@@ -86,6 +87,7 @@ pub struct Server<R: Role> {
     pub mailbox: Mailbox<Message>,
     pub(crate) connections: Connections<R>,
     pub(crate) output: Output,
+    pub(crate) stalled: StalledClients,
     pub(crate) buffers: BufferPool,
     pub(crate) outgoing: Outgoing,
     pub(crate) handshakes: Handshakes,
@@ -133,6 +135,7 @@ impl<R: Role> Server<R> {
             ring,
             connections: Connections::default(),
             output: Output::default(),
+            stalled: StalledClients::default(),
             buffers: BufferPool::default(),
             outgoing: Outgoing::default(),
             handshakes: Handshakes::default(),
@@ -162,6 +165,9 @@ impl<R: Role> Server<R> {
     /// Takes changed settings over.
     pub fn configure(&mut self, settings: Settings) {
         self.command_stats.track_latency = settings.latency_tracking;
+        if self.settings.import_mode && !settings.import_mode {
+            self.connections_mut().for_each(|it| it.session.caller.is_import_source = false);
+        }
         self.settings = settings;
     }
 

@@ -26,6 +26,8 @@ pub struct Settings {
     pub client_bytes_max: u64,
     /// `maxmemory`, which bounds the workers' buffers; 0: no limit.
     pub maxmemory_bytes: u64,
+    /// Clients may declare themselves import sources.
+    pub import_mode: bool,
     pub output_normal: OutputLimit,
     pub output_pubsub: OutputLimit,
     pub output_replica: OutputLimit,
@@ -89,6 +91,7 @@ impl Default for Settings {
             query_buffer_bytes_max: 1 << 30,
             client_bytes_max: 0,
             maxmemory_bytes: 0,
+            import_mode: false,
             output_normal: OutputLimit::default(),
             output_pubsub: OutputLimit {
                 hard_bytes: 32 << 20,

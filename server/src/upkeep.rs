@@ -99,6 +99,7 @@ pub(crate) fn run_if_due<R: Role>(role: &mut R) {
     outgoing::close_unused(role);
     role.server_mut().limit_handshakes();
     role.server_mut().watch_soft_limits();
+    role.server_mut().watch_stalled_clients();
     size_buffers(role);
     eviction::evict_clients(role);
     role.server_mut().maintain_heaps();

@@ -137,6 +137,7 @@ pub enum SessionCommand {
     ClientReply,
     ClientNoEvict,
     ClientNoTouch,
+    ClientImportSource,
     ClientCaching,
     ClientGetredir,
     ClientTrackinginfo,

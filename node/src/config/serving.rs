@@ -25,6 +25,7 @@ impl Config {
             maxclients: clients.maxclients as usize,
             client_bytes_max: clients.maxmemory_clients.limit_bytes(self.memory.maxmemory.bytes()),
             maxmemory_bytes: self.memory.maxmemory.bytes(),
+            import_mode: self.valkey.import_mode,
             limits: Limits {
                 bulk_bytes_max: clients.proto_max_bulk_len_bytes as usize,
                 authenticated: true,

@@ -1,6 +1,8 @@
 //! Enforces `maxmemory`: evicts keys or refuses writes. [`super::memory_use`] says what counts, and
 //! [`ringfort_core::eviction`] which keys go.
 
+use std::sync::atomic::Ordering::{Acquire, Release};
+
 use ringfort_core::error::Error;
 use ringfort_core::eviction;
 use ringfort_core::keys::Caller;
@@ -21,8 +23,14 @@ impl Core {
         let accounted = self.account_memory();
         self.limit_buffers_to_container(accounted);
         let may_evict = self.shard.settings.maxmemory_policy != Policy::NoEviction;
-        if may_evict && accounted.counted_bytes > self.settings.maxmemory {
+        // One worker at a time, or each would evict for the same excess. That worker continues
+        // until the node is under its limit.
+        if may_evict
+            && accounted.counted_bytes > self.settings.maxmemory
+            && !self.shared.is_evicting.swap(true, Acquire)
+        {
             self.evict();
+            self.shared.is_evicting.store(false, Release);
         }
     }
 
@@ -70,7 +78,11 @@ impl Core {
     /// or keys were evicted, or can be once their stripes are unlocked.
     fn evict(&mut self) -> bool {
         let is_replica = self.shard.settings.is_replica;
-        if self.server.pause.holds_writes() || is_replica && !self.may_evict_as_replica() {
+        let is_forbidden = match is_replica {
+            true => !self.may_evict_as_replica(),
+            false => self.shard.settings.import_mode,
+        };
+        if is_forbidden || self.server.pause.holds_writes() {
             return false;
         }
         let from = ringfort_net::clock::monotonic_us();
@@ -81,9 +93,9 @@ impl Core {
             if excess == 0 {
                 break true;
             }
-            let now = self.server.now.wall_ms;
-            let done =
-                eviction::evict_some(&mut self.shard, now, EVICTIONS_PER_STEP, excess as usize);
+            // Half of it, because a key may free more than its entry, such as its tracking state.
+            let (now, bytes) = (self.server.now.wall_ms, excess.div_ceil(2) as usize);
+            let done = eviction::evict_some(&mut self.shard, now, EVICTIONS_PER_STEP, bytes);
             if is_replica && done.is_some() {
                 self.note_replica_eviction();
             }

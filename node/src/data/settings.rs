@@ -155,6 +155,7 @@ fn shard_settings(config: &Config) -> ShardSettings {
         limits: collection_limits(config),
         dump_version: writer::version(persistence.rdb_compat == RdbCompat::Nine),
         dump_compress: persistence.rdbcompression,
+        import_mode: config.valkey.import_mode,
         lazyfree_lazy_expire: memory.lazyfree_lazy_expire,
         lazyfree_lazy_eviction: memory.lazyfree_lazy_eviction,
         lazyfree_lazy_user_del: memory.lazyfree_lazy_user_del,

@@ -1,8 +1,9 @@
 //! The few facts about data that all cores of the node share, as atomics. Everything else goes by message.
 
-use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex};
 
+use crossbeam_utils::CachePadded;
 use ringfort_core::store::Databases;
 use ringfort_net::files::Files;
 use ringfort_server::facts::Fact;
@@ -40,6 +41,8 @@ pub struct Shared {
     pub running: Mutex<scripts::Running>,
     /// The most memory that the node has had allocated.
     pub peak_memory_bytes: AtomicI64,
+    /// A worker is evicting in the background.
+    pub is_evicting: CachePadded<AtomicBool>,
     /// Channels and patterns that clients listen to, each counted per client: while there are none, keyspace
     /// events need not be published.
     pub subscriptions: AtomicUsize,
@@ -82,6 +85,7 @@ impl Shared {
             running: Mutex::default(),
             replication: Arc::new(Replication::new(replid, shards)),
             peak_memory_bytes: AtomicI64::new(0),
+            is_evicting: CachePadded::default(),
             subscriptions: AtomicUsize::new(0),
             event_stamps: AtomicU64::new(0),
             shutdown: Mutex::default(),

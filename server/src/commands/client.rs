@@ -111,6 +111,13 @@ pub fn run<R: Role>(
             connection.session.caller.no_touch = switch(args)?;
             reply_to(connection).ok();
         }
+        ClientImportSource => {
+            if !args.is(2, "off") && !server.settings.import_mode {
+                return Err(Error::new("ERR Server is not in import mode"));
+            }
+            connection.session.caller.is_import_source = switch(args)?;
+            reply_to(connection).ok();
+        }
         ClientCaching => {
             tracking::set_caching(&mut connection.session, args)?;
             reply_to(connection).ok();
@@ -219,6 +226,7 @@ fn flags<R: Role>(connection: &Connection<R>) -> String {
         (connection.is_unix(), 'U'),
         (session.no_evict, 'e'),
         (session.caller.no_touch, 'T'),
+        (session.caller.is_import_source, 'I'),
     ];
     let set: String = letters.iter().filter(|(set, _)| *set).map(|(_, letter)| *letter).collect();
     if set.is_empty() { "N".to_owned() } else { set }

@@ -65,9 +65,8 @@ pub fn run<R: Role>(
         }
         Lolwut => lolwut::lolwut(&mut reply_to(connection), args),
         ClientInfo | ClientGetname | ClientSetname | ClientSetinfo | ClientNoEvict
-        | ClientNoTouch | ClientCaching | ClientGetredir | ClientTrackinginfo => {
-            client::run(role.server(), connection, which, args)
-        }
+        | ClientNoTouch | ClientImportSource | ClientCaching | ClientGetredir
+        | ClientTrackinginfo => client::run(role.server(), connection, which, args),
         Select | Multi | Exec | Discard | Watch | Unwatch | Readonly | Readwrite | Asking
         | Replconf | Psync | Sync => return None,
     };

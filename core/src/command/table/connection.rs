@@ -97,6 +97,12 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
         .flags("noscript loading stale sentinel")
         .acl("connection")
         .docs("5.0.0", "O(1)", "Tells the id of the connection."),
+    Spec::new("client|import-source", 3)
+        .session(SessionCommand::ClientImportSource)
+        .flags("noscript loading stale")
+        .acl("connection")
+        .arguments(&[ON_OFF])
+        .docs("8.1.0", "O(1)", "Lets the connection see expired keys while import-mode is on."),
     Spec::new("client|info", 2)
         .session(SessionCommand::ClientInfo)
         .flags("noscript loading stale sentinel")

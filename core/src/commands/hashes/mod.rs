@@ -34,7 +34,7 @@ fn view<'k>(keys: &'k mut Keys<'_>, key: &Key) -> Result<Option<HashView<'k>>, E
 /// Fields whose time is earlier are hidden from the caller.
 #[inline]
 pub(super) fn seen_from(keys: &Keys) -> i64 {
-    if keys.caller.is_primary { i64::MIN } else { keys.now }
+    if keys.caller.sees_expired() { i64::MIN } else { keys.now }
 }
 
 /// Checks that the hash at `key` has room to change the expiry times of `count` fields, each of
@@ -51,7 +51,7 @@ const NEW: New = New::Packed(Packing::Hash);
 #[inline]
 fn drop_due<'f>(keys: &mut Keys, key: &Key, names: impl Iterator<Item = &'f [u8]>) {
     let may_be_due = keys.shard.databases[keys.database].may_expire_fields(key);
-    if may_be_due && !keys.caller.is_primary {
+    if may_be_due && !keys.caller.sees_expired() {
         drop_due_fields(keys, key, names);
     }
 }

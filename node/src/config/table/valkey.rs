@@ -9,7 +9,8 @@ directives! {
     pub struct Valkey in valkey {
         dual_channel_replication: bool = "dual-channel-replication-enabled", Kind::Own, HIDDEN | INERT, "no";
         rdb_version_check: Text = "rdb-version-check", TEXT, HIDDEN | INERT, "strict";
-        import_mode: bool = "import-mode", Kind::Own, HIDDEN | INERT, "no";
+        /// No key expires or is evicted, while a tool imports data: see CLIENT IMPORT-SOURCE.
+        import_mode: bool = "import-mode", Kind::Own, HIDDEN, "no";
         extended_redis_compatibility: bool = "extended-redis-compatibility", Kind::Own, HIDDEN | INERT, "no";
         availability_zone: Text = "availability-zone", checked_text(check::availability_zone), HIDDEN, "";
         hash_seed: Text = "hash-seed", TEXT, IMMUTABLE | HIDDEN | INERT, "";
