@@ -34,6 +34,9 @@ const PURGE_STEP_BYTES: usize = 4 << 20;
 /// It exceeds a huge page, so that the one being filled is not split.
 const DIRTY_BYTES_KEPT: usize = 3 << 20;
 
+/// With more dirty bytes than this, or 1/32 of the allocated bytes, the heap purges as it grows.
+const DIRTY_BYTES_TOLERATED: usize = 4 << 20;
+
 /// Shorter clean ranges wait until their neighbors are freed. A few blocks in each of them would
 /// leave many partial pages.
 const GROWTH_BYTES_MIN: usize = 256 << 10;
@@ -137,7 +140,8 @@ impl<P: Pages> Extents<P> {
 
     /// Makes clean pages dirty, and returns a dirty range with room for the block.
     fn grow(&mut self, bytes: usize, align: usize) -> Option<Range<usize>> {
-        let excess = self.dirty.bytes().saturating_sub(2 * self.dirty_bytes_kept());
+        let tolerated = DIRTY_BYTES_TOLERATED.max(self.allocated_bytes / 32);
+        let excess = self.dirty.bytes().saturating_sub(tolerated);
         let mut left = excess.min(bytes + HUGE_PAGE_BYTES);
         while left > 0
             && let Some(purged) = self.purge_longest()
@@ -155,13 +159,9 @@ impl<P: Pages> Extents<P> {
         Some(self.dirty.insert(taken))
     }
 
-    fn dirty_bytes_kept(&self) -> usize {
-        DIRTY_BYTES_KEPT.max(self.allocated_bytes / 64)
-    }
-
     pub(crate) fn schedule_idle_pages(&mut self) {
         let idle_bytes = std::mem::replace(&mut self.idle_bytes, self.dirty.bytes());
-        let excess = idle_bytes.saturating_sub(self.dirty_bytes_kept());
+        let excess = idle_bytes.saturating_sub(DIRTY_BYTES_KEPT.max(self.allocated_bytes / 64));
         self.scheduled_bytes = self.scheduled_bytes.max(excess);
     }
 

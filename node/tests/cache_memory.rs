@@ -45,8 +45,7 @@ fn write_strings(client: &mut Client, prefix: &str, value_bytes: u64, total_byte
 }
 
 fn key_count(client: &mut Client) -> i64 {
-    let Reply::Integer(count) = client.run("DBSIZE") else { panic!("DBSIZE returns a number") };
-    count
+    client.run("DBSIZE").integer()
 }
 
 /// Regression: memory that one worker frees is reused by the others, and nothing is lost to size
@@ -85,7 +84,7 @@ fn a_key_costs_little_more_than_its_value() {
     let mut client = node.connect();
     for value_bytes in [500, 1000, 1025, 2040, 2100, 4100, 70_000, 300_000] {
         client.call(&[&b"SET"[..], b"key:1234567", &vec![b'v'; value_bytes]]);
-        let Reply::Integer(bytes) = client.run("MEMORY USAGE key:1234567") else { panic!() };
+        let bytes = client.run("MEMORY USAGE key:1234567").integer();
         assert!(
             bytes as usize <= value_bytes + 100.min(value_bytes / 10),
             "{value_bytes}: {bytes}"
@@ -182,6 +181,26 @@ fn evicting_a_large_collection_evicts_nothing_else() {
             (client.run("EXISTS big") == Reply::Integer(0)).then_some(())
         });
         assert!(key_count(&mut client) > 15, "{} keys", key_count(&mut client));
+    }
+}
+
+/// Regression: eviction keeps up with commands that each add many keys. It ran for one time slice
+/// per command, so the cache grew without bound.
+#[test]
+fn writes_of_many_keys_do_not_outrun_eviction() {
+    const LIMIT: u64 = 4 * MB;
+    for workers in [1, 4] {
+        let node = cache(workers, LIMIT).node();
+        let mut client = node.connect();
+        let value = "v".repeat(200);
+        let mset = |number: usize| {
+            let pairs = (0..300).flat_map(|key| [format!("{number}:{key}"), value.clone()]);
+            std::iter::once("MSET".to_owned()).chain(pairs).collect::<Vec<_>>()
+        };
+        let mut commands: Vec<_> = (0..250).map(mset).collect();
+        commands.push(vec!["DBSIZE".to_owned()]);
+        let keys = client.pipeline(&commands).last().unwrap().integer() as u64;
+        assert!((LIMIT / 400..LIMIT * 5 / 4 / 200).contains(&keys), "{keys}");
     }
 }
 

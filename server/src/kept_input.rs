@@ -18,12 +18,14 @@ impl KeptInput {
         KeptInput { bytes: buffer, ran: 0 }
     }
 
-    /// Keeps more behind what is there already. `wanted`: what the argument that has begun needs in all. The room for it is
-    /// at most doubled each time, since not all that is announced comes, and ends where the argument ends.
+    /// Keeps more behind what is there already. `wanted`: what the argument that has begun needs in all. Not all that
+    /// is announced comes, so the room only doubles until an eighth is there. Then it takes the
+    /// final size: the last doublings would hold one and a half times the argument while they copy.
     pub fn keep(&mut self, data: &[u8], wanted: usize) {
         let len = self.len() + data.len();
         if self.ran + len > self.bytes.capacity() && wanted >= len {
-            let room = wanted.min(len + len.max(RESERVE_BYTES_MAX));
+            let doubled = wanted.min(len + len.max(RESERVE_BYTES_MAX));
+            let room = if len >= wanted / 8 { wanted } else { doubled };
             self.bytes.reserve_exact(room - self.len());
         }
         self.bytes.extend_from_slice(data);
@@ -72,7 +74,8 @@ mod tests {
         let command = [&b"*1\r\n$1000000\r\n"[..], &[b'x'; 1_000_000], b"\r\n"].concat();
         for piece in command.chunks(10_000) {
             input.keep(piece, parser.wanted());
-            assert!(input.capacity() <= 2 * input.len() + RESERVE_BYTES_MAX);
+            let is_trusted = input.len() >= command.len() / 8;
+            assert!(is_trusted || input.capacity() <= 2 * input.len() + RESERVE_BYTES_MAX);
             let mut batch = Batch::default();
             parser.parse(&input, &Limits::default(), 1, &mut batch).1.unwrap();
         }

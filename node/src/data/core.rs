@@ -108,7 +108,7 @@ impl Core {
         self.shard.settings.is_replica = old.is_replica;
         self.shard.settings.writes_held = old.writes_held;
         self.shard.tracking.set_limit(config.clients.tracking_table_max_keys as usize);
-        self.cron.eviction_is_due = true;
+        (self.cron.eviction_is_due, self.cron.unevicted_bytes) = (true, None);
         self.config = config;
         self.configure_cluster();
     }

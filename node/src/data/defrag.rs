@@ -163,7 +163,7 @@ mod tests {
             let heap = Usage { allocated_bytes: allocated * MB, resident_bytes: resident * MB };
             wanted_cpu_percent(&Config::default(), (maxmemory * MB) as u64, heap)
         };
-        assert_eq!(percent(1, 8, 0), None);
+        assert_eq!(percent(1, 6, 0), None);
         assert_eq!(percent(1000, 1099, 0), None);
         assert_eq!(percent(1000, 1100, 0), Some(1));
         assert_eq!(percent(1000, 1550, 0), Some(13));

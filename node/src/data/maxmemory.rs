@@ -7,11 +7,15 @@ use ringfort_core::error::Error;
 use ringfort_core::eviction;
 use ringfort_core::keys::Caller;
 use ringfort_core::shard::Policy;
+use ringfort_net::clock::monotonic_us;
 
 use super::core::Core;
 
 /// Keys that are evicted between two checks of the memory and the clock.
 const EVICTIONS_PER_STEP: usize = 64;
+
+/// The time slices that one write may spend on keeping the excess from growing.
+const SLICES_MAX: u64 = 100;
 
 impl Core {
     /// Runs periodically, and at the end of an event loop iteration that has written.
@@ -22,14 +26,15 @@ impl Core {
         }
         let accounted = self.account_memory();
         self.limit_buffers_to_container(accounted);
+        if accounted.counted_bytes <= self.settings.maxmemory {
+            self.cron.unevicted_bytes = None;
+            return;
+        }
         let may_evict = self.shard.settings.maxmemory_policy != Policy::NoEviction;
         // One worker at a time, or each would evict for the same excess. That worker continues
         // until the node is under its limit.
-        if may_evict
-            && accounted.counted_bytes > self.settings.maxmemory
-            && !self.shared.is_evicting.swap(true, Acquire)
-        {
-            self.evict();
+        if may_evict && !self.shared.is_evicting.swap(true, Acquire) {
+            self.evict(u64::MAX);
             self.shared.is_evicting.store(false, Release);
         }
     }
@@ -71,12 +76,16 @@ impl Core {
         if self.shard.settings.maxmemory_policy == Policy::NoEviction {
             return Err(Error::OUT_OF_MEMORY);
         }
-        if self.evict() { Ok(()) } else { Err(Error::OUT_OF_MEMORY) }
+        // One large write leaves its excess to the background. A series of them, such as scripts that
+        // each add thousands of keys, must not outrun eviction.
+        let excess_max = self.cron.unevicted_bytes.unwrap_or(u64::MAX);
+        if self.evict(excess_max) { Ok(()) } else { Err(Error::OUT_OF_MEMORY) }
     }
 
-    /// Evicts for a bounded time. Returns whether a write may proceed: the node is under its limit,
-    /// or keys were evicted, or can be once their stripes are unlocked.
-    fn evict(&mut self) -> bool {
+    /// Evicts for one time slice, and on until at most `excess_max` bytes are over the limit. Returns
+    /// whether a write may proceed: the node is under its limit, or keys were evicted, or can be
+    /// once their stripes are unlocked.
+    fn evict(&mut self, excess_max: u64) -> bool {
         let is_replica = self.shard.settings.is_replica;
         let is_forbidden = match is_replica {
             true => !self.may_evict_as_replica(),
@@ -85,12 +94,19 @@ impl Core {
         if is_forbidden || self.server.pause.holds_writes() {
             return false;
         }
-        let from = ringfort_net::clock::monotonic_us();
-        let mut evicted = false;
+        let (started_us, slice_us) = (monotonic_us(), self.settings.eviction_slice_us);
+        let mut has_evicted = false;
         let may_write = loop {
             // Read once per step, because other workers allocate and free meanwhile.
             let excess = self.counted_memory_bytes().saturating_sub(self.settings.maxmemory);
             if excess == 0 {
+                self.cron.unevicted_bytes = None;
+                break true;
+            }
+            let slices = if excess <= excess_max { 1 } else { SLICES_MAX };
+            if has_evicted && monotonic_us() - started_us > slice_us.saturating_mul(slices) {
+                self.cron.unevicted_bytes = Some(excess);
+                self.cron.eviction_is_due = true;
                 break true;
             }
             // Half of it, because a key may free more than its entry, such as its tracking state.
@@ -101,16 +117,12 @@ impl Core {
             }
             self.end_unit();
             if done.is_none() {
-                break evicted || eviction::has_victims(&self.shard) || !self.is_over_memory();
+                break has_evicted || eviction::has_victims(&self.shard) || !self.is_over_memory();
             }
-            evicted = true;
-            if ringfort_net::clock::monotonic_us() - from > self.settings.eviction_slice_us {
-                self.cron.eviction_is_due = self.is_over_memory();
-                break true;
-            }
+            has_evicted = true;
         };
         self.server.refresh_wall_clock();
-        self.server.note_latency("eviction-cycle", ringfort_net::clock::monotonic_us() - from);
+        self.server.note_latency("eviction-cycle", monotonic_us() - started_us);
         if !self.shard.events.list.is_empty() {
             self.publish_key_events();
         }

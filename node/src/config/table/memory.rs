@@ -26,7 +26,7 @@ directives! {
         /// Moves values out of sparse memory. Off by default in Redis.
         activedefrag: bool = "activedefrag", Kind::Own, 0, "yes";
         /// Less waste than this is ignored. 100mb by default in Redis.
-        active_defrag_ignore_bytes: i64 = "active-defrag-ignore-bytes", memory(1, LONG_MAX), 0, "8mb";
+        active_defrag_ignore_bytes: i64 = "active-defrag-ignore-bytes", memory(1, LONG_MAX), 0, "6mb";
         /// Percent of each worker's time, at the lower threshold.
         active_defrag_cycle_min: u32 = "active-defrag-cycle-min", number(1, 99), 0, "1";
         /// The same at the upper threshold, and while waste takes a node over `maxmemory`.
