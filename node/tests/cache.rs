@@ -13,8 +13,10 @@ use crate::common::{Node, Start, eventually};
 
 const MB: u64 = 1 << 20;
 const MAXMEMORY: u64 = 48 * MB;
-/// Allows for snapshot buffers, and for what the process needs besides its data.
-const ANONYMOUS_BYTES_MAX: u64 = MAXMEMORY * 115 / 100 + 16 * MB;
+/// The copies and the log that the writes during one snapshot need: 7 MB and 3 MB.
+const BUFFER_BYTES: u64 = 10 * MB;
+/// The size that the manual says to plan for.
+const ANONYMOUS_BYTES_MAX: u64 = MAXMEMORY * 11 / 10 + 16 * MB + BUFFER_BYTES;
 /// The cgroup is also charged for kernel memory and for the page cache of the node's files.
 const CONTAINER_BYTES: u64 = ANONYMOUS_BYTES_MAX / MB * MB + 16 * MB;
 
@@ -138,7 +140,7 @@ impl<'a> FullCache<'a> {
         cache
     }
 
-    /// The snapshot is held open during a fixed amount of writes, a few percent of the cache. So
+    /// The snapshot is held open during a fixed amount of writes. So
     /// the two always overlap, and the buffers that they need do not depend on the machine's speed.
     fn run_during_snapshot(&mut self, phase: &str, in_progress: &str, begin: impl FnOnce()) {
         config_set(self.node, "rdb-key-save-delay", "100000000");

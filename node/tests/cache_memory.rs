@@ -136,7 +136,7 @@ fn defragmentation_returns_the_holes_between_values_and_changes_no_data() {
 #[test]
 fn a_slow_snapshot_costs_a_full_cache_no_keys() {
     const LIMIT: u64 = 16 * MB;
-    let (small, large) = ([b's'; 1000], [b'l'; 40_000]);
+    let (small, large) = (Random::new(1).bytes(1000), Random::new(2).bytes(40_000));
     let commands: [(&[&[u8]], u64); 3] = [
         (&[b"SET", &small], 1000),
         (&[b"SET", &large], 40_000),

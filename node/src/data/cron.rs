@@ -15,7 +15,8 @@ pub struct CronState {
     pub detached: Vec<ringfort_core::store::Detached>,
     /// The node may be over its memory: a command has taken more, the limit is another, or this core's last turn of evicting was not enough.
     pub eviction_is_due: bool,
-    /// How far the node was over `maxmemory` when this worker's eviction last ran out of time.
+    /// The lowest excess over `maxmemory` at which this worker's eviction has run out of time, since
+    /// the node was last under its limit.
     pub unevicted_bytes: Option<u64>,
 }
 

@@ -14,8 +14,8 @@ use super::core::Core;
 /// Keys that are evicted between two checks of the memory and the clock.
 const EVICTIONS_PER_STEP: usize = 64;
 
-/// The time slices that one write may spend on keeping the excess from growing.
-const SLICES_MAX: u64 = 100;
+/// The steps that one write may spend on keeping the excess from growing: some tens of milliseconds.
+const CATCH_UP_STEPS_MAX: usize = 1024;
 
 impl Core {
     /// Runs periodically, and at the end of an event loop iteration that has written.
@@ -95,7 +95,7 @@ impl Core {
             return false;
         }
         let (started_us, slice_us) = (monotonic_us(), self.settings.eviction_slice_us);
-        let mut has_evicted = false;
+        let mut steps = 0;
         let may_write = loop {
             // Read once per step, because other workers allocate and free meanwhile.
             let excess = self.counted_memory_bytes().saturating_sub(self.settings.maxmemory);
@@ -103,9 +103,10 @@ impl Core {
                 self.cron.unevicted_bytes = None;
                 break true;
             }
-            let slices = if excess <= excess_max { 1 } else { SLICES_MAX };
-            if has_evicted && monotonic_us() - started_us > slice_us.saturating_mul(slices) {
-                self.cron.unevicted_bytes = Some(excess);
+            let is_behind = excess > excess_max && steps < CATCH_UP_STEPS_MAX;
+            if steps > 0 && !is_behind && monotonic_us() - started_us > slice_us {
+                let lowest = self.cron.unevicted_bytes.unwrap_or(u64::MAX).min(excess);
+                self.cron.unevicted_bytes = Some(lowest);
                 self.cron.eviction_is_due = true;
                 break true;
             }
@@ -117,9 +118,9 @@ impl Core {
             }
             self.end_unit();
             if done.is_none() {
-                break has_evicted || eviction::has_victims(&self.shard) || !self.is_over_memory();
+                break steps > 0 || eviction::has_victims(&self.shard) || !self.is_over_memory();
             }
-            has_evicted = true;
+            steps += 1;
         };
         self.server.refresh_wall_clock();
         self.server.note_latency("eviction-cycle", monotonic_us() - started_us);
