@@ -252,6 +252,7 @@ fn a_stalled_transfer_is_aborted_before_the_container_runs_out_of_memory() {
         write_strings(&mut client, "new", 10_000, 2 * LIMIT);
         assert!(primary.wait_for_log("no longer fit the container's memory limit"));
         assert!(key_count(&mut client) >= before * 97 / 100);
+        assert!(is_sync || primary.wait_for_log("Background saving error"));
         container.assert_respected_by(&mut primary);
     }
 }

@@ -186,3 +186,19 @@ fn a_promoted_replica_passes_its_evictions_on_to_its_aof_and_its_replicas() {
         assert_survives_a_kill(&mut replica);
     }
 }
+
+/// Regression: an RDB with evicted keys missing names no offset, so a restart does a full sync.
+#[test]
+fn a_replica_that_has_evicted_does_not_resume_from_its_rdb() {
+    let primary = Server::Ours(1).node();
+    let replica = linked(evicting(4, "volatile-lru"), &primary);
+    let saves_offset = || {
+        run_all(&mut replica.connect(), &["SAVE"]);
+        let saved = std::fs::read(replica.directory().join("dump.rdb")).unwrap();
+        saved.windows(11).any(|bytes| bytes == b"repl-offset")
+    };
+    assert!(saves_offset());
+    run_all(&mut primary.connect(), &["SET evicted 1 EX 9999"]);
+    evict_volatile_keys(&primary, &replica, 0);
+    assert!(!saves_offset());
+}

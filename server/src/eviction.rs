@@ -127,6 +127,8 @@ pub fn count_output<R: Role>(server: &Server<R>, connection: &mut Connection<R>)
     connection.weighed_bytes += grown;
     let workers = &server.shared.cores;
     workers[server.id].clients_bytes.fetch_add(grown as u64, Relaxed);
+    // Or another worker would take one of its own clients for the largest.
+    workers[server.id].largest_client_bytes.fetch_max(connection.weighed_bytes as u64, Release);
     grown > 0 && workers.iter().map(|it| it.clients_bytes.load(Relaxed)).sum::<u64>() > limit
 }
 

@@ -133,6 +133,8 @@ mod tests {
         let refused = test.run("OBJECT FREQ a");
         assert!(refused.starts_with("-ERR An LFU maxmemory policy is not selected, access"));
         test.shard.settings.maxmemory_policy = Policy::AllKeysLfu;
+        // A new key: a write keeps an existing key's counter.
+        test.run("DEL a");
         test.run("SET a 1");
         test.check(&[("OBJECT FREQ a", "5")]);
         let refused = test.run("OBJECT IDLETIME a");

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_server::Role;
 
 use super::session::Stage;
-use super::{lock, snapshot};
+use super::snapshot;
 use crate::cgroup;
 use crate::data::core::Core;
 use crate::data::memory_use::Accounted;
@@ -58,17 +58,14 @@ impl Core {
         if lagging_log_bytes >= room / 2 {
             self.post_all(move |core| core.close_lagging_replicas(room / 2));
         }
-        let is_running = {
-            let report = lock(&self.shared.replication.snapshot);
-            report.busy && !report.is_unwanted
-        };
-        if retained_bytes >= room / 2 && is_running {
+        // While writes are paused, as for the save of a shutdown, a snapshot's buffers cannot grow.
+        let is_growing = retained_bytes >= room / 2 && !self.server.pause.holds_writes();
+        if is_growing && snapshot::abort_for_memory(self) {
             crate::warning!(
                 "Aborting the snapshot: its buffers ({} bytes) no longer fit the container's memory limit \
                  ({container_bytes} bytes). Lower maxmemory or raise the limit.",
                 retained_bytes + lagging_log_bytes
             );
-            snapshot::give_up(self);
         }
     }
 

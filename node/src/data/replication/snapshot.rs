@@ -76,6 +76,8 @@ pub struct SnapshotReport {
     wanted_by: WantedBy,
     /// It was given up: what is made of it is not wanted either.
     pub is_unwanted: bool,
+    /// It was given up for lack of memory, which is a failure.
+    is_out_of_memory: bool,
     /// That is a BGSAVE or a SAVE, and since when, in milliseconds of the monotonic clock.
     pub saving_since_ms: Option<u64>,
     /// BGSAVE SCHEDULE waits for the snapshot under way.
@@ -98,6 +100,11 @@ pub struct SnapshotReport {
 }
 
 impl SnapshotReport {
+    /// Whether it was given up to make way for something else. Then it has not failed.
+    pub fn has_made_way(&self) -> bool {
+        self.is_unwanted && !self.is_out_of_memory
+    }
+
     fn since_cut(&mut self) -> &mut Timeline {
         self.timeline.as_mut().expect("a snapshot begins with its cut")
     }
@@ -141,8 +148,8 @@ struct Cut {
     replid: Replid,
     /// The database that the stream stands in at the cut; a primary's says it behind that.
     database: Option<u32>,
-    /// There is a log that the offset belongs to.
-    logged: bool,
+    /// The RDB may name the offset, so that a restart from it can resume replication there.
+    is_resumable: bool,
     sizes: Vec<DatabaseSize>,
     /// The RDB version that is written.
     version: u16,
@@ -279,7 +286,9 @@ async fn cut_still(core: &CoreHandle, still: &Still, cut_options: CutOptions) ->
         Some(Timeline::new(purpose, still.since_us, offset, core.borrow().server.cores));
     report.keys_done = 0;
     report.keys_total = sizes.iter().map(|size| size.keys).sum();
-    Cut { offset, replid, database, logged, sizes, version, dirty, readers }
+    // A replica that has evicted keys no longer has the data of its offset.
+    let is_resumable = logged && (is_for_replicas || !replication.has_evicted.load(Relaxed));
+    Cut { offset, replid, database, is_resumable, sizes, version, dirty, readers }
 }
 
 impl Core {
@@ -323,6 +332,7 @@ pub fn claim(core: &Core) -> bool {
         return false;
     }
     (report.busy, report.is_unwanted, report.wanted_by) = (true, false, WantedBy::Task);
+    report.is_out_of_memory = false;
     drop(report);
     core.configure_appender();
     true
@@ -331,6 +341,18 @@ pub fn claim(core: &Core) -> bool {
 /// The snapshot under way is not wanted, and ends soon.
 pub fn give_up(core: &mut Core) {
     give_up_if(core, |_| true);
+}
+
+/// Ends the snapshot under way as a failure. Returns whether there was one.
+pub fn abort_for_memory(core: &mut Core) -> bool {
+    let mut report = lock(&core.shared.replication.snapshot);
+    let is_running = report.busy && !report.is_unwanted;
+    report.is_out_of_memory |= is_running;
+    drop(report);
+    if is_running {
+        give_up(core);
+    }
+    is_running
 }
 
 /// FLUSHALL: a BGSAVE under way would keep all that was flushed in memory, and bring it back at the next start.
@@ -394,7 +416,7 @@ impl Cut {
     fn header(&self, core: &Core) -> Vec<u8> {
         let mut out = Vec::new();
         writer::write_header(&mut out, self.version);
-        let replication = self.logged.then(|| writer::ReplicationFacts {
+        let replication = self.is_resumable.then(|| writer::ReplicationFacts {
             stream_database: self.database.unwrap_or(0),
             replid: self.replid.as_str(),
             repl_offset: self.offset,

@@ -152,7 +152,7 @@ impl Rewrite {
             // It has no base to go on from.
             file.close(&replication);
         }
-        let was_given_up = lock(&replication.snapshot).is_unwanted;
+        let was_given_up = lock(&replication.snapshot).has_made_way();
         let now_ms = monotonic_us() / 1000;
         let mut report = lock(&file.report);
         report.last_took_s = report.since_ms.take().map(|since_ms| (now_ms - since_ms) / 1000);

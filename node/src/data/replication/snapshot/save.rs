@@ -158,7 +158,7 @@ impl Core {
             // Only this way of saving can fail without anybody being told: clients are, by refusing their writes.
             if save_claimed(&handle, None).await.is_ok() {
                 crate::notice!("Background saving terminated with success");
-            } else if lock(&handle.borrow().shared.replication.snapshot).is_unwanted {
+            } else if lock(&handle.borrow().shared.replication.snapshot).has_made_way() {
                 crate::notice!("Background saving was given up");
             } else {
                 crate::warning!("Background saving error");
