@@ -4,7 +4,7 @@
 //! 8-bit logarithmic counter that decays with time. Source of the LFU rules: redis.io, "Key eviction", "The
 //! new LFU mode".
 //!
-//! The node decides how much is to go, and whether a replica evicts; here is which entries go.
+//! The node decides how much to evict, and whether a replica evicts. This module chooses the victims.
 
 mod pool;
 mod sampler;
@@ -148,7 +148,7 @@ pub fn score(access: u32, expire_at: Option<i64>, settings: &ShardSettings, now:
     }
 }
 
-/// What a worker keeps from one eviction to the next.
+/// The state that a worker keeps between evictions.
 #[derive(Debug, Default)]
 pub struct Evictor {
     /// The policy that the pool's scores belong to.
@@ -254,7 +254,7 @@ impl Evictor {
                     return Some(database);
                 }
             }
-            // What the next samples find is fresh and will be taken.
+            // All candidates were stale. The next samples are current, so one of them qualifies.
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::store::EntryRef;
 /// Weights are used for this long at most, in milliseconds.
 const AGE_MS_MAX: u64 = 100;
 
-/// An eviction gives up after so many stripes that other workers had locked. Evicting from the free
+/// An eviction gives up after this many stripes that other workers had locked. Evicting from the free
 /// stripes instead would spare a busy stripe, however cold its keys are.
 const BUSY_STRIPES_MAX: usize = 8;
 

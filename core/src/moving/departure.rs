@@ -39,7 +39,7 @@ pub struct Departure {
     held_bytes_min: usize,
     /// The lane that is served first by the next call of [`Departure::next`].
     next_lane: usize,
-    /// After so many more bytes have been taken, the sweep continues although changes are waiting.
+    /// After this many more bytes have been taken, the sweep continues although changes are waiting.
     sweep_after_bytes: usize,
     /// Scratch space.
     parsed: Batch,
@@ -68,7 +68,7 @@ enum Item {
 const PART_BYTES: usize = 32 << 10;
 const PART_COMMANDS: usize = 200;
 
-/// One call of [`Departure::sweep`] stops after about so many bytes, which it checks every so many
+/// One call of [`Departure::sweep`] stops after about this many bytes, which it checks every few
 /// entries.
 const SWEEP_BYTES_MAX: usize = 4 * PART_BYTES;
 const SWEEP_STRIDE_ENTRIES: usize = 16;
@@ -205,7 +205,7 @@ impl Departure {
         }
     }
 
-    /// Goes on through the slots, until about `entries_max` entries or [`SWEEP_BYTES_MAX`] were
+    /// Continues through the slots, until about `entries_max` entries or [`SWEEP_BYTES_MAX`] were
     /// queued.
     pub fn sweep(&mut self, shard: &Shard, entries_max: usize) {
         let (mut sent, mut queued_bytes) = (0, 0);

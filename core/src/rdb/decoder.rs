@@ -119,7 +119,7 @@ impl std::fmt::Debug for ValueDecoder {
     }
 }
 
-/// Progress through a count that is followed by so many elements.
+/// Progress through a count that is followed by that many elements.
 #[derive(Default)]
 pub(super) struct Repeat {
     count: Option<u64>,

@@ -58,7 +58,7 @@ struct Sample {
 /// A worker's own state.
 #[derive(Debug, Default)]
 pub struct MemoryUse {
-    /// What the worker's Lua holds.
+    /// The memory of the worker's Lua states.
     pub scripts_bytes: usize,
     /// The node's overhead when no worker was retaining values. `None` before the first sample.
     normal_overhead_bytes: Cell<Option<i64>>,

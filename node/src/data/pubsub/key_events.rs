@@ -24,7 +24,7 @@ pub struct StampedEvent {
     message: Box<[u8]>,
 }
 
-/// A home whose mailbox is never empty publishes when it has so many events.
+/// A home whose mailbox is never empty publishes when it has this many events.
 const EVENTS_MAX: usize = 10_000;
 
 impl Core {

@@ -14,7 +14,7 @@ use ringfort_server::lock;
 
 use super::HELD_BYTES_MIN;
 
-/// A target that has not answered for so long counts as stalled.
+/// A target that has not answered for this long counts as stalled.
 const STALL_MS: u64 = 500;
 
 pub struct Export {

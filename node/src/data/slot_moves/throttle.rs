@@ -16,11 +16,11 @@ use super::super::core::{Connection, Core};
 /// The backlog of all workers together at which writes are delayed. It absorbs bursts.
 const BACKLOG_BYTES_MAX: usize = 4 << 20;
 
-/// The backlog of one worker at which writes are delayed after its sweep. So much may be left to
+/// The backlog of one worker at which writes are delayed after its sweep. This much may be left to
 /// send when all writes are paused for the handover.
 const SWEPT_BACKLOG_BYTES_MAX: usize = 256 << 10;
 
-/// Delayed commands are tried again after so long.
+/// Delayed commands are retried after this time.
 const RETRY_MS: u64 = 1;
 
 impl Core {
