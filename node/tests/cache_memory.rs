@@ -204,6 +204,30 @@ fn writes_of_many_keys_do_not_outrun_eviction() {
     }
 }
 
+/// Regression: the buffers of invalidations cause no further evictions. They stayed as spare buffers.
+#[test]
+fn invalidations_of_evicted_keys_evict_no_more_keys() {
+    for workers in [1, 4] {
+        let node = cache(workers, 0).node();
+        let mut client = node.connect();
+        let names = || keys("", 300).map(|key| key + &"x".repeat(1000));
+        write_all(&mut client, &[b"SET", b"v"], names());
+        let mut trackers = [(); 10].map(|()| node.connect_resp3());
+        for tracker in &mut trackers {
+            assert_eq!(tracker.run("CLIENT TRACKING ON"), Reply::ok());
+            names().for_each(|key| assert_eq!(tracker.call(&["GET", &key]), Reply::bulk("v")));
+        }
+        // Spare buffers may be freed meanwhile, so the limit may have to follow.
+        eventually("keys are evicted", || {
+            config_set(&node, "maxmemory", &(number(&node, "used_memory") - 40_000).to_string());
+            (number(&node, "evicted_keys") > 0).then_some(())
+        });
+        trackers.iter_mut().for_each(|tracker| drop(tracker.read()));
+        assert_eq!(client.run("SET next write"), Reply::ok());
+        assert!(key_count(&mut client) > 200, "{} keys", key_count(&mut client));
+    }
+}
+
 /// Heavy writes end a sync that cannot keep up, at the replica's output limit. They cost no keys.
 #[test]
 fn a_sync_that_outgrows_its_limit_is_aborted_instead_of_evicting() {

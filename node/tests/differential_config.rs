@@ -115,7 +115,11 @@ fn names(redis: &mut Client) -> Vec<String> {
 
 #[test]
 fn config_set_and_get_answer_as_redis() {
-    let (ours, theirs) = (Start::ringfort(2).node(), Start::redis().node());
+    // These two defaults differ on purpose: see docs/memory.md.
+    let ours = Start::ringfort(2)
+        .option("--disable-thp", "yes")
+        .option("--active-defrag-ignore-bytes", "100mb");
+    let (ours, theirs) = (ours.node(), Start::redis().node());
     let (mut our, mut their) = (ours.connect(), theirs.connect());
     let names = names(&mut their);
     assert!(names.len() > 150, "{names:?}");

@@ -114,6 +114,12 @@ impl Log {
         self.memory.load(Ordering::Relaxed)
     }
 
+    /// What the log takes from the allocator for its blocks' headers and their index.
+    pub fn header_bytes(&self) -> u64 {
+        const PER_BLOCK: u64 = 72;
+        self.memory_bytes() / BLOCK_BYTES * PER_BLOCK
+    }
+
     /// Appends effects, each with the database it belongs to, as one piece; SELECT wherever the database changes.
     /// Returns the new end. `runs` is consumed under the lock, so it had better be ready bytes.
     pub fn append_effects<'b>(&self, runs: impl Iterator<Item = (usize, &'b [u8])>) -> u64 {

@@ -17,7 +17,7 @@ impl Default for BufferPool {
 
 impl BufferPool {
     /// The capacity of a new buffer: enough for the replies to a typical pipeline.
-    const BYTES: usize = 1 << 12;
+    pub const BYTES: usize = 1 << 12;
     /// Larger buffers are not kept.
     const BYTES_MAX: usize = 1 << 16;
     const TOTAL_BYTES_MAX: usize = 1 << 20;

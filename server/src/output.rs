@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use ringfort_net::Token;
 
+use crate::buffer_pool::BufferPool;
 use crate::connection::{Connection, Wait};
 use crate::eviction;
 use crate::input::OUTPUT_PAUSE_BYTES;
@@ -303,9 +304,20 @@ impl<R: Role> Server<R> {
 /// A send is over.
 pub fn sent<R: Role>(role: &mut R, token: Token, buffer: Vec<u8>, result: std::io::Result<()>) {
     let server = role.server_mut();
-    server.buffers.reuse(buffer);
-    let now_ms = server.now.mono_ms();
-    let Some(index) = server.index_of(token) else {
+    let (now_ms, index) = (server.now.mono_ms(), server.index_of(token));
+    // A spare buffer counts against `maxmemory`. If the invalidations of evicted keys left large
+    // ones behind, those would cause more evictions.
+    let is_dropped = server.settings.maxmemory_bytes > 0
+        && buffer.capacity() > BufferPool::BYTES
+        && index.and_then(|index| server.connection(index)).is_some_and(|connection| {
+            connection.invalidations.as_ref().is_some_and(|it| it.is_sending())
+        });
+    if is_dropped {
+        drop(buffer);
+    } else {
+        server.buffers.reuse(buffer);
+    }
+    let Some(index) = index else {
         return;
     };
     let Some(connection) = server.connection(index) else {

@@ -17,10 +17,14 @@ const EVICTIONS_PER_STEP: usize = 64;
 /// The steps that one write may spend on keeping the excess from growing: some tens of milliseconds.
 const CATCH_UP_STEPS_MAX: usize = 1024;
 
+/// Without a write, this much excess per worker is left alone: commands such as INFO need it only
+/// while they run.
+const TRANSIENT_BYTES: u64 = 32 << 10;
+
 impl Core {
     /// Runs periodically, and at the end of an event loop iteration that has written.
     pub fn evict_if_over_memory(&mut self) {
-        self.cron.eviction_is_due = false;
+        let is_due = std::mem::take(&mut self.cron.eviction_is_due);
         if self.settings.maxmemory == 0 || self.is_data_partial() {
             return;
         }
@@ -30,7 +34,9 @@ impl Core {
             self.cron.unevicted_bytes = None;
             return;
         }
-        let may_evict = self.shard.settings.maxmemory_policy != Policy::NoEviction;
+        let tolerated_bytes = if is_due { 0 } else { TRANSIENT_BYTES * self.server.cores as u64 };
+        let may_evict = self.shard.settings.maxmemory_policy != Policy::NoEviction
+            && accounted.counted_bytes - self.settings.maxmemory > tolerated_bytes;
         // One worker at a time, or each would evict for the same excess. That worker continues
         // until the node is under its limit.
         if may_evict && !self.shared.is_evicting.swap(true, Acquire) {

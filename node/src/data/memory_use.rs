@@ -128,7 +128,9 @@ impl Core {
         node.overhead_bytes += control.map(|thread| thread.memory_bytes.load(Relaxed)).sum::<i64>();
         node.overhead_bytes += ringfort_heap::bytes_of_other_threads() as i64;
         let backlog_bytes = self.config.replication.repl_backlog_size_bytes as u64;
-        self.memory_use.account(node, self.shared.replication.log.memory_bytes(), backlog_bytes)
+        let log = &self.shared.replication.log;
+        node.overhead_bytes -= log.header_bytes() as i64;
+        self.memory_use.account(node, log.memory_bytes(), backlog_bytes)
     }
 
     pub fn counted_memory_bytes(&self) -> u64 {

@@ -110,6 +110,11 @@ impl Invalidations {
         }
     }
 
+    /// Whether the output that is being sent has invalidations.
+    pub fn is_sending(&self) -> bool {
+        self.sending.bytes() > 0
+    }
+
     pub fn note_sent(&mut self) {
         self.sending.set(0);
     }
