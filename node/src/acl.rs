@@ -1,10 +1,10 @@
 //! The command ACL, for every role. Users are part of the configuration, and change as that does: on all cores before the answer.
 
 use ringfort_core::acl::{BadRule, DEFAULT_NAME, Fault, User, Users};
-use ringfort_core::args::{Args, OwnedArgs};
-use ringfort_core::command::{Acl, NodeCommand, table};
+use ringfort_core::command_table::{Acl, NodeCommand, rows};
 use ringfort_core::error::Error;
-use ringfort_core::number;
+use ringfort_core::resp::args::{Args, OwnedArgs};
+use ringfort_core::text::number;
 use ringfort_server::facts::Change;
 use ringfort_server::tasks::blocking_io;
 use ringfort_server::{Client, Role, lock};
@@ -131,7 +131,7 @@ fn categories<R: Role>(client: &Client<R>, name: Option<&[u8]>) -> Answer {
         || Error::text(format!("ERR Unknown category '{:.128}'", String::from_utf8_lossy(name)));
     let category = Acl::named(name).ok_or_else(unknown)?;
     let members =
-        table::ALL.iter().filter(|spec| spec.is_for(R::AUDIENCE) && spec.acl.has(category));
+        rows::ALL.iter().filter(|spec| spec.is_for(R::AUDIENCE) && spec.acl.has(category));
     Ok(list(client, members.map(|spec| spec.name)))
 }
 

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
-use ringfort_core::command::Spec;
-use ringfort_core::command::table;
+use ringfort_core::command_table::Spec;
+use ringfort_core::command_table::rows;
 
 /// Compares what a page has between the marks of `part`, or writes it.
 pub fn check(page: &str, part: &str, wanted: &str) {
@@ -30,7 +30,7 @@ pub fn check(page: &str, part: &str, wanted: &str) {
 fn generated() -> String {
     let mut groups: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     let mut known = Vec::new();
-    for spec in table::commands() {
+    for spec in rows::commands() {
         let subcommands: Vec<&str> = spec.subcommands().iter().map(Spec::last_name).collect();
         known.push(spec.name.to_owned());
         known.extend(spec.subcommands().iter().map(|sub| sub.name.to_owned()));
@@ -46,7 +46,7 @@ fn generated() -> String {
         if known.iter().any(|known| known == name) {
             continue;
         }
-        assert!(table::is_missing(name.as_bytes()), "a rule of a user may name {name}");
+        assert!(rows::is_missing(name.as_bytes()), "a rule of a user may name {name}");
         let (command, subcommand) = name.split_once('|').unwrap_or((name, ""));
         let subcommands = missing.entry(command).or_default();
         if !subcommand.is_empty() {

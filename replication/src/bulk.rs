@@ -235,7 +235,7 @@ fn parse_header(line: &[u8]) -> Result<State, BulkError> {
             Ok(mark) => Ok(State::Mark(Box::new(Mark::new(mark)))),
             Err(_) => Err(BulkError::WrongHeader(text())),
         },
-        [b'$', digits @ ..] => match ringfort_core::number::parse_integer(digits) {
+        [b'$', digits @ ..] => match ringfort_core::text::number::parse_integer(digits) {
             Some(announced @ 0..) => {
                 let announced = announced as u64;
                 Ok(State::Length { announced, missing: announced })

@@ -16,9 +16,9 @@
 
 use std::collections::VecDeque;
 
-use ringfort_core::args::Args;
 use ringfort_core::error::Error;
-use ringfort_core::number;
+use ringfort_core::resp::args::Args;
+use ringfort_core::text::number;
 
 use crate::identity::{PsyncRequest, Replid};
 
@@ -356,7 +356,7 @@ pub fn may_take_over(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringfort_core::args::OwnedArgs;
+    use ringfort_core::resp::args::OwnedArgs;
 
     fn parse(command: &str) -> Result<Command, Error> {
         let args = OwnedArgs::new(command.split(' ').map(str::as_bytes));

@@ -19,9 +19,9 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 
-use ringfort_core::args::Args;
 use ringfort_core::error::Error;
-use ringfort_core::number;
+use ringfort_core::resp::args::Args;
+use ringfort_core::text::number;
 
 /// The name of a history: 40 characters, hexadecimal as everybody makes them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -376,7 +376,7 @@ mod tests {
 
     #[test]
     fn psync_is_parsed_as_it_comes() {
-        use ringfort_core::args::OwnedArgs;
+        use ringfort_core::resp::args::OwnedArgs;
         let parse = |parts: &[&str]| {
             let args = OwnedArgs::new(parts.iter().map(|part| part.as_bytes()));
             PsyncRequest::parse(&args.args())

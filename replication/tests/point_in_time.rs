@@ -5,17 +5,20 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
-use ringfort_core::args::{Args, OwnedArgs};
-use ringfort_core::command::{Command, Handler};
-use ringfort_core::cx::Cx;
-use ringfort_core::digest;
-use ringfort_core::keys::{Caller, Keys};
+use ringfort_core::command_table::{Command, Handler};
+use ringfort_core::commands::context::Cx;
+use ringfort_core::keyspace::digest;
+use ringfort_core::keyspace::flush;
+use ringfort_core::keyspace::keys::{Caller, Keys};
+use ringfort_core::keyspace::shard::{Policy, Shard};
+use ringfort_core::keyspace::snapshot;
+use ringfort_core::maintenance::active_expiry;
+use ringfort_core::maintenance::eviction;
 use ringfort_core::rdb::{Format, StoredValue, crc64, value};
+use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::resp::{Protocol, Reply};
-use ringfort_core::shard::{Policy, Shard};
 use ringfort_core::slot::slot_of;
 use ringfort_core::store::{Captured, Databases, Hasher, Own, OwnedEntry, Value};
-use ringfort_core::{active_expiry, eviction, flush, snapshot};
 use ringfort_replication::rdb::{Item, Reader, writer};
 
 const DATABASES: usize = 3;

@@ -3,7 +3,7 @@
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::session::Session;
+use ringfort_core::clients::session::Session;
 use ringfort_net::{Stream, listen};
 
 use crate::connection::{Connection, Purpose};

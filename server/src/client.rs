@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use ringfort_core::acl::User;
 use ringfort_core::error::Error;
-use ringfort_core::keys::Caller;
+use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::resp::{Protocol, Reply};
 
 use crate::connection::{Connection, Wait};

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_core::command::{Spec, table};
+use ringfort_core::command_table::{Spec, rows};
 
 /// Powers of two of nanoseconds, four steps each: a percentile is at most a quarter off.
 const STEPS: usize = 4;
@@ -36,7 +36,7 @@ pub struct CommandStats {
 impl CommandStats {
     pub fn new() -> Self {
         CommandStats {
-            commands: vec![CommandCounter::default(); table::COUNT],
+            commands: vec![CommandCounter::default(); rows::COUNT],
             errors: BTreeMap::new(),
             error_replies: 0,
             track_latency: true,
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn percentiles_come_from_the_merged_counts() {
-        let spec = ringfort_core::command::lookup(b"get").unwrap();
+        let spec = ringfort_core::command_table::lookup(b"get").unwrap();
         let (mut a, mut b) = (CommandStats::new(), CommandStats::new());
         for _ in 0..99 {
             a.ran(spec, 1000, false);

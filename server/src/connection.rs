@@ -6,8 +6,8 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 
+use ringfort_core::clients::session::{ReplyMode, Session};
 use ringfort_core::resp::Parser;
-use ringfort_core::session::{ReplyMode, Session};
 use ringfort_net::{ConnectionSlot, Token};
 
 use crate::kept_input::KeptInput;

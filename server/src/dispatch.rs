@@ -6,11 +6,13 @@ use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::acl::User;
-use ringfort_core::args::Args;
-use ringfort_core::command::{self, Command, Flags, Handler, NodeCommand, SessionCommand, Spec};
+use ringfort_core::clients::session::{ReplyMode, Session};
+use ringfort_core::command_table::{
+    self, Command, Flags, Handler, NodeCommand, SessionCommand, Spec,
+};
 use ringfort_core::error::Error;
 use ringfort_core::resp::Reply;
-use ringfort_core::session::{ReplyMode, Session};
+use ringfort_core::resp::args::Args;
 
 use crate::access;
 use crate::connection::{Connection, Wait};
@@ -177,10 +179,10 @@ pub(crate) fn answer_unknown<R: Role>(
     connection: &mut Connection<R>,
     args: &Args,
 ) -> Flow {
-    let error = match command::resolve_for(R::AUDIENCE, args) {
+    let error = match command_table::resolve_for(R::AUDIENCE, args) {
         Err(error) => error,
         // Another role's.
-        Ok(_) => command::lookup::unknown_command(args),
+        Ok(_) => command_table::lookup::unknown_command(args),
     };
     if connection.purpose.is_link() {
         let line = String::from_utf8_lossy(args.at(0)).into_owned();
@@ -195,7 +197,7 @@ pub(crate) fn answer_unknown<R: Role>(
     end_caching_exception(&mut connection.session, "");
     // Also for those who have not logged in: that there is no such command is no secret.
     connection.session.fail_transaction();
-    let Some(spec) = command::lookup::find(R::AUDIENCE, args) else {
+    let Some(spec) = command_table::lookup::find(R::AUDIENCE, args) else {
         return answer_error(role, connection, error);
     };
     role.server_mut().command_stats.rejected(spec);

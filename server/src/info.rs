@@ -3,7 +3,7 @@
 use std::fmt::{Display, Write};
 use std::path::Path;
 
-use ringfort_core::args::Args;
+use ringfort_core::resp::args::Args;
 
 use crate::access::Denied;
 use crate::process;

@@ -1,6 +1,6 @@
 //! From received bytes to commands: parses what a connection sent as a batch, has the role look it up, dispatches.
 
-use ringfort_core::command::Command;
+use ringfort_core::command_table::Command;
 use ringfort_core::error::Error;
 use ringfort_core::resp::Limits;
 use ringfort_tls::looks_like_tls;

@@ -8,7 +8,7 @@
 use std::io::Write;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::command::{Command, Flags, Handler};
+use ringfort_core::command_table::{Command, Flags, Handler};
 
 use crate::connection::Connection;
 use crate::lock;
@@ -243,7 +243,7 @@ fn write_quoted(out: &mut Vec<u8>, text: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringfort_core::args::OwnedArgs;
+    use ringfort_core::resp::args::OwnedArgs;
 
     #[track_caller]
     fn check(words: &[&[u8]], expected: &str) {

@@ -13,9 +13,9 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use ringfort_core::effect::write_command;
+use ringfort_core::clients::session::Session;
+use ringfort_core::propagation::commands::write_command;
 use ringfort_core::resp::{Protocol, ReplyLimits, ReplyParser, Value};
-use ringfort_core::session::Session;
 use ringfort_net::{Stream, connect};
 
 use crate::connection::{Connection, Purpose};

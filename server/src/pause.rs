@@ -1,6 +1,6 @@
 //! CLIENT PAUSE, and the pauses of a failover and of a shutdown: until when commands wait, and which.
 
-use ringfort_core::command::{Command, Flags, Handler, NodeCommand, SessionCommand};
+use ringfort_core::command_table::{Command, Flags, Handler, NodeCommand, SessionCommand};
 
 use crate::connection::{Connection, Wait};
 use crate::role::Role;

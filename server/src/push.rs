@@ -1,6 +1,6 @@
 //! A published message as its receivers get it: encoded once per protocol, when the first of them needs it.
 
-use ringfort_core::pubsub::Kind;
+use ringfort_core::clients::pubsub::Kind;
 use ringfort_core::resp::{Protocol, Reply};
 
 pub struct Push<'a> {

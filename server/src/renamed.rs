@@ -1,7 +1,7 @@
 //! Commands that `rename-command` has given other names. They take the way of unknown ones, so that the others pay nothing.
 
-use ringfort_core::args::Args;
-use ringfort_core::command::{Command, Meant, Renames, lookup};
+use ringfort_core::command_table::{Command, Meant, Renames, lookup};
+use ringfort_core::resp::args::Args;
 use ringfort_core::resp::{Batch, Limits, Parser};
 
 use crate::connection::Connection;

@@ -2,12 +2,12 @@
 
 use std::io;
 
-use ringfort_core::args::Args;
-use ringfort_core::command::{Audience, Command, Spec};
+use ringfort_core::clients::pubsub::Subscribers;
+use ringfort_core::clients::session::Session;
+use ringfort_core::command_table::{Audience, Command, Spec};
 use ringfort_core::error::Error;
-use ringfort_core::pubsub::Subscribers;
 use ringfort_core::resp::Batch;
-use ringfort_core::session::Session;
+use ringfort_core::resp::args::Args;
 use ringfort_core::tracking::Tracking;
 use ringfort_net::{Stream, Token};
 use ringfort_tls::Callers;

@@ -7,7 +7,7 @@ use std::rc::Weak;
 use std::sync::Arc;
 use std::{cell::RefCell, io};
 
-use ringfort_core::command::Spec;
+use ringfort_core::command_table::Spec;
 use ringfort_core::resp::Batch;
 use ringfort_net::{Mailbox, Ring, Ticks};
 

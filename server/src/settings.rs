@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use ringfort_core::acl::Users;
-use ringfort_core::args::Args;
-use ringfort_core::command::{Meant, Renames};
+use ringfort_core::command_table::{Meant, Renames};
 use ringfort_core::resp::Limits;
+use ringfort_core::resp::args::Args;
 
 use crate::access::UserField;
 

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::command::{Command, Flags};
+use ringfort_core::command_table::{Command, Flags};
 
 use crate::role::Role;
 use crate::server::Server;
@@ -201,7 +201,7 @@ impl<R: Role> Server<R> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringfort_core::args::OwnedArgs;
+    use ringfort_core::resp::args::OwnedArgs;
 
     #[test]
     fn long_commands_are_cut() {

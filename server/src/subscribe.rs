@@ -1,8 +1,8 @@
 //! Publish and subscribe as far as it is about one core's clients: what they are confirmed, and what they are sent.
 
-use ringfort_core::number_set::NumberSet;
-use ringfort_core::pubsub::{Kind, Subscriber, Subscribers};
+use ringfort_core::clients::pubsub::{Kind, Subscriber, Subscribers};
 use ringfort_core::resp::Reply;
+use ringfort_core::store::number_set::NumberSet;
 use ringfort_net::Token;
 
 use crate::access::may_listen;

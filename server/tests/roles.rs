@@ -10,9 +10,9 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
 
-use ringfort_core::command::{Command, Spec};
+use ringfort_core::clients::session::Session;
+use ringfort_core::command_table::{Command, Spec};
 use ringfort_core::resp::{Batch, ReplyLimits, ReplyParser, Value};
-use ringfort_core::session::Session;
 use ringfort_server::launch::{Start, launch};
 use ringfort_server::tasks::{at_place, sleep_ms};
 use ringfort_server::{Connection, CoreId, Flow, Role, Server, Settings, Shared, reactor};

@@ -1,8 +1,8 @@
 //! The timeout argument of blocking commands such as BLPOP and XREAD BLOCK.
 
-use ringfort_core::command::{Command, WaitsFor};
-use ringfort_core::effect::write_command;
-use ringfort_core::number;
+use ringfort_core::command_table::{Command, WaitsFor};
+use ringfort_core::propagation::commands::write_command;
+use ringfort_core::text::number;
 
 /// How long the command blocks at most. `None`: forever, or the timeout is invalid.
 pub fn timeout_ms(command: &Command) -> Option<u64> {
@@ -55,7 +55,7 @@ fn timeout_position(command: &Command) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringfort_core::args::OwnedArgs;
+    use ringfort_core::resp::args::OwnedArgs;
 
     #[test]
     fn the_timeout_is_found_and_replaced() {

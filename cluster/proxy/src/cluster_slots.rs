@@ -1,8 +1,8 @@
 //! The slot map of a Redis Cluster as clients learn it: from the reply to CLUSTER SLOTS, and from MOVED and ASK.
 
-use ringfort_core::plain::is_plain;
 use ringfort_core::resp::Value;
 use ringfort_core::slot::SLOTS;
+use ringfort_core::text::plain::is_plain;
 
 /// Where a node takes clients.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

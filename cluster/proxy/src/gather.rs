@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 
 use ahash::RandomState;
-use ringfort_core::command::{Command, Split};
-use ringfort_core::effect::write_command;
-use ringfort_core::number;
+use ringfort_core::command_table::{Command, Split};
+use ringfort_core::propagation::commands::write_command;
 use ringfort_core::resp::frame::members;
+use ringfort_core::text::number;
 
 /// What stands for OK.
 const OK: &[u8] = b"+OK\r\n";
@@ -117,7 +117,7 @@ impl Gather {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringfort_core::args::OwnedArgs;
+    use ringfort_core::resp::args::OwnedArgs;
 
     fn apart(line: &str) -> Option<(Vec<Part<u8>>, Gather)> {
         let owned = OwnedArgs::new(line.split(' ').map(str::as_bytes));

@@ -12,7 +12,7 @@ use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use ringfort_core::effect::write_command;
+use ringfort_core::propagation::commands::write_command;
 use ringfort_core::resp::{ReplyLimits, ReplyParser, Value};
 use ringfort_proxy::groups::scripts::{self, Changed, Expected, Lease, Part, Survey, Version};
 use ringfort_proxy::groups::{Epoch, Group, Location, Record, Slot, Stage};

@@ -4,10 +4,10 @@
 
 use std::net::IpAddr;
 
-use ringfort_core::args::Args;
 use ringfort_core::error::Error;
-use ringfort_core::number;
+use ringfort_core::resp::args::Args;
 use ringfort_core::slot::Slot;
+use ringfort_core::text::number;
 
 use crate::id::NodeId;
 use crate::message::{NodeFlags, Ports};
@@ -447,7 +447,7 @@ fn parse_ranges(args: &Args<'_>) -> Result<Vec<(Slot, Slot)>, Error> {
 
 #[cfg(test)]
 mod tests {
-    use ringfort_core::args::OwnedArgs;
+    use ringfort_core::resp::args::OwnedArgs;
 
     use super::*;
     use crate::machine::{Config, Facts};

@@ -22,10 +22,10 @@
 //! Only Ringfort nodes know these messages. Source of the commands, their texts and the names of the stages: Valkey 9.1
 //! `src/cluster_migrateslots.c`.
 
-use ringfort_core::args::Args;
 use ringfort_core::error::Error;
-use ringfort_core::number;
+use ringfort_core::resp::args::Args;
 use ringfort_core::slot::Slot;
+use ringfort_core::text::number;
 
 use crate::id::NodeId;
 use crate::message::Body;

@@ -8,8 +8,8 @@
 //!
 //! Source: Valkey `src/cluster_legacy.c`, `clusterCommandSetSlot`.
 
-use ringfort_core::args::Args;
 use ringfort_core::error::Error;
+use ringfort_core::resp::args::Args;
 
 use crate::id::NodeId;
 
@@ -78,7 +78,7 @@ impl Machine {
 
 #[cfg(test)]
 mod tests {
-    use ringfort_core::args::OwnedArgs;
+    use ringfort_core::resp::args::OwnedArgs;
     use ringfort_core::slot::Slot;
 
     use super::*;

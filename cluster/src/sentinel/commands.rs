@@ -2,12 +2,12 @@
 //!
 //! Source: the replies and error texts are those of Valkey 9.1, which are Redis's but for the newer subcommands.
 
-use ringfort_core::args::Args;
 use ringfort_core::error::{CommandResult, Error};
-use ringfort_core::glob::{self, Case};
-use ringfort_core::number;
-use ringfort_core::plain::is_plain;
 use ringfort_core::resp::Reply;
+use ringfort_core::resp::args::Args;
+use ringfort_core::text::glob::{self, Case};
+use ringfort_core::text::number;
+use ringfort_core::text::plain::is_plain;
 
 use super::action::{Action, Level};
 use super::address::{Address, is_ip};

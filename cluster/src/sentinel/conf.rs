@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_core::plain::is_plain;
+use ringfort_core::text::plain::is_plain;
 
 use crate::id::NodeId;
 use crate::random::Random;

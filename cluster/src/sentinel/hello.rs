@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use ringfort_core::plain::is_plain;
+use ringfort_core::text::plain::is_plain;
 
 /// Where it is published, on data nodes and to other sentinels.
 pub const CHANNEL: &str = "__sentinel__:hello";

@@ -2,7 +2,7 @@
 //!
 //! Source: the fields of Redis 7.2 and Valkey 9.1. A field that is missing is unknown.
 
-use ringfort_core::plain::is_plain;
+use ringfort_core::text::plain::is_plain;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {

@@ -24,8 +24,8 @@ mod writes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use ringfort_core::args::{Args, OwnedArgs};
 use ringfort_core::error::Error;
+use ringfort_core::resp::args::{Args, OwnedArgs};
 
 use crate::id::NodeId;
 use crate::ip_or_name::IpOrName;

@@ -116,7 +116,7 @@ fn command(stack: &mut Stack, raises: bool) -> Results {
 /// All arguments of the running function as a command's.
 fn read_command(
     stack: &mut Stack,
-    args: &mut ringfort_core::args::OwnedArgs,
+    args: &mut ringfort_core::resp::args::OwnedArgs,
 ) -> Result<(), &'static str> {
     /// As much as a client may send. One string can be many arguments.
     const BYTES_MAX: usize = 1 << 30;
@@ -133,7 +133,9 @@ fn read_command(
         match stack.kind(at) {
             Kind::String => args.push(stack.bytes(at).unwrap_or_default()),
             Kind::Number => {
-                args.push(&ringfort_core::score::format(stack.number(at).unwrap_or_default()));
+                args.push(&ringfort_core::text::score::format(
+                    stack.number(at).unwrap_or_default(),
+                ));
             }
             _ => return Err("Lua redis lib command arguments must be strings or integers"),
         }
@@ -210,7 +212,7 @@ fn set_repl(stack: &mut Stack) -> Results {
 }
 
 fn acl_check_cmd(stack: &mut Stack) -> Results {
-    let mut args = ringfort_core::args::OwnedArgs::default();
+    let mut args = ringfort_core::resp::args::OwnedArgs::default();
     if let Err(text) = read_command(stack, &mut args) {
         return Err(refuse(stack, text));
     }

@@ -20,8 +20,8 @@ mod testing;
 #[cfg(test)]
 mod tests;
 
-use ringfort_core::args::Args;
 use ringfort_core::resp::Protocol;
+use ringfort_core::resp::args::Args;
 
 pub use api::Registered;
 pub use flags::{FunctionFlags, Script, is_name, read_library, read_script};

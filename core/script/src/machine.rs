@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::rc::Rc;
 
-use ringfort_core::args::Args;
+use ringfort_core::resp::args::Args;
 use ringfort_core::resp::{Protocol, Reply};
 
 use crate::Host;

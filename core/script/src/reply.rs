@@ -1,8 +1,8 @@
 //! Converts replies to Lua values, and Lua values to replies.
 
 use ringfort_core::error::Error;
-use ringfort_core::number::parse_integer;
 use ringfort_core::resp::{Protocol, Reply};
+use ringfort_core::text::number::parse_integer;
 
 use crate::lua::{Kind, Raise, Stack};
 

@@ -1,7 +1,7 @@
 //! Scripts against a host that knows a few commands.
 
-use ringfort_core::args::{Args, OwnedArgs};
 use ringfort_core::resp::Protocol;
+use ringfort_core::resp::args::{Args, OwnedArgs};
 
 use crate::{Call, Called, Host, LogLevel, Machine, Name, Reference, Tick};
 

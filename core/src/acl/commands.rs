@@ -3,8 +3,8 @@
 use std::sync::LazyLock;
 
 use super::rule::{Fault, is_one_word};
-use crate::command::table::{self, ALL, COUNT};
-use crate::command::{Acl, Command, Flags, Spec};
+use crate::command_table::rows::{self, ALL, COUNT};
+use crate::command_table::{Acl, Command, Flags, Spec};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Commands {
@@ -42,9 +42,9 @@ impl Commands {
             ALL.iter()
                 .filter(|spec| spec.acl.has(category))
                 .for_each(|spec| self.set(spec, allows));
-        } else if let Some(spec) = table::named(name) {
+        } else if let Some(spec) = rows::named(name) {
             self.set(spec, allows);
-        } else if !table::is_missing(name) {
+        } else if !rows::is_missing(name) {
             let bar = memchr::memrchr(b'|', name).filter(|_| allows).ok_or(Fault::UnknownName)?;
             self.allow_first_argument(&name[..bar], &name[bar + 1..])?;
         }
@@ -97,7 +97,7 @@ impl Commands {
     }
 
     fn allow_first_argument(&mut self, name: &[u8], first: &[u8]) -> Result<(), Fault> {
-        let spec = table::named(name).ok_or(Fault::UnknownName)?;
+        let spec = rows::named(name).ok_or(Fault::UnknownName)?;
         if name.contains(&b'|') {
             return Err(Fault::ArgumentOfSubcommand);
         }

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use super::User;
-use crate::command::Command;
+use crate::command_table::Command;
 use crate::error::Error;
 
 /// Of the denials of several selectors the largest is told: that selector came closest.

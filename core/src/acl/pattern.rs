@@ -3,9 +3,9 @@
 //! Nearly all are a prefix and a star. So the first eight bytes of a key, as one number, rule most patterns out, and settle short ones.
 
 use super::rule::{Fault, is_one_word};
-use crate::command::spec::KeyFlags;
-use crate::glob::{self, Case};
+use crate::command_table::spec::KeyFlags;
 use crate::store::same_bytes;
+use crate::text::glob::{self, Case};
 
 pub(super) const READ: KeyFlags = KeyFlags::ACCESS;
 const WRITE: KeyFlags = KeyFlags::of("update insert delete");

@@ -7,16 +7,16 @@ use super::commands::Commands;
 use super::denial::{Denial, Reason};
 use super::pattern::{self, KeyPattern};
 use super::rule::{Channels, Fault, is_one_word};
-use crate::command::keys::may_have_keys;
-use crate::command::spec::KeyFlags;
-use crate::command::table::ALL;
-use crate::command::{
+use crate::command_table::keys::may_have_keys;
+use crate::command_table::rows::ALL;
+use crate::command_table::spec::KeyFlags;
+use crate::command_table::{
     Acl, Audience, Command, Flags, Handler, NodeCommand, OtherDatabase, SessionCommand, Spec,
 };
-use crate::glob::{self, Case};
-use crate::number;
 use crate::resp::Reply;
 use crate::resp::request::split_words;
+use crate::text::glob::{self, Case};
+use crate::text::number;
 
 /// Where a command is to run.
 #[derive(Clone, Copy, Debug)]

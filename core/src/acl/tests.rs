@@ -5,8 +5,8 @@ mod keys_used;
 use proptest::prelude::*;
 
 use super::*;
-use crate::args::OwnedArgs;
-use crate::command::Command;
+use crate::command_table::Command;
+use crate::resp::args::OwnedArgs;
 
 const SCOPE: Scope = Scope { database: 0, databases: 4, checks_scripts: true };
 

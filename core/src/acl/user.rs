@@ -5,8 +5,8 @@ use super::password::PasswordHash;
 use super::pattern;
 use super::rule::{BadRule, Channels, Fault, is_one_word, rules_of};
 use super::selector::{Scope, Selector};
-use crate::command::spec::KeyFlags;
-use crate::command::{Command, Spec};
+use crate::command_table::spec::KeyFlags;
+use crate::command_table::{Command, Spec};
 use crate::resp::Reply;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

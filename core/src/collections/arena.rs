@@ -32,7 +32,7 @@ mod tidy;
 
 use super::cow::{COUNTS_BYTES, CopyOnWrite};
 use super::pool::Pool;
-use crate::defrag::{Defragment, Mover};
+use crate::maintenance::defrag::{Defragment, Mover};
 use page::{
     AWAY_BYTES, Header, PAGE_BYTES, PAGE_RECORDS_BYTES, PAYLOAD_MAX, Page, UNIT_BYTES, capacity_for,
 };

@@ -13,7 +13,7 @@
 //! Only the leading bits of a position count, eight more than it takes to number the buckets, so that home and tag together give
 //! all of them. Between two powers of two the bucket count can therefore change without a look at the records.
 
-use crate::defrag::{Defragment, Mover};
+use crate::maintenance::defrag::{Defragment, Mover};
 
 /// Numbers that a bucket has room for.
 pub(super) const SLOTS: usize = 12;

@@ -8,7 +8,7 @@
 //!
 //! Deliberately absent: weak references. So a count of one means that nothing else can reach the value.
 
-use crate::defrag::Mover;
+use crate::maintenance::defrag::Mover;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering, fence};

@@ -9,7 +9,7 @@
 //! Deliberately absent: small hashes, which are listpacks, and when a hash becomes large (`crate::values::hash`).
 
 use super::records::{Field, RecordId, Records, StillRecords};
-use crate::defrag::{Defragment, Mover};
+use crate::maintenance::defrag::{Defragment, Mover};
 use crate::store::Hasher;
 use std::collections::BTreeSet;
 

@@ -13,7 +13,7 @@
 //! of a number's key is.
 
 use super::buckets::{BUCKETS_MAX, Buckets, SLOTS, bucket_counts, capacity};
-use crate::defrag::{Defragment, Mover};
+use crate::maintenance::defrag::{Defragment, Mover};
 
 /// Segments have at most this many leading bits in common.
 const DEPTH_MAX: u32 = 28;

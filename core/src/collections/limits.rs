@@ -1,8 +1,8 @@
 //! The limits of packed collections and of nodes: the settings `*-max-listpack-*` and their like.
 
 use super::arena;
-use crate::args::Args;
 use crate::error::Error;
+use crate::resp::args::Args;
 
 /// The settings of one node. Defaults are those of Redis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

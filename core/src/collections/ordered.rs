@@ -21,7 +21,7 @@ mod tests;
 pub use iter::{Backward, Forward};
 
 use super::pool::Pool;
-use crate::defrag::{Defragment, Mover};
+use crate::maintenance::defrag::{Defragment, Mover};
 use node::{Inner, Leaf, before_member};
 
 /// No node.

@@ -6,7 +6,7 @@
 //! Deliberately absent: the content of items, and references between them.
 
 use super::cow::{COUNTS_BYTES, CopyOnWrite};
-use crate::defrag::Mover;
+use crate::maintenance::defrag::Mover;
 use std::ops::{Index, IndexMut};
 
 const CHUNK_BITS: u32 = 6;

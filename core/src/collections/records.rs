@@ -22,7 +22,7 @@ pub use still::StillRecords;
 
 use super::arena::Arena;
 use super::hash_index::HashIndex;
-use crate::defrag::{Defragment, Mover};
+use crate::maintenance::defrag::{Defragment, Mover};
 use crate::store::{Hasher, same_bytes};
 use std::marker::PhantomData;
 

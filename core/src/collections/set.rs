@@ -3,7 +3,7 @@
 //! The members are bytes, in no order. Deliberately absent: small sets, which are packed, and when a set becomes large.
 
 use super::records::{Member, Records, StillRecords};
-use crate::defrag::{Defragment, Mover};
+use crate::maintenance::defrag::{Defragment, Mover};
 use crate::store::Hasher;
 use std::fmt;
 

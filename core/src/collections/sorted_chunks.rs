@@ -13,7 +13,7 @@
 //! values, which the owner counts.
 
 use super::cow::{COUNTS_BYTES, CopyOnWrite};
-use crate::defrag::Mover;
+use crate::maintenance::defrag::Mover;
 use std::ops::{Bound, RangeBounds};
 
 /// Children of an inner node.

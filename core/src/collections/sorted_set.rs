@@ -10,7 +10,7 @@ pub mod packed;
 
 use super::ordered::{Element, Members, Moved, Ordered};
 use super::records::{Layout, RecordId, Records, Scored, StillRecords};
-use crate::defrag::{Defragment, Mover};
+use crate::maintenance::defrag::{Defragment, Mover};
 use crate::store::Hasher;
 use std::collections::HashMap;
 

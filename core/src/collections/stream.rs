@@ -32,7 +32,7 @@ pub use node::{Entry, Fields};
 pub use range::{Range, RangeBack};
 pub use trim::{Keep, Trim};
 
-use crate::defrag::{Defragment, Mover};
+use crate::maintenance::defrag::{Defragment, Mover};
 
 /// The entries and the groups. They are apart so that a group can be changed while entries are read. Cloning costs by
 /// the number of consumers, not of entries.

@@ -4,10 +4,10 @@
 //! SET GET, PFMERGE, XREADGROUP), and resets the counter in RENAME and MOVE.
 
 use super::testing::TestShard;
-use crate::eviction::restored_access;
+use crate::keyspace::shard::Policy;
+use crate::maintenance::eviction::restored_access;
 use crate::rdb::AccessHint;
 use crate::rdb::dump::dump;
-use crate::shard::Policy;
 
 const PENDING: &str = "XADD k 1 a b; XGROUP CREATE k g 0; XREADGROUP GROUP g c STREAMS k >";
 

@@ -6,11 +6,11 @@ use proptest::prelude::*;
 
 use super::replay::{self, Step, filled, groups};
 use super::testing::{TestShard, words};
-use crate::args::OwnedArgs;
-use crate::command::Command;
-use crate::number_set::NumberSet;
-use crate::shard::Shard;
+use crate::command_table::Command;
+use crate::keyspace::shard::Shard;
+use crate::resp::args::OwnedArgs;
 use crate::slot::slot_of;
+use crate::store::number_set::NumberSet;
 use crate::store::{Databases, Hasher, Own};
 
 /// `count` cores, which share four databases.

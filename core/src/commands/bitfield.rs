@@ -1,11 +1,11 @@
 //! BITFIELD: a string as integers of 1 to 64 bits at any bit offset, the highest bit first.
 
 use super::bits::bit_offset;
-use crate::args::Args;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::notify::Classes;
-use crate::number::{integer, parse_integer};
+use crate::keyspace::notify::Classes;
+use crate::resp::args::Args;
+use crate::text::number::{integer, parse_integer};
 
 /// What happens to a number that its field cannot hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,9 +1,9 @@
 //! BITOP: strings combined bit by bit.
 
-use crate::args::Args;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::notify::Classes;
+use crate::keyspace::notify::Classes;
+use crate::resp::args::Args;
 use crate::store::Expiry;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

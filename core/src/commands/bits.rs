@@ -1,11 +1,11 @@
 //! Strings as arrays of bits: SETBIT, GETBIT, BITCOUNT, BITPOS. Bit 0 is the highest of the first byte.
 
 use super::string_ranges::{included, included_if_crossed};
-use crate::args::Args;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::notify::Classes;
-use crate::number::{integer, parse_integer};
+use crate::keyspace::notify::Classes;
+use crate::resp::args::Args;
+use crate::text::number::{integer, parse_integer};
 use std::ops::Range;
 
 const BIT_OFFSET: Error = Error::new("ERR bit offset is not an integer or out of range");

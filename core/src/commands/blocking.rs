@@ -1,7 +1,7 @@
 //! Time limits of commands that wait for their keys.
 
 use crate::error::Error;
-use crate::number;
+use crate::text::number;
 
 /// When to give up after `seconds`, a number with a fraction, 0 for never. In milliseconds since the Unix epoch.
 pub fn deadline_in_seconds(seconds: &[u8], now: i64) -> Result<Option<i64>, Error> {

@@ -1,12 +1,12 @@
 //! Strings that count: INCR and its kin.
 
-use crate::args::Args;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::long_double::LongDouble;
-use crate::notify::Classes;
-use crate::number::{integer, parse_integer};
+use crate::keyspace::notify::Classes;
+use crate::resp::args::Args;
 use crate::store::{Expiry, StringValue};
+use crate::text::long_double::LongDouble;
+use crate::text::number::{integer, parse_integer};
 
 /// INCR key
 pub fn incr(cx: &mut Cx, args: &Args) -> CommandResult {

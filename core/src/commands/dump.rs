@@ -3,16 +3,16 @@
 //! Source: redis.io, "Commands", group generic; the order of checks and the effects as in Redis 7.2's
 //! `restoreCommand`. The payload itself is `crate::rdb::dump`.
 
-use crate::args::Args;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::eviction;
-use crate::keys::Keys;
-use crate::notify::Classes;
-use crate::number;
+use crate::keyspace::keys::Keys;
+use crate::keyspace::notify::Classes;
+use crate::maintenance::eviction;
 use crate::rdb::dump::{self, LoadError, Loaded};
 use crate::rdb::{AccessHint, DecodeError, StoredValue};
+use crate::resp::args::Args;
 use crate::store::{Key, OwnedEntry};
+use crate::text::number;
 
 /// DUMP key
 pub fn dump(cx: &mut Cx, args: &Args) -> CommandResult {
@@ -144,8 +144,8 @@ fn refusal(error: LoadError) -> Error {
 #[cfg(test)]
 mod tests {
     use crate::commands::testing::{NOW, TestShard};
+    use crate::keyspace::shard::Policy;
     use crate::rdb::dump::sealed;
-    use crate::shard::Policy;
 
     fn payload(version: u16) -> Vec<u8> {
         sealed(b"\x00\x05hello".to_vec(), version)

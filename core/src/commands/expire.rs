@@ -1,14 +1,14 @@
 //! Commands about when keys expire: EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT, TTL, PTTL, EXPIRETIME, PEXPIRETIME,
 //! PERSIST.
 //!
-//! Source: redis.io, "Commands", group generic. Expired keys are removed by `crate::keys` when somebody meets
-//! one and by `crate::active_expiry` otherwise.
+//! Source: redis.io, "Commands", group generic. Expired keys are removed by `crate::keyspace::keys` when somebody meets
+//! one and by `crate::maintenance::active_expiry` otherwise.
 
-use crate::args::Args;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::notify::Classes;
-use crate::number;
+use crate::keyspace::notify::Classes;
+use crate::resp::args::Args;
+use crate::text::number;
 
 /// EXPIRE key seconds [NX | XX | GT | LT]
 pub fn expire(cx: &mut Cx, args: &Args) -> CommandResult {

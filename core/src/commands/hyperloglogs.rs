@@ -4,14 +4,14 @@
 //! difference: PFADD looks through all of a sparse HyperLogLog and refuses a corrupt one, where Redis looks as far as the
 //! register that it changes.
 
-use crate::args::Args;
 use crate::collections::hyperloglog::{
     self, Corrupt, Encoding, HyperLogLog, Mark, REGISTERS, Registers,
 };
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keys::Keys;
-use crate::notify::Classes;
+use crate::keyspace::keys::Keys;
+use crate::keyspace::notify::Classes;
+use crate::resp::args::Args;
 use crate::store::{Key, StringValue};
 
 const NOT_ONE: Error = Error::new("WRONGTYPE Key is not a valid HyperLogLog string value.");

@@ -2,16 +2,16 @@
 //!
 //! Source: redis.io, "Commands", group generic; replies and events as a running Redis 7 gives them.
 //! Deliberately absent: expiry (`expire`), introspection (`object`), and commands over the whole key space
-//! (KEYS, SCAN, FLUSHALL …), of which a shard answers its part (`crate::scan`, `crate::flush`).
+//! (KEYS, SCAN, FLUSHALL …), of which a shard answers its part (`crate::keyspace::scan`, `crate::keyspace::flush`).
 
-use crate::args::Args;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::eviction;
-use crate::keys::Keys;
-use crate::notify::Classes;
-use crate::number;
+use crate::keyspace::keys::Keys;
+use crate::keyspace::notify::Classes;
+use crate::maintenance::eviction;
+use crate::resp::args::Args;
 use crate::store::{Key, OwnedEntry};
+use crate::text::number;
 
 /// DEL key [key …]
 pub fn del(cx: &mut Cx, args: &Args) -> CommandResult {
@@ -196,10 +196,10 @@ fn database_argument(keys: &Keys, text: &[u8]) -> Result<usize, Error> {
 
 #[cfg(test)]
 mod tests {
+    use crate::clients::watch::Watcher;
     use crate::commands::testing::{NOW, TestShard};
-    use crate::number_set::NumberSet;
     use crate::slot::BLOCKS;
-    use crate::watch::Watcher;
+    use crate::store::number_set::NumberSet;
 
     fn shard_with(lines: &[&str]) -> TestShard {
         let mut test = TestShard::with_events("KEAnm");

@@ -3,11 +3,11 @@
 //! Which of several longest subsequences is found, and how its matches are cut into ranges, follows Redis:
 //! the walk back from the end prefers to shorten the second string.
 
-use crate::args::Args;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::number::integer;
 use crate::resp::Reply;
+use crate::resp::args::Args;
+use crate::text::number::integer;
 
 #[derive(Default)]
 struct Options {

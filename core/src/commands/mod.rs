@@ -1,7 +1,7 @@
 //! What commands do to keys, a family of commands a file.
 //!
-//! A handler takes its arguments, changes keys through `crate::keys::Keys`, writes one reply, and hands over
-//! its effect. Which handler a command has is in `crate::command::table`.
+//! A handler takes its arguments, changes keys through `crate::keyspace::keys::Keys`, writes one reply, and hands over
+//! its effect. Which handler a command has is in `crate::command_table::rows`.
 
 #[cfg(test)]
 mod access_clock_tests;
@@ -9,7 +9,9 @@ pub mod bitfield;
 pub mod bitop;
 pub mod bits;
 pub mod blocking;
+pub mod context;
 pub mod counters;
+pub mod dry_run;
 pub mod dump;
 pub mod expire;
 pub mod geo;
@@ -33,8 +35,8 @@ mod string_options;
 pub mod string_ranges;
 pub mod strings;
 
-use crate::command::{Command, Flags, OwnedCommand, WaitsFor};
-use crate::keys::Keys;
+use crate::command_table::{Command, Flags, OwnedCommand, WaitsFor};
+use crate::keyspace::keys::Keys;
 use crate::store::Key;
 
 impl Command<'_> {

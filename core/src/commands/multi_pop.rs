@@ -1,8 +1,8 @@
 //! What LMPOP, ZMPOP and those of them that wait are asked for: `numkeys key [key …] end [COUNT count]`.
 
-use crate::args::Args;
 use crate::error::Error;
-use crate::number;
+use crate::resp::args::Args;
+use crate::text::number;
 use std::ops::Range;
 
 pub struct MultiPop<E> {

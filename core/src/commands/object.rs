@@ -2,12 +2,12 @@
 //!
 //! Source: redis.io, "Commands", groups generic and server.
 
-use crate::args::Args;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::eviction;
-use crate::number;
+use crate::maintenance::eviction;
+use crate::resp::args::Args;
 use crate::store::{EntryRef, StringValue};
+use crate::text::number;
 
 /// What Redis answers for values of which it keeps one copy for all keys.
 const SHARED_REFCOUNT: i64 = i32::MAX as i64;
@@ -99,7 +99,7 @@ pub fn memory_usage(cx: &mut Cx, args: &Args) -> CommandResult {
 #[cfg(test)]
 mod tests {
     use crate::commands::testing::TestShard;
-    use crate::shard::Policy;
+    use crate::keyspace::shard::Policy;
 
     #[test]
     fn encodings_and_reference_counts_are_those_of_redis() {

@@ -3,16 +3,16 @@
 //! Source of replies, events and effects: redis.io, command reference; checked against redis-server 7.0.15.
 
 use super::sets::write_member;
-use crate::args::Args;
 use crate::collections::Set;
 use crate::collections::arena::USABLE_BYTES;
 use crate::collections::listpack::Element;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keys::Keys;
-use crate::notify::Classes;
-use crate::number;
+use crate::keyspace::keys::Keys;
+use crate::keyspace::notify::Classes;
+use crate::resp::args::Args;
 use crate::store::{Collection, Hasher, Key, OwnedEntry, Type};
+use crate::text::number;
 use crate::values::set::{SetBuilder, SetView, Sought};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,19 +2,19 @@
 //!
 //! Source of replies, events and effects: redis.io, command reference; checked against redis-server 7.0.15.
 
-use crate::args::Args;
 use crate::collections::Growth;
 use crate::collections::listpack::Element;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::glob::{self, Case};
-use crate::keys::{Keys, New};
-use crate::notify::Classes;
-use crate::number;
+use crate::keyspace::keys::{Keys, New};
+use crate::keyspace::notify::Classes;
+use crate::keyspace::scan::ScanOptions;
+use crate::keyspace::shard::next_random;
 use crate::resp::Reply;
-use crate::scan::ScanOptions;
-use crate::shard::next_random;
+use crate::resp::args::Args;
 use crate::store::{Key, Type};
+use crate::text::glob::{self, Case};
+use crate::text::number;
 use crate::values::set::{self, SetView};
 
 const MUST_BE_POSITIVE: Error = Error::new("ERR value is out of range, must be positive");

@@ -6,14 +6,14 @@
 //! Source: redis.io, "SORT"; checked against redis-server 7.0.15, which sorts with a method that leaves equal elements in
 //! no certain order. The effect of STORE is its outcome: elements of a set have an order of their own on each node.
 
-use crate::args::Args;
 use crate::collections::listpack::Element;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keys::Keys;
-use crate::notify::Classes;
-use crate::number::{integer, parse_double};
+use crate::keyspace::keys::Keys;
+use crate::keyspace::notify::Classes;
+use crate::resp::args::Args;
 use crate::store::{Key, OwnedEntry, Type, Value};
+use crate::text::number::{integer, parse_double};
 use crate::values::hash::HashView;
 use crate::values::list::{self, End, ListRef};
 use crate::values::set::SetView;
@@ -362,8 +362,8 @@ fn store(keys: &mut Keys, destination: &[u8], sorted: Vec<Vec<u8>>, gets: &[Patt
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::OwnedArgs;
     use crate::commands::testing::{TestShard, words};
+    use crate::resp::args::OwnedArgs;
 
     const SYNTAX: &str = "-ERR syntax error";
     const NO_NUMBER: &str = "-ERR One or more scores can't be converted into double";

@@ -2,10 +2,10 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::args::Args;
 use crate::error::Error;
-use crate::number::integer;
+use crate::resp::args::Args;
 use crate::store::StringValue;
+use crate::text::number::integer;
 
 /// How an expiry time is given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,11 +1,11 @@
 //! Commands on parts of strings: GETRANGE, SETRANGE, APPEND.
 
-use crate::args::Args;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::notify::Classes;
-use crate::number::integer;
+use crate::keyspace::notify::Classes;
+use crate::resp::args::Args;
 use crate::store::Expiry;
+use crate::text::number::integer;
 use std::ops::Range;
 
 /// GETRANGE key start end, and SUBSTR, its old name. Both ends are included; negative ones count from the end.
@@ -92,7 +92,7 @@ fn check_length(cx: &Cx, len: usize, more: usize) -> CommandResult {
 #[cfg(test)]
 mod tests {
     use crate::commands::testing::TestShard;
-    use crate::keys::Caller;
+    use crate::keyspace::keys::Caller;
 
     const TOO_LONG: &str = "-ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 

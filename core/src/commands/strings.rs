@@ -3,13 +3,13 @@
 //! Source of replies, events and effects: redis.io, command reference; checked against redis-server 7.0.15.
 
 use super::string_options::{Comparison, GetexOptions, SetOptions, Time, deadline};
-use crate::args::Args;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::notify::Classes;
-use crate::number::parse_integer;
+use crate::keyspace::notify::Classes;
 use crate::resp::Reply;
+use crate::resp::args::Args;
 use crate::store::{Expiry, Key, StringValue};
+use crate::text::number::parse_integer;
 
 /// GET key
 pub fn get(cx: &mut Cx, args: &Args) -> CommandResult {

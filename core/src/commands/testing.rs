@@ -3,15 +3,15 @@
 //! A line is words between spaces; a word in double quotes may hold spaces and the escapes `\xHH`, `\"`, `\\`.
 //! A reply is `OK`, `-ERR …`, `7`, `"bulk"`, `nil`, `[1 2]`, `{"key" 1}`.
 
-use crate::args::OwnedArgs;
-use crate::command::{Command, Handler};
-use crate::cx::Cx;
-use crate::digest;
+use crate::command_table::{Command, Handler};
+use crate::commands::context::Cx;
 use crate::error::Error;
-use crate::keys::{Caller, Keys};
-use crate::notify::Classes;
+use crate::keyspace::digest;
+use crate::keyspace::keys::{Caller, Keys};
+use crate::keyspace::notify::Classes;
+use crate::keyspace::shard::Shard;
+use crate::resp::args::OwnedArgs;
 use crate::resp::{Protocol, Reply};
-use crate::shard::Shard;
 use crate::store::{EntryRef, Hasher};
 use crate::values::hash::HashView;
 use std::fmt::Write;

@@ -5,7 +5,7 @@ use super::length::{self, Length, SPECIAL};
 use super::lzf;
 use super::value::StoredValue;
 use crate::collections::listpack::Element;
-use crate::number::parse_integer;
+use crate::text::number::parse_integer;
 use std::borrow::Cow;
 
 /// No string is longer, compressed or not.

@@ -3,6 +3,7 @@
 //! Source: the RESP specification (redis.io, "Redis serialization protocol specification"); limits and error
 //! texts as a running Redis 7 gives them.
 
+pub mod args;
 pub mod frame;
 pub mod reply;
 pub mod request;

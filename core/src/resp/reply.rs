@@ -200,7 +200,7 @@ impl<'a> Reply<'a> {
 
     /// RESP3 a double, RESP2 a bulk string of the same digits.
     pub fn double(&mut self, value: f64) {
-        let text = crate::score::format(value);
+        let text = crate::text::score::format(value);
         if self.is_resp3() { self.line(b',', &text) } else { self.bulk(&text) }
     }
 

@@ -6,7 +6,7 @@
 //!
 //! Source: the RESP specification; limits and error texts as Redis 7.2 answers them.
 
-use crate::args::{ArgRange, Args, OwnedArgs};
+use crate::resp::args::{ArgRange, Args, OwnedArgs};
 
 /// Bounds on what a client may send, in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -343,7 +343,7 @@ fn line_number(buffer: &[u8], start: usize) -> Option<(Option<i64>, usize)> {
     if end + 1 >= buffer.len() {
         return None;
     }
-    Some((crate::number::parse_integer(&buffer[start..end]), end + 2))
+    Some((crate::text::number::parse_integer(&buffer[start..end]), end + 2))
 }
 
 #[cold]

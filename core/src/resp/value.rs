@@ -7,7 +7,7 @@ use std::fmt;
 
 use memchr::memchr;
 
-use crate::number;
+use crate::text::number;
 
 /// One reply, of RESP2 or RESP3.
 #[derive(Clone, Debug, PartialEq)]

@@ -30,7 +30,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::lookers;
-use crate::defrag::Mover;
+use crate::maintenance::defrag::Mover;
 
 /// Words of a bucket.
 pub(super) const WORDS: usize = 8;

@@ -18,8 +18,8 @@ use std::hint::spin_loop;
 use std::sync::Arc;
 
 use super::prefetch::prefetch_to_write;
-use crate::number_set::{NumberCells, NumberSet};
 use crate::slot::BLOCKS;
+use crate::store::number_set::{NumberCells, NumberSet};
 use claim::Claim;
 
 mod claim;

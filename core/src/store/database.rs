@@ -18,8 +18,8 @@ use super::sections::{Own, Sections, Shared};
 use super::segment::prefetch_entry;
 use super::sums::Sums;
 use super::table::{TablePlace, part_with};
-use crate::followers::Followers;
-use crate::shard::below;
+use crate::clients::followers::Followers;
+use crate::keyspace::shard::below;
 use crate::slot::Slot;
 
 /// What a write does to the expiry that the key had.

@@ -1,9 +1,9 @@
-//! The store's part in defragmentation: see [`crate::defrag`].
+//! The store's part in defragmentation: see [`crate::maintenance::defrag`].
 
 use super::database::Database;
 use super::key::Key;
 use super::scan::Cursor;
-use crate::defrag::Mover;
+use crate::maintenance::defrag::Mover;
 use crate::slot::BLOCK_SLOTS;
 
 /// Entries that one call of [`Database::defragment_table`] looks at.

@@ -15,8 +15,8 @@ use super::value::{
     Collection, EMBSTR_BYTES_MAX, Encoding, LargeValue, Packing, StringValue, Type, Value,
 };
 use crate::collections::{Buffer, Hash, List, Set, SortedSet, Stream};
-use crate::defrag::Mover;
-use crate::number::parse_integer;
+use crate::maintenance::defrag::Mover;
+use crate::text::number::parse_integer;
 use bytes::Bytes;
 use ringfort_heap::deallocate;
 use std::alloc::handle_alloc_error;

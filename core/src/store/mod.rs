@@ -31,6 +31,7 @@ pub mod garbage;
 mod key;
 mod layout;
 pub mod lookers;
+pub mod number_set;
 mod prefetch;
 mod scan;
 mod section;

@@ -23,8 +23,8 @@ use super::prefetch::prefetch;
 use super::section::Section;
 use super::sums::Sums;
 use super::table::SlotTable;
-use crate::number_set::NumberSet;
 use crate::slot::{BLOCK_SLOTS, BLOCKS, Slot};
+use crate::store::number_set::NumberSet;
 
 /// One database, which the workers of a node share.
 #[derive(Default)]

@@ -5,8 +5,8 @@ use super::buckets::{
 };
 use super::entry::{EntryRef, OwnedEntry};
 use super::prefetch::{LINE_BYTES, prefetch};
-use crate::defrag::Mover;
-use crate::shard::{below, next_random};
+use crate::keyspace::shard::{below, next_random};
+use crate::maintenance::defrag::Mover;
 use std::mem::ManuallyDrop;
 use std::ptr::{self, NonNull};
 

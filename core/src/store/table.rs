@@ -10,8 +10,8 @@ use super::entry::{EntryRef, OwnedEntry};
 use super::expiry_queue::ExpiryStep;
 use super::key::Positions;
 use super::segment::Segment;
-use crate::defrag::Mover;
-use crate::shard::{below, next_random};
+use crate::keyspace::shard::{below, next_random};
+use crate::maintenance::defrag::Mover;
 
 /// Ranges of positions are halved at most this often: further, only entries with nearly the same hash would be split,
 /// which a hash with a secret seed does not bring.

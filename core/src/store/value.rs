@@ -2,7 +2,7 @@
 
 use super::garbage::DropSome;
 use crate::collections::{Hash, List, Set, SortedSet, Stream};
-use crate::defrag::Mover;
+use crate::maintenance::defrag::Mover;
 
 /// Strings up to this length that were set as a whole report the encoding `embstr`, as in Redis.
 pub(super) const EMBSTR_BYTES_MAX: usize = 44;

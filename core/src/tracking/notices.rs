@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use super::in_flight::InFlight;
+use crate::clients::session::Session;
 use crate::resp::{Protocol, Reply};
-use crate::session::Session;
 use crate::store::same_bytes;
 
 /// Beyond so many bytes that wait, in an inbox or as output, a client is told to drop its whole cache instead of more names.

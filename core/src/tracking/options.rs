@@ -6,11 +6,11 @@ use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
 
 use super::readers::TrackerId;
-use crate::args::Args;
+use crate::clients::session::Session;
 use crate::error::{CommandResult, Error};
-use crate::number;
 use crate::resp::Reply;
-use crate::session::Session;
+use crate::resp::args::Args;
+use crate::text::number;
 
 /// Of which keys a tracker hears.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

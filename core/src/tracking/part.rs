@@ -5,7 +5,7 @@
 
 use super::names::{Full, NameAt, Names};
 use super::readers::{Readers, Retired, TrackerId};
-use crate::shard::next_random;
+use crate::keyspace::shard::next_random;
 use crate::store::{DropSome, Key, prefetch};
 
 #[derive(Debug, Default)]

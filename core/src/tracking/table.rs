@@ -9,8 +9,8 @@ use std::sync::{Mutex, PoisonError};
 
 use super::part::{Part, Place, home, prefetch_run};
 use super::readers::Readers;
-use crate::number_set::NumberSet;
 use crate::slot::BLOCKS;
+use crate::store::number_set::NumberSet;
 use crate::store::{Key, garbage, prefetch_to_write};
 
 pub(super) const PARTS: usize = BLOCKS;

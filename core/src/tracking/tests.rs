@@ -1,8 +1,8 @@
 use super::notices::Kind;
 use super::*;
 use crate::acl::{Channels, User};
-use crate::number_set::NumberSet;
 use crate::store::Hasher;
+use crate::store::number_set::NumberSet;
 
 /// A client that tracks.
 pub struct Cache {

@@ -7,8 +7,8 @@ use crate::collections::listpack::{self, Element};
 use crate::collections::sorted_set::packed::{Packed, PackedMut};
 use crate::collections::{Limits, SortedSet};
 use crate::error::Error;
-use crate::number;
 use crate::store::{Collection, Hasher, LargeValue, OwnedEntry, Packing, Value, ValueMut};
+use crate::text::number;
 use std::cmp::Ordering;
 use std::ops::Range;
 

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_core::args::Args;
-use ringfort_core::command::Command;
-use ringfort_core::dry_run::DryRun;
-use ringfort_core::number;
+use ringfort_core::command_table::Command;
+use ringfort_core::commands::dry_run::DryRun;
+use ringfort_core::resp::args::Args;
 use ringfort_core::resp::{Batch, Limits, Parser};
 use ringfort_core::store::garbage;
+use ringfort_core::text::number;
 
 use super::report::{Report, listed, quoted};
 use crate::data::{check_stored, judge_stored};

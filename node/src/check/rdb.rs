@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, HashSet};
 use std::io;
 
 use ringfort_core::collections::Limits;
-use ringfort_core::number::parse_integer;
 use ringfort_core::rdb::{Builder, DecodeError, Family};
 use ringfort_core::store::Hasher;
+use ringfort_core::text::number::parse_integer;
 use ringfort_net::clock;
 use ringfort_replication::rdb::error::Reason;
 use ringfort_replication::rdb::{Entry, Item, RdbError, Reader};

@@ -12,7 +12,7 @@ use ringfort_cluster::machine::LinkId;
 use ringfort_cluster::message::{Body, Message, NodeFlags};
 use ringfort_cluster::view::Link;
 use ringfort_cluster::wire::{Frames, Received, encode};
-use ringfort_core::session::Session;
+use ringfort_core::clients::session::Session;
 use ringfort_net::{Stream, listen};
 use ringfort_server::{Connection, Purpose, Role, tls};
 use ringfort_tls::looks_like_tls;

@@ -3,9 +3,9 @@
 use ringfort_cluster::machine::{self, Reply as Answer};
 use ringfort_cluster::slots::SlotSet;
 use ringfort_cluster::view::{self, Client, View, write_links};
-use ringfort_core::args::{Args, OwnedArgs};
-use ringfort_core::command;
+use ringfort_core::command_table;
 use ringfort_core::error::Error;
+use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::resp::{Protocol, Reply};
 use ringfort_server::Handle;
 
@@ -98,7 +98,7 @@ impl<D: Data> Control<D> {
                 reply.ok();
             }
             // The machine did not know what to do with so many arguments.
-            _ => return Err(Error::arity(command::resolve(args)?.name)),
+            _ => return Err(Error::arity(command_table::resolve(args)?.name)),
         }
         Ok(())
     }

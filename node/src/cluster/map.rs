@@ -11,7 +11,7 @@ use ringfort_cluster::slots::SlotSet;
 use ringfort_cluster::state::Node;
 use ringfort_cluster::view::{Address, View};
 use ringfort_core::error::Error;
-use ringfort_core::keys::Caller;
+use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::slot::{SLOTS, Slot};
 
 #[derive(Clone, Debug)]

@@ -26,7 +26,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use ringfort_core::acl::Users;
-use ringfort_core::command::Renames;
+use ringfort_core::command_table::Renames;
 
 pub use command_line::{HELP, Invocation, from_args};
 pub use directive::Directive;
@@ -123,7 +123,7 @@ mod tests {
     fn the_slow_log_knows_which_directives_are_secret() {
         let secret = table::directives().filter(|it| it.is(directive::SENSITIVE));
         let names: Vec<&str> = secret.flat_map(|it| it.names()).collect();
-        assert_eq!(names, ringfort_core::command::SECRET_DIRECTIVES);
+        assert_eq!(names, ringfort_core::command_table::SECRET_DIRECTIVES);
     }
 
     #[test]

@@ -7,13 +7,13 @@
 
 use std::rc::Rc;
 
-use ringfort_core::command::Command;
-use ringfort_core::effect::Effects;
+use ringfort_core::command_table::Command;
 use ringfort_core::error::Error;
-use ringfort_core::keys::Caller;
-use ringfort_core::number_set::NumberSet;
-use ringfort_core::shard::Shard;
+use ringfort_core::keyspace::keys::Caller;
+use ringfort_core::keyspace::shard::Shard;
+use ringfort_core::propagation::commands::Effects;
 use ringfort_core::slot::{BLOCKS, slot_of};
+use ringfort_core::store::number_set::NumberSet;
 use ringfort_server::pause::Pause;
 use ringfort_server::tasks::{on_all_cores, on_core, sleep_ms, task_at};
 use ringfort_server::{CoreId, Flow, Role, Wait};

@@ -4,10 +4,10 @@ use std::cell::RefCell;
 use std::ops::{Deref, DerefMut};
 use std::rc::Rc;
 
-use ringfort_core::args::Args;
-use ringfort_core::effect::Effects;
 use ringfort_core::error::Error;
-use ringfort_core::number_set::NumberSet;
+use ringfort_core::propagation::commands::Effects;
+use ringfort_core::resp::args::Args;
+use ringfort_core::store::number_set::NumberSet;
 use ringfort_server::Flow;
 use ringfort_server::tasks::sleep_ms;
 

@@ -11,16 +11,16 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_cluster::machine::{Facts, missed_after_ms};
 use ringfort_cluster::slots::SlotSet;
-use ringfort_core::args::OwnedArgs;
-use ringfort_core::command::{self, Command, Handler};
+use ringfort_core::clients::pubsub::Kind;
+use ringfort_core::command_table::{self, Command, Handler};
 use ringfort_core::error::Error;
-use ringfort_core::keys::Caller;
-use ringfort_core::number;
-use ringfort_core::number_set::NumberSet;
-use ringfort_core::pubsub::Kind;
+use ringfort_core::keyspace::keys::Caller;
+use ringfort_core::keyspace::scan;
 use ringfort_core::resp::Protocol;
-use ringfort_core::scan;
+use ringfort_core::resp::args::OwnedArgs;
 use ringfort_core::slot::{Slot, slot_of};
+use ringfort_core::store::number_set::NumberSet;
+use ringfort_core::text::number;
 use ringfort_server::pause::{self, Pause, PauseBy, PauseMode};
 use ringfort_server::tasks::{next_round, on_all_cores, sleep_ms};
 use ringfort_server::{CoreId, Message, Role};
@@ -167,7 +167,7 @@ impl Core {
     pub fn delete(&mut self, database: usize, keys: &[impl AsRef<[u8]>]) {
         let mut args = OwnedArgs::new([&b"DEL"[..]]);
         keys.iter().for_each(|key| args.push(key.as_ref()));
-        let spec = command::lookup(b"del").expect("a command of ours");
+        let spec = command_table::lookup(b"del").expect("a command of ours");
         let Handler::Keys(handler) = spec.handler else { unreachable!("it has keys") };
         let caller = Caller { is_primary: true, ..Caller::default() };
         let now = self.server.now.wall_ms;

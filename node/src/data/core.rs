@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use ringfort_core::shard::Shard;
+use ringfort_core::keyspace::shard::Shard;
 use ringfort_core::store::{Hasher, Own};
 use ringfort_server::facts::Version;
 use ringfort_server::{Server, tasks};
@@ -117,7 +117,7 @@ impl Core {
     pub fn reset_statistics(&mut self) {
         self.server.reset_statistics();
         self.stats = CoreStats::default();
-        self.shard.stats = ringfort_core::shard::ShardStats {
+        self.shard.stats = ringfort_core::keyspace::shard::ShardStats {
             dirty: self.shard.stats.dirty,
             ..Default::default()
         };

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::active_expiry;
+use ringfort_core::maintenance::active_expiry;
 
 use crate::data::core::Core;
 

@@ -1,8 +1,8 @@
-//! When a worker runs a defragmentation pass ([`ringfort_core::defrag`]), and how fast.
+//! When a worker runs a defragmentation pass ([`ringfort_core::maintenance::defrag`]), and how fast.
 //!
 //! Each worker decides by itself, from the state of the shared heap, and walks its own stripes.
 
-use ringfort_core::defrag::Pass;
+use ringfort_core::maintenance::defrag::Pass;
 use ringfort_heap::{Scope, Usage};
 use ringfort_net::clock::monotonic_us;
 use ringfort_server::tasks::sleep_ms;

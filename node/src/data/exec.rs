@@ -5,19 +5,19 @@
 //!
 //! The rights of its user are asked again for each command: they may have changed since it was queued, also by a command before it.
 
-use ringfort_core::args::OwnedArgs;
-use ringfort_core::command::spec::KeysHandler;
-use ringfort_core::command::{
+use ringfort_core::clients::session::Transaction;
+use ringfort_core::clients::watch::Watcher;
+use ringfort_core::command_table::spec::KeysHandler;
+use ringfort_core::command_table::{
     Command, Flags, Handler, NodeCommand, OwnedCommand, SessionCommand, Spec,
 };
 use ringfort_core::error::Error;
-use ringfort_core::notify::KeyEvent;
-use ringfort_core::number;
-use ringfort_core::number_set::NumberSet;
+use ringfort_core::keyspace::notify::KeyEvent;
 use ringfort_core::resp::Reply;
-use ringfort_core::session::Transaction;
+use ringfort_core::resp::args::OwnedArgs;
 use ringfort_core::slot::slot_of;
-use ringfort_core::watch::Watcher;
+use ringfort_core::store::number_set::NumberSet;
+use ringfort_core::text::number;
 use ringfort_net::Ticks;
 use ringfort_server::access::{Context, Sender};
 use ringfort_server::{Flow, Role, monitor};

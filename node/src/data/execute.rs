@@ -1,10 +1,10 @@
 //! Running commands on keys whose blocks are claimed.
 
-use ringfort_core::command::Flags;
-use ringfort_core::cx::{Cx, Wait};
-use ringfort_core::keys::{Caller, Keys};
+use ringfort_core::command_table::Flags;
+use ringfort_core::commands::context::{Cx, Wait};
+use ringfort_core::keyspace::keys::{Caller, Keys};
+use ringfort_core::keyspace::shard::Shard;
 use ringfort_core::resp::{Protocol, Reply};
-use ringfort_core::shard::Shard;
 use ringfort_core::store::Key;
 use ringfort_heap::Scope;
 use ringfort_server::Role;

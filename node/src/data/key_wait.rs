@@ -1,9 +1,9 @@
 //! Blocked clients: BLPOP and its kin, from the first attempt to the reply.
 //!
 //! 1. **Attempt.** The command runs like any other. If no key has anything for it, it changes nothing and asks to wait
-//!    ([`ringfort_core::cx::Cx::wait`]).
+//!    ([`ringfort_core::commands::context::Cx::wait`]).
 //! 2. **Block.** The client becomes a task on its core, its *home*, and joins the queue of each of its keys
-//!    ([`ringfort_core::followers`]). The keys' blocks of slots stay claimed from the attempt until then, so no write comes
+//!    ([`ringfort_core::clients::followers`]). The keys' blocks of slots stay claimed from the attempt until then, so no write comes
 //!    between.
 //! 3. **Serve.** A command that changes a key with a queue takes note of it. When the command is complete, and before other cores
 //!    can claim the block, its core goes through the queue, first come, first served, and runs the commands of those clients for
@@ -25,17 +25,17 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::{Either, select};
-use ringfort_core::command::spec::KeysHandler;
-use ringfort_core::command::{Command, OwnedCommand, WaitsFor};
-use ringfort_core::cx::Wait as KeyWait;
+use ringfort_core::clients::waiters::Waiter;
+use ringfort_core::clients::watch::Presence;
+use ringfort_core::command_table::spec::KeysHandler;
+use ringfort_core::command_table::{Command, OwnedCommand, WaitsFor};
+use ringfort_core::commands::context::Wait as KeyWait;
 use ringfort_core::error::Error;
-use ringfort_core::number_set::NumberSet;
 use ringfort_core::resp::Reply;
 use ringfort_core::slot::slot_of;
 use ringfort_core::store::Key;
+use ringfort_core::store::number_set::NumberSet;
 use ringfort_core::tracking::Inbox;
-use ringfort_core::waiters::Waiter;
-use ringfort_core::watch::Presence;
 use ringfort_server::access::{self, Sender};
 use ringfort_server::tasks::Answer;
 use ringfort_server::{Flow, Message, Role, Unblock, lock};

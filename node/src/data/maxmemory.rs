@@ -1,12 +1,12 @@
 //! Enforces `maxmemory`: evicts keys or refuses writes. [`super::memory_use`] says what counts, and
-//! [`ringfort_core::eviction`] which keys go.
+//! [`ringfort_core::maintenance::eviction`] which keys go.
 
 use std::sync::atomic::Ordering::{Acquire, Release};
 
 use ringfort_core::error::Error;
-use ringfort_core::eviction;
-use ringfort_core::keys::Caller;
-use ringfort_core::shard::Policy;
+use ringfort_core::keyspace::keys::Caller;
+use ringfort_core::keyspace::shard::Policy;
+use ringfort_core::maintenance::eviction;
 use ringfort_net::clock::monotonic_us;
 
 use super::core::Core;

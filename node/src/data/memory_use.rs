@@ -141,7 +141,7 @@ impl Core {
     pub fn sample_memory_use(&self) {
         self.account_memory();
         let handed_over_bytes = match self.replication.snapshot.is_running() {
-            true => ringfort_core::snapshot::handed_over_bytes(&self.shard),
+            true => ringfort_core::keyspace::snapshot::handed_over_bytes(&self.shard),
             false => 0,
         };
         self.shared.shards[self.server.id].handed_over_bytes.store(handed_over_bytes, Relaxed);

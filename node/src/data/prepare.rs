@@ -1,10 +1,10 @@
 //! What is found out about a batch of commands before their turn: each one's place in the table, its first key's shard, and
 //! that key's memory, on its way into the cache.
 
-use ringfort_core::args::Args;
-use ringfort_core::command::{self, Flags, Handler};
+use ringfort_core::clients::session::Session;
+use ringfort_core::command_table::{self, Flags, Handler};
 use ringfort_core::resp::Batch;
-use ringfort_core::session::Session;
+use ringfort_core::resp::args::Args;
 use ringfort_core::store::lookers::Look;
 use ringfort_core::store::{Database, Key};
 use ringfort_core::tracking::Mode;
@@ -16,7 +16,7 @@ impl Core {
     /// Looks a command up and finds the shard of its first key.
     #[inline]
     fn prepare_one(&self, args: &Args) -> Prepared {
-        let Ok(spec) = command::resolve(args) else {
+        let Ok(spec) = command_table::resolve(args) else {
             return Prepared::default();
         };
         let mut prepared = Prepared { spec: Some(spec), ..Prepared::default() };

@@ -2,11 +2,11 @@
 
 use std::io;
 
-use ringfort_core::args::Args;
-use ringfort_core::command::{Command, Spec};
-use ringfort_core::pubsub::Subscribers;
+use ringfort_core::clients::pubsub::Subscribers;
+use ringfort_core::clients::session::Session;
+use ringfort_core::command_table::{Command, Spec};
 use ringfort_core::resp::Batch;
-use ringfort_core::session::Session;
+use ringfort_core::resp::args::Args;
 use ringfort_core::store::{garbage, lookers};
 use ringfort_core::tracking::Tracking;
 use ringfort_net::{Stream, Token};

@@ -1,12 +1,12 @@
 //! From a command to its keys: what kind it is, whether it may run now, and the blocks of slots that it needs.
 
-use ringfort_core::command::spec::KeysHandler;
-use ringfort_core::command::{Command, Flags, Handler, NodeCommand, SessionCommand, Spec};
+use ringfort_core::clients::session::ReplyMode;
+use ringfort_core::command_table::spec::KeysHandler;
+use ringfort_core::command_table::{Command, Flags, Handler, NodeCommand, SessionCommand, Spec};
 use ringfort_core::error::Error;
-use ringfort_core::number_set::NumberSet;
-use ringfort_core::session::ReplyMode;
 use ringfort_core::slot::Slot;
 use ringfort_core::store::Key;
+use ringfort_core::store::number_set::NumberSet;
 use ringfort_server::{Flow, Role, Wait};
 
 use super::core::{Connection, Core};

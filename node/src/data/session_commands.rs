@@ -1,11 +1,11 @@
 //! Commands that need only the connection they arrive on, and are about data: transactions, watches, databases.
 
-use ringfort_core::command::{Command, SessionCommand};
+use ringfort_core::clients::session::Transaction;
+use ringfort_core::clients::watch::Watcher;
+use ringfort_core::command_table::{Command, SessionCommand};
 use ringfort_core::error::Error;
-use ringfort_core::number;
 use ringfort_core::resp::Reply;
-use ringfort_core::session::Transaction;
-use ringfort_core::watch::Watcher;
+use ringfort_core::text::number;
 use ringfort_server::commands::run_session_command;
 use ringfort_server::{Flow, Role, reply_to};
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::collections;
-use ringfort_core::notify::Classes;
-use ringfort_core::shard::{Policy, ShardSettings};
+use ringfort_core::keyspace::notify::Classes;
+use ringfort_core::keyspace::shard::{Policy, ShardSettings};
 use ringfort_replication::rdb::writer;
 use ringfort_server::Client;
 use ringfort_server::OUTPUT_UNLIMITED_BYTES;

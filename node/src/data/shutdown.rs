@@ -6,9 +6,9 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::args::OwnedArgs;
 use ringfort_core::error::Error;
-use ringfort_core::keys::Caller;
+use ringfort_core::keyspace::keys::Caller;
+use ringfort_core::resp::args::OwnedArgs;
 use ringfort_server::Role;
 use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::{Answer, at_place, on_all_cores};

@@ -129,7 +129,7 @@ pub fn serve(mut loaded: Loaded) -> ExitCode {
 
 /// Startup and `ringfort check` both call this.
 pub fn validate_workers(workers: usize) -> Result<(), String> {
-    let max = ringfort_core::number_set::NUMBERS_MAX;
+    let max = ringfort_core::store::number_set::NUMBERS_MAX;
     if workers > max { Err(format!("at most {max} shards")) } else { Ok(()) }
 }
 

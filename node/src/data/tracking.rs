@@ -1,10 +1,10 @@
 //! What client-side caching learns from a core that holds data: the keys that commands have read, and slots that leave.
 //!
-//! Changes of keys reach it through [`ringfort_core::keys::Keys`].
+//! Changes of keys reach it through [`ringfort_core::keyspace::keys::Keys`].
 
 use ringfort_cluster::slots::SlotSet;
-use ringfort_core::command::Flags;
-use ringfort_core::number_set::NumberSet;
+use ringfort_core::command_table::Flags;
+use ringfort_core::store::number_set::NumberSet;
 use ringfort_core::tracking::parts_of;
 use ringfort_server::tasks::next_round;
 

@@ -5,7 +5,7 @@
 //!   another node has taken over its keys (see `blocked`).
 //! - All attempts together take no longer than `backend timeout`.
 
-use ringfort_core::command::{Handler, NodeCommand};
+use ringfort_core::command_table::{Handler, NodeCommand};
 use ringfort_core::error::Error;
 use ringfort_proxy::cluster_slots::redirection;
 use ringfort_proxy::groups::Group;

@@ -1,6 +1,6 @@
 //! Passes the replies of nodes on to the clients that wait for them.
 
-use ringfort_core::command::Command;
+use ringfort_core::command_table::Command;
 use ringfort_core::resp::{Batch, Limits, Parser};
 use ringfort_proxy::gather::Gather;
 use ringfort_server::slow;

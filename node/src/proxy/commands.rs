@@ -1,10 +1,10 @@
 //! Dispatches a client's command: forwards it, answers it here, or refuses it.
 
-use ringfort_core::args::Args;
-use ringfort_core::command::{Command, Handler, NodeCommand, OwnedCommand, SessionCommand};
+use ringfort_core::clients::session::Transaction;
+use ringfort_core::command_table::{Command, Handler, NodeCommand, OwnedCommand, SessionCommand};
 use ringfort_core::error::Error;
-use ringfort_core::number;
-use ringfort_core::session::Transaction;
+use ringfort_core::resp::args::Args;
+use ringfort_core::text::number;
 use ringfort_server::{Flow, Role, commands, reply_to, start_task};
 
 use super::{Client, Connection, Proxy, everywhere, groups, info};

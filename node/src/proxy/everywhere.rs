@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
-use ringfort_core::args::OwnedArgs;
-use ringfort_core::command::{NodeCommand, OwnedCommand, Split};
+use ringfort_core::command_table::{NodeCommand, OwnedCommand, Split};
 use ringfort_core::error::Error;
+use ringfort_core::resp::args::OwnedArgs;
 use ringfort_core::resp::{Reply, Value};
 use ringfort_proxy::cluster_slots::Address;
 use ringfort_proxy::groups;

@@ -1,10 +1,10 @@
 //! Forwards commands on keys: to the node that has the keys, or split into parts for several nodes.
 
-use ringfort_core::args::Args;
-use ringfort_core::command::Command;
-use ringfort_core::effect::write_command;
+use ringfort_core::clients::session::ReplyMode;
+use ringfort_core::command_table::Command;
 use ringfort_core::error::Error;
-use ringfort_core::session::ReplyMode;
+use ringfort_core::propagation::commands::write_command;
+use ringfort_core::resp::args::Args;
 use ringfort_proxy::gather::take_apart;
 use ringfort_server::{Flow, OUTPUT_PAUSE_BYTES, Role, Wait};
 

@@ -7,11 +7,11 @@
 use std::collections::{BTreeMap, HashMap};
 
 use futures_util::future::join_all;
-use ringfort_core::args::{Args, OwnedArgs};
-use ringfort_core::command::NodeCommand;
+use ringfort_core::command_table::NodeCommand;
 use ringfort_core::error::Error;
-use ringfort_core::number;
+use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::resp::{Protocol, ReplyLimits, ReplyParser, Value};
+use ringfort_core::text::number;
 use ringfort_proxy::cluster_slots::Address;
 use ringfort_proxy::groups::{Action, Call, Config, Group, Machine, Map, Route, Slot};
 use ringfort_server::Role;

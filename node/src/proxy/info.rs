@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use futures_util::future::join_all;
-use ringfort_core::args::OwnedArgs;
+use ringfort_core::resp::args::OwnedArgs;
 use ringfort_server::info::{self, About};
 use ringfort_server::tasks::{Handle, Steps, tasks_on_all_cores};
 use ringfort_server::{RINGFORT_VERSION, Role, ServerStats, fields};

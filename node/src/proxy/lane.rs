@@ -9,8 +9,8 @@
 
 use std::collections::VecDeque;
 
-use ringfort_core::number;
 use ringfort_core::resp::{Protocol, ReplyError, ReplyFrame};
+use ringfort_core::text::number;
 
 use super::places::NodeNumber;
 

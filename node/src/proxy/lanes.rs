@@ -1,7 +1,7 @@
 //! The lanes of a core: which one a command takes, how they connect, and how they are closed.
 
+use ringfort_core::clients::session::Session;
 use ringfort_core::resp::Protocol;
-use ringfort_core::session::Session;
 use ringfort_net::Stream;
 use ringfort_proxy::cluster_slots::Address;
 use ringfort_server::outgoing::{self, Backoff};

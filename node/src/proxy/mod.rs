@@ -32,10 +32,10 @@ use std::collections::HashSet;
 use std::io;
 use std::sync::Arc;
 
-use ringfort_core::command::{self, Audience, Command, Flags, Spec};
-use ringfort_core::pubsub::Subscribers;
+use ringfort_core::clients::pubsub::Subscribers;
+use ringfort_core::clients::session::Session;
+use ringfort_core::command_table::{self, Audience, Command, Flags, Spec};
 use ringfort_core::resp::Batch;
-use ringfort_core::session::Session;
 use ringfort_server::facts::{Fact, Version};
 use ringfort_server::http::{Description, Visitor};
 use ringfort_server::tasks::Tasks;
@@ -129,7 +129,9 @@ impl Role for Proxy {
         let resolve = |at| {
             let args = batch.args(at, buffer);
             // Nearly all commands are those of nodes, which are found faster.
-            command::resolve(&args).or_else(|_| command::resolve_for(Self::AUDIENCE, &args)).ok()
+            command_table::resolve(&args)
+                .or_else(|_| command_table::resolve_for(Self::AUDIENCE, &args))
+                .ok()
         };
         prepared.extend((0..batch.len()).map(resolve));
     }

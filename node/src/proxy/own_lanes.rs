@@ -7,7 +7,7 @@
 
 use std::collections::HashMap;
 
-use ringfort_core::command::{Command, Spec, WaitsFor};
+use ringfort_core::command_table::{Command, Spec, WaitsFor};
 use ringfort_core::error::Error;
 use ringfort_core::resp::{Protocol, Reply};
 use ringfort_server::access::{Context, Sender};

@@ -6,7 +6,7 @@
 
 use std::cell::Cell;
 
-use ringfort_core::number;
+use ringfort_core::text::number;
 use ringfort_proxy::gather::take_apart;
 use ringfort_proxy::groups::Group;
 use ringfort_server::outgoing::encoded;

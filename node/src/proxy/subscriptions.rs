@@ -2,13 +2,13 @@
 
 use std::collections::HashMap;
 
-use ringfort_core::args::{Args, OwnedArgs};
-use ringfort_core::command::NodeCommand;
+use ringfort_core::clients::pubsub::{Kind, Subscribers};
+use ringfort_core::clients::session::Session;
+use ringfort_core::command_table::NodeCommand;
 use ringfort_core::error::Error;
-use ringfort_core::number_set::NumberSet;
-use ringfort_core::pubsub::{Kind, Subscribers};
+use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::resp::{Protocol, ReplyLimits, ReplyParser, Value};
-use ringfort_core::session::Session;
+use ringfort_core::store::number_set::NumberSet;
 use ringfort_net::{Stream, Token};
 use ringfort_server::outgoing::encoded;
 use ringfort_server::subscribe::{self, Change};

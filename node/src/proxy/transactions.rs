@@ -3,11 +3,13 @@
 //! The proxy queues a transaction's commands. At EXEC it writes MULTI, the commands and EXEC together to a shared lane, so
 //! that no other client's command can come between them. Only WATCH needs a lane of its own (see `own_lanes`).
 
-use ringfort_core::args::Args;
-use ringfort_core::command::{Command, Handler, NodeCommand, OwnedCommand, SessionCommand, Spec};
-use ringfort_core::effect::write_command;
+use ringfort_core::clients::session::{ReplyMode, Transaction};
+use ringfort_core::command_table::{
+    Command, Handler, NodeCommand, OwnedCommand, SessionCommand, Spec,
+};
 use ringfort_core::error::Error;
-use ringfort_core::session::{ReplyMode, Transaction};
+use ringfort_core::propagation::commands::write_command;
+use ringfort_core::resp::args::Args;
 use ringfort_server::access::Context;
 use ringfort_server::outgoing::encoded;
 use ringfort_server::{Flow, Role, Wait};

@@ -6,7 +6,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, ExitStatus};
 
 use ringfort_cluster::sentinel::{Action, Ending, Level, NAMES};
-use ringfort_core::pubsub::Kind;
+use ringfort_core::clients::pubsub::Kind;
 use ringfort_server::tasks::{Handle, blocking};
 use ringfort_server::{log, os_error_text, process, subscribe};
 

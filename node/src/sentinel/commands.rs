@@ -5,12 +5,12 @@ use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_cluster::sentinel::{CHANNEL, World};
-use ringfort_core::args::{Args, OwnedArgs};
-use ringfort_core::command::{Command, Handler, NodeCommand};
+use ringfort_core::clients::pubsub::Kind;
+use ringfort_core::command_table::{Command, Handler, NodeCommand};
 use ringfort_core::error::{CommandResult, Error};
-use ringfort_core::number_set::NumberSet;
-use ringfort_core::pubsub::Kind;
 use ringfort_core::resp::Reply;
+use ringfort_core::resp::args::{Args, OwnedArgs};
+use ringfort_core::store::number_set::NumberSet;
 use ringfort_server::subscribe::{self, Change};
 use ringfort_server::{Client, Connection, Flow, Role, commands, reply_to, start_task};
 

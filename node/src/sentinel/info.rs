@@ -1,6 +1,6 @@
 //! INFO of a sentinel.
 
-use ringfort_core::args::{Args, OwnedArgs};
+use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_server::http::Visitor;
 use ringfort_server::info::{self, About};
 use ringfort_server::tasks::Steps;

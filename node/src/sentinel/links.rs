@@ -5,8 +5,8 @@ use std::os::fd::AsRawFd;
 use std::time::Duration;
 
 use ringfort_cluster::sentinel::ConnectionId;
+use ringfort_core::clients::session::Session;
 use ringfort_core::resp::{ReplyLimits, ReplyParser};
-use ringfort_core::session::Session;
 use ringfort_net::{Stream, listen};
 use ringfort_server::{Connection, Purpose, Role, outgoing};
 

@@ -14,10 +14,10 @@ use std::io;
 use std::sync::Arc;
 
 use ringfort_cluster::sentinel::{Action, ConnectionId, Machine};
-use ringfort_core::command::{self, Audience, Command, Spec};
-use ringfort_core::pubsub::Subscribers;
+use ringfort_core::clients::pubsub::Subscribers;
+use ringfort_core::clients::session::Session;
+use ringfort_core::command_table::{self, Audience, Command, Spec};
 use ringfort_core::resp::{Batch, Value};
-use ringfort_core::session::Session;
 use ringfort_core::tracking::Tracking;
 use ringfort_server::facts::{Fact, Version};
 use ringfort_server::http::{Description, Visitor};
@@ -118,7 +118,7 @@ impl Role for Sentinel {
         prepared: &mut Vec<Option<&'static Spec>>,
     ) {
         prepared.clear();
-        let resolve = |at| command::resolve_for(Self::AUDIENCE, &batch.args(at, buffer)).ok();
+        let resolve = |at| command_table::resolve_for(Self::AUDIENCE, &batch.args(at, buffer)).ok();
         prepared.extend((0..batch.len()).map(resolve));
     }
 

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use ringfort_cluster::sentinel::{Machine, Options};
-use ringfort_core::pubsub::Subscribers;
+use ringfort_core::clients::pubsub::Subscribers;
 use ringfort_core::tracking::Tracking;
 use ringfort_server::facts::Fact;
 use ringfort_server::launch::{Start, launch};

@@ -4,7 +4,7 @@
 //! [`Scanner::whole`]. Between commands there may be annotations, lines that begin with `#`: Redis writes `#TS:` and the time,
 //! and we write where in a replication stream the file stands ([`Place`]).
 
-use ringfort_core::number::parse_integer;
+use ringfort_core::text::number::parse_integer;
 
 use crate::identity::Replid;
 

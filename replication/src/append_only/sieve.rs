@@ -5,7 +5,7 @@
 //! The stream comes in pieces of any length. What stays is handed on as parts of these pieces; only a line that is cut in two is copied.
 
 use bytes::Bytes;
-use ringfort_core::effect::write_command;
+use ringfort_core::propagation::commands::write_command;
 use ringfort_core::resp::request::split_words;
 
 use super::scan::header;

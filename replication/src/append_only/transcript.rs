@@ -4,9 +4,9 @@
 //!
 //! Source: the files that redis-server 7.0 writes.
 
-use ringfort_core::effect::write_command;
+use ringfort_core::propagation::commands::write_command;
+use ringfort_core::propagation::recreate::{each_command, select};
 use ringfort_core::rdb::Builder;
-use ringfort_core::recreate::{each_command, select};
 
 use crate::rdb::{Entry, Item, RdbError, Reader};
 

@@ -6,10 +6,10 @@
 //! Source: replies of Redis 7.0.15; Valkey `src/replication.c` for `version`, `rdb-channel` and
 //! `set-rdb-client-id`, and Redis 8.8's for `rdb-no-compress` and `rdb-no-checksum`.
 
-use ringfort_core::args::Args;
 use ringfort_core::error::Error;
-use ringfort_core::number;
-use ringfort_core::plain::is_plain;
+use ringfort_core::resp::args::Args;
+use ringfort_core::text::number;
+use ringfort_core::text::plain::is_plain;
 
 /// Longest ip-address, one more than Redis takes.
 const ADDRESS_BYTES_LIMIT: usize = 256;
@@ -204,7 +204,7 @@ fn shown(text: &[u8]) -> String {
 mod tests {
     use super::*;
     use ReplconfOption::*;
-    use ringfort_core::args::OwnedArgs;
+    use ringfort_core::resp::args::OwnedArgs;
 
     fn check(command: &[&str], expected: Result<&[ReplconfOption], &str>) {
         let args = OwnedArgs::new(command.iter().map(|part| part.as_bytes()));

@@ -15,7 +15,7 @@
 use std::collections::VecDeque;
 use std::fmt;
 
-use ringfort_core::number::parse_integer;
+use ringfort_core::text::number::parse_integer;
 
 use crate::identity::Replid;
 
@@ -307,7 +307,10 @@ impl Handshake {
 
     fn command(&mut self, command: Command, words: &[impl AsRef<[u8]>]) {
         self.awaited.push_back(command);
-        ringfort_core::effect::write_command(&mut self.send, words.iter().map(AsRef::as_ref));
+        ringfort_core::propagation::commands::write_command(
+            &mut self.send,
+            words.iter().map(AsRef::as_ref),
+        );
     }
 }
 

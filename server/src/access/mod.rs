@@ -11,10 +11,10 @@ mod review;
 use std::sync::Arc;
 
 use ringfort_core::acl::{Denial, Reason, Scope, User};
-use ringfort_core::args::Args;
-use ringfort_core::command::{Audience, Command, Handler, SessionCommand};
+use ringfort_core::command_table::{Audience, Command, Handler, SessionCommand};
 use ringfort_core::error::{CommandResult, Error};
-use ringfort_core::number;
+use ringfort_core::resp::args::Args;
+use ringfort_core::text::number;
 
 use crate::connection::Connection;
 use crate::dispatch::{Flow, abort_exec};

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use ringfort_core::acl::{Channels, Scope, User};
-use ringfort_core::args::OwnedArgs;
-use ringfort_core::command::{Command, Handler, lookup};
-use ringfort_core::pubsub::Kind;
-use ringfort_core::session::Session;
+use ringfort_core::clients::pubsub::Kind;
+use ringfort_core::clients::session::Session;
+use ringfort_core::command_table::{Command, Handler, lookup};
+use ringfort_core::resp::args::OwnedArgs;
 
 use crate::connection::{Connection, Unblock};
 use crate::connections::kill;

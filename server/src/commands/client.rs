@@ -2,9 +2,9 @@
 //!
 //! Source of the line's fields and of the replies: Redis 7.2.
 
-use ringfort_core::args::Args;
-use ringfort_core::command::SessionCommand;
+use ringfort_core::command_table::SessionCommand;
 use ringfort_core::error::{CommandResult, Error};
+use ringfort_core::resp::args::Args;
 use ringfort_core::resp::{Protocol, Reply};
 use ringfort_core::tracking::{self, Mode};
 

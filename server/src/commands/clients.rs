@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use ringfort_core::acl::Users;
-use ringfort_core::args::{Args, OwnedArgs};
-use ringfort_core::command::NodeCommand;
+use ringfort_core::command_table::NodeCommand;
 use ringfort_core::error::Error;
-use ringfort_core::number;
+use ringfort_core::resp::args::{Args, OwnedArgs};
+use ringfort_core::text::number;
 
 use super::client::ClientType;
 use crate::client::Client;

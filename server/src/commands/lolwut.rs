@@ -1,9 +1,9 @@
 //! LOLWUT.
 
-use ringfort_core::args::Args;
 use ringfort_core::error::CommandResult;
-use ringfort_core::number;
 use ringfort_core::resp::Reply;
+use ringfort_core::resp::args::Args;
+use ringfort_core::text::number;
 
 const FORT: [&str; 5] = [
     "      _   _   _     ",

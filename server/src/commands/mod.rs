@@ -7,9 +7,9 @@ mod lolwut;
 mod session;
 mod slowlog;
 
-use ringfort_core::args::OwnedArgs;
-use ringfort_core::command::NodeCommand;
+use ringfort_core::command_table::NodeCommand;
 use ringfort_core::error::Error;
+use ringfort_core::resp::args::OwnedArgs;
 
 use crate::client::Client;
 use crate::role::Role;

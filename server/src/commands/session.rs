@@ -1,12 +1,12 @@
 //! Commands that need only the connection they arrive on.
 
 use ringfort_core::acl::DEFAULT_NAME;
-use ringfort_core::args::Args;
-use ringfort_core::command::{Command, SessionCommand, help, introspect};
+use ringfort_core::clients::session::{ReplyMode, Session};
+use ringfort_core::command_table::{Command, SessionCommand, help, introspect};
 use ringfort_core::error::{CommandResult, Error};
-use ringfort_core::number;
+use ringfort_core::resp::args::Args;
 use ringfort_core::resp::{Protocol, Reply};
-use ringfort_core::session::{ReplyMode, Session};
+use ringfort_core::text::number;
 
 use super::{client, lolwut};
 use crate::access::log_in;

@@ -1,9 +1,9 @@
 //! SLOWLOG GET, LEN, RESET: the cores' logs as one.
 
-use ringfort_core::args::OwnedArgs;
-use ringfort_core::command::NodeCommand;
+use ringfort_core::command_table::NodeCommand;
 use ringfort_core::error::Error;
-use ringfort_core::number;
+use ringfort_core::resp::args::OwnedArgs;
+use ringfort_core::text::number;
 
 use crate::client::Client;
 use crate::role::Role;

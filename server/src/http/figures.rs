@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::command::{Audience, table};
+use ringfort_core::command_table::{Audience, rows};
 
 use super::{Description, Visitor};
 use crate::command_stats::{CommandCounter, CommandStats};
@@ -98,7 +98,7 @@ impl Figures {
 
     /// Those that have been sent, by name.
     pub fn used_commands(&self) -> impl Iterator<Item = (&'static str, &CommandCounter)> {
-        let all = table::ALL.iter().map(|spec| spec.name).zip(&self.commands.commands);
+        let all = rows::ALL.iter().map(|spec| spec.name).zip(&self.commands.commands);
         all.filter(|(_, counter)| counter.calls + counter.rejected > 0)
     }
 }

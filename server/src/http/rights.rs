@@ -1,9 +1,9 @@
 //! Who a visitor is, and what it is shown: what the commands would tell that its user may run.
 
 use ringfort_core::acl::DEFAULT_NAME;
-use ringfort_core::args::OwnedArgs;
-use ringfort_core::command::Command;
-use ringfort_core::command::lookup::{resolve, resolve_for};
+use ringfort_core::command_table::Command;
+use ringfort_core::command_table::lookup::{resolve, resolve_for};
+use ringfort_core::resp::args::OwnedArgs;
 use ringfort_web::request::{Credentials, Resource};
 use ringfort_web::response::{Refusal, Status};
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use ringfort_core::clients::session::ReplyMode;
 use ringfort_core::resp::Protocol;
-use ringfort_core::session::ReplyMode;
 use ringfort_core::tracking::{Address, BACKLOG_BYTES_MAX, InFlight, Inbox};
 
 use crate::connection::{Connection, Wait};

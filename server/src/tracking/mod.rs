@@ -6,8 +6,8 @@ mod invalidations;
 
 use std::sync::Arc;
 
-use ringfort_core::args::Args;
 use ringfort_core::error::{CommandResult, Error};
+use ringfort_core::resp::args::Args;
 use ringfort_core::tracking::{Inbox, Mode, Options, Request, Tracker};
 
 use crate::client::Client;

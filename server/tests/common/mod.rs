@@ -7,10 +7,10 @@ use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use ringfort_core::args::OwnedArgs;
-use ringfort_core::command::{self, Command, Handler, NodeCommand, Spec};
+use ringfort_core::clients::session::Session;
+use ringfort_core::command_table::{self, Command, Handler, NodeCommand, Spec};
 use ringfort_core::resp::Batch;
-use ringfort_core::session::Session;
+use ringfort_core::resp::args::OwnedArgs;
 use ringfort_server::launch::{Running, Start, launch};
 use ringfort_server::{
     Client, Connection, Flow, Handle, Role, Server, Settings, Shared, commands, reactor, start_task,
@@ -48,7 +48,8 @@ impl Role for Tiny {
             Handler::Keys(_) | Handler::Script(_) | Handler::Container => false,
         };
         prepared.extend(
-            (0..batch.len()).map(|at| command::resolve(&batch.args(at, buffer)).ok().filter(own)),
+            (0..batch.len())
+                .map(|at| command_table::resolve(&batch.args(at, buffer)).ok().filter(own)),
         );
     }
 

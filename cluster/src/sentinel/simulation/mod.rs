@@ -16,7 +16,7 @@ mod seeds;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, Ipv4Addr};
 
-use ringfort_core::args::OwnedArgs;
+use ringfort_core::resp::args::OwnedArgs;
 use ringfort_core::resp::{Protocol, Reply, ReplyLimits, ReplyParser, Value};
 
 use crate::random::Random;

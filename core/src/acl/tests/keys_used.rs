@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 
 use super::{SCOPE, user};
 use crate::acl::Reason;
-use crate::args::OwnedArgs;
-use crate::command::spec::{Argument, ArgumentKind, KeyFlags};
-use crate::command::{Command, Handler, Spec, table};
+use crate::command_table::spec::{Argument, ArgumentKind, KeyFlags};
+use crate::command_table::{Command, Handler, Spec, rows};
 use crate::commands::testing::TestShard;
-use crate::shard::next_random;
+use crate::keyspace::shard::next_random;
+use crate::resp::args::OwnedArgs;
 use crate::store::LOOKED_UP;
 
 const CALLS: usize = 400;
@@ -84,7 +84,7 @@ impl Caller {
 
 #[test]
 fn a_command_uses_the_keys_that_its_user_needs_and_no_others() {
-    for spec in table::ALL
+    for spec in rows::ALL
         .iter()
         .filter(|spec| matches!(spec.handler, Handler::Keys(_)) && !spec.keys.is_empty())
     {

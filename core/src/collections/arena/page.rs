@@ -1,7 +1,7 @@
 //! One page of an arena, and the encoding of records in it.
 
 use crate::collections::cow::{COUNTS_BYTES, CopyOnWrite};
-use crate::defrag::{Defragment, Mover};
+use crate::maintenance::defrag::{Defragment, Mover};
 use std::ops::Range;
 
 /// The largest page. Every place in a page is below it.

@@ -31,7 +31,7 @@ pub use limit::Limit;
 
 use super::cow::{COUNTS_BYTES, CopyOnWrite};
 use super::listpack::{Element, Listpack};
-use crate::defrag::{Defragment, Mover};
+use crate::maintenance::defrag::{Defragment, Mover};
 use node::Node;
 use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};

@@ -4,7 +4,7 @@ use super::Limit;
 use crate::collections::buffer::Buffer;
 use crate::collections::cow::COUNTS_BYTES;
 use crate::collections::listpack::{self, Element, Listpack, ListpackMut, Needle};
-use crate::defrag::{Defragment, Mover};
+use crate::maintenance::defrag::{Defragment, Mover};
 use std::sync::Arc;
 
 /// What new room is a multiple of.

@@ -1,6 +1,6 @@
 //! One element of a listpack: its value and its encoding.
 
-use crate::number;
+use crate::text::number;
 
 /// What stands in one place of a listpack: a string, or an integer in place of its decimal form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

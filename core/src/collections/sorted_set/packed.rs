@@ -10,7 +10,8 @@
 
 use crate::collections::buffer::Buffer;
 use crate::collections::listpack::{self, Element, Listpack, ListpackMut};
-use crate::{number, score};
+use crate::text::number;
+use crate::text::score;
 use std::cmp::Ordering;
 use std::collections::HashSet;
 

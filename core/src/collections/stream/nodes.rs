@@ -10,7 +10,7 @@ use super::id::StreamId;
 use super::node::Node;
 use crate::collections::cow::{COUNTS_BYTES, CopyOnWrite};
 use crate::collections::sorted_chunks::SortedChunks;
-use crate::defrag::{Defragment, Mover};
+use crate::maintenance::defrag::{Defragment, Mover};
 use std::ops::{Bound, RangeBounds};
 
 /// How large a node that lies apart may be, in bytes: four times what the default limit allows.

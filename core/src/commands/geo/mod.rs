@@ -12,8 +12,8 @@ mod tests;
 
 use crate::error::Error;
 use crate::geo::Position;
-use crate::number;
 use crate::resp::Reply;
+use crate::text::number;
 
 /// Two arguments as a position.
 fn parse_position(longitude: &[u8], latitude: &[u8]) -> Result<Position, Error> {

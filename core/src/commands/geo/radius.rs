@@ -1,9 +1,9 @@
 //! The older searches: GEORADIUS, GEORADIUSBYMEMBER, and their forms that store nothing.
 
 use super::search::{Form, search};
-use crate::args::Args;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::CommandResult;
+use crate::resp::args::Args;
 
 /// GEORADIUS key longitude latitude radius unit [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC]
 /// [STORE key] [STOREDIST key]

@@ -1,11 +1,11 @@
 //! Commands about places that are named: GEOPOS, GEOHASH, GEODIST.
 
 use super::{parse_unit, reply_distance, reply_position};
-use crate::args::Args;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
 use crate::geo::{Position, distance};
 use crate::resp::Reply;
+use crate::resp::args::Args;
 use crate::store::Type;
 use crate::values::sorted_set::View;
 

@@ -1,15 +1,15 @@
 //! GEOSEARCH and GEOSEARCHSTORE, and the search that GEORADIUS shares with them.
 
 use super::{parse_position, parse_unit, reply_distance, reply_position};
-use crate::args::Args;
 use crate::collections::listpack::Element;
+use crate::commands::context::Cx;
 use crate::commands::sorted_sets::store;
-use crate::cx::Cx;
 use crate::error::{CommandResult, Error};
 use crate::geo::cover::Extent;
 use crate::geo::{Polygon, Position, Shape, cover};
-use crate::number;
+use crate::resp::args::Args;
 use crate::store::Type;
+use crate::text::number;
 use crate::values::sorted_set::{ScoreRange, View};
 
 const UNDECODABLE: Error = Error::new("ERR could not decode requested zset member");

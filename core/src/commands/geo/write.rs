@@ -1,10 +1,10 @@
 //! GEOADD, which is a ZADD.
 
 use super::parse_position;
-use crate::args::{Args, OwnedArgs};
+use crate::commands::context::Cx;
 use crate::commands::sorted_sets::write::zadd;
-use crate::cx::Cx;
 use crate::error::{CommandResult, Error};
+use crate::resp::args::{Args, OwnedArgs};
 
 /// GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member …]
 pub fn geoadd(cx: &mut Cx, args: &Args) -> CommandResult {

@@ -1,15 +1,15 @@
 //! Fields that count: HINCRBY and HINCRBYFLOAT. A field keeps the time at which it expires.
 
 use super::{NEW, drop_due};
-use crate::args::Args;
 use crate::collections::Growth;
 use crate::collections::hash::FieldExpiry;
 use crate::collections::listpack::Element;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::long_double::LongDouble;
-use crate::notify::Classes;
-use crate::number::integer;
+use crate::keyspace::notify::Classes;
+use crate::resp::args::Args;
+use crate::text::long_double::LongDouble;
+use crate::text::number::integer;
 use crate::values::hash::{self, Found};
 
 const NOT_AN_INTEGER: Error = Error::new("ERR hash value is not an integer");

@@ -5,14 +5,14 @@
 //! so it cannot follow as a replica where they are used.
 
 use super::{check_room_to_rewrite, drop_due, effect_on_fields, view};
-use crate::args::Args;
+use crate::commands::context::Cx;
 use crate::commands::expire::{Conditions, remaining, seconds};
-use crate::cx::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keys::{Edited, Keys};
-use crate::notify::Classes;
-use crate::number::integer;
+use crate::keyspace::keys::{Edited, Keys};
+use crate::keyspace::notify::Classes;
+use crate::resp::args::Args;
 use crate::store::{Key, Type};
+use crate::text::number::integer;
 use crate::values::hash;
 
 /// What a command says of a field.
@@ -255,8 +255,8 @@ fn reply_expiries(cx: &mut Cx, args: &Args, shown: impl Fn(i64) -> i64) -> Comma
 
 #[cfg(test)]
 mod tests {
-    use crate::active_expiry;
     use crate::commands::testing::{NOW, TestShard};
+    use crate::maintenance::active_expiry;
 
     const WRONG_NUMBER: &str =
         "-ERR numfields should be greater than 0 and match the provided number of fields";

@@ -5,15 +5,15 @@ use super::expiry::{
     options_and_fields,
 };
 use super::{NEW, check_room_to_rewrite, drop_due, effect_on_fields, view};
-use crate::args::Args;
 use crate::collections::Growth;
 use crate::collections::hash::FieldExpiry;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keys::{Edited, Keys};
-use crate::notify::Classes;
-use crate::number::integer;
+use crate::keyspace::keys::{Edited, Keys};
+use crate::keyspace::notify::Classes;
+use crate::resp::args::Args;
 use crate::store::{Hasher, Key, Type};
+use crate::text::number::integer;
 use crate::values::hash;
 
 /// What an option says about the time.

@@ -5,7 +5,7 @@
 //! Valkey says `hexpired`).
 //!
 //! **Expired fields** are hidden from reads, and stay until they are removed: by a command that is about to change them
-//! ([`drop_due`]), by `crate::active_expiry`, or on a replica by the stream of its primary, whose commands see them, as they see
+//! ([`drop_due`]), by `crate::maintenance::active_expiry`, or on a replica by the stream of its primary, whose commands see them, as they see
 //! expired keys.
 
 pub mod counters;
@@ -18,8 +18,8 @@ pub mod write;
 
 use crate::collections::Growth;
 use crate::error::Error;
-use crate::keys::{Edited, Keys, New};
-use crate::notify::Classes;
+use crate::keyspace::keys::{Edited, Keys, New};
+use crate::keyspace::notify::Classes;
 use crate::store::{Key, Packing, Type, Value};
 use crate::values::hash::{self, HashView};
 

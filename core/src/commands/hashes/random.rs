@@ -1,13 +1,13 @@
 //! HRANDFIELD: fields by chance.
 
 use super::view;
-use crate::args::Args;
 use crate::collections::listpack::Element;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::number::integer;
+use crate::keyspace::shard::next_random;
 use crate::resp::Reply;
-use crate::shard::next_random;
+use crate::resp::args::Args;
+use crate::text::number::integer;
 use crate::values::hash::HashView;
 use std::collections::HashSet;
 

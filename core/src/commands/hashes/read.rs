@@ -1,9 +1,9 @@
 //! Commands that read fields: HGET, HMGET, HGETALL, HKEYS, HVALS, HLEN, HSTRLEN, HEXISTS.
 
 use super::view;
-use crate::args::Args;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::CommandResult;
+use crate::resp::args::Args;
 use crate::values::hash::Found;
 
 /// HGET key field

@@ -1,14 +1,14 @@
 //! HSCAN: the fields of a hash, some at a time.
 
 use super::seen_from;
-use crate::args::Args;
 use crate::collections::listpack::Element;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::glob::{self, Case};
-use crate::number::integer;
-use crate::scan::{COUNT_DEFAULT, parse_cursor};
+use crate::keyspace::scan::{COUNT_DEFAULT, parse_cursor};
+use crate::resp::args::Args;
 use crate::store::Type;
+use crate::text::glob::{self, Case};
+use crate::text::number::integer;
 use crate::values::hash::HashView;
 
 /// HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]. A packed hash comes whole. A field that is there from the

@@ -1,12 +1,12 @@
 //! Commands that set and remove fields: HSET, HMSET, HSETNX, HDEL.
 
 use super::{NEW, drop_due};
-use crate::args::Args;
 use crate::collections::Growth;
 use crate::collections::hash::FieldExpiry;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::notify::Classes;
+use crate::keyspace::notify::Classes;
+use crate::resp::args::Args;
 use crate::store::Type;
 use crate::values::hash;
 

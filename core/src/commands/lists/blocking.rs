@@ -4,12 +4,12 @@
 
 use super::ends::{multi_pop, pop_first};
 use super::{limit, moves, pop_name, popped};
-use crate::args::Args;
-use crate::command::{Command, WaitsFor};
+use crate::command_table::{Command, WaitsFor};
 use crate::commands::blocking::deadline_in_seconds;
-use crate::cx::{Cx, TimeoutReply};
+use crate::commands::context::{Cx, TimeoutReply};
 use crate::error::CommandResult;
-use crate::keys::Keys;
+use crate::keyspace::keys::Keys;
+use crate::resp::args::Args;
 use crate::store::{Key, Type};
 use crate::values::list::{self, End};
 

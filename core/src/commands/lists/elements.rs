@@ -1,12 +1,12 @@
 //! Elements by index, and all that are alike: LLEN, LINDEX, LRANGE, LSET, LINSERT, LTRIM, LREM.
 
 use super::limit;
-use crate::args::Args;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::notify::Classes;
-use crate::number;
+use crate::keyspace::notify::Classes;
+use crate::resp::args::Args;
 use crate::store::Type;
+use crate::text::number;
 use crate::values::list::{self, ListRef};
 use std::ops::Range;
 

@@ -1,15 +1,15 @@
 //! Pushing and popping at the ends: LPUSH, RPUSH, LPUSHX, RPUSHX, LPOP, RPOP, LMPOP.
 
 use super::{limit, pop_name, popped, push_event};
-use crate::args::Args;
+use crate::commands::context::Cx;
 use crate::commands::multi_pop::MultiPop;
-use crate::cx::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keys::Keys;
-use crate::notify::Classes;
-use crate::number;
+use crate::keyspace::keys::Keys;
+use crate::keyspace::notify::Classes;
 use crate::resp::Reply;
+use crate::resp::args::Args;
 use crate::store::{Key, OwnedEntry, Type};
+use crate::text::number;
 use crate::values::list::{self, End};
 
 /// LPUSH key element [element …]

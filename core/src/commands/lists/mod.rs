@@ -15,10 +15,10 @@ pub use ends::{lmpop, lpop, lpush, lpushx, rpop, rpush, rpushx};
 pub use moves::{lmove, rpoplpush};
 pub use positions::lpos;
 
-use crate::args::Args;
 use crate::error::Error;
-use crate::keys::Keys;
-use crate::notify::Classes;
+use crate::keyspace::keys::Keys;
+use crate::keyspace::notify::Classes;
+use crate::resp::args::Args;
 use crate::store::Key;
 use crate::values::list::{End, Limit};
 

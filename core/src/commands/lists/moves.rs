@@ -2,11 +2,11 @@
 
 use super::ends::push_texts;
 use super::{limit, pop_event, push_event};
-use crate::args::Args;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keys::{Edited, Keys};
-use crate::notify::Classes;
+use crate::keyspace::keys::{Edited, Keys};
+use crate::keyspace::notify::Classes;
+use crate::resp::args::Args;
 use crate::store::Type;
 use crate::values::list::{self, End};
 

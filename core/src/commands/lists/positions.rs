@@ -1,11 +1,11 @@
 //! Where elements are: LPOS.
 
-use crate::args::Args;
 use crate::collections::listpack::Needle;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::number;
+use crate::resp::args::Args;
 use crate::store::Type;
+use crate::text::number;
 use crate::values::list::ListRef;
 
 /// LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len]

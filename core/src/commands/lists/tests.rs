@@ -1,9 +1,9 @@
 //! The commands from the outside: replies, effects, events.
 
-use crate::args::OwnedArgs;
-use crate::command::Command;
+use crate::command_table::Command;
 use crate::commands::testing::{TestShard, words};
-use crate::keys::Keys;
+use crate::keyspace::keys::Keys;
+use crate::resp::args::OwnedArgs;
 
 #[track_caller]
 fn check(lines: &[(&str, &str)]) {

@@ -3,14 +3,14 @@
 //! A member of a set has the score 1.
 
 use super::store;
-use crate::args::Args;
 use crate::collections::intset::Intset;
 use crate::collections::listpack::{Element, Listpack};
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keys::Keys;
-use crate::number;
+use crate::keyspace::keys::Keys;
+use crate::resp::args::Args;
 use crate::store::{Hasher, Packing, Type, Value};
+use crate::text::number;
 use crate::values::sorted_set::{View, sort};
 use std::collections::HashMap;
 use std::ops::ControlFlow;

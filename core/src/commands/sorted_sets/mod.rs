@@ -13,10 +13,10 @@ pub mod write;
 mod tests;
 
 use crate::collections::Growth;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::Error;
-use crate::keys::Keys;
-use crate::notify::Classes;
+use crate::keyspace::keys::Keys;
+use crate::keyspace::notify::Classes;
 use crate::store::{Key, OwnedEntry, Type};
 use crate::values::sorted_set::{View, collect};
 

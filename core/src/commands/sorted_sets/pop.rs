@@ -1,15 +1,15 @@
 //! Commands that take out the lowest members or the highest: ZPOPMIN, ZPOPMAX, ZMPOP, and those that wait for some.
 
 use super::{members_went, read};
-use crate::args::Args;
 use crate::commands::blocking::deadline_in_seconds;
+use crate::commands::context::{Cx, TimeoutReply};
 use crate::commands::multi_pop::MultiPop;
-use crate::cx::{Cx, TimeoutReply};
 use crate::error::{CommandResult, Error};
-use crate::keys::Keys;
-use crate::number;
+use crate::keyspace::keys::Keys;
 use crate::resp::Reply;
+use crate::resp::args::Args;
 use crate::store::{Key, Type};
+use crate::text::number;
 use crate::values::sorted_set::{self, View};
 
 /// Which end of the order.

@@ -1,11 +1,11 @@
 //! Ranges of members: ZRANGE and its older forms, ZRANGESTORE.
 
 use super::{read, store};
-use crate::args::Args;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::number;
 use crate::resp::Reply;
+use crate::resp::args::Args;
+use crate::text::number;
 use crate::values::sorted_set::{MemberRange, ScoreRange, View};
 use std::ops::Range;
 

@@ -2,15 +2,15 @@
 //! ZRANDMEMBER, ZSCAN.
 
 use super::read;
-use crate::args::Args;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::glob::{self, Case};
-use crate::number;
+use crate::keyspace::scan::ScanOptions;
+use crate::keyspace::shard::next_random;
 use crate::resp::Reply;
-use crate::scan::ScanOptions;
-use crate::score;
-use crate::shard::next_random;
+use crate::resp::args::Args;
+use crate::text::glob::{self, Case};
+use crate::text::number;
+use crate::text::score;
 use crate::values::sorted_set::{MemberRange, ScoreRange, View};
 use std::collections::HashSet;
 use std::ops::Range;

@@ -1,14 +1,14 @@
 //! Commands that put members in, change scores, and take members out: ZADD, ZINCRBY, ZREM, ZREMRANGEBY*.
 
 use super::members_went;
-use crate::args::Args;
 use crate::collections::Growth;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keys::New;
-use crate::notify::Classes;
-use crate::number;
+use crate::keyspace::keys::New;
+use crate::keyspace::notify::Classes;
+use crate::resp::args::Args;
 use crate::store::{Hasher, Key, OwnedEntry, Packing, Type};
+use crate::text::number;
 use crate::values::sorted_set::{self, MemberRange, ScoreRange, View};
 use std::ops::Range;
 

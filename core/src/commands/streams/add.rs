@@ -3,13 +3,13 @@
 use super::reply;
 use super::trim_options::{Options, Settled};
 use super::{look, with_stream};
-use crate::args::Args;
 use crate::collections::Growth;
 use crate::collections::stream::{AppendError, NewId, NodeLimits, StreamId};
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keys::{Keys, New};
-use crate::notify::Classes;
+use crate::keyspace::keys::{Keys, New};
+use crate::keyspace::notify::Classes;
+use crate::resp::args::Args;
 
 const ZERO: Error = Error::new("ERR The ID specified in XADD must be greater than 0-0");
 const EXHAUSTED: Error =

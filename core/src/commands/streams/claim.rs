@@ -5,15 +5,15 @@
 
 use super::effects::{self, Claim};
 use super::{count_group_changes, edit, group_changed, ids, no_group, read, reply};
-use crate::args::Args;
 use crate::collections::Stream;
 use crate::collections::stream::{ConsumerId, Group, GroupMut, Pending, StreamId};
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keys::Keys;
-use crate::number;
+use crate::keyspace::keys::Keys;
 use crate::resp::Reply;
+use crate::resp::args::Args;
 use crate::store::Key;
+use crate::text::number;
 
 const XCLAIM_MIN_IDLE: Error = Error::new("ERR Invalid min-idle-time argument for XCLAIM");
 const XAUTOCLAIM_MIN_IDLE: Error = Error::new("ERR Invalid min-idle-time argument for XAUTOCLAIM");

@@ -1,9 +1,9 @@
 //! XGROUP CREATECONSUMER, DELCONSUMER.
 
 use super::{NO_SUCH_KEY_FOR_GROUP, edit, group_changed, look, no_group_of_key};
-use crate::args::Args;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
+use crate::resp::args::Args;
 use crate::store::Key;
 
 /// XGROUP CREATECONSUMER key group consumer

@@ -1,11 +1,11 @@
 //! XDEL.
 
 use super::{edit, ids, look};
-use crate::args::Args;
 use crate::collections::stream::StreamId;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::notify::Classes;
+use crate::keyspace::notify::Classes;
+use crate::resp::args::Args;
 
 /// XDEL key id [id …]
 pub fn xdel(cx: &mut Cx, args: &Args) -> CommandResult {

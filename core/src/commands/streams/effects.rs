@@ -2,7 +2,7 @@
 //! entry, a group's progress as XGROUP SETID.
 
 use crate::collections::stream::{Group, Pending, StreamId};
-use crate::keys::Keys;
+use crate::keyspace::keys::Keys;
 use crate::store::Key;
 use std::sync::Arc;
 

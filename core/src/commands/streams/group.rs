@@ -2,14 +2,14 @@
 
 use super::with_stream;
 use super::{NO_SUCH_KEY_FOR_GROUP, edit, group_changed, ids, look, no_group_of_key};
-use crate::args::Args;
 use crate::collections::Growth;
 use crate::collections::Stream;
 use crate::collections::stream::{Group, StreamId};
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keys::New;
-use crate::number;
+use crate::keyspace::keys::New;
+use crate::resp::args::Args;
+use crate::text::number;
 
 const BUSY: Error = Error::new("BUSYGROUP Consumer Group name already exists");
 const ENTRIES_READ: Error = Error::new("ERR value for ENTRIESREAD must be positive or -1");

@@ -74,7 +74,7 @@ fn number(text: &[u8]) -> Option<u64> {
     if let Some(number) = digits(text) {
         return Some(number);
     }
-    if crate::number::parse_integer(text).is_some_and(|number| number < 0) {
+    if crate::text::number::parse_integer(text).is_some_and(|number| number < 0) {
         return None;
     }
     let blanks = text.iter().take_while(|byte| matches!(byte, b' ' | b'\t'..=b'\r')).count();

@@ -1,13 +1,13 @@
 //! XINFO STREAM, GROUPS, CONSUMERS.
 
 use super::{no_group_of_key, read, reply};
-use crate::args::Args;
 use crate::collections::Stream;
 use crate::collections::stream::{Consumer, EntryLog, Group, StreamId};
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::number;
 use crate::resp::Reply;
+use crate::resp::args::Args;
+use crate::text::number;
 
 /// How many entries FULL shows unless COUNT says otherwise.
 const COUNT_DEFAULT: usize = 10;

@@ -26,8 +26,8 @@ mod trim_options;
 
 use crate::collections::Stream;
 use crate::error::Error;
-use crate::keys::{Edited, Keys};
-use crate::notify::Classes;
+use crate::keyspace::keys::{Edited, Keys};
+use crate::keyspace::notify::Classes;
 use crate::store::{Key, OwnedEntry, Type, Value, ValueMut};
 
 const NO_SUCH_KEY_FOR_GROUP: Error = Error::new(

@@ -1,12 +1,12 @@
 //! XACK, XPENDING.
 
 use super::{count_group_changes, edit, ids, no_group, read, reply};
-use crate::args::Args;
 use crate::collections::stream::{Group, Pending, StreamId};
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::number;
 use crate::resp::Reply;
+use crate::resp::args::Args;
+use crate::text::number;
 use std::ops::RangeInclusive;
 
 /// XACK key group id [id …]

@@ -1,10 +1,10 @@
 //! XLEN, XRANGE, XREVRANGE.
 
 use super::{ids, read, reply};
-use crate::args::Args;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::number;
+use crate::resp::args::Args;
+use crate::text::number;
 
 /// XLEN key
 pub fn xlen(cx: &mut Cx, args: &Args) -> CommandResult {

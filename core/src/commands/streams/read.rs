@@ -5,14 +5,14 @@
 use super::effects::{self, Claim};
 use super::read_options::{self, Options, Wanted};
 use super::{count_group_changes, edit, group_changed, reply, stream_of};
-use crate::args::{Args, OwnedArgs};
 use crate::collections::Stream;
 use crate::collections::stream::{ConsumerId, EntryLog, Group, Pending, StreamId};
-use crate::command::{Command, WaitsFor};
-use crate::cx::{Cx, TimeoutReply};
+use crate::command_table::{Command, WaitsFor};
+use crate::commands::context::{Cx, TimeoutReply};
 use crate::error::{CommandResult, Error};
-use crate::keys::Keys;
+use crate::keyspace::keys::Keys;
 use crate::resp::Reply;
+use crate::resp::args::{Args, OwnedArgs};
 use crate::store::{Key, Type};
 
 /// XREAD [COUNT n] [BLOCK ms] STREAMS key … id …

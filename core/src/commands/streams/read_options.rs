@@ -1,11 +1,11 @@
 //! The arguments of XREAD and XREADGROUP.
 
 use super::ids;
-use crate::args::Args;
 use crate::collections::stream::{EntryLog, StreamId};
 use crate::commands::blocking;
 use crate::error::Error;
-use crate::number;
+use crate::resp::args::Args;
+use crate::text::number;
 
 const GROUP_IN_XREAD: Error =
     Error::new("ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.");

@@ -1,12 +1,12 @@
 //! XSETID.
 
 use super::{edit, ids, look};
-use crate::args::Args;
 use crate::collections::stream::StreamId;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::notify::Classes;
-use crate::number;
+use crate::keyspace::notify::Classes;
+use crate::resp::args::Args;
+use crate::text::number;
 
 const NEGATIVE: Error = Error::new("ERR entries_added must be positive");
 const BELOW_GIVEN_DELETED: Error =

@@ -1,11 +1,11 @@
 //! Replies, errors, effects and events; those of redis-server 7.0.15 where the versions agree, of 7.2 elsewhere.
 
 use super::read;
-use crate::args::OwnedArgs;
-use crate::command::Command;
+use crate::command_table::Command;
 use crate::commands::testing::{NOW, TestShard, words};
-use crate::keys::Keys;
+use crate::keyspace::keys::Keys;
 use crate::resp::Protocol;
+use crate::resp::args::OwnedArgs;
 
 fn with_entries(count: u64) -> TestShard {
     let mut test = TestShard::default();

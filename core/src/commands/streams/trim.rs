@@ -2,10 +2,10 @@
 
 use super::trim_options::Options;
 use super::{edit, look};
-use crate::args::Args;
-use crate::cx::Cx;
+use crate::commands::context::Cx;
 use crate::error::CommandResult;
-use crate::notify::Classes;
+use crate::keyspace::notify::Classes;
+use crate::resp::args::Args;
 
 /// XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT n]
 pub fn xtrim(cx: &mut Cx, args: &Args) -> CommandResult {

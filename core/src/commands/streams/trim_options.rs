@@ -1,10 +1,10 @@
 //! The options that XADD and XTRIM share: `MAXLEN | MINID [= | ~] threshold [LIMIT n]`.
 
 use super::ids;
-use crate::args::Args;
 use crate::collections::stream::{EntryLog, Keep, NewId, StreamId, Trim};
 use crate::error::Error;
-use crate::number;
+use crate::resp::args::Args;
+use crate::text::number;
 
 const TWICE: Error =
     Error::new("ERR syntax error, MAXLEN and MINID options at the same time are not compatible");

@@ -2,7 +2,7 @@
 
 use super::number::{memory_in_file, parse_memory};
 use crate::config::directive::{Kind, Line, Reason, Setting};
-use ringfort_core::number::parse_integer;
+use ringfort_core::text::number::parse_integer;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClientMemory {

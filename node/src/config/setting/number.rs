@@ -1,7 +1,7 @@
 //! yes/no, and numbers with a range and a unit.
 
 use crate::config::directive::{Kind, Line, Reason, Setting, Unit};
-use ringfort_core::number::parse_integer;
+use ringfort_core::text::number::parse_integer;
 
 impl Setting for bool {
     fn parse(_: &Self, _: &Kind, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {

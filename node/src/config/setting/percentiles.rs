@@ -1,7 +1,7 @@
 //! `latency-tracking-info-percentiles`: which percentiles INFO latencystats shows.
 
 use crate::config::directive::{Kind, Line, Reason, Setting};
-use ringfort_core::number::parse_double;
+use ringfort_core::text::number::parse_double;
 
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Percentiles(pub Vec<f64>);

@@ -12,12 +12,12 @@
 mod restrictions;
 mod slots;
 
-use ringfort_core::command::spec::KeysHandler;
-use ringfort_core::command::{
+use ringfort_core::command_table::spec::KeysHandler;
+use ringfort_core::command_table::{
     Command, Flags, Handler, NodeCommand, OwnedCommand, SessionCommand, Spec,
 };
 use ringfort_core::error::Error;
-use ringfort_core::keys::Caller;
+use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::store::Key;
 use ringfort_server::{Flow, Role, abort_exec};
 

@@ -5,9 +5,9 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::command::{Command, Flags, Handler, SessionCommand, Spec};
+use ringfort_core::command_table::{Command, Flags, Handler, SessionCommand, Spec};
 use ringfort_core::error::Error;
-use ringfort_core::keys::Caller;
+use ringfort_core::keyspace::keys::Caller;
 use ringfort_script::FunctionFlags;
 
 use crate::data::core::Core;

@@ -1,8 +1,10 @@
 //! The checks of a cluster: whether this node serves the slot of a command's keys, and has the keys.
 
-use ringfort_core::command::{Command, Flags, Handler, NodeCommand, OtherDatabase, SessionCommand};
+use ringfort_core::command_table::{
+    Command, Flags, Handler, NodeCommand, OtherDatabase, SessionCommand,
+};
 use ringfort_core::error::Error;
-use ringfort_core::keys::Caller;
+use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::slot::{Slot, slot_of};
 
 use crate::data::core::Core;

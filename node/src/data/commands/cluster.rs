@@ -2,13 +2,13 @@
 
 use ringfort_cluster::slots::SlotSet;
 use ringfort_cluster::view;
-use ringfort_core::args::OwnedArgs;
 use ringfort_core::error::Error;
-use ringfort_core::number;
-use ringfort_core::number_set::NumberSet;
-use ringfort_core::scan;
-use ringfort_core::shard::Shard;
+use ringfort_core::keyspace::scan;
+use ringfort_core::keyspace::shard::Shard;
+use ringfort_core::resp::args::OwnedArgs;
 use ringfort_core::slot::{Slot, slot_of};
+use ringfort_core::store::number_set::NumberSet;
+use ringfort_core::text::number;
 use ringfort_server::tasks::{at_place, on_all_cores, task_at};
 
 use super::slot_stats;

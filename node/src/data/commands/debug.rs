@@ -1,11 +1,13 @@
 //! DEBUG: for tests and for looking inside.
 
-use ringfort_core::args::{Args, OwnedArgs};
 use ringfort_core::error::Error;
-use ringfort_core::number_set::NumberSet;
+use ringfort_core::keyspace::debug;
+use ringfort_core::keyspace::digest;
 use ringfort_core::resp::Protocol;
+use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::slot::{Slot, slot_of};
-use ringfort_core::{debug, digest, number};
+use ringfort_core::store::number_set::NumberSet;
+use ringfort_core::text::number;
 use ringfort_server::tasks::{at_place, on_all_cores, on_core};
 
 use crate::cluster;
@@ -233,8 +235,11 @@ async fn populate(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
 fn string_match(client: &Client, words: &Args) -> Result<Vec<u8>, Error> {
     let len = usize::try_from(number::integer(&words[2])?).map_err(|_| Error::NOT_AN_INTEGER)?;
     let text = vec![b'a'; len.min(1 << 20)];
-    let matched =
-        ringfort_core::glob::matches(&words[3], &text, ringfort_core::glob::Case::Sensitive);
+    let matched = ringfort_core::text::glob::matches(
+        &words[3],
+        &text,
+        ringfort_core::text::glob::Case::Sensitive,
+    );
     Ok(client.reply(|reply| reply.int(matched.into())))
 }
 

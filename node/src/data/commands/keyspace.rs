@@ -1,13 +1,14 @@
 //! Commands on whole databases: DBSIZE, KEYS, SCAN, RANDOMKEY, FLUSHDB, FLUSHALL, SWAPDB.
 
-use ringfort_core::args::{Args, OwnedArgs};
-use ringfort_core::command::NodeCommand;
+use ringfort_core::command_table::NodeCommand;
 use ringfort_core::error::Error;
-use ringfort_core::number_set::NumberSet;
-use ringfort_core::scan::{self, Progress};
+use ringfort_core::keyspace::flush;
+use ringfort_core::keyspace::scan::{self, Progress};
+use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::slot::BLOCK_SLOTS;
+use ringfort_core::store::number_set::NumberSet;
 use ringfort_core::store::{Cursor, Detached};
-use ringfort_core::{flush, number};
+use ringfort_core::text::number;
 use ringfort_server::tasks::{at_place, on_all_cores, sleep_ms};
 
 use crate::data::claims::{Claimed, all_blocks};

@@ -8,14 +8,14 @@
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::join_all;
-use ringfort_core::args::{Args, OwnedArgs};
-use ringfort_core::command::Command;
+use ringfort_core::command_table::Command;
 use ringfort_core::error::Error;
-use ringfort_core::keys::Caller;
-use ringfort_core::number;
+use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::rdb::dump;
 use ringfort_core::resp::Value;
+use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::slot::slot_of;
+use ringfort_core::text::number;
 use ringfort_net::clock::monotonic_us;
 use ringfort_server::lock;
 use ringfort_server::outgoing::{AskError, Target, ask};

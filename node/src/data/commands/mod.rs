@@ -11,10 +11,10 @@ mod replication;
 mod scripts;
 mod slot_stats;
 
-use ringfort_core::args::OwnedArgs;
-use ringfort_core::command::{Command, Flags, Handler, NodeCommand, OwnedCommand};
-use ringfort_core::dry_run::DryRun;
+use ringfort_core::command_table::{Command, Flags, Handler, NodeCommand, OwnedCommand};
+use ringfort_core::commands::dry_run::DryRun;
 use ringfort_core::error::Error;
+use ringfort_core::resp::args::OwnedArgs;
 use ringfort_server::commands::run as run_on_clients;
 use ringfort_server::{Flow, Role};
 

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::args::OwnedArgs;
-use ringfort_core::command::NodeCommand;
+use ringfort_core::clients::pubsub::{Kind, Subscriber};
+use ringfort_core::command_table::NodeCommand;
 use ringfort_core::error::Error;
-use ringfort_core::glob::{self, Case};
-use ringfort_core::pubsub::{Kind, Subscriber};
+use ringfort_core::resp::args::OwnedArgs;
+use ringfort_core::text::glob::{self, Case};
 use ringfort_server::Role;
 use ringfort_server::subscribe::{self, Change};
 use ringfort_server::tasks::{on_all_cores, on_core, sleep_ms};

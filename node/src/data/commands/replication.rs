@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::args::OwnedArgs;
-use ringfort_core::command::NodeCommand;
+use ringfort_core::command_table::NodeCommand;
 use ringfort_core::error::Error;
-use ringfort_core::number;
+use ringfort_core::resp::args::OwnedArgs;
+use ringfort_core::text::number;
 use ringfort_replication::failover::REPLICAOF_REFUSED;
 use ringfort_server::Unblock;
 

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use ringfort_core::args::{Args, OwnedArgs};
 use ringfort_core::error::Error;
-use ringfort_core::glob::{self, Case};
 use ringfort_core::rdb::input::Input;
 use ringfort_core::rdb::{dump, opcode, string};
 use ringfort_core::resp::Reply;
+use ringfort_core::resp::args::{Args, OwnedArgs};
+use ringfort_core::text::glob::{self, Case};
 use ringfort_server::facts;
 use ringfort_server::lock;
 use ringfort_server::tasks::on_all_cores;

@@ -3,10 +3,10 @@
 
 use std::cmp::Reverse;
 
-use ringfort_core::args::Args;
 use ringfort_core::error::Error;
-use ringfort_core::number;
+use ringfort_core::resp::args::Args;
 use ringfort_core::slot::{SLOTS, Slot};
+use ringfort_core::text::number;
 
 use crate::data::claims::all_blocks;
 use crate::data::client::Client;
@@ -99,7 +99,7 @@ fn parse(args: &Args) -> Result<Wanted, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringfort_core::args::OwnedArgs;
+    use ringfort_core::resp::args::OwnedArgs;
 
     #[track_caller]
     fn check(line: &str, expected: Result<Wanted, &str>) {

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ringfort_core::number_set::NumberSet;
-use ringfort_core::pubsub::Kind;
+use ringfort_core::clients::pubsub::Kind;
 use ringfort_core::slot::{shard_of, slot_of};
+use ringfort_core::store::number_set::NumberSet;
 
 /// The home of a channel or a shard channel.
 pub fn home_of(channel: &[u8], cores: usize) -> usize {

@@ -9,8 +9,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::notify::{Classes, KeyEvent};
-use ringfort_core::pubsub::Kind;
+use ringfort_core::clients::pubsub::Kind;
+use ringfort_core::keyspace::notify::{Classes, KeyEvent};
 use ringfort_server::Role;
 
 use super::home::home_of;

@@ -1,7 +1,7 @@
 //! Publish and subscribe: the messages between cores.
 //!
 //! A message goes from the publisher's core to the channel's *home* core, from there once to every core that has subscribers, and
-//! is encoded there once for each protocol. The registries and the rules of their order are in [`ringfort_core::pubsub`],
+//! is encoded there once for each protocol. The registries and the rules of their order are in [`ringfort_core::clients::pubsub`],
 //! SUBSCRIBE and its kin in [`crate::data::commands`].
 
 mod home;
@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use key_events::StampedEvent;
-use ringfort_core::args::Args;
-use ringfort_core::command::{Command, NodeCommand};
-use ringfort_core::pubsub::{Directory, Kind, Subscribers};
-use ringfort_core::session::ReplyMode;
+use ringfort_core::clients::pubsub::{Directory, Kind, Subscribers};
+use ringfort_core::clients::session::ReplyMode;
+use ringfort_core::command_table::{Command, NodeCommand};
+use ringfort_core::resp::args::Args;
 use ringfort_server::{BACKLOG_MESSAGES_MAX, Flow, Role, Wait, reply_to, subscribe};
 
 use crate::data::core::{Connection, Core};

@@ -9,9 +9,9 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::command::{Command, Flags};
-use ringfort_core::notify::Classes;
-use ringfort_core::shard::Policy;
+use ringfort_core::command_table::{Command, Flags};
+use ringfort_core::keyspace::notify::Classes;
+use ringfort_core::keyspace::shard::Policy;
 
 use super::Loading;
 use crate::data::core::Core;

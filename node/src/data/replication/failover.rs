@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::args::OwnedArgs;
 use ringfort_core::error::Error;
+use ringfort_core::resp::args::OwnedArgs;
 use ringfort_replication::failover::{Action, Command, Replica, Stage};
 use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::{alone, on_all_cores};

@@ -15,11 +15,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::command::Spec;
+use ringfort_core::command_table::Spec;
 use ringfort_core::error::Error;
+use ringfort_core::keyspace::flush;
+use ringfort_core::maintenance::eviction;
 use ringfort_core::rdb::value::StoredValue;
+use ringfort_core::slot;
 use ringfort_core::store::{Collection, Database, OwnedEntry};
-use ringfort_core::{eviction, flush, slot};
 use ringfort_heap::Scope;
 use ringfort_net::clock;
 use ringfort_replication::identity::Replid;
@@ -289,7 +291,7 @@ impl Loader {
     }
 
     fn note_aux(&mut self, name: &[u8], value: &[u8]) {
-        let number = || ringfort_core::number::parse_integer(value);
+        let number = || ringfort_core::text::number::parse_integer(value);
         match name {
             b"repl-id" => self.position.replid = Replid::parse(value),
             b"repl-offset" => self.position.offset = number().and_then(|n| u64::try_from(n).ok()),
@@ -556,7 +558,7 @@ impl Core {
 
     /// Why a command cannot run while data is loaded.
     pub fn check_loading(&self, spec: &Spec) -> Result<(), Error> {
-        use ringfort_core::command::Flags;
+        use ringfort_core::command_table::Flags;
         let refused = match self.shared.replication.loading.mode.load(Relaxed) {
             Loading::REFUSING => !spec.flags.has(Flags::LOADING),
             Loading::SERVING => spec.flags.has(Flags::NO_ASYNC_LOADING),

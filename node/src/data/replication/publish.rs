@@ -10,8 +10,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::args::{Args, OwnedArgs};
-use ringfort_core::effect::Effects;
+use ringfort_core::propagation::commands::Effects;
+use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_server::tasks::at_place;
 
 use crate::data::core::Core;

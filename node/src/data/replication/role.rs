@@ -5,9 +5,9 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::args::OwnedArgs;
-use ringfort_core::command::{Flags, Spec};
-use ringfort_core::flush;
+use ringfort_core::command_table::{Flags, Spec};
+use ringfort_core::keyspace::flush;
+use ringfort_core::resp::args::OwnedArgs;
 use ringfort_core::store::Database;
 use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::{alone, on_all_cores, on_core, sleep_ms};

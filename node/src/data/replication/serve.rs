@@ -17,10 +17,10 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use ringfort_cluster::id::NodeId;
-use ringfort_core::args::{Args, OwnedArgs};
+use ringfort_core::clients::session::ReplyMode;
 use ringfort_core::error::Error;
 use ringfort_core::rdb::crc64;
-use ringfort_core::session::ReplyMode;
+use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::store::garbage;
 use ringfort_replication::failover::{PSYNC_REFUSED, may_take_over};
 use ringfort_replication::handshake::{ReplconfOption, parse_replconf};

@@ -3,7 +3,7 @@
 //! 1. **Wait.** Replicas that cannot have a partial resynchronization are gathered ([`Core::start_sync_if_due`]): all that wait
 //!    get the same snapshot.
 //! 2. **Cut.** One core, the *streamer*, claims all blocks of slots for a moment, and so all keys. Each core begins its part
-//!    ([`ringfort_core::snapshot`]), and the log's end is read: that is the offset in FULLRESYNC. No client waits for longer than
+//!    ([`ringfort_core::keyspace::snapshot`]), and the log's end is read: that is the offset in FULLRESYNC. No client waits for longer than
 //!    that, not even during SAVE, which only answers at the end.
 //! 3. **Produce.** In each round, when its replies are on their way, every core brings a chunk of its part, of one database.
 //! 4. **Gather.** The streamer puts the frame of an RDB around the chunks ([`gather`]) and hands them to the *takers*: the cores
@@ -29,9 +29,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use ringfort_core::keyspace::shard::Shard;
+use ringfort_core::keyspace::snapshot::{self, DatabaseSize};
 use ringfort_core::rdb::Format;
-use ringfort_core::shard::Shard;
-use ringfort_core::snapshot::{self, DatabaseSize};
 use ringfort_core::store::{Captured, Detached};
 use ringfort_replication::identity::Replid;
 use ringfort_replication::log::Reader;

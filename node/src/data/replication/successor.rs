@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::effect::write_command;
+use ringfort_core::propagation::commands::write_command;
 
 use super::{Replica, next_ack};
 use crate::data::core::CoreHandle;

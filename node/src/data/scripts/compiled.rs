@@ -199,7 +199,12 @@ impl Loading {
 }
 
 impl Host for Loading {
-    fn call(&mut self, _: &ringfort_core::args::Args, _: Protocol, _: &mut Vec<u8>) -> Called {
+    fn call(
+        &mut self,
+        _: &ringfort_core::resp::args::Args,
+        _: Protocol,
+        _: &mut Vec<u8>,
+    ) -> Called {
         unreachable!("a library has no such function while it is loaded")
     }
 
@@ -214,7 +219,7 @@ impl Host for Loading {
 
     fn set_replicated(&mut self, _: bool) {}
 
-    fn allows(&self, _: &ringfort_core::args::Args) -> Option<bool> {
+    fn allows(&self, _: &ringfort_core::resp::args::Args) -> Option<bool> {
         None
     }
 

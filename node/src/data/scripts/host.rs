@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use ringfort_core::acl::User;
-use ringfort_core::args::Args;
-use ringfort_core::command::{
+use ringfort_core::command_table::{
     Audience, Command, Flags, Handler, NodeCommand, OwnedCommand, SessionCommand,
 };
-use ringfort_core::effect::Effects;
 use ringfort_core::error::Error;
-use ringfort_core::notify::KeyEvent;
+use ringfort_core::keyspace::notify::KeyEvent;
+use ringfort_core::propagation::commands::Effects;
+use ringfort_core::resp::args::Args;
 use ringfort_core::resp::{Protocol, Reply};
 use ringfort_core::slot::{Slot, slot_of};
 use ringfort_net::Ticks;

@@ -8,9 +8,9 @@
 //! 4. A command that other cores take part in, or that needs the client's connection, is run by that task while the script is
 //!    suspended.
 
-use ringfort_core::command::{Command, Handler, OwnedCommand, ScriptCommand};
-use ringfort_core::effect::Effects;
-use ringfort_core::number_set::NumberSet;
+use ringfort_core::command_table::{Command, Handler, OwnedCommand, ScriptCommand};
+use ringfort_core::propagation::commands::Effects;
+use ringfort_core::store::number_set::NumberSet;
 use ringfort_net::Ticks;
 use ringfort_server::tasks::next_round;
 use ringfort_server::{Flow, Role};

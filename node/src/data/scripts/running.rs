@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8};
 
-use ringfort_core::args::OwnedArgs;
-use ringfort_core::command::{Command, Flags, Handler};
+use ringfort_core::command_table::{Command, Flags, Handler};
 use ringfort_core::error::Error;
-use ringfort_core::number_set::NumberSet;
+use ringfort_core::resp::args::OwnedArgs;
+use ringfort_core::store::number_set::NumberSet;
 use ringfort_server::{Role, lock};
 
 use crate::data::claims::all_blocks;

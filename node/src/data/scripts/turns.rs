@@ -6,13 +6,13 @@
 use std::sync::Arc;
 
 use ringfort_core::acl::User;
-use ringfort_core::args::{Args, OwnedArgs};
-use ringfort_core::command::{Command, Flags, Handler, ScriptCommand};
-use ringfort_core::effect::Effects;
+use ringfort_core::command_table::{Command, Flags, Handler, ScriptCommand};
 use ringfort_core::error::Error;
-use ringfort_core::number;
-use ringfort_core::number_set::NumberSet;
+use ringfort_core::propagation::commands::Effects;
+use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::slot::slot_of;
+use ringfort_core::store::number_set::NumberSet;
+use ringfort_core::text::number;
 use ringfort_net::Ticks;
 use ringfort_script::{Call, FunctionFlags, Machine, Name, Outcome};
 use ringfort_server::Role;

@@ -6,9 +6,9 @@
 
 use std::collections::{HashMap, HashSet};
 
-use ringfort_core::command::{Command, Flags, OtherDatabase};
-use ringfort_core::effect::Effects;
-use ringfort_core::notify::KeyEvent;
+use ringfort_core::command_table::{Command, Flags, OtherDatabase};
+use ringfort_core::keyspace::notify::KeyEvent;
+use ringfort_core::propagation::commands::Effects;
 use ringfort_core::store::OwnedEntry;
 
 use super::host::Progress;

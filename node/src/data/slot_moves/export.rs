@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, OnceLock};
 
-use ringfort_core::moving::Departure;
+use ringfort_core::propagation::migration::Departure;
 use ringfort_server::lock;
 
 use super::HELD_BYTES_MIN;

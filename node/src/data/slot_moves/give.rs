@@ -13,7 +13,7 @@ use futures_util::future::{join, join_all};
 use ringfort_cluster::id::NodeId;
 use ringfort_cluster::machine::Stage;
 use ringfort_cluster::slots::SlotSet;
-use ringfort_core::moving::{Departure, Next, QueueMark};
+use ringfort_core::propagation::migration::{Departure, Next, QueueMark};
 use ringfort_core::resp::Value;
 use ringfort_server::outgoing::{AskError, Target, ask};
 use ringfort_server::pause::{self, PauseBy, PauseMode};

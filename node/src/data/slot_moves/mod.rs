@@ -33,9 +33,9 @@ use std::sync::Arc;
 
 use ringfort_cluster::id::NodeId;
 use ringfort_cluster::slots::SlotSet;
-use ringfort_core::effect::Effects;
-use ringfort_core::moving::Departure;
-use ringfort_core::shard::Shard;
+use ringfort_core::keyspace::shard::Shard;
+use ringfort_core::propagation::commands::Effects;
+use ringfort_core::propagation::migration::Departure;
 use ringfort_core::slot::Slot;
 use ringfort_server::lock;
 

@@ -6,16 +6,16 @@ use std::rc::Rc;
 use ringfort_cluster::id::NodeId;
 use ringfort_cluster::machine::Stage;
 use ringfort_cluster::slots::SlotSet;
-use ringfort_core::args::{Args, OwnedArgs};
-use ringfort_core::command;
+use ringfort_core::command_table;
 use ringfort_core::error::Error;
-use ringfort_core::moving::Arrival;
-use ringfort_core::number;
-use ringfort_core::number_set::NumberSet;
-use ringfort_core::shard::Shard;
+use ringfort_core::keyspace::shard::Shard;
+use ringfort_core::keyspace::snapshot::{self, DatabaseSize};
+use ringfort_core::propagation::migration::Arrival;
+use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::slot::Slot;
-use ringfort_core::snapshot::{self, DatabaseSize};
 use ringfort_core::store::Detached;
+use ringfort_core::store::number_set::NumberSet;
+use ringfort_core::text::number;
 use ringfort_server::tasks::{at_place, next_round, on_all_cores, sleep_ms};
 
 use super::super::claims::{claim_all, while_it_moves};
@@ -249,7 +249,7 @@ impl Core {
     }
 
     fn make_room_for_import(&mut self) -> Result<(), Error> {
-        let spec = command::lookup(b"set").expect("a command of ours");
+        let spec = command_table::lookup(b"set").expect("a command of ours");
         let room = self.check_memory(spec);
         room.map_err(|_| Error::new("ERR Ran out of memory (OOM) during slot import"))
     }

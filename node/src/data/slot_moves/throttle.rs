@@ -5,8 +5,8 @@
 //! slots are not delayed, except behind a delayed command on the same connection. A stalled target
 //! delays no client: its export fails at a limit instead ([`export`](super::export)).
 
-use ringfort_core::command::{Command, Handler, OwnedCommand, SessionCommand};
-use ringfort_core::moving::Departure;
+use ringfort_core::command_table::{Command, Handler, OwnedCommand, SessionCommand};
+use ringfort_core::propagation::migration::Departure;
 use ringfort_core::slot::{Slot, slot_of};
 use ringfort_server::tasks::sleep_ms;
 use ringfort_server::{Flow, Role, Wait, lock};

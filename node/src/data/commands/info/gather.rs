@@ -1,6 +1,6 @@
 //! What INFO gathers from the cores: one summary of each, added up.
 
-use ringfort_core::shard::ShardStats;
+use ringfort_core::keyspace::shard::ShardStats;
 use ringfort_core::store::Database;
 use ringfort_core::tracking;
 use ringfort_heap::thread_bytes;
@@ -97,7 +97,7 @@ pub struct Summary {
     pub detached_tables: usize,
     /// What the cores' machines for scripts hold.
     pub scripts_bytes: usize,
-    /// See [`ringfort_core::snapshot::handed_over_bytes`].
+    /// See [`ringfort_core::keyspace::snapshot::handed_over_bytes`].
     pub handed_over_bytes: usize,
     /// Of the defragmentation passes in progress: the highest CPU share, and the longest duration.
     pub defrag_cpu_percent: u32,
@@ -163,7 +163,7 @@ impl Summary {
             },
             detached_tables: core.cron.detached.len(),
             scripts_bytes: core.scripts.memory_bytes(),
-            handed_over_bytes: ringfort_core::snapshot::handed_over_bytes(&core.shard),
+            handed_over_bytes: ringfort_core::keyspace::snapshot::handed_over_bytes(&core.shard),
             defrag_cpu_percent: core.defrag.cpu_percent(),
             defrag_running_ms: core.defrag.running_ms(core.server.now.mono_ms()),
             pubsub: core.pubsub.figures(),

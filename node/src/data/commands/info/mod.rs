@@ -9,9 +9,9 @@ use std::fmt::Write;
 use std::sync::atomic::Ordering::Relaxed;
 
 use gather::Summary;
-use ringfort_core::args::OwnedArgs;
-use ringfort_core::command::table;
+use ringfort_core::command_table::rows;
 use ringfort_core::error::Error;
+use ringfort_core::resp::args::OwnedArgs;
 use ringfort_server::http::{Description, Visitor};
 use ringfort_server::info::{self, About};
 use ringfort_server::tasks::{Steps, at_place};
@@ -374,7 +374,7 @@ impl Info<'_> {
     }
 
     fn command_stats(&self, text: &mut String) {
-        for (spec, counter) in table::ALL.iter().zip(&self.summary.commands.commands) {
+        for (spec, counter) in rows::ALL.iter().zip(&self.summary.commands.commands) {
             if counter.calls + counter.rejected + counter.failed == 0 {
                 continue;
             }
@@ -402,7 +402,7 @@ impl Info<'_> {
 
     fn latency_stats(&self, text: &mut String) {
         let percentiles = &self.config.monitoring.latency_tracking_info_percentiles.0;
-        for (spec, counter) in table::ALL.iter().zip(&self.summary.commands.commands) {
+        for (spec, counter) in rows::ALL.iter().zip(&self.summary.commands.commands) {
             if counter.histogram.is_empty() {
                 continue;
             }

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::effect::write_command;
+use ringfort_core::propagation::commands::write_command;
 use ringfort_net::clock::monotonic_us;
 use ringfort_replication::append_only::{Entry, Manifest};
 use ringfort_replication::log::Reader;

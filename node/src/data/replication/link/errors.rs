@@ -14,8 +14,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::command::{Command, Flags, Handler, NodeCommand, SessionCommand, Spec};
-use ringfort_core::dry_run::{DryRun, has_options_or_payload};
+use ringfort_core::command_table::{Command, Flags, Handler, NodeCommand, SessionCommand, Spec};
+use ringfort_core::commands::dry_run::{DryRun, has_options_or_payload};
 use ringfort_core::error::Error;
 
 use super::super::Loading;

@@ -26,8 +26,8 @@ use std::time::Duration;
 
 use receive::{Receive, Sink};
 use replay::OfFile;
-use ringfort_core::effect::write_command;
-use ringfort_core::session::Session;
+use ringfort_core::clients::session::Session;
+use ringfort_core::propagation::commands::write_command;
 use ringfort_net::Stream;
 use ringfort_replication::handshake::{
     Ask, Config as HandshakeConfig, Handshake, HandshakeError, Outcome,

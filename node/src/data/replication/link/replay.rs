@@ -5,7 +5,7 @@
 use std::os::unix::net::UnixStream;
 use std::rc::Rc;
 
-use ringfort_core::session::Session;
+use ringfort_core::clients::session::Session;
 use ringfort_server::tasks::next_round;
 use ringfort_server::{Purpose, Role, Wait};
 

@@ -20,8 +20,10 @@
 //! For commands that run and fail, see [`errors`](super::errors).
 
 use ringfort_cluster::slots::SlotSet;
-use ringfort_core::args::Args;
-use ringfort_core::command::{self, Command, Flags, Handler, NodeCommand, SessionCommand, Spec};
+use ringfort_core::command_table::{
+    self, Command, Flags, Handler, NodeCommand, SessionCommand, Spec,
+};
+use ringfort_core::resp::args::Args;
 use ringfort_core::slot::Slot;
 use ringfort_server::{Flow, Wait};
 
@@ -105,7 +107,7 @@ impl Core {
 /// What a node makes of a command in an append-only file, as far as its configuration has no say: SELECT is the caller's.
 /// `None`: a command of newer servers that is not in the table. Error: why the file is not run past it.
 pub fn judge_stored(args: &Args, in_transaction: bool) -> Result<Option<&'static Spec>, String> {
-    let spec = match command::resolve(args) {
+    let spec = match command_table::resolve(args) {
         Ok(spec) => spec,
         Err(_) if SAYS_NOTHING_HERE.iter().any(|name| args.is(0, name)) => return Ok(None),
         Err(_) if !in_transaction && trimmed_slots(args).is_some() => return Ok(None),

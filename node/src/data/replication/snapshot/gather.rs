@@ -9,8 +9,8 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use ringfort_core::keyspace::snapshot::{self, DatabaseSize};
 use ringfort_core::rdb::crc64;
-use ringfort_core::snapshot::{self, DatabaseSize};
 use ringfort_core::store::Captured;
 use ringfort_replication::rdb::writer;
 use ringfort_server::Role;

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use ringfort_core::keyspace::snapshot;
 use ringfort_core::rdb::Format;
-use ringfort_core::snapshot;
 use ringfort_replication::log::Reader;
 use ringfort_server::lock;
 

@@ -1,0 +1,7 @@
+//! Per-client state: sessions, subscriptions, watched keys and blocked clients.
+
+pub mod followers;
+pub mod pubsub;
+pub mod session;
+pub mod waiters;
+pub mod watch;

@@ -1,0 +1,226 @@
+//! A client's session: what the commands of one connection have agreed on so far.
+//!
+//! Owned by the core of the connection; the socket half is the node's. No IO, no clock.
+
+use crate::acl::User;
+use crate::command_table::OwnedCommand;
+use crate::keyspace::keys::Caller;
+use crate::resp::Protocol;
+use crate::resp::args::OwnedArgs;
+use crate::tracking::{self, Mode, Notices};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// CLIENT REPLY.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ReplyMode {
+    #[default]
+    On,
+    Off,
+    /// The next command is not answered.
+    Skip,
+    /// This command is not answered (SKIP was the one before it).
+    Skipping,
+}
+
+/// Commands between MULTI and EXEC.
+#[derive(Debug, Default)]
+pub struct Transaction {
+    /// Add commands with [`Transaction::push`].
+    pub queued: Vec<OwnedCommand>,
+    queued_bytes: usize,
+    /// A command could not be queued: EXEC refuses.
+    pub failed: bool,
+    /// What the last SELECT among them names. Kept for users with restrictions only.
+    pub database: Option<usize>,
+}
+
+impl Transaction {
+    pub fn push(&mut self, command: OwnedCommand) {
+        self.queued_bytes += command.args.memory_bytes() + size_of::<OwnedArgs>();
+        self.queued.push(command);
+    }
+
+    /// Heap bytes of the queued commands (CLIENT LIST multi-mem).
+    pub fn memory_bytes(&self) -> usize {
+        self.queued_bytes
+    }
+}
+
+/// The keys that a client watches, each with its database.
+#[derive(Debug, Default)]
+pub struct WatchedKeys {
+    keys: BTreeSet<(usize, Box<[u8]>)>,
+    bytes: usize,
+}
+
+impl WatchedKeys {
+    /// `false`: the key is watched already.
+    pub fn insert(&mut self, database: usize, key: &[u8]) -> bool {
+        let is_new = self.keys.insert((database, key.into()));
+        if is_new {
+            // It lies here and with the shard that notes its changes.
+            self.bytes += 2 * (size_of::<(usize, Box<[u8]>)>() + key.len());
+        }
+        is_new
+    }
+
+    pub fn clear(&mut self) {
+        *self = WatchedKeys::default();
+    }
+
+    pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.keys.iter().map(|(_, key)| &**key)
+    }
+
+    pub fn len(&self) -> usize {
+        self.keys.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct Session {
+    pub database: usize,
+    pub protocol: Protocol,
+    pub authenticated: bool,
+    /// `None`: the process has made the connection itself, as that to its primary, and no rules hold for it.
+    user: Option<Arc<User>>,
+    /// The same if it has restrictions, so that others pay one comparison.
+    restricted_user: Option<Arc<User>>,
+    pub transaction: Option<Transaction>,
+    pub watched: WatchedKeys,
+    pub reply_mode: ReplyMode,
+    pub caller: Caller,
+    pub no_evict: bool,
+    pub name: String,
+    pub library_name: String,
+    pub library_version: String,
+    /// Channels and patterns subscribed to, and shard channels.
+    pub subscriptions: usize,
+    /// How many of `subscriptions` are patterns.
+    pub patterns: usize,
+    pub shard_subscriptions: usize,
+    /// About what all these hold, in bytes.
+    pub subscription_bytes: usize,
+    pub monitor: bool,
+    /// `caller` has what commands need to know of these two.
+    tracking: Option<Box<tracking::Options>>,
+    has_opted: bool,
+}
+
+impl Session {
+    /// Of a client that has just connected.
+    pub fn of_client(default_user: &Arc<User>) -> Session {
+        let mut session = Session { authenticated: default_user.is_open(), ..Session::default() };
+        session.set_user(Arc::clone(default_user));
+        session
+    }
+
+    /// Of a connection that the process has made itself.
+    pub fn own() -> Session {
+        Session { authenticated: true, ..Session::default() }
+    }
+
+    pub fn user(&self) -> Option<&Arc<User>> {
+        self.user.as_ref()
+    }
+
+    /// `None`: it may do everything.
+    #[inline]
+    pub fn restricted_user(&self) -> Option<&Arc<User>> {
+        self.restricted_user.as_ref()
+    }
+
+    pub fn set_user(&mut self, user: Arc<User>) {
+        self.restricted_user = user.is_restricted().then(|| Arc::clone(&user));
+        self.user = Some(user);
+    }
+
+    /// Nothing but its user's rights stands between a command and its execution.
+    #[inline]
+    pub fn is_plain(&self) -> bool {
+        self.authenticated
+            && self.transaction.is_none()
+            && self.reply_mode == ReplyMode::On
+            && self.subscriptions + self.shard_subscriptions == 0
+            && !self.monitor
+            && !self.caller.asking
+            && !self.has_opted
+    }
+
+    /// A RESP2 client with subscriptions may send little else, since pushes and replies look alike there.
+    pub fn is_subscriber_only(&self) -> bool {
+        self.protocol == Protocol::Resp2 && self.subscriptions + self.shard_subscriptions > 0
+    }
+
+    /// About what the client holds by what it has agreed on, in bytes: queued commands, watched keys, subscriptions, prefixes.
+    pub fn memory_bytes(&self) -> usize {
+        let tracking = self.tracking().map_or(0, tracking::Options::memory_bytes);
+        self.queued_bytes() + self.watched.bytes + self.subscription_bytes + tracking
+    }
+
+    /// Heap bytes of the commands queued since MULTI.
+    pub fn queued_bytes(&self) -> usize {
+        self.transaction.as_ref().map_or(0, Transaction::memory_bytes)
+    }
+
+    pub fn in_transaction(&self) -> bool {
+        self.transaction.is_some()
+    }
+
+    /// Marks the transaction under way, if any, as failed.
+    pub fn fail_transaction(&mut self) {
+        if let Some(transaction) = &mut self.transaction {
+            transaction.failed = true;
+        }
+    }
+}
+
+/// Client-side caching.
+impl Session {
+    pub fn tracking(&self) -> Option<&tracking::Options> {
+        self.tracking.as_deref()
+    }
+
+    pub fn replace_tracking(
+        &mut self,
+        options: Option<tracking::Options>,
+    ) -> Option<tracking::Options> {
+        self.caller.tracker = options.as_ref().map(|options| options.id);
+        let former = std::mem::replace(&mut self.tracking, options.map(Box::new));
+        self.set_opted(self.has_opted);
+        former.map(|former| *former)
+    }
+
+    /// Whether CLIENT CACHING has made an exception for the next command or transaction.
+    #[inline]
+    pub fn has_opted(&self) -> bool {
+        self.has_opted
+    }
+
+    pub fn set_opted(&mut self, has_opted: bool) {
+        self.has_opted = has_opted;
+        self.caller.caches = self.tracking().is_some_and(|options| match options.mode {
+            Mode::Default => true,
+            Mode::OptIn => has_opted,
+            Mode::OptOut => !has_opted,
+            Mode::Broadcast => false,
+        });
+    }
+
+    /// The reply to CLIENT GETREDIR.
+    pub fn redirect(&self) -> i64 {
+        self.tracking().map_or(-1, |options| options.redirect.unwrap_or(0) as i64)
+    }
+
+    pub fn note_broken_redirect(&mut self, notices: &Notices) {
+        if let Some(options) = &mut self.tracking {
+            options.is_redirect_broken |=
+                options.redirect.is_some_and(|to| notices.tell_of_end_of(to));
+        }
+    }
+}

@@ -1,0 +1,293 @@
+//! The words that the table's files are written in: builders that run when the crate is compiled.
+
+use super::spec::{
+    Acl, Argument, ArgumentKind, Begin, Docs, Find, Flags, Handler, KeyFlags, KeySpec, NodeCommand,
+    OtherDatabase, ScriptCommand, SessionCommand, Spec, Split, WaitsFor,
+};
+use crate::commands::context::Cx;
+use crate::error::CommandResult;
+use crate::resp::args::Args;
+
+impl Spec {
+    /// A container, until one of `run`, `session` and `node` says who runs it.
+    pub const fn new(name: &'static str, arity: i16) -> Spec {
+        Spec {
+            words: (0, 0),
+            name,
+            handler: Handler::Container,
+            flags: Flags::NONE,
+            id: 0,
+            arity,
+            split: Split::Never,
+            only_key: 0,
+            words_settle: false,
+            waits_for: WaitsFor::Nothing,
+            children: (0, 0),
+            acl: Acl::NONE,
+            other_database: OtherDatabase::Never,
+            keys: &[],
+            declared_subcommands: &[],
+            docs: Docs {
+                summary: "",
+                since: "",
+                group: "",
+                complexity: "",
+                deprecated_since: None,
+                replaced_by: None,
+                system: false,
+                history: &[],
+                tips: &[],
+                arguments: &[],
+            },
+        }
+    }
+
+    pub const fn run(mut self, function: fn(&mut Cx, &Args) -> CommandResult) -> Spec {
+        self.handler = Handler::Keys(function);
+        self
+    }
+
+    pub const fn session(mut self, which: SessionCommand) -> Spec {
+        self.handler = Handler::Session(which);
+        self
+    }
+
+    pub const fn node(mut self, which: NodeCommand) -> Spec {
+        self.handler = Handler::Node(which);
+        self
+    }
+
+    pub const fn script(mut self, which: ScriptCommand) -> Spec {
+        self.handler = Handler::Script(which);
+        self
+    }
+
+    pub const fn split(mut self, split: Split) -> Spec {
+        self.split = split;
+        self
+    }
+
+    pub const fn waits_for(mut self, waits_for: WaitsFor) -> Spec {
+        self.waits_for = waits_for;
+        self
+    }
+
+    pub const fn other_database(mut self, other_database: OtherDatabase) -> Spec {
+        self.other_database = other_database;
+        self
+    }
+
+    pub const fn flags(mut self, words: &str) -> Spec {
+        self.flags = Flags::of(words);
+        self
+    }
+
+    /// Only the categories that the flags do not imply.
+    pub const fn acl(mut self, words: &str) -> Spec {
+        self.acl = Acl::of(words);
+        self
+    }
+
+    pub const fn keys(mut self, keys: &'static [KeySpec]) -> Spec {
+        self.keys = keys;
+        self
+    }
+
+    pub const fn arguments(mut self, arguments: &'static [Argument]) -> Spec {
+        self.docs.arguments = arguments;
+        self
+    }
+
+    pub const fn docs(
+        mut self,
+        since: &'static str,
+        complexity: &'static str,
+        summary: &'static str,
+    ) -> Spec {
+        self.docs.since = since;
+        self.docs.complexity = complexity;
+        self.docs.summary = summary;
+        self
+    }
+
+    /// What each version added or changed.
+    pub const fn history(mut self, history: &'static [(&'static str, &'static str)]) -> Spec {
+        self.docs.history = history;
+        self
+    }
+
+    pub const fn tips(mut self, tips: &'static [&'static str]) -> Spec {
+        self.docs.tips = tips;
+        self
+    }
+
+    pub const fn deprecated(mut self, since: &'static str, replaced_by: &'static str) -> Spec {
+        self.docs.deprecated_since = Some(since);
+        self.docs.replaced_by = Some(replaced_by);
+        self
+    }
+
+    pub const fn system(mut self) -> Spec {
+        self.docs.system = true;
+        self
+    }
+
+    pub const fn subcommands_of(mut self, subcommands: &'static [Spec]) -> Spec {
+        self.declared_subcommands = subcommands;
+        self
+    }
+}
+
+impl KeySpec {
+    pub const fn new(flags: &str, begin: Begin, find: Find) -> KeySpec {
+        KeySpec { flags: KeyFlags::of(flags), flags_in_use: None, begin, find, notes: None }
+    }
+
+    /// One key, at `index`.
+    pub const fn at(index: u8, flags: &str) -> KeySpec {
+        KeySpec::range(index, 0, flags)
+    }
+
+    /// All arguments from `index` on.
+    pub const fn all_from(index: u8, flags: &str) -> KeySpec {
+        KeySpec::range(index, -1, flags)
+    }
+
+    /// From `index` to `last`, which is relative to it or, when negative, counts from the end.
+    pub const fn range(index: u8, last: i16, flags: &str) -> KeySpec {
+        KeySpec::new(flags, Begin::Index(index), Find::Range { last, step: 1, limit: 0 })
+    }
+
+    /// Keys behind their number, which stands at `index`.
+    pub const fn counted(index: u8, flags: &str) -> KeySpec {
+        KeySpec::new(flags, Begin::Index(index), Find::Count { count: 0, first: 1, step: 1 })
+    }
+
+    /// Keys that no rule leads to.
+    pub const fn unknown(flags: &str, find: Find) -> KeySpec {
+        KeySpec::new(flags, Begin::Unknown, find)
+    }
+
+    /// Only every `step`th argument.
+    pub const fn step(mut self, step: u8) -> KeySpec {
+        self.find = match self.find {
+            Find::Range { last, limit, .. } => Find::Range { last, step, limit },
+            Find::Count { count, first, .. } => Find::Count { count, first, step },
+            find => find,
+        };
+        self
+    }
+
+    /// Where options decide what the command does to the keys: says which flags hold.
+    pub const fn flags_in_use(mut self, flags_in_use: fn(&Args) -> KeyFlags) -> KeySpec {
+        self.flags_in_use = Some(flags_in_use);
+        self
+    }
+
+    pub const fn notes(mut self, notes: &'static str) -> KeySpec {
+        self.notes = Some(notes);
+        self
+    }
+}
+
+/// The argument of most commands with one key.
+pub const KEY: Argument = key("key");
+
+pub const fn key(name: &'static str) -> Argument {
+    argument(name, ArgumentKind::Key).key_spec(0)
+}
+
+pub const fn string(name: &'static str) -> Argument {
+    argument(name, ArgumentKind::String)
+}
+
+pub const fn integer(name: &'static str) -> Argument {
+    argument(name, ArgumentKind::Integer)
+}
+
+pub const fn double(name: &'static str) -> Argument {
+    argument(name, ArgumentKind::Double)
+}
+
+pub const fn pattern(name: &'static str) -> Argument {
+    argument(name, ArgumentKind::Pattern)
+}
+
+pub const fn unix_time(name: &'static str) -> Argument {
+    argument(name, ArgumentKind::UnixTime)
+}
+
+/// A bare word.
+pub const fn token(name: &'static str, word: &'static str) -> Argument {
+    argument(name, ArgumentKind::PureToken).token(word)
+}
+
+pub const fn one_of(name: &'static str, children: &'static [Argument]) -> Argument {
+    Argument { children, ..argument(name, ArgumentKind::OneOf) }
+}
+
+/// Arguments that come together.
+pub const fn block(name: &'static str, children: &'static [Argument]) -> Argument {
+    Argument { children, ..argument(name, ArgumentKind::Block) }
+}
+
+const fn argument(name: &'static str, kind: ArgumentKind) -> Argument {
+    Argument {
+        name,
+        kind,
+        display: None,
+        token: None,
+        key_spec_index: None,
+        since: None,
+        deprecated_since: None,
+        optional: false,
+        multiple: false,
+        multiple_token: false,
+        children: &[],
+    }
+}
+
+impl Argument {
+    /// The word before the argument.
+    pub const fn token(mut self, word: &'static str) -> Argument {
+        self.token = Some(word);
+        self
+    }
+
+    /// Of a key: which of the command's key specs finds it.
+    pub const fn key_spec(mut self, index: u8) -> Argument {
+        self.key_spec_index = Some(index);
+        self
+    }
+
+    pub const fn display(mut self, text: &'static str) -> Argument {
+        self.display = Some(text);
+        self
+    }
+
+    pub const fn since(mut self, version: &'static str) -> Argument {
+        self.since = Some(version);
+        self
+    }
+
+    pub const fn deprecated(mut self, since: &'static str) -> Argument {
+        self.deprecated_since = Some(since);
+        self
+    }
+
+    pub const fn optional(mut self) -> Argument {
+        self.optional = true;
+        self
+    }
+
+    pub const fn multiple(mut self) -> Argument {
+        self.multiple = true;
+        self
+    }
+
+    /// Its token is repeated with every value.
+    pub const fn multiple_token(mut self) -> Argument {
+        self.multiple_token = true;
+        self
+    }
+}

@@ -1,0 +1,396 @@
+//! Which arguments of a command are its keys.
+//!
+//! Every key spec comes down to one arithmetic progression of positions, so finding the keys allocates
+//! nothing, however many there are. Rules: redis.io, "Key specifications".
+//!
+//! Claims and the rights of users go by these keys, so they have to be those that the handler uses, whatever a client sends. Hence a
+//! keyword counts only where an option may stand, not as a name, a password or a key.
+
+use super::call::Command;
+use super::spec::{Begin, Find, Flags, KeyFlags, KeySpec, OtherDatabase, Spec};
+use crate::resp::args::Args;
+use crate::text::number;
+
+/// More key specs than this no command has.
+pub(super) const KEY_SPECS_MAX: usize = 3;
+
+/// The positions of a command's keys among its arguments, in the order of the key specs.
+#[derive(Clone, Debug, Default)]
+pub struct KeyPositions {
+    runs: [Run; KEY_SPECS_MAX],
+    current: usize,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Run {
+    next: usize,
+    left: usize,
+    step: usize,
+    flags: KeyFlags,
+}
+
+/// The arguments do not fit the command's key specs; running it will end in a syntax error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Misfit;
+
+impl<'a> Command<'a> {
+    /// Its keys, by which the blocks that it runs on are chosen: of each key spec that its arguments fit. (PFMERGE may have a
+    /// destination alone.) The caller has checked the arity.
+    #[inline]
+    pub fn keys(&self) -> impl ExactSizeIterator<Item = &'a [u8]> + use<'a> {
+        let args = self.args;
+        self.key_positions().map(move |at| args.at(at))
+    }
+
+    /// Where [`Command::keys`] stand among its arguments.
+    #[inline]
+    pub fn key_positions(&self) -> KeyPositions {
+        self.spec.key_positions(&self.args)
+    }
+
+    /// The same with what it does to each key. Error: the arguments do not fit one of the key specs.
+    pub fn checked_key_positions(&self) -> Result<KeyPositions, Misfit> {
+        let mut positions = KeyPositions::default();
+        for (run, key_spec) in positions.runs.iter_mut().zip(key_specs(self.spec)) {
+            if let Some(mut found) = find(key_spec, &self.args)? {
+                if let Some(flags_in_use) = key_spec.flags_in_use {
+                    found.flags = flags_in_use(&self.args);
+                }
+                *run = found;
+            }
+        }
+        Ok(positions)
+    }
+
+    /// Where [`Command::keys`] stand, each with what it does to the key.
+    pub fn key_uses(&self) -> impl Iterator<Item = (usize, KeyFlags)> + use<> {
+        let mut positions = KeyPositions::default();
+        for (run, key_spec) in positions.runs.iter_mut().zip(key_specs(self.spec)) {
+            *run = find(key_spec, &self.args).ok().flatten().unwrap_or_default();
+            run.flags = key_spec.flags_in_use.map_or(key_spec.flags, |flags| flags(&self.args));
+        }
+        positions.with_flags()
+    }
+
+    /// Where the first option of SORT stands that may lead to other keys: GET, or BY with a star.
+    pub fn sort_pattern(&self) -> Option<usize> {
+        let args = Some(&self.args).filter(|_| self.spec.flags.has(Flags::PATTERN_KEYS))?;
+        sort_options(args)
+            .find(|at| args.is(*at, "get") || args.is(*at, "by") && args[at + 1].contains(&b'*'))
+    }
+
+    /// The database that it names beside its own. The last one counts.
+    pub fn other_database(&self) -> Option<usize> {
+        usize::try_from(number::parse_integer(
+            self.args.at(self.other_database_positions().last()?),
+        )?)
+        .ok()
+    }
+
+    /// Where it names such.
+    pub fn other_database_positions(&self) -> impl Iterator<Item = usize> {
+        let (fixed, options) = match self.spec.other_database {
+            OtherDatabase::Never => (None, 0..0),
+            OtherDatabase::OfKey => (Some(2), 0..0),
+            OtherDatabase::OfSecondKey => (None, 4..self.args.len()),
+        };
+        options.filter(|at| self.args.is(at - 1, "db")).chain(fixed)
+    }
+}
+
+impl Spec {
+    /// [`Command::key_positions`] for who has only just looked the command up, and would have to copy its arguments.
+    #[inline]
+    pub fn key_positions(&self, args: &Args) -> KeyPositions {
+        match self.only_key() {
+            Some(position) => {
+                let run = Run { next: position, left: 1, step: 1, flags: KeyFlags::NONE };
+                KeyPositions { runs: [run, Run::default(), Run::default()], current: 0 }
+            }
+            None => {
+                let mut positions = KeyPositions::default();
+                for (run, key_spec) in positions.runs.iter_mut().zip(key_specs(self)) {
+                    *run = find(key_spec, args).ok().flatten().unwrap_or_default();
+                }
+                positions
+            }
+        }
+    }
+}
+
+fn key_specs(spec: &Spec) -> impl Iterator<Item = &KeySpec> {
+    spec.keys.iter().filter(|key_spec| !key_spec.flags.has(KeyFlags::NOT_KEY))
+}
+
+/// Whether a command may have keys at all.
+pub fn may_have_keys(spec: &Spec) -> bool {
+    spec.keys.iter().any(|key_spec| !key_spec.flags.has(KeyFlags::NOT_KEY))
+}
+
+impl KeyPositions {
+    /// Each position with what the command does to the key there; not of [`Command::key_positions`].
+    pub fn with_flags(mut self) -> impl Iterator<Item = (usize, KeyFlags)> {
+        std::iter::from_fn(move || self.advance())
+    }
+
+    #[inline]
+    fn advance(&mut self) -> Option<(usize, KeyFlags)> {
+        while let Some(run) = self.runs.get_mut(self.current) {
+            if run.left > 0 {
+                let position = run.next;
+                run.next += run.step;
+                run.left -= 1;
+                return Some((position, run.flags));
+            }
+            self.current += 1;
+        }
+        None
+    }
+}
+
+impl Iterator for KeyPositions {
+    type Item = usize;
+
+    #[inline]
+    fn next(&mut self) -> Option<usize> {
+        self.advance().map(|(position, _)| position)
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        let left = self.runs.iter().map(|run| run.left).sum();
+        (left, Some(left))
+    }
+}
+
+impl ExactSizeIterator for KeyPositions {}
+
+/// `None`: the keyword before the keys is not there, so neither are they; or they are not among the arguments.
+fn find(key_spec: &KeySpec, args: &Args) -> Result<Option<Run>, Misfit> {
+    let count = args.len() as i64;
+    let begin = match key_spec.begin {
+        // MIGRATE has its keys elsewhere then.
+        Begin::Index(index)
+            if key_spec.flags.has(KeyFlags::INCOMPLETE)
+                && args.get(index.into()).is_some_and(<[u8]>::is_empty)
+                && migrate_keys(args).is_some() =>
+        {
+            return Ok(None);
+        }
+        Begin::Index(index) => i64::from(index),
+        Begin::Keyword { word, start_from } => match behind_keyword(word, start_from, args) {
+            Some(index) => index,
+            None => return Ok(None),
+        },
+        Begin::Unknown => {
+            let is_destination = matches!(key_spec.find, Find::SortDestination);
+            let position = is_destination.then(|| sort_destination(args)).flatten();
+            let flags = key_spec.flags;
+            return Ok(position.map(|next| Run { next, left: 1, step: 1, flags }));
+        }
+    };
+    let (first, last, step) = match key_spec.find {
+        Find::Range { last, step, limit } => {
+            let last = match (last, limit) {
+                (0.., _) => begin + i64::from(last),
+                (_, 0) => count + i64::from(last),
+                _ => begin + (count - begin) / i64::from(limit) + i64::from(last),
+            };
+            (begin, last, step)
+        }
+        Find::Count { count: at, first, step } => {
+            let keys = args.get((begin + i64::from(at)) as usize).and_then(number::parse_integer);
+            // More keys than arguments is a misfit below, whatever their number.
+            let keys = keys.filter(|&keys| keys >= 0).ok_or(Misfit)?.min(count);
+            let first = begin + i64::from(first);
+            (first, first + (keys - 1) * i64::from(step), step)
+        }
+        Find::SortDestination | Find::Unknown => return Err(Misfit),
+    };
+    if first > last || last >= count {
+        return Err(Misfit);
+    }
+    let step = usize::from(step);
+    let left = (last - first) as usize / step + 1;
+    Ok(Some(Run { next: first as usize, left, step, flags: key_spec.flags }))
+}
+
+/// The positions of the options from `first` on. `with_values`: those that are followed by values, and by how many.
+fn options(
+    args: &Args,
+    first: usize,
+    with_values: &[(&str, usize)],
+) -> impl Iterator<Item = usize> {
+    let values =
+        move |at| with_values.iter().find(|(word, _)| args.is(at, word)).map_or(0, |it| it.1);
+    std::iter::successors(Some(first), move |at| Some(at + 1 + values(*at)))
+        .take_while(|at| *at < args.len())
+}
+
+/// Those of SORT that have something behind them.
+fn sort_options(args: &Args) -> impl Iterator<Item = usize> {
+    options(args, 2, &[("limit", 2), ("by", 1), ("get", 1), ("store", 1)])
+        .filter(|at| at + 1 < args.len())
+}
+
+/// The position behind the last STORE of SORT.
+fn sort_destination(args: &Args) -> Option<usize> {
+    sort_options(args).filter(|at| args.is(*at, "store")).last().map(|at| at + 1)
+}
+
+/// Where KEYS of MIGRATE stands.
+fn migrate_keys(args: &Args) -> Option<usize> {
+    options(args, 6, &[("auth", 1), ("auth2", 2)]).find(|at| args.is(*at, "keys"))
+}
+
+/// The position behind `word`, if there is something.
+fn behind_keyword(word: &str, start_from: i16, args: &Args) -> Option<i64> {
+    let has_more = |at: &usize| at + 1 < args.len();
+    let found = match word {
+        "KEYS" => migrate_keys(args),
+        "STREAMS" => options(args, 1, &[("group", 2), ("count", 1), ("block", 1)])
+            .find(|at| args.is(*at, word)),
+        // GEORADIUS: only the last of both counts, and the others name no key.
+        "STORE" | "STOREDIST" => {
+            let all =
+                options(args, start_from as usize, &[("count", 1), ("store", 1), ("storedist", 1)]);
+            let stores = all
+                .filter(has_more)
+                .filter(|at| args.is(*at, "store") || args.is(*at, "storedist"));
+            stores.last().filter(|at| args.is(*at, word))
+        }
+        _ => unreachable!("the table has no other keyword"),
+    };
+    found.filter(has_more).map(|at| at as i64 + 1)
+}
+
+/// What SET does to its key.
+pub(super) fn flags_of_set(args: &Args) -> KeyFlags {
+    match (3..args.len()).any(|index| args.is(index, "get")) {
+        true => KeyFlags::of("RW access update"),
+        false => KeyFlags::of("OW update"),
+    }
+}
+
+/// What BITFIELD does to its key.
+pub(super) fn flags_of_bitfield(args: &Args) -> KeyFlags {
+    match only_reads_bits(args) {
+        true => KeyFlags::of("RO access"),
+        false => KeyFlags::of("RW access update"),
+    }
+}
+
+/// Whether all operations of a BITFIELD are GETs.
+fn only_reads_bits(args: &Args) -> bool {
+    let mut index = 2;
+    while index < args.len() {
+        let behind = args.len() - index - 1;
+        if args.is(index, "get") && behind >= 2 {
+            index += 3;
+        } else if args.is(index, "overflow") && behind >= 1 {
+            index += 2;
+        } else {
+            return false;
+        }
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command_table::lookup;
+    use crate::command_table::spec::Audience;
+    use crate::resp::args::OwnedArgs;
+
+    fn words(line: &str) -> OwnedArgs {
+        OwnedArgs::new(line.split(' ').map(str::as_bytes))
+    }
+
+    #[track_caller]
+    fn check(line: &str, expected: &[usize]) {
+        let owned = words(line);
+        let args = owned.args();
+        let spec = lookup::find(Audience::OfData, &args).expect("a command of the table");
+        let keys = Command { spec, args }.key_positions();
+        assert_eq!(keys.len(), expected.len(), "{line}");
+        assert_eq!(keys.collect::<Vec<_>>(), expected, "{line}");
+    }
+
+    #[track_caller]
+    fn check_spec(key_spec: KeySpec, line: &str, expected: Result<&[usize], Misfit>) {
+        let owned = words(line);
+        let found = find(&key_spec, &owned.args()).map(|run| {
+            let runs = [run.unwrap_or_default(), Run::default(), Run::default()];
+            KeyPositions { runs, current: 0 }.collect::<Vec<_>>()
+        });
+        assert_eq!(found, expected.map(<[usize]>::to_vec), "{line}");
+    }
+
+    #[test]
+    fn keys_stand_where_the_table_says() {
+        check("get k", &[1]);
+        check("ping", &[]);
+        check("mget a b c", &[1, 2, 3]);
+        check("mset a 1 b 2", &[1, 3]);
+        check("mset a 1 b", &[1, 3]);
+        check("bitop and d a b", &[2, 3, 4]);
+        check("rename a b", &[1, 2]);
+        check("lcs a b len", &[1, 2]);
+        check("object encoding k", &[2]);
+        check("memory usage k samples 5", &[2]);
+        check("spublish channel m", &[]);
+        check("pfmerge d", &[1]);
+        check("pfmerge d a b", &[1, 2, 3]);
+        check("zunionstore d x a", &[1]);
+        check("msetex 2 a 1 b 2 ex 5", &[2, 4]);
+    }
+
+    /// The first one was taken for the key, and what was stored lay on the wrong shard, where nobody found it.
+    #[test]
+    fn the_last_destination_of_georadius_counts() {
+        check("georadius src 1 1 1 km", &[1]);
+        check("georadius src 1 1 1 km store a store b", &[1, 9]);
+        check("georadius src 1 1 1 km storedist a count 1 STORE b", &[1, 11]);
+        check("georadius src 1 1 1 km store store asc", &[1, 7]);
+        check("georadiusbymember src store 1 km store a storedist b", &[1, 8]);
+    }
+
+    #[test]
+    fn a_single_key_at_a_fixed_place_needs_no_search() {
+        let only_key =
+            |line: &str| lookup::find(Audience::OfData, &words(line).args()).unwrap().only_key();
+        assert_eq!(only_key("get"), Some(1));
+        assert_eq!(only_key("object freq"), Some(2));
+        for line in ["mget", "ping", "rename", "spublish", "lcs"] {
+            assert_eq!(only_key(line), None, "{line}");
+        }
+    }
+
+    #[test]
+    fn a_counted_list_is_as_long_as_its_count_says() {
+        let key_spec = KeySpec::counted(1, "RO");
+        check_spec(key_spec, "zunion 2 a b weights 1 2", Ok(&[2, 3]));
+        for line in ["zunion", "zunion x a", "zunion -1 a", "zunion 0 a", "zunion 3 a b"] {
+            check_spec(key_spec, line, Err(Misfit));
+        }
+        check_spec(key_spec, "zunion 9223372036854775807 a b", Err(Misfit));
+    }
+
+    #[test]
+    fn keys_behind_a_keyword_follow_it() {
+        let streams = KeySpec::new(
+            "RO",
+            Begin::Keyword { word: "STREAMS", start_from: 1 },
+            Find::Range { last: -1, step: 1, limit: 2 },
+        );
+        check_spec(streams, "xread count 2 streams a b 0 0", Ok(&[4, 5]));
+        check_spec(streams, "xread count 2", Ok(&[]));
+        let keys = KeySpec::new(
+            "RO",
+            Begin::Keyword { word: "KEYS", start_from: -2 },
+            Find::Range { last: -1, step: 1, limit: 0 },
+        );
+        check_spec(keys, "migrate h p x 0 5 keys a b", Ok(&[7, 8]));
+        check_spec(keys, "migrate", Ok(&[]));
+    }
+}

@@ -1,0 +1,21 @@
+//! The command table: what every command is called, takes and touches.
+
+pub mod build;
+mod call;
+pub mod help;
+pub mod introspect;
+pub mod keys;
+pub mod lookup;
+mod renames;
+pub mod rows;
+mod secrets;
+pub mod spec;
+
+pub use call::{Command, OwnedCommand};
+pub use lookup::{lookup, resolve, resolve_for};
+pub use renames::{Meant, Renames};
+pub use secrets::SECRET_DIRECTIVES;
+pub use spec::{
+    Acl, Audience, Flags, Handler, KeySpec, NodeCommand, OtherDatabase, ScriptCommand,
+    SessionCommand, Spec, Split, WaitsFor,
+};

@@ -1,0 +1,10 @@
+//! The key space as one worker sees it, and that worker's part of commands that span all keys.
+
+pub mod debug;
+pub mod digest;
+pub mod flush;
+pub mod keys;
+pub mod notify;
+pub mod scan;
+pub mod shard;
+pub mod snapshot;

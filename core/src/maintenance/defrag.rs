@@ -1,0 +1,100 @@
+//! Active defragmentation: moves keys and values out of sparse memory, so that it becomes free.
+//!
+//! A [`Pass`] walks the stripes that a worker owns, in bounded steps. The data heap says which
+//! allocations are worth moving. The node decides when a pass runs and how fast; there is no clock
+//! here.
+//!
+//! Parts that a snapshot or a copy shares stay where they are. So do the indexes of field expiry
+//! times and of consumer groups, whose nodes the standard library hides.
+
+mod mover;
+#[cfg(test)]
+mod tests;
+
+use ringfort_heap::Scope;
+
+use crate::keyspace::shard::Shard;
+use crate::store::Cursor;
+pub use mover::{Defragment, Mover};
+
+/// Counters for INFO. A hit is an allocation or a key that was moved, a miss one that stayed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DefragStats {
+    pub hits: u64,
+    pub misses: u64,
+    pub key_hits: u64,
+    pub key_misses: u64,
+    pub cpu_us: u64,
+}
+
+impl DefragStats {
+    pub fn add(&mut self, other: &DefragStats) {
+        self.hits += other.hits;
+        self.misses += other.misses;
+        self.key_hits += other.key_hits;
+        self.key_misses += other.key_misses;
+        self.cpu_us += other.cpu_us;
+    }
+}
+
+/// One walk through all databases.
+pub struct Pass {
+    database: usize,
+    cursor: Cursor,
+    /// Keys that the walk has found and not yet processed. The last one is next.
+    pending: Vec<Box<[u8]>>,
+    /// The parts of the next key's value that earlier steps have processed.
+    parts_done: usize,
+}
+
+impl Default for Pass {
+    fn default() -> Pass {
+        Pass { database: 0, cursor: Cursor::START, pending: Vec::new(), parts_done: 0 }
+    }
+}
+
+impl Pass {
+    /// Does about `work` units of work (see [`Mover`]), and unlocks the stripes that it used. Call
+    /// it inside [`Scope::compacting`]. Returns whether the pass has more to do.
+    pub fn step(&mut self, shard: &mut Shard, work: usize) -> bool {
+        let mut mover = Mover::new(work);
+        while !mover.is_exhausted() && self.database < shard.databases.len() {
+            match self.pending.pop() {
+                Some(key) => self.process_key(shard, key, &mut mover),
+                None => self.find_keys(shard, &mut mover),
+            }
+        }
+        shard.let_go();
+        shard.stats.defrag.hits += mover.hits();
+        shard.stats.defrag.misses += mover.misses();
+        self.database < shard.databases.len()
+    }
+
+    fn find_keys(&mut self, shard: &mut Shard, mover: &mut Mover) {
+        if self.cursor == Cursor::END {
+            (self.database, self.cursor) = (self.database + 1, Cursor::START);
+            return;
+        }
+        let pending = &mut self.pending;
+        let report = |key: &[u8]| {
+            let _scope = Scope::general();
+            pending.push(key.into());
+        };
+        mover.count_visit();
+        self.cursor = shard.databases[self.database].defragment_table(self.cursor, mover, report);
+    }
+
+    fn process_key(&mut self, shard: &mut Shard, key: Box<[u8]>, mover: &mut Mover) {
+        let hits = mover.hits();
+        mover.begin_value(self.parts_done);
+        shard.databases[self.database].defragment_entry(&shard.hasher.key(&key), mover);
+        self.parts_done = mover.unfinished_at().unwrap_or(0);
+        if mover.unfinished_at().is_some() {
+            self.pending.push(key);
+        } else if mover.hits() > hits {
+            shard.stats.defrag.key_hits += 1;
+        } else {
+            shard.stats.defrag.key_misses += 1;
+        }
+    }
+}

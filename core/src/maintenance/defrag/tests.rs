@@ -1,0 +1,138 @@
+//! Passes over a shard whose memory has holes, with the real allocator.
+
+use super::*;
+use crate::commands::testing::{NOW, TestShard};
+use crate::keyspace::digest;
+use crate::keyspace::snapshot;
+use crate::rdb::Format;
+use crate::store::{CaptureOptions, Database, garbage, thread_dataset_bytes};
+
+#[global_allocator]
+static ALLOCATOR: ringfort_heap::Allocator = ringfort_heap::Allocator;
+
+const KEYS: usize = 2000;
+
+/// Runs `command` with `KEY`, `NUMBER` and `TEXT` replaced, `elements` times for each of many keys.
+/// Then deletes three keys in four.
+fn with_holes(command: &str, text_bytes: usize, elements: usize, keys: usize) -> TestShard {
+    let mut test = TestShard::default();
+    test.shard.effects.enabled = false;
+    let (command, _scope) = (command.replace("TEXT", &"t".repeat(text_bytes)), Scope::data());
+    for element in 1..=elements {
+        let command = command.replace("NUMBER", &element.to_string());
+        for key in 0..keys {
+            let command = command.replace("KEY", &format!("key:{key}"));
+            let reply = test.run_words(&command.split(' ').collect::<Vec<_>>());
+            assert!(!reply.starts_with('-'), "{reply}");
+        }
+    }
+    for key in (0..keys).filter(|key| key % 4 != 0) {
+        assert_eq!(test.run(&format!("DEL key:{key}")), "1");
+    }
+    while garbage::free_some(1000) {}
+    test
+}
+
+/// Returns the number of steps.
+fn run_pass(shard: &mut Shard, work: usize) -> usize {
+    let mut pass = Pass::default();
+    Scope::compacting(|| (1..).find(|_| !pass.step(shard, work)).unwrap())
+}
+
+fn contents(shard: &Shard) -> (digest::Digest, usize) {
+    shard.databases.iter().for_each(Database::check_invariants);
+    let bytes = shard.databases.iter().map(Database::memory_bytes).sum();
+    (digest::partial(shard, |_| true).finish(), bytes)
+}
+
+#[test]
+fn every_kind_of_value_moves_and_stays_the_same() {
+    for (command, text_bytes, elements) in [
+        ("SET KEY TEXT EX 100", 900, 1),
+        ("APPEND KEY TEXT", 1100, 3),
+        ("HSET KEY NUMBER TEXT", 60, 10),
+        ("HSET KEY NUMBER TEXT", 200, 10),
+        ("HSET KEY NUMBER TEXT", 5000, 2),
+        ("SADD KEY NUMBERTEXT", 200, 10),
+        ("ZADD KEY NUMBER NUMBERTEXT", 200, 10),
+        ("LPUSH KEY TEXT", 3000, 6),
+        ("XADD KEY NUMBER f TEXT", 1500, 8),
+    ] {
+        let mut test = with_holes(command, text_bytes, elements, KEYS);
+        let (before, changes) = (contents(&test.shard), test.shard.stats.dirty);
+        run_pass(&mut test.shard, 10);
+        let stats = test.shard.stats.defrag;
+        assert!(stats.key_hits as usize > KEYS / 16, "{command}: {stats:?}");
+        assert_eq!((contents(&test.shard), test.shard.stats.dirty), (before, changes), "{command}");
+    }
+}
+
+#[test]
+fn a_large_value_takes_many_bounded_steps_and_is_visited_whole() {
+    for (command, elements) in [
+        ("HSET KEY NUMBER TEXT", 5000),
+        ("ZADD KEY NUMBER NUMBERTEXT", 5000),
+        ("RPUSH KEY TEXT", 5000),
+        ("XADD KEY NUMBER f TEXT", 5000),
+    ] {
+        let mut test = with_holes(command, 1000, elements, 1);
+        let before = contents(&test.shard);
+        let key = test.shard.hasher.key(b"key:0");
+        let mut visits = |work: usize| {
+            let (mut steps, mut visits, mut next) = (0, 0, Some(0));
+            while let Some(first_part) = next {
+                let mut mover = Mover::new(work);
+                mover.begin_value(first_part);
+                Scope::compacting(|| test.shard.databases[0].defragment_entry(&key, &mut mover));
+                (steps, visits) = (steps + 1, visits + mover.hits() + mover.misses());
+                next = mover.unfinished_at();
+            }
+            (steps, visits)
+        };
+        let ((one, whole), (many, in_steps)) = (visits(usize::MAX), visits(1));
+        assert!(one == 1 && many > 4 && in_steps >= whole, "{command}: {many} {in_steps} {whole}");
+        run_pass(&mut test.shard, 1);
+        assert_eq!(contents(&test.shard), before);
+    }
+}
+
+#[test]
+fn a_pass_during_a_snapshot_neither_copies_nor_loses_entries() {
+    let mut test = with_holes("HSET KEY NUMBER TEXT", 200, 10, KEYS);
+    let format = Format { version: 10, compress: false };
+    let options = CaptureOptions {
+        format,
+        reference_bytes_min: 1,
+        held_bytes_min: 1,
+        part_bytes: 500,
+        now: NOW,
+    };
+    snapshot::begin(&mut test.shard, options);
+    let (mut entries, mut pass) = (0, Pass::default());
+    while let Some(part) = snapshot::step(&mut test.shard, 16, &mut Vec::new()) {
+        entries += part.entries;
+        let handed_over = snapshot::handed_over_bytes(&test.shard);
+        Scope::compacting(|| pass.step(&mut test.shard, 50));
+        assert_eq!(snapshot::handed_over_bytes(&test.shard), handed_over);
+    }
+    assert_eq!(entries as usize, KEYS / 4);
+    assert!(test.shard.stats.defrag.hits > 0);
+}
+
+#[test]
+fn the_threads_dataset_bytes_follow_its_databases() {
+    let before = thread_dataset_bytes();
+    let mut test = with_holes("RPUSH KEY TEXT", 3000, 4, 40);
+    let check = |shard: &Shard| {
+        assert_eq!((thread_dataset_bytes() - before) as usize, contents(shard).1);
+    };
+    check(&test.shard);
+    test.check(&[("COPY key:0 copy DB 1", "1"), ("MOVE key:4 2", "1")]);
+    let [first, second, ..] = &mut test.shard.databases[..] else { unreachable!() };
+    first.exchange(second);
+    check(&test.shard);
+    let _detached = test.shard.databases[1].clear();
+    check(&test.shard);
+    drop(test);
+    assert_eq!(thread_dataset_bytes(), before);
+}

@@ -1,0 +1,144 @@
+//! Samples keys for eviction, uniformly over all stripes of all databases.
+//!
+//! A draw picks a stripe of a database by weight, and visits a **window** of consecutive keys from
+//! a uniformly random one on. A stripe's weight is its number of eligible keys, or the window's
+//! length if that is more, so every key has the same chance to be in the window.
+//!
+//! Other workers write the counters that the weights come from, so reading them for each eviction
+//! would be slow. Each worker caches the weights, and refreshes them before much can have changed.
+
+use crate::keyspace::shard::{Shard, ShardSettings, below};
+use crate::store::EntryRef;
+
+/// Weights are used for this long at most, in milliseconds.
+const AGE_MS_MAX: u64 = 100;
+
+/// An eviction gives up after this many stripes that other workers had locked. Evicting from the free
+/// stripes instead would spare a busy stripe, however cold its keys are.
+const BUSY_STRIPES_MAX: usize = 8;
+
+/// The draws between refreshes while a task has parked stripes with keys, which may end any time.
+const DRAWS_WHILE_PARKED: usize = 16;
+
+#[derive(Debug, Default)]
+pub(super) struct Sampler {
+    /// The stripes that have eligible keys and are not parked.
+    stripes: Vec<WeightedStripe>,
+    /// The eligible keys in them.
+    keys: usize,
+    window: usize,
+    /// Milliseconds since the Unix epoch.
+    refreshed_at: i64,
+    draws_left: usize,
+    /// Failed attempts to lock a stripe in the current eviction.
+    busy_stripes: usize,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct WeightedStripe {
+    /// The sum of the weights up to and including this one.
+    weight_sum: usize,
+    database: u32,
+    stripe: u32,
+}
+
+impl Sampler {
+    pub(super) fn begin_eviction(&mut self) {
+        self.busy_stripes = 0;
+    }
+
+    /// Tries to lock a stripe. `None`: the eviction must give up.
+    pub(super) fn lock(&mut self, shard: &Shard, stripe: usize) -> Option<bool> {
+        if shard.hold().try_take(stripe) {
+            return Some(true);
+        }
+        if shard.hold().is_parked(stripe) {
+            self.draws_left = 0;
+        } else {
+            self.busy_stripes += 1;
+        }
+        (self.busy_stripes < BUSY_STRIPES_MAX).then_some(false)
+    }
+
+    /// Visits `count` keys that the policy may evict, in windows of `window` keys, or all of them
+    /// if there are no more. Their stripes stay locked. `None`: there are none, or they are busy.
+    pub(super) fn sample(
+        &mut self,
+        shard: &mut Shard,
+        now: i64,
+        count: usize,
+        window: usize,
+        mut f: impl FnMut(&ShardSettings, usize, EntryRef<'_>),
+    ) -> Option<()> {
+        let mut visited = 0;
+        while visited < count {
+            let is_old = now.abs_diff(self.refreshed_at) >= AGE_MS_MAX;
+            if self.draws_left == 0 || is_old || window != self.window {
+                self.refresh(shard, now, window);
+            }
+            let total = self.stripes.last()?.weight_sum;
+            if self.keys <= count {
+                self.draws_left = 0;
+                for index in 0..self.stripes.len() {
+                    visited += self.visit(shard, index, count, &mut f)?;
+                }
+                if visited > 0 {
+                    break;
+                }
+                continue;
+            }
+            self.draws_left -= 1;
+            let drawn = below(shard.next_random(), total);
+            let index = self.stripes.partition_point(|stripe| stripe.weight_sum <= drawn);
+            visited += self.visit(shard, index, window, &mut f)?;
+        }
+        Some(())
+    }
+
+    /// Visits up to `limit` keys of `self.stripes[index]`, and returns how many.
+    fn visit(
+        &mut self,
+        shard: &mut Shard,
+        index: usize,
+        limit: usize,
+        f: &mut impl FnMut(&ShardSettings, usize, EntryRef<'_>),
+    ) -> Option<usize> {
+        let WeightedStripe { database, stripe, .. } = self.stripes[index];
+        let (database, stripe) = (database as usize, stripe as usize);
+        if !self.lock(shard, stripe)? {
+            return Some(0);
+        }
+        let random = shard.next_random();
+        let volatile = shard.settings.maxmemory_policy.is_volatile();
+        let visit = |entry| f(&shard.settings, database, entry);
+        let visited =
+            shard.databases[database].sample_block(stripe, random, limit, volatile, visit);
+        if visited == 0 {
+            self.draws_left = 0;
+        }
+        Some(visited)
+    }
+
+    fn refresh(&mut self, shard: &Shard, now: i64, window: usize) {
+        let volatile = shard.settings.maxmemory_policy.is_volatile();
+        self.stripes.clear();
+        (self.keys, self.window, self.refreshed_at) = (0, window, now);
+        let (mut weight_sum, mut has_parked) = (0, false);
+        for (number, database) in shard.databases.iter().enumerate() {
+            for (stripe, len) in database.block_lens(volatile) {
+                if shard.hold().is_parked(stripe) {
+                    has_parked = true;
+                    continue;
+                }
+                self.keys += len;
+                weight_sum += len.max(window);
+                let (database, stripe) = (number as u32, stripe as u32);
+                self.stripes.push(WeightedStripe { weight_sum, database, stripe });
+            }
+        }
+        // Enough draws to pay for the refresh, but too few to evict a large part of the keys.
+        let cost = self.stripes.len() + shard.databases.len();
+        let draws = if has_parked { DRAWS_WHILE_PARKED } else { 4 * cost };
+        self.draws_left = draws.min(self.keys.div_ceil(16));
+    }
+}

@@ -1,0 +1,188 @@
+//! Seeded statistical tests: samples are uniform over keys, wherever the keys are stored.
+
+use std::collections::HashMap;
+
+use super::sampler::Sampler;
+use super::{evict_some, first_access, has_victims};
+use crate::keyspace::keys::{Caller, Keys};
+use crate::keyspace::shard::{Policy, Shard, below, next_random};
+use crate::slot::slot_of;
+use crate::store::number_set::NumberSet;
+use crate::store::{Databases, Expiry, Hasher, Own};
+
+fn hasher() -> Hasher {
+    Hasher::new([1, 2, 3, 4])
+}
+
+fn shard(policy: Policy) -> Shard {
+    let mut shard = Shard::new(hasher(), 4, 7);
+    shard.settings.maxmemory_policy = policy;
+    shard
+}
+
+fn set(shard: &mut Shard, database: usize, key: &str, expiry: Expiry, access: u32) {
+    let key = shard.hasher.key(key.as_bytes());
+    assert!(shard.hold().try_take(key.slot.block()));
+    shard.databases[database].set_string(&key, b"v", expiry, access);
+    shard.let_go();
+}
+
+/// Database, key prefix, number of keys, and one in how many has a TTL. There are split tables,
+/// tables per slot, compact stripes, and stripes with one key.
+const GROUPS: [(usize, &str, usize, usize); 5] = [
+    (0, "{huge}", 20_000, 10),
+    (0, "plain", 3_000, 2),
+    (0, "{small}", 300, 1),
+    (1, "sparse", 200, 1),
+    (3, "{huge}other", 1_000, 4),
+];
+
+fn skewed_shard(policy: Policy) -> Shard {
+    let mut shard = shard(policy);
+    for (database, prefix, keys, every) in GROUPS {
+        for number in 0..keys {
+            let expiry = if number % every == 0 { Expiry::At(5_000) } else { Expiry::Clear };
+            set(&mut shard, database, &format!("{prefix}:{number}"), expiry, 0);
+        }
+    }
+    shard
+}
+
+/// Checks each group's share of the visits, and that their variance over keys is Poisson's.
+fn check_uniform(visits: &HashMap<Vec<u8>, usize>, groups: &[(&str, usize)], window: usize) {
+    let keys: usize = groups.iter().map(|(_, keys)| keys).sum();
+    let mean = visits.values().sum::<usize>() as f64 / keys as f64;
+    for &(prefix, keys) in groups {
+        let prefix = format!("{prefix}:");
+        let counts = visits.iter().filter(|(key, _)| key.starts_with(prefix.as_bytes()));
+        let mut counts: Vec<f64> = counts.map(|(_, count)| *count as f64).collect();
+        assert!(counts.len() <= keys, "{prefix} has keys that are not eligible");
+        counts.resize(keys, 0.0);
+        let (sum, expected) = (counts.iter().sum::<f64>(), mean * keys as f64);
+        let deviation = (expected * window as f64).sqrt();
+        assert!((sum - expected).abs() < 4.0 * deviation, "{prefix} {sum} for {expected}");
+        let dispersion = counts.iter().map(|count| (count - mean).powi(2)).sum::<f64>() / expected;
+        let deviation = (2.0 * window as f64 / keys as f64).sqrt();
+        assert!(dispersion < 1.0 + 4.0 * deviation, "{prefix} dispersion {dispersion}");
+    }
+}
+
+/// Regression: every key is sampled equally often. Keys that shared a hash tag almost never were.
+#[test]
+fn samples_are_uniform_over_eligible_keys() {
+    for policy in [Policy::AllKeysLru, Policy::VolatileLru] {
+        let mut shard = skewed_shard(policy);
+        let groups = GROUPS.map(|(_, prefix, keys, every)| {
+            (prefix, if policy.is_volatile() { keys / every } else { keys })
+        });
+        for window in [1, 5] {
+            let (mut sampler, mut visits) = (Sampler::default(), HashMap::new());
+            for _ in 0..8_000 {
+                let sampled = sampler.sample(&mut shard, 0, 10, window, |_, _, entry| {
+                    *visits.entry(entry.key().to_vec()).or_default() += 1;
+                });
+                assert!(sampled.is_some());
+            }
+            check_uniform(&visits, &groups, window);
+        }
+    }
+}
+
+#[test]
+fn randomkey_is_uniform() {
+    let mut shard = skewed_shard(Policy::NoEviction);
+    let mut visits = HashMap::new();
+    for _ in 0..10_000 {
+        let key = crate::keyspace::scan::random_key_part(&mut shard, 0, 0).unwrap();
+        *visits.entry(key).or_default() += 1;
+    }
+    let groups = GROUPS.map(|(_, prefix, keys, _)| (prefix, keys));
+    check_uniform(&visits, &groups[..3], 1);
+}
+
+#[test]
+fn random_eviction_takes_the_same_share_of_each_database() {
+    let mut shard = skewed_shard(Policy::AllKeysRandom);
+    let before: Vec<usize> = shard.databases.iter().map(|database| database.len()).collect();
+    let half = shard.len() / 2;
+    assert_eq!(evict_some(&mut shard, 0, half, usize::MAX).unwrap().keys, half);
+    for (database, before) in shard.databases.iter().zip(before) {
+        let (left, deviation) = (database.len(), before.isqrt() / 2);
+        assert!(left.abs_diff(before / 2) <= 4 * deviation, "{left} of {before}");
+    }
+}
+
+/// Two workers, with 5,000 cold keys under one hash tag and 200 hot keys in other stripes.
+fn workers_with_a_cold_tag() -> ([Shard; 2], usize) {
+    let databases = Databases::new(2);
+    let mut workers = [0, 1].map(|id| Shard::of_core(hasher(), &databases, Own::of_core(id, 2), 7));
+    workers[1].settings.maxmemory_policy = Policy::AllKeysLru;
+    for number in 0..5_000 {
+        set(&mut workers[0], 0, &format!("{{cold}}{number}"), Expiry::Clear, 0);
+    }
+    (0..200).for_each(|number| set(&mut workers[0], 1, &format!("{number}"), Expiry::Clear, 100));
+    (workers, slot_of(b"cold").block())
+}
+
+fn hot_keys(shard: &Shard) -> usize {
+    shard.databases[1].block_lens(false).map(|(_, len)| len).sum()
+}
+
+#[test]
+fn a_busy_stripe_does_not_cost_the_keys_of_others() {
+    let ([mut writer, mut evictor], cold) = workers_with_a_cold_tag();
+    assert!(writer.hold().try_take(cold));
+    (0..100).for_each(|_| assert_eq!(evict_some(&mut evictor, 100_000, 1, 1), None));
+    assert!(has_victims(&evictor));
+    writer.let_go();
+    assert_eq!(evict_some(&mut evictor, 100_000, 3_000, usize::MAX).unwrap().keys, 3_000);
+    assert_eq!(hot_keys(&evictor), 200);
+}
+
+#[test]
+fn eviction_continues_while_a_task_has_the_largest_stripe() {
+    let ([mut writer, mut evictor], cold) = workers_with_a_cold_tag();
+    assert!(evict_some(&mut evictor, 100_000, 1, 1).is_some());
+    evictor.let_go();
+    assert!(writer.hold().try_take(cold));
+    writer.park(&NumberSet::of(cold));
+    assert_eq!(evict_some(&mut evictor, 100_000, 50, usize::MAX).unwrap().keys, 50);
+    assert_eq!(hot_keys(&evictor), 150);
+}
+
+/// Under Zipf traffic the best possible cache holds the most popular keys.
+#[test]
+fn lfu_comes_close_to_the_best_hit_rate() {
+    const KEYS: usize = 20_000;
+    const CAPACITY: usize = 1_000;
+    const REQUESTS: usize = 60_000;
+    let weight_sums = (1..=KEYS).scan(0, |sum, rank| {
+        *sum += (1 << 30) / rank;
+        Some(*sum)
+    });
+    let weight_sums: Vec<usize> = weight_sums.collect();
+    let mut shard = shard(Policy::AllKeysLfu);
+    let (mut random, mut len, mut hits, mut best_hits) = (3, 0, 0, 0);
+    for request in 0..REQUESTS {
+        let drawn = below(next_random(&mut random), weight_sums[KEYS - 1]);
+        let rank = weight_sums.partition_point(|sum| *sum <= drawn);
+        let name = rank.to_string();
+        shard.counted_uses = Default::default();
+        let caller = Caller::default();
+        let mut keys = Keys { shard: &mut shard, database: 0, now: 0, caller, first: None };
+        let is_hit = keys.read(&keys.key(name.as_bytes())).is_some();
+        if !is_hit {
+            if len == CAPACITY {
+                len -= evict_some(&mut shard, 0, 1, 1).unwrap().keys;
+            }
+            let access = first_access(&shard.settings, 0);
+            set(&mut shard, 0, &name, Expiry::Clear, access);
+            len += 1;
+        }
+        if request >= REQUESTS / 2 {
+            hits += usize::from(is_hit);
+            best_hits += usize::from(rank < CAPACITY);
+        }
+    }
+    assert!(hits * 100 > best_hits * 93, "{hits} hits of {best_hits}");
+}

@@ -1,0 +1,110 @@
+//! The target of a slot migration: arriving keys live in a shard of their own, which behaves as a replica's. Keys do not
+//! expire there, whatever the clocks of the two nodes say. There is no eviction, and there are no keyspace events.
+
+use crate::command_table::{Command, Handler, SessionCommand};
+use crate::commands::context::Cx;
+use crate::error::Error;
+use crate::keyspace::keys::{Caller, Keys};
+use crate::keyspace::notify::Classes;
+use crate::keyspace::shard::Shard;
+use crate::propagation::commands::Effects;
+use crate::resp::{Batch, Limits, Parser, Protocol, Reply};
+use crate::store::Cursor;
+use crate::text::number;
+
+/// Commands parsed at a time.
+const PARSED_MAX: usize = 64;
+
+pub struct Arrival {
+    shard: Shard,
+    parsed: Batch,
+}
+
+impl Arrival {
+    /// For keys that may later join those of `home`, the shard of the same core.
+    pub fn new(home: &mut Shard) -> Arrival {
+        let seed = home.next_random() | 1;
+        let mut shard = Shard::new(home.hasher.clone(), home.databases.len(), seed);
+        shard.settings = home.settings.clone();
+        shard.settings.notify = Classes::NONE;
+        shard.settings.is_replica = true;
+        shard.effects.enabled = home.effects.enabled;
+        for (own, others) in shard.databases.iter_mut().zip(&home.databases) {
+            own.begin_in_phase_of(others);
+        }
+        Arrival { shard, parsed: Batch::default() }
+    }
+
+    /// Runs what a [`Departure`](super::Departure) has sent, at `now` in milliseconds since the Unix epoch. Error: something is
+    /// wrong with it, and the keys are of no use.
+    pub fn run(&mut self, commands: &[u8], now: i64) -> Result<(), Error> {
+        let (mut at, mut database, mut out) = (0, 0, Vec::new());
+        let caller = Caller { is_primary: true, ..Caller::default() };
+        while at < commands.len() {
+            let rest = &commands[at..];
+            self.parsed.clear();
+            let (parsed, result) =
+                Parser::default().parse(rest, &Limits::default(), PARSED_MAX, &mut self.parsed);
+            if result.is_err() || parsed == 0 {
+                return Err(Error::new("ERR What arrives is no command"));
+            }
+            for number in 0..self.parsed.len() {
+                let Command { spec, args } = Command::of(self.parsed.args(number, rest))?;
+                let handler = match spec.handler {
+                    Handler::Keys(handler) => handler,
+                    Handler::Session(SessionCommand::Select) => {
+                        let told = usize::try_from(number::integer(args.at(1))?).ok();
+                        let told = told.filter(|told| *told < self.shard.databases.len());
+                        database = told.ok_or(Error::DB_OUT_OF_RANGE)?;
+                        continue;
+                    }
+                    _ => {
+                        return Err(Error::text(format!("ERR '{}' does not make keys", spec.name)));
+                    }
+                };
+                out.clear();
+                let keys = Keys { shard: &mut self.shard, database, now, caller, first: None };
+                let mut cx = Cx::new(keys, Reply::new(&mut out, Protocol::Resp2));
+                let _scope = ringfort_heap::Scope::data();
+                handler(&mut cx, &args)?;
+                if let Some(text) = cx.reply.last_error() {
+                    return Err(Error::text(String::from_utf8_lossy(text)));
+                }
+            }
+            at += parsed;
+        }
+        Ok(())
+    }
+
+    /// What replicas of this node are to run.
+    pub fn effects(&mut self) -> &mut Effects {
+        &mut self.shard.effects
+    }
+
+    /// Where the keys are until they are settled.
+    pub fn shard(&mut self) -> &mut Shard {
+        &mut self.shard
+    }
+
+    /// Removes some of the keys, of which replicas are told. `false`: there were none.
+    pub fn drop_some(&mut self, keys_max: usize) -> bool {
+        let Shard { databases, hasher, effects, .. } = &mut self.shard;
+        let filled = databases.iter_mut().enumerate().find(|(_, database)| !database.is_empty());
+        let Some((number, database)) = filled else { return false };
+        let mut keys: Vec<Box<[u8]>> = Vec::new();
+        database.scan(Cursor::START, keys_max, |entry| keys.push(entry.key().into()));
+        for key in &keys {
+            database.remove(&hasher.key(key));
+            effects.command(number, &[b"DEL", key]);
+        }
+        true
+    }
+
+    /// The keys become those of `home`, which has none in their slots.
+    pub fn settle(self, home: &mut Shard) {
+        home.stats.dirty += self.shard.stats.dirty;
+        for (own, arrived) in home.databases.iter_mut().zip(self.shard.databases) {
+            own.absorb(arrived);
+        }
+    }
+}

@@ -1,0 +1,7 @@
+//! Parsing and formatting of numbers, scores, glob patterns and untrusted words.
+
+pub mod glob;
+pub mod long_double;
+pub mod number;
+pub mod plain;
+pub mod score;
