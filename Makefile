@@ -70,7 +70,7 @@ sim-large: ## simulate 1,000 nodes that lose a third of their primaries: minutes
 
 fuzz: tools ## the property tests with CASES cases each, the comparisons with Redis with SEEDS seeds
 	PROPTEST_CASES=$(CASES) $(CARGO) test --workspace --lib
-	RINGFORT_SEEDS=$(SEEDS) $(CARGO) test -p ringfort-node --test node -- differential_ dump_restore any_command
+	RINGFORT_SEEDS=$(SEEDS) $(CARGO) test -p ringfort-node --test node -- differential:: dump_restore any_command
 
 manual: ## write the manual's tables anew, from the tables of commands and directives
 	RINGFORT_WRITE_MANUAL=1 $(CARGO) test --workspace --bin ringfort the_manual_has

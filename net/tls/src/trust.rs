@@ -8,7 +8,7 @@
 //!
 //! Verification has two steps: [`store`] builds one chain, and [`chain`] checks it.
 //!
-//! Source: openssl-verification-options(1), RFC 5280 section 6. `node/tests/tls_chains.rs`
+//! Source: openssl-verification-options(1), RFC 5280 section 6. `node/tests/tls/chains.rs`
 //! compares the result with redis-server.
 
 mod chain;

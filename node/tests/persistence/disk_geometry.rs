@@ -12,7 +12,7 @@ use crate::common::{Reply, Start};
 fn snapshots_are_written_when_the_first_block_device_is_a_partition() {
     let directory = TemporaryDirectory::new();
     let library = directory.path().join("disk_geometry.so");
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/disk_geometry.c");
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/persistence/disk_geometry.c");
     let built = Command::new("cc").args(["-shared", "-fPIC", source, "-o"]).arg(&library).status();
     assert!(built.expect("run cc").success());
     let preload = format!("LD_PRELOAD={}", library.display());

@@ -12,9 +12,9 @@ use crate::common::{Reply, Start, eventually};
 #[test]
 fn data_is_whole_in_every_version_of_rdb() {
     let files: [(&str, &[u8]); 3] = [
-        ("REDIS0009", include_bytes!("released/35cfc23/redis9.rdb")),
-        ("REDIS0010", include_bytes!("released/35cfc23/redis10.rdb")),
-        ("VALKEY080", include_bytes!("released/35cfc23/valkey80.rdb")),
+        ("REDIS0009", include_bytes!("../released/35cfc23/redis9.rdb")),
+        ("REDIS0010", include_bytes!("../released/35cfc23/redis10.rdb")),
+        ("VALKEY080", include_bytes!("../released/35cfc23/valkey80.rdb")),
     ];
     for (magic, file) in files {
         assert!(file.starts_with(magic.as_bytes()));
@@ -72,7 +72,7 @@ fn append_only_files_have_their_data() {
 #[test]
 fn users_have_their_passwords_and_rights() {
     let start =
-        Start::ringfort(1).with_file("users.acl", include_bytes!("released/146118a/users.acl"));
+        Start::ringfort(1).with_file("users.acl", include_bytes!("../released/146118a/users.acl"));
     let node = start.option("--aclfile", "users.acl").node();
     assert!(node.connect().run("PING").is_error());
     let mut ann = logged_in(&node, "ann");
@@ -92,8 +92,8 @@ fn users_have_their_passwords_and_rights() {
 #[test]
 fn groups_behind_proxies_keep_their_slots() {
     let files: [&[u8]; 2] = [
-        include_bytes!("released/35cfc23/group0.rdb"),
-        include_bytes!("released/35cfc23/group1.rdb"),
+        include_bytes!("../released/35cfc23/group0.rdb"),
+        include_bytes!("../released/35cfc23/group1.rdb"),
     ];
     let nodes = files.map(|file| Start::ringfort(1).with_file("dump.rdb", file).node());
     let proxy = before_groups(&[&nodes[0], &nodes[1]], &[]);

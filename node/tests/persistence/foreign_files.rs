@@ -9,10 +9,10 @@ use crate::common::{Reply, Start};
 #[test]
 fn data_of_newer_versions_is_read() {
     let files: [(&str, &[u8]); 4] = [
-        ("REDIS0013", include_bytes!("foreign/redis13.rdb")),
-        ("REDIS0014", include_bytes!("foreign/redis14.rdb")),
-        ("REDIS0017", include_bytes!("foreign/redis17_by_hand.rdb")),
-        ("VALKEY081", include_bytes!("foreign/valkey81_by_hand.rdb")),
+        ("REDIS0013", include_bytes!("../foreign/redis13.rdb")),
+        ("REDIS0014", include_bytes!("../foreign/redis14.rdb")),
+        ("REDIS0017", include_bytes!("../foreign/redis17_by_hand.rdb")),
+        ("VALKEY081", include_bytes!("../foreign/valkey81_by_hand.rdb")),
     ];
     for (magic, file) in files {
         assert!(file.starts_with(magic.as_bytes()));

@@ -166,7 +166,7 @@ fn names_of_a_proxy() {
 fn names_of_directives() {
     let node = Node::ringfort(1);
     let mut client = node.connect();
-    let manual = include_str!("../../docs/configuration.md");
+    let manual = include_str!("../../../docs/configuration.md");
     let quoted = manual.split('`').skip(1).step_by(2).map(str::to_owned);
     let mut found = Names::new();
     for name in quoted.chain(listed("directives")).chain(["*".to_owned()]) {

@@ -12,7 +12,7 @@ use crate::common::{Node, Reply, Start, eventually, transcript};
 
 /// From the row of the manual's table that begins so.
 fn rules_of(who: &str) -> String {
-    let row = include_str!("../../docs/access.md")
+    let row = include_str!("../../../docs/access.md")
         .lines()
         .find(|line| line.starts_with(&format!("| {who} |")));
     format!("on >secret {}", row.expect(who).rsplit('`').nth(1).unwrap().replace('\\', ""))

@@ -1,0 +1,5 @@
+//! Users and permissions.
+
+mod changes;
+mod files;
+mod fleet;

@@ -1,0 +1,10 @@
+//! The append-only file (AOF).
+
+mod commands;
+mod crash;
+mod damage;
+mod disk;
+mod fleet;
+mod offsets;
+mod preservation;
+mod rewrite;

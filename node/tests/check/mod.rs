@@ -1,0 +1,6 @@
+//! `ringfort check`.
+
+mod append_only;
+mod command_line;
+mod snapshots;
+mod text_files;

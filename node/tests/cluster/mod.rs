@@ -1,0 +1,16 @@
+//! Redis Cluster.
+
+mod addresses;
+mod databases;
+mod export_limits;
+mod failover;
+mod membership;
+mod mixed;
+mod new_replica;
+mod partition;
+mod redirections;
+mod resharding;
+mod shard_ports;
+mod slot_moves;
+mod state_file;
+mod unknown_peers;

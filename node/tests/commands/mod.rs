@@ -1,0 +1,10 @@
+//! Command semantics, including atomicity across workers.
+
+mod any_command;
+mod atomicity;
+mod command_time;
+mod hash_field_expiry;
+mod introspection;
+mod migrate;
+mod scan_guarantees;
+mod server_commands;

@@ -1,0 +1,5 @@
+//! Metrics and the dashboard.
+
+mod dashboard;
+mod guards;
+mod metrics;

@@ -1,0 +1,11 @@
+//! Memory use, eviction and expiry.
+
+mod big_key_load;
+mod cache;
+mod cache_memory;
+mod expiry_and_eviction;
+mod many_databases;
+mod maxmemory_percent;
+mod overhead;
+mod release;
+mod replica_eviction;

@@ -1,0 +1,6 @@
+//! Startup, shutdown, logging and system limits.
+
+mod log_lines;
+mod startup_and_shutdown;
+mod system_limits;
+mod unrelated_files;

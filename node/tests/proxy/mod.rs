@@ -1,0 +1,6 @@
+//! The proxy role.
+
+mod cluster;
+mod groups;
+mod replies;
+mod servers;

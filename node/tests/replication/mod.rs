@@ -1,0 +1,12 @@
+//! Replication, as primary and as replica.
+
+mod bad_peers;
+mod chain;
+mod errors;
+mod foreign_commands;
+mod full_sync;
+mod partial_resync;
+mod promotion;
+mod roles;
+mod transactions;
+mod wait;

@@ -1,0 +1,7 @@
+//! Lua scripts and functions.
+
+mod atomicity;
+mod eviction;
+mod in_clients;
+mod pause;
+mod replication;

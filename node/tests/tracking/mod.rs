@@ -1,0 +1,5 @@
+//! Client-side caching.
+
+mod changes;
+mod clients;
+mod order;
