@@ -1,4 +1,6 @@
-//! Size classes: steps of 8 bytes up to 128, and of 16 bytes above.
+//! Size classes: steps of 8 bytes up to 128, and of 16 bytes up to 1,024. Above that there is one
+//! class for each number of blocks that fits a slab, because finer steps would only move the waste
+//! to the slab's end.
 
 use std::alloc::Layout;
 
@@ -10,19 +12,56 @@ pub(crate) const SLAB_BYTES: usize = 64 << 10;
 
 const FINE_BYTES_MAX: usize = 128;
 const FINE_STEP: usize = 8;
+const STEPPED_BYTES_MAX: usize = 1024;
 pub(crate) const STEP: usize = 16;
+
+/// The block size of each class, in ascending order.
+const CLASS_BYTES: [u16; Class::COUNT] = {
+    let (mut sizes, mut index, mut bytes) = ([0; Class::COUNT], 0, 0);
+    while index < Class::COUNT {
+        bytes = match bytes {
+            ..FINE_BYTES_MAX => bytes + FINE_STEP,
+            FINE_BYTES_MAX..STEPPED_BYTES_MAX => bytes + STEP,
+            _ => SLAB_BYTES / (SLAB_BYTES / bytes - 1) / FINE_STEP * FINE_STEP,
+        };
+        sizes[index] = bytes as u16;
+        index += 1;
+    }
+    assert!(bytes == SMALL_BYTES_MAX);
+    sizes
+};
+
+/// The smallest class that holds a size, indexed by the size in units of [`FINE_STEP`].
+const CLASS_OF_SIZE: [Class; SMALL_BYTES_MAX / FINE_STEP + 1] = {
+    let (mut classes, mut units, mut index) = ([Class(0); _], 0, 0);
+    while units < classes.len() {
+        if units * FINE_STEP > CLASS_BYTES[index] as usize {
+            index += 1;
+        }
+        classes[units] = Class(index as u8);
+        units += 1;
+    }
+    classes
+};
 
 /// The bytes that the data heap uses for a block that is aligned to 8 or less.
 #[inline]
 pub const fn rounded_size(size: usize) -> usize {
-    let step = if size <= FINE_BYTES_MAX { FINE_STEP } else { STEP };
-    (size + step - 1) & !(step - 1)
+    match size {
+        ..=FINE_BYTES_MAX => size.next_multiple_of(FINE_STEP),
+        _ if size <= STEPPED_BYTES_MAX || size > SMALL_BYTES_MAX => size.next_multiple_of(STEP),
+        _ => Class::of_size(size).bytes(),
+    }
 }
 
 /// The same for any alignment.
 #[inline]
 pub(crate) const fn allocated_bytes(layout: Layout) -> usize {
-    rounded_size(layout.pad_to_align().size())
+    let mut bytes = rounded_size(layout.pad_to_align().size());
+    while layout.align() > FINE_STEP && bytes & (layout.align() - 1) != 0 {
+        bytes = rounded_size(bytes + 1);
+    }
+    bytes
 }
 
 /// The size class of a small block. Its size is a multiple of the block's alignment, so all blocks
@@ -31,7 +70,9 @@ pub(crate) const fn allocated_bytes(layout: Layout) -> usize {
 pub(crate) struct Class(u8);
 
 impl Class {
-    pub(crate) const COUNT: usize = Class::of_size(SMALL_BYTES_MAX).index() + 1;
+    pub(crate) const COUNT: usize = FINE_BYTES_MAX / FINE_STEP
+        + (STEPPED_BYTES_MAX - FINE_BYTES_MAX) / STEP
+        + (SLAB_BYTES / STEPPED_BYTES_MAX - SLAB_BYTES / SMALL_BYTES_MAX);
 
     /// `None` if the block is too large for a slab. The layout must not be empty.
     #[inline]
@@ -42,11 +83,7 @@ impl Class {
 
     #[inline]
     const fn of_size(bytes: usize) -> Class {
-        let number = match bytes <= FINE_BYTES_MAX {
-            true => bytes / FINE_STEP,
-            false => (bytes + FINE_BYTES_MAX) / STEP,
-        };
-        Class((number - 1) as u8)
+        CLASS_OF_SIZE[bytes.div_ceil(FINE_STEP)]
     }
 
     pub(crate) fn all() -> impl Iterator<Item = Class> {
@@ -58,12 +95,9 @@ impl Class {
         self.0 as usize
     }
 
-    pub(crate) fn bytes(self) -> usize {
-        let number = self.index() + 1;
-        match number * FINE_STEP <= FINE_BYTES_MAX {
-            true => number * FINE_STEP,
-            false => number * STEP - FINE_BYTES_MAX,
-        }
+    #[inline]
+    pub(crate) const fn bytes(self) -> usize {
+        CLASS_BYTES[self.index()] as usize
     }
 
     pub(crate) fn blocks_per_slab(self) -> usize {
@@ -83,7 +117,13 @@ mod tests {
                 let class = Class::of(layout).unwrap();
                 assert!(class.index() < Class::COUNT);
                 assert_eq!(class.bytes(), allocated_bytes(layout));
-                assert!((size..size + align.max(STEP)).contains(&class.bytes()));
+                assert!(class.bytes() >= size);
+                if size <= STEPPED_BYTES_MAX {
+                    assert!(class.bytes() < size + align.max(STEP));
+                } else if align <= FINE_STEP {
+                    let blocks_max = SLAB_BYTES / size.next_multiple_of(FINE_STEP);
+                    assert_eq!(class.blocks_per_slab(), blocks_max, "{size} bytes");
+                }
                 assert_eq!(class.bytes() % align, 0);
             }
         }
