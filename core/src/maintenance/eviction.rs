@@ -16,7 +16,7 @@ use crate::keyspace::notify::Classes;
 use crate::keyspace::shard::{Policy, Shard, ShardSettings, below, next_random};
 use crate::rdb::AccessHint;
 use crate::store::{EntryRef, Key};
-use pool::Pool;
+use pool::{Candidate, Pool};
 use sampler::Sampler;
 
 const CLOCK_BITS: u32 = 21;
@@ -159,6 +159,9 @@ pub struct Evictor {
     key: Vec<u8>,
 }
 
+/// A longer key's buffer is freed after use, because it would count against `maxmemory`.
+const KEPT_KEY_BYTES_MAX: usize = 256;
+
 /// An eviction looks at this many times `maxmemory-samples` keys. Consecutive keys are cheap to
 /// sample, and the second batch gains about 0.4 points of hit rate under LFU with Zipf traffic.
 const SAMPLES_FACTOR: usize = 2;
@@ -197,7 +200,9 @@ pub fn evict_some(
         evicted.keys += 1;
         evicted.bytes += entry.get().memory_bytes();
     }
-    pool::trim(&mut evictor.key);
+    if evictor.key.capacity() > KEPT_KEY_BYTES_MAX {
+        evictor.key = Vec::new();
+    }
     shard.evictor = evictor;
     (evicted.keys > 0).then_some(evicted)
 }
@@ -235,22 +240,22 @@ impl Evictor {
     fn choose_by_score(&mut self, shard: &mut Shard, now: i64) -> Option<usize> {
         let samples = shard.settings.maxmemory_samples.max(1);
         let (count, window) = (samples.saturating_mul(SAMPLES_FACTOR), samples.min(WINDOW_MAX));
+        let hasher = shard.hasher.clone();
         loop {
             self.sampler.sample(shard, now, count, window, |settings, database, entry| {
-                self.pool.offer(entry_score(&entry, settings, now), database, entry.key());
+                self.pool.offer(&hasher, entry_score(&entry, settings, now), database, entry.key());
             })?;
-            while let Some((score, database)) = self.pool.pop(&mut self.key) {
-                let key = shard.hasher.key(&self.key);
+            while let Some(Candidate { score, database, key }) = self.pool.pop() {
                 if !self.sampler.lock(shard, key.slot.block())? {
                     continue;
                 }
                 let settings = &shard.settings;
-                // It may have gone, or have been used, since it was seen.
-                let is_still_victim = shard.databases[database].get(&key).is_some_and(|entry| {
-                    (!settings.maxmemory_policy.is_volatile() || entry.expires())
-                        && entry_score(&entry, settings, now) >= score
-                });
-                if is_still_victim {
+                // The key may have been deleted or used since it was sampled.
+                if let Some(entry) = shard.databases[database].find_by_fingerprint(key)
+                    && (!settings.maxmemory_policy.is_volatile() || entry.expires())
+                    && entry_score(&entry, settings, now) >= score
+                {
+                    entry.key().clone_into(&mut self.key);
                     return Some(database);
                 }
             }

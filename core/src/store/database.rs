@@ -11,7 +11,7 @@ use super::capture::CapturedBlock;
 use super::claims::{Claims, Hold};
 use super::detached::Detached;
 use super::entry::{EntryRef, OwnedEntry};
-use super::key::{Hasher, Key};
+use super::key::{Fingerprint, Hasher, Key};
 use super::lookers::Look;
 use super::section::{Beside, Section};
 use super::sections::{Own, Sections, Shared};
@@ -220,6 +220,15 @@ impl Database {
     pub fn find(&self, key: &Key<'_>) -> Option<(Found, EntryRef<'_>)> {
         let (place, entry) = self.sections.get(key.slot.block())?.find(key)?;
         Some((Found { slot: key.slot, place }, entry))
+    }
+
+    /// The entry of a key that has this fingerprint.
+    pub fn find_by_fingerprint(&self, fingerprint: Fingerprint) -> Option<EntryRef<'_>> {
+        let Fingerprint { hash, slot } = fingerprint;
+        let stripe = &self.sections.get(slot.block())?.block;
+        let (table, position) = stripe.locate(&Key { bytes: &[], slot, hash })?;
+        let place = table.find_by(position, |entry| self.hasher.hash(entry.key()) == hash)?;
+        Some(table.entry(place))
     }
 
     /// The entry that was found there.

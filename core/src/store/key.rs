@@ -12,7 +12,18 @@ pub struct Key<'a> {
     pub hash: u64,
 }
 
+/// Identifies a key without its bytes. Two keys share one only if their 64-bit hashes collide.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fingerprint {
+    pub hash: u64,
+    pub slot: Slot,
+}
+
 impl Key<'_> {
+    pub fn fingerprint(&self) -> Fingerprint {
+        Fingerprint { hash: self.hash, slot: self.slot }
+    }
+
     /// Where in its slot's table the key belongs, as a fraction of 2³². Tables keep entries in this order, whatever
     /// their size, which is what keeps a scan's cursor valid.
     #[inline]

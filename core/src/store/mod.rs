@@ -53,7 +53,7 @@ pub use garbage::DropSome;
 #[cfg(test)]
 pub(crate) use key::LOOKED_UP;
 pub(crate) use key::same_bytes;
-pub use key::{Hasher, Key};
+pub use key::{Fingerprint, Hasher, Key};
 pub use layout::ACCESS_MAX;
 pub(crate) use prefetch::{prefetch, prefetch_to_write};
 pub use scan::Cursor;

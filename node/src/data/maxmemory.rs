@@ -123,6 +123,10 @@ impl Core {
                 self.note_replica_eviction();
             }
             self.end_unit();
+            // Events hold copies of the evicted keys, which would count in the next step.
+            if !self.shard.events.list.is_empty() {
+                self.publish_key_events();
+            }
             if done.is_none() {
                 break steps > 0 || eviction::has_victims(&self.shard) || !self.is_over_memory();
             }
@@ -130,9 +134,6 @@ impl Core {
         };
         self.server.refresh_wall_clock();
         self.server.note_latency("eviction-cycle", monotonic_us() - started_us);
-        if !self.shard.events.list.is_empty() {
-            self.publish_key_events();
-        }
         may_write
     }
 }

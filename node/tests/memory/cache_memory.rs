@@ -208,7 +208,7 @@ fn writes_of_many_keys_do_not_outrun_eviction() {
 #[test]
 fn invalidations_of_evicted_keys_evict_no_more_keys() {
     for workers in [1, 4] {
-        let node = cache(workers, 0).node();
+        let node = cache(workers, 0).option("--notify-keyspace-events", "KEA").node();
         let mut client = node.connect();
         let names = || keys("", 300).map(|key| key + &"x".repeat(1000));
         write_all(&mut client, &[b"SET", b"v"], names());
@@ -225,6 +225,26 @@ fn invalidations_of_evicted_keys_evict_no_more_keys() {
         trackers.iter_mut().for_each(|tracker| drop(tracker.read()));
         assert_eq!(client.run("SET next write"), Reply::ok());
         assert!(key_count(&mut client) > 200, "{} keys", key_count(&mut client));
+    }
+}
+
+/// Regression: eviction keeps no copies of long keys, in its pool or as keyspace events. Evicting
+/// such a key would then free nothing.
+#[test]
+fn evicting_long_keys_frees_their_memory_at_once() {
+    const KEY_BYTES: usize = 50_000;
+    for workers in [1, 4] {
+        let start = cache(workers, 0).option("--notify-keyspace-events", "KEA");
+        let node = start.option("--maxmemory-eviction-tenacity", "100").node();
+        let mut client = node.connect();
+        let names = keys("", 400).map(|key| key + &"x".repeat(KEY_BYTES));
+        write_all(&mut client, &[b"SET", b"v"], names);
+        assert_eq!(client.run("MEMORY PURGE"), Reply::ok());
+        let limit = number(&node, "used_memory") as usize - 40 * KEY_BYTES;
+        config_set(&node, "maxmemory", &limit.to_string());
+        assert_eq!(client.run("SET next write"), Reply::ok());
+        let evicted = number(&node, "evicted_keys");
+        assert!((30..50).contains(&evicted), "{evicted} keys were evicted");
     }
 }
 

@@ -1,61 +1,45 @@
 //! The eviction pool: the best candidates that sampling has found, kept from one eviction to the
 //! next, so that a few samples each time come close to the best of all keys.
+//!
+//! A candidate is a key's fingerprint. Copies of long keys would count against `maxmemory` and
+//! cause more evictions.
 
-use crate::store::same_bytes;
+use crate::store::{Fingerprint, Hasher};
 
 /// As in Redis.
 const POOL_ENTRIES: usize = 16;
-
-/// A key buffer that has grown beyond this is not kept.
-const KEPT_KEY_BYTES_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct Pool {
     /// By rising score.
     candidates: Vec<Candidate>,
-    /// Key buffers of former candidates, so that a new one needs no allocation.
-    spare_keys: Vec<Vec<u8>>,
 }
 
 #[derive(Debug)]
-struct Candidate {
-    score: u64,
-    database: usize,
-    key: Vec<u8>,
+pub(super) struct Candidate {
+    pub(super) score: u64,
+    pub(super) database: usize,
+    pub(super) key: Fingerprint,
 }
 
 impl Pool {
-    pub(super) fn offer(&mut self, score: u64, database: usize, key: &[u8]) {
+    pub(super) fn offer(&mut self, hasher: &Hasher, score: u64, database: usize, key: &[u8]) {
         let is_full = self.candidates.len() == POOL_ENTRIES;
         if is_full && score <= self.candidates[0].score {
             return;
         }
+        let key = hasher.key(key).fingerprint();
         // A later sample of a key replaces an earlier one.
-        let is_same = |known: &Candidate| known.database == database && same_bytes(&known.key, key);
-        let replaced = self.candidates.iter().position(is_same).or(is_full.then_some(0));
-        let mut buffer = match replaced {
-            Some(index) => self.candidates.remove(index).key,
-            None => self.spare_keys.pop().unwrap_or_default(),
-        };
-        trim(&mut buffer);
-        key.clone_into(&mut buffer);
+        let is_same = |known: &Candidate| known.key == key && known.database == database;
+        if let Some(index) = self.candidates.iter().position(is_same).or(is_full.then_some(0)) {
+            self.candidates.remove(index);
+        }
         let at = self.candidates.partition_point(|candidate| candidate.score < score);
-        self.candidates.insert(at, Candidate { score, database, key: buffer });
+        self.candidates.insert(at, Candidate { score, database, key });
     }
 
-    /// Removes the best candidate. Returns its score and database, and puts its key in `key`.
-    pub(super) fn pop(&mut self, key: &mut Vec<u8>) -> Option<(u64, usize)> {
-        let best = self.candidates.pop()?;
-        let mut spare = std::mem::replace(key, best.key);
-        trim(&mut spare);
-        self.spare_keys.push(spare);
-        Some((best.score, best.database))
-    }
-}
-
-/// Frees a key buffer that is too large to keep.
-pub(super) fn trim(buffer: &mut Vec<u8>) {
-    if buffer.capacity() > KEPT_KEY_BYTES_MAX {
-        *buffer = Vec::new();
+    /// Removes and returns the best candidate.
+    pub(super) fn pop(&mut self) -> Option<Candidate> {
+        self.candidates.pop()
     }
 }
