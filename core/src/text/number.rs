@@ -58,8 +58,8 @@ pub fn parse_double(text: &[u8]) -> Option<f64> {
         return None;
     }
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
-    let value = if unsigned.len() > 2 && unsigned[..2].eq_ignore_ascii_case("0x") {
-        let magnitude = parse_hex_double(&unsigned[2..])?;
+    let value = if let Some(hex) = unsigned.strip_prefix("0x").or(unsigned.strip_prefix("0X")) {
+        let magnitude = parse_hex_double(hex)?;
         if text.starts_with('-') { -magnitude } else { magnitude }
     } else {
         // Rust reads what strtod reads here, but for "nan", refused below.
@@ -88,12 +88,21 @@ fn parse_hex_double(text: &str) -> Option<f64> {
     for digit in whole.chars().chain(fraction.chars()) {
         value = value * 16.0 + f64::from(digit.to_digit(16)?);
     }
-    Some(value * 2f64.powi(exponent - 4 * fraction.len() as i32))
+    Some(value * 2f64.powi(exponent.saturating_sub(4 * fraction.len() as i32)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Regression: multi-byte characters and extreme exponents must not panic.
+    #[test]
+    fn unusual_text_is_parsed_as_a_double_without_a_panic() {
+        for text in ["€", "-€", "0€", "0x€", "0x1p€", "0x"] {
+            assert_eq!(parse_double(text.as_bytes()), None, "{text}");
+        }
+        assert_eq!(parse_double(b"0x1.0p-2147483648"), Some(0.0));
+    }
 
     #[test]
     fn only_canonical_integers_are_integers() {
