@@ -51,6 +51,7 @@ pub fn received<R: Role>(role: &mut R, index: u32, data: &[u8]) {
     if connection.purpose.is_link() {
         role.link_heard(&mut connection, data.len());
     }
+    role.server_mut().watch_sending_client(&mut connection);
     if connection.wait == Wait::None && connection.input.is_empty() && !connection.close_after_reply
     {
         let data = if connection.purpose.is_link() {

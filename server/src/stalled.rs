@@ -2,25 +2,35 @@
 //!
 //! A client with 1 MiB of unsent replies normally runs no commands until some are sent. Redis has no
 //! such pause, so a client may rely on commands taking effect behind replies that it has not read.
-//! If its socket makes no progress for a maintenance tick, it may therefore have 16 MiB. Only one
-//! client per worker gets this room at a time, and none if `maxmemory` is set, where it would cost
-//! keys.
+//! If its socket makes no progress for a while, it may therefore have 16 MiB, or `maxmemory-clients`
+//! if that is more. Only one client per worker gets this room at a time, and none if `maxmemory` is
+//! set, where it would cost keys.
 
 use crate::connection::{Connection, Wait};
 use crate::input::OUTPUT_PAUSE_BYTES;
 use crate::role::Role;
 use crate::server::Server;
 
-const STALLED_PAUSE_BYTES: usize = 16 << 20;
+const STALLED_PAUSE_BYTES: u64 = 16 << 20;
+
+/// A client is stalled if its socket has made no progress for this long.
+const STALL_MS: u64 = 20;
 
 #[derive(Debug, Default)]
 pub(crate) struct StalledClients {
     /// The connection that paused last.
     last_paused: Option<u32>,
-    /// The same at the last tick, with the progress of its send then.
-    watched: Option<(u32, u64)>,
+    watched: Option<WatchedSend>,
     /// The index and CLIENT ID of the connection that has the room.
     favored: Option<(u32, u64)>,
+}
+
+/// The send of a paused connection, and since when its progress has been the same.
+#[derive(Debug)]
+struct WatchedSend {
+    client_id: u64,
+    progress: u64,
+    since_ms: u64,
 }
 
 impl<R: Role> Server<R> {
@@ -33,38 +43,59 @@ impl<R: Role> Server<R> {
     #[cold]
     fn has_no_more_room(&mut self, connection: &Connection<R>) -> bool {
         if self.stalled.favored == Some((connection.index(), connection.id)) {
-            return connection.waiting_output_bytes() > STALLED_PAUSE_BYTES;
+            let room_bytes = STALLED_PAUSE_BYTES.max(self.settings.client_bytes_max);
+            return connection.waiting_output_bytes() as u64 > room_bytes;
         }
         self.stalled.last_paused = Some(connection.index());
         true
     }
 
+    /// Runs when a connection has received input. Waiting for the periodic work would let a client
+    /// queue more commands than the room can answer.
+    #[inline]
+    pub(crate) fn watch_sending_client(&mut self, connection: &mut Connection<R>) {
+        if connection.wait == Wait::Output && self.stalled.last_paused == Some(connection.index()) {
+            self.favor_if_stalled(connection);
+        }
+    }
+
     /// Runs with the periodic work.
     pub(crate) fn watch_stalled_clients(&mut self) {
-        let is_allowed = self.settings.maxmemory_bytes == 0;
         let is_in_use = self.stalled.favored.is_some_and(|(index, id)| {
             self.connection(index).is_some_and(|connection| {
                 connection.id == id && connection.waiting_output_bytes() > OUTPUT_PAUSE_BYTES
             })
         });
-        if is_allowed && is_in_use {
-            return;
+        if !is_in_use || self.settings.maxmemory_bytes > 0 {
+            self.stalled.favored = None;
         }
-        self.stalled.favored = None;
-        let watched = self.stalled.watched.take();
-        let Some(index) = self.stalled.last_paused.filter(|_| is_allowed) else { return };
-        let paused = self.connection(index).filter(|connection| connection.wait == Wait::Output);
-        let Some((slot, id)) = paused.map(|connection| (connection.slot, connection.id)) else {
-            return;
-        };
+        let Some(index) = self.stalled.last_paused else { return };
+        let Some(mut connection) = self.take_connection(index) else { return };
+        if connection.wait == Wait::Output && self.favor_if_stalled(&mut connection) {
+            self.resume.push(index);
+        }
+        self.put_connection(index, connection);
+    }
+
+    /// Ends the pause of a stalled connection if the room is free. Returns whether it did.
+    #[cold]
+    fn favor_if_stalled(&mut self, connection: &mut Connection<R>) -> bool {
         // Without a send in progress the replies wait for the AOF, not for the client.
-        if !self.ring.is_sending(slot) {
-            return;
+        if self.stalled.favored.is_some()
+            || self.settings.maxmemory_bytes > 0
+            || !self.ring.is_sending(connection.slot)
+        {
+            return false;
         }
-        self.stalled.watched = Some((index, self.ring.send_progress(slot)));
-        if self.stalled.watched == watched {
-            self.stalled.favored = Some((index, id));
-            self.end_wait(index, Wait::Output);
+        let (client_id, progress) = (connection.id, self.ring.send_progress(connection.slot));
+        let now_ms = self.now.mono_ms();
+        self.stalled.watched.take_if(|it| (it.client_id, it.progress) != (client_id, progress));
+        let first = WatchedSend { client_id, progress, since_ms: now_ms };
+        if now_ms - self.stalled.watched.get_or_insert(first).since_ms < STALL_MS {
+            return false;
         }
+        self.stalled.favored = Some((connection.index(), client_id));
+        connection.wait = Wait::None;
+        true
     }
 }

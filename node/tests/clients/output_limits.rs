@@ -139,6 +139,21 @@ fn a_client_that_is_reading_a_reply_is_not_idle() {
     assert_eq!(reader.run("GET none"), Reply::NullBulk);
 }
 
+/// Regression: a stalled client gets more room when it sends, without waiting for the periodic work.
+/// With `maxmemory-clients`, the room is as large as that limit.
+#[test]
+fn a_stalled_client_that_keeps_sending_is_served_up_to_maxmemory_clients() {
+    let node = Start::ringfort(1).option("--maxmemory-clients", "200mb").node();
+    let (mut stalled, mut witness) = (node.connect(), node.connect());
+    witness.run("SETRANGE big 999999 x");
+    assert_eq!(witness.run("DEBUG PAUSE-CRON 1"), Reply::ok());
+    stalled.send(&[frame(&["GET", "big"]).repeat(50), frame(&["SET", "served", "1"])].concat());
+    eventually("the command behind the unread replies runs", || {
+        stalled.send_command(&["PING"]);
+        (witness.run("EXISTS served").integer() == 1).then_some(())
+    });
+}
+
 /// As in Redis, commands behind unread replies take effect, though only up to a bound.
 #[test]
 fn a_stalled_client_is_served_up_to_a_bound_and_loses_no_reply() {
