@@ -33,9 +33,7 @@ pub(crate) struct Output {
 
 /// Sends the output of every connection that has some and no send under way.
 pub fn flush<R: Role>(role: &mut R) -> std::io::Result<()> {
-    if !role.server().output.overfed.is_empty() {
-        end_overfed(role);
-    }
+    end_overfed(role);
     role.server_mut().name_slow_entries();
     role.before_leaving();
     role.before_flush();
@@ -163,11 +161,16 @@ fn is_over_soft_limit(
 /// at once, since the connection may be the one whose commands are being run.
 #[cold]
 pub fn close_overfed<R: Role>(role: &mut R, id: u64) {
+    role.server_mut().output.overfed.push(id);
     role.post_all(move |role| role.server_mut().output.overfed.push(id));
 }
 
-#[cold]
-fn end_overfed<R: Role>(role: &mut R) {
+/// Also runs before messages are served, so that CLIENT LIST never shows such a client.
+#[inline]
+pub(crate) fn end_overfed<R: Role>(role: &mut R) {
+    if role.server().output.overfed.is_empty() {
+        return;
+    }
     for client in std::mem::take(&mut role.server_mut().output.overfed) {
         if let Some(index) = role.server().client_index(client) {
             role.server_mut().note_output_limit(index);

@@ -40,6 +40,7 @@ pub fn run<R: Role>(handle: &Handle<R>) -> std::io::Result<()> {
             server.ring.round()?;
             upkeep::note_stand_still(role);
             serve_ring(role);
+            output::end_overfed(role);
             let drained = serve_mailbox(role);
             upkeep::run_if_due(role);
             role.server_mut().finish_due_calls();
