@@ -137,12 +137,13 @@ pub fn assert_same_data(nodes: &[&Node]) {
         wait_until_caught_up(primary, replica);
         // A key that expires between two questions is a difference that passes.
         let start = Instant::now();
-        loop {
+        for attempt in 1.. {
             let (ours, theirs) = (digest(primary), digest(replica));
             if ours == theirs {
                 break;
             }
-            if start.elapsed() > Duration::from_secs(5) {
+            // One attempt on a large dataset can outlast the time limit.
+            if attempt >= 3 && start.elapsed() > Duration::from_secs(5) {
                 panic!(
                     "DEBUG DIGEST {ours} on the primary, {theirs} on the replica:\n{}",
                     differences(primary, replica)
@@ -177,8 +178,10 @@ fn differences(primary: &Node, replica: &Node) -> String {
             let [ours, theirs] = clients.each_mut().map(|client| {
                 let value = client.call(&[b"GET", key.as_slice()]).to_string();
                 let expiry = client.call(&[b"PEXPIRETIME", key.as_slice()]);
+                // GET shows nothing of a collection.
+                let digest = client.call(&[b"DEBUG", b"DIGEST-VALUE".as_slice(), &key]);
                 let start: String = value.chars().take(100).collect();
-                (value.len(), format!("{start} expires {expiry}"), value)
+                (value.len(), format!("{start} expires {expiry} digest {digest}"), value)
             });
             if ours != theirs && text.lines().count() < 30 {
                 let key = show(&[key]);
