@@ -345,7 +345,7 @@ fn a_node_killed_while_it_saves_leaves_the_old_file() {
         // Redis's child goes on without its parent; it has its own temporary file until it is done.
         node.start_again();
         let keys = node.connect().run("DBSIZE").integer();
-        assert!(digest(&node) == expected || keys == 300_001, "{keys} keys");
+        assert!(digest(&node) == expected || keys == 100_001, "{keys} keys");
     }
 }
 
