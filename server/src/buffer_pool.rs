@@ -41,6 +41,10 @@ impl BufferPool {
         }
     }
 
+    pub fn spare_bytes(&self) -> usize {
+        self.spare_bytes
+    }
+
     /// Keeps at most `bytes` of spare buffers from now on.
     pub fn set_limit(&mut self, bytes: usize) {
         self.limit_bytes = bytes.min(Self::TOTAL_BYTES_MAX);

@@ -5,6 +5,7 @@ use ringfort_heap as heap;
 use crate::role::Role;
 use crate::server::Server;
 use crate::tasks::{Handle, on_all_cores, sleep_ms};
+use crate::upkeep::trim_buffers;
 
 /// Free pages return to the kernel when they have been unused for a whole period.
 const PERIOD_MS: u64 = 500;
@@ -15,6 +16,11 @@ pub(crate) struct HeapMaintenance {
 }
 
 impl<R: Role> Server<R> {
+    /// The memory of the receive buffers and spare buffers that this worker's connections share.
+    pub fn shared_buffer_bytes(&self) -> usize {
+        self.ring.receive_buffer_bytes() + self.buffers.spare_bytes()
+    }
+
     /// Runs with the periodic work.
     pub(crate) fn maintain_heaps(&mut self) {
         heap::flush_cache();
@@ -34,8 +40,15 @@ impl<R: Role> Server<R> {
     }
 }
 
-/// MEMORY PURGE: returns all free pages to the kernel.
+/// MEMORY PURGE: frees spare buffers and returns all free pages to the kernel.
 pub async fn purge<R: Role>(worker: &Handle<R>) {
+    on_all_cores(worker, |role| {
+        role.server_mut().ring.forget_receive_demand();
+        trim_buffers(role);
+    })
+    .await;
+    // The ring frees receive buffers in its next iteration.
+    sleep_ms(worker, 1).await;
     on_all_cores(worker, |_| {
         heap::flush_cache();
         heap::collect_general();

@@ -160,6 +160,12 @@ fn size_buffers<R: Role>(role: &mut R) {
         return;
     }
     server.upkeep.trim_due_us = server.now.mono_us + TRIM_PERIOD_US;
+    trim_buffers(role);
+}
+
+/// Frees spare buffers, and the receive buffers that were not needed since the last call.
+pub(crate) fn trim_buffers<R: Role>(role: &mut R) {
+    let server = role.server_mut();
     server.ring.trim_receive_buffers();
     server.buffers.clear();
     // These grow to the largest command that the worker has parsed.

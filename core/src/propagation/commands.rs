@@ -110,6 +110,12 @@ impl Effects {
         self.ends.len()
     }
 
+    /// The size of all commands together.
+    #[inline]
+    pub fn bytes_len(&self) -> usize {
+        self.bytes.len()
+    }
+
     /// Moves all effects out; `enabled` stays as it is.
     pub fn take(&mut self) -> Effects {
         Effects {

@@ -34,6 +34,11 @@ impl Ring {
         self.buffers().set_limit(bytes);
     }
 
+    /// Makes the next [`Ring::trim_receive_buffers`] ignore the load before this call.
+    pub fn forget_receive_demand(&mut self) {
+        self.buffers().take_surplus();
+    }
+
     /// Frees, in the next [`Ring::round`], the receive buffers that were not needed since the last
     /// call. Call it every few seconds.
     pub fn trim_receive_buffers(&mut self) {

@@ -112,11 +112,15 @@ impl Core {
 
     #[inline]
     pub fn let_go(&mut self) {
+        /// Bounds the buffer of propagated commands, which keeps its capacity.
+        const UNLOGGED_BYTES_MAX: usize = 64 << 10;
         self.commands_together = 0;
         // A core that is alone logs all of a round together.
         if self.server.cores > 1 {
             self.publish_effects();
             self.shard.let_go();
+        } else if self.shard.effects.bytes_len() > UNLOGGED_BYTES_MAX {
+            self.publish_effects();
         }
     }
 

@@ -79,15 +79,19 @@ pub struct Accounted {
 impl MemoryUse {
     fn account(&self, node: Sample, log_bytes: u64, backlog_bytes: u64) -> Accounted {
         let overhead_bytes = match self.normal_overhead_bytes.get() {
-            Some(normal_bytes) if node.is_retaining => normal_bytes.min(node.overhead_bytes),
-            _ => node.overhead_bytes,
+            Some(normal_bytes) if node.is_retaining => {
+                // The normal overhead only falls now, or retained values would count in place of
+                // buffers that have drained. It does not follow below zero: a COPY causes that, as
+                // the dataset counts shared parts twice, and the sharing may end at any time.
+                let lowest_bytes = normal_bytes.min(node.overhead_bytes.max(0));
+                self.normal_overhead_bytes.set(Some(lowest_bytes));
+                normal_bytes.min(node.overhead_bytes)
+            }
+            _ => {
+                self.normal_overhead_bytes.set(Some(node.overhead_bytes));
+                node.overhead_bytes
+            }
         };
-        // It never rises again while values are retained, or they would count in place of buffers
-        // that have drained. A COPY makes the overhead negative, as the dataset counts shared parts
-        // twice; that may end at any time.
-        let floor_bytes = if node.is_retaining { 0 } else { i64::MIN };
-        let normal_bytes = self.normal_overhead_bytes.get().unwrap_or(0);
-        self.normal_overhead_bytes.set(Some(overhead_bytes.max(floor_bytes.min(normal_bytes))));
         let counted_bytes = (node.dataset_bytes + overhead_bytes).max(0) as u64;
         Accounted {
             counted_bytes: counted_bytes + log_bytes.min(backlog_bytes),

@@ -72,6 +72,24 @@ fn buffers_are_freed_after_load() {
     }
 }
 
+/// Regression: buffers that connections share count as client memory, and MEMORY PURGE frees them.
+#[test]
+fn shared_buffers_are_client_memory_and_a_purge_frees_them() {
+    for workers in [1, 4] {
+        let node = start(workers);
+        let mut client = node.connect();
+        assert_eq!(client.run("DEBUG PAUSE-CRON 1"), Reply::ok());
+        let clients_memory = |client: &mut Client| -> usize {
+            info_field(client, "mem_clients_normal").parse().unwrap()
+        };
+        let idle_bytes = clients_memory(&mut client);
+        assert_eq!(client.call(&["EXISTS", &"x".repeat(8 << 20)]), Reply::Integer(0));
+        assert!(clients_memory(&mut client) > idle_bytes + 100 * KB);
+        assert_eq!(client.run("MEMORY PURGE"), Reply::ok());
+        assert!(clients_memory(&mut client) < idle_bytes + 50 * KB);
+    }
+}
+
 /// Regression: a worker does not keep a copy of the largest write that it has propagated.
 #[test]
 fn a_large_propagated_command_leaves_no_buffer_behind() {

@@ -40,7 +40,7 @@ async fn stats(client: &Client) -> Vec<u8> {
     let parts = on_all_cores(&client.core, |core: &mut Core| {
         let clients_bytes: usize =
             core.server.connections().map(|(_, connection)| connection.memory_bytes()).sum();
-        (debug::memory_part(&core.shard), clients_bytes)
+        (debug::memory_part(&core.shard), clients_bytes + core.server.shared_buffer_bytes())
     })
     .await;
     let mut databases: Vec<DatabaseMemory> = Vec::new();

@@ -163,6 +163,7 @@ impl Summary {
             },
             detached_tables: core.cron.detached.len(),
             scripts_bytes: core.scripts.memory_bytes(),
+            clients_bytes: core.server.shared_buffer_bytes(),
             handed_over_bytes: ringfort_core::keyspace::snapshot::handed_over_bytes(&core.shard),
             defrag_cpu_percent: core.defrag.cpu_percent(),
             defrag_running_ms: core.defrag.running_ms(core.server.now.mono_ms()),
