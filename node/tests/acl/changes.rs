@@ -1,4 +1,5 @@
-//! A change of rights holds on all cores when it is answered, also for what connections have begun before; at a node and at a proxy.
+//! Once an ACL change is acknowledged, it applies on all workers, including to operations that
+//! connections have already started. Tested on a node and on a proxy.
 
 use crate::common::append_only::{LOAD_FUNCTION, run_all, wait_for_info};
 use crate::common::proxy::before_servers;
@@ -8,7 +9,8 @@ use crate::common::{Client, Node, Reply, eventually, transcript};
 const CORES: usize = 4;
 const ALL: &str = "reset on >secret ~* &* +@all";
 
-/// `test` gets what clients connect to, a connection of its default user, and the node with the data.
+/// Runs `test` against a node and then against a proxy. Its arguments are the server that clients
+/// connect to, a connection to it as the default user, and the node that stores the data.
 fn at_node_and_proxy(test: impl Fn(&Node, &mut Client, &Node)) {
     let node = Node::ringfort(CORES);
     for front in [&node, &before_servers(&[&node], &[])] {
@@ -24,7 +26,7 @@ fn on_all_cores(node: &Node) -> [Client; CORES] {
 }
 
 #[test]
-fn the_next_command_on_any_core_has_the_new_rights() {
+fn new_permissions_apply_to_the_next_command_on_every_worker() {
     at_node_and_proxy(|front, admin, _| {
         let mut clients = on_all_cores(front);
         for _ in 0..100 {
@@ -39,7 +41,7 @@ fn the_next_command_on_any_core_has_the_new_rights() {
 }
 
 #[test]
-fn subscribers_and_monitors_are_closed_when_they_lose_what_they_hear() {
+fn subscribers_and_monitors_are_closed_when_they_lose_permission() {
     at_node_and_proxy(|front, admin, _| {
         for (begin, harmless, loss) in [
             ("SUBSCRIBE news", "resetchannels &n*", "resetchannels &other"),
@@ -69,7 +71,7 @@ fn subscribers_and_monitors_are_closed_when_they_lose_what_they_hear() {
 }
 
 #[test]
-fn a_subscription_that_races_with_the_loss_of_its_channel_hears_nothing() {
+fn subscription_racing_with_channel_revocation_does_not_survive() {
     at_node_and_proxy(|front, admin, _| {
         for _ in 0..50 {
             set_ann(admin, ALL);
@@ -86,7 +88,7 @@ fn a_subscription_that_races_with_the_loss_of_its_channel_hears_nothing() {
 }
 
 #[test]
-fn a_subscription_does_not_go_along_to_a_user_who_may_not_have_it() {
+fn subscriber_is_closed_on_auth_as_a_user_without_its_channel() {
     let node = Node::ringfort(1);
     set_ann(&mut node.connect(), "on >secret +@all");
     let mut client = node.connect_resp3();
@@ -95,7 +97,7 @@ fn a_subscription_does_not_go_along_to_a_user_who_may_not_have_it() {
 }
 
 #[test]
-fn blocked_clients_that_lose_their_key_take_nothing() {
+fn blocked_clients_that_lose_permission_pop_nothing() {
     at_node_and_proxy(|front, admin, node| {
         for loss in [
             "SETUSER ann resetkeys ~list",
@@ -113,7 +115,7 @@ fn blocked_clients_that_lose_their_key_take_nothing() {
             assert_eq!(node.info("blocked_clients"), "4");
             run_all(admin, &[&format!("ACL {loss}")]);
             if front.port() != node.port() {
-                // The node learns of it by the end of a connection.
+                // The node is only notified when the proxy closes its upstream connection.
                 wait_for_info(node, "blocked_clients", "0");
             }
             transcript(admin, "> RPUSH list x\n:1\n> LPOP list\n\"x\"");
@@ -131,7 +133,7 @@ fn blocked_clients_that_lose_their_key_take_nothing() {
 }
 
 #[test]
-fn those_who_wait_for_a_pause_or_for_replicas_are_asked_again() {
+fn permissions_are_rechecked_for_paused_clients_and_wait() {
     let node = Node::ringfort(2);
     let mut admin = node.connect();
     set_ann(&mut admin, ALL);
@@ -147,9 +149,9 @@ fn those_who_wait_for_a_pause_or_for_replicas_are_asked_again() {
 }
 
 #[test]
-fn exec_asks_again() {
+fn exec_rechecks_permissions() {
     at_node_and_proxy(|front, admin, _| {
-        // With the second the transaction is a task.
+        // DBSIZE makes the transaction run as a task.
         for beside in ["PING", "DBSIZE"] {
             set_ann(admin, ALL);
             let mut client = logged_in(front, "ann");
@@ -162,7 +164,7 @@ fn exec_asks_again() {
 }
 
 #[test]
-fn transactions_and_scripts_are_checked_in_the_database_and_as_the_user_that_they_have_come_to() {
+fn transactions_and_scripts_are_checked_against_the_current_database_and_user() {
     let node = Node::ringfort(2);
     let mut admin = node.connect();
     set_ann(&mut admin, "on >secret +@all ~a db=0 (+@all ~b db=1)");
@@ -201,7 +203,7 @@ fn transactions_and_scripts_are_checked_in_the_database_and_as_the_user_that_the
 }
 
 #[test]
-fn a_change_is_answered_when_the_scripts_with_the_old_rights_have_ended() {
+fn acl_change_replies_after_scripts_with_old_permissions_finish() {
     let node = Node::ringfort(2);
     let (mut admin, mut other) = (node.connect(), node.connect());
     run_all(&mut admin, &["CONFIG SET busy-reply-threshold 0"]);
@@ -211,7 +213,7 @@ fn a_change_is_answered_when_the_scripts_with_the_old_rights_have_ended() {
     client.send_command(&["EVAL", "while true do end", "0"]);
     watcher.read();
     admin.send_command(&["ACL", "SETUSER", "ann", "-eval"]);
-    eventually("it is in force", || {
+    eventually("the change is visible", || {
         other.run("ACL LIST").to_string().contains("-eval").then_some(())
     });
     assert_eq!(admin.read_within(std::time::Duration::from_millis(50)), None);
@@ -220,7 +222,7 @@ fn a_change_is_answered_when_the_scripts_with_the_old_rights_have_ended() {
 }
 
 #[test]
-fn a_user_that_is_off_keeps_its_connections_and_one_that_is_removed_does_not() {
+fn disabled_user_keeps_connections_but_deleted_user_does_not() {
     at_node_and_proxy(|front, admin, _| {
         let mut clients = on_all_cores(front);
         set_ann(admin, "off");
@@ -235,9 +237,10 @@ fn a_user_that_is_off_keeps_its_connections_and_one_that_is_removed_does_not() {
     });
 }
 
-/// The slow log had the passwords of AUTH, HELLO and CONFIG SET, and monitors had those of MIGRATE.
+/// Regression: passwords given to AUTH, HELLO, CONFIG SET and MIGRATE must not appear in the slow
+/// log, MONITOR output, the ACL log or the server log.
 #[test]
-fn no_log_has_a_password() {
+fn passwords_are_redacted_from_all_logs() {
     let node = Node::ringfort(1);
     let (mut admin, mut monitor) = (node.connect(), node.connect());
     run_all(&mut monitor, &["MONITOR"]);

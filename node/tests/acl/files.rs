@@ -12,7 +12,7 @@ fn with_lines(start: Start, lines: &str) -> Node {
 }
 
 #[test]
-fn users_outlast_a_restart_by_config_rewrite() {
+fn config_rewrite_persists_users() {
     let mut node = with_lines(
         Start::ringfort(2),
         "requirepass old\nuser gone on\nuser admin on >secret +@all ~*\nacl-pubsub-default allchannels\n",
@@ -40,7 +40,7 @@ fn users_outlast_a_restart_by_config_rewrite() {
 }
 
 #[test]
-fn an_acl_file_is_loaded_as_a_whole_or_not_at_all() {
+fn acl_file_is_loaded_atomically() {
     let start = Start::ringfort(2)
         .with_file("users.acl", b"user ann on >secret +get ~*\nuser bob on >secret\n");
     let node = start.option("--aclfile", "users.acl").option("--requirepass", "secret").node();
@@ -59,7 +59,7 @@ fn an_acl_file_is_loaded_as_a_whole_or_not_at_all() {
     run_all(&mut admin, &["ACL LOAD"]);
     assert_forbidden(ann.run("GET key"));
     assert_eq!(bob.read_to_close(), b"");
-    // Redis lets everybody in when the file says nothing of the default user.
+    // Unlike here, Redis drops the default user's password if the file does not define that user.
     assert!(node.connect().run("PING").error().starts_with("NOAUTH"));
     fs::remove_file(&file).unwrap();
     fs::create_dir(&file).unwrap();
@@ -67,7 +67,7 @@ fn an_acl_file_is_loaded_as_a_whole_or_not_at_all() {
 }
 
 #[test]
-fn the_append_only_file_runs_whatever_users_may_do() {
+fn aof_replay_ignores_permissions() {
     let mut node = with_lines(
         appending("no"),
         "user default on nopass +debug +info\nuser ann on >secret +@all ~*\n",
@@ -81,7 +81,7 @@ const RENAMES: &str = "rename-command FLUSHALL \"\"\nrename-command CONFIG hidde
     rename-command INCR between\nrename-command between up\nrename-command BLPOP take\nrename-command ECHO \"\"\nrename-command PING echo\n";
 
 #[test]
-fn renamed_commands_answer_to_their_new_names_alone() {
+fn renamed_commands_accept_only_their_new_names() {
     for start in [Start::redis(), Start::ringfort(2)] {
         let node = with_lines(start, RENAMES);
         let mut client = node.connect();
@@ -122,7 +122,7 @@ fn renamed_commands_answer_to_their_new_names_alone() {
 }
 
 #[test]
-fn replicas_and_files_get_the_usual_names_and_a_primary_may_send_either() {
+fn renamed_commands_propagate_under_original_names_and_replicas_accept_both() {
     const LINE: &str = "rename-command INCR up\n";
     let redis = with_lines(Server::Redis.start(), LINE);
     let mut node = with_lines(appending("no").option("--repl-diskless-sync-delay", "0"), LINE);

@@ -1,4 +1,5 @@
-//! Processes that log in to each other as users with the rules that the manual gives them.
+//! Replicas, sentinels and proxies authenticate to other servers with the ACL rules that the manual
+//! recommends.
 
 use crate::common::append_only::{kill, run_all};
 use crate::common::cluster::{begin_move, join, member, outcome};
@@ -10,7 +11,7 @@ use crate::common::sentinel::{self, GROUP, Settings};
 use crate::common::users::{assert_forbidden, logged_in, set_ann};
 use crate::common::{Node, Reply, Start, eventually, transcript};
 
-/// From the row of the manual's table that begins so.
+/// Returns the ACL rules from the table row in `docs/access.md` whose first cell is `who`.
 fn rules_of(who: &str) -> String {
     let row = include_str!("../../../docs/access.md")
         .lines()
@@ -23,7 +24,7 @@ fn logging_in(start: Start) -> Start {
 }
 
 #[test]
-fn a_replica_follows_for_as_long_as_its_user_may() {
+fn replica_replicates_only_while_its_user_has_permission() {
     for (primary, replica) in PAIRS {
         let (primary, replica) = (primary.node(), logging_in(replica.start()).node());
         let mut admin = primary.connect();
@@ -46,7 +47,7 @@ fn a_replica_follows_for_as_long_as_its_user_may() {
 }
 
 #[test]
-fn sentinels_have_users_and_fail_over_as_one() {
+fn sentinels_enforce_acls_and_fail_over_with_an_acl_user() {
     let users = format!(
         "user default on nopass +info +replicaof +ping\nuser ann {}\nuser watcher {}\n",
         rules_of("a replica"),
@@ -65,7 +66,7 @@ fn sentinels_have_users_and_fail_over_as_one() {
         .map(|kind| sentinel::watch(kind, primary.port(), &settings));
     sentinel::wait_until_met(&[&ours, &theirs], 1);
     assert_forbidden(ours.connect().run("SUBSCRIBE +switch-master"));
-    eventually("a failover begins", || {
+    eventually("a failover starts", || {
         (!sentinel::ask(&ours, "FAILOVER").is_error()).then_some(())
     });
     assert_eq!(sentinel::wait_for_switch(&[&ours, &theirs], primary.port()), replica.port());
@@ -85,26 +86,26 @@ fn sentinels_have_users_and_fail_over_as_one() {
 }
 
 #[test]
-fn keys_migrate_as_a_user_of_the_target() {
+fn migrate_authenticates_as_a_target_user() {
     let (source, target) = (Node::ringfort(2), Node::ringfort(2));
     set_ann(&mut target.connect(), &rules_of("MIGRATE"));
     run_all(&mut target.connect(), &["ACL SETUSER default -restore"]);
     let migrate = format!("MIGRATE 127.0.0.1 {} key 1 60000 COPY REPLACE", target.port());
     let mut client = source.connect();
     run_all(&mut client, &["SET key value", &format!("{migrate} AUTH2 ann secret")]);
-    // Not over the connection that has logged in.
+    // A MIGRATE without credentials must not reuse the authenticated connection.
     assert_forbidden(client.run(&migrate));
     transcript(&mut target.connect(), "> SELECT 1\n+OK\n> GET key\n\"value\"");
 }
 
 #[test]
-fn slots_move_as_a_user_of_the_target() {
+fn slot_migration_authenticates_as_a_target_user() {
     let nodes = [0; 2].map(|_| logging_in(member(Server::Ours(2))).node());
     join(&nodes, &[]);
     let [source, target] = &nodes;
     set_ann(&mut target.connect(), &rules_of("a node that gives slots"));
     run_all(&mut target.connect(), &["ACL SETUSER default -cluster|syncslots -@write"]);
-    // In slot 3300.
+    // The key is in slot 3300.
     run_all(&mut source.connect(), &["SET b value"]);
     begin_move(source, target, 3000, 4000);
     assert_eq!(outcome(source).0, "success");
@@ -112,7 +113,7 @@ fn slots_move_as_a_user_of_the_target() {
 }
 
 #[test]
-fn a_proxy_has_its_own_users_and_lends_its_rights_to_no_script() {
+fn proxy_enforces_its_own_acls_and_denies_scripts_to_restricted_users() {
     let node = Start::ringfort(1)
         .configuration(&format!("user default off\nuser proxy {}\n", rules_of("a proxy")))
         .node();
@@ -138,7 +139,7 @@ fn a_proxy_has_its_own_users_and_lends_its_rights_to_no_script() {
 }
 
 #[test]
-fn a_proxy_asks_sentinels_as_a_user_of_theirs() {
+fn proxy_authenticates_to_sentinels() {
     let node = Node::ringfort(1);
     let lines = "user default off\nuser ann on >secret +sentinel|get-master-addr-by-name\n".into();
     let watcher = sentinel::watch(
@@ -156,9 +157,9 @@ fn a_proxy_asks_sentinels_as_a_user_of_theirs() {
     assert_eq!(node.connect().run("GET key").text(), "value");
 }
 
-/// Bytes that are no UTF-8 were replaced on their way to the primary.
+/// Regression: a `masterauth` password that is not valid UTF-8 must reach the primary unchanged.
 #[test]
-fn the_password_of_a_replica_may_be_any_bytes() {
+fn masterauth_is_binary_safe() {
     let (primary, replica) = (Server::Ours(1).node(), logging_in(Server::Ours(1).start()).node());
     set_ann(&mut primary.connect(), r#"on ">\xff\x00" +@all"#);
     run_all(&mut replica.connect(), &[r#"CONFIG SET masterauth "\xff\x00""#]);
@@ -166,9 +167,10 @@ fn the_password_of_a_replica_may_be_any_bytes() {
     wait_for_link(&replica);
 }
 
-/// With a line that is meant for nodes the rules knew of one database, and SELECT of sixteen.
+/// Regression: with `cluster-enabled yes` in a proxy's configuration, database permissions must
+/// still be enforced for all databases that SELECT accepts.
 #[test]
-fn a_proxy_with_the_lines_of_a_cluster_node_keeps_users_to_their_databases() {
+fn proxy_with_cluster_enabled_enforces_database_permissions() {
     let node = Start::ringfort(1).node();
     let proxy = Start::proxy(&[format!("server {}", node.address())])
         .option("--cluster-enabled", "yes")

@@ -1,4 +1,5 @@
-//! `aof-use-rdb-preamble no`: what BGREWRITEAOF writes is a file of commands, which Redis reads too.
+//! With `aof-use-rdb-preamble no`, BGREWRITEAOF writes a base file of commands that Redis can load
+//! too.
 
 use std::fs;
 use std::path::Path;
@@ -25,7 +26,7 @@ fn assert_nothing_temporary(node: &Node) {
     assert!(!names.iter().any(|name| name.starts_with("temp-")), "{names:?}");
 }
 
-/// The contents of the base.
+/// Returns the contents of the AOF base file.
 fn base(node: &Node) -> Vec<u8> {
     let folder = node.directory().join("appendonlydir");
     let found = names(&folder);
@@ -34,7 +35,7 @@ fn base(node: &Node) -> Vec<u8> {
     fs::read(folder.join(bases[0])).expect("the base")
 }
 
-/// Small and large collections of every type, in two databases.
+/// Creates small and large collections of every type, in two databases.
 fn add_collections(client: &mut Client) {
     for (database, count) in [(0, 10), (3, 5000)] {
         client.run(&format!("SELECT {database}"));
@@ -70,7 +71,8 @@ fn add_collections(client: &mut Client) {
     client.run("SELECT 0");
 }
 
-/// What DEBUG DIGEST passes over, too.
+/// Returns the dataset digest plus state that DEBUG DIGEST omits: expiry times, consumer groups and
+/// functions.
 fn contents(node: &Node) -> Vec<String> {
     let mut client = node.connect();
     client.run("SELECT 3");
@@ -88,7 +90,7 @@ fn end(node: &mut Node) {
 }
 
 #[test]
-fn a_base_of_commands_has_all_data() {
+fn command_format_base_contains_all_data() {
     for shards in [1, 3] {
         let mut node = start(shards).node();
         fill(&node);
@@ -100,7 +102,7 @@ fn a_base_of_commands_has_all_data() {
         let base = base(&node);
         let has = |text: &str| base.windows(text.len()).any(|found| found == text.as_bytes());
         assert!(base.starts_with(b"*") && has("\r\nRPUSH\r\n") && has("\r\nZADD\r\n"));
-        // What comes behind it is in the increment.
+        // Writes after the rewrite go to the incremental file.
         for line in ["SELECT 3", "RPUSH list last", "SELECT 0", "SET behind 1"] {
             assert!(!client.run(line).is_error());
         }
@@ -117,9 +119,9 @@ fn a_base_of_commands_has_all_data() {
     }
 }
 
-/// Redis 7.0 has no such hashes.
+/// Not compared with Redis, because Redis 7.0 has no hash field TTLs.
 #[test]
-fn fields_keep_their_times_in_a_base_of_commands() {
+fn command_format_base_keeps_hash_field_ttls() {
     let mut node = start(2).node();
     let mut client = node.connect();
     client.run("HSET hash a 1 b 2");
@@ -133,7 +135,7 @@ fn fields_keep_their_times_in_a_base_of_commands() {
 }
 
 #[test]
-fn a_rewrite_that_fails_leaves_the_old_files_and_no_others() {
+fn failed_rewrite_leaves_only_the_old_files() {
     let mut node = start(2).node();
     let mut client = node.connect();
     client.run("SET key value");
@@ -142,7 +144,7 @@ fn a_rewrite_that_fails_leaves_the_old_files_and_no_others() {
     assert_eq!(rewrite(&mut client), "err");
     assert_nothing_temporary(&node);
     client.run("SET behind 1");
-    fs::remove_dir(&in_its_place).expect("remove a folder");
+    fs::remove_dir(&in_its_place).expect("remove the directory");
     end(&mut node);
     node.start_again();
     let mut client = node.connect();
@@ -151,9 +153,9 @@ fn a_rewrite_that_fails_leaves_the_old_files_and_no_others() {
     assert!(base(&node).ends_with(b"\r\n") && in_its_place.is_file());
 }
 
-/// Whether the snapshot is being written at that moment, or the commands are: nobody waits for the rest.
+/// DEBUG LOADAOF cancels a running rewrite, whether it is writing the snapshot or the commands.
 #[test]
-fn a_rewrite_makes_way_for_other_data() {
+fn loading_data_cancels_a_rewrite() {
     let node = start(2).node();
     let mut client = node.connect();
     client.run("DEBUG POPULATE 20000 key 100");

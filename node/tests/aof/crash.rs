@@ -1,7 +1,8 @@
-//! What an append-only file keeps when its node is killed under load.
+//! Tests which writes the AOF preserves when a node is killed under load.
 //!
-//! Each client has keys of its own, and a model of them. A connection's commands take effect in their order, so after a crash its keys
-//! are what they were behind one of its commands: behind the last one that was answered, or behind a later one that was sent.
+//! Each client has its own keys and a model of them. A connection's commands take effect in order,
+//! so after a crash its keys must match the model after the last acknowledged command, or after a
+//! later command that was sent.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicUsize;
@@ -18,44 +19,44 @@ use crate::common::{Client, Node, Random, Reply, eventually};
 const ROUNDS: usize = 100;
 const CLIENTS: usize = 4;
 
-/// Keys of each client for each kind of value.
+/// Number of keys per client and value type.
 const KEYS: usize = 3;
 
 #[test]
-fn a_node_killed_under_load_has_all_that_it_answered_with_everysec() {
+fn acknowledged_writes_survive_a_kill_with_everysec() {
     kill_often("everysec", Crash::Kill, 1);
 }
 
 #[test]
-fn a_node_killed_under_load_has_all_that_it_answered_with_always() {
+fn acknowledged_writes_survive_a_kill_with_always() {
     kill_often("always", Crash::Kill, 2);
 }
 
 #[test]
-fn a_node_killed_under_load_has_all_that_it_answered_without_syncs() {
+fn acknowledged_writes_survive_a_kill_without_fsync() {
     kill_often("no", Crash::Kill, 3);
 }
 
 #[test]
-fn after_a_power_cut_a_node_has_all_that_it_answered_with_always() {
+fn acknowledged_writes_survive_power_loss_with_always() {
     kill_often("always", Crash::PowerCut, 4);
 }
 
 #[test]
-fn after_a_power_cut_a_node_has_the_data_of_some_moment_with_everysec() {
+fn power_loss_leaves_a_consistent_prefix_with_everysec() {
     kill_often("everysec", Crash::PowerCut, 5);
 }
 
 #[derive(PartialEq)]
 enum Crash {
     Kill,
-    /// The file is cut too, at a random byte of what was not synced.
+    /// Kills the node and also truncates the AOF at a random byte of its unsynced tail.
     PowerCut,
 }
 
 fn kill_often(appendfsync: &str, crash: Crash, seed: u64) {
     if testing_redis() {
-        return; // It starts in more time than this test has.
+        return; // Redis starts too slowly for this many restarts.
     }
     let mut random = Random::new(seed);
     let mut node = match crash {
@@ -71,7 +72,7 @@ fn kill_often(appendfsync: &str, crash: Crash, seed: u64) {
         rewrites_cut_short += usize::from(files(&folder(&node)).len() > 2);
         let is_cut = crash == Crash::PowerCut && lose_unsynced(&node, Some(&mut random)) > 0;
         if is_cut && appendfsync != "always" {
-            // No answer since the start has promised the disk.
+            // No reply since startup guaranteed durability.
             written.iter_mut().for_each(|written| written.answered = 0);
         }
         node.start_again_at_once();
@@ -80,10 +81,10 @@ fn kill_often(appendfsync: &str, crash: Crash, seed: u64) {
         for (writer, written) in writers.iter_mut().zip(&written) {
             writer.compare(&mut client, written, &place);
         }
-        // All clients count these two together.
+        // All clients increment these two keys together, atomically.
         let counts = client.run("MGET left right");
         let [left, right] = counts.members() else { unreachable!("two keys") };
-        assert_eq!(left, right, "{place}: a transaction or a script is there in part");
+        assert_eq!(left, right, "{place}: a transaction or script was partially applied");
         let count = if left.is_nothing() { 0 } else { left.number() as usize };
         let counted = |commands: &[Command]| {
             commands.iter().filter(|command| matches!(command, Command::CountBoth(_))).count()
@@ -95,10 +96,11 @@ fn kill_often(appendfsync: &str, crash: Crash, seed: u64) {
         assert!(expected.contains(&count), "{place}: {count} is not in {expected:?}");
         before = count;
     }
-    assert!(rewrites_cut_short > 0, "no rewrite was under way when the node was killed");
+    assert!(rewrites_cut_short > 0, "no rewrite was in progress when the node was killed");
 }
 
-/// Lets all clients write, and kills the node at some moment.
+/// Runs all writers and kills the node at a random moment, after starting a rewrite if `rewrites`
+/// is set. Returns the commands that each writer sent.
 fn write_and_kill(
     node: &mut Node,
     writers: &mut [Writer],
@@ -118,14 +120,14 @@ fn write_and_kill(
             })
             .collect();
         let wait_for = |count| {
-            eventually("commands are answered", || (answered.load(Relaxed) >= count).then_some(()))
+            eventually("commands are acknowledged", || (answered.load(Relaxed) >= count).then_some(()))
         };
         if rewrites {
             wait_for(rewrites_at);
             assert!(!node.connect().run("BGREWRITEAOF").is_error());
         }
         wait_for(enough);
-        // Any moment will do.
+        // The exact moment of the kill does not matter.
         thread::sleep(more);
         kill(node);
         threads.into_iter().map(|thread| thread.join().expect("a client")).collect()
@@ -140,9 +142,9 @@ enum Command {
     SetField(usize, usize, String),
     Delete(Kind, usize),
     Expire(Kind, usize),
-    /// Two keys of the client, in a transaction or by a script.
+    /// Sets two of the client's keys atomically, in a transaction or a script.
     SetBoth(By, String),
-    /// The two keys that all clients count.
+    /// Atomically increments the two counters that all clients share.
     CountBoth(By),
 }
 
@@ -163,7 +165,7 @@ enum Kind {
 
 const KINDS: [Kind; 5] = [Kind::String, Kind::Count, Kind::List, Kind::Hash, Kind::Both];
 
-/// A value, as the command shows it that reads it, and whether it expires.
+/// A key's value as its read command returns it, and whether the key has a TTL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Value {
     parts: Vec<String>,
@@ -172,7 +174,7 @@ struct Value {
 
 type Keys = BTreeMap<(Kind, usize), Value>;
 
-/// What a client has sent in one round, and how many of its commands were answered.
+/// The commands that a client sent before one crash, and how many of them were acknowledged.
 struct Written {
     commands: Vec<Command>,
     answered: usize,
@@ -189,7 +191,7 @@ impl Writer {
         Writer { number, random: Random::new(seed), keys: Keys::new() }
     }
 
-    /// Writes until the connection ends.
+    /// Sends random writes until the connection closes.
     fn write(&mut self, mut client: Client, all_answered: &AtomicUsize) -> Written {
         let mut written = Written { commands: Vec::new(), answered: 0 };
         loop {
@@ -218,7 +220,7 @@ impl Writer {
         let by = *random.pick(&[By::Transaction, By::Script]);
         let kind = *random.pick(&KINDS);
         match random.below(16) {
-            // More than one page, which a killed process may have written in part.
+            // Larger than a page, so a killed process may have written only part of it.
             0 => Command::Set(key, text.repeat(1 + random.below(4000))),
             1..=3 => Command::Set(key, text),
             4 | 5 => Command::Count(key),
@@ -268,7 +270,8 @@ impl Writer {
         }
     }
 
-    /// The keys must be what they were behind the last command that was answered, or behind one that was sent later.
+    /// Asserts that the client's keys match the model after the last acknowledged command, or after
+    /// a later command that was sent.
     fn compare(&mut self, client: &mut Client, written: &Written, place: &str) {
         let found = self.read(client);
         let (answered, open) = written.commands.split_at(written.answered);
@@ -291,7 +294,7 @@ impl Writer {
                 }
             }
         }
-        panic!("{place}, client {}: these differ, and may by {open:?}", self.number);
+        panic!("{place}, client {}: the keys above differ; unacknowledged commands: {open:?}", self.number);
     }
 
     fn read(&self, client: &mut Client) -> Keys {
@@ -327,7 +330,7 @@ fn part(reply: &Reply) -> String {
     if reply.is_nothing() { String::new() } else { reply.text() }
 }
 
-/// What a command does to the keys of its client.
+/// Applies a command to the model of its client's keys.
 fn apply(keys: &mut Keys, command: &Command) {
     fn value(keys: &mut Keys, kind: Kind, at: usize, parts: usize) -> &mut Value {
         let empty = || Value { parts: vec![String::new(); parts], expires: false };

@@ -1,4 +1,5 @@
-//! Append-only files that are not whole. What a crash leaves at the end is dropped, and the log says so; anything else is refused.
+//! Truncated and corrupt AOFs. An incomplete tail left by a crash is dropped and logged; any other
+//! corruption stops startup.
 
 use std::fs;
 use std::path::PathBuf;
@@ -10,12 +11,12 @@ use crate::common::client::{frame, words};
 use crate::common::node::testing_redis;
 use crate::common::{Node, Random};
 
-/// A file of commands and transactions, each of which adds one element to a list.
+/// A generated AOF. Each piece is a command or a transaction that pushes one element to `list`.
 struct File {
     bytes: Vec<u8>,
-    /// Where each command ends, or each transaction.
+    /// The end offset of each piece, preceded by 0.
     ends: Vec<usize>,
-    /// The pieces that are transactions.
+    /// Indexes of the pieces that are transactions.
     transactions: Vec<usize>,
 }
 
@@ -40,20 +41,21 @@ impl File {
         file
     }
 
-    /// The pieces that are whole in a file of this length, and where the last of them ends.
+    /// Returns the number of complete pieces in the first `length` bytes, and the end offset of the
+    /// last one.
     fn whole(&self, length: usize) -> (usize, usize) {
-        let pieces = self.ends.iter().rposition(|end| *end <= length).expect("none at least");
+        let pieces = self.ends.iter().rposition(|end| *end <= length).expect("`ends` starts with 0");
         (pieces, self.ends[pieces])
     }
 
-    /// Elements of `list` and `other` behind so many pieces.
+    /// Returns the lengths of `list` and `other` after the first `pieces` pieces.
     fn lengths(&self, pieces: usize) -> [i64; 2] {
         let transactions = self.transactions.iter().filter(|piece| **piece < pieces).count();
         [pieces as i64, transactions as i64]
     }
 }
 
-/// A node that was killed, and the file in which it goes on when it is started again.
+/// Returns a killed node and the path of the AOF file that it appends to after a restart.
 fn killed() -> (Node, PathBuf) {
     let mut node = appending("everysec").in_memory().node();
     kill(&mut node);
@@ -61,7 +63,8 @@ fn killed() -> (Node, PathBuf) {
     (node, path)
 }
 
-/// A start with these bytes has so many pieces, and its log says what was dropped.
+/// Restarts the node with `bytes` as its AOF. Asserts that it loads the pieces that are complete
+/// within `length` bytes, and that it logs and saves the dropped tail.
 #[track_caller]
 fn starts_with(
     node: &mut Node,
@@ -85,7 +88,7 @@ fn starts_with(
         assert!(fs::read(&side_file).unwrap() == bytes[end..], "{what}");
         fs::remove_file(side_file).unwrap();
     }
-    // What is written next follows what is whole.
+    // New writes must be appended right after the last complete piece.
     client.run("SET later value");
     kill(node);
     node.start_again_at_once();
@@ -96,15 +99,15 @@ fn starts_with(
 }
 
 #[test]
-fn a_file_cut_anywhere_is_used_up_to_its_last_whole_piece() {
+fn truncated_aof_loads_up_to_the_last_complete_command() {
     if testing_redis() {
-        return; // It says in other words what it drops.
+        return; // Redis logs the truncation with different wording.
     }
     let mut random = Random::new(11);
     let (mut node, path) = killed();
     for round in 0..24 {
         let file = File::new(&mut random, 300);
-        // Every second time within a transaction.
+        // Every second iteration truncates inside a transaction.
         let length = match round % 2 {
             0 => random.below(file.bytes.len() + 1),
             _ => {
@@ -113,7 +116,7 @@ fn a_file_cut_anywhere_is_used_up_to_its_last_whole_piece() {
                 begin + 1 + random.below(end - begin - 1)
             }
         };
-        let what = format!("round {round}, cut at {length}");
+        let what = format!("round {round}, truncated at {length}");
         starts_with(&mut node, &path, &file, &file.bytes[..length], length, &what);
     }
 }
@@ -121,7 +124,7 @@ fn a_file_cut_anywhere_is_used_up_to_its_last_whole_piece() {
 #[test]
 fn a_tail_of_zeros_is_dropped() {
     if testing_redis() {
-        return; // It refuses them.
+        return; // Redis rejects trailing zeros.
     }
     let mut random = Random::new(12);
     let (mut node, path) = killed();
@@ -130,16 +133,16 @@ fn a_tail_of_zeros_is_dropped() {
         let length = random.below(file.bytes.len() + 1);
         let mut bytes = file.bytes[..length].to_vec();
         let tail = 1 + random.below(40_000);
-        let what = format!("round {round}, {tail} bytes behind {length}");
+        let what = format!("round {round}, {tail} zero bytes after offset {length}");
         bytes.resize(length + tail, 0);
         starts_with(&mut node, &path, &file, &bytes, length, &what);
     }
 }
 
-/// Regression: damage that a crash cannot cause must stop startup, name its cause, and leave the
-/// file unchanged. `check --fix` gets past it, and keeps the bytes that it cuts.
+/// Regression: corruption that a crash cannot cause must stop startup, report its cause, and leave
+/// the file unchanged. `check --fix` repairs the file and saves the bytes that it removes.
 #[test]
-fn a_tail_that_no_crash_leaves_is_refused_until_it_is_fixed() {
+fn garbage_tail_stops_startup_until_fixed() {
     if testing_redis() {
         return;
     }
@@ -173,14 +176,14 @@ fn a_tail_that_no_crash_leaves_is_refused_until_it_is_fixed() {
         assert_eq!(fs::read(saved.unwrap()).unwrap(), tail);
         assert_eq!(fs::read(&path).unwrap(), valid);
     }
-    // Each cut has its own side file, besides the manifest, the base and the increment.
+    // One side file per truncation, plus the manifest, the base and the incremental file.
     assert_eq!(fs::read_dir(directory).unwrap().count(), 8 + 3);
     node.start_again();
     assert_eq!(node.connect().run("GET key").text(), "value");
 }
 
 #[test]
-fn damage_in_the_middle_is_refused_with_file_and_offset() {
+fn corruption_in_the_middle_stops_startup_and_reports_file_and_offset() {
     if testing_redis() {
         return;
     }
@@ -193,7 +196,7 @@ fn damage_in_the_middle_is_refused_with_file_and_offset() {
             _ => *random.pick(&file.transactions[..50]),
         };
         let (begin, end) = (file.ends[piece], file.ends[piece + 1]);
-        // Something that says how long the rest is.
+        // Corrupt a length prefix.
         let signs = (begin..end).filter(|at| file.bytes[*at..].starts_with(b"$5\r\nRPUSH"));
         let signs: Vec<usize> = signs.collect();
         let at = *random.pick(&signs) + random.below(2);
@@ -201,7 +204,7 @@ fn damage_in_the_middle_is_refused_with_file_and_offset() {
         bytes[at] = *random.pick(b"\0x9");
         fs::write(&path, &bytes).unwrap();
         let (status, log) = appending("everysec").in_directory_of(&node).refused();
-        let what = format!("round {round}, damage at {at}: {log}");
+        let what = format!("round {round}, corrupted at {at}: {log}");
         assert!(!status.success(), "{what}");
         assert!(log.contains(path.file_name().unwrap().to_str().unwrap()), "{what}");
         assert!(log.contains(&format!("at offset {begin}")), "{what}");
@@ -210,7 +213,7 @@ fn damage_in_the_middle_is_refused_with_file_and_offset() {
 }
 
 #[test]
-fn a_cut_base_is_damage_though_nothing_was_written_behind_it() {
+fn truncated_base_stops_startup_even_without_later_writes() {
     let mut node = appending("no").option("--aof-use-rdb-preamble", "no").in_memory().node();
     node.connect().run("SET key value");
     rewrite(&mut node.connect());
@@ -223,7 +226,7 @@ fn a_cut_base_is_damage_though_nothing_was_written_behind_it() {
 }
 
 #[test]
-fn a_cut_file_is_refused_where_the_configuration_says_so() {
+fn aof_load_truncated_no_rejects_a_truncated_file() {
     let (node, path) = killed();
     let bytes = [frame(&words("SET key value")), frame(&words("SET key other"))].concat();
     fs::write(&path, &bytes[..bytes.len() - 3]).unwrap();

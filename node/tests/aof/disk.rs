@@ -1,4 +1,4 @@
-//! An append-only file on a disk that hangs, fails, is full, or loses its power.
+//! The AOF on a disk that hangs, fails, fills up or loses power.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -21,14 +21,16 @@ fn faulty(appendfsync: &str) -> Node {
     on_faulty_disk(appending(appendfsync)).node()
 }
 
-/// For a command that is known to have run.
+/// Returns true if no reply arrives within 30 ms. Only meaningful if the command is known to have
+/// run.
 fn is_unanswered(client: &mut Client) -> bool {
     client.read_within(Duration::from_millis(30)).is_none()
 }
 
-/// Only commands with the flag `write` were waited for, which EXEC does not have. Tests had sent it in one piece with its commands.
+/// Regression: with `appendfsync always`, the reply to every kind of write waits for fsync. This
+/// includes EXEC, which has no `write` flag, when it is sent separately from its commands.
 #[test]
-fn with_always_every_way_to_write_waits_for_the_disk_and_no_way_to_read() {
+fn with_always_all_writes_wait_for_fsync_and_reads_do_not() {
     let node = faulty("always");
     let mut reader = node.connect();
     run_all(&mut reader, &[LOAD_FUNCTION]);
@@ -67,14 +69,14 @@ fn with_always_every_way_to_write_waits_for_the_disk_and_no_way_to_read() {
 }
 
 #[test]
-fn with_everysec_a_sync_that_hangs_holds_up_nobody() {
+fn with_everysec_a_hanging_fsync_blocks_no_client() {
     let mut node = faulty("everysec");
     let mut client = node.connect();
     Fault::SyncHangs.begin(&node);
     run_all(&mut client, &["INCR key"]);
     wait_for_info(&node, "aof_pending_bio_fsync", "1");
     run_all(&mut client, &["INCR key", "BGREWRITEAOF"]);
-    eventually("writes go to the next increment", || {
+    eventually("writes go to the next incremental file", || {
         run_all(&mut client, &["INCR key"]);
         files(&folder(&node)).get(2).filter(|next| next.metadata().unwrap().len() > 0).map(drop)
     });
@@ -87,7 +89,7 @@ fn with_everysec_a_sync_that_hangs_holds_up_nobody() {
 }
 
 #[test]
-fn with_everysec_writes_get_to_the_disk_by_themselves_and_for_waitaof() {
+fn with_everysec_writes_are_synced_periodically_and_for_waitaof() {
     let mut node = faulty("everysec");
     run_all(&mut node.connect(), &["SET first 1"]);
     let notes = node.directory().join("synced");
@@ -99,9 +101,10 @@ fn with_everysec_writes_get_to_the_disk_by_themselves_and_for_waitaof() {
     transcript(&mut node.connect(), "> EXISTS first second\n:2\n> EXISTS third\n:0");
 }
 
-/// A write that changed nothing waited for a sync that only a longer log would have brought.
+/// Regression: switching to `appendfsync always` must sync earlier writes, so that a no-op write
+/// does not wait forever for an fsync.
 #[test]
-fn a_change_to_always_syncs_what_was_written_before() {
+fn switching_to_always_syncs_earlier_writes() {
     let mut node = faulty("no");
     run_all(&mut node.connect(), &["SET key value", "CONFIG SET appendfsync always", "DEL none"]);
     cut_power(&mut node);
@@ -110,7 +113,7 @@ fn a_change_to_always_syncs_what_was_written_before() {
 }
 
 #[test]
-fn syncs_rest_during_a_snapshot_where_the_configuration_says_so() {
+fn no_appendfsync_on_rewrite_suspends_fsync_during_a_snapshot() {
     let node = faulty("always");
     let mut client = node.connect();
     let slow = "CONFIG SET no-appendfsync-on-rewrite yes rdb-key-save-delay 100000000";
@@ -120,7 +123,8 @@ fn syncs_rest_during_a_snapshot_where_the_configuration_says_so() {
     wait_for_info(&node, "aof_pending_bio_fsync", "1");
 }
 
-/// The connection stays.
+/// Asserts that the node rejects writes with MISCONF and `reason`, but keeps the connection open
+/// and serves reads.
 fn assert_only_reads(node: &Node, client: &mut Client, reason: &str) {
     let refusal = format!("MISCONF Errors writing to the AOF file: {reason}");
     for line in ["SET refused 1", "EVAL \"return redis.call('SET', 'refused', 1)\" 0", "PING"] {
@@ -132,11 +136,11 @@ fn assert_only_reads(node: &Node, client: &mut Client, reason: &str) {
 }
 
 fn wait_until_it_writes(client: &mut Client) {
-    eventually("writes are taken", || (!client.run("SET later 1").is_error()).then_some(()));
+    eventually("writes are accepted", || (!client.run("SET later 1").is_error()).then_some(()));
 }
 
 #[test]
-fn a_failing_disk_refuses_writes_until_it_works_again() {
+fn writes_are_rejected_until_a_failing_disk_recovers() {
     for (appendfsync, fault) in [
         ("everysec", Fault::WriteFails),
         ("always", Fault::WriteFails),
@@ -175,7 +179,7 @@ fn after_a_failed_sync_writes_wait_for_a_rewrite() {
 }
 
 #[test]
-fn a_rewrite_replaces_a_file_that_may_not_grow() {
+fn rewrite_recovers_from_the_file_size_limit() {
     let mut node = appending("everysec").through(&["prlimit", "--fsize=3000000"]).node();
     let (mut client, value) = (node.connect(), "x".repeat(100_000));
     eventually("the file is full", || {
@@ -190,7 +194,8 @@ fn a_rewrite_replaces_a_file_that_may_not_grow() {
 
 const DISK_BYTES: usize = 16 << 20;
 
-/// A node with a small file system of its own at `place`, and a name for a file on that.
+/// Starts a node on its own small tmpfs mounted at `place`. Returns the node and a path for a
+/// filler file on that tmpfs, or `None` if mount namespaces are unavailable.
 fn on_small_disk(start: Start, place: &TemporaryDirectory) -> Option<(Node, PathBuf)> {
     on_disk_of(DISK_BYTES, start, place)
 }
@@ -201,7 +206,7 @@ fn on_disk_of(bytes: usize, start: Start, place: &TemporaryDirectory) -> Option<
     let mount = format!("mount -t tmpfs -o size={bytes} none '{place}' && exec \"$0\" \"$@\"");
     let apart = ["unshare", if is_root { "-m" } else { "-rm" }, "sh", "-c", &mount];
     if !Command::new(apart[0]).args(&apart[1..]).arg("true").status().is_ok_and(|it| it.success()) {
-        eprintln!("not run: this system allows no namespace of mounts");
+        eprintln!("skipped: this system does not allow mount namespaces");
         return None;
     }
     let node = start.option("--rdbcompression", "no").option("--dir", place).through(&apart).node();
@@ -209,7 +214,8 @@ fn on_disk_of(bytes: usize, start: Start, place: &TemporaryDirectory) -> Option<
     Some((node, ballast))
 }
 
-/// A write that was cut short counted as whole. If it was the last, nothing failed, and a damaged file replaced the good one.
+/// Regression: a short final write must fail the snapshot, so that a truncated file never replaces
+/// a good one.
 #[test]
 fn a_snapshot_whose_last_bytes_do_not_fit_fails() {
     let place = TemporaryDirectory::new();
@@ -222,7 +228,7 @@ fn a_snapshot_whose_last_bytes_do_not_fit_fails() {
 }
 
 #[test]
-fn on_a_full_disk_every_write_is_either_kept_or_refused() {
+fn on_a_full_disk_every_write_is_persisted_or_rejected() {
     let place = TemporaryDirectory::new();
     for appendfsync in ["everysec", "always"] {
         let Some((node, ballast)) = on_small_disk(appending(appendfsync), &place) else { return };
@@ -233,7 +239,7 @@ fn on_a_full_disk_every_write_is_either_kept_or_refused() {
         let taken = replies.filter(|reply| !reply.is_error()).count() as i64;
         assert!((300..600).contains(&taken), "{taken}");
         assert_only_reads(&node, &mut client, "No space left on device");
-        // No room for an increment, then none for the base.
+        // First there is no space for an incremental file, then none for the base.
         assert_eq!(rewrite(&mut client), "err");
         fs::File::options().write(true).open(&ballast).unwrap().set_len(7 << 20).unwrap();
         assert_eq!(rewrite(&mut client), "err");
@@ -246,7 +252,7 @@ fn on_a_full_disk_every_write_is_either_kept_or_refused() {
 }
 
 #[test]
-fn a_replica_confirms_what_its_disk_has_and_outlasts_its_failure() {
+fn replica_acknowledges_only_synced_writes_and_survives_disk_failure() {
     let (primary, mut replica) = (Server::Ours(2).node(), faulty("everysec"));
     follow(&replica, &primary);
     let mut client = primary.connect();
@@ -257,13 +263,13 @@ fn a_replica_confirms_what_its_disk_has_and_outlasts_its_failure() {
     wait_for_info(&replica, "aof_last_write_status", "err");
     Fault::WriteFails.end(&replica);
     transcript(&mut client, "> INCR key\n:2\n> WAITAOF 0 1 0\n[:0, :1]");
-    assert_eq!(number(&primary, "sync_partial_ok"), 0, "the link has held");
+    assert_eq!(number(&primary, "sync_partial_ok"), 0, "the replication link stayed up");
     cut_power(&mut replica);
     replica.start_again();
     assert_eq!(replica.connect().run("GET key").text(), "2");
 }
 
-/// Regression: the reserve for a full disk must not keep a node from using a small one.
+/// Regression: the space reserved for a full disk must not prevent a node from using a small disk.
 #[test]
 fn an_aof_works_with_one_megabyte_of_free_space() {
     let place = TemporaryDirectory::new();
@@ -278,8 +284,8 @@ fn an_aof_works_with_one_megabyte_of_free_space() {
 
 /// Regression: `CONFIG SET appendonly yes` must fail, and change nothing, if no AOF can be created.
 #[test]
-fn the_aof_is_not_turned_on_where_it_cannot_be_written() {
-    // Permissions would not stop a test that runs as root.
+fn enabling_the_aof_fails_if_it_cannot_be_created() {
+    // File permissions would not stop a test that runs as root.
     let mut node = Start::ringfort(2).with_file("appendonlydir", b"not a directory").node();
     let mut client = node.connect();
     let reply = client.run("CONFIG SET appendonly yes timeout 77");
@@ -291,7 +297,7 @@ fn the_aof_is_not_turned_on_where_it_cannot_be_written() {
 }
 
 /// Regression: a first rewrite that keeps failing must not block shutdown. If the disk has
-/// recovered by then, the data is stored.
+/// recovered by then, the data is saved.
 #[test]
 fn sigterm_stops_a_node_whose_first_rewrite_failed() {
     for recovers in [false, true] {

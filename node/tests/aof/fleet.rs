@@ -1,4 +1,5 @@
-//! Append-only files that go to Redis and come from it, and those of replicas, clusters, and nodes behind sentinels and proxies.
+//! AOF compatibility with Redis in both directions, and the AOF on replicas, in clusters, and
+//! behind sentinels and proxies.
 
 use std::fs;
 use std::process::Command;
@@ -33,7 +34,7 @@ fn stop(node: &mut Node) {
 }
 
 #[test]
-fn redis_and_ringfort_take_turns_with_one_folder() {
+fn redis_and_ringfort_can_alternate_on_one_aof_directory() {
     for preamble in ["yes", "no"] {
         let start = |kind: Server| {
             let start = durable(kind.start()).option("--aof-timestamp-enabled", "yes");
@@ -58,7 +59,7 @@ fn redis_and_ringfort_take_turns_with_one_folder() {
     }
 }
 
-/// As Redis wrote it up to 6.2: the base, and the commands right behind it.
+/// The format of Redis 6.2 and earlier: one file with an RDB preamble followed by commands.
 #[test]
 fn a_single_file_with_a_preamble_becomes_the_base() {
     let redis = durable(Start::redis()).node();
@@ -76,7 +77,7 @@ fn a_single_file_with_a_preamble_becomes_the_base() {
 }
 
 #[test]
-fn a_replicas_file_follows_full_syncs_rewrites_and_its_promotion() {
+fn replica_aof_is_correct_after_full_sync_rewrite_and_promotion() {
     for kind in [OURS, Server::Redis] {
         let (primary, mut replica) = (kind.node(), durable(OURS.start()).node());
         run_all(&mut replica.connect(), &["SET former data"]);
@@ -85,7 +86,8 @@ fn a_replicas_file_follows_full_syncs_rewrites_and_its_promotion() {
         follow(&replica, &primary);
         writer.wait_for_more(1500);
         writer.stop();
-        // The stream stands in this database at the cut, and does not say so again.
+        // This database is selected in the replication stream at the snapshot point, and the stream
+        // does not repeat the SELECT.
         let mut client = primary.connect();
         assert_same_data(&[&primary, &replica]);
         run_all(&mut client, &["SELECT 7", "INCR counted", "WAIT 1 0"]);
@@ -99,7 +101,7 @@ fn a_replicas_file_follows_full_syncs_rewrites_and_its_promotion() {
 }
 
 #[test]
-fn nodes_that_were_stopped_go_on_without_a_full_sync() {
+fn restarted_nodes_resume_without_a_full_sync() {
     let mut primary = durable(OURS.start()).node();
     let port = primary.port().to_string();
     let mut replica = durable(OURS.start()).words(&["--replicaof", "127.0.0.1", &port]).node();
@@ -123,7 +125,7 @@ fn nodes_that_were_stopped_go_on_without_a_full_sync() {
 }
 
 #[test]
-fn a_cluster_that_is_killed_as_a_whole_has_all_that_it_confirmed() {
+fn confirmed_writes_survive_killing_the_whole_cluster() {
     let mut nodes = [0; 3].map(|_| durable(member(OURS)).node());
     join(&nodes, &[]);
     let mut application = Application::start(&nodes[0], 0);
@@ -137,12 +139,12 @@ fn a_cluster_that_is_killed_as_a_whole_has_all_that_it_confirmed() {
 }
 
 #[test]
-fn slots_are_on_the_disk_of_their_new_owner_before_the_old_one_lets_go() {
+fn target_persists_slots_before_the_source_releases_them() {
     let start = || on_faulty_disk(durable(member(OURS))).option("--appendfsync", "no");
     let mut nodes = [start().node(), start().node()];
     join(&nodes, &[]);
     let [source, target] = &mut nodes;
-    // In slot 3300.
+    // The key is in slot 3300.
     run_all(&mut source.connect(), &["RPUSH {b}list 1", "DEBUG SLOTMIGRATION PREVENT-PAUSE 1"]);
     let empty = number(target, "aof_current_size");
     begin_move(source, target, 3000, 4000);
@@ -158,21 +160,22 @@ fn slots_are_on_the_disk_of_their_new_owner_before_the_old_one_lets_go() {
     assert_eq!(digest(target), moved);
 }
 
-/// It also took the slots of the keys that it was about to delete.
+/// Regression: after CLUSTER RESET and a restart, a former replica must neither restore its deleted
+/// keys nor claim their slots.
 #[test]
 fn a_replica_that_was_reset_stays_empty() {
     let mut nodes = [0; 2].map(|_| durable(member(OURS)).node());
     join(&nodes, &[0]);
     transcript(&mut nodes[0].connect(), "> SET key value\n+OK\n> WAITAOF 1 1 0\n[:1, :1]");
     run_all(&mut nodes[1].connect(), &["CLUSTER RESET"]);
-    eventually("it is empty", || (digest(&nodes[1]) == EMPTY_DIGEST).then_some(()));
-    // The second is a write, which is answered when all before it is stored.
+    eventually("the replica is empty", || (digest(&nodes[1]) == EMPTY_DIGEST).then_some(()));
+    // FUNCTION FLUSH is a write, so its reply means that everything before it is in the AOF.
     run_all(&mut nodes[1].connect(), &["CLUSTER ADDSLOTSRANGE 0 16383", "FUNCTION FLUSH"]);
     assert_survives_a_kill(&mut nodes[1]);
 }
 
 #[test]
-fn under_a_sentinel_both_nodes_keep_what_was_written_before_and_after_a_failover() {
+fn both_nodes_persist_writes_across_a_sentinel_failover() {
     let [mut old, mut new] = [0; 2].map(|_| durable(OURS.start()).configuration("").node());
     follow(&new, &old);
     transcript(&mut old.connect(), "> SET before 1\n+OK\n> WAITAOF 1 1 0\n[:1, :1]");
@@ -191,7 +194,7 @@ fn under_a_sentinel_both_nodes_keep_what_was_written_before_and_after_a_failover
 }
 
 #[test]
-fn what_a_proxy_has_confirmed_outlasts_a_power_cut() {
+fn confirmed_writes_survive_power_loss_behind_a_proxy() {
     let start = || on_faulty_disk(durable(OURS.start())).option("--appendfsync", "always");
     let mut nodes = [start().node(), start().node()];
     let proxy = before_servers(&nodes.each_ref(), &[]);
@@ -202,14 +205,14 @@ fn what_a_proxy_has_confirmed_outlasts_a_power_cut() {
     assert_eq!(nodes.iter().map(|node| node.connect().run("DBSIZE").integer()).sum::<i64>(), 50);
 }
 
-/// After a full sync the files were the old ones until a rewrite had ended. A replica that was promoted and killed in that time came
-/// back with its former data, and without the writes that it had answered.
+/// Regression: a replica that is promoted and killed right after a full sync must restart with the
+/// synced data and all acknowledged writes, not with the AOF from before the sync.
 #[test]
-fn a_replica_that_is_promoted_right_after_its_full_sync_keeps_what_it_answers() {
+fn replica_promoted_right_after_full_sync_persists_acknowledged_writes() {
     for (load, preamble, rewrites) in
         [("disabled", "yes", 0), ("disabled", "no", 1), ("swapdb", "yes", 1)]
     {
-        // The stream of a replica goes on in the database where it stands.
+        // A chained replica's stream continues in the currently selected database.
         let first = OURS.node();
         let primary = replica_of(&first, OURS);
         let mut writer = first.connect();
@@ -235,9 +238,10 @@ fn a_replica_that_is_promoted_right_after_its_full_sync_keeps_what_it_answers() 
     }
 }
 
-/// With a file or a replica it waited for the end of all writes, which is what it is the only way out of.
+/// Regression: SHUTDOWN NOSAVE is the only way to stop an endless script that has written. It must
+/// not wait for that script, even with an AOF or a replica.
 #[test]
-fn shutdown_nosave_ends_a_script_that_has_written_and_never_ends() {
+fn shutdown_nosave_stops_an_endless_script_that_has_written() {
     let mut node = durable(OURS.start()).option("--busy-reply-threshold", "10").node();
     let replica = replica_of(&node, OURS);
     let mut client = node.connect();

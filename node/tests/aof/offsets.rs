@@ -1,5 +1,5 @@
-//! A replication offset is trusted only while the data is exactly that of the stream at this
-//! offset: not after a file was edited, nor after clients wrote to a replica.
+//! A stored replication offset is trusted only while the data matches the replication stream at
+//! that offset. Editing a file or writing to a replica invalidates it.
 
 use std::fs;
 use std::path::Path;
@@ -64,7 +64,7 @@ fn an_edited_aof_causes_a_full_sync() {
         assert_eq!(rewrite(&mut primary.connect()), "ok");
         run_all(&mut primary.connect(), &["SET later value"]);
         assert!(!restart(&mut primary, &replica, |_| ()), "unchanged files resume");
-        // Shutdown must not vouch for an edit that was made while the node ran.
+        // Shutdown must not certify an edit that was made while the node was running.
         replace(&files(&folder(&primary))[0], b"other", b"third");
         assert!(restart(&mut primary, &replica, |_| ()));
         assert_eq!(replica.connect().run("GET key").text(), "third");
@@ -85,7 +85,7 @@ fn a_restored_base_or_a_dropped_increment_causes_a_full_sync() {
     assert_eq!(rewrite(&mut client), "ok");
     assert!(restart(&mut primary, &replica, |node| fs::write(base(node), backup).unwrap()));
 
-    // A failed rewrite leaves one more increment.
+    // A failed rewrite leaves an extra incremental file.
     fs::create_dir(folder(&primary).join("appendonly.aof.4.base.rdb")).unwrap();
     run_all(&mut primary.connect(), &["SET dropped value"]);
     assert_eq!(rewrite(&mut primary.connect()), "err");

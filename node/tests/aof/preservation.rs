@@ -21,7 +21,7 @@ fn contents(directory: &Path) -> BTreeMap<String, Vec<u8>> {
         .collect()
 }
 
-/// A node that was killed with one key in its first increment.
+/// Returns a killed node with one key in its first incremental file.
 fn killed() -> Node {
     let mut node = appending("no").in_memory().node();
     run_all(&mut node.connect(), &["SET key value"]);
@@ -75,7 +75,7 @@ fn an_empty_base_rdb_stops_startup() {
 
 /// Regression: moving a legacy file into the directory must not overwrite one that is there.
 #[test]
-fn a_legacy_file_does_not_replace_its_namesake() {
+fn legacy_file_does_not_overwrite_a_file_of_the_same_name() {
     let start = appending("no").in_memory();
     let mut node = start.with_file("appendonly.aof", &frame(&["SET", "key", "first"])).node();
     kill(&mut node);

@@ -1,4 +1,4 @@
-//! Rewrites of the append-only file, switching it on and off, and what a start makes of its commands.
+//! AOF rewrites, enabling and disabling the AOF, and command replay at startup.
 
 use std::fs;
 use std::sync::atomic::AtomicBool;
@@ -20,7 +20,8 @@ fn overwrite(client: &mut Client, mebibytes: usize) {
     (0..16 * mebibytes).for_each(|_| assert_eq!(client.call(&["SET", "key", &value]), Reply::ok()));
 }
 
-/// Messages go into the log while a snapshot makes its cut, so the file may be past that before it hears of it.
+/// Pub/sub messages enter the replication log while the snapshot point is being taken, so the AOF
+/// writer may already be past that offset when it is notified.
 #[test]
 fn rewrites_under_load_lose_nothing() {
     for (seed, appendfsync) in [(1, "everysec"), (2, "always")] {
@@ -52,7 +53,7 @@ fn rewrites_under_load_lose_nothing() {
 }
 
 #[test]
-fn files_that_have_grown_are_rewritten_by_themselves() {
+fn aof_growth_triggers_an_automatic_rewrite() {
     let mut node =
         appending("no").option("--auto-aof-rewrite-min-size", "1500kb").in_memory().node();
     let mut client = node.connect();
@@ -67,9 +68,10 @@ fn files_that_have_grown_are_rewritten_by_themselves() {
     assert_survives_a_kill(&mut node);
 }
 
-/// The snapshot kept a position in the log that nobody read from.
+/// Regression: a rewrite must not pin the replication log, which would keep concurrent writes in
+/// memory.
 #[test]
-fn what_is_written_during_a_rewrite_does_not_stay_in_memory() {
+fn writes_during_a_rewrite_are_not_retained_in_memory() {
     let node = appending("no").option("--repl-backlog-size", "1mb").in_memory().node();
     let mut client = node.connect();
     run_all(&mut client, &["SET other value", SLOW, "BGREWRITEAOF"]);
@@ -79,7 +81,7 @@ fn what_is_written_during_a_rewrite_does_not_stay_in_memory() {
 }
 
 #[test]
-fn until_the_first_rewrite_is_over_nothing_counts_as_stored() {
+fn nothing_counts_as_persisted_until_the_first_rewrite_ends() {
     let mut node = Start::ringfort(2).in_memory().node();
     let mut client = node.connect();
     run_all(&mut client, &["SET before 1", SLOW, "CONFIG SET appendonly yes", "SET during 1"]);
@@ -97,7 +99,7 @@ fn until_the_first_rewrite_is_over_nothing_counts_as_stored() {
 }
 
 #[test]
-fn switching_it_off_ends_a_rewrite_and_all_waits_for_it() {
+fn disabling_the_aof_cancels_the_rewrite_and_waitaof() {
     let node = Node::ringfort(2);
     let (mut client, mut waiter) = (node.connect(), node.connect());
     run_all(&mut waiter, &["SET key value", SLOW, "CONFIG SET appendonly yes"]);
@@ -105,7 +107,7 @@ fn switching_it_off_ends_a_rewrite_and_all_waits_for_it() {
     wait_for_info(&node, "blocked_clients", "1");
     run_all(&mut client, &["CONFIG SET appendonly no"]);
     assert!(waiter.read().error().ends_with("appendonly is disabled."));
-    // Also before it has made its cut.
+    // The same applies before the rewrite has reached its snapshot point.
     client.pipeline(&["yes", "no"].map(|word| vec!["CONFIG", "SET", "appendonly", word]));
     assert_eq!(node.info("aof_rewrite_in_progress"), "0");
     assert_eq!(node.info("aof_last_bgrewrite_status"), "ok");
@@ -113,7 +115,7 @@ fn switching_it_off_ends_a_rewrite_and_all_waits_for_it() {
 }
 
 #[test]
-fn without_files_it_begins_with_the_snapshot() {
+fn startup_without_an_aof_loads_the_rdb() {
     let old = Node::ringfort(1);
     run_all(&mut old.connect(), &["SET key value", "SAVE"]);
     let mut node = appending("no").in_directory_of(&old).node();
@@ -123,7 +125,7 @@ fn without_files_it_begins_with_the_snapshot() {
 }
 
 #[test]
-fn functions_times_of_fields_and_swapped_databases_come_back() {
+fn functions_field_ttls_and_swapdb_survive_a_restart() {
     let mut node = appending("everysec").in_memory().node();
     let fields = ["HSET hash a 1 b 2", "HEXPIREAT hash 32503680000 FIELDS 1 a", "SWAPDB 0 5"];
     run_all(&mut node.connect(), &["SET gone 1", "FLUSHALL", LOAD_FUNCTION, "FCALL count 1 key"]);
@@ -145,9 +147,10 @@ fn from_commands(lines: &[&str]) -> Start {
     appending("no").in_memory().with_file("appendonly.aof", &file)
 }
 
-/// Keys expired while the file was run: a session whose time had been renewed was gone after a restart.
+/// Regression: keys must not expire during AOF replay, because a later command may extend their
+/// TTL.
 #[test]
-fn times_that_have_passed_count_only_when_the_whole_file_has_run() {
+fn keys_do_not_expire_during_aof_replay() {
     let node = from_commands(&[
         "SET renewed value PXAT 1000",
         "PEXPIREAT renewed 2000",
@@ -160,18 +163,18 @@ fn times_that_have_passed_count_only_when_the_whole_file_has_run() {
 }
 
 #[test]
-fn a_file_that_is_being_run_is_no_client_that_could_be_killed() {
+fn client_kill_does_not_affect_aof_replay() {
     let long = "EVAL \"for i = 1, 5e7 do end redis.call('SET', 'key', 1)\" 0";
     let node = from_commands(&[long]).node_that_says("Successfully migrated");
     let mut client = node.connect();
-    eventually("it is loaded", || {
+    eventually("the AOF is loaded", || {
         assert_ne!(client.run("CLIENT KILL TYPE master"), Reply::Integer(1));
         (client.run("EXISTS key") == Reply::Integer(1)).then_some(())
     });
 }
 
 #[test]
-fn the_file_has_the_time_and_the_data_and_nothing_that_is_for_replicas() {
+fn aof_has_timestamps_and_writes_but_no_replica_only_commands() {
     let node = appending("no").in_memory().node();
     let lines = ["CONFIG SET aof-timestamp-enabled yes", "PUBLISH a b", "WAIT 1 1", "SET k v"];
     run_all(&mut node.connect(), &lines);
@@ -181,10 +184,10 @@ fn the_file_has_the_time_and_the_data_and_nothing_that_is_for_replicas() {
     assert_eq!(commands.as_bytes(), [frame(&words("SELECT 0")), frame(&words("SET k v"))].concat());
 }
 
-/// Only cores counted memory. What a thread had read for one was missing from then on, so `maxmemory` let in as much more as the file
-/// was long.
+/// Regression: memory allocated by the file reader thread must be counted. Otherwise `used_memory`
+/// stays too low by the file's size, and `maxmemory` is exceeded by as much.
 #[test]
-fn a_node_that_has_loaded_a_file_knows_how_much_memory_it_uses() {
+fn used_memory_is_correct_after_loading_a_file() {
     for appendonly in ["yes", "no"] {
         let start = Start::ringfort(1).option("--appendonly", appendonly).in_memory();
         let mut node = start.option("--rdbcompression", "no").node();
@@ -195,9 +198,11 @@ fn a_node_that_has_loaded_a_file_knows_how_much_memory_it_uses() {
     }
 }
 
-/// The one waited for the rewrite, that for the transaction's blocks, and the transaction for the end of the first change.
+/// Regression: there must be no deadlock between `CONFIG SET appendonly no` (waits for the
+/// rewrite), the rewrite (waits for a transaction's locks) and a transaction that changes the
+/// configuration (waits for the CONFIG SET).
 #[test]
-fn switching_the_file_off_and_a_transaction_that_configures_do_not_wait_for_each_other() {
+fn disabling_the_aof_does_not_deadlock_with_a_configuring_transaction() {
     let node = appending("no").in_memory().node();
     let (mut one, mut other) = (node.connect(), node.connect());
     run_all(&mut one, &["DEBUG POPULATE 100000", "CONFIG SET rdb-key-save-delay 1000000"]);

@@ -1,4 +1,5 @@
-//! `ringfort check` and `redis-check-aof` on append-only files: the verdicts of a node and of Redis's tool, and the two repairs.
+//! `ringfort check` and `redis-check-aof` on AOFs: agreement with node startup and with Redis's
+//! tool, `--fix` and `--truncate-to-timestamp`.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -10,7 +11,7 @@ use crate::common::client::{frame, words};
 use crate::common::node::ringfort_binary;
 use crate::common::{Random, Start};
 
-/// Commands, and annotations, which begin with `#`.
+/// Encodes `lines` as an AOF. Lines that start with `#` are annotations; the others are commands.
 fn log(lines: &[&str]) -> Vec<u8> {
     let bytes = |line: &&str| match line.starts_with('#') {
         true => format!("{line}\r\n").into_bytes(),
@@ -19,7 +20,7 @@ fn log(lines: &[&str]) -> Vec<u8> {
     lines.iter().flat_map(bytes).collect()
 }
 
-/// With the times 100, 110 and so on.
+/// Generates an AOF of 12 random commands and transactions, with timestamps 100, 110 and so on.
 fn seeded_log(random: &mut Random) -> Vec<u8> {
     let piece = |number| {
         let set = format!("SET key{number} {}", "v".repeat(1 + random.below(30)));
@@ -36,7 +37,8 @@ fn preamble() -> Vec<u8> {
     fs::read(fixture("released/35cfc23/redis10.rdb")).unwrap()
 }
 
-/// Whether a node starts with this single file, and whether it does so without a cut.
+/// Starts a node with `bytes` as a single-file AOF. Returns whether it started, and whether it
+/// started without truncating the file.
 fn node_takes(bytes: &[u8]) -> (bool, bool) {
     let start = Start::ringfort(1).in_memory().option("--appendonly", "yes");
     let (started, log) = start.with_file("appendonly.aof", bytes).tried();
@@ -44,7 +46,7 @@ fn node_takes(bytes: &[u8]) -> (bool, bool) {
     (started.is_ok(), started.is_ok() && !log.contains("Truncating"))
 }
 
-/// A folder `dir` with a base and these increments.
+/// Creates the AOF directory `dir` with a manifest, a base and the given incremental files.
 fn put_folder(desk: &Desk, increments: &[&[u8]]) {
     let mut manifest = "file base.rdb seq 1 type b\n".to_owned();
     desk.put("dir/base.rdb", preamble());
@@ -59,7 +61,8 @@ fn fix(desk: &Desk, name: &str, answer: &str) -> Said {
     desk.ours("ringfort", &["check", "--fix", name], answer)
 }
 
-/// Both tools on the same file: the same status, the same verdicts, and the same file afterwards.
+/// Runs Redis's `redis-check-aof` and ours on the same file, and asserts the same exit status,
+/// verdicts and resulting file length. Returns the exit status.
 #[track_caller]
 fn agrees_with_redis(desk: &Desk, name: &str, bytes: &[u8], arguments: &[&str]) -> i32 {
     let outcome = |run: &dyn Fn() -> Said| {
@@ -91,8 +94,8 @@ fn agrees_with_redis(desk: &Desk, name: &str, bytes: &[u8], arguments: &[&str]) 
 }
 
 #[test]
-fn the_folders_of_redis_and_of_an_earlier_release_are_described() {
-    // With `everysec` Redis answers before it writes, while a sync is under way.
+fn describes_aof_directories_of_redis_and_an_earlier_release() {
+    // With `everysec`, Redis replies before it writes while an fsync is in progress.
     let start = Start::redis().option("--appendonly", "yes").option("--appendfsync", "always");
     let mut redis = start.node();
     let mut client = redis.connect();
@@ -111,7 +114,7 @@ fn the_folders_of_redis_and_of_an_earlier_release_are_described() {
 }
 
 #[test]
-fn damage_gets_the_verdict_of_a_node_and_what_is_repaired_starts() {
+fn verdict_on_corruption_matches_startup_and_repaired_files_load() {
     let (desk, mut random) = (Desk::new(), Random::new(2));
     let mut seen = std::collections::BTreeSet::new();
     for round in 0..24 {
@@ -136,7 +139,7 @@ fn damage_gets_the_verdict_of_a_node_and_what_is_repaired_starts() {
 }
 
 #[test]
-fn damage_far_from_the_end_is_told_from_a_long_value_that_was_cut() {
+fn distinguishes_a_corrupt_length_from_a_truncated_long_value() {
     let desk = Desk::new();
     let commands = log(&["SET key value"]).repeat(9000);
     let long = frame(&[b"SET", b"key", &commands[..]]);
@@ -150,17 +153,18 @@ fn damage_far_from_the_end_is_told_from_a_long_value_that_was_cut() {
 }
 
 #[test]
-fn as_redis_check_aof_it_judges_and_cuts_as_that_tool() {
+fn redis_check_aof_mode_matches_redis_on_single_files() {
     let (desk, mut random) = (Desk::new(), Random::new(3));
     let mut damaged = 0;
     for round in 0..40 {
         let mut bytes = seeded_log(&mut random);
-        // Behind the first line, by which Redis's tool knows the kind of a file.
+        // Skip the first line, which Redis's tool uses to detect the file type.
         let at = 12 + random.below(bytes.len() - 12);
         let in_annotation =
             bytes[..at].iter().rev().take_while(|byte| **byte != b'\n').last() == Some(&b'#');
         match round % 2 {
-            // Redis's tool takes half an annotation for a whole one, behind which the next command would be lost.
+            // Redis's tool accepts a truncated annotation, although a command appended to it would
+            // be lost.
             0 if in_annotation => {}
             0 => bytes.truncate(at),
             _ => bytes[at..]
@@ -184,7 +188,7 @@ fn as_redis_check_aof_it_judges_and_cuts_as_that_tool() {
 }
 
 #[test]
-fn as_redis_check_aof_it_treats_a_manifest_as_that_tool() {
+fn redis_check_aof_mode_matches_redis_on_manifests() {
     let desk = Desk::new();
     let first = log(&["#TS:100", "SET a 1", "#TS:110", "SET b 1"]);
     let second = log(&["#TS:120", "SET c 1", "#TS:130", "SET d 1"]);
@@ -205,7 +209,7 @@ fn as_redis_check_aof_it_treats_a_manifest_as_that_tool() {
 }
 
 #[test]
-fn a_command_that_a_node_refuses_is_cut_off_with_its_transaction_but_not_for_scripts() {
+fn fix_truncates_at_an_unsupported_command_except_in_compatibility_mode() {
     let (desk, good) = (Desk::new(), log(&["SET a 1", "PUBLISH news x", "XCFGSET s"]));
     for refused in ["JSON.SET a hidden", "SET a", "SELECT x", "XADD s NEW option * f v"] {
         let bytes = [good.clone(), log(&["MULTI", "SET b 1", refused, "EXEC", "SET c 1"])].concat();
@@ -220,7 +224,7 @@ fn a_command_that_a_node_refuses_is_cut_off_with_its_transaction_but_not_for_scr
 }
 
 #[test]
-fn nothing_is_cut_without_a_yes_nor_within_an_rdb() {
+fn fix_never_truncates_without_confirmation_or_inside_an_rdb() {
     let desk = Desk::new();
     let torn = [log(&["SET a 1"]), b"*3\r\n".to_vec()].concat();
     desk.check("log.aof", &torn).is(1, &["set at offset 0", "from offset 27 on"]);
@@ -239,9 +243,10 @@ fn nothing_is_cut_without_a_yes_nor_within_an_rdb() {
     }
 }
 
-/// A node took such a file for commands, found none, cut all of it off as what a crash had left, and started without data.
+/// Regression: an RDB preamble with a corrupt header must stop startup. It must not be treated as
+/// an incomplete command and truncated, which would start the node without data.
 #[test]
-fn an_rdb_with_a_damaged_beginning_is_not_taken_for_an_unfinished_end() {
+fn corrupt_rdb_header_is_not_treated_as_an_incomplete_tail() {
     let mut bytes = preamble();
     bytes[0] = b'X';
     assert_eq!(node_takes(&bytes), (false, false));
@@ -255,7 +260,7 @@ fn an_rdb_with_a_damaged_beginning_is_not_taken_for_an_unfinished_end() {
 }
 
 #[test]
-fn a_file_that_grows_while_the_question_is_open_is_not_cut() {
+fn file_that_grows_during_the_prompt_is_not_truncated() {
     let desk = Desk::new();
     desk.put("log.aof", b"*1\r\n$4\r\nPI");
     let mut command = Command::new(ringfort_binary());
@@ -274,7 +279,7 @@ fn a_file_that_grows_while_the_question_is_open_is_not_cut() {
 }
 
 #[test]
-fn only_the_last_file_with_data_is_cut() {
+fn only_the_last_non_empty_file_is_truncated() {
     let (desk, whole) = (Desk::new(), log(&["SET a 1", "SET b 1"]));
     put_folder(&desk, &[&whole[..40], &whole]);
     for name in ["dir", "dir/1.aof"] {
@@ -291,7 +296,7 @@ fn only_the_last_file_with_data_is_cut() {
 }
 
 #[test]
-fn going_back_leaves_no_half_transaction_and_says_what_goes() {
+fn truncate_to_timestamp_leaves_no_partial_transaction_and_reports_the_loss() {
     let (desk, kept) = (Desk::new(), log(&["#TS:100", "SET a 1"]));
     let back =
         || desk.ours("ringfort", &["check", "--truncate-to-timestamp", "150", "log.aof"], "");

@@ -1,4 +1,4 @@
-//! The command line of `ringfort check`, and files that are of no kind.
+//! The command line of `ringfort check`, and files of unknown type.
 
 use std::process::Command;
 
@@ -6,7 +6,7 @@ use crate::common::check::{Desk, fixture};
 use crate::common::node::{Process, free_port, ringfort_binary};
 
 #[test]
-fn wrong_arguments_are_named() {
+fn invalid_arguments_are_reported() {
     let desk = Desk::new();
     desk.ours("ringfort", &["check", "--help"], "")
         .is(0, &["Usage: ringfort check", "Exit status"]);
@@ -26,7 +26,7 @@ fn wrong_arguments_are_named() {
 }
 
 #[test]
-fn what_cannot_be_checked_fails_and_says_why() {
+fn uncheckable_paths_fail_with_a_reason() {
     let desk = Desk::new();
     desk.run(Command::new("mkfifo").arg("pipe"), "").is(0, &[]);
     for (name, told) in
@@ -39,7 +39,7 @@ fn what_cannot_be_checked_fails_and_says_why() {
 }
 
 #[test]
-fn an_empty_file_is_what_its_name_says() {
+fn type_of_an_empty_file_is_inferred_from_its_name() {
     let desk = Desk::new();
     desk.check("dump.rdb.1", "").is(1, &["a snapshot", "cut short"]);
     desk.check("appendonly.aof", "").is(0, &["an append-only file"]);
@@ -61,7 +61,7 @@ fn a_configuration_that_is_called_check_still_starts_a_node() {
 }
 
 #[test]
-fn the_status_is_right_though_nobody_reads_the_report() {
+fn exit_status_is_correct_when_stdout_is_closed() {
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     let mut command = Command::new(ringfort_binary());

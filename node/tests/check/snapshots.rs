@@ -1,4 +1,5 @@
-//! `ringfort check` and `redis-check-rdb` on snapshots: what they hold, and the verdict of a starting node on damage.
+//! `ringfort check` and `redis-check-rdb` on RDB files: the content summary, and agreement with
+//! node startup on corrupt files.
 
 use std::fs;
 use std::process::Command;
@@ -7,7 +8,7 @@ use crate::common::append_only::{LOAD_FUNCTION, run_all};
 use crate::common::check::{Desk, fixture};
 use crate::common::{Random, Start};
 
-/// Without a checksum, around these entries.
+/// Wraps `entries` in an RDB header and trailer, with the checksum disabled.
 fn rdb(entries: &[u8]) -> Vec<u8> {
     [b"REDIS0010", entries, b"\xff\0\0\0\0\0\0\0\0"].concat()
 }
@@ -35,11 +36,12 @@ fn written_by_redis() -> Vec<u8> {
     fs::read(redis.directory().join("dump.rdb")).unwrap()
 }
 
-/// Returns the verdict, which is that of a node.
+/// Asserts that `ringfort check` and node startup agree on the RDB `bytes`. Returns true if both
+/// accept it.
 #[track_caller]
 fn agrees_with_a_node(desk: &Desk, bytes: &[u8]) -> bool {
     let said = desk.check("dump.rdb", bytes);
-    // A changed byte may be the number of a database.
+    // The corrupted byte may be a database number.
     let start = Start::ringfort(1).option("--databases", "64").with_file("dump.rdb", bytes);
     let (started, log) = start.tried();
     assert_eq!(said.status, i32::from(started.is_err()), "{}\n{log}", said.text);
@@ -63,7 +65,7 @@ fn a_snapshot_of_redis_is_described_under_any_name() {
 }
 
 #[test]
-fn snapshots_of_earlier_releases_and_of_others_get_the_verdict_of_a_node() {
+fn verdict_on_old_and_foreign_snapshots_matches_startup() {
     let (desk, mut sound) = (Desk::new(), 0);
     for folder in ["released/35cfc23", "foreign"] {
         for file in fs::read_dir(fixture(folder)).unwrap() {
@@ -75,7 +77,7 @@ fn snapshots_of_earlier_releases_and_of_others_get_the_verdict_of_a_node() {
 }
 
 #[test]
-fn cuts_and_changed_bytes_get_the_verdict_of_a_node() {
+fn verdict_on_truncation_and_bit_flips_matches_startup() {
     let (desk, whole, mut random) = (Desk::new(), written_by_redis(), Random::new(1));
     let mut verdicts = [0, 0];
     for round in 0..48 {
@@ -85,7 +87,7 @@ fn cuts_and_changed_bytes_get_the_verdict_of_a_node() {
         match round % 8 {
             0 => bytes.truncate(at),
             1 => {}
-            // Without the checksum only the decoders can tell.
+            // With the checksum disabled, only the decoders can detect the corruption.
             _ => bytes[whole.len() - 8..].fill(0),
         }
         verdicts[usize::from(agrees_with_a_node(&desk, &bytes))] += 1;
@@ -94,7 +96,7 @@ fn cuts_and_changed_bytes_get_the_verdict_of_a_node() {
 }
 
 #[test]
-fn what_only_a_load_comes_upon_is_found() {
+fn finds_problems_that_only_appear_on_load() {
     let desk = Desk::new();
     for (entries, status, told) in [
         (&b"\0\x01k\x01a\0\x01k\x01b"[..], 1, "\"k\" is in database 0 a second time"),
@@ -112,19 +114,19 @@ fn what_only_a_load_comes_upon_is_found() {
 }
 
 #[test]
-fn damage_comes_with_its_offset_and_the_last_good_key_which_drives_no_terminal() {
+fn corruption_report_has_the_offset_and_the_escaped_last_good_key() {
     let said = Desk::new().check("dump.rdb", rdb(b"\0\x06\x1b[2J\n\x9b\x01v\x63"));
     said.is(1, &["offset 19", r#"last good key "\x1b[2J\n\x9b""#, "What to do"]).lacks("\x1b");
 }
 
 #[test]
-fn times_are_dates() {
+fn timestamps_are_printed_as_dates() {
     let said = Desk::new().check("dump.rdb", rdb(b"\xfa\x05ctime\x0a1709251199"));
     said.is(0, &["2024-02-29 23:59:59 UTC (1709251199)"]);
 }
 
 #[test]
-fn a_length_that_lies_does_not_bring_the_file_into_memory() {
+fn corrupt_length_does_not_load_the_file_into_memory() {
     let desk = Desk::new();
     let command = b"*2\r\n$3\r\nDEL\r\n$999999999999\r\n";
     for (name, front) in
@@ -143,7 +145,7 @@ fn a_length_that_lies_does_not_bring_the_file_into_memory() {
 }
 
 #[test]
-fn as_redis_check_rdb_it_gives_the_status_and_the_lines_of_that_tool() {
+fn redis_check_rdb_mode_matches_redis_status_and_output() {
     let (desk, whole) = (Desk::new(), written_by_redis());
     let mut changed = whole.clone();
     *changed.last_mut().unwrap() ^= 1;

@@ -9,7 +9,7 @@ use crate::common::{Client, Start};
 const NODES_FILES: &str = "../../cluster/src/nodes_conf/fixtures";
 
 #[test]
-fn nodes_files_of_all_servers_are_sound_and_damaged_ones_stop_a_node_too() {
+fn nodes_conf_of_all_servers_is_valid_and_truncation_also_stops_startup() {
     let desk = Desk::new();
     for file in fs::read_dir(fixture(NODES_FILES)).unwrap() {
         let text = fs::read(file.unwrap().path()).unwrap();
@@ -24,7 +24,7 @@ fn nodes_files_of_all_servers_are_sound_and_damaged_ones_stop_a_node_too() {
 }
 
 #[test]
-fn a_nodes_file_is_described_with_the_slots_that_nobody_serves() {
+fn nodes_conf_summary_lists_unassigned_slots() {
     let [a, b] = ["a", "b"].map(|letter| letter.repeat(40));
     let text = format!(
         "{a} 127.0.0.1:7000@17000 master - 0 0 3 connected 0-99 101-16000\r\n\
@@ -76,14 +76,14 @@ fn each_role_is_described_without_its_passwords_and_nothing_is_created() {
         ["released/146118a/users.acl", "../../cluster/src/sentinel/fixtures/ringfort_35cfc23.conf"]
     {
         let text = fs::read_to_string(fixture(earlier)).unwrap();
-        // The folder of its time is gone.
+        // The directory that the fixture names no longer exists.
         let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with("dir ")).collect();
         desk.check("file", lines.join("\n")).is(0, &[]);
     }
 }
 
 #[test]
-fn a_configuration_that_a_node_refuses_is_damaged_and_its_line_is_not_quoted() {
+fn invalid_configuration_is_reported_without_quoting_the_line() {
     let desk = Desk::new();
     for (text, told) in [
         ("port 7000\nmaxmemroy 1gb\n", "\"maxmemroy\": Bad directive"),
@@ -104,7 +104,7 @@ fn a_configuration_that_a_node_refuses_is_damaged_and_its_line_is_not_quoted() {
 }
 
 #[test]
-fn faults_of_sentinels_proxies_ports_and_users_are_found() {
+fn finds_errors_in_sentinel_proxy_port_and_user_directives() {
     let desk = Desk::new();
     for (text, told) in [
         ("sentinel monitor main 127.0.0.1 1 0\n", "Quorum must be 1 or greater"),
@@ -119,8 +119,8 @@ fn faults_of_sentinels_proxies_ports_and_users_are_found() {
     }
 }
 
-/// Regression: a file whose name says what it is gets the verdict of startup, even if its content
-/// is valid for another type of file.
+/// Regression: if a file's name implies its type, `check` agrees with startup, even if the content
+/// is valid for another file type.
 #[test]
 fn content_of_another_file_type_is_a_fault() {
     let desk = Desk::new();
@@ -184,7 +184,7 @@ fn a_configuration_that_fails_late_in_startup_is_a_fault() {
 }
 
 #[test]
-fn the_configuration_of_a_running_server_is_sound() {
+fn configuration_of_a_running_server_passes() {
     let desk = Desk::new();
     let socket = desk.path("socket");
     let node = Start::ringfort(1).option("--unixsocket", socket.to_str().unwrap()).node();

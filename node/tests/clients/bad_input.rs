@@ -1,5 +1,5 @@
-//! Clients that misbehave: each gets an error or is closed, nobody else notices, and memory does not
-//! grow with what they claim.
+//! Misbehaving clients get an error or are disconnected. Other clients are unaffected, and declared
+//! lengths allocate no memory.
 
 use std::io::Write;
 use std::thread;
@@ -10,7 +10,7 @@ use crate::common::{Client, Node, Random, Reply, Start, eventually};
 
 const MEGABYTE: u64 = 1 << 20;
 
-/// A well-behaved client whose service the others must not touch.
+/// A well-behaved client that must be unaffected by the misbehaving ones.
 struct Witness {
     client: Client,
     round: usize,
@@ -24,7 +24,7 @@ impl Witness {
     fn check(&mut self) {
         self.round += 1;
         let value = format!("round {}", self.round);
-        // Two keys, so that on several shards one of them is another core's.
+        // Two keys, so that with several workers one of them has a different owner.
         for key in ["witness:1", "witness:2"] {
             assert_eq!(self.client.call(&["SET", key, &value]), Reply::ok());
         }
@@ -34,7 +34,7 @@ impl Witness {
 }
 
 #[test]
-fn random_bytes_harm_only_their_sender() {
+fn random_bytes_affect_only_their_sender() {
     let node = Node::ringfort(2);
     let mut witness = Witness::new(&node);
     for seed in 0..150 {
@@ -43,10 +43,10 @@ fn random_bytes_harm_only_their_sender() {
         let length = random.below(5000);
         let mut bytes = random.bytes(length);
         if random.one_in(3) {
-            // Bytes that mean something to the parser.
+            // Use bytes that are significant to the parser.
             bytes.iter_mut().for_each(|byte| *byte = *random.pick(b"*$\r\n0123-'\"\\x PINGping+:"));
         }
-        // The server may close before it has read all.
+        // The server may close the connection before it has read everything.
         let _ = client.try_send(&bytes);
         if random.one_in(2) {
             let _ = client.tcp().shutdown(std::net::Shutdown::Write);
@@ -57,7 +57,7 @@ fn random_bytes_harm_only_their_sender() {
 }
 
 #[test]
-fn damaged_frames_harm_only_their_sender() {
+fn corrupt_frames_affect_only_their_sender() {
     let node = Node::ringfort(2);
     let mut witness = Witness::new(&node);
     let mut good = frame(&["GET", "witness:1"]);
@@ -88,7 +88,7 @@ fn damaged_frames_harm_only_their_sender() {
 }
 
 #[test]
-fn announced_lengths_take_no_memory() {
+fn declared_lengths_allocate_no_memory() {
     let node = Node::ringfort(2);
     let mut witness = Witness::new(&node);
     witness.check();
@@ -108,9 +108,9 @@ fn announced_lengths_take_no_memory() {
         witness.check();
     }
     let grown = node.resident_bytes().saturating_sub(before);
-    assert!(grown < 60 * MEGABYTE, "{} MiB for announcements", grown / MEGABYTE);
+    assert!(grown < 60 * MEGABYTE, "{} MiB allocated for declared lengths", grown / MEGABYTE);
     drop(clients);
-    eventually("the announcers are gone", || (node.info("connected_clients") == "2").then_some(()));
+    eventually("the clients are disconnected", || (node.info("connected_clients") == "2").then_some(()));
 }
 
 #[test]
@@ -167,7 +167,7 @@ fn a_transaction_may_queue_a_hundred_thousand_commands() {
 }
 
 #[test]
-fn keys_and_values_may_hold_any_bytes() {
+fn keys_and_values_are_binary_safe() {
     let node = Node::ringfort(4);
     let mut client = node.connect();
     let mut keys: Vec<Vec<u8>> = (0..=255).map(|byte| vec![byte]).collect();
@@ -196,14 +196,14 @@ fn keys_and_values_may_hold_any_bytes() {
     }
     listed.sort();
     keys.sort();
-    assert!(listed == keys, "KEYS lists other keys than were set");
+    assert!(listed == keys, "KEYS differs from the keys that were set");
     let name = b"other\0name".as_slice();
     assert_eq!(client.call(&[b"RENAME".as_slice(), b"a\0b", name]), Reply::ok());
     assert_eq!(client.call(&[b"EXISTS".as_slice(), b"a\0b", b"a\0c", name]), Reply::Integer(2));
 }
 
 #[test]
-fn a_pipeline_that_never_reads_is_held_or_closed() {
+fn client_that_never_reads_is_throttled_or_closed() {
     for shards in [1, 2] {
         let start =
             Start::ringfort(shards).option("--client-output-buffer-limit", "normal 5mb 0 0");
@@ -220,18 +220,18 @@ fn a_pipeline_that_never_reads_is_held_or_closed() {
         let mut greedy = node.connect();
         let pipeline = [frame(&["GET", "big:1"]), frame(&["GET", "big:2"])].concat().repeat(1000);
         let mut sender = greedy.tcp().try_clone().unwrap();
-        // Held input may block the sender, so it sends from a thread of its own.
+        // Backpressure may block the sender, so it runs on its own thread.
         let sending = thread::spawn(move || sender.write_all(&pipeline).is_ok());
         for _ in 0..300 {
             witness.check();
             let grown = node.resident_bytes().saturating_sub(before);
             assert!(
                 grown < 60 * MEGABYTE,
-                "{} MiB for one who does not read on {shards} shards",
+                "{} MiB used for a client that does not read, with {shards} workers",
                 grown / MEGABYTE
             );
         }
-        // Once it reads, it gets whole values, all of them unless it was closed.
+        // Once the client reads, it gets intact values, and all of them unless it was disconnected.
         let mut count = 0;
         while count < 2000 {
             match greedy.try_read() {
@@ -248,7 +248,7 @@ fn a_pipeline_that_never_reads_is_held_or_closed() {
 }
 
 #[test]
-fn the_next_client_above_maxclients_is_told_so() {
+fn clients_above_maxclients_get_an_error() {
     let node = Start::ringfort(4).option("--maxclients", "10").node();
     let mut clients: Vec<Client> = (0..10).map(|_| node.connect()).collect();
     for client in &mut clients {
@@ -261,7 +261,7 @@ fn the_next_client_above_maxclients_is_told_so() {
     assert_eq!(crate::common::node::info_field(&mut clients[0], "rejected_connections"), "5");
     assert_eq!(crate::common::node::info_field(&mut clients[0], "connected_clients"), "10");
     clients.pop();
-    eventually("a place is free again", || {
+    eventually("a new client is accepted", || {
         let mut client = node.connect();
         client.try_call(&["PING"]).is_ok_and(|reply| !reply.is_error()).then_some(())
     });
@@ -285,7 +285,7 @@ fn idle_clients_are_closed_after_the_timeout() {
                 scope.spawn(move || client.read_to_close())
             })
             .collect();
-        eventually("the idle ones are closed", || {
+        eventually("the idle clients are disconnected", || {
             assert_eq!(busy.run("PING"), Reply::Simple("PONG".into()));
             idle.iter().all(|thread| thread.is_finished()).then_some(())
         });
@@ -294,7 +294,7 @@ fn idle_clients_are_closed_after_the_timeout() {
         }
     });
     assert!(start.elapsed() >= Duration::from_millis(900), "closed after {:?}", start.elapsed());
-    // Who waits for messages is not idle.
+    // Subscribers are exempt from the idle timeout.
     assert_eq!(busy.run("PUBLISH news x"), Reply::Integer(1));
     assert_eq!(subscriber.read().texts(), ["message", "news", "x"]);
 }
@@ -309,7 +309,7 @@ fn a_query_above_its_buffer_limit_closes_its_client() {
     assert_eq!(client.read_to_close(), b"");
     witness.check();
     assert_eq!(witness.client.run("EXISTS huge"), Reply::Integer(0));
-    // Below the limit everything is as ever.
+    // Commands below the limit work normally.
     let mut client = node.connect();
     let reply = client.call(&[b"SET".as_slice(), b"small", &value[..500_000]]);
     assert_eq!(reply, Reply::ok());
@@ -334,7 +334,7 @@ fn strings_do_not_grow_beyond_proto_max_bulk_len() {
 }
 
 #[test]
-fn clients_that_vanish_leave_nothing_behind() {
+fn abrupt_disconnects_leak_nothing() {
     let node = Node::ringfort(2);
     let mut witness = Witness::new(&node);
     let churn = |from: u64| {
@@ -342,22 +342,22 @@ fn clients_that_vanish_leave_nothing_behind() {
             let mut random = Random::new(seed);
             let mut client = node.connect();
             match seed % 6 {
-                // In the middle of a value.
+                // Disconnect in the middle of a value.
                 0 => client.send(
                     &[b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$90000\r\n".as_slice(), &[b'x'; 30_000]]
                         .concat(),
                 ),
-                // With replies on their way: closing then resets the connection.
+                // Disconnect with unread replies, which resets the connection.
                 1 => client.send(&frame(&["GET", "witness:1"]).repeat(50)),
-                // In a transaction, watching.
+                // Disconnect inside MULTI, with watched keys.
                 2 => {
                     client.run("WATCH witness:1 witness:2");
                     client.run("MULTI");
                     client.send_command(&["SET", "witness:1", "never executed"]);
                 }
-                // As a subscriber.
+                // Disconnect while subscribed.
                 3 => drop(client.run("PSUBSCRIBE *")),
-                // Half closed.
+                // Half-close in the middle of a command.
                 4 => {
                     client.send(b"*2\r\n$4\r\nECHO\r\n$5\r\nab");
                     client.shutdown_write();
@@ -408,9 +408,10 @@ fn a_half_closed_client_still_gets_its_replies() {
     }
 }
 
-/// A count of a thousand millions took all memory whatever limit was set, and a larger one for ZRANDMEMBER ended the node.
+/// Regression: a huge negative count for HRANDFIELD, SRANDMEMBER or ZRANDMEMBER must disconnect the
+/// client at its output limit, without exhausting memory or crashing the node.
 #[test]
-fn a_reply_without_end_ends_with_its_client() {
+fn huge_reply_disconnects_its_client() {
     let node = Node::ringfort(2);
     let mut admin = node.connect();
     let limit = ["CONFIG", "SET", "client-output-buffer-limit", "normal 1000000 0 0"];
@@ -428,7 +429,8 @@ fn a_reply_without_end_ends_with_its_client() {
     assert_eq!(admin.run("PING"), Reply::Simple("PONG".into()));
 }
 
-/// The word was taken for the option, so other keys were claimed than were read, which ends the process.
+/// Regression: a group or consumer named `streams` must not be parsed as the STREAMS option. That
+/// would lock the wrong keys and abort the process.
 #[test]
 fn a_group_and_its_consumer_may_be_called_streams() {
     let node = Node::ringfort(4);

@@ -1,5 +1,5 @@
-//! Clients that wait for their keys: who is served, in which order, once and only once, and how waits end; whatever
-//! shards the keys and the clients are on, and as a Redis does it.
+//! Blocking commands: which client is served, in what order, exactly-once delivery, and how waits
+//! end. The behaviour matches Redis, whichever workers own the keys and the connections.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,7 +8,8 @@ use std::thread;
 use crate::common::replication::{Server, assert_same_data, replica_of, wait_until_caught_up};
 use crate::common::{Client, Node, Reply, Start, eventually};
 
-/// Each test on a Redis, and on nodes of one, two and four shards.
+/// Generates tests that run each named function against Redis and against nodes with one, two and
+/// four workers.
 macro_rules! everywhere {
     ($($name:ident;)*) => {
         $(mod $name {
@@ -52,10 +53,10 @@ everywhere! {
     keys_of_another_type_serve_nobody;
 }
 
-/// Keys that four shards hold several each of.
+/// Enough keys that each of four workers owns several.
 const KEYS: [&str; 8] = ["k:0", "k:1", "k:2", "k:3", "k:4", "k:5", "k:6", "k:7"];
 
-/// Clients, so that every core has some.
+/// Opens `count` connections, so that they are spread over the workers.
 fn clients(node: &Node, count: usize) -> Vec<Client> {
     (0..count).map(|_| node.connect()).collect()
 }
@@ -64,7 +65,7 @@ fn send(client: &mut Client, line: &str) {
     client.send_command(&line.split(' ').collect::<Vec<_>>());
 }
 
-/// Sends a command that has its client wait, and waits until it does.
+/// Sends a blocking command and waits until the server reports the client as blocked.
 fn block(node: &Node, client: &mut Client, line: &str) {
     let before: usize = node.info("blocked_clients").parse().unwrap();
     send(client, line);
@@ -72,7 +73,7 @@ fn block(node: &Node, client: &mut Client, line: &str) {
 }
 
 fn wait_for_blocked(node: &Node, count: usize) {
-    eventually("the clients that wait", || {
+    eventually("the expected number of clients is blocked", || {
         (node.info("blocked_clients") == count.to_string()).then_some(())
     });
 }
@@ -107,7 +108,7 @@ mod check {
         }
         let mut pusher = node.connect();
         assert_eq!(pusher.run("RPUSH list 0 1 2 3 4 5 6"), Reply::Integer(7));
-        // From the left and from the right in turns.
+        // The waiters pop alternately from the left and from the right.
         for (waiter, element) in waiters.iter_mut().zip(["0", "6", "1", "5", "2", "4"]) {
             assert_eq!(waiter.read(), texts(&["list", element]));
         }
@@ -123,7 +124,7 @@ mod check {
             assert_eq!(pusher.run(&format!("RPUSH {key} x")), Reply::Integer(1));
             assert_eq!(waiter.read(), texts(&[key, "x"]));
         }
-        // Two at once, on whatever shards.
+        // Push to two keys concurrently, whichever workers own them.
         for (one, other) in KEYS.iter().zip(KEYS.iter().cycle().skip(1)).take(7) {
             block(node, &mut waiter, &line);
             let pushed = thread::scope(|scope| {
@@ -155,7 +156,8 @@ mod check {
                     }
                 });
             }
-            // One moves from two keys to another, which only one consumer looks at.
+            // This client moves elements from two keys to a third, which the consumers also pop
+            // from.
             let mover = scope.spawn(|| {
                 let mut client = node.connect();
                 let mut moved = 0;
@@ -227,7 +229,7 @@ mod check {
         ] {
             assert_eq!(client.run(line).error(), error, "{line}");
         }
-        // Nobody waits for them any more.
+        // The timed-out clients no longer wait on these keys.
         for key in KEYS {
             assert_eq!(client.run(&format!("RPUSH {key} x")), Reply::Integer(1));
             assert_eq!(client.run(&format!("LLEN {key}")), Reply::Integer(1));
@@ -243,13 +245,13 @@ mod check {
                 block(node, &mut mover, &format!("BLMOVE {source} {destination} RIGHT LEFT 0"));
                 assert_eq!(node.connect().run(&format!("RPUSH {source} a b")), Reply::Integer(2));
                 assert_eq!(mover.read(), Reply::bulk("b"));
-                // What was moved is for the next one.
+                // The moved element serves the next blocked client.
                 assert_eq!(last.read(), texts(&[destination, "b"]));
                 assert_eq!(last.run(&format!("RPOP {source}")), Reply::bulk("a"));
             }
         }
         assert_eq!(mover.run("DBSIZE"), Reply::Integer(0));
-        // In a circle of one.
+        // Source and destination are the same key.
         block(node, &mut mover, "BRPOPLPUSH k:0 k:0 0");
         assert_eq!(last.run("RPUSH k:0 a b"), Reply::Integer(2));
         assert_eq!(mover.read(), Reply::bulk("b"));
@@ -299,7 +301,7 @@ mod check {
                 assert_eq!(client.run(&format!("LPOP {key}")), Reply::bulk("x"));
             }
         }
-        // What it sent behind the command that waits is run once it is served.
+        // Commands pipelined after the blocking command run once the client is served.
         let mut waiter = node.connect();
         block(node, &mut waiter, "BLPOP k:0 0");
         send(&mut waiter, "SET after yes");
@@ -309,7 +311,8 @@ mod check {
         assert_eq!(waiter.read(), Reply::ok());
     }
 
-    /// It got a null reply, and what it had sent behind the command that waited was run.
+    /// Regression: a blocked client that half-closes its connection gets no reply, and the commands
+    /// that it pipelined after the blocking command do not run.
     pub fn a_client_that_closes_its_half_while_it_waits_is_closed(node: &Node) {
         let mut client = node.connect();
         for mut waiter in clients(node, 4) {
@@ -317,7 +320,7 @@ mod check {
             send(&mut waiter, "SET after yes");
             waiter.shutdown_write();
             assert_eq!(waiter.read_to_close(), b"");
-            // All at once.
+            // The same, with the commands and the half-close sent together.
             let mut waiter = node.connect();
             waiter.send(b"BLPOP k:1 0\r\nSET after yes\r\n");
             waiter.shutdown_write();
@@ -327,8 +330,8 @@ mod check {
         }
     }
 
-    /// A move between two shards takes them some messages, in which whoever asked for the element got it. So a client could
-    /// wait for ever beside others that asked all the time.
+    /// Regression: a blocked BLMOVE must be served before any later command can pop the element,
+    /// even if its keys belong to different workers. Otherwise clients that poll could starve it.
     pub fn a_move_is_served_before_the_next_command(node: &Node) {
         for mut pusher in clients(node, 4) {
             for to in &KEYS[1..] {
@@ -369,7 +372,7 @@ mod check {
         let Reply::Array(replies) = client.run("EXEC") else { panic!("an array") };
         assert_eq!(replies.len(), lines.len());
         assert!(replies.iter().all(Reply::is_nothing), "{replies:?}");
-        // With something there they pop it.
+        // If an element is available, the blocking command pops it.
         client.run("MULTI");
         client.run("RPUSH k:0 x");
         client.run("BLPOP k:1 k:0 0");
@@ -437,7 +440,7 @@ mod check {
         let stream = |key: &str, entries: Vec<Reply>| {
             Reply::Array(vec![Reply::Array(vec![Reply::bulk(key), Reply::Array(entries)])])
         };
-        // All readers get it.
+        // XREAD delivers the entry to every reader.
         for reader in &mut readers {
             assert_eq!(reader.read(), stream("k:1", vec![entry("2-1", "new")]));
         }
@@ -446,7 +449,7 @@ mod check {
         for (at, reader) in readers.iter_mut().enumerate() {
             block(node, reader, &format!("XREADGROUP GROUP g c{at} BLOCK 0 STREAMS k:0 k:2 > >"));
         }
-        // Of a group one consumer.
+        // XREADGROUP delivers each entry to one consumer of the group.
         for (at, reader) in readers.iter_mut().enumerate() {
             let key = if at == 1 { "k:2" } else { "k:0" };
             client.run(&format!("XADD {key} {}-1 f v{at}", at + 5));
@@ -466,7 +469,7 @@ mod check {
             client.run("RPUSH full x y");
             match client.run("DUMP full") {
                 Reply::Bulk(payload) => payload,
-                other => panic!("a payload, not {other}"),
+                other => panic!("expected a payload, got {other}"),
             }
         };
         for key in KEYS {
@@ -486,7 +489,7 @@ mod check {
             assert_eq!(waiter.read(), texts(&[key, "x"]));
             client.run("FLUSHALL");
         }
-        // Another database.
+        // Keys that arrive from another database.
         waiter.run("SELECT 1");
         client.run("RPUSH k:0 x");
         block(node, &mut waiter, "BLPOP k:0 k:1 0");
@@ -510,7 +513,7 @@ mod check {
         assert_eq!(waiter.read(), texts(&["k:1", "x"]));
         client.run("SET k:0 text");
         assert!(waiter.run("BLPOP k:0 0").error().starts_with("WRONGTYPE"));
-        // The first of its keys that has something counts, in their order.
+        // The first non-empty key in argument order is popped.
         client.run("FLUSHALL");
         client.run("RPUSH k:5 five");
         client.run("RPUSH k:2 two");
@@ -518,10 +521,10 @@ mod check {
     }
 }
 
-/// Redis's own replica must be able to follow what serving does.
-/// As since Redis 7.2; before, most of these were refused there.
+/// Blocking commands in scripts return immediately, as in Redis 7.2 and later. Earlier versions
+/// reject most of them.
 #[test]
-fn nobody_waits_in_a_script() {
+fn blocking_commands_do_not_block_in_scripts() {
     for shards in [1, 4] {
         let node = Node::ringfort(shards);
         let mut client = node.connect();
@@ -553,7 +556,7 @@ fn nobody_waits_in_a_script() {
 }
 
 #[test]
-fn a_replica_follows_what_waiters_took() {
+fn pops_for_blocked_clients_are_replicated() {
     for shards in [1, 3] {
         for kind in [Server::Redis, Server::Ours(2)] {
             let primary = Node::ringfort(shards);
@@ -578,7 +581,7 @@ fn a_replica_follows_what_waiters_took() {
 }
 
 #[test]
-fn a_new_role_ends_all_waits() {
+fn role_change_unblocks_all_clients() {
     for node in [Start::redis().node(), Node::ringfort(1), Node::ringfort(3)] {
         let mut waiters = clients(&node, 3);
         block(&node, &mut waiters[0], "BLPOP k:0 k:1 k:2 k:3 0");

@@ -1,4 +1,4 @@
-//! CLIENT and its subcommands, over the connections of all cores.
+//! CLIENT and its subcommands, across the connections of all workers.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use crate::common::client::frame;
 use crate::common::{Client, Node, Reply, Start, eventually};
 
-/// The `name=value` words of one line of CLIENT LIST.
+/// Parses the `name=value` fields of one CLIENT LIST line.
 fn fields(line: &str) -> BTreeMap<&str, &str> {
     line.split_whitespace().filter_map(|word| word.split_once('=')).collect()
 }
@@ -26,7 +26,7 @@ fn is_closed(client: &mut Client) -> bool {
 }
 
 #[test]
-fn a_client_is_described_field_by_field() {
+fn client_info_has_all_fields() {
     let node = Node::ringfort(2);
     let mut client = node.connect();
     client.run("CLIENT SETNAME someone");
@@ -77,7 +77,7 @@ fn a_client_is_described_field_by_field() {
 }
 
 #[test]
-fn the_list_shows_the_clients_of_all_cores() {
+fn client_list_covers_all_workers() {
     let node = Node::ringfort(4);
     let mut clients: Vec<Client> = (0..12).map(|_| node.connect()).collect();
     for (number, client) in clients.iter_mut().enumerate() {
@@ -115,7 +115,7 @@ fn the_list_shows_the_clients_of_all_cores() {
 }
 
 #[test]
-fn clients_are_killed_by_what_describes_them() {
+fn client_kill_applies_its_filters() {
     let node = Node::ringfort(4);
     let mut admin = node.connect();
     let mut victims: Vec<Client> = (0..8).map(|_| node.connect()).collect();
@@ -130,7 +130,7 @@ fn clients_are_killed_by_what_describes_them() {
     assert_eq!(admin.run(&format!("CLIENT KILL {address}")).error(), "ERR No such client");
     victims[3].run("SUBSCRIBE news");
     assert_eq!(admin.run("CLIENT KILL TYPE pubsub"), Reply::Integer(1));
-    // All conditions must hold.
+    // All filters must match.
     let id = ids[4];
     assert_eq!(admin.run(&format!("CLIENT KILL ID {id} TYPE pubsub")), Reply::Integer(0));
     assert_eq!(
@@ -143,7 +143,7 @@ fn clients_are_killed_by_what_describes_them() {
     for bystander in &mut victims[5..] {
         assert!(!is_closed(bystander));
     }
-    // All but the caller; then the caller too, who still hears of it.
+    // The caller is skipped by default. With `SKIPME no` it is killed too, after it gets the reply.
     let laddr = node.address();
     assert_eq!(admin.run(&format!("CLIENT KILL LADDR {laddr}")), Reply::Integer(3));
     assert!(victims[5..].iter_mut().all(is_closed));
@@ -177,7 +177,7 @@ fn replies_can_be_switched_off_and_skipped() {
 }
 
 #[test]
-fn names_are_set_and_taken_back() {
+fn client_name_and_no_evict_can_be_set_and_cleared() {
     let node = Node::ringfort(2);
     let mut client = node.connect();
     assert_eq!(client.run("CLIENT GETNAME"), Reply::NullBulk);
@@ -193,9 +193,9 @@ fn names_are_set_and_taken_back() {
     assert!(client.run("CLIENT HELP").members().len() > 10);
 }
 
-/// RESET forgot what the client's library is called, which it says once.
+/// Regression: RESET must keep `lib-name` and `lib-ver`, which libraries send only once.
 #[test]
-fn a_reset_leaves_the_name_of_the_library() {
+fn reset_keeps_the_library_name() {
     let node = Node::ringfort(1);
     let mut client = node.connect();
     client.run("CLIENT SETINFO LIB-NAME some-lib");
@@ -208,10 +208,10 @@ fn a_reset_leaves_the_name_of_the_library() {
 }
 
 #[test]
-fn a_client_that_does_not_touch_leaves_idle_times() {
+fn no_touch_client_does_not_reset_idle_times() {
     let node = Node::ringfort(2);
     if node.is_redis() {
-        eprintln!("CLIENT NO-TOUCH came with Redis 7.2");
+        eprintln!("skipped: CLIENT NO-TOUCH requires Redis 7.2");
         return;
     }
     let (mut client, mut other) = (node.connect(), node.connect());
@@ -234,7 +234,7 @@ fn a_client_that_does_not_touch_leaves_idle_times() {
 }
 
 #[test]
-fn paused_writes_wait_and_reads_go_on() {
+fn write_pause_blocks_writes_but_not_reads() {
     let node = Node::ringfort(4);
     let mut admin = node.connect();
     let keys: Vec<String> = (0..6).map(|number| format!("pause:{number}")).collect();
@@ -246,7 +246,7 @@ fn paused_writes_wait_and_reads_go_on() {
     for (number, (writer, key)) in writers.iter_mut().zip(&keys).enumerate() {
         match number {
             0 => writer.send_command(&["MSET", key, "after", "pause:other", "after"]),
-            // A transaction that writes waits, whether at its first write or at its end.
+            // A transaction with writes is paused, either at its first write or at EXEC.
             1 => {
                 for words in
                     [&["MULTI"][..], &["GET", "pause:2"], &["SET", key, "after"], &["EXEC"]]
@@ -259,7 +259,7 @@ fn paused_writes_wait_and_reads_go_on() {
     }
     let mut publisher = node.connect();
     publisher.send_command(&["PUBLISH", "news", "x"]);
-    // It may store the estimate with the key.
+    // PFCOUNT counts as a write, because it may cache the estimate in the key.
     let mut counter = node.connect();
     counter.send_command(&["PFCOUNT", "pause:none"]);
     let blocked = |admin: &mut Client| crate::common::node::info_field(admin, "blocked_clients");
@@ -269,7 +269,7 @@ fn paused_writes_wait_and_reads_go_on() {
             assert_eq!(admin.call(&["GET", key]), Reply::bulk("before"));
         }
     }
-    // Nothing of the data changes meanwhile, times to live included.
+    // The dataset does not change during the pause, including TTLs.
     assert_eq!(admin.run("EXISTS pause:other"), Reply::Integer(0));
     assert_eq!(admin.run("CLIENT UNPAUSE"), Reply::ok());
     for (number, writer) in writers.iter_mut().enumerate() {
@@ -288,9 +288,9 @@ fn paused_writes_wait_and_reads_go_on() {
     assert_eq!(blocked(&mut admin), "0");
 }
 
-/// It was answered when every core held writes back, while some were still on their way between two of them.
+/// Regression: CLIENT PAUSE WRITE must reply only after all in-flight writes have finished.
 #[test]
-fn nothing_changes_any_more_when_a_pause_of_writes_is_answered() {
+fn no_write_lands_after_client_pause_replies() {
     let node = Start::ringfort(4).option("--pipeline-order", "relaxed").node();
     let keys: Vec<String> = (0..200).map(|number| format!("counter:{number}")).collect();
     let writing = AtomicBool::new(true);
@@ -319,7 +319,7 @@ fn nothing_changes_any_more_when_a_pause_of_writes_is_answered() {
 }
 
 #[test]
-fn a_pause_of_everything_ends_by_itself() {
+fn client_pause_all_ends_at_its_timeout() {
     let node = Node::ringfort(2);
     let mut admin = node.connect();
     let mut others: Vec<Client> = (0..4).map(|_| node.connect()).collect();
@@ -344,17 +344,17 @@ fn a_pause_of_everything_ends_by_itself() {
 }
 
 #[test]
-fn keys_do_not_expire_out_of_memory_while_writes_are_paused() {
+fn expired_keys_are_not_deleted_while_writes_are_paused() {
     let node = Node::ringfort(2);
     let mut client = node.connect();
     for number in 0..20 {
         client.run(&format!("SET expiring:{number} x PX 60"));
     }
     assert_eq!(client.run("CLIENT PAUSE 1000000 WRITE"), Reply::ok());
-    eventually("the keys are past their time", || {
+    eventually("the keys have expired", || {
         (client.run("EXISTS expiring:19") == Reply::Integer(0)).then_some(())
     });
-    // To a reader they are gone, yet no shard removed them.
+    // Readers no longer see the keys, but no worker has deleted them.
     let paused_at = crate::common::node::info_field(&mut client, "expired_keys");
     for number in 0..20 {
         assert_eq!(client.run(&format!("GET expiring:{number}")), Reply::NullBulk);
@@ -362,24 +362,24 @@ fn keys_do_not_expire_out_of_memory_while_writes_are_paused() {
     assert_eq!(crate::common::node::info_field(&mut client, "expired_keys"), paused_at);
     assert_eq!(client.run("DBSIZE").integer() + paused_at.parse::<i64>().unwrap(), 20);
     assert_eq!(client.run("CLIENT UNPAUSE"), Reply::ok());
-    eventually("they are removed afterwards", || {
+    eventually("the keys are deleted after the pause", || {
         (client.run("DBSIZE") == Reply::Integer(0)).then_some(())
     });
 }
 
 #[test]
-fn the_largest_clients_are_closed_when_all_hold_too_much() {
+fn maxmemory_clients_evicts_the_largest_clients() {
     let node = Node::ringfort(4);
     let mut small: Vec<Client> = (0..8).map(|_| node.connect()).collect();
     let admin = &mut node.connect();
     assert_eq!(admin.run("CONFIG SET maxmemory-clients 8mb"), Reply::ok());
-    // A command that never ends holds what has come of it.
+    // The received part of an incomplete command counts as client memory.
     let begin = format!("*2\r\n$4\r\nECHO\r\n$20000000\r\n{}", "x".repeat(10_000_000));
     let mut spared = node.connect();
     assert_eq!(spared.run("CLIENT NO-EVICT ON"), Reply::ok());
     spared.send(begin.as_bytes());
     let mut large = node.connect();
-    // It may be closed before it has sent everything.
+    // The server may close the connection before everything is sent.
     let _ = large.try_send(begin.as_bytes());
     large.read_to_close();
     for client in &mut small {
@@ -391,12 +391,13 @@ fn the_largest_clients_are_closed_when_all_hold_too_much() {
     assert!(spared.read() == Reply::Bulk(vec![b'x'; 20_000_000]));
 }
 
-/// Opens a connection with an incomplete command, of whose last argument `bytes` have arrived.
+/// Opens a connection and sends an incomplete command with `bytes` bytes of its last argument.
+/// Returns once the server has buffered them.
 fn client_holding(node: &Node, admin: &mut Client, bytes: usize) -> Client {
     let mut client = node.connect();
     let id = client.run("CLIENT ID").integer();
     client.send(format!("*2\r\n$4\r\nECHO\r\n${bytes}\r\n{}", "x".repeat(bytes)).as_bytes());
-    eventually("qbuf shows the part that is not parsed yet", || {
+    eventually("qbuf shows the unparsed input", || {
         let line = admin.run(&format!("CLIENT LIST ID {id}")).text();
         line.contains(&format!(" qbuf={bytes} ")).then_some(())
     });
@@ -434,23 +435,23 @@ fn a_client_is_evicted_as_soon_as_its_replies_exceed_the_limit() {
     }
 }
 
-/// The command ran, and its memory was free again before anybody looked.
+/// Regression: a command larger than `maxmemory-clients` must evict its client before it runs.
 #[test]
-fn a_command_that_is_too_large_for_all_clients_is_not_run() {
+fn command_above_maxmemory_clients_does_not_run() {
     let node = Node::ringfort(2);
     let admin = &mut node.connect();
     assert_eq!(admin.run("CONFIG SET maxmemory-clients 3mb"), Reply::ok());
     let mut client = node.connect();
     assert_eq!(client.call(&["SET", "k", &"x".repeat(2_000_000)]), Reply::ok());
-    // It may be closed before it has sent everything.
+    // The server may close the connection before everything is sent.
     let _ = client.try_send(&frame(&["SET", "k", &"y".repeat(4_000_000)]));
     client.read_to_close();
     assert_eq!(admin.run("STRLEN k"), Reply::Integer(2_000_000));
 }
 
-/// Only buffers and queued commands were counted, so that these took as much as they liked.
+/// Regression: watched keys and subscriptions count toward `maxmemory-clients`.
 #[test]
-fn what_a_client_watches_and_listens_to_is_counted_as_its_memory() {
+fn watched_keys_and_subscriptions_count_as_client_memory() {
     let node = Node::ringfort(2);
     let admin = &mut node.connect();
     assert_eq!(admin.run("CONFIG SET maxmemory-clients 200kb"), Reply::ok());
@@ -464,9 +465,10 @@ fn what_a_client_watches_and_listens_to_is_counted_as_its_memory() {
     assert_eq!(crate::common::node::info_field(admin, "evicted_clients"), "4");
 }
 
-/// A script that had run for a while and then needed another shard began again, and wrote, when a pause had been answered.
+/// Regression: a script that is rolled back and restarted to lock an undeclared key must not write
+/// after CLIENT PAUSE WRITE has replied.
 #[test]
-fn a_script_that_begins_again_waits_while_writes_are_paused() {
+fn restarted_script_waits_while_writes_are_paused() {
     let node = Node::ringfort(2);
     let (mut writer, mut admin) = (node.connect(), node.connect());
     let script = "redis.log(redis.LOG_WARNING, 'it has begun') local began = os.clock() \
@@ -480,7 +482,7 @@ fn a_script_that_begins_again_waits_while_writes_are_paused() {
     };
     assert_eq!(admin.run("CLIENT PAUSE 1000000 WRITE"), Reply::ok());
     let paused = time(admin.run("TIME"));
-    // On both shards: behind whoever asked for them before.
+    // MGET locks both keys, so it runs after any earlier request for these locks.
     admin.run("MGET a b");
     let unpaused = time(admin.run("TIME"));
     assert_eq!(admin.run("CLIENT UNPAUSE"), Reply::ok());
@@ -489,9 +491,9 @@ fn a_script_that_begins_again_waits_while_writes_are_paused() {
     assert_eq!(admin.run("MGET a b").texts(), ["1", "1"]);
 }
 
-/// Monitoring tools look for it there.
+/// Monitoring tools read unsent output from the `omem` field.
 #[test]
-fn what_a_client_does_not_take_is_in_its_omem() {
+fn unsent_output_is_reported_in_omem() {
     let node = Node::ringfort(1);
     let mut monitor = node.connect();
     assert_eq!(monitor.run("MONITOR"), Reply::ok());
@@ -501,7 +503,7 @@ fn what_a_client_does_not_take_is_in_its_omem() {
         assert_eq!(client.call(&["SET", "a", &value]), Reply::ok());
     }
     let info = list(&mut client, "TYPE normal");
-    let monitors = info.lines().find(|line| line.contains("flags=O")).expect("it is there");
+    let monitors = info.lines().find(|line| line.contains("flags=O")).expect("the monitor is listed");
     let of = |name| fields(monitors)[name].parse::<usize>().unwrap();
     assert!(of("omem") > 10_000_000 && of("oll") > 0, "{monitors}");
 }

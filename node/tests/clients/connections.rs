@@ -16,7 +16,7 @@ fn printed(output: &Output) -> String {
 }
 
 #[test]
-fn redis_cli_talks_to_every_core() {
+fn redis_cli_works_with_several_workers() {
     let node = Node::ringfort(4);
     let cli = |arguments: &[&str]| printed(&node.redis_cli(arguments));
     assert_eq!(cli(&["PING"]), "PONG\n");
@@ -41,7 +41,7 @@ fn redis_cli_talks_to_every_core() {
 }
 
 #[test]
-fn redis_cli_inserts_a_mass_through_a_pipe() {
+fn redis_cli_pipe_mode_works() {
     let node = Node::ringfort(4);
     let mut cli = Command::new("redis-cli");
     cli.arg("-p").arg(node.port().to_string()).arg("--pipe");
@@ -105,7 +105,7 @@ fn redis_benchmark_runs_all_its_tests() {
         ] {
             assert!(text.contains(&format!("\"{name}\",")), "no result for {name}:\n{text}");
         }
-        // What it pushed and did not pop.
+        // These elements were pushed but not popped by the benchmark.
         let mut client = node.connect();
         assert_eq!(client.run("LLEN mylist"), Reply::Integer(2000));
         assert_eq!(client.run("TYPE myset").to_string(), "+none");
@@ -136,7 +136,7 @@ fn perls_redis_module_works() {
 }
 
 #[test]
-fn a_unix_socket_serves_as_tcp_does() {
+fn unix_socket_works_like_tcp() {
     let directory = crate::common::node::TemporaryDirectory::new();
     let path = directory.path().join("node.sock");
     let name = path.to_str().unwrap();
@@ -175,7 +175,7 @@ fn every_bound_address_is_served() {
 #[test]
 fn ipv6_is_served() {
     if TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_err() {
-        eprintln!("this machine has no IPv6 loopback");
+        eprintln!("skipped: this machine has no IPv6 loopback");
         return;
     }
     let node = Start::ringfort(2).words(&["--bind", "127.0.0.1", "-::1"]).node();
@@ -191,12 +191,12 @@ fn ipv6_is_served() {
 
 #[test]
 fn an_optional_address_may_be_missing() {
-    // 192.0.2.0/24 is documentation's own; no machine has it.
+    // 192.0.2.0/24 is reserved for documentation, so no machine has this address.
     let node = Start::ringfort(2).words(&["--bind", "127.0.0.1", "-192.0.2.7"]).node();
     assert_eq!(node.connect().run("PING"), Reply::Simple("PONG".into()));
 }
 
-/// An address of this machine that is not the loopback's, if there is one. Nothing is sent.
+/// Returns a non-loopback address of this machine, if there is one. Sends no packets.
 fn outer_address() -> Option<Ipv4Addr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.connect((Ipv4Addr::new(192, 0, 2, 7), 9)).ok()?;
@@ -207,9 +207,9 @@ fn outer_address() -> Option<Ipv4Addr> {
 }
 
 #[test]
-fn protected_mode_turns_strangers_away() {
+fn protected_mode_rejects_non_loopback_clients() {
     let Some(outer) = outer_address() else {
-        eprintln!("this machine has no address besides the loopback");
+        eprintln!("skipped: this machine has no non-loopback address");
         return;
     };
     let bind = ["--bind".to_owned(), "127.0.0.1".to_owned(), outer.to_string()];
@@ -232,35 +232,36 @@ fn protected_mode_turns_strangers_away() {
 }
 
 #[test]
-fn connections_are_dealt_to_all_cores() {
+fn connections_on_all_workers_are_listed_with_unique_ids() {
     let node = Node::ringfort(2);
     let mut clients: Vec<Client> = (0..6).map(|_| node.connect()).collect();
     let ids: std::collections::BTreeSet<i64> =
         clients.iter_mut().map(|client| client.run("CLIENT ID").integer()).collect();
-    assert_eq!(ids.len(), 6, "an id was given twice");
+    assert_eq!(ids.len(), 6, "duplicate client ID");
     let list = clients[0].run("CLIENT LIST").text();
     assert_eq!(list.lines().count(), 6, "{list}");
     assert_eq!(node.info("connected_clients"), "7");
 }
 
-/// The limit was looked at only when there was something new to send.
+/// Regression: the soft output limit must be enforced even if no new output is produced.
 #[test]
-fn a_client_that_does_not_read_is_closed_when_its_time_over_the_soft_limit_is_up() {
+fn stalled_client_is_closed_after_the_soft_limit_period() {
     let node = Node::ringfort(2);
     let mut client = node.connect();
     client.run("CONFIG SET client-output-buffer-limit \"normal 0 100000 1\"");
-    // More than the buffers of both sockets hold.
+    // Larger than the kernel buffers of both sockets.
     client.run("SETRANGE long 30000000 x");
     let mut idle = node.connect();
     idle.send_command(&["GET", "long"]);
-    eventually("it is disconnected", || {
+    eventually("the client is disconnected", || {
         let list = client.run("CLIENT LIST").text();
         (list.lines().count() == 1).then_some(())
     });
     assert_eq!(node.info("client_output_buffer_limit_disconnections"), "1");
 }
 
-/// As redis-py does. It waited for the node to take more, and the node for it to read.
+/// Regression: a client that sends its whole pipeline before reading, as redis-py does, must not
+/// deadlock with the server's backpressure.
 #[test]
 fn a_client_may_send_a_whole_pipeline_before_it_reads() {
     let behind = Node::ringfort(1);

@@ -1,4 +1,5 @@
-//! MONITOR tells what the node ran, each shard's commands in the order in which it ran them.
+//! MONITOR reports the commands that a node runs. Commands on the same key appear in execution
+//! order.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -13,10 +14,11 @@ fn monitor(node: &Node) -> Client {
     client
 }
 
-/// The next line: what stands in brackets, and the words of the command.
+/// Reads the next MONITOR line. Returns the bracketed part (database and client address) and the
+/// command's arguments.
 fn line(monitor: &mut Client) -> (String, Vec<String>) {
     let line = monitor.read().text();
-    let (time, rest) = line.split_once(" [").unwrap_or_else(|| panic!("not a line: {line}"));
+    let (time, rest) = line.split_once(" [").unwrap_or_else(|| panic!("invalid MONITOR line: {line}"));
     assert!(time.parse::<f64>().is_ok_and(|seconds| seconds > 1.6e9), "{line}");
     let (from, command) = rest.split_once("] ").unwrap();
     let words = words(command).into_iter().map(|word| String::from_utf8(word).unwrap());
@@ -25,8 +27,8 @@ fn line(monitor: &mut Client) -> (String, Vec<String>) {
 
 const KEYS: usize = 12;
 
-/// Many clients overwrite the same keys in every way there is. Who replays what a monitor saw has the same
-/// values in the end.
+/// Several clients overwrite the same keys with single-key commands, multi-key commands and
+/// transactions. Replaying the MONITOR output must produce the same final values.
 fn check_replay(shards: usize) {
     let node = Node::ringfort(shards);
     let mut monitors = [monitor(&node), monitor(&node)];
@@ -57,11 +59,11 @@ fn check_replay(shards: usize) {
         }
     });
     let mut client = node.connect();
-    // The end is a command on the keys of all shards: it is shown behind everything that each of them ran before.
-    // A keyless one is in order with its own core's lines only.
+    // The end marker uses all keys, so it appears after every earlier command on them. A command
+    // without keys is ordered only relative to its own worker's lines.
     let keys: Vec<String> = (0..KEYS).map(|number| format!("key:{number}")).collect();
     client.run(&format!("EXISTS {}", keys.join(" ")));
-    // All monitors are read to the end before anything more is sent.
+    // Read all monitors up to the end marker before sending anything else.
     let replays = monitors.each_mut().map(|monitor| {
         let mut replayed: BTreeMap<String, String> = BTreeMap::new();
         loop {
@@ -75,7 +77,7 @@ fn check_replay(shards: usize) {
                 "DEL" => words[1..].iter().for_each(|key| drop(replayed.remove(key))),
                 "EXISTS" => break replayed,
                 "MULTI" | "EXEC" => {}
-                other => panic!("nobody sent {other}"),
+                other => panic!("unexpected command {other}"),
             }
         }
     });
@@ -89,17 +91,17 @@ fn check_replay(shards: usize) {
 }
 
 #[test]
-fn what_a_monitor_saw_can_be_replayed_on_one_shard() {
+fn monitor_output_can_be_replayed_with_one_worker() {
     check_replay(1);
 }
 
 #[test]
-fn what_a_monitor_saw_can_be_replayed_on_two_shards() {
+fn monitor_output_can_be_replayed_with_two_workers() {
     check_replay(2);
 }
 
 #[test]
-fn what_a_monitor_saw_can_be_replayed_on_four_shards() {
+fn monitor_output_can_be_replayed_with_four_workers() {
     check_replay(4);
 }
 
@@ -161,7 +163,7 @@ fn a_transaction_is_shown_when_it_runs() {
 }
 
 #[test]
-fn administration_and_refused_commands_are_not_shown() {
+fn admin_and_rejected_commands_are_not_shown() {
     let node = Node::ringfort(2);
     let mut monitor = monitor(&node);
     let mut client = node.connect();
@@ -180,7 +182,7 @@ fn administration_and_refused_commands_are_not_shown() {
     }
     assert_eq!(line(&mut monitor).1, ["MULTI"]);
     assert_eq!(line(&mut monitor).1, ["EXEC"]);
-    // A monitor sees itself too, behind its reply, and cannot touch keys.
+    // A monitor sees its own commands after their replies, and cannot access keys.
     assert_eq!(monitor.run("PING"), Reply::Simple("PONG".into()));
     assert_eq!(line(&mut monitor).1, ["PING"]);
     assert_eq!(monitor.run("GET a").error(), "ERR Replica can't interact with the keyspace");
@@ -204,7 +206,7 @@ fn clients_of_a_unix_socket_are_shown_by_its_path() {
 }
 
 #[test]
-fn a_monitor_that_leaves_is_forgotten() {
+fn disconnected_monitor_is_removed() {
     let node = Node::ringfort(4);
     let mut client = node.connect();
     for _ in 0..3 {

@@ -1,4 +1,4 @@
-//! Clients that are owed too much: they are closed, and nobody else notices.
+//! Clients that exceed their output buffer limit are disconnected, without affecting other clients.
 
 use std::fs;
 
@@ -8,16 +8,17 @@ use crate::common::replication::config_set;
 use crate::common::words::command;
 use crate::common::{Node, Reply, Start, eventually};
 
-/// The most memory that the node has had so far, in bytes.
+/// Returns the node's peak resident memory, in bytes.
 fn peak_bytes(node: &Node) -> u64 {
     let status = fs::read_to_string(format!("/proc/{}/status", node.pid())).expect("read status");
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("a peak");
     line.split_whitespace().next().unwrap().parse::<u64>().unwrap() * 1024
 }
 
-/// What a command told a script was cut at what its client may be owed, and the script's node ended over the rest.
+/// Regression: the client's output limit must not apply to replies that `redis.call` returns to a
+/// script.
 #[test]
-fn what_scripts_are_told_is_owed_to_nobody() {
+fn output_limit_does_not_apply_inside_scripts() {
     let node = Start::ringfort(2)
         .option("--client-output-buffer-limit", "normal 1mb 0 0 pubsub 1mb 0 0")
         .node();
@@ -25,7 +26,7 @@ fn what_scripts_are_told_is_owed_to_nobody() {
     let key = |number: usize| format!("key:{number}");
     for number in 0..4 {
         assert_eq!(client.call(&["SET", &key(number), &"x".repeat(2 << 20)]), Reply::ok());
-        // The key is here or there, and known or not.
+        // Cover keys of different workers, both declared and undeclared.
         assert_eq!(
             client.call(&["EVAL", "return #redis.call('GET', KEYS[1])", "1", &key(number)]),
             Reply::Integer(2 << 20)
@@ -38,10 +39,10 @@ fn what_scripts_are_told_is_owed_to_nobody() {
     assert_eq!(client.read_to_close(), b"");
 }
 
-/// The limit was looked at when a command had written its reply, which these write without end: a count of minus a billion
-/// filled the memory first. Now the reply stops at the limit.
+/// Regression: the output limit is enforced while a reply is being written, so a huge negative
+/// count cannot exhaust memory.
 #[test]
-fn a_reply_without_end_costs_its_client_only() {
+fn huge_reply_affects_only_its_client() {
     let node = Start::ringfort(2).option("--client-output-buffer-limit", "normal 1mb 0 0").node();
     let mut client = node.connect();
     client.run("HSET h name value");
@@ -55,7 +56,7 @@ fn a_reply_without_end_costs_its_client_only() {
         "ZRANDMEMBER z -1000000000 WITHSCORES",
     ];
     for command in commands {
-        // On the key's core and on another one.
+        // One client on the key's worker and one on another worker.
         for mut greedy in [node.connect(), node.connect()] {
             greedy.send_command(&words(command));
             assert_eq!(greedy.read_to_close(), b"", "{command}");
@@ -64,7 +65,7 @@ fn a_reply_without_end_costs_its_client_only() {
     }
     let closed = 2 * commands.len();
     assert_eq!(node.info("client_output_buffer_limit_disconnections"), closed.to_string());
-    assert!(peak_bytes(&node) < 400 << 20, "{} bytes at the peak", peak_bytes(&node));
+    assert!(peak_bytes(&node) < 400 << 20, "peak memory: {} bytes", peak_bytes(&node));
 }
 
 /// Regression: the output limit applies to the reply of EXEC as a whole. The transaction still runs
@@ -87,7 +88,7 @@ fn the_reply_of_a_transaction_stops_at_the_limit() {
             assert_eq!(client.run("GET finished"), Reply::bulk((number + 1).to_string()));
         }
         assert_eq!(node.info("client_output_buffer_limit_disconnections"), "2");
-        assert!(peak_bytes(&node) < 300 << 20, "{} bytes at the peak", peak_bytes(&node));
+        assert!(peak_bytes(&node) < 300 << 20, "peak memory: {} bytes", peak_bytes(&node));
     }
 }
 
@@ -111,8 +112,8 @@ fn the_queue_of_a_transaction_counts_as_input() {
     }
 }
 
-/// Regression: `timeout` spares a client that is still reading a reply. It closes one that has
-/// stopped reading, like one that is idle.
+/// Regression: `timeout` must not close a client that is still reading a reply. A client that has
+/// stopped reading counts as idle.
 #[test]
 fn a_client_that_is_reading_a_reply_is_not_idle() {
     const VALUE_BYTES: usize = 64 << 20;
@@ -139,7 +140,7 @@ fn a_client_that_is_reading_a_reply_is_not_idle() {
     assert_eq!(reader.run("GET none"), Reply::NullBulk);
 }
 
-/// As in Redis, commands behind unread replies take effect, though only up to a bound.
+/// As in Redis, commands pipelined after unread replies still run, but only up to a limit.
 #[test]
 fn a_stalled_client_is_served_up_to_a_bound_and_loses_no_reply() {
     let node = Node::ringfort(1);
@@ -150,7 +151,7 @@ fn a_stalled_client_is_served_up_to_a_bound_and_loses_no_reply() {
         stalled.send_command(&["INCR", "served"]);
     }
     let mut served = || witness.run("INCRBY served 0").integer();
-    eventually("it gets more room", || (served() >= 16).then_some(()));
+    eventually("more of the stalled client's commands run", || (served() >= 16).then_some(()));
     assert!(served() < 40);
     for number in 1..=60 {
         assert_eq!(stalled.read().text().len(), 1_000_000);

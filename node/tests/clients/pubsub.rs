@@ -1,12 +1,12 @@
-//! Publish and subscribe, with publishers and subscribers on whatever cores their connections fell:
-//! everyone gets each message once, and all subscribers of one channel see one order.
+//! Pub/sub across workers: each subscriber gets each message once, and all subscribers of a channel
+//! see the same order.
 
 use std::collections::{BTreeMap, HashMap};
 use std::thread;
 
 use crate::common::{Client, Node, Reply, Start, eventually, transcript};
 
-/// Eight connections land on every core of up to four.
+/// Opens eight connections, enough to reach each of up to four workers.
 fn connect_many(node: &Node) -> Vec<Client> {
     (0..8).map(|_| node.connect()).collect()
 }
@@ -87,7 +87,7 @@ fn subscriptions_are_counted_and_confirmed_one_by_one() {
 }
 
 #[test]
-fn a_resp2_subscriber_may_only_do_what_subscribers_do() {
+fn resp2_subscriber_is_limited_to_subscriber_commands() {
     let node = Node::ringfort(2);
     let mut client = node.connect();
     subscribe(&mut client, "SUBSCRIBE news");
@@ -148,29 +148,30 @@ fn check_everyone_receives(shards: usize) {
         let place = received
             .iter()
             .position(|message| message[1].starts_with("own"))
-            .expect("the own message");
+            .expect("the message on the client's own channel");
         assert_eq!(received.remove(place), ["message", &format!("own:{number}"), "yours"]);
         for (from, pair) in received.chunks(2).enumerate() {
-            // A subscriber by name and by pattern gets both, the one by name first.
+            // A client subscribed by both channel and pattern gets two messages, the channel
+            // message first.
             assert_eq!(pair[0], ["message", "all", &format!("from {from}")]);
             assert_eq!(pair[1], ["pmessage", "al?", "all", &format!("from {from}")]);
         }
-        assert!(client.run("PING").texts()[0] == "pong", "nothing but these arrived");
+        assert!(client.run("PING").texts()[0] == "pong", "no other messages arrived");
     }
 }
 
 #[test]
-fn every_subscriber_receives_each_message_once_on_one_shard() {
+fn every_subscriber_receives_each_message_once_with_one_worker() {
     check_everyone_receives(1);
 }
 
 #[test]
-fn every_subscriber_receives_each_message_once_on_two_shards() {
+fn every_subscriber_receives_each_message_once_with_two_workers() {
     check_everyone_receives(2);
 }
 
 #[test]
-fn every_subscriber_receives_each_message_once_on_four_shards() {
+fn every_subscriber_receives_each_message_once_with_four_workers() {
     check_everyone_receives(4);
 }
 
@@ -222,27 +223,27 @@ fn check_one_order(shards: usize) {
 }
 
 #[test]
-fn subscribers_see_one_order_on_one_shard() {
+fn subscribers_see_the_same_order_with_one_worker() {
     check_one_order(1);
 }
 
 #[test]
-fn subscribers_see_one_order_on_two_shards() {
+fn subscribers_see_the_same_order_with_two_workers() {
     check_one_order(2);
 }
 
 #[test]
-fn subscribers_see_one_order_on_four_shards() {
+fn subscribers_see_the_same_order_with_four_workers() {
     check_one_order(4);
 }
 
 #[test]
-fn pubsub_tells_of_all_cores() {
+fn pubsub_introspection_covers_all_workers() {
     let node = Node::ringfort(4);
     let mut subscribers = connect_many(&node);
     for (number, client) in subscribers.iter_mut().enumerate() {
         subscribe(client, &format!("SUBSCRIBE common news:{}", number % 2));
-        // The same pattern of two clients is one.
+        // A pattern that two clients subscribe to is counted once.
         subscribe(client, &format!("PSUBSCRIBE pattern:{}", number / 2));
     }
     subscribe(&mut subscribers[0], "SSUBSCRIBE shard:1");
@@ -275,9 +276,9 @@ fn pubsub_tells_of_all_cores() {
         assert_eq!(node.info("pubsubshard_channels"), "1");
     }
 
-    // Who leaves takes the subscriptions along.
+    // Disconnecting removes a client's subscriptions.
     subscribers.truncate(1);
-    eventually("closed subscribers are forgotten", || {
+    eventually("closed subscribers are removed", || {
         let left = client.run("PUBSUB NUMSUB common news:0 news:1").to_string();
         (left == r#"["common", :1, "news:0", :1, "news:1", :0]"#).then_some(())
     });
@@ -286,7 +287,7 @@ fn pubsub_tells_of_all_cores() {
 }
 
 #[test]
-fn sharded_channels_are_a_world_of_their_own() {
+fn shard_channels_are_a_separate_namespace() {
     let node = Node::ringfort(4);
     let mut subscribers = connect_many(&node);
     for client in &mut subscribers {
@@ -313,7 +314,7 @@ fn resp3_messages_are_pushes_between_replies() {
     subscribe(&mut client, "SUBSCRIBE own");
     subscribe(&mut client, "PSUBSCRIBE o*");
     subscribe(&mut client, "SSUBSCRIBE own");
-    // Its own messages reach it too; only the replies keep an order with each other.
+    // The client also receives its own messages. Only the order among replies is checked.
     let commands: Vec<Vec<&str>> =
         vec![vec!["PUBLISH", "own", "one"], vec!["SPUBLISH", "own", "two"], vec!["ECHO", "done"]];
     client.send(
@@ -366,11 +367,12 @@ fn messages_published_in_a_transaction_arrive_in_its_order() {
     assert_eq!(subscriber.read().texts(), ["message", "news", "second"]);
 }
 
-/// They came before it, as in Redis until 7.2; a client that takes a reply for that of its command was confused.
+/// Regression: a message that a client publishes to itself must arrive after the PUBLISH reply, as
+/// in Redis 7.2 and later. Otherwise a client may mistake it for the reply.
 #[test]
-fn what_a_client_publishes_to_itself_comes_behind_the_reply() {
+fn own_message_arrives_after_the_publish_reply() {
     let node = Node::ringfort(4);
-    // At home on several cores.
+    // These channels belong to different workers.
     for channel in ["a", "b", "c", "d", "e", "f"] {
         let mut client = node.connect_resp3();
         subscribe(&mut client, &format!("SUBSCRIBE {channel}"));
@@ -388,7 +390,7 @@ fn what_a_client_publishes_to_itself_comes_behind_the_reply() {
 }
 
 #[test]
-fn messages_may_be_large_and_hold_any_bytes() {
+fn messages_may_be_large_and_binary() {
     let node = Node::ringfort(2);
     let mut subscribers = connect_many(&node);
     for client in &mut subscribers {
@@ -412,18 +414,19 @@ fn a_subscriber_that_does_not_read_is_dropped_at_its_limit() {
     subscribe(&mut reader, "SUBSCRIBE flood");
     let mut publisher = node.connect();
     let message = vec![b'x'; 100_000];
-    // The kernel's buffers take some megabytes before the limit counts.
+    // The kernel buffers absorb a few megabytes before the limit applies.
     let dropped = (0..500).any(|_| {
         let receivers = publisher.call(&[b"PUBLISH".as_slice(), b"flood", &message]).integer();
         assert_eq!(reader.read().members()[2], Reply::Bulk(message.clone()));
         receivers == 1
     });
-    assert!(dropped, "fifty megabytes are not over the limit of one");
+    assert!(dropped, "50 MB of output did not trigger the 1 MB limit");
     slow.read_to_close();
 }
 
-/// What each channel carried, in order. A channel's messages have one order; those of different
-/// channels need not.
+/// Runs `script` with the given keyspace notification `classes`, and returns each channel's
+/// messages in order. Order across channels is unspecified. `expected` is the number of messages to
+/// wait for, if known.
 fn events(
     node: &Node,
     classes: &str,
@@ -439,8 +442,8 @@ fn events(
     }
     let mut received: BTreeMap<String, Vec<String>> = BTreeMap::new();
     let mut count = 0;
-    // Redis sends everything before it answers a later PING. A node of many cores only has to send as
-    // much, and then nothing more.
+    // Redis sends all notifications before it replies to a later PING. A node with several workers
+    // only has to send the same number, and no more.
     if expected.is_none() {
         subscriber.send_command(&["PING"]);
     }
@@ -459,7 +462,7 @@ fn events(
 }
 
 #[test]
-fn keyspace_events_are_those_of_redis() {
+fn keyspace_events_match_redis() {
     let script = [
         "SET a 1",
         "GET a",
@@ -521,7 +524,7 @@ fn keyspace_events_are_those_of_redis() {
             let count = expected.values().map(Vec::len).sum();
             let mut got = events(&ours, classes, &script, Some(count));
             if shards > 1 {
-                // A key's events keep their order; those of keys on different cores have none.
+                // Events for one key are ordered; events for keys of different workers are not.
                 for channels in [&mut expected, &mut got] {
                     let by_event = channels
                         .iter_mut()
@@ -535,7 +538,7 @@ fn keyspace_events_are_those_of_redis() {
 }
 
 #[test]
-fn keys_that_expire_tell_so_once() {
+fn expired_event_is_sent_once_per_key() {
     let node = Start::ringfort(4).option("--notify-keyspace-events", "Ex").node();
     let mut subscriber = node.connect();
     subscribe(&mut subscriber, "PSUBSCRIBE __keyevent@*__:expired");

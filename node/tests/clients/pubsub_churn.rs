@@ -1,4 +1,5 @@
-//! Subscribers come and go while others publish: who was counted as a receiver receives, and nobody else.
+//! Clients subscribe and unsubscribe while others publish. The number of delivered messages must
+//! equal the sum of the PUBLISH replies.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::thread;
@@ -10,7 +11,8 @@ const SUBSCRIBERS: u64 = 6;
 const PUBLISHERS: u64 = 3;
 const CHANNELS: usize = 4;
 
-/// Reads all confirmations of a command; returns how many messages came between.
+/// Reads `confirmations` subscribe or unsubscribe confirmations. Returns the number of messages
+/// received in between.
 fn confirmed(client: &mut Client, confirmations: usize) -> usize {
     let (mut left, mut messages) = (confirmations, 0);
     while left > 0 {
@@ -42,7 +44,8 @@ fn churn(client: &mut Client, seed: u64, publishing: &AtomicBool) -> usize {
         client.send_command(&command);
         received += confirmed(client, command.len() - 1);
     }
-    // What was counted before the end arrives before its confirmation; without subscriptions PING answers plainly.
+    // Every counted message arrives before the unsubscribe confirmation. With no subscriptions
+    // left, PING gets a plain reply.
     for command in ["UNSUBSCRIBE", "PUNSUBSCRIBE", "SUNSUBSCRIBE", "PING done"] {
         client.send_command(&words(command));
     }
@@ -104,16 +107,16 @@ fn check(shards: usize) {
 }
 
 #[test]
-fn those_counted_receive_on_one_shard() {
+fn publish_count_matches_deliveries_with_one_worker() {
     check(1);
 }
 
 #[test]
-fn those_counted_receive_on_two_shards() {
+fn publish_count_matches_deliveries_with_two_workers() {
     check(2);
 }
 
 #[test]
-fn those_counted_receive_on_four_shards() {
+fn publish_count_matches_deliveries_with_four_workers() {
     check(4);
 }

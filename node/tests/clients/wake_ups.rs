@@ -1,9 +1,8 @@
-//! No core sleeps while it has work, however the machine treats it.
+//! A worker never sleeps while it has work, however the process is scheduled.
 //!
-//! Nodes once hung for minutes on crowded machines: a core slept in an executor that went to sleep with runnable tasks if
-//! one of its timers ran out while the process had no CPU, and nothing but a signal woke it again. So here the process
-//! loses the CPU again and again, for longer than such timers last, while requests come that cross cores; and once more
-//! just after it woke.
+//! A wake-up could be lost if a timer expires while the process is descheduled. These tests
+//! repeatedly stop the process for longer than any timer while cross-worker requests arrive, and
+//! stop it again just after it resumes.
 
 use std::process::{Child, Command};
 use std::thread;
@@ -13,13 +12,13 @@ use crate::common::{Client, Node, Random, Reply};
 
 const CONNECTIONS: usize = 8;
 
-/// How long the process is stopped: longer than any timer of a core.
+/// How long the process is stopped: longer than any worker timer.
 const OFF: Duration = Duration::from_millis(110);
 
-/// A reply that takes longer after the last stop is lost.
+/// A reply that takes longer than this after the last stop is considered lost.
 const LOST: Duration = Duration::from_secs(10);
 
-/// Requests of one shard, of several, and of none.
+/// Requests that involve one key, several workers, or no keys.
 const REQUESTS: [&str; 8] = [
     "GET a",
     "GET b",
@@ -37,7 +36,7 @@ fn stop_for(node: &mut Node, time: Duration) {
     node.signal(libc_signal::CONT);
 }
 
-/// Numbers of signals on Linux.
+/// Linux signal numbers.
 mod libc_signal {
     pub const CONT: i32 = 18;
     pub const STOP: i32 = 19;
@@ -49,7 +48,7 @@ fn every_connection_answers(shards: usize, seed: u64) {
     let mut random = Random::new(seed);
     let mut clients: Vec<Client> = (0..CONNECTIONS).map(|_| node.connect()).collect();
     for round in 0..ROUNDS {
-        // The cores fall asleep, some more deeply than others.
+        // Let the workers go idle for a random time.
         thread::sleep(Duration::from_millis(random.below(20) as u64));
         node.signal(libc_signal::STOP);
         for client in &mut clients {
@@ -73,21 +72,21 @@ fn every_connection_answers(shards: usize, seed: u64) {
 }
 
 #[test]
-fn requests_across_two_cores_are_answered_after_the_process_had_no_cpu() {
+fn two_workers_reply_after_the_process_is_suspended() {
     every_connection_answers(2, 1);
 }
 
 #[test]
-fn requests_across_four_cores_are_answered_after_the_process_had_no_cpu() {
+fn four_workers_reply_after_the_process_is_suspended() {
     every_connection_answers(4, 2);
 }
 
-/// A process that computes on one CPU, or on any, until this value goes.
+/// A child process that burns CPU until this value is dropped.
 struct Busy(Child);
 
 impl Busy {
     fn new() -> Busy {
-        // It ends by itself if this test is killed.
+        // `timeout` stops the child if this test is killed.
         let command = ["60", "sh", "-c", "while :; do :; done"];
         Busy(Command::new("timeout").args(command).spawn().expect("a shell"))
     }
@@ -101,20 +100,20 @@ impl Drop for Busy {
 }
 
 #[test]
-fn requests_are_answered_beside_busy_processes() {
+fn requests_are_answered_under_cpu_contention() {
     let cpus = thread::available_parallelism().map_or(1, usize::from);
     let _busy: Vec<Busy> = (0..cpus).map(|_| Busy::new()).collect();
     every_connection_answers(2, 3);
 }
 
-/// What a core does by the clock happens while nothing else wakes it.
+/// Timers fire even if nothing else wakes the worker.
 #[test]
-fn waits_of_an_idle_node_end_on_time() {
+fn timers_fire_on_an_idle_node() {
     let node = Node::ringfort(2);
     let mut client = node.connect();
     client.run("SET key value PX 30");
     assert_eq!(client.run("BLPOP none 0.05"), Reply::NullArray);
-    crate::common::eventually("the key expires without being asked for", || {
+    crate::common::eventually("the key expires without being accessed", || {
         (node.info("expired_keys") == "1").then_some(())
     });
 }

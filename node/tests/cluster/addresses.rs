@@ -6,9 +6,10 @@ use crate::common::Node;
 use crate::common::cluster::{OURS, join, member, wait_until_settled};
 use crate::common::replication::Server;
 
-/// Nobody is where the others know him, but they have announced names, which lead to where they are now.
+/// Every node restarts on a new IP address. The nodes reconnect by resolving their announced
+/// hostnames.
 #[test]
-fn a_cluster_whose_nodes_have_all_moved_heals_by_their_names() {
+fn cluster_recovers_through_hostnames_after_all_ips_change() {
     let before = Ipv4Addr::new(127, 0, 0, 2);
     let start = || member(OURS).on_ip(before).option("--cluster-announce-hostname", "localhost");
     let mut nodes: Vec<Node> = (0..6).map(|_| start().node()).collect();
@@ -25,9 +26,10 @@ fn a_cluster_whose_nodes_have_all_moved_heals_by_their_names() {
     assert!(!known.contains(&before.to_string()), "{known}");
 }
 
-/// Ours sent clients to the address of the link, and did not know where a peer was that had announced a name.
+/// Regression: a hostname in `cluster-announce-ip` must be used to reach the peer and in
+/// redirections, instead of the link's address.
 #[test]
-fn a_host_name_announced_as_the_address_is_what_everybody_tells() {
+fn all_nodes_report_a_hostname_in_cluster_announce_ip() {
     let start = |kind| member(kind).option("--cluster-announce-ip", "localhost").node();
     let nodes = [OURS, Server::Redis, OURS, Server::Redis].map(start);
     join(&nodes, &[0, 0]);

@@ -1,10 +1,12 @@
-//! Databases in a cluster, as Valkey has them from version 9 on: keys live in them, and go with their slots.
+//! Multiple databases in cluster mode, as in Valkey 9. A slot migrates with its keys in all
+//! databases.
 
 use crate::common::cluster::{OURS, id, join, member, wait_until_settled};
 use crate::common::replication::{Server, assert_same_data, wait_until_caught_up};
 use crate::common::{Client, Node, Reply, eventually};
 
-/// Two primaries, and a replica of each. `{b}` lies in slot 3300, which is the first one's.
+/// Starts two primaries with one replica each. `{b}` hashes to slot 3300, which the first node
+/// owns.
 fn nodes_with_databases() -> Vec<Node> {
     let kinds = [Server::Ours(2), Server::Ours(3), OURS, OURS];
     let start = |kind: Server| member(kind).option("--cluster-databases", "4").node();
@@ -19,13 +21,13 @@ fn in_database(node: &Node, database: usize) -> Client {
     client
 }
 
-/// What `{b}key` is in the first databases.
+/// Returns the value of `{b}key` in each of the first `count` databases.
 fn values(node: &Node, count: usize) -> Vec<String> {
     (0..count).map(|database| in_database(node, database).run("GET {b}key").text()).collect()
 }
 
 #[test]
-fn keys_go_from_database_to_database_within_their_slot() {
+fn move_and_copy_work_across_databases_within_a_slot() {
     let nodes = nodes_with_databases();
     let mut client = in_database(&nodes[0], 2);
     for (line, expected) in [
@@ -52,7 +54,7 @@ fn keys_go_from_database_to_database_within_their_slot() {
 }
 
 #[test]
-fn slots_move_at_once_with_what_all_databases_have() {
+fn atomic_slot_migration_covers_all_databases() {
     let nodes = nodes_with_databases();
     let [from, to, _, copy] = &nodes[..] else { panic!("four") };
     let long = "x".repeat(100_000);
@@ -66,7 +68,7 @@ fn slots_move_at_once_with_what_all_databases_have() {
     }
     let mut client = from.connect();
     client.run("DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
-    // valkey-cli sends the third word with the zero byte that ends it.
+    // valkey-cli sends the third argument with its terminating NUL byte.
     let order = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE\0", "3300", "3300", "NODE", &id(to)]
         .map(str::to_owned);
     assert_eq!(client.call(&order), Reply::ok());
@@ -74,8 +76,8 @@ fn slots_move_at_once_with_what_all_databases_have() {
         let moves = from.connect().run("CLUSTER GETSLOTMIGRATIONS");
         (moves.members()[0].field("state").text() == wanted).then_some(())
     };
-    eventually("all was sent once", || state("waiting-to-pause"));
-    // What changes now follows.
+    eventually("the initial copy is complete", || state("waiting-to-pause"));
+    // Changes made from now on are streamed to the target.
     for line in ["SET {b}key new", "MOVE {b}1 3", "DEL {b}2", "MOVE {b}2 2"] {
         in_database(from, 1).run(line);
     }
@@ -96,9 +98,9 @@ fn slots_move_at_once_with_what_all_databases_have() {
     assert_same_data(&[to, copy]);
 }
 
-/// In the manner of `valkey-cli --cluster reshard`: each database's keys, one after the other.
+/// Migrates like `valkey-cli --cluster reshard`: key by key, one database after another.
 #[test]
-fn an_open_slot_is_answered_for_by_database() {
+fn migrating_slot_redirects_per_database() {
     let nodes = nodes_with_databases();
     let [from, to, ..] = &nodes[..] else { panic!("four") };
     for database in [0, 1] {
@@ -115,10 +117,10 @@ fn an_open_slot_is_answered_for_by_database() {
     assert_eq!(from.connect().run("GET {b}key").error(), ask);
     let mut client = in_database(from, 1);
     assert_eq!(client.run("GET {b}key").text(), "1");
-    // Nobody knows whether it is free there.
+    // The source cannot know whether the destination key already exists on the target.
     assert!(client.run("MOVE {b}key 0").error().starts_with("TRYAGAIN"));
     assert!(client.run("COPY {b}key {b}other DB 0").error().starts_with("TRYAGAIN"));
-    // A core that does not have the key itself finds out with EXEC.
+    // The redirection may come when the command is queued or at EXEC.
     let chosen_inside = |database: usize| {
         let mut client = in_database(from, 1 - database);
         client.run("MULTI");

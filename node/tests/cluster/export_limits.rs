@@ -10,7 +10,7 @@ use crate::common::{Client, Node, Reply, eventually};
 
 const KEYS: usize = 200;
 
-/// Writes 2 MB to slot 3300, which the first node owns. `false`: the slot has moved.
+/// Writes 2 MB to slot 3300, which the first node owns. Returns false if the slot has moved.
 fn overwrite(client: &mut Client, in_transactions: bool) -> bool {
     let value = "v".repeat(10_000);
     let mut commands = Vec::new();
@@ -31,7 +31,8 @@ fn migration_state(node: &Node) -> String {
     node.connect().run("CLUSTER GETSLOTMIGRATIONS").members()[0].field("state").text()
 }
 
-/// Starts a migration of slot 3300 that sends the keys and then follows their changes.
+/// Starts a migration of slot 3300 that copies the keys and streams their changes, but does not
+/// hand over.
 fn begin_halted_move(source: &Node, target: &Node) {
     assert!(overwrite(&mut source.connect(), false));
     assert_eq!(source.connect().run("DEBUG SLOTMIGRATION PREVENT-PAUSE 1"), Reply::ok());

@@ -1,4 +1,4 @@
-//! A primary of a cluster dies, or gives its place away, while an application writes.
+//! Automatic and manual cluster failover while an application writes.
 
 use crate::common::cluster::{
     Application, OURS, address, cluster, follows, join, member, members, redis_cli_cluster,
@@ -8,7 +8,7 @@ use crate::common::replication::{assert_same_data, config_set, wait_until_caught
 use crate::common::{Reply, eventually};
 
 #[test]
-fn a_cluster_made_by_redis_cli_outlives_a_primary_and_takes_it_back() {
+fn cluster_created_by_redis_cli_fails_over_and_readmits_the_old_primary() {
     let mut nodes = members(&[OURS; 6]);
     let addresses: Vec<String> = nodes.iter().map(address).collect();
     let mut create = vec!["create"];
@@ -20,7 +20,7 @@ fn a_cluster_made_by_redis_cli_outlives_a_primary_and_takes_it_back() {
 
     let mut application = Application::start(&nodes[1], 1);
     let primary = nodes.remove(0);
-    let replica = nodes.iter().position(|node| follows(node, &primary)).expect("it has a replica");
+    let replica = nodes.iter().position(|node| follows(node, &primary)).expect("the primary has a replica");
     let (mut old, new) = (primary, nodes.remove(replica));
     old.signal(9);
     old.wait();
@@ -39,10 +39,10 @@ fn a_cluster_made_by_redis_cli_outlives_a_primary_and_takes_it_back() {
     assert!(check.contains("[OK] All 16384 slots covered."), "{check}");
 }
 
-/// Nobody misses a primary that is back within the node timeout, but without a file to load it is empty, and its replica
-/// would copy that.
+/// A primary that restarts within the node timeout is not marked as failed. Without a file to load
+/// it is empty, so it must hand over to its replica instead of replicating the empty dataset.
 #[test]
-fn a_primary_that_is_back_at_once_and_empty_gives_way_to_its_replica() {
+fn primary_that_restarts_empty_hands_over_to_its_replica() {
     let mut nodes = cluster(&[OURS; 3], &[(OURS, 0), (OURS, 1), (OURS, 2)]);
     let mut application = Application::start(&nodes[1], 1);
     nodes[0].signal(9);
@@ -68,12 +68,12 @@ fn a_restarted_primary_does_not_wait_for_a_no_failover_replica() {
     nodes[0].wait();
     nodes[0].start_again();
     let mut client = nodes[0].connect();
-    eventually("it takes writes", || (client.run("SET key new") == Reply::ok()).then_some(()));
+    eventually("the primary accepts writes", || (client.run("SET key new") == Reply::ok()).then_some(()));
     assert_same_data(&[&nodes[0], &nodes[1]]);
 }
 
 #[test]
-fn a_failover_by_hand_loses_no_write() {
+fn manual_failover_loses_no_write() {
     let nodes = cluster(&[OURS; 2], &[(OURS, 0), (OURS, 1)]);
     let mut application = Application::start(&nodes[1], 0);
     for (new, old) in [(&nodes[2], &nodes[0]), (&nodes[0], &nodes[2]), (&nodes[3], &nodes[1])] {
@@ -85,7 +85,8 @@ fn a_failover_by_hand_loses_no_write() {
     application.finds_all_that_was_confirmed();
 }
 
-/// The old primary is not asked, so what it has answered may be lost, but not what it has passed on.
+/// A forced failover does not consult the old primary. Acknowledged writes may be lost, but
+/// replicated writes must not be.
 #[test]
 fn a_forced_failover_loses_no_write_that_wait_confirmed() {
     let nodes = cluster(&[OURS; 2], &[(OURS, 0), (OURS, 1)]);
@@ -101,9 +102,10 @@ fn a_forced_failover_loses_no_write_that_wait_confirmed() {
     application.finds_all_that_was_confirmed();
 }
 
-/// The replicas may not stand by themselves: they take over because they are told to.
+/// Automatic failover is disabled on the replicas, so they take over only because the primary
+/// requests it.
 #[test]
-fn a_primary_that_shuts_down_gives_its_place_to_a_replica_and_loses_no_write() {
+fn shutdown_failover_loses_no_write() {
     let mut nodes = cluster(&[OURS; 3], &[(OURS, 0), (OURS, 1)]);
     for node in &nodes {
         config_set(node, "cluster-replica-no-failover", "yes");
@@ -124,10 +126,11 @@ fn a_primary_that_shuts_down_gives_its_place_to_a_replica_and_loses_no_write() {
     application.finds_all_that_was_confirmed();
 }
 
-/// Its replica's stream is not its own to write to from then on.
+/// Once the old primary is a replica, it must not append to the replication log itself, or it would
+/// need another full sync.
 #[test]
-fn a_primary_that_hears_of_its_successor_while_it_loads_its_file_follows_in_step() {
-    // Half a second for all keys.
+fn primary_demoted_while_loading_stays_in_sync() {
+    // Loading all keys takes half a second.
     let start = || member(OURS).option("--key-load-delay", "1000").node();
     let mut nodes = [start(), start()];
     join(&nodes, &[0]);
@@ -147,12 +150,13 @@ fn a_primary_that_hears_of_its_successor_while_it_loads_its_file_follows_in_step
         nodes[1].connect().run(&format!("SET key:{number} new"));
     }
     assert_same_data(&[&nodes[1], &nodes[0]]);
-    assert_eq!(nodes[1].info("sync_full"), syncs, "the replica had to begin anew");
+    assert_eq!(nodes[1].info("sync_full"), syncs, "the replica needed another full sync");
 }
 
-/// The file named the primary that it had followed. It went on following that one, and took no write.
+/// Regression: a promoted cluster replica must restart as a primary, even if it ran CONFIG REWRITE
+/// while it was a replica.
 #[test]
-fn a_replica_that_wrote_its_configuration_and_was_promoted_starts_as_a_primary() {
+fn replica_promoted_after_config_rewrite_restarts_as_a_primary() {
     let start = || member(OURS).configuration("save \"\"\n").keeping_configuration().node();
     let mut nodes = [start(), start()];
     join(&nodes, &[0]);
@@ -165,5 +169,5 @@ fn a_replica_that_wrote_its_configuration_and_was_promoted_starts_as_a_primary()
     }
     nodes[1].start_again();
     let mut client = nodes[1].connect();
-    eventually("it takes writes", || (client.run("SET key value") == Reply::ok()).then_some(()));
+    eventually("the node accepts writes", || (client.run("SET key value") == Reply::ok()).then_some(()));
 }

@@ -12,7 +12,7 @@ fn nodes_join_and_leave_by_redis_cli_while_an_application_writes() {
     let mut application = Application::start(&nodes[0], 0);
     let (existing, followed) = (address(&nodes[0]), id(&nodes[1]));
     let known = |node: &Node| match node.connect().run("CLUSTER NODES") {
-        // A replica does not say while it loads.
+        // A replica replies with an error while it is loading.
         Reply::Error(_) => 0,
         answer => answer.text().lines().count(),
     };
@@ -21,8 +21,8 @@ fn nodes_join_and_leave_by_redis_cli_while_an_application_writes() {
         let joining = member(OURS).node();
         redis_cli_cluster(&[&["add-node", &address(&joining), &existing], options].concat());
         nodes.push(joining);
-        // redis-cli refuses to add another one before.
-        eventually("all know the new one", || {
+        // Until then, redis-cli refuses to add another node.
+        eventually("all nodes know the new node", || {
             nodes.iter().all(|node| known(node) == nodes.len()).then_some(())
         });
         application.wait_for_more();
@@ -32,7 +32,7 @@ fn nodes_join_and_leave_by_redis_cli_while_an_application_writes() {
     for leaving in [nodes.pop().unwrap(), nodes.pop().unwrap()] {
         redis_cli_cluster(&["del-node", &existing, &id(&leaving)]);
         application.wait_for_more();
-        eventually("it is alone", || (known(&leaving) == 1).then_some(()));
+        eventually("the removed node knows only itself", || (known(&leaving) == 1).then_some(()));
     }
     assert!(nodes.iter().all(|node| known(node) == 3));
     wait_until_settled(&nodes.iter().collect::<Vec<_>>());

@@ -1,4 +1,4 @@
-//! Nodes of ours and genuine Redis nodes are one cluster, and take over from each other.
+//! Ringfort and Redis nodes form one cluster and fail over to each other.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
@@ -13,7 +13,7 @@ use crate::common::replication::{Server, assert_same_data, offset};
 use crate::common::{Client, Reply, eventually};
 
 #[test]
-fn each_kind_takes_over_from_the_other_when_it_dies() {
+fn automatic_failover_works_between_ringfort_and_redis() {
     let redis = Server::Redis;
     let mut nodes = cluster(&[OURS, redis, OURS], &[(redis, 0), (OURS, 1), (redis, 2)]);
     let mut application = Application::start(&nodes[2], 1);
@@ -32,10 +32,11 @@ fn each_kind_takes_over_from_the_other_when_it_dies() {
     }
 }
 
-/// A replica of Redis takes over only at the very offset that its primary has named. Each WAIT of a client made the stream longer
-/// behind that, so the failover timed out, with writes held for as long.
+/// Regression: WAIT must not extend the replication stream during a manual failover. A Redis
+/// replica takes over only at exactly the offset that its primary announced, so the failover would
+/// time out with writes paused.
 #[test]
-fn clients_in_wait_keep_no_failover_from_a_replica_of_redis() {
+fn wait_does_not_block_failover_to_a_redis_replica() {
     let nodes = cluster(&[OURS, OURS], &[(Server::Redis, 0)]);
     let (primary, replica) = (&nodes[0], &nodes[2]);
     let is_over = AtomicBool::new(false);
@@ -45,14 +46,14 @@ fn clients_in_wait_keep_no_failover_from_a_replica_of_redis() {
                 let mut clients: Vec<Client> = (0..15).map(|_| primary.connect()).collect();
                 while !is_over.load(Relaxed) {
                     let wait = frame(&["WAIT", "2", "1"]);
-                    // They are cut off when their node becomes a replica.
+                    // The clients are disconnected when their node becomes a replica.
                     clients.retain_mut(|client| client.try_send(&wait).is_ok());
                     clients.retain_mut(|client| client.try_read().is_ok());
                 }
             });
         }
         let before = offset(primary);
-        eventually("replicas are asked", || (offset(primary) > before + 100_000).then_some(()));
+        eventually("WAIT requests acknowledgements from the replica", || (offset(primary) > before + 100_000).then_some(()));
         let start = Instant::now();
         assert_eq!(replica.connect().run("CLUSTER FAILOVER"), Reply::ok());
         while !is_primary(replica) && start.elapsed() < Duration::from_secs(5) {}
@@ -62,11 +63,11 @@ fn clients_in_wait_keep_no_failover_from_a_replica_of_redis() {
 }
 
 #[test]
-fn each_kind_hands_over_to_the_other_without_losing_a_write() {
+fn manual_failover_between_ringfort_and_redis_loses_no_write() {
     let nodes = cluster(&[OURS, Server::Redis], &[(Server::Redis, 0), (OURS, 1)]);
     let mut application = Application::start(&nodes[0], 0);
     for (old, new) in [(0, 2), (1, 3), (2, 0), (3, 1)] {
-        // A primary hands over to those only whom it knows as its replicas.
+        // A primary hands over only to a node that it knows as its replica.
         wait_until_settled(&nodes.iter().collect::<Vec<_>>());
         let (old, new) = (&nodes[old], &nodes[new]);
         assert_eq!(new.connect().run("CLUSTER FAILOVER"), Reply::ok());

@@ -1,4 +1,4 @@
-//! A node that has just become a replica has nothing of its primary's data yet, and takes nobody's place with that.
+//! A new replica has none of its primary's data, and must not be promoted before its first sync.
 
 use crate::common::cluster::{
     OURS, address, cluster, cluster_field, follows, id, is_primary, join, member,
@@ -7,8 +7,9 @@ use crate::common::cluster::{
 use crate::common::replication::{Server, assert_same_data, wait_until_caught_up};
 use crate::common::{Node, Reply, eventually};
 
-/// A primary that owns all slots and has 1,000 keys, and another one of which `redis-cli --cluster add-node` has just made its
-/// replica. `sync_delay`: how long the first waits for further replicas, in seconds.
+/// Returns a primary with all slots and 1,000 keys, and a replica just added by
+/// `redis-cli --cluster add-node`. `sync_delay` is the primary's `repl-diskless-sync-delay`, in
+/// seconds.
 fn joined(kind: Server, sync_delay: &str) -> [Node; 2] {
     let mut nodes = cluster(&[kind], &[]);
     let primary = nodes.remove(0);
@@ -26,9 +27,10 @@ fn joined(kind: Server, sync_delay: &str) -> [Node; 2] {
     [primary, replica]
 }
 
-/// Where there was nothing to write, the stream began with the first ping, after ten seconds by default.
+/// Regression: CLUSTER SLOTS must list the replica of an empty primary without waiting for the
+/// first replication ping (ten seconds by default).
 #[test]
-fn clients_are_told_of_the_replica_of_an_empty_primary() {
+fn cluster_slots_lists_the_replica_of_an_empty_primary() {
     let start = || member(OURS).option("--repl-ping-replica-period", "1000").node();
     let nodes = [start(), start()];
     join(&nodes, &[0]);
@@ -36,9 +38,10 @@ fn clients_are_told_of_the_replica_of_an_empty_primary() {
     assert_eq!(known, [format!("0-16383 {} {}", id(&nodes[0]), id(&nodes[1]))]);
 }
 
-/// The replica was elected with nothing, and its primary copied that.
+/// Regression: a new replica must sync before a manual failover promotes it. Otherwise the old
+/// primary would replicate its empty dataset.
 #[test]
-fn a_new_replica_that_is_to_take_over_at_once_syncs_first() {
+fn new_replica_syncs_before_a_manual_failover() {
     for kind in [OURS, Server::Redis] {
         let [old, new] = joined(kind, "1");
         assert_eq!(new.connect().run("CLUSTER FAILOVER"), Reply::ok());
@@ -50,9 +53,10 @@ fn a_new_replica_that_is_to_take_over_at_once_syncs_first() {
     }
 }
 
-/// The primary died before the first sync. It came back to find itself replaced, and dropped the file that it had just loaded.
+/// Regression: a replica must not replace a primary that died before the first sync. Otherwise the
+/// restarted primary would discard the data that it has loaded.
 #[test]
-fn a_primary_that_dies_before_the_first_sync_keeps_its_place_and_its_data() {
+fn primary_that_dies_before_the_first_sync_keeps_its_data() {
     let others = cluster(&[OURS; 3], &[]);
     let replica = member(OURS).node();
     let [mut primary, witness, _other] = <[Node; 3]>::try_from(others).ok().expect("three");
@@ -75,7 +79,7 @@ fn a_primary_that_dies_before_the_first_sync_keeps_its_place_and_its_data() {
     primary.signal(9);
     primary.wait();
     eventually(
-        "the cluster has given the primary up, and the replica says why it does not stand",
+        "the primary is marked as failed and the replica reports why it does not fail over",
         || {
             let reason = cluster_field_if_any(&replica, "ringfort_no_failover_reason")?;
             reason.contains("has not finished a sync").then_some(())
@@ -86,7 +90,8 @@ fn a_primary_that_dies_before_the_first_sync_keeps_its_place_and_its_data() {
         assert!(refused.contains("has not finished a sync"), "{refused}");
     }
     primary.start_again();
-    // As it counts as dead for a while, its replica may take its place now that it can sync.
+    // The primary stays marked as failed for a while, so the replica may take over once it has
+    // synced.
     eventually("the slots are served again", || {
         let state = cluster_field(&mut witness.connect(), "cluster_state");
         (state == "ok" && is_primary(&primary) != is_primary(&replica)).then_some(())
@@ -97,7 +102,7 @@ fn a_primary_that_dies_before_the_first_sync_keeps_its_place_and_its_data() {
 }
 
 fn wait_until_caught_up_either_way(one: &Node, other: &Node) {
-    eventually("one follows the other", || {
+    eventually("one node replicates the other", || {
         (follows(one, other) || follows(other, one)).then_some(())
     });
     let (primary, replica) = if is_primary(one) { (one, other) } else { (other, one) };

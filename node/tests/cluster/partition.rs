@@ -1,4 +1,5 @@
-//! A primary that has lost the majority, or has stood still, takes no writes before it knows that it still is one.
+//! A primary that has lost contact with the majority, or was suspended, rejects writes until it has
+//! confirmed that it is still the primary.
 
 use crate::common::cluster::{
     OURS, cluster, cluster_field, id, wait_until_primary, wait_until_replica_of, wait_until_settled,
@@ -7,13 +8,13 @@ use crate::common::replication::Stopped;
 use crate::common::{Reply, eventually};
 
 #[test]
-fn a_primary_without_the_majority_takes_no_writes() {
+fn primary_in_a_minority_rejects_writes() {
     let nodes = cluster(&[OURS; 3], &[]);
-    // Slot 0 to 5460 are the first node's.
+    // The first node owns slots 0 to 5460.
     let mut client = nodes[0].connect();
     assert_eq!(client.run("SET {06S}key before"), Reply::ok());
     let others = [Stopped::stop(&nodes[1]), Stopped::stop(&nodes[2])];
-    eventually("it takes no writes", || {
+    eventually("the primary rejects writes", || {
         let answer = client.run("SET {06S}key during");
         (answer != Reply::ok())
             .then(|| assert_eq!(answer.error(), "CLUSTERDOWN The cluster is down"))
@@ -27,9 +28,9 @@ fn a_primary_without_the_majority_takes_no_writes() {
     assert_eq!(client.run("SET {06S}key after"), Reply::ok());
 }
 
-/// In the words by which Valkey's own tests, and other people's, cut nodes off.
+/// Uses the DEBUG subcommands with which Valkey's tests and other suites simulate partitions.
 #[test]
-fn a_node_can_be_told_to_lose_messages_and_links() {
+fn debug_commands_drop_bus_messages_and_links() {
     let nodes = cluster(&[OURS; 3], &[]);
     let mut client = nodes[0].connect();
     let other = id(&nodes[1]);
@@ -43,29 +44,29 @@ fn a_node_can_be_told_to_lose_messages_and_links() {
     assert!(has_link(&mut client, "to"));
     client.run("DEBUG DISABLE-CLUSTER-RECONNECTION 1");
     assert_eq!(client.run(&format!("DEBUG CLUSTERLINK KILL ALL {other}")), Reply::ok());
-    eventually("the other end opens its link again", || {
+    eventually("the peer reopens its link", || {
         has_link(&mut client, "from").then_some(())
     });
     assert!(!has_link(&mut client, "to"));
     client.run("DEBUG DISABLE-CLUSTER-RECONNECTION 0");
-    eventually("there is a link again", || has_link(&mut client, "to").then_some(()));
+    eventually("the outgoing link is restored", || has_link(&mut client, "to").then_some(()));
 
     client.run("DEBUG CLOSE-CLUSTER-LINK-ON-PACKET-DROP 1");
     client.run("DEBUG DROP-CLUSTER-PACKET-FILTER -2");
     let state = |client: &mut _, state: &str| {
         (cluster_field(client, "cluster_state") == state).then_some(())
     };
-    eventually("it hears of nobody", || state(&mut client, "fail"));
+    eventually("the cluster state is fail", || state(&mut client, "fail"));
     client.run("DEBUG DROP-CLUSTER-PACKET-FILTER -1");
-    eventually("it does again", || state(&mut client, "ok"));
+    eventually("the cluster state is ok again", || state(&mut client, "ok"));
     let unknown = client.run(&format!("DEBUG CLUSTERLINK KILL ALL {}", "0".repeat(40)));
     assert_eq!(unknown.error(), format!("ERR Unknown node {}", "0".repeat(40)));
 }
 
-/// Its clients' writes lay in its sockets while it was stopped. It answered OK, and threw them away when it learnt that it
-/// had been replaced.
+/// Regression: writes that arrived while a primary was suspended must not be acknowledged if it has
+/// been replaced in the meantime.
 #[test]
-fn a_primary_that_stood_still_takes_no_write_that_would_be_lost() {
+fn replaced_primary_rejects_writes_after_being_suspended() {
     let nodes = cluster(&[OURS; 3], &[(OURS, 0)]);
     let mut client = nodes[0].connect();
     assert_eq!(client.run("SET {06S}key before"), Reply::ok());

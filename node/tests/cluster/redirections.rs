@@ -1,10 +1,11 @@
-//! What clients of a cluster are told when they ask the wrong node, and what replicas do for them.
+//! Cluster redirections, and reads from replicas.
 
 use crate::common::cluster::{OURS, cluster, id};
 use crate::common::replication::config_set;
 use crate::common::{Client, Node, Reply, eventually};
 
-/// Two primaries, and a replica of the first. `foo` is the second one's, `bar` the first one's.
+/// Starts two primaries and a replica of the first. The first primary owns `bar` and the second
+/// owns `foo`.
 fn small_cluster() -> Vec<Node> {
     cluster(&[OURS; 2], &[(OURS, 0)])
 }
@@ -14,7 +15,7 @@ fn moved(slot: u16, node: &Node) -> String {
 }
 
 #[test]
-fn a_key_is_served_by_its_owner_and_read_from_a_replica_by_who_wants_that() {
+fn keys_are_served_by_their_owner_and_by_replicas_after_readonly() {
     let nodes = small_cluster();
     let mut clients: Vec<Client> = nodes.iter().map(Node::connect).collect();
     assert_eq!(clients[0].run("SET foo 1").error(), moved(12182, &nodes[1]));
@@ -26,7 +27,7 @@ fn a_key_is_served_by_its_owner_and_read_from_a_replica_by_who_wants_that() {
     let replica = &mut clients[2];
     assert_eq!(replica.run("GET bar").error(), moved(5061, &nodes[0]));
     assert_eq!(replica.run("READONLY"), Reply::ok());
-    eventually("the write comes to the replica", || {
+    eventually("the write reaches the replica", || {
         (replica.run("GET bar") == Reply::bulk("2")).then_some(())
     });
     assert_eq!(replica.run("SET bar 3").error(), moved(5061, &nodes[0]));
@@ -35,15 +36,16 @@ fn a_key_is_served_by_its_owner_and_read_from_a_replica_by_who_wants_that() {
     assert_eq!(replica.run("GET bar").error(), moved(5061, &nodes[0]));
 }
 
-/// These directives were taken and had no effect.
+/// Regression: the `cluster-announce-client-*` and `availability-zone` directives must affect
+/// replies to clients.
 #[test]
-fn clients_are_told_what_a_node_announces_for_them() {
+fn redirections_use_the_announced_client_address() {
     let nodes = small_cluster();
     let mut client = nodes[0].connect();
     config_set(&nodes[1], "cluster-announce-client-ipv4", "10.9.8.7");
     config_set(&nodes[1], "cluster-announce-client-port", "4444");
     config_set(&nodes[1], "availability-zone", "rack-1");
-    eventually("clients are sent there", || {
+    eventually("MOVED names the announced address", || {
         (client.run("GET foo").error() == "MOVED 12182 10.9.8.7:4444").then_some(())
     });
     for command in ["CLUSTER SLOTS", "CLUSTER SHARDS"] {
@@ -51,7 +53,7 @@ fn clients_are_told_what_a_node_announces_for_them() {
         assert!(told.contains("availability-zone") && told.contains("rack-1"), "{told}");
     }
     config_set(&nodes[0], "cluster-preferred-endpoint-type", "unknown-endpoint");
-    eventually("clients are sent to where they have reached this node", || {
+    eventually("MOVED has an empty host", || {
         (client.run("GET foo").error() == "MOVED 12182 :4444").then_some(())
     });
     for (name, value) in [("cluster-announce-client-ipv4", "10.9"), ("availability-zone", "a,b")] {
@@ -59,9 +61,9 @@ fn clients_are_told_what_a_node_announces_for_them() {
     }
 }
 
-/// The slots of a shard channel, and of the keys that a script declares, did not count.
+/// Regression: the single-slot rule also covers shard channels and the keys that a script declares.
 #[test]
-fn transactions_and_scripts_are_held_to_one_slot() {
+fn transactions_and_scripts_are_limited_to_one_slot() {
     let nodes = small_cluster();
     let mut client = nodes[0].connect();
     let mut inside = |commands: [&str; 2]| {
@@ -77,15 +79,15 @@ fn transactions_and_scripts_are_held_to_one_slot() {
     assert!(refused.error().contains("keys that do not hash to the same slot"), "{refused:?}");
 }
 
-/// They were told that a replica takes no writes.
+/// Regression: after a failover, transactions and scripts that write must get MOVED, not READONLY.
 #[test]
-fn who_writes_in_a_transaction_or_a_script_is_told_where_the_new_primary_is() {
+fn writing_transactions_and_scripts_are_redirected_after_failover() {
     let nodes = small_cluster();
     let mut client = nodes[0].connect();
     client.run("MULTI");
     assert_eq!(client.run("SET bar 1"), Reply::Simple("QUEUED".into()));
     assert_eq!(nodes[2].connect().run("CLUSTER FAILOVER"), Reply::ok());
-    eventually("it is a replica", || (nodes[0].info("role") == "slave").then_some(()));
+    eventually("the old primary is a replica", || (nodes[0].info("role") == "slave").then_some(()));
     assert_eq!(client.run("EXEC").error(), moved(5061, &nodes[2]));
     client.run("READONLY");
     let writes = client.run("EVAL \"#!lua\\nreturn redis.call('DEL', KEYS[1])\" 1 bar");
@@ -93,13 +95,13 @@ fn who_writes_in_a_transaction_or_a_script_is_told_where_the_new_primary_is() {
 }
 
 #[test]
-fn who_waits_for_a_key_is_told_where_its_slot_has_gone() {
+fn blocked_client_is_redirected_when_its_slot_moves() {
     let nodes = small_cluster();
     let mut waiting = nodes[0].connect();
     waiting.send_command(&["BLPOP", "bar", "0"]);
     let mut subscribed = nodes[0].connect();
     subscribed.run("SSUBSCRIBE bar");
-    eventually("the client waits", || (nodes[0].info("blocked_clients") == "1").then_some(()));
+    eventually("the client is blocked", || (nodes[0].info("blocked_clients") == "1").then_some(()));
     for node in [&nodes[1], &nodes[0]] {
         let give = ["CLUSTER", "SETSLOT", "5061", "NODE", &id(&nodes[1])];
         assert_eq!(node.connect().call(&give), Reply::ok());
@@ -119,7 +121,7 @@ fn messages_reach_subscribers_at_other_nodes() {
     for client in &mut everywhere {
         assert_eq!(client.read().texts(), ["message", "news", "all"]);
     }
-    // A shard channel is its slot's: the owner's, and its replicas'.
+    // A shard channel is served by its slot's owner and that node's replicas.
     let mut group = [nodes[0].connect(), nodes[2].connect()];
     for client in &mut group {
         assert_eq!(client.run("SSUBSCRIBE bar").to_string(), r#"["ssubscribe", "bar", :1]"#);

@@ -1,4 +1,4 @@
-//! Slots move from node to node, key by key, while clients use them.
+//! Key-by-key slot migration while clients use the slots.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -13,7 +13,7 @@ use crate::common::replication::Server;
 use crate::common::{Client, Node, Reply, eventually};
 
 #[test]
-fn slots_go_to_another_node_and_on_to_redis_and_back_while_an_application_writes() {
+fn resharding_between_ringfort_and_redis_loses_no_write() {
     let nodes = cluster(&[OURS, OURS, Server::Redis], &[]);
     let mut application = Application::start(&nodes[0], 0);
     let mut owned = slots(&nodes[0]);
@@ -42,10 +42,11 @@ fn slots_go_to_another_node_and_on_to_redis_and_back_while_an_application_writes
     assert!(!check.contains("[WARNING]"), "{check}");
 }
 
-/// What the nodes of a cluster answer about a slot on its way, with names in place of their ports and ids.
+/// Runs a key-by-key slot migration between two nodes of `kind`. Returns the replies, with ports
+/// and node IDs replaced by placeholders.
 fn answers(kind: Server) -> Vec<String> {
     let nodes = cluster(&[kind, kind], &[]);
-    // `{b}` lies in slot 3300, which is the first node's.
+    // `{b}` hashes to slot 3300, which the first node owns.
     let (mut from, mut to) = (nodes[0].connect(), nodes[1].connect());
     let mut answers = Vec::new();
     let names = [
@@ -72,7 +73,7 @@ fn answers(kind: Server) -> Vec<String> {
         (true, "CLUSTER COUNTKEYSINSLOT 3300"),
         (true, "MIGRATE 127.0.0.1 to-port \"\" 0 5000 KEYS {b}1 {b}none"),
         (true, "MIGRATE 127.0.0.1 to-port {b}none 0 5000"),
-        // One key is there, the others still here.
+        // One key is on the target; the others are still on the source.
         (true, "GET {b}1"),
         (true, "GET {b}2"),
         (true, "SET {b}new x"),
@@ -94,14 +95,14 @@ fn answers(kind: Server) -> Vec<String> {
         (false, "ASKING"),
         (false, "ASKING"),
         (false, "GET {b}new"),
-        // ASKING holds for a whole transaction.
+        // ASKING applies to a whole transaction.
         (false, "ASKING"),
         (false, "MULTI"),
         (false, "INCR {b}n"),
         (false, "INCR {b}n"),
         (false, "EXEC"),
         (false, "GET {b}n"),
-        // A transaction is let in as a whole.
+        // A transaction is accepted or redirected as a whole.
         (true, "MULTI"),
         (true, "DEL {b}3"),
         (true, "SET {b}3 again"),
@@ -124,17 +125,18 @@ fn answers(kind: Server) -> Vec<String> {
 }
 
 #[test]
-fn a_slot_on_its_way_is_answered_for_as_by_redis() {
+fn replies_for_a_migrating_slot_match_redis() {
     let theirs = answers(Server::Redis);
     assert!(theirs.iter().any(|answer| answer.contains("ASK 3300")), "{theirs:#?}");
-    // With several shards the node ended when a transaction or a script looked at such a key.
+    // Regression: with several workers, a transaction or script that reads a migrated key must not
+    // crash the node.
     for shards in [1, 2] {
         assert_eq!(answers(Server::Ours(shards)), theirs);
     }
 }
 
 #[test]
-fn who_waits_for_a_key_follows_the_slot_when_it_has_left() {
+fn blocked_client_is_redirected_after_the_migration() {
     let nodes: Vec<Node> = cluster(&[OURS, OURS], &[]);
     let mut waiters = [nodes[0].connect(), nodes[0].connect()];
     waiters[0].send_command(&["BLPOP", "{b}list", "{b}other", "0"]);
@@ -144,7 +146,7 @@ fn who_waits_for_a_key_follows_the_slot_when_it_has_left() {
     let (from_id, to_id) = (id(&nodes[0]), id(&nodes[1]));
     assert_eq!(to.run(&format!("CLUSTER SETSLOT 3300 IMPORTING {from_id}")), Reply::ok());
     from.run("MULTI");
-    // Its slot opens when the element is there already: who waits for it is served.
+    // The element is pushed before the slot starts migrating, so the blocked client is served.
     from.run("RPUSH {b}list element");
     from.run(&format!("CLUSTER SETSLOT 3300 MIGRATING {to_id}"));
     from.run("EXEC");
@@ -156,13 +158,13 @@ fn who_waits_for_a_key_follows_the_slot_when_it_has_left() {
     assert_eq!(waiters[1].read().error(), moved);
 }
 
-/// Reads what MIGRATE sends until this has come.
+/// Reads MIGRATE's output from `socket` until it contains `text`.
 fn read_until(socket: &mut TcpStream, text: &str) {
     let mut received = Vec::new();
     while !String::from_utf8_lossy(&received).contains(text) {
         let mut bytes = [0; 1024];
-        let length = socket.read(&mut bytes).expect("MIGRATE says more");
-        assert!(length > 0, "closed behind {}", received.escape_ascii());
+        let length = socket.read(&mut bytes).expect("read from MIGRATE");
+        assert!(length > 0, "connection closed after {}", received.escape_ascii());
         received.extend_from_slice(&bytes[..length]);
     }
 }
@@ -170,7 +172,7 @@ fn read_until(socket: &mut TcpStream, text: &str) {
 /// Regression: a write to a key whose copy is in transit must not be lost. It waits for MIGRATE,
 /// and is then redirected to the target.
 #[test]
-fn nobody_is_sent_after_a_key_while_its_copy_is_on_its_way() {
+fn write_to_a_key_in_transit_waits_for_migrate() {
     let nodes = cluster(&[OURS, OURS], &[]);
     let mut client = nodes[0].connect();
     client.run("SET {b}key old");
@@ -194,9 +196,10 @@ fn nobody_is_sent_after_a_key_while_its_copy_is_on_its_way() {
     assert_eq!(client.run("SET {b}key new").error(), sent_on);
 }
 
-/// The slot was empty when the operator's order came; what was written before every core knew of the new owner stayed behind.
+/// Regression: after CLUSTER SETSLOT NODE gives away an empty slot, no worker may still write a key
+/// to it.
 #[test]
-fn a_slot_that_is_given_away_gets_no_key_any_more() {
+fn reassigned_slot_accepts_no_more_keys() {
     let nodes = cluster(&[OURS, OURS], &[]);
     let (mine, other) = (id(&nodes[0]), id(&nodes[1]));
     let is_over = AtomicBool::new(false);
@@ -211,7 +214,7 @@ fn a_slot_that_is_given_away_gets_no_key_any_more() {
         let mut client = nodes[0].connect();
         let mut stranded = 0;
         for _ in 0..200 {
-            // Refused while there is a key.
+            // The command is rejected while the slot has a key.
             while client.run(&format!("CLUSTER SETSLOT 3300 NODE {other}")).is_error() {}
             stranded += client.run("CLUSTER COUNTKEYSINSLOT 3300").number();
             client.run(&format!("CLUSTER SETSLOT 3300 NODE {mine}"));
@@ -221,13 +224,14 @@ fn a_slot_that_is_given_away_gets_no_key_any_more() {
     });
 }
 
-/// It did not know that keys had left, and told clients that there were none.
+/// Regression: a replica promoted during a migration must know that the slot is migrating, and
+/// reply ASK for keys that have already moved.
 #[test]
-fn a_replica_that_takes_over_in_the_middle_knows_which_slots_are_open() {
+fn replica_promoted_during_a_migration_knows_the_open_slots() {
     let nodes = cluster(&[OURS, OURS], &[(OURS, 0), (OURS, 1)]);
     let [from, to, heir, other_heir] = &nodes[..] else { panic!("four") };
     let (mut source, mut target) = (from.connect(), to.connect());
-    // `{b}` lies in slot 3300, which is the first node's.
+    // `{b}` hashes to slot 3300, which the first node owns.
     assert_eq!(source.run("SET {b}left 1"), Reply::ok());
     assert_eq!(target.run(&format!("CLUSTER SETSLOT 3300 IMPORTING {}", id(from))), Reply::ok());
     assert_eq!(source.run(&format!("CLUSTER SETSLOT 3300 MIGRATING {}", id(to))), Reply::ok());
@@ -239,20 +243,20 @@ fn a_replica_that_takes_over_in_the_middle_knows_which_slots_are_open() {
     let reply = heir.connect().run("GET {b}left").to_string();
     assert!(reply.contains(&format!("ASK 3300 127.0.0.1:{}", to.port())), "{reply}");
 
-    // The other end is replaced too, and clients were sent to who had been there.
+    // If the target fails over too, ASK must name its successor.
     assert_eq!(other_heir.connect().run("CLUSTER FAILOVER"), Reply::ok());
     let sent_on = format!("ASK 3300 {}", address(other_heir));
-    eventually("clients are sent to the target's successor", || {
+    eventually("ASK names the target's successor", || {
         (heir.connect().run("GET {b}left").error() == sent_on).then_some(())
     });
-    // One that comes later had not heard of any open slot.
+    // A replica that joins later must also learn about the migrating slot.
     let late = member(OURS).node();
     meet(&late, heir);
-    eventually("it knows whom to follow", || {
+    eventually("the new node knows the primary", || {
         let follow = ["CLUSTER", "REPLICATE", &id(heir)];
         (late.connect().call(&follow) == Reply::ok()).then_some(())
     });
-    eventually("it knows which slots are open", || {
+    eventually("the new replica knows the migrating slot", || {
         let known = late.connect().run("CLUSTER NODES").text();
         known.contains(&format!("[3300->-{}]", id(other_heir))).then_some(())
     });

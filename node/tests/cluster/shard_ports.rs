@@ -1,4 +1,5 @@
-//! Each core has a port, where clients of the cluster find its slots.
+//! With `cluster-shard-ports`, each worker has its own port, and cluster clients are directed to
+//! the worker that owns a slot.
 
 use crate::common::cluster::{Application, OURS, join, member, wait_until_settled};
 use crate::common::replication::Server;
@@ -8,7 +9,7 @@ fn with_shard_ports(shards: usize) -> Node {
     member(Server::Ours(shards)).option("--cluster-shard-ports", "yes").node()
 }
 
-/// The port where a node sends clients for a slot, by CLUSTER SLOTS.
+/// Returns the port that `node` reports for `slot` in CLUSTER SLOTS.
 fn port_of(node: &Node, slot: i64) -> u16 {
     let answer = node.connect().run("CLUSTER SLOTS");
     let holds = |range: &&Reply| {
@@ -24,13 +25,13 @@ fn at_port(node: &Node, port: u16) -> Client {
 }
 
 #[test]
-fn cluster_clients_are_sent_to_the_core_that_has_the_slot() {
-    // `bar` is in slot 5061, the 79th block of 64, `foo` in slot 12182, the 190th.
+fn cluster_clients_are_directed_to_the_slots_worker() {
+    // `bar` is in slot 5061 (stripe 79), and `foo` is in slot 12182 (stripe 190).
     let nodes = [with_shard_ports(2), with_shard_ports(3), member(OURS).node()];
     join(&nodes, &[1]);
     let (bar, foo) = (nodes[0].port() + 1 + 79 % 2, nodes[1].port() + 1 + 190 % 3);
     for node in &nodes {
-        eventually("it has heard of all ports", || {
+        eventually("the node knows all worker ports", || {
             (port_of(node, 5061) == bar && port_of(node, 12182) == foo).then_some(())
         });
         let listed = node.connect().run("CLUSTER NODES").text();
@@ -41,7 +42,7 @@ fn cluster_clients_are_sent_to_the_core_that_has_the_slot() {
         (nodes[0].connect().run("GET foo").error() == moved).then_some(())
     });
 
-    // Any port of the right node does, but this one takes no hop.
+    // Any port of the right node works, but the owner's port needs no cross-worker hop.
     for port in nodes[0].port()..nodes[0].port() + 3 {
         assert_eq!(at_port(&nodes[0], port).run("SET bar 1"), Reply::ok());
     }
@@ -54,7 +55,7 @@ fn cluster_clients_are_sent_to_the_core_that_has_the_slot() {
 }
 
 #[test]
-fn a_stock_client_finds_all_cores_beside_a_genuine_node() {
+fn stock_client_uses_worker_ports_in_a_cluster_with_redis() {
     let nodes = [with_shard_ports(2), with_shard_ports(2), member(Server::Redis).node()];
     join(&nodes, &[]);
     wait_until_settled(&[&nodes[0], &nodes[1]]);
@@ -64,7 +65,7 @@ fn a_stock_client_finds_all_cores_beside_a_genuine_node() {
 }
 
 #[test]
-fn ports_of_cores_stay_where_they_are() {
+fn port_cannot_change_with_worker_ports() {
     let node = with_shard_ports(2);
     let refused = node.connect().run("CONFIG SET port 1");
     assert!(refused.error().contains("cluster-shard-ports"), "{refused}");

@@ -1,4 +1,4 @@
-//! Whole slots move from node to node at once, with all their keys, while clients use them and nodes die.
+//! Atomic slot migration (CLUSTER MIGRATESLOTS) while clients use the slots and nodes fail.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -25,7 +25,7 @@ fn keys_in_all(nodes: &[&Node]) -> i64 {
     nodes.iter().map(|node| node.connect().run("DBSIZE").integer()).sum()
 }
 
-/// A client that follows what nodes say of a slot.
+/// A client that follows MOVED redirections and retries on TRYAGAIN.
 struct Follower(Client);
 
 impl Follower {
@@ -33,7 +33,7 @@ impl Follower {
         Follower(node.connect())
     }
 
-    /// Commands of one transaction: what they answered.
+    /// Runs `commands` in a transaction, retrying after redirections, and returns their replies.
     fn transaction(&mut self, commands: &[&str]) -> Vec<Reply> {
         loop {
             let begun = self.0.run("MULTI");
@@ -67,11 +67,11 @@ impl Follower {
 }
 
 #[test]
-fn slots_go_back_and_forth_while_applications_use_them() {
+fn slots_migrate_back_and_forth_under_load() {
     let nodes = cluster(&[Server::Ours(2), Server::Ours(3), OURS], &[]);
     let mut application = Application::start(&nodes[0], 0);
     let stops = Arc::new(AtomicBool::new(false));
-    // All in slot 3300.
+    // All these keys are in slot 3300.
     let writers: Vec<_> = (0..2)
         .map(|number| {
             let (mut client, stops) = (Follower::of(&nodes[0]), Arc::clone(&stops));
@@ -100,7 +100,7 @@ fn slots_go_back_and_forth_while_applications_use_them() {
                 return taken;
             }
             let (writer, number) = element.split_once(':').expect("two parts");
-            // Each comes once, in its order.
+            // Each element arrives once, in order.
             let last = taken.insert(writer.to_owned(), number.parse().unwrap()).unwrap_or(0);
             assert_eq!(number, (last + 1).to_string());
         }
@@ -127,9 +127,10 @@ fn slots_go_back_and_forth_while_applications_use_them() {
     application.finds_all_that_was_confirmed();
 }
 
-/// The answer to MIGRATESLOTS is no promise that the move ends well, but what is known to be wrong is refused at once.
+/// An OK from MIGRATESLOTS does not guarantee success, but invalid requests are rejected
+/// immediately.
 #[test]
-fn moves_are_listed_and_refused_as_by_valkey() {
+fn migrations_are_listed_and_validated_like_valkey() {
     let nodes = cluster(&[OURS, OURS, Server::Redis], &[]);
     let [from, to, redis] = [&nodes[0], &nodes[1], &nodes[2]].map(id);
     let mut client = nodes[0].connect();
@@ -165,7 +166,7 @@ fn moves_are_listed_and_refused_as_by_valkey() {
     let order =
         format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 9 20 20 NODE {to} SLOTSRANGE 30 30 NODE {to}");
     assert_eq!(client.run(&order), Reply::ok());
-    let moves = eventually("both have ended", || {
+    let moves = eventually("both migrations have succeeded", || {
         let moves = client.run("CLUSTER GETSLOTMIGRATIONS").members().to_vec();
         moves.iter().all(|each| each.field("state").text() == "success").then_some(moves)
     });
@@ -182,7 +183,7 @@ fn moves_are_listed_and_refused_as_by_valkey() {
     wait_until_settled(&nodes.iter().collect::<Vec<_>>());
 }
 
-/// So many keys that a move takes a while.
+/// Writes `keys` keys to slot 3300, so that a migration takes a while.
 fn fill(node: &Node, keys: usize) {
     let mut client = node.connect();
     for first in (0..keys).step_by(1000) {
@@ -195,13 +196,13 @@ fn fill(node: &Node, keys: usize) {
 }
 
 #[test]
-fn a_move_that_is_cancelled_or_flushed_never_happened() {
+fn cancelled_or_flushed_migration_leaves_no_trace() {
     let nodes = cluster(&[OURS, OURS], &[]);
     let (from, to) = (&nodes[0], &nodes[1]);
     const KEYS: usize = 60_000;
     fill(from, KEYS);
     to.connect().run("SET foo bar");
-    // The target hears of the end of one later than of the next one, now and then.
+    // Occasionally the target learns of a cancellation only after the next migration has started.
     for _ in 0..20 {
         begin_move(from, to, 0, 8000);
         assert_eq!(from.connect().run("CLUSTER CANCELSLOTMIGRATIONS"), Reply::ok());
@@ -212,32 +213,32 @@ fn a_move_that_is_cancelled_or_flushed_never_happened() {
     begin_move(from, to, 0, 8000);
     assert_eq!(from.connect().run("FLUSHALL"), Reply::ok());
     let (state, message) = outcome(from);
-    // It may have been through when the other came.
+    // The migration may have finished before FLUSHALL ran.
     if state == "failed" {
         assert_eq!(message, "Data was flushed");
         assert_eq!(keys_in_all(&[from, to]), 1);
     }
-    // Nothing of it is in the way of the next one.
-    eventually("the target has given up too", || (!outcome(to).0.is_empty()).then_some(()));
+    // The aborted migration must not interfere with the next one.
+    eventually("the migration has ended on the target too", || (!outcome(to).0.is_empty()).then_some(()));
     fill(from, 1000);
     move_slots(from, to, 0, 8000);
     assert_eq!(to.connect().run("DBSIZE"), Reply::Integer(1001));
-    eventually("what has left is removed", || {
+    eventually("the source has deleted the migrated keys", || {
         (from.connect().run("DBSIZE") == Reply::Integer(0)).then_some(())
     });
 }
 
-/// A replica of the target gets what arrives with the stream, one that comes in the middle with its full sync; and a file that
-/// is saved meanwhile has nothing of it.
+/// A replica of the target gets imported keys through the replication stream, or through its full
+/// sync if it joins during the migration. An RDB saved in the meantime excludes them.
 #[test]
-fn replicas_and_files_are_made_while_slots_move() {
+fn full_sync_and_bgsave_work_during_a_migration() {
     let mut nodes = cluster(&[OURS, OURS, OURS], &[(OURS, 0), (OURS, 1)]);
     const KEYS: usize = 100_000;
     fill(&nodes[0], KEYS);
     nodes.push(member(OURS).node());
     meet(&nodes[5], &nodes[0]);
     let (from, to, late) = (&nodes[0], &nodes[1], &nodes[5]);
-    eventually("it knows the target", || {
+    eventually("the new node knows the target", || {
         late.connect().run("CLUSTER NODES").text().contains(&id(to)).then_some(())
     });
     begin_move(from, to, 0, 5000);
@@ -255,10 +256,10 @@ fn replicas_and_files_are_made_while_slots_move() {
         assert_same_data(&[to, replica]);
         assert_eq!(replica.connect().run("DBSIZE"), Reply::Integer(KEYS as i64));
     }
-    eventually("the source's replica has dropped them", || {
+    eventually("the source's replica has deleted the keys", || {
         (nodes[3].connect().run("DBSIZE") == Reply::Integer(0)).then_some(())
     });
-    // The replicas have all that the target had.
+    // The replicas have all of the target's data.
     nodes[1].signal(9);
     nodes[1].wait();
     let new = eventually("a replica takes over", || {
@@ -267,7 +268,8 @@ fn replicas_and_files_are_made_while_slots_move() {
     assert_eq!(nodes[new].connect().run("DBSIZE"), Reply::Integer(KEYS as i64));
 }
 
-/// A full sync wrote an RDB without field TTLs if only hashes of arriving slots had some, so the replica lost them.
+/// Regression: a full sync must preserve hash field TTLs even if only hashes in importing slots
+/// have them.
 #[test]
 fn a_replica_that_syncs_during_a_migration_gets_the_ttls_of_fields() {
     let nodes = cluster(&[OURS, OURS], &[]);
@@ -280,7 +282,7 @@ fn a_replica_that_syncs_during_a_migration_gets_the_ttls_of_fields() {
         (keys == Reply::Integer(1)).then_some(())
     });
     meet(&late, to);
-    eventually("it knows the target", || {
+    eventually("the new node knows the target", || {
         late.connect().run("CLUSTER NODES").text().contains(&id(to)).then_some(())
     });
     replicate(&late, to);
@@ -296,7 +298,7 @@ fn a_replica_that_syncs_during_a_migration_gets_the_ttls_of_fields() {
 }
 
 #[test]
-fn keys_that_arrive_count_nowhere_until_their_slots_are_there() {
+fn imported_keys_are_hidden_until_the_handover() {
     let nodes = cluster(&[OURS, OURS], &[(OURS, 1)]);
     let (from, to, replica) = (&nodes[0], &nodes[1], &nodes[2]);
     const KEYS: i64 = 1000;
@@ -314,16 +316,16 @@ fn keys_that_arrive_count_nowhere_until_their_slots_are_there() {
     }
     from.connect().run("DEBUG SLOTMIGRATION PREVENT-PAUSE 0");
     assert_eq!(outcome(from).0, "success");
-    eventually("they count where their slots are", || {
+    eventually("the keys are counted on the new owner", || {
         let sizes = [from, to, replica].map(|node| node.connect().run("DBSIZE").integer());
         (sizes == [0, KEYS, KEYS]).then_some(())
     });
 }
 
-/// A script that turned out to need more than its keys' shard was taken back and began again; the target had been told what it did
-/// the first time, and did it twice.
+/// Regression: if a script is rolled back and restarted to take more locks, the migration target
+/// must apply its writes only once.
 #[test]
-fn a_script_that_begins_again_counts_once_where_its_slot_goes() {
+fn restarted_script_is_applied_once_on_the_target() {
     let nodes = cluster(&[Server::Ours(2), OURS], &[]);
     let (from, to) = (&nodes[0], &nodes[1]);
     fill(from, 1000);
@@ -335,7 +337,7 @@ fn a_script_that_begins_again_counts_once_where_its_slot_goes() {
         let keys = to.connect().run("CLUSTER COUNTKEYSINSLOT 3300");
         (keys == Reply::Integer(1001)).then_some(())
     });
-    // Other cores take part in PUBLISH.
+    // PUBLISH involves other workers, which forces the restart.
     let script =
         "redis.call('INCR', KEYS[1]) redis.call('SET', KEYS[2], 1) redis.call('PUBLISH', 'c', 'x')";
     client.call(&["EVAL", script, "2", "{b}count", "{b}new"]);
@@ -371,14 +373,15 @@ fn a_value_of_two_hundred_megabytes_moves_while_others_are_served() {
     assert!(client.run("TTL {b}big").integer() > 9000);
 }
 
-/// How often a node is killed: `RINGFORT_SEEDS` says so for a longer run.
+/// Returns how many times a node is killed. Set `RINGFORT_SEEDS` for a longer run.
 fn deaths() -> usize {
     std::env::var("RINGFORT_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(4)
 }
 
-/// Each time the source or the target dies at another moment of a move, and its replica takes over.
+/// Kills the source or the target at a different point of each migration, and lets its replica take
+/// over.
 #[test]
-fn whoever_dies_the_slots_have_one_owner_with_all_their_keys() {
+fn slot_has_one_owner_with_all_keys_after_source_or_target_dies() {
     let mut nodes = cluster(&[OURS; 3], &[(OURS, 0), (OURS, 1)]);
     for node in &nodes {
         config_set(node, "cluster-node-timeout", "1500");
@@ -386,18 +389,18 @@ fn whoever_dies_the_slots_have_one_owner_with_all_their_keys() {
     }
     const KEYS: usize = 5000;
     fill(&nodes[0], KEYS);
-    // By group: who has been its primary, and who is it now.
+    // For each shard, the node indexes of its current primary and its replica.
     let mut groups = [(0, 3), (1, 4)];
     let (mut giver, mut counted) = (0, 0);
     for death in 0..deaths() {
         let (from, to) = (groups[giver].0, groups[1 - giver].0);
         begin_move(&nodes[from], &nodes[to], 3300, 3300);
         let dies = death / 2 % 2;
-        // From before the first key to after the last.
+        // The delay ranges from before the first key is sent to after the last.
         let dies_at = Instant::now() + Duration::from_micros(death as u64 * 7919 % 30_000);
         let mut client = nodes[from].connect();
         while Instant::now() < dies_at {
-            // What a replica has counts.
+            // Only writes that a replica has acknowledged must survive.
             match client.run("INCR {b}count") {
                 Reply::Integer(count) if client.run("WAIT 1 100") == Reply::Integer(1) => {
                     counted = count
@@ -415,28 +418,30 @@ fn whoever_dies_the_slots_have_one_owner_with_all_their_keys() {
         groups[dies] = (new, old);
         wait_until_settled(&nodes.iter().collect::<Vec<_>>());
         let primaries = [groups[0].0, groups[1].0].map(|at| &nodes[at]);
-        // One end may have outlived a move that it has to bring to its end.
+        // The surviving node may still have to end its side of the migration.
         primaries.into_iter().for_each(wait_until_no_move);
-        let sizes = eventually("what has left is removed", || {
+        let sizes = eventually("one side has deleted its copy of the keys", || {
             let sizes = primaries.map(|node| node.connect().run("DBSIZE").integer());
             sizes.contains(&0).then_some(sizes)
         });
-        giver = sizes.iter().position(|size| *size > 0).expect("somebody has the keys");
+        giver = sizes.iter().position(|size| *size > 0).expect("one primary has the keys");
         let expected = KEYS as i64 + i64::from(counted > 0);
         assert!((expected..=KEYS as i64 + 1).contains(&sizes[giver]), "{sizes:?}");
         let count = primaries[giver].connect().run("GET {b}count");
-        assert!(counted == 0 || count.number() >= counted, "{count:?} of {counted}");
+        assert!(counted == 0 || count.number() >= counted, "counter is {count:?}, but {counted} was confirmed");
     }
 }
 
-/// A client of the node that a refusal names, or the same.
+/// Returns a client connected to the node that a MOVED error names, or the same client after
+/// TRYAGAIN.
 fn follower(client: Client, refused: &str) -> Client {
     let mut follower = Follower(client);
     follower.follow(refused);
     follower.0
 }
 
-/// The other nodes believe that a slot is its own from then on, whoever has its keys.
+/// Makes `claimant` claim `slot` without migrating its keys. The other nodes then accept it as the
+/// owner.
 fn claim(claimant: &Node, owner: &Node, slot: u16) {
     let mut client = claimant.connect();
     for order in [format!("IMPORTING {}", id(owner)), format!("NODE {}", id(claimant))] {
@@ -444,34 +449,35 @@ fn claim(claimant: &Node, owner: &Node, slot: u16) {
     }
 }
 
-/// The keys of slots that had left were removed before anything else that the cluster wanted of the data. With many of them the
-/// node held writes back for seconds, said nothing about the cluster, and served slots that it had lost since.
+/// Regression: deleting the keys of lost slots must not delay other cluster updates. Meanwhile the
+/// node must accept writes, answer CLUSTER commands, and stop serving further slots that it loses.
 #[test]
-fn a_node_follows_its_cluster_while_it_removes_the_keys_of_slots_that_have_left() {
+fn cluster_updates_continue_while_keys_of_lost_slots_are_deleted() {
     let nodes = cluster(&[Server::Ours(2), OURS], &[]);
     let (from, to) = (&nodes[0], &nodes[1]);
     config_set(from, "busy-reply-threshold", "600000");
     const KEYS: usize = 5000;
     fill(from, KEYS);
-    // Nothing can be removed from the shard that a script has.
+    // No key can be deleted from the stripe that the script has locked.
     let mut script = from.connect();
     let forever = "redis.log(redis.LOG_WARNING, 'it has begun') while true do end";
     script.send_command(&["EVAL_RO", forever, "1", "{b}key:0"]);
     eventually("the script runs", || from.log().contains("it has begun").then_some(()));
     claim(to, from, 3300);
     let mut client = from.connect();
-    eventually("it says that the slot has left", || {
+    eventually("the source reports that it lost the slot", || {
         client.run("CLUSTER NODES").text().contains(" 0-3299 ").then_some(())
     });
-    // On the other shard.
+    // This key belongs to the other worker.
     assert_eq!(client.run("SET {aa} x"), Reply::ok());
     let slot = client.run("CLUSTER KEYSLOT aa").integer() as u16;
     claim(to, from, slot);
-    eventually("it serves the next slot no longer", || {
+    eventually("the source stops serving the second slot", || {
         client.run("GET {aa}").is_error().then_some(())
     });
 
-    // The slot comes back while it still has keys. What is written to it then must not go with them.
+    // The slot is imported again while its old keys still exist. New writes to it must not be
+    // deleted with them.
     let mut returning = from.connect();
     returning.send_command(&["CLUSTER", "SETSLOT", "3300", "IMPORTING", &id(to)]);
     assert_eq!(client.run("SCRIPT KILL"), Reply::ok());
@@ -482,21 +488,21 @@ fn a_node_follows_its_cluster_while_it_removes_the_keys_of_slots_that_have_left(
     assert_eq!(client.run("CLUSTER GETKEYSINSLOT 3300 10").texts(), ["{b}new"]);
 }
 
-/// While the disk kept nodes.conf waiting, the time was up for which writes were held back. They were confirmed; then the grant
-/// went out, and the source removed them with the slot.
+/// Regression: the write pause must not time out while the slot grant waits for nodes.conf to be
+/// written. Writes acknowledged in that window would be deleted with the slot.
 #[test]
-fn no_write_is_confirmed_while_a_grant_waits_to_go_out() {
+fn no_write_is_acknowledged_while_a_slot_grant_is_pending() {
     let mut nodes = cluster(&[OURS, OURS], &[]);
     let (from, to) = (&nodes[0], &nodes[1]);
     nodes.iter().for_each(|node| config_set(node, "cluster-node-timeout", "30000"));
     let mut client = from.connect();
     client.run("DEBUG SLOTMIGRATION PREVENT-FAILOVER 1");
     begin_move(from, to, 3300, 3300);
-    eventually("writes are held back", || {
+    eventually("writes are paused", || {
         let moves = client.run("CLUSTER GETSLOTMIGRATIONS");
         (moves.members()[0].field("state").text() == "failover-paused").then_some(())
     });
-    // Nobody reads from it, so what is written there takes for ever.
+    // Nothing reads from this FIFO, so writing nodes.conf blocks forever.
     let next_state = from.directory().join(format!("nodes.conf.tmp-{}", from.pid()));
     assert!(Command::new("mkfifo").arg(next_state).status().unwrap().success());
     client.run("DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
@@ -506,37 +512,38 @@ fn no_write_is_confirmed_while_a_grant_waits_to_go_out() {
     nodes[0].wait();
 }
 
-/// Each held back what the other one sent, until both gave up.
+/// Regression: two migrations in opposite directions must not block each other through their write
+/// pauses.
 #[test]
-fn two_nodes_give_each_other_slots_at_the_same_time() {
+fn migrations_in_opposite_directions_run_concurrently() {
     let nodes = cluster(&[OURS, OURS], &[]);
     fill(&nodes[0], 1000);
     nodes[1].connect().run("SET {a}key value");
     let mut client = nodes[0].connect();
     client.run("DEBUG SLOTMIGRATION PREVENT-FAILOVER 1");
     begin_move(&nodes[0], &nodes[1], 3300, 3300);
-    eventually("writes are held back", || {
+    eventually("writes are paused", || {
         let moves = client.run("CLUSTER GETSLOTMIGRATIONS");
         (moves.members()[0].field("state").text() == "failover-paused").then_some(())
     });
     begin_move(&nodes[1], &nodes[0], 15495, 15495);
-    eventually("the other one is through", || {
+    eventually("the second migration succeeds", || {
         let moves = nodes[1].connect().run("CLUSTER GETSLOTMIGRATIONS");
         (moves.members()[0].field("state").text() == "success").then_some(())
     });
     client.run("DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
     wait_until_no_move(&nodes[0]);
-    eventually("both have what the other one had", || {
+    eventually("the nodes have swapped their keys", || {
         let keys = |node: &Node| node.connect().run("DBSIZE");
         (keys(&nodes[0]) == Reply::Integer(1) && keys(&nodes[1]) == Reply::Integer(1000))
             .then_some(())
     });
 }
 
-/// A target that became a replica in the middle removed what had come, and wrote that into what is its primary's stream: from then
-/// on it was further than its primary.
+/// Regression: a target that becomes a replica during a migration must not append its cleanup to
+/// the replication log, or its offset would be ahead of its primary's.
 #[test]
-fn a_target_that_becomes_a_replica_writes_nothing_of_its_own() {
+fn demoted_target_does_not_write_to_the_replication_log() {
     let nodes = cluster(&[OURS, OURS], &[(OURS, 1)]);
     let (from, to, replica) = (&nodes[0], &nodes[1], &nodes[2]);
     fill(from, 1000);
@@ -550,7 +557,7 @@ fn a_target_that_becomes_a_replica_writes_nothing_of_its_own() {
     wait_until_primary(replica);
     wait_until_replica_of(to, replica);
     assert_eq!(outcome(from).0, "failed");
-    eventually("nothing is left of the move", || {
+    eventually("the imported keys are deleted", || {
         let keys = |node: &Node| node.connect().run("CLUSTER COUNTKEYSINSLOT 3300").integer();
         (keys(to) == 0 && keys(replica) == 0).then_some(())
     });

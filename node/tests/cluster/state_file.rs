@@ -1,4 +1,5 @@
-//! nodes.conf: a node that restarts finds its place there, and no node starts with a file that is broken or another's.
+//! nodes.conf restores a node's identity and slots after a restart. A node refuses to start if the
+//! file is corrupt or in use by another node.
 
 use std::fs;
 
@@ -6,7 +7,7 @@ use crate::common::cluster::{OURS, cluster, id, member, slots, wait_until_settle
 use crate::common::{Node, Reply, eventually};
 
 #[test]
-fn a_node_restarts_into_its_place() {
+fn node_keeps_its_id_and_slots_after_a_restart() {
     let mut nodes = cluster(&[OURS; 3], &[(OURS, 1)]);
     let (name, owned) = (id(&nodes[0]), slots(&nodes[0]));
     for number in [0, 3] {
@@ -19,10 +20,10 @@ fn a_node_restarts_into_its_place() {
     assert_eq!(slots(&nodes[0]), owned);
 }
 
-/// A primary that stopped between a slot's leaving and the removal of its keys kept them for ever. Here it finds the file of
-/// another node in place of its own.
+/// Regression: a primary that stopped after losing a slot, but before deleting its keys, must
+/// delete them at startup. The test simulates this with another node's RDB.
 #[test]
-fn keys_of_other_nodes_slots_are_deleted_after_a_start_and_slots_without_owner_are_taken() {
+fn startup_deletes_keys_of_foreign_slots_and_claims_unowned_slots() {
     let mut nodes = cluster(&[OURS; 2], &[]);
     let keys_of = |node: &Node| node.connect().run("DBSIZE").integer();
     // Slots 12182 and 15495.
@@ -36,7 +37,7 @@ fn keys_of_other_nodes_slots_are_deleted_after_a_start_and_slots_without_owner_a
     fs::copy(&file, nodes[0].directory().join("dump.rdb")).expect("copy it");
     nodes[0].start_again();
     assert!(nodes[0].wait_for_log("keys of 2 slots that are other nodes'"));
-    eventually("they are deleted", || (keys_of(&nodes[0]) == 0).then_some(()));
+    eventually("the keys are deleted", || (keys_of(&nodes[0]) == 0).then_some(()));
     assert_eq!(keys_of(&nodes[1]), 2);
 
     let mut new = member(OURS).node();
@@ -44,29 +45,29 @@ fn keys_of_other_nodes_slots_are_deleted_after_a_start_and_slots_without_owner_a
     new.wait();
     fs::copy(&file, new.directory().join("dump.rdb")).expect("copy it");
     new.start_again();
-    eventually("it owns the slots", || (slots(&new).len() == 2).then_some(()));
+    eventually("the new node owns the slots", || (slots(&new).len() == 2).then_some(()));
     assert_eq!(keys_of(&new), 2);
 }
 
 #[test]
-fn a_torn_file_is_refused_with_what_to_do() {
+fn truncated_nodes_conf_stops_startup_with_advice() {
     let mut node = cluster(&[OURS], &[]).remove(0);
     node.signal(9);
     node.wait();
     let path = node.directory().join("nodes.conf");
-    let whole = fs::read(&path).expect("it was written");
+    let whole = fs::read(&path).expect("read nodes.conf");
     fs::write(&path, &whole[..whole.len() / 2]).expect("write it");
     let (status, log) = member(OURS).in_directory_of(&node).refused();
     assert!(!status.success());
     assert!(log.contains("corrupted cluster config file"), "{log}");
     assert!(log.contains("Put back a copy of it, or remove it"), "{log}");
-    assert_eq!(fs::read(&path).expect("it is left as it was"), &whole[..whole.len() / 2]);
+    assert_eq!(fs::read(&path).expect("read nodes.conf again"), &whole[..whole.len() / 2]);
 }
 
 #[test]
-fn a_file_belongs_to_one_node() {
+fn nodes_conf_is_locked_by_its_node() {
     let node = cluster(&[OURS], &[]).remove(0);
-    // The file has been replaced since the start: the new one is locked too.
+    // SAVECONFIG replaces the file. The new file must be locked too.
     assert_eq!(node.connect().run("CLUSTER SAVECONFIG"), Reply::ok());
     let (status, log) = member(OURS).in_directory_of(&node).refused();
     assert!(!status.success());

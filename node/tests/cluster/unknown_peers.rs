@@ -1,4 +1,5 @@
-//! Whoever reaches the cluster bus can talk to a node, but not make it busy or large before he is a member.
+//! Any peer can connect to the cluster bus, but it must not be able to consume much CPU or memory
+//! until it is a cluster member.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -11,7 +12,8 @@ const HEADER_BYTES: usize = 2256;
 const MEET: u16 = 2;
 const PUBLISH: u16 = 4;
 
-/// A message of a node that nobody knows, which says that it lives on port 1. `length`: as it is announced.
+/// Builds a cluster bus message from an unknown node that announces port 1. `length` is the total
+/// length that the header declares.
 fn message(kind: u16, count: u16, length: usize, body: &[u8]) -> Vec<u8> {
     let mut bytes = vec![0; HEADER_BYTES];
     bytes[..4].copy_from_slice(b"RCmb");
@@ -24,7 +26,7 @@ fn message(kind: u16, count: u16, length: usize, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Members that are none, each at another port where nobody answers.
+/// Builds gossip entries for `count` nonexistent nodes, each on a different port.
 fn invented(count: u16) -> Vec<u8> {
     let entry = |number: u16| {
         let mut bytes = format!("{number:040x}").into_bytes();
@@ -32,7 +34,7 @@ fn invented(count: u16) -> Vec<u8> {
         bytes[48..57].copy_from_slice(b"127.0.0.1");
         bytes[94..96].copy_from_slice(&number.to_be_bytes());
         bytes[96..98].copy_from_slice(&number.to_be_bytes());
-        // A primary.
+        // The primary flag.
         bytes[99] = 2;
         bytes
     };
@@ -46,7 +48,7 @@ fn connect(node: &Node) -> TcpStream {
     stream
 }
 
-/// Waits until the node closes the connection.
+/// Reads until the node closes the connection. Returns false on a timeout or another error.
 fn is_closed(stream: &mut TcpStream) -> bool {
     match stream.read(&mut [0; 4096]) {
         Ok(count) => count == 0 || is_closed(stream),
@@ -55,34 +57,34 @@ fn is_closed(stream: &mut TcpStream) -> bool {
 }
 
 #[test]
-fn a_stranger_brings_no_members_with_him() {
+fn gossip_from_an_unknown_peer_adds_no_nodes() {
     let node = member(OURS).node();
     let mut stream = connect(&node);
     let gossip = invented(1000);
     let meet = message(MEET, 1000, HEADER_BYTES + gossip.len(), &gossip);
     stream.write_all(&meet).expect("send it");
-    // It is answered when it has been read.
+    // The reply shows that the node has processed the message.
     stream.read_exact(&mut [0; HEADER_BYTES]).expect("an answer");
-    // Itself, and the one that it tries to reach.
+    // The node knows itself, and possibly the sender, which it is trying to reach.
     let known = cluster_field(&mut node.connect(), "cluster_known_nodes");
     assert!(["1", "2"].contains(&known.as_str()), "{known}");
 }
 
 #[test]
-fn a_stranger_cannot_fill_the_memory() {
+fn unknown_peer_cannot_exhaust_memory() {
     let mut node = member(OURS).node();
     let mut stream = connect(&node);
     let publish = message(PUBLISH, 0, 400 << 20, &[0; 8]);
     stream.write_all(&publish).expect("send it");
     let part = vec![0; 64 << 10];
     let sent = (0..400 << 4).take_while(|_| stream.write_all(&part).is_ok()).count();
-    assert!(sent < 320, "{sent} parts of 64 KiB were taken");
+    assert!(sent < 320, "the node accepted {sent} chunks of 64 KiB");
     assert!(is_closed(&mut stream));
     assert!(node.wait_for_log("it is from no node that we know, and sends too much"));
 }
 
 #[test]
-fn strangers_cannot_take_all_connections() {
+fn unknown_peers_cannot_exhaust_connections() {
     let mut node = member(OURS).node();
     let mut first = connect(&node);
     let _others: Vec<TcpStream> = (0..250).map(|_| connect(&node)).collect();

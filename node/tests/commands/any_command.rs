@@ -1,8 +1,9 @@
-//! Any command, whatever stands around it, leaves the node alive: several cores share the keys, so a command that reaches for one
-//! in a way of its own could end the process.
+//! No command may crash the node, in any context. Workers share the key space, so a command that
+//! accesses a key without locking it would abort the process.
 //!
-//! Commands are made from what COMMAND DOCS says of their arguments. They run by themselves, in transactions and in scripts, on a
-//! node of its own, in a cluster with slots that are being resharded, on a replica, and in a full cache during a snapshot.
+//! Commands are generated from the argument specifications in COMMAND DOCS. They run alone, in
+//! transactions and in scripts: on a standalone node, in a cluster during resharding, on a replica,
+//! and in a full cache during a snapshot.
 
 use crate::common::cluster::{cluster, id};
 use crate::common::replication::{
@@ -10,7 +11,8 @@ use crate::common::replication::{
 };
 use crate::common::{Client, Node, Random, Reply};
 
-/// Commands that end the node or the connection, change its role, or wait for what does not come.
+/// Commands that are skipped because they stop the node, close the connection, change the role, or
+/// block indefinitely.
 const NOT_TRIED: &[&str] = &[
     "shutdown",
     "debug",
@@ -52,7 +54,7 @@ const NOT_TRIED: &[&str] = &[
     "migrate",
 ];
 
-/// A command with its arguments, as COMMAND DOCS has them.
+/// A command's name and its argument specifications from COMMAND DOCS.
 struct Known {
     words: Vec<String>,
     arguments: Vec<Reply>,
@@ -79,7 +81,8 @@ fn add(known: &mut Vec<Known>, name: &str, docs: &Reply) {
     }
 }
 
-/// Makes the words of an argument. `keys`: how many follow the number of keys that was said last.
+/// Appends random values for `argument` to `words`. `keys` is the number of keys that the last
+/// `numkeys` argument announced.
 fn write(random: &mut Random, argument: &Reply, keys: &mut usize, words: &mut Vec<String>) {
     let pairs = argument.pairs();
     let field = |wanted: &str| {
@@ -101,7 +104,7 @@ fn write(random: &mut Random, argument: &Reply, keys: &mut usize, words: &mut Ve
     for _ in 0..times {
         let children = || field("arguments").unwrap().members().to_vec();
         match &*kind {
-            // Few keys, in a slot that is being resharded, in one that is not, and in others.
+            // A few keys: in a migrating slot, in a stable slot, and in another slot.
             "key" => {
                 words.push((*random.pick(&["{b}1", "{b}2", "{b}3", "{c}1", "{c}2", "x"])).into())
             }
@@ -109,7 +112,7 @@ fn write(random: &mut Random, argument: &Reply, keys: &mut usize, words: &mut Ve
                 *keys = 1 + random.below(2);
                 words.push(keys.to_string());
             }
-            // XREAD would wait for ever with 0.
+            // XREAD would block forever with 0.
             "integer" if name == "milliseconds" => words.push("1".into()),
             "integer" => words.push(random.below(3).to_string()),
             "double" => words.push("0.01".into()),
@@ -133,9 +136,9 @@ fn command(random: &mut Random, known: &[Known]) -> Vec<String> {
     words
 }
 
-/// Sends random commands to the nodes, which have to answer each.
+/// Sends random commands to the nodes and asserts that each gets a reply.
 ///
-/// `RINGFORT_SEEDS=n` does so with so many seeds.
+/// `RINGFORT_SEEDS=n` runs `n` seeds.
 fn try_commands(nodes: &[&Node]) {
     try_commands_with(nodes, &mut || {});
 }
@@ -177,29 +180,29 @@ fn try_seed(nodes: &[&Node], seed: u64, before_step: &mut dyn FnMut()) {
             _ => run(command(random, &known)),
         }
     }
-    assert!(served > STEPS / 2, "only {served} commands were served");
+    assert!(served > STEPS / 2, "only {served} commands succeeded");
     for node in nodes {
         assert_eq!(node.connect().run("PING"), Reply::Simple("PONG".into()));
     }
 }
 
 #[test]
-fn no_command_ends_a_node() {
+fn no_command_crashes_a_node() {
     try_commands(&[&Server::Ours(2).node()]);
 }
 
 #[test]
-fn no_command_ends_a_node_of_a_cluster() {
+fn no_command_crashes_a_cluster_node() {
     let nodes = cluster(&[Server::Ours(2), Server::Ours(2)], &[]);
     let (from, to) = (&nodes[0], &nodes[1]);
-    // `{b}` lies in slot 3300, which the first node has.
+    // `{b}` hashes to slot 3300, which the first node owns.
     to.connect().run(&format!("CLUSTER SETSLOT 3300 IMPORTING {}", id(from)));
     from.connect().run(&format!("CLUSTER SETSLOT 3300 MIGRATING {}", id(to)));
     try_commands(&[from, to]);
 }
 
 #[test]
-fn no_command_ends_a_replica() {
+fn no_command_crashes_a_replica() {
     let primary = Server::Ours(2).node();
     let replica = replica_of(&primary, Server::Ours(2));
     config_set(&replica, "replica-read-only", "no");
@@ -209,7 +212,7 @@ fn no_command_ends_a_replica() {
 
 /// Before each step a large write keeps the cache full, and a snapshot starts if none is running.
 #[test]
-fn no_command_ends_a_full_cache_during_a_snapshot() {
+fn no_command_crashes_a_full_cache_during_a_snapshot() {
     for workers in [1, 4] {
         let node = Server::Ours(workers).start().option("--rdb-key-save-delay", "2000").node();
         let replica = replica_of(&node, Server::Ours(2));

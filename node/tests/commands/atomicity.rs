@@ -1,7 +1,8 @@
-//! Commands and transactions over keys of all shards are atomic and isolated, whatever core a
-//! connection is on, and one connection's writes become visible in the order it sent them.
+//! Multi-key commands and transactions are atomic and isolated across workers, and a connection's
+//! writes become visible in the order in which they were sent.
 //!
-//! Each test runs many clients for a bounded number of rounds and checks what must hold in every reply.
+//! Each test runs many clients for a fixed number of iterations and checks an invariant on every
+//! reply.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread;
@@ -9,7 +10,7 @@ use std::thread;
 use crate::common::client::words;
 use crate::common::{Client, Meeting, Node, Random, Reply};
 
-/// The test on nodes of one, two, four and eight shards.
+/// Generates tests that run `$check` against nodes with one, two, four and eight workers.
 macro_rules! on_shards {
     ($name:ident, $check:path) => {
         mod $name {
@@ -47,7 +48,7 @@ on_shards!(a_stream_of_transactions_lets_others_have_their_turn, super::check_no
 on_shards!(a_transaction_without_memory_runs_not_at_all, super::check_out_of_memory);
 on_shards!(unwanted_replies_stay_away_wherever_they_come_from, super::check_reply_modes);
 
-/// Enough keys that four shards hold several each.
+/// Returns `count` key names that spread over the workers.
 fn spread_keys(count: usize) -> Vec<String> {
     (0..count).map(|number| format!("spread:{number}")).collect()
 }
@@ -61,7 +62,7 @@ fn with_keys(name: &str, keys: &[String]) -> Vec<String> {
     [name.to_owned()].into_iter().chain(keys.iter().cloned()).collect()
 }
 
-/// MULTI, the commands, EXEC in one pipeline; gives EXEC's reply.
+/// Sends MULTI, `commands` and EXEC in one pipeline, and returns EXEC's reply.
 fn transaction(client: &mut Client, commands: &[Vec<String>]) -> Reply {
     let mut all = vec![vec!["MULTI".to_owned()]];
     all.extend_from_slice(commands);
@@ -110,7 +111,7 @@ fn check_whole_writes(node: &Node) {
                     assert_eq!(values.len(), keys.len());
                     assert!(
                         values.iter().all(|value| value == &values[0]),
-                        "half a write: {values:?}"
+                        "partial write is visible: {values:?}"
                     );
                     reads.fetch_add(1, Ordering::Relaxed);
                 }
@@ -121,7 +122,7 @@ fn check_whole_writes(node: &Node) {
     assert!(reads.load(Ordering::Relaxed) > 0);
 }
 
-/// Waits for the writers, then lets the readers end, also when a writer failed.
+/// Joins the writers and then signals the readers to stop, even if a writer panicked.
 fn finish(writers: Vec<thread::ScopedJoinHandle<'_, ()>>, writing: &AtomicBool) {
     let results: Vec<_> = writers.into_iter().map(|writer| writer.join()).collect();
     writing.store(false, Ordering::Relaxed);
@@ -191,7 +192,7 @@ fn check_visible_order(node: &Node) {
             scope.spawn(move || {
                 let mut client = node.connect();
                 while writing.load(Ordering::Relaxed) {
-                    // The later written is read first, one after the other, or all at once.
+                    // Read the keys with one MGET, or one by one in reverse order of writing.
                     let values: Vec<i64> = if reader == 0 {
                         client
                             .call(&with_keys("MGET", keys))
@@ -212,7 +213,7 @@ fn check_visible_order(node: &Node) {
                     let at_once = reader != 0 || values[0] - values[values.len() - 1] <= 1;
                     assert!(
                         in_order && at_once,
-                        "a later write was visible before an earlier: {values:?}"
+                        "a later write was visible before an earlier one: {values:?}"
                     );
                 }
             });
@@ -226,7 +227,7 @@ fn check_msetnx(node: &Node) {
     const ROUNDS: usize = 120;
     const CLIENTS: usize = 4;
     let barrier = Meeting::of(CLIENTS);
-    // Neighbours share keys: each client wants its own and the next one's.
+    // Each client sets three of the four keys, so the key sets overlap.
     let wanted = |round: usize, client: usize| -> Vec<String> {
         (0..3).map(|number| format!("nx:{round}:{}", (client + number) % CLIENTS)).collect()
     };
@@ -251,7 +252,7 @@ fn check_msetnx(node: &Node) {
     });
     let mut connection = node.connect();
     for round in 0..ROUNDS {
-        // Any two of the four wishes share a key, so exactly one is granted.
+        // Any two of the four key sets overlap, so exactly one MSETNX succeeds.
         let won: Vec<usize> = (0..CLIENTS)
             .zip(&winners)
             .filter(|(_, won)| won[round])
@@ -286,7 +287,8 @@ fn check_rename(node: &Node) {
                         let name = *random.pick(&["RENAME", "RENAMENX"]);
                         match client.call(&[name, from, to]) {
                             Reply::Error(text) => assert_eq!(text, "ERR no such key"),
-                            // RENAMENX to itself finds the new name taken.
+                            // RENAMENX of a key to itself returns 0, because the destination
+                            // exists.
                             reply => {
                                 let own = name == "RENAMENX" && from == to;
                                 assert!(
@@ -383,7 +385,7 @@ fn check_deletions(node: &Node) {
                     barrier.wait();
                     let name = if round % 2 == 0 { "DEL" } else { "UNLINK" };
                     let count = connection.call(&with_keys(name, keys)).integer();
-                    assert!(count == 0 || count == keys.len() as i64, "{name} took {count}");
+                    assert!(count == 0 || count == keys.len() as i64, "{name} deleted {count} keys");
                     deleted.fetch_add(count, Ordering::SeqCst);
                     assert_eq!(connection.call(&with_keys("EXISTS", keys)), Reply::Integer(0));
                     barrier.wait();
@@ -418,7 +420,7 @@ fn check_swapdb(node: &Node) {
                     let values = client.call(&with_keys("MGET", keys)).texts();
                     assert!(
                         values.iter().all(|value| *value == values[0]),
-                        "half swapped: {values:?}"
+                        "partial swap is visible: {values:?}"
                     );
                 }
             });
@@ -428,7 +430,8 @@ fn check_swapdb(node: &Node) {
     assert_eq!(client.run("GET spread:0"), Reply::bulk("zero"));
 }
 
-/// Every kind of command that needs several shards, from every side at once, in deep pipelines.
+/// Runs all kinds of multi-key commands concurrently, in random key order and deep pipelines, and
+/// checks that they all finish.
 fn check_no_deadlock(node: &Node) {
     let keys = spread_keys(10);
     thread::scope(|scope| {
@@ -476,7 +479,8 @@ fn check_no_deadlock(node: &Node) {
     assert_eq!(node.connect().run("PING"), Reply::Simple("PONG".into()));
 }
 
-/// More clients than a shard can serve at once stop it for one transaction after the other.
+/// Checks that single-key reads are still served while eight clients keep locking the same keys
+/// with MSET.
 fn check_no_starvation(node: &Node) {
     let keys = spread_keys(12);
     node.connect().call(&mset(&keys, "start"));
@@ -502,8 +506,8 @@ fn check_no_starvation(node: &Node) {
     });
 }
 
-/// A transaction whose keys were all on one shard took its place in the order of all transactions where that shard was not
-/// its client's own.
+/// Regression: a transaction on a single key must not count as a multi-worker command, whichever
+/// worker its client is on.
 fn check_one_shard(node: &Node) {
     let mut other = node.connect();
     let clients: Vec<Client> = (0..4).map(|_| node.connect()).collect();
@@ -536,7 +540,7 @@ fn check_reply_modes(node: &Node) {
         commands.push(words("CLIENT REPLY SKIP"));
         commands.push(words(&format!("GET {key}")));
     }
-    // An error uses SKIP up, too.
+    // An error reply also consumes SKIP.
     for line in ["CLIENT REPLY SKIP", "NOSUCH", "PING", "CLIENT REPLY SKIP", "EXEC", "ECHO end"] {
         commands.push(words(line));
     }

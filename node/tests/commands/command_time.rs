@@ -24,7 +24,8 @@ fn milliseconds(time: &Reply) -> i64 {
     parts[0] * 1000 + parts[1] / 1000
 }
 
-/// Regression: a TTL that is set after a slow command of the same batch counts from after it.
+/// Regression: a TTL that is set after a slow command in the same batch must count from the end of
+/// the slow command.
 #[test]
 fn a_ttl_counts_from_its_own_command() {
     let set = format!("SET lock me PX {TTL_MS}");
@@ -45,7 +46,7 @@ fn a_ttl_counts_from_its_own_command() {
 }
 
 #[test]
-fn a_transaction_or_script_keeps_one_time() {
+fn time_is_frozen_in_a_transaction_or_script() {
     let [first, last] = ["first", "last"].map(|key| format!("SET {key} v PX {TTL_MS}"));
     let calls =
         [&*first, SLOW, &*last].map(|line| format!("redis.call('{}')", line.replace(' ', "','")));

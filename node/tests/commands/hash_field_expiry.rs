@@ -1,9 +1,10 @@
-//! Fields of hashes that expire: they go by themselves, and their times survive a file, a full sync and the stream.
+//! Hash field TTLs: active expiry, and preservation through RDB files, full syncs and the
+//! replication stream.
 
 use crate::common::replication::{assert_same_data, follow, wait_for_link, wait_until_caught_up};
 use crate::common::{Node, Reply, Start, eventually};
 
-/// A time in the years around 3000.
+/// A Unix time in milliseconds, around the year 3000.
 const FAR: i64 = 32_503_680_000_123;
 
 fn set_times(node: &Node) {
@@ -26,7 +27,7 @@ fn assert_times(node: &Node) {
 }
 
 #[test]
-fn fields_go_by_themselves_and_the_hash_with_the_last() {
+fn fields_expire_actively_and_empty_hashes_are_deleted() {
     for shards in [1, 4] {
         let node = Node::ringfort(shards);
         let mut client = node.connect();
@@ -38,10 +39,10 @@ fn fields_go_by_themselves_and_the_hash_with_the_last() {
         for number in 0..2000 {
             client.run(&format!("HSETEX large PX 30 FIELDS 1 field:{number} v"));
         }
-        eventually("all of them are gone", || {
+        eventually("the small hashes are deleted", || {
             (client.run("DBSIZE") == Reply::Integer(1)).then_some(())
         });
-        eventually("the large hash is small", || {
+        eventually("the fields of the large hash have expired", || {
             (node.info("expired_fields") == "3000").then_some(())
         });
         assert_eq!(client.run("HGETALL large").members().len(), 2);
@@ -49,7 +50,7 @@ fn fields_go_by_themselves_and_the_hash_with_the_last() {
 }
 
 #[test]
-fn a_file_keeps_the_times() {
+fn rdb_keeps_field_ttls() {
     for (writer, reader) in [(1, 4), (4, 1)] {
         let mut node = Node::ringfort(writer);
         set_times(&node);
@@ -63,7 +64,7 @@ fn a_file_keeps_the_times() {
 }
 
 #[test]
-fn a_replica_has_the_times_from_the_full_sync_and_from_the_stream() {
+fn field_ttls_are_replicated_by_full_sync_and_stream() {
     for (shards, replica_shards) in [(1, 4), (4, 1)] {
         let delay = |shards| Start::ringfort(shards).option("--repl-diskless-sync-delay", "0");
         let (primary, replica) = (delay(shards).node(), delay(replica_shards).node());

@@ -1,4 +1,4 @@
-//! What a node tells about itself: INFO and its counters, MONITOR, SLOWLOG, LATENCY, MEMORY, DEBUG.
+//! Introspection commands: INFO and its counters, MONITOR, SLOWLOG, LATENCY, MEMORY and DEBUG.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use crate::common::node::info_field;
 use crate::common::{Client, Node, Reply, Start, eventually};
 
-/// The names of INFO's fields and the sections in front of them.
+/// Returns the field names and section headers in INFO output.
 fn fields_of(info: &str) -> BTreeSet<String> {
     let names =
         info.lines().filter_map(|line| line.split_once(':').map(|(name, _)| name.to_owned()));
@@ -19,7 +19,7 @@ fn fields_of(info: &str) -> BTreeSet<String> {
 #[test]
 fn info_has_every_field_of_redis() {
     let (ours, theirs) = (Node::ringfort(2), Start::redis().node());
-    // What belongs to one compiler, allocator or event loop.
+    // Fields that are specific to Redis's compiler, allocator or event loop.
     let particular =
         ["gcc_version", "io_threads_active", "monotonic_clock", "mem_not_counted_for_evict"];
     for section in
@@ -61,7 +61,7 @@ fn info_has_every_field_of_redis() {
     }
 }
 
-/// Runs `line` once on each of eight connections, which lie on all cores.
+/// Runs `line` once on each of eight new connections, which covers all workers.
 fn on_all_cores(node: &Node, line: &str) {
     for _ in 0..8 {
         node.connect().run(line);
@@ -69,7 +69,7 @@ fn on_all_cores(node: &Node, line: &str) {
 }
 
 #[test]
-fn counters_add_up_over_the_cores() {
+fn counters_are_summed_over_workers() {
     let node = Node::ringfort(4);
     let mut client = node.connect();
     client.run("SET there x");
@@ -114,9 +114,10 @@ fn counters_add_up_over_the_cores() {
     assert!(!client.run("INFO errorstats").text().contains("errorstat_ERR"));
 }
 
-/// Commands that had waited in vain were counted nowhere, and an EXEC that found nothing to run as one that did not run.
+/// Regression: a blocking command that times out counts as a call, and an EXEC that cannot run
+/// counts as failed, not as rejected.
 #[test]
-fn commands_that_came_to_nothing_are_counted() {
+fn timed_out_and_aborted_commands_are_counted() {
     let node = Node::ringfort(2);
     let mut client = node.connect();
     client.run("BLPOP nothing 0.01");
@@ -131,7 +132,7 @@ fn commands_that_came_to_nothing_are_counted() {
 }
 
 #[test]
-fn monitor_shows_the_commands_of_all_cores() {
+fn monitor_shows_the_commands_of_all_workers() {
     let node = Node::ringfort(4);
     let mut monitor = node.connect();
     assert_eq!(monitor.run("MONITOR"), Reply::ok());
@@ -156,7 +157,7 @@ fn monitor_shows_the_commands_of_all_cores() {
         let expected = format!(r#"[0 {address}] "SET" "seen:{number}" "\"quo\\ted\"\n\x01\xff""#);
         assert!(seen.contains(&expected), "no {expected} in {seen:#?}");
     }
-    // One connection's commands on one key come in their order, and a transaction's are shown.
+    // One connection's commands on the same key appear in order, including those in a transaction.
     let client = &mut clients[0];
     for line in ["SELECT 2", "MULTI", "INCR n", "GET n", "EXEC", "DEL n", "GET n"] {
         client.run(line);
@@ -175,7 +176,7 @@ fn monitor_shows_the_commands_of_all_cores() {
         lines.iter().filter(|line| line.contains("\"n\"")).all(|line| line.contains(" [2 ")),
         "{lines:?}"
     );
-    // Passwords are not.
+    // Passwords are not shown.
     client.run("AUTH secret-word");
     client.run("HELLO 2 AUTH default secret-word");
     client.run("ECHO end-of-secrets");
@@ -197,7 +198,7 @@ fn slow_commands_are_logged() {
     assert_eq!(client.run("SLOWLOG GET"), Reply::Array(vec![]));
     client.run("CLIENT SETNAME slow");
     client.run("CONFIG SET slowlog-log-slower-than 20000");
-    // On a busy machine one of the commands so far may have been slow.
+    // On a busy machine, an earlier command may already have been logged as slow.
     client.run("SLOWLOG RESET");
     client.run("DEBUG SLEEP 0.03");
     client.run("PING");
@@ -238,7 +239,7 @@ fn slow_commands_are_logged() {
 }
 
 #[test]
-fn latency_events_are_remembered() {
+fn latency_events_are_recorded() {
     let node = Node::ringfort(2);
     let mut client = node.connect();
     client.run("DEBUG SLEEP 0.02");
@@ -263,7 +264,7 @@ fn latency_events_are_remembered() {
 }
 
 #[test]
-fn a_sleep_stops_every_core() {
+fn debug_sleep_blocks_every_worker() {
     let node = Node::ringfort(2);
     let done = AtomicBool::new(false);
     thread::scope(|scope| {
@@ -290,7 +291,7 @@ fn a_sleep_stops_every_core() {
         done.store(true, Ordering::Relaxed);
         for other in others {
             let longest = other.join().unwrap();
-            assert!(longest >= Duration::from_millis(300), "one waited only {longest:?}");
+            assert!(longest >= Duration::from_millis(300), "a client was blocked for only {longest:?}");
         }
     });
 }
@@ -314,7 +315,7 @@ fn memory_is_accounted_for() {
         client.call(&["SET", &format!("memory:{number}"), &"x".repeat(100_000)]);
     }
     let grown = used(&mut client) - before;
-    assert!((5_000_000..7_000_000).contains(&grown), "{grown} for five megabytes");
+    assert!((5_000_000..7_000_000).contains(&grown), "used_memory grew by {grown} for 5 MB of data");
     let stats = client.run("MEMORY STATS");
     assert_eq!(stats.field("keys.count"), Reply::Integer(52));
     assert!(stats.field("total.allocated").integer() > 5_000_000);
@@ -330,7 +331,7 @@ fn memory_is_accounted_for() {
 }
 
 #[test]
-fn debug_helps_tests() {
+fn debug_populate_digest_and_object_match_redis() {
     let (ours, theirs) = (Node::ringfort(4), Start::redis().node());
     let (mut ours, mut theirs) = (ours.connect(), theirs.connect());
     for client in [&mut ours, &mut theirs] {
@@ -363,7 +364,7 @@ fn debug_helps_tests() {
 }
 
 #[test]
-fn debug_needs_to_be_allowed() {
+fn debug_requires_enable_debug_command() {
     let node = Start::ringfort(2).option("--enable-debug-command", "no").node();
     let mut client = node.connect();
     let refused = client.run("DEBUG SLEEP 0");

@@ -1,4 +1,4 @@
-//! MIGRATE: keys go to another server, and none is lost, whatever happens to them on the way.
+//! MIGRATE moves keys to another server and never loses one, even with concurrent commands.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
@@ -11,7 +11,7 @@ fn migrate(client: &mut Client, to: &Node, rest: &str) -> Reply {
 }
 
 #[test]
-fn keys_go_to_redis_and_back() {
+fn keys_migrate_to_redis_and_back() {
     let (ours, redis) = (Node::ringfort(2), Start::redis().option("--requirepass", "pw").node());
     let (mut client, mut other) = (ours.connect(), redis.connect());
     assert_eq!(other.run("AUTH pw"), Reply::ok());
@@ -35,7 +35,7 @@ fn keys_go_to_redis_and_back() {
 }
 
 #[test]
-fn what_does_not_arrive_stays_and_the_answer_says_why() {
+fn failed_migrate_keeps_the_key_and_reports_why() {
     let (ours, other) =
         (Node::ringfort(1), Start::ringfort(1).option("--requirepass", "pw").node());
     let mut client = ours.connect();
@@ -75,7 +75,7 @@ fn what_does_not_arrive_stays_and_the_answer_says_why() {
 
 /// Every acknowledged increment ends up on the source or on the target.
 #[test]
-fn keys_that_are_written_all_the_time_lose_nothing_on_the_way() {
+fn concurrent_writes_are_not_lost() {
     const KEYS: usize = 20;
     let (ours, other) = (Node::ringfort(2), Node::ringfort(1));
     let done = AtomicBool::new(false);
@@ -98,7 +98,7 @@ fn keys_that_are_written_all_the_time_lose_nothing_on_the_way() {
             .collect();
         let mut client = ours.connect();
         for key in 0..KEYS {
-            eventually("a key is there", || {
+            eventually("the key exists", || {
                 (client.run(&format!("EXISTS key{key}")) == Reply::Integer(1)).then_some(())
             });
             let moved = migrate(&mut client, &other, &format!("key{key} 0 10000"));
@@ -117,7 +117,7 @@ fn keys_that_are_written_all_the_time_lose_nothing_on_the_way() {
 }
 
 #[test]
-fn a_transaction_moves_what_it_has_written() {
+fn migrate_in_a_transaction_sees_earlier_writes() {
     let (ours, other) = (Node::ringfort(2), Node::ringfort(1));
     let mut client = ours.connect();
     client.run("MULTI");
@@ -141,7 +141,8 @@ fn send(client: &mut Client, line: &str) {
     client.send_command(&line.split(' ').collect::<Vec<_>>());
 }
 
-/// Sends commands, the last of which is `name`, and waits until the node has started that one.
+/// Sends `lines` on a new connection and waits until the node has started the last command, whose
+/// name is `name`.
 fn start_commands(node: &Node, lines: &[&str], name: &str) -> Client {
     let mut client = node.connect();
     let id = client.run("CLIENT ID").integer();
@@ -206,7 +207,7 @@ fn a_key_in_transit_survives_eviction_at_the_source() {
 }
 
 /// Regression: MIGRATE must not delete a key once CLIENT PAUSE has replied, because a failover
-/// relies on the replication offset standing still from then on.
+/// relies on the replication offset no longer changing.
 #[test]
 fn client_pause_waits_for_a_running_migrate() {
     let (source, target) = (Node::ringfort(2), Node::ringfort(1));
@@ -221,7 +222,7 @@ fn client_pause_waits_for_a_running_migrate() {
 
 /// Regression: MIGRATEs that keep overlapping must not starve commands that lock all stripes.
 #[test]
-fn overlapping_migrates_leave_room_for_commands_on_all_keys() {
+fn overlapping_migrates_do_not_starve_keyspace_commands() {
     let (source, target) = (Node::ringfort(4), Node::ringfort(1));
     let (port, done) = (target.port().to_string(), AtomicBool::new(false));
     thread::scope(|scope| {
@@ -247,9 +248,10 @@ fn overlapping_migrates_leave_room_for_commands_on_all_keys() {
     });
 }
 
-/// All shards waited for the target for as long as the client liked.
+/// Regression: in a script or transaction, MIGRATE's timeout is capped, because all stripes may be
+/// locked while it waits for the target.
 #[test]
-fn who_has_all_shards_does_not_wait_for_long() {
+fn timeout_is_capped_in_scripts_and_transactions() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = silent.local_addr().unwrap().port().to_string();
     let node = Node::ringfort(2);
@@ -265,10 +267,10 @@ fn who_has_all_shards_does_not_wait_for_long() {
     assert_eq!(client.run("GET key"), Reply::bulk("value"));
 }
 
-/// A key that was not there when the command began, and came while others were on their way, was sent as if it had been sent
-/// before: over a key of the target's own.
+/// Regression: a key that is created while MIGRATE is running must not overwrite the target's key
+/// of the same name.
 #[test]
-fn a_key_that_comes_late_replaces_nothing() {
+fn key_created_during_migrate_does_not_overwrite_the_target() {
     let (ours, other) = (Node::ringfort(1), Node::ringfort(1));
     let mut there = other.connect();
     there.run("SET late theirs");

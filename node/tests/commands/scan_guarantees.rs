@@ -1,5 +1,5 @@
-//! SCAN's promise: a full iteration returns every key that was there from its beginning to its end, on
-//! whatever connections its calls run and however the tables grow and shrink meanwhile.
+//! The SCAN guarantee: a full iteration returns every key that exists for its whole duration, even
+//! if the calls use different connections and the tables are resized.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,12 +10,12 @@ use crate::common::proxy::before_servers;
 use crate::common::replication::Server;
 use crate::common::{Client, Node, Random, Reply, eventually};
 
-/// One full iteration, its calls dealt out to the connections in turn.
+/// Runs a full SCAN iteration, rotating through `connections`, and returns all keys found.
 fn scan(connections: &mut [Client], options: &[&str]) -> Vec<String> {
     let mut found = Vec::new();
     let mut cursor = "0".to_owned();
     for call in 0.. {
-        assert!(call < 2_000_000, "the iteration does not end");
+        assert!(call < 2_000_000, "the iteration does not terminate");
         let words = [&["SCAN", cursor.as_str()], options].concat();
         let place = call % connections.len();
         let reply = connections[place].call(&words);
@@ -55,18 +55,18 @@ fn check_quiet(shards: usize) {
     {
         let mut found = scan(&mut connections, options);
         found.sort();
-        // Nothing moves, so nothing is repeated either.
+        // Without concurrent writes there are no duplicates either.
         assert!(found == expected, "{options:?}: {} of {} keys", found.len(), expected.len());
     }
     let mut tagged = scan(&mut connections, &["MATCH", "{tag}*", "COUNT", "100"]);
     tagged.sort();
     let mut expected = names("{tag}", 2000);
     expected.sort();
-    assert!(tagged == expected, "{} of the tagged", tagged.len());
+    assert!(tagged == expected, "found {} of the tagged keys", tagged.len());
     assert_eq!(scan(&mut connections, &["MATCH", "other:[12]", "TYPE", "string"]).len(), 2);
     assert_eq!(scan(&mut connections, &["TYPE", "string"]).len(), 5010);
     assert_eq!(scan(&mut connections, &["TYPE", "hash"]).len(), 0);
-    // Databases are scanned one by one.
+    // SCAN covers only the selected database.
     for client in &mut connections {
         client.run("SELECT 5");
     }
@@ -76,25 +76,26 @@ fn check_quiet(shards: usize) {
 }
 
 #[test]
-fn a_quiet_table_is_listed_once_and_whole_on_one_shard() {
+fn scan_without_writes_returns_each_key_once_with_one_worker() {
     check_quiet(1);
 }
 
 #[test]
-fn a_quiet_table_is_listed_once_and_whole_on_two_shards() {
+fn scan_without_writes_returns_each_key_once_with_two_workers() {
     check_quiet(2);
 }
 
 #[test]
-fn a_quiet_table_is_listed_once_and_whole_on_four_shards() {
+fn scan_without_writes_returns_each_key_once_with_four_workers() {
     check_quiet(4);
 }
 
-/// Scanners run while others make the tables grow to many times their size, and shrink again.
+/// Scans while other clients repeatedly grow the tables to many times their size and shrink them
+/// again.
 fn check_growth(shards: usize) {
     let node = Node::ringfort(shards);
     let mut stable = names("stable", 500);
-    // Many in one slot, whose table alone grows and shrinks.
+    // Many keys in one slot, whose table is resized on its own.
     stable.extend(names("{slot}stable", 500));
     set_all(&mut node.connect(), &stable);
     let stable: HashSet<String> = stable.into_iter().collect();
@@ -151,21 +152,21 @@ fn check_growth(shards: usize) {
 }
 
 #[test]
-fn keys_there_throughout_are_never_missed_on_one_shard() {
+fn stable_keys_are_never_missed_with_one_worker() {
     check_growth(1);
 }
 
 #[test]
-fn keys_there_throughout_are_never_missed_on_two_shards() {
+fn stable_keys_are_never_missed_with_two_workers() {
     check_growth(2);
 }
 
 #[test]
-fn keys_there_throughout_are_never_missed_on_four_shards() {
+fn stable_keys_are_never_missed_with_four_workers() {
     check_growth(4);
 }
 
-/// A cursor that stands in a table which then grows, or shrinks, by a factor of a hundred.
+/// The table that the cursor points into grows or shrinks about a hundredfold between two calls.
 #[test]
 fn a_cursor_survives_growth_and_shrinking_between_two_calls() {
     for shards in [1, 4] {
@@ -201,15 +202,16 @@ fn a_cursor_survives_growth_and_shrinking_between_two_calls() {
                     stable.iter().filter(|key| !found.contains(*key)).take(5).collect();
                 assert!(
                     missed.is_empty(),
-                    "{shards} shards, \"{prefix}\", grow {grow}: missed {missed:?}"
+                    "{shards} workers, \"{prefix}\", grow {grow}: missed {missed:?}"
                 );
             }
         }
     }
 }
 
-/// node-redis 4 keeps cursors as numbers of JavaScript, which hold 53 bits, and scripts write out 46: through a proxy it
-/// found 140 of 1,000 keys.
+/// Runs a full iteration of `command` and asserts that it returns `expected` distinct items and
+/// that every cursor fits in 46 bits. Larger cursors lose precision in clients: node-redis 4 stores
+/// them as JavaScript numbers (53 bits), and Lua scripts format only 46 bits exactly.
 fn check_cursors(client: &mut Client, command: &[&str], expected: usize) {
     let mut found = HashSet::new();
     let (mut cursor, mut calls) = ("0".to_owned(), 0);
@@ -228,7 +230,7 @@ fn check_cursors(client: &mut Client, command: &[&str], expected: usize) {
     assert!(calls > expected / 300, "{command:?} was answered in {calls} calls");
 }
 
-/// Many in one slot, and many slots.
+/// Creates many keys in one slot and many across slots. Returns the number of keys.
 fn set_many(client: &mut Client) -> usize {
     let keys = [names("{slot}", 20_000), names("key", 10_000)].concat();
     set_all(client, &keys);
@@ -236,7 +238,7 @@ fn set_many(client: &mut Client) -> usize {
 }
 
 #[test]
-fn cursors_of_a_node_with_many_shards_and_keys_stay_below_46_bits() {
+fn cursors_fit_in_46_bits_with_many_workers_and_keys() {
     let node = Node::ringfort(8);
     let mut client = node.connect();
     let keys = set_many(&mut client);
@@ -260,11 +262,11 @@ fn cursors_of_a_node_with_many_shards_and_keys_stay_below_46_bits() {
 }
 
 #[test]
-fn cursors_of_a_cluster_s_node_stay_below_46_bits() {
+fn cursors_fit_in_46_bits_in_cluster_mode() {
     let node = member(Server::Ours(2)).node();
     let mut client = node.connect();
     assert_eq!(client.run("CLUSTER ADDSLOTSRANGE 0 16383"), Reply::ok());
-    eventually("the node serves", || {
+    eventually("the node accepts writes", || {
         (client.run("SET {slot}:0 value") == Reply::ok()).then_some(())
     });
     let keys = names("{slot}", 20_000);
@@ -273,7 +275,7 @@ fn cursors_of_a_cluster_s_node_stay_below_46_bits() {
 }
 
 #[test]
-fn cursors_of_a_proxy_before_many_nodes_stay_below_46_bits() {
+fn cursors_fit_in_46_bits_through_a_proxy() {
     let nodes: Vec<Node> = (0..7).map(|number| Node::ringfort(1 + number % 2)).collect();
     let proxy = before_servers(&nodes.iter().collect::<Vec<_>>(), &["ring {}"]);
     let mut client = proxy.connect();
@@ -300,11 +302,11 @@ fn any_number_is_a_cursor() {
 }
 
 #[test]
-fn random_keys_come_from_everywhere() {
+fn randomkey_is_roughly_uniform() {
     for shards in [1, 4] {
         let node = Node::ringfort(shards);
         let mut client = node.connect();
-        // A slot with many keys beside slots with one: each key is as likely as any other.
+        // One slot has many keys and the others have one each. Every key must be equally likely.
         let mut keys = names("{slot}many", 50);
         keys.extend(names("single", 50));
         set_all(&mut client, &keys);
@@ -314,13 +316,13 @@ fn random_keys_come_from_everywhere() {
         assert!(distinct.iter().all(|key| keys.contains(key)));
         assert!(
             distinct.len() > 90,
-            "{} of 100 keys were drawn on {shards} shards",
+            "{} of 100 keys were drawn with {shards} workers",
             distinct.len()
         );
         let many = seen.iter().filter(|key| key.starts_with("{slot}")).count();
         assert!(
             (1000..3000).contains(&many),
-            "{many} of 4000 from the full slot on {shards} shards"
+            "{many} of 4000 keys came from the large slot with {shards} workers"
         );
     }
 }

@@ -1,16 +1,16 @@
-//! Commands of the server itself: SHUTDOWN and signals, what they refuse; memory limits set while the node
-//! runs; DEBUG's and LOLWUT's odds and ends against Redis.
+//! Server commands: SHUTDOWN and signals, changing `maxmemory` at runtime, and DEBUG and LOLWUT
+//! compared with Redis.
 
 use crate::common::node::{TemporaryDirectory, info_field};
 use crate::common::{Client, Node, Reply, Start, eventually};
 
 #[test]
-fn a_shutdown_that_must_save_is_refused_and_the_node_lives_on() {
+fn shutdown_is_refused_if_saving_fails() {
     let mut node = Node::ringfort(2);
     if node.is_redis() {
         return;
     }
-    // Nothing can be renamed over a directory that is not empty.
+    // A file cannot be renamed over a non-empty directory, so saving fails.
     std::fs::create_dir_all(node.directory().join("dump.rdb/in the way")).unwrap();
     let mut client = node.connect();
     client.run("SET kept 1");
@@ -27,7 +27,7 @@ fn a_shutdown_that_must_save_is_refused_and_the_node_lives_on() {
 }
 
 #[test]
-fn a_signal_is_taken_as_configured() {
+fn signals_use_the_configured_shutdown_flags() {
     let mut node = Start::ringfort(2)
         .words(&["--shutdown-on-sigterm", "save", "--shutdown-on-sigint", "nosave now"])
         .node();
@@ -36,13 +36,13 @@ fn a_signal_is_taken_as_configured() {
     }
     std::fs::create_dir_all(node.directory().join("dump.rdb/in the way")).unwrap();
     let mut client = node.connect();
-    // Refused twice: the first refusal does not make the second signal a sign of impatience.
+    // Both shutdowns are refused: a signal after a failed shutdown does not force an exit.
     for _ in 0..2 {
         let refusals = || node.log().matches("Errors trying to shut down the server").count();
         let before = refusals();
         let kill = format!("kill -TERM {}", node.pid());
         assert!(std::process::Command::new("sh").args(["-c", &kill]).status().unwrap().success());
-        eventually("the signal is refused", || (refusals() > before).then_some(()));
+        eventually("the shutdown is refused", || (refusals() > before).then_some(()));
         assert_eq!(client.run("PING"), Reply::Simple("PONG".into()));
     }
     assert_eq!(client.run("CONFIG SET shutdown-on-sigterm \"save force\""), Reply::ok());
@@ -56,9 +56,9 @@ fn a_signal_is_taken_as_configured() {
     assert_eq!(node.wait().code(), Some(0), "{}", node.log());
 }
 
-/// Nobody writes after the limit was lowered: the cores evict by themselves, all of them.
+/// No client writes after the limit is lowered, so every worker must evict in the background.
 #[test]
-fn a_lowered_maxmemory_evicts_on_every_core() {
+fn lowering_maxmemory_evicts_on_every_worker() {
     let mut node = Node::ringfort(4);
     let mut client = node.connect();
     client.run("CONFIG SET maxmemory-policy allkeys-random");
@@ -78,7 +78,7 @@ fn a_lowered_maxmemory_evicts_on_every_core() {
 }
 
 #[test]
-fn debug_and_lolwut_answer_as_redis() {
+fn debug_and_lolwut_match_redis() {
     let (ours, theirs) = (Node::ringfort(2), Start::redis().node());
     let lines = [
         "DEBUG",
@@ -110,7 +110,7 @@ fn debug_and_lolwut_answer_as_redis() {
         for line in lines {
             assert_eq!(our.run(line), their.run(line), "{line}");
         }
-        // Not "attrib" in RESP3, which the tests' client cannot read.
+        // Skip "attrib" in RESP3, because the test client cannot decode attributes.
         let attrib = if resp3 { "true" } else { "attrib" };
         for kind in [
             "string", "integer", "double", "bignum", "null", "array", "set", "map", attrib,
@@ -120,7 +120,7 @@ fn debug_and_lolwut_answer_as_redis() {
             assert_eq!(our.run(&line), their.run(&line), "{line}");
         }
         if resp3 {
-            // What stands behind the push.
+            // Read the frame that follows the push.
             assert_eq!(our.read(), their.read());
         }
     }
@@ -128,7 +128,7 @@ fn debug_and_lolwut_answer_as_redis() {
 }
 
 #[test]
-fn info_tells_identity_listeners_and_times_to_live() {
+fn info_reports_ids_listeners_and_average_ttl() {
     let directory = TemporaryDirectory::new();
     let socket = directory.path().join("node.sock").display().to_string();
     let node = Start::ringfort(4).option("--unixsocket", &socket).node();
@@ -158,9 +158,9 @@ fn info_tells_identity_listeners_and_times_to_live() {
     assert!(cycles("eventloop_cycles") > 0 && cycles("eventloop_duration_cmd_sum") > 0);
 }
 
-/// The client ran commands on all cores and has left when somebody looks.
+/// The client uses keys of all workers and disconnects before the slow log is read.
 #[test]
-fn the_slow_log_knows_clients_that_are_gone() {
+fn slow_log_keeps_addresses_of_disconnected_clients() {
     let node = Node::ringfort(4);
     let mut observer = node.connect();
     observer.run("CONFIG SET slowlog-log-slower-than 0");
@@ -172,7 +172,7 @@ fn the_slow_log_knows_clients_that_are_gone() {
     }
     assert_eq!(client.run("QUIT"), Reply::ok());
     assert_eq!(client.read_to_close(), b"");
-    // The address may follow its entry by a message between two cores.
+    // The address may be filled in later by a message from another worker.
     eventually("all entries have their address", || {
         let log = observer.run("SLOWLOG GET -1");
         let sets: Vec<&Reply> =
@@ -182,10 +182,9 @@ fn the_slow_log_knows_clients_that_are_gone() {
     });
 }
 
-/// Each CONFIG SET began with the configuration as its own core had it, and put all of it in the place of the others': of two
-/// at once one was lost.
+/// Regression: concurrent CONFIG SET commands on different workers must not overwrite each other.
 #[test]
-fn two_changes_of_the_configuration_at_once_both_hold_on_every_core() {
+fn concurrent_config_sets_all_apply_on_every_worker() {
     const ROUNDS: u32 = 50;
     let node = Node::ringfort(4);
     let mut clients: Vec<Client> = (0..8).map(|_| node.connect()).collect();

@@ -1,4 +1,4 @@
-//! Nodes with an append-only file: starting them, killing them, and the files that they leave.
+//! Helpers to start and kill nodes with an AOF, and to inspect their files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,12 +7,12 @@ use super::client::Client;
 use super::node::{Node, Start, eventually, info_field};
 use super::replication::digest;
 
-/// A node of two shards that keeps an append-only file.
+/// Configures a node with two workers, an AOF and the given `appendfsync` policy.
 pub fn appending(appendfsync: &str) -> Start {
     Start::ringfort(2).option("--appendonly", "yes").option("--appendfsync", appendfsync)
 }
 
-/// Ends it without a warning.
+/// Kills the node with SIGKILL and waits for it to exit.
 pub fn kill(node: &mut Node) {
     node.signal(9);
     node.wait();
@@ -22,19 +22,19 @@ pub fn folder(node: &Node) -> PathBuf {
     node.directory().join("appendonlydir")
 }
 
-/// The files that have the data, in the order of the manifest.
+/// Returns the base and incremental files of an AOF directory, in manifest order.
 pub fn files(folder: &Path) -> Vec<PathBuf> {
     let manifest = fs::read_to_string(folder.join("appendonly.aof.manifest")).expect("a manifest");
     let lines = manifest.lines().filter(|line| !line.ends_with("type h"));
     lines.map(|line| folder.join(line.split(' ').nth(1).expect("a name"))).collect()
 }
 
-/// The file that was written to last.
+/// Returns the last incremental file, which the node appends to.
 pub fn last_file(node: &Node) -> PathBuf {
-    files(&folder(node)).pop().expect("an increment")
+    files(&folder(node)).pop().expect("an incremental file")
 }
 
-/// Kills it and starts it again: it has the same data.
+/// Kills and restarts the node, and asserts that its data is unchanged.
 #[track_caller]
 pub fn assert_survives_a_kill(node: &mut Node) {
     let before = digest(node);
@@ -43,7 +43,7 @@ pub fn assert_survives_a_kill(node: &mut Node) {
     assert_eq!(digest(node), before, "{}", node.log());
 }
 
-/// Returns how it ended.
+/// Runs BGREWRITEAOF to completion and returns its status, `ok` or `err`.
 pub fn rewrite(client: &mut Client) -> String {
     assert!(!client.run("BGREWRITEAOF").is_error());
     wait_for_rewrite(client)
@@ -62,7 +62,7 @@ pub fn wait_for_info(node: &Node, field: &str, value: &str) {
     eventually(&format!("{field} is {value}"), || (node.info(field) == value).then_some(()));
 }
 
-/// Runs commands, none of which may fail.
+/// Runs each line as a command and panics on an error reply.
 #[track_caller]
 pub fn run_all(client: &mut Client, lines: &[&str]) {
     for line in lines {

@@ -1,4 +1,4 @@
-//! Random commands on the bits of strings.
+//! Generates random bitmap commands.
 
 use super::differential::{CONNECTIONS, Script, Step};
 use super::random::Random;
@@ -16,7 +16,7 @@ pub fn bits(random: &mut Random, steps: usize) -> Vec<Step> {
                 script.push(connection, words![b"SET".as_slice(), &key, &bytes]);
             }
             2 => {
-                // Long runs of equal bits, where a scan works by whole words.
+                // Long runs of equal bits exercise the word-at-a-time scan.
                 let byte = *random.pick(&[0x00, 0xff]);
                 let mut bytes = vec![byte; random.below(100)];
                 if let Some(last) = bytes.last_mut() {
@@ -36,7 +36,8 @@ pub fn bits(random: &mut Random, steps: usize) -> Vec<Step> {
                 script.push(connection, spoil(random, words));
             }
             8 | 9 => {
-                // Redis 7.0 and 7.2 disagree about bad arguments for a key that is not there.
+                // Create the key first: Redis 7.0 and 7.2 treat invalid arguments differently for a
+                // missing key.
                 script.push(connection, words![b"APPEND".as_slice(), &key, b""]);
                 let mut words = words![cased(random, "BITCOUNT"), key];
                 range(random, &mut words);
@@ -82,13 +83,13 @@ fn bit_offset(random: &mut Random) -> Word {
     }
 }
 
-/// What may follow the key (and the bit) of BITCOUNT and BITPOS.
+/// Appends the optional range arguments of BITCOUNT and BITPOS.
 fn range(random: &mut Random, words: &mut Vec<Word>) {
     for _ in 0..random.below(3) {
         words.push(index(random));
     }
     if random.one_in(2) {
-        // No other word: where the range is empty Redis 7.0 does not look at it, and 7.2 does.
+        // Use only valid units: for an empty range, Redis 7.2 validates the unit and 7.0 does not.
         let unit = if random.one_in(3) { "BYTE" } else { "BIT" };
         words.push(cased(random, unit));
     }

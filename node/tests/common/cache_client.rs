@@ -1,12 +1,12 @@
-//! A seeded client of a cache. It writes values of mixed types and sizes to keys of its own, and
-//! checks that every read returns the last value written, or nothing.
+//! A seeded cache client. It writes values of mixed types and sizes to its own keys, and checks
+//! that every read returns the last value written, or nothing.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use super::{Client, Node, Random, Reply};
 
-/// Keys of one client. Their values average about 2.6 KB.
+/// Number of keys per client. Their values average about 2.6 KB.
 const KEYS: usize = 12_000;
 const PIPELINE: usize = 16;
 
@@ -24,7 +24,7 @@ enum Type {
     Hash,
 }
 
-/// A part of a string, an element of a list, or a field of a hash.
+/// A string fragment, a list element or a hash field.
 #[derive(Clone, Copy)]
 struct Item {
     field: u64,
@@ -45,7 +45,7 @@ pub struct CacheClient {
     client: Client,
     seed: u64,
     random: Random,
-    /// What each key holds unless it was evicted or has expired.
+    /// The expected value of each key, unless it was evicted or has expired.
     values: HashMap<usize, Vec<Item>>,
     next_field: u64,
     next_unwritten_key: usize,
@@ -76,7 +76,7 @@ impl CacheClient {
         self.run(operations);
     }
 
-    /// Half are reads. Low key numbers are the more popular ones.
+    /// Runs `count` random operations, half of them reads. Lower key numbers are chosen more often.
     pub fn run_mixed(&mut self, count: usize) {
         let operations = (0..count).map(|_| {
             let bound = 1 + self.random.below(KEYS);
@@ -190,7 +190,7 @@ impl CacheClient {
     }
 }
 
-/// A key's type, its number of items, and the range of their sizes in bytes.
+/// Returns a key's type, its number of items, and their minimum and maximum size in bytes.
 fn shape(key: usize) -> (Type, usize, usize, usize) {
     match key % 100 {
         _ if key % 500 == 499 => (Type::String, 1, 70_000, 300_000),

@@ -43,7 +43,7 @@ impl MemoryLimit {
         self.cgroup.is_some()
     }
 
-    /// Makes the node join the cgroup before it allocates anything.
+    /// Makes the node join the cgroup before it allocates any memory.
     pub fn apply_to(&self, start: Start) -> Start {
         let Some(cgroup) = &self.cgroup else { return start };
         let processes = cgroup.path.join("cgroup.procs");
@@ -82,7 +82,8 @@ impl Cgroup {
         let mounts = fs::read_to_string("/proc/self/mountinfo")?;
         let (version, own) = own_cgroup(&memberships, &mounts)
             .ok_or_else(|| io::Error::other("no memory controller is mounted"))?;
-        // In v2 a cgroup that has processes cannot give a controller to its children.
+        // In cgroup v2, a cgroup that contains processes cannot enable a controller for its
+        // children.
         let offers_memory = |cgroup: &&Path| {
             let controllers = fs::read_to_string(cgroup.join("cgroup.subtree_control"));
             controllers.is_ok_and(|list| list.split_whitespace().any(|name| name == "memory"))
@@ -173,7 +174,7 @@ fn own_cgroup(memberships: &str, mounts: &str) -> Option<(Version, PathBuf)> {
 }
 
 #[test]
-fn the_own_cgroup_is_found_in_both_versions() {
+fn own_cgroup_is_found_in_v1_and_v2() {
     let mounts = "30 25 0:26 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n\
                   31 25 0:27 /pod /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu\n\
                   32 25 0:28 /pod /sys/fs/cgroup/memory rw shared:9 - cgroup cgroup rw,memory\n";

@@ -1,4 +1,4 @@
-//! Running `ringfort check`, under any of its names, on files in a folder of the test.
+//! Runs `ringfort check`, under any of its program names, on files in a temporary directory.
 
 use std::fs;
 use std::io::Write;
@@ -16,7 +16,7 @@ pub struct Said {
     pub text: String,
 }
 
-/// A file of the repository, from the folder of these tests.
+/// Returns the path of the fixture `name`, which is relative to `node/tests`.
 pub fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests").join(name)
 }
@@ -39,13 +39,13 @@ impl Desk {
         fs::read(self.path(name)).unwrap()
     }
 
-    /// `ringfort check` of a file with these bytes.
+    /// Writes `bytes` to the file `name` and runs `ringfort check` on it.
     pub fn check(&self, name: &str, bytes: impl AsRef<[u8]>) -> Said {
         self.put(name, bytes);
         self.ours("ringfort", &["check", name], "")
     }
 
-    /// Our program, called `name`.
+    /// Runs the `ringfort` binary with `name` as `argv[0]` and `input` on standard input.
     pub fn ours(&self, name: &str, arguments: &[&str], input: &str) -> Said {
         self.run(Command::new(ringfort_binary()).arg0(name).args(arguments), input)
     }
@@ -54,12 +54,12 @@ impl Desk {
         command.current_dir(self.0.path());
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
-        // It may have ended without a question.
+        // The program may have exited without prompting.
         let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
         let output = child.wait_with_output().unwrap();
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         Said {
-            status: output.status.code().unwrap_or_else(|| panic!("it was killed: {text}")),
+            status: output.status.code().unwrap_or_else(|| panic!("killed by a signal: {text}")),
             text,
         }
     }

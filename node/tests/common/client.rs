@@ -11,7 +11,8 @@ use ringfort_tls::testing::{self, ClientStream};
 
 use super::reply::{Reply, Source, decode};
 
-/// A server that says nothing for this long fails the test. Generous: it is not optimised, and others may share the cores.
+/// The test fails if the server is silent for this long. The value is generous because the server
+/// is a debug build and may share its CPUs.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 enum Stream {
@@ -39,7 +40,7 @@ impl Client {
         Ok(Client { stream: Stream::Tcp(stream), received: Vec::new(), consumed: 0 })
     }
 
-    /// The handshake is made with the first command.
+    /// Wraps the connection in TLS. The handshake happens with the first command.
     pub fn with_tls(self, context: &Context) -> Client {
         let Stream::Tcp(stream) = self.stream else { panic!("not plain TCP") };
         Client { stream: Stream::Tls(Box::new(testing::client(context, stream))), ..self }
@@ -53,7 +54,7 @@ impl Client {
         Client { stream: Stream::Unix(stream), received: Vec::new(), consumed: 0 }
     }
 
-    /// Raw bytes to the server.
+    /// Sends raw bytes to the server.
     pub fn send(&mut self, bytes: &[u8]) {
         self.try_send(bytes).expect("send")
     }
@@ -80,7 +81,7 @@ impl Client {
         self.try_call(arguments).unwrap_or_else(|error| panic!("{}: {error}", show(arguments)))
     }
 
-    /// A command written as in redis-cli: words, quotes where needed.
+    /// Runs a command written in redis-cli syntax and returns its reply.
     pub fn run(&mut self, line: &str) -> Reply {
         self.call(&words(line))
     }
@@ -110,7 +111,7 @@ impl Client {
         Ok(reply)
     }
 
-    /// A reply if one comes within `wait`.
+    /// Reads a reply, or returns `None` if none arrives within `wait`.
     pub fn read_within(&mut self, wait: Duration) -> Option<Reply> {
         self.set_read_timeout(wait);
         let answer = self.try_read();
@@ -126,7 +127,7 @@ impl Client {
         }
     }
 
-    /// Everything up to the server's close (or reset).
+    /// Returns all remaining bytes until the server closes or resets the connection.
     pub fn read_to_close(&mut self) -> Vec<u8> {
         loop {
             match self.receive_some() {
@@ -134,7 +135,7 @@ impl Client {
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::ConnectionReset => break,
                 Err(error) => panic!(
-                    "the server was to close the connection: {error}; so far \"{}\"",
+                    "expected the server to close the connection: {error}; received \"{}\"",
                     self.received[self.consumed..].escape_ascii()
                 ),
             }
@@ -144,7 +145,7 @@ impl Client {
         rest
     }
 
-    /// Reads raw bytes until `count` of them are there.
+    /// Reads exactly `count` raw bytes.
     pub fn read_bytes(&mut self, count: usize) -> Vec<u8> {
         while self.received.len() - self.consumed < count {
             assert_ne!(self.receive_some().expect("read"), 0, "closed early");
@@ -169,12 +170,12 @@ impl Client {
         self.tcp().local_addr().unwrap()
     }
 
-    /// The TCP socket itself, for what this client does not offer.
+    /// Returns the underlying TCP socket. Panics for a Unix socket.
     pub fn tcp(&self) -> &TcpStream {
         match &self.stream {
             Stream::Tcp(stream) => stream,
             Stream::Tls(stream) => &stream.sock,
-            Stream::Unix(_) => panic!("a Unix socket"),
+            Stream::Unix(_) => panic!("not a TCP connection"),
         }
     }
 
@@ -213,7 +214,7 @@ impl Source for Client {
     }
 }
 
-/// A command as an array of bulk strings.
+/// Encodes a command as a RESP array of bulk strings.
 pub fn frame<T: AsRef<[u8]>>(arguments: &[T]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", arguments.len()).into_bytes();
     for argument in arguments {
@@ -225,7 +226,7 @@ pub fn frame<T: AsRef<[u8]>>(arguments: &[T]) -> Vec<u8> {
     bytes
 }
 
-/// A command in a form that can be pasted into redis-cli.
+/// Formats a command so that it can be pasted into redis-cli.
 pub fn show<T: AsRef<[u8]>>(arguments: &[T]) -> String {
     let mut line = String::new();
     for argument in arguments {
@@ -251,8 +252,8 @@ pub fn show<T: AsRef<[u8]>>(arguments: &[T]) -> String {
     line
 }
 
-/// Splits a line into words: blanks part them, "…" with \xHH, \n, \r, \t, \\ and \" keeps them
-/// together.
+/// Splits a line into arguments at spaces. A double-quoted argument may contain spaces and the
+/// escapes `\xHH`, `\n`, `\r`, `\t`, `\\` and `\"`.
 pub fn words(line: &str) -> Vec<Vec<u8>> {
     let mut found = Vec::new();
     let mut rest = line.trim().bytes().peekable();
@@ -289,8 +290,9 @@ pub fn words(line: &str) -> Vec<Vec<u8>> {
     found
 }
 
-/// Plays a transcript: a line starting with `> ` is a command, the line below it its reply as
-/// [`Reply`] prints it; `...` at the end of an expected reply stands for any rest. Blank lines part.
+/// Runs a transcript and asserts each reply. A line that starts with `> ` is a command, and the
+/// next line is its expected reply as [`Reply`] displays it. A trailing `...` matches any suffix.
+/// Blank lines are ignored.
 pub fn transcript(client: &mut Client, script: &str) {
     let mut command = None;
     for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {

@@ -1,5 +1,5 @@
-//! Clusters: nodes of ours and Debian's redis-server that are joined, what they say of who owns what, and an application
-//! that writes through redis-py's cluster client while the test does things to the nodes.
+//! Helpers to build clusters of Ringfort and Redis nodes, query slot ownership, and run an
+//! application that writes through redis-py's cluster client during a test.
 
 use std::process::Command;
 
@@ -8,15 +8,15 @@ use super::node::{Node, Process, Start, eventually, free_port};
 use super::replication::Server;
 use super::reply::Reply;
 
-/// Longer than a busy machine keeps a node from answering, as a rule.
+/// Longer than a node usually stalls on a busy machine.
 const NODE_TIMEOUT_MS: &str = "4000";
 
-/// A node in cluster mode that is alone as yet.
+/// Configures a node in cluster mode that has not joined a cluster yet.
 pub fn member(kind: Server) -> Start {
     let bus_port = free_port().to_string();
     let start =
         kind.start().words(&["--cluster-enabled", "yes"]).option("--cluster-port", &bus_port);
-    // CLUSTER SLOTS of Redis leaves a replica out until it has received something.
+    // Redis omits a replica from CLUSTER SLOTS until it has received some replication data.
     let start = start.option("--repl-ping-replica-period", "1").in_memory();
     start.option("--cluster-node-timeout", NODE_TIMEOUT_MS)
 }
@@ -25,10 +25,11 @@ pub fn members(kinds: &[Server]) -> Vec<Node> {
     kinds.iter().map(|kind| member(*kind).node()).collect()
 }
 
-/// One shard each: tests start many nodes.
+/// A Ringfort node with a single worker, because cluster tests start many nodes.
 pub const OURS: Server = Server::Ours(1);
 
-/// A cluster of nodes that share the slots, and of replicas: `(kind, index of its primary)`.
+/// Starts a cluster whose slots are divided evenly among `primaries`. Each replica is given as
+/// `(kind, index of its primary)`.
 pub fn cluster(primaries: &[Server], replicas: &[(Server, usize)]) -> Vec<Node> {
     let kinds = primaries.iter().copied().chain(replicas.iter().map(|(kind, _)| *kind));
     let nodes = members(&kinds.collect::<Vec<_>>());
@@ -37,7 +38,8 @@ pub fn cluster(primaries: &[Server], replicas: &[(Server, usize)]) -> Vec<Node> 
     nodes
 }
 
-/// Makes a cluster of nodes that are alone. The last of them become replicas, of the nodes with these indexes.
+/// Joins fresh nodes into a cluster. The last `followed.len()` nodes become replicas of the nodes
+/// at those indexes.
 pub fn join(nodes: &[Node], followed: &[usize]) {
     let (primaries, replicas) = nodes.split_at(nodes.len() - followed.len());
     for (number, node) in nodes.iter().enumerate() {
@@ -75,7 +77,7 @@ pub fn replicate(replica: &Node, primary: &Node) {
 
 fn wait_until_all_know(nodes: &[Node], count: usize) {
     for node in nodes {
-        eventually("all know each other", || {
+        eventually("all nodes know each other", || {
             let known = node.connect().run("CLUSTER NODES").text();
             let is_done = known.lines().count() == count && !known.contains("handshake");
             is_done.then_some(())
@@ -87,14 +89,15 @@ pub fn id(node: &Node) -> String {
     node.connect().run("CLUSTER MYID").text()
 }
 
-/// A field of CLUSTER INFO.
+/// Returns a field of CLUSTER INFO.
 pub fn cluster_field(client: &mut Client, field: &str) -> String {
     let info = client.run("CLUSTER INFO").text();
     let value = info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
     value.unwrap_or_else(|| panic!("CLUSTER INFO has no field {field}:\n{info}")).to_owned()
 }
 
-/// Who owns what by CLUSTER SLOTS: ranges of slots with the ids of the primary and of its replicas, which come in no order.
+/// Returns the node's CLUSTER SLOTS as sorted lines: a slot range, the primary's ID, and the sorted
+/// replica IDs.
 pub fn slots(node: &Node) -> Vec<String> {
     let owned = |range: &Reply| {
         let range = range.members();
@@ -105,7 +108,7 @@ pub fn slots(node: &Node) -> Vec<String> {
     let answer = node.connect().run("CLUSTER SLOTS");
     let mut owned: Vec<(i64, i64, String)> = answer.members().iter().map(owned).collect();
     owned.sort();
-    // Cores with ports of their own are listed apart.
+    // Merge adjacent ranges: with per-worker ports, each worker's slots are listed separately.
     owned.dedup_by(|next, range| {
         let goes_on = range.1 + 1 == next.0 && range.2 == next.2;
         if goes_on {
@@ -116,14 +119,15 @@ pub fn slots(node: &Node) -> Vec<String> {
     owned.into_iter().map(|(first, last, ids)| format!("{first}-{last} {ids}")).collect()
 }
 
-/// Waits until the cluster serves, all replicas follow, and all agree on who owns what.
+/// Waits until the cluster state is ok, all replicas are connected, and all nodes agree on slot
+/// ownership.
 pub fn wait_until_settled(nodes: &[&Node]) {
     let is_linked = |node: &&Node| {
         let info = node.connect().run("INFO replication").text();
         info.contains("role:master") || info.contains("master_link_status:up")
     };
-    eventually("the cluster serves, and all agree on it", || {
-        // Who loads what its primary sends answers nothing about the cluster.
+    eventually("the cluster is up and all nodes agree on the slots", || {
+        // A replica that is loading a full sync rejects CLUSTER commands.
         if !nodes.iter().all(is_linked) {
             return None;
         }
@@ -145,7 +149,7 @@ pub fn wait_until_primary(node: &Node) {
     eventually("the replica takes over", || is_primary(node).then_some(()));
 }
 
-/// Whether a replica follows this primary, the link being up.
+/// Returns true if `replica` replicates `primary` and the link is up.
 pub fn follows(replica: &Node, primary: &Node) -> bool {
     let info = replica.connect().run("INFO replication").text();
     info.contains(&format!("master_port:{}\r\n", primary.port()))
@@ -153,10 +157,10 @@ pub fn follows(replica: &Node, primary: &Node) -> bool {
 }
 
 pub fn wait_until_replica_of(replica: &Node, primary: &Node) {
-    eventually("it follows the new primary", || follows(replica, primary).then_some(()));
+    eventually("the node replicates the new primary", || follows(replica, primary).then_some(()));
 }
 
-/// `redis-cli --cluster`, which must succeed.
+/// Runs `redis-cli --cluster`, asserts that it succeeds, and returns its output.
 pub fn redis_cli_cluster(arguments: &[&str]) -> String {
     let mut command = Command::new("redis-cli");
     command.arg("--cluster").args(arguments);
@@ -177,7 +181,8 @@ pub fn begin_move(from: &Node, to: &Node, first: u16, last: u16) {
     assert_eq!(from.connect().call(&order), Reply::ok());
 }
 
-/// The newest move that a node knows of, once it is over: how it ended, and why.
+/// Waits for all slot migrations on the node to end. Returns the state and message of the newest
+/// one.
 pub fn outcome(node: &Node) -> (String, String) {
     wait_until_no_move(node);
     let moves = node.connect().run("CLUSTER GETSLOTMIGRATIONS");
@@ -186,7 +191,7 @@ pub fn outcome(node: &Node) -> (String, String) {
 }
 
 pub fn wait_until_no_move(node: &Node) {
-    eventually("no move is under way", || {
+    eventually("no slot migration is in progress", || {
         let moves = node.connect().run("CLUSTER GETSLOTMIGRATIONS");
         let has_ended = |each: &Reply| {
             matches!(&*each.field("state").text(), "success" | "failed" | "cancelled")
@@ -195,11 +200,12 @@ pub fn wait_until_no_move(node: &Node) {
     })
 }
 
-/// An application that writes all over the slots through redis-py's RedisCluster until it is stopped.
+/// A Python process that writes to all slots through redis-py's `RedisCluster` until it is stopped.
 pub struct Application(Process);
 
 impl Application {
-    /// `copies`: a write counts when WAIT has said that so many replicas have it; with 0 when it was answered.
+    /// Starts the application. A write counts as confirmed once WAIT reports `copies` replicas, or
+    /// on its reply if `copies` is 0.
     pub fn start(node: &Node, copies: usize) -> Application {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/python/redis_cluster.py");
         let mut python = Command::new("/usr/bin/python3");
@@ -209,18 +215,18 @@ impl Application {
         application
     }
 
-    /// Waits until some more writes have been confirmed, one of them in each thousand of the slots.
+    /// Waits until more writes have been confirmed, at least one per thousand slots.
     pub fn wait_for_more(&mut self) {
         let rounds = |log: String| log.matches("round").count();
         let before = rounds(self.0.log());
-        eventually("the application goes on writing", || {
-            assert!(self.0.is_running(), "it has failed:\n{}", self.0.log());
-            // The round that was under way may have begun before.
+        eventually("the application keeps writing", || {
+            assert!(self.0.is_running(), "the application failed:\n{}", self.0.log());
+            // The current pass may have started before this call, so wait for two.
             (rounds(self.0.log()) >= before + 2).then_some(())
         });
     }
 
-    /// Ends it once it has found all that was confirmed.
+    /// Stops the application and asserts that it can read back every confirmed write.
     pub fn finds_all_that_was_confirmed(mut self) {
         self.0.signal(15);
         let status = self.0.wait();

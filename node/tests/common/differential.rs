@@ -1,9 +1,9 @@
-//! One random sequence of commands to two servers, a ringfort node and Debian's redis-server: every
-//! reply must be the same, and at the end the digest of the data.
+//! Differential testing: sends the same random command sequence to a Ringfort node and to Debian's
+//! redis-server. All replies and the final data digests must match.
 //!
-//! What may rightly differ is normalised and nothing else: the order of KEYS, which key RANDOMKEY
-//! gives, times to live that run, and when entries of streams were delivered. A failure prints its seed, the failing prefix's length, and the
-//! shortest sequence that still fails, found by leaving commands out.
+//! Only legitimate differences are normalised: the order of KEYS, the result of RANDOMKEY, running
+//! TTLs, and the delivery times of stream entries. A failure prints the seed, the length of the
+//! failing prefix, and the shortest failing sequence found by removing commands.
 
 use std::io;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -15,7 +15,7 @@ use super::reply::Reply;
 use super::stream_commands::{without_counts, without_times};
 use super::words::{Word, words};
 
-/// A command on one of the connections.
+/// A command and the index of the connection that sends it.
 #[derive(Clone)]
 pub struct Step {
     pub connection: usize,
@@ -24,31 +24,33 @@ pub struct Step {
 
 pub type Generator = fn(&mut Random, usize) -> Vec<Step>;
 
-/// Connections that a sequence may use.
+/// Number of connections that a sequence may use.
 pub const CONNECTIONS: usize = 2;
 
-/// A pseudo command of this module: SCAN with these options, followed to its end.
+/// A pseudo-command that runs a full SCAN iteration with the given options.
 pub const SCAN_ALL: &str = "SCAN-ALL";
 
-/// How many commands pass between two comparisons of the digests.
+/// Number of commands between two digest comparisons.
 const DIGEST_EVERY: usize = 500;
 
-/// Runs `seeds` sequences of `steps` commands against one node of `shards` shards and Redis.
+/// Runs `seeds` sequences of `steps` commands against Redis and a node with `shards` workers, and
+/// panics on any difference.
 ///
-/// `RINGFORT_SEED=n` runs that one seed alone; `RINGFORT_SEEDS=n` runs so many.
+/// `RINGFORT_SEED=n` runs only that seed; `RINGFORT_SEEDS=n` runs `n` seeds.
 pub fn compare(name: &str, shards: usize, seeds: u64, steps: usize, generator: Generator) {
     let ours = Start::ringfort(shards).node();
     let name = format!("{name}, {shards} shards");
     compare_nodes(&name, &Ours { front: &ours, data: &ours }, seeds, steps, generator);
 }
 
-/// What is compared with Redis: who takes the commands, and who has the data.
+/// The system under test: `front` receives the commands and `data` stores the keys. They differ
+/// when testing a proxy.
 pub struct Ours<'n> {
     pub front: &'n Node,
     pub data: &'n Node,
 }
 
-/// [`compare`] for nodes that run already.
+/// Like [`compare`], for nodes that are already running.
 pub fn compare_nodes(name: &str, ours: &Ours, seeds: u64, steps: usize, generator: Generator) {
     let theirs = Start::redis().node();
     let number =
@@ -66,16 +68,16 @@ pub fn compare_nodes(name: &str, ours: &Ours, seeds: u64, steps: usize, generato
 }
 
 struct Difference {
-    /// Index of the failing step; the sequence's length where the digests differ at its end.
+    /// Index of the step whose reply differed, or after which the digests differed.
     step: usize,
     what: String,
     lost: bool,
 }
 
 fn play(ours: &Ours, theirs: &Node, sequence: &[Step]) -> Result<(), Difference> {
-    let mut their_side = Side::reset(theirs, theirs).expect("redis-server answers");
+    let mut their_side = Side::reset(theirs, theirs).expect("connect to redis-server");
     let mut our_side = Side::reset(ours.front, ours.data).map_err(|error| {
-        let what = format!("the node is lost before the first command: {error}");
+        let what = format!("the node is unreachable before the first command: {error}");
         Difference { step: 0, what, lost: true }
     })?;
     for (step, Step { connection, words }) in sequence.iter().enumerate() {
@@ -96,12 +98,13 @@ fn play(ours: &Ours, theirs: &Node, sequence: &[Step]) -> Result<(), Difference>
             if their_side.digest() == our_side.digest() {
                 continue;
             }
-            // A key whose time is up counts until somebody looks at it.
+            // An expired key is part of the digest until it is accessed, so access all keys and
+            // retry.
             let keys = differing_keys(&mut their_side.observer, &mut our_side.observer);
             let (expected, got) = (their_side.digest(), our_side.digest());
             if expected != got {
                 let what = format!(
-                    "DEBUG DIGEST differs after this: expected {expected}, got {got}, by {keys:?}"
+                    "DEBUG DIGEST differs after this step: expected {expected}, got {got}, keys {keys:?}"
                 );
                 return Err(Difference { step, what, lost: false });
             }
@@ -112,7 +115,7 @@ fn play(ours: &Ours, theirs: &Node, sequence: &[Step]) -> Result<(), Difference>
 
 struct Side {
     connections: Vec<Client>,
-    /// Not part of the sequence: never in a transaction, always in database 0.
+    /// A connection outside the sequence. It is never in a transaction and always uses database 0.
     observer: Client,
 }
 
@@ -125,7 +128,7 @@ impl Side {
     }
 
     fn execute(&mut self, connection: usize, words: &[Word]) -> io::Result<Reply> {
-        // How data is kept is for who has it, whoever takes the commands.
+        // Encoding settings must reach the node that stores the data, not a proxy.
         let is_about_data = words[0].eq_ignore_ascii_case(b"CONFIG");
         let client =
             if is_about_data { &mut self.observer } else { &mut self.connections[connection] };
@@ -156,7 +159,7 @@ impl Side {
     }
 }
 
-/// The keys whose values or times to live differ, with their databases.
+/// Returns the keys whose values or TTLs differ, with their database numbers.
 fn differing_keys(theirs: &mut Client, ours: &mut Client) -> Vec<String> {
     let mut found = Vec::new();
     for database in 0..16 {
@@ -190,7 +193,7 @@ fn same(words: &[Word], expected: &Reply, got: &Reply) -> bool {
     match (name.as_slice(), expected, got) {
         (b"KEYS", Reply::Array(expected), Reply::Array(got)) => sorted(expected) == sorted(got),
         (b"RANDOMKEY", Reply::Bulk(_), Reply::Bulk(_)) => true,
-        // Large hashes are in each server's own order.
+        // The order of a large hash is implementation-specific.
         (b"HKEYS" | b"HVALS", Reply::Array(expected), Reply::Array(got)) => {
             sorted(expected) == sorted(got)
         }
@@ -201,7 +204,7 @@ fn same(words: &[Word], expected: &Reply, got: &Reply) -> bool {
             expected[0] == got[0]
                 && sorted_pairs(expected[1].members()) == sorted_pairs(got[1].members())
         }
-        // So are sets.
+        // The order of a set is implementation-specific.
         (
             b"SMEMBERS" | b"SINTER" | b"SUNION" | b"SDIFF" | b"SPOP" | b"SRANDMEMBER",
             Reply::Array(expected),
@@ -213,8 +216,8 @@ fn same(words: &[Word], expected: &Reply, got: &Reply) -> bool {
         (b"HRANDFIELD", Reply::Bulk(_), Reply::Bulk(_)) => true,
         (b"HRANDFIELD", Reply::Array(expected), Reply::Array(got)) => expected.len() == got.len(),
         (b"TTL" | b"PTTL", Reply::Integer(expected), Reply::Integer(got)) => near(*expected, *got),
-        // Absolute times of the far future are compared exactly; those that a relative time to live
-        // made lie within a year of now.
+        // Far-future absolute times are compared exactly. Times within a year come from a relative
+        // TTL and are compared with a tolerance.
         (b"EXPIRETIME" | b"PEXPIRETIME", Reply::Integer(expected), Reply::Integer(got)) => {
             let unit = if name[0] == b'P' { 1 } else { 1000 };
             let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as i64;
@@ -234,14 +237,15 @@ fn sorted(members: &[Reply]) -> Vec<Reply> {
     members
 }
 
-/// Fields with their values.
+/// Groups a flat reply into sorted field-value pairs.
 fn sorted_pairs(members: &[Reply]) -> Vec<&[Reply]> {
     let mut pairs: Vec<&[Reply]> = members.chunks(2).collect();
     pairs.sort();
     pairs
 }
 
-/// Equal up to what passes between two servers' clocks, in seconds or milliseconds; -1 and -2 exactly.
+/// Returns true if two times, in seconds or milliseconds, are equal within the delay between the
+/// two servers. -1 and -2 must match exactly.
 fn near(expected: i64, got: i64) -> bool {
     if expected < 0 || got < 0 {
         expected == got
@@ -265,7 +269,7 @@ fn describe(
         difference.what
     );
     let failing = &sequence[..=difference.step];
-    // A node that no longer answers cannot be asked again: show what led there.
+    // A node that has stopped responding cannot be used for shrinking, so show the last commands.
     let short = if difference.lost {
         failing[failing.len().saturating_sub(20)..].to_vec()
     } else {
@@ -282,8 +286,8 @@ fn describe(
     text
 }
 
-/// Leaves out ever smaller runs of commands as long as the rest still differs (Zeller's delta
-/// debugging, without its second half), within a bounded number of tries.
+/// Minimises a failing sequence by removing ever shorter runs of commands while it still fails,
+/// with a bounded number of attempts. This is Zeller's delta debugging, without its second half.
 fn shrink(ours: &Ours, theirs: &Node, failing: &[Step]) -> Vec<Step> {
     let mut sequence = failing.to_vec();
     let mut run = sequence.len() / 2;
@@ -311,7 +315,7 @@ fn shrink(ours: &Ours, theirs: &Node, failing: &[Step]) -> Vec<Step> {
     sequence
 }
 
-/// Collects steps, with the common noise: which connection, database changes, transactions.
+/// Builds a command sequence and tracks which connections have an open transaction.
 pub struct Script {
     steps: Vec<Step>,
     in_transaction: [bool; CONNECTIONS],
@@ -335,12 +339,12 @@ impl Script {
         self.steps.push(Step { connection, words });
     }
 
-    /// Whether a command on this connection may only be queued.
+    /// Returns true if the connection is inside MULTI, so that its commands are only queued.
     pub fn queues(&self, connection: usize) -> bool {
         self.in_transaction[connection]
     }
 
-    /// Ends with every transaction closed.
+    /// Closes any open transaction with EXEC and returns the sequence.
     pub fn finish(mut self) -> Vec<Step> {
         for connection in 0..CONNECTIONS {
             if self.queues(connection) {

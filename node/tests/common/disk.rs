@@ -1,4 +1,4 @@
-//! A disk under a node's increments that fails, hangs, and loses its power (`disk.c`).
+//! Injects write errors, hangs and power loss into a node's incremental AOF files, using `disk.c`.
 
 use std::fs::{self, File};
 use std::process::Command;
@@ -30,7 +30,7 @@ pub fn on_faulty_disk(start: Start) -> Start {
     let preload = PRELOAD.get_or_init(|| {
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/common/disk.c");
         let library = concat!(env!("CARGO_TARGET_TMPDIR"), "/disk.so");
-        // Another run of the tests may be using it.
+        // Build under a temporary name, because a concurrent test run may be using the library.
         let new = format!("{library}.{}", std::process::id());
         let built = Command::new("cc").args(["-shared", "-fPIC", source, "-o", &new]).status();
         assert!(built.expect("run cc").success());
@@ -40,13 +40,14 @@ pub fn on_faulty_disk(start: Start) -> Start {
     start.in_memory().through(&["env", preload])
 }
 
-/// Ends the node, and with it all that was not synced.
+/// Simulates power loss: kills the node and discards all AOF data that was not synced.
 pub fn cut_power(node: &mut Node) {
     kill(node);
     lose_unsynced(node, None);
 }
 
-/// Of what a killed node had not synced nothing stays, or with `random` all up to some byte. Returns the bytes that are lost.
+/// Truncates a killed node's incremental AOF files to their synced length, or with `random` to a
+/// random point in the unsynced tail. Returns the number of bytes lost.
 pub fn lose_unsynced(node: &Node, mut random: Option<&mut Random>) -> usize {
     let notes = fs::read_to_string(node.directory().join("synced")).unwrap_or_default();
     let mut lost = 0;

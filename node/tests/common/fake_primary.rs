@@ -1,4 +1,5 @@
-//! A primary that is a thread of the test: it speaks just enough of the handshake, and then says what the test wants.
+//! A mock primary that runs on a test thread. It performs a minimal replication handshake and then
+//! sends whatever the test scripts.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
@@ -13,7 +14,8 @@ use super::reply::Reply;
 pub const REPLID: &str = "0123456789abcdef0123456789abcdef01234567";
 pub const OFFSET: i64 = 1000;
 
-/// A good snapshot: in database 0, `new` is `data`. Its checksum is 0, which stands for none.
+/// Returns a valid RDB in which the key `new` in database 0 has the value `data`. Its checksum is
+/// 0, which disables verification.
 pub fn snapshot() -> Vec<u8> {
     let mut bytes = b"REDIS0010".to_vec();
     bytes.extend_from_slice(b"\xfe\x00");
@@ -27,7 +29,7 @@ pub fn full_resync() -> Vec<u8> {
     format!("+FULLRESYNC {REPLID} {OFFSET}\r\n").into_bytes()
 }
 
-/// The answer to PSYNC of a primary with this snapshot, its length given first.
+/// Builds a FULLRESYNC reply with a length-prefixed `snapshot`.
 pub fn counted(snapshot: &[u8]) -> Vec<u8> {
     let mut bytes = full_resync();
     bytes.extend_from_slice(format!("${}\r\n", snapshot.len()).as_bytes());
@@ -37,7 +39,8 @@ pub fn counted(snapshot: &[u8]) -> Vec<u8> {
 
 pub const MARK: [u8; 40] = [b'm'; 40];
 
-/// The same with a mark at its end instead.
+/// Builds a FULLRESYNC reply in the diskless format, with `mark` as the EOF marker after
+/// `snapshot`.
 pub fn marked(snapshot: &[u8], mark: &[u8]) -> Vec<u8> {
     let mut bytes = full_resync();
     bytes.extend_from_slice(b"$EOF:");
@@ -48,30 +51,30 @@ pub fn marked(snapshot: &[u8], mark: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// What to do with a PSYNC.
+/// How the mock responds to PSYNC.
 pub enum Answer {
-    /// Send this and close.
+    /// Sends these bytes and closes the connection.
     AndClose(Vec<u8>),
-    /// Send this, and keep the connection.
+    /// Sends these bytes and keeps the connection open.
     AndStay(Vec<u8>),
 }
 
-/// The arguments of a PSYNC.
+/// The arguments of PSYNC: replication ID and offset.
 pub type Asked = (String, i64);
 type Script = Box<dyn FnMut(usize, &Asked) -> Answer + Send>;
 
-/// What it answers to INFO.
+/// The replication ID that the mock reports in INFO, and the number of INFO requests.
 pub struct Info {
     replid: Mutex<String>,
     asked: AtomicUsize,
 }
 
-/// A primary whose answers are a script. It ends with this value.
+/// A mock primary with scripted PSYNC replies. It stops when dropped.
 pub struct FakePrimary {
     pub port: u16,
     asked: Arc<Mutex<Vec<Asked>>>,
     info: Arc<Info>,
-    /// The connection of a replica that was told to stay.
+    /// The replica connection that was kept open by [`Answer::AndStay`].
     pub link: Arc<Mutex<Option<TcpStream>>>,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
@@ -97,14 +100,14 @@ impl FakePrimary {
                 }
                 let stream = stream.expect("accept");
                 stream.set_nodelay(true).unwrap();
-                // A replica that breaks off is no failure of the test.
+                // A replica that disconnects does not fail the test.
                 let _ = serve(stream, &their_asked, &their_info, &their_link, &mut script);
             }
         });
         FakePrimary { port, asked, info, link, stop, thread: Some(thread) }
     }
 
-    /// Gives the good snapshot to everyone.
+    /// Starts a mock that answers every PSYNC with a valid snapshot.
     pub fn honest() -> FakePrimary {
         FakePrimary::start(|_, _| Answer::AndStay(counted(&snapshot())))
     }
@@ -114,24 +117,24 @@ impl FakePrimary {
     }
 
     pub fn wait_until_asked(&self, count: usize) -> Asked {
-        eventually("the replica asks again", || self.asked().get(count - 1).cloned())
+        eventually("the replica sends another PSYNC", || self.asked().get(count - 1).cloned())
     }
 
-    /// Waits until somebody has asked for the primary's INFO so often.
+    /// Waits until the mock has received `count` INFO requests.
     pub fn wait_for_questions(&self, count: usize) {
         let asked = || self.info.asked.load(Ordering::SeqCst);
-        eventually("somebody asks for INFO", || (asked() >= count).then_some(()));
+        eventually("the mock receives INFO", || (asked() >= count).then_some(()));
     }
 
-    /// The name of its history from now on, as INFO tells it.
+    /// Changes the replication ID that the mock reports in INFO.
     pub fn rename(&self, replid: &str) {
         *self.info.replid.lock().unwrap() = replid.to_owned();
     }
 
-    /// More of the stream, to the replica that stayed.
+    /// Sends replication stream bytes to the connected replica.
     pub fn send(&self, bytes: &[u8]) {
         let mut link = self.link.lock().unwrap();
-        link.as_mut().expect("a replica that stayed").write_all(bytes).expect("send");
+        link.as_mut().expect("a connected replica").write_all(bytes).expect("send");
     }
 
     pub fn cut(&self) {
@@ -150,7 +153,7 @@ impl Drop for FakePrimary {
     }
 }
 
-/// The primary's side of one connection, up to the answer to PSYNC.
+/// Serves one connection up to and including the reply to PSYNC.
 fn serve(
     mut stream: TcpStream,
     asked: &Mutex<Vec<Asked>>,
@@ -179,7 +182,8 @@ fn serve(
                 match script(number, &question) {
                     Answer::AndClose(bytes) => {
                         stream.write_all(&bytes)?;
-                        // Closed only when the other side has read it: a reset would lose it.
+                        // Wait for the peer to close first, because a reset would discard unread
+                        // data.
                         stream.shutdown(std::net::Shutdown::Write)?;
                         let _ = std::io::copy(&mut reader, &mut std::io::sink());
                     }
@@ -196,7 +200,7 @@ fn serve(
     Ok(())
 }
 
-/// A command as an array of bulk strings; none at the end of the connection.
+/// Reads a command sent as an array of bulk strings. Returns `None` at end of stream.
 fn read_command(reader: &mut impl BufRead) -> std::io::Result<Option<Vec<String>>> {
     let number = |kind: char, reader: &mut dyn BufRead| -> std::io::Result<Option<usize>> {
         let mut line = String::new();
@@ -218,7 +222,7 @@ fn read_command(reader: &mut impl BufRead) -> std::io::Result<Option<Vec<String>
     Ok(Some(words))
 }
 
-/// A replica of a fake primary, with the good snapshot, its link up.
+/// Starts a replica of the mock and waits until it has loaded the valid snapshot.
 pub fn linked(primary: &FakePrimary) -> Node {
     let replica = Server::Ours(2).node();
     follow_port(&replica, primary.port);

@@ -1,4 +1,4 @@
-//! Random geo commands.
+//! Generates random geo commands.
 
 use super::differential::{CONNECTIONS, Script, Step};
 use super::random::Random;
@@ -22,7 +22,8 @@ fn member(random: &mut Random) -> Word {
     format!("place:{}", random.below(300)).into_bytes()
 }
 
-/// Longitude and latitude: mostly in one region, some anywhere, some at the edges or beyond.
+/// Returns a longitude and latitude: usually in one region, sometimes anywhere, and sometimes at or
+/// beyond the valid limits.
 fn position(random: &mut Random) -> [Word; 2] {
     let (longitude, latitude) = match random.below(12) {
         0 => {
@@ -148,7 +149,7 @@ fn center_and_extent(random: &mut Random, words: &mut Vec<Word>) {
     }
 }
 
-/// Results are always in the order of distances, where that is not one of chance.
+/// Appends random ordering, COUNT and output options of the geo search commands.
 fn search_options(random: &mut Random, words: &mut Vec<Word>, stores: bool) {
     if random.one_in(3) {
         let order = *random.pick(&["ASC", "DESC"]);
@@ -177,7 +178,8 @@ fn search_options(random: &mut Random, words: &mut Vec<Word>, stores: bool) {
     }
 }
 
-/// No STOREDIST, whose scores Redis 7.0 writes with more digits.
+/// Sometimes appends STORE. STOREDIST is avoided because Redis 7.0 formats its scores with more
+/// digits.
 fn store_options(random: &mut Random, words: &mut Vec<Word>) {
     if random.one_in(4) {
         words.extend([cased(random, "STORE"), key(random)]);

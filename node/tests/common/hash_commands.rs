@@ -1,10 +1,11 @@
-//! Random hash commands, as far as Redis 7.0 has them.
+//! Generates random hash commands that Redis 7.0 supports.
 
 use super::differential::{CONNECTIONS, Script, Step};
 use super::random::Random;
 use super::words::{Word, cased, float, integer, key, spoil, value, words};
 
-/// Few fields, so that commands meet; more than the limit set below, so that hashes become large.
+/// Number of field names: few enough that commands collide, but above the listpack limits set
+/// below.
 const FIELDS: usize = 24;
 
 pub fn hashes(random: &mut Random, steps: usize) -> Vec<Step> {
@@ -17,7 +18,7 @@ pub fn hashes(random: &mut Random, steps: usize) -> Vec<Step> {
         let connection = random.below(CONNECTIONS);
         let words = hash_command(random);
         script.push(connection, spoil(random, words));
-        // The encoding shows what a reply does not.
+        // The encoding reveals differences that replies do not.
         if random.one_in(4) {
             let key = hash_key(random);
             script.push(connection, words![b"OBJECT".as_slice(), b"encoding", &key]);
@@ -26,7 +27,7 @@ pub fn hashes(random: &mut Random, steps: usize) -> Vec<Step> {
     script.finish()
 }
 
-/// Mostly one of few keys.
+/// Returns a key name, usually one of two.
 fn hash_key(random: &mut Random) -> Word {
     match random.below(5) {
         0 => key(random),
@@ -40,7 +41,7 @@ fn field(random: &mut Random) -> Word {
         0 => value(random),
         _ => {
             let number = random.below(FIELDS);
-            // Half of them are stored as integers.
+            // Half of the fields are stored as integers.
             if number.is_multiple_of(2) {
                 number.to_string().into_bytes()
             } else {
@@ -107,7 +108,7 @@ fn hash_command(random: &mut Random) -> Vec<Word> {
         },
         "HSCAN" => {
             let cursor = if random.one_in(20) { "1x" } else { "0" }.as_bytes().to_vec();
-            // All at once, since cursors are each server's own.
+            // Fetch everything in one call, because cursors are implementation-specific.
             words.extend([cursor, b"COUNT".to_vec(), b"100000".to_vec()]);
             if random.one_in(2) {
                 let pattern: &[&str] = &["*", "field:*", "?", "1*", "[0-9]", "none"];
@@ -128,7 +129,7 @@ fn hash_command(random: &mut Random) -> Vec<Word> {
         other => unreachable!("{other}"),
     }
     if words.len() > 2 && name == "HRANDFIELD" {
-        // A huge count would be a huge reply.
+        // A huge count would produce a huge reply.
         let count = String::from_utf8_lossy(&words[2]).parse::<i64>();
         if count.is_ok_and(|count| count.unsigned_abs() > 1000) {
             words.truncate(2);
@@ -137,7 +138,7 @@ fn hash_command(random: &mut Random) -> Vec<Word> {
     words
 }
 
-/// A field that mostly holds a number.
+/// Returns a field that usually holds a number.
 fn counter(random: &mut Random) -> Word {
     if random.one_in(3) { field(random) } else { b"counter".to_vec() }
 }

@@ -1,10 +1,10 @@
-//! Requests to a node's own port, and the samples in its metrics.
+//! Sends HTTP requests to a node's port and parses its metrics.
 
 use std::collections::BTreeMap;
 
 use super::{Client, Node};
 
-/// `ann:secret` and `:secret`.
+/// Basic authentication headers for `ann:secret` and `:secret`.
 pub const AS_ANN: &str = "Authorization: Basic YW5uOnNlY3JldA==";
 pub const AS_DEFAULT: &str = "Authorization: Basic OnNlY3JldA==";
 
@@ -15,7 +15,7 @@ pub struct Response {
     pub body: String,
 }
 
-/// The header Host names an address, unless `headers` has one.
+/// Builds a GET request. Adds `Host: 127.0.0.1` unless `headers` has a Host header.
 pub fn request(target: &str, headers: &[&str]) -> Vec<u8> {
     let has_host = headers.iter().any(|header| header.starts_with("Host:"));
     let host = if has_host { "" } else { "Host: 127.0.0.1\r\n" };
@@ -38,7 +38,7 @@ pub fn response(mut client: Client) -> Response {
     Response { status: head[9..12].parse().unwrap(), head: head.to_owned(), body: body.to_owned() }
 }
 
-/// Values by series, as in `name{label="text"}`.
+/// Metric values by series, with keys such as `name{label="text"}`.
 #[derive(Debug)]
 pub struct Metrics(pub BTreeMap<String, f64>);
 
@@ -67,7 +67,7 @@ impl Metrics {
         Metrics(all)
     }
 
-    /// Of all series of a metric, or of the one with these labels.
+    /// Sums all series of the metric `wanted`, or returns one series if `wanted` includes labels.
     #[track_caller]
     pub fn sum(&self, wanted: &str) -> f64 {
         assert!(self.has(wanted), "no {wanted} in {:#?}", self.0);

@@ -1,4 +1,4 @@
-//! Random commands on keys of any type, databases and transactions.
+//! Generates random generic key commands, database commands and transactions.
 
 use super::differential::{CONNECTIONS, SCAN_ALL, Script, Step};
 use super::random::Random;
@@ -8,8 +8,8 @@ pub fn keys(random: &mut Random, steps: usize) -> Vec<Step> {
     let mut script = Script::new();
     while script.len() < steps {
         let connection = random.below(CONNECTIONS);
-        // Each relative time to live of a sequence is another one, whole seconds apart, so that GT and
-        // LT never depend on the millisecond in which a server saw the command.
+        // Relative TTLs in a sequence differ by whole seconds, so that GT and LT never depend on
+        // the millisecond in which a server ran the command.
         let serial = script.len();
         let words = match random.below(20) {
             0..=3 => fill(random),
@@ -46,8 +46,8 @@ pub fn transactions(random: &mut Random, steps: usize) -> Vec<Step> {
             14 | 15 => words!["EXEC"],
             _ => {
                 let words = key_command(random, serial);
-                // Times to live that run are compared with some tolerance, which a transaction's
-                // reply would hide.
+                // Running TTLs are compared with a tolerance, which is not applied inside EXEC's
+                // reply.
                 if words[0].to_ascii_uppercase().ends_with(b"TTL")
                     || words[0].to_ascii_uppercase().ends_with(b"TIME")
                 {
@@ -148,7 +148,7 @@ fn key_command(random: &mut Random, serial: usize) -> Vec<Word> {
             words.push(key(random));
         }
         "FLUSH" => {
-            // Rarely, or nothing would be there for the others.
+            // Flush rarely, or the other commands would find no keys.
             if !random.one_in(12) {
                 return words!["DBSIZE"];
             }
@@ -180,7 +180,7 @@ fn expiry(random: &mut Random, name: &str, serial: usize) -> Word {
     let in_seconds = !name.starts_with('P');
     if random.one_in(7) {
         let word = *random.pick(odd);
-        // A single second may pass in the middle of a run.
+        // A TTL of one second could expire during the run.
         return (if relative && word == "1" { "-7" } else { word }).as_bytes().to_vec();
     }
     if !relative {
@@ -198,7 +198,7 @@ fn database(random: &mut Random) -> Word {
     }
 }
 
-/// Commands whose replies have no order of their own.
+/// Returns KEYS, SCAN or RANDOMKEY, whose replies have no defined order.
 fn unordered(random: &mut Random) -> Vec<Word> {
     match random.below(4) {
         0 => words!["RANDOMKEY"],

@@ -1,15 +1,15 @@
-//! Random list commands.
+//! Generates random list commands.
 
 use super::differential::{CONNECTIONS, Script, Step};
 use super::random::Random;
 use super::words::{Word, cased, integer, key, spoil, value, words};
 
-/// Many small lists.
+/// Generates commands on many small lists.
 pub fn lists(random: &mut Random, steps: usize) -> Vec<Step> {
     script(random, steps, |random| element(random, 30), 12)
 }
 
-/// Few lists of many elements, some of them large, in nodes of several sizes.
+/// Generates commands on a few long lists with some large elements, using a random list node size.
 pub fn long_lists(random: &mut Random, steps: usize) -> Vec<Step> {
     let size = *random.pick(&["-1", "-2", "3", "40"]);
     let mut all = vec![Step {
@@ -29,7 +29,7 @@ fn script(
     let mut script = Script::new();
     while script.len() < steps {
         let connection = random.below(CONNECTIONS);
-        // Those that wait do so only where there may be nothing, and not in a transaction.
+        // Blocking commands are only sent inside a transaction, where they cannot block.
         if random.one_in(12) {
             script.push(connection, words!["MULTI"]);
             for _ in 0..random.below(4) {
@@ -52,7 +52,8 @@ fn list(random: &mut Random, keys: usize) -> Word {
     if keys > 2 { key(random) } else { format!("list:{}", random.below(keys)).into_bytes() }
 }
 
-/// Few different texts, so that there are matches; integers of all widths; rarely a long one.
+/// Returns a list element: usually one of a few strings, so that searches match, sometimes an
+/// integer of any width or a long string.
 fn element(random: &mut Random, long_bytes_max: usize) -> Word {
     match random.below(12) {
         0 => value(random),
@@ -190,7 +191,7 @@ fn position_options(random: &mut Random, words: &mut Vec<Word>) {
         }
         let number = match option {
             "RANK" => random.between(-4, 4).to_string().into_bytes(),
-            // Redis 7.0 takes the lowest number for a rank that it is not, so ranks are not that.
+            // RANK avoids extreme integers, because Redis 7.0 mishandles the minimum value.
             _ if random.one_in(20) => integer(random),
             _ => random.below(9).to_string().into_bytes(),
         };
@@ -198,7 +199,7 @@ fn position_options(random: &mut Random, words: &mut Vec<Word>) {
     }
 }
 
-/// One that would wait, for a transaction.
+/// Returns a random blocking list command, for use inside a transaction.
 fn waiting_command(random: &mut Random, keys: usize) -> Vec<Word> {
     let timeout = *random.pick(&["0", "1", "0.5", "0", "-1", "x"]);
     match random.below(5) {

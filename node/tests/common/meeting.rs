@@ -1,5 +1,5 @@
-//! A barrier that gives up: where one thread of a test fails, the others fail too instead of waiting
-//! for it forever.
+//! A barrier with a deadline. If one thread of a test fails, the others fail too instead of waiting
+//! forever.
 
 use std::sync::{Condvar, Mutex};
 
@@ -7,7 +7,7 @@ use super::node::DEADLINE;
 
 pub struct Meeting {
     expected: usize,
-    /// Who has come to this meeting, and how many meetings there were.
+    /// The number of threads that have arrived, and the barrier's generation.
     state: Mutex<(usize, usize)>,
     complete: Condvar,
 }
@@ -17,7 +17,7 @@ impl Meeting {
         Meeting { expected, state: Mutex::new((0, 0)), complete: Condvar::new() }
     }
 
-    /// Returns when all have come; panics after the deadline.
+    /// Blocks until all threads have arrived. Panics after the deadline.
     pub fn wait(&self) {
         let mut state = self.state.lock().unwrap();
         state.0 += 1;
@@ -29,6 +29,6 @@ impl Meeting {
         let held = state.1;
         let waiting = |state: &mut (usize, usize)| state.1 == held;
         let (_state, timeout) = self.complete.wait_timeout_while(state, DEADLINE, waiting).unwrap();
-        assert!(!timeout.timed_out(), "another thread of the test did not come");
+        assert!(!timeout.timed_out(), "another test thread did not reach the barrier");
     }
 }

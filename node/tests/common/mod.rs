@@ -1,11 +1,11 @@
-//! What the integration tests share: starting nodes and Debian's redis-server, a small RESP client,
-//! seeded randomness and the comparison of two servers command by command.
+//! Shared code of the integration tests: starting Ringfort and Debian's redis-server, a small RESP
+//! client, seeded randomness, and differential testing.
 //!
-//! The tests drive a built binary over real sockets and know nothing of its crates but how to make certificates. The binary is
-//! this package's `ringfort`, or the one that the environment variable `RINGFORT_BIN` names; with
-//! `RINGFORT_BIN=/usr/bin/redis-server` the same tests state what Redis itself does, which is how an
-//! expectation is checked. Nothing here sleeps to wait for an event: it waits for a line of the log,
-//! a reply, or the end of a process, each with a deadline.
+//! The tests drive a built binary over real sockets, and use its crates only to create
+//! certificates. The binary is this package's `ringfort`, or the one named by the environment
+//! variable `RINGFORT_BIN`. With `RINGFORT_BIN=/usr/bin/redis-server` the same tests run against
+//! Redis, which verifies their expectations. Helpers never sleep to wait for an event: they wait
+//! for a log line, a reply or a process exit, each with a deadline.
 
 pub mod append_only;
 pub mod bit_commands;

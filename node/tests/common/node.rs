@@ -1,6 +1,5 @@
-//! Starting and stopping servers: a node of ours or Debian's redis-server, each in a directory of its
-//! own under the system's temporary directory, on a free port of the loopback, killed by its pid when
-//! the test is done with it.
+//! Starts and stops Ringfort and Debian's redis-server. Each server gets its own temporary
+//! directory and a free loopback port, and is killed by PID when the test drops it.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -19,7 +18,8 @@ use ringfort_tls::testing::Folder;
 use super::client::Client;
 use super::tls::showing;
 
-/// How long a start, a stop or an awaited state may take. Generous: builds may share the cores.
+/// Time limit for startup, shutdown or an awaited condition. It is generous because builds may
+/// share the CPUs.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
 /// The binary under test.
@@ -28,13 +28,13 @@ pub fn ringfort_binary() -> PathBuf {
         .map_or_else(|| env!("CARGO_BIN_EXE_ringfort").into(), PathBuf::from)
 }
 
-/// Whether the binary under test is in truth Redis (see the module above).
+/// Returns true if `RINGFORT_BIN` points to redis-server instead of Ringfort.
 pub fn testing_redis() -> bool {
     ringfort_binary().file_name() == Some(OsStr::new("redis-server"))
 }
 
-/// A port that was free a moment ago, below the range that outgoing connections take theirs from.
-/// Another process may take it before the server does; starting retries.
+/// Returns a currently free port below the ephemeral range. Another process may take it before the
+/// server binds it, in which case startup is retried.
 pub fn free_port() -> u16 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     loop {
@@ -47,20 +47,20 @@ pub fn free_port() -> u16 {
     }
 }
 
-/// Polls `check` until it gives something, or panics naming `what` after the deadline.
+/// Polls `check` until it returns `Some`. Panics with `what` after the deadline.
 pub fn eventually<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
         if let Some(value) = check() {
             return value;
         }
-        assert!(start.elapsed() < DEADLINE, "waited in vain: {what}");
-        // Polling, not hoping: the state is asked for again, and the deadline is above.
+        assert!(start.elapsed() < DEADLINE, "timed out waiting until: {what}");
+        // Polling interval; the deadline is checked above.
         thread::sleep(Duration::from_millis(5));
     }
 }
 
-/// A directory that is removed with this value.
+/// A directory that is removed on drop.
 pub struct TemporaryDirectory(PathBuf);
 
 impl TemporaryDirectory {
@@ -94,22 +94,23 @@ enum Kind {
     Redis,
 }
 
-/// What to start. `Start::ringfort(shards)` or `Start::redis()`, options, then `node()`.
+/// A builder for a server process. Begin with `Start::ringfort(workers)` or `Start::redis()`, add
+/// options, then call `node()`.
 #[derive(Clone)]
 pub struct Start {
     kind: Kind,
     binary: PathBuf,
-    /// A program with its options that becomes the server.
+    /// A wrapper command, with its arguments, that executes the server.
     through: Vec<String>,
-    /// It stands in front of others.
+    /// Whether to start `ringfort proxy` instead of a data node.
     is_proxy: bool,
     configuration: Option<String>,
-    /// What the server made of its configuration file outlasts a restart.
+    /// Whether a restart keeps the configuration file as the server rewrote it.
     keeps_configuration: bool,
     options: Vec<String>,
     directory: Option<Arc<TemporaryDirectory>>,
     ip: Ipv4Addr,
-    /// What the test connects with, if the server's port is one for TLS.
+    /// The test client's TLS context, if the server listens with TLS.
     tls: Option<Arc<Context>>,
 }
 
@@ -119,7 +120,7 @@ impl Start {
         Start::of(kind, ringfort_binary()).option("--shards", &shards.to_string())
     }
 
-    /// A proxy with these lines about the nodes behind it.
+    /// Configures a proxy with one `--backend` option for each of `lines`.
     pub fn proxy(lines: &[String]) -> Start {
         let mut start = Start::of(Kind::Ringfort, ringfort_binary());
         start.is_proxy = true;
@@ -129,7 +130,7 @@ impl Start {
         start
     }
 
-    /// Debian's redis-server, to compare with.
+    /// Configures Debian's redis-server, as a reference.
     pub fn redis() -> Start {
         Start::of(Kind::Redis, "redis-server".into())
     }
@@ -150,7 +151,7 @@ impl Start {
         }
     }
 
-    /// One option with one value. Options that only Ringfort knows are dropped where Redis is started.
+    /// Adds an option with one value. Ringfort-only options are dropped when starting Redis.
     pub fn option(mut self, name: &str, value: &str) -> Start {
         let ours = ["--shards", "--io-spin-us", "--pipeline-order"].contains(&name);
         if !(ours && self.kind == Kind::Redis) {
@@ -159,19 +160,19 @@ impl Start {
         self
     }
 
-    /// Words of the command line as they are.
+    /// Appends command-line arguments verbatim.
     pub fn words(mut self, words: &[&str]) -> Start {
         self.options.extend(words.iter().map(|word| word.to_string()));
         self
     }
 
-    /// Started by this command, which is to run the one that follows it in its own place.
+    /// Starts the server through a wrapper command, which must `exec` its remaining arguments.
     pub fn through(mut self, command: &[&str]) -> Start {
         self.through.extend(command.iter().map(|word| word.to_string()));
         self
     }
 
-    /// Text of a configuration file, which stands first on the command line.
+    /// Sets the text of a configuration file, which is passed as the first argument.
     pub fn configuration(mut self, text: &str) -> Start {
         self.configuration = Some(text.to_owned());
         self
@@ -182,13 +183,14 @@ impl Start {
         self
     }
 
-    /// On another address of the loopback, and on no other.
+    /// Binds the server to this loopback address only.
     pub fn on_ip(mut self, ip: Ipv4Addr) -> Start {
         self.ip = ip;
         self.option("--bind", &ip.to_string()).option("--bind-source-addr", &ip.to_string())
     }
 
-    /// With TLS on every wire, and no plain port unless a later option gives one.
+    /// Enables TLS for clients, replication and the cluster bus. The plain-text port is disabled
+    /// unless a later option sets it.
     pub fn with_tls(mut self, folder: &Folder) -> Start {
         self.tls = Some(Arc::new(folder.context("client")));
         showing(self, folder, "node").words(&[
@@ -201,8 +203,8 @@ impl Start {
         ])
     }
 
-    /// With its files in memory where the system offers that: for nodes that wait for the disk while others count the
-    /// seconds, and builds beside the tests can keep a disk busy for some.
+    /// Stores the server's files in `/dev/shm` if it exists. Use this when timeouts are running,
+    /// because concurrent builds can stall a disk for seconds.
     pub fn in_memory(mut self) -> Start {
         let memory = Path::new("/dev/shm");
         if memory.is_dir() {
@@ -211,21 +213,21 @@ impl Start {
         self
     }
 
-    /// With its files in the build directory. `/tmp` may be a tmpfs, whose files count against a
-    /// memory limit and cannot be reclaimed.
+    /// Stores the server's files in the build directory. `/tmp` may be a tmpfs, whose files count
+    /// against a memory limit and cannot be reclaimed.
     pub fn on_disk(mut self) -> Start {
         let parent = Path::new(env!("CARGO_TARGET_TMPDIR"));
         self.directory = Some(Arc::new(TemporaryDirectory::under(parent)));
         self
     }
 
-    /// In the directory of another node, with the files that it left there.
+    /// Uses another node's directory, including the files that it left there.
     pub fn in_directory_of(mut self, node: &Node) -> Start {
         self.directory = Some(Arc::clone(&node.directory));
         self
     }
 
-    /// With a file that is there before it starts.
+    /// Creates a file in the server's directory before startup.
     pub fn with_file(mut self, name: &str, contents: &[u8]) -> Start {
         fs::write(self.own_directory().path().join(name), contents).expect("write a file");
         self
@@ -236,7 +238,7 @@ impl Start {
         self.node_that_says("Ready to accept connections")
     }
 
-    /// Starts the server on a port that must be free.
+    /// Starts the server on `port`, which must be free.
     pub fn node_on(mut self, port: u16) -> Node {
         let directory = self.own_directory();
         let mut process = Process::spawn(self.command(directory.path(), port));
@@ -245,7 +247,7 @@ impl Start {
         Node { start: self, process, port, directory, may_end: false }
     }
 
-    /// Starts the server and waits until this is in its log.
+    /// Starts the server and waits until its log contains `awaited`.
     pub fn node_that_says(mut self, awaited: &str) -> Node {
         let directory = self.own_directory();
         let mut attempt = 0;
@@ -265,7 +267,8 @@ impl Start {
         }
     }
 
-    /// Starts a server that may not run: whether it did, and its log.
+    /// Starts a server that may fail to start, then stops it. Returns `Ok` if it became ready or
+    /// else its exit status, and its log.
     pub fn tried(mut self) -> (Result<(), ExitStatus>, String) {
         let directory = self.own_directory();
         for _ in 0..20 {
@@ -279,12 +282,12 @@ impl Start {
         panic!("no free port");
     }
 
-    /// Starts a server that will not run: how it ended, and its log.
+    /// Starts a server that must fail to start. Returns its exit status and its log.
     pub fn refused(self) -> (ExitStatus, String) {
         let binary = self.binary.clone();
         match self.tried() {
             (Err(status), log) => (status, log),
-            (Ok(()), log) => panic!("{} was to end:\n{log}", binary.display()),
+            (Ok(()), log) => panic!("expected {} to fail at startup:\n{log}", binary.display()),
         }
     }
 
@@ -301,7 +304,7 @@ impl Start {
             }
             None => Command::new(&self.binary),
         };
-        // In Redis it says how scripts compare strings.
+        // In Redis, the locale determines how scripts compare strings.
         command.env("LC_ALL", "C");
         if self.is_proxy {
             command.arg("proxy");
@@ -354,7 +357,7 @@ impl Process {
         self.child.id()
     }
 
-    /// True once `text` is in the log, false when the process ended without it.
+    /// Waits until the log contains `text`. Returns false if the process exits first.
     pub fn wait_for_log(&mut self, text: &str) -> bool {
         let (log, changed) = &*self.log;
         let start = Instant::now();
@@ -386,10 +389,10 @@ impl Process {
         assert!(Command::new("sh").args(["-c", &kill]).status().expect("run sh").success());
     }
 
-    /// Waits until the process has ended by itself.
+    /// Waits for the process to exit and for its output to be collected.
     pub fn wait(&mut self) -> ExitStatus {
         let status =
-            eventually("the process ends", || self.child.try_wait().expect("wait for a process"));
+            eventually("the process exits", || self.child.try_wait().expect("wait for a process"));
         let (log, changed) = &*self.log;
         let log = log.lock().unwrap();
         drop(changed.wait_timeout_while(log, DEADLINE, |log| log.streams_open > 0));
@@ -423,7 +426,7 @@ fn collect(stream: impl std::io::Read + Send + 'static, log: Arc<(Mutex<Log>, Co
     });
 }
 
-/// A running server. Dropping it kills it; a server that ended by itself, unasked, fails the test.
+/// A running server, killed on drop. The test fails if the server exited unexpectedly.
 pub struct Node {
     start: Start,
     process: Process,
@@ -457,7 +460,7 @@ impl Node {
         self.process.id()
     }
 
-    /// Whether this is Redis itself, be it as a peer or in our place.
+    /// Returns true if this server is Redis, either as a peer or as the binary under test.
     pub fn is_redis(&self) -> bool {
         self.start.kind == Kind::Redis
     }
@@ -470,7 +473,7 @@ impl Node {
         self.connector()()
     }
 
-    /// For another thread.
+    /// Returns a function that connects to this server and can be moved to another thread.
     pub fn connector(&self) -> impl Fn() -> std::io::Result<Client> + Send + use<> {
         let (address, tls) = (self.address(), self.start.tls.clone());
         move || match &tls {
@@ -479,14 +482,14 @@ impl Node {
         }
     }
 
-    /// A connection that speaks RESP3.
+    /// Opens a connection and switches it to RESP3.
     pub fn connect_resp3(&self) -> Client {
         let mut client = self.connect();
         assert!(!client.run("HELLO 3").is_error());
         client
     }
 
-    /// One field of INFO, over a connection of its own.
+    /// Returns one INFO field, using a new connection.
     pub fn info(&self, field: &str) -> String {
         info_field(&mut self.connect(), field)
     }
@@ -508,13 +511,14 @@ impl Node {
         self.process.signal(signal);
     }
 
-    /// Waits for a stop that the test asked for.
+    /// Waits for an exit that the test requested.
     pub fn wait(&mut self) -> ExitStatus {
         self.may_end = true;
         self.process.wait()
     }
 
-    /// Starts the server again that has ended: same options, port and directory.
+    /// Restarts the stopped server with the same options, port and directory. Retries while the
+    /// port is in use.
     pub fn start_again(&mut self) {
         eventually("the server starts again", || {
             self.process = Process::spawn(self.start.command(self.directory.path(), self.port));
@@ -526,13 +530,13 @@ impl Node {
         self.may_end = false;
     }
 
-    /// The same on another address of the loopback.
+    /// Restarts the stopped server on another loopback address.
     pub fn start_again_on_ip(&mut self, ip: Ipv4Addr) {
         self.start = self.start.clone().on_ip(ip);
         self.start_again();
     }
 
-    /// The same where the first try must do.
+    /// Restarts the stopped server without retrying.
     pub fn start_again_at_once(&mut self) {
         self.process = Process::spawn(self.start.command(self.directory.path(), self.port));
         let ready = self.process.wait_for_log("Ready to accept connections");
@@ -573,12 +577,12 @@ impl Drop for Node {
             let tail: Vec<&str> = tail.into_iter().rev().collect();
             eprintln!("last lines of the log of port {}:\n{}", self.port, tail.join("\n"));
         } else {
-            assert!(!broken, "the server ended or panicked:\n{log}");
+            assert!(!broken, "the server exited or panicked:\n{log}");
         }
     }
 }
 
-/// One field of INFO.
+/// Returns one INFO field. Panics if it is missing.
 pub fn info_field(client: &mut Client, field: &str) -> String {
     let info = client.run("INFO everything").text();
     let value = info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));

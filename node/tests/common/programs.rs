@@ -1,11 +1,11 @@
-//! Programs on real clients that check a node.
+//! Runs test programs that use real client libraries against a node.
 
 use std::process::Command;
 
 use super::Node;
 
-/// Runs a client's script of `tests/`, which gets the port of a node and says at its end that all held: once
-/// where one core has all keys, and once where several share them.
+/// Runs `script` from `tests/` with the interpreter `program`, against a node with one worker and
+/// then four. The script receives the node's port and must print `all held`.
 pub fn check_script(program: &str, script: &str) {
     let script = format!("{}/tests/{script}", env!("CARGO_MANIFEST_DIR"));
     for shards in [1, 4] {
@@ -15,7 +15,7 @@ pub fn check_script(program: &str, script: &str) {
         let text = String::from_utf8_lossy(&output.stdout);
         assert!(
             output.status.success() && text == "all held\n",
-            "{script} with {shards} shards (`make tools` installs modules that it misses): {}\n{text}\n{}",
+            "{script} with {shards} workers (`make tools` installs missing modules): {}\n{text}\n{}",
             output.status,
             String::from_utf8_lossy(&output.stderr)
         );

@@ -1,15 +1,15 @@
-//! Proxies, and what stands behind them.
+//! Helpers to start proxies in front of nodes.
 
 use super::node::{Node, Start, eventually};
 
-/// In front of a cluster.
+/// Starts a proxy for the cluster of `nodes`, with `lines` as extra backend options.
 pub fn before_cluster(nodes: &[Node], lines: &[&str]) -> Node {
     let cluster =
         nodes.iter().fold("cluster".to_owned(), |line, node| format!("{line} {}", node.address()));
     proxy(std::iter::once(cluster), lines)
 }
 
-/// In front of nodes that know nothing of each other.
+/// Starts a proxy for independent servers, with `lines` as extra backend options.
 pub fn before_servers(nodes: &[&Node], lines: &[&str]) -> Node {
     proxy(nodes.iter().map(|node| format!("server {}", node.address())), lines)
 }
@@ -19,16 +19,17 @@ fn proxy(nodes: impl Iterator<Item = String>, lines: &[&str]) -> Node {
     Start::proxy(&lines.collect::<Vec<_>>()).node()
 }
 
-/// In front of groups of one node each, which share the slots.
+/// Starts a proxy that divides the slots among groups of one node each.
 pub fn before_groups(nodes: &[&Node], lines: &[&str]) -> Node {
     let groups = nodes.iter().enumerate();
     proxy(groups.map(|(number, node)| format!("group {number} {}", node.address())), lines)
 }
 
-/// Waits until a proxy has noticed that a node is gone. What it sends before that may have been run, for all it knows.
+/// Waits until the proxy has no connection to `node`. Until then, the proxy cannot tell whether a
+/// command sent to that node was executed.
 pub fn wait_until_missed(proxy: &Node, node: &Node) {
     let address = format!("address={},connections=", node.address());
-    eventually("the proxy misses the node", || {
+    eventually("the proxy notices that the node is down", || {
         let info = proxy.connect().run("INFO proxy").text();
         let connections = info.split(&address).nth(1).map(|rest| !rest.starts_with('0'));
         (connections != Some(true)).then_some(())

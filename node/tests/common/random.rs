@@ -1,4 +1,4 @@
-//! Seeded randomness: one seed gives one run.
+//! Seeded randomness: the same seed always gives the same run.
 
 /// SplitMix64 (Steele, Lea, Flood: Fast splittable pseudorandom number generators, 2014).
 pub struct Random(u64);
@@ -25,7 +25,7 @@ impl Random {
         low + (self.next() % (high - low + 1) as u64) as i64
     }
 
-    /// True once in `count` times.
+    /// Returns true with probability `1 / count`.
     pub fn one_in(&mut self, count: usize) -> bool {
         self.below(count) == 0
     }

@@ -1,5 +1,5 @@
-//! Primaries and replicas: starting them, waiting for a link, comparing what both ends hold, and a
-//! writer of random commands in a thread of its own.
+//! Replication helpers: start primaries and replicas, wait for the link, compare their data, and
+//! write random commands from a background thread.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,17 +20,18 @@ use super::stream_commands::streams;
 use super::string_commands::strings;
 use super::words::{Word, value, words};
 
-/// Which server plays a part.
+/// Which server implementation to start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Server {
-    /// The binary under test with so many shards.
+    /// The binary under test, with this number of workers.
     Ours(usize),
     /// Debian's redis-server.
     Redis,
 }
 
 impl Server {
-    /// Without the delay in which a primary waits for more replicas before it sends a snapshot.
+    /// Configures the server with `repl-diskless-sync-delay 0`, so that full syncs start
+    /// immediately.
     pub fn start(self) -> Start {
         let start = match self {
             Server::Ours(shards) => Start::ringfort(shards),
@@ -53,7 +54,7 @@ pub fn follow_port(replica: &Node, port: u16) {
     assert_eq!(reply, Reply::ok(), "REPLICAOF");
 }
 
-/// A replica of `primary` whose link is up.
+/// Starts a replica of `primary` and waits until its link is up.
 pub fn replica_of(primary: &Node, kind: Server) -> Node {
     let replica = kind.node();
     follow(&replica, primary);
@@ -75,14 +76,14 @@ pub fn number(node: &Node, field: &str) -> i64 {
     text.parse().unwrap_or_else(|_| panic!("{field}:{text}"))
 }
 
-/// A field of `INFO replication`, empty where it is not given.
+/// Returns a field of `INFO replication`, or an empty string if it is missing.
 pub fn replication_field(client: &mut Client, field: &str) -> String {
     let info = client.run("INFO replication").text();
     let value = info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
     value.unwrap_or_default().to_owned()
 }
 
-/// Full syncs, partial ones, and refused partial ones that a primary has served.
+/// A primary's counts of full syncs, accepted partial resyncs and rejected partial resyncs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Syncs {
     pub full: i64,
@@ -113,13 +114,13 @@ pub fn wait_for_link_down(replica: &Node) {
     });
 }
 
-/// How much of the stream a node has written, or as a replica has applied.
+/// Returns the node's replication offset: bytes written on a primary, bytes applied on a replica.
 pub fn offset(node: &Node) -> i64 {
     number(node, "master_repl_offset")
 }
 
-/// Returns when the link is up and the replica has applied all that its primary has written. Nobody
-/// may write meanwhile.
+/// Waits until the link is up and the replica's offset equals the primary's. No client may write in
+/// the meantime.
 pub fn wait_until_caught_up(primary: &Node, replica: &Node) {
     let (mut primary, mut replica) = (primary.connect(), replica.connect());
     eventually("the replica catches up", || {
@@ -130,12 +131,13 @@ pub fn wait_until_caught_up(primary: &Node, replica: &Node) {
     });
 }
 
-/// Waits until every replica (or replica of a replica) has caught up, then compares the data of all.
+/// Waits until all other nodes have caught up with the first, then asserts that they have the same
+/// data. Chained replicas are supported.
 pub fn assert_same_data(nodes: &[&Node]) {
     let (primary, replicas) = nodes.split_first().expect("a primary and its replicas");
     for replica in replicas {
         wait_until_caught_up(primary, replica);
-        // A key that expires between two questions is a difference that passes.
+        // A key that expires between the two digests causes a transient difference.
         let start = Instant::now();
         loop {
             let (ours, theirs) = (digest(primary), digest(replica));
@@ -160,7 +162,7 @@ pub fn digest(node: &Node) -> String {
 /// Digest of a server without data.
 pub const EMPTY_DIGEST: &str = "0000000000000000000000000000000000000000";
 
-/// What differs between two nodes, for a failure's message: some keys with value and expiry.
+/// Lists some keys that differ between two nodes, with value and expiry, for a failure message.
 fn differences(primary: &Node, replica: &Node) -> String {
     let mut clients = [primary.connect(), replica.connect()];
     let mut text = String::new();
@@ -192,15 +194,16 @@ fn differences(primary: &Node, replica: &Node) -> String {
     text
 }
 
-/// Writes random commands to a node until it is stopped: strings, bits, keys, lists, several databases,
-/// transactions, keys that expire soon, and keys enough that a snapshot takes a moment.
+/// A background thread that writes random commands to a node until it is stopped. It covers several
+/// data types and databases, transactions and short TTLs, and creates enough keys that a snapshot
+/// takes a moment.
 pub struct Writer {
     stop: Arc<AtomicBool>,
     written: Arc<AtomicU64>,
     thread: Option<JoinHandle<()>>,
 }
 
-/// Keys that expire within the test.
+/// Number of keys that expire during the test.
 const SHORT_LIVED: usize = 50;
 
 impl Writer {
@@ -223,16 +226,17 @@ impl Writer {
     pub fn wait_for_more(&self, count: u64) {
         let from = self.written.load(Ordering::Relaxed);
         eventually("random commands are answered", || {
-            let thread = self.thread.as_ref().expect("it runs until it is stopped");
+            let thread = self.thread.as_ref().expect("the writer has not been stopped");
             assert!(!thread.is_finished(), "the writer has failed");
             (self.written.load(Ordering::Relaxed) >= from + count).then_some(())
         });
     }
 
-    /// Ends when the last commands have been answered and no short-lived key is left.
+    /// Stops the writer, and waits until its last commands are answered and all short-lived keys
+    /// have expired.
     pub fn stop(mut self) {
         self.stop.store(true, Ordering::Relaxed);
-        let thread = self.thread.take().expect("it runs until it is stopped");
+        let thread = self.thread.take().expect("the writer has not been stopped");
         thread.join().expect("the writer's commands are answered");
     }
 }
@@ -261,10 +265,11 @@ fn write(mut clients: [Client; 3], seed: u64, stop: &AtomicBool, written: &Atomi
         let mut sent: [Vec<Vec<Word>>; 3] = Default::default();
         for step in generator(&mut random, 60) {
             let name = step.words[0].to_ascii_uppercase();
-            // Of a BITFIELD whose writes all fail Redis tells its replicas nothing, though the string may have grown.
+            // Redis does not propagate a BITFIELD whose writes all fail, although the string may
+            // have grown.
             let fails = |word: &Word| word.eq_ignore_ascii_case(b"FAIL");
             let differs = name == b"BITFIELD" && step.words.iter().any(fails);
-            // SCAN-ALL is no command; FLUSHALL often would leave nothing to compare.
+            // SCAN-ALL is not a real command, and frequent FLUSHALL would leave nothing to compare.
             if name != b"SCAN-ALL" && (name != b"FLUSHALL" || random.one_in(20)) && !differs {
                 sent[step.connection].push(step.words);
             }
@@ -301,8 +306,8 @@ fn write(mut clients: [Client; 3], seed: u64, stop: &AtomicBool, written: &Atomi
     }
 }
 
-/// Asks for the short-lived keys until all have expired, which deletes them: a server may leave an
-/// expired key that nobody asks for where it is, and the two ends may count it differently.
+/// Accesses the short-lived keys until all have expired and been deleted. A server may keep an
+/// expired key that is never accessed, which could make the two digests differ.
 fn forget_short_lived(client: &mut Client) {
     let keys: Vec<String> = (0..SHORT_LIVED).map(|number| format!("short:{number}")).collect();
     let mut exists = vec!["EXISTS"];
@@ -316,8 +321,8 @@ fn forget_short_lived(client: &mut Client) {
     });
 }
 
-/// Data with something of everything: several databases, integers, binary keys, expiries far away,
-/// and a value of 5 MB.
+/// Fills the node with varied data: several databases, integers, binary keys, distant expiry times
+/// and a 5 MB value.
 pub fn fill(node: &Node) {
     let mut client = node.connect();
     let mut random = Random::new(7);
@@ -363,20 +368,21 @@ pub fn fill(node: &Node) {
     });
 }
 
-/// A field of INFO over the connection given, as a number.
+/// Returns a numeric INFO field, using the given connection.
 pub fn number_over(client: &mut Client, field: &str) -> i64 {
     let text = info_field(client, field);
     text.parse().unwrap_or_else(|_| panic!("{field}:{text}"))
 }
 
-/// The pairs of primary and replica that every behaviour must hold for.
+/// The combinations of primary and replica that replication tests run against.
 pub const PAIRS: [(Server, Server); 3] = [
     (Server::Redis, Server::Ours(2)),
     (Server::Ours(2), Server::Redis),
     (Server::Ours(4), Server::Ours(1)),
 ];
 
-/// Stops a process without ending it, until this value goes: its sockets stay open and silent.
+/// A guard that suspends a process with SIGSTOP and resumes it on drop. Its sockets stay open but
+/// silent.
 pub struct Stopped {
     pid: u32,
 }
@@ -384,7 +390,8 @@ pub struct Stopped {
 impl Stopped {
     pub fn stop(node: &Node) -> Stopped {
         signal(node.pid(), "STOP");
-        // One thread takes the signal and stops the others, which on a busy machine go on for some milliseconds.
+        // One thread receives the signal and stops the others, which may keep running for a few
+        // milliseconds on a busy machine.
         eventually("all threads stop", || has_stopped(node.pid()).then_some(()));
         Stopped { pid: node.pid() }
     }
@@ -399,7 +406,7 @@ impl Drop for Stopped {
 fn has_stopped(pid: u32) -> bool {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("list a process's threads");
     threads.flatten().all(|thread| {
-        // A thread that has ended meanwhile does nothing either.
+        // A thread that has exited in the meantime counts as stopped.
         let stat = std::fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
         stat.rsplit_once(") ").is_none_or(|(_, state)| state.starts_with('T'))
     })
@@ -411,7 +418,7 @@ fn signal(pid: u32, name: &str) {
     assert!(status.success(), "{kill}");
 }
 
-/// Writes about so many bytes to a node that nobody else writes to.
+/// Writes about `bytes` bytes of values to a node that has no other writers.
 pub fn write_bytes(node: &Node, bytes: usize) {
     let mut client = node.connect();
     let value = vec![b'v'; 50_000];

@@ -1,7 +1,7 @@
-//! Replies of RESP2 and RESP3 as a type, and their decoder.
+//! A type for RESP2 and RESP3 replies, and its decoder.
 //!
-//! Lossless as far as a client can see: the three spellings of "nothing" (`$-1`, `*-1`, `_`) are
-//! told apart and numbers with a fraction keep their text, so two equal replies had equal bytes.
+//! Decoding is lossless: the three null forms (`$-1`, `*-1`, `_`) stay distinct and floating-point
+//! numbers keep their text, so equal replies had equal bytes.
 
 use std::fmt;
 use std::io;
@@ -70,7 +70,7 @@ impl Reply {
         }
     }
 
-    /// The number that a bulk or integer reply carries.
+    /// Returns the number in an integer or bulk string reply.
     pub fn number(&self) -> i64 {
         match self {
             Reply::Integer(number) => *number,
@@ -92,7 +92,7 @@ impl Reply {
         self.members().iter().map(Reply::text).collect()
     }
 
-    /// Pairs of a map, or of RESP2's flat array in its place.
+    /// Returns the pairs of a RESP3 map, or of the equivalent flat RESP2 array.
     pub fn pairs(&self) -> Vec<(Reply, Reply)> {
         match self {
             Reply::Map(pairs) => pairs.clone(),
@@ -113,7 +113,7 @@ impl Reply {
     }
 }
 
-/// One line per reply, unambiguous, as transcripts use it.
+/// Formats a reply unambiguously on one line, in the notation of transcripts.
 impl fmt::Display for Reply {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let list = |out: &mut fmt::Formatter<'_>, open: &str, members: &[Reply]| {
@@ -161,15 +161,16 @@ impl fmt::Debug for Reply {
     }
 }
 
-/// Bytes that keep arriving. A place in them stays valid while more arrive.
+/// A growing input buffer. Offsets into it stay valid as more bytes arrive.
 pub trait Source {
     fn bytes(&self) -> &[u8];
 
-    /// Waits for more bytes; an error where none can come any more, or in time.
+    /// Waits for more bytes. Fails at end of stream or on a timeout.
     fn receive(&mut self) -> io::Result<()>;
 }
 
-/// Decodes the reply that starts at `at`, waiting for its bytes, and moves `at` behind it.
+/// Decodes the reply that starts at offset `at`, receiving more bytes as needed, and advances `at`
+/// past it.
 pub fn decode(source: &mut impl Source, at: &mut usize) -> io::Result<Reply> {
     let start = *at;
     let line = line(source, at)?;
@@ -219,7 +220,7 @@ fn members(source: &mut impl Source, at: &mut usize, count: usize) -> io::Result
     (0..count).map(|_| decode(source, at)).collect()
 }
 
-/// The line at `at` without its CR LF.
+/// Reads the line at offset `at`, without its CRLF, and advances `at` past it.
 fn line(source: &mut impl Source, at: &mut usize) -> io::Result<String> {
     let mut searched = *at;
     loop {

@@ -1,9 +1,10 @@
-//! Random Lua scripts and functions of random commands, as EVAL, EVALSHA and FCALL run them.
+//! Generates random Lua scripts and functions for EVAL, EVALSHA and FCALL.
 //!
-//! What a script calls comes from the generators of the commands themselves. Its words reach it as KEYS, as ARGV or in its text,
-//! and there as strings, numbers or parts put together. Numbers with a fraction that a command gets end in a half or a quarter:
-//! others have 17 digits in Redis 7.0 and the shortest form since 7.2. Replies without an order of their own are put into one by
-//! the script, and of those that depend on chance or the clock it keeps the type.
+//! Scripts call commands from the per-type generators. Arguments reach a script through KEYS or
+//! ARGV, or appear in its source as strings, numbers or concatenations. Fractional arguments are
+//! multiples of a quarter, because Redis 7.0 formats other values with 17 digits and 7.2 uses the
+//! shortest form. A script sorts unordered replies, and keeps only the type of replies that are
+//! random or depend on the clock.
 
 use std::vec::IntoIter;
 
@@ -20,8 +21,8 @@ use super::stream_commands::streams;
 use super::string_commands::strings;
 use super::words::{Word, cased, key, value, words};
 
-/// What scripts begin with: `plain` writes a value as text, in an order that depends on its parts alone. `ordered`: and on the
-/// places in lists.
+/// The start of every generated script. It defines `plain`, which formats a value as text with its
+/// parts sorted. With `ordered`, list indexes are included too.
 const PREAMBLE: &str = "local all = {} \
 local function plain(value, ordered) \
 if type(value) ~= 'table' then return tostring(value) end \
@@ -32,13 +33,14 @@ if ordered or type(name) ~= 'number' then text = tostring(name) .. '=' .. text e
 parts[#parts + 1] = text end \
 table.sort(parts) return '{' .. table.concat(parts, ' ') .. '}' end\n";
 
-/// Scripts of commands on all types, from EVAL and EVALSHA, in transactions and beside plain commands.
+/// Generates scripts that use all data types. They run through EVAL and EVALSHA, in transactions,
+/// and mixed with plain commands.
 pub fn scripts(random: &mut Random, steps: usize) -> Vec<Step> {
     let commands = Commands::new(random, steps, sets, sorted_sets);
     with_commands(random, steps, commands)
 }
 
-/// The same for servers with replicas, where what is done by chance need not be the same as elsewhere.
+/// Like `scripts`, for replication tests, where random results need not match another server's.
 pub fn script_writes(random: &mut Random, steps: usize) -> Vec<Step> {
     let commands = Commands::new(random, steps, set_writes, sorted_set_writes);
     with_commands(random, steps, commands)
@@ -89,7 +91,7 @@ fn with_commands(random: &mut Random, steps: usize, mut commands: Commands) -> V
     script.finish()
 }
 
-/// Scripts that compute, with what Lua and the libraries offer.
+/// Generates scripts that exercise Lua and its libraries without calling commands.
 pub fn computations(random: &mut Random, steps: usize) -> Vec<Step> {
     let mut script = Script::new();
     while script.len() < steps {
@@ -107,14 +109,15 @@ pub fn computations(random: &mut Random, steps: usize) -> Vec<Step> {
     script.finish()
 }
 
-/// Functions: libraries that come, change and go, and their calls.
+/// Generates commands that load, replace and delete function libraries, and call their functions.
 pub fn functions(random: &mut Random, steps: usize) -> Vec<Step> {
     let mut script = Script::new();
     let mut commands = Commands::new(random, steps, sets, sorted_sets);
     script.push(0, words!["FUNCTION", "FLUSH"]);
     while script.len() < steps {
         let connection = random.below(CONNECTIONS);
-        // Few, so that they meet, and some of one name in two libraries.
+        // Use few names, so that commands collide and two libraries sometimes define the same
+        // function.
         let (library, name) = (random.below(3), random.below(4));
         let words = match random.below(16) {
             0..4 => {
@@ -147,7 +150,7 @@ pub fn functions(random: &mut Random, steps: usize) -> Vec<Step> {
     script.finish()
 }
 
-/// One function, so that the order of several does not matter.
+/// Returns the source of a library with a single function, so that listing order does not matter.
 fn library_text(random: &mut Random, commands: &mut Commands, library: usize, name: usize) -> Word {
     let body = Body::of_commands(random, commands).text;
     let callback = format!("function(KEYS, ARGV) {PREAMBLE}{body} end");
@@ -167,7 +170,7 @@ fn library_text(random: &mut Random, commands: &mut Commands, library: usize, na
     format!("#!lua name=library{library}\n{registration}").into_bytes()
 }
 
-/// Of a script that may be known, or of none.
+/// Returns the SHA1 of a script from `known`, or sometimes an unknown or invalid digest.
 fn digest(random: &mut Random, known: &[Vec<u8>]) -> Word {
     match known {
         [] => b"0123456789abcdef0123456789abcdef01234567".to_vec(),
@@ -175,7 +178,7 @@ fn digest(random: &mut Random, known: &[Vec<u8>]) -> Word {
             .pick(&["", "xyz", "g123456789abcdef0123456789abcdef01234567"])
             .as_bytes()
             .to_vec(),
-        // The last ones, so that there are some that were not loaded yet in a transaction.
+        // Prefer recent scripts, so that some are still queued in a transaction and not loaded yet.
         _ => {
             let digest: Vec<u8> =
                 Sha1::digest(&known[known.len() - 1 - random.below(known.len().min(20))]).to_vec();
@@ -185,17 +188,18 @@ fn digest(random: &mut Random, known: &[Vec<u8>]) -> Word {
     }
 }
 
-/// Since then they answer scripts as if their time were up, as BLMPOP and BZMPOP always have.
+/// Blocking commands that Redis before 7.2 rejects in scripts. Since 7.2 they time out immediately,
+/// as BLMPOP and BZMPOP always did.
 const REFUSED_BEFORE_7_2: [&[u8]; 6] =
     [b"BLPOP", b"BRPOP", b"BLMOVE", b"BRPOPLPUSH", b"BZPOPMIN", b"BZPOPMAX"];
 
-/// Commands for scripts, from each generator in its order.
+/// A supply of commands for scripts. Each generator's commands keep their order.
 struct Commands {
     kinds: Vec<IntoIter<Step>>,
 }
 
 impl Commands {
-    /// For so many scripts.
+    /// Generates enough commands for `scripts` scripts.
     fn new(
         random: &mut Random,
         scripts: usize,
@@ -207,11 +211,11 @@ impl Commands {
         Commands { kinds: kinds.into() }
     }
 
-    /// One to be sent by itself, be it in a transaction.
+    /// Returns a command that can be sent directly, possibly inside a transaction.
     fn plain(&mut self, random: &mut Random) -> Vec<Word> {
         loop {
             let words = self.run(random).swap_remove(0);
-            // BLPOP and its like would wait.
+            // BLPOP and similar commands would block.
             let is_left_out = [b'B', b'b'].contains(&words[0][0]) || words[0] == b"XGROUP";
             if Likeness::of(&words[0]) == Likeness::Whole && !is_left_out {
                 return words;
@@ -219,12 +223,12 @@ impl Commands {
         }
     }
 
-    /// One command, or several that must follow each other.
+    /// Returns the next command, or several that must run consecutively.
     fn run(&mut self, random: &mut Random) -> Vec<Vec<Word>> {
         loop {
             let kind = random.below(self.kinds.len());
             let Some(words) = self.kinds[kind].next().map(|step| step.words) else {
-                // Others have some left.
+                // This generator is exhausted; try another.
                 continue;
             };
             let name = words[0].to_ascii_uppercase();
@@ -237,7 +241,8 @@ impl Commands {
             }
             let mut run = vec![words];
             if run[0].len() > 1 && run[0][..2] == [b"XGROUP", &b"CREATE"[..]] {
-                // Its consumers: Redis 7.0 and 7.2 create them at different times.
+                // Include the group's consumers, which Redis 7.0 and 7.2 would create at different
+                // times.
                 run.extend(self.kinds[kind].by_ref().take(3).map(|step| step.words));
             }
             return run;
@@ -245,11 +250,11 @@ impl Commands {
     }
 }
 
-/// What of a command's reply is the same on two servers.
+/// Which aspect of a command's reply is comparable between two servers.
 #[derive(PartialEq, Eq)]
 enum Likeness {
     Whole,
-    /// Its parts, in any order.
+    /// The elements, in any order.
     Parts,
     Type,
 }
@@ -266,7 +271,7 @@ impl Likeness {
     }
 }
 
-/// A script in the making, with what it is called with.
+/// A script under construction, with its keys and arguments.
 #[derive(Default)]
 struct Body {
     text: String,
@@ -306,7 +311,7 @@ impl Body {
         body
     }
 
-    /// One command, whose reply is kept.
+    /// Appends a call of `command` whose reply is added to the script's result.
     fn command(&mut self, random: &mut Random, command: &[Word]) {
         let mut words = vec![literal(&command[0])];
         words.extend(
@@ -316,7 +321,8 @@ impl Body {
         if random.one_in(12) {
             words = format!("unpack({{{words}}})");
         }
-        // An error ends the script, and what it has written stays. Consumers must all be created.
+        // With `redis.call`, an error aborts the script but keeps its writes. XGROUP never uses it,
+        // because all consumers must be created.
         let raises = random.one_in(12) && !command[0].eq_ignore_ascii_case(b"XGROUP");
         let call = format!("redis.{}({words})", if raises { "call" } else { "pcall" });
         let has_resp3 = self.text.starts_with("redis.setresp(3)");
@@ -329,7 +335,8 @@ impl Body {
         self.text.push_str(&format!("all[#all + 1] = {line}\n"));
     }
 
-    /// One word of a command as the script has it.
+    /// Returns a Lua expression for one command argument: a literal, a concatenation, or an element
+    /// of KEYS or ARGV.
     fn word(&mut self, random: &mut Random, word: &Word, is_key: bool) -> String {
         let text = String::from_utf8_lossy(word);
         let number = text.parse::<i64>().ok().filter(|number| number.unsigned_abs() < 1 << 53);
@@ -351,13 +358,13 @@ impl Body {
         }
     }
 
-    /// One more key that the script is called with.
+    /// Adds a random key to KEYS and returns the Lua expression for it.
     fn key(&mut self, random: &mut Random) -> String {
         self.keys.push(key(random));
         format!("KEYS[{}]", self.keys.len())
     }
 
-    /// What one command answered is given to another.
+    /// Appends code that passes one command's reply to another command.
     fn use_reply(&mut self, random: &mut Random) {
         let (one, other) = (self.key(random), literal(&key(random)));
         self.text.push_str(&match random.below(4) {
@@ -394,7 +401,7 @@ impl Body {
         self.text.push_str(&line);
     }
 
-    /// The command that runs `script` with the keys and arguments collected.
+    /// Builds the command that runs `script` with the collected keys and arguments.
     fn call(self, random: &mut Random, command: &str, script: Word) -> Vec<Word> {
         let count = match random.below(60) {
             0 => random.pick(&["-1", "x", "", "1000", "1.0"]).to_string(),
@@ -406,13 +413,14 @@ impl Body {
     }
 }
 
-/// Without odd bytes: any command may get the word, and where an error quotes it, only C's strings end there.
+/// Removes non-printable bytes. Any command may receive the argument, and Redis cuts it at a NUL
+/// byte when an error quotes it.
 fn readable(mut word: Word) -> Word {
     word.retain(u8::is_ascii_graphic);
     word
 }
 
-/// Any bytes as a string of Lua's.
+/// Formats arbitrary bytes as a Lua string literal.
 fn literal(bytes: &[u8]) -> String {
     let mut text = String::from("\"");
     for byte in bytes {
@@ -426,7 +434,7 @@ fn literal(bytes: &[u8]) -> String {
     text
 }
 
-/// Ends a script, in most cases.
+/// Returns a Lua statement that usually raises an error.
 fn failure(random: &mut Random) -> &'static str {
     random.pick::<&str>(&[
         "error('it failed')",
@@ -466,7 +474,8 @@ fn failure(random: &mut Random) -> &'static str {
     ])
 }
 
-/// A value that a script may return, with what only replies have.
+/// Returns a Lua expression for a script's return value, including reply tables such as
+/// `{ok = ...}`.
 fn returned(random: &mut Random, depth: usize) -> String {
     match random.below(16) {
         0 => "{ok = 'FINE'}".to_owned(),
@@ -548,7 +557,7 @@ fn short_text(random: &mut Random) -> String {
     literal(&text)
 }
 
-/// An expression on values, without commands.
+/// Returns a Lua expression that calls no commands.
 fn computation(random: &mut Random) -> String {
     let text = short_text(random);
     let (one, other) = (number(random), number(random));
@@ -675,7 +684,7 @@ fn computation(random: &mut Random) -> String {
     }
 }
 
-/// Functions, most of which fail.
+/// Lua functions, most of which raise an error.
 const RAISING: &[&str] = &[
     "(function(...) return ... end)",
     "(function() error('x') end)",
@@ -690,7 +699,7 @@ const RAISING: &[&str] = &[
     "5",
 ];
 
-/// One of these functions with arguments that it mostly has no use for.
+/// Returns a call of one of the functions in `names`, with mostly invalid arguments.
 fn called(random: &mut Random, names: &[&str]) -> String {
     let name = *random.pick(names);
     let arguments: Vec<String> = (0..random.below(4)).map(|_| any_value(random, 1)).collect();
@@ -702,14 +711,14 @@ fn pattern(random: &mut Random) -> String {
         ".", "%a", "%d+", "[a-c]", "[^a-c]*", "(%w+)", "()", "%s*", "^", "$", "a-", "b?", "%b()",
         "%f[%w]", "(a)(.-)", "%1", "%p", "[%d%.]", "x", "%", "[", "(",
     ];
-    // The last are no patterns alone.
+    // The last three parts are malformed patterns on their own.
     let usable = if random.one_in(6) { parts.len() } else { parts.len() - 3 };
     let count = 1 + random.below(3);
     let pattern: String = (0..count).map(|_| *random.pick(&parts[..usable])).collect();
     literal(pattern.as_bytes())
 }
 
-/// A format of `struct`, and values for it.
+/// Returns a `struct.pack` format and matching values.
 fn packing(random: &mut Random) -> (String, String) {
     let (mut format, mut values) = (String::new(), String::new());
     for _ in 0..1 + random.below(4) {
@@ -730,7 +739,7 @@ fn packing(random: &mut Random) -> (String, String) {
     (format!("'{format}'"), values)
 }
 
-/// JSON text, at times not quite.
+/// Returns random JSON text, occasionally malformed.
 fn json(random: &mut Random, depth: usize) -> String {
     match random.below(if depth > 0 { 16 } else { 10 }) {
         0 => random.pick(&["true", "false", "null"]).to_string(),

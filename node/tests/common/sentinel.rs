@@ -1,13 +1,13 @@
-//! Sentinels, ours and Debian's, and what tests want to know of them.
+//! Helpers to start and query Ringfort and Redis sentinels.
 
 use super::node::{Node, Start, eventually};
 use super::replication::Server;
 use super::reply::Reply;
 
-/// What the sentinels call the primary.
+/// The name under which the sentinels monitor the primary.
 pub const GROUP: &str = "group";
 
-/// Long enough that a node on a busy machine is not taken for dead.
+/// Long enough that a node on a busy machine is not considered down.
 pub const DOWN_AFTER_MS: u64 = 4000;
 
 /// Settings of a sentinel.
@@ -15,7 +15,7 @@ pub const DOWN_AFTER_MS: u64 = 4000;
 pub struct Settings {
     pub quorum: usize,
     pub down_after_ms: u64,
-    /// More lines of its configuration file.
+    /// Extra lines for the sentinel's configuration file.
     pub lines: String,
 }
 
@@ -25,7 +25,7 @@ impl Settings {
     }
 }
 
-/// Starts a sentinel that watches the primary on this port of the loopback.
+/// Starts a sentinel that monitors the primary on loopback port `port`.
 pub fn watch(kind: Server, port: u16, settings: &Settings) -> Node {
     let start = match kind {
         Server::Ours(_) => Start::ringfort(1),
@@ -44,7 +44,7 @@ pub fn watch_as(start: Start, port: u16, settings: &Settings) -> Node {
     start.node_that_says(&format!("+monitor master {GROUP}"))
 }
 
-/// A primary with two replicas.
+/// Starts a primary and two replicas, returned in that order.
 pub fn group(kind: Server) -> [Node; 3] {
     let primary = kind.start().configuration("").node();
     let replicas = [0; 2].map(|_| {
@@ -61,12 +61,12 @@ pub fn ask(sentinel: &Node, question: &str) -> Reply {
     sentinel.connect().run(&format!("SENTINEL {question} {GROUP}"))
 }
 
-/// The port on which a sentinel takes the primary to be.
+/// Returns the primary's port according to `sentinel`.
 pub fn primary_port(sentinel: &Node) -> u16 {
     ask(sentinel, "GET-MASTER-ADDR-BY-NAME").texts()[1].parse().expect("a port")
 }
 
-/// Waits until each sentinel knows the others and so many replicas.
+/// Waits until each sentinel knows all other sentinels and `replicas` replicas.
 pub fn wait_until_met(sentinels: &[&Node], replicas: usize) {
     for sentinel in sentinels {
         eventually("the sentinels know each other and the replicas", || {
@@ -78,7 +78,7 @@ pub fn wait_until_met(sentinels: &[&Node], replicas: usize) {
     }
 }
 
-/// Waits until all sentinels name one and the same new primary: its port.
+/// Waits until all sentinels agree on a new primary, and returns its port.
 pub fn wait_for_switch(sentinels: &[&Node], old_port: u16) -> u16 {
     eventually("the sentinels agree on another primary", || {
         let ports: Vec<u16> = sentinels.iter().map(|sentinel| primary_port(sentinel)).collect();
@@ -87,9 +87,10 @@ pub fn wait_for_switch(sentinels: &[&Node], old_port: u16) -> u16 {
     })
 }
 
-/// Waits until a node follows the primary on this port. Sentinels close the connections of whom they reconfigure.
+/// Waits until the node replicates the primary on `port`. Reconnects each time, because sentinels
+/// disconnect the clients of a node that they reconfigure.
 pub fn wait_until_follows(node: &Node, port: u16) {
-    eventually("it follows the new primary", || {
+    eventually("the node replicates the new primary", || {
         let mut client = node.try_connect().ok()?;
         let info = client.try_call(&["INFO", "replication"]).ok()?.text();
         let follows = info.contains(&format!("master_port:{port}\r\n"));
@@ -99,7 +100,7 @@ pub fn wait_until_follows(node: &Node, port: u16) {
 
 /// Waits until a client can write to the node.
 pub fn wait_until_writable(node: &Node) {
-    eventually("it takes writes", || {
+    eventually("the node accepts writes", || {
         let mut client = node.try_connect().ok()?;
         let reply = client.try_call(&["SET", "after", "failover"]).ok()?;
         (reply == Reply::ok()).then_some(())

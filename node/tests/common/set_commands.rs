@@ -1,10 +1,11 @@
-//! Random commands on sets and HyperLogLogs.
+//! Generates random set and HyperLogLog commands.
 
 use super::differential::{CONNECTIONS, Script, Step};
 use super::random::Random;
 use super::words::{Word, cased, integer, key, spoil, value, words};
 
-/// Sequences in which sets become large soon.
+/// Generates set commands with a random intset limit, so that sets soon convert to the large
+/// encoding.
 pub fn sets(random: &mut Random, steps: usize) -> Vec<Step> {
     let mut script = Script::new();
     let integers = *random.pick(&["3", "20", "512"]);
@@ -12,7 +13,7 @@ pub fn sets(random: &mut Random, steps: usize) -> Vec<Step> {
     while script.len() < steps {
         let connection = random.below(CONNECTIONS);
         let words = set_command(random);
-        // Without its count it would choose.
+        // Without its count argument, the command would pick a random member.
         let chooses =
             words[0].eq_ignore_ascii_case(b"SPOP") || words[0].eq_ignore_ascii_case(b"SRANDMEMBER");
         script.push(connection, if chooses { words } else { spoil(random, words) });
@@ -20,7 +21,7 @@ pub fn sets(random: &mut Random, steps: usize) -> Vec<Step> {
     script.finish()
 }
 
-/// The same with members taken out by chance, whose effects a replica must follow.
+/// Like `sets`, but also pops random members, which a replica must reproduce.
 pub fn set_writes(random: &mut Random, steps: usize) -> Vec<Step> {
     let mut script = Script::new();
     while script.len() < steps {
@@ -35,7 +36,7 @@ pub fn set_writes(random: &mut Random, steps: usize) -> Vec<Step> {
     script.finish()
 }
 
-/// Few keys, of which some hold other types now and then.
+/// Returns one of a few keys, some of which occasionally hold another type.
 fn set(random: &mut Random) -> Word {
     match random.below(12) {
         0 => key(random),
@@ -133,7 +134,7 @@ fn set_command(random: &mut Random) -> Vec<Word> {
                 words.extend([cased(random, "LIMIT"), small(random)]);
             }
         }
-        // All of it: what is taken by chance cannot be compared.
+        // Pop all members or none, because a random selection cannot be compared.
         "SPOP" if random.one_in(4) => words.extend([set(random), b"100000".to_vec()]),
         "SPOP" => words.extend([set(random), b"0".to_vec()]),
         "SRANDMEMBER" => words.extend([set(random), b"100000".to_vec()]),

@@ -1,13 +1,14 @@
-//! Random sorted set commands.
+//! Generates random sorted set commands.
 //!
-//! Redis 7.0 writes scores with 17 digits, later versions with as few as are needed; so scores here are such that both
-//! are the same.
+//! Redis 7.0 formats scores with 17 digits, and later versions use the shortest form. The generated
+//! scores look the same in both.
 
 use super::differential::{CONNECTIONS, Script, Step};
 use super::random::Random;
 use super::words::{Word, cased, index, integer, key, spoil, value, words};
 
-/// Sequences in which sorted sets become large soon.
+/// Generates sorted set commands with a random listpack limit, so that sets soon convert to the
+/// large encoding.
 pub fn sorted_sets(random: &mut Random, steps: usize) -> Vec<Step> {
     let mut script = Script::new();
     let entries = *random.pick(&["3", "10", "128"]);
@@ -15,7 +16,7 @@ pub fn sorted_sets(random: &mut Random, steps: usize) -> Vec<Step> {
     while script.len() < steps {
         let connection = random.below(CONNECTIONS);
         let words = sorted_set_command(random);
-        // ZRANK takes one argument more since 7.2.
+        // ZRANK accepts an extra argument since Redis 7.2.
         let is_rank = words[0].to_ascii_uppercase().ends_with(b"RANK");
         script.push(connection, if is_rank { words } else { spoil(random, words) });
         if random.one_in(4) {
@@ -26,7 +27,7 @@ pub fn sorted_sets(random: &mut Random, steps: usize) -> Vec<Step> {
     script.finish()
 }
 
-/// A key of a sorted set whose scores are all equal, as ranges of members want it.
+/// Returns the key of a sorted set whose scores are all equal, as lexicographical ranges require.
 fn level_key(random: &mut Random) -> Word {
     random.pick(&["level", "level:2", "{tag}level"]).as_bytes().to_vec()
 }
@@ -237,7 +238,7 @@ fn add_options(random: &mut Random, words: &mut Vec<Word>) {
     }
 }
 
-/// A range of ZRANGE: bounds and options that mostly agree.
+/// Appends a key, bounds and options for ZRANGE. They are usually consistent with each other.
 fn range(random: &mut Random, words: &mut Vec<Word>) {
     match random.below(3) {
         0 => words.extend([key(random), index(random), index(random)]),
@@ -285,8 +286,8 @@ fn combine_options(random: &mut Random, words: &mut Vec<Word>, count: usize) {
     }
 }
 
-/// Commands to be written while nodes synchronise: without settings, which are not replicated, and without minus zero,
-/// whose sign is lost where a sorted set becomes packed, as in Redis.
+/// Generates sorted set commands for replication tests. It omits CONFIG, which is not replicated,
+/// and negative zero, whose sign is lost in the compact encoding, as in Redis.
 pub fn sorted_set_writes(random: &mut Random, steps: usize) -> Vec<Step> {
     let mut steps = sorted_sets(random, steps);
     steps.retain(|step| {

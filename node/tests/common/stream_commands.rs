@@ -1,15 +1,17 @@
-//! Random stream commands, and what of their replies two servers may rightly differ in.
+//! Generates random stream commands, and normalises the parts of their replies that may differ
+//! between servers.
 //!
-//! Written for redis-server 7.0, which creates a consumer only when it has something for it; since 7.2 it is there from
-//! its first attempt on. So whoever creates a group creates its consumers too, and none is removed again. What 7.0 does
-//! not have (`inactive`, `active-time`, XREAD's `+`) and checks otherwise (XSETID) is left out.
+//! The reference is Redis 7.0, which creates a consumer only when it delivers an entry to it; 7.2
+//! creates it on the first read. So consumers are created together with their group and never
+//! removed. Features that 7.0 lacks (`inactive`, `active-time`, XREAD's `+`) or validates
+//! differently (XSETID) are left out.
 
 use super::differential::{CONNECTIONS, Script, Step};
 use super::random::Random;
 use super::reply::Reply;
 use super::words::{Word, cased, command, spoil, words};
 
-/// Two in one slot, and one that holds a string.
+/// Includes two keys in the same slot, and one that holds a string.
 const KEYS: &[&str] = &["stream", "stream", "stream", "{stream}2", "other", "other", "string"];
 const GROUPS: &[&str] = &["group", "group", "second", "third"];
 const CONSUMERS: &[&str] = &["alice", "bob", "carol"];
@@ -36,7 +38,8 @@ pub fn streams(random: &mut Random, steps: usize) -> Vec<Step> {
     script.finish()
 }
 
-/// A spoilt name of a consumer is another consumer, and 7.0 spells one error of XREAD in its own way.
+/// Like `spoil`, but leaves some commands intact: a changed consumer name would create another
+/// consumer, and Redis 7.0 words one XREAD error differently.
 fn spoil_most(random: &mut Random, words: Vec<Word>) -> Vec<Word> {
     let name = words[0].to_ascii_uppercase();
     let keeps = [&b"XREAD"[..], b"XREADGROUP", b"XCLAIM", b"XAUTOCLAIM", b"XGROUP", b"XSETID"];
@@ -260,7 +263,7 @@ fn count(random: &mut Random, words: &mut Vec<Word>) {
     }
 }
 
-/// An id that an entry may have, or now and then none at all.
+/// Returns a plausible entry ID, or occasionally an invalid one.
 fn id(random: &mut Random, last_ms: i64) -> Word {
     match random.below(30) {
         0 => random
@@ -275,7 +278,7 @@ fn id(random: &mut Random, last_ms: i64) -> Word {
     }
 }
 
-/// An end of a range.
+/// Returns a random range bound.
 fn bound(random: &mut Random, last_ms: i64) -> Word {
     match random.below(5) {
         0 => b"-".to_vec(),
@@ -285,10 +288,11 @@ fn bound(random: &mut Random, last_ms: i64) -> Word {
     }
 }
 
-/// A reply of XINFO or XPENDING without what depends on the clock, on the number of nodes of a radix tree, or on the
-/// version.
+/// Removes the parts of an XINFO or XPENDING reply that depend on the clock, the number of radix
+/// tree nodes, or the Redis version.
 pub fn without_times(reply: &Reply) -> Reply {
-    /// Earlier than any reading of a clock, but later than times and idle times that commands name.
+    /// Smaller than any real Unix time in milliseconds, but larger than the times and idle times in
+    /// generated commands.
     const CLOCK: i64 = 1_000_000_000_000;
     match reply {
         Reply::Array(members) => {
@@ -302,13 +306,13 @@ pub fn without_times(reply: &Reply) -> Reply {
                     _ => kept.push(without_times(member)),
                 }
             }
-            // A pending entry: its id, its consumer, how long ago, how often.
+            // A pending entry: ID, consumer, idle time and delivery count.
             if let [Reply::Bulk(_), Reply::Bulk(_), Reply::Integer(ms), Reply::Integer(_)] =
                 &mut kept[..]
             {
                 *ms = if *ms >= CLOCK { -1 } else { *ms / 10_000_000 };
             }
-            // The same of a consumer.
+            // A consumer's pending entry, which has no consumer name.
             if let [Reply::Bulk(_), Reply::Integer(ms), Reply::Integer(_)] = &mut kept[..] {
                 *ms = if *ms >= CLOCK { -1 } else { *ms };
             }
@@ -318,7 +322,8 @@ pub fn without_times(reply: &Reply) -> Reply {
     }
 }
 
-/// A reply of XINFO without the entries that groups have read, which Redis 7.0 miscounts when some were removed.
+/// Removes `entries-read` and `lag` from an XINFO reply. Redis 7.0 miscounts them after entries are
+/// deleted.
 pub fn without_counts(reply: &Reply) -> Reply {
     let Reply::Array(members) = reply else { return reply.clone() };
     let names = [Reply::bulk("entries-read"), Reply::bulk("lag")];

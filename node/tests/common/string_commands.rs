@@ -1,4 +1,4 @@
-//! Random string commands.
+//! Generates random string commands.
 
 use super::differential::{CONNECTIONS, Script, Step};
 use super::random::Random;
@@ -12,7 +12,7 @@ pub fn strings(random: &mut Random, steps: usize) -> Vec<Step> {
         let connection = random.below(CONNECTIONS);
         let words = string_command(random);
         script.push(connection, spoil(random, words));
-        // The encoding shows what a reply does not.
+        // The encoding reveals differences that replies do not.
         if random.one_in(4) {
             let key = key(random);
             script.push(connection, words![b"OBJECT".as_slice(), b"encoding", &key]);
@@ -57,7 +57,7 @@ fn string_command(random: &mut Random) -> Vec<Word> {
     words.push(cased(random, name));
     words.push(key(random));
     if name.starts_with("INCR") || name.starts_with("DECR") {
-        // One key that mostly holds a number.
+        // This key usually holds a number.
         if !random.one_in(3) {
             words[1] = b"counter".to_vec();
         }
@@ -132,8 +132,8 @@ fn getex_options(random: &mut Random, words: &mut Vec<Word>) {
     }
 }
 
-/// EX, PX, EXAT or PXAT with a time. A point in the past only where the command deletes at once
-/// (`past`): SET leaves such a key to expiry, whose moment is each server's own.
+/// Appends EX, PX, EXAT or PXAT with a time. Set `past` to allow past times only if the command
+/// then deletes the key immediately; SET leaves it to expiry, whose timing differs between servers.
 fn expiry_option(random: &mut Random, words: &mut Vec<Word>, past: bool) {
     let option = *random.pick(&["EX", "PX", "EXAT", "PXAT"]);
     words.push(cased(random, option));
@@ -146,7 +146,7 @@ fn expiry_option(random: &mut Random, words: &mut Vec<Word>, past: bool) {
         }
         _ => far_future(random, seconds),
     };
-    // PXAT's largest is a valid time; as a point in time both servers keep it alike.
+    // The maximum value is valid for PXAT, and both servers store it unchanged.
     words.push(time);
 }
 

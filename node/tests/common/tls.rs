@@ -1,4 +1,4 @@
-//! Servers and tools with certificates of a [`Folder`].
+//! Helpers to run servers and tools with the certificates in a [`Folder`].
 
 use std::io::{Read, Write};
 use std::process::{Command, Stdio};
@@ -8,7 +8,8 @@ pub use ringfort_tls::testing::{AUTHORITY, EXPIRED, Folder, USUAL, Wish};
 use super::node::{Node, Process, Start};
 use super::{Client, Reply};
 
-/// With the certificate `name`, trusting `ca`. That alone opens no port.
+/// Configures the server to present the certificate `name` and trust `ca`. Does not open a TLS
+/// port.
 pub fn showing(start: Start, folder: &Folder, name: &str) -> Start {
     start
         .option("--tls-cert-file", &folder.path(&format!("{name}.crt")))
@@ -24,7 +25,8 @@ pub fn answers(mut client: Client) -> bool {
     client.try_call(&["ECHO", "hello"]).is_ok_and(|reply| reply == Reply::bulk("hello"))
 }
 
-/// The options of redis-cli and redis-benchmark, with the certificate `name` unless that is empty.
+/// Returns TLS options for redis-cli and redis-benchmark, with the client certificate `name` unless
+/// it is empty.
 pub fn tool_options(folder: &Folder, name: &str) -> Vec<String> {
     let mut options = vec!["--tls".to_owned(), "--cacert".to_owned(), folder.path("ca.crt")];
     for (option, ending) in
@@ -35,7 +37,7 @@ pub fn tool_options(folder: &Folder, name: &str) -> Vec<String> {
     options
 }
 
-/// What a program prints until its end, on both streams.
+/// Runs a program to completion and returns its standard output and standard error.
 pub fn printed_by(program: &str, arguments: impl FnOnce(&mut Command) -> &mut Command) -> String {
     let mut command = Command::new(program);
     arguments(&mut command);
@@ -44,7 +46,7 @@ pub fn printed_by(program: &str, arguments: impl FnOnce(&mut Command) -> &mut Co
     process.log()
 }
 
-/// What `openssl s_client` prints of a connection on which it asks who it is.
+/// Sends ACL WHOAMI through `openssl s_client` and returns the tool's output.
 pub fn s_client(node: &Node, folder: &Folder, options: &str) -> String {
     let words = format!(
         "s_client -connect {} -CAfile ca.crt -cert client.crt -key client.key -ign_eof {options}",
@@ -54,7 +56,7 @@ pub fn s_client(node: &Node, folder: &Folder, options: &str) -> String {
     command.args(words.split_whitespace()).current_dir(folder.path(""));
     let mut child =
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-    // It may have been refused already.
+    // The connection may already have been rejected.
     let _ = child.stdin.take().unwrap().write_all(b"ACL WHOAMI\r\nQUIT\r\n");
     let mut printed = String::new();
     child.stdout.take().unwrap().read_to_string(&mut printed).unwrap();

@@ -1,29 +1,30 @@
-//! Clients that track, and what they are told.
+//! Helpers for CLIENT TRACKING and its invalidation messages.
 
 use super::{Client, Node, Reply};
 
-/// It speaks RESP3, and has sent CLIENT TRACKING ON with these options.
+/// Switches the client to RESP3 and sends CLIENT TRACKING ON with `options`.
 pub fn tracking(mut client: Client, options: &str) -> Client {
     assert!(!client.run("HELLO 3").is_error());
     assert_eq!(client.run(&format!("CLIENT TRACKING ON {options}")), Reply::ok());
     client
 }
 
-/// The same on a new connection, which has read these keys.
+/// Opens a tracking connection with `options` and reads `keys`, so that they are tracked.
 pub fn caching(node: &Node, options: &str, keys: &[&str]) -> Client {
     let mut client = tracking(node.connect(), options);
     keys.iter().for_each(|key| assert!(!client.call(&["EXISTS", key]).is_error()));
     client
 }
 
-/// Subscribes to invalidations in RESP2. Returns the option that redirects there.
+/// Subscribes to invalidations in RESP2. Returns the REDIRECT option that targets this client.
 pub fn listen(client: &mut Client) -> String {
     let id = client.run("CLIENT ID").integer();
     assert!(!client.run("SUBSCRIBE __redis__:invalidate").is_error());
     format!("REDIRECT {id}")
 }
 
-/// The names in an invalidation of either protocol; `*` for a flush. `None`: it is something else.
+/// Returns the keys in a RESP2 or RESP3 invalidation message, or `*` for a flush. Returns `None`
+/// for any other message.
 pub fn invalidated(message: &Reply) -> Option<Vec<String>> {
     let names = match message {
         Reply::Push(parts) if parts[0].text() == "invalidate" => &parts[1],
@@ -35,7 +36,7 @@ pub fn invalidated(message: &Reply) -> Option<Vec<String>> {
     Some(if names.is_nothing() { vec!["*".to_owned()] } else { names.texts() })
 }
 
-/// The next reply, with the names that were invalidated in front of it.
+/// Reads the next reply. Also returns the keys that were invalidated before it.
 pub fn read_reply(client: &mut Client) -> (Vec<String>, Reply) {
     let mut names = Vec::new();
     loop {
@@ -45,7 +46,7 @@ pub fn read_reply(client: &mut Client) -> (Vec<String>, Reply) {
     }
 }
 
-/// What is invalidated within a round trip, sorted, with spaces between.
+/// Sends PING and returns the keys invalidated before its reply, sorted and separated by spaces.
 pub fn told(client: &mut Client) -> String {
     client.send_command(&["PING"]);
     let (mut names, pong) = read_reply(client);

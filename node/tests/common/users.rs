@@ -1,14 +1,14 @@
-//! Connections of users.
+//! Helpers for ACL users and authenticated connections.
 
 use super::{Client, Node, Reply};
 
-/// Gives the user `ann` more rules.
+/// Adds ACL rules to the user `ann`.
 #[track_caller]
 pub fn set_ann(admin: &mut Client, rules: &str) {
     assert_eq!(admin.run(&format!("ACL SETUSER ann {rules}")), Reply::ok());
 }
 
-/// All users of the tests have the password `secret`.
+/// Opens a connection authenticated as `name`. All test users have the password `secret`.
 #[track_caller]
 pub fn logged_in(node: &Node, name: &str) -> Client {
     let mut client = node.connect();

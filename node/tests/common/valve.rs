@@ -1,5 +1,5 @@
-//! A way to a server that can be shut: bytes that come then are kept, and go on when it is opened again, as they would over a
-//! network that was cut for a while.
+//! A TCP relay that can be paused to simulate a temporary network partition. Bytes that arrive
+//! while it is paused are delivered when it resumes.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -18,7 +18,7 @@ pub struct Valve {
 }
 
 impl Valve {
-    /// To the server on this port of the loopback.
+    /// Starts a relay to the server on loopback port `server_port`.
     pub fn to(server_port: u16) -> Valve {
         let listener = TcpListener::bind("127.0.0.1:0").expect("bind");
         let port = listener.local_addr().expect("an address").port();
@@ -59,7 +59,7 @@ impl Drop for Valve {
     }
 }
 
-/// `false`: the test is over.
+/// Blocks while the relay is paused. Returns false if the relay has been dropped.
 fn wait_until_open((state, changed): &(Mutex<State>, Condvar)) -> bool {
     let is_waiting = |state: &mut State| state.is_shut && !state.has_ended;
     let state = changed.wait_while(state.lock().unwrap(), is_waiting).unwrap();

@@ -1,21 +1,21 @@
-//! Random arguments for random commands: few keys, so that commands meet, and values at the edges.
+//! Generates random command arguments: few keys, so that commands collide, and boundary values.
 
 use super::random::Random;
 
 pub type Word = Vec<u8>;
 
-/// A command of words of any kinds: `words!["SET", key, b"value"]`.
+/// Builds a command from arguments of mixed types: `words!["SET", key, b"value"]`.
 macro_rules! words {
     ($($word:expr),* $(,)?) => { vec![$(AsRef::<[u8]>::as_ref(&$word).to_vec()),*] };
 }
 pub(crate) use words;
 
-/// A command of words of one kind.
+/// Builds a command from a slice of arguments of one type.
 pub fn command<T: AsRef<[u8]>>(parts: &[T]) -> Vec<Word> {
     parts.iter().map(|part| part.as_ref().to_vec()).collect()
 }
 
-/// Keys of several slots, two in one slot by a hash tag, the empty one, one with odd bytes.
+/// Keys in several slots, including two that share a hash tag, the empty key, and a binary key.
 pub const KEYS: &[&[u8]] = &[
     b"a",
     b"b",
@@ -126,7 +126,7 @@ pub fn float(random: &mut Random) -> Word {
     text.into_bytes()
 }
 
-/// A place in a string: mostly near its ends, rarely far outside, now and then no number.
+/// Returns a string index: usually small, rarely far out of range, and occasionally not a number.
 pub fn index(random: &mut Random) -> Word {
     match random.below(20) {
         0 => random.pick(NOT_INTEGERS).as_bytes().to_vec(),
@@ -142,7 +142,7 @@ pub fn value(random: &mut Random) -> Word {
         2 => random.pick(FLOATS).as_bytes().to_vec(),
         3 => random.between(-20_000, 20_000).to_string().into_bytes(),
         4 => {
-            // Either side of the lengths where encodings change.
+            // Lengths on either side of the encoding thresholds.
             let length = *random.pick(&[1, 19, 20, 21, 43, 44, 45, 46, 63, 64, 65, 255, 256, 257]);
             vec![b'a' + random.below(26) as u8; length]
         }
@@ -162,7 +162,7 @@ pub fn value(random: &mut Random) -> Word {
     }
 }
 
-/// The word in a random mixture of cases.
+/// Returns `word` in random letter case.
 pub fn cased(random: &mut Random, word: &str) -> Word {
     match random.below(3) {
         0 => word.to_lowercase().into_bytes(),
@@ -174,8 +174,8 @@ pub fn cased(random: &mut Random, word: &str) -> Word {
     }
 }
 
-/// A point in time in the years around 3000, so that the two servers' clocks never matter: in
-/// milliseconds, or with `seconds` in seconds.
+/// Returns a Unix time around the year 3000, so that clock differences never matter. The unit is
+/// seconds if `seconds` is set, otherwise milliseconds.
 pub fn far_future(random: &mut Random, seconds: bool) -> Word {
     let year_3000_ms: i64 = 32_503_680_000_000;
     let offset_ms =
@@ -184,7 +184,7 @@ pub fn far_future(random: &mut Random, seconds: bool) -> Word {
     (if seconds { at / 1000 } else { at }).to_string().into_bytes()
 }
 
-/// A time to live: far too long to end during a test, sometimes no valid one.
+/// Returns a TTL that cannot expire during a test, or sometimes an invalid one.
 pub fn time_to_live(random: &mut Random, seconds: bool) -> Word {
     if random.one_in(6) {
         let invalid: &[&str] = &[
@@ -202,13 +202,15 @@ pub fn time_to_live(random: &mut Random, seconds: bool) -> Word {
     (if seconds { span } else { span * 1000 }).to_string().into_bytes()
 }
 
-/// Spoils a command now and then: drops its last word, doubles it, or adds one.
+/// Occasionally makes a command invalid by dropping or repeating its last argument, or by adding
+/// one.
 pub fn spoil(random: &mut Random, mut words: Vec<Word>) -> Vec<Word> {
     if random.one_in(40) {
         match random.below(3) {
             0 if words.len() > 1 => drop(words.pop()),
             1 => words.push(words[words.len() - 1].clone()),
-            // Plain letters: where an error text quotes them, only C's strings end at odd bytes.
+            // Use only alphanumeric bytes: Redis cuts an argument at a NUL byte when an error
+            // quotes it.
             _ => words.push((0..1 + random.below(9)).map(|_| *random.pick(b"abxyz019")).collect()),
         }
     }

@@ -1,6 +1,8 @@
-//! Users: random rules and commands get the replies that they get from Redis, and ACL files go both ways.
+//! Random ACL rules and commands get the same replies as from Redis, and ACL files are compatible
+//! in both directions.
 //!
-//! Debian's redis-server is 7.0 and we speak as 7.2, which has reworded the refusals: [`in_newer_words`].
+//! Debian's redis-server is 7.0, while Ringfort uses the permission errors of 7.2.
+//! [`in_newer_words`] translates them.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +17,7 @@ const RULES: &str = "~a* ~b ~? ~[a-b]1 %R~a* %W~a* %R~b* %w~c* %RW~c %R~* ~* all
 const OTHER_RULES: &str = "on off nopass resetpass >one >two <one !00 #AB reset clearselectors skip-sanitize-payload nosuch +nosuch -@nosuch \
     +config|nosuch +config|get|x -select|0 +get| %X~a %RR~a +set) + -";
 
-/// `K` is a key or a channel.
+/// Command templates. `K` is replaced by a key or channel name.
 const COMMANDS: &[&str] = &[
     "GET K",
     "SET K 1",
@@ -63,7 +65,8 @@ const COMMANDS: &[&str] = &[
     r#"EVAL "return redis.call('PUBLISH', ARGV[1], 1)" 0 K"#,
 ];
 
-/// These would keep the connection.
+/// Command templates that would block or take over the connection, so they are only used with ACL
+/// DRYRUN.
 const ONLY_ASKED: &[&str] = &[
     "SUBSCRIBE K K",
     "PSUBSCRIBE K",
@@ -115,7 +118,7 @@ fn in_newer_words(reply: &Reply) -> String {
             "No permissions to access a key",
         ),
         ("publish to the channel mentioned in the command", "No permissions to access a channel"),
-        // 7.0 does not say which.
+        // Redis 7.0 does not name the command.
         (
             "script: User ann has no permissions to run the 'get' command",
             "script: run this command or subcommand",
@@ -133,7 +136,7 @@ fn in_newer_words(reply: &Reply) -> String {
     .fold(reply.to_string(), |text, (old, new)| text.replace(old, new))
 }
 
-/// A connection to Redis and one to our node.
+/// A connection to Redis and one to Ringfort, in that order.
 struct Both([Client; 2]);
 
 impl Both {
@@ -159,14 +162,16 @@ impl Both {
         self.call(&words(line))
     }
 
-    /// Redis says OK to patterns of SORT that it would refuse.
+    /// Compares ACL DRYRUN of `command`. SORT is skipped, because Redis's DRYRUN allows patterns
+    /// that the real command rejects.
     fn dry_run(&mut self, command: Vec<Vec<u8>>) {
         if !command[0].starts_with(b"SORT") {
             self.call(&[words("ACL DRYRUN ann"), command].concat());
         }
     }
 
-    /// Redis 7.0 makes up rules for the commands anew; what those mean shows in what runs.
+    /// Compares ACL GETUSER without the command rules, which Redis 7.0 regenerates in its own form.
+    /// Those rules are tested by running commands.
     fn compare_user(&mut self) {
         let [expected, got] = self.0.each_mut().map(|client| {
             let user = client.run("ACL GETUSER ann");
@@ -192,7 +197,7 @@ fn nodes() -> [Node; 2] {
 }
 
 #[test]
-fn random_rules_allow_and_refuse_what_they_do_in_redis() {
+fn random_acl_rules_match_redis() {
     let nodes = nodes();
     let mut admin = Both::to(&nodes);
     let (mut allowed, mut refused) = (0, 0);
@@ -232,9 +237,9 @@ fn random_rules_allow_and_refuse_what_they_do_in_redis() {
     assert!(allowed > 2000 && refused > 2000, "{allowed} allowed, {refused} refused");
 }
 
-/// Every command that both have, with arguments that all are the key `1`.
+/// Covers every command that both servers have, with `1` for every argument.
 #[test]
-fn every_command_needs_the_categories_and_the_rights_to_keys_that_it_does_in_redis() {
+fn categories_and_key_permissions_of_every_command_match_redis() {
     let nodes = nodes();
     let mut admin = Both::to(&nodes);
     let [theirs, ours] =
@@ -249,7 +254,7 @@ fn every_command_needs_the_categories_and_the_rights_to_keys_that_it_does_in_red
             admin.0.iter_mut().map(|it| arity(it).unsigned_abs() as usize).max().unwrap(),
             b"1".to_vec(),
         );
-        // With a destination alone Redis checks no key.
+        // Redis checks no key if PFMERGE has only a destination.
         call.extend((name == "pfmerge").then(|| b"1".to_vec()));
         calls.push(call);
     }
@@ -264,7 +269,7 @@ fn every_command_needs_the_categories_and_the_rights_to_keys_that_it_does_in_red
 }
 
 #[test]
-fn mistakes_in_acl_get_the_errors_of_redis() {
+fn acl_errors_match_redis() {
     let nodes = [Start::redis().node(), Node::ringfort(1)];
     let mut admin = Both::to(&nodes);
     let lines = r#"nosuch,CAT nosuch,CAT a b,DELUSER a default,GENPASS 0,GENPASS 4097,GENPASS x,GENPASS 1 2,LOG x,LOG 1 2,SAVE,LOAD,SETUSER "a b",SETUSER a (+get ~b,SETUSER a "~b\r\nc",DRYRUN a GET b,DRYRUN default nosuch,DRYRUN default GET,DRYRUN default CONFIG nosuch,WHOAMI x"#;
@@ -279,7 +284,7 @@ fn mistakes_in_acl_get_the_errors_of_redis() {
 }
 
 #[test]
-fn acl_files_go_to_redis_and_come_from_it() {
+fn acl_files_are_interchangeable_with_redis() {
     let nodes = nodes();
     let mut admin = Both::to(&nodes);
     for seed in 0..40 {

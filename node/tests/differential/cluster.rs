@@ -1,9 +1,10 @@
-//! A node in cluster mode answers as Redis 7.0 does: what is refused, in which words, and what still works.
+//! A node in cluster mode accepts and rejects the same commands as Redis 7.0, with the same error
+//! text.
 
 use crate::common::node::free_port;
 use crate::common::{Node, Reply, Start, eventually};
 
-/// One command a line, sent by one client.
+/// One command per line, all sent by the same client.
 const SCRIPT: &str = r#"
 select 1
 select 0
@@ -102,7 +103,7 @@ unlink a b
 xreadgroup group g c streams a b > >
 "#;
 
-/// A cluster of one.
+/// Starts a single-node cluster that owns all slots.
 fn alone(start: Start) -> Node {
     let port = free_port().to_string();
     let node = start.words(&["--cluster-enabled", "yes"]).option("--cluster-port", &port).node();
@@ -115,13 +116,13 @@ fn alone(start: Start) -> Node {
 }
 
 #[test]
-fn commands_in_cluster_mode_are_answered_as_by_redis() {
+fn commands_in_cluster_mode_match_redis() {
     for shards in [1, 3] {
         let (theirs, ours) = (alone(Start::redis()), alone(Start::ringfort(shards)));
         let (mut theirs, mut ours) = (theirs.connect(), ours.connect());
         for line in SCRIPT.lines().filter(|line| !line.is_empty()) {
             let expected = theirs.run(line);
-            assert_eq!(ours.run(line), expected, "{line}, with {shards} shards");
+            assert_eq!(ours.run(line), expected, "{line}, with {shards} workers");
         }
     }
 }

@@ -1,8 +1,8 @@
-//! CONFIG SET with good and bad values, and CONFIG GET after it, against Debian's redis-server: the same
-//! replies, the same values.
+//! CONFIG SET with valid and invalid values, followed by CONFIG GET, gives the same replies as
+//! Debian's redis-server.
 //!
-//! Left out is what must differ: directives that reach the machine (ports, directories), those that Ringfort
-//! refuses until they work, and those that Redis 7.0 and 7.2 treat differently.
+//! Some directives are skipped: those that affect the host (ports, directories), those that
+//! Ringfort rejects as unsupported, and those that differ between Redis 7.0 and 7.2.
 
 use crate::common::{Client, Start};
 
@@ -49,7 +49,7 @@ const VALUES: [&str; 40] = [
     "relative",
 ];
 
-/// Values for directives of several words.
+/// Values for directives that take several arguments.
 const PHRASES: [&str; 22] = [
     "900 1",
     "900 1 60 100",
@@ -76,7 +76,7 @@ const PHRASES: [&str; 22] = [
 ];
 
 const SKIPPED: [&str; 23] = [
-    // They reach the machine.
+    // These affect the host.
     "port",
     "bind",
     "dir",
@@ -90,16 +90,16 @@ const SKIPPED: [&str; 23] = [
     "appendonly",
     "bind-source-addr",
     "activedefrag",
-    // They change what the connection of this test may do.
+    // These would restrict the test's own connection.
     "client-output-buffer-limit",
     "timeout",
     "maxmemory",
     "maxmemory-clients",
     "min-replicas-to-write",
     "min-slaves-to-write",
-    // Redis takes what breaks its nodes.conf, Valkey does not.
+    // Redis accepts values that corrupt its nodes.conf; Valkey does not.
     "cluster-announce-ip",
-    // 7.2 knows more words.
+    // Redis 7.2 accepts more values for these.
     "loglevel",
     "locale-collate",
     "set-max-listpack-value",
@@ -114,7 +114,7 @@ fn names(redis: &mut Client) -> Vec<String> {
 }
 
 #[test]
-fn config_set_and_get_answer_as_redis() {
+fn config_set_and_get_match_redis() {
     // These two defaults differ on purpose: see docs/memory.md.
     let ours = Start::ringfort(2)
         .option("--disable-thp", "yes")
@@ -128,7 +128,7 @@ fn config_set_and_get_answer_as_redis() {
         for value in VALUES.iter().chain(&PHRASES) {
             let mut compare = |command: &[&str]| {
                 let (got, expected) = (our.call(command), their.call(command));
-                // Two words of shutdown-on-sigterm are Valkey 9's.
+                // Ringfort also accepts two `shutdown-on-sigterm` flags from Valkey 9.
                 let known = got.to_string().replace(", safe, failover", "");
                 if known != expected.to_string() {
                     differences.push(format!("{command:?} ({value:?}): {got}, not {expected}"));
@@ -142,7 +142,7 @@ fn config_set_and_get_answer_as_redis() {
 }
 
 #[test]
-fn config_errors_over_several_pairs_are_those_of_redis() {
+fn config_errors_with_several_pairs_match_redis() {
     let (ours, theirs) = (Start::ringfort(2).node(), Start::redis().node());
     let (mut our, mut their) = (ours.connect(), theirs.connect());
     let commands = [

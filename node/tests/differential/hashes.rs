@@ -1,22 +1,22 @@
-//! Hash commands: random sequences get the same replies, and leave the same data, as with Redis; and payloads pass
-//! between the two. Fields that expire are not compared: Redis 7.0 has none.
+//! Random hash commands produce the same replies and data as in Redis, and DUMP payloads are
+//! compatible in both directions. Field TTLs are not compared, because Redis 7.0 lacks them.
 
 use crate::common::differential::compare;
 use crate::common::hash_commands::hashes;
 use crate::common::{Client, Node, Reply, Start};
 
 #[test]
-fn hash_commands_answer_as_redis_on_one_shard() {
+fn hash_commands_match_redis_with_one_worker() {
     compare("hashes", 1, 6, 4000, hashes);
 }
 
 #[test]
-fn hash_commands_answer_as_redis_on_four_shards() {
+fn hash_commands_match_redis_with_four_workers() {
     compare("hashes", 4, 6, 4000, hashes);
 }
 
 #[test]
-fn hashes_pass_between_redis_and_ringfort() {
+fn hash_dumps_are_interchangeable_with_redis() {
     for shards in [1, 4] {
         let (ours, theirs) = (Node::ringfort(shards), Start::redis().node());
         let (mut ours, mut theirs) = (ours.connect(), theirs.connect());
@@ -39,7 +39,7 @@ fn hashes_pass_between_redis_and_ringfort() {
 }
 
 fn pass(from: &mut Client, to: &mut Client, key: &str) {
-    let Reply::Bulk(payload) = from.run(&format!("DUMP {key}")) else { panic!("{key} is there") };
+    let Reply::Bulk(payload) = from.run(&format!("DUMP {key}")) else { panic!("{key} does not exist") };
     let restore = [b"RESTORE", key.as_bytes(), b"0", &payload];
     assert_eq!(to.call(&restore), Reply::ok(), "{key}");
 }

@@ -1,5 +1,5 @@
-//! List commands: random sequences get the same replies, and leave the same data, as with Redis; and lists pass between
-//! the two as payloads of DUMP.
+//! Random list commands produce the same replies and data as in Redis, and DUMP payloads are
+//! compatible in both directions.
 
 use crate::common::differential::compare;
 use crate::common::list_commands::{lists, long_lists};
@@ -7,27 +7,27 @@ use crate::common::random::Random;
 use crate::common::{Client, Node, Reply, Start};
 
 #[test]
-fn list_commands_answer_as_redis_on_one_shard() {
+fn list_commands_match_redis_with_one_worker() {
     compare("lists", 1, 6, 4000, lists);
 }
 
 #[test]
-fn list_commands_answer_as_redis_on_four_shards() {
+fn list_commands_match_redis_with_four_workers() {
     compare("lists", 4, 6, 4000, lists);
 }
 
 #[test]
-fn long_lists_answer_as_redis() {
+fn long_lists_match_redis_with_one_worker() {
     compare("long lists", 1, 8, 3000, long_lists);
 }
 
 #[test]
-fn long_lists_answer_as_redis_on_four_shards() {
+fn long_lists_match_redis_with_four_workers() {
     compare("long lists", 4, 4, 2000, long_lists);
 }
 
 #[test]
-fn payloads_of_lists_pass_between_redis_and_a_node() {
+fn list_dumps_are_interchangeable_with_redis() {
     let (ours, theirs) = (Node::ringfort(1), Start::redis().node());
     let (mut ours, mut theirs) = (ours.connect(), theirs.connect());
     let mut random = Random::new(1);
@@ -51,7 +51,7 @@ fn payloads_of_lists_pass_between_redis_and_a_node() {
     }
 }
 
-/// DUMPs a key on the one side and RESTOREs it on the other, where it must be the same.
+/// DUMPs `key` on `from`, RESTOREs it as `other` on `to`, and asserts that the two lists are equal.
 #[track_caller]
 fn pass(from: &mut Client, to: &mut Client, key: &str, other: &str) {
     let Reply::Bulk(payload) = from.call(&["DUMP", key]) else { panic!("no payload of {key}") };

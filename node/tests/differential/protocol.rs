@@ -1,5 +1,5 @@
-//! The wire itself: framing, protocol errors, RESP2 and RESP3, and what the commands about commands,
-//! connections and configuration reply. Whatever is not particular to a server is compared with
+//! The wire protocol: framing, protocol errors, RESP2 and RESP3, and the replies of COMMAND,
+//! connection and configuration commands. Everything that is not server-specific is compared with
 //! Debian's redis-server.
 
 use std::collections::BTreeSet;
@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use crate::common::client::{frame, show, words};
 use crate::common::{Client, Node, Random, Reply, Start, transcript};
 
-/// Sends the lines one by one to both and wants equal replies; all that differ are shown.
+/// Sends each line of `script` to both servers and asserts equal replies. A failure lists all
+/// differences.
 fn same_replies(ours: &mut Client, theirs: &mut Client, script: &str) {
     let mut differences = String::new();
     for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
@@ -20,7 +21,7 @@ fn same_replies(ours: &mut Client, theirs: &mut Client, script: &str) {
     assert!(differences.is_empty(), "{differences}");
 }
 
-/// All bytes that come back for `bytes`, after which the sender says it is done.
+/// Sends `bytes`, half-closes the connection, and returns everything that the server sends back.
 fn answer(node: &Node, bytes: &[u8]) -> Vec<u8> {
     let mut client = node.connect();
     client.send(bytes);
@@ -47,7 +48,7 @@ fn same_answers(ours: &Node, theirs: &Node, inputs: &[Vec<u8>]) {
 }
 
 #[test]
-fn inline_commands_answer_as_redis() {
+fn inline_commands_match_redis() {
     let (ours, theirs) = (Node::ringfort(2), Start::redis().node());
     let inputs: &[&[u8]] = &[
         b"PING\r\n",
@@ -79,7 +80,7 @@ fn inline_commands_answer_as_redis() {
     let mut inputs: Vec<Vec<u8>> = inputs.iter().map(|input| input.to_vec()).collect();
     inputs.push([b"SET a ".as_slice(), &[b'b'; 60_000], b"\r\nSTRLEN a\r\n"].concat());
     inputs.push(vec![b'a'; 70_000]);
-    // Error texts quote only so much of a command.
+    // Error messages truncate the command that they quote.
     inputs.push([b"foo ".as_slice(), &[b'y'; 300], b"\r\n"].concat());
     inputs.push([&[b'z'; 300], b" y\r\n".as_slice()].concat());
     inputs.push([b"foo ".as_slice(), "a bb ccc ".repeat(40).as_bytes(), b"\r\n"].concat());
@@ -89,7 +90,7 @@ fn inline_commands_answer_as_redis() {
 }
 
 #[test]
-fn protocol_errors_answer_as_redis_and_close() {
+fn protocol_errors_match_redis_and_close_the_connection() {
     let (ours, theirs) = (Node::ringfort(2), Start::redis().node());
     let inputs: &[&[u8]] = &[
         b"*abc\r\nPING\r\n",
@@ -137,7 +138,7 @@ fn protocol_errors_answer_as_redis_and_close() {
 }
 
 #[test]
-fn a_client_that_has_not_logged_in_may_send_only_little() {
+fn unauthenticated_clients_have_small_request_limits() {
     let start = |start: Start| start.option("--requirepass", "secret").node();
     let (ours, theirs) = (start(Start::ringfort(2)), start(Start::redis()));
     let inputs: &[&[u8]] = &[
@@ -155,7 +156,7 @@ fn a_client_that_has_not_logged_in_may_send_only_little() {
 }
 
 #[test]
-fn frames_may_be_cut_at_every_byte() {
+fn frames_may_be_split_at_every_byte() {
     let node = Node::ringfort(1);
     let commands: &[&[&[u8]]] = &[
         &[b"SET", b"cut", b"some\r\nvalue $3 *1"],
@@ -173,11 +174,11 @@ fn frames_may_be_cut_at_every_byte() {
     for cut in 1..bytes.len() {
         let mut client = node.connect();
         client.send(&bytes[..cut]);
-        // Once the node has served this one it has seen the piece before it.
+        // After this reply, the node has already read the first part of the frame.
         other.run("PING");
         client.send(&bytes[cut..]);
         let got = client.read_bytes(expected.len());
-        assert!(got == expected, "cut at {cut}: \"{}\"", got.escape_ascii());
+        assert!(got == expected, "split at {cut}: \"{}\"", got.escape_ascii());
     }
     let mut client = node.connect();
     for byte in &bytes {
@@ -187,7 +188,7 @@ fn frames_may_be_cut_at_every_byte() {
 }
 
 #[test]
-fn values_cut_into_pieces_of_any_size_arrive_whole() {
+fn values_sent_in_chunks_of_any_size_arrive_intact() {
     let node = Node::ringfort(2);
     let mut random = Random::new(7);
     let mut client = node.connect();
@@ -294,7 +295,7 @@ const RESP3_SCRIPT: &str = r#"
 "#;
 
 #[test]
-fn resp3_replies_are_those_of_redis() {
+fn resp3_replies_match_redis() {
     let (ours, theirs) = (Node::ringfort(2), Start::redis().node());
     let script = RESP3_SCRIPT.replace("COMMAND INFO\n", "");
     same_replies(&mut ours.connect_resp3(), &mut theirs.connect_resp3(), &script);
@@ -311,7 +312,7 @@ fn resp3_replies_are_those_of_redis() {
 }
 
 #[test]
-fn the_same_replies_in_resp2() {
+fn resp2_replies_match_redis() {
     let (ours, theirs) = (Node::ringfort(2), Start::redis().node());
     let script = RESP3_SCRIPT.replace("COMMAND INFO\n", "");
     same_replies(&mut ours.connect(), &mut theirs.connect(), &script);
@@ -492,13 +493,13 @@ fn bad_calls_get_redis_error_texts() {
         INFO nosuch
         QUIT x y
     "#;
-    // Redis's QUIT takes any words, so it closes; all before it leave the connection in use.
+    // Drop the final QUIT: Redis accepts any arguments for it and closes the connection.
     let script = script.trim_end().trim_end_matches("QUIT x y");
     same_replies(&mut ours.connect(), &mut theirs.connect(), script);
 }
 
 #[test]
-fn commands_are_described_as_by_redis() {
+fn command_info_and_docs_match_redis() {
     let (ours, theirs) = (Node::ringfort(2), Start::redis().node());
     let (mut ours, mut theirs) = (ours.connect(), theirs.connect());
     let names = "set get getex getdel getset getrange substr setrange append strlen incr decr incrby decrby \
@@ -559,7 +560,7 @@ fn commands_are_described_as_by_redis() {
 }
 
 #[test]
-fn a_password_is_wanted_before_anything_else() {
+fn requirepass_demands_auth_before_other_commands() {
     let start = |start: Start| start.option("--requirepass", "sesame open").node();
     let (ours, theirs) = (start(Start::ringfort(2)), start(Start::redis()));
     let script = r#"
@@ -594,7 +595,7 @@ fn a_password_is_wanted_before_anything_else() {
         refused.error().starts_with("NOAUTH HELLO must be called with the client already"),
         "{refused}"
     );
-    // Without a password again, whoever comes is in.
+    // The password is now removed, so new connections need no authentication.
     let script = "
         GET a
         CONFIG SET requirepass other
@@ -610,7 +611,7 @@ fn a_password_is_wanted_before_anything_else() {
 }
 
 #[test]
-fn reset_puts_a_connection_back_to_its_beginning() {
+fn reset_restores_the_initial_connection_state() {
     let node = Node::ringfort(2);
     let mut client = node.connect_resp3();
     transcript(
@@ -656,7 +657,7 @@ fn reset_puts_a_connection_back_to_its_beginning() {
 }
 
 #[test]
-fn transactions_report_errors_as_redis() {
+fn transaction_errors_match_redis() {
     let (ours, theirs) = (Node::ringfort(2), Start::redis().node());
     let script = r#"
         EXEC

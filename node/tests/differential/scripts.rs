@@ -1,4 +1,4 @@
-//! Scripts and functions: random ones get the same replies, errors among them, and leave the same data, as with Redis.
+//! Random scripts and functions produce the same replies, errors and data as in Redis.
 
 use crate::common::Start;
 use crate::common::differential::compare;
@@ -7,32 +7,32 @@ use crate::common::replication::follow_port;
 use crate::common::script_commands::{computations, functions, scripts};
 
 #[test]
-fn scripts_of_commands_answer_as_redis_on_one_shard() {
+fn scripts_match_redis_with_one_worker() {
     compare("scripts", 1, 2, 900, scripts);
 }
 
 #[test]
-fn scripts_of_commands_answer_as_redis_on_four_shards() {
+fn scripts_match_redis_with_four_workers() {
     compare("scripts", 4, 2, 900, scripts);
 }
 
 #[test]
-fn functions_answer_as_redis_on_one_shard() {
+fn functions_match_redis_with_one_worker() {
     compare("functions", 1, 2, 700, functions);
 }
 
 #[test]
-fn functions_answer_as_redis_on_four_shards() {
+fn functions_match_redis_with_four_workers() {
     compare("functions", 4, 2, 700, functions);
 }
 
 #[test]
-fn computations_of_scripts_come_to_what_they_do_in_redis() {
+fn lua_computations_match_redis() {
     compare("computations", 1, 2, 1500, computations);
 }
 
 #[test]
-fn what_a_replica_refuses_of_scripts_is_refused_as_by_redis() {
+fn script_errors_on_a_replica_match_redis() {
     let [ours, theirs] = [Start::ringfort(2), Start::redis()].map(|start| {
         let node = start.node();
         let (mut client, mut other) = (node.connect(), node.connect());

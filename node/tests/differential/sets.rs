@@ -1,22 +1,22 @@
-//! Commands on sets and HyperLogLogs: random sequences get the same replies, and leave the same data, as with Redis; and
-//! their payloads of DUMP pass in both directions.
+//! Random set and HyperLogLog commands produce the same replies and data as in Redis, and DUMP
+//! payloads are compatible in both directions.
 
 use crate::common::differential::compare;
 use crate::common::set_commands::sets;
 use crate::common::{Node, Random, Reply, Start};
 
 #[test]
-fn set_commands_answer_as_redis_on_one_shard() {
+fn set_commands_match_redis_with_one_worker() {
     compare("sets", 1, 6, 3000, sets);
 }
 
 #[test]
-fn set_commands_answer_as_redis_on_four_shards() {
+fn set_commands_match_redis_with_four_workers() {
     compare("sets", 4, 6, 3000, sets);
 }
 
 #[test]
-fn payloads_pass_between_redis_and_this_node() {
+fn set_dumps_are_interchangeable_with_redis() {
     for shards in [1, 4] {
         let (ours, theirs) = (Node::ringfort(shards), Start::redis().node());
         let (mut ours, mut theirs) = (ours.connect(), theirs.connect());
@@ -55,6 +55,6 @@ fn payloads_pass_between_redis_and_this_node() {
 fn dumped(reply: Reply) -> Vec<u8> {
     match reply {
         Reply::Bulk(payload) => payload,
-        other => panic!("a payload, not {other}"),
+        other => panic!("expected a payload, got {other}"),
     }
 }

@@ -1,21 +1,22 @@
-//! SORT: random sequences get the same replies as with Redis, with keys of patterns on any shard.
+//! Random SORT commands get the same replies as from Redis, including patterns that refer to keys
+//! of any worker.
 
 use crate::common::differential::{CONNECTIONS, Script, Step, compare};
 use crate::common::random::Random;
 use crate::common::words::{Word, cased, spoil, words};
 
 #[test]
-fn sort_answers_as_redis_on_one_shard() {
+fn sort_matches_redis_with_one_worker() {
     compare("sort", 1, 6, 3000, sorts);
 }
 
 #[test]
-fn sort_answers_as_redis_on_four_shards() {
+fn sort_matches_redis_with_four_workers() {
     compare("sort", 4, 6, 3000, sorts);
 }
 
-/// Elements, each of which is there once in a collection and has a weight of its own: Redis leaves those that are equal
-/// in no certain order.
+/// Number of distinct elements. Each occurs at most once per collection and has a unique weight,
+/// because Redis leaves the order of ties unspecified.
 const ELEMENTS: u64 = 12;
 
 const COLLECTIONS: [&str; 5] = ["list", "set", "zset", "hash", "none"];
@@ -23,7 +24,7 @@ const COLLECTIONS: [&str; 5] = ["list", "set", "zset", "hash", "none"];
 fn sorts(random: &mut Random, steps: usize) -> Vec<Step> {
     let mut script = Script::new();
     for element in 0..ELEMENTS as i64 {
-        // Weights in another order, no two alike.
+        // Unique weights, in a different order than the elements.
         let weight = (element * 7 % 13).to_string();
         script.push(0, words![b"SET".as_slice(), format!("weight:{element}"), weight]);
         let name = format!("hash:{element}");
@@ -33,7 +34,7 @@ fn sorts(random: &mut Random, steps: usize) -> Vec<Step> {
         let connection = random.below(CONNECTIONS);
         let element = element(random);
         let words = match random.below(12) {
-            // The list is a stack of different elements.
+            // Remove the element first, so that the list has no duplicates.
             0 | 1 => {
                 script.push(connection, words!["LREM", "list", "0", element]);
                 words!["LPUSH", "list", element]
@@ -68,7 +69,7 @@ fn sort(random: &mut Random) -> Vec<Word> {
         words.extend(words![cased(random, "BY"), pattern]);
     }
     if !sorts {
-        // The order of an unsorted set is each server's own.
+        // The order of an unsorted set is implementation-specific.
         words[1] = random.pick(&["list", "zset"]).as_bytes().to_vec();
     }
     for _ in 0..random.below(3) {

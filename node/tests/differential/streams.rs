@@ -1,5 +1,5 @@
-//! Stream commands: random sequences get the same replies, and leave the same data, as with Redis; payloads of DUMP
-//! pass between the two, and both replicate from each other.
+//! Random stream commands produce the same replies and data as in Redis. DUMP payloads and
+//! replication are compatible in both directions.
 
 use crate::common::differential::compare;
 use crate::common::replication::{Server, assert_same_data, replica_of};
@@ -8,22 +8,22 @@ use crate::common::words::words;
 use crate::common::{Node, Random, Reply};
 
 #[test]
-fn stream_commands_answer_as_redis_on_one_shard() {
+fn stream_commands_match_redis_with_one_worker() {
     compare("streams", 1, 6, 4000, streams);
 }
 
 #[test]
-fn stream_commands_answer_as_redis_on_four_shards() {
+fn stream_commands_match_redis_with_four_workers() {
     compare("streams", 4, 6, 4000, streams);
 }
 
 #[test]
-fn payloads_of_streams_pass_between_redis_and_one_shard() {
+fn stream_dumps_are_interchangeable_with_one_worker() {
     pass_payloads(1);
 }
 
 #[test]
-fn payloads_of_streams_pass_between_redis_and_four_shards() {
+fn stream_dumps_are_interchangeable_with_four_workers() {
     pass_payloads(4);
 }
 
@@ -37,7 +37,7 @@ fn fill(node: &Node, seed: u64, steps: usize) {
     }
 }
 
-/// All that a stream shows of itself, but times.
+/// Returns XINFO STREAM FULL for `key`, without the fields that depend on the clock.
 fn shown(node: &Node, key: &str) -> Reply {
     let reply = node.connect().call(&["XINFO", "STREAM", key, "FULL", "COUNT", "0"]);
     crate::common::stream_commands::without_times(&reply)
@@ -66,7 +66,8 @@ fn pass_payloads(shards: usize) {
     assert!(passed > 60, "{passed} payloads");
 }
 
-/// Full sync with streams there, then what is propagated, groups and pending entries among it.
+/// Checks that streams, including groups and pending entries, are equal after a full sync and after
+/// further propagated commands.
 fn replicate(primary: Server, replica: Server) {
     let primary = primary.node();
     fill(&primary, 1, 1500);
@@ -80,8 +81,9 @@ fn replicate(primary: Server, replica: Server) {
     }
 }
 
-/// Without reading what is pending, which counts as a delivery and is kept from replicas, and without deliveries as
-/// redis-server 7.0 propagates them, which leave out how many entries were read.
+/// Runs random stream commands, except those that replicate inexactly: re-reading pending entries,
+/// which counts as a delivery but is not propagated, and XREADGROUP on Redis 7.0, which does not
+/// propagate `entries-read`.
 fn fill_with_propagated(node: &Node, seed: u64) {
     let mut client = node.connect();
     let is_redis = node.is_redis();
@@ -96,22 +98,22 @@ fn fill_with_propagated(node: &Node, seed: u64) {
 }
 
 #[test]
-fn a_redis_replica_follows_streams_of_one_shard() {
+fn streams_replicate_to_redis() {
     replicate(Server::Ours(1), Server::Redis);
 }
 
 #[test]
-fn a_replica_of_four_shards_follows_streams_of_redis() {
+fn streams_replicate_from_redis() {
     replicate(Server::Redis, Server::Ours(4));
 }
 
 #[test]
-fn a_replica_of_one_shard_follows_streams_of_four() {
+fn streams_replicate_from_four_workers_to_one() {
     replicate(Server::Ours(4), Server::Ours(1));
 }
 
 #[test]
-fn clients_wait_for_entries() {
+fn blocked_readers_get_new_entries() {
     for shards in [1, 4] {
         let node = Server::Ours(shards).node();
         let (mut reader, mut consumer, mut writer) =

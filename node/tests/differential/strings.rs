@@ -1,20 +1,20 @@
-//! String commands: random sequences get the same replies, and leave the same data, as with Redis.
+//! Random string commands produce the same replies and data as in Redis.
 
 use crate::common::differential::{Script, compare};
 use crate::common::string_commands::strings;
 use crate::common::words::{KEYS, float, words};
 
 #[test]
-fn string_commands_answer_as_redis_on_one_shard() {
+fn string_commands_match_redis_with_one_worker() {
     compare("strings", 1, 6, 4000, strings);
 }
 
 #[test]
-fn string_commands_answer_as_redis_on_four_shards() {
+fn string_commands_match_redis_with_four_workers() {
     compare("strings", 4, 6, 4000, strings);
 }
 
-/// INCRBYFLOAT again and again on one value: the digits must not drift apart.
+/// Repeated INCRBYFLOAT on one value must not accumulate a different rounding error than in Redis.
 #[test]
 fn long_chains_of_float_increments_keep_redis_digits() {
     compare("float chains", 1, 4, 3000, |random, steps| {

@@ -1,4 +1,5 @@
-//! Random options of CLIENT TRACKING, then random reads and writes: the replies and invalidations are those of Redis.
+//! With random CLIENT TRACKING options, random reads and writes produce the same replies and
+//! invalidations as in Redis.
 
 use crate::common::client::words;
 use crate::common::tracking::{read_reply, told};
@@ -20,7 +21,7 @@ const OPTIONS: [&str; 13] = [
     "PREFIX",
 ];
 
-/// `#` stands for a key.
+/// Command templates. `#` is replaced by a key, and `;` separates commands.
 const COMMANDS: [&str; 23] = [
     "GET #",
     "GET #",
@@ -47,7 +48,7 @@ const COMMANDS: [&str; 23] = [
     "CLIENT TRACKING ON",
 ];
 
-/// Lines for the tracking client (0) or for another one.
+/// Returns the client to use (0 is the tracking client) and the next commands, separated by `;`.
 fn step(random: &mut Random, is_first: bool) -> (usize, String) {
     let (client, command) = if is_first {
         (0, "CLIENT TRACKING ON")
@@ -65,7 +66,7 @@ fn step(random: &mut Random, is_first: bool) -> (usize, String) {
 }
 
 #[test]
-fn tracking_answers_and_invalidates_as_redis_does() {
+fn tracking_replies_and_invalidations_match_redis() {
     let nodes = [Node::ringfort(3), Start::redis().node()];
     for seed in 1..=100 {
         let (mut random, mut so_far) = (Random::new(seed), Vec::new());

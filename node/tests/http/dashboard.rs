@@ -1,4 +1,5 @@
-//! The page in headless Chromium, driven by `javascript/page.js`. With `RINGFORT_SCREENSHOTS=FOLDER` it leaves a picture of each scene.
+//! Tests the dashboard in headless Chromium, driven by `javascript/page.js`.
+//! `RINGFORT_SCREENSHOTS=DIR` saves a screenshot of each scenario.
 
 use std::process::Command;
 
@@ -20,14 +21,14 @@ fn look(scene: &str, nodes: &[&Node]) {
 }
 
 #[test]
-fn the_page_shows_a_node_under_load_and_where_its_time_goes() {
+fn dashboard_shows_load_and_a_cpu_profile() {
     let primary = Server::Ours(2).node();
     let replica = replica_of(&primary, Server::Ours(1));
     look("load", &[&primary, &replica]);
 }
 
 #[test]
-fn the_page_shows_slots_watched_primaries_and_the_nodes_of_a_proxy() {
+fn dashboard_shows_cluster_sentinel_and_proxy_state() {
     let members = cluster(&[OURS; 3], &[(OURS, 0)]);
     let node = Node::ringfort(1);
     let sentinel = watch(Server::Ours(1), node.port(), &Settings::with_quorum(1));
@@ -36,17 +37,17 @@ fn the_page_shows_slots_watched_primaries_and_the_nodes_of_a_proxy() {
 }
 
 #[test]
-fn what_users_named_is_text_on_the_page() {
+fn dashboard_escapes_user_supplied_names() {
     look("markup", &[&Node::ringfort(2)]);
 }
 
 #[test]
-fn the_page_wants_a_login_and_shows_a_user_what_it_may_see() {
+fn dashboard_requires_login_and_respects_permissions() {
     look("login", &[&Node::ringfort(2)]);
 }
 
 #[test]
-fn a_page_of_another_site_gets_and_does_nothing() {
+fn cross_site_page_cannot_read_or_change_anything() {
     let node = Node::ringfort(2);
     assert_eq!(node.connect().run("SET kept 1"), Reply::ok());
     look("stranger", &[&node]);

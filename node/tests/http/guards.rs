@@ -1,4 +1,5 @@
-//! Who gets an answer over HTTP, and that nobody else gets or does anything that way.
+//! Access control for HTTP: which requests are answered, and that rejected requests neither read
+//! nor change anything.
 
 use crate::common::cluster::{OURS, member};
 use crate::common::http::{AS_ANN, AS_DEFAULT, Metrics, get, request, response};
@@ -15,7 +16,7 @@ fn statuses(node: &Node, header: &str) -> [u16; 4] {
 }
 
 #[test]
-fn a_password_switches_http_off_until_it_is_asked_for() {
+fn requirepass_disables_http_unless_explicitly_enabled() {
     let node = Node::ringfort(2);
     let mut admin = node.connect();
     assert_eq!(statuses(&node, "Accept: */*"), [200; 4]);
@@ -36,7 +37,7 @@ fn a_password_switches_http_off_until_it_is_asked_for() {
 }
 
 #[test]
-fn a_user_sees_what_its_commands_would_tell() {
+fn http_shows_only_what_the_users_commands_would() {
     let node = member(OURS).words(&["--slowlog-log-slower-than", "0"]).node();
     let mut admin = node.connect();
     admin.run("ECHO confidential");
@@ -70,12 +71,12 @@ fn a_user_sees_what_its_commands_would_tell() {
 }
 
 #[test]
-fn a_right_that_is_taken_during_a_profile_is_missed_at_its_end() {
+fn permission_revoked_during_a_profile_is_enforced() {
     let node = Node::ringfort(1);
     let (mut admin, mut visitor) = (node.connect(), node.connect());
     set_ann(&mut admin, "on >secret +monitor");
     visitor.send(&request("/profile?seconds=10", &[DELIBERATE, AS_ANN]));
-    eventually("it has begun", || {
+    eventually("profiling has started", || {
         admin.run("CLIENT LIST").text().contains("cmd=http").then_some(())
     });
     set_ann(&mut admin, "-monitor");
@@ -83,13 +84,13 @@ fn a_right_that_is_taken_during_a_profile_is_missed_at_its_end() {
 }
 
 #[test]
-fn what_a_renamed_command_would_tell_is_hidden_too() {
+fn output_of_a_renamed_command_is_hidden_from_http() {
     let node = Start::ringfort(1).configuration("rename-command INFO hidden\n").node();
     assert_eq!(statuses(&node, AS_DEFAULT)[..3], [403; 3]);
 }
 
 #[test]
-fn a_name_that_was_pointed_here_is_refused_until_it_is_given() {
+fn host_name_is_rejected_unless_listed_in_http_hosts() {
     let node = Node::ringfort(1);
     let host = "Host: cache.example:6379";
     assert_eq!(statuses(&node, host), [403; 4]);
@@ -100,7 +101,7 @@ fn a_name_that_was_pointed_here_is_refused_until_it_is_given() {
 }
 
 #[test]
-fn another_site_gets_to_guess_no_password() {
+fn cross_site_requests_are_rejected_before_authentication() {
     let node = Start::ringfort(1).option("--http-enabled", "yes").node();
     for header in ["Origin: http://other.example", "Host: other.example"] {
         assert_eq!(get(&node, "/metrics", &[header, AS_ANN]).status, 403);
@@ -109,7 +110,7 @@ fn another_site_gets_to_guess_no_password() {
 }
 
 #[test]
-fn other_requests_are_closed_without_a_word_and_run_nothing() {
+fn other_methods_are_closed_silently_and_run_nothing() {
     let mut node = Node::ringfort(2);
     let answer = |node: &Node, first_line: &str| {
         let mut client = node.connect();
@@ -124,7 +125,8 @@ fn other_requests_are_closed_without_a_word_and_run_nothing() {
     assert!(node.wait_for_log("Possible SECURITY ATTACK"));
     assert!(answer(&node, "GET /metrics").starts_with("HTTP/1.1 200"));
     assert!(answer(&node, "GET /nothing").starts_with("HTTP/1.1 404"));
-    // Too long for a request: it ends at its header Host, as in Redis.
+    // The line is too long to be parsed as HTTP, so the connection is closed at the Host header, as
+    // in Redis.
     assert!(!answer(&node, &format!("GET /{}", "x".repeat(20_000))).contains("+OK"));
     config_set(&node, "http-enabled", "no");
     for method in ["GET", "HEAD", "OPTIONS"] {
@@ -190,13 +192,13 @@ fn forbidden_requests_are_logged_at_a_limited_rate() {
 }
 
 #[test]
-fn a_request_may_come_byte_by_byte_and_its_sender_may_have_ended() {
+fn request_may_arrive_byte_by_byte_and_be_half_closed() {
     let node = Node::ringfort(2);
     let (mut visitor, mut admin) = (node.connect(), node.connect());
     for (sent, byte) in request("/metrics", &[]).into_iter().enumerate() {
         let kept = format!(" qbuf={sent} ");
         let has_come = || admin.run("CLIENT LIST").text().contains(&kept).then_some(());
-        eventually("the last byte has come", has_come);
+        eventually("the previous byte has arrived", has_come);
         visitor.send(&[byte]);
     }
     visitor.shutdown_write();
@@ -204,7 +206,7 @@ fn a_request_may_come_byte_by_byte_and_its_sender_may_have_ended() {
 }
 
 #[test]
-fn visitors_that_leave_or_never_read_keep_nobody_out() {
+fn stalled_or_disconnected_http_clients_do_not_block_others() {
     let node = Node::ringfort(2);
     let ask = |target| {
         let mut visitor = node.connect();
@@ -213,15 +215,15 @@ fn visitors_that_leave_or_never_read_keep_nobody_out() {
     };
     let silent: Vec<_> = (0..100).map(|_| ask("/metrics")).collect();
     (0..100).for_each(|_| drop(ask("/state")));
-    eventually("there is room", || (get(&node, "/metrics", &[]).status == 200).then_some(()));
+    eventually("a new request is accepted", || (get(&node, "/metrics", &[]).status == 200).then_some(()));
     for visitor in silent {
         assert!(matches!(response(visitor).status, 200 | 503));
     }
-    eventually("all are gone", || (node.info("connected_clients") == "1").then_some(()));
+    eventually("all HTTP clients are disconnected", || (node.info("connected_clients") == "1").then_some(()));
 }
 
 #[test]
-fn over_tls_a_certificate_names_the_visitor() {
+fn client_certificate_authenticates_an_http_request() {
     let folder = Folder::create();
     folder.issue("ann", USUAL);
     let options = ["--tls-auth-clients-user", "CN", "--http-enabled", "yes"];

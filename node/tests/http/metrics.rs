@@ -1,4 +1,5 @@
-//! `/metrics` says what has happened, in the names of redis_exporter and in a form that Prometheus takes.
+//! `/metrics` reports correct values, uses redis_exporter's metric names, and is valid Prometheus
+//! input.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -14,7 +15,8 @@ use crate::common::sentinel::{GROUP, Settings, wait_until_met, watch};
 use crate::common::users::set_ann;
 use crate::common::{Client, Node, Reply, Start, eventually};
 
-/// What redis_exporter has and we do not, by the beginning of the name: about itself, and about directives. The manual lists them.
+/// Prefixes of redis_exporter metrics that Ringfort lacks: metrics about the exporter itself and
+/// about some directives. The manual lists them.
 const ONLY_OF_EXPORTER: [&str; 5] = [
     "redis_exporter_",
     "redis_target_scrape_",
@@ -22,10 +24,10 @@ const ONLY_OF_EXPORTER: [&str; 5] = [
     "redis_config_io_threads",
     "redis_config_client_output_buffer_limit_",
 ];
-/// Versions of redis_exporter differ in its type.
+/// This metric's type differs between redis_exporter versions.
 const OF_EITHER_TYPE: &str = "redis_expired_time_cap_reached_total";
 
-/// The text of redis_exporter for this node.
+/// Runs redis_exporter against `node` and returns its metrics text.
 fn exported(node: &Node) -> String {
     eventually("redis_exporter starts", || {
         let port = free_port();
@@ -33,7 +35,7 @@ fn exported(node: &Node) -> String {
         command.args(["-redis-only-metrics", "-redis.addr", &node.address().to_string()]);
         command.arg(format!("-web.listen-address=127.0.0.1:{port}"));
         let mut exporter = Process::spawn(command);
-        let mut client = eventually("it listens, or has found its port taken", || {
+        let mut client = eventually("redis_exporter listens or has exited", || {
             let client = Client::try_connect((Ipv4Addr::LOCALHOST, port).into()).ok();
             (client.is_some() || !exporter.is_running()).then_some(client)
         })?;
@@ -43,7 +45,8 @@ fn exported(node: &Node) -> String {
     })
 }
 
-/// Name, type and labels of each series; without a text of the exporter's, and bounds that change from one look to the next.
+/// Returns each metric's name with its type, and each series' name with its labels. Omits the
+/// exporter's `message` label, and the values of `le` and `quantile`, which vary between scrapes.
 fn shapes(text: &str) -> Vec<(String, BTreeSet<String>)> {
     let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
     let types = types.filter(|(name, _)| *name != OF_EITHER_TYPE);
@@ -60,16 +63,17 @@ fn shapes(text: &str) -> Vec<(String, BTreeSet<String>)> {
     types.chain(series).collect()
 }
 
-/// `absent`: what this role has no metrics of.
+/// Asserts that `node` exposes every metric that redis_exporter does, and that promtool accepts the
+/// output. `absent` lists the metric prefixes that this role lacks.
 #[track_caller]
 fn check_with_exporter_and_prometheus(node: &Node, absent: &[&str]) {
-    // The first time it sends commands that have had no metrics.
+    // The first scrape runs commands that have no statistics yet.
     exported(node);
     let (theirs, ours) = (exported(node), get(node, "/metrics", &[]).body);
     assert_eq!(Metrics::parse(&theirs).sum("redis_up"), 1.0);
     let (mut missing, our_shapes) = (shapes(&theirs), shapes(&ours));
     missing.retain(|(name, labels)| {
-        // Later versions of it have more labels.
+        // Newer exporter versions have additional labels.
         !our_shapes.iter().any(|(ours, more)| ours == name && more.is_superset(labels))
             && !ONLY_OF_EXPORTER.iter().chain(absent).any(|begin| name.starts_with(begin))
     });
@@ -80,7 +84,7 @@ fn check_with_exporter_and_prometheus(node: &Node, absent: &[&str]) {
     let mut promtool = promtool.spawn().expect("promtool, see `make tools`");
     promtool.stdin.take().unwrap().write_all(ours.as_bytes()).unwrap();
     let said = String::from_utf8(promtool.wait_with_output().unwrap().stderr).unwrap();
-    // It dislikes some of the exporter's names.
+    // promtool complains about some of the exporter's metric names.
     assert!(said.lines().all(|line| line.starts_with("redis_")), "{said}");
 }
 
@@ -114,7 +118,7 @@ fn a_sentinel_has_the_metrics_of_redis_exporter() {
     let sentinel = watch(Server::Ours(1), primary.port(), &Settings::with_quorum(1));
     wait_until_met(&[&sentinel], 1);
     let of = |name: &str| Metrics::of(&sentinel).sum(&format!("redis_sentinel_master_{name}"));
-    eventually("it has reached the replica", || (of("ok_slaves") == 1.0).then_some(()));
+    eventually("the sentinel has reached the replica", || (of("ok_slaves") == 1.0).then_some(()));
     check_with_exporter_and_prometheus(&sentinel, &["redis_db_keys"]);
     assert_eq!(["status", "ok_sentinels", "ckquorum_status"].map(of), [1.0; 3]);
     let mut admin = sentinel.connect();
@@ -129,7 +133,7 @@ fn a_sentinel_has_the_metrics_of_redis_exporter() {
 }
 
 #[test]
-fn a_proxy_tells_which_of_its_nodes_answer_and_counts_none_of_their_keys() {
+fn proxy_reports_backend_health_but_no_key_counts() {
     let (one, mut other) = (Node::ringfort(1), Node::ringfort(1));
     let proxy = before_servers(&[&one, &other], &[]);
     assert_eq!(proxy.connect().run("MSET a 1 b 2 c 3 d 4"), Reply::ok());
@@ -145,7 +149,7 @@ fn a_proxy_tells_which_of_its_nodes_answer_and_counts_none_of_their_keys() {
 }
 
 #[test]
-fn what_all_cores_have_done_adds_up() {
+fn metrics_are_summed_over_workers() {
     let node = Server::Ours(4).node();
     let replica = replica_of(&node, Server::Ours(1));
     let mut clients: Vec<_> = (0..8).map(|_| node.connect()).collect();
@@ -185,7 +189,7 @@ fn what_all_cores_have_done_adds_up() {
 }
 
 #[test]
-fn a_request_is_no_command_and_leaves_no_trace_among_them() {
+fn http_requests_are_not_counted_as_commands() {
     let node = Node::ringfort(2);
     let counts = || {
         let metrics = Metrics::of(&node);
@@ -195,7 +199,7 @@ fn a_request_is_no_command_and_leaves_no_trace_among_them() {
 }
 
 #[test]
-fn names_that_users_chose_forge_no_series() {
+fn user_supplied_names_cannot_forge_series() {
     let node = Node::ringfort(1);
     let mut client = node.connect();
     for code in [&b"A\"}1"[..], b"B\\", b"C\xff", b"C\xfe"] {
@@ -206,9 +210,9 @@ fn names_that_users_chose_forge_no_series() {
     assert_eq!(metrics.sum(r#"redis_errors_total{err="A\"}1"}"#), 1.0);
 }
 
-/// That is when somebody wants them.
+/// These are the situations in which operators need metrics most.
 #[test]
-fn metrics_are_there_while_a_script_has_all_keys_and_while_clients_are_paused() {
+fn metrics_are_served_during_a_busy_script_and_client_pause() {
     let node = Start::ringfort(2).option("--busy-reply-threshold", "10").node();
     let (mut looping, mut admin) = (node.connect(), node.connect());
     looping.send_command(&["EVAL", "redis.call('get', 'undeclared') while true do end", "0"]);

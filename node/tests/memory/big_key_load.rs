@@ -30,7 +30,7 @@ const OTHER_KEYS: [BigKey; 5] = [
 ];
 
 impl BigKey {
-    /// Returns its length.
+    /// Fills the key and returns its length.
     fn fill(&self, node: &Node) -> Reply {
         let mut client = node.connect();
         // A prime number of random bytes, so that compression saves little.
@@ -54,7 +54,8 @@ impl BigKey {
         client.run(self.length)
     }
 
-    /// `empty_bytes`: the peak of such a node without data.
+    /// Asserts that the key has `length`, and that the node's peak RSS grew by less than
+    /// `PEAK_BYTES_MAX` over `empty_bytes`, the peak of an empty node.
     #[track_caller]
     fn assert_loaded(&self, node: &Node, length: &Reply, empty_bytes: u64) {
         assert_eq!(node.connect().run(self.length), *length);

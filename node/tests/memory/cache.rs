@@ -13,7 +13,8 @@ use crate::common::{Node, Start, eventually};
 
 const MB: u64 = 1 << 20;
 const MAXMEMORY: u64 = 48 * MB;
-/// The copies and the log that the writes during one snapshot need: 7 MB and 3 MB.
+/// Memory for the copied values (7 MB) and the replication log (3 MB) that the writes during one
+/// snapshot require.
 const BUFFER_BYTES: u64 = 10 * MB;
 /// The size that the manual says to plan for.
 const ANONYMOUS_BYTES_MAX: u64 = MAXMEMORY * 11 / 10 + 16 * MB + BUFFER_BYTES;
@@ -31,11 +32,11 @@ fn a_full_cache_on_four_workers_survives_snapshots_replicas_and_scripts() {
 }
 
 #[test]
-fn info_shows_the_container_s_limit_and_a_percentage_of_maxmemory_follows_it() {
+fn info_shows_the_container_limit_and_maxmemory_percent_uses_it() {
     for bytes in [200 * MB, 320 * MB] {
         let limit = MemoryLimit::new(bytes);
         if !limit.is_enforced() {
-            // The user has opted out of cgroups, and was told. There is no limit to read.
+            // The user has opted out of cgroups and was warned, so there is no limit to read.
             return;
         }
         let node = limit.apply_to(Start::ringfort(1).option("--maxmemory", "75%")).node();
@@ -123,7 +124,7 @@ fn check_full_cache(workers: usize) {
 
 struct FullCache<'a> {
     node: &'a Node,
-    /// One for each of up to four workers.
+    /// One client for each of up to four workers.
     clients: Vec<CacheClient>,
     keys_when_full: i64,
 }
@@ -140,8 +141,8 @@ impl<'a> FullCache<'a> {
         cache
     }
 
-    /// The snapshot is held open during a fixed amount of writes. So
-    /// the two always overlap, and the buffers that they need do not depend on the machine's speed.
+    /// Starts a snapshot with `begin` and holds it open for a fixed number of writes. The two
+    /// therefore always overlap, and buffer use does not depend on the machine's speed.
     fn run_during_snapshot(&mut self, phase: &str, in_progress: &str, begin: impl FnOnce()) {
         config_set(self.node, "rdb-key-save-delay", "100000000");
         begin();

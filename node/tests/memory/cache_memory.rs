@@ -1,4 +1,5 @@
-//! The resident memory of a full cache, and the keys that it keeps while values are retained.
+//! A full cache's resident memory, and how many keys it keeps while snapshots or lazy freeing
+//! retain removed values.
 
 use crate::common::cgroup::MemoryLimit;
 use crate::common::replication::{
@@ -48,8 +49,8 @@ fn key_count(client: &mut Client) -> i64 {
     client.run("DBSIZE").integer()
 }
 
-/// Regression: memory that one worker frees is reused by the others, and nothing is lost to size
-/// classes. Each worker kept a whole `maxmemory`, and 70,000-byte values took almost twice their size.
+/// Regression: memory that one worker frees must be reused by the others, and size classes must not
+/// waste much memory, even for 70,000-byte values.
 #[test]
 fn resident_memory_stays_near_maxmemory_when_workers_write_in_turn() {
     const LIMIT: u64 = 48 * MB;
@@ -64,7 +65,7 @@ fn resident_memory_stays_near_maxmemory_when_workers_write_in_turn() {
     }
 }
 
-/// The same for collections, which allocate through the global allocator.
+/// Like the previous test, but for collections, which use the global allocator.
 #[test]
 fn workers_reuse_the_memory_of_each_others_collections() {
     const LIMIT: u64 = 32 * MB;
@@ -93,7 +94,7 @@ fn a_key_costs_little_more_than_its_value() {
 }
 
 #[test]
-fn defragmentation_returns_the_holes_between_values_and_changes_no_data() {
+fn defragmentation_releases_memory_and_changes_no_data() {
     let element = [b'e'; 700];
     let commands: [&[&[u8]]; 4] = [
         &[b"SET", &element],
@@ -114,14 +115,14 @@ fn defragmentation_returns_the_holes_between_values_and_changes_no_data() {
         }
         assert_eq!(client.run("MEMORY PURGE"), Reply::ok());
         let used_bytes = number(&primary, "used_memory_dataset") as u64;
-        assert!(anonymous_bytes(&primary) > empty_bytes + 2 * used_bytes, "it is fragmented");
+        assert!(anonymous_bytes(&primary) > empty_bytes + 2 * used_bytes, "the heap is fragmented");
         assert_eq!(number(&primary, "active_defrag_hits"), 0);
         let digest = client.run("DEBUG DIGEST");
 
         config_set(&primary, "activedefrag", "yes");
         let replica = Server::Ours(1).node();
         follow(&replica, &primary);
-        eventually("the holes are returned", || {
+        eventually("defragmentation releases the memory", || {
             (anonymous_bytes(&primary) < empty_bytes + used_bytes + 12 * MB).then_some(())
         });
         assert!(number(&primary, "active_defrag_key_hits") > 0);
@@ -131,10 +132,10 @@ fn defragmentation_returns_the_holes_between_values_and_changes_no_data() {
     }
 }
 
-/// Regression: a snapshot's copies of evicted values do not count against `maxmemory`. They did, so
-/// eviction freed nothing and emptied the cache.
+/// Regression: a snapshot's copies of evicted values must not count against `maxmemory`. Otherwise
+/// eviction frees nothing and empties the cache.
 #[test]
-fn a_slow_snapshot_costs_a_full_cache_no_keys() {
+fn slow_snapshot_causes_no_extra_evictions() {
     const LIMIT: u64 = 16 * MB;
     let (small, large) = (Random::new(1).bytes(1000), Random::new(2).bytes(40_000));
     let commands: [(&[&[u8]], u64); 3] = [
@@ -160,7 +161,8 @@ fn a_slow_snapshot_costs_a_full_cache_no_keys() {
     }
 }
 
-/// Regression: a large collection that is freed in steps is all that its eviction costs.
+/// Regression: evicting a large collection that is freed incrementally must not evict other keys
+/// too.
 #[test]
 fn evicting_a_large_collection_evicts_nothing_else() {
     for workers in [1, 4] {
@@ -184,8 +186,8 @@ fn evicting_a_large_collection_evicts_nothing_else() {
     }
 }
 
-/// Regression: eviction keeps up with commands that each add many keys. It ran for one time slice
-/// per command, so the cache grew without bound.
+/// Regression: eviction must keep up with commands that each add many keys. One time slice of
+/// eviction per command is not enough.
 #[test]
 fn writes_of_many_keys_do_not_outrun_eviction() {
     const LIMIT: u64 = 4 * MB;
@@ -204,7 +206,8 @@ fn writes_of_many_keys_do_not_outrun_eviction() {
     }
 }
 
-/// Regression: the buffers of invalidations cause no further evictions. They stayed as spare buffers.
+/// Regression: output buffers that were allocated for invalidation messages must not cause further
+/// evictions.
 #[test]
 fn invalidations_of_evicted_keys_evict_no_more_keys() {
     for workers in [1, 4] {
@@ -217,7 +220,7 @@ fn invalidations_of_evicted_keys_evict_no_more_keys() {
             assert_eq!(tracker.run("CLIENT TRACKING ON"), Reply::ok());
             names().for_each(|key| assert_eq!(tracker.call(&["GET", &key]), Reply::bulk("v")));
         }
-        // Spare buffers may be freed meanwhile, so the limit may have to follow.
+        // Spare buffers may be freed in the meantime, so the limit may have to be lowered again.
         eventually("keys are evicted", || {
             config_set(&node, "maxmemory", &(number(&node, "used_memory") - 40_000).to_string());
             (number(&node, "evicted_keys") > 0).then_some(())
@@ -228,7 +231,8 @@ fn invalidations_of_evicted_keys_evict_no_more_keys() {
     }
 }
 
-/// Heavy writes end a sync that cannot keep up, at the replica's output limit. They cost no keys.
+/// Under heavy writes, a full sync that cannot keep up is aborted at the replica's output limit. No
+/// keys are evicted for it.
 #[test]
 fn a_sync_that_outgrows_its_limit_is_aborted_instead_of_evicting() {
     const LIMIT: u64 = 32 * MB;
@@ -253,14 +257,15 @@ fn a_sync_that_outgrows_its_limit_is_aborted_instead_of_evicting() {
     }
 }
 
-/// Buffers that would outgrow the container end their transfer, not the process.
+/// If a transfer's buffers would exceed the container's memory limit, the transfer is aborted and
+/// the process survives.
 #[test]
 fn a_stalled_transfer_is_aborted_before_the_container_runs_out_of_memory() {
     const LIMIT: u64 = 64 * MB;
     for (workers, is_sync) in [(1, true), (4, true), (4, false)] {
         let container = MemoryLimit::new(112 * MB);
         if !container.is_enforced() {
-            // The user has opted out of cgroups, and was told. The node sees no limit.
+            // The user has opted out of cgroups and was warned, so the node sees no limit.
             return;
         }
         let start = cache(workers, LIMIT).option("--rdb-key-save-delay", "1000000");

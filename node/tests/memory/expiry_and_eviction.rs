@@ -1,5 +1,5 @@
-//! Keys whose time has come are gone, for readers at once and from memory soon; and `maxmemory` holds,
-//! by refusing writes or by evicting what the policy says.
+//! Expired keys disappear immediately for readers and soon from memory. `maxmemory` is enforced by
+//! rejecting writes or by evicting according to the policy.
 
 use crate::common::node::info_field;
 use crate::common::{Client, Node, Random, Reply, Start, eventually, transcript};
@@ -56,7 +56,7 @@ fn expired_keys_are_gone_for_every_command() {
         ];
         for (command, expected) in script {
             assert_eq!(client.run("SET gone value PXAT 1"), Reply::ok());
-            assert_eq!(client.run(command).to_string(), expected, "{command} on {shards} shards");
+            assert_eq!(client.run(command).to_string(), expected, "{command} with {shards} workers");
             client.run("FLUSHALL");
         }
         client.run("SET gone value PXAT 1");
@@ -88,7 +88,7 @@ fn expired_keys_are_gone_for_every_command() {
             :-1
             "#,
         );
-        // A value that lies there expired changes no result of SCAN either.
+        // SCAN also skips an expired key that has not been deleted yet.
         client.run("SET gone value PXAT 1");
         assert_eq!(scan_all(&mut client), Vec::<String>::new());
     }
@@ -123,7 +123,7 @@ fn check_active_expiry(shards: usize) {
             .map(|number| vec!["SET".to_owned(), format!("ever:{number}"), "value".to_owned()]),
     );
     assert!(client.pipeline(&commands).iter().all(|reply| *reply == Reply::ok()));
-    // Nobody asks for the keys.
+    // The keys are never accessed, so only active expiry can delete them.
     eventually("expired keys are removed", || {
         (client.run("DBSIZE") == Reply::Integer(2000)).then_some(())
     });
@@ -134,12 +134,12 @@ fn check_active_expiry(shards: usize) {
 }
 
 #[test]
-fn expired_keys_leave_memory_unasked_on_one_shard() {
+fn active_expiry_deletes_keys_with_one_worker() {
     check_active_expiry(1);
 }
 
 #[test]
-fn expired_keys_leave_memory_unasked_on_four_shards() {
+fn active_expiry_deletes_keys_with_four_workers() {
     check_active_expiry(4);
 }
 
@@ -153,7 +153,7 @@ fn active_expiry_can_be_switched_off() {
         assert_eq!(client.run(&format!("PEXPIRE {key} 20")), Reply::Integer(1));
     }
     eventually("a is expired", || (client.run("EXISTS a") == Reply::Integer(0)).then_some(()));
-    // The reader removed what it asked for; the others lie there.
+    // The read deleted `a`; the other expired keys remain.
     assert_eq!(client.run("DBSIZE"), Reply::Integer(2));
     assert_eq!(client.run("DEBUG SET-ACTIVE-EXPIRE 1"), Reply::ok());
     eventually("the others are removed", || {
@@ -175,7 +175,7 @@ fn a_watched_key_that_expires_fails_the_transaction() {
     client.run("SET result changed");
     assert_eq!(client.run("EXEC"), Reply::NullArray);
     assert_eq!(client.run("GET result"), Reply::bulk("untouched"));
-    // A key that was expired already when watched does not.
+    // A key that had already expired at WATCH does not abort the transaction.
     client.run("DEBUG SET-ACTIVE-EXPIRE 0");
     client.run("SET watched value PXAT 1");
     client.run("WATCH watched");
@@ -184,7 +184,7 @@ fn a_watched_key_that_expires_fails_the_transaction() {
     assert_eq!(client.run("EXEC"), Reply::Array(vec![Reply::ok()]));
 }
 
-/// Sets `maxmemory` to what is used now and `extra` bytes.
+/// Sets `maxmemory` to the current usage plus `extra` bytes, and returns the limit.
 fn limit_memory(client: &mut Client, extra: i64) -> i64 {
     let limit = used_memory(client) + extra;
     assert_eq!(client.call(&["CONFIG", "SET", "maxmemory", &limit.to_string()]), Reply::ok());
@@ -199,8 +199,8 @@ fn evicted_keys(client: &mut Client) -> i64 {
     info_field(client, "evicted_keys").parse().unwrap()
 }
 
-/// Sets `prefix:from` to `prefix:to` to a kilobyte each, with `options` behind; gives how many
-/// worked. Anything but OK and OOM fails the test.
+/// Sets the key `prefix:N` to a 1 KB value for each N in `numbers`, with the SET `options`. Returns
+/// the number of successful writes. Any reply other than OK or OOM fails the test.
 fn fill(
     client: &mut Client,
     prefix: &str,
@@ -245,10 +245,10 @@ fn without_eviction_writes_are_refused() {
         let mut client = node.connect();
         let limit = limit_memory(&mut client, 4 * MEGABYTE);
         let worked = fill(&mut client, "key", 0..10_000, &[]);
-        assert!((1500..4200).contains(&worked), "{worked} kilobytes in 4 MiB on {shards} shards");
+        assert!((1500..4200).contains(&worked), "{worked} values of 1 KB fit in 4 MiB with {shards} workers");
         assert!(used_memory(&mut client) < limit + MEGABYTE / 2);
         assert_eq!(evicted_keys(&mut client), 0);
-        // Well below what is used, so that nothing small finds a gap.
+        // Set the limit well below current usage, so that even small writes fail.
         assert_eq!(client.run("CONFIG SET maxmemory 100kb"), Reply::ok());
         for command in [
             "SET a b",
@@ -260,11 +260,11 @@ fn without_eviction_writes_are_refused() {
         ] {
             assert_eq!(client.run(command).error(), OUT_OF_MEMORY, "{command}");
         }
-        // What takes no memory works.
+        // Commands that allocate no memory still work.
         assert_eq!(client.run("STRLEN key:1"), Reply::Integer(1000));
         assert_eq!(client.run("EXPIRE key:1 1000"), Reply::Integer(1));
         assert_eq!(client.run("RENAME key:1 key:first"), Reply::ok());
-        // Queueing takes memory too, whatever the command.
+        // Queueing any command in MULTI needs memory too.
         transcript(
             &mut client,
             "
@@ -282,15 +282,15 @@ fn without_eviction_writes_are_refused() {
         let deleted = (0..worked / 2).map(|number| format!("key:{number}"));
         let command: Vec<String> = ["DEL".to_owned()].into_iter().chain(deleted).collect();
         assert!(client.call(&command).integer() > 0);
-        eventually("there is room again", || (client.run("SET a b") == Reply::ok()).then_some(()));
+        eventually("writes are accepted again", || (client.run("SET a b") == Reply::ok()).then_some(()));
         assert_eq!(client.run("CONFIG SET maxmemory 0"), Reply::ok());
         assert_eq!(fill(&mut client, "more", 0..6000, &[]), 6000);
     }
 }
 
-/// What a script had computed with stayed for a while, and keys went for it.
+/// Regression: the temporary memory of a finished script must not cause evictions.
 #[test]
-fn what_scripts_compute_with_costs_no_keys() {
+fn temporary_script_memory_evicts_no_keys() {
     for shards in [1, 4] {
         let node = Start::ringfort(shards).option("--maxmemory-policy", "allkeys-lru").node();
         let mut client = node.connect();
@@ -318,10 +318,10 @@ fn check_policy(policy: &str) {
             let used = used_memory(&mut client);
             assert!(
                 used < limit + MEGABYTE / 2,
-                "{policy}, {shards} shards: {used} used of {limit}"
+                "{policy}, {shards} workers: {used} used of {limit}"
             );
         }
-        // Counted without a limit, so that the counting itself evicts nothing.
+        // Remove the limit while counting, so that counting evicts nothing.
         assert_eq!(client.run("CONFIG SET maxmemory 0"), Reply::ok());
         let evicted = evicted_keys(&mut client) as usize;
         let (ever, volatile) =
@@ -332,7 +332,7 @@ fn check_policy(policy: &str) {
         assert!((1000..4200).contains(&(ever + volatile)), "{policy}: {ever} + {volatile} left");
         if policy.starts_with("volatile") {
             assert_eq!(ever, 500, "{policy} evicted a key without time to live");
-            // With none of them left nothing can be evicted.
+            // Once all keys with a TTL are gone, nothing can be evicted.
             let worked = fill(&mut client, "more", 0..6000, &[]);
             assert!((1000..4200).contains(&worked), "{policy}: {worked}");
             assert_eq!(existing(&mut client, "volatile", 0..10_000), 0, "{policy}");
@@ -343,7 +343,7 @@ fn check_policy(policy: &str) {
             assert_eq!(fill(&mut client, "more", 0..6000, &[]), 6000, "{policy}");
         }
         let used = used_memory(&mut client);
-        assert!(used < limit + MEGABYTE / 2, "{policy}, {shards} shards: {used} used of {limit}");
+        assert!(used < limit + MEGABYTE / 2, "{policy}, {shards} workers: {used} used of {limit}");
     }
 }
 
@@ -366,14 +366,14 @@ policies! {
 }
 
 #[test]
-fn the_limit_is_the_nodes_not_a_shards() {
+fn maxmemory_applies_to_the_node_not_per_worker() {
     let node = Start::ringfort(4).option("--maxmemory-policy", "volatile-lru").node();
     let mut client = node.connect();
     limit_memory(&mut client, 8 * MEGABYTE);
-    // One slot may take more than a fourth of it.
+    // A single slot may use more than a quarter of the limit.
     assert_eq!(fill(&mut client, "{one}", 0..4000, &["EX", "10000"]), 4000);
     assert_eq!(evicted_keys(&mut client), 0);
-    // Writes elsewhere evict there, as long as there is anything to evict.
+    // Writes to another slot evict from the first, as long as it has evictable keys.
     let worked = fill(&mut client, "{other}", 0..9000, &[]);
     assert!((3500..8300).contains(&worked), "{worked}");
     assert_eq!(existing(&mut client, "{one}", 0..4000), 0);
@@ -403,14 +403,14 @@ fn volatile_ttl_evicts_the_nearest_first() {
                 .count()
         };
         let (nearest, farthest) = (left(&by_ttl[..750]), left(&by_ttl[2250..]));
-        // A sampled choice is not exact; a choice without regard to time would leave about 450 of each.
-        assert!(nearest < 150, "{nearest} of the nearest 750 are left on {shards} shards");
-        assert!(farthest > 700, "{farthest} of the farthest 750 are left on {shards} shards");
+        // Sampling is inexact, but ignoring the TTL would leave about 450 keys in each group.
+        assert!(nearest < 150, "{nearest} of the nearest 750 are left with {shards} workers");
+        assert!(farthest > 700, "{farthest} of the farthest 750 are left with {shards} workers");
     }
 }
 
 #[test]
-fn lru_spares_what_was_used_lately() {
+fn lru_keeps_recently_used_keys() {
     for shards in [1, 4] {
         let node = Start::ringfort(shards).option("--maxmemory-policy", "allkeys-lru").node();
         let mut client = node.connect();
@@ -427,13 +427,13 @@ fn lru_spares_what_was_used_lately() {
         let (used, idle) =
             (existing(&mut client, "key", 0..600), existing(&mut client, "key", 600..3000));
         assert!(evicted_keys(&mut client) > 500);
-        assert!(used > 560, "{used} of 600 keys used lately are left on {shards} shards");
-        assert!(idle < 2000, "{idle} of 2400 idle keys are left on {shards} shards");
+        assert!(used > 560, "{used} of 600 recently used keys are left with {shards} workers");
+        assert!(idle < 2000, "{idle} of 2400 idle keys are left with {shards} workers");
     }
 }
 
 #[test]
-fn lfu_spares_what_is_used_often() {
+fn lfu_keeps_frequently_used_keys() {
     for shards in [1, 4] {
         let node = Start::ringfort(shards).option("--maxmemory-policy", "allkeys-lfu").node();
         let mut client = node.connect();
@@ -446,12 +446,12 @@ fn lfu_spares_what_is_used_often() {
         assert_eq!(fill(&mut client, "new", 0..1500, &[]), 1500);
         assert!(evicted_keys(&mut client) > 1000);
         let left = existing(&mut client, "key", 0..300);
-        assert!(left > 285, "{left} of 300 often used keys are left on {shards} shards");
+        assert!(left > 285, "{left} of 300 frequently used keys are left with {shards} workers");
     }
 }
 
 #[test]
-fn idle_times_and_frequencies_are_told() {
+fn object_reports_idle_time_and_frequency() {
     let node = Node::ringfort(2);
     let mut client = node.connect();
     client.run("SET a value");
@@ -463,7 +463,7 @@ fn idle_times_and_frequencies_are_told() {
     eventually("a has been idle for a second", || {
         (client.run("OBJECT IDLETIME a").integer() >= 1).then_some(())
     });
-    // Looking at it from outside is no use of it; reading is.
+    // Inspecting a key's metadata does not count as an access; reading its value does.
     client.run("OBJECT ENCODING a");
     client.run("TTL a");
     client.run("TYPE a");
@@ -490,7 +490,7 @@ fn idle_times_and_frequencies_are_told() {
 }
 
 #[test]
-fn evictions_and_expiries_are_announced() {
+fn evictions_send_keyspace_notifications() {
     let node = Start::ringfort(2)
         .option("--maxmemory-policy", "allkeys-random")
         .option("--notify-keyspace-events", "Ee")
@@ -508,10 +508,10 @@ fn evictions_and_expiries_are_announced() {
     }
 }
 
-/// Writes got OOM with a full node of keys to evict: when another core made room between two looks at the memory and took it again,
-/// and while a command on all cores had every block.
+/// Regression: writes must not get OOM while evictable keys exist, even if another worker frees and
+/// reuses memory between two checks, or a keyspace-wide command holds all locks.
 #[test]
-fn no_write_is_refused_while_other_cores_write_evict_and_count_keys() {
+fn no_oom_while_other_workers_write_evict_and_count_keys() {
     let node = Start::ringfort(4).option("--maxmemory-policy", "allkeys-lru").node();
     let mut admin = node.connect();
     assert_eq!(admin.run("DEBUG POPULATE 5000 old 1000"), Reply::ok());

@@ -7,7 +7,7 @@ fn used_memory(client: &mut Client) -> u64 {
     info_field(client, "used_memory").parse().unwrap()
 }
 
-/// Regression: an empty database costs a few hundred bytes. It cost 25 KB.
+/// Regression: an empty database must use only a few hundred bytes per worker.
 #[test]
 fn empty_databases_cost_little() {
     const DATABASES: u64 = 10_000;
@@ -22,7 +22,7 @@ fn empty_databases_cost_little() {
     }
 }
 
-/// Regression: a database with ten keys costs a few kilobytes. With several workers it cost 150 KB.
+/// Regression: a database with ten keys must use only a few kilobytes, even with several workers.
 #[test]
 fn small_databases_cost_little() {
     const DATABASES: u64 = 500;

@@ -10,8 +10,8 @@ fn used_memory(client: &mut Client) -> usize {
     info_field(client, "used_memory").parse().unwrap()
 }
 
-/// Has one database, so that [`overhead_bytes_max`] is about the workers only. The slow log is off
-/// because its size depends on how busy the machine is.
+/// Starts a node with one database, so that [`overhead_bytes_max`] covers only the workers. The
+/// slow log is off because its size depends on how busy the machine is.
 fn start(workers: usize) -> Node {
     let start = Start::ringfort(workers).option("--databases", "1");
     start.option("--slowlog-log-slower-than", "-1").node()
@@ -21,7 +21,8 @@ fn overhead_bytes_max(workers: usize) -> usize {
     600 * KB + workers * 100 * KB
 }
 
-/// Sends each request on all connections before it reads a reply, so that all are busy at once.
+/// Sends `command` `depth` times on every connection before reading any reply, so that all
+/// connections are busy at once.
 fn run_on_all(clients: &mut [Client], command: &[&str], depth: usize) {
     let pipeline = frame(command).repeat(depth);
     for client in clients.iter_mut() {
@@ -43,8 +44,8 @@ fn run_load(node: &Node) {
     run_on_all(&mut clients, &["PUBLISH", "channel", "message"], 16);
 }
 
-/// Regression: an empty node needs little memory, however many workers it has. It once used 4 MB
-/// per worker for receive buffers and 32 KB per pair of workers for queues.
+/// Regression: an empty node must use little memory with any number of workers. In particular,
+/// receive buffers and the queues between workers must stay small.
 #[test]
 fn an_empty_node_uses_little_memory() {
     for workers in [1, 4, 24, 64] {
@@ -107,8 +108,8 @@ fn a_small_cache_keeps_its_keys_under_load() {
     }
 }
 
-/// Regression: startup warns about every `maxmemory` that makes the node refuse writes. It once
-/// counted only the workers that had already started.
+/// Regression: startup must warn about every `maxmemory` that would make the node reject writes,
+/// counting the overhead of all workers.
 #[test]
 fn a_maxmemory_without_room_for_keys_is_reported() {
     for workers in [1, 4, 24] {

@@ -1,4 +1,4 @@
-//! Memory that the data no longer needs goes back to the system by itself.
+//! Memory that the dataset no longer needs is returned to the operating system automatically.
 
 use crate::common::{Client, Node, Reply, eventually};
 
@@ -16,10 +16,10 @@ fn fill(client: &mut Client) {
     }
 }
 
-/// The node kept what FLUSHALL and DEL had freed until MEMORY PURGE: the allocator gives memory back when more is freed
-/// later, and nothing was.
+/// Regression: memory freed by FLUSHALL and DEL must be returned to the OS without MEMORY PURGE,
+/// even if nothing else is freed afterwards.
 #[test]
-fn after_flushall_and_after_del_memory_goes_back_to_the_system() {
+fn memory_is_returned_to_the_os_after_flushall_and_del() {
     for shards in [1, 2] {
         let node = Node::ringfort(shards);
         let mut client = node.connect();
@@ -28,13 +28,13 @@ fn after_flushall_and_after_del_memory_goes_back_to_the_system() {
         fill(&mut client);
         assert!(node.resident_bytes() > before + DATA_BYTES * 9 / 10);
         assert_eq!(client.run("FLUSHALL"), Reply::ok());
-        eventually("memory goes back after FLUSHALL", is_back);
+        eventually("memory is released after FLUSHALL", is_back);
         fill(&mut client);
         for first in (0..KEYS * 95 / 100).step_by(1000) {
             let keys = (first..first + 1000).map(|number| format!("key:{number}"));
             let command: Vec<String> = ["DEL".to_owned()].into_iter().chain(keys).collect();
             assert_eq!(client.call(&command), Reply::Integer(1000));
         }
-        eventually("memory goes back after DEL", is_back);
+        eventually("memory is released after DEL", is_back);
     }
 }

@@ -23,7 +23,7 @@ fn linked(start: Start, primary: &Node) -> Node {
     replica
 }
 
-/// Sets a limit that has room for a quarter of [`fill`], and returns it.
+/// Sets a `maxmemory` that fits a quarter of the data of [`fill`], and returns it in bytes.
 fn limit(replica: &Node) -> i64 {
     let bytes = number(replica, "used_memory") + KEYS * VALUE_BYTES / 4;
     config_set(replica, "maxmemory", &bytes.to_string());
@@ -90,10 +90,10 @@ fn a_sub_replica_gets_the_primarys_stream_without_the_evictions() {
     }
 }
 
-/// Regression: the link does not keep a buffer as large as the largest command, which would take
-/// the place of keys.
+/// Regression: the replication link must not keep a buffer as large as the largest command, which
+/// would displace keys.
 #[test]
-fn a_large_write_does_not_use_up_a_replicas_memory_for_good() {
+fn replica_frees_its_input_buffer_after_a_large_write() {
     const BYTES: usize = 32 << 20;
     let primary = Server::Ours(1).node();
     let replica = linked(evicting(1, "allkeys-lru"), &primary);
@@ -121,7 +121,7 @@ fn a_replica_that_may_not_evict_keeps_every_write() {
 }
 
 #[test]
-fn clients_of_a_replica_hear_of_its_evictions() {
+fn replica_evictions_notify_trackers_and_subscribers() {
     for workers in [1, 4] {
         let primary = Server::Ours(1).node();
         let replica = linked(evicting(workers, "volatile-lru"), &primary);
@@ -171,7 +171,7 @@ fn commands_on_evicted_keys_leave_the_link_up_and_no_stale_keys() {
 }
 
 #[test]
-fn a_promoted_replica_passes_its_evictions_on_to_its_aof_and_its_replicas() {
+fn promoted_replica_propagates_its_evictions_to_aof_and_replicas() {
     for workers in [1, 4] {
         let primary = Server::Ours(1).node();
         let start = evicting(workers, "volatile-lru").option("--appendonly", "yes");
@@ -187,7 +187,8 @@ fn a_promoted_replica_passes_its_evictions_on_to_its_aof_and_its_replicas() {
     }
 }
 
-/// Regression: an RDB with evicted keys missing names no offset, so a restart does a full sync.
+/// Regression: an RDB that lacks evicted keys must store no replication offset, so that a restart
+/// does a full sync.
 #[test]
 fn a_replica_that_has_evicted_does_not_resume_from_its_rdb() {
     let primary = Server::Ours(1).node();

@@ -1,5 +1,5 @@
-//! DUMP and RESTORE: random sequences get the same replies as with Redis, and payloads pass between the two in
-//! both directions.
+//! Random DUMP and RESTORE commands get the same replies as from Redis, and payloads are compatible
+//! in both directions.
 
 use crate::common::differential::{CONNECTIONS, Script, Step, compare};
 use crate::common::random::Random;
@@ -8,27 +8,27 @@ use crate::common::{Node, Reply, Start};
 use ringfort_core::rdb::dump::sealed;
 
 #[test]
-fn restore_answers_as_redis_on_one_shard() {
+fn restore_matches_redis_with_one_worker() {
     compare("restore", 1, 4, 3000, restores);
 }
 
 #[test]
-fn restore_answers_as_redis_on_four_shards() {
+fn restore_matches_redis_with_four_workers() {
     compare("restore", 4, 4, 3000, restores);
 }
 
 #[test]
-fn payloads_pass_between_redis_and_one_shard() {
+fn string_dumps_are_interchangeable_with_one_worker() {
     pass_payloads(1);
 }
 
 #[test]
-fn payloads_pass_between_redis_and_four_shards() {
+fn string_dumps_are_interchangeable_with_four_workers() {
     pass_payloads(4);
 }
 
 #[test]
-fn payloads_of_redis_8_and_valkey_9_are_taken() {
+fn payloads_of_redis_8_and_valkey_9_are_accepted() {
     let node = Node::ringfort(1);
     let mut client = node.connect();
     for version in [11, 12, 80, 81] {
@@ -48,7 +48,7 @@ fn restores(random: &mut Random, steps: usize) -> Vec<Step> {
     while script.len() < steps {
         let connection = random.below(CONNECTIONS);
         let words = match random.below(10) {
-            // Short enough for both to write it as it is.
+            // Short enough that neither server compresses the value.
             0 => words![b"SET".to_vec(), key(random), short(value(random))],
             1 => {
                 words![b"SET".to_vec(), key(random), short(value(random)), "PXAT", "32503680000000"]
@@ -97,8 +97,8 @@ fn restore(random: &mut Random) -> Vec<Word> {
     words
 }
 
-/// Mostly a good payload: plain, an integer, or compressed. No value is long enough to be compressed by DUMP, for which
-/// there is more than one way.
+/// Returns a usually valid DUMP payload: a plain, integer or compressed string. Values are too
+/// short for DUMP to compress, because compressed output is implementation-specific.
 fn payload(random: &mut Random) -> Word {
     let body = match random.below(8) {
         0 => vec![0, 0xc0, random.below(256) as u8],
@@ -106,7 +106,8 @@ fn payload(random: &mut Random) -> Word {
         2 => b"\x00\xc3\x05\x14\x00x\xe0\x0a\x00".to_vec(),
         3 => b"\x00\x0212".to_vec(),
         4 => {
-            // What is cut must lack more than the footer has, which Redis takes for a part of the value.
+            // A truncated body must be short by more than the footer's length, because Redis reads
+            // the footer as part of the value.
             let bad: &[&[u8]] =
                 &[b"\x00\x20hell", b"\x08\x00", b"\x00\xc4\x00", b"\x00\xc3\x01\x1e\x00"];
             random.pick(bad).to_vec()
@@ -147,20 +148,19 @@ fn pass_payloads(shards: usize) {
         assert_eq!(ours.call(&[b"SET", &name[..], value]), Reply::ok());
         let payload = dumped(ours.call(&[b"DUMP", &name[..]]));
         assert_eq!(theirs.call(&[b"RESTORE", &name[..], b"0", &payload]), Reply::ok());
-        assert!(theirs.call(&[b"GET", &name[..]]) == Reply::bulk(value), "{name:?} got lost");
+        assert!(theirs.call(&[b"GET", &name[..]]) == Reply::bulk(value), "{name:?} differs in Redis");
         let theirs = dumped(theirs.call(&[b"DUMP", &name[..]]));
         let back = [b"RESTORE", &name[..], b"1000000", &theirs, b"REPLACE"];
         assert_eq!(ours.call(&back), Reply::ok());
-        assert!(ours.call(&[b"GET", &name[..]]) == Reply::bulk(value), "{name:?} got lost");
+        assert!(ours.call(&[b"GET", &name[..]]) == Reply::bulk(value), "{name:?} differs after the round trip");
         assert!((900_000..=1_000_000).contains(&ours.call(&[b"PTTL", &name[..]]).integer()));
-        // Where nothing is compressed, there is one way to write it.
+        // Without compression, the encoding is unique.
         assert!(value.len() > 20 || payload == theirs, "{payload:?} {theirs:?}");
-        assert!(payload.len() <= theirs.len() + theirs.len() / 10, "compressed less than by Redis");
+        assert!(payload.len() <= theirs.len() + theirs.len() / 10, "the payload is over 10% larger than Redis's");
     }
 }
 
-/// DUMP wrote the newest RDB version and compressed, whatever the configuration said, because the settings never came
-/// to the shards.
+/// Regression: DUMP must honour `rdbcompression` and `rdb-compat` on every worker.
 #[test]
 fn a_dump_follows_the_configuration() {
     let (ours, theirs) = (Node::ringfort(2), Start::redis().node());

@@ -1,20 +1,21 @@
-//! Sorted sets pass between Redis and this node as payloads of DUMP, in both directions, packed and large.
+//! DUMP payloads of sorted sets are compatible with Redis in both directions, in the compact and
+//! the large encoding.
 
 use crate::common::random::Random;
 use crate::common::words::value;
 use crate::common::{Client, Node, Reply, Start};
 
 #[test]
-fn sorted_sets_pass_between_redis_and_one_shard() {
+fn sorted_set_dumps_are_interchangeable_with_one_worker() {
     pass_payloads(1);
 }
 
 #[test]
-fn sorted_sets_pass_between_redis_and_four_shards() {
+fn sorted_set_dumps_are_interchangeable_with_four_workers() {
     pass_payloads(4);
 }
 
-/// A set of about so many members.
+/// Fills the sorted set `key` with about `members` random members.
 fn fill(client: &mut Client, random: &mut Random, key: &[u8], members: usize) {
     for _ in 0..members {
         let score = match random.below(20) {

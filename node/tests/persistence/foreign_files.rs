@@ -1,8 +1,10 @@
-//! Files of newer versions of Redis and Valkey, which Debian does not have yet: under `foreign`.
+//! Loads RDB files from Redis and Valkey versions that Debian does not ship yet. The files are in
+//! `tests/foreign`.
 //!
-//! `redis13.rdb` is what redis-server 8.6.2 saved, `redis14.rdb` what 8.8.0 did. Those with `by_hand` in their names no
-//! server has written: `redis17` is the second with what Redis 8.10 and 8.12 add, put in after their formats, and `valkey81`
-//! is what valkey-server 9.1.2 saved, with the number of the next version, which adds nothing to these types.
+//! `redis13.rdb` was saved by redis-server 8.6.2 and `redis14.rdb` by 8.8.0. The `by_hand` files
+//! were edited manually: `redis17` is `redis14.rdb` plus the additions of Redis 8.10 and 8.12,
+//! following their formats. `valkey81` was saved by valkey-server 9.1.2 and given the next version
+//! number, which changes nothing for these types.
 
 use crate::common::{Reply, Start};
 
@@ -43,7 +45,7 @@ fn data_of_newer_versions_is_read() {
         ] {
             check(command, expected);
         }
-        // An entry that was given back is with nobody, and whoever claims gets it at once.
+        // A released pending entry has no consumer and can be claimed immediately.
         let given_back = matches!(magic, "REDIS0014" | "REDIS0017");
         let pending = if given_back {
             "[:2, 1-1, 2-1, [[, 1], [me, 1]]]"

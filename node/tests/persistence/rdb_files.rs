@@ -1,4 +1,4 @@
-//! RDB files pass between Redis and the reader and writer of the replication crate.
+//! The replication crate's RDB reader and writer are compatible with Redis.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,7 +16,7 @@ use ringfort_replication::rdb::{Entry, Item, Reader, writer};
 const YEAR_3000_MS: i64 = 32_503_680_000_000;
 const REPLID: &str = "0123456789abcdef0123456789abcdef01234567";
 
-/// Database and key, with value and expiry.
+/// Maps database and key to value and expiry time.
 type Contents = BTreeMap<(u32, Vec<u8>), (Vec<u8>, Option<i64>)>;
 
 fn contents() -> Contents {
@@ -41,7 +41,7 @@ fn contents() -> Contents {
 }
 
 #[test]
-fn a_file_that_redis_saved_is_read() {
+fn reader_parses_an_rdb_saved_by_redis() {
     for options in [
         &[("--rdbcompression", "yes")][..],
         &[("--rdbcompression", "no"), ("--rdbchecksum", "no")],
@@ -76,7 +76,8 @@ fn a_file_that_redis_saved_is_read() {
     }
 }
 
-/// What a file holds, read in pieces of `piece` bytes.
+/// Parses an RDB file in chunks of `piece` bytes. Returns its contents and each key's LRU or LFU
+/// hint.
 fn read(file: &[u8], piece: usize) -> (Contents, Vec<AccessHint>) {
     let mut reader =
         Reader::new(Builder { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() });
@@ -109,7 +110,7 @@ fn read(file: &[u8], piece: usize) -> (Contents, Vec<AccessHint>) {
 }
 
 #[test]
-fn a_file_that_was_written_is_loaded_by_redis() {
+fn redis_loads_the_writers_output() {
     for (version, compress, with_checksum) in
         [(writer::version(false), true, true), (writer::version(true), false, false)]
     {
@@ -128,7 +129,7 @@ fn a_file_that_was_written_is_loaded_by_redis() {
 
         let redis = Start::redis()
             .option("--dir", directory.path().to_str().expect("a plain path"))
-            // Under a limit only, each integer has an idle time of its own.
+            // Redis shares integer objects, and so their idle times, unless `maxmemory` is set.
             .option("--maxmemory", "1gb")
             .option("--maxmemory-policy", "allkeys-lru")
             .node();
@@ -137,7 +138,7 @@ fn a_file_that_was_written_is_loaded_by_redis() {
             client.run(&format!("SELECT {database}"));
             let idle = client.call(&[&b"OBJECT"[..], b"IDLETIME", &key[..]]).integer();
             assert!((1000..1100).contains(&idle), "{idle}");
-            assert!(client.call(&[b"GET", &key[..]]) == Reply::bulk(value), "{key:?} got lost");
+            assert!(client.call(&[b"GET", &key[..]]) == Reply::bulk(value), "{key:?} differs in Redis");
             let at = client.call(&[b"PEXPIRETIME", &key[..]]).integer();
             assert_eq!(at, expire_at.unwrap_or(-1));
         }

@@ -1,5 +1,5 @@
-//! Moving from Redis: a node of ours starts with the files that one of Debian's redis-server has left, in any of its roles,
-//! after Redis has rewritten its configuration.
+//! Migration from Redis: Ringfort starts from the files that Debian's redis-server leaves behind in
+//! each role, after Redis has rewritten its configuration.
 
 use crate::common::cluster::{OURS, id, join, member, slots, wait_until_settled};
 use crate::common::replication::{Server, follow, wait_for_link};
@@ -10,7 +10,7 @@ fn redis() -> Start {
     Start::redis().configuration("save 3600 1\n").keeping_configuration()
 }
 
-/// Ends a server, which saves its data, and starts ours with its files.
+/// Stops Redis, which saves its data, and starts Ringfort in the same directory.
 fn take_over(mut redis: Node) -> Node {
     redis.signal(15);
     redis.wait();
@@ -22,9 +22,9 @@ fn can_log_in(node: &Node, password: &str) -> bool {
     node.connect().call(&["AUTH", password]) == Reply::ok()
 }
 
-/// Redis adds a line about its default user to the file, and for that line the start was refused.
+/// Regression: the `user default` line that Redis adds in CONFIG REWRITE must not stop startup.
 #[test]
-fn a_password_outlasts_the_move_and_a_new_one_the_restart() {
+fn password_survives_migration_and_a_new_one_survives_restart() {
     for set in
         [&["CONFIG", "SET", "requirepass", "old"][..], &["ACL", "SETUSER", "default", ">old"]]
     {
@@ -56,7 +56,7 @@ fn a_password_outlasts_the_move_and_a_new_one_the_restart() {
 }
 
 #[test]
-fn a_replica_goes_on_following_its_primary() {
+fn migrated_replica_keeps_its_primary() {
     let primary = redis().node();
     primary.connect().run("SET key value");
     let replica = redis().node();
@@ -71,7 +71,7 @@ fn a_replica_goes_on_following_its_primary() {
 }
 
 #[test]
-fn members_of_a_cluster_keep_their_place() {
+fn migrated_cluster_nodes_keep_their_ids_and_slots() {
     let member = || member(Server::Redis).configuration("").keeping_configuration().node();
     let mut nodes: Vec<Node> = (0..4).map(|_| member()).collect();
     join(&nodes, &[0]);
@@ -91,7 +91,7 @@ fn members_of_a_cluster_keep_their_place() {
 }
 
 #[test]
-fn a_sentinel_remembers_whom_it_watches_and_the_others() {
+fn migrated_sentinel_keeps_its_id_replicas_and_peers() {
     let [primary, _one, _other] = group(OURS);
     let settings = Settings::with_quorum(2);
     let mut sentinels = [0; 2].map(|_| watch(Server::Redis, primary.port(), &settings));
@@ -105,11 +105,11 @@ fn a_sentinel_remembers_whom_it_watches_and_the_others() {
     let start = start.in_directory_of(&sentinels[0]).words(&["--sentinel"]);
     sentinels[0] = start.node_that_says(&format!("+monitor master {GROUP}"));
     assert_eq!(sentinels[0].connect().run("SENTINEL MYID"), name);
-    // Without having heard anything.
+    // The sentinel knows these from its file, before it has received any message.
     assert_eq!(ask(&sentinels[0], "REPLICAS").members().len(), 2);
     assert_eq!(ask(&sentinels[0], "SENTINELS").members().len(), 1);
     wait_until_met(&sentinels.iter().collect::<Vec<_>>(), 2);
-    // It writes the file itself now, and starts with that too.
+    // Ringfort now rewrites the file, and must restart from that version too.
     assert_eq!(sentinels[0].connect().run("SENTINEL FLUSHCONFIG"), Reply::ok());
     sentinels[0].signal(15);
     sentinels[0].wait();

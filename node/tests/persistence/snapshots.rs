@@ -1,4 +1,5 @@
-//! The snapshot file: who writes it when, who reads it, and what happens to a file that is not whole.
+//! RDB snapshots: when they are saved, how they are loaded, and how truncated or corrupt files are
+//! handled.
 
 use std::fs;
 use std::os::unix::process::ExitStatusExt;
@@ -11,7 +12,7 @@ use crate::common::node::{TemporaryDirectory, testing_redis};
 use crate::common::replication::{EMPTY_DIGEST, Server, Writer, digest, fill, number};
 use crate::common::{Client, Node, Reply, Start, eventually};
 
-/// Who writes a file and who reads it.
+/// Pairs of the server that saves a file and the server that loads it.
 const PAIRS: [(Server, Server); 5] = [
     (Server::Ours(2), Server::Redis),
     (Server::Redis, Server::Ours(2)),
@@ -41,7 +42,7 @@ fn wait_for_background_save(client: &mut Client) {
 }
 
 #[test]
-fn what_one_server_saves_another_loads() {
+fn rdb_files_are_interchangeable_between_servers() {
     for (writer, reader) in PAIRS {
         let mut node = writer.node();
         fill(&node);
@@ -58,13 +59,13 @@ fn what_one_server_saves_another_loads() {
     }
 }
 
-/// Keys, and those of them that expire.
+/// Returns the total number of keys in all databases, and how many of them have a TTL.
 fn keys_of_all_databases(node: &Node) -> (u64, u64) {
     let text = node.connect().run("INFO keyspace").text();
     let lines = text.lines().filter_map(|line| line.split_once(":keys="));
     let counts = lines.map(|(_, counts)| {
-        let (keys, rest) = counts.split_once(",expires=").expect("a count of those that expire");
-        let expiring = rest.split_once(',').expect("more behind it").0;
+        let (keys, rest) = counts.split_once(",expires=").expect("an `expires` field");
+        let expiring = rest.split_once(',').expect("a field after `expires`").0;
         (keys.parse::<u64>().expect("a number"), expiring.parse::<u64>().expect("a number"))
     });
     let sums = counts.fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
@@ -73,7 +74,7 @@ fn keys_of_all_databases(node: &Node) -> (u64, u64) {
 }
 
 #[test]
-fn redis_check_rdb_finds_nothing_wrong_with_our_file() {
+fn redis_check_rdb_accepts_our_file() {
     for (compression, checksum) in [("yes", "yes"), ("no", "yes"), ("yes", "no")] {
         for shards in [1, 4] {
             let start = Server::Ours(shards).start().option("--rdbcompression", compression);
@@ -96,12 +97,12 @@ fn redis_check_rdb_finds_nothing_wrong_with_our_file() {
 }
 
 #[test]
-fn a_background_save_lets_clients_write_and_holds_one_moment() {
+fn bgsave_allows_writes_and_is_point_in_time() {
     for shards in [1, 4] {
         let node = Node::ringfort(shards);
         fill(&node);
         let mut client = node.connect();
-        // Two counters in different slots that only ever move together.
+        // Two counters in different slots that are always incremented together.
         client.run("MSET left 0 right 0");
         client.run("DEBUG POPULATE 50000 many 200");
         let before = client.run("LASTSAVE").integer();
@@ -124,13 +125,13 @@ fn a_background_save_lets_clients_write_and_holds_one_moment() {
         assert!(client.run("LASTSAVE").integer() >= before);
         let reader = Server::Redis.start().in_directory_of(&node).node();
         let values = reader.connect().run("MGET left right").texts();
-        assert_eq!(values[0], values[1], "a transaction was cut in two");
+        assert_eq!(values[0], values[1], "the snapshot contains a partial transaction");
         assert_eq!(reader.connect().run("EXISTS many:1 many:49999"), Reply::Integer(2));
     }
 }
 
 #[test]
-fn saves_do_not_run_into_each_other() {
+fn only_one_save_runs_at_a_time() {
     let node = Node::ringfort(2);
     let mut client = node.connect();
     client.run("DEBUG POPULATE 100000 key 100");
@@ -142,7 +143,7 @@ fn saves_do_not_run_into_each_other() {
         vec!["BGSAVE", "NOW"],
     ]);
     assert_eq!(started[0].text(), "Background saving started");
-    // A machine may be quick enough to have finished the first one.
+    // On a fast machine the first save may already have finished.
     if started[1].is_error() {
         assert_eq!(started[1].error(), "ERR Background save already in progress");
     }
@@ -158,10 +159,10 @@ fn saves_do_not_run_into_each_other() {
     wait_for_background_save(&mut client);
 }
 
-/// BGSAVE inside EXEC noted that a save was to follow, and only the end of another snapshot looked at the note. Now the
-/// cron does as well.
+/// Regression: a BGSAVE that is scheduled inside EXEC must start even if no other snapshot is
+/// running.
 #[test]
-fn a_background_save_inside_a_transaction_follows_it() {
+fn bgsave_in_a_transaction_runs_after_it() {
     let node = Node::ringfort(2);
     let mut client = node.connect();
     client.run("SET a b");
@@ -172,7 +173,7 @@ fn a_background_save_inside_a_transaction_follows_it() {
 }
 
 #[test]
-fn lastsave_and_info_tell_of_saves() {
+fn lastsave_and_info_report_saves() {
     let node = Node::ringfort(2);
     let mut client = node.connect();
     let started = client.run("LASTSAVE").integer();
@@ -188,7 +189,7 @@ fn lastsave_and_info_tell_of_saves() {
     assert_eq!(client.run("SAVE"), Reply::ok());
     assert_eq!(node.info("rdb_changes_since_last_save"), "0");
     assert_eq!(node.info("rdb_saves"), "1");
-    eventually("a later second", || {
+    eventually("LASTSAVE advances", || {
         client.run("SAVE");
         (client.run("LASTSAVE").integer() > started).then_some(())
     });
@@ -210,7 +211,7 @@ fn info_persistence_has_redis_fields_in_redis_order() {
 }
 
 #[test]
-fn save_points_save_by_themselves() {
+fn save_points_trigger_a_save() {
     let node = Start::ringfort(2).configuration("save 3600 100000 1 3\n").node();
     let mut client = node.connect();
     client.run("SET a 1");
@@ -222,7 +223,7 @@ fn save_points_save_by_themselves() {
     assert_eq!(node.info("rdb_changes_since_last_save"), "0");
     let reader = Server::Redis.start().in_directory_of(&node).node();
     assert_eq!(digest(&reader), digest(&node));
-    // Switched on and off at run time.
+    // Save points can be disabled and enabled at runtime.
     assert_eq!(client.run("CONFIG SET save \"\""), Reply::ok());
     fs::remove_file(file(&node)).unwrap();
     client.run("MSET a 1 b 1 c 1 d 1");
@@ -232,7 +233,7 @@ fn save_points_save_by_themselves() {
 }
 
 #[test]
-fn a_stop_saves_when_it_is_told_to_or_has_save_points() {
+fn shutdown_saves_on_request_or_with_save_points() {
     for (configuration, how, saves) in [
         ("save 3600 100000\n", &[][..], true),
         ("save 3600 100000\n", &["NOSAVE"], false),
@@ -250,7 +251,7 @@ fn a_stop_saves_when_it_is_told_to_or_has_save_points() {
 }
 
 #[test]
-fn a_signal_stops_and_saves_as_the_command_does() {
+fn sigterm_saves_like_shutdown() {
     let mut node = Start::ringfort(2).configuration("save 3600 100000\n").node();
     fill(&node);
     let expected = digest(&node);
@@ -260,8 +261,8 @@ fn a_signal_stops_and_saves_as_the_command_does() {
     assert_eq!(digest(&node), expected);
 }
 
-/// A second signal during the last save began a shutdown of its own, whose save interrupted the first: that one failed,
-/// and let clients write on what was in no file. Now whoever asks again waits for the save that is under way.
+/// Regression: a second SIGTERM during the final save must wait for that save. Interrupting it
+/// would fail the shutdown and let clients write unsaved data.
 #[test]
 fn a_second_signal_lets_the_last_save_finish() {
     let mut node = Start::ringfort(2).configuration("save 3600 100000\n").node();
@@ -278,17 +279,17 @@ fn a_second_signal_lets_the_last_save_finish() {
     assert_eq!(node.connect().run("DBSIZE"), Reply::Integer(5000));
 }
 
-/// Files that are being written.
+/// Returns the names of the temporary files in the node's directory.
 fn temporary_files(node: &Node) -> Vec<String> {
     let entries = std::fs::read_dir(node.directory()).unwrap();
     let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
     names.filter(|name| name.starts_with("temp-")).collect()
 }
 
-/// The file that a save was writing stayed when the process ended before it.
+/// Regression: a process that exits during a save must delete its temporary file.
 #[test]
-fn a_node_that_ends_in_the_middle_of_a_save_leaves_no_temporary_file() {
-    // SIGTERM while a BGSAVE runs, and a second SIGINT while the last save does.
+fn exit_during_a_save_leaves_no_temporary_file() {
+    // Cases: SIGTERM during a BGSAVE, and a second SIGINT during the final save.
     for (points, last, code) in [("save \"\"\n", 15, 0), ("save 3600 100000\n", 2, 1)] {
         let mut node = Start::ringfort(2).configuration(points).node();
         let mut client = node.connect();
@@ -328,7 +329,7 @@ fn a_killed_node_starts_with_its_last_file() {
     assert_eq!(digest(&node), expected);
 }
 
-/// A node killed while it saves must leave the old file whole, and the new one is never half there.
+/// A node that is killed during a save must leave the old file intact, and never a partial new one.
 #[test]
 fn a_node_killed_while_it_saves_leaves_the_old_file() {
     let mut node = Node::ringfort(2);
@@ -342,7 +343,8 @@ fn a_node_killed_while_it_saves_leaves_the_old_file() {
     node.signal(9);
     node.wait();
     if !finished {
-        // Redis's child goes on without its parent; it has its own temporary file until it is done.
+        // Redis's child process outlives its parent, but uses its own temporary file until it is
+        // done.
         node.start_again();
         let keys = node.connect().run("DBSIZE").integer();
         assert!(digest(&node) == expected || keys == 300_001, "{keys} keys");
@@ -350,7 +352,7 @@ fn a_node_killed_while_it_saves_leaves_the_old_file() {
 }
 
 #[test]
-fn the_file_is_where_the_configuration_says() {
+fn dbfilename_sets_the_file_name() {
     let mut node = Start::ringfort(2).option("--dbfilename", "other.rdb").node();
     node.connect().run("SET a b");
     let expected = digest(&node);
@@ -365,12 +367,12 @@ fn the_file_is_where_the_configuration_says() {
 }
 
 #[test]
-fn a_save_that_fails_is_told_and_writes_are_refused_until_one_succeeds() {
+fn failed_bgsave_blocks_writes_until_a_save_succeeds() {
     let node = Start::ringfort(2).configuration("save 3600 100000\n").node();
     let mut client = node.connect();
     client.run("SET a b");
     let directory = node.directory().join("dump.rdb");
-    // Nothing can be renamed over a directory that is not empty.
+    // A file cannot be renamed over a non-empty directory, so saving fails.
     fs::create_dir_all(directory.join("in the way")).unwrap();
     assert!(client.run("SAVE").is_error());
     client.run("BGSAVE");
@@ -389,9 +391,10 @@ fn a_save_that_fails_is_told_and_writes_are_refused_until_one_succeeds() {
     assert_eq!(client.run("SET a d"), Reply::ok());
 }
 
-/// After a SAVE or a SHUTDOWN that failed, all writes were refused. Who asked has been told; only a BGSAVE fails unseen.
+/// Regression: a failed SAVE or SHUTDOWN must not block writes, because its client gets the error.
+/// Only a BGSAVE fails silently.
 #[test]
-fn a_save_that_fails_in_front_of_a_client_refuses_nobody_s_writes() {
+fn failed_foreground_save_does_not_block_writes() {
     let node = Start::ringfort(2).configuration("save 3600 100000\n").node();
     let mut client = node.connect();
     fs::create_dir_all(node.directory().join("dump.rdb/in the way")).unwrap();
@@ -402,9 +405,10 @@ fn a_save_that_fails_in_front_of_a_client_refuses_nobody_s_writes() {
     assert_eq!(node.info("rdb_last_bgsave_status"), "ok");
 }
 
-/// FLUSHALL left the file as it was, and the next start brought everything back.
+/// Regression: with save points, FLUSHALL must replace the RDB, so that a restart does not restore
+/// the flushed data.
 #[test]
-fn what_was_flushed_does_not_come_back_after_a_crash() {
+fn flushed_data_does_not_return_after_a_crash() {
     let start = || Start::ringfort(2).configuration("save 3600 100000\n");
     let mut node = start().node();
     for flush in ["FLUSHALL", "FLUSHALL ASYNC"] {
@@ -417,7 +421,7 @@ fn what_was_flushed_does_not_come_back_after_a_crash() {
         node.start_again();
         assert_eq!(node.connect().run("DBSIZE"), Reply::Integer(0), "{flush}");
     }
-    // A transaction is answered before: its file is replaced behind it.
+    // In a transaction, the file is replaced after the reply.
     let mut client = node.connect();
     client.run("SET a b");
     assert_eq!(client.run("SAVE"), Reply::ok());
@@ -430,9 +434,10 @@ fn what_was_flushed_does_not_come_back_after_a_crash() {
     });
 }
 
-/// Collections without members, which some old servers saved, stopped the start.
+/// Regression: empty collections, which some old servers saved, must be skipped instead of stopping
+/// startup.
 #[test]
-fn empty_collections_in_a_file_are_passed_over() {
+fn empty_collections_in_an_rdb_are_skipped() {
     let (node, _) = good_file();
     let keys = b"\x01\x04list\x00\x02\x03set\x00\x05\x04zset\x00\x04\x04hash\x00\x00\x01a\x01b";
     let bytes = [&b"REDIS0010\xfe\x00"[..], keys, b"\xff", &[0; 8]].concat();
@@ -444,7 +449,8 @@ fn empty_collections_in_a_file_are_passed_over() {
     assert!(log.contains("empty keys skipped: 4"), "{log}");
 }
 
-/// Both were accepted and did nothing. Clients are served meanwhile.
+/// Regression: `rdb-key-save-delay` and `key-load-delay` must take effect, and clients are still
+/// served in the meantime.
 #[test]
 fn saving_and_loading_can_be_made_slow() {
     let mut node = Start::ringfort(2).configuration("save \"\"\n").node();
@@ -472,13 +478,13 @@ fn saving_and_loading_can_be_made_slow() {
     assert_eq!(number(&node, "loading"), 1);
     assert!(client.run("CONFIG SET appendonly yes").error().starts_with("LOADING"));
     assert_eq!(client.run("CONFIG SET key-load-delay 0"), Reply::ok());
-    eventually("all is loaded", || (client.run("GET a") == Reply::bulk("b")).then_some(()));
+    eventually("the data is loaded", || (client.run("GET a") == Reply::bulk("b")).then_some(()));
 }
 
-/// A file that could not even be created ended the node: its task reported back while it was being started, when the core
-/// was still borrowed. Now the task begins a round later.
+/// Regression: failing to create the snapshot file must not crash the node. The task reports this
+/// failure immediately, so it must not run while the worker is still borrowed.
 #[test]
-fn a_node_whose_directory_is_gone_cannot_save_and_lives_on() {
+fn save_to_a_missing_directory_fails_without_a_crash() {
     let node = Start::ringfort(2).option("--enable-protected-configs", "yes").node();
     let mut client = node.connect();
     client.run("SET a b");
@@ -494,7 +500,7 @@ fn a_node_whose_directory_is_gone_cannot_save_and_lives_on() {
     assert_eq!(client.run("GET a"), Reply::bulk("b"));
 }
 
-/// A good file, and the directory that it is in.
+/// Returns a stopped node, whose directory holds a valid RDB, and the bytes of that file.
 fn good_file() -> (Node, Vec<u8>) {
     let mut node = Node::ringfort(2);
     let mut client = node.connect();
@@ -507,24 +513,24 @@ fn good_file() -> (Node, Vec<u8>) {
     (node, bytes)
 }
 
-/// A start with this file is refused; the log of it.
+/// Asserts that startup rejects `bytes` as the RDB and leaves the file unchanged. Returns the log.
 #[track_caller]
 fn refused(node: &Node, bytes: &[u8]) -> String {
     fs::write(file(node), bytes).unwrap();
     let (status, log) = Start::ringfort(2).in_directory_of(node).refused();
     assert!(status.code().is_some_and(|code| code != 0), "{status}: {log}");
-    assert_eq!(fs::read(file(node)).unwrap(), bytes, "the file was touched");
+    assert_eq!(fs::read(file(node)).unwrap(), bytes, "the file was modified");
     log
 }
 
 #[test]
-fn a_file_that_is_not_whole_is_refused_with_the_place() {
+fn truncated_rdb_is_rejected_with_its_offset() {
     let (node, good) = good_file();
     for length in [good.len() - 1, good.len() - 9, good.len() / 2, 20, 9] {
         let log = refused(&node, &good[..length]);
-        assert!(log.contains("offset") || length < 10, "cut at {length}: {log}");
+        assert!(log.contains("offset") || length < 10, "truncated at {length}: {log}");
         if !node.is_redis() {
-            // Names a place near the end of what is there.
+            // The log names an offset near the end of the truncated file.
             let places = log.split(|char: char| !char.is_ascii_digit());
             let mut places = places.filter_map(|text| text.parse::<usize>().ok());
             assert!(
@@ -533,14 +539,14 @@ fn a_file_that_is_not_whole_is_refused_with_the_place() {
             );
         }
     }
-    // And the good one is still good.
+    // The intact file still loads.
     fs::write(file(&node), &good).unwrap();
     let again = Start::ringfort(2).in_directory_of(&node).node();
     assert_eq!(again.connect().run("DBSIZE"), Reply::Integer(300));
 }
 
 #[test]
-fn a_file_that_was_changed_is_refused() {
+fn corrupt_rdb_is_rejected() {
     let (node, good) = good_file();
     for place in [good.len() - 1, good.len() - 12, good.len() / 2, good.len() / 3] {
         let mut bytes = good.clone();
@@ -555,7 +561,7 @@ fn a_file_that_was_changed_is_refused() {
 }
 
 #[test]
-fn a_node_that_loads_says_so() {
+fn loading_node_replies_loading() {
     for shards in [1, 4] {
         let mut node = Node::ringfort(shards);
         node.connect().run("DEBUG POPULATE 100000 key 10");
@@ -564,7 +570,7 @@ fn a_node_that_loads_says_so() {
         let loading =
             Start::ringfort(shards).in_directory_of(&node).node_that_says("Server initialized");
         let mut client =
-            eventually("it accepts connections", || Client::try_connect(loading.address()).ok());
+            eventually("the node accepts connections", || Client::try_connect(loading.address()).ok());
         let mut refusals = 0;
         loop {
             let reply = client.run("GET key:1");
@@ -573,7 +579,7 @@ fn a_node_that_loads_says_so() {
             }
             assert_eq!(reply.error(), "LOADING Redis is loading the dataset in memory");
             refusals += 1;
-            // What describes the node is answered.
+            // Introspection commands work during loading.
             let info = client.run("INFO persistence").text();
             assert!(info.contains("loading:1\r\n") || info.contains("loading:0\r\n"), "{info}");
             if info.contains("loading:1\r\n") {
@@ -588,7 +594,7 @@ fn a_node_that_loads_says_so() {
             }
             assert!(!client.run("CONFIG GET port").is_error());
         }
-        assert!(refusals > 0, "loading took no time at all");
+        assert!(refusals > 0, "loading finished before the first command");
         assert_eq!(client.run("DBSIZE"), Reply::Integer(100_000));
     }
 }
@@ -631,12 +637,12 @@ fn debug_reload_gives_the_same_data() {
     }
 }
 
-/// What was written between the cut of a DEBUG RELOAD and the moment when the loaded data took the place of the old was
-/// answered and then lost. Now the shards stand still in between.
+/// Regression: no write may be acknowledged between the snapshot point of DEBUG RELOAD and the swap
+/// to the reloaded data, because it would be lost.
 #[test]
 fn a_debug_reload_loses_no_write() {
     if testing_redis() {
-        return; // It refuses writes while it loads.
+        return; // Redis rejects writes while it loads.
     }
     let node = Node::ringfort(2);
     node.connect().run("DEBUG POPULATE 50000 key 10");
@@ -666,12 +672,12 @@ fn a_debug_reload_loses_no_write() {
 
 const LOADING_ALREADY: &str = "ERR Data is being loaded already";
 
-/// Two loads at a time shared the databases that were being filled, and the reader of the file: a panic, or data of both.
-/// Now there is one claim for whoever loads, and a DEBUG RELOAD that does not get it is refused.
+/// Regression: only one load may run at a time, because loads share the staging databases and the
+/// file reader. A concurrent DEBUG RELOAD is rejected.
 #[test]
 fn one_load_at_a_time() {
     if testing_redis() {
-        return; // It has one thread.
+        return; // Redis is single-threaded.
     }
     let mut node = Node::ringfort(2);
     node.connect().run("DEBUG POPULATE 100000 key 10");
@@ -687,13 +693,13 @@ fn one_load_at_a_time() {
     }
     assert_eq!(digest(&node), expected);
 
-    // The load at the start is one, too.
+    // The load at startup also excludes other loads.
     shut_down(&mut node, &["NOSAVE"]);
     let again = Start::ringfort(2).in_directory_of(&node).node_that_says("Server initialized");
     let mut client =
-        eventually("it accepts connections", || Client::try_connect(again.address()).ok());
+        eventually("the node accepts connections", || Client::try_connect(again.address()).ok());
     let mut refusals = 0;
-    eventually("it has loaded", || {
+    eventually("the node has loaded the file", || {
         let reply = client.run("DEBUG RELOAD NOSAVE");
         if reply.is_error() {
             assert_eq!(reply.error(), LOADING_ALREADY);
@@ -701,12 +707,12 @@ fn one_load_at_a_time() {
         }
         (reply == Reply::ok()).then_some(())
     });
-    assert!(refusals > 0, "loading took no time at all");
+    assert!(refusals > 0, "loading finished before the first command");
     assert_eq!(digest(&again), expected);
 }
 
 #[test]
-fn flushall_ends_a_background_save_which_is_no_failure() {
+fn flushall_cancels_bgsave_without_an_error_status() {
     let node =
         Start::ringfort(2).option("--save", "").option("--rdb-key-save-delay", "100000000").node();
     let mut client = node.connect();

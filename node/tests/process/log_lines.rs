@@ -1,4 +1,5 @@
-//! Lines of the log that test kits and alarms wait for. Redis says them too: each test runs on both servers.
+//! Log lines that test harnesses and alerts depend on. Redis logs them too, so the tests run
+//! against both servers.
 
 use std::os::unix::process::ExitStatusExt;
 
@@ -8,14 +9,14 @@ use crate::common::{Node, Reply, eventually};
 
 const SERVERS: [Server; 2] = [Server::Redis, Server::Ours(2)];
 
-/// Waits for each of these lines.
+/// Waits until the node's log contains each of `lines`.
 fn says(node: &mut Node, lines: &[&str]) {
     for line in lines {
         assert!(node.wait_for_log(line), "no \"{line}\" in:\n{}", node.log());
     }
 }
 
-/// The letter between process id and time of the first line with this text.
+/// Returns the role letter that follows the PID in the first log line containing `text`.
 fn letter(node: &Node, text: &str) -> Option<char> {
     let log = node.log();
     let line = log.lines().find(|line| line.contains(text))?;
@@ -23,7 +24,7 @@ fn letter(node: &Node, text: &str) -> Option<char> {
 }
 
 #[test]
-fn both_ends_of_a_link_say_what_becomes_of_it() {
+fn primary_and_replica_log_link_state_changes() {
     for server in SERVERS {
         let (mut primary, mut replica) = (server.node(), server.node());
         follow(&replica, &primary);
@@ -82,7 +83,7 @@ fn both_ends_of_a_link_say_what_becomes_of_it() {
 }
 
 #[test]
-fn a_full_sync_from_a_file_says_its_length() {
+fn disk_based_full_sync_logs_its_length() {
     for server in SERVERS {
         let mut primary = server.start().option("--repl-diskless-sync", "no").node();
         let mut replica = replica_of(&primary, server);
@@ -94,7 +95,7 @@ fn a_full_sync_from_a_file_says_its_length() {
 }
 
 #[test]
-fn a_save_and_a_load_are_told_of() {
+fn save_and_load_are_logged() {
     for server in SERVERS {
         let mut node = server.node();
         node.connect().run("SET a b");
@@ -109,9 +110,9 @@ fn a_save_and_a_load_are_told_of() {
     }
 }
 
-/// The test kit of redis-rs waits for the first of them.
+/// The redis-rs test harness waits for the first of these lines.
 #[test]
-fn the_state_of_a_cluster_is_told_of() {
+fn cluster_state_changes_are_logged() {
     for server in SERVERS {
         let mut node = member(server).node();
         let mut client = node.connect();
@@ -123,7 +124,7 @@ fn the_state_of_a_cluster_is_told_of() {
 }
 
 #[test]
-fn a_failover_is_told_of() {
+fn failover_is_logged() {
     let mut nodes = cluster(&[OURS, Server::Redis, OURS], &[(OURS, 0)]);
     let replica = id(&nodes[3]);
     let failed = id(&nodes[0]);
@@ -137,7 +138,7 @@ fn a_failover_is_told_of() {
     says(&mut nodes[3], &lines);
     for voter in [1, 2] {
         let granted = format!("Failover auth granted to {replica}");
-        eventually("the voters tell of it", || nodes[voter].log().contains(&granted).then_some(()));
+        eventually("the voters log their votes", || nodes[voter].log().contains(&granted).then_some(()));
         let log = nodes[voter].log();
         let marked = log.contains(&format!("Marking node {failed}"));
         assert!(marked || log.contains("FAIL message received from "), "{log}");
@@ -145,7 +146,7 @@ fn a_failover_is_told_of() {
 }
 
 #[test]
-fn a_crash_leaves_its_report() {
+fn crash_logs_a_bug_report() {
     for server in SERVERS {
         let mut node = server.node();
         node.connect().send_command(&["DEBUG", "SEGFAULT"]);

@@ -1,4 +1,4 @@
-//! Starting in redis-server's manner, reading its configuration syntax, and stopping cleanly.
+//! Startup with redis-server's command line and configuration syntax, and clean shutdown.
 
 use std::fs;
 use std::net::TcpStream;
@@ -8,7 +8,7 @@ use std::process::{Command, Output, Stdio};
 use crate::common::node::{Process, TemporaryDirectory, free_port, ringfort_binary, testing_redis};
 use crate::common::{Client, Node, Reply, Start, eventually};
 
-/// Runs the binary to its end and gives what it said.
+/// Runs the binary to completion and returns its output.
 fn run(arguments: &[&str]) -> Output {
     Command::new(ringfort_binary())
         .args(arguments)
@@ -26,7 +26,7 @@ fn config(client: &mut Client, name: &str) -> String {
 }
 
 #[test]
-fn a_start_says_what_supervisors_wait_for() {
+fn startup_logs_the_lines_that_supervisors_wait_for() {
     let mut node = Node::ringfort(2);
     let log = node.log();
     assert!(log.contains(&format!("PID: {}", node.pid())) || node.is_redis(), "{log}");
@@ -44,7 +44,7 @@ fn a_start_says_what_supervisors_wait_for() {
 #[test]
 fn version_and_help_are_printed() {
     let output = run(&["--version"]);
-    // Programs compare the first version that they find with Redis's.
+    // Tools treat the first version number in the output as the Redis version.
     let version = text(&output.stdout);
     let version = version.split_once(" v=").map(|(_, behind)| behind);
     assert!(version.is_some_and(|version| version.starts_with("7.")), "{output:?}");
@@ -99,7 +99,7 @@ fn configuration_files_are_read_as_redis_reads_them() {
 }
 
 #[test]
-fn options_of_the_command_line_come_in_every_spelling() {
+fn command_line_options_are_accepted_in_every_form() {
     let node = Start::ringfort(2)
         .words(&[
             "--maxmemory 700mb",
@@ -202,9 +202,9 @@ fn a_bad_configuration_is_an_error_with_its_line() {
 }
 
 #[test]
-fn what_guards_data_and_does_not_work_yet_stops_the_start() {
+fn unsupported_loadmodule_stops_startup() {
     if testing_redis() {
-        eprintln!("Redis has modules");
+        eprintln!("skipped: Redis supports modules");
         return;
     }
     let port = free_port().to_string();
@@ -214,7 +214,7 @@ fn what_guards_data_and_does_not_work_yet_stops_the_start() {
 }
 
 #[test]
-fn a_taken_port_ends_the_start() {
+fn port_in_use_stops_startup() {
     let node = Node::ringfort(2);
     let directory = TemporaryDirectory::new();
     let path = directory.path().display().to_string();
@@ -233,8 +233,8 @@ fn a_node_that_would_listen_nowhere_does_not_start() {
     assert!(said.contains("Configured to not listen anywhere, exiting."), "{said}");
 }
 
-/// The kernel closes the sockets of a killed node some milliseconds after the process is gone, and a start just then ended
-/// with "Address already in use".
+/// Regression: a restart right after a kill must not fail with "Address already in use". The kernel
+/// closes the old sockets a few milliseconds after the process exits.
 #[test]
 fn a_killed_node_can_be_started_again_at_once() {
     let mut node = Start::ringfort(4).node();
@@ -247,7 +247,7 @@ fn a_killed_node_can_be_started_again_at_once() {
     }
 }
 
-/// CONFIG SET refused both.
+/// Regression: CONFIG SET must accept `port` and `bind`.
 #[test]
 fn port_and_addresses_can_be_changed() {
     let node = Start::ringfort(2).option("--bind", "*").node();
@@ -258,7 +258,7 @@ fn port_and_addresses_can_be_changed() {
         refused.error(),
         "ERR CONFIG SET failed (possibly related to argument 'port') - Unable to listen on this port. Check server logs."
     );
-    // TEST-NET-1 is on no machine.
+    // No machine has an address in TEST-NET-1.
     let refused = client.run("CONFIG SET bind 192.0.2.1");
     assert_eq!(
         refused.error(),
@@ -268,24 +268,25 @@ fn port_and_addresses_can_be_changed() {
     let listens = |host: &str, port: u16| TcpStream::connect((host, port)).is_ok();
     assert!(listens("127.0.0.2", node.port()));
 
-    // An address that the old one comprises.
+    // The old wildcard address includes the new one.
     assert_eq!(client.run("CONFIG SET bind 127.0.0.1"), Reply::ok());
-    eventually("it listens on one address", || (!listens("127.0.0.2", node.port())).then_some(()));
+    eventually("the node listens on one address only", || (!listens("127.0.0.2", node.port())).then_some(()));
     assert_eq!(node.connect().run("PING"), Reply::Simple("PONG".into()));
 
     let port = free_port();
     assert_eq!(client.call(&["CONFIG", "SET", "port", &port.to_string()]), Reply::ok());
     assert!(listens("127.0.0.1", port));
     eventually("the old port is closed", || (!listens("127.0.0.1", node.port())).then_some(()));
-    // Who was there stays, and can undo it.
+    // Existing connections stay open and can revert the change.
     let back = ["CONFIG", "SET", "port", &node.port().to_string(), "bind", "*"];
     assert_eq!(client.call(&back), Reply::ok());
     assert!(listens("127.0.0.2", node.port()));
 }
 
-/// Valkey's stock configuration has directives of its own, each of which stopped the start.
+/// Regression: the Valkey-specific directives in Valkey's stock configuration must not stop
+/// startup.
 #[test]
-fn valkey_s_own_directives_are_taken() {
+fn valkey_directives_are_accepted() {
     if testing_redis() {
         return;
     }
@@ -300,9 +301,10 @@ fn valkey_s_own_directives_are_taken() {
     assert!(warning.contains("dual-channel-replication-enabled"), "{log}");
 }
 
-/// A core whose ring failed ended alone, and the node went on without its keys.
+/// Regression: if a worker's io_uring fails, the whole process must exit instead of running without
+/// that worker.
 #[test]
-fn a_node_ends_when_one_of_its_cores_fails() {
+fn node_exits_when_a_worker_fails() {
     for core in ["0", "1", "2"] {
         let mut node = Start::ringfort(3).node();
         if node.is_redis() {
@@ -344,11 +346,11 @@ fn a_rewritten_configuration_starts_the_same_node() {
         1,
         "{written}"
     );
-    // Written again, it stays as it is.
+    // A second rewrite changes nothing.
     assert_eq!(client.run("CONFIG REWRITE"), Reply::ok());
     let again = fs::read_to_string(node.directory().join("redis.conf")).unwrap();
     assert_eq!(again.trim_end(), written.trim_end());
-    // The old one's directory stays, for the file names it.
+    // Keep the old node's directory, because the rewritten file refers to it.
     node.signal(15);
     assert_eq!(node.wait().code(), Some(0));
 
@@ -361,7 +363,7 @@ fn a_rewritten_configuration_starts_the_same_node() {
 }
 
 #[test]
-fn shutdown_ends_the_process_and_leaves_no_files() {
+fn shutdown_exits_and_removes_pid_file_and_socket() {
     for words in [&["SHUTDOWN"][..], &["SHUTDOWN", "NOSAVE"], &["SHUTDOWN", "NOW", "FORCE"]] {
         let directory = TemporaryDirectory::new();
         let (pidfile, socket) =
@@ -370,7 +372,7 @@ fn shutdown_ends_the_process_and_leaves_no_files() {
             .option("--pidfile", pidfile.to_str().unwrap())
             .option("--unixsocket", socket.to_str().unwrap())
             .node();
-        let pid = fs::read_to_string(&pidfile).expect("a pid file was asked for");
+        let pid = fs::read_to_string(&pidfile).expect("read the PID file");
         assert_eq!(pid.trim(), node.pid().to_string());
         let (mut client, mut other) = (node.connect(), node.connect());
         client.send_command(words);
@@ -397,7 +399,7 @@ fn signals_shut_down_cleanly() {
     }
 }
 
-/// Ends a process by its pid when the test is over.
+/// Kills the process with this PID on drop.
 struct Reaper(String);
 
 impl Drop for Reaper {
@@ -407,7 +409,7 @@ impl Drop for Reaper {
     }
 }
 
-/// Starts a daemon, talks to it, and sees it end.
+/// Starts a daemon, runs commands on it, and shuts it down.
 fn check_daemon(port: u16, arguments: &[&str], directory: &TemporaryDirectory) {
     let path = |name: &str| directory.path().join(name).display().to_string();
     let (pidfile, logfile) = (path("daemon.pid"), path("daemon.log"));
@@ -417,8 +419,8 @@ fn check_daemon(port: u16, arguments: &[&str], directory: &TemporaryDirectory) {
     let place = directory.path().display().to_string();
     all.push(&place);
     let output = run(&all);
-    assert_eq!(output.status.code(), Some(0), "the foreground ends well: {output:?}");
-    let pid = eventually("the pid file is there", || {
+    assert_eq!(output.status.code(), Some(0), "the parent process exits successfully: {output:?}");
+    let pid = eventually("the PID file exists", || {
         fs::read_to_string(&pidfile).ok().filter(|text| text.ends_with('\n'))
     });
     let pid = pid.trim().to_owned();
@@ -443,14 +445,14 @@ fn a_daemon_goes_to_the_background() {
     check_daemon(free_port(), &["--daemonize", "yes", "--save", ""], &directory);
 }
 
-/// A daemon that is ended by its pid if a test fails.
+/// A running daemon, killed by PID if the test fails.
 struct Daemon {
     port: u16,
     client: Client,
     reaper: Reaper,
 }
 
-/// Starts a daemon, and finds it there as soon as the command has returned.
+/// Starts a daemon and asserts that it accepts connections as soon as the start command returns.
 fn start_daemon(words: &[&str], directory: &TemporaryDirectory) -> Daemon {
     let port = free_port();
     let place = directory.path().display().to_string();
@@ -465,7 +467,7 @@ fn start_daemon(words: &[&str], directory: &TemporaryDirectory) -> Daemon {
 }
 
 impl Daemon {
-    /// Returns as soon as the daemon has hung up.
+    /// Sends SHUTDOWN and returns as soon as the daemon closes the connection.
     fn shut_down(&mut self) {
         self.client.send_command(&["SHUTDOWN", "NOSAVE"]);
         assert_eq!(self.client.read_to_close(), b"");
@@ -484,8 +486,9 @@ fn fill(client: &mut Client, keys: usize) {
     assert!(!reply.is_error(), "{reply:?}");
 }
 
-/// The command returned before the node listened. A script's next lines were refused, and one that went on to make the node
-/// that they were meant for a primary, and the other its replica, lost its data.
+/// Regression: with `daemonize yes`, the start command must return only once the node serves
+/// clients. Otherwise the next commands of a setup script fail, which can lose data when the script
+/// sets up replication.
 #[test]
 fn a_daemon_serves_clients_when_its_start_returns() {
     if testing_redis() {
@@ -498,7 +501,7 @@ fn a_daemon_serves_clients_when_its_start_returns() {
     let directory = TemporaryDirectory::new();
     fs::copy(node.directory().join("dump.rdb"), directory.path().join("dump.rdb")).unwrap();
 
-    // It has loaded its file.
+    // The RDB is already loaded.
     let mut daemon = start_daemon(&["--shards", "2"], &directory);
     assert_eq!(daemon.client.run("GET key:200000"), Reply::bulk("v"));
 
@@ -518,9 +521,10 @@ fn a_daemon_serves_clients_when_its_start_returns() {
     }
 }
 
-/// It was 0, whatever became of the daemon, and nothing said why.
+/// Regression: if the daemon fails to start, the start command must exit with status 1 and print
+/// the reason.
 #[test]
-fn a_daemon_that_does_not_start_has_a_status_that_says_so() {
+fn failed_daemon_startup_exits_with_an_error() {
     if testing_redis() {
         return;
     }
@@ -533,16 +537,16 @@ fn a_daemon_that_does_not_start_has_a_status_that_says_so() {
         assert!(text(&output.stderr).contains(why), "{output:?}");
     };
     fails(node.port(), "Failed listening on port");
-    // It listens by then, and tells clients that it loads.
+    // This failure happens after the daemon has started listening and replying LOADING.
     fs::write(directory.path().join("dump.rdb"), "REDIS0010 and then nothing that we know")
         .unwrap();
     fails(free_port(), "Fatal error loading the DB");
 }
 
-/// A node that had much to free removed its files when clients had long seen it go: those of the node that had been started
-/// behind it.
+/// Regression: a node that exits slowly must not delete the PID file and socket of a successor that
+/// has already started.
 #[test]
-fn a_node_started_behind_another_keeps_its_files() {
+fn exiting_node_leaves_its_successors_files() {
     if testing_redis() {
         return;
     }
@@ -565,11 +569,11 @@ fn a_node_started_behind_another_keeps_its_files() {
 #[test]
 fn the_stock_configuration_of_debian_starts_a_node() {
     let Ok(stock) = fs::read_to_string("/etc/redis/redis.conf") else {
-        eprintln!("/etc/redis/redis.conf is not there or not readable");
+        eprintln!("skipped: /etc/redis/redis.conf is missing or unreadable");
         return;
     };
     assert!(stock.contains("daemonize yes"));
-    // Unchanged but for where it lies; port, files and directory of this run come behind it.
+    // The file is copied unchanged. Command-line options override the port, files and directory.
     let directory = TemporaryDirectory::new();
     let copy = directory.path().join("redis.conf");
     fs::write(&copy, stock).unwrap();
@@ -635,9 +639,9 @@ fn a_node_may_listen_on_a_unix_socket_alone() {
     assert_eq!(process.wait().code(), Some(0));
 }
 
-/// Data that stood only in an append-only file was missing without a word.
+/// Regression: the log must warn if an AOF exists but is not loaded.
 #[test]
-fn an_append_only_file_that_is_passed_over_is_named() {
+fn ignored_aof_is_logged() {
     let start = Start::ringfort(1).with_file("appendonly.aof", b"*1\r\n$4\r\nPING\r\n");
     let node = start.node_that_says("appendonly.aof is not read");
     assert_eq!(node.connect().run("DBSIZE"), Reply::Integer(0));

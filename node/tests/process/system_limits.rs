@@ -1,4 +1,5 @@
-//! A node starts with what an ordinary user and a container have, and leaves CPUs to others.
+//! A node starts within the resource limits of an unprivileged user or a container, and shares CPUs
+//! with other nodes.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -7,21 +8,24 @@ use std::process::Command;
 
 use crate::common::{Start, eventually};
 
-/// A node that may lock so much memory, together with the others of its user.
+/// Configures a node with a locked-memory limit of `bytes`, which it shares with the user's other
+/// processes.
 fn with_locked_memory(shards: usize, bytes: u64) -> Start {
     Start::ringfort(shards).through(&locking(bytes).split(' ').collect::<Vec<_>>())
 }
 
-/// Runs the command behind it with that limit.
+/// Returns a command prefix that runs a program with a locked-memory limit of `bytes`.
 fn locking(bytes: u64) -> String {
-    // No limit holds for the privileged.
+    // The limit does not apply to processes with CAP_IPC_LOCK.
     let is_root = fs::metadata("/proc/self").unwrap().uid() == 0;
     let ordinary =
         if is_root { " setpriv --bounding-set=-ipc_lock --inh-caps=-ipc_lock" } else { "" };
     format!("prlimit --memlock={bytes}:{bytes}{ordinary}")
 }
 
-/// The kernel's version does not tell: 6.14 began to count them, and a 7.3 did not. So it is asked for a ring of 3 MiB.
+/// Returns true if the kernel counts io_uring rings as locked memory, by requesting a 3 MiB ring
+/// under a 1 MiB limit. The version is no guide: 6.14 started counting them, but a 7.3 kernel did
+/// not.
 fn rings_count_as_locked() -> bool {
     let setup = libc::SYS_io_uring_setup;
     let ask = format!(r#"$p = "\0" x 120; print syscall({setup}, 32768, $p) < 0 ? 0 + $! : 0"#);
@@ -32,34 +36,34 @@ fn rings_count_as_locked() -> bool {
     errno != 0
 }
 
-/// Sixteen shards did not start for an ordinary user, nor did his second node with eight: the executor of files registered a
-/// megabyte with three rings, and as that lay in huge pages it counted as six.
+/// Regression: several nodes with sixteen workers must start within the default locked-memory
+/// limit. Registered buffers count once per ring, and in units of huge pages if they lie in one.
 #[test]
-fn several_nodes_of_sixteen_shards_start_with_the_usual_locked_memory() {
+fn several_nodes_of_sixteen_workers_start_with_the_default_memlock_limit() {
     let nodes = [(); 3].map(|()| with_locked_memory(16, 8 << 20).node());
     for node in &nodes {
         assert_eq!(node.connect().run("SET key value").text(), "OK");
     }
-    // The executor of files is there too.
+    // File I/O works too.
     assert_eq!(nodes[2].connect().run("SAVE").text(), "OK");
 }
 
-/// It said that it was ready, and stopped.
+/// Regression: a node that cannot create its rings must fail before it reports that it is ready.
 #[test]
 fn a_node_without_memory_for_its_rings_does_not_start_and_says_why() {
     if !rings_count_as_locked() {
-        eprintln!("not run: this kernel does not count rings as locked memory");
+        eprintln!("skipped: this kernel does not count rings as locked memory");
         return;
     }
     let (status, log) = with_locked_memory(16, 1 << 20).refused();
     assert!(!status.success());
     assert!(log.contains("1024 KiB") && log.contains("ulimit -l"), "{log}");
-    assert_eq!(log.matches("io_uring").count(), 1, "it is said once:\n{log}");
+    assert_eq!(log.matches("io_uring").count(), 1, "the error is logged once:\n{log}");
 }
 
-/// Both pinned their cores to the first CPUs of the machine, whatever idled behind them.
+/// Regression: two nodes must not both pin their workers to the machine's first CPUs.
 #[test]
-fn two_nodes_do_not_pin_cores_to_the_same_cpu() {
+fn two_nodes_do_not_pin_workers_to_the_same_cpu() {
     let pinned = |log: &str| -> Vec<String> {
         let cpus = log.split_once(", cpus=").unwrap().1.split_once(", PID").unwrap().0;
         cpus.split(',').filter(|cpu| *cpu != "any").map(str::to_owned).collect()
@@ -72,11 +76,11 @@ fn two_nodes_do_not_pin_cores_to_the_same_cpu() {
     assert!(first.iter().all(|cpu| !second.contains(cpu)), "{first:?} and {second:?}");
 }
 
-/// A control group with half a CPU.
+/// A cgroup with a quota of half a CPU.
 struct HalfCpu(PathBuf);
 
 impl HalfCpu {
-    /// `None` where this process may not make one.
+    /// Returns `None` if this process cannot create a cgroup.
     fn new() -> Option<HalfCpu> {
         let name = format!("ringfort-test-{}", std::process::id());
         let limits = [
@@ -87,7 +91,7 @@ impl HalfCpu {
             let group = PathBuf::from(hierarchy).join(&name);
             fs::create_dir(&group).ok()?;
             let group = HalfCpu(group);
-            // Only where it is a file of the kernel's.
+            // The file exists only if the kernel created it, so this is a real cgroup.
             let file = group.0.join(file);
             (file.exists() && fs::write(&file, limit).is_ok()).then_some(group)
         })
@@ -96,13 +100,14 @@ impl HalfCpu {
 
 impl Drop for HalfCpu {
     fn drop(&mut self) {
-        eventually("nobody is in the group any more", || fs::remove_dir(&self.0).ok());
+        eventually("the cgroup is empty", || fs::remove_dir(&self.0).ok());
     }
 }
 
-/// In a container with half a CPU it took a shard for each of the machine's CPUs.
+/// Regression: the default number of workers must follow the container's CPU quota, not the
+/// machine's CPU count.
 #[test]
-fn a_node_follows_the_cpu_quota_of_its_group() {
+fn worker_count_follows_the_cgroup_cpu_quota() {
     let Some(group) = HalfCpu::new() else {
         return;
     };

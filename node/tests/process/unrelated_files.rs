@@ -1,4 +1,4 @@
-//! Files that happen to have a name which the node uses, and that it must leave alone.
+//! The node must not modify unrelated files that happen to have a name that it uses.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -38,8 +38,8 @@ fn only_a_stale_socket_is_replaced() {
     assert!(!Client::connect_unix(&path).run("PING").is_error());
 }
 
-/// Regression: containers that share a volume can have the same process ID, so that alone does not
-/// make a temporary file this node's.
+/// Regression: containers that share a volume can have the same process ID, so a matching PID does
+/// not prove that a temporary file belongs to this node.
 #[test]
 fn temporary_files_with_the_same_process_id_are_kept() {
     let mut node = Node::ringfort(1);
@@ -52,8 +52,8 @@ fn temporary_files_with_the_same_process_id_are_kept() {
     assert!(node.log().contains("is a temporary file of another process"), "{}", node.log());
 }
 
-/// Regression: a snapshot that cannot be examined is not a missing one. The node must not start
-/// empty and replace it with its next save.
+/// Regression: an inaccessible RDB must not be treated as missing. The node must not start empty
+/// and overwrite it with its next save.
 #[test]
 fn an_inaccessible_snapshot_stops_startup() {
     let node = Node::ringfort(1);

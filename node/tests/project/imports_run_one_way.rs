@@ -1,10 +1,11 @@
-//! The folders of the node's sources are rooms, and imports between them run one way: so each can be read, and changed,
-//! knowing only what is below it. A folder may use what its own parents hold, and they what it holds.
+//! Imports between the directories of `node/src` must be acyclic, so that each can be understood
+//! and changed knowing only its dependencies. Imports between a directory and its ancestors are
+//! allowed in both directions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// A folder's place in the tree of modules: `["data", "replication"]`.
+/// A module path, such as `["data", "replication"]`.
 type Room = Vec<String>;
 
 fn sources(folder: &Path, room: &Room, found: &mut Vec<(Room, PathBuf)>) {
@@ -19,7 +20,8 @@ fn sources(folder: &Path, room: &Room, found: &mut Vec<(Room, PathBuf)>) {
     }
 }
 
-/// The paths that `text` names from `start` on: `a::{b, c::D}` names two.
+/// Appends the paths at the start of `text` to `found`, each with `prefix`. `a::{b, c::D}` yields
+/// two paths.
 fn paths(text: &str, prefix: &Room, found: &mut Vec<Room>) {
     let mut path = prefix.clone();
     let mut rest = text.trim_start();
@@ -56,7 +58,7 @@ fn paths(text: &str, prefix: &Room, found: &mut Vec<Room>) {
     found.push(path);
 }
 
-/// What a file in `room` imports, as paths from the crate's root.
+/// Returns the imports of a file in the directory `room`, as paths from the crate root.
 fn imports(room: &Room, path: &Path) -> Vec<Room> {
     let text = std::fs::read_to_string(path).unwrap();
     let code: String = text
@@ -66,7 +68,8 @@ fn imports(room: &Room, path: &Path) -> Vec<Room> {
         .lines()
         .map(|line| line.split("//").next().unwrap().to_owned() + "\n")
         .collect();
-    // The module of a file lies in its folder's, but for that of `mod.rs`, which is the folder's own.
+    // A file is a child module of its directory, except `mod.rs`, which is the directory's own
+    // module.
     let own_depth = room.len() + usize::from(path.file_stem().unwrap() != "mod");
     let mut found = Vec::new();
     for (at, _) in code.match_indices("crate::") {
@@ -86,12 +89,12 @@ fn imports(room: &Room, path: &Path) -> Vec<Room> {
 }
 
 #[test]
-fn no_two_folders_import_each_other() {
+fn directory_imports_are_acyclic() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = Vec::new();
     sources(&root, &Vec::new(), &mut files);
     let rooms: BTreeSet<Room> = files.iter().map(|(room, _)| room.clone()).collect();
-    // From each room to those beside it that it imports, each with a file that does.
+    // Maps each directory to the sibling directories that it imports, each with an example file.
     let mut below: BTreeMap<Room, BTreeMap<Room, PathBuf>> = BTreeMap::new();
     for (room, file) in &files {
         for import in imports(room, file) {
@@ -110,7 +113,7 @@ fn no_two_folders_import_each_other() {
         let mut next: Vec<&Room> = vec![room];
         while let Some(one) = next.pop() {
             for (other, file) in below.get(one).into_iter().flatten() {
-                assert_ne!(other, room, "imports come back to {room:?} through {file:?}");
+                assert_ne!(other, room, "import cycle back to {room:?} through {file:?}");
                 if seen.insert(other) {
                     next.push(other);
                 }

@@ -1,5 +1,6 @@
-//! What a released version has written is read by all later ones: files under `released`, in folders named by the commit that
-//! wrote them. (Those of clusters and sentinels are with their parsers.)
+//! Files written by a released version must load in all later versions. The fixtures are under
+//! `released`, in directories named after the commit that wrote them. Cluster and sentinel fixtures
+//! are next to their parsers.
 
 use std::process::Command;
 
@@ -8,9 +9,9 @@ use crate::common::proxy::before_groups;
 use crate::common::users::logged_in;
 use crate::common::{Reply, Start, eventually};
 
-/// Replies to the same commands, whichever version of RDB the file has.
+/// The same commands get the same replies for every RDB version.
 #[test]
-fn data_is_whole_in_every_version_of_rdb() {
+fn every_released_rdb_version_loads() {
     let files: [(&str, &[u8]); 3] = [
         ("REDIS0009", include_bytes!("../released/35cfc23/redis9.rdb")),
         ("REDIS0010", include_bytes!("../released/35cfc23/redis10.rdb")),
@@ -43,7 +44,7 @@ fn data_is_whole_in_every_version_of_rdb() {
             let reply = client.run(command).to_string().replace('"', "");
             assert_eq!(reply, expected, "{command} with {magic}");
         }
-        // Readers of version 9 know no functions.
+        // RDB version 9 has no functions.
         if magic != "REDIS0009" {
             assert_eq!(client.run("FCALL twice 0 21"), Reply::Integer(42));
         }
@@ -55,7 +56,7 @@ fn data_is_whole_in_every_version_of_rdb() {
 }
 
 #[test]
-fn append_only_files_have_their_data() {
+fn released_aof_loads() {
     let before = Start::ringfort(1).node();
     let files = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/d7f0f39/appendonlydir");
     let copied = Command::new("cp").args(["-r", files]).arg(before.directory()).status();
@@ -65,12 +66,12 @@ fn append_only_files_have_their_data() {
     assert_eq!(client.run("LRANGE list 0 -1").texts(), ["a", "b"]);
     client.run("SELECT 3");
     assert_eq!(client.run("PEXPIRETIME later").integer(), 32_503_680_000_000);
-    // Their replication offset has no checksum, so it cannot be trusted.
+    // The replication offset in these files has no checksum, so it cannot be trusted.
     assert_eq!(node.info("master_replid2"), "0".repeat(40));
 }
 
 #[test]
-fn users_have_their_passwords_and_rights() {
+fn released_acl_file_keeps_passwords_and_permissions() {
     let start =
         Start::ringfort(1).with_file("users.acl", include_bytes!("../released/146118a/users.acl"));
     let node = start.option("--aclfile", "users.acl").node();
@@ -88,9 +89,9 @@ fn users_have_their_passwords_and_rights() {
     }
 }
 
-/// Nodes behind proxies keep the table of slots.
+/// The proxy's slot map is stored in the backend nodes.
 #[test]
-fn groups_behind_proxies_keep_their_slots() {
+fn released_proxy_slot_map_loads() {
     let files: [&[u8]; 2] = [
         include_bytes!("../released/35cfc23/group0.rdb"),
         include_bytes!("../released/35cfc23/group1.rdb"),

@@ -37,7 +37,7 @@ fn compare(list: &str, found: &Names) {
     assert!(new.is_empty(), "set RINGFORT_RECORD_NAMES=1 to add these to {list}: {new:?}");
 }
 
-/// The names that the servers of one role have shown. Many appear only in a certain state.
+/// The names collected from the servers of one role. Many appear only in a certain state.
 #[derive(Default)]
 struct Seen {
     commands: Names,
@@ -152,10 +152,10 @@ fn names_of_a_proxy() {
     let mut seen = Seen::default();
     for proxy in [before_servers(&[&backend], &[]), before_groups(&[&backend], &[])] {
         let mut client = proxy.connect();
-        eventually("it forwards", || (client.run("SET key value") == Reply::ok()).then_some(()));
+        eventually("the proxy forwards commands", || (client.run("SET key value") == Reply::ok()).then_some(()));
         // The proxy omits the keys of a backend that is slow to answer.
         let keyspace = || Some(client.run("INFO keyspace").text()).filter(|it| it.contains("db0:"));
-        seen.add_fields(&eventually("it counts keys", keyspace));
+        seen.add_fields(&eventually("the proxy reports key counts", keyspace));
         seen.add(&proxy);
     }
     seen.compare("proxy");

@@ -1,4 +1,5 @@
-//! Clients that know nothing of clusters write to one through a proxy, while it changes.
+//! Clients without cluster support write to a cluster through a proxy during failovers and
+//! resharding.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, RwLock};
@@ -12,9 +13,9 @@ use crate::common::proxy::{before_cluster, wait_until_missed};
 use crate::common::replication::{Server, wait_until_caught_up};
 use crate::common::{Client, Node, Reply, Start, eventually};
 
-/// Clients that each count in keys of their own, in pipelines, and check every answer.
+/// Background clients that increment their own keys in pipelines and check every reply.
 struct Counters {
-    /// Whoever has it for writing holds them up between two commands.
+    /// Taking the write lock pauses the clients between two pipelines.
     gate: Arc<RwLock<()>>,
     stops: Arc<AtomicBool>,
     rounds: Arc<AtomicU64>,
@@ -52,7 +53,7 @@ impl Counters {
 
     fn wait_for_more(&self) {
         let before = self.rounds.load(SeqCst);
-        eventually("the clients go on", || {
+        eventually("the clients make progress", || {
             let has_failed = self.threads.iter().any(JoinHandle::is_finished);
             assert!(!has_failed, "a client got a wrong answer");
             (self.rounds.load(SeqCst) >= before + 5 * CLIENTS as u64).then_some(())
@@ -66,7 +67,8 @@ impl Counters {
     }
 }
 
-/// Adds one to each of the client's keys, in one pipeline with reads and commands on several keys.
+/// Increments each of the client's keys and checks that it equals `count`, in one pipeline that
+/// also has GET and MGET.
 fn count_on(client: &mut Client, number: usize, count: i64) {
     let keys: Vec<String> = (0..KEYS).map(|key| format!("counter:{number}:{key}")).collect();
     let mut commands: Vec<Vec<&str>> = Vec::new();
@@ -84,9 +86,10 @@ fn count_on(client: &mut Client, number: usize, count: i64) {
     assert_eq!(replies[2 * KEYS], Reply::Array(vec![text; KEYS]), "MGET");
 }
 
-/// The primary dies between two writes, which have reached its replica: nothing is lost, and clients only wait.
+/// The primary dies after its writes have reached the replica. Nothing is lost, and clients only
+/// see a delay.
 #[test]
-fn clients_do_not_notice_that_a_primary_dies() {
+fn failover_is_transparent_to_clients() {
     let mut nodes = cluster(&[OURS; 3], &[(OURS, 0), (OURS, 1), (OURS, 2)]);
     let proxy = before_cluster(&nodes, &["timeout 60000"]);
     let counters = Counters::start(&proxy);
@@ -101,16 +104,17 @@ fn clients_do_not_notice_that_a_primary_dies() {
     assert!(is_primary(&nodes[3]));
     nodes[0].start_again();
     counters.wait_for_more();
-    // And by hand, at any moment.
+    // Then a manual failover, without pausing the clients.
     wait_until_settled(&nodes.iter().collect::<Vec<_>>());
     assert_eq!(nodes[4].connect().run("CLUSTER FAILOVER"), Reply::ok());
     wait_until_primary(&nodes[4]);
     counters.finish();
 }
 
-/// Its replies were counted on from where the first attempt had ended, and those behind it went to the wrong clients.
+/// Regression: when a transaction is retried after a redirection, its replies must be counted from
+/// the start, or later replies go to the wrong clients.
 #[test]
-fn a_transaction_whose_slot_has_moved_is_sent_again_as_a_whole() {
+fn redirected_transaction_is_retried_as_a_whole() {
     let nodes = cluster(&[OURS; 2], &[]);
     let proxy = before_cluster(&nodes, &[]);
     let (mut client, mut other) = (proxy.connect(), proxy.connect());
@@ -129,9 +133,10 @@ fn a_transaction_whose_slot_has_moved_is_sent_again_as_a_whole() {
     }
 }
 
-/// It was run hundreds of times, and other clients were sent wherever it said.
+/// Regression: an error that a script returns must not be treated as a retry request or a
+/// redirection.
 #[test]
-fn a_script_runs_once_whatever_error_it_answers() {
+fn script_runs_once_whatever_error_it_returns() {
     let nodes = cluster(&[OURS], &[]);
     let proxy = before_cluster(&nodes, &["timeout 300"]);
     let mut client = proxy.connect();
@@ -146,7 +151,7 @@ fn a_script_runs_once_whatever_error_it_answers() {
     let elsewhere = format!("MOVED 5 {}", stranger.local_addr().unwrap());
     let script = "return redis.error_reply(ARGV[1])";
     assert_eq!(client.call(&["EVAL", script, "1", "runs", &elsewhere]).error(), elsewhere);
-    assert!(stranger.accept().is_err(), "a script has sent the proxy to a stranger");
+    assert!(stranger.accept().is_err(), "the proxy followed a redirection forged by a script");
 }
 
 fn move_slots(kind: Server) {
@@ -171,22 +176,22 @@ fn move_slots(kind: Server) {
     }
     counters.finish();
     let resent: u64 = proxy.info("proxy_commands_sent_again").parse().unwrap();
-    assert!(resent > 0, "no command met a slot that moved");
+    assert!(resent > 0, "no command was redirected");
     assert_eq!(proxy.info("proxy_failed_commands"), "0");
 }
 
 #[test]
-fn clients_do_not_notice_that_slots_move() {
+fn resharding_is_transparent_to_clients() {
     move_slots(OURS);
 }
 
 #[test]
-fn clients_do_not_notice_that_slots_of_redis_move() {
+fn resharding_a_redis_cluster_is_transparent_to_clients() {
     move_slots(Server::Redis);
 }
 
-/// Regression: blocked clients follow a failover, although the old primary hangs and never closes
-/// their connections.
+/// Regression: blocked clients must follow a failover, even if the old primary hangs and never
+/// closes their connections.
 #[test]
 fn blocked_clients_follow_a_failover_from_a_hung_primary() {
     let mut nodes = cluster(&[OURS; 3], &[(OURS, 0)]);
@@ -204,7 +209,7 @@ fn blocked_clients_follow_a_failover_from_a_hung_primary() {
     nodes[0].signal(19);
     wait_until_primary(&nodes[3]);
     let mut producer = nodes[3].connect();
-    eventually("it takes writes", || (!producer.run("RPUSH {b}jobs a a").is_error()).then_some(()));
+    eventually("the new primary accepts writes", || (!producer.run("RPUSH {b}jobs a a").is_error()).then_some(()));
     for (patient, impatient) in &mut clients {
         assert_eq!(patient.read().texts(), ["{b}jobs", "a"]);
         assert_eq!(impatient.read(), Reply::NullArray);

@@ -10,16 +10,16 @@ use crate::common::proxy::{before_groups, wait_until_missed};
 use crate::common::replication::{Server, wait_until_caught_up};
 use crate::common::{Client, Node, Reply, Start, eventually, sentinel};
 
-/// Waits until all slots are at this group.
+/// Waits until the proxy reports all slots at `group`.
 fn wait_until_moved(proxy: &Node, group: usize) {
-    eventually("all slots are there", || {
+    eventually("all slots have moved", || {
         let state = proxy.connect().run("PROXY SLOTS").text();
         let slots: Vec<&str> = state.lines().filter(|line| line.starts_with("slots")).collect();
         (slots == [format!("slots 0-1023: at group {group}")]).then_some(())
     });
 }
 
-/// Adds to counters through one of the proxies, and looks at every answer.
+/// Increments client `number`'s counters through a proxy and checks that each equals `round`.
 fn count(client: &mut Client, number: usize, round: i64) {
     let keys: Vec<String> = (0..40).map(|key| format!("{{{number}:{key}}}")).collect();
     let mut commands: Vec<Vec<String>> = Vec::new();
@@ -55,7 +55,7 @@ fn move_back_and_forth(kinds: [Server; 2]) {
             })
         })
         .collect();
-    // One waits for an element all the while, wherever its key goes.
+    // One client stays blocked throughout, while its key moves between groups.
     let mut waiting = proxies[0].connect();
     waiting.send_command(&["BLPOP", "waited", "0"]);
     for group in [1, 0, 1] {
@@ -67,7 +67,7 @@ fn move_back_and_forth(kinds: [Server; 2]) {
     stops.store(true, SeqCst);
     for (number, client) in clients.into_iter().enumerate() {
         let rounds = client.join().expect("all answers were right");
-        assert!(rounds > 3, "client {number} did {rounds} rounds only");
+        assert!(rounds > 3, "client {number} completed only {rounds} rounds");
     }
     assert_eq!(proxies[1].connect().run("RPUSH waited here"), Reply::Integer(1));
     assert_eq!(waiting.read().texts(), ["waited", "here"]);
@@ -77,19 +77,19 @@ fn move_back_and_forth(kinds: [Server; 2]) {
 }
 
 #[test]
-fn clients_do_not_notice_that_slots_move_between_groups_of_redis() {
+fn slot_moves_between_redis_groups_are_transparent() {
     move_back_and_forth([Server::Redis; 2]);
 }
 
 #[test]
-fn clients_do_not_notice_that_slots_move_between_groups_of_ours() {
+fn slot_moves_between_ringfort_groups_are_transparent() {
     move_back_and_forth([Server::Ours(1); 2]);
 }
 
-/// A node of Redis does nothing else while it sends a key: two that sent each other keys stood still until one gave up, and
-/// then again, for minutes.
+/// Regression: moves in opposite directions must not deadlock. Redis blocks during MIGRATE, so two
+/// nodes that send each other keys would stall until a timeout.
 #[test]
-fn groups_of_redis_change_places() {
+fn redis_groups_swap_slots_without_deadlock() {
     let nodes = [0; 2].map(|_| Server::Redis.node());
     let proxy = before_groups(&[&nodes[0], &nodes[1]], &["timeout 5000"]);
     let mut client = proxy.connect();
@@ -99,7 +99,7 @@ fn groups_of_redis_change_places() {
     assert_eq!(client.run("PROXY MOVE 0 511 1"), Reply::ok());
     assert_eq!(client.run("PROXY MOVE 512 1023 0"), Reply::ok());
     let mut key = 0;
-    eventually("all slots are there", || {
+    eventually("all slots have moved", || {
         for _ in 0..100 {
             key = (key + 7) % 20_000;
             assert_eq!(client.run(&format!("GET key:{key}")).text(), key.to_string());
@@ -110,7 +110,8 @@ fn groups_of_redis_change_places() {
     });
 }
 
-/// A group that is known by its name moves on to the replica that sentinels have put in the primary's place.
+/// A group that is configured by its Sentinel name switches to the promoted replica after a
+/// failover.
 #[test]
 fn a_group_follows_its_sentinels() {
     let mut nodes = sentinel::group(Server::Ours(1));
@@ -134,9 +135,9 @@ fn a_group_follows_its_sentinels() {
     assert_ne!(sentinel::primary_port(&watcher), old_port);
 }
 
-/// Whatever is the first thing on a connection to a node that does not know this proxy yet.
+/// Any command may be the first on a connection to a node that does not know this proxy yet.
 #[test]
-fn the_first_commands_of_every_kind_find_their_way() {
+fn any_command_works_as_the_first_on_a_connection() {
     let nodes = [0; 2].map(|_| Server::Redis.node());
     let proxy = before_groups(&[&nodes[0], &nodes[1]], &[]);
     let (mut client, mut listener) = (proxy.connect(), proxy.connect());
@@ -153,14 +154,15 @@ fn the_first_commands_of_every_kind_find_their_way() {
     assert_eq!(client.run("KEYS *").members().len(), 4);
 }
 
-/// Moves waited for it until its leases were over.
+/// Regression: a proxy must release its leases on shutdown, so that slot moves do not wait for them
+/// to expire.
 #[test]
-fn a_proxy_that_is_stopped_leaves_nothing_that_others_wait_for() {
+fn proxy_releases_its_leases_on_shutdown() {
     let nodes = [Server::Redis, Server::Ours(1)].map(Server::node);
     let mut proxies = [0; 2].map(|_| before_groups(&[&nodes[0], &nodes[1]], &[]));
     let leases = |node: &Node| node.connect().run("HLEN {ringfort-proxy}:leases").integer();
     for node in &nodes {
-        eventually("both have leases", || (leases(node) == 2).then_some(()));
+        eventually("both proxies have leases", || (leases(node) == 2).then_some(()));
     }
     let mut client = proxies[1].connect();
     assert_eq!(client.run("SET a 1"), Reply::ok());
@@ -174,7 +176,7 @@ fn a_proxy_that_is_stopped_leaves_nothing_that_others_wait_for() {
 /// short enough for slots to close in time on a loaded machine.
 const TAGS: [&str; 4] = ["t", "u", "v", "w"];
 
-/// A proxy whose first group has the slots of [`TAGS`].
+/// Starts a proxy whose first group has the slots of [`TAGS`].
 fn proxy_for_tags(nodes: &[Node; 2], workers: usize) -> Node {
     let slots = TAGS.map(|tag| Slot::of(tag.as_bytes()).to_string()).join(" ");
     let lines = [
@@ -187,7 +189,7 @@ fn proxy_for_tags(nodes: &[Node; 2], workers: usize) -> Node {
 
 fn wait_until_tags_moved(proxy: &Node, group: usize) {
     let (mut client, place) = (proxy.connect(), format!(": at group {group}\n"));
-    eventually("all slots are there", || {
+    eventually("all slots have moved", || {
         (client.run("PROXY SLOTS").text().matches(&place).count() == TAGS.len()).then_some(())
     });
 }
@@ -257,7 +259,7 @@ fn the_slot_map_survives_eviction() {
         assert!(proxy.wait_for_log(warning));
     }
 
-    // Without a proxy, the nodes' copy does.
+    // With no proxy running, the map is restored from the nodes' second copy.
     proxy.signal(9);
     proxy.wait();
     evict("DEL {ringfort-proxy}:slots");
@@ -289,8 +291,8 @@ fn move_to_a_full_group(server: Server, workers: usize) {
     set_maxmemory(&nodes[1], "1");
     start_move(&mut client);
 
-    // One key has arrived, and the source is full too. The mover must not get through meanwhile,
-    // so the key is written directly.
+    // Simulate that one key has moved and the source is full too. The key is written directly,
+    // because the move must stay stuck.
     let put = "redis.call('DEL', KEYS[1]) return redis.call('SET', KEYS[1], 2)";
     assert_eq!(nodes[1].connect().call(&["EVAL", put, "1", "{t}there"]), Reply::ok());
     assert_eq!(nodes[0].connect().run("DEL {t}there"), Reply::Integer(1));
@@ -323,7 +325,7 @@ fn a_move_to_a_full_group_of_redis_keeps_keys_readable() {
 }
 
 #[test]
-fn a_move_to_a_full_group_of_ours_keeps_keys_readable() {
+fn a_move_to_a_full_group_of_ringfort_keeps_keys_readable() {
     move_to_a_full_group(Server::Ours(4), 4);
 }
 
@@ -336,8 +338,8 @@ fn a_busy_key_does_not_take_other_keys_with_it() {
     assert_eq!(client.run("MSET {t}busy 1 {t}refused 2"), Reply::ok());
     assert_eq!(target.run("ACL SETUSER default -restore"), Reply::ok());
     assert_eq!(client.run("PROXY MOVE 0 1023 1"), Reply::ok());
-    eventually("it is stuck", || client.run("PROXY SLOTS").text().contains("NOPERM").then_some(()));
-    // A MIGRATE that timed out leaves a key at both groups.
+    eventually("the move is stuck", || client.run("PROXY SLOTS").text().contains("NOPERM").then_some(()));
+    // A MIGRATE that timed out leaves the key in both groups.
     assert_eq!(target.run("SET {t}busy 1"), Reply::ok());
     assert_eq!(target.call(&["ACL", "SETUSER", "default", "(+restore ~{t}busy)"]), Reply::ok());
     assert_eq!(client.run("MGET {t}busy {t}refused").texts(), ["1", "2"]);

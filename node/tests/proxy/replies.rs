@@ -1,4 +1,4 @@
-//! Random commands through a proxy get the same replies, and leave the same data, as with Redis itself.
+//! Random commands through a proxy produce the same replies and data as directly in Redis.
 
 use crate::common::Random;
 use crate::common::differential::{CONNECTIONS, Generator, Ours, Step, compare_nodes};
@@ -22,7 +22,8 @@ const COMMANDS: [(&str, Generator); 10] = [
     ("scripts", scripts),
 ];
 
-/// Without SELECT in the middle: whoever shares the connection to the node would be in that database too.
+/// Removes SELECT inside transactions, which would also switch the database of other clients that
+/// share the upstream connection.
 fn without_select(mut sequence: Vec<Step>) -> Vec<Step> {
     let mut is_queueing = [false; CONNECTIONS];
     sequence.retain(|Step { connection, words }| {
@@ -49,17 +50,17 @@ fn check(kind: Server) {
     let data = kind.node();
     let front = before_servers(&[&data], &[]);
     for (name, generator) in COMMANDS {
-        let name = format!("{name} through a proxy before {kind:?}");
+        let name = format!("{name} through a proxy for {kind:?}");
         compare_nodes(&name, &Ours { front: &front, data: &data }, 2, 2000, generator);
     }
 }
 
 #[test]
-fn a_proxy_before_redis_answers_as_redis() {
+fn proxy_for_redis_matches_redis() {
     check(Server::Redis);
 }
 
 #[test]
-fn a_proxy_before_a_node_of_ours_answers_as_redis() {
+fn proxy_for_ringfort_matches_redis() {
     check(Server::Ours(1));
 }

@@ -1,5 +1,5 @@
-//! A proxy before single nodes: who has which key, what becomes of commands whose node does not answer, and a thousand
-//! clients at once.
+//! A proxy for independent servers: key distribution, unresponsive backends, and a thousand
+//! concurrent clients.
 
 use std::process::Command;
 
@@ -22,7 +22,7 @@ fn fill(client: &mut Client, keys: usize) {
 }
 
 #[test]
-fn every_server_has_its_part_of_the_keys_and_commands_reach_all_of_them() {
+fn keys_are_distributed_and_keyspace_commands_reach_all_servers() {
     let nodes = redis_nodes(3);
     let proxy = before_servers(&nodes.iter().collect::<Vec<_>>(), &["ring ketama md5 {}"]);
     let mut client = proxy.connect();
@@ -54,11 +54,11 @@ fn every_server_has_its_part_of_the_keys_and_commands_reach_all_of_them() {
 }
 
 #[test]
-fn keys_that_live_apart_are_named_where_a_command_cannot_be_split() {
+fn cross_server_errors_name_the_keys() {
     let nodes = redis_nodes(3);
     let proxy = before_servers(&nodes.iter().collect::<Vec<_>>(), &["ring {}"]);
     let mut client = proxy.connect();
-    // Of so many keys not all live together.
+    // Among this many keys, some are on a different server than `a`.
     let apart = (1..20).map(|key| client.call(&["RENAME", "a", &format!("b{key}")]).to_string());
     let refusals: Vec<String> = apart.filter(|reply| reply.contains("CROSSSLOT")).collect();
     assert!(!refusals.is_empty() && refusals[0].contains("'a' and 'b"), "{refusals:?}");
@@ -70,7 +70,7 @@ fn keys_that_live_apart_are_named_where_a_command_cannot_be_split() {
     assert_eq!(client.run("EXEC"), Reply::Array(vec![Reply::Integer(2), Reply::Integer(1)]));
     let refused = client.run("WAIT 0 0").to_string();
     assert!(refused.contains("'wait' is not available through a proxy"), "{refused}");
-    // SORT would have looked only where the list is.
+    // SORT can only read pattern keys on the server that has the list.
     client.run("RPUSH {x}list 1 2 3");
     client.run("MSET {x}w1 3 {x}w2 2 {x}w3 1");
     let sorted = client.run("SORT {x}list BY {x}w* GET # GET {x}w*").to_string();
@@ -86,7 +86,7 @@ fn keys_that_live_apart_are_named_where_a_command_cannot_be_split() {
     assert_eq!(client.run("SHUTDOWN ABORT").error(), "ERR No shutdown in progress.");
 }
 
-/// Keys of each of two servers.
+/// Fills two servers through the proxy and returns one key from each.
 fn keys_of_each(client: &mut Client, nodes: &[Node]) -> [String; 2] {
     fill(client, 50);
     let of = |node: &Node| {
@@ -98,7 +98,7 @@ fn keys_of_each(client: &mut Client, nodes: &[Node]) -> [String; 2] {
 }
 
 #[test]
-fn a_server_that_hangs_dies_or_returns_concerns_only_its_own_keys() {
+fn server_failure_affects_only_its_own_keys() {
     let mut nodes = redis_nodes(2);
     let proxy = before_servers(&nodes.iter().collect::<Vec<_>>(), &["timeout 1000"]);
     let mut client = proxy.connect();
@@ -117,16 +117,16 @@ fn a_server_that_hangs_dies_or_returns_concerns_only_its_own_keys() {
         "{refused}"
     );
     nodes[0].signal(18);
-    eventually("it is asked again", || (!client.call(&["GET", &lost]).is_error()).then_some(()));
+    eventually("the proxy uses the server again", || (!client.call(&["GET", &lost]).is_error()).then_some(()));
 
     nodes[0].signal(9);
     nodes[0].wait();
-    eventually("its end is known", || client.call(&["GET", &lost]).is_error().then_some(()));
+    eventually("the proxy notices that the server is down", || client.call(&["GET", &lost]).is_error().then_some(()));
     let refused = client.call(&["GET", &lost]).to_string();
     assert!(refused.contains(&address), "{refused}");
     assert!(!client.call(&["GET", &kept]).is_error());
     nodes[0].start_again();
-    eventually("it is asked again", || (!client.call(&["GET", &lost]).is_error()).then_some(()));
+    eventually("the proxy uses the server again", || (!client.call(&["GET", &lost]).is_error()).then_some(()));
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn keys_of_a_dead_server_go_to_the_others_until_it_returns() {
     assert_eq!(watching.call(&["WATCH", &lost]), Reply::ok());
     nodes[0].signal(9);
     nodes[0].wait();
-    // It only takes a little longer.
+    // The command is only delayed; it does not fail.
     assert_eq!(client.call(&["GET", &lost]), NOTHING);
     watching.run("MULTI");
     watching.call(&["SET", &lost, "unwatched"]);
@@ -147,7 +147,7 @@ fn keys_of_a_dead_server_go_to_the_others_until_it_returns() {
     assert_eq!(client.call(&["SET", &lost, "elsewhere"]), Reply::ok());
     assert_eq!(nodes[1].connect().call(&["GET", &lost]).text(), "elsewhere");
     nodes[0].start_again();
-    eventually("it has its keys again", || (client.call(&["GET", &lost]) == NOTHING).then_some(()));
+    eventually("the server owns its keys again", || (client.call(&["GET", &lost]) == NOTHING).then_some(()));
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn a_thousand_clients_get_their_own_answers() {
 }
 
 #[test]
-fn messages_reach_who_listens_through_the_proxy() {
+fn pubsub_works_through_the_proxy() {
     let nodes = redis_nodes(2);
     let proxy = before_servers(&nodes.iter().collect::<Vec<_>>(), &[]);
     let (mut listener, mut other) = (proxy.connect(), proxy.connect());
@@ -197,7 +197,7 @@ fn messages_reach_who_listens_through_the_proxy() {
 }
 
 #[test]
-fn usual_clients_and_job_queues_work_through_the_proxy() {
+fn client_libraries_and_job_queues_work_through_the_proxy() {
     let node = Server::Ours(1).node();
     let proxy = before_servers(&[&node], &[]);
     let programs = [
@@ -220,9 +220,9 @@ fn usual_clients_and_job_queues_work_through_the_proxy() {
     assert_eq!(output.expect("redis-cli runs").stdout, b"OK\n");
 }
 
-/// The SET behind a SELECT that failed was run in database 0.
+/// Regression: if SELECT fails on the backend, later commands must not run in database 0.
 #[test]
-fn nothing_runs_in_another_database_than_asked_for() {
+fn commands_never_run_in_the_wrong_database() {
     let node = Start::redis().option("--databases", "1").node();
     let proxy = before_servers(&[&node], &[]);
     let mut client = proxy.connect();
@@ -240,7 +240,8 @@ fn watched_keys_stay_watched_whatever_the_client_does_meanwhile() {
     let (mut client, mut other) = (proxy.connect(), proxy.connect());
     let [watched, elsewhere] = keys_of_each(&mut client, &nodes).map(|key| format!("{{{key}}}"));
     let list = format!("{elsewhere}:list");
-    // `changes`: whether EXEC finds something changed. Waiting elsewhere takes the connection that watches.
+    // `changes` is whether EXEC must abort. A blocking command for another server takes over the
+    // upstream connection that holds the WATCH.
     let mut check = |changes: bool, steps: &mut dyn FnMut(&mut Client, &mut Client)| {
         assert_eq!(client.call(&["WATCH", &watched]), Reply::ok());
         steps(&mut client, &mut other);
@@ -259,7 +260,7 @@ fn watched_keys_stay_watched_whatever_the_client_does_meanwhile() {
 }
 
 #[test]
-fn a_client_that_waits_for_keys_can_be_called_back() {
+fn client_unblock_works_through_the_proxy() {
     let mut nodes = redis_nodes(1);
     let proxy = before_servers(&[&nodes[0]], &["eject yes", "timeout 60000"]);
     let (mut waiting, mut other) = (proxy.connect(), proxy.connect());
@@ -274,10 +275,10 @@ fn a_client_that_waits_for_keys_can_be_called_back() {
     waiting.send_command(&["BLMOVE", "list", "to", "LEFT", "LEFT", "0"]);
     unblock(&mut other, "ERROR");
     assert!(waiting.read().to_string().contains("UNBLOCKED"));
-    // What it waited for is not taken from the next one.
+    // The cancelled commands do not consume the next element.
     assert_eq!(other.run("RPUSH list here"), Reply::Integer(1));
     assert_eq!(waiting.run("BLPOP list 0").texts(), ["list", "here"]);
-    // Also while its command waits for the node.
+    // CLIENT UNBLOCK also works while the command waits for a dead backend.
     nodes[0].signal(9);
     nodes[0].wait();
     waiting.send_command(&["BLPOP", "list", "0"]);
@@ -289,7 +290,7 @@ fn a_client_that_waits_for_keys_can_be_called_back() {
 }
 
 #[test]
-fn functions_are_told_in_the_clients_protocol() {
+fn function_replies_use_the_clients_protocol() {
     let node = Node::ringfort(1);
     let proxy = before_servers(&[&node], &[]);
     let code = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
@@ -306,7 +307,7 @@ fn functions_are_told_in_the_clients_protocol() {
 
 /// Regression: a blocking command on a hung node ends soon after its own timeout.
 #[test]
-fn a_blocked_client_does_not_outwait_its_timeout_on_a_hung_server() {
+fn blocking_command_times_out_on_a_hung_server() {
     let mut node = Server::Redis.node();
     let proxy = before_servers(&[&node], &["timeout 500"]);
     node.signal(19);
@@ -365,7 +366,7 @@ fn a_slow_reader_makes_the_proxy_buffer_few_replies() {
         for read in 0..40 {
             assert_eq!(client.read(), Reply::bulk(&value));
             let fetched: usize = node.info("keyspace_hits").parse().expect("a number");
-            // The sockets' buffers hold some replies too.
+            // The socket buffers hold some replies too.
             assert!(fetched < read + 100, "{fetched} replies fetched, {read} read");
         }
     }

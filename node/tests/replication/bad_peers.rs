@@ -1,9 +1,9 @@
-//! Primaries that lie and replicas that misbehave. A failed sync leaves the old data where it was and is
-//! tried again, unless the data would be refused again; a stream that cannot be understood breaks the link and nothing else.
+//! Faulty primaries and misbehaving replicas. A failed sync keeps the old data and is retried,
+//! unless the same data would be rejected again. An invalid replication stream breaks the link and
+//! has no other effect.
 //!
-//! The bad primary is a thread of the test that speaks just enough of the handshake. Where Redis itself
-//! is weaker than what is asked of Ringfort (it ends the process over a bad file, goes on behind a
-//! command that it does not know), the assertion is made for Ringfort alone.
+//! The faulty primary is a mock on a test thread. Where Redis gives weaker guarantees (it exits on
+//! a bad RDB and continues after an unknown command), the assertions apply only to Ringfort.
 
 use std::io::Write;
 use std::net::TcpListener;
@@ -24,8 +24,8 @@ use crate::common::{Client, Node, Reply, eventually};
 
 const OTHER_REPLID: &str = "fedcba9876543210fedcba9876543210fedcba98";
 
-/// The ways of loading a snapshot. Redis empties itself before it loads a file, and ends when the file
-/// is bad: there only the way that keeps the old data until the new is complete can be compared.
+/// Returns the `repl-diskless-load` modes to test. Redis flushes its data before loading a file and
+/// exits if the file is bad, so only `swapdb` can be tested against it.
 fn ways_of_loading() -> &'static [&'static str] {
     if testing_redis() { &["swapdb"] } else { &["disabled", "on-empty-db", "swapdb"] }
 }
@@ -34,7 +34,8 @@ fn check_failed_sync(what: &str, answer: Vec<u8>) {
     check_failed_syncs(&[(what, answer)]);
 }
 
-/// Some side by side, because most of a check is waiting for the next try; not all, because each starts a node.
+/// Runs the cases in small parallel batches: a check mostly waits for the next retry, but each one
+/// starts a node.
 fn check_failed_syncs(cases: &[(&str, Vec<u8>)]) {
     const SIDE_BY_SIDE: usize = 6;
     let all = cases.iter().flat_map(|case| ways_of_loading().iter().map(move |load| (case, *load)));
@@ -48,8 +49,8 @@ fn check_failed_syncs(cases: &[(&str, Vec<u8>)]) {
     }
 }
 
-/// A replica that is told this at its first try keeps its old data, tries again, and takes the good
-/// snapshot that it gets then.
+/// Asserts that a replica whose PSYNC gets the faulty `answer` keeps its old data, retries, and
+/// then loads a valid snapshot.
 fn check_failed_load(what: &str, answer: &[u8], load: &str) {
     let bad = answer.to_vec();
     let good = Arc::new(AtomicBool::new(false));
@@ -81,29 +82,30 @@ fn check_failed_load(what: &str, answer: &[u8], load: &str) {
 }
 
 #[test]
-fn a_wrong_mark_at_the_end_of_a_snapshot() {
+fn wrong_eof_marker_fails_the_sync() {
     check_failed_sync("wrong mark", marked(&snapshot(), &[b'x'; 40]));
     check_failed_sync("half a mark", marked(&snapshot(), &[b'm'; 20]));
     check_failed_sync("no mark", marked(&snapshot(), b""));
 }
 
 #[test]
-fn a_snapshot_that_stops_half_way() {
+fn truncated_snapshot_fails_the_sync() {
     let whole = snapshot();
     let half = &whole[..whole.len() / 2];
-    check_failed_sync("cut before its mark", marked(half, b""));
+    check_failed_sync("truncated, with an EOF marker", marked(half, b""));
     let mut cut = full_resync();
     cut.extend_from_slice(format!("${}\r\n", whole.len()).as_bytes());
     cut.extend_from_slice(half);
-    check_failed_sync("cut before its length", cut);
-    check_failed_sync("nothing at all", full_resync());
+    check_failed_sync("truncated, with a length prefix", cut);
+    check_failed_sync("no snapshot data", full_resync());
 }
 
-/// Data that can never be taken was asked for every few seconds, at the price of a snapshot each time.
+/// Regression: a replica must not keep retrying a snapshot that it can never load, because each
+/// retry costs the primary a new snapshot.
 #[test]
-fn what_can_never_be_read_is_asked_for_once() {
+fn unloadable_snapshot_is_not_retried() {
     if testing_redis() {
-        return; // It asks again and again.
+        return; // Redis retries indefinitely.
     }
     let with = |at: usize, bytes: &[u8]| {
         let mut snapshot = snapshot();
@@ -127,8 +129,9 @@ fn what_can_never_be_read_is_asked_for_once() {
     });
 }
 
-/// A replica that is told this keeps its old data and says why. It asks again when the primary has another history
-/// (`is_renamed`), or when it is told to.
+/// Asserts that a replica whose PSYNC gets the unloadable `answer` keeps its old data and reports
+/// `what`. It retries only when the primary's replication ID changes (`is_renamed`), or after
+/// another REPLICAOF.
 fn check_refused_data(what: &str, answer: Vec<u8>, load: &str, is_renamed: bool) {
     let primary = FakePrimary::start(move |number, _| match number {
         1 => Answer::AndClose(answer.clone()),
@@ -138,7 +141,7 @@ fn check_refused_data(what: &str, answer: Vec<u8>, load: &str, is_renamed: bool)
     let mut client = replica.connect();
     client.run("SET old data");
     follow_port(&replica, primary.port);
-    // It looks every few seconds whether the primary is another.
+    // The replica polls INFO every few seconds to detect a new replication ID.
     primary.wait_for_questions(2);
     assert_eq!(primary.asked().len(), 1, "{what}");
     let fault = replica.info("primary_link_last_fault");
@@ -155,12 +158,12 @@ fn check_refused_data(what: &str, answer: Vec<u8>, load: &str, is_renamed: bool)
     assert_eq!(client.run("GET new"), Reply::bulk("data"), "{what}");
 }
 
-/// A full sync was received into the configured file, so that one which was not whole replaced the last good save, and
-/// the node could not start again. Now the file gets its name when its data is in place.
+/// Regression: an incomplete full sync must not replace the last good RDB. The received file is
+/// renamed only after its data has been loaded.
 #[test]
-fn only_a_whole_snapshot_takes_the_place_of_the_saved_file() {
+fn only_a_valid_snapshot_replaces_the_saved_rdb() {
     if testing_redis() {
-        return; // It ends itself.
+        return; // Redis exits.
     }
     let whole = snapshot();
     let mut bad = whole.clone();
@@ -188,14 +191,14 @@ fn only_a_whole_snapshot_takes_the_place_of_the_saved_file() {
     assert_eq!(names, ["dump.rdb"]);
 }
 
-/// A file that could not be written was found out about when the whole snapshot had been sent; until then nothing took what
-/// came, and the link stood still for as long as `repl-timeout`. Now it ends when the file does.
+/// Regression: if the replica cannot write the received snapshot to disk, the sync must fail
+/// immediately instead of stalling until `repl-timeout`.
 #[test]
 fn a_full_sync_whose_file_cannot_be_written_fails_at_once() {
     if testing_redis() {
-        return; // It ends itself.
+        return; // Redis exits.
     }
-    // Much is announced, little sent.
+    // Declare a large snapshot but send only its start.
     let mut begun = full_resync();
     begun.extend_from_slice(b"$100000000\r\n");
     begun.extend_from_slice(&snapshot()[..20]);
@@ -222,12 +225,12 @@ fn a_full_sync_whose_file_cannot_be_written_fails_at_once() {
     assert_eq!(client.run("GET new"), Reply::bulk("data"));
 }
 
-/// A DEBUG RELOAD and a full sync that was loaded as it came filled the same databases. Now a reload is refused while a full
-/// sync has the claim, and a full sync that comes during a reload is tried again.
+/// Regression: DEBUG RELOAD and a diskless full sync must not load into the same databases. A
+/// reload is rejected during a full sync, and a full sync during a reload is retried.
 #[test]
-fn a_reload_and_a_full_sync_keep_out_of_each_other_s_way() {
+fn debug_reload_and_full_sync_exclude_each_other() {
     if testing_redis() {
-        return; // It has one thread.
+        return; // Redis is single-threaded.
     }
     let whole = counted(&snapshot());
     let (begun, rest) = whole.split_at(whole.len() - 12);
@@ -241,14 +244,14 @@ fn a_reload_and_a_full_sync_keep_out_of_each_other_s_way() {
     client.run("SET old data");
     follow_port(&replica, primary.port);
     eventually("the snapshot begins", || (replica.info("async_loading") == "1").then_some(()));
-    eventually("the primary stays", || primary.link.lock().unwrap().as_ref().map(|_| ()));
+    eventually("the replica is connected", || primary.link.lock().unwrap().as_ref().map(|_| ()));
     assert_eq!(client.run("DEBUG RELOAD").error(), "ERR Data is being loaded already");
     assert_eq!(client.run("GET old"), Reply::bulk("data"));
     primary.send(rest);
     wait_for_link(&replica);
     assert_eq!(client.run("GET new"), Reply::bulk("data"));
 
-    // A reload that takes a while, and in the middle of it another full sync.
+    // Start a slow reload, and trigger another full sync while it runs.
     client.run("DEBUG POPULATE 200000 key 10");
     client.send_command(&["DEBUG", "RELOAD"]);
     primary.cut();
@@ -256,43 +259,43 @@ fn a_reload_and_a_full_sync_keep_out_of_each_other_s_way() {
     let reply = client.read();
     let refused = reply.is_error() && reply.error() == "ERR Data is being loaded already";
     assert!(reply == Reply::ok() || refused, "{reply}");
-    eventually("the primary's data is there", || {
+    eventually("the replica has the primary's data", || {
         (client.run("DBSIZE") == Reply::Integer(1)).then_some(())
     });
     assert_eq!(client.run("GET new"), Reply::bulk("data"));
 }
 
 #[test]
-fn a_snapshot_whose_lengths_lie() {
-    // A value of 100 MB is announced, four bytes follow.
+fn wrong_lengths_fail_the_sync() {
+    // The RDB declares a 100 MB value, but only four bytes follow.
     let mut bytes = b"REDIS0010\xfe\x00\x00\x03new\x80\x06\x00\x00\x00data\xff".to_vec();
     bytes.extend_from_slice(&[0; 8]);
-    check_failed_sync("a value too long, marked", marked(&bytes, &MARK));
-    check_failed_sync("a value too long, counted", counted(&bytes));
-    // The length of the whole is too small.
+    check_failed_sync("value length too large, with an EOF marker", marked(&bytes, &MARK));
+    check_failed_sync("value length too large, with a length prefix", counted(&bytes));
+    // The declared length of the snapshot is too small.
     let mut bytes = full_resync();
     bytes.extend_from_slice(b"$15\r\n");
     bytes.extend_from_slice(&snapshot());
-    check_failed_sync("a snapshot too long", bytes);
+    check_failed_sync("snapshot longer than declared", bytes);
 }
 
 #[test]
-fn a_snapshot_with_a_wrong_checksum() {
+fn wrong_checksum_fails_the_sync() {
     if testing_redis() {
-        return; // It ends itself.
+        return; // Redis exits.
     }
     let mut bytes = snapshot();
     let end = bytes.len();
     bytes[end - 8..].copy_from_slice(b"checksum");
-    check_failed_sync("wrong checksum, marked", marked(&bytes, &MARK));
-    check_failed_sync("wrong checksum, counted", counted(&bytes));
+    check_failed_sync("wrong checksum, with an EOF marker", marked(&bytes, &MARK));
+    check_failed_sync("wrong checksum, with a length prefix", counted(&bytes));
 }
 
 #[test]
-fn a_length_that_is_none() {
+fn invalid_snapshot_header_fails_the_sync() {
     let mut cases = Vec::new();
     for line in ["$nonsense\r\n", "-ERR no snapshot\r\n", "what?\r\n", "$EOF:short\r\n"] {
-        // Redis takes a length that is no number for zero, and a short mark for any mark.
+        // Redis treats a non-numeric length as zero, and accepts an EOF marker that is too short.
         if testing_redis() && line.starts_with('$') {
             continue;
         }
@@ -304,7 +307,7 @@ fn a_length_that_is_none() {
 }
 
 #[test]
-fn an_answer_to_psync_that_is_none() {
+fn invalid_psync_reply_fails_the_sync() {
     let lines: &[&str] = &[
         "-ERR no\r\n",
         "-NOMASTERLINK Can't SYNC while not connected with my master\r\n",
@@ -319,7 +322,8 @@ fn an_answer_to_psync_that_is_none() {
     ];
     let mut cases = Vec::new();
     for line in lines {
-        // Redis tries SYNC where PSYNC is not understood, takes any offset, and resumes at a word.
+        // Redis falls back to SYNC if it does not understand the reply, accepts any offset, and
+        // resumes on any +CONTINUE.
         let weaker = ["-ERR", "+FULL", "+CONTINUE", "nonsense"];
         if testing_redis() && weaker.iter().any(|start| line.starts_with(start)) {
             continue;
@@ -330,17 +334,18 @@ fn an_answer_to_psync_that_is_none() {
 }
 
 #[test]
-fn a_command_that_nobody_knows_breaks_the_link_and_nothing_else() {
+fn unknown_command_only_breaks_the_link() {
     if testing_redis() {
-        return; // It logs the command and goes on, with other data than its primary.
+        return; // Redis logs the command and continues, diverging from its primary.
     }
     for bad in [frame(&["NOSUCHCOMMAND", "x"]), frame(&["SET", "too few"])] {
         check_broken_link(bad, 3);
     }
 }
 
-/// A link that breaks over these bytes: what came before them is applied, they and what comes behind them
-/// are not, and each of so many questions of the replica is for the rest, none for everything.
+/// Asserts that the bytes `bad` break the replication link. Earlier commands are applied; `bad` and
+/// later ones are not. Of the replica's first `questions` PSYNCs, every retry must request a
+/// partial resync from that point.
 fn check_broken_link(bad: Vec<u8>, questions: usize) {
     let what = bad.escape_ascii().to_string();
     let primary = FakePrimary::start(|number, _| match number {
@@ -364,12 +369,12 @@ fn check_broken_link(bad: Vec<u8>, questions: usize) {
     }
 }
 
-/// A SELECT of a database that the replica does not have failed like any other command: what came behind it
-/// was written to the database before. It breaks the link.
+/// Regression: SELECT of a database that the replica lacks must break the link. Otherwise later
+/// writes would go to the previous database.
 #[test]
-fn a_database_that_is_not_here_breaks_the_link() {
+fn select_of_a_missing_database_breaks_the_link() {
     if testing_redis() {
-        return; // It goes on in the database before.
+        return; // Redis continues in the previous database.
     }
     check_broken_link(frame(&["SELECT", "16"]), 2);
     let parts: [&[&str]; 5] =
@@ -377,12 +382,12 @@ fn a_database_that_is_not_here_breaks_the_link() {
     check_broken_link(parts.iter().flat_map(|part| frame(part)).collect(), 2);
 }
 
-/// The same for the database in which a snapshot says that the stream stands: it was used as it came, and the
-/// first write ended the process.
+/// Regression: an out-of-range `repl-stream-db` in a snapshot must break the link instead of
+/// crashing the replica on the first write.
 #[test]
-fn a_stream_that_stands_in_a_database_that_is_not_here_is_not_followed() {
+fn out_of_range_repl_stream_db_breaks_the_link() {
     if testing_redis() {
-        return; // It goes on in database 0.
+        return; // Redis continues in database 0.
     }
     let mut bytes = b"REDIS0010\xfa\x0erepl-stream-db\x0216".to_vec();
     bytes.extend_from_slice(&snapshot()[9..]);
@@ -400,31 +405,32 @@ fn a_stream_that_stands_in_a_database_that_is_not_here_is_not_followed() {
     assert_eq!(client.run("GET a"), Reply::NullBulk);
 }
 
-/// A replica that passed over a write would have other data than its primary.
+/// Skipping the write would make the replica diverge from its primary.
 #[test]
-fn a_write_that_does_not_belong_into_a_stream_breaks_the_link() {
+fn non_replicable_write_breaks_the_link() {
     if testing_redis() {
-        return; // It runs it.
+        return; // Redis runs the command.
     }
     check_broken_link(frame(&["MIGRATE", "127.0.0.1", "1", "new", "0", "1"]), 2);
 }
 
-/// What Redis from 8.6 on adds to streams under the name that its producer gave was missing here, and the link stayed up.
+/// Regression: unsupported stream options, such as the XADD IDMP of Redis 8.6, must break the link
+/// instead of silently losing the write.
 #[test]
 fn an_entry_that_cannot_be_added_breaks_the_link() {
     if testing_redis() {
-        return; // It goes on without the entry.
+        return; // Redis continues without the entry.
     }
     check_broken_link(frame(&["XADD", "s", "IDMP", "producer", "message", "*", "f", "v"]), 2);
     check_broken_link(frame(&["XTRIM", "s", "MAXLEN", "1", "ACKED"]), 2);
 }
 
-/// Only commands on keys of one shard were counted when they failed on the link; those of the session and of the
-/// node, EXEC, and those on several shards were not.
+/// Regression: `unexpected_error_replies` must count every replicated command that fails, including
+/// connection and server commands, EXEC, and multi-key commands.
 #[test]
 fn every_command_of_a_primary_that_fails_is_counted() {
     if testing_redis() {
-        return; // It does not count what is refused before it runs.
+        return; // Redis does not count commands that it rejects before execution.
     }
     let primary = FakePrimary::honest();
     let replica = linked(&primary);
@@ -432,7 +438,7 @@ fn every_command_of_a_primary_that_fails_is_counted() {
         [&["EXEC"][..], &["SWAPDB", "0", "99"], &["INCR", "new"], &["PING", "a", "b"]]
             .map(frame)
             .into();
-    // Some of these names are on the other shard.
+    // Some of these keys belong to the other worker.
     bad.extend(["a", "b", "c", "d", "e", "f"].map(|name| frame(&["RENAME", "missing", name])));
     let count = bad.len() as i64;
     let all = [bad.concat(), frame(&["SET", "behind", "them"])].concat();
@@ -443,7 +449,7 @@ fn every_command_of_a_primary_that_fails_is_counted() {
 }
 
 #[test]
-fn a_link_that_broke_over_bad_bytes_is_resumed_when_they_are_good_again() {
+fn link_resumes_after_a_protocol_error() {
     if testing_redis() {
         return;
     }
@@ -463,7 +469,7 @@ fn a_link_that_broke_over_bad_bytes_is_resumed_when_they_are_good_again() {
 }
 
 #[test]
-fn bytes_that_are_no_commands_leave_the_data_alone() {
+fn protocol_errors_leave_the_data_unchanged() {
     for bad in [&b"*3\r\n$3\r\nSET\r\n$-5\r\n"[..], b"*1\r\n$nonsense\r\n", b"*9999999999\r\n"] {
         let primary = FakePrimary::start(|number, _| match number {
             1 => Answer::AndStay(counted(&snapshot())),
@@ -478,11 +484,12 @@ fn bytes_that_are_no_commands_leave_the_data_alone() {
 }
 
 #[test]
-fn a_command_cut_in_the_middle_is_not_applied() {
+fn truncated_command_is_not_applied() {
     let whole = frame(&["SET", "a", "value"]);
     let sent = frame(&["SET", "b", "first"]);
     for cut in 1..whole.len() {
-        // One node for all of them would do; one fake primary for each tells them apart.
+        // Test every seventh position. Each gets its own mock primary, to keep the cases
+        // independent.
         if cut % 7 != 1 {
             continue;
         }
@@ -506,7 +513,7 @@ fn a_command_cut_in_the_middle_is_not_applied() {
 }
 
 #[test]
-fn a_transaction_cut_in_the_middle_is_not_applied_by_halves() {
+fn truncated_transaction_is_not_partially_applied() {
     let primary = FakePrimary::start(|number, _| match number {
         1 => Answer::AndStay(counted(&snapshot())),
         _ => Answer::AndStay(b"+CONTINUE\r\n".to_vec()),
@@ -526,7 +533,7 @@ fn a_transaction_cut_in_the_middle_is_not_applied_by_halves() {
 }
 
 #[test]
-fn a_primary_that_resumes_can_name_a_new_history() {
+fn continue_can_announce_a_new_replid() {
     let primary = FakePrimary::start(|number, _| match number {
         1 => Answer::AndStay(counted(&snapshot())),
         _ => Answer::AndStay(format!("+CONTINUE {OTHER_REPLID}\r\n").into_bytes()),
@@ -535,7 +542,7 @@ fn a_primary_that_resumes_can_name_a_new_history() {
     assert_eq!(replica.info("master_replid"), REPLID);
     primary.cut();
     assert_eq!(primary.wait_until_asked(2), (REPLID.to_owned(), OFFSET + 1));
-    eventually("the new history is taken", || {
+    eventually("the replica adopts the new replication ID", || {
         (replica.info("master_replid") == OTHER_REPLID).then_some(())
     });
     wait_for_link(&replica);
@@ -546,12 +553,12 @@ fn a_primary_that_resumes_can_name_a_new_history() {
 }
 
 #[test]
-fn the_old_primary_s_link_is_gone_when_another_is_followed() {
+fn switching_primaries_closes_the_old_link() {
     let (first, second) = (FakePrimary::honest(), FakePrimary::honest());
     let replica = linked(&first);
     follow_port(&replica, second.port);
     wait_for_link(&replica);
-    // Written by whom it no longer follows: a write may even fail, as the link is closed.
+    // The old primary sends a write. Sending may even fail, because the link is closed.
     let late = frame(&["SET", "a", "late"]);
     let _ = first.link.lock().unwrap().as_mut().unwrap().write_all(&late);
     second.send(&frame(&["SET", "a", "right"]));
@@ -560,7 +567,7 @@ fn the_old_primary_s_link_is_gone_when_another_is_followed() {
 }
 
 #[test]
-fn a_primary_that_accepts_and_says_nothing_is_given_up() {
+fn handshake_with_a_silent_primary_times_out() {
     let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let port = listener.local_addr().unwrap().port();
     listener.set_nonblocking(true).unwrap();
@@ -576,7 +583,8 @@ fn a_primary_that_accepts_and_says_nothing_is_given_up() {
     assert_eq!(replica.info("master_link_status"), "down");
 }
 
-/// A replica made of a client of the test, up to the answer to its PSYNC.
+/// Performs the replica handshake from a test client. Returns the client and the reply to its
+/// PSYNC.
 fn ask(primary: &Node, capabilities: &[&str], replid: &str, from: i64) -> (Client, String) {
     let mut client = primary.connect();
     let mut announce = vec!["REPLCONF"];
@@ -592,8 +600,8 @@ fn ask(primary: &Node, capabilities: &[&str], replid: &str, from: i64) -> (Clien
     (client, line)
 }
 
-/// The next line that is not empty: a primary that prepares a snapshot keeps the link alive with
-/// empty ones.
+/// Reads the next non-empty line. A primary sends empty lines as keepalives while it prepares a
+/// snapshot.
 fn read_line(client: &mut Client) -> String {
     let mut line = Vec::new();
     loop {
@@ -605,12 +613,13 @@ fn read_line(client: &mut Client) -> String {
     }
 }
 
-/// Reads the snapshot behind FULLRESYNC, in either form: the line before it, and its bytes.
+/// Reads the snapshot after FULLRESYNC, in length-prefixed or EOF-marker format. Returns its header
+/// line and its bytes.
 fn read_snapshot(client: &mut Client) -> (String, Vec<u8>) {
     let line = read_line(client);
     let Some(mark) = line.strip_prefix("$EOF:") else {
         let length = line.strip_prefix('$').and_then(|text| text.parse().ok());
-        let length = length.unwrap_or_else(|| panic!("a length, not {line}"));
+        let length = length.unwrap_or_else(|| panic!("expected a length, got {line}"));
         return (line, client.read_bytes(length));
     };
     assert_eq!(mark.len(), 40);
@@ -623,7 +632,7 @@ fn read_snapshot(client: &mut Client) -> (String, Vec<u8>) {
 }
 
 #[test]
-fn snapshots_come_in_the_form_that_the_replica_understands() {
+fn snapshot_format_follows_the_replicas_capabilities() {
     let primary = Server::Ours(2).node();
     primary.connect().run("SET a b");
     for (sync, capabilities, is_marked) in [
@@ -642,7 +651,7 @@ fn snapshots_come_in_the_form_that_the_replica_understands() {
         assert_eq!(form.starts_with("$EOF:"), is_marked, "{sync} {capabilities:?}: {form}");
         assert!(bytes.starts_with(b"REDIS00"), "{}", bytes.escape_ascii());
         assert_eq!(bytes[bytes.len() - 9], 0xff);
-        // The stream begins with the database, at the offset named.
+        // The stream starts with a SELECT, at the announced offset.
         eventually("the replica is online", || {
             client.send_command(&["REPLCONF", "ACK", &start.to_string()]);
             let line = replication_field(&mut primary.connect(), "slave0");
@@ -665,7 +674,7 @@ fn snapshots_come_in_the_form_that_the_replica_understands() {
 }
 
 #[test]
-fn sync_of_old_gives_a_snapshot_without_a_word_before_it() {
+fn legacy_sync_gets_a_snapshot_without_fullresync() {
     let primary = Server::Ours(2).node();
     primary.connect().run("SET a b");
     let mut client = primary.connect();
@@ -678,7 +687,7 @@ fn sync_of_old_gives_a_snapshot_without_a_word_before_it() {
 }
 
 #[test]
-fn a_history_is_resumed_only_from_where_it_is_known() {
+fn psync_resumes_only_within_the_backlog() {
     let primary = Server::Ours(2).node();
     primary.connect().run("SET a b");
     let (mut client, _) = ask(&primary, &["eof", "psync2"], "?", -1);
@@ -713,14 +722,14 @@ fn a_history_is_resumed_only_from_where_it_is_known() {
     let after = syncs(&primary);
     assert_eq!(after.partial, before.partial + 4);
     assert_eq!(after.refused, before.refused + 7);
-    // What is resumed from the beginning is the stream from there.
+    // Resuming from the start of the backlog returns the whole stream from there.
     let (mut client, _) = ask(&primary, &[], &replid, begin);
     let got = client.read_bytes((end - begin + 1) as usize);
     assert!(got.ends_with(&frame(&["SET", "c", "d"])), "{}", got.escape_ascii());
 }
 
 #[test]
-fn a_replica_that_acknowledges_the_future_is_nobody_s_harm() {
+fn out_of_range_acks_are_harmless() {
     let primary = Server::Ours(2).node();
     let mut client = primary.connect();
     client.run("SET a b");
@@ -737,7 +746,7 @@ fn a_replica_that_acknowledges_the_future_is_nobody_s_harm() {
     assert_same_data(&[&primary, &second]);
 }
 
-/// A linked replica of the test, behind its snapshot.
+/// Returns a test client that acts as a replica and has received and acknowledged its snapshot.
 fn linked_replica(primary: &Node) -> Client {
     let (mut client, answer) = ask(primary, &["eof", "psync2"], "?", -1);
     read_snapshot(&mut client);
@@ -750,10 +759,10 @@ fn wait_until_gone(primary: &Node) {
     eventually("the replica is gone", || (primary.info("connected_slaves") == "0").then_some(()));
 }
 
-/// What a linked replica asked was answered into its stream (SUBSCRIBE, MONITOR, RESET), without a limit. Redis
-/// disconnects one that asks anything.
+/// Regression: replies must never be written into a replica's stream. As in Redis, a replica that
+/// sends an ordinary command is disconnected.
 #[test]
-fn a_linked_replica_is_not_answered() {
+fn replica_that_sends_commands_is_disconnected() {
     for server in [Server::Redis, Server::Ours(2)] {
         let primary = server.node();
         primary.connect().run("SET a b");
@@ -762,7 +771,7 @@ fn a_linked_replica_is_not_answered() {
             let words: Vec<&str> = command.split(' ').collect();
             replica.send_command(&words);
             let stream = replica.read_to_close();
-            // A PING may have come.
+            // The stream may contain a PING.
             let stream = String::from_utf8_lossy(&stream).replace("*1\r\n$4\r\nPING\r\n", "");
             assert_eq!(stream, "", "{server:?}, {command}");
             wait_until_gone(&primary);
@@ -770,7 +779,7 @@ fn a_linked_replica_is_not_answered() {
     }
 }
 
-/// Data that no socket buffer holds.
+/// Writes `megabytes` values of 1 MiB, enough to overflow the socket buffers.
 fn fill_megabytes(node: &Node, megabytes: usize) {
     let mut client = node.connect();
     let value = vec![b'v'; 1 << 20];
@@ -780,10 +789,10 @@ fn fill_megabytes(node: &Node, megabytes: usize) {
     }
 }
 
-/// A file that could not be read any further counted as sent: the replica waited for the rest of its snapshot and got
-/// the stream in its place. The link ends, so that it asks again.
+/// Regression: if the snapshot file cannot be read to its end, the primary must close the link so
+/// that the replica retries. It must not send the stream in place of the missing bytes.
 #[test]
-fn a_snapshot_whose_file_is_cut_short_ends_the_link() {
+fn truncated_snapshot_file_closes_the_link() {
     let primary = Server::Ours(2).start().option("--repl-diskless-sync", "no").node();
     fill_megabytes(&primary, 40);
     let (mut replica, _) = ask(&primary, &["psync2"], "?", -1);
@@ -805,14 +814,14 @@ fn a_snapshot_whose_file_is_cut_short_ends_the_link() {
     wait_until_gone(&primary);
 }
 
-/// Any byte of a replica counted as a sign of life: one that sent newlines and read nothing of its snapshot held it, and
-/// the next, up for ever.
+/// Regression: a replica that sends newlines but does not read its snapshot must time out.
+/// Otherwise it blocks this snapshot and all later ones.
 #[test]
-fn a_replica_that_does_not_read_its_snapshot_is_given_up() {
+fn replica_that_does_not_read_its_snapshot_times_out() {
     let primary = Server::Ours(2).start().option("--repl-timeout", "1").node();
     fill_megabytes(&primary, 40);
     let (mut replica, _) = ask(&primary, &["eof", "psync2"], "?", -1);
-    eventually("the replica is given up", || {
+    eventually("the replica is dropped", || {
         let _ = replica.try_send(b"\n");
         (primary.info("connected_slaves") == "0").then_some(())
     });
@@ -820,9 +829,9 @@ fn a_replica_that_does_not_read_its_snapshot_is_given_up() {
     assert_same_data(&[&primary, &good]);
 }
 
-/// A client that told of itself as a replica does, and then asked for nothing, was exempt from `timeout`.
+/// Regression: a client that sends REPLCONF but never PSYNC is not exempt from `timeout`.
 #[test]
-fn a_client_that_only_announces_itself_is_closed_when_it_idles() {
+fn replconf_alone_does_not_exempt_from_the_idle_timeout() {
     for server in [Server::Redis, Server::Ours(2)] {
         let node = server.start().option("--timeout", "1").node();
         let mut client = node.connect();
@@ -832,22 +841,22 @@ fn a_client_that_only_announces_itself_is_closed_when_it_idles() {
 }
 
 #[test]
-fn a_replica_that_leaves_or_talks_nonsense_is_dropped_alone() {
+fn faulty_replica_does_not_affect_other_replicas() {
     let primary = Server::Ours(2).node();
     fill(&primary);
     let good = replica_of(&primary, Server::Redis);
-    // One leaves in the middle of its snapshot.
+    // This replica disconnects in the middle of its snapshot.
     let (mut leaving, _) = ask(&primary, &["eof", "psync2"], "?", -1);
     read_line(&mut leaving);
     leaving.read_bytes(1000);
     drop(leaving);
-    // One leaves before it.
+    // This replica disconnects before its snapshot.
     drop(ask(&primary, &[], "?", -1));
-    // One sends nonsense in place of acknowledgements.
+    // This replica sends garbage instead of acknowledgements.
     let (mut talking, _) = ask(&primary, &["eof", "psync2"], "?", -1);
     read_snapshot(&mut talking);
     let _ = talking.try_send(b"*1\r\n$nonsense\r\n");
-    eventually("only the good one is left", || {
+    eventually("only the healthy replica is left", || {
         (primary.info("connected_slaves") == "1").then_some(())
     });
     let again = Server::Ours(4).node();
@@ -856,21 +865,21 @@ fn a_replica_that_leaves_or_talks_nonsense_is_dropped_alone() {
     assert_same_data(&[&primary, &good, &again]);
 }
 
-/// Nobody was told if it left while its snapshot was being prepared, and the node could neither save nor fill another replica any
-/// more.
+/// Regression: a replica that disconnects while its snapshot is being prepared must not block later
+/// saves and full syncs.
 #[test]
-fn a_replica_that_leaves_at_any_moment_of_its_full_sync_is_not_waited_for() {
+fn replica_disconnect_during_full_sync_does_not_block_snapshots() {
     for shards in [1, 2] {
         let node = Server::Ours(shards).node();
         let mut client = node.connect();
         client.run("DEBUG POPULATE 5000 key 500");
-        // Most of a snapshot's time would be compression, which this is not about.
+        // Compression would dominate the snapshot time and is irrelevant here.
         client.run("CONFIG SET rdbcompression no");
         for attempt in 0..250 {
             let mut replica = node.connect();
             replica.run("REPLCONF capa eof capa psync2");
             replica.send_command(&["PSYNC", "?", "-1"]);
-            // A little later each time.
+            // Vary the moment of the disconnect.
             (0..attempt % 20).for_each(|_| drop(client.run("PING")));
             drop(replica);
             eventually("a snapshot can be taken", || {

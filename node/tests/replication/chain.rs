@@ -1,5 +1,5 @@
-//! Replicas of replicas: one stream with one set of offsets runs through the whole chain, and a chain
-//! that loses its head or a link goes on without a full sync (PSYNC2).
+//! Chained replication: the same stream and offsets run through the whole chain, and the chain
+//! recovers from losing its head or a link without a full sync (PSYNC2).
 
 use crate::common::replication::{
     Server, Writer, assert_same_data, fill, follow, link_is_up, offset, promote, syncs,
@@ -14,9 +14,9 @@ const CHAINS: [[Server; 3]; 4] = [
     [Server::Ours(4), Server::Ours(1), Server::Ours(2)],
 ];
 
-/// A chain with all links up, and data in it.
+/// Starts a chain of three nodes with data, and waits until all are in sync.
 fn chain(kinds: [Server; 3]) -> [Node; 3] {
-    // Long enough for whatever is written while a link is away, on a slow machine too.
+    // Large enough for all writes while a link is down, even on a slow machine.
     let start = |kind: Server| kind.start().option("--repl-backlog-size", "64mb").node();
     let [first, middle, last] = kinds.map(start);
     fill(&first);
@@ -28,7 +28,7 @@ fn chain(kinds: [Server; 3]) -> [Node; 3] {
 }
 
 #[test]
-fn a_chain_has_one_stream_and_one_history() {
+fn chain_shares_one_stream_and_replid() {
     for kinds in CHAINS {
         let [first, middle, last] = chain(kinds);
         let writer = Writer::start(&first, 31);
@@ -70,7 +70,7 @@ fn links_cut_at_random_are_resumed_and_nothing_is_lost() {
 }
 
 #[test]
-fn a_cut_above_the_middle_leaves_the_link_below_it_alone() {
+fn upstream_disconnect_keeps_the_downstream_link() {
     for kinds in CHAINS {
         let [first, middle, last] = chain(kinds);
         for _ in 0..2 {
@@ -87,7 +87,7 @@ fn a_cut_above_the_middle_leaves_the_link_below_it_alone() {
 }
 
 #[test]
-fn a_middle_one_that_is_promoted_keeps_its_replica_without_a_full_sync() {
+fn promoted_middle_node_keeps_its_replica_without_a_full_sync() {
     for kinds in CHAINS {
         let [first, middle, last] = chain(kinds);
         let old = first.info("master_replid");
@@ -103,7 +103,8 @@ fn a_middle_one_that_is_promoted_keeps_its_replica_without_a_full_sync() {
         assert_same_data(&[&middle, &last]);
         assert_eq!(last.info("master_replid"), middle.info("master_replid"));
         assert_eq!(syncs(&middle).full, 1);
-        // The old head, which has written nothing since, joins at the other end.
+        // The old head has had no writes since, so it can join the end of the chain with a partial
+        // resync.
         follow(&first, &last);
         assert_same_data(&[&middle, &last, &first]);
         assert_eq!(syncs(&last).full, 0);
@@ -112,7 +113,7 @@ fn a_middle_one_that_is_promoted_keeps_its_replica_without_a_full_sync() {
 }
 
 #[test]
-fn the_last_one_can_follow_the_first_when_the_middle_dies() {
+fn last_node_resumes_from_the_first_when_the_middle_dies() {
     for kinds in CHAINS {
         let [first, mut middle, last] = chain(kinds);
         middle.signal(9);
@@ -135,7 +136,8 @@ fn a_chain_can_be_turned_into_a_star_and_back() {
         wait_for_link(&last);
         writer.wait_for_more(200);
         writer.stop();
-        // While somebody writes, the last one may be ahead of the middle one, which could not serve it then.
+        // During writes, the last node may be ahead of the middle one, which could then not serve a
+        // partial resync.
         assert_same_data(&[&first, &middle, &last]);
         follow(&last, &middle);
         wait_for_link(&last);

@@ -24,7 +24,7 @@ const UNSUPPORTED: [&str; 9] = [
     "XADD stream NEW 1-1 field value",
 ];
 
-/// The same for commands that run as a task.
+/// Unsupported writes without keys, which run as a task.
 const UNSUPPORTED_KEYLESS: [&str; 3] =
     ["FLUSHALL NEW", "FUNCTION RESTORE payload", "FUNCTION LOAD \"#!new name=library\\n\""];
 
@@ -39,7 +39,7 @@ fn in_transaction(line: &str) -> [&str; 4] {
     ["MULTI", "INCR counter", line, "EXEC"]
 }
 
-/// A replica whose primary answers only the first PSYNC.
+/// Starts a mock primary that accepts only the first PSYNC, and a connected replica.
 fn linked_once(workers: usize) -> (FakePrimary, Node) {
     let primary = FakePrimary::start(|number, _| match number {
         1 => Answer::AndStay(counted(&snapshot())),
@@ -51,8 +51,8 @@ fn linked_once(workers: usize) -> (FakePrimary, Node) {
     (primary, replica)
 }
 
-/// Sends a good write, `bad` and, unless `is_last`, another write. Only the first one is applied and
-/// acknowledged.
+/// Sends a valid write, then `bad`, then another write unless `is_last`. Asserts that the link
+/// breaks and that only the first write is applied and acknowledged.
 fn check_link_breaks(workers: usize, bad: &[&str], is_last: bool) {
     let (primary, mut replica) = linked_once(workers);
     let good = frames(&["SET counter 1"]);
@@ -116,8 +116,8 @@ fn with_aof(bytes: &[u8]) -> Start {
     Start::ringfort(4).option("--appendonly", "yes").with_file("appendonly.aof", bytes)
 }
 
-/// Regression: an AOF with such a write stops the startup and fails `ringfort check`. Both name the
-/// offset of the write, or of its transaction.
+/// Regression: an AOF with an unsupported write must stop startup and fail `ringfort check`. Both
+/// report the offset of the write, or of its transaction.
 #[test]
 fn a_write_that_is_not_understood_stops_an_aof_load() {
     let good = frames(&["SET counter 1"]);
@@ -162,8 +162,8 @@ const NEWER_OPTIONS: [&str; 13] = [
     "EXEC",
 ];
 
-/// Regression: those writes are applied from a primary, and Redis 7.0 can follow a node that runs
-/// them.
+/// Regression: a replica must apply `NEWER_OPTIONS`, and a Redis 7.0 replica must be able to follow
+/// a node that runs them.
 #[test]
 fn newer_options_are_applied_and_propagated_to_older_replicas() {
     let node = Server::Ours(4).node();

@@ -1,6 +1,6 @@
-//! What primaries of other makes put into the replication stream beside their data: scripts, what becomes of slots, who is to take
-//! over. A replica does what is meant for it, passes over what is not, and goes on. Once it broke the link for ever, and was
-//! elected later without all that had come since.
+//! Non-data commands that Redis and Valkey primaries put into the replication stream: script
+//! loading, slot changes and failover requests. A replica runs those that concern it and skips the
+//! rest. Breaking the link instead would leave a stale replica that could later be elected.
 
 use crate::common::client::{frame, words};
 use crate::common::cluster::{OURS, id, join, member, wait_until_primary};
@@ -9,7 +9,7 @@ use crate::common::node::testing_redis;
 use crate::common::replication::number;
 use crate::common::{Node, Reply, eventually};
 
-/// Sends these commands, and returns when the replica has applied them.
+/// Sends `lines` from the mock primary and waits until the replica has applied them.
 fn send(primary: &FakePrimary, replica: &Node, lines: &[&str]) {
     let bytes: Vec<u8> = lines.iter().flat_map(|line| frame(&words(line))).collect();
     let before = number(replica, "master_repl_offset");
@@ -17,7 +17,7 @@ fn send(primary: &FakePrimary, replica: &Node, lines: &[&str]) {
     wait_for_offset(replica, before + bytes.len() as i64);
 }
 
-/// Up to 6.2 Redis sent EVALSHA only behind the script that it names.
+/// Up to 6.2, Redis replicated EVALSHA, preceded by the script that it refers to.
 #[test]
 fn scripts_are_loaded_and_flushed() {
     let primary = FakePrimary::honest();
@@ -33,11 +33,12 @@ fn scripts_are_loaded_and_flushed() {
     assert_eq!(client.call(&["SCRIPT", "EXISTS", &digest]).members(), [Reply::Integer(0)]);
 }
 
-/// Redis removes keys of slots that have left so, from 8.4 on. The slots of `a`, `b` and `c` are 15495, 3300 and 7365.
+/// Since 8.4, Redis propagates TRIMSLOTS to delete the keys of migrated slots. `a`, `b` and `c` are
+/// in slots 15495, 3300 and 7365.
 #[test]
-fn keys_of_slots_that_have_left_are_removed() {
+fn trimslots_deletes_the_keys_of_its_slots() {
     if testing_redis() {
-        return; // Debian's is older.
+        return; // Debian's Redis predates TRIMSLOTS.
     }
     let primary = FakePrimary::honest();
     let replica = linked(&primary);
@@ -49,13 +50,13 @@ fn keys_of_slots_that_have_left_are_removed() {
     assert_eq!(number(&replica, "unexpected_error_replies"), 0);
 }
 
-/// Commands for a node and not for its data ran when a primary sent them: SAVE and REPLICAOF waited for the link to be done
-/// with all it began, themselves among it, for ever; SHUTDOWN ended the replica; behind SUBSCRIBE or MONITOR every write was
-/// refused, and counted as applied. Then they broke the link. Now they are passed over.
+/// Regression: server and connection commands from a primary must be skipped without breaking the
+/// link. If they ran, SAVE and REPLICAOF would deadlock, SHUTDOWN would stop the replica, and
+/// SUBSCRIBE or MONITOR would make later writes fail.
 #[test]
-fn what_changes_no_data_is_passed_over() {
+fn non_data_commands_are_skipped() {
     if testing_redis() {
-        return; // It runs them.
+        return; // Redis runs them.
     }
     let primary = FakePrimary::honest();
     let replica = linked(&primary);
@@ -85,13 +86,14 @@ fn what_changes_no_data_is_passed_over() {
     assert_eq!(client.run("MGET a b new").texts(), ["1", "2", "data"]);
     assert_eq!(client.run("CONFIG GET maxmemory").field("maxmemory"), Reply::bulk("0"));
     assert_eq!(number(&replica, "unexpected_error_replies"), 0);
-    assert_eq!(primary.asked().len(), 1, "the link has stayed");
+    assert_eq!(primary.asked().len(), 1, "the link stayed up");
     assert_eq!(replica.log().matches("changes no data").count(), 1, "{}", replica.log());
 }
 
-/// The primary's port for clients, which its replica is told on the bus, is that of a fake one.
+/// The primary announces a mock primary's port on the cluster bus, so the test controls the
+/// replication stream.
 #[test]
-fn a_replica_in_a_cluster_knows_open_slots_and_takes_over_when_it_is_named() {
+fn cluster_replica_applies_setslot_and_targeted_failover() {
     if testing_redis() {
         return;
     }
@@ -123,10 +125,10 @@ fn a_replica_in_a_cluster_knows_open_slots_and_takes_over_when_it_is_named() {
     let named = format!("CLUSTER FAILOVER FORCE REPLICAID {ours}");
     stream.send(&frame(&words(&named)));
     wait_until_primary(replica);
-    eventually("it has the slots, and knows which are open", || {
+    eventually("the promoted replica owns the slots and knows the open ones", || {
         (slots() == format!("0-8191 {expected}")).then_some(())
     });
-    eventually("it serves them", || {
+    eventually("the promoted replica serves the slots", || {
         (replica.connect().run("GET {b}1") == Reply::bulk("value")).then_some(())
     });
 }

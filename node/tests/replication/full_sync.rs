@@ -1,6 +1,5 @@
-//! A replica that knows nothing gets all data as a snapshot and then the stream of commands, whatever
-//! pair of servers they are and however the two ends are configured: in the end both have the digest
-//! of the same data.
+//! A new replica receives a snapshot and then the command stream. For every pair of servers and
+//! every configuration, both must end up with the same data digest.
 
 use crate::common::node::testing_redis;
 use crate::common::replication::{
@@ -10,28 +9,28 @@ use crate::common::replication::{
 use crate::common::{Reply, Start, eventually};
 
 #[test]
-fn redis_fills_our_replica() {
+fn full_sync_from_redis() {
     for shards in [1, 2, 4] {
         check(Server::Redis, Server::Ours(shards), &[], &[]);
     }
 }
 
 #[test]
-fn our_primary_fills_redis() {
+fn full_sync_to_redis() {
     for shards in [1, 2, 4] {
         check(Server::Ours(shards), Server::Redis, &[], &[]);
     }
 }
 
 #[test]
-fn our_primary_fills_our_replica_of_any_number_of_shards() {
+fn full_sync_between_different_worker_counts() {
     for (primary, replica) in [(1, 4), (2, 2), (4, 1), (2, 4)] {
         check(Server::Ours(primary), Server::Ours(replica), &[], &[]);
     }
 }
 
 #[test]
-fn our_replica_takes_a_snapshot_as_a_file_and_as_a_stream() {
+fn replica_loads_disk_based_and_diskless_snapshots() {
     for load in ["disabled", "on-empty-db", "swapdb"] {
         for sync in ["yes", "no"] {
             let replica = [("--repl-diskless-load", load)];
@@ -41,7 +40,7 @@ fn our_replica_takes_a_snapshot_as_a_file_and_as_a_stream() {
 }
 
 #[test]
-fn our_primary_gives_a_snapshot_as_a_file_and_as_a_stream() {
+fn primary_sends_disk_based_and_diskless_snapshots() {
     for sync in ["yes", "no"] {
         for load in ["disabled", "on-empty-db", "swapdb"] {
             let replica = [("--repl-diskless-load", load)];
@@ -51,7 +50,7 @@ fn our_primary_gives_a_snapshot_as_a_file_and_as_a_stream() {
 }
 
 #[test]
-fn our_nodes_agree_on_every_way_of_sending_and_loading() {
+fn full_sync_works_with_mixed_send_and_load_modes() {
     for (sync, load) in [("yes", "swapdb"), ("no", "on-empty-db"), ("no", "swapdb")] {
         let primary = [("--repl-diskless-sync", sync)];
         let replica = [("--repl-diskless-load", load)];
@@ -60,16 +59,17 @@ fn our_nodes_agree_on_every_way_of_sending_and_loading() {
 }
 
 #[test]
-fn snapshots_without_checksum_or_compression_are_taken() {
+fn snapshots_without_checksum_or_compression_are_accepted() {
     for options in [[("--rdbchecksum", "no")], [("--rdbcompression", "no")]] {
         check(Server::Redis, Server::Ours(2), &options, &[]);
         check(Server::Ours(2), Server::Redis, &options, &[]);
     }
 }
 
-/// What the streamer had on the way of a snapshot counted for the replica's output limit. With one of a mebibyte no sync succeeded.
+/// Regression: snapshot data in transit must not count against the replica's output limit.
+/// Otherwise no sync could succeed with a small limit.
 #[test]
-fn a_small_output_limit_ends_no_full_sync() {
+fn small_output_limit_does_not_abort_a_full_sync() {
     for primary in [Server::Redis, Server::Ours(1), Server::Ours(2)] {
         let limit = ["--client-output-buffer-limit", "replica", "512kb", "256kb", "1"];
         let start = primary.start().option("--repl-backlog-size", "100kb");
@@ -81,7 +81,8 @@ fn a_small_output_limit_ends_no_full_sync() {
     }
 }
 
-/// Full sync of a replica that holds other data, while random commands run; then the live stream.
+/// Runs a full sync to a replica that has other data while random writes continue, then checks the
+/// live stream.
 fn check(
     primary: Server,
     replica: Server,
@@ -112,7 +113,7 @@ fn check(
 }
 
 #[test]
-fn two_replicas_that_arrive_together_are_both_filled() {
+fn concurrent_replicas_all_get_a_full_sync() {
     for kind in [Server::Ours(2), Server::Redis] {
         let primary = kind.node();
         fill(&primary);
@@ -145,7 +146,7 @@ fn an_empty_primary_empties_its_replica() {
         follow(&replica, &primary);
         assert_same_data(&[&primary, &replica]);
         assert_eq!(digest(&replica), EMPTY_DIGEST);
-        // The stream that follows an empty snapshot is applied as any other.
+        // The stream after an empty snapshot is applied normally.
         let mut client = primary.connect();
         client.run("SELECT 3");
         client.run("SET a b");
@@ -154,11 +155,11 @@ fn an_empty_primary_empties_its_replica() {
     }
 }
 
-/// A replica received a full sync under the name that BGSAVE writes to, and read the file twice by that name: old data
-/// that a save put there in between was loaded as the primary's. Now the file has a name of its own until its data is
-/// in place, both readings have one descriptor, and no save is under way while the data is replaced.
+/// Regression: a BGSAVE during a full sync must not get its old data loaded as the primary's. The
+/// received file keeps a temporary name until it is loaded, both read passes share one descriptor,
+/// and no save runs while the data is replaced.
 #[test]
-fn saves_in_the_middle_of_a_full_sync_leave_its_data_alone() {
+fn bgsave_does_not_interfere_with_a_full_sync() {
     let primary = Server::Ours(2).node();
     primary.connect().run("DEBUG POPULATE 300000 new 50");
     let mut replica = Server::Ours(2).start().option("--repl-diskless-load", "disabled").node();
@@ -171,9 +172,9 @@ fn saves_in_the_middle_of_a_full_sync_leave_its_data_alone() {
         saves += usize::from(!reply.is_error());
         link_is_up(&replica).then_some(())
     });
-    assert!(saves > 0, "no save began in the middle of the full sync");
+    assert!(saves > 0, "no save started during the full sync");
     assert_same_data(&[&primary, &replica]);
-    // Neither is there another's data in the file.
+    // The RDB on disk must not contain the old data either.
     eventually("the last save ends", || {
         (replica.info("rdb_bgsave_in_progress") == "0").then_some(())
     });
@@ -183,12 +184,12 @@ fn saves_in_the_middle_of_a_full_sync_leave_its_data_alone() {
     assert_eq!(digest(&reader), digest(&primary));
 }
 
-/// A full sync spoiled only the watches of keys that the old data had: an EXEC behind the WATCH of an absent key ran
-/// although the sync had brought that key. Now what is put in place spoils the watches of its keys too.
+/// Regression: a full sync that creates a watched key must abort the transaction, even though the
+/// key did not exist in the old data.
 #[test]
-fn a_full_sync_that_brings_a_watched_key_fails_the_transaction() {
+fn full_sync_that_creates_a_watched_key_aborts_the_transaction() {
     if testing_redis() {
-        return; // It looks at the keys of the old data alone where it loads a file.
+        return; // When it loads a file, Redis only touches the watched keys of the old data.
     }
     for load in ["disabled", "swapdb"] {
         let primary = Server::Ours(2).node();
@@ -212,7 +213,7 @@ fn a_full_sync_that_brings_a_watched_key_fails_the_transaction() {
 }
 
 #[test]
-fn times_to_live_arrive_as_points_in_time() {
+fn ttls_are_replicated_as_absolute_times() {
     for (primary, replica) in [(Server::Redis, Server::Ours(2)), (Server::Ours(2), Server::Redis)] {
         let (primary, replica) = (primary.node(), replica.node());
         let mut client = primary.connect();
@@ -237,7 +238,7 @@ fn times_to_live_arrive_as_points_in_time() {
                 assert!(!client.run(command).is_error(), "{command}");
             }
         };
-        // Once by the snapshot, once by the stream.
+        // Run the commands twice: once replicated by the snapshot, once by the stream.
         run(&mut client);
         follow(&replica, &primary);
         assert_same_data(&[&primary, &replica]);
@@ -253,7 +254,7 @@ fn times_to_live_arrive_as_points_in_time() {
 }
 
 #[test]
-fn a_replica_that_was_a_primary_of_others_hands_them_its_new_data() {
+fn full_sync_cascades_to_sub_replicas() {
     for kind in [Server::Ours(2), Server::Redis] {
         let (primary, middle, last) = (Server::Redis.node(), Server::Ours(2).node(), kind.node());
         fill(&primary);
@@ -262,8 +263,9 @@ fn a_replica_that_was_a_primary_of_others_hands_them_its_new_data() {
         assert_same_data(&[&middle, &last]);
         follow(&middle, &primary);
         wait_for_link(&middle);
-        // The last one is cut off when the data behind its link is replaced, and comes back by itself.
-        eventually("the last in the chain has the first one's data", || {
+        // The last node is disconnected when its primary's data is replaced, and reconnects
+        // automatically.
+        eventually("the last node has the first node's data", || {
             (digest(&last) == digest(&primary)).then_some(())
         });
         primary.connect().run("SET more data");
@@ -271,9 +273,9 @@ fn a_replica_that_was_a_primary_of_others_hands_them_its_new_data() {
     }
 }
 
-/// Redis loads little data without a look at its clients, which never hear of it.
+/// Redis loads a small dataset without serving clients in between, so they never see LOADING.
 #[test]
-fn who_reads_from_a_small_replica_does_not_notice_its_full_syncs() {
+fn small_full_sync_is_invisible_to_readers() {
     for shards in [1, 2] {
         let primaries = [0; 2].map(|_| Server::Ours(1).node());
         for (value, primary) in primaries.iter().enumerate() {
@@ -290,11 +292,12 @@ fn who_reads_from_a_small_replica_does_not_notice_its_full_syncs() {
                 refused += usize::from(read.is_error());
                 read == expected
             };
-            // Without a pause in between.
-            eventually("the other data is there", || (0..1000).any(|_| is_there()).then_some(()));
+            // Read continuously, without sleeping.
+            eventually("the replica has the new primary's data", || (0..1000).any(|_| is_there()).then_some(()));
             refused
         };
-        // It is held up for a while only, which may be too short on a busy machine.
+        // Reads are delayed only briefly, which may not be enough on a busy machine. One clean run
+        // suffices.
         let refused = [1, 0, 1, 0, 1, 0].map(&mut refused);
         assert!(refused.contains(&0), "{shards}: {refused:?}");
     }

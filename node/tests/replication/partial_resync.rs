@@ -1,5 +1,6 @@
-//! A link that breaks is resumed where it broke, as long as the primary's log reaches back so far and
-//! the history is the same one: after cuts, and after restarts from a file that knows its history.
+//! A broken link resumes at its offset if the primary's backlog still covers it and the replication
+//! ID matches. This holds after disconnects, and after restarts from a file that stores the
+//! replication state.
 
 use std::thread;
 
@@ -47,7 +48,7 @@ fn a_link_cut_at_either_end_is_resumed() {
 }
 
 #[test]
-fn a_replica_that_was_away_while_little_was_written_resumes() {
+fn replica_resumes_within_the_backlog() {
     for (primary, replica) in PAIRS {
         let backlog = ("--repl-backlog-size", "10mb");
         let (primary, replica) =
@@ -63,7 +64,7 @@ fn a_replica_that_was_away_while_little_was_written_resumes() {
 }
 
 #[test]
-fn a_replica_that_missed_more_than_the_log_holds_gets_everything_anew() {
+fn replica_beyond_the_backlog_gets_a_full_sync() {
     for (primary, replica) in PAIRS {
         let backlog = ("--repl-backlog-size", "100kb");
         let (primary, replica) =
@@ -81,7 +82,7 @@ fn a_replica_that_missed_more_than_the_log_holds_gets_everything_anew() {
 }
 
 #[test]
-fn a_replica_cut_off_for_its_slowness_resumes() {
+fn replica_dropped_at_its_output_limit_resumes() {
     for (primary, replica) in PAIRS {
         let primary = primary.start().option("--repl-backlog-size", "64mb").words(&[
             "--client-output-buffer-limit",
@@ -93,8 +94,8 @@ fn a_replica_cut_off_for_its_slowness_resumes() {
         let (mut primary, replica) = linked(primary, replica.start());
         let stopped = Stopped::stop(&replica);
         write_bytes(&primary, 30_000_000);
-        eventually("the slow replica is cut off", || {
-            // The limit is looked at when something is written to it.
+        eventually("the slow replica is disconnected", || {
+            // The limit is checked when more data is queued for the replica.
             primary.connect().run("SET again please");
             (primary.info("connected_slaves") == "0").then_some(())
         });
@@ -107,7 +108,7 @@ fn a_replica_cut_off_for_its_slowness_resumes() {
 }
 
 #[test]
-fn a_replica_that_switches_to_another_history_gets_everything_anew() {
+fn switching_to_an_unrelated_primary_needs_a_full_sync() {
     for (primary, replica) in PAIRS {
         let (primary, other) = (primary.node(), primary.node());
         let replica = replica.node();
@@ -122,7 +123,8 @@ fn a_replica_that_switches_to_another_history_gets_everything_anew() {
     }
 }
 
-/// A replica with `--replicaof` on its command line, so that it follows again when it starts again.
+/// Starts a primary and a replica with `--replicaof` on its command line, so that the replica keeps
+/// its role after a restart.
 fn configured_pair(primary: Server, replica: Server) -> (Node, Node) {
     let primary = primary.node();
     let port = primary.port().to_string();
@@ -137,7 +139,7 @@ fn shut_down(node: &mut Node, how: &str) {
 }
 
 #[test]
-fn a_killed_replica_comes_back_and_gets_everything_anew() {
+fn killed_replica_gets_a_full_sync_after_restart() {
     for (primary, replica) in PAIRS {
         let (primary, mut replica) = configured_pair(primary, replica);
         fill(&primary);
@@ -196,10 +198,10 @@ fn a_primary_restarted_from_its_file_keeps_its_replicas() {
     }
 }
 
-/// Clients in WAIT made the stream longer than the last file says that it is. So the replicas were ahead of their primary when it was
-/// back, and it filled them anew.
+/// Regression: WAIT must not extend the replication stream during the final save. Otherwise
+/// replicas are ahead of the restarted primary and need a full sync.
 #[test]
-fn clients_in_wait_keep_no_replica_from_resuming_after_a_restart() {
+fn wait_does_not_prevent_resuming_after_a_restart() {
     let (mut primary, replica) = linked(Server::Ours(2).start(), Server::Ours(1).start());
     primary.connect().run("DEBUG POPULATE 1000 key 10");
     config_set(&primary, "rdb-key-save-delay", "500");
@@ -217,10 +219,10 @@ fn clients_in_wait_keep_no_replica_from_resuming_after_a_restart() {
     assert_eq!((syncs(&primary).full, syncs(&primary).partial), (0, 1));
 }
 
-/// A primary that was started again left expired keys of its file out without a word in the stream, and its replicas, which
-/// resumed, kept them for ever. Now it loads them where it goes on with the file's history, and expiry writes their DEL.
+/// Regression: a primary that resumes its replication history from an RDB must load expired keys
+/// and propagate their deletion. Otherwise replicas that resume would keep them forever.
 #[test]
-fn keys_that_expired_while_a_primary_was_away_leave_its_replicas() {
+fn keys_that_expired_during_a_restart_are_deleted_on_replicas() {
     for (primary, replica) in PAIRS {
         let (mut primary, replica) = linked(primary.start(), replica.start());
         let mut client = primary.connect();
@@ -235,7 +237,7 @@ fn keys_that_expired_while_a_primary_was_away_leave_its_replicas() {
         assert_eq!(there.run("DBSIZE"), Reply::Integer(101));
         primary.start_again();
         wait_for_link(&replica);
-        eventually("the replica has what its primary has", || {
+        eventually("the replica has deleted the expired keys", || {
             (there.run("DBSIZE") == Reply::Integer(1)).then_some(())
         });
         assert_same_data(&[&primary, &replica]);
@@ -245,13 +247,13 @@ fn keys_that_expired_while_a_primary_was_away_leave_its_replicas() {
 }
 
 #[test]
-fn a_primary_restarted_without_a_file_fills_its_replicas_anew() {
+fn primary_restarted_without_a_file_forces_a_full_sync() {
     for (primary, replica) in PAIRS {
         let (mut primary, replica) = linked(primary.start(), replica.start());
         primary.connect().run("SET a b");
         shut_down(&mut primary, "NOSAVE");
         wait_for_link_down(&replica);
-        // What the replica holds stays readable meanwhile.
+        // The replica's data stays readable in the meantime.
         assert_eq!(replica.connect().run("GET a"), Reply::bulk("b"));
         primary.start_again();
         assert_same_data(&[&primary, &replica]);
@@ -260,17 +262,16 @@ fn a_primary_restarted_without_a_file_fills_its_replicas_anew() {
     }
 }
 
-/// A SHUTDOWN waits for replicas that have not caught up, so that nothing that was acknowledged to a
-/// client is lost with the primary.
+/// SHUTDOWN waits for lagging replicas, so that no acknowledged write is lost with the primary.
 #[test]
-fn a_primary_that_stops_waits_for_its_replicas() {
+fn shutdown_waits_for_replicas() {
     for (primary, replica) in PAIRS {
         let (mut primary, replica) = linked(primary.start(), replica.start());
         let stopped = Stopped::stop(&replica);
         write_bytes(&primary, 8_000_000);
         primary.connect().run("SET the last");
         primary.connect().send_command(&["SHUTDOWN", "NOSAVE"]);
-        eventually("the stop is under way", || {
+        eventually("the shutdown is in progress", || {
             let info = primary.connect().run("INFO server").text();
             info.contains("shutdown_in_milliseconds:").then_some(())
         });
@@ -283,10 +284,10 @@ fn a_primary_that_stops_waits_for_its_replicas() {
     }
 }
 
-/// The node forgot a signal as soon as it had begun to shut down, so that a second SIGINT was taken for a first one
-/// that asks anew. It now remembers it until the shutdown has come to nothing.
+/// Regression: a second SIGINT during a pending shutdown must exit immediately. The node remembers
+/// the first signal until the shutdown is aborted or fails.
 #[test]
-fn a_second_interrupt_ends_a_stop_that_waits_at_once() {
+fn second_sigint_exits_without_waiting_for_replicas() {
     for (primary, replica) in PAIRS {
         let (mut primary, replica) = linked(primary.start(), replica.start());
         let stopped = Stopped::stop(&replica);
@@ -299,17 +300,18 @@ fn a_second_interrupt_ends_a_stop_that_waits_at_once() {
     }
 }
 
-/// The names of the commands that clients have sent last.
+/// Returns the name of each client's last command, from CLIENT LIST.
 fn last_commands(client: &mut Client) -> Vec<String> {
     let list = client.run("CLIENT LIST").text();
     let names = list.split(' ').filter_map(|field| field.strip_prefix("cmd="));
     names.map(str::to_owned).collect()
 }
 
-/// A second SHUTDOWN got no answer, one behind SHUTDOWN ABORT undid the abort, and CLIENT UNPAUSE let writes go that the
-/// shutdown held back. Now there is one shutdown at a time, whose end all who asked wait for, and whose pause is its own.
+/// Regression: only one shutdown is pending at a time, and every client that requested it gets its
+/// outcome. A later SHUTDOWN must not undo an ABORT, and CLIENT UNPAUSE must not lift the
+/// shutdown's write pause.
 #[test]
-fn all_who_ask_for_a_stop_are_told_that_it_was_taken_back() {
+fn shutdown_abort_replies_to_every_waiting_client() {
     for (primary, replica) in PAIRS {
         let (primary, replica) = linked(primary.start(), replica.start());
         let stopped = Stopped::stop(&replica);
@@ -319,7 +321,7 @@ fn all_who_ask_for_a_stop_are_told_that_it_was_taken_back() {
         let mut other = primary.connect();
         let stops =
             |commands: Vec<String>| commands.iter().filter(|name| *name == "shutdown").count();
-        eventually("both have asked", || (stops(last_commands(&mut other)) == 2).then_some(()));
+        eventually("both clients have sent SHUTDOWN", || (stops(last_commands(&mut other)) == 2).then_some(()));
         let mut again = primary.connect();
         again.send_command(&["SHUTDOWN", "ABORT"]);
         again.send_command(&["SHUTDOWN", "NOSAVE"]);
@@ -327,7 +329,7 @@ fn all_who_ask_for_a_stop_are_told_that_it_was_taken_back() {
         for client in &mut asking {
             assert_eq!(client.read().error(), "ERR Errors trying to SHUTDOWN. Check logs.");
         }
-        eventually("the next stop is under way", || {
+        eventually("the next shutdown is in progress", || {
             other.run("INFO server").text().contains("shutdown_in_milliseconds:").then_some(())
         });
         assert_eq!(other.run("CLIENT UNPAUSE"), Reply::ok());
@@ -346,7 +348,7 @@ fn all_who_ask_for_a_stop_are_told_that_it_was_taken_back() {
 }
 
 #[test]
-fn a_stop_can_be_taken_back_or_be_made_at_once() {
+fn shutdown_can_be_aborted_or_forced_with_now() {
     for (primary, replica) in PAIRS {
         let (mut primary, replica) = linked(primary.start(), replica.start());
         let stopped = Stopped::stop(&replica);
@@ -354,7 +356,7 @@ fn a_stop_can_be_taken_back_or_be_made_at_once() {
         let mut asking = primary.connect();
         asking.send_command(&["SHUTDOWN", "NOSAVE"]);
         let mut other = primary.connect();
-        eventually("the stop is under way", || {
+        eventually("the shutdown is in progress", || {
             (other.run("SHUTDOWN ABORT") == Reply::ok()).then_some(())
         });
         assert!(asking.read().is_error());
@@ -367,7 +369,7 @@ fn a_stop_can_be_taken_back_or_be_made_at_once() {
 }
 
 #[test]
-fn what_a_slow_replica_keeps_of_the_log_spares_another_one_a_full_sync() {
+fn log_retained_for_a_slow_replica_serves_other_resyncs() {
     let start = Server::Ours(2).start().option("--repl-backlog-size", "100kb");
     let (primary, replica) = linked(start, Server::Ours(1).start());
     fill(&primary);
@@ -386,13 +388,13 @@ fn what_a_slow_replica_keeps_of_the_log_spares_another_one_a_full_sync() {
     eventually("the backlog shrinks", || {
         (number(&primary, "repl_backlog_histlen") < 200_000).then_some(())
     });
-    eventually("its snapshot ends", || {
+    eventually("the snapshot ends", || {
         (number(&primary, "rdb_bgsave_in_progress") == 0).then_some(())
     });
 }
 
 #[test]
-fn replicas_of_a_replica_stay_while_it_looks_for_another_primary() {
+fn sub_replicas_stay_connected_while_the_primary_changes() {
     let (primary, replica) = linked(Server::Ours(1).start(), Server::Ours(2).start());
     let last = replica_of(&replica, Server::Ours(1));
     follow_port(&replica, free_port());

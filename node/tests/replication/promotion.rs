@@ -1,5 +1,5 @@
-//! Another primary: a replica is promoted by hand or by FAILOVER, and the others, the old primary among
-//! them, follow it without a full sync as long as they share its history.
+//! Promotion with REPLICAOF NO ONE or FAILOVER. The other nodes, including the old primary, follow
+//! the promoted replica without a full sync if they share its history.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -9,7 +9,7 @@ use crate::common::replication::{
 };
 use crate::common::{Client, Node, Reply, eventually};
 
-/// A primary of the first kind with two replicas of the second, all with the same data.
+/// Starts a primary and two replicas of the given kinds, all with the same data.
 fn trio(primary: Server, replica: Server) -> [Node; 3] {
     let nodes = [primary.node(), replica.node(), replica.node()];
     fill(&nodes[0]);
@@ -46,17 +46,17 @@ fn the_sibling_and_the_old_primary_follow_a_promoted_replica_without_a_full_sync
     }
 }
 
-/// The place where the histories part was read after effects had been switched on: a message published, or a PING
-/// sent, just then counted as shared with the old primary, and a sibling with other bytes there could go on behind
-/// them. It is read before.
+/// Regression: the offset where the histories diverge must be recorded before propagation is
+/// enabled. Otherwise a PUBLISH or PING at that moment counts as shared history, and a sibling with
+/// different bytes there could resume past them.
 #[test]
-fn what_is_published_during_a_promotion_belongs_to_the_new_history() {
+fn publish_during_a_promotion_belongs_to_the_new_history() {
     let quiet = |server: Server| server.start().option("--repl-ping-replica-period", "3600").node();
     let (old, new) = (quiet(Server::Ours(1)), quiet(Server::Ours(4)));
     old.connect().run("SET a b");
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        // Whatever fails, the publishers end.
+        // Stop the publishers even if an assertion fails.
         let stop = StopOnDrop(&stop);
         for number in 0..4 {
             let (mut client, stop) = (new.connect(), stop.0);
@@ -86,22 +86,22 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-/// The core that FAILOVER ABORT came to ended the pause of writes while the core of the FAILOVER was still beginning
-/// it: where the end came first, writes were held back for ever. The steps of a failover are taken one by one.
+/// Regression: FAILOVER ABORT on one worker must not overtake the write pause that FAILOVER starts
+/// on another, which would pause writes forever. Failover steps are serialised.
 #[test]
-fn a_failover_that_is_aborted_at_once_leaves_no_core_paused() {
+fn immediately_aborted_failover_leaves_no_worker_paused() {
     let primary = Server::Ours(4).node();
     let replica = Server::Redis.node();
     follow(&replica, &primary);
     wait_for_link(&replica);
     let _stopped = Stopped::stop(&replica);
-    // One client per core at least; behind their writes the replica is never in step.
+    // At least one client per worker. Their writes keep the stopped replica behind.
     let mut clients: Vec<Client> = (0..8).map(|_| primary.connect()).collect();
     for round in 0..100 {
         for client in &mut clients {
             assert_eq!(client.run("SET a b"), Reply::ok());
         }
-        let (one, others) = clients.split_first_mut().expect("eight of them");
+        let (one, others) = clients.split_first_mut().expect("eight clients");
         one.send_command(&["FAILOVER"]);
         let other = &mut others[round % 7];
         eventually("the failover is aborted", || {
@@ -112,7 +112,7 @@ fn a_failover_that_is_aborted_at_once_leaves_no_core_paused() {
 }
 
 #[test]
-fn an_old_primary_that_wrote_on_gets_everything_anew() {
+fn diverged_old_primary_gets_a_full_sync() {
     for (primary, replica) in PAIRS {
         let [old, new, _sibling] = trio(primary, replica);
         promote(&new);
@@ -138,7 +138,7 @@ fn promoting_twice_keeps_only_the_last_history() {
         follow(&second, &third);
         assert_same_data(&[&third, &second]);
         assert_eq!(syncs(&third).full, 0);
-        // The first one knows a history that the third has left behind.
+        // The third node no longer remembers the first node's replication ID.
         follow(&first, &third);
         assert_same_data(&[&third, &first]);
         assert_eq!(syncs(&third).full, 1);
@@ -150,7 +150,7 @@ fn promoting_twice_keeps_only_the_last_history() {
 }
 
 #[test]
-fn failover_hands_over_to_the_replica_named() {
+fn failover_to_promotes_the_given_replica() {
     for (primary, replica) in PAIRS {
         let [old, new, sibling] = trio(primary, replica);
         let port = new.port().to_string();
@@ -160,7 +160,7 @@ fn failover_hands_over_to_the_replica_named() {
 }
 
 #[test]
-fn failover_picks_a_replica_that_has_everything() {
+fn failover_picks_an_up_to_date_replica() {
     for (primary, replica) in PAIRS {
         let (old, new) = (primary.node(), replica.node());
         follow(&new, &old);
@@ -171,7 +171,7 @@ fn failover_picks_a_replica_that_has_everything() {
         wait_for_link(&old);
         assert_same_data(&[&new, &old]);
         assert_eq!(syncs(&new).full, 0);
-        // And back again, without any option.
+        // Fail back, without any options.
         assert_eq!(new.connect().run("FAILOVER"), Reply::ok());
         wait_for_role(&old, "master");
         wait_for_link(&new);
@@ -180,7 +180,7 @@ fn failover_picks_a_replica_that_has_everything() {
     }
 }
 
-/// What must hold once `old` has handed over to `new`, with `sibling` still behind `old`.
+/// Asserts the state after `old` has failed over to `new`, with `sibling` still replicating `old`.
 fn after_failover(old: &Node, new: &Node, sibling: &Node) {
     wait_for_role(new, "master");
     wait_for_role(old, "slave");
@@ -197,11 +197,11 @@ fn after_failover(old: &Node, new: &Node, sibling: &Node) {
     assert_eq!(syncs(old).full, 2);
 }
 
-/// Makes a client's SET wait, and returns when it does.
+/// Sends a SET from a new client and returns the client once it is blocked.
 fn blocked_write(primary: &Node) -> Client {
     let mut client = primary.connect();
     client.send_command(&["SET", "while", "failing over"]);
-    eventually("the write is held back", || (primary.info("blocked_clients") != "0").then_some(()));
+    eventually("the write is paused", || (primary.info("blocked_clients") != "0").then_some(()));
     client
 }
 
@@ -237,7 +237,7 @@ fn a_failover_gives_up_after_its_timeout() {
         let stopped = [Stopped::stop(&new), Stopped::stop(&sibling)];
         write_bytes(&old, 10_000_000);
         assert_eq!(old.connect().run("FAILOVER TIMEOUT 300"), Reply::ok());
-        // Held back until the failover has given up.
+        // This write is paused until the failover times out.
         assert_eq!(old.connect().run("SET while failing"), Reply::ok());
         assert_eq!(old.info("master_failover_state"), "no-failover");
         assert_eq!(old.info("role"), "master");
@@ -266,7 +266,7 @@ fn a_forced_failover_does_not_wait_for_the_last_bytes() {
 }
 
 #[test]
-fn failover_with_bad_arguments_is_refused_as_by_redis() {
+fn failover_errors_match_redis() {
     let (ours, theirs) = (Server::Ours(2).node(), Server::Redis.node());
     let check = |line: &str| {
         let (got, expected) = (ours.connect().run(line), theirs.connect().run(line));

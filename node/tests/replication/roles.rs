@@ -1,5 +1,5 @@
-//! What a node says and allows as a primary and as a replica: ROLE, INFO, CLIENT LIST, refusals of
-//! reads and writes, passwords between the two, keys that expire, and bad calls.
+//! Behaviour of the primary and replica roles: ROLE, INFO, CLIENT LIST, rejected reads and writes,
+//! authentication, key expiry, and invalid commands.
 
 use crate::common::node::{Process, free_port};
 use crate::common::replication::{
@@ -9,7 +9,8 @@ use crate::common::replication::{
 };
 use crate::common::{Client, Node, Reply, eventually};
 
-/// Names of the fields of `INFO replication`, in order; with those inside of a replica's line.
+/// Returns the field names of `INFO replication` in order, including the keys inside each replica's
+/// line.
 fn field_names(node: &Node) -> Vec<String> {
     let info = node.connect().run("INFO replication").text();
     let name = |line: &str| match line.split_once(':') {
@@ -32,7 +33,7 @@ fn assert_same_fields(ours: &Node, theirs: &Node) {
 fn info_has_redis_fields_in_redis_order_in_every_role() {
     let (ours, theirs) = (Server::Ours(2).node(), Server::Redis.node());
     assert_same_fields(&ours, &theirs);
-    // As primaries of one replica each.
+    // Compare as primaries with one replica each.
     let behind_ours = replica_of(&ours, Server::Redis);
     let behind_theirs = replica_of(&theirs, Server::Ours(2));
     wait_until_caught_up(&ours, &behind_ours);
@@ -45,13 +46,13 @@ fn info_has_redis_fields_in_redis_order_in_every_role() {
     config_set(&ours, "min-replicas-to-write", "1");
     config_set(&theirs, "min-replicas-to-write", "1");
     assert_same_fields(&ours, &theirs);
-    // As replicas.
+    // Compare as replicas.
     assert_same_fields(&behind_theirs, &behind_ours);
-    // As replicas without a link.
+    // Compare as replicas whose link is down.
     let nobody = free_port();
     follow_port(&behind_ours, nobody);
     follow_port(&behind_theirs, nobody);
-    eventually("both know for how long", || {
+    eventually("both report how long the link has been down", || {
         let down = |node: &Node| link_is_down_with_time(node);
         (down(&behind_ours) && down(&behind_theirs)).then_some(())
     });
@@ -91,7 +92,7 @@ fn info_describes_the_link_from_both_sides() {
 }
 
 #[test]
-fn role_tells_who_follows_whom() {
+fn role_reports_the_topology() {
     for (primary, replica) in PAIRS {
         let (primary, replica) = (primary.node(), replica.node());
         let role = |node: &Node| node.connect().run("ROLE").to_string();
@@ -118,7 +119,7 @@ fn role_tells_who_follows_whom() {
 }
 
 #[test]
-fn a_replica_announces_what_it_is_told_to() {
+fn replica_announces_the_configured_address() {
     for (primary, replica) in PAIRS {
         let primary = primary.node();
         let replica = replica_of(&primary, replica);
@@ -163,7 +164,7 @@ fn links_are_clients_of_their_own_type() {
             "{masters:?}"
         );
         assert_eq!(list(&replica, "replica").len(), 0);
-        // The connections of clients are not counted as either.
+        // Replication links are not counted in `connected_clients`.
         assert_eq!(primary.info("connected_clients"), "1");
 
         assert_eq!(primary.connect().run("CLIENT KILL TYPE master"), Reply::Integer(0));
@@ -178,7 +179,7 @@ fn links_are_clients_of_their_own_type() {
 }
 
 #[test]
-fn a_replica_refuses_writes_until_it_is_told_to_take_them() {
+fn replica_is_read_only_unless_configured_otherwise() {
     for (primary, replica) in PAIRS {
         let primary = primary.node();
         let replica = replica_of(&primary, replica);
@@ -205,20 +206,20 @@ fn a_replica_refuses_writes_until_it_is_told_to_take_them() {
         let at = offset(&replica);
         assert_eq!(client.run("SET own data"), Reply::ok());
         assert_eq!(client.run("GET own"), Reply::bulk("data"));
-        // What is written here is this node's own affair.
+        // Local writes on a replica are not replicated.
         assert_eq!(offset(&replica), at);
         assert_eq!(primary.connect().run("EXISTS own"), Reply::Integer(0));
         config_set(&replica, "replica-read-only", "yes");
         assert!(client.run("SET own data").is_error());
-        // Promoted, it takes writes without being told.
+        // After promotion, `replica-read-only` no longer applies.
         client.run("REPLICAOF NO ONE");
         assert_eq!(client.run("SET a b"), Reply::ok());
     }
 }
 
-/// Keys to which clients of a writable replica gave a time stayed in its memory for ever.
+/// Regression: a writable replica must expire the keys on which its own clients set a TTL.
 #[test]
-fn a_replica_that_takes_writes_removes_what_expires_of_them() {
+fn writable_replica_expires_its_own_keys() {
     for (primary, replica) in PAIRS {
         let primary = primary.node();
         let replica = replica_of(&primary, replica);
@@ -230,7 +231,7 @@ fn a_replica_that_takes_writes_removes_what_expires_of_them() {
             assert_eq!(client.run(&format!("SET {key} own PX 20")), Reply::ok());
         }
         client.run("SET e own EX 1000");
-        eventually("own keys expire", || (client.run("DBSIZE") == Reply::Integer(2)).then_some(()));
+        eventually("locally written keys expire", || (client.run("DBSIZE") == Reply::Integer(2)).then_some(()));
         assert_eq!(replica.info("slave_expires_tracked_keys"), "1");
     }
 }
@@ -247,7 +248,7 @@ fn statistics_of_syncs_can_be_reset() {
 }
 
 #[test]
-fn a_replica_without_a_link_can_refuse_to_answer_with_old_data() {
+fn disconnected_replica_can_refuse_to_serve_stale_data() {
     let (ours, theirs) = (Server::Ours(2).node(), Server::Redis.node());
     let nobody = free_port();
     for node in [&ours, &theirs] {
@@ -294,8 +295,8 @@ fn a_replica_without_a_link_can_refuse_to_answer_with_old_data() {
     }
 }
 
-/// EXEC was let through while stale data was not to be served, whatever the transaction held: only EXEC itself may run
-/// then. Now each of its commands must be allowed to.
+/// Regression: with `replica-serve-stale-data no`, EXEC must check every queued command, not only
+/// itself.
 #[test]
 fn a_transaction_begun_before_data_became_stale_is_refused() {
     let nodes = [Server::Ours(2).node(), Server::Redis.node()];
@@ -316,9 +317,10 @@ fn a_transaction_begun_before_data_became_stale_is_refused() {
     assert_eq!(replies[0], replies[1]);
 }
 
-/// The link to the primary was closed like a client's, came back, asked for the same command, and so for ever.
+/// Regression: client input limits must not apply to the link to the primary, which would otherwise
+/// reconnect and fail on the same command forever.
 #[test]
-fn limits_on_clients_do_not_end_the_link_to_the_primary() {
+fn client_limits_do_not_apply_to_the_primary_link() {
     let primary = Server::Ours(2).node();
     let limited = Server::Ours(2).start().option("--client-query-buffer-limit", "1mb");
     let replica = limited.option("--proto-max-bulk-len", "1mb").node();
@@ -330,9 +332,9 @@ fn limits_on_clients_do_not_end_the_link_to_the_primary() {
     assert_eq!(syncs(&primary).partial, 0);
 }
 
-/// What the log holds for a replica that is behind counted, so clients were refused, or their keys evicted.
+/// Regression: the log retained for a lagging replica must not count against `maxmemory`.
 #[test]
-fn a_slow_replica_takes_no_memory_from_the_data() {
+fn slow_replica_does_not_count_against_maxmemory() {
     let primary = Server::Ours(2).node();
     let replica = replica_of(&primary, Server::Ours(1));
     let limit = number(&primary, "used_memory") + (10 << 20);
@@ -345,24 +347,24 @@ fn a_slow_replica_takes_no_memory_from_the_data() {
     assert!(number(&primary, "mem_not_counted_for_evict") > 20 << 20);
 }
 
-/// It was accepted and did nothing.
+/// Regression: `bind-source-addr` must apply to the replication link.
 #[test]
-fn a_replica_connects_from_the_address_it_is_told_to() {
+fn replica_connects_from_bind_source_addr() {
     let primary = Server::Ours(2).node();
     let replica = Server::Ours(2).start().option("--bind-source-addr", "127.0.0.2").node();
     follow(&replica, &primary);
     wait_for_link(&replica);
     let line = replication_field(&mut primary.connect(), "slave0");
     assert!(line.starts_with("ip=127.0.0.2,"), "{line}");
-    // What was counted of syncs was beyond RESETSTAT.
+    // RESETSTAT also resets the sync counters.
     assert_eq!(syncs(&primary).full, 1);
     assert_eq!(primary.connect().run("CONFIG RESETSTAT"), Reply::ok());
     assert_eq!(syncs(&primary).full, 0);
 }
 
-/// The whole data set came.
+/// Regression: `redis-cli --functions-rdb` must not receive the keys.
 #[test]
-fn who_asks_for_functions_gets_no_keys() {
+fn functions_only_rdb_has_no_keys() {
     let node = Server::Ours(2).node();
     node.connect().run("SET a b");
     for (option, has_keys) in [("--functions-rdb", false), ("--rdb", true)] {
@@ -373,11 +375,11 @@ fn who_asks_for_functions_gets_no_keys() {
         assert!(copy.starts_with(b"REDIS00"));
         assert_eq!(copy.windows(5).any(|bytes| bytes == b"\0\x01a\x01b"), has_keys, "{option}");
     }
-    // It asks for no functions either, and for the stream.
+    // `redis-cli --replica` requests neither keys nor functions, only the stream.
     let mut command = std::process::Command::new("redis-cli");
     command.args(["-p", &node.port().to_string(), "--replica"]);
     let mut replica = Process::spawn(command);
-    eventually("the tool is a replica", || {
+    eventually("redis-cli is an online replica", || {
         let line = replication_field(&mut node.connect(), "slave0");
         line.contains("state=online").then_some(())
     });
@@ -385,7 +387,7 @@ fn who_asks_for_functions_gets_no_keys() {
     assert!(replica.wait_for_log("\"live\",\"stream\""), "{}", replica.log());
 }
 
-/// REPLICAOF and FAILOVER were refused inside of MULTI.
+/// Regression: REPLICAOF and FAILOVER must be allowed inside MULTI.
 #[test]
 fn a_transaction_may_change_the_role() {
     let primary = Server::Ours(2).node();
@@ -414,13 +416,14 @@ fn a_transaction_may_change_the_role() {
         &["SET", "behind", "1"],
         &["EXISTS", "last"],
     ]);
-    // As Redis, a write behind the change runs, though nobody else may write any more.
+    // As in Redis, a write after the role change still runs, although other clients can no longer
+    // write.
     assert_eq!(replies[..3], [Reply::ok(), Reply::ok(), Reply::ok()]);
     assert_eq!(replica.info("master_port"), port);
 }
 
 #[test]
-fn a_replica_logs_in_with_the_password_it_is_given() {
+fn replica_authenticates_with_masterauth() {
     for (primary, replica) in PAIRS {
         let primary = primary.start().option("--requirepass", "the password").node();
         let mut replica = replica.node();
@@ -435,7 +438,7 @@ fn a_replica_logs_in_with_the_password_it_is_given() {
         config_set(&replica, "masterauth", "the password");
         wait_for_link(&replica);
         assert_eq!(replica.connect().run("EXISTS old"), Reply::Integer(0));
-        // A user's name with it.
+        // Authenticate with a username too.
         config_set(&replica, "masteruser", "nobody");
         replica.connect().run("CLIENT KILL TYPE master");
         wait_for_link_down(&replica);
@@ -450,7 +453,7 @@ fn a_replica_logs_in_with_the_password_it_is_given() {
     }
 }
 
-/// Redis hides a key that has expired from a replica's readers, and leaves its deletion to the primary.
+/// As in Redis, a replica hides expired keys from readers and leaves their deletion to the primary.
 #[test]
 fn a_replica_hides_expired_keys_and_waits_for_their_deletion() {
     for (primary, replica) in PAIRS {
@@ -481,31 +484,31 @@ fn a_replica_hides_expired_keys_and_waits_for_their_deletion() {
             assert_eq!(reading.run(line).to_string(), expected, "{line}");
         }
         assert_eq!(offset(&primary), at);
-        // Somebody asks the primary: it deletes, and says so to its replicas.
+        // A read on the primary deletes the key and propagates the deletion.
         assert_eq!(writing.run("GET gone"), Reply::NullBulk);
         assert!(offset(&primary) > at);
         eventually("the deletion arrives", || {
             (reading.run("DBSIZE") == Reply::Integer(1)).then_some(())
         });
         assert_eq!(replica.info("expired_keys"), "0");
-        // By itself, too.
+        // Active expiry propagates deletions too.
         writing.run("SET gone v PX 1");
         writing.run("DEBUG SET-ACTIVE-EXPIRE 1");
-        eventually("the key expires by itself", || {
+        eventually("active expiry deletes the key", || {
             (primary.connect().run("DBSIZE") == Reply::Integer(1)).then_some(())
         });
         assert_same_data(&[&primary, &replica]);
-        // A promoted replica deletes for itself.
+        // A promoted replica expires keys itself.
         writing.run("SET gone v PX 300");
         wait_until_caught_up(&primary, &replica);
         reading.run("REPLICAOF NO ONE");
-        eventually("the promoted one deletes", || {
+        eventually("the promoted replica deletes the key", || {
             (reading.run("DBSIZE") == Reply::Integer(1)).then_some(())
         });
     }
 }
 
-/// Evictions of the primary reach the replica, whose own limit is not its own affair.
+/// By default a replica ignores its own `maxmemory` and only applies the primary's evictions.
 #[test]
 fn a_replica_evicts_only_what_its_primary_does() {
     for (primary, replica) in PAIRS {
@@ -551,7 +554,7 @@ fn a_replica_publishes_and_notifies_what_its_primary_does() {
 }
 
 #[test]
-fn bad_calls_are_answered_as_by_redis() {
+fn replication_command_errors_match_redis() {
     let (ours, theirs) = (Server::Ours(2).node(), Server::Redis.node());
     let check = |lines: &[&str]| {
         let (mut our_client, mut their_client) = (ours.connect(), theirs.connect());
@@ -591,7 +594,7 @@ fn bad_calls_are_answered_as_by_redis() {
     let nobody = free_port();
     let line = format!("REPLICAOF 127.0.0.1 {nobody}");
     check(&[&line, &line, "PSYNC ? -1", "SYNC", "REPLICAOF NO ONE", "ROLE"]);
-    // Neither is answered: the next reply is another command's.
+    // Neither command gets a reply, so the next reply is PING's.
     for node in [&ours, &theirs] {
         let mut client = node.connect();
         client.send_command(&["REPLCONF", "ACK", "5"]);
@@ -618,8 +621,8 @@ fn a_configured_primary_can_be_absent_at_start() {
     }
 }
 
-/// A node with `replicaof` in its configuration took the role only when it had loaded its file, and was a primary until
-/// then: for some milliseconds it removed expired keys by itself. Now it is a replica before its cores start.
+/// Regression: a node with `replicaof` in its configuration must be a replica before its workers
+/// start, so that it never deletes expired keys itself.
 #[test]
 fn a_node_that_is_configured_to_follow_is_a_replica_while_it_loads() {
     let mut saver = Server::Ours(2).node();
@@ -635,9 +638,9 @@ fn a_node_that_is_configured_to_follow_is_a_replica_while_it_loads() {
     let start = Server::Ours(2).start().words(&["--replicaof", "127.0.0.1", &port]);
     let node = start.in_directory_of(&saver).node_that_says("Server initialized");
     let mut client =
-        eventually("it accepts connections", || Client::try_connect(node.address()).ok());
+        eventually("the node accepts connections", || Client::try_connect(node.address()).ok());
     let mut answers = 0;
-    eventually("it has loaded", || {
+    eventually("the node has loaded the file", || {
         let info = client.run("INFO").text();
         assert!(info.contains("role:slave\r\n"), "{info}");
         assert!(info.contains(&format!("master_port:{port}\r\n")), "{info}");
@@ -645,8 +648,8 @@ fn a_node_that_is_configured_to_follow_is_a_replica_while_it_loads() {
         answers += 1;
         info.contains("\r\nloading:0\r\n").then_some(())
     });
-    assert!(answers > 1, "loading took no time at all");
-    // Nobody but its primary may remove them.
+    assert!(answers > 1, "loading finished before the first command");
+    // Only the primary may delete the expired keys.
     assert_eq!(client.run("DBSIZE"), Reply::Integer(300_100));
 }
 
@@ -657,7 +660,7 @@ fn a_primary_that_follows_its_own_replica_does_no_harm() {
         let replica = replica_of(&primary, replica);
         primary.connect().run("SET a b");
         wait_until_caught_up(&primary, &replica);
-        // A ring: both wait for the other.
+        // The two nodes now form a cycle and wait for each other.
         follow(&primary, &replica);
         wait_for_link_down_or_up(&mut primary.connect());
         assert_eq!(primary.connect().run("REPLICAOF NO ONE"), Reply::ok());
@@ -668,7 +671,7 @@ fn a_primary_that_follows_its_own_replica_does_no_harm() {
 }
 
 fn wait_for_link_down_or_up(client: &mut Client) {
-    eventually("a role that has a link", || {
+    eventually("the node reports a link status", || {
         (!replication_field(client, "master_link_status").is_empty()).then_some(())
     });
 }
@@ -688,13 +691,13 @@ fn a_dead_replica_is_dropped_after_the_timeout() {
             (primary.info("connected_slaves") == "0").then_some(())
         });
         drop(stopped);
-        eventually("it comes back", || (syncs(&primary).partial == 1).then_some(()));
+        eventually("the replica reconnects", || (syncs(&primary).partial == 1).then_some(()));
         assert_same_data(&[&primary, &replica]);
     }
 }
 
 #[test]
-fn a_silent_primary_is_given_up_after_the_timeout() {
+fn silent_primary_times_out() {
     for (primary, replica) in PAIRS {
         let primary = primary.node();
         let replica = replica.start().option("--repl-timeout", "2").node();
@@ -711,13 +714,13 @@ fn a_silent_primary_is_given_up_after_the_timeout() {
 }
 
 #[test]
-fn a_primary_greets_its_idle_replicas() {
+fn primary_pings_idle_replicas() {
     for (primary, replica) in PAIRS {
         let primary = primary.start().option("--repl-ping-replica-period", "1").node();
         let replica = replica_of(&primary, replica);
         wait_until_caught_up(&primary, &replica);
         let at = offset(&primary);
-        eventually("the stream goes on without writes", || (offset(&primary) > at).then_some(()));
+        eventually("the offset advances without writes", || (offset(&primary) > at).then_some(()));
         wait_until_caught_up(&primary, &replica);
         assert_eq!(syncs(&primary).full, 1);
     }

@@ -1,4 +1,5 @@
-//! What a command or a transaction did reaches the log in one piece and in its order, whatever other cores do meanwhile.
+//! The writes of a command or transaction enter the replication log contiguously and in order,
+//! regardless of other workers.
 
 use std::thread;
 
@@ -8,21 +9,22 @@ use crate::common::{Client, Node, Random, Reply, eventually};
 
 const PRIMARY: Server = Server::Ours(2);
 
-/// Sets a key that expires at once and is not asked for again, and returns when its time has passed.
+/// Sets `key` with a 1 ms TTL and waits until it has expired, without accessing it.
 fn set_expired(client: &mut Client, key: &str) {
     assert_eq!(client.call(&["SET", key, "old", "PX", "1"]), Reply::ok());
     assert_eq!(client.run("SET probe x PX 1"), Reply::ok());
     eventually("a key expires", || (client.run("EXISTS probe") == Reply::Integer(0)).then_some(()));
 }
 
-/// Begins to watch what a replica is told to do.
+/// Starts MONITOR on a replica, to observe the commands that it receives.
 fn monitor(replica: &Node) -> Client {
     let mut monitor = replica.connect();
     assert_eq!(monitor.run("MONITOR"), Reply::ok());
     monitor
 }
 
-/// Each command that it has been told since then, and whether it came between MULTI and EXEC.
+/// Calls `check` with the name of each command that `monitor` has seen, and whether it was between
+/// MULTI and EXEC.
 fn for_each_line(replica: &Node, mut monitor: Client, mut check: impl FnMut(&str, bool)) {
     replica.connect().run("ECHO end");
     let mut inside = false;
@@ -43,9 +45,9 @@ fn numbered(name: &str, count: usize) -> Vec<String> {
     (0..count).map(|number| format!("{name}:{number}")).collect()
 }
 
-/// The DEL of a key that SCAN or RANDOMKEY found expired inside EXEC stayed with its shard and was logged when the
-/// shard went on, behind a RENAME of the same transaction that wrote the key: the replica lost what it renamed to.
-/// Now the transaction takes it over as it does the effects of other commands.
+/// Regression: if SCAN or RANDOMKEY finds an expired key inside EXEC, its DEL must be logged in
+/// order within the transaction. Logged after a later RENAME to that key, it would delete the new
+/// value on replicas.
 #[test]
 fn a_key_that_expires_inside_a_transaction_is_deleted_there() {
     for look in ["SCAN 0 COUNT 1000", "RANDOMKEY"] {
@@ -53,7 +55,7 @@ fn a_key_that_expires_inside_a_transaction_is_deleted_there() {
         let mut client = primary.connect();
         assert_eq!(client.run("DEBUG SET-ACTIVE-EXPIRE 0"), Reply::ok());
         let replica = replica_of(&primary, Server::Redis);
-        // Enough for pairs on one shard and on two.
+        // Enough key pairs to cover both the same worker and different workers.
         for number in 0..16 {
             let (source, target) = (format!("source:{number}"), format!("target:{number}"));
             client.run("FLUSHALL");
@@ -61,7 +63,7 @@ fn a_key_that_expires_inside_a_transaction_is_deleted_there() {
             set_expired(&mut client, &target);
             let look = look.split(' ').map(|word| word.into()).collect();
             let rename = words!["RENAME", source, target];
-            // RANDOMKEY meets the key that has expired sooner or later.
+            // Repeat the lookup, so that RANDOMKEY eventually picks the expired key.
             let mut transaction = vec![words!["MULTI"]];
             transaction.extend(vec![look; 16]);
             transaction.extend([rename, words!["EXEC"]]);
@@ -74,11 +76,10 @@ fn a_key_that_expires_inside_a_transaction_is_deleted_there() {
     }
 }
 
-/// A transaction on one shard published a keyspace event after each command, and with each message to the channel's
-/// core what had been done so far: a replica could see, and be cut off at, half of it. Now the events wait until the
-/// transaction is in the log.
+/// Regression: keyspace notifications must wait until the whole transaction is in the log.
+/// Publishing them earlier flushes partial writes, so a replica could see half of the transaction.
 #[test]
-fn a_transaction_with_keyspace_events_is_logged_in_one_piece() {
+fn transaction_with_keyspace_events_is_logged_atomically() {
     let primary = PRIMARY.node();
     let mut client = primary.connect();
     client.run("CONFIG SET notify-keyspace-events KEA");
@@ -86,7 +87,7 @@ fn a_transaction_with_keyspace_events_is_logged_in_one_piece() {
     listener.run("PSUBSCRIBE __key*");
     let replica = replica_of(&primary, Server::Redis);
     let monitor = monitor(&replica);
-    // Connections on both cores, keys on both shards.
+    // Use connections and keys on both workers.
     let mut clients: Vec<Client> = (0..4).map(|_| primary.connect()).collect();
     for tag in numbered("tag", 8) {
         for client in &mut clients {
@@ -107,9 +108,9 @@ fn a_transaction_with_keyspace_events_is_logged_in_one_piece() {
     assert_eq!(transactions, 8 * 4);
 }
 
-/// The SETs that MSETEX comes to went to replicas one by one, which could be seen with some of the keys and not the rest.
+/// Regression: the SETs that MSETEX propagates must be wrapped in one transaction.
 #[test]
-fn several_keys_set_by_one_command_are_logged_in_one_piece() {
+fn msetex_is_logged_atomically() {
     let primary = PRIMARY.node();
     let replica = replica_of(&primary, Server::Redis);
     let monitor = monitor(&replica);
@@ -130,9 +131,9 @@ fn several_keys_set_by_one_command_are_logged_in_one_piece() {
     assert_eq!((sets, transactions), (8 * 4, 8 * 2));
 }
 
-/// The order of each key's changes is in the log, whichever core made them.
+/// The log preserves the order of each key's changes, whichever worker made them.
 #[test]
-fn clients_of_all_cores_write_the_same_keys_and_replicas_have_what_came_of_it() {
+fn replicas_converge_when_all_workers_write_the_same_keys() {
     const LINES: [&str; 12] = [
         "APPEND $ $",
         "SET $ $",

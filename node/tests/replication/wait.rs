@@ -1,4 +1,4 @@
-//! Writes and their replicas: WAIT, min-replicas-to-write, and pauses.
+//! WAIT, `min-replicas-to-write`, and the effect of CLIENT PAUSE on replication.
 
 use std::time::{Duration, Instant};
 
@@ -32,16 +32,16 @@ fn wait_counts_the_replicas_that_have_the_writes_of_this_connection() {
     }
 }
 
-/// It waited for ever.
+/// Regression: a timeout that overflows must be rejected instead of blocking forever.
 #[test]
-fn a_time_beyond_all_times_is_refused() {
+fn overflowing_wait_timeout_is_rejected() {
     let node = Node::ringfort(2);
     let refused = node.connect().run("WAIT 2 9223372036854775807");
     assert_eq!(refused.error(), "ERR timeout is out of range");
 }
 
 #[test]
-fn wait_refuses_a_time_beyond_reason() {
+fn wait_rejects_only_timeouts_that_overflow() {
     let node = Node::ringfort(1);
     let mut client = node.connect();
     let error = client.run("WAIT 0 9223372036854775807");
@@ -60,7 +60,7 @@ fn wait_is_quick_when_the_replicas_are() {
             client.call(&["SET", "a", &number.to_string()]);
             assert_eq!(client.run("WAIT 1 5000"), Reply::Integer(1));
         }
-        // A replica that acknowledges once a second only would take fifty.
+        // If the replica only acknowledged once per second, this would take 50 seconds.
         assert!(start.elapsed() < Duration::from_secs(10), "{:?}", start.elapsed());
     }
 }
@@ -81,7 +81,7 @@ fn wait_does_not_count_a_replica_that_is_behind() {
     }
 }
 
-/// A script that had written counted as none, and all replicas as having what it wrote.
+/// Regression: WAIT must cover the writes of the connection's scripts.
 #[test]
 fn wait_counts_what_a_script_has_written() {
     for (primary, replica) in PAIRS {
@@ -95,7 +95,7 @@ fn wait_counts_what_a_script_has_written() {
 }
 
 #[test]
-fn waiting_clients_can_be_freed() {
+fn client_unblock_ends_wait() {
     for (primary, replica) in PAIRS {
         let primary = primary.node();
         let replica = replica_of(&primary, replica);
@@ -111,7 +111,7 @@ fn waiting_clients_can_be_freed() {
             let reply = client.read().to_string();
             assert!(reply.starts_with(expected), "{reply}");
         }
-        // In a transaction nothing waits.
+        // WAIT does not block inside a transaction.
         let replies = client.pipeline(&[
             vec!["MULTI"],
             vec!["SET", "a", "c"],
@@ -122,10 +122,11 @@ fn waiting_clients_can_be_freed() {
     }
 }
 
-/// An operator who moves a primary holds its writes, and compares offsets. WAIT asked the replicas how far they are, which made the
-/// stream longer. They say so every second, too.
+/// Regression: WAIT must not extend the replication stream during a write pause, because operators
+/// compare offsets to switch primaries. It relies on the replicas' acknowledgements every second
+/// instead.
 #[test]
-fn the_stream_stands_still_while_writes_are_held() {
+fn offset_does_not_advance_while_writes_are_paused() {
     for (primary, replica) in PAIRS {
         let primary = primary.node();
         let _replica = replica_of(&primary, replica);
@@ -144,9 +145,9 @@ fn the_stream_stands_still_while_writes_are_held() {
     }
 }
 
-/// Nobody woke a client in WAIT when its node became a replica, which has no replicas to wait for.
+/// Regression: a client blocked in WAIT must be unblocked when its node becomes a replica.
 #[test]
-fn a_client_in_wait_is_turned_away_when_its_node_becomes_a_replica() {
+fn wait_is_unblocked_when_the_node_becomes_a_replica() {
     for server in [Server::Redis, Server::Ours(2)] {
         let node = server.node();
         let mut client = node.connect();
@@ -162,9 +163,10 @@ fn a_client_in_wait_is_turned_away_when_its_node_becomes_a_replica() {
     }
 }
 
-/// A client that left during WAIT stayed in it until some replica acknowledged something. Now its going ends it.
+/// Regression: a client that disconnects during WAIT must be removed without waiting for an
+/// acknowledgement.
 #[test]
-fn a_client_that_leaves_during_wait_is_forgotten() {
+fn client_that_disconnects_during_wait_is_removed() {
     for server in [Server::Redis, Server::Ours(2)] {
         let node = server.node();
         let mut other = node.connect();
@@ -179,7 +181,7 @@ fn a_client_that_leaves_during_wait_is_forgotten() {
             .collect();
         eventually("they wait", || (number_over(&mut other, "blocked_clients") == 4).then_some(()));
         drop(waiting);
-        eventually("they are gone", || {
+        eventually("the clients are disconnected", || {
             let left = number_over(&mut other, "connected_clients");
             (left == clients && number_over(&mut other, "blocked_clients") == 0).then_some(())
         });
@@ -187,7 +189,7 @@ fn a_client_that_leaves_during_wait_is_forgotten() {
 }
 
 #[test]
-fn wait_is_refused_as_by_redis() {
+fn wait_errors_match_redis() {
     let (ours, theirs) = (Server::Ours(2).node(), Server::Redis.node());
     let check = |line: &str| {
         let (got, expected) = (ours.connect().run(line), theirs.connect().run(line));
@@ -259,14 +261,15 @@ fn a_pause_of_writes_stops_the_stream_and_nothing_else() {
         let at = offset(&primary);
         let mut writing = primary.connect();
         writing.send_command(&["SET", "a", "c"]);
-        eventually("the write is held back", || {
+        eventually("the write is paused", || {
             (primary.info("blocked_clients") == "1").then_some(())
         });
         assert_eq!(client.run("GET a"), Reply::bulk("b"));
-        // A key that expires meanwhile is hidden, and its deletion is not written before the end.
+        // A key that expires during the pause is hidden, but its deletion is not propagated until
+        // the pause ends.
         eventually("a key expires", || (client.run("GET soon") == Reply::NullBulk).then_some(()));
         assert_eq!(offset(&primary), at);
-        // Replicas still come and go.
+        // Replicas can still connect.
         let another = replica_of(&primary, Server::Redis);
         assert_eq!(client.run("CLIENT UNPAUSE"), Reply::ok());
         assert_eq!(writing.read(), Reply::ok());
@@ -276,8 +279,8 @@ fn a_pause_of_writes_stops_the_stream_and_nothing_else() {
     }
 }
 
-/// A pause of a replica's clients may hold its stream back too (Redis does); it ends with everything
-/// applied over the same link.
+/// Pausing a replica's clients may also pause its replication stream, as it does in Redis.
+/// Afterwards everything is applied over the same link.
 #[test]
 fn a_replica_whose_clients_are_paused_catches_up_afterwards() {
     for (primary, replica) in PAIRS {

@@ -1,5 +1,6 @@
-//! Scripts are atomic and isolated, whatever shards their keys lie on and whether they were told of or not; and one that does not
-//! end is reported to those who wait for it, and can be ended.
+//! Scripts are atomic and isolated, whichever workers own their keys and whether or not the keys
+//! are declared. A script that does not finish causes BUSY errors for waiting clients, and can be
+//! killed.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread;
@@ -10,11 +11,12 @@ use crate::common::replication::Server;
 use crate::common::words::{command, words};
 use crate::common::{Client, Node, Random, Reply, Start, eventually};
 
-/// Enough that four shards hold some each.
+/// Enough accounts that each of four workers owns some.
 const ACCOUNTS: usize = 12;
 const EACH: i64 = 100;
 
-/// Moves an amount between two accounts, and notes it in between: both accounts' keys are put together here.
+/// Moves an amount between two accounts and records the transfer in between. The script builds the
+/// key names itself.
 const TRANSFER: &str = "local from, to = 'account:' .. ARGV[1], 'account:' .. ARGV[2] \
 redis.call('DECRBY', from, ARGV[3]) \
 redis.call('RPUSH', 'moves:' .. ARGV[1], ARGV[2]) \
@@ -35,7 +37,7 @@ fn open_accounts(client: &mut Client) {
     }
 }
 
-/// A transfer as one of the commands that run scripts, which is told of none, one or all of its keys.
+/// Returns a random transfer as EVAL, EVALSHA or FCALL, declaring none, one or all of its keys.
 fn transfer(random: &mut Random, digest: &str) -> Vec<Vec<u8>> {
     let (from, to) = (random.below(ACCOUNTS).to_string(), random.below(ACCOUNTS).to_string());
     let mut words = match random.below(3) {
@@ -94,17 +96,17 @@ fn check_transfers(node: &Node) {
                 let mut client = node.connect();
                 while moving.load(Ordering::Relaxed) {
                     let sum = look(&mut client, watcher);
-                    assert_eq!(sum, ACCOUNTS as i64 * EACH, "half a transfer, watcher {watcher}");
+                    assert_eq!(sum, ACCOUNTS as i64 * EACH, "partial transfer seen by watcher {watcher}");
                     looks.fetch_add(1, Ordering::Relaxed);
                 }
             });
         }
         let ended: Vec<_> = movers.into_iter().map(|mover| mover.join()).collect();
         moving.store(false, Ordering::Relaxed);
-        assert!(ended.iter().all(Result::is_ok), "a mover failed");
+        assert!(ended.iter().all(Result::is_ok), "a transfer client failed");
     });
     assert!(looks.load(Ordering::Relaxed) > 0);
-    // Each ran once, also where it had to begin again with more shards.
+    // Each transfer was applied once, even if it was restarted with more locks.
     let moves = CLIENTS as i64 * MOVES;
     assert_eq!(client.run("GET moves").number(), moves);
     let noted = (0..ACCOUNTS).map(|number| client.run(&format!("LLEN moves:{number}")).integer());
@@ -112,7 +114,8 @@ fn check_transfers(node: &Node) {
     assert_eq!(look(&mut client, 0), ACCOUNTS as i64 * EACH);
 }
 
-/// The sum of all accounts, read at once in one of three ways.
+/// Returns the sum of all accounts, read atomically with MGET, a script or a transaction, depending
+/// on `way`.
 fn look(client: &mut Client, way: usize) -> i64 {
     let accounts = accounts();
     let sum = |replies: &[Reply]| replies.iter().map(Reply::number).sum();
@@ -129,19 +132,19 @@ fn look(client: &mut Client, way: usize) -> i64 {
 }
 
 #[test]
-fn transfers_by_scripts_are_never_seen_half_done_on_one_shard() {
+fn script_transfers_are_atomic_with_one_worker() {
     check_transfers(&Node::ringfort(1));
 }
 
 #[test]
-fn transfers_by_scripts_are_never_seen_half_done_on_four_shards() {
+fn script_transfers_are_atomic_with_four_workers() {
     check_transfers(&Node::ringfort(4));
 }
 
-/// What a script has pushed and taken away again, a client that waits for it must not get, wherever the script had to go
-/// between the two.
+/// A blocked client must not get an element that a script pushes and then pops, whichever keys the
+/// script accesses in between.
 #[test]
-fn who_waits_for_a_list_gets_what_a_script_leaves_there() {
+fn blocked_client_is_served_only_after_the_script() {
     let node = Node::ringfort(4);
     let (mut client, mut waiting) = (node.connect(), node.connect());
     for number in 0..8 {
@@ -169,12 +172,13 @@ fn soon_busy(shards: usize) -> Node {
     Start::ringfort(shards).option("--busy-reply-threshold", "100").node()
 }
 
-/// Until the script has run for longer than others are to wait for it.
+/// Waits until the script has exceeded `busy-reply-threshold`.
 fn wait_until_busy(node: &mut Node) {
     assert!(node.wait_for_log("Slow script detected"));
 }
 
-/// Sends commands without a pause while a script begins that does not end: so each finds itself waiting, and is told.
+/// Sends commands continuously while an endless script starts, so that each client is waiting for
+/// it and gets BUSY.
 fn check_busy(node: &Node) {
     let mut running = node.connect();
     let lines = [
@@ -201,9 +205,9 @@ fn check_busy(node: &Node) {
                 })
             })
             .collect();
-        // Its keys are those that all of them need.
+        // The script declares all the keys that the other clients need.
         running.send_command(&split("EVAL \"while true do end\" 9 a b c d e f g h x"));
-        assert!(told.into_iter().all(|one| one.join().is_ok()), "somebody was not told");
+        assert!(told.into_iter().all(|one| one.join().is_ok()), "a client did not get BUSY");
     });
     let mut client = node.connect();
     for line in lines {
@@ -221,17 +225,17 @@ fn check_busy(node: &Node) {
 }
 
 #[test]
-fn whoever_waits_for_a_long_script_is_told_until_it_is_killed_on_one_shard() {
+fn long_script_causes_busy_until_killed_with_one_worker() {
     check_busy(&soon_busy(1));
 }
 
 #[test]
-fn whoever_waits_for_a_long_script_is_told_until_it_is_killed_on_four_shards() {
+fn long_script_causes_busy_until_killed_with_four_workers() {
     check_busy(&soon_busy(4));
 }
 
 #[test]
-fn a_long_script_on_one_shard_leaves_the_others_alone() {
+fn long_script_does_not_block_unrelated_keys() {
     let mut node = soon_busy(4);
     let (mut running, mut client) = (node.connect(), node.connect());
     running.send_command(&["EVAL", "while true do redis.call('GET', KEYS[1]) end", "1", "key:0"]);
@@ -244,7 +248,8 @@ fn a_long_script_on_one_shard_leaves_the_others_alone() {
     assert!(running.read().is_error());
 }
 
-/// Each key was looked for among all that the script had written before.
+/// Regression: the cost of a script's write must not grow with the number of keys that it has
+/// already written.
 #[test]
 fn a_script_may_write_very_many_keys() {
     let node = Node::ringfort(2);
@@ -254,9 +259,10 @@ fn a_script_may_write_very_many_keys() {
     assert_eq!(client.run("DBSIZE"), Reply::Integer(100_000));
 }
 
-/// PING is answered by the connection's core, which had no time for anybody else: the node hung for ever.
+/// Regression: a script that loops on a keyless command such as PING must still yield its worker,
+/// so that it can be killed.
 #[test]
-fn a_script_that_only_asks_its_node_can_be_killed() {
+fn script_looping_on_ping_can_be_killed() {
     for shards in [1, 4] {
         let mut node = soon_busy(shards);
         let (mut running, mut client) = (node.connect(), node.connect());
@@ -268,9 +274,10 @@ fn a_script_that_only_asks_its_node_can_be_killed() {
     }
 }
 
-/// The answer waited for shards that were the script's: the node hung for ever.
+/// Regression: CLUSTER commands in a script must not deadlock on the stripes that the script has
+/// locked.
 #[test]
-fn a_script_asks_about_slots_and_leaves_the_cluster_as_it_is() {
+fn script_can_query_but_not_change_slots() {
     for shards in [1, 2] {
         let nodes = cluster(&[Server::Ours(shards)], &[]);
         let mut client = nodes[0].connect();
@@ -292,7 +299,7 @@ fn a_script_asks_about_slots_and_leaves_the_cluster_as_it_is() {
 }
 
 #[test]
-fn a_script_that_has_written_ends_only_with_the_server() {
+fn script_that_has_written_is_unkillable() {
     for keys in [&["0"][..], &["1", "x"]] {
         let mut node = soon_busy(4);
         let (mut running, mut client) = (node.connect(), node.connect());
@@ -311,7 +318,7 @@ fn a_script_that_has_written_ends_only_with_the_server() {
 }
 
 #[test]
-fn a_long_function_is_named_and_killed_as_one() {
+fn long_function_is_reported_and_needs_function_kill() {
     let mut node = soon_busy(4);
     let (mut running, mut client) = (node.connect(), node.connect());
     let library =
@@ -332,8 +339,8 @@ fn a_long_function_is_named_and_killed_as_one() {
     assert!(client.run("FUNCTION STATS").field("running_script").is_nothing());
 }
 
-/// The databases of a node with one core knew nothing of the blocks that tasks have. So between two time slices of a script its keys
-/// expired or were evicted, and replicas got the DEL before the script's writes.
+/// Regression: keys must not expire or be evicted between two time slices of a script, even with a
+/// single worker. Otherwise replicas get the DEL before the script's writes.
 #[test]
 fn no_key_expires_or_is_evicted_in_the_middle_of_a_script() {
     const SCRIPT: &str = "local function now() local time = redis.call('TIME') return time[1] + time[2] / 1e6 end \

@@ -25,8 +25,8 @@ fn eval(script: &str, keys: &[String]) -> Vec<String> {
     [&head[..], keys].concat()
 }
 
-/// Regression: eviction runs before a script locks its stripes, so the script keeps its locks. That
-/// holds for a script that names keys of all stripes, and for one that outlasts its time slice.
+/// Regression: eviction runs before a script locks its stripes, so the script keeps its locks. This
+/// holds for a script that declares keys in all stripes, and for one that exceeds its time slice.
 #[test]
 fn a_script_keeps_its_locks_in_a_full_cache() {
     const WRITE: &str = "for _, key in ipairs(KEYS) do redis.call('SET', key, key) end return 1";
@@ -53,8 +53,8 @@ fn a_script_keeps_its_locks_in_a_full_cache() {
     }
 }
 
-/// Regression: a script inside MULTI evicts nothing. Its evictions removed keys in the middle of
-/// the transaction, and replicas got those deletions before the transaction's writes.
+/// Regression: a script inside MULTI must not evict. Keys would disappear in the middle of the
+/// transaction, and replicas would get the deletions before the transaction's writes.
 #[test]
 fn nothing_is_evicted_in_the_middle_of_a_transaction() {
     for workers in WORKERS {
@@ -72,7 +72,7 @@ fn nothing_is_evicted_in_the_middle_of_a_transaction() {
         }
         assert_eq!(client.run("EXEC").members()[2], Reply::Integer(10_000_001));
         assert_eq!(client.run("SET next write"), Reply::ok());
-        assert_eq!(client.run("EXISTS big"), Reply::Integer(0), "it is evicted afterwards");
+        assert_eq!(client.run("EXISTS big"), Reply::Integer(0), "the key is evicted afterwards");
         assert_same_data(&[&primary, &replica]);
     }
 }

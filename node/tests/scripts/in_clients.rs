@@ -1,5 +1,5 @@
-//! Programs that live on Lua work: the locks, scripts and functions of redis-py and ioredis, and the job queues
-//! rq and BullMQ.
+//! Client libraries that rely on Lua work: the locks, scripts and functions of redis-py and
+//! ioredis, and the job queues rq and BullMQ.
 
 use crate::common::programs::check_script;
 

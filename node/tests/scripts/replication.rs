@@ -1,5 +1,4 @@
-//! What scripts write, and which functions there are, between primaries and replicas of either kind, and from one start to the
-//! next.
+//! Replication and persistence of script writes and function libraries, between Ringfort and Redis.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
@@ -11,7 +10,7 @@ use crate::common::script_commands::{functions, script_writes};
 use crate::common::words::words;
 use crate::common::{Client, Node, Random, Reply, Start, eventually};
 
-/// Each library that a node has, with its code.
+/// Returns the name and code of each function library on the node, sorted.
 fn libraries(node: &Node) -> Vec<(String, String)> {
     let list = node.connect().run("FUNCTION LIST WITHCODE");
     let text = |library: &Reply, field| library.field(field).text();
@@ -23,7 +22,7 @@ fn libraries(node: &Node) -> Vec<(String, String)> {
     all
 }
 
-/// A library with one function, which tells its version.
+/// Returns the source of a library with one function, which returns `version`.
 fn library(name: &str, version: usize) -> String {
     format!(
         "#!lua name={name}\nredis.register_function{{function_name = '{name}_version', \
@@ -47,7 +46,7 @@ fn assert_same_libraries(primary: &Node, replica: &Node, count: usize) {
     assert_eq!(libraries(replica), all);
 }
 
-/// Sends a random sequence in pipelines of some length, over as many connections as it uses.
+/// Sends `steps` in pipelines of up to 20 commands, each on its own step's connection.
 fn play(node: &Node, steps: Vec<crate::common::differential::Step>) {
     let mut clients: Vec<Client> =
         (0..crate::common::differential::CONNECTIONS).map(|_| node.connect()).collect();
@@ -68,7 +67,7 @@ fn play(node: &Node, steps: Vec<crate::common::differential::Step>) {
 }
 
 #[test]
-fn what_scripts_and_functions_of_several_clients_do_arrives() {
+fn concurrent_scripts_and_functions_are_replicated() {
     for (primary, replica) in PAIRS {
         let primary = primary.node();
         let replica = replica_of(&primary, replica);
@@ -85,12 +84,12 @@ fn what_scripts_and_functions_of_several_clients_do_arrives() {
     }
 }
 
-/// Sets keys of all shards to one value, told only of the first.
+/// Sets 12 keys across the workers to the same value, declaring only the first.
 const SET_ALL: &str = "redis.call('SET', KEYS[1], ARGV[1]) \
 for number = 1, 11 do redis.call('SET', 'spread:' .. number, ARGV[1]) end";
 
 #[test]
-fn a_scripts_writes_are_seen_whole_on_both_ends() {
+fn script_writes_are_atomic_on_primary_and_replica() {
     for (primary, replica) in PAIRS {
         let primary = primary.node();
         let replica = replica_of(&primary, replica);
@@ -111,7 +110,7 @@ fn a_scripts_writes_are_seen_whole_on_both_ends() {
                         let values = reply.members();
                         assert!(
                             values.iter().all(|value| *value == values[0]),
-                            "half a script: {reply}"
+                            "partial script write is visible: {reply}"
                         );
                         changes.fetch_add(usize::from(values[0] != last), Ordering::Relaxed);
                         last = values[0].clone();
@@ -135,7 +134,7 @@ fn a_scripts_writes_are_seen_whole_on_both_ends() {
             writing.store(false, Ordering::Relaxed);
             assert!(ended.iter().all(Result::is_ok), "a writer failed");
         });
-        assert!(changes.load(Ordering::Relaxed) > 3, "nobody saw anything change");
+        assert!(changes.load(Ordering::Relaxed) > 3, "the readers saw too few changes");
         assert_same_data(&[&primary, &replica]);
     }
 }
@@ -175,7 +174,7 @@ fn functions_arrive_with_a_full_sync_and_with_the_stream() {
 }
 
 #[test]
-fn functions_are_there_after_a_save_and_a_start() {
+fn functions_survive_save_and_restart() {
     for server in [Server::Ours(1), Server::Ours(4)] {
         let mut node = server.node();
         load(&node, "first", 7);
@@ -192,7 +191,7 @@ fn functions_are_there_after_a_save_and_a_start() {
 }
 
 #[test]
-fn dumped_functions_pass_between_the_two_servers() {
+fn function_dumps_are_interchangeable_with_redis() {
     let (ours, theirs) = (Server::Ours(2).node(), Server::Redis.node());
     for (from, to) in [(&ours, &theirs), (&theirs, &ours)] {
         from.connect().run("FUNCTION FLUSH");
@@ -226,15 +225,15 @@ fn dumped_functions_pass_between_the_two_servers() {
     }
 }
 
-/// Whoever waits for the shard of a script that runs for long is refused at last. On a replica that was its link too: what its primary
-/// had written was lost there, and nobody noticed.
+/// Regression: the replication link must wait for a long script on a replica instead of getting
+/// BUSY, which would silently drop the primary's writes.
 #[test]
 fn a_script_that_runs_for_long_on_a_replica_loses_no_write() {
     let primary = Server::Ours(2).node();
     let replica = Server::Ours(2).start().option("--busy-reply-threshold", "300").node();
     follow(&replica, &primary);
     wait_for_link(&replica);
-    // Their slots are 3300, 7365, 11298 and 15495: two on each shard.
+    // The keys are in slots 3300, 7365, 11298 and 15495.
     for (number, key) in ["b", "c", "d", "a"].into_iter().enumerate() {
         let mut client = replica.connect();
         client.send_command(&["EVAL_RO", "while true do end", "1", key]);
@@ -253,7 +252,7 @@ fn a_script_that_runs_for_long_on_a_replica_loses_no_write() {
             writer.run("EXEC");
         }
         writer.call(&["MSET", "a2", &value, "b2", &value, "c2", &value, "d2", &value]);
-        eventually("others are refused", || {
+        eventually("other clients get BUSY", || {
             let error = other.call(&["GET", key]).to_string();
             error.contains("BUSY").then_some(())
         });
@@ -263,9 +262,9 @@ fn a_script_that_runs_for_long_on_a_replica_loses_no_write() {
     }
 }
 
-/// The replica was waited for, or rather the shard that runs the script.
+/// Regression: SHUTDOWN NOSAVE must not wait for replicas or locks while an unkillable script runs.
 #[test]
-fn a_node_with_a_replica_ends_though_a_script_that_has_written_runs_on() {
+fn primary_shuts_down_despite_an_unkillable_script() {
     for shards in [1, 2] {
         let mut primary = Start::ringfort(shards).words(&["--shutdown-timeout", "1"]).node();
         let _replica = replica_of(&primary, Server::Ours(1));
@@ -274,7 +273,7 @@ fn a_node_with_a_replica_ends_though_a_script_that_has_written_runs_on() {
         let endless = "redis.call('SET', KEYS[1], 1) while true do end";
         client.send_command(&["EVAL", endless, "1", "a"]);
         let mut other = primary.connect();
-        eventually("it runs for long", || {
+        eventually("the script is unkillable", || {
             let error = other.run("SCRIPT KILL").to_string();
             error.contains("UNKILLABLE").then_some(())
         });

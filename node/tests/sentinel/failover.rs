@@ -1,4 +1,5 @@
-//! Three sentinels of ours replace a primary that is gone, whatever has become of it, and take it back as a replica.
+//! Three Ringfort sentinels replace a primary that is killed, suspended or partitioned, and
+//! reconfigure it as a replica when it returns.
 
 use std::io::ErrorKind;
 
@@ -18,7 +19,8 @@ fn sentinels(port: u16, replicas: usize) -> [Node; 3] {
     sentinels
 }
 
-/// The old primary follows the new one, as does the other replica, and nobody else is a primary.
+/// Asserts that exactly one node is the primary after a failover, and that the other two replicate
+/// it.
 fn assert_one_primary(nodes: [&Node; 3], sentinels: &[Node; 3], old_port: u16) {
     let port = wait_for_switch(&sentinels.iter().collect::<Vec<_>>(), old_port);
     for node in nodes {
@@ -54,9 +56,9 @@ fn a_primary_that_was_stopped_comes_back_as_a_replica() {
     assert_one_primary([&old, &one, &other], &sentinels, old.port());
 }
 
-/// Its clients still reach it, and would go on to write what will be lost.
+/// The partitioned primary's clients can still reach it, and their writes would be lost.
 #[test]
-fn a_primary_that_is_cut_off_takes_no_writes_and_comes_back_as_a_replica() {
+fn partitioned_primary_rejects_writes_and_rejoins_as_a_replica() {
     let old = OURS.start().configuration("").node();
     let valve = Valve::to(old.port());
     let replicas = [0; 2].map(|_| {
@@ -74,7 +76,7 @@ fn a_primary_that_is_cut_off_takes_no_writes_and_comes_back_as_a_replica() {
     let sentinels = sentinels(valve.port(), 2);
 
     valve.set_shut(true);
-    eventually("the primary knows that it is alone", || {
+    eventually("the partitioned primary rejects writes", || {
         let reply = client.run("SET key during");
         reply.is_error().then(|| assert!(reply.error().starts_with("NOREPLICAS"), "{reply:?}"))
     });
@@ -88,7 +90,8 @@ fn a_primary_that_is_cut_off_takes_no_writes_and_comes_back_as_a_replica() {
     assert_one_primary([&old, one, other], &sentinels, valve.port());
 }
 
-/// A client's command is answered, though sentinels close the connections that were there before.
+/// Asserts that `command` succeeds without hanging. Retries on a new connection, because sentinels
+/// close existing ones.
 fn assert_answers(node: &Node, command: &[&str]) {
     eventually("a client is answered", || {
         let answer = Client::try_connect(node.address()).ok()?.try_call(command);
@@ -98,17 +101,18 @@ fn assert_answers(node: &Node, command: &[&str]) {
     });
 }
 
-/// Sentinels have the old primary hold its clients back until it is a replica. With one replica they then closed the connection
-/// on which they had told it to let them go, before that was sent, and clients waited for as long as a failover may take.
+/// Regression: a coordinated failover pauses the old primary's clients until it is a replica. The
+/// sentinel must send the unpause before closing its connection, or the clients wait until the
+/// failover timeout.
 #[test]
-fn nobody_is_left_waiting_when_two_nodes_change_places_again_and_again() {
+fn repeated_coordinated_failovers_leave_no_client_paused() {
     let nodes = [0; 2].map(|_| OURS.start().configuration("").node());
     follow(&nodes[1], &nodes[0]);
     wait_for_link(&nodes[1]);
     let sentinels = sentinels(nodes[0].port(), 1);
     for (old, new) in [(0, 1), (1, 0), (0, 1)] {
         let [old, new] = [old, new].map(|at: usize| &nodes[at]);
-        eventually("the primary is to hand over", || {
+        eventually("the coordinated failover starts", || {
             let reply =
                 sentinels[0].connect().run(&format!("SENTINEL FAILOVER {GROUP} COORDINATED"));
             (reply == Reply::ok()).then_some(())

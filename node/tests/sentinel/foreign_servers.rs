@@ -1,4 +1,4 @@
-//! Debian's redis-sentinel watches over nodes of ours: it promotes a replica when the primary is gone.
+//! Debian's redis-sentinel monitors Ringfort nodes and promotes a replica when the primary fails.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -14,8 +14,8 @@ struct Sentinel {
 }
 
 impl Sentinel {
-    /// Watches `primary`, and takes it for dead after five seconds: with less, a busy machine has it fail over
-    /// twice.
+    /// Starts a sentinel that considers `primary` down after five seconds. With less, a busy
+    /// machine causes a second failover.
     fn watching(primary: &Node) -> Sentinel {
         let (port, file) = (free_port(), primary.directory().join("sentinel.conf"));
         let text = format!(
@@ -42,7 +42,8 @@ impl Sentinel {
     }
 }
 
-/// Waits until sentinel's transaction has run on a node. Its last commands close all connections, whoever looks at the node.
+/// Waits until the sentinel's reconfiguration transaction has run on the node. Its last commands
+/// close all client connections, including the test's.
 fn wait_for_reconfiguration(node: &Node) {
     eventually("sentinel has reconfigured a node", || {
         let mut client = Client::try_connect(node.address()).ok()?;
@@ -51,10 +52,10 @@ fn wait_for_reconfiguration(node: &Node) {
     });
 }
 
-/// Sentinel promotes by one transaction: REPLICAOF, CONFIG REWRITE, CLIENT KILL. REPLICAOF was refused inside of MULTI,
-/// so no replica of ours could be promoted, nor made to follow another.
+/// Regression: REPLICAOF must work inside MULTI, because Sentinel reconfigures a node with one
+/// transaction of REPLICAOF, CONFIG REWRITE and CLIENT KILL.
 #[test]
-fn a_genuine_sentinel_fails_over_and_takes_the_old_primary_back() {
+fn redis_sentinel_fails_over_and_readmits_the_old_primary() {
     let node = || Server::Ours(2).start().configuration("").node();
     let mut old = node();
     let replicas = [node(), node()];
@@ -84,8 +85,8 @@ fn a_genuine_sentinel_fails_over_and_takes_the_old_primary_back() {
     assert_eq!(new.info("role"), "master");
     assert_eq!(new.connect().run("SET after failover"), Reply::ok());
     let follows_new = |node: &Node| {
-        eventually("it follows the new primary", || {
-            // Sentinel may repeat itself, and close this connection too.
+        eventually("the node replicates the new primary", || {
+            // Sentinel may repeat the transaction and close this connection too.
             let mut client = Client::try_connect(node.address()).ok()?;
             let info = client.try_call(&["INFO", "replication"]).ok()?.text();
             let port = format!("master_port:{new_port}\r\n");
@@ -99,7 +100,7 @@ fn a_genuine_sentinel_fails_over_and_takes_the_old_primary_back() {
     wait_for_reconfiguration(&old);
     follows_new(&old);
     assert_same_data(&[&new, &other, &old]);
-    // The roles outlast a restart.
+    // The roles are persisted in the configuration files.
     let line = format!("replicaof 127.0.0.1 {new_port}");
     for (node, is_replica) in [(&new, false), (&other, true), (&old, true)] {
         eventually("the configuration is rewritten", || {

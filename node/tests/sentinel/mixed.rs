@@ -1,4 +1,4 @@
-//! Sentinels of ours and Debian's redis-sentinel are in one quorum, and ours watch genuine nodes.
+//! Ringfort and Redis sentinels form one quorum, and Ringfort sentinels can monitor Redis nodes.
 
 use crate::common::Node;
 use crate::common::replication::Server;
@@ -9,7 +9,8 @@ use crate::common::sentinel::{
 
 const OURS: Server = Server::Ours(1);
 
-/// The first sentinel alone notices that the primary is gone, and needs another's vote, which is of the other kind.
+/// Runs a failover that only the `leader` sentinel detects, so that it needs the vote of a sentinel
+/// of kind `others`.
 #[track_caller]
 fn check_leader(leader: Server, others: Server, nodes: Server) {
     let [mut old, one, other] = group(nodes);
@@ -37,16 +38,16 @@ fn check_leader(leader: Server, others: Server, nodes: Server) {
 }
 
 #[test]
-fn ours_leads_with_the_votes_of_redis_sentinels() {
+fn ringfort_sentinel_leads_with_redis_votes() {
     check_leader(OURS, Server::Redis, OURS);
 }
 
 #[test]
-fn redis_sentinel_leads_with_the_votes_of_ours() {
+fn redis_sentinel_leads_with_ringfort_votes() {
     check_leader(Server::Redis, OURS, OURS);
 }
 
 #[test]
-fn ours_watch_over_genuine_nodes() {
+fn ringfort_sentinels_fail_over_redis_nodes() {
     check_leader(OURS, OURS, Server::Redis);
 }

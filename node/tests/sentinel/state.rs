@@ -1,4 +1,4 @@
-//! What a sentinel remembers, and what it tells.
+//! A sentinel's persistent state, notification scripts and replies.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -17,7 +17,7 @@ fn vote(sentinel: &Node, port: u16, epoch: u64, candidate: &str) -> (String, Rep
 }
 
 #[test]
-fn a_sentinel_that_is_killed_remembers_votes_epochs_and_whom_it_watches() {
+fn votes_epochs_and_topology_survive_a_kill() {
     let nodes = group(OURS);
     let port = nodes[0].port();
     let mut sentinels = [0; 2].map(|_| watch(OURS, port, &Settings::with_quorum(2)));
@@ -32,16 +32,16 @@ fn a_sentinel_that_is_killed_remembers_votes_epochs_and_whom_it_watches() {
     assert!(file.starts_with("# The first line stays.\nbind 127.0.0.1\n"), "{file}");
     sentinels[0].start_again();
     assert_eq!(sentinels[0].connect().run("SENTINEL MYID"), id);
-    // It has voted in this epoch, though it may not know for whom.
+    // The sentinel remembers that it voted in this epoch, though possibly not for which candidate.
     assert_ne!(vote(&sentinels[0], port, 7, &other).0, other);
     assert_eq!(vote(&sentinels[0], port, 8, &other), (other, Reply::Integer(8)));
-    // Without having heard anything.
+    // The sentinel knows these from its file, before it has received any message.
     assert_eq!(ask(&sentinels[0], "REPLICAS").members().len(), 2);
     assert_eq!(ask(&sentinels[0], "SENTINELS").members().len(), 1);
 }
 
 #[test]
-fn scripts_are_told_of_events_and_of_a_new_primary() {
+fn notification_and_reconfig_scripts_are_called() {
     let [primary, _one, _other] = group(OURS);
     let told = primary.directory().join("told");
     let script = primary.directory().join("script");
@@ -55,7 +55,7 @@ fn scripts_are_told_of_events_and_of_a_new_primary() {
     wait_until_met(&[&sentinel], 2);
     let mut listener = sentinel.connect();
     listener.run("SUBSCRIBE +switch-master");
-    eventually("a replica is known well enough", || {
+    eventually("a replica is eligible for promotion", || {
         (ask(&sentinel, "FAILOVER") == Reply::ok()).then_some(())
     });
     let message = listener.read().texts();
@@ -66,15 +66,15 @@ fn scripts_are_told_of_events_and_of_a_new_primary() {
         format!("+switch-master {GROUP} 127.0.0.1 {old} 127.0.0.1 {new}\n"),
         format!("{GROUP} leader start 127.0.0.1 {old} 127.0.0.1 {new}\n"),
     ] {
-        eventually("the script was told", || {
+        eventually("the script was called", || {
             fs::read_to_string(&told).ok()?.contains(&line).then_some(())
         });
     }
 }
 
-/// As a running redis-sentinel answers them.
+/// Compared with a running redis-sentinel.
 #[test]
-fn replies_and_errors_are_those_of_redis() {
+fn replies_and_errors_match_redis() {
     let port = free_port();
     let sentinels = [OURS, Server::Redis].map(|kind| watch(kind, port, &Settings::with_quorum(2)));
     let mut clients = sentinels.each_ref().map(Node::connect);

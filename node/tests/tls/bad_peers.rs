@@ -1,4 +1,5 @@
-//! Peers that come to the wrong port, never finish a handshake, or send nonsense: the log says so, and others pay nothing.
+//! Peers that use the wrong port, never finish a handshake, or send garbage are logged and do not
+//! affect other clients.
 
 use std::io::Write;
 use std::net::SocketAddr;
@@ -17,7 +18,7 @@ fn bus_of(node: &Node) -> SocketAddr {
 }
 
 #[test]
-fn the_log_tells_once_of_those_who_come_to_the_wrong_port() {
+fn tls_and_plain_text_mismatch_is_logged_once() {
     let folder = Folder::create();
     for port_of in [Node::address, bus_of] {
         let (mut with, mut without) = (member(OURS).with_tls(&folder).node(), member(OURS).node());
@@ -38,7 +39,7 @@ fn the_log_tells_once_of_those_who_come_to_the_wrong_port() {
 }
 
 #[test]
-fn the_bus_wants_a_certificate_where_clients_need_none() {
+fn cluster_bus_requires_a_certificate_even_if_clients_do_not() {
     let folder = Folder::create();
     folder.issue("stranger", Wish { issuer: None, ..USUAL });
     let mut node = member(OURS).with_tls(&folder).option("--tls-auth-clients", "no").node();
@@ -49,7 +50,7 @@ fn the_bus_wants_a_certificate_where_clients_need_none() {
 }
 
 #[test]
-fn a_replica_says_why_it_has_no_link_and_never_goes_without_tls() {
+fn replica_logs_tls_failures_and_never_falls_back_to_plain_text() {
     let folder = Folder::create();
     folder.issue("stranger", Wish { issuer: None, ..USUAL });
     let start = |name| showing(OURS.start().with_tls(&folder), &folder, name).node();
@@ -70,7 +71,7 @@ fn a_replica_says_why_it_has_no_link_and_never_goes_without_tls() {
     }
 }
 
-/// It has sent the beginning of a record.
+/// Opens a connection that has sent only the start of a TLS record.
 fn half_open(node: &Node) -> Client {
     let mut client = Client::connect(node.address());
     client.send(&[22, 3, 1, 2, 0, 1]);
@@ -78,7 +79,7 @@ fn half_open(node: &Node) -> Client {
 }
 
 #[test]
-fn a_handshake_has_its_time_however_it_trickles() {
+fn trickling_handshake_still_times_out() {
     let folder = Folder::create();
     let mut node = Start::ringfort(1).with_tls(&folder).node();
     let mut served = node.connect();
@@ -86,24 +87,24 @@ fn a_handshake_has_its_time_however_it_trickles() {
     let (mut silent, mut trickles) =
         (Client::connect(node.address()), Client::connect(node.address()));
     trickles.send(&[22, 3, 1, 64, 0]);
-    eventually("it is closed", || trickles.try_send(&[0]).err());
+    eventually("the connection is closed", || trickles.try_send(&[0]).err());
     assert_eq!(silent.read_to_close(), b"");
     assert!(node.wait_for_log("did not finish the handshake in time") && answers(served));
 }
 
 #[test]
-fn half_open_handshakes_are_bounded_and_keep_nobody_out() {
+fn half_open_handshakes_are_bounded_and_block_no_client() {
     let folder = Folder::create();
     let limits = ["--maxclients", "40", "--tls-handshake-timeout", "1000000"];
     let node = Start::ringfort(2).with_tls(&folder).words(&limits).node();
     let mut waiting: Vec<Client> = (0..200).map(|_| half_open(&node)).collect();
     waiting[..160].iter_mut().for_each(|oldest| assert_eq!(oldest.read_to_close(), b""));
-    // This one has taken the place of one more.
+    // The INFO connection has displaced one more handshake.
     assert_eq!(number(&node, "rejected_connections"), 161);
 }
 
 #[test]
-fn nonsense_ends_its_own_connection_only() {
+fn invalid_records_close_only_their_own_connection() {
     let folder = Folder::create();
     let mut node = Start::ringfort(1).with_tls(&folder).node();
     let [other, mut forged, mut injected] = [0; 3].map(|_| {
@@ -114,9 +115,9 @@ fn nonsense_ends_its_own_connection_only() {
     forged.tcp().write_all(&[&[23, 3, 3, 0, 30][..], &[7; 30]].concat()).unwrap();
     assert!(forged.try_read().unwrap_err().to_string().contains("BadRecordMac"));
     injected.tcp().write_all(b"SETNX key value\r\n").unwrap();
-    // Its fourth and fifth byte are taken for a length.
+    // The fourth and fifth bytes are parsed as a record length.
     assert!(injected.try_read().unwrap_err().to_string().contains("RecordOverflow"));
-    // A hello that claims 60,000 bytes, in records of one.
+    // A ClientHello that declares 60,000 bytes, sent in one-byte records.
     let mut endless = Client::connect(node.address());
     let hello =
         [&[22, 3, 1, 0, 4, 1, 0, 234, 96][..], &[22, 3, 1, 0, 1, 0].repeat(20_000)].concat();

@@ -45,7 +45,8 @@ fn a_leaf_only_certificate_file_is_completed_from_the_ca_file() {
     }
 }
 
-/// Regression: the CA directory holds only what OpenSSL would find in it.
+/// Regression: only the certificates that OpenSSL's hash lookup would find in the CA directory are
+/// trusted.
 #[test]
 fn the_ca_directory_is_searched_by_the_hash_of_a_subject() {
     let mut both = Comparison::start();

@@ -1,11 +1,13 @@
-//! Clients with TLS: who is let in and as which user, and that a connection is then like any other.
+//! TLS clients: which certificates are accepted and as which user, and that TLS connections
+//! otherwise behave like plain ones.
 
 use crate::common::client::frame;
 use crate::common::replication::{config_set, number};
 use crate::common::tls::*;
 use crate::common::{Node, Reply, Start, eventually, transcript};
 
-/// What redis-cli, redis-py and ioredis each come to with these certificates.
+/// Connects with each certificate in `names`. Returns the outcomes (`served` or `refused`) for
+/// redis-cli, redis-py and ioredis.
 fn verdicts(node: &Node, folder: &Folder, names: &[&str]) -> [String; 3] {
     let port = node.port().to_string();
     let cli = names.iter().map(|name| {
@@ -27,7 +29,7 @@ fn verdicts(node: &Node, folder: &Folder, names: &[&str]) -> [String; 3] {
 }
 
 #[test]
-fn stock_clients_are_let_in_by_their_certificates_in_all_three_modes() {
+fn client_certificates_are_checked_in_all_three_auth_modes() {
     let folder = Folder::create();
     folder.issue("other", AUTHORITY);
     folder.issue("wrong", Wish { issuer: Some("other"), ..USUAL });
@@ -63,7 +65,7 @@ fn stock_clients_refuse_a_node_whose_certificate_has_expired_and_its_log_says_so
 }
 
 #[test]
-fn a_certificate_names_its_user() {
+fn certificate_authenticates_an_acl_user() {
     let folder = Folder::create();
     folder
         .issue("alice", Wish { extensions: "subjectAltName = URI:urn:one, URI:urn:two", ..USUAL });
@@ -111,7 +113,7 @@ fn values_of_any_length_and_long_pipelines_pass() {
 
 /// Without close_notify the client's read would fail.
 #[test]
-fn every_end_is_announced_and_comes_behind_what_is_owed() {
+fn close_notify_follows_all_pending_replies() {
     let folder = Folder::create();
     let mut node = Start::ringfort(2).with_tls(&folder).node();
     let [mut quits, mut ends, mut killed, mut stays] = [0; 4].map(|_| node.connect());
@@ -131,14 +133,14 @@ fn every_end_is_announced_and_comes_behind_what_is_owed() {
 }
 
 #[test]
-fn a_client_that_does_not_read_is_held_to_its_limit() {
+fn output_limit_applies_to_tls_clients() {
     let folder = Folder::create();
     let node = Start::ringfort(1).with_tls(&folder).node();
     config_set(&node, "client-output-buffer-limit", "pubsub 2mb 0 0");
     let (mut slow, mut publisher) = (node.connect(), node.connect());
     slow.run("SUBSCRIBE news");
     let message = "m".repeat(200_000);
-    eventually("it is closed", || {
+    eventually("the subscriber is disconnected", || {
         (publisher.call(&["PUBLISH", "news", &message]).integer() == 0).then_some(())
     });
     assert_eq!(number(&node, "client_output_buffer_limit_disconnections"), 1);
@@ -183,7 +185,7 @@ fn a_session_is_resumed_with_its_user_until_the_configuration_changes() {
 }
 
 #[test]
-fn versions_and_ciphers_are_those_of_the_configuration() {
+fn versions_and_ciphers_follow_the_configuration() {
     let folder = Folder::create();
     let node = Start::ringfort(1).with_tls(&folder).node();
     let check = |options: &str, expected: &str| {

@@ -1,4 +1,5 @@
-//! Certificates and ports of TLS: refused with a reason, and changed while the node runs.
+//! TLS certificates and ports: invalid settings are rejected with a reason, and valid ones can
+//! change at runtime.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -13,7 +14,8 @@ const NOT_UPDATED: &str = "Unable to update TLS configuration";
 
 fn shows(node: &Node, folder: &Folder, name: &str) -> bool {
     let serial = folder.openssl(&format!("x509 -noout -serial -in {name}.crt"));
-    // Standard output alone: a line of the other stream could come in the middle of the certificate.
+    // Capture only standard output, because a line of standard error could land inside the
+    // certificate.
     let seen = Command::new("openssl")
         .args(["s_client", "-connect", &node.address().to_string()])
         .output();
@@ -23,7 +25,7 @@ fn shows(node: &Node, folder: &Folder, name: &str) -> bool {
 }
 
 #[test]
-fn what_cannot_work_stops_a_start_and_fails_config_set_with_its_reason() {
+fn invalid_settings_fail_startup_and_config_set_with_a_reason() {
     let folder = Folder::create();
     folder.write("cut.crt", &folder.text("node.crt")[..300]);
     folder.openssl("pkey -in node.key -aes256 -passout pass:secret -out locked.key");
@@ -59,7 +61,7 @@ fn what_cannot_work_stops_a_start_and_fails_config_set_with_its_reason() {
 }
 
 #[test]
-fn config_set_reads_the_files_again_and_connections_stay() {
+fn config_set_reloads_certificates_and_keeps_connections() {
     let folder = Folder::create();
     let node =
         Start::ringfort(2).with_tls(&folder).option("--tls-auto-reload-interval", "0").node();
@@ -73,7 +75,7 @@ fn config_set_reads_the_files_again_and_connections_stay() {
 }
 
 #[test]
-fn every_role_notices_new_files_and_keeps_the_old_ones_until_those_fit() {
+fn every_role_reloads_certificates_once_they_match_their_key() {
     let folder = Folder::create();
     let sentinel = Start::ringfort(1).configuration("").words(&["--sentinel"]);
     let data = Start::ringfort(2).with_tls(&folder).node();
@@ -87,7 +89,7 @@ fn every_role_notices_new_files_and_keeps_the_old_ones_until_those_fit() {
             node.wait_for_log("former TLS certificates stay in use") && shows(node, &folder, "old")
         );
     }
-    // As Kubernetes does it.
+    // Replace the file by renaming a symlink, as Kubernetes does.
     symlink("new.key", folder.path("link")).unwrap();
     fs::rename(folder.path("link"), folder.path("node.key")).unwrap();
     for node in &mut nodes {
@@ -96,7 +98,7 @@ fn every_role_notices_new_files_and_keeps_the_old_ones_until_those_fit() {
 }
 
 #[test]
-fn authorities_come_and_go_with_the_hashed_files_of_their_folder() {
+fn ca_directory_changes_take_effect_at_runtime() {
     let folder = Folder::create();
     folder.issue("other", AUTHORITY);
     folder.issue("guest", Wish { issuer: Some("other"), ..USUAL });
@@ -111,18 +113,18 @@ fn authorities_come_and_go_with_the_hashed_files_of_their_folder() {
     let is_let_in = || answers(connect_as(&node, &folder, "guest"));
     assert!(answers(node.connect()) && !is_let_in());
     folder.openssl("rehash trusted");
-    eventually("the new authority counts", || is_let_in().then_some(()));
+    eventually("the new CA is trusted", || is_let_in().then_some(()));
     fs::remove_file(folder.path("trusted/other.crt")).unwrap();
-    eventually("it counts no more", || (!is_let_in()).then_some(()));
+    eventually("the removed CA is no longer trusted", || (!is_let_in()).then_some(()));
 }
 
 #[test]
-fn a_running_node_gets_tls_and_its_ports_change_sides() {
+fn tls_can_be_enabled_and_ports_swapped_at_runtime() {
     let folder = Folder::create();
     let node = showing(Start::ringfort(2), &folder, "node").node();
     let (mut admin, context) = (node.connect(), folder.context("client"));
     let (first, second) = (node.port(), free_port());
-    // Whether it serves without TLS, and with it.
+    // Returns whether `port` serves plain text and whether it serves TLS.
     let serves = |port: u16| {
         let connect = || Client::try_connect((node.ip(), port).into());
         (connect().is_ok_and(answers), connect().is_ok_and(|it| answers(it.with_tls(&context))))

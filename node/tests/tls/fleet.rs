@@ -1,5 +1,5 @@
-//! Replicas, clusters, sentinels and proxies with TLS, mixed with Redis. Unless a test says otherwise no process has a plain
-//! port, so whatever works has gone over TLS.
+//! Replication, clusters, sentinels and proxies over TLS, mixed with Redis. Unless a test says
+//! otherwise, no process has a plain-text port, so all traffic must use TLS.
 
 use crate::common::cluster::{self, OURS, member, wait_until_replica_of, wait_until_settled};
 use crate::common::node::free_port;
@@ -39,7 +39,7 @@ fn a_chain_through_redis_replicates() {
     check_chain(&Folder::create(), "TLSv1.3");
 }
 
-/// As the script of Redis's own tests makes them.
+/// Uses certificates like those that Redis's own test script generates.
 #[test]
 fn a_chain_replicates_with_tls_12_and_certificates_without_extensions() {
     let folder = Folder::create();
@@ -61,7 +61,8 @@ fn redis_cli_creates_and_reshards_a_mixed_cluster_that_fails_over() {
     let said = cli(format!("--cluster create {} --cluster-yes", addresses[..3].join(" ")));
     assert!(said.contains("All 16384 slots covered"), "{said}");
     wait_until_settled(&nodes.each_ref()[..3]);
-    // In the first slots of the first node and of the second, and at the third.
+    // These keys are in the first slot of the first node, the first slot of the second node, and a
+    // slot of the third.
     let (keys, port) = (["3560", "18403", "a"], nodes[2].port());
     keys.iter().for_each(|key| assert_eq!(cli(format!("-c -p {port} SET {key} {key}")), "OK\n"));
     for (from, to) in [(1, 0), (0, 1)] {
@@ -69,7 +70,7 @@ fn redis_cli_creates_and_reshards_a_mixed_cluster_that_fails_over() {
         let slots =
             format!("--cluster-from {from} --cluster-to {to} --cluster-slots 1 --cluster-yes");
         let said = cli(format!("--cluster reshard {} {slots}", addresses[0]));
-        assert!(said.trim_end().ends_with(": ."), "one key was to move: {said}");
+        assert!(said.trim_end().ends_with(": ."), "expected one key to move: {said}");
         wait_until_settled(&nodes.each_ref()[..3]);
     }
     cluster::begin_move(&nodes[2], &nodes[0], 15_000, 16_000);
@@ -77,13 +78,13 @@ fn redis_cli_creates_and_reshards_a_mixed_cluster_that_fails_over() {
     for (primary, replica) in [(0, 3), (1, 4)] {
         cluster::meet(&nodes[replica], &nodes[primary]);
         let order = ["CLUSTER", "REPLICATE", &cluster::id(&nodes[primary])];
-        eventually("it knows its primary", || {
+        eventually("the replica knows its primary", || {
             (nodes[replica].connect().call(&order) == Reply::ok()).then_some(())
         });
         wait_until_replica_of(&nodes[replica], &nodes[primary]);
         for node in &nodes[..=replica] {
             let id = cluster::id(&nodes[replica]);
-            eventually("all know the replica", || {
+            eventually("all nodes know the replica", || {
                 cluster::slots(node).concat().contains(&id).then_some(())
             });
         }
@@ -98,7 +99,8 @@ fn redis_cli_creates_and_reshards_a_mixed_cluster_that_fails_over() {
         .for_each(|key| assert_eq!(cli(format!("-c -p {port} GET {key}")), format!("{key}\n")));
 }
 
-/// `a` belongs to the other node, whose port for this client is `port`.
+/// Asserts that redirections, CLUSTER SLOTS and CLUSTER NODES give this client `port` for the other
+/// node, which owns the key `a`.
 fn check_ports(client: &mut Client, port: u16) {
     let moved = format!("MOVED 15495 127.0.0.1:{port}");
     eventually(&moved, || (client.run("GET a").error() == moved).then_some(()));
@@ -114,7 +116,7 @@ fn check_ports(client: &mut Client, port: u16) {
 }
 
 #[test]
-fn clients_are_sent_to_ports_of_their_own_kind() {
+fn redirections_use_the_tls_or_plain_port_to_match_the_client() {
     let folder = Folder::create();
     for kinds in [[OURS, OURS], [OURS, REDIS], [REDIS, OURS]] {
         let plain = [0; 2].map(|_| free_port());
@@ -153,7 +155,7 @@ fn a_running_cluster_changes_over_to_tls_without_a_full_sync() {
 
     let links = |node: &Node| node.connect().run("CLUSTER LINKS").members().len();
     config_set(&nodes[1], "tls-cluster", "yes");
-    eventually("no link stays in plain text", || (links(&nodes[1]) == 0).then_some(()));
+    eventually("all plain-text links are closed", || (links(&nodes[1]) == 0).then_some(()));
     nodes.iter().for_each(|node| config_set(node, "tls-cluster", "yes"));
     eventually("all links are back", || nodes.iter().all(|node| links(node) == 4).then_some(()));
     wait_until_settled(&nodes.each_ref());

@@ -1,4 +1,5 @@
-//! Every way in which a key changes reaches the clients that cache it, and only those that may read it.
+//! Every kind of key change invalidates the clients that cache the key, and only those that may
+//! read it.
 
 use crate::common::append_only::{run_all, wait_for_info};
 use crate::common::cluster::{self, begin_move, cluster};
@@ -55,7 +56,7 @@ fn keys_and_fields_that_expire_are_invalidated_in_spite_of_noloop() {
 }
 
 #[test]
-fn a_replica_tells_of_a_full_sync_and_of_its_primarys_writes() {
+fn replica_invalidates_on_full_sync_and_replicated_writes() {
     for kind in [Server::Ours(2), Server::Redis] {
         let (primary, replica) = (kind.node(), Node::ringfort(4));
         let mut client = caching(&replica, "", &["key"]);
@@ -68,9 +69,9 @@ fn a_replica_tells_of_a_full_sync_and_of_its_primarys_writes() {
     }
 }
 
-/// A cache also knows that a key is not there, and no DEL tells of such a key.
+/// Clients also cache the absence of a key, and no DEL would invalidate that.
 #[test]
-fn a_slot_that_leaves_invalidates_its_keys_whether_they_exist_or_not() {
+fn slot_migration_invalidates_existing_and_missing_keys() {
     let ours = Server::Ours(2);
     let nodes = cluster(&[ours, ours], &[(ours, 0)]);
     let mut admin = nodes[0].connect();
@@ -89,7 +90,7 @@ fn a_slot_that_leaves_invalidates_its_keys_whether_they_exist_or_not() {
         assert_eq!(names, ["{b}missing", "{b}there"]);
         assert_eq!(told(client), "");
     }
-    // From here on a new key of the slot is made on the other node.
+    // From now on, new keys of this slot are created on the other node.
     cluster::wait_until_no_move(&nodes[0]);
     run_all(&mut admin, &[&format!("CLUSTER SETSLOT {c} MIGRATING {}", cluster::id(&nodes[1]))]);
     assert_eq!(next_told(&mut clients[0]), "{c}stays");
@@ -118,7 +119,7 @@ fn a_broadcast_names_only_keys_that_its_user_may_read() {
 }
 
 #[test]
-fn a_connection_to_which_others_redirect_gets_a_flush_for_a_name_that_it_may_not_read() {
+fn redirect_target_gets_a_flush_for_a_key_it_may_not_read() {
     let node = Node::ringfort(4);
     let mut admin = node.connect();
     set_ann(&mut admin, "on >secret +@all &* ~a");
@@ -131,7 +132,7 @@ fn a_connection_to_which_others_redirect_gets_a_flush_for_a_name_that_it_may_not
 }
 
 #[test]
-fn a_client_that_loses_a_key_loses_its_cache_and_hears_no_more_of_the_key() {
+fn losing_key_permission_flushes_the_cache_and_stops_invalidations() {
     let node = Node::ringfort(4);
     let mut admin = node.connect();
     for mode in ["", "BCAST"] {
@@ -170,7 +171,7 @@ fn the_table_keeps_its_limit_and_forgets_clients_that_are_gone() {
 }
 
 #[test]
-fn a_client_that_does_not_read_is_owed_a_flush_instead_of_ever_more_names() {
+fn stalled_client_gets_a_flush_instead_of_unbounded_invalidations() {
     let node = Node::ringfort(2);
     let (mut client, mut writer) = (tracking(node.connect(), "BCAST"), node.connect());
     let name = format!("{{tag}}{}", "x".repeat(1 << 20));
@@ -184,10 +185,10 @@ fn a_client_that_does_not_read_is_owed_a_flush_instead_of_ever_more_names() {
     assert_eq!(told(&mut client), "again");
 }
 
-/// The invalidations of an evicted key take more memory than the key gave. While they counted, each eviction called for more,
-/// until no key was left.
+/// Regression: invalidation messages must not count against `maxmemory`. They can be larger than
+/// the evicted key, so each eviction would cause more until the cache was empty.
 #[test]
-fn the_invalidations_of_evicted_keys_cost_no_further_keys() {
+fn invalidations_of_evicted_keys_cause_no_further_evictions() {
     for cores in [1, 4] {
         let node = Node::ringfort(cores);
         let mut admin = node.connect();
@@ -201,7 +202,7 @@ fn the_invalidations_of_evicted_keys_cost_no_further_keys() {
             told(client);
         }
         let evicted = number(&node, "evicted_keys");
-        assert!((500..10_000).contains(&evicted), "{evicted} with {cores} cores");
+        assert!((500..10_000).contains(&evicted), "{evicted} keys evicted with {cores} workers");
     }
 }
 
@@ -222,11 +223,11 @@ fn a_redirection_breaks_with_its_connection_and_can_be_renewed() {
 }
 
 #[test]
-fn nobody_redirects_into_the_stream_of_a_replica() {
+fn redirect_to_a_replica_link_is_rejected() {
     let (primary, replica) = (Server::Ours(2).node(), Node::ringfort(1));
     follow(&replica, &primary);
     let mut client = primary.connect();
-    let line = eventually("the replica", || {
+    let line = eventually("the replica is connected", || {
         Some(client.run("CLIENT LIST TYPE replica").text()).filter(|it| !it.is_empty())
     });
     let id = line.split(['=', ' ']).nth(1).unwrap();
@@ -239,7 +240,7 @@ fn nobody_redirects_into_the_stream_of_a_replica() {
 }
 
 #[test]
-fn a_proxy_says_that_it_does_not_track() {
+fn proxy_rejects_client_tracking() {
     let node = Node::ringfort(1);
     transcript(
         &mut before_servers(&[&node], &[]).connect(),
@@ -250,7 +251,7 @@ fn a_proxy_says_that_it_does_not_track() {
     );
 }
 
-/// rueidis asks for it on every connection, and gives up on an error.
+/// rueidis enables tracking on every connection and gives up on an error.
 #[test]
 fn a_sentinel_lets_clients_track() {
     let node = Node::ringfort(1);

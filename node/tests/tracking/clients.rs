@@ -1,4 +1,5 @@
-//! The caches of real clients work, and the tests that redis-py and Valkey have for them pass. `make tools` fetches those.
+//! Client-side caching works in real client libraries, and the tracking tests of redis-py and
+//! Valkey pass. `make tools` downloads those suites.
 
 use std::fs;
 use std::process::Command;
@@ -13,16 +14,16 @@ use crate::common::{Node, Start};
 const SUITES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/suites");
 
 #[test]
-fn the_cache_of_redis_py_follows_writes_on_all_cores() {
+fn redis_py_cache_sees_writes_on_all_workers() {
     check_script("/usr/bin/python3", "python/cache.py");
 }
 
 #[test]
-fn caches_on_node_redis_and_ioredis_follow_writes_on_all_cores() {
+fn node_redis_and_ioredis_caches_see_writes_on_all_workers() {
     check_script("node", "javascript/caches.js");
 }
 
-/// They write beside their files.
+/// Copies a test suite to a temporary directory, because the suites write next to their files.
 fn copy_of(suite: &str) -> TemporaryDirectory {
     let folder = TemporaryDirectory::new();
     let copied =
@@ -31,7 +32,7 @@ fn copy_of(suite: &str) -> TemporaryDirectory {
     folder
 }
 
-/// Runs a command that must succeed. Returns what it has printed.
+/// Runs a command in `folder`, asserts that it succeeds, and returns its output.
 fn run_in(folder: &TemporaryDirectory, line: &str) -> String {
     let mut command = Command::new("timeout");
     let output = command
@@ -56,11 +57,12 @@ fn run_test_cache(folder: &TemporaryDirectory, node: &Node, options: &str) {
         ),
     );
     println!("{printed}");
-    // It skips all if the node names a version before 7.4.
+    // The suite skips every test if the node reports a version before 7.4.
     assert!(printed.contains(" passed") && !printed.contains(" skipped"), "{printed}");
 }
 
-/// Without its tests with sentinels: they pass only if the primary has port 6379, with Redis too.
+/// The Sentinel tests are deselected: they only pass if the primary uses port 6379, even with
+/// Redis.
 #[test]
 fn test_cache_of_redis_py_passes_on_a_node_with_tls_and_a_unix_socket() {
     let (folder, certificates, tls_port) = (copy_of("redis-py"), Folder::create(), free_port());
@@ -91,7 +93,7 @@ fn unit_tracking_of_valkey_passes() {
     let folder = copy_of("valkey");
     for cores in [1, 4] {
         let node = Node::ringfort(cores);
-        // It looks for a port of its own below the base, and our tests take theirs above.
+        // The suite picks a port below the base port, and our tests use ports above it.
         let line = format!(
             "tclsh tests/test_helper.tcl --host 127.0.0.1 --port {} --baseport 11000 --clients 1 --single unit/tracking",
             node.port()

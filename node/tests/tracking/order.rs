@@ -1,4 +1,4 @@
-//! Invalidations stand between the right replies, whichever cores read and write.
+//! Invalidations are correctly ordered relative to replies, whichever workers read and write.
 
 use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::SeqCst;
@@ -10,13 +10,14 @@ use crate::common::tracking::{caching, listen, next_told, read_reply, told, trac
 use crate::common::{Client, Node, Random, Reply, transcript};
 
 const CORES: usize = 4;
-/// Counters, named by their numbers.
+/// Number of counters. Each key's name is its index.
 const KEYS: usize = 6;
 
-/// Of each key the highest value for which a writer has its reply.
+/// For each key, the highest value that has been acknowledged to a writer.
 type Confirmed = [AtomicI64; KEYS];
 
-/// A command on a key in one of the ways in which a node runs it: at once, or as a task.
+/// Returns the lines that run `verb` on `key` in a random way: directly, in a transaction or in a
+/// script, either inline or as a task.
 fn in_some_way(random: &mut Random, verb: &str, key: usize) -> Vec<String> {
     let lines = match random.below(8) {
         0 => format!("MULTI;{verb} {key};EXEC"),
@@ -32,7 +33,7 @@ fn send(client: &mut Client, lines: &[String]) {
     client.send(&lines.iter().flat_map(|line| frame(&words(line))).collect::<Vec<u8>>());
 }
 
-/// `None`: OK, QUEUED, PONG.
+/// Returns the counter value in a reply, or `None` for a status reply such as OK, QUEUED or PONG.
 fn value_in(reply: &Reply) -> Option<i64> {
     match reply {
         Reply::Simple(_) => None,
@@ -43,11 +44,11 @@ fn value_in(reply: &Reply) -> Option<i64> {
     }
 }
 
-/// What a client knows of a key.
+/// A client's cache entry for one counter.
 #[derive(Clone, Copy, Debug)]
 enum Known {
     Cached(i64),
-    /// It was told that the key has changed since it had this value.
+    /// The entry was invalidated, so the counter is greater than this value.
     Above(i64),
 }
 
@@ -80,7 +81,7 @@ fn read_and_check(mut client: Client, mode: &str, seed: u64, confirmed: &Confirm
             if let Some(value) = value_in(&reply) {
                 match std::mem::replace(&mut cache[key], Known::Cached(value)) {
                     Known::Cached(old) => {
-                        assert_eq!(value, old, "a change is read before it is told: {lines:?}")
+                        assert_eq!(value, old, "a change was read before its invalidation: {lines:?}")
                     }
                     Known::Above(old) => {
                         assert!(value > old, "invalidated without a change: {lines:?}")
@@ -98,7 +99,7 @@ fn read_and_check(mut client: Client, mode: &str, seed: u64, confirmed: &Confirm
 }
 
 #[test]
-fn no_cache_is_stale_after_a_round_trip_while_all_cores_write() {
+fn no_cache_is_stale_after_a_round_trip_while_all_workers_write() {
     let (node, confirmed) = (Node::ringfort(CORES), &Confirmed::default());
     let mut writers = [0; CORES].map(|_| node.connect());
     thread::scope(|scope| {
@@ -124,7 +125,7 @@ fn no_cache_is_stale_after_a_round_trip_while_all_cores_write() {
 }
 
 #[test]
-fn a_round_trip_on_the_connection_of_a_redirection_brings_all_that_was_confirmed() {
+fn round_trip_on_a_redirect_target_delivers_all_invalidations() {
     let node = Node::ringfort(CORES);
     let mut listener = node.connect();
     let mut client = tracking(node.connect(), &listen(&mut listener));
@@ -137,7 +138,7 @@ fn a_round_trip_on_the_connection_of_a_redirection_brings_all_that_was_confirmed
 }
 
 #[test]
-fn a_blocked_client_hears_of_changes_and_gets_its_reply_between_two() {
+fn blocked_client_gets_invalidations_in_order_with_its_reply() {
     let node = Node::ringfort(CORES);
     for mut writer in [0; CORES].map(|_| node.connect()) {
         let mut client = caching(&node, "", &["other"]);
@@ -152,7 +153,7 @@ fn a_blocked_client_hears_of_changes_and_gets_its_reply_between_two() {
 }
 
 #[test]
-fn what_a_script_of_many_time_slices_changes_is_told_behind_its_reply() {
+fn invalidation_by_a_long_script_follows_its_reply() {
     let script = "local old = redis.call('GET', KEYS[1]) redis.call('INCR', KEYS[1])
         local began = os.clock() while os.clock() < began + 0.05 do end return old";
     for cores in [1, CORES] {
@@ -164,7 +165,7 @@ fn what_a_script_of_many_time_slices_changes_is_told_behind_its_reply() {
 }
 
 #[test]
-fn a_transaction_tracks_from_the_command_that_says_so() {
+fn tracking_starts_mid_transaction_at_the_enabling_command() {
     let node = Node::ringfort(CORES);
     let mut client = node.connect_resp3();
     let lines =
@@ -175,7 +176,7 @@ fn a_transaction_tracks_from_the_command_that_says_so() {
 }
 
 #[test]
-fn invalidations_are_not_dropped_with_replies_that_the_client_does_not_want() {
+fn client_reply_off_does_not_drop_invalidations() {
     let node = Node::ringfort(1);
     let mut client = caching(&node, "", &["a", "b"]);
     client.send(b"CLIENT REPLY OFF\r\nSET a 1\r\nSET b 1\r\nCLIENT REPLY ON\r\n");
@@ -183,7 +184,7 @@ fn invalidations_are_not_dropped_with_replies_that_the_client_does_not_want() {
 }
 
 #[test]
-fn what_a_transaction_on_all_cores_changes_is_told_behind_its_reply() {
+fn invalidation_by_a_keyspace_wide_transaction_follows_its_reply() {
     let node = Node::ringfort(CORES);
     let mut client = tracking(node.connect(), "");
     run_all(&mut client, &["MULTI", "GET key", "INCR key", "DBSIZE"]);

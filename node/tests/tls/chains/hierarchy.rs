@@ -14,7 +14,7 @@ pub enum Location {
     Nowhere,
 }
 
-/// One certificate. A hierarchy is a list of them that ends with the peer's own.
+/// Describes one certificate. A hierarchy is a list of these that ends with the peer's certificate.
 #[derive(Clone, Debug)]
 pub struct Spec {
     subject: String,

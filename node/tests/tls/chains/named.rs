@@ -5,7 +5,7 @@ use super::hierarchy::Location::{Both, File, Nowhere, Sent};
 use super::hierarchy::{FUTURE, PAST, Spec, ca, leaf, root};
 use Verdict::{Accepted, OnlyRedisAccepts, Rejected};
 
-/// The texts are part of Ringfort's log message.
+/// The expected outcome of verification. Each string must appear in Ringfort's log message.
 #[derive(Clone, Copy, Debug)]
 enum Verdict {
     Accepted,
