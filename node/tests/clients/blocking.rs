@@ -18,15 +18,15 @@ macro_rules! everywhere {
                 super::check::$name(&super::Start::redis().node());
             }
             #[test]
-            fn on_one_shard() {
+            fn with_one_worker() {
                 super::check::$name(&super::Node::ringfort(1));
             }
             #[test]
-            fn on_two_shards() {
+            fn with_two_workers() {
                 super::check::$name(&super::Node::ringfort(2));
             }
             #[test]
-            fn on_four_shards() {
+            fn with_four_workers() {
                 super::check::$name(&super::Node::ringfort(4));
             }
         })*
@@ -35,22 +35,22 @@ macro_rules! everywhere {
 
 everywhere! {
     a_waiter_is_served_before_the_next_command;
-    waiters_of_a_key_are_served_in_their_order;
-    a_waiter_for_many_keys_takes_one_element;
+    waiters_are_served_in_arrival_order;
+    multi_key_waiter_pops_one_element;
     every_element_goes_to_exactly_one_waiter;
-    time_runs_out;
+    blocking_commands_time_out;
     elements_move_between_any_two_keys;
-    a_destination_of_another_type_is_the_waiters_error;
+    wrong_destination_type_fails_the_waiter;
     a_client_can_be_unblocked;
-    a_client_that_leaves_takes_nothing;
-    a_client_that_closes_its_half_while_it_waits_is_closed;
+    disconnected_client_pops_nothing;
+    blocked_client_that_half_closes_is_disconnected;
     a_move_is_served_before_the_next_command;
-    nobody_waits_in_a_transaction;
-    a_transaction_is_over_before_anybody_is_served;
-    every_type_has_its_waits;
-    readers_of_streams_get_what_comes;
-    keys_that_come_another_way_serve_too;
-    keys_of_another_type_serve_nobody;
+    blocking_commands_do_not_block_in_transactions;
+    waiters_are_served_after_the_transaction;
+    sorted_set_and_multi_pops_block;
+    blocked_stream_readers_get_new_entries;
+    keys_created_by_other_commands_serve_waiters;
+    keys_of_another_type_do_not_serve_waiters;
 }
 
 /// Enough keys that each of four workers owns several.
@@ -100,7 +100,7 @@ mod check {
         }
     }
 
-    pub fn waiters_of_a_key_are_served_in_their_order(node: &Node) {
+    pub fn waiters_are_served_in_arrival_order(node: &Node) {
         let mut waiters = clients(node, 6);
         for (at, waiter) in waiters.iter_mut().enumerate() {
             let line = if at % 2 == 0 { "BLPOP other list 0" } else { "BRPOP list 0" };
@@ -115,7 +115,7 @@ mod check {
         assert_eq!(pusher.run("LRANGE list 0 -1"), texts(&["3"]));
     }
 
-    pub fn a_waiter_for_many_keys_takes_one_element(node: &Node) {
+    pub fn multi_key_waiter_pops_one_element(node: &Node) {
         let mut waiter = node.connect();
         let line = format!("BLPOP {} 0", KEYS.join(" "));
         for key in KEYS {
@@ -204,7 +204,7 @@ mod check {
         wait_for_blocked(node, 0);
     }
 
-    pub fn time_runs_out(node: &Node) {
+    pub fn blocking_commands_time_out(node: &Node) {
         let mut client = node.connect();
         let all = format!("BLPOP {} 0.01", KEYS.join(" "));
         for line in [
@@ -258,7 +258,7 @@ mod check {
         assert_eq!(last.run("LRANGE k:0 0 -1"), texts(&["b", "a"]));
     }
 
-    pub fn a_destination_of_another_type_is_the_waiters_error(node: &Node) {
+    pub fn wrong_destination_type_fails_the_waiter(node: &Node) {
         let mut client = node.connect();
         for (source, destination) in KEYS.iter().zip(KEYS.iter().skip(1)) {
             let mut waiter = node.connect();
@@ -290,7 +290,7 @@ mod check {
         }
     }
 
-    pub fn a_client_that_leaves_takes_nothing(node: &Node) {
+    pub fn disconnected_client_pops_nothing(node: &Node) {
         let mut client = node.connect();
         for mut waiter in clients(node, 4) {
             block(node, &mut waiter, &format!("BLPOP {} 0", KEYS.join(" ")));
@@ -313,7 +313,7 @@ mod check {
 
     /// Regression: a blocked client that half-closes its connection gets no reply, and the commands
     /// that it pipelined after the blocking command do not run.
-    pub fn a_client_that_closes_its_half_while_it_waits_is_closed(node: &Node) {
+    pub fn blocked_client_that_half_closes_is_disconnected(node: &Node) {
         let mut client = node.connect();
         for mut waiter in clients(node, 4) {
             block(node, &mut waiter, "BLPOP k:0 k:1 k:2 k:3 0");
@@ -355,7 +355,7 @@ mod check {
         }
     }
 
-    pub fn nobody_waits_in_a_transaction(node: &Node) {
+    pub fn blocking_commands_do_not_block_in_transactions(node: &Node) {
         let mut client = node.connect();
         client.run("MULTI");
         let lines = [
@@ -380,7 +380,7 @@ mod check {
         assert_eq!(replies, [Reply::Integer(1), texts(&["k:0", "x"])]);
     }
 
-    pub fn a_transaction_is_over_before_anybody_is_served(node: &Node) {
+    pub fn waiters_are_served_after_the_transaction(node: &Node) {
         for keys in [["k:0", "k:0"], ["k:0", "k:1"], ["k:2", "k:5"]] {
             let [one, other] = keys;
             let mut waiter = node.connect();
@@ -399,7 +399,7 @@ mod check {
         }
     }
 
-    pub fn every_type_has_its_waits(node: &Node) {
+    pub fn sorted_set_and_multi_pops_block(node: &Node) {
         let mut client = node.connect();
         let mut waiter = node.connect();
         let pair = |key: &str, members: Vec<Reply>| {
@@ -427,7 +427,7 @@ mod check {
         }
     }
 
-    pub fn readers_of_streams_get_what_comes(node: &Node) {
+    pub fn blocked_stream_readers_get_new_entries(node: &Node) {
         let mut client = node.connect();
         let mut readers = clients(node, 3);
         client.run("XADD k:1 1-1 f old");
@@ -462,7 +462,7 @@ mod check {
         assert!(readers[0].read().error().starts_with("NOGROUP"));
     }
 
-    pub fn keys_that_come_another_way_serve_too(node: &Node) {
+    pub fn keys_created_by_other_commands_serve_waiters(node: &Node) {
         let mut client = node.connect();
         let mut waiter = node.connect();
         let dump = {
@@ -501,7 +501,7 @@ mod check {
         assert_eq!(waiter.read(), texts(&["k:1", "x"]));
     }
 
-    pub fn keys_of_another_type_serve_nobody(node: &Node) {
+    pub fn keys_of_another_type_do_not_serve_waiters(node: &Node) {
         let mut client = node.connect();
         let mut waiter = node.connect();
         block(node, &mut waiter, "BLPOP k:0 k:1 0");

@@ -15,19 +15,19 @@ macro_rules! on_shards {
     ($name:ident, $check:path) => {
         mod $name {
             #[test]
-            fn on_one_shard() {
+            fn with_one_worker() {
                 $check(&super::Node::ringfort(1));
             }
             #[test]
-            fn on_two_shards() {
+            fn with_two_workers() {
                 $check(&super::Node::ringfort(2));
             }
             #[test]
-            fn on_four_shards() {
+            fn with_four_workers() {
                 $check(&super::Node::ringfort(4));
             }
             #[test]
-            fn on_eight_shards() {
+            fn with_eight_workers() {
                 $check(&super::Node::ringfort(8));
             }
         }
@@ -39,14 +39,14 @@ on_shards!(watched_increments_add_up, super::check_watched_increments);
 on_shards!(writes_of_one_connection_become_visible_in_order, super::check_visible_order);
 on_shards!(msetnx_sets_all_or_nothing, super::check_msetnx);
 on_shards!(a_renamed_key_is_always_in_exactly_one_place, super::check_rename);
-on_shards!(a_transaction_on_one_shard_stops_none, super::check_one_shard);
-on_shards!(copies_are_whole, super::check_copy);
+on_shards!(single_key_transaction_is_not_multi_worker, super::check_one_shard);
+on_shards!(copy_is_atomic, super::check_copy);
 on_shards!(deletions_are_counted_once, super::check_deletions);
-on_shards!(swapped_databases_change_places_at_once, super::check_swapdb);
-on_shards!(transactions_in_all_directions_do_not_block_each_other, super::check_no_deadlock);
-on_shards!(a_stream_of_transactions_lets_others_have_their_turn, super::check_no_starvation);
-on_shards!(a_transaction_without_memory_runs_not_at_all, super::check_out_of_memory);
-on_shards!(unwanted_replies_stay_away_wherever_they_come_from, super::check_reply_modes);
+on_shards!(swapdb_is_atomic, super::check_swapdb);
+on_shards!(multi_key_commands_do_not_deadlock, super::check_no_deadlock);
+on_shards!(multi_key_writes_do_not_starve_readers, super::check_no_starvation);
+on_shards!(transaction_is_discarded_when_out_of_memory, super::check_out_of_memory);
+on_shards!(client_reply_off_and_skip_suppress_all_replies, super::check_reply_modes);
 
 /// Returns `count` key names that spread over the workers.
 fn spread_keys(count: usize) -> Vec<String> {

@@ -349,7 +349,7 @@ fn check_policy(policy: &str) {
 
 macro_rules! policies {
     ($($name:ident: $policy:literal;)*) => {
-        mod each_policy_keeps_the_limit_and_evicts_its_own {
+        mod policy_enforces_the_limit_and_evicts_only_eligible_keys {
             $(#[test] fn $name() { super::check_policy($policy); })*
         }
     };
