@@ -1,4 +1,5 @@
-//! The command ACL, for every role. Users are part of the configuration, and change as that does: on all cores before the answer.
+//! The ACL command, for every role. Users are part of the configuration, so a change reaches all
+//! workers before the client gets its reply.
 
 use ringfort_core::acl::{BadRule, DEFAULT_NAME, Fault, User, Users};
 use ringfort_core::command_table::{Acl, NodeCommand, rows};
@@ -19,7 +20,7 @@ const NO_FILE: Error = Error::new(
      issue a CONFIG REWRITE (assuming you have a Redis configuration file set) in order to store users in the Redis configuration.",
 );
 
-/// `None`: it is another command.
+/// Runs an ACL subcommand and returns its reply. Returns `None` if `which` is not one of them.
 pub async fn run<R: Reconfigure>(
     client: &Client<R>,
     which: NodeCommand,
@@ -58,7 +59,7 @@ pub fn changes_users(which: NodeCommand) -> bool {
     matches!(which, NodeCommand::AclSetuser | NodeCommand::AclDeluser | NodeCommand::AclLoad)
 }
 
-/// All rules hold, or none.
+/// ACL SETUSER. Applies all rules, or none if any rule is invalid.
 async fn set_user<R: Reconfigure>(client: &Client<R>, args: &Args<'_>) -> Answer {
     let name = args.at(2);
     if !User::is_name(name) {
@@ -103,7 +104,7 @@ async fn load<R: Reconfigure>(client: &Client<R>) -> Answer {
 }
 
 async fn save<R: Reconfigure>(client: &Client<R>) -> Answer {
-    // Two that write the same file would be in each other's way.
+    // Take the configuration lock so that two commands cannot write the file concurrently.
     let change = begin_change(client).await;
     let config = Some(change.current()).filter(|config| config.has_acl_file()).ok_or(NO_FILE)?;
     blocking_io(&client.core, move || config.write_acl_file()).await.map_err(|error| {

@@ -1,4 +1,4 @@
-//! File system operations that must survive a power loss or must not overwrite a file. They block.
+//! Blocking file system operations that must survive a power loss or must not overwrite a file.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};

@@ -1,4 +1,5 @@
-//! The `ringfort` binary: reads the configuration, opens the listeners, starts the cores, waits for them.
+//! The `ringfort` binary: reads the configuration, then runs a data node, a sentinel, a proxy or a
+//! file check.
 
 mod acl;
 mod aof;
@@ -24,7 +25,7 @@ pub(crate) use ringfort_server::{notice, verbose, warning};
 static ALLOCATOR: ringfort_heap::Allocator = ringfort_heap::Allocator;
 
 fn main() -> ExitCode {
-    // A core that panics must not leave the others waiting for it.
+    // Abort on panic, so that the other workers do not wait forever for the one that panicked.
     let say = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         say(panic);

@@ -1,8 +1,9 @@
-//! Tables of the manual (`docs/`) that are made of the node's own tables: tests make them and compare.
+//! Generates tables in `docs/` from the code, and tests that the pages are up to date.
 //!
-//! `make manual` (which sets RINGFORT_WRITE_MANUAL) writes them anew. Here is that of the commands, the one of the directives is in
-//! `config`. Beside this file lie the names of the commands and subcommands of Redis 7.2, with those for the expiry of hash fields
-//! that came after; what of them the table does not have is listed as missing.
+//! `make manual` sets `RINGFORT_WRITE_MANUAL`, which rewrites the pages. This module generates the
+//! command table; `config` generates the directive tables. `manual/redis_commands.txt` lists the
+//! commands and subcommands of Redis 7.2 and the later hash field expiry commands. Those that
+//! Ringfort lacks are listed as missing.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -11,22 +12,23 @@ use std::path::Path;
 use ringfort_core::command_table::Spec;
 use ringfort_core::command_table::rows;
 
-/// Compares what a page has between the marks of `part`, or writes it.
+/// Asserts that the text between the markers of `part` in `page` equals `wanted`. Writes it instead
+/// if `RINGFORT_WRITE_MANUAL` is set.
 pub fn check(page: &str, part: &str, wanted: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(page);
     let begin = format!("<!-- {part}: written by `make manual` -->\n");
     let end = format!("<!-- end of {part} -->\n");
-    let text = std::fs::read_to_string(&path).expect("the page");
-    let (before, rest) = text.split_once(&begin).expect("the beginning of the part");
-    let (found, behind) = rest.split_once(&end).expect("the end of the part");
+    let text = std::fs::read_to_string(&path).expect("the page exists");
+    let (before, rest) = text.split_once(&begin).expect("the page has the start marker");
+    let (found, behind) = rest.split_once(&end).expect("the page has the end marker");
     if std::env::var_os("RINGFORT_WRITE_MANUAL").is_some() {
         let written = std::fs::write(&path, format!("{before}{begin}{wanted}{end}{behind}"));
         return written.expect("the page can be written");
     }
-    assert_eq!(found, wanted, "`make manual` writes {page} anew");
+    assert_eq!(found, wanted, "{page} is out of date: run `make manual`");
 }
 
-/// The table in Markdown: a row for each group, subcommands behind their command, and what is missing.
+/// Generates the Markdown command table: one row per group, and one for missing commands.
 fn generated() -> String {
     let mut groups: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     let mut known = Vec::new();
@@ -36,17 +38,17 @@ fn generated() -> String {
         known.extend(spec.subcommands().iter().map(|sub| sub.name.to_owned()));
         groups.entry(spec.docs.group).or_default().push(shown(spec.name, &subcommands));
     }
-    let mut text = String::from("| group | commands |\n| --- | --- |\n");
+    let mut text = String::from("| Group | Commands |\n| --- | --- |\n");
     for (group, mut commands) in groups {
         commands.sort();
-        writeln!(text, "| {group} | {} |", commands.join(", ")).expect("a String takes all");
+        writeln!(text, "| {group} | {} |", commands.join(", ")).expect("writing to a String cannot fail");
     }
     let mut missing: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for name in include_str!("manual/redis_commands.txt").lines() {
         if known.iter().any(|known| known == name) {
             continue;
         }
-        assert!(rows::is_missing(name.as_bytes()), "a rule of a user may name {name}");
+        assert!(rows::is_missing(name.as_bytes()), "ACL rules must accept the missing command {name}");
         let (command, subcommand) = name.split_once('|').unwrap_or((name, ""));
         let subcommands = missing.entry(command).or_default();
         if !subcommand.is_empty() {
@@ -60,11 +62,11 @@ fn generated() -> String {
             shown(command, if is_whole { &[] } else { &subcommands })
         })
         .collect();
-    writeln!(text, "| **missing** | {} |", missing.join(", ")).expect("a String takes all");
+    writeln!(text, "| **missing** | {} |", missing.join(", ")).expect("writing to a String cannot fail");
     text
 }
 
-/// `CLIENT (ID, INFO)`.
+/// Formats a command with its subcommands, such as `CLIENT (ID, INFO)`.
 fn shown(command: &str, subcommands: &[&str]) -> String {
     let command = command.to_uppercase();
     if subcommands.is_empty() {
@@ -77,6 +79,6 @@ fn shown(command: &str, subcommands: &[&str]) -> String {
 }
 
 #[test]
-fn the_manual_has_the_commands_that_there_are() {
+fn the_manual_has_all_commands() {
     check("commands.md", "commands", &generated());
 }

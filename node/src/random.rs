@@ -1,4 +1,4 @@
-//! Randomness of the system's, for names and seeds.
+//! Random bytes from the operating system, for IDs and seeds.
 
 use std::io::Read;
 
@@ -12,20 +12,20 @@ pub fn bytes<const N: usize>() -> [u8; N] {
     bytes
 }
 
-/// For the hash of keys.
+/// Returns random seeds for the key hasher.
 pub fn seeds() -> [u64; 4] {
     let seeds = bytes::<32>();
     std::array::from_fn(|at| {
-        u64::from_ne_bytes(seeds[at * 8..at * 8 + 8].try_into().expect("eight"))
+        u64::from_ne_bytes(seeds[at * 8..at * 8 + 8].try_into().expect("a slice of 8 bytes"))
     })
 }
 
-/// A name for a new history.
+/// Returns a new random replication ID.
 pub fn replid() -> Replid {
     Replid::from_random(bytes())
 }
 
-/// Forty hex digits.
+/// Returns 40 random hexadecimal digits.
 pub fn hex() -> String {
     bytes::<20>().iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -1,4 +1,4 @@
-//! CONFIG GET, SET, RESETSTAT, REWRITE: the same for every role whose configuration may change while it runs.
+//! CONFIG GET, SET, RESETSTAT and REWRITE, shared by all roles that can be reconfigured at runtime.
 
 use std::sync::Arc;
 
@@ -15,26 +15,27 @@ use crate::config::{Change, Config, Directive, RewriteError, SetError, SetRights
 use crate::startup;
 
 pub trait Reconfigure: Role {
-    /// What holds for the process.
+    /// Returns the process-wide configuration.
     fn config(&self) -> Arc<Fact<Config>>;
 
-    /// Puts a version into force on this core.
+    /// Applies a new version of the configuration on this worker.
     fn configure(&mut self, config: Arc<Version<Config>>);
 
-    /// CONFIG RESETSTAT on this core.
+    /// Resets this worker's statistics for CONFIG RESETSTAT.
     fn reset_statistics(&mut self);
 
-    /// Whether data is being loaded, which some directives must not change under.
+    /// Whether the dataset is loading. Some directives cannot be changed during a load.
     fn is_loading(&self) -> bool {
         false
     }
 
-    /// Runs before anything is changed, and may refuse the whole change.
+    /// Validates a CONFIG SET before anything is applied. An error rejects the whole change.
     async fn validate(_client: &Client<Self>, _change: &Change) -> Result<(), SetError> {
         Ok(())
     }
 
-    /// Every core has the change; called on one, before the client is answered. The next change begins when `turn` is dropped.
+    /// Called on one worker after all workers have applied a change, before the client gets its
+    /// reply. The next change can start once `_turn` is dropped.
     async fn reconfigured(
         _client: &Client<Self>,
         _change: &[&'static Directive],
@@ -56,7 +57,7 @@ pub async fn run<R: Reconfigure>(
             Ok(client.reply(|reply| reply.ok()))
         }
         NodeCommand::ConfigRewrite => {
-            // Two that write the same file would be in each other's way.
+            // Take the configuration lock so that two commands cannot write the file concurrently.
             let change = begin_change(client).await;
             let config = change.current();
             let written = blocking(&client.core, move || config.rewrite()).await;
@@ -69,13 +70,15 @@ pub async fn run<R: Reconfigure>(
     }
 }
 
-/// The next change begins with what this one leaves, on whatever core it is made.
+/// Waits for exclusive access to change the configuration. Changes are serialized across workers,
+/// so each one sees the result of the previous one.
 pub async fn begin_change<R: Reconfigure>(client: &Client<R>) -> facts::Change<Config> {
     let fact = client.core.borrow().config();
     facts::begin(&client.core, &fact).await
 }
 
-/// Returns when every core has the configuration, and every connection its user as that says.
+/// Publishes `config`. Returns once every worker has applied it and rechecked its connections
+/// against the new users.
 pub async fn put_change<R: Reconfigure>(
     client: &Client<R>,
     change: &facts::Change<Config>,
@@ -89,7 +92,7 @@ pub async fn put_change<R: Reconfigure>(
     change.put(&client.core, config, put).await;
 }
 
-/// Core 0 accepts.
+/// Reopens the TCP listeners for `config`. Runs on worker 0, which accepts connections.
 async fn listen_anew<R: Role>(client: &Client<R>, config: &Config) -> Result<(), CannotListen> {
     let (plain, tls) = (config.network.listen(), config.listen_for_tls());
     on_core(&client.core, 0, move |core| {
@@ -110,7 +113,7 @@ fn get<R: Reconfigure>(client: &Client<R>, args: &OwnedArgs) -> Vec<u8> {
     })
 }
 
-/// Either all pairs are set, on every core, before the answer; or none is.
+/// CONFIG SET. Applies all pairs on every worker before replying, or none of them.
 async fn set<R: Reconfigure>(client: &Client<R>, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let words: Vec<&[u8]> = args.args().from(2).iter().collect();
     if !words.len().is_multiple_of(2) {
@@ -130,11 +133,11 @@ async fn set<R: Reconfigure>(client: &Client<R>, args: &OwnedArgs) -> Result<Vec
     if let Some(name) = moves.filter(|name| *name != "tls-port" && old.cluster.cluster_shard_ports)
     {
         let reason =
-            "Cores have ports of their own (cluster-shard-ports), which stay where they are.";
+            "Cannot be changed at runtime while cluster-shard-ports is enabled.";
         return Err(refused(could_not_apply(&change, name, reason.to_owned())));
     }
     R::validate(client, &change).await.map_err(refused)?;
-    // Also where a value stays as it is: that is how files are read again.
+    // Setting any `tls-` directive reloads the certificate files, even if its value is unchanged.
     let tls = match pairs.iter().find(|(name, _)| name.to_ascii_lowercase().starts_with(b"tls-")) {
         Some((name, _)) => Some(load_tls(client, &change.config, name).await?),
         None => None,
@@ -172,7 +175,8 @@ async fn load_tls<R: Role>(
     let loaded =
         blocking_io(&client.core, move || config.load_tls().map_err(std::io::Error::other));
     loaded.await.map_err(|error| {
-        // As in Redis the reply does not tell which files the machine has.
+        // As in Redis, only the log has the details, so that the reply does not reveal which files
+        // exist.
         crate::warning!("Failed to configure TLS. {error}");
         let reason = "Unable to update TLS configuration. Check server logs.".into();
         refused(SetError::Failed { argument: argument.to_vec(), reason })
@@ -193,10 +197,11 @@ fn cannot_listen(change: &Change, name: &str) -> SetError {
 
 pub fn could_not_apply(change: &Change, name: &str, reason: String) -> SetError {
     let directive = change.changed.iter().find(|directive| directive.name == name);
-    SetError::could_not_apply(directive.expect("asked about a directive that changes"), reason)
+    SetError::could_not_apply(directive.expect("the directive is part of the change"), reason)
 }
 
-/// What has to be done outside the cores; an error leaves everything as it was.
+/// Applies the process-wide parts of a change: the open file limit, the working directory and
+/// logging. An error leaves the settings as they were.
 fn apply(change: &Change) -> Result<(), SetError> {
     let failed = |name: &str, reason: String| could_not_apply(change, name, reason);
     if change.touches("maxclients") {

@@ -20,9 +20,10 @@ pub struct Layout {
 pub struct ListedFile {
     pub entry: Entry,
     pub path: PathBuf,
-    /// No later file depends on it, so a crash may have left its end incomplete.
+    /// Whether no later file depends on this one. Only such a file may have an incomplete end after
+    /// a crash.
     pub is_last: bool,
-    /// Its size, or why it cannot be loaded.
+    /// The file's size in bytes, or the reason it cannot be loaded.
     pub bytes: Result<u64, String>,
 }
 
@@ -61,7 +62,7 @@ impl Layout {
         (manifest.is_empty() || was_begun) && self.legacy_path.is_file()
     }
 
-    /// The files to load, in order.
+    /// Returns the files that the manifest lists, in load order.
     pub fn listed_files(&self, manifest: &Manifest) -> Vec<ListedFile> {
         let is_legacy = self.awaits_legacy_file(manifest);
         let list = |entry: &Entry| {
@@ -137,7 +138,7 @@ fn loadable_bytes(entry: &Entry, path: &Path) -> io::Result<u64> {
     Ok(metadata.len())
 }
 
-/// The sorted names in a directory; none if it does not exist.
+/// Returns the sorted file names in a directory, or an empty list if the directory does not exist.
 pub fn file_names(directory: &Path) -> io::Result<Vec<String>> {
     let entries = match fs::read_dir(Path::new(".").join(directory)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -149,7 +150,8 @@ pub fn file_names(directory: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// The `appendfilename` from which the name of a base or an increment, compressed or not, derives.
+/// Returns the `appendfilename` prefix of a base or incremental file name, which may have a
+/// compression suffix. Returns `None` for any other name.
 pub fn appendfilename_of(name: &str) -> Option<&str> {
     let name = without_compression_suffix(name);
     let stem = [".base.rdb", ".base.aof", ".incr.aof"].iter().find_map(|it| name.strip_suffix(it));

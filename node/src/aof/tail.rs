@@ -1,4 +1,4 @@
-//! The tail of an AOF, from its first incomplete command on: diagnoses it and cuts it off.
+//! Diagnoses and truncates the tail of an AOF: the bytes from its first incomplete command on.
 
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
@@ -28,7 +28,7 @@ pub fn cut(path: &Path, range: Range<u64>) -> io::Result<PathBuf> {
     // Bytes that were appended since the file was read have not been examined.
     let require_unchanged = |file: &File| match file.metadata()?.len() == range.end {
         true => Ok(()),
-        false => Err(io::Error::other("it has changed since it was read. Stop its node first")),
+        false => Err(io::Error::other("the file changed after it was read. Stop the node that uses it first")),
     };
     require_unchanged(&file)?;
     file.seek(SeekFrom::Start(range.start))?;
@@ -36,7 +36,7 @@ pub fn cut(path: &Path, range: Range<u64>) -> io::Result<PathBuf> {
     let mode = file.metadata()?.permissions().mode();
     let saved = disk::save_copy(&side_path, mode, &file).map_err(|error| {
         io::Error::other(format!(
-            "cannot save the bytes to be cut to {}: {}. To cut them without a copy, run \
+            "cannot save the removed bytes to {}: {}. To truncate without a copy, run \
              'truncate -s {} {}'",
             side_path.display(),
             os_error_text(&error),
@@ -50,7 +50,7 @@ pub fn cut(path: &Path, range: Range<u64>) -> io::Result<PathBuf> {
     Ok(saved)
 }
 
-/// A range of a file, of which one piece is in memory.
+/// A byte range of a file, read through a buffer that holds one chunk at a time.
 struct Window<'a> {
     file: &'a File,
     range: Range<u64>,

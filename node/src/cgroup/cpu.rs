@@ -7,7 +7,7 @@ use std::path::Path;
 
 use super::hierarchy::{Cgroup, CgroupVersion, applicable_cgroups};
 
-/// The CPU time that the process may use, in CPUs. `None`: no quota is visible.
+/// Returns the cgroup CPU quota of the process in CPUs, or `None` if no quota is visible.
 pub fn cpu_quota() -> Option<f64> {
     read(Path::new("/"))
 }
@@ -45,7 +45,7 @@ mod tests {
     }
 
     #[test]
-    fn the_smallest_quota_on_the_way_up_counts() {
+    fn smallest_quota_of_the_cgroup_and_its_ancestors_applies() {
         let files = |middle, leaf| {
             [
                 ("proc/self/cgroup", "0::/pods.slice/pod1/node\n"),
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_quota_there_is_none() {
+    fn unlimited_or_missing_quota_is_none() {
         let unlimited = [
             ("proc/self/cgroup", "1:cpu:/\n"),
             ("proc/self/mountinfo", "41 32 0:34 / /cgroups/cpu rw - cgroup cgroup rw,cpu\n"),

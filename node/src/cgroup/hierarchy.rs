@@ -16,7 +16,8 @@ pub struct Cgroup {
 }
 
 impl Cgroup {
-    /// `None` if the file is missing, as it is where its controller is not enabled.
+    /// Reads a control file of this cgroup. Returns `None` if the file is missing, for example
+    /// because its controller is not enabled.
     pub fn read(&self, file: &str) -> Option<String> {
         fs::read_to_string(self.directory.join(file)).ok()
     }
@@ -40,7 +41,8 @@ pub fn applicable_cgroups(root: &Path, controller: &str) -> Vec<Cgroup> {
     cgroups
 }
 
-/// `memberships` is the text of `/proc/self/cgroup`.
+/// Returns the path of the process's cgroup in one hierarchy. `memberships` is the text of
+/// `/proc/self/cgroup`.
 fn own_cgroup<'a>(
     memberships: &'a str,
     version: CgroupVersion,

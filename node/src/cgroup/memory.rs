@@ -104,7 +104,7 @@ mod tests {
         };
         check(&files("2097152\n", "1048576\n"), Some(1 << 20));
         check(&files("2097152\n", V1_UNLIMITED), Some(2 << 20));
-        // With pages of 64 KiB.
+        // The value for "no limit" on a kernel with 64 KiB pages.
         check(&files("9223372036854710272\n", V1_UNLIMITED), None);
     }
 

@@ -1,4 +1,5 @@
-//! Reads one append-only file: its RDB if it begins with one, its commands, and what is behind the last whole one.
+//! Reads one AOF: its RDB preamble if it has one, its commands, and any bytes after the last
+//! complete command.
 
 use std::io;
 use std::path::PathBuf;
@@ -13,20 +14,21 @@ use super::report::{Damage, Report, counted, moment};
 
 pub struct AppendOnly {
     pub path: PathBuf,
-    /// As its manifest has it, or the command line.
+    /// The file name as given in the manifest or on the command line.
     pub name: String,
     pub bytes: u64,
-    /// No file of its manifest builds on it.
+    /// Whether no later file in the manifest depends on this one.
     pub is_last: bool,
-    /// Also the single file of older servers.
+    /// Whether this is a base file. The single AOF of a server before Redis 7.0 counts as one.
     pub is_base: bool,
     pub preamble: Option<Rdb>,
     pub commands: Commands,
     pub annotations: u64,
-    /// The time to go back to, and where what was written later begins, if anything was.
+    /// The Unix time given to `--truncate-to-timestamp`. `later_at` is the offset of the first
+    /// write after that time, if there is one.
     pub until_s: Option<i64>,
     pub later_at: Option<u64>,
-    /// The earliest and the latest of its annotations.
+    /// The earliest and latest timestamp annotations, in Unix seconds.
     pub times_s: Option<(i64, i64)>,
     has_lost_beginning: bool,
     /// The cause of damage, if the first bytes reveal one.
@@ -34,19 +36,19 @@ pub struct AppendOnly {
     end: Option<Harm>,
 }
 
-/// What counts as damage.
+/// The criteria by which an AOF counts as damaged.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Judged {
     AsByNode,
-    /// Only what is no command, as for Redis's tool.
+    /// Only malformed RESP counts as damage, as in `redis-check-aof`.
     ByForm,
 }
 
-/// What is wrong with the commands of a file.
+/// The first error in the commands of an AOF.
 #[derive(Clone)]
 pub struct Harm {
     pub what: String,
-    /// What comes before is sound.
+    /// The length of the valid prefix of the file.
     pub whole_bytes: u64,
     pub cause: Cause,
 }
@@ -133,7 +135,7 @@ impl AppendOnly {
         let (cause, what) = match input.diagnose_tail(at)? {
             TailDamage::Torn => {
                 let piece = if scanner.in_transaction() { "transaction" } else { "command" };
-                (Cause::Unfinished, format!("from offset {whole_bytes} on it has no whole {piece}"))
+                (Cause::Unfinished, format!("incomplete {piece} at offset {whole_bytes}"))
             }
             damage => (Cause::Broken(damage), format!("at offset {at}: {damage}")),
         };
@@ -141,7 +143,8 @@ impl AppendOnly {
         Ok(())
     }
 
-    /// `whole_before`: where the annotation begins, or the transaction that it stands in.
+    /// Records an annotation line. `whole_before` is the offset of the annotation, or of the
+    /// transaction that contains it.
     fn note_annotation(&mut self, line: &[u8], whole_before: u64) {
         self.annotations += 1;
         let Some(time_s) = scan::parse_stamp(line) else { return };
@@ -156,10 +159,10 @@ impl AppendOnly {
         self.preamble.as_ref().is_some_and(|rdb| rdb.damage.is_some())
     }
 
-    /// The first one behind the preamble.
+    /// Returns the first error after the RDB preamble, or `None` if the commands are valid.
     pub fn harm(&self, judged: Judged) -> Option<Harm> {
         if self.is_base && self.has_lost_beginning && self.head_damage.is_none() {
-            let what = "it begins with neither an RDB nor a command".to_owned();
+            let what = "the file starts with neither an RDB nor a command".to_owned();
             return Some(Harm { what, whole_bytes: 0, cause: Cause::Broken(TailDamage::Garbage) });
         }
         let refused = self.commands.refused.as_ref().filter(|_| judged == Judged::AsByNode);
@@ -172,7 +175,7 @@ impl AppendOnly {
     }
 
     pub fn report(&self) -> Report {
-        let front = if self.preamble.is_some() { " that begins with an RDB" } else { "" };
+        let front = if self.preamble.is_some() { " with an RDB preamble" } else { "" };
         let kind = format!("an append-only file{front}, {}", counted(self.bytes, "byte"));
         let mut report = Report::new(&self.path, kind);
         self.preamble.iter().for_each(|rdb| rdb.describe(&mut report));
@@ -182,7 +185,7 @@ impl AppendOnly {
         let harm = self.harm(Judged::AsByNode);
         self.commands.describe(&mut report, harm.is_some());
         if let Some((first, last)) = self.times_s {
-            report.add("times", format!("{} to {}", moment(first), moment(last)));
+            report.add("timestamps", format!("{} to {}", moment(first), moment(last)));
         }
         report.damage = harm.map(|harm| Damage::new(&harm.what, self.advice(&harm)));
         report
@@ -192,33 +195,35 @@ impl AppendOnly {
         let (at, lost) = (harm.whole_bytes, counted(self.bytes - harm.whole_bytes, "byte"));
         if harm.cause == Cause::Unfinished && self.is_last {
             return format!(
-                "That is what a crash leaves. A node moves these {lost} to a side file and starts, unless 'aof-load-truncated' is 'no'; \
-                 'ringfort check --fix' does it now."
+                "This is typical after a crash. At startup a node moves these {lost} to a side \
+                 file, unless 'aof-load-truncated' is 'no'. Run 'ringfort check --fix' to do \
+                 that now."
             );
         }
         if let Cause::Broken(damage) = harm.cause
             && let Some(remedy) = damage.remedy()
         {
-            return format!("A node does not start with it. {remedy}.");
+            return format!("A node does not start with this file. {remedy}.");
         }
         let refusal = match harm.cause {
             Cause::Refused => {
-                "A node does not start with it, unless that is a name from its 'rename-command'. If another server wrote the \
-                 file, have that one rewrite it (BGREWRITEAOF). Otherwise keep"
+                "A node does not start with this file, unless its 'rename-command' defines that \
+                 name. If another server wrote the file, run BGREWRITEAOF on that server. \
+                 Otherwise keep"
             }
-            _ => "A node does not start with it. Keep",
+            _ => "A node does not start with this file. Keep",
         };
         let cut = match self.is_last {
             true => {
-                format!("run 'ringfort check --fix', which gives up the {lost} from offset {at} on")
+                format!("run 'ringfort check --fix', which discards the {lost} from offset {at} on")
             }
             false => format!(
-                "give up the {lost} from offset {at} on and all later files: cut this one (truncate -s {at} FILE), and empty those \
-                 that follow it in the manifest"
+                "discard the {lost} from offset {at} on and all later files: truncate this file \
+                 (truncate -s {at} FILE) and empty the files that follow it in the manifest"
             ),
         };
         format!(
-            "{refusal} a copy. Then put a backup in its place, or mend that spot by hand, or {cut}."
+            "{refusal} a copy. Then restore a backup, repair the damage by hand, or {cut}."
         )
     }
 }

@@ -1,33 +1,35 @@
-//! The command line of a check, under its own name and under those of Redis's tools.
+//! Parses the command line of `ringfort check`, `redis-check-rdb` and `redis-check-aof`.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 pub const HELP: &str = "\
-Says what is in a file, what is damaged, and what to do. It reads the file as a starting node does, but starts nothing,
-and changes nothing unless an option says so.
+Reports the contents of a file, any damage, and how to fix it. Uses the same parsers as server
+startup, but starts no server and modifies the file only if an option asks for it.
 
 Usage: ringfort check [--fix | --truncate-to-timestamp SECONDS] FILE
 
-FILE is known by its content:
-  a snapshot (RDB)
-  an append-only file, a manifest of such files, or their folder (appendonlydir)
-  a cluster's nodes.conf
-  the configuration of a node, a sentinel or a proxy, or an ACL file
+The type of FILE is detected automatically:
+  RDB snapshot
+  append-only file (AOF), AOF manifest, or AOF directory (appendonlydir)
+  cluster nodes.conf
+  node, sentinel or proxy configuration, or ACL file
 
-For append-only files, while no node uses them:
-  --fix                             cuts the last file off before its damage; says how much is lost, and asks first
-  --truncate-to-timestamp SECONDS   cuts off what was written after this Unix time, without asking; the file has
-                                    times if it was written with aof-timestamp-enabled yes
+Repair options (AOF only; stop the node first):
+  --fix                             truncate the last file at its first error; shows how many
+                                    bytes are lost and asks for confirmation
+  --truncate-to-timestamp SECONDS   remove writes after this Unix time, without confirmation; the
+                                    file must have been written with aof-timestamp-enabled yes
 
-  -h, --help                        prints this
-  -v, --version                     prints the version
+Other options:
+  -h, --help                        print this help
+  -v, --version                     print the version
 
-Exit status: 0 if the file is sound or was repaired, 1 if it is damaged or cannot be read.
+Exit status: 0 if the file is valid or was repaired, 1 if it is damaged or cannot be read.
 
-Started as redis-check-rdb or redis-check-aof, or with valkey- or ringfort- in front, the program takes the arguments of
-those tools and prints their verdicts.
+When invoked as redis-check-rdb or redis-check-aof (or with the prefix valkey- or ringfort-), the
+program accepts the arguments of those tools and prints their result lines.
 
 Examples:
   ringfort check /var/lib/redis/dump.rdb
@@ -35,7 +37,7 @@ Examples:
   ringfort check /etc/redis/redis.conf
 ";
 
-/// Whose part the program plays.
+/// The tool that the program acts as: `ringfort check`, `redis-check-rdb` or `redis-check-aof`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Tool {
     Own,
@@ -53,7 +55,7 @@ pub enum Request {
 pub enum Action {
     Look,
     Fix,
-    /// To this second of Unix time.
+    /// Truncate the AOF to this Unix time, in seconds.
     GoBack(i64),
 }
 
@@ -61,7 +63,7 @@ impl Tool {
     pub fn usage(self) -> &'static str {
         match self {
             Tool::Own => {
-                "Usage: ringfort check [--fix | --truncate-to-timestamp SECONDS] FILE; more with --help"
+                "Usage: ringfort check [--fix | --truncate-to-timestamp SECONDS] FILE (see --help)"
             }
             Tool::Rdb => "Usage: redis-check-rdb <rdb-file-name>",
             Tool::Aof => {
@@ -80,7 +82,8 @@ impl Action {
     }
 }
 
-/// `None`: the command line is that of a server.
+/// Parses the command line, including the program name. Returns `None` if it starts a server
+/// instead of a check.
 pub fn read(mut args: impl Iterator<Item = OsString>) -> Option<(Tool, Result<Request, String>)> {
     let program = PathBuf::from(args.next()?);
     let name = program.file_name().unwrap_or_default().as_bytes();
@@ -91,7 +94,8 @@ pub fn read(mut args: impl Iterator<Item = OsString>) -> Option<(Tool, Result<Re
         () => return None,
     };
     let request = parse(tool, args);
-    // A configuration may be called so. What starts a node with it is never a check's command line.
+    // A configuration file may be named `check`. A command line that starts a node with that file
+    // is never a valid check command line.
     let is_configuration = || Path::new("check").metadata().is_ok_and(|file| !file.is_dir());
     if tool == Tool::Own && request.is_err() && is_configuration() {
         return None;
@@ -108,9 +112,10 @@ fn parse(tool: Tool, mut args: impl Iterator<Item = OsString>) -> Result<Request
             b"--fix" if tool != Tool::Rdb => actions.push(Action::Fix),
             b"--truncate-to-timestamp" if tool != Tool::Rdb => {
                 let seconds = args.next().and_then(|text| text.to_str()?.parse().ok());
-                // Redis takes 0 for no time at all; here it would be a time before all data.
+                // Redis treats 0 as "no timestamp". Here it would mean a time before all data, so
+                // reject it.
                 let seconds = seconds.filter(|seconds| *seconds > 0);
-                let wrong = "Invalid timestamp: --truncate-to-timestamp takes seconds of Unix time";
+                let wrong = "Invalid timestamp: --truncate-to-timestamp takes a Unix time in seconds";
                 actions.push(Action::GoBack(seconds.ok_or(wrong)?));
             }
             b"--" => files.extend(args.by_ref()),
@@ -119,10 +124,10 @@ fn parse(tool: Tool, mut args: impl Iterator<Item = OsString>) -> Result<Request
         }
     }
     match (&files[..], &actions[..]) {
-        ([], _) => Err("No file was named".to_owned()),
+        ([], _) => Err("No file specified".to_owned()),
         ([file], []) => Ok(Request::Check(file.into(), Action::Look)),
         ([file], [action]) => Ok(Request::Check(file.into(), *action)),
-        ([_], _) => Err("One of --fix and --truncate-to-timestamp at a time".to_owned()),
-        _ => Err("One file at a time".to_owned()),
+        ([_], _) => Err("--fix and --truncate-to-timestamp are mutually exclusive and may be given only once".to_owned()),
+        _ => Err("Only one file can be checked at a time".to_owned()),
     }
 }

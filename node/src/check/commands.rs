@@ -1,5 +1,5 @@
-//! The commands of an append-only file: counts them, and finds the first that a node would not run. Writes are only
-//! tried on an empty database.
+//! Counts the commands of an AOF and finds the first one that a node would reject. Writes are
+//! validated by running them on an empty database.
 
 use std::collections::BTreeMap;
 
@@ -13,44 +13,47 @@ use ringfort_core::text::number;
 use super::report::{Report, listed, quoted};
 use crate::data::{check_stored, judge_stored};
 
-/// Gathers bytes until they are commands.
+/// Buffers AOF bytes and parses them into complete commands.
 #[derive(Default)]
 pub struct Gatherer {
     parser: Parser,
     batch: Batch,
-    /// The beginning of a command.
+    /// The bytes of a command that is not complete yet.
     begun: Vec<u8>,
-    /// That command reaches beyond the end of the file.
+    /// Whether that command declares a length that extends past the end of the file.
     is_over: bool,
 }
 
 #[derive(Default)]
 pub struct Commands {
     pub count: u64,
-    /// As Redis counts them: one for each number, and one for each argument.
+    /// The number of lines as `redis-check-aof` counts them: one per length header and one per
+    /// argument.
     pub lines: u64,
     pub refused: Option<Refused>,
     by_name: BTreeMap<&'static str, u64>,
     highest_database: u32,
     dry_run: DryRun,
-    /// Where the transaction began that is open.
+    /// The offset of the open transaction's MULTI, if there is one.
     transaction_at: Option<u64>,
-    /// The name and the offset of the last one that counts if the file is cut before its damage.
+    /// The name and offset of the last command that remains if the file is truncated at its first
+    /// error.
     last_good: Option<(&'static str, u64)>,
 }
 
-/// A command that is whole, and with which a node's start ends.
+/// A well-formed command that makes a node's startup fail.
 pub struct Refused {
     pub what: String,
-    /// Where it begins, or its transaction.
+    /// The offset of the command, or of the transaction that contains it.
     pub whole_bytes: u64,
 }
 
 impl Gatherer {
-    /// `bytes`, which the scanner took for commands, stand at `offset` of a file of `file_bytes`.
+    /// Parses `bytes`, which the scanner classified as commands, and records them in `commands`.
+    /// They start at `offset` in a file of `file_bytes` bytes.
     pub fn push(&mut self, bytes: &[u8], offset: u64, file_bytes: u64, commands: &mut Commands) {
         let begin = offset - self.begun.len() as u64;
-        // A length that lies would have all the rest of the file gathered.
+        // A corrupt length would otherwise buffer the whole rest of the file.
         self.is_over |= self.parser.wanted() as u64 > file_bytes - begin;
         if self.is_over {
             return;
@@ -58,7 +61,7 @@ impl Gatherer {
         self.begun.extend_from_slice(bytes);
         self.batch.clear();
         let limits = Limits { bulk_bytes_max: usize::MAX, authenticated: true };
-        // What is no command is for the scanner to find, which is the stricter of the two.
+        // Ignore parse errors: the scanner is stricter than this parser and reports them.
         let (used, _) = self.parser.parse(&self.begun, &limits, usize::MAX, &mut self.batch);
         let mut at = begin;
         for index in 0..self.batch.len() {
@@ -75,14 +78,14 @@ impl Commands {
         self.lines += 1 + 2 * args.len() as u64;
         let name = self.judge(args).unwrap_or_else(|reason| {
             self.refused.get_or_insert_with(|| {
-                // The rest of that error quotes values.
+                // Drop the rest of the error message, because it quotes values.
                 let reason = reason.split(", with args").next().unwrap_or_default();
                 let name = quoted(args.at(0));
                 let what =
-                    format!("at offset {at} stands {name}, which a node does not run: {reason}");
+                    format!("invalid command {name} at offset {at}: {reason}");
                 Refused { what, whole_bytes: self.transaction_at.unwrap_or(at) }
             });
-            "refused"
+            "invalid"
         });
         *self.by_name.entry(name).or_default() += 1;
         match name {
@@ -95,19 +98,19 @@ impl Commands {
         }
     }
 
-    /// Its name, or why it is refused.
+    /// Validates a stored command. Returns its name, or the reason a node would reject it.
     fn judge(&mut self, args: &Args) -> Result<&'static str, String> {
         let spec = judge_stored(args, self.transaction_at.is_some())?;
         if let Some(spec) = spec {
             let checked = check_stored(&Command { spec, args: *args }, &mut self.dry_run);
-            // Large values are freed in steps, which only a worker's event loop does by itself.
+            // Large values are freed incrementally, and there is no event loop here to do that.
             while garbage::free_some(1 << 20) {}
             checked.map_err(|error| format!("it cannot be applied: {}", error.0))?;
         }
         let name = spec.map_or("other", |spec| spec.name);
         if name == "select" {
             let database = number::int32(args.at(1)).ok().and_then(|it| u32::try_from(it).ok());
-            let database = database.ok_or("that is no number of a database")?;
+            let database = database.ok_or("invalid database number")?;
             self.highest_database = self.highest_database.max(database);
         }
         Ok(name)
@@ -120,7 +123,7 @@ impl Commands {
         let all = if self.count == 0 { names } else { format!("{}: {names}", self.count) };
         report.add("commands", all);
         if let Some((name, at)) = self.last_good.filter(|_| is_damaged) {
-            report.add("last good one", format!("{name} at offset {at}"));
+            report.add("last valid", format!("{name} at offset {at}"));
         }
         report.warn_of_database(self.highest_database);
     }

@@ -1,7 +1,8 @@
-//! What a configuration makes of a process, and whom an ACL file lets in.
+//! Validates a configuration file or an ACL file, and reports the resulting role, settings and
+//! users.
 //!
-//! Reports are pasted where others read them, so no line of the file is quoted: a password may stand anywhere in a wrong one.
-//! Absent: whether ports are free, and the data that a node would load.
+//! People share these reports, so no line of the file is quoted: a malformed line may contain a
+//! password anywhere. The check does not test whether ports are free and does not read data files.
 
 use std::io;
 use std::path::Path;
@@ -17,7 +18,7 @@ use crate::proxy::{self, BackendKind};
 use crate::{cluster, data, sentinel, startup};
 
 const CORRECT: &str =
-    "Nothing starts with it. Correct that and check again: only the first fault is shown.";
+    "Startup fails with this file. Fix the error and check again: only the first error is shown.";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Role {
@@ -28,7 +29,7 @@ enum Role {
 
 pub fn report(path: &Path) -> Report {
     let (role, loaded) = load(path);
-    let mut report = Report::new(path, "a configuration");
+    let mut report = Report::new(path, "a configuration file");
     let described = loaded.map_err(damage_of).and_then(|loaded| {
         report.warnings = startup::warnings(&loaded);
         warn_if_invalid_acl_file(path, &mut report);
@@ -45,7 +46,7 @@ pub fn report(path: &Path) -> Report {
 }
 
 pub fn report_users(path: &Path) -> io::Result<Report> {
-    let mut report = Report::new(path, "users (an ACL file)");
+    let mut report = Report::new(path, "an ACL file");
     let text = read_file(path)?;
     match parse_acl_file(path, &text, Config::default().new_channels()) {
         Ok(users) => {
@@ -56,14 +57,14 @@ pub fn report_users(path: &Path) -> io::Result<Report> {
             }
         }
         Err(faults) => {
-            let advice = "Nothing starts with it, and ACL LOAD refuses it. Correct these lines.";
+            let advice = "Startup and ACL LOAD reject this file. Fix these lines.";
             report.damage = Some(Damage::new(faults, advice));
         }
     }
     Ok(report)
 }
 
-/// The parser of startup and ACL LOAD.
+/// Parses an ACL file with the parser that startup and ACL LOAD use.
 fn parse_acl_file(path: &Path, text: &[u8], channels: Channels) -> Result<Users, String> {
     Users::new(None).with_file(&path.to_string_lossy(), text, channels)
 }
@@ -77,14 +78,15 @@ fn warn_if_invalid_acl_file(path: &Path, report: &mut Report) {
     if words.all(|word| word.eq_ignore_ascii_case(b"user"))
         && parse_acl_file(path, &text, Config::default().new_channels()).is_err()
     {
-        let warning = "It is not valid as an 'aclfile'. To check it as one, give it a name that \
-                       ends with .acl.";
+        let warning = "This file is not valid as an 'aclfile'. To check it as one, give it a name \
+                       that ends in .acl.";
         report.warnings.push(warning.to_owned());
     }
 }
 
-/// The role shows in the first line that a node does not take, which may stand in an included file.
-/// Without such a line, the names `sentinel.conf` and `proxy.conf` decide.
+/// Loads a configuration and detects its role from the first line that a data node rejects, which
+/// may be in an included file. Without such a line, the names `sentinel.conf` and `proxy.conf`
+/// select the role.
 fn load(path: &Path) -> (Role, Result<Loaded, ConfigError>) {
     let with = |mut loader: Loader| {
         loader.read_main_file(path)?;
@@ -104,9 +106,9 @@ fn load(path: &Path) -> (Role, Result<Loaded, ConfigError>) {
     }
 }
 
-/// As CONFIG GET has it.
+/// Returns a directive's value as CONFIG GET shows it.
 fn value(config: &Config, directive: &str) -> String {
-    let (_, value) = config.get(&[directive]).pop().expect("a directive of the table");
+    let (_, value) = config.get(&[directive]).pop().expect("the directive exists");
     String::from_utf8_lossy(&value).into_owned()
 }
 
@@ -114,7 +116,7 @@ fn describe_node(config: &Config, report: &mut Report) {
     let value = |directive| value(config, directive);
     let place = match &config.replication.replicaof.0 {
         _ if config.cluster.cluster_enabled => {
-            format!("in a cluster, which it remembers in {}", value("cluster-config-file"))
+            format!("cluster member, state in {}", value("cluster-config-file"))
         }
         Some((host, port)) => format!("a replica of {host}:{port}"),
         None => "a primary".to_owned(),
@@ -129,10 +131,10 @@ fn describe_node(config: &Config, report: &mut Report) {
     let (maxmemory, policy) = (config.memory.maxmemory, value("maxmemory-policy"));
     let limit = match (maxmemory.percent(), maxmemory.bytes()) {
         (Some(percent), bytes) => {
-            format!("{percent}% of the available memory ({bytes} bytes here), then {policy}")
+            format!("{percent}% of the available memory ({bytes} bytes here), policy {policy}")
         }
         (None, 0) => "no limit".to_owned(),
-        (None, bytes) => format!("{bytes} bytes, then {policy}"),
+        (None, bytes) => format!("{bytes} bytes, policy {policy}"),
     };
     report.add("maxmemory", limit);
 }
@@ -148,7 +150,7 @@ fn describe_sentinel(loaded: &Loaded, report: &mut Report) -> Result<(), Damage>
             _ => None,
         });
     report.add_all("monitors", monitored);
-    let advice = "A sentinel keeps its state in this file: the user that it runs as has to be allowed to write it.";
+    let advice = "A sentinel stores its state in this file. Make it writable for the sentinel's user.";
     sentinel::check_file(&loaded.config).map_err(|what| Damage::new(what, advice))
 }
 
@@ -166,7 +168,7 @@ fn describe_proxy(loaded: &Loaded, report: &mut Report) -> Result<(), Damage> {
     })?;
     let behind = match &backends.kind {
         BackendKind::Cluster(seeds) => {
-            format!("a cluster, found by {}", counted(seeds.len() as u64, "node"))
+            format!("a cluster, seeded from {}", counted(seeds.len() as u64, "node"))
         }
         BackendKind::Ring { servers, .. } => counted(servers.len() as u64, "server"),
         BackendKind::Groups { groups, .. } => counted(groups.len() as u64, "group"),
@@ -178,14 +180,15 @@ fn describe_proxy(loaded: &Loaded, report: &mut Report) -> Result<(), Damage> {
 fn describe_any(config: &Config, report: &mut Report) {
     let ports = ["port", "tls-port", "unixsocket", "bind"].map(|name| (name, value(config, name)));
     let set = ports.iter().filter(|(_, value)| !matches!(&value[..], "" | "0"));
-    report.add("listens", listed(set.map(|(name, value)| format!("{name} {value}"))));
-    report.add("folder", value(config, "dir"));
+    report.add("listens on", listed(set.map(|(name, value)| format!("{name} {value}"))));
+    report.add("directory", value(config, "dir"));
     let log = value(config, "logfile");
     report.add("log", if log.is_empty() { "standard output" } else { &log });
     describe_users(&config.users, report);
     if config.users.default_user().is_open() && !config.access.protected_mode {
         let open =
-            "Whoever reaches its port gets in: there is no password, and 'protected-mode' is 'no'.";
+            "Anyone who can reach the port has access: there is no password, and \
+             'protected-mode' is 'no'.";
         report.warnings.push(open.to_owned());
     }
 }
@@ -223,9 +226,9 @@ fn damage_of(error: ConfigError) -> Damage {
             damage_at(&place, &failure(&path, &error))
         }
         ConfigError::Unreadable { error, .. } => Damage::new(os_error_text(&error), CORRECT),
-        ConfigError::AclFile(faults) => Damage::new(format!("its aclfile: {faults}"), CORRECT),
+        ConfigError::AclFile(faults) => Damage::new(format!("invalid aclfile: {faults}"), CORRECT),
         ConfigError::LogFile { path, error } => {
-            Damage::new(format!("the log cannot be written: {}", failure(&path, &error)), CORRECT)
+            Damage::new(format!("cannot write the log file: {}", failure(&path, &error)), CORRECT)
         }
     }
 }
@@ -236,17 +239,18 @@ fn damage_at(place: &Place, reason: &str) -> Damage {
         at += &format!(" of {}", path.display());
     }
     if place.text.starts_with(BYTE_ORDER_MARK) {
-        let advice = "Nothing starts with it. Save it as UTF-8 without that mark (BOM).";
+        let advice = "Startup fails with this file. Save it as UTF-8 without a byte order mark.";
         return Damage::new(format!("{at} begins with a byte order mark"), advice);
     }
     let word = first_word(&place.text);
-    // A word that stands alone may be a password that has slipped into the next line.
+    // Do not print a word that is alone on its line: it may be a password that wrapped from the
+    // previous line.
     let is_misspelt = word.len() < place.text.len()
         && word.iter().all(|byte| byte.is_ascii_lowercase() || b"-_.".contains(byte));
     if is_first_word(word) || is_misspelt {
         at += &format!(", {}", quoted(word));
     }
-    // The rule that is quoted may be a password.
+    // Drop the quoted ACL rule, because it may be a password.
     let fault = reason.rsplit_once("': ").filter(|_| word == b"user");
     Damage::new(format!("{at}: {}", fault.map_or(reason, |(_, fault)| fault)), CORRECT)
 }

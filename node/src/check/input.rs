@@ -1,4 +1,4 @@
-//! A file that is looked at, piece by piece.
+//! Reads the file under check in chunks.
 
 use std::fs::File;
 use std::io;
@@ -14,22 +14,22 @@ const PIECE_BYTES: u64 = 64 << 10;
 
 pub struct Input {
     pub path: PathBuf,
-    /// When it was opened. What a running node appends later is not looked at.
+    /// The file's size when it was opened. Bytes that a running node appends later are ignored.
     pub bytes: u64,
     file: File,
 }
 
 impl Input {
     pub fn open(path: &Path) -> io::Result<Input> {
-        // Before it is opened, which for a pipe would wait.
+        // Check the file type first, because opening a pipe would block.
         if !path.metadata()?.is_file() {
-            return Err(io::Error::other("it is no regular file"));
+            return Err(io::Error::other("not a regular file"));
         }
         let file = File::open(path)?;
         Ok(Input { path: path.to_owned(), bytes: file.metadata()?.len(), file })
     }
 
-    /// What stands from `offset` on; nothing at the end.
+    /// Reads up to `PIECE_BYTES` from `offset`. The result is empty at the end of the file.
     pub fn piece(&self, offset: u64) -> io::Result<Vec<u8>> {
         let mut piece = vec![0; self.bytes.saturating_sub(offset).min(PIECE_BYTES) as usize];
         self.file.read_exact_at(&mut piece, offset).map(|()| piece)
@@ -41,7 +41,7 @@ impl Input {
     }
 }
 
-/// Why a file could not be read.
+/// Formats an I/O error as `path: reason`.
 pub fn failure(path: &Path, error: &io::Error) -> String {
     format!("{}: {}", path.display(), os_error_text(error))
 }

@@ -1,4 +1,4 @@
-//! What kind of file something is: by how it begins, and by its name only where that says nothing.
+//! Detects the type of a file from its first bytes, and from its name if they are inconclusive.
 
 use std::io;
 
@@ -8,12 +8,12 @@ use ringfort_replication::append_only::scan;
 use super::input::Input;
 use crate::config::is_first_word;
 
-/// What some editors put in front of a text.
+/// The UTF-8 byte order mark, which some editors write at the start of a text file.
 pub const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Commands may follow it, which shows only at its end.
+    /// An RDB. It may be the preamble of an AOF, which is known only after reading it to its end.
     Rdb,
     AppendOnly,
     Manifest,
@@ -26,7 +26,8 @@ pub fn of(input: &Input) -> io::Result<Kind> {
     let head = input.piece(0)?;
     let named = by_name(&input.path.file_name().unwrap_or_default().to_string_lossy());
     if scan::begins_with_rdb(&head) {
-        // To an append-only file rubbish behind its RDB is damage, to a snapshot it is not.
+        // The name matters here: garbage after the RDB is an error in an AOF, but not in a
+        // snapshot.
         return Ok(named.filter(|kind| *kind == Kind::AppendOnly).unwrap_or(Kind::Rdb));
     }
     if is_command(&head) {
@@ -37,14 +38,14 @@ pub fn of(input: &Input) -> io::Result<Kind> {
     let lines = lines.filter(|line| line.first().is_some_and(|first| *first != b'#'));
     let kinds: Vec<Option<Kind>> = lines.map(by_line).collect();
     let by_first_line = kinds.first().copied().flatten();
-    // In what is no text, a line is some value's.
+    // In a binary file, a line that looks like a directive is only part of a value.
     let is_text = !text.contains(&0);
     let by_any_line = kinds.iter().find_map(|kind| *kind).filter(|_| is_text);
     let is_all_comments = kinds.is_empty() && !head.is_empty();
     let by_data_name = named.filter(|kind| *kind != Kind::Configuration);
     let kind = by_first_line.or(by_data_name).or(by_any_line).or(named);
     match kind.or(is_all_comments.then_some(Kind::Configuration)) {
-        // A configuration may have users too.
+        // A configuration file may also contain `user` lines.
         Some(Kind::Users)
             if named == Some(Kind::Configuration)
                 || named.is_none() && kinds.contains(&Some(Kind::Configuration)) =>
@@ -53,16 +54,17 @@ pub fn of(input: &Input) -> io::Result<Kind> {
         }
         Some(kind) => Ok(kind),
         None if head.is_empty() => {
-            Err(io::Error::other("it is empty, and its name does not say what it is for"))
+            Err(io::Error::other("the file is empty and its name does not indicate its type"))
         }
         None => Err(io::Error::other(
-            "it is no snapshot, append-only file, manifest, nodes.conf, configuration or ACL file. If its beginning is \
-             damaged, a name that ends with .rdb, .aof, .manifest, .conf or .acl says what it was",
+            "unknown file type: not an RDB, AOF, manifest, nodes.conf, configuration or ACL file. \
+             If its start is damaged, give it a name that ends in .rdb, .aof, .manifest, .conf or \
+             .acl",
         )),
     }
 }
 
-/// Whether these bytes begin as a command or an annotation of an append-only file does.
+/// Whether `bytes` start like an AOF command or annotation.
 pub fn is_command(bytes: &[u8]) -> bool {
     matches!(bytes, [b'*', b'0'..=b'9', ..])
         || bytes.starts_with(b"#TS:")
@@ -83,7 +85,7 @@ fn by_line(line: &[u8]) -> Option<Kind> {
 }
 
 fn by_name(name: &str) -> Option<Kind> {
-    // From the end, past what the name of a copy has there: `dump.rdb.1`.
+    // Search from the end and skip unknown suffixes, such as that of the copy `dump.rdb.1`.
     name.rsplit('.').find_map(|part| match part {
         "rdb" if name.contains(".base.") => Some(Kind::AppendOnly),
         "rdb" => Some(Kind::Rdb),

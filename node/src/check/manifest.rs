@@ -1,4 +1,4 @@
-//! The append-only files that belong together: those of a manifest, in their order, or one alone.
+//! Reads the files of an AOF: all files of a manifest in order, or a single file.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,9 +13,9 @@ use crate::config::read_file;
 
 #[derive(Default)]
 pub struct Files {
-    /// With its path; `None` for a file that was named alone.
+    /// The manifest and its path; `None` if a single file was specified.
     manifest: Option<(PathBuf, Manifest)>,
-    /// Of the manifest, or a file of it that cannot be read.
+    /// An error in the manifest, or a listed file that cannot be read.
     pub damage: Option<Damage>,
     /// AOF files in the directory that the manifest does not list.
     unlisted: Vec<String>,
@@ -26,15 +26,17 @@ impl Files {
     pub fn of_manifest(path: &Path, until_s: Option<i64>) -> io::Result<Files> {
         let mut all = Files::default();
         let manifest = Manifest::parse(&read_file(path)?).unwrap_or_else(|error| {
-            let advice = "A node does not start with it. Put a backup in its place, or write it anew: a line 'file NAME seq N \
-                          type b' for the newest base, then one with 'type i' for each increment that followed, by rising N.";
+            let advice = "A node does not start with this manifest. Restore a backup, or write a \
+                          new one: a line 'file NAME seq N type b' for the newest base, then a \
+                          line with 'type i' for each later incremental file, in ascending order \
+                          of N.";
             all.damage = Some(Damage::new(format!("{:.300}", error.to_string()), advice));
             Manifest::default()
         });
         let layout = Layout::of_manifest(path);
         if all.damage.is_none() {
             let refusal = layout.require_manifest(&manifest).err();
-            all.damage = refusal.map(|what| Damage::new(what, "A node does not start with it."));
+            all.damage = refusal.map(|what| Damage::new(what, "A node does not start with this manifest."));
             all.unlisted = layout.unlisted_files(&manifest).unwrap_or_default();
         }
         for ListedFile { entry, path, is_last, bytes } in layout.listed_files(&manifest) {
@@ -49,7 +51,8 @@ impl Files {
                     all.files.push(file);
                 }
                 Err(error) => {
-                    let advice = "A node does not start without it. Put it back, or a backup of the whole folder.";
+                    let advice = "A node does not start without this file. Restore it, or a backup of the \
+                         whole directory.";
                     all.damage.get_or_insert(Damage::new(error, advice));
                 }
             }
@@ -58,7 +61,8 @@ impl Files {
         Ok(all)
     }
 
-    /// A manifest beside it may know of files that build on it, and then it must not be cut.
+    /// Wraps a single AOF. If a manifest in the same directory lists later files that depend on it,
+    /// the file is marked as not last, so that it is never truncated.
     pub fn of_one(mut file: AppendOnly) -> Files {
         let beside = manifests_in(&file.path.with_file_name(".")).unwrap_or_default();
         file.is_last = beside.iter().all(|path| {
@@ -74,19 +78,19 @@ impl Files {
 
     pub fn reports(&self) -> Vec<Report> {
         let own = self.manifest.iter().map(|(path, manifest)| {
-            let mut report = Report::new(path, "a manifest of append-only files");
+            let mut report = Report::new(path, "an AOF manifest");
             report.damage = self.damage.clone();
             if !manifest.is_empty() {
                 let names = |entries: &[Entry]| listed(entries.iter().map(|it| it.name.clone()));
                 report.add("base", names(manifest.base.as_slice()));
                 report.add("increments", names(&manifest.increments));
                 let history = (!manifest.history.is_empty()).then(|| names(&manifest.history));
-                report.add_all("not needed", history);
+                report.add_all("obsolete", history);
                 let unlisted =
-                    |name| format!("It does not list {name}, so a node ignores that file.");
+                    |name| format!("The manifest does not list {name}, so a node ignores that file.");
                 report.warnings.extend(self.unlisted.iter().map(unlisted));
             } else if self.damage.is_none() {
-                report.warnings.push("It names no data: a node loads its snapshot.".to_owned());
+                report.warnings.push("The manifest lists no files: a node loads its RDB snapshot instead.".to_owned());
             }
             report
         });
@@ -94,7 +98,7 @@ impl Files {
     }
 }
 
-/// For a folder its manifest; a file stands for itself.
+/// Returns the manifest in `path` if `path` is a directory, and otherwise `path` itself.
 pub fn in_place_of_folder(path: &Path) -> io::Result<PathBuf> {
     if !path.is_dir() {
         return Ok(path.to_owned());
@@ -107,14 +111,14 @@ pub fn in_place_of_folder(path: &Path) -> io::Result<PathBuf> {
             {
                 let layout = Layout::of_manifest(&path.join(format!("{file}.manifest")));
                 layout.require_manifest(&Manifest::default()).map_err(|reason| {
-                    io::Error::other(format!("a node does not start with it: {reason}"))
+                    io::Error::other(format!("a node does not start with this directory: {reason}"))
                 })?;
             }
             Err(io::Error::other(
-                "this folder has no manifest of append-only files. Name a file, or the folder appendonlydir",
+                "this directory has no manifest. Specify a file or the AOF directory (appendonlydir)",
             ))
         }
-        _ => Err(io::Error::other("this folder has several manifests. Name one of them")),
+        _ => Err(io::Error::other("this directory has several manifests. Specify one of them")),
     }
 }
 
@@ -123,7 +127,7 @@ fn manifests_in(folder: &Path) -> io::Result<Vec<PathBuf>> {
     for entry in folder.read_dir()? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        // A temporary one was being written when its node ended, and never counted.
+        // Skip temporary manifests: the node exited while writing them, so they never took effect.
         if name.ends_with(".manifest") && !name.starts_with("temp-") && entry.path().is_file() {
             found.push(entry.path());
         }

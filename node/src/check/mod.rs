@@ -1,7 +1,8 @@
-//! `ringfort check`: what is in a file, what is damaged, and what to do. Also under the names of Redis's tools ([`redis_tools`]).
+//! `ringfort check`: reports the contents of a file, any damage, and how to fix it. It also runs
+//! under the names of Redis's check tools ([`redis_tools`]).
 //!
-//! Every verdict is that of the code with which a node reads the file at its start; nothing here knows a format by itself.
-//! Absent: workers, rings, clients, and any change to a file but in [`repair`].
+//! Every result comes from the parsers that a node uses at startup; this module implements no file
+//! format itself. It uses no workers, io_uring or clients, and only [`repair`] modifies files.
 
 mod append_only;
 mod arguments;
@@ -30,10 +31,11 @@ use manifest::Files;
 use rdb::Rdb;
 use report::{Report, complain, print, say};
 
-/// Takes the command line, the program's name first. `None`: it asks for something else than a check.
+/// Runs a check and returns its exit code. `args` includes the program name. Returns `None` if the
+/// command line does not ask for a check.
 pub fn run(args: impl Iterator<Item = OsString>) -> Option<ExitCode> {
     let (tool, request) = arguments::read(args)?;
-    // A library of functions may write to the log when it is loaded.
+    // Disable logging, because a function library may write to the log while it is loaded.
     ringfort_server::log::set_level(None);
     let is_sound = match (tool, request) {
         (Tool::Own, Ok(Request::Help)) => {
@@ -65,7 +67,7 @@ pub fn run(args: impl Iterator<Item = OsString>) -> Option<ExitCode> {
     Some(if is_sound { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Whether the file is sound, or has been made so.
+/// Checks a file and prints the report. Returns whether the file is valid or was repaired.
 fn check(path: &Path, action: Action) -> io::Result<bool> {
     let path = &manifest::in_place_of_folder(path)?;
     let input = Input::open(path)?;
@@ -89,7 +91,7 @@ fn check(path: &Path, action: Action) -> io::Result<bool> {
     };
     let is_sound = Report::show_all(&[report]);
     if action != Action::Look {
-        complain("ringfort check: only append-only files can be cut; nothing was changed");
+        complain("ringfort check: only append-only files can be truncated; nothing was changed");
         return Ok(is_sound && action == Action::Fix);
     }
     Ok(is_sound)

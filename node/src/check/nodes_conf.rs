@@ -1,4 +1,4 @@
-//! What a nodes.conf says of its node and its cluster.
+//! Reports the node and cluster state stored in a `nodes.conf`.
 
 use std::io;
 use std::path::Path;
@@ -12,17 +12,18 @@ use super::report::{Damage, Report, counted, listed};
 use crate::config::read_file;
 
 pub fn report(path: &Path) -> io::Result<Report> {
-    let mut report = Report::new(path, "what a node knows of its cluster (nodes.conf)");
-    // Whether the bus has TLS decides only what a port is for.
+    let mut report = Report::new(path, "cluster state (nodes.conf)");
+    // The TLS flag only affects how ports are interpreted, not whether the file is valid.
     match nodes_conf::parse(&read_file(path)?, false) {
         Ok(Some(state)) => describe(&state, &mut report),
         Ok(None) => {
-            let empty = "It is empty: a node starts with a new name, and knows no cluster.";
+            let empty = "The file is empty: a node starts with a new node ID and no cluster.";
             report.warnings.push(empty.to_owned());
         }
         Err(error) => {
-            let advice = "A node does not start with it. Put back a copy of it, or remove it and have the node join its \
-                          cluster anew; the others then have to forget its old name (CLUSTER FORGET).";
+            let advice = "A node does not start with this file. Restore a copy, or delete it and \
+                          add the node to the cluster again; then run CLUSTER FORGET with its \
+                          old ID on the other nodes.";
             report.damage = Some(Damage::new(error.to_string(), advice));
         }
     }
@@ -41,8 +42,8 @@ fn describe(state: &State, report: &mut Report) {
     });
     report.add_all("primaries", primaries);
     let replicas = state.nodes().filter(|node| node.is_replica()).map(|node| {
-        let primary = node.primary.map_or("nobody".to_owned(), |id| id.to_string());
-        format!("{}, of {primary}", named(node))
+        let primary = node.primary.map_or("unknown".to_owned(), |id| id.to_string());
+        format!("{}, replica of {primary}", named(node))
     });
     report.add_all("replicas", replicas);
     let mut missing = SlotSet::default();

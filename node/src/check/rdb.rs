@@ -1,4 +1,5 @@
-//! Reads an RDB, a snapshot or the front of an append-only file, and counts what is in it. Every value is built, and dropped.
+//! Reads an RDB (a snapshot or an AOF preamble) and collects statistics. Every value is decoded and
+//! then dropped.
 
 use std::collections::{BTreeMap, HashSet};
 use std::io;
@@ -16,22 +17,23 @@ use super::report::{Damage, NAME_BYTES_MAX, Report, counted, listed, moment, quo
 use crate::data::{Functions, Library, Policy, check_library};
 use crate::random;
 
-/// Of so many keys a hash is kept, to find one that is there twice: what fits into a table of 18 MiB.
+/// The maximum number of key hashes kept for duplicate detection. They fit in an 18 MiB table.
 const REMEMBERED_KEYS_MAX: usize = 1_800_000;
 const DATABASES_SHOWN_MAX: usize = 32;
 const LARGEST_SHOWN: usize = 5;
 
-const REPLACE: &str = "A node does not start with it, and an RDB cannot be repaired. Keep it, and put a backup in its place, or the \
-                       data of a replica or a primary.";
-const CONVERT: &str = "If another server wrote it, it may be whole, but Ringfort does not load it. Load it there, remove what \
-                       Ringfort lacks and save again, or copy the keys with a client. Otherwise put a backup in its place.";
+const REPLACE: &str = "A node does not start with this file, and an RDB cannot be repaired. Keep \
+                       a copy, then restore a backup or sync from a replica or primary.";
+const CONVERT: &str = "If another server wrote this file, it may be intact, but Ringfort cannot \
+                       load it. Load it on that server, remove the unsupported data and save \
+                       again, or copy the keys with a client. Otherwise restore a backup.";
 
 #[derive(Default)]
 pub struct Rdb {
-    /// Up to here it was read.
+    /// The offset up to which the RDB was read successfully.
     pub end: u64,
     pub damage: Option<Damage>,
-    /// Whether it ends with a checksum, which is right.
+    /// Whether the RDB ends with a valid checksum.
     pub has_checksum: bool,
     pub written_s: Option<i64>,
     pub keys: u64,
@@ -39,11 +41,11 @@ pub struct Rdb {
     pub expired: u64,
     version: Option<(Family, u16)>,
     writer: Option<String>,
-    /// Keys by database and type.
+    /// Key counts by database and type.
     databases: BTreeMap<u32, BTreeMap<&'static str, u64>>,
     highest_database: u32,
     empty_keys: u64,
-    /// With their bytes in the file, the largest first.
+    /// The largest keys with their serialized sizes in bytes, in descending order.
     largest: Vec<(u64, Key)>,
     last: Key,
     libraries: Vec<Library>,
@@ -52,13 +54,13 @@ pub struct Rdb {
 
 #[derive(Clone, Default)]
 struct Key {
-    /// As much as is shown, and a byte that tells that there is more.
+    /// The key, truncated to the displayed length plus one byte that signals truncation.
     name: Vec<u8>,
     database: u32,
     type_name: &'static str,
 }
 
-/// What is needed only while the file is read.
+/// State that is needed only while the file is read.
 struct Reading {
     hasher: Hasher,
     seen: HashSet<u64>,
@@ -78,10 +80,10 @@ impl Rdb {
                 Ok(false) => {}
                 ended => break ended.map(drop),
             }
-            // A length that lies would have all the rest of the file gathered.
+            // A corrupt length would otherwise buffer the whole rest of the file.
             if pushed == input.bytes || reader.claimed_bytes() > input.bytes {
                 let what = format!(
-                    "RDB cut short at offset {}: what begins at offset {} reaches beyond the end",
+                    "RDB truncated at offset {}: the entry at offset {} extends past the end of the file",
                     input.bytes, rdb.end
                 );
                 break Err(Damage::new(what, REPLACE));
@@ -97,7 +99,7 @@ impl Rdb {
         Ok(rdb)
     }
 
-    /// `true`: the end was among them.
+    /// Processes all items that the reader has buffered. Returns `true` at the end of the RDB.
     fn take_items(&mut self, reader: &mut Reader, reading: &mut Reading) -> Result<bool, Damage> {
         while let Some(item) = reader.next().map_err(damage_of)? {
             let (is_key, is_end) = (matches!(item, Item::Entry(_)), matches!(item, Item::End));
@@ -133,18 +135,19 @@ impl Rdb {
     }
 
     fn bad_functions(&self, error: &str) -> Damage {
-        let what = format!("at offset {} a library of functions cannot be loaded", self.end);
+        let what = format!("the function library at offset {} cannot be loaded", self.end);
         Damage::new(format!("{what}: {error:.200}"), CONVERT)
     }
 
     fn note_aux(&mut self, name: &[u8], value: &[u8]) {
         let text = |of| Some(format!("{of} {:.40}", String::from_utf8_lossy(value)));
         match name {
-            // Ringfort, like others, says there which Redis it is compatible with.
+            // Ringfort and other servers store the Redis version they are compatible with in this
+            // field.
             b"redis-ver" if self.writer.is_none() => {
-                self.writer = text("Redis or a server like it,")
+                self.writer = text("Redis or compatible,")
             }
-            b"valkey-ver" => self.writer = text("Valkey or a server like it,"),
+            b"valkey-ver" => self.writer = text("Valkey or compatible,"),
             b"ctime" => self.written_s = parse_integer(value),
             _ => {}
         }
@@ -160,7 +163,7 @@ impl Rdb {
         if !is_new {
             let (key, at) = (quoted(&entry.key), self.end);
             let what =
-                format!("at offset {at} the key {key} is in database {database} a second time");
+                format!("duplicate key {key} in database {database} at offset {at}");
             return Err(Damage::new(what, REPLACE));
         }
         self.keys += 1;
@@ -184,14 +187,14 @@ impl Rdb {
         }
     }
 
-    /// Of a file that is a snapshot.
+    /// Builds the report for a standalone RDB file, as opposed to an AOF preamble.
     pub fn report(&self, input: &Input) -> Report {
         let kind = format!("a snapshot (RDB), {}", counted(input.bytes, "byte"));
         let mut report = Report::new(&input.path, kind);
         self.describe(&mut report);
         if self.damage.is_none() && self.end < input.bytes {
             let rest = counted(input.bytes - self.end, "byte");
-            report.warnings.push(format!("A node ignores the {rest} behind its end."));
+            report.warnings.push(format!("A node ignores the {rest} after the end of the RDB."));
         }
         report
     }
@@ -199,19 +202,19 @@ impl Rdb {
     pub fn describe(&self, report: &mut Report) {
         report.damage = self.damage.clone();
         let Some((family, version)) = self.version else { return };
-        report.add("version", format!("RDB {version}, as {family:?} counts"));
-        report.add_all("writer", self.writer.clone());
-        report.add_all("written", self.written_s.map(moment));
+        report.add("version", format!("RDB {version} ({family:?} numbering)"));
+        report.add_all("written by", self.writer.clone());
+        report.add_all("written at", self.written_s.map(moment));
         let Rdb { keys, expiring, expired, .. } = self;
-        let part = if self.damage.is_some() { " before the fault" } else { "" };
-        report.add("keys", format!("{keys}{part}, {expiring} with an expiry, {expired} past it"));
+        let part = if self.damage.is_some() { " before the error" } else { "" };
+        report.add("keys", format!("{keys}{part}, {expiring} with a TTL, {expired} expired"));
         let mut unlisted = *keys;
         for (database, types) in &self.databases {
             unlisted -= types.values().sum::<u64>();
             let types = types.iter().map(|(name, count)| format!("{count} {name}"));
             report.add(&format!("database {database}"), listed(types));
         }
-        report.add_all("others", (unlisted > 0).then(|| counted(unlisted, "key")));
+        report.add_all("other DBs", (unlisted > 0).then(|| counted(unlisted, "key")));
         let largest =
             self.largest.iter().map(|(bytes, key)| format!("{bytes} bytes: {}", key.shown()));
         report.add_all("largest keys", largest);
@@ -224,14 +227,14 @@ impl Rdb {
         });
         report.add("libraries", listed(libraries));
         let checksum =
-            if self.has_checksum { "right" } else { "none: a changed value goes unnoticed" };
+            if self.has_checksum { "valid" } else { "none: corrupted values cannot be detected" };
         report.add("checksum", checksum);
         if self.empty_keys > 0 {
             let keys = counted(self.empty_keys, "key");
-            report.warnings.push(format!("A node leaves out {keys} without any elements."));
+            report.warnings.push(format!("A node skips {keys} with no elements."));
         }
         if *keys > REMEMBERED_KEYS_MAX as u64 {
-            report.add("duplicates", format!("none of the first {REMEMBERED_KEYS_MAX} keys"));
+            report.add("duplicates", format!("none among the first {REMEMBERED_KEYS_MAX} keys"));
         }
         report.warn_of_database(self.highest_database);
     }

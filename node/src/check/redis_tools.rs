@@ -1,9 +1,10 @@
-//! The same checks in the words of redis-check-rdb and redis-check-aof, for the scripts that look for them.
+//! Runs the checks with the output of `redis-check-rdb` and `redis-check-aof`, for scripts that
+//! parse it.
 //!
-//! A whole command that a node does not run is only a warning here. Scripts answer `--fix` with yes unseen, and must not lose more
-//! than Redis's tool would cut off.
+//! A well-formed command that a node would reject is only a warning here. Scripts confirm `--fix`
+//! automatically, and must not lose more data than they would with Redis's tool.
 //!
-//! Source: what the two tools of Redis 7.0 print.
+//! Source: the output of the two tools in Redis 7.0.
 
 use std::io;
 use std::path::Path;
@@ -102,7 +103,7 @@ fn check_file(file: &AppendOnly, label: &str, action: Action) -> bool {
         say("RDB preamble is OK, proceeding with AOF tail...");
     }
     if let Some(refused) = &file.commands.refused {
-        say(format!("Warning: {}. 'ringfort check' says what to do.", refused.what));
+        say(format!("Warning: {}. Run 'ringfort check' for advice.", refused.what));
     }
     if action.until_s().is_some() {
         match repair::go_back(file, Judged::ByForm) {

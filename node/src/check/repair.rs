@@ -1,7 +1,9 @@
-//! Cuts an append-only file: before its damage, or back to a moment. The only place where a check writes.
+//! Truncates an AOF at its first error or at a timestamp. This is the only part of `check` that
+//! writes.
 //!
-//! Never within an RDB or a transaction, never a file that others build on, and never without saying how much goes. The lines that
-//! scripts look for are those of redis-check-aof 7.0, under any name.
+//! It never truncates inside an RDB or a transaction, never truncates a file that later files
+//! depend on, and always reports how many bytes it removes. The lines that scripts match on are
+//! those of `redis-check-aof` 7.0, under any program name.
 
 use std::io::{self, BufRead, Read};
 
@@ -10,11 +12,12 @@ use super::input::failure;
 use super::report::{moment, print, say};
 use crate::aof::tail;
 
-/// Whether the file is sound now.
+/// Truncates the file at its first error, after confirmation. Returns whether the file is now
+/// valid.
 pub fn fix(file: &AppendOnly, judged: Judged) -> bool {
     let name = &file.name;
     if file.has_damaged_preamble() {
-        say(format!("Failed to truncate AOF {name} because the damage is in its RDB"));
+        say(format!("Failed to truncate AOF {name} because the damage is in its RDB preamble"));
         return false;
     }
     let Some(harm) = file.harm(judged) else { return true };
@@ -25,14 +28,14 @@ pub fn fix(file: &AppendOnly, judged: Judged) -> bool {
     match harm.cause {
         Cause::Unfinished => {}
         Cause::Broken(damage) => {
-            say("A crash does not cause this damage: the bytes to be cut may hold data.");
+            say("A crash does not cause this damage: the bytes to be removed may hold data.");
             damage
                 .remedy()
                 .iter()
                 .for_each(|remedy| say(format!("To keep that data, answer no. {remedy}.")));
         }
         Cause::Refused => say(
-            "That is more than a crash leaves: whole commands would be lost. Keep a copy first.",
+            "A crash does not cause this damage: complete commands would be lost. Keep a copy first.",
         ),
     }
     announce(file, harm.whole_bytes);
@@ -43,10 +46,11 @@ pub fn fix(file: &AppendOnly, judged: Judged) -> bool {
     cut(file, harm.whole_bytes, "")
 }
 
-/// Whether anything was cut off. `None`: the file could not be brought to its time.
+/// Truncates the file to its `until_s` timestamp. Returns whether any bytes were removed, or `None`
+/// on failure.
 pub fn go_back(file: &AppendOnly, judged: Judged) -> Option<bool> {
     let (name, until_s) = (&file.name, file.until_s?);
-    // Damage in what goes anyway does not matter.
+    // Ignore damage in the part that will be removed.
     let kept = file.later_at.unwrap_or(file.bytes);
     if file.has_damaged_preamble() || file.harm(judged).is_some_and(|it| it.whole_bytes < kept) {
         say(format!("AOF {name} is not valid. Use the --fix option to try fixing it."));
@@ -56,14 +60,14 @@ pub fn go_back(file: &AppendOnly, judged: Judged) -> Option<bool> {
     if let Some(written_s) = written_s.filter(|written_s| *written_s > until_s) {
         let written = moment(written_s);
         say(format!(
-            "Warning: the RDB in {name} has the data of {written}, and no cut goes behind that"
+            "Warning: the RDB in {name} holds the data as of {written}; an earlier state cannot be restored"
         ));
     }
     match file.later_at {
         None => {
             if file.times_s.is_none() && file.commands.count > 0 {
                 say(format!(
-                    "Warning: {name} has no times, which 'aof-timestamp-enabled yes' writes"
+                    "Warning: {name} has no timestamps; they require 'aof-timestamp-enabled yes'"
                 ));
             }
             say(format!("Truncate nothing in AOF {name} to timestamp {until_s}"));
@@ -75,7 +79,7 @@ pub fn go_back(file: &AppendOnly, judged: Judged) -> Option<bool> {
                 "Failed to truncate AOF {name} to timestamp {until_s} to offset {at} because it is not the last file."
             ));
             say(
-                "To give up the files that follow it, keep a copy, remove their lines from the manifest, and try again.",
+                "To discard the later files, keep a copy, remove their lines from the manifest, and try again.",
             );
         }
         Some(at) => {
@@ -93,7 +97,7 @@ fn announce(file: &AppendOnly, kept: u64) {
     ));
 }
 
-/// Without an answer it is no.
+/// Asks for confirmation on standard input. End of input or a read error means no.
 fn is_confirmed() -> bool {
     print("Continue? [y/N]: ");
     let mut answer = Vec::new();

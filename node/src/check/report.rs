@@ -1,6 +1,7 @@
-//! What is said about a file, and how it reaches the terminal.
+//! The report about a file, and its terminal output.
 //!
-//! Whatever comes from a file is printed by [`say`] or [`complain`], which escape what is not plain to see.
+//! Print all text that comes from a file with [`say`] or [`complain`], which escape control and
+//! invisible characters.
 
 use std::fmt::Display;
 use std::io::{self, Write};
@@ -8,7 +9,7 @@ use std::path::Path;
 
 use crate::config::Config;
 
-/// Of a key or another name from a file no more is shown.
+/// The maximum number of bytes shown of a key or other name from a file.
 pub const NAME_BYTES_MAX: usize = 100;
 
 pub struct Report {
@@ -40,36 +41,37 @@ impl Report {
         self.facts.push((label.to_owned(), text.to_string()));
     }
 
-    /// One line for each, under one label.
+    /// Adds one line per text, with the label on the first line only.
     pub fn add_all(&mut self, label: &str, texts: impl IntoIterator<Item = String>) {
         for (at, text) in texts.into_iter().enumerate() {
             self.add(if at == 0 { label } else { "" }, text);
         }
     }
 
-    /// How many databases there are is no property of a file, so this is no damage.
+    /// Warns if the file uses a database beyond the default `databases`. That is not damage,
+    /// because the number of databases is a setting.
     pub fn warn_of_database(&mut self, highest: u32) {
         if highest as usize >= Config::default().databases() {
             let needed = u64::from(highest) + 1;
             self.warnings.push(format!(
-                "It uses database {highest}: a node needs 'databases {needed}' or more to load it."
+                "The file uses database {highest}: a node needs 'databases {needed}' or more to load it."
             ));
         }
     }
 
-    /// Prints them with one verdict, and returns whether all are sound.
+    /// Prints the reports and one overall result. Returns whether all files are valid.
     pub fn show_all(reports: &[Report]) -> bool {
         for report in reports {
             say(&report.title);
             report.facts.iter().for_each(|(label, text)| say(format!("  {label:<13} {text}")));
             report.warnings.iter().for_each(|warning| say(format!("  Warning: {warning}")));
             if let Some(Damage { what, advice }) = &report.damage {
-                say(format!("  Fault: {what}"));
+                say(format!("  Error: {what}"));
                 say(format!("  What to do: {advice}"));
             }
         }
         let is_sound = reports.iter().all(|report| report.damage.is_none());
-        say(if is_sound { "Verdict: sound" } else { "Verdict: damaged" });
+        say(if is_sound { "Result: valid" } else { "Result: damaged" });
         is_sound
     }
 }
@@ -83,7 +85,8 @@ pub fn complain(line: impl AsRef<str>) {
     let _ = writeln!(io::stderr(), "{}", harmless(line.as_ref()));
 }
 
-/// Text of our own. If nobody reads it any more, the exit status still counts.
+/// Prints trusted text without escaping. Write errors are ignored so that a closed pipe does not
+/// change the exit status.
 pub fn print(text: &str) {
     let mut out = io::stdout();
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
@@ -97,18 +100,18 @@ fn harmless(text: &str) -> String {
     text.chars().map(shown).collect()
 }
 
-/// As redis-cli shows it, and takes it.
+/// Quotes and escapes a name in the syntax of redis-cli, truncated to [`NAME_BYTES_MAX`].
 pub fn quoted(name: &[u8]) -> String {
     let more = if name.len() > NAME_BYTES_MAX { "..." } else { "" };
     format!("\"{}\"{more}", name[..name.len().min(NAME_BYTES_MAX)].escape_ascii())
 }
 
-/// `1 key`, `2 keys`.
+/// Formats a count with a singular or plural noun: `1 key`, `2 keys`.
 pub fn counted(count: u64, thing: &str) -> String {
     format!("{count} {thing}{}", if count == 1 { "" } else { "s" })
 }
 
-/// The first few, and how many more there are.
+/// Joins the first few items with commas and appends the number of remaining items.
 pub fn listed(items: impl IntoIterator<Item = String>) -> String {
     const SHOWN: usize = 12;
     let mut items = items.into_iter();
@@ -120,7 +123,7 @@ pub fn listed(items: impl IntoIterator<Item = String>) -> String {
     }
 }
 
-/// A date for people, and the number that `--truncate-to-timestamp` takes.
+/// Formats a Unix time as a UTC date, followed by the number that `--truncate-to-timestamp` takes.
 pub fn moment(unix_s: i64) -> String {
     const YEAR_10000_S: i64 = 253_402_300_800;
     if !(0..YEAR_10000_S).contains(&unix_s) {

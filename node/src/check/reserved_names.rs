@@ -1,4 +1,4 @@
-//! File names that say how startup will read a file.
+//! File names that determine how startup parses a file.
 //!
 //! Startup never guesses from the content: it parses `users.acl` as an ACL file even if the file
 //! holds a valid configuration. For these names the content must not decide in `check` either.
@@ -10,7 +10,7 @@ use ringfort_replication::append_only::scan::begins_with_rdb;
 use super::input::Input;
 use super::kind::{self, Kind};
 
-/// The kind that the name demands, or else the kind of the content.
+/// Returns the file type that a reserved name implies, or else the type detected from the content.
 pub fn kind_of(input: &Input) -> io::Result<Kind> {
     let name = input.path.file_name().unwrap_or_default().to_string_lossy();
     match by_name(&name) {

@@ -1,7 +1,8 @@
 //! The command line: `ringfort [file] [--option value …] [-]`.
 //!
-//! Options are turned into lines of a configuration and read after the file and standard input. An option's
-//! values run up to the next `--`; one argument may hold option and values (`"--maxmemory 700mb"`).
+//! Options are converted to configuration lines and read after the file and standard input. An
+//! option's values extend to the next `--`. One argument may hold both the option and its values
+//! (`"--maxmemory 700mb"`).
 
 use super::load::{ConfigError, Loaded, Loader, Source};
 use super::quote;
@@ -10,22 +11,22 @@ use std::io::{self, Read};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
-/// What the command line asks for.
+/// The action that the command line requests.
 #[derive(Debug)]
 pub enum Invocation {
     Version,
     Help,
     Serve(Box<Loaded>),
-    /// The same as a sentinel.
+    /// Run as a sentinel.
     Watch(Box<Loaded>),
-    /// The same as a proxy.
+    /// Run as a proxy.
     Forward(Box<Loaded>),
 }
 
-/// What `--help` prints.
+/// The output of `--help`.
 pub const HELP: &str = "\
-Ringfort keeps data in memory and serves it on all cores of a machine, to any client of Redis: alone, with replicas, or
-in a cluster. The same program watches nodes as a sentinel, and puts many of them behind one address as a proxy.
+Ringfort is a multi-threaded, Redis-compatible in-memory data store. It runs standalone, with
+replicas, or in a cluster. The same binary also runs as a sentinel or a proxy.
 
 Usage: ringfort [/path/to/redis.conf] [--option value ...] [-]
        ringfort /path/to/sentinel.conf --sentinel
@@ -33,37 +34,37 @@ Usage: ringfort [/path/to/redis.conf] [--option value ...] [-]
        ringfort check [--fix | --truncate-to-timestamp SECONDS] FILE
        ringfort --version | --help
 
-Any directive of a configuration file is an option too, and counts more than the file. - reads directives from standard
-input.
+Every configuration directive is also an option. Options override the file. The argument - reads
+directives from standard input.
 
-In any role:
-  --port N                          where clients come (default: 6379, a sentinel's 26379)
-  --bind ADDRESS ...                the addresses to listen on (default: all)
-  --requirepass PASSWORD            what clients have to send with AUTH
-  --aclfile FILE                    users, with their passwords and rights
-  --protected-mode no               lets other machines in without a password
-  --daemonize yes                   runs in the background
-  --logfile FILE                    where the log goes (default: standard output)
+Common options:
+  --port N                          TCP port (default: 6379; 26379 for a sentinel)
+  --bind ADDRESS ...                addresses to listen on (default: all)
+  --requirepass PASSWORD            password of the default user
+  --aclfile FILE                    file with ACL users, passwords and permissions
+  --protected-mode no               accept remote clients even if no password is set
+  --daemonize yes                   run in the background
+  --logfile FILE                    log file (default: standard output)
 
-A node that holds data:
-  --dir FOLDER                      where its files are
-  --save 'SECONDS CHANGES ...'      when it saves by itself; '' for never
-  --maxmemory BYTES                 memory limit, as in 4gb, or 75% of the container or machine
-  --maxmemory-policy POLICY         what goes when that is full, as in allkeys-lru (default: noeviction)
-  --replicaof HOST PORT             follows that node
-  --cluster-enabled yes             is to join a cluster, with redis-cli --cluster create
-  --shards N                        how many cores hold data (default: 1 below 4 CPUs, else 3/4 of the CPUs)
+Data node options:
+  --dir DIRECTORY                   directory for RDB, AOF and cluster files
+  --save 'SECONDS CHANGES ...'      RDB save points; '' disables automatic snapshots
+  --maxmemory BYTES                 memory limit, such as 4gb, or 75% of the container or machine
+  --maxmemory-policy POLICY         eviction policy, such as allkeys-lru (default: noeviction)
+  --replicaof HOST PORT             replicate from this primary
+  --cluster-enabled yes             enable cluster mode; then run redis-cli --cluster create
+  --workers N                       worker threads (default: 3/4 of the CPUs; 1 below 4 CPUs)
 
-A sentinel, in its file, which it writes to:
+Sentinel configuration (in its file, which must be writable):
   sentinel monitor NAME HOST PORT QUORUM
 
-A proxy:
-  --backend cluster HOST:PORT ...   stands before a cluster
-  --backend server HOST:PORT        stands before single nodes, each with its part of the keys; once for each
+Proxy options:
+  --backend cluster HOST:PORT ...   proxy a Redis Cluster, given one or more seed nodes
+  --backend server HOST:PORT        shard keys over standalone servers; repeat for each server
 
-Checking a file, without starting anything:
-  ringfort check FILE               what is in a snapshot, an append-only file, nodes.conf or a configuration, what is
-                                    damaged, and what to do; more with ringfort check --help
+Checking files offline:
+  ringfort check FILE               validate an RDB, AOF, nodes.conf, configuration or ACL file;
+                                    see ringfort check --help
 
 Examples:
   ringfort --port 7777 --maxmemory 128mb
@@ -72,14 +73,14 @@ Examples:
   ringfort proxy --port 7000 --backend cluster 10.0.0.1:6379 10.0.0.2:6379
 ";
 
-/// Reads the command line, the program's name first, and the files it leads to.
+/// Parses the command line, including the program name, and loads the configuration it refers to.
 pub fn from_args(args: impl IntoIterator<Item = OsString>) -> Result<Invocation, ConfigError> {
     let mut args = args.into_iter();
     let name = args.next().unwrap_or_default();
     from_args_and_input(&name, args, &mut io::stdin().lock())
 }
 
-/// Whether the program is to be a sentinel: it is called one, or told so.
+/// Whether to run as a sentinel: the program name ends in `-sentinel`, or `--sentinel` is given.
 fn is_sentinel(name: &OsStr, args: &[Vec<u8>]) -> bool {
     let name = Path::new(name).file_name().unwrap_or_default().as_bytes();
     name.ends_with(b"-sentinel") || args.iter().any(|arg| arg == b"--sentinel")
@@ -123,7 +124,7 @@ fn from_args_and_input(
         })?;
         lines += loader.read_source(&text, Source::StandardInput, 1)?;
     }
-    // Redis numbers options as if they stood in the file, one line below its end.
+    // In error messages, Redis numbers options as if they followed the file after one blank line.
     loader.read_source(&options, Source::CommandLine, lines + 2)?;
     let mut loaded = loader.finish()?;
     loaded.all_defaults = all_defaults;
@@ -139,7 +140,7 @@ fn from_args_and_input(
 struct CommandLine {
     file: Option<PathBuf>,
     stdin: bool,
-    /// One line per option.
+    /// The options as configuration text, one line per option.
     options: Vec<u8>,
 }
 
@@ -150,7 +151,8 @@ fn parse(args: &[Vec<u8>]) -> CommandLine {
         line.file = Some(PathBuf::from(OsString::from_vec(name.clone())));
         first = 1;
     }
-    // Whether the option before has its value, so that `--` begins another; a value may begin with it too.
+    // Whether the previous option has a value. Only then does `--` start a new option, because a
+    // value may also start with `--`.
     let mut satisfied = true;
     for (at, arg) in args.iter().enumerate().skip(first) {
         let is_last = at + 1 == args.len();
@@ -165,7 +167,7 @@ fn parse(args: &[Vec<u8>]) -> CommandLine {
             satisfied = quote::split(arg).is_none_or(|words| words.len() != 1);
             let next_is_option = args.get(at + 1).is_some_and(|next| next.starts_with(b"--"));
             if !satisfied && arg.eq_ignore_ascii_case(b"--save") && (is_last || next_is_option) {
-                // A list of save points that came out empty.
+                // `--save` without a value means no save points.
                 line.options.extend(b"\"\"");
                 satisfied = true;
             }
@@ -218,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn options_count_after_file_and_standard_input() {
+    fn options_override_file_and_standard_input() {
         let scratch = Scratch::new();
         let file = scratch.file("a.conf", "port 1\ntimeout 1\nhz 11\n");
         let file = file.to_str().unwrap();
@@ -251,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn version_and_help_are_told_apart_from_serving() {
+    fn version_and_help_flags_are_recognized() {
         assert!(matches!(run(&["--version"], ""), Ok(Invocation::Version)));
         assert!(matches!(run(&["-h"], ""), Ok(Invocation::Help)));
         assert!(serve(&[], "").all_defaults);
@@ -259,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn help_names_options_that_there_are() {
+    fn help_lists_only_existing_options() {
         let options = HELP.lines().filter_map(|line| line.strip_prefix("  --"));
         let names: Vec<&str> = options.filter_map(|option| option.split(' ').next()).collect();
         assert!(names.len() > 10);
@@ -270,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sentinel_is_one_by_name_or_by_option() {
+    fn program_name_or_option_selects_sentinel_mode() {
         let text = "sentinel monitor m 10.0.0.1 1 2\n";
         for (name, args) in [
             ("ringfort", &["-", "--sentinel"][..]),
@@ -284,11 +286,11 @@ mod tests {
             assert_eq!(loaded.own_lines[0].words, ["monitor", "m", "10.0.0.1", "1", "2"]);
         }
         let error = run(&["-"], text).unwrap_err().to_string();
-        assert!(error.contains("'sentinel' does not work"), "{error}");
+        assert!(error.contains("unless --sentinel is given"), "{error}");
     }
 
     #[test]
-    fn a_proxy_is_told_where_its_nodes_are() {
+    fn backend_lines_are_accepted_only_by_a_proxy() {
         let args = ["proxy", "-", "--backend", "timeout", "9", "--port", "7"];
         let Ok(Invocation::Forward(loaded)) = run(&args, "backend cluster a:1 b:2\n") else {
             panic!("no proxy")
@@ -308,8 +310,8 @@ mod tests {
         }
 
         #[test]
-        fn random_values_reach_the_directive_whole(value in any::<Vec<u8>>()) {
-            // That is standard input.
+        fn random_option_values_are_preserved(value in any::<Vec<u8>>()) {
+            // A final `-` means standard input, not a value.
             prop_assume!(value != b"-");
             let args = [b"--requirepass".to_vec(), value.clone()];
             let options = parse(&args).options;

@@ -1,37 +1,40 @@
-//! What one configuration directive is: its names, what may be written behind it, where its value lives.
+//! The definition of a configuration directive: its names, its value syntax and its field in
+//! `Config`.
 //!
-//! The rows stand in `table/`, one file per topic, written with [`directives!`]: a row is the typed field, the
-//! directive's name (and older name), its [`Kind`], its flags and its default as one would write it in a file.
+//! The directives are declared in `table/`, one file per topic, with [`directives!`]. A row has the
+//! typed field, the directive's name and optional alias, its [`Kind`], its flags, and its default
+//! in configuration file syntax.
 
 use super::Config;
 use std::borrow::Cow;
 
-/// Why a value was refused, in Redis's words.
+/// The reason a value was rejected, worded as in Redis.
 pub type Reason = Cow<'static, str>;
 
 pub type Flags = u16;
-/// Fixed once the node runs; CONFIG SET refuses it.
+/// The directive can only be set at startup; CONFIG SET rejects it.
 pub const IMMUTABLE: Flags = 1;
 /// CONFIG SET needs `enable-protected-configs`.
 pub const PROTECTED: Flags = 2;
-/// Shown by CONFIG GET only under its full name, never by a pattern.
+/// CONFIG GET returns the directive only for its exact name, never for a pattern.
 pub const HIDDEN: Flags = 4;
-/// Its value must not appear in logs, SLOWLOG or MONITOR.
+/// The value must not appear in logs, SLOWLOG or MONITOR.
 pub const SENSITIVE: Flags = 8;
-/// CONFIG SET refuses it while the data set is loading.
+/// CONFIG SET rejects the directive while the dataset is loading.
 pub const DENY_LOADING: Flags = 16;
-/// Takes several words; the row's type checks how many.
+/// The directive takes several arguments; its value type checks how many.
 pub const MULTI: Flags = 32;
-/// Known and kept, but nothing acts on it yet: named in one warning at the start.
+/// The directive is accepted and stored but has no effect. One startup warning lists all such
+/// directives in use.
 pub const INERT: Flags = 64;
 
-/// Looks at a text value; the reason why it is refused.
+/// Validates a text value and returns the reason if it is rejected.
 pub type Check = fn(&[u8]) -> Result<(), Reason>;
 
-/// What may be written as a value.
+/// The syntax and range of a directive's value.
 #[derive(Debug)]
 pub enum Kind {
-    /// The type alone says it (yes/no, enumerations, directives with a form of their own).
+    /// The value's Rust type defines the syntax: yes/no, an enumeration or a custom format.
     Own,
     Number {
         min: i128,
@@ -53,7 +56,7 @@ pub enum Unit {
     Octal,
 }
 
-/// The largest values Redis's C types hold, which its error texts name.
+/// The limits of Redis's C integer types, which appear in its error messages.
 pub const INT_MAX: i128 = i32::MAX as i128;
 pub const INT_MIN: i128 = i32::MIN as i128;
 pub const UINT_MAX: i128 = u32::MAX as i128;
@@ -74,7 +77,7 @@ pub const fn octal(max: i128) -> Kind {
 
 /// Text that may be empty.
 pub const TEXT: Kind = Kind::Text { unset_when_empty: false, check: None };
-/// Text for which empty means not set.
+/// Text for which an empty value means "not set".
 pub const OPTIONAL_TEXT: Kind = Kind::Text { unset_when_empty: true, check: None };
 
 pub const fn checked_text(check: Check) -> Kind {
@@ -85,17 +88,18 @@ pub const fn checked_optional_text(check: Check) -> Kind {
     Kind::Text { unset_when_empty: true, check: Some(check) }
 }
 
-/// A type that a directive's value can have.
+/// A type that can be the value of a directive.
 pub trait Setting: Sized + Clone + PartialEq + Default {
-    /// The value that `words` spell. `words` is exactly one word unless the row is [`MULTI`]. `current` is
-    /// for directives whose value builds on the one before; `append` says that the same start has already
-    /// set this directive once.
+    /// Parses a value from `words`, which has exactly one word unless the directive is [`MULTI`].
+    /// `current` is the previous value, for directives that build on it. `append` is true if the
+    /// directive was already set earlier during this startup.
     fn parse(current: &Self, kind: &Kind, words: &[Vec<u8>], append: bool) -> Result<Self, Reason>;
 
     /// The value as CONFIG GET shows it.
     fn show(&self, kind: &Kind) -> Vec<u8>;
 
-    /// The lines CONFIG REWRITE writes; none removes the directive from the file.
+    /// Returns the lines that CONFIG REWRITE writes. An empty list removes the directive from the
+    /// file.
     fn lines(&self, kind: &Kind, name: &str, default: &Self) -> Vec<Line> {
         vec![Line::new(name, &self.show(kind), self != default)]
     }
@@ -105,7 +109,7 @@ pub trait Setting: Sized + Clone + PartialEq + Default {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Line {
     pub text: Vec<u8>,
-    /// Whether it is written where the file does not mention the directive yet.
+    /// Whether to append the line if the file does not contain the directive yet.
     pub force: bool,
 }
 
@@ -120,14 +124,14 @@ impl Line {
 
 type Set = fn(&mut Config, &Kind, &[Vec<u8>], bool) -> Result<(), Reason>;
 
-/// One row of the table.
+/// The definition of one configuration directive.
 pub struct Directive {
     pub name: &'static str,
-    /// An older name that means the same.
+    /// An alternative name for the directive.
     pub alias: Option<&'static str>,
     pub flags: Flags,
     pub default: &'static str,
-    /// What the manual says of it, beside what Redis's own says.
+    /// The directive's note in `docs/configuration.md`, which supplements Redis's documentation.
     #[cfg(test)]
     pub about: &'static str,
     pub(super) kind: Kind,
@@ -141,7 +145,7 @@ impl Directive {
         self.flags & flag != 0
     }
 
-    /// Whether `name` is one of this directive's names, in any case.
+    /// Whether `name` is this directive's name or alias, ignoring case.
     pub fn is_named(&self, name: &[u8]) -> bool {
         self.names().any(|own| own.as_bytes().eq_ignore_ascii_case(name))
     }
@@ -175,7 +179,7 @@ impl std::fmt::Debug for Directive {
     }
 }
 
-/// Declares one topic: the struct with its typed fields, and their rows.
+/// Declares the directives of one topic: a struct with their typed fields, and their table rows.
 macro_rules! directives {
     (
         $(#[$topic_doc:meta])*

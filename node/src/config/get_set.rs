@@ -1,7 +1,7 @@
 //! CONFIG GET and CONFIG SET.
 //!
-//! A SET of several pairs happens as a whole or not at all: it works on a copy, which the caller takes over
-//! once it could also act on it.
+//! A CONFIG SET with several pairs is atomic: it modifies a copy of the configuration, which the
+//! caller installs only after it has applied the change successfully.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -12,32 +12,32 @@ use super::directive::{DENY_LOADING, HIDDEN, IMMUTABLE, MULTI, PROTECTED, Reason
 use super::table::{directives, find};
 use super::{Config, Directive};
 
-/// What the client that sends CONFIG SET may do, and when it asks.
+/// The context of a CONFIG SET, which determines the directives it may change.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SetRights {
     /// The client connected through loopback or a Unix socket.
     pub local_client: bool,
-    /// The data set is still being loaded.
+    /// The dataset is still loading.
     pub loading: bool,
 }
 
-/// A CONFIG SET that may be carried out.
+/// A validated CONFIG SET that has not been applied yet.
 #[derive(Debug)]
 pub struct Change {
-    /// The configuration as it is to be.
+    /// The new configuration.
     pub config: Config,
     /// The directives whose value differs from before.
     pub changed: Vec<&'static Directive>,
 }
 
 impl Change {
-    /// Whether this directive changes.
+    /// Whether the value of the directive `name` changes.
     pub fn touches(&self, name: &str) -> bool {
         self.changed.iter().any(|directive| directive.name == name)
     }
 }
 
-/// Why a CONFIG SET is refused; displays as the reply without its leading `-`.
+/// The reason a CONFIG SET is rejected. Displays as the error reply without its leading `-`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SetError {
     Unknown { name: Vec<u8> },
@@ -46,7 +46,7 @@ pub enum SetError {
 }
 
 impl SetError {
-    /// The value was fine but the node could not act on it.
+    /// Builds the error for a valid value that the node failed to apply.
     pub fn could_not_apply(
         directive: &Directive,
         reason: impl Into<Cow<'static, str>>,
@@ -82,8 +82,9 @@ impl fmt::Display for SetError {
 }
 
 impl Config {
-    /// Names and values of the directives that any of `patterns` names. A pattern matches older names too,
-    /// which are then listed on their own; a plain name comes back as the client spelled it.
+    /// CONFIG GET: returns the names and values of the directives that match any of `patterns`. A
+    /// glob also matches aliases, which are listed separately. An exact name is returned as the
+    /// client spelled it.
     pub fn get<P: AsRef<[u8]>>(&self, patterns: &[P]) -> Vec<(Vec<u8>, Vec<u8>)> {
         let mut found: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
         let mut add = |name: &[u8], directive: &Directive| {
@@ -110,13 +111,14 @@ impl Config {
         found
     }
 
-    /// The configuration that `pairs` of names and values ask for; `self` stays as it is.
+    /// Validates name-value `pairs` and returns the resulting configuration, without modifying
+    /// `self`.
     pub fn prepare<N: AsRef<[u8]>, V: AsRef<[u8]>>(
         &self,
         pairs: &[(N, V)],
         rights: SetRights,
     ) -> Result<Change, SetError> {
-        // Names are checked before any value is looked at, and the first wrong one is reported.
+        // Validate all names before any value, and report the first invalid name.
         let mut chosen: Vec<(&'static Directive, &'static str)> = Vec::with_capacity(pairs.len());
         for (name, _) in pairs {
             let name = name.as_ref();
@@ -166,7 +168,7 @@ impl Config {
         Ok(Change { config, changed })
     }
 
-    /// Sets all of `pairs`, or nothing and says why. Returns the directives whose value changed.
+    /// Sets all of `pairs` atomically. Returns the directives whose value changed.
     #[cfg(test)]
     pub fn set<N: AsRef<[u8]>, V: AsRef<[u8]>>(
         &mut self,
@@ -180,7 +182,7 @@ impl Config {
 }
 
 fn set_one(config: &mut Config, directive: &Directive, value: &[u8]) -> Result<(), Reason> {
-    // Unlike in a file, words are parted by exactly one space here and quotes mean nothing.
+    // Unlike in a file, words are separated by exactly one space and quotes are not special.
     let words: Vec<Vec<u8>> = if !directive.is(MULTI) {
         vec![value.to_vec()]
     } else if value.is_empty() {
@@ -191,7 +193,7 @@ fn set_one(config: &mut Config, directive: &Directive, value: &[u8]) -> Result<(
     directive.set(config, &words, false)
 }
 
-/// Whether `text` has a character that makes it a pattern rather than a name.
+/// Whether `text` contains a glob metacharacter.
 pub(super) fn is_pattern(text: &[u8]) -> bool {
     text.iter().any(|byte| matches!(byte, b'*' | b'?' | b'['))
 }
@@ -216,7 +218,7 @@ mod tests {
             }
             Err(error) => {
                 assert_eq!(error.to_string(), expected);
-                assert!(config == before, "a refused SET changed something");
+                assert!(config == before, "a rejected SET changed the configuration");
             }
         }
     }
@@ -229,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_names_come_back_as_spelled_and_once() {
+    fn exact_names_are_returned_once_as_spelled() {
         let config = Config::default();
         let expected = [("Port".to_owned(), "6379".to_owned())];
         assert_eq!(get(&config, &["Port", "port", "por[t]"]), expected);
@@ -237,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns_list_older_names_beside_the_newer() {
+    fn patterns_match_aliases() {
         let found = get(&Config::default(), &["*-priority"]);
         let names: Vec<_> = found.iter().map(|(name, _)| &**name).collect();
         assert_eq!(names, ["replica-priority", "slave-priority"]);
@@ -264,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_have_redis_words() {
+    fn error_messages_match_redis() {
         check_reason("databases", "3", "can't set immutable config");
         check_reason("dir", "/tmp", "can't set protected config");
         check_reason("maxmemory", "x", "argument must be a memory value");
@@ -277,7 +279,7 @@ mod tests {
         );
     }
 
-    /// They stand in nodes.conf, which once said something else after that.
+    /// Regression: names that would corrupt `nodes.conf`, where they are stored, are rejected.
     #[test]
     fn announced_names_are_refused_as_by_valkey() {
         let long = "a".repeat(256);
@@ -304,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn loading_refuses_what_loading_depends_on() {
+    fn deny_loading_directives_are_rejected_while_loading() {
         let rights = SetRights { loading: true, ..Default::default() };
         let refused = Config::default().prepare(&[("appendonly", "no")], rights);
         assert_eq!(refused.unwrap_err(), SetError::Loading);
@@ -320,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn words_of_a_value_are_parted_by_single_spaces() {
+    fn value_words_are_separated_by_single_spaces() {
         check(&[("save", "")], "save");
         check(&[("bind", "")], "bind");
         check_reason("save", "1  2", "Invalid save parameters");
@@ -328,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn hz_is_kept_where_it_works() {
+    fn hz_is_clamped() {
         let mut config = Config::default();
         config.set(&[("hz", "10000")], SetRights::default()).unwrap();
         assert_eq!(config.process.hz, 500);

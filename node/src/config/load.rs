@@ -1,7 +1,8 @@
-//! Reading a configuration: lines in, a [`Config`] or an error that names file, line and text out.
+//! Parses configuration text into a [`Config`], or an error with the file, line number and line.
 //!
-//! Sources count in their order: the file (with what it includes, in place), standard input, the command line;
-//! the last word on a directive holds. Relative paths count from `dir` as far as it has been read.
+//! Sources are read in this order: the file (with includes expanded in place), standard input, the
+//! command line. The last value of a directive wins. Relative paths are resolved against the value
+//! of `dir` at that point.
 
 use std::borrow::Cow;
 use std::ffi::OsStr;
@@ -21,26 +22,27 @@ use super::table::find;
 use super::users::UserLine;
 use super::{Config, Directive, quote};
 
-/// How deep files may include each other. A file that includes itself ends here.
+/// The maximum nesting depth of `include`. It also stops include cycles.
 const INCLUDE_DEPTH_MAX: usize = 16;
-/// A file larger than this is not a configuration.
+/// The maximum size of a configuration file.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
-/// Directives of old that are accepted and mean nothing.
+/// Obsolete directives that are accepted and ignored.
 const RETIRED: [&str; 3] =
     ["list-max-ziplist-entries", "list-max-ziplist-value", "lua-replicate-commands"];
-/// Directives outside the table that guard data or access, and do not work yet.
+/// Directives that abort startup because ignoring them would be unsafe, each with its minimum word
+/// count. Modules are unsupported, and `sentinel` is valid only in sentinel mode.
 const GUARDS: [(&str, usize); 2] = [("loadmodule", 2), ("sentinel", 1)];
 
-/// A configuration that was read in full.
+/// A fully loaded configuration.
 #[derive(Debug)]
 pub struct Loaded {
     pub config: Config,
-    /// Directives given that nothing acts on yet, each once.
+    /// The directives that were set but have no effect, without duplicates.
     pub unused: Vec<&'static str>,
-    /// Nothing was given at all: neither file nor option.
+    /// Whether the command line had neither a file nor an option.
     pub all_defaults: bool,
-    /// What only this role is told: lines that begin with its word, without that word.
+    /// The role-specific lines (`sentinel …` or `backend …`), without their first word.
     pub own_lines: Vec<OwnLine>,
 }
 
@@ -51,23 +53,23 @@ pub struct OwnLine {
 }
 
 impl Loaded {
-    /// The one warning about directives that nothing acts on yet.
+    /// Returns the startup warning that lists the directives without effect, if any were set.
     pub fn unused_warning(&self) -> Option<String> {
         if self.unused.is_empty() {
             return None;
         }
         Some(format!(
-            "Accepted but without effect in Ringfort {RINGFORT_VERSION} yet: {}",
+            "Directives accepted but without effect in Ringfort {RINGFORT_VERSION}: {}",
             self.unused.join(", ")
         ))
     }
 }
 
-/// Where a line stands.
+/// A configuration line and its location, for error messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Place {
     pub source: Source,
-    /// From 1.
+    /// The line number, starting at 1.
     pub line: usize,
     pub text: Vec<u8>,
 }
@@ -89,14 +91,15 @@ impl fmt::Display for Source {
     }
 }
 
-/// Why there is no configuration. Displays as what goes to standard error, in Redis's form, which tools look for.
+/// The reason a configuration failed to load. Displays in Redis's format for standard error, which
+/// tools match on.
 #[derive(Debug)]
 pub enum ConfigError {
-    /// A line is wrong, or asks for what does not work yet.
+    /// A line is invalid or requests an unsupported feature.
     Line { place: Place, reason: Cow<'static, str> },
     /// A file cannot be read; `place` is the `include` that named it.
     Unreadable { path: PathBuf, error: io::Error, place: Option<Place> },
-    /// What is wrong with the `aclfile`.
+    /// The `aclfile` is invalid; the string describes the errors.
     AclFile(String),
     /// The log file cannot be written.
     LogFile { path: PathBuf, error: io::Error },
@@ -139,12 +142,12 @@ impl fmt::Display for ConfigError {
 
 impl std::error::Error for ConfigError {}
 
-/// Takes sources one after another.
+/// Builds a configuration by reading its sources in order.
 pub struct Loader {
     config: Config,
-    /// Every directive given so far, with the place that gave it last.
+    /// Every directive set so far, with the line that set it last.
     given: Vec<(&'static Directive, Place)>,
-    /// The word that lines for this role alone begin with, and those lines.
+    /// The keyword of role-specific lines (`sentinel` or `backend`), and the lines read so far.
     own: Option<(&'static str, Vec<OwnLine>)>,
     user_lines: Vec<UserLine>,
 }
@@ -154,7 +157,8 @@ impl Loader {
         Loader { config: Config::default(), given: Vec::new(), own: None, user_lines: Vec::new() }
     }
 
-    /// For a sentinel, which others have to reach, on a port of its own.
+    /// Creates a loader with a sentinel's defaults: port 26379, and protected mode off so that
+    /// other sentinels can connect.
     pub fn for_sentinel() -> Loader {
         const PORT: u16 = 26379;
         let mut loader = Loader { own: Some(("sentinel", Vec::new())), ..Loader::new() };
@@ -163,12 +167,12 @@ impl Loader {
         loader
     }
 
-    /// For a proxy.
+    /// Creates a loader that accepts a proxy's `backend` lines.
     pub fn for_proxy() -> Loader {
         Loader { own: Some(("backend", Vec::new())), ..Loader::new() }
     }
 
-    /// Reads the file the node is started with. Returns how many lines it has.
+    /// Reads the main configuration file. Returns its number of lines.
     pub fn read_main_file(&mut self, path: &Path) -> Result<usize, ConfigError> {
         let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
         self.config.file = Some(path.clone());
@@ -181,7 +185,8 @@ impl Loader {
         Ok(line_count(&text))
     }
 
-    /// Reads a text whose first line has number `first_line`. Returns how many lines it has.
+    /// Reads configuration text whose first line has the number `first_line`. Returns its number of
+    /// lines.
     pub fn read_source(
         &mut self,
         text: &[u8],
@@ -192,12 +197,14 @@ impl Loader {
         Ok(line_count(text))
     }
 
-    /// The configuration, unless its lines contradict each other.
+    /// Validates the directives against each other, opens or creates the log file, and returns the
+    /// configuration.
     pub fn finish(self) -> Result<Loaded, ConfigError> {
         self.finish_with(|log| OpenOptions::new().append(true).create(true).open(log).map(drop))
     }
 
-    /// The same for who starts nothing, and so must not leave a log file behind.
+    /// Like `finish`, but only checks that the log file is writable and does not create it. Used by
+    /// `ringfort check`.
     pub fn finish_without_traces(self) -> Result<Loaded, ConfigError> {
         self.finish_with(|log| {
             if log.is_dir() {
@@ -215,7 +222,7 @@ impl Loader {
         let defaults = Config::default();
         for (directive, place) in &self.given {
             let differs = directive.show(&self.config) != directive.show(&defaults);
-            // Whom it follows is in nodes.conf, and changes there.
+            // A cluster node stores its primary in `nodes.conf`, which failovers update.
             if directive.name == "replicaof" && differs && self.config.cluster.cluster_enabled {
                 let reason = "replicaof directive not allowed in cluster mode".into();
                 return Err(ConfigError::Line { place: place.clone(), reason });
@@ -322,7 +329,7 @@ impl Loader {
             return Err(guard_error(guard, place()));
         }
         if name.contains(&b'.') {
-            return wrong("Ringfort has no modules, so no directives of modules".into());
+            return wrong("Module directives are not supported: Ringfort has no modules".into());
         }
         wrong("Bad directive or wrong number of arguments".into())
     }
@@ -336,7 +343,7 @@ impl Loader {
         if depth == INCLUDE_DEPTH_MAX {
             return Err(ConfigError::Line {
                 place: place(),
-                reason: "Files include each other too deep".into(),
+                reason: "Includes are nested too deeply; check for an include cycle".into(),
             });
         }
         let dir = self.config.persistence.dir.as_path();
@@ -367,7 +374,7 @@ impl Loader {
     }
 }
 
-/// Whether a line of some role's configuration may begin with this word.
+/// Whether `word` is a valid first word of a configuration line in any role.
 pub fn is_first_word(word: &[u8]) -> bool {
     let word = word.to_ascii_lowercase();
     let others = ["include", "user", "rename-command", "backend"].into_iter().chain(RETIRED);
@@ -376,19 +383,14 @@ pub fn is_first_word(word: &[u8]) -> bool {
 }
 
 fn guard_error(what: &str, place: Place) -> ConfigError {
-    let advice = match what {
-        "sentinel" => ". A sentinel is started with --sentinel",
-        _ => "",
+    let reason = match what {
+        "sentinel" => "Cannot start with 'sentinel' lines unless --sentinel is given",
+        _ => "Cannot start with 'loadmodule': Ringfort does not support modules",
     };
-    let reason = format!(
-        "'{what}' does not work in Ringfort {} yet; it guards data or access, so the start stops here rather than go on \
-         without it{advice}",
-        ringfort_server::RINGFORT_VERSION
-    );
     ConfigError::Line { place, reason: reason.into() }
 }
 
-/// A file of text, which is small enough to be read as a whole.
+/// Reads a whole text file. Fails with EFBIG if it exceeds `FILE_BYTES_MAX`.
 pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     use std::io::Read;
     let mut text = Vec::new();
@@ -400,7 +402,7 @@ pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     Ok(text)
 }
 
-/// Better now than when nobody can be told any more.
+/// Checks that the log file is writable while errors can still be reported on standard error.
 fn check_log_file(
     config: &Config,
     try_log: fn(&Path) -> io::Result<()>,
@@ -436,16 +438,16 @@ mod tests {
         loader.finish()
     }
 
-    /// What goes to standard error for `text`, without the heading.
+    /// Asserts that loading `text` fails with the message `expected`, after the heading.
     #[track_caller]
     fn check_error(text: &str, expected: &str) {
-        let error = load(text).expect_err("this must not be accepted").to_string();
+        let error = load(text).expect_err("loading must fail").to_string();
         let heading = format!("\n*** FATAL CONFIG FILE ERROR (Ringfort {RINGFORT_VERSION}) ***\n");
         assert_eq!(error.strip_prefix(&heading), Some(expected));
     }
 
     #[test]
-    fn wrong_lines_are_named_with_number_and_text() {
+    fn errors_show_line_number_and_text() {
         check_error(
             "port 7912\n  foo bar \n",
             "Reading the configuration file, at line 2\n>>> 'foo bar'\n\
@@ -474,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn values_add_up_as_in_redis() {
+    fn repeated_directives_combine_as_in_redis() {
         let config = load(
             "SAVE 900 1\nsave \"300 10\"\nclient-output-buffer-limit replica 1mb 1mb 1\n\
              client-output-buffer-limit \"pubsub 2mb 2mb 2\"\nport 1\nport 2\n\
@@ -495,16 +497,16 @@ mod tests {
     }
 
     #[test]
-    fn what_guards_data_or_access_stops_the_start() {
+    fn sentinel_and_loadmodule_lines_abort_startup() {
         for text in ["sentinel myid x", "loadmodule /lib/x.so"] {
             let error = load(text).expect_err(text).to_string();
-            assert!(error.contains("does not work in Ringfort"), "{text}: {error}");
+            assert!(error.contains("Cannot start"), "{text}: {error}");
         }
     }
 
-    /// Redis adds such a line to every file that it rewrites. Here SHA-256 of "foo" stands in it.
+    /// Redis adds a `user default` line to every file it rewrites. `HASH` is the SHA-256 of "foo".
     #[test]
-    fn a_default_user_may_have_the_password_that_is_required() {
+    fn default_user_line_may_repeat_requirepass() {
         const HASH: &str = "#2c26b46b68ffc68ff99b453c1d30413413422d706483bfa0f98a5e886266e7ae";
         #[track_caller]
         fn check(lines: &[&str], password: Option<&str>) {
@@ -525,9 +527,9 @@ mod tests {
     }
 
     #[test]
-    fn users_and_names_that_cannot_be_meant_stop_the_start() {
+    fn invalid_users_and_renames_abort_startup() {
         for (lines, reason) in [
-            ("user default on nopass ~* &* +@all\nrequirepass foo", "lets everybody in"),
+            ("user default on nopass ~* &* +@all\nrequirepass foo", "allows login without a password"),
             ("user ann\nuser ann on", "Duplicate user"),
             ("user ann >secret +nosuch", "Error in user declaration '+nosuch': Unknown command"),
             ("user ann #2c26", "exactly 64 characters"),
@@ -545,12 +547,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_switched_off_does_not_stop_the_start() {
+    fn disabled_features_do_not_abort_startup() {
         assert!(load("aclfile ''\ntls-port 0\ncluster-enabled no\nreplicaof no one").is_ok());
     }
 
     #[test]
-    fn a_node_of_a_cluster_is_not_told_whom_to_follow() {
+    fn replicaof_is_rejected_in_cluster_mode() {
         check_error(
             "replicaof 127.0.0.1 7000\ncluster-enabled yes\n",
             "Reading the configuration file, at line 1\n>>> 'replicaof 127.0.0.1 7000'\n\
@@ -568,7 +570,7 @@ mod tests {
     }
 
     #[test]
-    fn includes_count_where_they_stand() {
+    fn includes_are_expanded_in_place() {
         let scratch = Scratch::new();
         scratch.file("b.conf", "port 2\ntimeout 2\n");
         let main = scratch.file("a.conf", "port 1\ninclude @DIR@/b.conf\ntimeout 3\n");
@@ -578,7 +580,7 @@ mod tests {
     }
 
     #[test]
-    fn include_patterns_may_match_nothing_and_count_in_order() {
+    fn include_globs_may_be_empty_and_apply_in_order() {
         let scratch = Scratch::new();
         scratch.file("2.inc", "port 2");
         scratch.file("1.inc", "port 1");
@@ -597,10 +599,10 @@ mod tests {
     }
 
     #[test]
-    fn files_that_include_each_other_end() {
+    fn include_cycle_is_an_error() {
         let scratch = Scratch::new();
         let main = scratch.file("a.conf", "include @DIR@/a.conf\n");
-        assert!(load_file(&main).unwrap_err().to_string().contains("too deep"));
+        assert!(load_file(&main).unwrap_err().to_string().contains("nested too deeply"));
     }
 
     #[test]
@@ -614,7 +616,7 @@ mod tests {
     }
 
     #[test]
-    fn relative_directories_build_on_each_other_and_log_files_on_them() {
+    fn relative_paths_resolve_against_the_previous_dir() {
         let scratch = Scratch::new();
         std::fs::create_dir(scratch.path().join("sub")).unwrap();
         let main = scratch.file("a.conf", "dir @DIR@\ndir sub\nlogfile x.log\n");
@@ -628,7 +630,7 @@ mod tests {
         assert!(load_file(&main).unwrap_err().to_string().contains("Not a directory"));
     }
 
-    /// A file like the one a distribution ships: long comments, nearly every directive, several topics.
+    /// Builds a file like those that distributions ship, with long comments and every directive.
     fn large_sample() -> String {
         let mut text = String::from("# A sample.\n\n");
         let other = [
@@ -662,7 +664,7 @@ mod tests {
         assert_eq!(config.sharding.shards, 2);
     }
 
-    /// `make test` installs Debian's redis-server, so the file is there.
+    /// Requires Debian's redis-server package, which `make test` installs.
     #[test]
     fn the_stock_file_of_debian_is_accepted() {
         let path = Path::new("/etc/redis/redis.conf");
@@ -677,7 +679,8 @@ mod tests {
                 assert!(loaded.unused.contains(&"aof-rewrite-incremental-fsync"));
                 assert!(!loaded.unused.contains(&"appendfsync"));
             }
-            // Debian lets only root and redis read it; everybody else may at least not be told worse.
+            // On Debian only root and redis can read the file. Other users must get a permission
+            // error.
             Err(error) => {
                 assert!(folder.is_dir());
                 assert!(error.to_string().contains("Permission denied"), "{error}");
@@ -704,7 +707,7 @@ mod tests {
             ),
         ) {
             for directive in crate::config::table::directives() {
-                // These would look at the machine's files.
+                // Skip `dir`, because parsing it accesses the file system.
                 if directive.name == "dir" {
                     continue;
                 }
@@ -718,9 +721,9 @@ mod tests {
             }
         }
 
-        /// What is accepted and rewritten is accepted again, and means the same.
+        /// Every accepted value parses to the same value after CONFIG REWRITE.
         #[test]
-        fn random_accepted_values_survive_the_file(
+        fn random_accepted_values_round_trip_through_rewrite(
             name in proptest::sample::select(
                 crate::config::table::directives().map(|directive| directive.name).collect::<Vec<_>>(),
             ),

@@ -1,4 +1,5 @@
-//! The tables of directives in the manual. The notes are the comments of the rows.
+//! Generates the directive tables of `docs/configuration.md`. The notes are the doc comments of the
+//! table rows.
 
 use std::fmt::Write;
 
@@ -11,21 +12,21 @@ fn generated() -> String {
     for (topic, rows) in topics() {
         let mut rows = rows.iter().filter(|row| !row.is(INERT)).peekable();
         if rows.peek().is_some() {
-            write!(text, "### {topic}\n\n| directive | default | CONFIG SET | notes |\n").unwrap();
+            write!(text, "### {topic}\n\n| Directive | Default | CONFIG SET | Notes |\n").unwrap();
             text.push_str("| --- | --- | --- | --- |\n");
             rows.for_each(|row| add_row(&mut text, row));
             text.push('\n');
         }
     }
     let inert = directives().filter(|row| row.is(INERT)).map(|row| format!("`{}`", row.name));
-    writeln!(text, "### Without effect\n\n{}.", inert.collect::<Vec<_>>().join(", ")).unwrap();
+    writeln!(text, "### Accepted but ignored\n\n{}.", inert.collect::<Vec<_>>().join(", ")).unwrap();
     text
 }
 
 fn add_row(text: &mut String, row: &Directive) {
     let set = if row.is(IMMUTABLE) { "no" } else { "yes" };
     let default = if row.default.is_empty() { "" } else { &format!("`{}`", row.default) };
-    let alias = row.alias.map(|alias| format!("Also `{alias}`."));
+    let alias = row.alias.map(|alias| format!("Alias: `{alias}`."));
     let notes: Vec<_> = [row.about.trim(), alias.as_deref().unwrap_or_default()]
         .into_iter()
         .filter(|note| !note.is_empty())
@@ -34,6 +35,6 @@ fn add_row(text: &mut String, row: &Directive) {
 }
 
 #[test]
-fn the_manual_has_the_directives_that_there_are() {
+fn the_manual_has_all_directives() {
     manual::check("configuration.md", "directives", &generated());
 }

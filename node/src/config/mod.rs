@@ -1,8 +1,9 @@
-//! The node's configuration: Redis's directives and a few of our own, typed.
+//! The typed configuration: Redis's directives and a few that are specific to Ringfort.
 //!
-//! [`Config`] is plain data: the core that handles CONFIG SET makes a changed copy and hands it to the others.
-//! A directive is one row in `table/`; its value's type, in `setting/`, knows how it is written and shown.
-//! Absent: acting on a value (opening ports, entering `dir`) and anything that runs after the start.
+//! [`Config`] is plain data. The worker that handles CONFIG SET builds a modified copy and sends it
+//! to the other workers. Each directive is a row in `table/`, and its value type in `setting/`
+//! parses and formats it. This module does not apply values (such as opening ports or entering
+//! `dir`) and runs nothing after startup.
 //!
 //! Source: the behaviour of Redis 7.2.
 
@@ -35,13 +36,13 @@ pub use load::{ConfigError, Loaded, Loader, OwnLine, Place, Source, is_first_wor
 pub use rewrite::{RewriteError, rewrite_sentinel};
 pub use setting::*;
 
-/// Every directive's value, by topic.
+/// The values of all directives, grouped by topic.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Config {
-    /// The file the node was started with, absolute; CONFIG REWRITE writes it.
+    /// The absolute path of the configuration file, which CONFIG REWRITE updates.
     pub file: Option<PathBuf>,
     pub users: Users,
-    /// `rename-command`; `None`: there is no such line.
+    /// The `rename-command` mappings, or `None` if there are none.
     pub renames: Option<Arc<Renames>>,
     pub network: table::network::Network,
     pub access: table::access::Access,
@@ -59,7 +60,8 @@ pub struct Config {
 }
 
 impl Default for Config {
-    /// What a node has that is told nothing. `dir` is the directory of the process at the first call.
+    /// Returns the default configuration. `dir` is the working directory at the time of the first
+    /// call.
     fn default() -> Config {
         static DEFAULT: OnceLock<Config> = OnceLock::new();
         DEFAULT.get_or_init(Config::from_default_texts).clone()
@@ -93,13 +95,13 @@ impl Config {
                 vec![directive.default.into()]
             };
             let set = directive.set(&mut config, &words, false);
-            // Without a current directory the default of `dir` has no value; all other defaults are ours.
+            // Only the default of `dir` can fail, if the working directory no longer exists.
             assert!(set.is_ok() || directive.name == "dir", "{}: {set:?}", directive.name);
         }
         config
     }
 
-    /// How many there are.
+    /// Returns the number of databases: `cluster-databases` in cluster mode, otherwise `databases`.
     pub fn databases(&self) -> usize {
         match self.cluster.cluster_enabled {
             true => self.valkey.cluster_databases as usize,
@@ -107,7 +109,8 @@ impl Config {
         }
     }
 
-    /// Brings values into the range in which they work; larger ones are accepted as a wish.
+    /// Clamps `hz` and `repl-backlog-size` to their usable ranges. Values outside them are not
+    /// errors.
     fn settle(&mut self) {
         self.process.hz = self.process.hz.clamp(1, 500);
         let backlog = &mut self.replication.repl_backlog_size_bytes;
@@ -120,19 +123,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_slow_log_knows_which_directives_are_secret() {
+    fn sensitive_directives_match_the_slow_log_redaction_list() {
         let secret = table::directives().filter(|it| it.is(directive::SENSITIVE));
         let names: Vec<&str> = secret.flat_map(|it| it.names()).collect();
         assert_eq!(names, ringfort_core::command_table::SECRET_DIRECTIVES);
     }
 
     #[test]
-    fn defaults_show_what_they_were_written_as() {
+    fn defaults_are_shown_as_declared() {
         let config = Config::default();
         for directive in table::directives() {
             let shown = String::from_utf8(directive.show(&config)).unwrap();
             match directive.name {
-                // Absolute, in bytes, under the older name.
+                // These defaults are shown normalized: an absolute path, sizes in bytes, and the
+                // class name `slave`.
                 "dir" => assert!(shown.starts_with('/')),
                 "client-output-buffer-limit" => assert_eq!(
                     shown,

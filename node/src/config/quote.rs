@@ -1,15 +1,16 @@
-//! Words, quotes and escapes of a configuration line.
+//! Splitting and quoting of configuration lines.
 //!
-//! A line is words parted by white space. A word may hold `"…"` with `\n \r \t \a \b \xHH` and `\` before any
-//! other character, or `'…'` where only `\'` is special; a closing quote ends its word. Pure functions.
+//! A line consists of words separated by whitespace. A word may contain `"…"`, with the escapes
+//! `\n \r \t \a \b \xHH` and `\` before any other character, or `'…'`, where only `\'` is special.
+//! A closing quote must end its word.
 //!
-//! Inline requests have the same syntax, hence [`split`] is theirs.
+//! Inline commands have the same syntax, so [`split`] is shared with the RESP parser.
 //!
-//! Source: the behaviour of Redis 7.2's configuration reader.
+//! Source: the behaviour of Redis 7.2's configuration parser.
 
 pub use ringfort_core::resp::request::split_words as split;
 
-/// `line` without the white space that a configuration line may be wrapped in.
+/// Removes leading and trailing spaces, tabs, CR and LF.
 pub fn trim(line: &[u8]) -> &[u8] {
     let is_padding = |byte: &u8| matches!(byte, b' ' | b'\t' | b'\r' | b'\n');
     let start = line.iter().position(|byte| !is_padding(byte)).unwrap_or(line.len());
@@ -17,7 +18,7 @@ pub fn trim(line: &[u8]) -> &[u8] {
     &line[start..end]
 }
 
-/// Appends `word` in double quotes, so that [`split`] gives back exactly these bytes.
+/// Appends `word` in double quotes, escaped so that [`split`] returns exactly these bytes.
 pub fn quote_into(line: &mut Vec<u8>, word: &[u8]) {
     const HEX: &[u8; 16] = b"0123456789abcdef";
     line.push(b'"');
@@ -38,7 +39,7 @@ pub fn quote_into(line: &mut Vec<u8>, word: &[u8]) {
     line.push(b'"');
 }
 
-/// `words` as they stand in a line: quoted only where a plain word would not come back as it is.
+/// Joins `words` into a configuration line, quoting only the words that need it.
 pub fn join<'a>(words: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut line = Vec::new();
     for word in words {
@@ -69,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn words_are_parted_by_any_white_space() {
+    fn words_are_separated_by_any_whitespace() {
         check("", Some(&[]));
         check("  \t ", Some(&[]));
         check("save 900\t1", Some(&["save", "900", "1"]));
@@ -85,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn open_or_glued_quotes_are_refused() {
+    fn unclosed_quotes_and_text_after_a_quote_are_rejected() {
         check(r#"a "b"#, None);
         check("a 'b", None);
         check(r#""a"b"#, None);

@@ -1,4 +1,4 @@
-//! A directory for the files of one test, gone with it.
+//! A temporary directory for one test, removed on drop.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};

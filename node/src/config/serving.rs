@@ -1,4 +1,4 @@
-//! What every role takes of the configuration to serve its clients.
+//! Converts the configuration into the server settings that all roles share.
 
 use ringfort_core::resp::Limits;
 use ringfort_server::access::UserField;
@@ -7,13 +7,14 @@ use ringfort_server::{Settings, http};
 use super::{Config, HttpEnabled, OutputLimit, TlsUserField};
 
 impl Config {
-    /// What serving clients needs.
+    /// Returns the settings for the `ringfort_server` crate.
     pub fn of_server(&self) -> Settings {
         let (clients, monitoring) = (&self.clients, &self.monitoring);
         let limits = clients.client_output_buffer_limit;
         let mut output_replica = output_limit(limits.replica);
         for bytes in [&mut output_replica.hard_bytes, &mut output_replica.soft_bytes] {
-            // No limit is lower than the backlog is long: the replica would come back to just that.
+            // Raise replica limits to the backlog size. With a lower limit, a disconnected replica
+            // would exceed it again in its partial resync.
             if *bytes > 0 {
                 *bytes = (*bytes).max(self.replication.repl_backlog_size_bytes as usize);
             }

@@ -1,4 +1,4 @@
-//! What the directives of TLS come to: ports, and a context.
+//! Derives the ports and the TLS context from the TLS directives.
 
 use std::path::PathBuf;
 
@@ -8,12 +8,13 @@ use ringfort_tls::{ClientAuth, Context, Identity, LoadError, Options};
 use super::{Config, Secret, Text, TlsAuthClients};
 
 impl Config {
-    /// For clients with TLS, or without; 0: there is none.
+    /// Returns the TLS port or the plain port; 0 means that it is disabled.
     pub fn port(&self, is_tls: bool) -> u16 {
         if is_tls { self.tls.tls_port } else { self.network.port }
     }
 
-    /// Where a process is to say that it is found: at the port of this kind, or at the only one that it has.
+    /// Returns the port to announce: the one of the requested kind, or the other one if that is
+    /// disabled.
     pub fn port_or_other(&self, is_tls: bool) -> u16 {
         match self.port(is_tls) {
             0 => self.port(!is_tls),
@@ -25,7 +26,8 @@ impl Config {
         Listen { port: self.tls.tls_port, ..self.network.listen() }
     }
 
-    /// Reads the files, and blocks for that. `None`: nothing asks for TLS.
+    /// Loads the certificate and key files with blocking I/O. Returns `None` if no directive
+    /// enables TLS.
     pub fn load_tls(&self) -> Result<Option<Context>, LoadError> {
         let tls = &self.tls;
         let connects = tls.tls_replication || tls.tls_cluster;
@@ -54,7 +56,8 @@ impl Config {
         Ok(Options {
             identity: identity(&tls.tls_cert_file, &tls.tls_key_file, &tls.tls_key_file_pass)
                 .ok_or_else(|| LoadError("TLS needs tls-cert-file and tls-key-file".to_owned()))?,
-            // As in Redis only with both, which may be set one after the other.
+            // As in Redis, the client certificate is used only once its key is set too, so the two
+            // can be set separately.
             client_identity: identity(
                 &tls.tls_client_cert_file,
                 &tls.tls_client_key_file,
@@ -79,7 +82,7 @@ impl Config {
         })
     }
 
-    /// Relative to `dir`, as in Redis.
+    /// Resolves a file name against `dir`, as Redis does. Returns `None` if the name is empty.
     fn path_of(&self, name: &Text) -> Option<PathBuf> {
         (!name.is_empty()).then(|| self.persistence.dir.as_path().join(name.as_path()))
     }

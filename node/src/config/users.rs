@@ -1,6 +1,7 @@
-//! Where users come from and go to: `requirepass`, lines that begin with `user`, and the ACL file.
+//! Loads and stores ACL users: `requirepass`, `user` lines and the ACL file.
 //!
-//! The default user may do everything and has the password of `requirepass`, unless a line of either file is about it.
+//! Unless one of the two files declares the default user, it has all permissions and the password
+//! of `requirepass`.
 
 use std::collections::HashMap;
 use std::io;
@@ -13,7 +14,8 @@ use super::directive::Line;
 use super::load::{ConfigError, Place, read_file};
 use super::{AclPubsubDefault, Config, quote, rewrite};
 
-/// A line that begins with `user`. Its rules are read last, as `acl-pubsub-default` may come behind it.
+/// A `user` line of the configuration. Its rules are parsed last, because `acl-pubsub-default` may
+/// appear after it.
 pub(super) struct UserLine {
     pub place: Place,
     pub name: Vec<u8>,
@@ -28,7 +30,8 @@ impl UserLine {
         let with = |first| {
             User::new(&self.name, first).with(self.rules.iter().map(Vec::as_slice), channels)
         };
-        // Redis 6.0, which has no rules for channels, adds such a line to every file that it rewrites.
+        // Redis 6.0 has no channel rules and writes an unrestricted default user into every file it
+        // rewrites. Give that user all channels.
         let of_redis_6 = with(Channels::All)
             .ok()
             .filter(|user| self.name == DEFAULT_NAME && !user.is_restricted());
@@ -37,7 +40,7 @@ impl UserLine {
         })
     }
 
-    /// It may go to a log, so passwords are left out of the line.
+    /// Builds an error for this line with its passwords redacted, because the error may be logged.
     fn error(&self, reason: String) -> ConfigError {
         let rules =
             self.rules.iter().map(|rule| if rule.starts_with(b">") { b">..." } else { &rule[..] });
@@ -58,7 +61,8 @@ impl Config {
         !self.access.aclfile.is_empty()
     }
 
-    /// Blocks on the disk. Error: what is wrong, and where.
+    /// Reads and parses the ACL file with blocking I/O. The error describes each problem and its
+    /// location.
     pub fn read_acl_file(&self) -> Result<Users, String> {
         let name = self.access.aclfile.to_string();
         let text = read_file(&self.acl_path());
@@ -68,12 +72,12 @@ impl Config {
         self.undeclared_users().with_file(&name, &text, self.new_channels())
     }
 
-    /// Blocks on the disk.
+    /// Writes the users to the ACL file with blocking I/O.
     pub fn write_acl_file(&self) -> io::Result<()> {
         rewrite::update_file(&self.acl_path(), |_| self.users.to_file())
     }
 
-    /// Whether `requirepass` is set, and a line about the default user says otherwise.
+    /// Whether `requirepass` is set but a `user default` line overrides it.
     pub fn is_requirepass_overruled(&self) -> bool {
         let user = self.users.default_user();
         let is_overruled =
@@ -81,23 +85,24 @@ impl Config {
         self.access.requirepass.as_option().is_some_and(is_overruled)
     }
 
-    /// CONFIG SET requirepass.
+    /// Updates the default user's password after CONFIG SET requirepass.
     pub(super) fn apply_requirepass(&mut self) {
         let user = User::clone(self.users.default_user());
         self.users.put(user.with_password(self.access.requirepass.as_option()));
     }
 
-    /// The users at the start.
+    /// Builds the initial users from the ACL file or from the `user` lines.
     pub(super) fn declared_users(&self, lines: &[UserLine]) -> Result<Users, ConfigError> {
         if self.has_acl_file() {
             return match lines.first() {
-                Some(line) => Err(line.error("Users stand either in the configuration or in its aclfile: move this line there".to_owned())),
+                Some(line) => Err(line.error("Users cannot be defined in both the configuration and the aclfile: move this line to the aclfile".to_owned())),
                 None => self.read_acl_file().map_err(ConfigError::AclFile),
             };
         }
         let (mut users, mut latest) = (self.undeclared_users(), HashMap::new());
         for line in lines {
-            // Another source's line gives way: CONFIG REWRITE writes the users of included files and of options too.
+            // A user from a different source is overridden without an error, because CONFIG REWRITE
+            // also writes the users of included files and options.
             if latest
                 .insert(&line.name[..], line)
                 .is_some_and(|before| before.place.source == line.place.source)
@@ -111,14 +116,14 @@ impl Config {
         }
         match latest.get(DEFAULT_NAME) {
             Some(line) if users.default_user().is_open() && self.access.requirepass.as_option().is_some() => Err(line.error(
-                "This line lets everybody in, and requirepass asks for a password: remove the one of the two that is out of date".to_owned(),
+                "This line allows login without a password, but requirepass is set: remove one of the two".to_owned(),
             )),
             _ => Ok(users),
         }
     }
 
-    /// What the configuration file is to say of users. Nothing of a default user that `requirepass` says all about: a person may change
-    /// that line, and would not think of the other.
+    /// Returns the `user` lines for CONFIG REWRITE. Omits a default user that `requirepass` fully
+    /// describes, because an operator who edits `requirepass` could overlook the second line.
     pub(super) fn user_lines(&self) -> Vec<Line> {
         let undeclared = self.undeclared_users();
         let declared = self

@@ -1,5 +1,5 @@
-//! What the log says while the node starts. Supervisors and public test suites wait for these words, so they
-//! are Redis's where those look: ` PID: <pid>`, `Server initialized`, `Ready to accept connections tcp`.
+//! Startup log messages. Supervisors and public test suites wait for some of them, so these match
+//! Redis: ` PID: <pid>`, `Server initialized`, `Ready to accept connections tcp`.
 
 use std::fmt::Write;
 use std::io::IsTerminal;
@@ -12,7 +12,8 @@ use crate::startup::layout::Layout;
 /// The kinds of listeners that are open: `tcp`, `tls`, `unix`.
 pub type Listening = Vec<&'static str>;
 
-/// What `--version` prints. Programs look for the first `v=`, and mean Redis's version.
+/// Returns the output of `--version`. The first `v=` is the compatible Redis version, because tools
+/// parse it as such.
 pub fn version_line() -> String {
     format!(
         "Ringfort server v={REDIS_VERSION} ringfort_version={RINGFORT_VERSION} bits={}\n",
@@ -39,12 +40,12 @@ pub fn announce_start(loaded: &Loaded) {
     warn_of_small_backlog(&loaded.config);
 }
 
-/// What in a configuration is hardly meant, on any machine.
+/// Returns warnings about likely mistakes in the configuration that do not depend on the machine.
 pub fn warnings(loaded: &Loaded) -> Vec<String> {
     let mut warnings = Vec::from_iter(loaded.unused_warning());
     if loaded.config.is_requirepass_overruled() {
         warnings.push(
-            "'requirepass' has no effect: the line 'user default' says who may log in as that user"
+            "'requirepass' has no effect: the 'user default' line overrides it"
                 .to_owned(),
         );
     }
@@ -58,7 +59,8 @@ pub fn warnings(loaded: &Loaded) -> Vec<String> {
     warnings
 }
 
-/// Says how the node runs.
+/// Logs the mode, port, worker count, pinned CPUs and PID. Prints the logo first on a terminal or
+/// with `always-show-logo`.
 pub fn announce_running(mode: &str, config: &Config, layout: &Layout) {
     let pid = std::process::id();
     let (port, shards) = (config.port_or_other(false), layout.shards);
@@ -70,7 +72,7 @@ pub fn announce_running(mode: &str, config: &Config, layout: &Layout) {
     if config.process.always_show_logo || on_terminal {
         log::raw(&logo(mode, port, shards, &cpus, pid));
     }
-    crate::notice!("Running mode={mode}, port={port}, shards={shards}, cpus={cpus}, PID: {pid}");
+    crate::notice!("Running mode={mode}, port={port}, workers={shards}, cpus={cpus}, PID: {pid}");
     if let Some(remark) = &layout.remark {
         crate::notice!("{remark}");
     }
@@ -93,7 +95,7 @@ fn logo(mode: &str, port: u16, shards: usize, cpus: &str, pid: u32) -> String {
         String::new(),
         format!("Running in {mode} mode"),
         format!("Port: {port}"),
-        format!("Shards: {shards}, on CPUs: {cpus}"),
+        format!("Workers: {shards}, on CPUs: {cpus}"),
         format!("PID: {pid}"),
     ];
     logo.push('\n');
@@ -104,7 +106,7 @@ fn logo(mode: &str, port: u16, shards: usize, cpus: &str, pid: u32) -> String {
     logo
 }
 
-/// Before any loading, once the listeners are open.
+/// Logs `Server initialized`. Call it after the listeners are open and before loading data.
 pub fn announce_initialized() {
     crate::notice!("Server initialized");
 }
@@ -113,7 +115,8 @@ pub(super) fn announce_ready(listening: Listening) {
     listening.iter().for_each(|kind| crate::notice!("Ready to accept connections {kind}"));
 }
 
-/// For a listener that cannot be opened; the process should end with status 1. `kind` is `tcp` or `tls`.
+/// Logs that a listener could not be opened. `kind` is `tcp` or `tls`. The caller should exit with
+/// status 1.
 pub fn failed_listening(port: u16, kind: &str) {
     crate::warning!("Failed listening on port {port} ({kind}), aborting.");
 }

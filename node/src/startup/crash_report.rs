@@ -1,7 +1,8 @@
-//! What the log says when the process dies of a fault of its own: the lines that people look for after a crash of Redis.
+//! Logs a crash report in Redis's format when the process receives a fatal signal.
 //!
-//! A handler of such signals runs in the middle of anything, so it takes no memory and waits for no lock. It reports the first crash
-//! only, and leaves the end to whoever handled the signal before: Rust's runtime, which knows an overflowing stack, or the system.
+//! The handler can interrupt any code, so it neither allocates nor waits for a lock. It reports
+//! only the first crash, and then defers to the previous handler: Rust's runtime, which detects
+//! stack overflows, or the default action.
 
 use std::ffi::{c_int, c_void};
 use std::io::{Cursor, Write};
@@ -13,17 +14,17 @@ use ringfort_server::{REDIS_VERSION, RINGFORT_VERSION, log};
 const SIGNALS: [c_int; 5] =
     [libc::SIGSEGV, libc::SIGBUS, libc::SIGFPE, libc::SIGILL, libc::SIGABRT];
 
-/// `crash-log-enabled`.
+/// The value of `crash-log-enabled`.
 static IS_ON: AtomicBool = AtomicBool::new(true);
 static IS_REPORTED: AtomicBool = AtomicBool::new(false);
-/// Who handled each of [`SIGNALS`] before.
+/// The previous action for each of [`SIGNALS`].
 static BEFORE: OnceLock<[libc::sigaction; SIGNALS.len()]> = OnceLock::new();
 
 pub fn set_enabled(is_on: bool) {
     IS_ON.store(is_on, Relaxed);
 }
 
-/// Once per process.
+/// Installs the crash handler. Later calls do nothing.
 pub fn watch() {
     BEFORE.get_or_init(|| {
         SIGNALS.map(|signal| {
@@ -31,9 +32,11 @@ pub fn watch() {
             let (mut action, mut before): (libc::sigaction, libc::sigaction) =
                 unsafe { std::mem::zeroed() };
             action.sa_sigaction = report as *const () as usize;
-            // On the stack for signals, if the thread has one: its own may be what has overflowed.
+            // Use the alternate signal stack if the thread has one, because its own stack may have
+            // overflowed.
             action.sa_flags = libc::SA_SIGINFO | libc::SA_ONSTACK;
-            // SAFETY: the pointers are to live locals, and the handler has the form that SA_SIGINFO asks for.
+            // SAFETY: both pointers refer to live locals, and the handler has the signature that
+            // SA_SIGINFO requires.
             unsafe { libc::sigaction(signal, &action, &mut before) };
             before
         })
@@ -41,7 +44,7 @@ pub fn watch() {
 }
 
 extern "C" fn report(signal: c_int, info: *mut libc::siginfo_t, _context: *mut c_void) {
-    // SAFETY: the system gives a handler with SA_SIGINFO a valid one.
+    // SAFETY: the kernel passes a valid `siginfo_t` to an SA_SIGINFO handler.
     let info = unsafe { &*info };
     if IS_ON.load(Relaxed) && !IS_REPORTED.swap(true, Relaxed) {
         let mut text = [0; 1024];
@@ -52,14 +55,14 @@ extern "C" fn report(signal: c_int, info: *mut libc::siginfo_t, _context: *mut c
     }
     let place = SIGNALS.iter().position(|known| *known == signal);
     let before = BEFORE.get().zip(place).map(|(before, place)| &before[place]);
-    // SAFETY: the action is one that was in force; to raise a signal takes a plain number. A fault happens again when this
-    // handler returns, and finds the one before it.
+    // SAFETY: `before` is an action that was installed earlier, and `signal` and `raise` take no
+    // pointers. A fault recurs when this handler returns, and then reaches the previous handler.
     unsafe {
         if let Some(before) = before {
             libc::sigaction(signal, before, std::ptr::null_mut());
         }
         if info.si_code <= 0 {
-            // Somebody sent it, and would have to send it again.
+            // The signal was sent by a process and will not recur, so raise it again.
             libc::signal(signal, libc::SIG_DFL);
             libc::raise(signal);
         }
@@ -80,21 +83,21 @@ fn write_report(
         info.si_code
     )?;
     if info.si_code <= 0 {
-        // SAFETY: whoever sends a signal is named in its information.
+        // SAFETY: `si_pid` and `si_uid` are set for a signal that a process sent.
         let (sender, user) = unsafe { (info.si_pid(), info.si_uid()) };
         writeln!(out, "{pid}:{} # Killed by PID: {sender}, UID: {user}", log::role())?;
     } else {
-        // SAFETY: a fault has an address in its information.
+        // SAFETY: `si_addr` is set for a fault.
         let address = unsafe { info.si_addr() };
         writeln!(out, "{pid}:{} # Accessing address: {address:p}", log::role())?;
     }
     let mut thread = [0u8; 16];
-    // SAFETY: the name of a thread has at most 16 bytes, its end included.
+    // SAFETY: PR_GET_NAME writes at most 16 bytes, including the terminating NUL.
     unsafe { libc::prctl(libc::PR_GET_NAME, thread.as_mut_ptr()) };
     let name = thread.split(|byte| *byte == 0).next().unwrap_or_default();
     writeln!(
         out,
-        "{pid}:{} # In the thread: {}\n\
+        "{pid}:{} # Crashed thread: {}\n\
          \n=== RINGFORT BUG REPORT END. Make sure to include from START to END. ===\n",
         log::role(),
         std::str::from_utf8(name).unwrap_or("?")

@@ -1,8 +1,8 @@
-//! `daemonize yes`: on in the background, in a session of its own, without a terminal.
+//! `daemonize yes`: continues in a background process, in a new session without a terminal.
 //!
-//! The process that was started stays until the one in the background serves clients, or has ended: a script's next line
-//! finds the node, and a start that failed has a status and a text that say so. Whoever interrupts the wait ends the wait
-//! alone.
+//! The parent waits until the child accepts clients or exits. So a script can use the node on its
+//! next line, and a failed startup gives an error message and an exit status. Interrupting the
+//! parent does not stop the child.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
@@ -10,34 +10,36 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 
-/// Ends what the process in the background says to the one that waits for it. No text of ours has it.
+/// The byte with which the child signals readiness to the parent. No message contains it.
 const READY: u8 = 0;
 
-/// What the process in the background has of the one that waits for it. Until it is ready its standard output and error go
-/// there.
+/// The child's pipe to the waiting parent. Standard output and error go there until the child is
+/// ready.
 pub struct Waiting {
     pipe: io::PipeWriter,
     null: File,
 }
 
 impl Waiting {
-    /// Clients may come: the process that was started ends.
+    /// Redirects standard output and error to `/dev/null` and tells the parent to exit
+    /// successfully.
     pub fn ready(mut self) -> io::Result<()> {
         for stream in [libc::STDOUT_FILENO, libc::STDERR_FILENO] {
             replace(stream, self.null.as_raw_fd())?;
         }
-        // The one that waited may have been interrupted.
+        // Ignore errors: the parent may have been interrupted.
         let _ = self.pipe.write_all(&[READY]);
         Ok(())
     }
 }
 
-/// Forks; the child goes on, the parent ends as described above. Only for a process with one thread.
+/// Forks and returns in the child. The parent waits for the child's startup and exits. The process
+/// must have only one thread.
 pub fn detach() -> io::Result<Waiting> {
     let (reader, pipe) = io::pipe()?;
     let null = File::options().read(true).write(true).open("/dev/null")?;
-    // SAFETY: the child may only go on as if nothing had happened when no other thread held a lock at that moment:
-    // `startup::begin` runs before the first thread is started.
+    // SAFETY: the child can continue normally only if no other thread holds a lock during the fork.
+    // `startup::begin` runs before any thread is spawned.
     match unsafe { libc::fork() } {
         -1 => return Err(io::Error::last_os_error()),
         0 => {}
@@ -46,7 +48,7 @@ pub fn detach() -> io::Result<Waiting> {
             std::process::exit(wait(child, reader));
         }
     }
-    // SAFETY: it takes nothing.
+    // SAFETY: `setsid` has no arguments or preconditions.
     if unsafe { libc::setsid() } == -1 {
         return Err(io::Error::last_os_error());
     }
@@ -56,7 +58,8 @@ pub fn detach() -> io::Result<Waiting> {
     Ok(Waiting { pipe, null })
 }
 
-/// Waits until the child is ready or has ended. Returns the status to end with, a shell's where a signal ended the child.
+/// Waits until the child is ready or has exited. Returns the parent's exit status: 0 if the child
+/// is ready, otherwise the child's status, or 128 plus the signal that killed it.
 fn wait(child: libc::pid_t, reader: io::PipeReader) -> i32 {
     let mut said = Vec::new();
     let _ = BufReader::new(reader).read_until(READY, &mut said);
@@ -64,21 +67,22 @@ fn wait(child: libc::pid_t, reader: io::PipeReader) -> i32 {
         return 0;
     }
     let mut status = 0;
-    // SAFETY: the pointer is to a live integer.
+    // SAFETY: the pointer refers to a live integer.
     let ended = unsafe { libc::waitpid(child, &mut status, 0) } == child;
-    // Nobody can ask for it where SIGCHLD is ignored.
+    // If SIGCHLD is ignored, the child's status is unavailable; report status 1.
     let status = if ended { ExitStatus::from_raw(status) } else { ExitStatus::from_raw(1 << 8) };
     if !status.success() {
         let _ = io::stderr().write_all(&said);
-        let place = if said.is_empty() { ", see its log" } else { "" };
-        eprintln!("ringfort: it did not start in the background ({status}){place}");
+        let place = if said.is_empty() { "; see the log file" } else { "" };
+        eprintln!("ringfort: failed to start in the background ({status}){place}");
     }
     status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default())
 }
 
-/// Makes `stream`, a standard one, the same as `file`.
+/// Redirects the standard stream `stream` to `file`.
 fn replace(stream: RawFd, file: RawFd) -> io::Result<()> {
-    // SAFETY: both are open, and nobody owns a standard stream's number.
+    // SAFETY: both descriptors are open, and no Rust object owns the descriptor of a standard
+    // stream.
     let replaced = unsafe { libc::dup2(file, stream) };
     if replaced == -1 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }

@@ -1,31 +1,33 @@
-//! How many shards the node has, and on which CPUs.
+//! Chooses the number of workers and the CPUs to pin them to.
 
 use std::io;
 
 use super::pinning::Pinned;
 use crate::cgroup;
 
-/// Where the cores run.
+/// The number of workers and their placement on CPUs.
 #[derive(Debug)]
 pub struct Layout {
     pub shards: usize,
-    /// One CPU for each core, to which it is pinned; or none: they run wherever there is room.
+    /// One CPU per worker, or none if the workers are not pinned.
     pub pinned: Pinned,
-    /// The cores cannot all run at once: one that spins would keep another from running.
+    /// Whether there are more workers than usable CPUs, so that a spinning worker would delay
+    /// another.
     pub is_crowded: bool,
-    /// Why there are so many shards, where nobody said how many, or what is wrong with the number.
+    /// A log message that explains an automatic worker count or warns about the configured one.
     pub remark: Option<String>,
 }
 
-/// For this machine and what the process may use of it. `configured`: shards that were asked for, 0 if none were.
+/// Chooses the layout for the CPUs and CPU quota available to the process. `configured` is the
+/// requested number of workers, or 0 for automatic.
 ///
-/// Errors: the system does not say which CPUs the process may use.
+/// Fails if the CPU affinity of the process cannot be read.
 pub fn choose(configured: usize) -> io::Result<Layout> {
     let cpus = ringfort_net::cpu::allowed_cpus()?;
     let quota = cgroup::cpu_quota().filter(|quota| *quota < cpus.len() as f64);
     let (shards, remark) = shards(configured, cpus.len(), quota);
-    // A core alone goes where there is room, like any other process: pinned, it would share its CPU with whoever comes. So
-    // would cores with a quota, which is there because others have the rest of the machine.
+    // Do not pin a single worker: it could not move away from other processes on its CPU. The same
+    // applies under a CPU quota, which implies that the machine is shared.
     let pinned = match quota {
         None if shards > 1 => Pinned::take(shards, &cpus),
         _ => Pinned::default(),
@@ -34,33 +36,34 @@ pub fn choose(configured: usize) -> io::Result<Layout> {
     Ok(Layout { shards, pinned, is_crowded, remark })
 }
 
-/// The number of shards, and what is to be said about it. `quota`: CPUs' worth of time that the process may use, if that is
-/// less than its `cpus`.
+/// Returns the number of workers and an optional log message about it. `quota` is the cgroup CPU
+/// quota in CPUs, if it is less than `cpus`.
 ///
-/// Measured on two CPUs shared with the load: a request costs two shards 1.1 to 1.5 times the CPU that it costs one, mostly because
-/// each finds fewer of them at a time. From four CPUs on several shards win all the same, and a
-/// quarter of the CPUs is left for interrupts, files and whoever else runs there.
+/// Measured on two CPUs shared with the load generator, a request costs 1.1 to 1.5 times as much
+/// CPU with two workers as with one, mostly because batches are smaller. With four or more CPUs the
+/// default is several workers, and a quarter of the CPUs is left for interrupts, file I/O and other
+/// processes.
 ///
-/// More shards than a quota has whole CPUs are stopped together when it is used up: with half a CPU twelve shards served
-/// less than half as many requests as one.
+/// Workers beyond the quota's whole CPUs are all throttled together when it runs out. With half a
+/// CPU, twelve workers served less than half as many requests as one.
 fn shards(configured: usize, cpus: usize, quota: Option<f64>) -> (usize, Option<String>) {
     let usable = quota.map_or(cpus, |quota| (quota as usize).max(1));
     let (shards, reason) = match (configured, usable) {
-        (0, ..4) => (1, "with fewer than 4 CPUs one is faster than several"),
-        (0, _) => (usable - usable / 4, "a quarter of the CPUs is left to the system"),
+        (0, ..4) => (1, "one worker is fastest on fewer than 4 CPUs"),
+        (0, _) => (usable - usable / 4, "a quarter of the CPUs is left for the system"),
         (shards, _) => {
             let remark = quota.filter(|quota| shards > 1 && shards as f64 > *quota).map(|quota| {
                 format!(
-                    "The CPU quota of this process's cgroup is {quota:.2} CPUs: fewer shards than {shards} would be faster"
+                    "The cgroup CPU quota is {quota:.2} CPUs: fewer than {shards} workers would be faster"
                 )
             });
             return (shards, remark);
         }
     };
-    let quota = quota.map(|quota| format!("its cgroup's CPU quota is {quota:.2} CPUs, and "));
+    let quota = quota.map(|quota| format!("the cgroup CPU quota is {quota:.2} CPUs, and "));
     let quota = quota.unwrap_or_default();
     let remark =
-        format!("The number of shards was left to the node: {quota}{reason} (see 'shards')");
+        format!("Worker count chosen automatically: {quota}{reason} (see 'workers')");
     (shards, Some(remark))
 }
 
@@ -69,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shards_are_as_many_as_pay_or_as_configured() {
+    fn worker_count_is_configured_or_derived_from_cpus_and_quota() {
         let check = |configured, cpus, quota, expected| {
             let (shards, remark) = shards(configured, cpus, quota);
             assert_eq!(shards, expected, "{cpus} CPUs, {quota:?}");
@@ -82,7 +85,7 @@ mod tests {
         check(0, 64, None, 48);
         check(2, 2, None, 2);
         check(3, 2, None, 3);
-        // Shards were as many as the machine has CPUs for, whatever a container may use of them.
+        // Regression: the automatic count follows the container's quota, not the machine's CPUs.
         check(0, 16, Some(0.5), 1);
         check(0, 16, Some(3.9), 1);
         check(0, 16, Some(8.0), 6);
@@ -90,11 +93,11 @@ mod tests {
     }
 
     #[test]
-    fn more_shards_than_a_quota_carries_are_remarked_upon() {
+    fn more_workers_than_the_quota_allows_are_reported() {
         let remark = |configured, quota| shards(configured, 16, quota).1;
         assert!(remark(12, Some(0.5)).unwrap().contains("0.50 CPUs"));
         assert!(remark(0, Some(0.5)).unwrap().contains("0.50 CPUs"));
         assert_eq!(remark(12, None), None);
-        assert_eq!(remark(1, Some(0.5)), None, "there are no fewer");
+        assert_eq!(remark(1, Some(0.5)), None, "one worker is the minimum");
     }
 }

@@ -1,4 +1,4 @@
-//! The sockets on which clients come, and the certificates that they are shown.
+//! Validates and opens the client listeners, and loads their TLS certificates.
 
 use std::io;
 use std::net::SocketAddr;
@@ -26,8 +26,8 @@ impl Config {
             .map_err(|_| "Each listener needs its own port: port and tls-port are equal.")?;
         let has_port = self.port_or_other(false) != 0 && !plain.hosts.is_empty();
         if !has_port && self.network.unixsocket.is_empty() {
-            return Err("Configured to not listen anywhere, exiting. A server listens nowhere \
-                        without a port and an address, or a unixsocket."
+            return Err("Configured to not listen anywhere, exiting. Set a port and a bind \
+                        address, or a unixsocket."
                 .to_owned());
         }
         Ok(context)
@@ -85,7 +85,8 @@ impl Config {
     }
 }
 
-/// All sockets to accept on. Loads `certificates` first: no port opens that could not serve.
+/// Opens all listeners, and returns them with their kinds. Loads `certificates` first, so that no
+/// port opens if the TLS configuration is invalid.
 pub fn open_listeners(
     config: &Config,
     certificates: &Certificates,

@@ -1,9 +1,9 @@
-//! What happens around the node: from the configuration to the moment the cores start, and after they stopped.
+//! Process setup before the workers start, and cleanup after they stop.
 //!
-//! [`begin`] must run while the process has one thread, before any ring: it may fork. It leaves behind the
-//! directory entered, the log open, the pid file written, signals watched and the limit on open files raised.
-//! The caller then opens its listeners, says [`announce_initialized`], loads, and says [`Process::ready`];
-//! after the last core has stopped, [`Process::end`].
+//! [`begin`] may fork, so it must run while the process has one thread and no io_uring instance. It
+//! enters `dir`, configures the log, writes the pid file, installs signal handlers and raises the
+//! open file limit. The caller then opens its listeners, calls [`announce_initialized`], loads its
+//! data and calls [`Process::ready`]. After the last worker has stopped, it calls [`Process::end`].
 
 mod banner;
 mod crash_report;
@@ -37,25 +37,25 @@ pub use banner::{
 pub use listening::open_listeners;
 pub use signals::{ShutdownSignal, Signals};
 
-/// What belongs to the process rather than to a core. Owned by the main thread.
+/// Process-wide state that belongs to no worker. Owned by the main thread.
 pub struct Process {
-    /// Tells of SIGTERM and SIGINT; clone it to whoever must hear.
+    /// Reports SIGTERM and SIGINT. Clone it for each receiver.
     pub signals: Signals,
-    /// `maxclients` as far as the limit on open files allows.
+    /// `maxclients`, reduced if necessary to fit the open file limit.
     pub maxclients: u32,
     supervisor: Supervisor,
-    /// Who started a daemon waits for it.
+    /// In daemon mode, the pipe to the parent that waits for startup to finish.
     waiting: Cell<Option<Waiting>>,
     pid_file: Option<PidFile>,
-    /// Where the Unix socket lies, absolute.
+    /// The absolute path of the Unix socket.
     unix_socket: Option<PathBuf>,
 }
 
-/// Descriptors that the process needs besides those of its clients.
+/// The number of file descriptors reserved for uses other than client connections.
 pub const FILES_RESERVED: u64 = 64;
 
-/// Sets the process up. `reserved_files` is how many descriptors the node needs besides those of clients.
-/// Errors have been logged; the process should end with status 1.
+/// Sets up the process. `reserved_files` is the number of file descriptors needed in addition to
+/// client connections. Errors are already logged; the caller should exit with status 1.
 pub fn begin(loaded: &Loaded, reserved_files: u64) -> Result<Process, io::Error> {
     let config = &loaded.config;
     ringfort_heap::configure(!config.process.disable_thp);
@@ -77,16 +77,16 @@ pub fn begin(loaded: &Loaded, reserved_files: u64) -> Result<Process, io::Error>
     let waiting = background.then(daemon::detach).transpose().inspect_err(|error| {
         crate::warning!("Can't run in the background: {}", os_error_text(error));
     })?;
-    // From here on the process has its final id.
+    // From here on the PID is final.
     temporary_files::initialize();
     banner::announce_start(loaded);
     let signals = Signals::watch().inspect_err(|error| {
-        crate::warning!("Can't watch for signals: {}", os_error_text(error));
+        crate::warning!("Can't install signal handlers: {}", os_error_text(error));
     })?;
     let maxclients = open_files::make_room(config.clients.maxclients, reserved_files)?;
     supervisor.loading();
     let pid_file = PidFile::write(&config.process.pidfile, background);
-    // CONFIG SET may change the directory later on.
+    // Resolve the path now, because CONFIG SET may change the working directory.
     let unix_socket = &config.network.unixsocket;
     let unix_socket = match unix_socket.is_empty() {
         true => None,
@@ -118,23 +118,25 @@ pub fn configure_log(config: &Config) {
     log::set_file((!file.is_empty()).then(|| dir.join(file.as_path())));
 }
 
-/// Makes `dir` the directory of the process.
+/// Changes the working directory to `dir`.
 pub fn enter_directory(config: &Config) -> io::Result<()> {
     std::env::set_current_dir(config.persistence.dir.as_path())
 }
 
-/// The `maxclients` that the limit on open files allows, which is raised if it may be; for CONFIG SET.
+/// Raises the open file limit for `maxclients` if possible, and returns the number of clients that
+/// fit. Used by CONFIG SET.
 pub fn maxclients_possible(maxclients: u32, reserved_files: u64) -> io::Result<u32> {
     open_files::make_room(maxclients, reserved_files)
 }
 
 impl Process {
-    /// Says that clients may come: the log, the supervisor if there is one, and whoever started a daemon.
+    /// Announces readiness in the log, to the supervisor if there is one, and to a daemon's waiting
+    /// parent.
     pub fn ready(&self, listening: Listening) {
         banner::announce_ready(listening);
         self.supervisor.ready();
         if let Some(Err(error)) = self.waiting.take().map(Waiting::ready) {
-            crate::warning!("Can't let go of the terminal: {}", os_error_text(&error));
+            crate::warning!("Can't detach from the terminal: {}", os_error_text(&error));
         }
     }
 
@@ -143,9 +145,11 @@ impl Process {
         self.supervisor.stopping();
     }
 
-    /// Cleans up and says goodbye, after a node that listened. Nothing is served any more.
+    /// Removes the Unix socket, temporary files and pid file, and logs the exit. Call it after the
+    /// workers have stopped.
     pub fn end(self) {
-        // Clients saw their connections close a while ago, and the next node may be there already. Ours does not answer.
+        // Connections closed a while ago, so a new node may already listen on this path. Remove the
+        // socket only if nothing accepts on it.
         if let Some(path) = self.unix_socket.filter(|path| is_stale_socket(path)) {
             crate::notice!("Removing the unix socket file.");
             let _ = std::fs::remove_file(path);

@@ -1,12 +1,12 @@
-//! The limit on open files: raised for `maxclients`, or `maxclients` lowered to it.
+//! Raises the open file limit to fit `maxclients`, or lowers `maxclients` to fit the limit.
 
 use std::io;
 
 use ringfort_server::os_error_text;
 use rlimit::Resource;
 
-/// Makes room for `maxclients` and `reserved` other descriptors. Returns the `maxclients` there is room for;
-/// an error, already logged, when there is room for none.
+/// Raises the open file limit to `maxclients` plus `reserved` if possible. Returns the number of
+/// clients that fit, or an error (already logged) if none fit.
 pub fn make_room(maxclients: u32, reserved: u64) -> io::Result<u32> {
     let (soft, hard) = match Resource::NOFILE.get() {
         Ok(limits) => limits,
@@ -23,7 +23,8 @@ pub fn make_room(maxclients: u32, reserved: u64) -> io::Result<u32> {
     if soft >= wanted {
         return Ok(maxclients);
     }
-    // The hard limit moves only for the privileged; without that right the soft one may reach it.
+    // Raising the hard limit requires privileges. Without them, raise the soft limit to the hard
+    // limit.
     let refusal = match Resource::NOFILE.set(wanted, hard.max(wanted)) {
         Ok(()) => {
             crate::notice!(

@@ -1,4 +1,4 @@
-//! `pidfile`: the process id, for whoever must find the node.
+//! `pidfile`: writes the process ID to a file and removes it on exit.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,15 +7,16 @@ use ringfort_server::os_error_text;
 
 use crate::config::Text;
 
-/// Where a daemon writes it when `pidfile` is not set.
+/// The pid file of a daemon if `pidfile` is not set.
 const DAEMON_DEFAULT: &str = "/var/run/ringfort.pid";
 
-/// Goes with the process that wrote it, also when the start fails later on. One that the next node has written meanwhile
-/// stays.
+/// A pid file that is removed on drop, including after a failed startup. It is kept if another
+/// process has overwritten it.
 pub struct PidFile(PathBuf);
 
 impl PidFile {
-    /// Writes the file if one is set or the process is a daemon. A failure is logged and no reason to stop.
+    /// Writes the pid file if one is configured or the process is a daemon. A failure is logged and
+    /// returns `None`; it does not abort startup.
     pub fn write(configured: &Text, background: bool) -> Option<PidFile> {
         let path = match configured.is_empty() {
             false => std::path::absolute(configured.as_path()).ok()?,
@@ -37,7 +38,8 @@ impl PidFile {
     }
 }
 
-/// A mistyped `pidfile` must not destroy a snapshot or a configuration file.
+/// Whether `path` is a file that holds something other than a PID. A mistyped `pidfile` must not
+/// destroy a snapshot or a configuration file.
 fn holds_other_data(path: &Path) -> bool {
     const PID_FILE_BYTES_MAX: u64 = 32;
     // A power loss can leave zeros in a pid file.

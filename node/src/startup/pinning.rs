@@ -1,19 +1,19 @@
-//! Which CPUs the node's cores have to themselves.
+//! Reserves CPUs for pinned workers, so that no two Ringfort processes pin to the same CPU.
 //!
-//! A pinned thread that finds another one on its CPU waits, however many idle beside it. So a CPU is one node's only: whoever
-//! pins a core there holds a name for it, in the abstract namespace of Unix sockets, where a name has one owner and goes with
-//! the process, however that ends; a node that shuts down gives it back before its clients hear of the end, for the next one
-//! that starts there. A node that does not find enough free CPUs pins none of its cores, and the kernel moves
-//! them to where there is room.
+//! A pinned thread waits for a busy CPU even while others are idle. A process reserves a CPU by
+//! binding an abstract Unix socket name, which has one owner and is released however the process
+//! exits. On shutdown a node releases its names before it disconnects its clients, so that its
+//! successor can take them. If too few CPUs are free, no worker is pinned and the kernel schedules
+//! them freely.
 //!
-//! In a container other nodes cannot be seen, nor their names. So nothing is pinned there.
+//! Inside a container other nodes and their reservations are invisible, so nothing is pinned there.
 
 use std::fs;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 
-/// CPUs that this process holds as long as this lives.
+/// CPUs that are reserved for this process until this value is dropped.
 #[derive(Debug, Default)]
 pub struct Pinned {
     cpus: Vec<usize>,
@@ -21,7 +21,8 @@ pub struct Pinned {
 }
 
 impl Pinned {
-    /// `count` of `cpus`, or none.
+    /// Reserves `count` of `cpus`. Reserves none if too few are free or the process is in a
+    /// container.
     pub fn take(count: usize, cpus: &[usize]) -> Pinned {
         match sees_other_processes() {
             true => Pinned::take_named("ringfort", count, cpus),
@@ -38,13 +39,14 @@ impl Pinned {
         if cpus.len() < count { Pinned::default() } else { Pinned { cpus, _names: names } }
     }
 
-    /// One for each core, or none at all.
+    /// Returns the reserved CPUs: one per worker, or none.
     pub fn cpus(&self) -> &[usize] {
         &self.cpus
     }
 }
 
-/// Whether this is the machine's first namespace of processes, whose number the kernel has fixed (`PROC_PID_INIT_INO`).
+/// Whether the process is in the initial PID namespace, which has a fixed inode number
+/// (`PROC_PID_INIT_INO`).
 fn sees_other_processes() -> bool {
     fs::read_link("/proc/self/ns/pid").is_ok_and(|name| name == Path::new("pid:[4026531836]"))
 }
@@ -53,7 +55,7 @@ fn sees_other_processes() -> bool {
 mod tests {
     use super::*;
 
-    /// Two nodes of one machine pinned their cores to the same CPUs, while others idled.
+    /// Regression: two nodes on one machine never pin workers to the same CPU.
     #[test]
     fn a_cpu_is_pinned_by_one_node_at_a_time() {
         let prefix = format!("ringfort-pinning-test-{}", std::process::id());
@@ -62,8 +64,8 @@ mod tests {
         assert_eq!(first.cpus(), [0, 1, 2]);
         let second = take(2, &[1, 2, 3, 4, 5]);
         assert_eq!(second.cpus(), [3, 4]);
-        assert!(take(2, &[0, 1, 2, 3, 4, 5]).cpus().is_empty(), "one is left, two are wanted");
-        assert_eq!(take(1, &[0, 1, 2, 3, 4, 5]).cpus(), [5], "and that one was given back");
+        assert!(take(2, &[0, 1, 2, 3, 4, 5]).cpus().is_empty(), "only one CPU is free");
+        assert_eq!(take(1, &[0, 1, 2, 3, 4, 5]).cpus(), [5], "the failed attempt released its CPU");
         drop(first);
         assert_eq!(take(3, &[0, 1, 2, 3]).cpus(), [0, 1, 2]);
     }

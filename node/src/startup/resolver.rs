@@ -1,9 +1,11 @@
-//! Where a static binary looks up the names of hosts.
+//! Restricts host name resolution in a statically linked binary.
 //!
-//! glibc loads a library for each source that `nsswitch.conf` names, but for the two that it has built in. Into a static binary that
-//! brings a second glibc, the machine's, and the process crashes unless both are of one version.
+//! glibc loads a shared library for each source in `nsswitch.conf` except its two built-in ones. In
+//! a static binary that also loads the system's glibc, and the process crashes unless the two
+//! versions match.
 
-/// Keeps a static binary to `/etc/hosts` and DNS. Only for a process with one thread.
+/// Limits name lookups in a static binary to `/etc/hosts` and DNS. The process must have only one
+/// thread.
 pub fn keep_to_built_in_sources() {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     {
@@ -12,7 +14,8 @@ pub fn keep_to_built_in_sources() {
         unsafe extern "C" {
             fn __nss_configure_lookup(database: *const c_char, sources: *const c_char) -> c_int;
         }
-        // SAFETY: declared as in glibc's nss.h; both strings end with a zero and live for ever.
+        // SAFETY: the declaration matches glibc's `nss.h`, and both strings are static and
+        // NUL-terminated.
         unsafe { __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr()) };
     }
 }

@@ -1,8 +1,10 @@
-//! SIGTERM and SIGINT ask for a shutdown; a second SIGINT ends the process at once. SIGHUP, SIGUSR1,
-//! SIGPIPE and SIGXFSZ are ignored: a file that may not grow is an error of the write.
+//! Signal handling. SIGTERM and SIGINT request a shutdown, and a second SIGINT exits immediately.
+//! SIGHUP, SIGUSR1, SIGPIPE and SIGXFSZ are ignored, so exceeding the file size limit is an
+//! ordinary write error.
 //!
-//! A thread of its own waits for signals, so that the second SIGINT works even when every core is stuck. It
-//! runs the wakers, which must only hand the news on: write to an eventfd, send to a mailbox.
+//! A dedicated thread waits for signals, so that the second SIGINT works even if every worker is
+//! stuck. That thread runs the wakers, which must only forward the notification, for example to an
+//! eventfd or a mailbox.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
@@ -10,7 +12,7 @@ use std::sync::{Arc, Mutex};
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGPIPE, SIGTERM, SIGUSR1, SIGXFSZ};
 
-/// Which signal asked for the shutdown, and so which of `shutdown-on-sigterm` and `-sigint` says how.
+/// The signal that requested a shutdown. It selects `shutdown-on-sigterm` or `shutdown-on-sigint`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum ShutdownSignal {
@@ -32,7 +34,7 @@ impl std::fmt::Debug for Signals {
 
 type Waker = Box<dyn Fn(ShutdownSignal) + Send>;
 
-/// A handle on the signals of the process; clones are the same.
+/// A handle for receiving shutdown signals. Clones share the same state.
 #[derive(Clone)]
 pub struct Signals {
     shared: Arc<Shared>,
@@ -40,17 +42,18 @@ pub struct Signals {
 
 #[derive(Default)]
 struct Shared {
-    /// Zero, or the [`ShutdownSignal`] that came last and nobody took.
+    /// The latest [`ShutdownSignal`] that has not been taken yet, or 0.
     news: AtomicU8,
-    /// What a signal asked for is under way.
+    /// Whether a shutdown requested by a signal is in progress.
     pending: AtomicBool,
     wakers: Mutex<Vec<Waker>>,
 }
 
 impl Signals {
-    /// Starts to watch. Once per process, after it has its final id.
+    /// Installs the signal handlers and starts the signal thread. Call it once, after daemonizing.
     pub fn watch() -> io::Result<Signals> {
-        // A handler that does nothing that matters: unlike "ignore" it is not passed on to programs we start.
+        // Use a handler that sets an unused flag. Unlike SIG_IGN, it is not inherited by child
+        // programs.
         let nobody_looks = Arc::new(AtomicBool::new(false));
         for ignored in [SIGHUP, SIGUSR1, SIGPIPE, SIGXFSZ] {
             signal_hook::flag::register(ignored, nobody_looks.clone())?;
@@ -70,7 +73,7 @@ impl Signals {
         Ok(signals)
     }
 
-    /// The signal that asks for a shutdown, once. One load while there is none.
+    /// Takes the pending shutdown signal, if any. Costs one atomic load when there is none.
     pub fn take(&self) -> Option<ShutdownSignal> {
         if self.shared.news.load(Ordering::Acquire) == 0 {
             return None;
@@ -78,12 +81,14 @@ impl Signals {
         ShutdownSignal::from_number(self.shared.news.swap(0, Ordering::AcqRel))
     }
 
-    /// The shutdown was refused or called off: the next signal asks anew, a SIGINT too.
+    /// Records that the shutdown was refused or aborted, so that the next SIGINT requests a new one
+    /// instead of exiting immediately.
     pub fn clear(&self) {
         self.shared.pending.store(false, Ordering::Release);
     }
 
-    /// Runs `waker` on the signals' thread for every signal from now on, and at once if nobody took the last one.
+    /// Registers `waker` to run on the signal thread for every shutdown signal. Also calls it
+    /// immediately if a signal is pending.
     pub fn on_shutdown(&self, waker: impl Fn(ShutdownSignal) + Send + 'static) {
         let mut wakers = self.wakers();
         let news = self.shared.news.load(Ordering::Acquire);
@@ -119,7 +124,7 @@ mod tests {
     use std::sync::mpsc;
 
     #[test]
-    fn wakers_hear_of_signals_before_and_after_they_came() {
+    fn wakers_registered_before_or_after_a_signal_are_called() {
         let signals = Signals { shared: Arc::default() };
         let (early, hears_early) = mpsc::channel();
         signals.on_shutdown(move |signal| early.send(signal).unwrap());
@@ -130,7 +135,7 @@ mod tests {
         assert_eq!(hears_late.try_recv(), Ok(ShutdownSignal::Term));
         assert_eq!(signals.take(), Some(ShutdownSignal::Term));
         assert_eq!(signals.take(), None);
-        // Refused: the next one asks, and does not insist.
+        // After a refused shutdown, SIGINT requests a new one and does not force an exit.
         signals.clear();
         signals.hear(ShutdownSignal::Int);
         assert_eq!(signals.take(), Some(ShutdownSignal::Int));

@@ -1,7 +1,7 @@
-//! `supervised`: telling systemd or upstart that the node is loading, ready, stopping.
+//! `supervised`: notifies systemd or upstart that the node is loading, ready or stopping.
 //!
-//! systemd names a datagram socket in `NOTIFY_SOCKET` and takes lines of `KEY=value` there (sd_notify(3));
-//! upstart (`UPSTART_JOB`) waits for the process to stop itself once.
+//! systemd receives `KEY=value` lines on the datagram socket in `NOTIFY_SOCKET` (sd_notify(3)).
+//! upstart (`UPSTART_JOB`) waits for the process to stop itself with SIGSTOP.
 
 use std::ffi::OsString;
 use std::io;
@@ -13,7 +13,7 @@ use ringfort_server::os_error_text;
 
 use crate::config::Supervised;
 
-/// Who is to be told.
+/// The service manager to notify, if any.
 pub enum Supervisor {
     Nobody,
     Upstart,
@@ -21,8 +21,8 @@ pub enum Supervisor {
 }
 
 impl Supervisor {
-    /// The supervisor that `supervised` asks for, if it is there. A missing one is logged. Under upstart the
-    /// process stops here until it is let go on.
+    /// Detects the supervisor that `supervised` selects, and logs a warning if it is missing. Under
+    /// upstart, the process stops here until upstart resumes it.
     pub fn find(supervised: Supervised) -> Supervisor {
         let upstart = std::env::var_os("UPSTART_JOB");
         let socket = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty());
@@ -38,7 +38,7 @@ impl Supervisor {
             }
             (Supervised::Upstart, _) => {
                 crate::notice!("supervised by upstart, will stop to signal readiness.");
-                // SAFETY: raise takes no pointers; a stopped process goes on where it was.
+                // SAFETY: `raise` takes no pointers, and SIGSTOP only suspends the process.
                 unsafe { libc::raise(libc::SIGSTOP) };
                 Supervisor::Upstart
             }
@@ -83,7 +83,7 @@ impl Supervisor {
 }
 
 fn send(socket: &OsString, lines: &str) -> io::Result<()> {
-    // A leading @ stands for the NUL byte of an abstract socket.
+    // A leading `@` represents the NUL byte of an abstract socket address.
     let address = match socket.as_bytes().strip_prefix(b"@") {
         Some(name) => SocketAddr::from_abstract_name(name)?,
         None => SocketAddr::from_pathname(socket)?,
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn systemd_hears_that_the_node_is_ready() {
+    fn systemd_is_notified_of_readiness() {
         let name = format!("ringfort-supervision-test-{}", std::process::id());
         let address = SocketAddr::from_abstract_name(&name).unwrap();
         let systemd = UnixDatagram::bind_addr(&address).unwrap();

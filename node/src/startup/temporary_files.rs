@@ -1,14 +1,15 @@
-//! Names of files that are being written or sent, and their removal when the process ends in the middle of that.
+//! Names temporary RDB files, and removes them if the process exits while they are in use.
 //!
 //! Several processes may share the working directory, and in containers they may all have the same
 //! process ID. So each name also has a random token that identifies the process. The files of a
-//! killed process stay: nothing tells them from those of a process that is still running.
+//! killed process are kept, because they cannot be distinguished from those of a running one.
 
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Initialized at startup, after a daemon has forked and while a descriptor is sure to be free.
+/// The PID and random token in this process's file names. Initialized at startup, after daemonizing
+/// and while a file descriptor is sure to be available.
 static OWNER: LazyLock<String> = LazyLock::new(|| {
     format!("{}-{:08x}", std::process::id(), u32::from_ne_bytes(crate::random::bytes()))
 });
@@ -17,12 +18,12 @@ pub(super) fn initialize() {
     LazyLock::force(&OWNER);
 }
 
-/// Of a file that is being written and gets its own name later.
+/// Returns a unique name for an RDB file that is renamed once it is complete.
 pub fn name() -> PathBuf {
     PathBuf::from(format!("temp-{}.rdb", stem()))
 }
 
-/// Of a snapshot on its way from a primary to a replica.
+/// Returns a unique name for the RDB file of a full sync.
 pub fn name_for_sync() -> PathBuf {
     PathBuf::from(format!("temp-sync-{}.rdb", stem()))
 }
@@ -32,13 +33,14 @@ fn stem() -> String {
     format!("{}-{}", *OWNER, NEXT.fetch_add(1, Relaxed))
 }
 
-/// Ends the process at once, whatever is under way.
+/// Removes this process's temporary files and exits immediately.
 pub fn exit(code: i32) -> ! {
     remove_all(Path::new("."));
     std::process::exit(code)
 }
 
-/// Removes all that this process has there. Whoever still writes to one finds no file to rename.
+/// Removes this process's temporary files from `directory`. A save that is still in progress then
+/// fails to rename its file.
 pub fn remove_all(directory: &Path) {
     for (path, _) in list(directory).filter(|(_, is_own)| *is_own) {
         let _ = std::fs::remove_file(path);
@@ -48,7 +50,7 @@ pub fn remove_all(directory: &Path) {
 pub fn warn_of_leftovers() {
     for (path, _) in list(Path::new(".")).filter(|(_, is_own)| !is_own) {
         crate::warning!(
-            "{} is a temporary file of another process. Delete it if that process has ended",
+            "{} is a temporary file of another process. Delete it if that process has exited",
             path.display()
         );
     }
@@ -70,7 +72,7 @@ mod tests {
     use crate::config::scratch::Scratch;
 
     #[test]
-    fn only_what_this_process_was_writing_is_removed() {
+    fn only_own_temporary_files_are_removed() {
         let scratch = Scratch::new();
         let (own, sync) = (name(), name_for_sync());
         for name in [&own, &sync] {

@@ -1,4 +1,5 @@
-// The node's page in Chromium. Arguments: a scene, and the ports of its nodes. CHROMIUM names another browser than that on PATH.
+// Tests the dashboard in Chromium. Arguments: the scene to run, and the ports of its nodes.
+// CHROMIUM overrides the browser found on PATH.
 
 import assert from 'node:assert/strict';
 import { execSync } from 'node:child_process';
@@ -12,7 +13,7 @@ const address = port => `127.0.0.1:${port}`;
 
 const browser = await chromium.launch({
   executablePath: process.env.CHROMIUM ?? execSync('command -v chromium').toString().trim(),
-  // Names under .test lead here, as one does that was pointed at this address. No other is looked up.
+  // Names under .test resolve to 127.0.0.1, as after DNS rebinding. No other name resolves.
   args: ['--disable-gpu', '--disable-quic', '--no-proxy-server', '--host-resolver-rules=MAP *.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1'],
 });
 const client = new Redis(+ports[0], '127.0.0.1');
@@ -47,7 +48,7 @@ const scenes = {
     }));
     const page = await open(ports[0]);
     await shows(page, '#about', 'primary');
-    await shows(page, '#figures div', /^commands a second[1-9]/);
+    await shows(page, '#figures div', /^commands per second[1-9]/);
     await shows(page, '#cores tr', /^0[1-9]\d* %/);
     await shows(page, '#cores tr', /^1[1-9]\d* %/);
     await shows(page, '#latency tr', /^set[\d,.]+ [µm]s[\d,.]+ [µm]s/);
@@ -55,7 +56,7 @@ const scenes = {
     await shows(page, '#replication tr', `${address(ports[1])}online`);
     await client.call('debug', 'sleep', '0.02');
     await client.save();
-    await shows(page, '#snapshot', /For the RDB file.*done.*core 1 sweeps/);
+    await shows(page, '#snapshot', /RDB save.*done.*worker 1 scan/);
     await shows(page, '#slow code', /debug sleep 0.02|set key/);
 
     await page.fill('#seconds', '3');

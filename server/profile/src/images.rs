@@ -1,4 +1,4 @@
-//! The ELF files whose code this process runs: their tables for unwinding, and the names of their functions.
+//! The ELF files mapped into this process, with their unwind tables and symbols.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -13,7 +13,7 @@ use crate::machine::{Cache, Registers, Unwinder};
 use crate::sampler::read_memory;
 
 const FRAMES_MAX: usize = 128;
-/// After so many symbols other threads get the CPU: a core may be waiting for it.
+/// The number of symbols to read before yielding the CPU, which a worker may be waiting for.
 const SYMBOLS_PER_TURN: usize = 256;
 
 pub struct Images {
@@ -24,11 +24,12 @@ pub struct Images {
 
 struct Image {
     name: String,
-    /// Where its code is in memory.
+    /// The address range of the image's executable mapping.
     code: Range<u64>,
-    /// Empty if it cannot be read, as a library that has been replaced.
+    /// The file's contents. Empty if it cannot be read, for example because the library was
+    /// replaced.
     file: Bytes,
-    /// By their first address in memory: length, and place in the table of symbols.
+    /// Maps each function's start address to its length and symbol table index.
     functions: BTreeMap<u64, (u32, u32)>,
 }
 
@@ -49,7 +50,8 @@ impl Images {
         Ok(all)
     }
 
-    /// The functions on a stack, the innermost first, each as an address that is the same for all of its code.
+    /// Unwinds a copied stack. Returns the start address of each frame's function, innermost first.
+    /// All frames without a symbol in one image share one address.
     pub fn unwind(&mut self, registers: Registers, stack: &[u8]) -> Vec<u64> {
         let mut read = |address: u64| {
             let at = address.checked_sub(registers.stack_start());
@@ -69,7 +71,8 @@ impl Images {
         std::iter::from_fn(next).take(FRAMES_MAX).collect()
     }
 
-    /// Of what [`Images::unwind`] has found. Without semicolons, which part the frames of a folded stack.
+    /// Returns the name for an address from [`Images::unwind`]. Semicolons are replaced, because
+    /// they separate frames in a folded stack.
     pub fn name_of(&self, function: u64) -> String {
         let image = self.images.iter().find(|image| image.code.contains(&function));
         let name =
@@ -79,7 +82,8 @@ impl Images {
 }
 
 impl Image {
-    /// `offset`: where in the file its code in memory begins.
+    /// Indexes the image's functions and returns its unwind tables. `offset` is the file offset of
+    /// the executable mapping.
     fn read_tables(&mut self, offset: u64) -> Option<Module<Bytes>> {
         let elf = object::File::parse(&*self.file).ok()?;
         let text = elf.section_by_name(".text")?;
@@ -121,7 +125,8 @@ fn symbols_of<'d, 'f>(elf: &'f object::File<'d>) -> Option<object::SymbolTable<'
     elf.symbol_table().or_else(|| elf.dynamic_symbol_table())
 }
 
-/// Addresses, offset and path in a line of `/proc/self/maps`, if it is about code.
+/// Parses a line of `/proc/self/maps` into its address range, file offset and path. Returns `None`
+/// unless the mapping is executable.
 fn code_mapping(line: &str) -> Option<(Range<u64>, u64, &str)> {
     let mut words = line.splitn(6, ' ');
     let (start, end) = words.next()?.split_once('-')?;
@@ -135,9 +140,10 @@ fn open(path: &str, code: &Range<u64>) -> io::Result<Bytes> {
         let mut bytes = vec![0; (code.end - code.start) as usize];
         return read_memory(code.start, &mut bytes).map(|_| bytes.into());
     }
-    // After an upgrade the program's path leads to another file.
+    // After an upgrade the program's path refers to a different file, so open `/proc/self/exe`.
     let is_program = code.contains(&(open as *const () as u64));
     let file = File::open(if is_program { "/proc/self/exe" } else { path })?;
-    // SAFETY: the process runs this file from a mapping already, and would not survive a change in place anyway.
+    // SAFETY: the process already executes this file from a mapping, so modifying it in place would
+    // crash the process anyway.
     unsafe { memmap2::Mmap::map(&file) }.map(Bytes::from_owner)
 }

@@ -1,11 +1,12 @@
-//! Where threads of this process spend their CPU time, sampled from within: without perf, privileges or frame pointers.
+//! An in-process sampling CPU profiler that needs no perf, privileges or frame pointers.
 //!
-//! A timer on each thread's CPU clock sends it a signal. The handler only copies registers and the top of the stack ([`sampler`]); the
-//! thread that wants the profile unwinds these copies by the tables in the binary ([`images`]). So a wrong table costs a sample, where
-//! unwinding in the handler could crash or deadlock the node.
+//! A timer on each thread's CPU clock sends that thread a signal. The handler only copies the
+//! registers and the top of the stack ([`sampler`]). The thread that requested the profile unwinds
+//! the copies with the binary's unwind tables ([`images`]). A wrong table therefore loses one
+//! sample, whereas unwinding in the handler could crash or deadlock the node.
 //!
-//! Absent: frames of the kernel, whose time counts for the system call, and inlined functions, whose names would take tens of megabytes
-//! from `maxmemory`.
+//! Kernel frames are omitted, and their time is attributed to the system call. Inlined functions
+//! are omitted too, because their names would use tens of megabytes of `maxmemory`.
 
 mod images;
 mod machine;
@@ -20,12 +21,14 @@ use sampler::Sampler;
 pub use sampler::Thread;
 
 const COLLECT_EVERY: Duration = Duration::from_millis(10);
-/// Different stacks that are kept; samples with others count for their thread alone.
+/// The maximum number of distinct stacks. Samples with further stacks are attributed to their
+/// thread only.
 const STACKS_MAX: usize = 10_000;
 
-/// Samples `threads`, each with its name, and blocks meanwhile. Returns folded stacks: lines as `name;caller;callee samples`.
+/// Samples the named `threads`, blocking for `duration`. Returns folded stacks: lines of the form
+/// `name;caller;callee samples`.
 ///
-/// Errors: another profile is being taken, or the system forbids what this needs.
+/// Fails if another profile is in progress or a required system call is forbidden.
 pub fn take(threads: &[(String, Thread)], duration: Duration) -> io::Result<Vec<String>> {
     let mut images = Images::of_process()?;
     let sampler = Sampler::start(threads.iter().map(|(_, thread)| *thread))?;
@@ -49,7 +52,7 @@ pub fn take(threads: &[(String, Thread)], duration: Duration) -> io::Result<Vec<
             line.extend([";", names.entry(function).or_insert_with(|| images.name_of(function))]);
         }
         *folded.entry(line).or_default() += samples;
-        // A core may be waiting for this CPU.
+        // Yield, because a worker may be waiting for this CPU.
         std::thread::yield_now();
     }
     Ok(folded.into_iter().map(|(line, samples)| format!("{line} {samples}\n")).collect())
@@ -66,7 +69,7 @@ mod tests {
         }
     }
 
-    /// Also in the C library and in the code that the kernel maps into every process.
+    /// Spends CPU time in this function, in libc and in the vDSO.
     #[inline(never)]
     fn inner_work() {
         for _ in 0..10_000 {

@@ -1,4 +1,4 @@
-//! What differs between processors: the registers from which a stack is unwound.
+//! Architecture-specific code: the registers needed to unwind a stack.
 
 #[cfg(target_arch = "aarch64")]
 pub use framehop::aarch64::{
@@ -11,7 +11,8 @@ pub use framehop::x86_64::{
 
 pub const IS_KNOWN: bool = cfg!(any(target_arch = "x86_64", target_arch = "aarch64"));
 
-/// Below the stack pointer: a function that is about to return is unwound by registers that it has popped.
+/// The number of bytes copied from below the stack pointer. Unwinding a function in its epilogue
+/// reads registers that it has already popped.
 const RED_ZONE_BYTES: u64 = 128;
 
 #[derive(Clone, Copy, Debug)]
@@ -41,7 +42,7 @@ impl Registers {
 
     #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
     pub fn of(_: &libc::mcontext_t) -> Registers {
-        unreachable!("no sampler starts on such a processor")
+        unreachable!("the sampler does not start on this architecture")
     }
 
     /// The address at which the copy of the stack begins.

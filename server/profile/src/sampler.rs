@@ -1,7 +1,8 @@
-//! Timers that interrupt threads as they use CPU time, and the handler that copies where they were.
+//! Per-thread CPU timers, and the signal handler that copies registers and stack.
 //!
-//! The handler runs in the middle of anything: it allocates nothing, waits for no lock, and has the kernel read the stack, whose end it
-//! does not know (scripts have stacks of their own). It stays installed, as a signal may come after its timer has gone.
+//! The handler can interrupt any code, so it neither allocates nor waits for a lock. It has the
+//! kernel read the stack, because the stack's end is unknown (scripts run on their own stacks). It
+//! is never uninstalled, because a signal may arrive after its timer is deleted.
 
 use std::ffi::{c_int, c_void};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -11,27 +12,28 @@ use memmap2::MmapMut;
 
 use crate::machine::{self, Registers};
 
-/// 199 samples in a second of CPU time: out of step with what is done by the clock.
+/// 199 samples per second of CPU time, a rate that avoids lockstep with periodic tasks.
 const PERIOD: libc::timespec = libc::timespec { tv_sec: 0, tv_nsec: 1_000_000_000 / 199 };
-/// So much of a stack is copied; callers beyond it are missing.
+/// The number of stack bytes copied per sample. Callers beyond that are missing from the profile.
 const STACK_BYTES: usize = 128 << 10;
-/// Samples that can wait to be collected; more are lost.
+/// The number of samples per thread that can await collection. Further samples are dropped.
 const SLOTS_PER_THREAD: usize = 8;
 
 static SLOTS: [Mutex<Option<Slot>>; 512] = [const { Mutex::new(None) }; 512];
 static TURN: Mutex<()> = Mutex::new(());
 
 struct Slot {
-    /// With the length of its stack.
+    /// The pending sample and the number of stack bytes copied for it.
     sample: Option<(Sample, usize)>,
-    /// Not of the allocator, where it would count for `maxmemory`.
+    /// The stack copy. It is mapped directly so that it does not count against `maxmemory`.
     stack: MmapMut,
 }
 
 pub struct Sample {
-    /// Its place among those that are sampled.
+    /// The index of the thread in the list of sampled threads.
     pub thread: usize,
-    /// More than one if the signal had to wait, as for the end of a long system call.
+    /// The number of timer periods this sample represents. More than one if the signal was delayed,
+    /// for example by a long system call.
     pub periods: u64,
     pub registers: Registers,
 }
@@ -45,13 +47,13 @@ pub struct Thread {
 impl Thread {
     pub fn current() -> Thread {
         let mut cpu_clock = 0;
-        // SAFETY: the calling thread is alive, and the pointer is to a local.
+        // SAFETY: the calling thread is alive, and the pointer refers to a local.
         unsafe { libc::pthread_getcpuclockid(libc::pthread_self(), &mut cpu_clock) };
         Thread { id: rustix::thread::gettid().as_raw_nonzero().get(), cpu_clock }
     }
 }
 
-/// Samples are taken until this is dropped.
+/// Samples a set of threads until it is dropped.
 pub struct Sampler {
     timers: Vec<libc::timer_t>,
     slots: &'static [Mutex<Option<Slot>>],
@@ -61,18 +63,19 @@ pub struct Sampler {
 impl Sampler {
     pub fn start(threads: impl ExactSizeIterator<Item = Thread>) -> io::Result<Sampler> {
         if !machine::IS_KNOWN {
-            return Err(io::Error::other("stacks of this kind of processor cannot be unwound"));
+            return Err(io::Error::other("stack unwinding is not supported on this architecture"));
         }
         read_memory(ptr::from_ref(&TURN) as u64, &mut [0])
             .map_err(|error| io::Error::other(format!("process_vm_readv: {error}")))?;
-        let busy = |_| io::Error::new(io::ErrorKind::ResourceBusy, "another one is being taken");
+        let busy = |_| io::Error::new(io::ErrorKind::ResourceBusy, "another profile is in progress");
         let slots = &SLOTS[..SLOTS.len().min(threads.len() * SLOTS_PER_THREAD)];
         let mut sampler =
             Sampler { _turn: TURN.try_lock().map_err(busy)?, timers: Vec::new(), slots };
         for slot in slots {
             *lock(slot) = Some(Slot { sample: None, stack: MmapMut::map_anon(STACK_BYTES)? });
         }
-        // SAFETY: all-zero bytes are a valid `sigaction`, and the handler has the form that SA_SIGINFO asks for.
+        // SAFETY: all-zero bytes are a valid `sigaction`, and the handler has the signature that
+        // SA_SIGINFO requires.
         checked(unsafe {
             let mut action: libc::sigaction = std::mem::zeroed();
             action.sa_sigaction = interrupted as *const () as usize;
@@ -91,15 +94,17 @@ impl Sampler {
         event.sigev_signo = libc::SIGPROF;
         event.sigev_value.sival_ptr = ptr::without_provenance_mut(number);
         let mut timer = ptr::null_mut();
-        // SAFETY: the pointers are to locals; for a thread that has ended the kernel gives an error.
+        // SAFETY: the pointers refer to locals. If the thread has exited, the kernel returns an
+        // error.
         checked(unsafe { libc::timer_create(thread.cpu_clock, &mut event, &mut timer) })?;
         self.timers.push(timer);
         let times = libc::itimerspec { it_interval: PERIOD, it_value: PERIOD };
-        // SAFETY: the timer has just been made, and only `drop` deletes it.
+        // SAFETY: the timer was just created, and only `drop` deletes it.
         checked(unsafe { libc::timer_settime(timer, 0, &times, ptr::null_mut()) })
     }
 
-    /// Hands over the samples since the last call, each with its stack from [`Registers::stack_start`] on.
+    /// Calls `take` for each sample since the last call, with its stack copy, which starts at
+    /// [`Registers::stack_start`].
     pub fn collect(&self, mut take: impl FnMut(Sample, &[u8])) {
         for slot in self.slots {
             if let Some(slot) = &mut *lock(slot)
@@ -114,7 +119,7 @@ impl Sampler {
 impl Drop for Sampler {
     fn drop(&mut self) {
         for timer in &self.timers {
-            // SAFETY: each was made by `add_timer`, and is not used again.
+            // SAFETY: `add_timer` created the timer, and it is not used again.
             unsafe { libc::timer_delete(*timer) };
         }
         self.slots.iter().for_each(|slot| *lock(slot) = None);
@@ -122,17 +127,19 @@ impl Drop for Sampler {
 }
 
 extern "C" fn interrupted(_: c_int, info: *mut libc::siginfo_t, context: *mut c_void) {
-    // SAFETY: the system gives a handler with SA_SIGINFO valid ones.
+    // SAFETY: the kernel passes valid `info` and `context` pointers to an SA_SIGINFO handler.
     let (info, context) = unsafe { (&*info, &(*context.cast::<libc::ucontext_t>()).uc_mcontext) };
     if info.si_code != libc::SI_TIMER {
         return;
     }
-    // SAFETY: a timer's signal has a value, and its count of overruns where others have a user. errno is this thread's.
+    // SAFETY: a timer signal sets `si_value`, and stores its overrun count at the offset of
+    // `si_uid`. `errno` is thread-local.
     let (thread, overruns, errno) =
         unsafe { (info.si_value().sival_ptr.addr(), info.si_uid(), *libc::__errno_location()) };
     let registers = Registers::of(context);
     for slot in &SLOTS {
-        // On Linux this is an atomic operation, and to unlock at most a call of futex.
+        // This is signal-safe on Linux: `try_lock` is one atomic operation, and unlocking makes at
+        // most one futex call.
         if let Ok(Some(slot @ Slot { sample: None, .. })) = slot.try_lock().as_deref_mut() {
             let length = read_memory(registers.stack_start(), &mut slot.stack).unwrap_or(0);
             slot.sample =
@@ -140,11 +147,13 @@ extern "C" fn interrupted(_: c_int, info: *mut libc::siginfo_t, context: *mut c_
             break;
         }
     }
-    // SAFETY: as above. What was interrupted may be about to read it.
+    // SAFETY: `errno` is thread-local. It is restored because the interrupted code may be about to
+    // read it.
     unsafe { *libc::__errno_location() = errno };
 }
 
-/// Copies memory of this process, up to the first page that cannot be read. Returns how many bytes.
+/// Copies this process's memory from `address`, stopping at the first unreadable page. Returns the
+/// number of bytes copied.
 pub fn read_memory(address: u64, into: &mut [u8]) -> io::Result<usize> {
     let to = libc::iovec { iov_base: into.as_mut_ptr().cast(), iov_len: into.len() };
     let from = libc::iovec { iov_base: address as *mut c_void, iov_len: into.len() };

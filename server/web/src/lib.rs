@@ -1,6 +1,7 @@
-//! HTTP as far as a node speaks it on its own port: one GET for each connection, for metrics or for the page.
+//! The minimal HTTP that a node serves on its client port: one request per connection, for metrics
+//! or the dashboard.
 //!
-//! Deliberately absent: sockets, clocks, users, and where the figures come from.
+//! This crate has no sockets, clocks or users, and does not collect the statistics it formats.
 
 #![forbid(unsafe_code)]
 

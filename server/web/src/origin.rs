@@ -1,22 +1,28 @@
-//! Whether a request may come from a page of another site, through the browser of somebody who can reach this node.
+//! Rejects requests that another website could send through the browser of someone who can reach
+//! this node.
 //!
-//! Such a page has three ways. It can point its own name at this address (DNS rebinding), and is then of the same origin for the
-//! browser: so `Host` must be an address, or a name that the operator has given. It can fetch, which shows in `Origin` or
-//! `Sec-Fetch-Site`. And it can embed, as an image say, which over plain HTTP need not show at all: then the headers of the response keep
-//! that from the page, and what does more than read wants a header that nothing embedded has.
+//! There are three kinds of such requests:
+//!
+//! - DNS rebinding: the site points its own name at this address and becomes same-origin. So `Host`
+//!   must be an IP address or a name that the operator configured.
+//! - `fetch`, which the `Origin` or `Sec-Fetch-Site` header reveals.
+//! - Embedding, for example as an image, which may be undetectable over plain HTTP. The response
+//!   headers hide the result from the site, and requests with side effects need a header that
+//!   embedded resources cannot send.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use crate::request::{Request, Resource};
 use crate::response::{Refusal, Status};
 
-/// `hosts`: the names of this node; `*.example.org` stands for all that end so.
+/// Returns 403 Forbidden if the request may come from another site. `hosts` are the node's allowed
+/// names, in which `*.example.org` matches any subdomain.
 pub fn check(request: &Request, resource: Resource, hosts: &[String]) -> Result<(), Refusal> {
     let refuse = |text: &str| Err(Refusal::new(Status::Forbidden, text));
     if request.host.as_ref().is_some_and(|host| !is_own(without_port(host), hosts)) {
         return refuse(
-            "This node does not know the name in the header Host. Use its address, or add the name to \
-             the directive http-hosts.",
+            "Unknown name in the Host header. Use the node's IP address, or add the name to \
+             the http-hosts directive.",
         );
     }
     let is_other = |url: &String| {
@@ -25,12 +31,12 @@ pub fn check(request: &Request, resource: Resource, hosts: &[String]) -> Result<
     };
     let is_led_here = request.referer.as_ref().is_some_and(is_other)
         || !matches!(request.fetch_site.as_deref(), None | Some("same-origin" | "none"));
-    // A link may lead to the page, which is the same for all nodes and shows in no frame.
+    // Allow links to the dashboard: its HTML is the same on every node and cannot be framed.
     if request.origin.as_ref().is_some_and(is_other) || is_led_here && resource != Resource::Page {
-        return refuse("Pages of other sites are not answered.");
+        return refuse("Cross-site requests are not allowed.");
     }
     if matches!(resource, Resource::Profile { .. }) && !request.is_deliberate {
-        return refuse("A request for a profile needs the header 'X-Ringfort: 1'.");
+        return refuse("A profile request requires the header 'X-Ringfort: 1'.");
     }
     Ok(())
 }
@@ -53,7 +59,8 @@ fn without_port(host: &str) -> &str {
     parts.map_or(host, |(name, _)| name)
 }
 
-/// Host and port. The scheme may be either: a reverse proxy can add TLS.
+/// Returns the host and port of a URL. Both `http` and `https` are accepted, because a reverse
+/// proxy may add TLS.
 fn authority_of(url: &str) -> Option<&str> {
     url.strip_prefix("http://").or(url.strip_prefix("https://"))?.split('/').next()
 }
@@ -70,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn only_addresses_and_given_names_are_ours() {
+    fn host_must_be_an_address_or_a_configured_name() {
         let is_ours = |host: &str| is_answered("/", &[&format!("Host: {host}")]);
         for host in
             ["127.0.0.1:1", "[::1]", "[::1]:1", "LOCALHOST", "cache.example.:1", "a.fleet.example"]
@@ -90,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn other_sites_may_link_to_the_page_and_nothing_else() {
+    fn other_sites_may_only_link_to_the_dashboard() {
         for (header, page, figures) in [
             ("Origin: http://localhost:1", true, true),
             ("Origin: http://localhost:2", false, false),
@@ -109,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_an_image_of_another_site_starts_no_profile() {
+    fn profile_requires_the_custom_header() {
         assert!(!is_answered("/profile", &["Host: localhost"]));
     }
 }

@@ -1,24 +1,25 @@
-//! The first bytes of a connection: whether they are HTTP (RFC 9112), and what they ask for.
+//! Detects whether a connection starts with an HTTP request (RFC 9112), and parses it.
 
 use base64ct::{Base64, Encoding};
 
 use crate::response::{Refusal, Status};
 
-/// Of the request line and all headers. Browsers send the cookies of every port of a host.
+/// The maximum size of the request line and headers. It is generous because browsers send the
+/// cookies of all ports of a host.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 const HEADERS_MAX: usize = 100;
 
-/// Methods that are not served. None is a command. For any other method a browser asks with OPTIONS
-/// first.
+/// HTTP methods that are recognized but not served. None of them is a Redis command. For any method
+/// not listed, a browser sends an OPTIONS preflight first.
 const OTHER_METHODS: [&str; 7] = ["POST", "PUT", "DELETE", "PATCH", "CONNECT", "TRACE", "PRI"];
 
 const PROFILE_SECONDS_DEFAULT: u64 = 5;
 const PROFILE_SECONDS_MAX: u64 = 60;
 
-/// What a connection begins with.
+/// The classification of a connection's first bytes.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Opening {
-    /// Commands, or not a whole line yet.
+    /// Redis commands, or an incomplete first line.
     NoHttp,
     /// A request whose headers are incomplete.
     Partial,
@@ -37,17 +38,17 @@ pub enum Method {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Request {
     target: String,
-    /// `None`: HTTP/1.0, which no browser speaks.
+    /// The `Host` header. It is `None` only for HTTP/1.0, which no browser uses.
     pub(crate) host: Option<String>,
     pub(crate) origin: Option<String>,
     pub(crate) referer: Option<String>,
     pub(crate) fetch_site: Option<String>,
-    /// It has the header `X-Ringfort`.
+    /// Whether the request has the `X-Ringfort` header.
     pub(crate) is_deliberate: bool,
     pub credentials: Option<Credentials>,
 }
 
-/// Of Basic authentication (RFC 7617).
+/// The user name and password of Basic authentication (RFC 7617).
 #[derive(Debug, PartialEq, Eq)]
 pub struct Credentials {
     pub user: Vec<u8>,
@@ -57,7 +58,7 @@ pub struct Credentials {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resource {
     Page,
-    /// What the page shows.
+    /// The JSON data that the dashboard displays.
     State,
     Metrics,
     Profile {
@@ -81,14 +82,15 @@ pub fn opening(bytes: &[u8]) -> Opening {
         Ok(httparse::Status::Partial) if head.len() < HEAD_BYTES_MAX => return Opening::Partial,
         Ok(httparse::Status::Partial) | Err(httparse::Error::TooManyHeaders) => Err(Refusal::new(
             Status::HeadersTooLarge,
-            format!("A request may have {HEAD_BYTES_MAX} bytes and {HEADERS_MAX} headers."),
+            format!("A request may have at most {HEAD_BYTES_MAX} bytes and {HEADERS_MAX} headers."),
         )),
         Err(error) => Err(malformed(format!("The request is malformed: {error}."))),
     };
     Opening::Request(method, request)
 }
 
-/// The first word of a request line. As an inline command such a GET would have an argument too many, so no command is lost.
+/// Returns the method if `head` starts with an HTTP request line. As an inline command such a GET
+/// would have too many arguments, so no valid GET is mistaken for HTTP.
 fn method_of(head: &[u8]) -> Option<&str> {
     let line = &head[..head.iter().position(|byte| *byte == b'\n')?];
     let mut words = line.trim_ascii_end().split(|byte| *byte == b' ');
@@ -108,15 +110,15 @@ impl Request {
             let mut all = parsed.headers.iter().filter(|it| it.name.eq_ignore_ascii_case(name));
             match (all.next(), all.next()) {
                 (one, None) => Ok(one.map(|it| String::from_utf8_lossy(it.value).into_owned())),
-                _ => Err(malformed(format!("The header {name} is there twice."))),
+                _ => Err(malformed(format!("Duplicate {name} header."))),
             }
         };
         let host = header("Host")?;
         if host.is_none() && parsed.version != Some(0) {
-            return Err(malformed("The header Host is missing."));
+            return Err(malformed("Missing Host header."));
         }
         let target = match (parsed.method, parsed.path) {
-            // This form asks about the server as a whole.
+            // `OPTIONS *` refers to the server as a whole.
             (Some("OPTIONS"), Some("*")) => "/",
             (_, path) => path.unwrap_or_default(),
         };
@@ -146,16 +148,17 @@ impl Request {
                 let given = query.split('&').find_map(|pair| pair.strip_prefix("seconds="));
                 match given.map_or(Ok(PROFILE_SECONDS_DEFAULT), str::parse) {
                     Ok(seconds @ 1..=PROFILE_SECONDS_MAX) => Ok(Resource::Profile { seconds }),
-                    _ => Err(malformed(format!("seconds must be 1 to {PROFILE_SECONDS_MAX}."))),
+                    _ => Err(malformed(format!("seconds must be between 1 and {PROFILE_SECONDS_MAX}."))),
                 }
             }
-            _ => Err(Refusal::new(Status::NotFound, "There are /, /metrics and /profile.")),
+            _ => Err(Refusal::new(Status::NotFound, "Not found. Try /, /metrics or /profile.")),
         }
     }
 }
 
 impl Credentials {
-    /// `None`: also for other schemes, which may be meant for a reverse proxy.
+    /// Parses an `Authorization` header. Returns `None` if it is malformed or uses a scheme other
+    /// than Basic, which may be meant for a reverse proxy.
     fn of(authorization: &str) -> Option<Credentials> {
         let is_basic = |(scheme, _): &(&str, &str)| scheme.eq_ignore_ascii_case("basic");
         let (_, encoded) = authorization.split_once(' ').filter(is_basic)?;
@@ -195,7 +198,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_request_is_taken_only_when_it_is_whole() {
+    fn request_is_parsed_only_when_complete() {
         let whole = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n";
         for length in 0..whole.len() {
             let expected = if length < 16 { Opening::NoHttp } else { Opening::Partial };
@@ -222,7 +225,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_profile_takes_a_bounded_time() {
+    fn profile_duration_is_bounded() {
         let resource = |target| get(target, &["Host: a"]).unwrap().resource().ok();
         assert_eq!(resource("/profile?x&seconds=60"), Some(Resource::Profile { seconds: 60 }));
         for target in ["/profile?seconds=0", "/profile?seconds=61", "/profile?seconds=x"] {
@@ -232,7 +235,7 @@ pub(crate) mod tests {
 
     proptest! {
         #[test]
-        fn nothing_behind_a_request_line_is_taken_for_commands(
+        fn bytes_after_a_request_line_are_never_commands(
             lines in "((Host|Origin|Referer|Authorization): (Basic |http://|\\[)?.{0,12}\r\n){0,4}(\r\n)?",
             rest: Vec<u8>,
         ) {

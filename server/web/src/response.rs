@@ -1,4 +1,4 @@
-//! Responses. Each is the last of its connection, and tells browsers to keep it from other sites.
+//! HTTP responses. Each one closes its connection and has headers that hide it from other sites.
 
 use crate::page;
 use crate::request::Method;
@@ -22,7 +22,7 @@ pub enum Media {
     Page,
 }
 
-/// Why a request is not answered, in words for who has sent it.
+/// A rejected request: its HTTP status and a message for the client.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Refusal {
     pub status: Status,
@@ -50,7 +50,7 @@ pub fn options() -> String {
     format!("{}\r\nAllow: GET, HEAD, OPTIONS\r\n\r\n", head.trim_end())
 }
 
-/// All that stands before the body.
+/// Returns the status line and headers of a response.
 pub fn head(status: Status, media: Media, body_bytes: usize) -> String {
     let status = match status {
         Status::Ok => "200 OK",

@@ -1,5 +1,5 @@
-//! `bind`: the addresses to listen on. `-` before one means that it need not exist on this machine, `*` is
-//! every address of its family; an address with a colon is IPv6.
+//! `bind`: the addresses to listen on. A leading `-` makes an address optional, `*` means all
+//! addresses of its family, and an address with a colon is IPv6.
 
 use ringfort_server::listeners::Host;
 
@@ -9,7 +9,7 @@ use crate::config::quote;
 
 const ADDRESSES_MAX: usize = 16;
 
-/// No address at all means not to listen on TCP.
+/// The addresses of `bind`. An empty list disables TCP listeners.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Bind(Vec<Text>);
 
@@ -74,7 +74,8 @@ mod tests {
         assert_eq!(addresses, [("127.0.0.1".to_owned(), false), ("::1".to_owned(), true)]);
     }
 
-    /// Rewriting wrote addresses as they came, so a line feed in one began a line of its own in the file.
+    /// Regression: CONFIG REWRITE escapes a newline in an address, so that it cannot inject a line
+    /// into the file.
     #[test]
     fn an_address_cannot_begin_a_new_line_in_the_file() {
         let bind = parse(&["127.0.0.1", "::1\nport 7"]).unwrap();

@@ -1,4 +1,4 @@
-//! Enumerations: one word out of a list. A variant may have several words; CONFIG GET shows its first.
+//! Enumerated directive values. A variant may have several spellings; CONFIG GET shows the first.
 
 use crate::config::directive::{Kind, Reason, Setting};
 
@@ -30,7 +30,7 @@ macro_rules! choices {
                 )*
             ];
 
-            /// The word for this choice.
+            /// Returns the canonical spelling of this value.
             pub fn word(self) -> &'static str {
                 match self {
                     $name::$first => $first_word,
@@ -88,7 +88,7 @@ choices! {
         Local7 = "local7",
     }
 
-    /// What is logged, from everything to nothing.
+    /// The values of `loglevel`, from most to least verbose.
     pub enum LogLevel {
         Debug = "debug",
         Verbose = "verbose",
@@ -97,14 +97,14 @@ choices! {
         Nothing = "nothing",
     }
 
-    /// Whether metrics and the page are served.
+    /// Whether metrics and the dashboard are served over HTTP.
     pub enum HttpEnabled {
         Auto = "auto",
         Yes = "yes",
         No = "no",
     }
 
-    /// Who started the node and wants to hear when it is ready.
+    /// The service manager to notify when the node is ready.
     pub enum Supervised {
         Upstart = "upstart",
         Systemd = "systemd",
@@ -153,7 +153,7 @@ choices! {
         Clients = "clients",
     }
 
-    /// Who may use a dangerous feature.
+    /// Which clients may use a dangerous feature: none, all, or only local ones.
     pub enum Allowed {
         No = "no",
         Yes = "yes",
@@ -172,15 +172,15 @@ choices! {
         PanicOnReplicas = "panic-on-replicas",
     }
 
-    /// Whether commands of one connection for different shards may overlap.
+    /// The values of the deprecated `pipeline-order` directive, which has no effect.
     pub enum PipelineOrder {
         Strict = "strict",
         Relaxed = "relaxed",
     }
 
-    /// The oldest reader that a written RDB must suit.
+    /// The oldest server version that must be able to read the RDB files this node writes.
     pub enum RdbCompat {
-        /// Decided per taker, Redis 7.0 when nothing is known of it.
+        /// Chosen per sink; Redis 7.0 if the sink's version is unknown.
         Auto = "auto",
         /// Redis 5 and 6.
         Nine = "9",
@@ -188,7 +188,8 @@ choices! {
 }
 
 impl Allowed {
-    /// Whether a client may, given that it connected through loopback or a Unix socket or not.
+    /// Whether a client may use the feature. `local_client` is true for loopback and Unix socket
+    /// connections.
     pub fn allows(self, local_client: bool) -> bool {
         match self {
             Allowed::No => false,
@@ -208,14 +209,14 @@ mod tests {
     }
 
     #[test]
-    fn words_match_in_any_case_and_show_the_first() {
+    fn values_are_case_insensitive_and_shown_canonically() {
         assert_eq!(parse(&["NoEviction"]), Ok(EvictionPolicy::NoEviction));
         assert_eq!(parse(&["relative"]), Ok(OomScoreAdj::Relative));
         assert_eq!(OomScoreAdj::Relative.show(&Kind::Own), b"yes");
     }
 
     #[test]
-    fn other_words_get_the_list() {
+    fn invalid_value_error_lists_the_choices() {
         let reason = "argument(s) must be one of the following: no, yes, relative, absolute";
         assert_eq!(parse::<OomScoreAdj>(&["maybe"]), Err(reason.into()));
         assert!(parse::<LogLevel>(&["debug", "verbose"]).is_err());

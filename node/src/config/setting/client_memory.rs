@@ -1,4 +1,4 @@
-//! `maxmemory-clients`: bytes, or a share of `maxmemory`.
+//! `maxmemory-clients`: bytes, or a percentage of `maxmemory`.
 
 use super::number::{memory_in_file, parse_memory};
 use crate::config::directive::{Kind, Line, Reason, Setting};
@@ -6,14 +6,14 @@ use ringfort_core::text::number::parse_integer;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClientMemory {
-    /// Zero is no limit.
+    /// A limit in bytes; 0 means no limit.
     Bytes(u64),
     PercentOfMaxmemory(u8),
 }
 
 impl ClientMemory {
-    /// The limit in bytes; zero is none. With less than a certain amount nobody could talk to the node any more, not
-    /// even to set another limit.
+    /// Returns the limit in bytes, or 0 for no limit. A limit is raised to at least 128 KiB,
+    /// because with less no client could stay connected, not even to change it.
     pub fn limit_bytes(self, maxmemory_bytes: u64) -> u64 {
         const LEAST: u64 = 128 << 10;
         let bytes = match self {
@@ -52,7 +52,7 @@ impl Setting for ClientMemory {
 
     fn show(&self, _: &Kind) -> Vec<u8> {
         match self {
-            // Zero percent is no limit, as zero bytes is, and shows the same.
+            // Both 0% and 0 bytes mean no limit, and both are shown as 0.
             ClientMemory::Bytes(0) | ClientMemory::PercentOfMaxmemory(0) => b"0".to_vec(),
             ClientMemory::Bytes(bytes) => bytes.to_string().into_bytes(),
             ClientMemory::PercentOfMaxmemory(percent) => format!("{percent}%").into_bytes(),
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn percents_and_bytes_are_told_apart() {
+    fn parses_percentages_and_bytes() {
         assert_eq!(parse("20%"), Ok(ClientMemory::PercentOfMaxmemory(20)));
         assert_eq!(parse("1mb"), Ok(ClientMemory::Bytes(1 << 20)));
         assert_eq!(ClientMemory::PercentOfMaxmemory(20).limit_bytes(10 << 20), 2 << 20);

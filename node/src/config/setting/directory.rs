@@ -1,7 +1,7 @@
-//! `dir`: an existing directory, always kept as an absolute path.
+//! `dir`: an existing directory, stored as an absolute path.
 //!
-//! A relative path counts from the `dir` in force before (at first the directory the node was started in), as
-//! it would if every `dir` were entered at once. Nothing here changes the process's directory.
+//! A relative path is resolved against the previous `dir` (initially the startup directory), as if
+//! each `dir` line changed directory immediately. This module never changes the working directory.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -24,7 +24,7 @@ impl Directory {
 impl Setting for Directory {
     fn parse(current: &Self, _: &Kind, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
         let path = current.0.join(OsStr::from_bytes(&words[0]));
-        // Asking for what is inside tells a file from a directory and checks the right to enter it.
+        // A stat of `path/.` verifies that the path is a directory and that it may be entered.
         let entered = if words[0].is_empty() {
             Err(std::io::Error::from_raw_os_error(libc::ENOENT))
         } else {

@@ -1,4 +1,4 @@
-//! `http-hosts`: names of hosts, and domains as `*.example.org`.
+//! `http-hosts`: host names, and wildcard domains such as `*.example.org`.
 
 use crate::config::directive::{Kind, Line, Reason, Setting};
 
@@ -15,7 +15,7 @@ impl Setting for HostNames {
         };
         if !text.split_whitespace().all(is_name) {
             return Err(
-                "must be names without a port, as cache.example.org or *.example.org".into()
+                "must be host names without a port, such as cache.example.org or *.example.org".into()
             );
         }
         Ok(HostNames(text.split_whitespace().map(str::to_owned).collect()))
@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_star_stands_only_for_the_hosts_of_a_domain() {
+    fn wildcard_is_valid_only_as_a_subdomain_prefix() {
         let parse =
             |word: &str| HostNames::parse(&HostNames::default(), &Kind::Own, &[word.into()], false);
         assert_eq!(parse("a_1 *.b.example").unwrap().0, ["a_1", "*.b.example"]);

@@ -24,7 +24,7 @@ impl KeyspaceEvents {
     pub const KEY_MISS: u16 = 1 << 11;
     pub const MODULE: u16 = 1 << 13;
     pub const NEW: u16 = 1 << 14;
-    /// What `A` stands for: all but the misses and new keys.
+    /// The classes that `A` selects: all except key misses and new keys.
     pub const ALL: u16 = Self::GENERIC
         | Self::STRING
         | Self::LIST
@@ -59,7 +59,7 @@ impl KeyspaceEvents {
         self.0 & classes == classes
     }
 
-    /// The letters for exactly these classes.
+    /// Returns the flag letters that select exactly these classes.
     fn letters(self) -> Vec<u8> {
         let whole = self.contains(Self::ALL);
         let mut letters = if whole { b"A".to_vec() } else { Vec::new() };
@@ -86,7 +86,7 @@ impl Setting for KeyspaceEvents {
 
     fn show(&self, _: &Kind) -> Vec<u8> {
         let mut letters = self.letters();
-        // Redis does not show n beside A, and clients compare what it shows.
+        // Redis omits `n` when `A` is set, and clients compare against its output.
         if self.contains(Self::ALL) {
             letters.retain(|letter| *letter != b'n');
         }
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rewritten_file_keeps_new_beside_all() {
+    fn rewrite_keeps_flag_n_together_with_flag_a() {
         let none = KeyspaceEvents::default();
         let events = KeyspaceEvents(KeyspaceEvents::ALL | KeyspaceEvents::NEW);
         let lines = events.lines(&Kind::Own, "notify-keyspace-events", &none);

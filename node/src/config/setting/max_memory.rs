@@ -13,7 +13,7 @@ pub struct MaxMemory {
 }
 
 impl MaxMemory {
-    /// The limit; zero is no limit.
+    /// The limit in bytes; 0 means no limit.
     pub fn bytes(self) -> u64 {
         self.bytes
     }
@@ -49,7 +49,7 @@ impl Setting for MaxMemory {
         self.bytes.show(kind)
     }
 
-    /// Keeps a percentage, so that the next start follows a resized container.
+    /// Writes a percentage as a percentage, so that the next startup adapts to a resized container.
     fn lines(&self, _: &Kind, name: &str, default: &Self) -> Vec<Line> {
         let value = match self.percent {
             Some(percent) => format!("{percent}%"),

@@ -1,4 +1,4 @@
-//! The types that values of directives have, each with how it is written and shown.
+//! The value types of directives, each with its parsing and formatting.
 
 mod bind;
 mod choice;
@@ -33,7 +33,7 @@ pub use text::{Secret, Text};
 
 pub(super) use text::check;
 
-/// `text` as a number the way C's `strtoll` reads a whole word: a sign and leading zeros are fine.
+/// Parses an integer like C's `strtoll` on a whole word: a sign and leading zeros are allowed.
 fn loose_integer(text: &[u8]) -> Option<i64> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }

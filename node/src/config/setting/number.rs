@@ -1,4 +1,4 @@
-//! yes/no, and numbers with a range and a unit.
+//! Boolean (yes/no) values, and numbers with a range and a unit.
 
 use crate::config::directive::{Kind, Line, Reason, Setting, Unit};
 use ringfort_core::text::number::parse_integer;
@@ -22,7 +22,7 @@ macro_rules! number_settings {
         impl Setting for $type {
             fn parse(_: &Self, kind: &Kind, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
                 let value = parse_number(kind, &words[0])?;
-                Ok(<$type>::try_from(value).expect("the row's range fits the field's type"))
+                Ok(<$type>::try_from(value).expect("the directive's range fits the field's type"))
             }
 
             fn show(&self, kind: &Kind) -> Vec<u8> {
@@ -40,7 +40,7 @@ number_settings!(u16, u32, i32, i64, u64);
 
 fn parse_number(kind: &Kind, word: &[u8]) -> Result<i128, Reason> {
     let Kind::Number { min, max, unit } = *kind else {
-        unreachable!("a number's row says its range");
+        unreachable!("a numeric directive declares its range");
     };
     let value = match unit {
         Unit::Plain => {
@@ -76,8 +76,8 @@ fn number_in_file(kind: &Kind, value: i128) -> String {
     }
 }
 
-/// The bytes that a number with an optional unit means: `700mb`, `1g`. `None` unless it is one. Digits alone
-/// beyond 64 bits count as the largest 64-bit number, so that a range check refuses them.
+/// Parses a size with an optional unit, such as `700mb` or `1g`, into bytes. Returns `None` if it
+/// is malformed. The digits saturate at `u64::MAX`, so that the range check rejects larger numbers.
 pub(super) fn parse_memory(word: &[u8]) -> Option<i128> {
     let digits = word.iter().take_while(|byte| byte.is_ascii_digit()).count();
     let (digits, unit) = word.split_at(digits);
@@ -91,7 +91,7 @@ pub(super) fn parse_memory(word: &[u8]) -> Option<i128> {
         b"gb" => 1 << 30,
         _ => return None,
     };
-    // 127 digits is where Redis stops calling it a number. No digits at all count as zero there.
+    // Like Redis, reject more than 127 digits and treat no digits as zero.
     if digits.len() > 127 {
         return None;
     }
@@ -101,7 +101,7 @@ pub(super) fn parse_memory(word: &[u8]) -> Option<i128> {
     Some(i128::from(value) * factor)
 }
 
-/// `bytes` in the largest unit that loses nothing.
+/// Formats `bytes` in the largest binary unit that represents it exactly.
 pub(super) fn memory_in_file(bytes: i128) -> String {
     for (shift, unit) in [(30, "gb"), (20, "mb"), (10, "kb")] {
         if bytes != 0 && bytes % (1 << shift) == 0 {

@@ -4,17 +4,17 @@ use super::loose_integer;
 use super::number::{memory_in_file, parse_memory};
 use crate::config::directive::{Kind, Line, Reason, Setting};
 
-/// Zero is no limit.
+/// The output buffer limits of one client class; 0 means no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct OutputLimit {
-    /// Beyond this the client is closed at once.
+    /// A client whose output exceeds this is disconnected immediately.
     pub hard_bytes: u64,
-    /// Beyond this for `soft_seconds` in a row the client is closed.
+    /// A client whose output exceeds this continuously for `soft_seconds` is disconnected.
     pub soft_bytes: u64,
     pub soft_seconds: u32,
 }
 
-/// One limit per class; a directive changes the classes that it names.
+/// The limits of all client classes. A directive changes only the classes that it names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct OutputLimits {
     pub normal: OutputLimit,
@@ -57,7 +57,7 @@ impl Setting for OutputLimits {
         Ok(limits)
     }
 
-    /// The replicas' class has its older name here, which clients look for.
+    /// Shows the replica class as `slave`, which clients expect.
     fn show(&self, _: &Kind) -> Vec<u8> {
         let class = |name, limit: &OutputLimit| {
             let OutputLimit { hard_bytes, soft_bytes, soft_seconds } = limit;

@@ -7,7 +7,7 @@ use ringfort_core::text::number::parse_double;
 pub struct Percentiles(pub Vec<f64>);
 
 impl Percentiles {
-    /// A percentile as INFO and CONFIG GET write it: at most six decimals, none for nothing.
+    /// Formats a percentile for INFO and CONFIG GET: at most six decimals, without trailing zeros.
     pub fn text(percentile: f64) -> String {
         let text = format!("{percentile:.6}");
         text.trim_end_matches('0').trim_end_matches('.').to_owned()
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn values_beyond_a_hundred_or_no_numbers_are_refused() {
+    fn out_of_range_and_non_numeric_values_are_rejected() {
         for word in ["101", "-1", "x", "nan", "inf"] {
             let words = [word.into()];
             assert!(

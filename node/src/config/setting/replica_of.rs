@@ -1,4 +1,4 @@
-//! `replicaof`: the primary to follow, or none.
+//! `replicaof`: the primary to replicate from, if any.
 
 use super::{Text, loose_integer};
 use crate::config::directive::{Kind, Line, Reason, Setting};
@@ -10,7 +10,7 @@ pub struct ReplicaOf(pub Option<(Text, u16)>);
 impl Setting for ReplicaOf {
     fn parse(_: &Self, _: &Kind, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
         match words {
-            // What the default is written as: no primary.
+            // The empty default means no primary.
             [only] if only.is_empty() => Ok(ReplicaOf(None)),
             [no, one] if no.eq_ignore_ascii_case(b"no") && one.eq_ignore_ascii_case(b"one") => {
                 Ok(ReplicaOf(None))

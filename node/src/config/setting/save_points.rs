@@ -1,4 +1,5 @@
-//! `save`: after how many seconds with how many changes a snapshot is taken.
+//! `save`: the save points, each a number of seconds and of changes after which a snapshot is
+//! taken.
 
 use super::loose_integer;
 use crate::config::directive::{Kind, Line, Reason, Setting};
@@ -9,7 +10,8 @@ pub struct SavePoint {
     pub changes: i64,
 }
 
-/// The first `save` of a start replaces the defaults, further ones add to it, `save ""` clears.
+/// The configured save points. At startup the first `save` line replaces the defaults, later lines
+/// append, and `save ""` clears the list.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SavePoints(pub Vec<SavePoint>);
 
@@ -38,7 +40,7 @@ impl Setting for SavePoints {
         points.collect::<Vec<_>>().join(" ").into_bytes()
     }
 
-    /// Always written: a file without `save` means the defaults.
+    /// Always writes a line, because a file without `save` would restore the defaults.
     fn lines(&self, _: &Kind, name: &str, _: &Self) -> Vec<Line> {
         if self.0.is_empty() {
             return vec![Line::new(name, b"\"\"", true)];
@@ -60,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn points_add_up_until_cleared() {
+    fn save_points_accumulate_until_cleared() {
         let first = parse(&SavePoints::default(), "900 1", false).unwrap();
         let both = parse(&first, "60 5 10 0", true).unwrap();
         assert_eq!(both.show(&Kind::Own), b"900 1 60 5 10 0");

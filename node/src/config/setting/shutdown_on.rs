@@ -6,24 +6,25 @@ use ringfort_core::resp::args::Args;
 use super::choice::not_one_of;
 use crate::config::directive::{Kind, Reason, Setting};
 
-/// `default` is none of them.
+/// The options of a shutdown. The value `default` sets none of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ShutdownOn {
     pub save: bool,
     pub nosave: bool,
     pub now: bool,
     pub force: bool,
-    /// Not if the cluster needs this node's vote.
+    /// Refuse to shut down if the cluster needs this node's vote.
     pub safe: bool,
-    /// A replica is to take over.
+    /// Fail over to a replica before shutting down.
     pub failover: bool,
 }
 
-/// The answer to SHUTDOWN ABORT where there is nothing to abort.
+/// The reply to SHUTDOWN ABORT when no shutdown is in progress.
 pub const NO_SHUTDOWN: Error = Error::new("ERR No shutdown in progress.");
 
 impl ShutdownOn {
-    /// SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [SAFE] [FAILOVER] [ABORT]. `None`: ABORT.
+    /// Parses `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [SAFE] [FAILOVER] [ABORT]`. Returns `None`
+    /// for ABORT.
     pub fn asked(args: &Args) -> Result<Option<ShutdownOn>, Error> {
         let (mut how, mut abort) = (ShutdownOn::default(), false);
         for at in 1..args.len() {
@@ -95,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_combine_but_for_save_and_nosave() {
+    fn flags_combine_except_save_with_nosave() {
         assert_eq!(parse("now SAVE").unwrap().show(&Kind::Own), b"save now");
         assert_eq!(parse("failover safe").unwrap().show(&Kind::Own), b"safe failover");
         assert_eq!(parse("default").unwrap().show(&Kind::Own), b"default");

@@ -1,4 +1,4 @@
-//! Text values and passwords, and the checks that some of them need.
+//! Text and password values, and validators for text directives.
 
 use crate::config::directive::{Kind, Line, Reason, Setting};
 use crate::config::quote::quote_into;
@@ -23,7 +23,7 @@ impl Text {
         Path::new(OsStr::from_bytes(&self.0))
     }
 
-    /// The text if one is set.
+    /// Returns the text, or `None` if it is empty.
     pub fn as_option(&self) -> Option<&[u8]> {
         (!self.0.is_empty()).then_some(&*self.0)
     }
@@ -100,7 +100,7 @@ impl Setting for Secret {
     }
 }
 
-/// What a text must look like, for the rows that ask.
+/// Validators for directives whose text has a restricted format.
 pub mod check {
     use ringfort_cluster::announce::{HOST_NAME_BYTES_MAX, IP_BYTES_MAX, is_host_name, is_name};
 
@@ -137,7 +137,7 @@ pub mod check {
         !name.iter().any(|byte| matches!(byte, b'/' | b'\\'))
     }
 
-    /// Whether a text passes a test that only text can pass.
+    /// Whether `name` is valid UTF-8 and passes `test`.
     fn passes(name: &[u8], test: fn(&str) -> bool) -> bool {
         std::str::from_utf8(name).is_ok_and(test)
     }
@@ -159,7 +159,7 @@ pub mod check {
         Err("Announced human node name contained invalid character".into())
     }
 
-    /// An address or a host name.
+    /// Validates `cluster-announce-ip`, which may be an address or a host name.
     pub fn announced_ip(name: &[u8]) -> Result<(), Reason> {
         if name.len() > IP_BYTES_MAX {
             return Err("cluster-announce-ip is too long".into());
@@ -170,7 +170,7 @@ pub mod check {
         Err("cluster-announce-ip contains invalid character".into())
     }
 
-    /// What would end its field in nodes.conf must not be in it.
+    /// Rejects characters that would end the zone's field in `nodes.conf`.
     pub fn availability_zone(name: &[u8]) -> Result<(), Reason> {
         if std::str::from_utf8(name).is_ok_and(ringfort_cluster::announce::is_name) {
             return Ok(());
@@ -186,7 +186,7 @@ pub mod check {
         Err("Invalid IPv4 address".into())
     }
 
-    /// Braces must pair up around known variables.
+    /// Validates `proc-title-template`: braces must be balanced and enclose known variables.
     pub fn proc_title_template(template: &[u8]) -> Result<(), Reason> {
         const VARIABLES: [&[u8]; 7] = [
             b"title",
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn process_titles_know_their_variables() {
+    fn process_title_template_accepts_only_known_variables() {
         assert!(check::proc_title_template(b"{title} {listen-addr} x").is_ok());
         assert!(check::proc_title_template(b"{foo}").is_err());
         assert!(check::proc_title_template(b"{title").is_err());

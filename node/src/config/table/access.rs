@@ -1,4 +1,4 @@
-//! Who may do what.
+//! Access control directives.
 
 use crate::config::directive::*;
 use crate::config::setting::{AclPubsubDefault, Allowed, Secret, Text};
@@ -6,13 +6,13 @@ use crate::config::setting::{AclPubsubDefault, Allowed, Secret, Text};
 directives! {
     /// Passwords, protected mode, users, dangerous commands.
     pub struct Access in access {
-        /// Without a password, refuse clients that are not local.
+        /// If no password is set, accept only local clients.
         protected_mode: bool = "protected-mode", Kind::Own, 0, "yes";
         /// The password of the default user.
         requirepass: Secret = "requirepass", OPTIONAL_TEXT, SENSITIVE, "";
-        /// The file of the [users](access.md), in place of lines with `user`.
+        /// A file that defines the [users](access.md), instead of `user` lines.
         aclfile: Text = "aclfile", TEXT, IMMUTABLE, "";
-        /// `allchannels`: new users may use all channels, as in Redis 6.
+        /// With `allchannels`, new users may access all channels, as in Redis 6.
         acl_pubsub_default: AclPubsubDefault = "acl-pubsub-default", Kind::Own, 0, "resetchannels";
         acllog_max_len: i64 = "acllog-max-len", number(0, LONG_MAX), 0, "128";
         enable_protected_configs: Allowed = "enable-protected-configs", Kind::Own, IMMUTABLE, "no";

@@ -4,10 +4,10 @@ use crate::config::directive::*;
 use crate::config::setting::{ClientMemory, OutputLimits};
 
 directives! {
-    /// How many clients, how long idle, how much each may hold.
+    /// Limits on the number of clients, their idle time and their memory.
     pub struct Clients in clients {
         maxclients: u32 = "maxclients", number(1, UINT_MAX), 0, "10000";
-        /// Close a client that has sent and received nothing for this many seconds; 0 disables it.
+        /// Disconnect a client that is idle for this many seconds; 0 disables the timeout.
         timeout_seconds: u32 = "timeout", number(0, INT_MAX), 0, "0";
         client_query_buffer_limit_bytes: i64 = "client-query-buffer-limit", memory(1 << 20, LONG_MAX), 0, "1gb";
         client_output_buffer_limit: OutputLimits = "client-output-buffer-limit", Kind::Own, MULTI,

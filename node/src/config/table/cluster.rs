@@ -1,15 +1,16 @@
-//! The cluster.
+//! Cluster directives.
 
 use crate::config::directive::*;
 use crate::config::setting::{EndpointType, Text, check};
 
 directives! {
-    /// Membership, failover, what is announced.
+    /// Cluster membership, failover and announced addresses.
     pub struct Cluster in cluster {
         cluster_enabled: bool = "cluster-enabled", Kind::Own, IMMUTABLE, "no";
         cluster_config_file: Text = "cluster-config-file", TEXT, IMMUTABLE, "nodes.conf";
         cluster_port: u16 = "cluster-port", number(0, 65535), IMMUTABLE, "0";
-        /// Ours: a port for each core, after the node's own, where cluster clients find its slots.
+        /// Ringfort only. Give each worker its own port, following the node's port, and direct
+        /// cluster clients there for that worker's slots.
         cluster_shard_ports: bool = "cluster-shard-ports", Kind::Own, IMMUTABLE, "no";
         cluster_node_timeout_ms: i64 = "cluster-node-timeout", number(0, LONG_MAX), 0, "15000";
         cluster_ping_interval_ms: i64 = "cluster-ping-interval", number(0, LONG_MAX), HIDDEN | INERT, "0";

@@ -1,4 +1,4 @@
-//! Up to which size a collection keeps its compact form. Applied to what is written from then on.
+//! The sizes up to which collections use a compact encoding. A change affects only later writes.
 
 use crate::config::directive::*;
 
@@ -9,7 +9,8 @@ directives! {
             number(0, LONG_MAX), 0, "512";
         hash_max_listpack_value_bytes: i64 = "hash-max-listpack-value" / "hash-max-ziplist-value",
             memory(0, LONG_MAX), 0, "64";
-        /// Entries of one node when positive, else -1 to -5 for 4 kB to 64 kB.
+        /// A positive value limits the entries per list node; -1 to -5 limit its size to 4 kB to 64
+        /// kB.
         list_max_listpack_size: i32 = "list-max-listpack-size" / "list-max-ziplist-size",
             number(INT_MIN, INT_MAX), 0, "-2";
         list_compress_depth: i32 = "list-compress-depth", number(0, INT_MAX), INERT, "0";

@@ -16,13 +16,13 @@ pub mod valkey;
 
 use super::directive::Directive;
 
-/// The rows of each topic, with its heading in the manual.
+/// Returns each topic's heading in the manual and its directives.
 pub fn topics() -> [(&'static str, &'static [Directive]); 13] {
     [
         ("Network", network::DIRECTIVES),
         ("Access", access::DIRECTIVES),
         ("Process", process::DIRECTIVES),
-        ("Cores", sharding::DIRECTIVES),
+        ("Workers", sharding::DIRECTIVES),
         ("Clients", clients::DIRECTIVES),
         ("Memory", memory::DIRECTIVES),
         ("Encodings", encoding::DIRECTIVES),
@@ -31,16 +31,16 @@ pub fn topics() -> [(&'static str, &'static [Directive]); 13] {
         ("Replication", replication::DIRECTIVES),
         ("Cluster", cluster::DIRECTIVES),
         ("TLS", tls::DIRECTIVES),
-        ("Valkey's own", valkey::DIRECTIVES),
+        ("Valkey directives", valkey::DIRECTIVES),
     ]
 }
 
-/// Every row, topic by topic.
+/// Iterates over all directives, topic by topic.
 pub fn directives() -> impl Iterator<Item = &'static Directive> {
     topics().into_iter().flat_map(|(_, rows)| rows)
 }
 
-/// The row with this name or older name, in any case.
+/// Finds a directive by its name or alias, ignoring case.
 pub fn find(name: &[u8]) -> Option<&'static Directive> {
     directives().find(|directive| directive.is_named(name))
 }
@@ -54,7 +54,7 @@ mod tests {
     fn names_are_unique_and_lower_case() {
         let mut seen = HashSet::new();
         for name in directives().flat_map(Directive::names) {
-            assert!(seen.insert(name), "{name} stands twice");
+            assert!(seen.insert(name), "{name} is declared twice");
             assert_eq!(name, name.to_ascii_lowercase());
         }
         assert!(seen.len() > 200);

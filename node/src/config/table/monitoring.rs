@@ -1,4 +1,4 @@
-//! What the node remembers and tells about its own work.
+//! Monitoring directives.
 
 use crate::config::directive::*;
 use crate::config::setting::{HostNames, HttpEnabled, KeyspaceEvents, Percentiles};
@@ -6,20 +6,22 @@ use crate::config::setting::{HostNames, HttpEnabled, KeyspaceEvents, Percentiles
 directives! {
     /// Slow log, latency, keyspace events, metrics.
     pub struct Monitoring in monitoring {
-        /// -1 logs nothing, 0 everything.
+        /// In microseconds; -1 disables the slow log, and 0 logs every command.
         slowlog_log_slower_than_us: i64 = "slowlog-log-slower-than" / "commandlog-execution-slower-than",
             number(-1, LONG_MAX), 0, "10000";
         slowlog_max_len: i64 = "slowlog-max-len" / "commandlog-slow-execution-max-len", number(0, LONG_MAX), 0,
             "128";
-        /// Zero switches the latency monitor off.
+        /// In milliseconds; 0 disables the latency monitor.
         latency_monitor_threshold_ms: i64 = "latency-monitor-threshold", number(0, LONG_MAX), 0, "0";
         latency_tracking: bool = "latency-tracking", Kind::Own, 0, "yes";
         latency_tracking_info_percentiles: Percentiles = "latency-tracking-info-percentiles", Kind::Own, MULTI,
             "50 99 99.9";
         notify_keyspace_events: KeyspaceEvents = "notify-keyspace-events", Kind::Own, 0, "";
-        /// Ours: [metrics and the page](monitoring.md). `auto`: while clients need no password; `yes`: also then, for users who log in.
+        /// Ringfort only. Serve [metrics and the dashboard](monitoring.md). `auto`: only if clients
+        /// need no password. `yes`: always, with authentication if needed.
         http_enabled: HttpEnabled = "http-enabled", Kind::Own, 0, "auto";
-        /// Ours: names by which HTTP may ask for this node, besides addresses, `localhost` and those that it announces.
+        /// Ringfort only. Names accepted in the HTTP `Host` header, in addition to IP addresses,
+        /// `localhost` and the node's announced names.
         http_hosts: HostNames = "http-hosts", Kind::Own, MULTI, "";
     }
 }

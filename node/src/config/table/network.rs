@@ -1,4 +1,4 @@
-//! Where the node listens.
+//! Network directives.
 
 use ringfort_server::listeners::Listen;
 
@@ -9,14 +9,14 @@ directives! {
     /// Addresses, ports and socket options.
     pub struct Network in network {
         bind: Bind = "bind", Kind::Own, MULTI, "* -::*";
-        /// Zero listens on no TCP port.
+        /// 0 disables the plain TCP listener.
         port: u16 = "port", number(0, 65535), 0, "6379";
         tcp_backlog: u32 = "tcp-backlog", number(0, INT_MAX), IMMUTABLE, "511";
-        /// Seconds between probes of an idle connection; zero sends none.
+        /// Seconds between keepalive probes on an idle connection; 0 disables them.
         tcp_keepalive_seconds: u32 = "tcp-keepalive", number(0, INT_MAX), 0, "300";
-        /// A path, or empty for none.
+        /// The path of the Unix socket; empty disables it.
         unixsocket: Text = "unixsocket", OPTIONAL_TEXT, IMMUTABLE, "";
-        /// Zero leaves the mode as the umask makes it.
+        /// The socket's mode in octal; 0 uses the umask.
         unixsocketperm: u32 = "unixsocketperm", octal(0o777), IMMUTABLE, "0";
         bind_source_addr: Text = "bind-source-addr", OPTIONAL_TEXT, 0, "";
         socket_mark_id: u32 = "socket-mark-id", number(0, UINT_MAX), IMMUTABLE | INERT, "0";
@@ -24,7 +24,7 @@ directives! {
 }
 
 impl Network {
-    /// Where the node is to listen on TCP.
+    /// Returns the addresses, port and backlog of the plain TCP listeners.
     pub fn listen(&self) -> Listen {
         Listen {
             hosts: self.bind.hosts().collect(),

@@ -1,4 +1,4 @@
-//! What is kept on disk.
+//! Persistence directives.
 
 use crate::config::directive::*;
 use crate::config::setting::{
@@ -13,7 +13,8 @@ directives! {
         dbfilename: Text = "dbfilename", checked_text(check::db_filename), PROTECTED, "dump.rdb";
         rdbcompression: bool = "rdbcompression", Kind::Own, 0, "yes";
         rdbchecksum: bool = "rdbchecksum", Kind::Own, IMMUTABLE, "yes";
-        /// Ours: the oldest reader of the files that are written. `auto`: Redis 7.0. `9`: Redis 5 and 6.
+        /// Ringfort only. The oldest server that must be able to read the node's RDB files. `auto`:
+        /// Redis 7.0. `9`: Redis 5 and 6.
         rdb_compat: RdbCompat = "rdb-compat", Kind::Own, 0, "auto";
         rdb_del_sync_files: bool = "rdb-del-sync-files", Kind::Own, INERT, "no";
         rdb_save_incremental_fsync: bool = "rdb-save-incremental-fsync", Kind::Own, INERT, "yes";

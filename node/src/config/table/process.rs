@@ -1,4 +1,4 @@
-//! The process: how it runs, logs, and ends.
+//! Directives for the process: daemon mode, logging and shutdown.
 
 use crate::config::directive::*;
 use crate::config::setting::{
@@ -12,13 +12,13 @@ directives! {
         supervised: Supervised = "supervised", Kind::Own, IMMUTABLE, "no";
         pidfile: Text = "pidfile", OPTIONAL_TEXT, IMMUTABLE, "";
         loglevel: LogLevel = "loglevel", Kind::Own, 0, "notice";
-        /// A path, or empty for standard output.
+        /// The path of the log file; empty means standard output.
         logfile: Text = "logfile", TEXT, IMMUTABLE, "";
         syslog_enabled: bool = "syslog-enabled", Kind::Own, IMMUTABLE | INERT, "no";
         syslog_ident: Text = "syslog-ident", TEXT, IMMUTABLE | INERT, "redis";
         syslog_facility: SyslogFacility = "syslog-facility", Kind::Own, IMMUTABLE | INERT, "local0";
         databases: u32 = "databases", number(1, INT_MAX), IMMUTABLE, "16";
-        /// How often a second background work runs; kept between 1 and 500.
+        /// How many times per second background tasks run; clamped to between 1 and 500.
         hz: i32 = "hz", number(0, INT_MAX), 0, "10";
         dynamic_hz: bool = "dynamic-hz", Kind::Own, INERT, "yes";
         always_show_logo: bool = "always-show-logo", Kind::Own, IMMUTABLE, "no";
@@ -27,7 +27,7 @@ directives! {
             "{title} {listen-addr} {server-mode}";
         shutdown_on_sigint: ShutdownOn = "shutdown-on-sigint", Kind::Own, MULTI, "default";
         shutdown_on_sigterm: ShutdownOn = "shutdown-on-sigterm", Kind::Own, MULTI, "default";
-        /// How long a shutdown waits for replicas.
+        /// The maximum number of seconds that a shutdown waits for replicas.
         shutdown_timeout_seconds: u32 = "shutdown-timeout", number(0, INT_MAX), 0, "10";
         crash_log_enabled: bool = "crash-log-enabled", Kind::Own, 0, "yes";
         crash_memcheck_enabled: bool = "crash-memcheck-enabled", Kind::Own, INERT, "yes";
@@ -49,7 +49,7 @@ directives! {
 }
 
 impl Process {
-    /// Who supervises the process, as INFO calls it.
+    /// Returns the supervisor's name as INFO reports it.
     pub fn supervisor(&self) -> &'static str {
         match self.supervised {
             Supervised::Auto => Supervised::No.word(),

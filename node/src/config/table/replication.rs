@@ -1,10 +1,10 @@
-//! Primaries and replicas.
+//! Replication directives.
 
 use crate::config::directive::*;
 use crate::config::setting::{DisklessLoad, PropagationError, ReplicaOf, Secret, Text};
 
 directives! {
-    /// The primary to follow, the backlog, what replicas may do.
+    /// The primary to replicate from, the backlog, and replica behaviour.
     pub struct Replication in replication {
         replicaof: ReplicaOf = "replicaof" / "slaveof", Kind::Own, IMMUTABLE | MULTI, "";
         masterauth: Secret = "masterauth" / "primaryauth", OPTIONAL_TEXT, SENSITIVE, "";
@@ -25,7 +25,7 @@ directives! {
         min_replicas_max_lag_seconds: u32 = "min-replicas-max-lag" / "min-slaves-max-lag", number(0, INT_MAX),
             0, "10";
         repl_backlog_size_bytes: i64 = "repl-backlog-size", memory(1, LONG_MAX), 0, "1mb";
-        /// Zero never gives the backlog back.
+        /// Seconds without replicas after which the backlog is freed; 0 keeps it forever.
         repl_backlog_ttl_seconds: i64 = "repl-backlog-ttl", number(0, LONG_MAX), 0, "3600";
         repl_timeout_seconds: u32 = "repl-timeout", number(1, INT_MAX), 0, "60";
         repl_ping_replica_period_seconds: u32 = "repl-ping-replica-period" / "repl-ping-slave-period",
@@ -35,7 +35,8 @@ directives! {
         repl_diskless_sync_delay_seconds: u32 = "repl-diskless-sync-delay", number(0, INT_MAX), 0, "5";
         repl_diskless_sync_max_replicas: u32 = "repl-diskless-sync-max-replicas", number(0, INT_MAX), 0, "0";
         repl_diskless_load: DisklessLoad = "repl-diskless-load", Kind::Own, DENY_LOADING, "disabled";
-        /// What happens when a command from the primary or the AOF fails; see [Replication](replication.md#when-a-replica-refuses-its-primary).
+        /// The action to take when a command from the primary or the AOF fails; see
+        /// [Replication](replication.md#replication-errors).
         propagation_error_behavior: PropagationError = "propagation-error-behavior", Kind::Own, 0, "ignore";
     }
 }

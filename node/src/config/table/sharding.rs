@@ -1,16 +1,18 @@
-//! Ringfort's own: how the node spreads over cores. Redis knows none of these.
+//! Directives for worker threads. All of them are specific to Ringfort.
 
 use crate::config::directive::*;
 use crate::config::setting::PipelineOrder;
 
 directives! {
-    /// Shards and the rounds of their cores.
+    /// The number of workers and the behaviour of their event loops.
     pub struct Sharding in sharding {
-        /// Ours: cores that hold data, each a thread. Zero: one with fewer than four CPUs, else three quarters of them.
+        /// Ringfort only. The number of worker threads. 0 selects three quarters of the CPUs, or
+        /// one worker on fewer than four CPUs.
         shards: u32 = "shards", number(0, 1024), IMMUTABLE, "0";
-        /// Ours: how long a core spins for work before it sleeps, in microseconds.
+        /// Ringfort only. How long an idle worker polls for work before it sleeps, in microseconds.
         io_spin_us: u32 = "io-spin-us", number(0, 1_000_000), 0, "50";
-        /// Ours: deprecated and ignored. The commands of a connection always take effect in the order it sent them.
+        /// Ringfort only. Deprecated and ignored: a connection's commands always take effect in the
+        /// order they were sent.
         pipeline_order: PipelineOrder = "pipeline-order", Kind::Own, 0, "strict";
     }
 }

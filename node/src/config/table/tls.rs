@@ -1,4 +1,4 @@
-//! Encryption.
+//! TLS directives.
 
 use crate::config::directive::*;
 use crate::config::setting::{Secret, Text, TlsAuthClients, TlsUserField};
@@ -6,17 +6,17 @@ use crate::config::setting::{Secret, Text, TlsAuthClients, TlsUserField};
 directives! {
     /// Ports, certificates, sessions.
     pub struct Tls in tls {
-        /// On the addresses of `bind`. See [TLS](tls.md).
+        /// The TLS port, on the addresses of `bind`. See [TLS](tls.md).
         tls_port: u16 = "tls-port", number(0, 65535), 0, "0";
-        /// Also for all connections that a sentinel or a proxy makes.
+        /// Also applies to all outgoing connections of a sentinel or a proxy.
         tls_replication: bool = "tls-replication", Kind::Own, 0, "no";
-        /// Also for MIGRATE, and for all connections that a proxy makes.
+        /// Also applies to MIGRATE and to all outgoing connections of a proxy.
         tls_cluster: bool = "tls-cluster", Kind::Own, 0, "no";
         tls_auth_clients: TlsAuthClients = "tls-auth-clients", Kind::Own, 0, "yes";
-        /// `CN` or `URI`: the field of a client's certificate that names its user.
+        /// `CN` or `URI`: the client certificate field that holds the ACL user name.
         tls_auth_clients_user: TlsUserField = "tls-auth-clients-user", Kind::Own, HIDDEN, "off";
         tls_prefer_server_ciphers: bool = "tls-prefer-server-ciphers", Kind::Own, 0, "no";
-        /// By tickets, which clients keep.
+        /// Allow session resumption. Only session tickets are used; there is no server-side cache.
         tls_session_caching: bool = "tls-session-caching", Kind::Own, 0, "yes";
         tls_session_cache_size: u32 = "tls-session-cache-size", number(0, INT_MAX), INERT, "20480";
         tls_session_cache_timeout_seconds: u32 = "tls-session-cache-timeout", number(0, INT_MAX), 0, "300";
@@ -31,12 +31,13 @@ directives! {
         tls_ca_cert_dir: Text = "tls-ca-cert-dir", OPTIONAL_TEXT, 0, "";
         /// TLSv1.2, TLSv1.3 or both.
         tls_protocols: Text = "tls-protocols", OPTIONAL_TEXT, 0, "";
-        /// Chooses among ECDHE with AES-GCM and with ChaCha20.
+        /// Selects among the ECDHE ciphers with AES-GCM or ChaCha20.
         tls_ciphers: Text = "tls-ciphers", OPTIONAL_TEXT, 0, "";
         tls_ciphersuites: Text = "tls-ciphersuites", OPTIONAL_TEXT, 0, "";
-        /// Seconds between looks for changed files; zero, Valkey's default, makes none.
+        /// Seconds between checks for changed certificate files; 0, Valkey's default, disables
+        /// them.
         tls_auto_reload_interval_seconds: u32 = "tls-auto-reload-interval", number(0, INT_MAX), HIDDEN, "1";
-        /// Ours: milliseconds that a peer has for its handshake.
+        /// Ringfort only. The time limit for a TLS handshake, in milliseconds.
         tls_handshake_timeout_ms: u32 = "tls-handshake-timeout", number(1, INT_MAX), HIDDEN, "10000";
     }
 }

@@ -1,15 +1,15 @@
-//! Valkey's own directives, so that its configuration files start a node here. Those that mean the same as one of Redis's
-//! are older names in that one's row.
+//! Valkey-specific directives, so that Valkey configuration files load. A Valkey name for a Redis
+//! directive is an alias in that directive's row instead.
 
 use crate::config::directive::*;
 use crate::config::setting::{Text, check};
 
 directives! {
-    /// What Redis 7.2 does not know, and `CONFIG GET *` does not show.
+    /// Directives that Redis 7.2 does not have. `CONFIG GET *` omits them.
     pub struct Valkey in valkey {
         dual_channel_replication: bool = "dual-channel-replication-enabled", Kind::Own, HIDDEN | INERT, "no";
         rdb_version_check: Text = "rdb-version-check", TEXT, HIDDEN | INERT, "strict";
-        /// No key expires or is evicted, while a tool imports data: see CLIENT IMPORT-SOURCE.
+        /// Disable expiry and eviction while a tool imports data; see CLIENT IMPORT-SOURCE.
         import_mode: bool = "import-mode", Kind::Own, HIDDEN, "no";
         extended_redis_compatibility: bool = "extended-redis-compatibility", Kind::Own, HIDDEN | INERT, "no";
         availability_zone: Text = "availability-zone", checked_text(check::availability_zone), HIDDEN, "";

@@ -1,4 +1,5 @@
-//! The text format: samples are added in any order, and come out by metric, as it demands.
+//! The Prometheus text format. Samples can be added in any order and are grouped by metric on
+//! output, as the format requires.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -11,7 +12,8 @@ pub enum Kind {
     Histogram,
 }
 
-/// The lines of a metric are kept in parts of about so many bytes: one that grew without bound would be copied in one step.
+/// The approximate size of one chunk of a metric's text. A single growing buffer would stall the
+/// worker when it is reallocated.
 const PART_BYTES: usize = 8 << 10;
 
 #[derive(Debug, Default)]
@@ -19,14 +21,15 @@ pub struct Exposition {
     metrics: BTreeMap<String, Vec<String>>,
 }
 
-/// Takes the samples of one metric.
+/// A writer for the samples of one metric.
 pub struct Metric<'a> {
     name: &'a str,
     lines: &'a mut String,
 }
 
 impl Exposition {
-    /// `help`: one line of our own words.
+    /// Returns the writer for the metric `name`, declaring it on first use. `help` must be one line
+    /// of trusted text, because it is not escaped.
     pub fn metric<'a>(&'a mut self, name: &'a str, kind: Kind, help: &str) -> Metric<'a> {
         let parts = self.metrics.entry(name.to_owned()).or_insert_with(|| {
             let kind = ["counter", "gauge", "summary", "histogram"][kind as usize];
@@ -35,10 +38,10 @@ impl Exposition {
         if parts.last().is_some_and(|part| part.len() > PART_BYTES) {
             parts.push(String::new());
         }
-        Metric { name, lines: parts.last_mut().expect("it begins with one") }
+        Metric { name, lines: parts.last_mut().expect("a metric has at least one chunk") }
     }
 
-    /// The text is these, one after the other.
+    /// Returns the text as chunks to be sent in order.
     pub fn into_parts(self) -> Vec<String> {
         self.metrics.into_values().flatten().collect()
     }
@@ -49,7 +52,7 @@ impl Metric<'_> {
         self.add_as("", labels, value);
     }
 
-    /// `suffix`: `_sum`, `_count` or `_bucket`.
+    /// Adds a sample whose name ends in `suffix`: `_sum`, `_count` or `_bucket`.
     pub fn add_as(&mut self, suffix: &str, labels: &[(&str, &str)], value: f64) {
         let lines = &mut *self.lines;
         lines.extend([self.name, suffix]);
@@ -78,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn samples_stand_with_their_metric_and_labels_cannot_end_their_line() {
+    fn samples_are_grouped_by_metric_and_labels_are_escaped() {
         let mut out = Exposition::default();
         out.metric("a", Kind::Counter, "First.").add(&[("x", "1"), ("y", "\"} 1\n\\")], 3.0);
         out.metric("b", Kind::Summary, "Second.").add_as("_sum", &[], -0.5);

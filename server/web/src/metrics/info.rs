@@ -1,5 +1,5 @@
-//! Metrics from the text of INFO, so that the two cannot disagree and every role has them. One line at a time: the caller serves
-//! commands in between.
+//! Derives metrics from the text of INFO, so that the two always agree and every role has metrics.
+//! The text is processed line by line, so that the caller can serve commands in between.
 
 use std::collections::{HashMap, HashSet};
 
@@ -7,28 +7,29 @@ use super::Exposition;
 use super::Kind::Gauge;
 use super::names::{self, Label, RECORDS, Record};
 
-/// Fields of a replica that have its primary as labels.
+/// The INFO fields of a replica whose metrics are labelled with the primary's host and port.
 const OF_LINK: [&str; 4] = [
     "master_link_status",
     "master_last_io_seconds_ago",
     "master_sync_in_progress",
     "slave_repl_offset",
 ];
-/// Fields that are a directive too.
+/// The INFO fields that are also directives, and are additionally exported as `redis_config_…`.
 const OF_CONFIG: [&str; 3] = ["maxclients", "maxmemory", "repl_backlog_size"];
 #[rustfmt::skip]
 const OF_INSTANCE: [&str; 10] = [
     "master_replid", "maxmemory_policy", "os", "process_id", "redis_build_id", "redis_mode", "redis_version", "role", "run_id",
     "tcp_port",
 ];
-/// So many databases have samples also while they are empty.
+/// The number of databases that get samples even while they are empty.
 const EMPTY_DATABASES_MAX: usize = 16;
 
-/// What has been read so far.
+/// Converts INFO lines to metrics, and remembers the fields it has read.
 #[derive(Debug, Default)]
 pub struct Info<'t> {
     fields: HashMap<&'t str, &'t str>,
-    /// Two replicas may announce the same address, and Prometheus takes no series twice.
+    /// The label sets already written. Two replicas may announce the same address, and Prometheus
+    /// rejects duplicate series.
     records: HashSet<(&'static str, Vec<(&'static str, &'t str)>)>,
 }
 
@@ -43,12 +44,12 @@ impl<'t> Info<'t> {
             self.read_record(record, field, text, out);
         }
         let Some((value, name)) = number(text).zip(names::of_field(field)) else { return };
-        // No certificate is not one that has expired.
+        // Omit the metric for a missing certificate, which would otherwise look expired.
         let certificate = field.strip_suffix("_expires_in_seconds");
         if certificate.is_some_and(|it| self.field(&format!("{it}_serial")) == "none") {
             return;
         }
-        let help = format!("The field {field} of INFO.");
+        let help = format!("The INFO field {field}.");
         let labels = if OF_LINK.contains(&field) { &self.primary()[..] } else { &[] };
         out.metric(&name.metric, name.kind, &help).add(labels, value / name.divisor);
         if OF_CONFIG.contains(&field) {
@@ -74,32 +75,33 @@ impl<'t> Info<'t> {
         }
         for (name, metric, kind, divisor) in record.values {
             let Some(value) = value_in(text, name) else { continue };
-            // States other than `ok` have many words.
+            // Any state other than `ok` becomes 0.
             let value = number(value).unwrap_or(0.0);
-            out.metric(metric, *kind, &format!("{name} of each {}.", record.field))
+            out.metric(metric, *kind, &format!("The value {name} of each INFO record {}.", record.field))
                 .add(&labels, value / divisor);
         }
     }
 
-    /// Adds what is made of several fields. `databases`: how many there are.
+    /// Adds the metrics that derive from several fields. `databases` is the configured number of
+    /// databases.
     pub fn finish(self, databases: usize, out: &mut Exposition) {
         let mut describe =
             |name, help, labels: &[_]| out.metric(name, Gauge, help).add(labels, 1.0);
-        describe("redis_up", "Always 1: for a node that does not answer see the metric up.", &[]);
+        describe("redis_up", "Always 1. Use the Prometheus metric up to detect an unreachable node.", &[]);
         describe(
             "redis_instance_info",
-            "What this process is.",
+            "Information about this instance.",
             &OF_INSTANCE.map(|it| (it, self.field(it))),
         );
         describe(
             "ringfort_build_info",
-            "Its version.",
+            "The Ringfort version.",
             &[("version", self.field("ringfort_version"))],
         );
         if self.field("role") == "slave" {
             let [host, port] = self.primary();
             let labels = [host, port, ("read_only", self.field("slave_read_only"))];
-            describe("redis_slave_info", "Whose replica this is.", &labels);
+            describe("redis_slave_info", "Information about this replica's primary.", &labels);
         }
         let databases = (0..databases.min(EMPTY_DATABASES_MAX)).map(|number| format!("db{number}"));
         for empty in databases.filter(|name| self.field(name).is_empty()) {
@@ -124,7 +126,8 @@ fn number(text: &str) -> Option<f64> {
     }
 }
 
-/// The last: what others have named stands first in a record, and may have commas.
+/// Returns the last value of `name` in a record of `name=value` pairs. Peer-supplied text comes
+/// first in a record and may contain commas, so it could forge an earlier match.
 fn value_in<'t>(record: &'t str, name: &str) -> Option<&'t str> {
     record.rsplit(',').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
 }
@@ -158,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_is_not_there_does_not_expire() {
+    fn missing_certificate_has_no_expiry_metric() {
         check("tls_ca_cert_serial:none\ntls_ca_cert_expires_in_seconds:0", &[]);
         check(
             "tls_ca_cert_serial:1F\ntls_ca_cert_expires_in_seconds:0",
@@ -167,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn what_replicas_announce_forges_no_value_and_repeats_no_series() {
+    fn announced_addresses_cannot_forge_values_or_duplicate_series() {
         check(
             "slave0:ip=a,lag=9,port=1,state=online,lag=2\nslave1:ip=a,port=1,state=online,lag=3",
             &[

@@ -1,7 +1,8 @@
-//! Metrics in Prometheus's text format, version 0.0.4.
+//! Metrics in the Prometheus text format, version 0.0.4.
 //!
-//! Names that begin with `redis_` are those of redis_exporter (github.com/oliver006/redis_exporter), with its labels, units and types,
-//! also where they are odd: dashboards and alerts rely on them. Ours begin with `ringfort_`.
+//! Metrics that start with `redis_` have the names, labels, units and types of redis_exporter
+//! (github.com/oliver006/redis_exporter), including its inconsistencies, because dashboards and
+//! alerts rely on them. Ringfort's own metrics start with `ringfort_`.
 
 mod exposition;
 mod info;

@@ -1,8 +1,8 @@
-//! Which metric a field of INFO becomes.
+//! Maps INFO fields to metric names, types and units.
 
 use super::Kind::{self, Counter, Gauge};
 
-/// What a value is divided by to be in seconds.
+/// The divisors that convert milliseconds and microseconds to seconds.
 const MILLIS: f64 = 1e3;
 const MICROS: f64 = 1e6;
 
@@ -12,7 +12,7 @@ pub struct Name {
     pub divisor: f64,
 }
 
-/// Fields by the pattern of their metric's name, in which `*` is the field.
+/// INFO fields grouped by the pattern of their metric name, in which `*` is the field name.
 #[rustfmt::skip]
 const REGULAR: &[(&str, Kind, &[&str])] = &[
     ("redis_*", Gauge, &[
@@ -58,7 +58,7 @@ const REGULAR: &[(&str, Kind, &[&str])] = &[
     ]),
 ];
 
-/// The same by the beginning of the field; `*` is its rest.
+/// Metric name patterns by INFO field prefix; `*` is the rest of the field name.
 const BY_PREFIX: &[(&str, &str, Kind)] = &[
     ("active_defrag_", "redis_defrag_*", Gauge),
     ("cluster_", "redis_cluster_*", Gauge),
@@ -76,7 +76,7 @@ pub fn of_field(field: &str) -> Option<Name> {
     if let Some((pattern, kind, _)) = REGULAR.iter().find(|row| row.2.contains(&field)) {
         return Some(filled(pattern, *kind, field));
     }
-    // Kinds of messages on the bus have hyphens.
+    // Cluster bus message types contain hyphens, which metric names cannot.
     let field = field.replace('-', "_");
     BY_PREFIX.iter().find_map(|(prefix, pattern, kind)| {
         Some(filled(pattern, *kind, field.strip_prefix(prefix)?))
@@ -125,16 +125,17 @@ fn irregular(field: &str) -> Option<(&'static str, Kind, f64)> {
     })
 }
 
-/// Numbered fields with several values, as `db0:keys=1,expires=0`.
+/// The metric mapping for numbered INFO fields with several values, such as `db0:keys=1,expires=0`.
 pub struct Record {
-    /// The field without its number.
+    /// The field name without its number.
     pub field: &'static str,
     pub labels: &'static [(&'static str, Label)],
-    /// Of each value: its name there, metric, kind, divisor.
+    /// For each value: its name in the record, the metric name, the metric type and the unit
+    /// divisor.
     pub values: &'static [(&'static str, &'static str, Kind, f64)],
 }
 
-/// Where the text of a label comes from.
+/// The source of a label's value: the field name, its number, or a value in the record.
 pub enum Label {
     Field,
     Number,

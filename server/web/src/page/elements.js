@@ -1,4 +1,4 @@
-// What the panels are made of. Strings only ever become text nodes.
+// DOM and formatting helpers for the panels. Strings are only ever inserted as text nodes.
 
 const byId = id => document.getElementById(id);
 
@@ -13,12 +13,12 @@ const note = text => element('p', { className: 'note' }, text);
 const verdict = (text, isGood) => element('span', { className: isGood ? '' : 'bad' }, text);
 const share = (part, whole) => `${(100 * part / (whole || 1)).toFixed(3)}%`;
 
-// The part from `from` to `to` of a track that is `whole` long.
+// A bar that spans `from` to `to` on a track of length `whole`.
 const stretch = (from, to, whole, background = '') =>
   element('i', { style: { left: share(from, whole), width: share(to - from, whole), background } });
 const track = (...stretches) => element('div', { className: 'track' }, ...stretches);
 
-// A heading that begins with # is that of a column of numbers.
+// A heading that starts with # marks a numeric column.
 function table(headings, rows) {
   const cell = tag => (content, at) => element(tag, { className: headings[at][0] === '#' ? 'number' : '' }, content);
   const row = (tag, cells) => element('tr', {}, ...cells.map(cell(tag)));
@@ -27,7 +27,7 @@ function table(headings, rows) {
 
 const count = number => Math.round(number).toLocaleString('en');
 
-// `units`: each with how many of it make the next.
+// Returns a formatter. `units` maps each unit to its conversion factor to the next larger unit.
 const scaled = units => value => {
   for (const [unit, next] of Object.entries(units)) {
     if (value < next) return `${value < 100 ? +Number(value).toPrecision(3) : count(value)} ${unit}`;
@@ -39,7 +39,7 @@ const duration = scaled({ µs: 1000, ms: 1000, s: 60, min: 60, h: 24, days: Infi
 const moment = ms => new Date(+ms).toLocaleString();
 
 async function ask(path, patienceSeconds) {
-  // Not relative to the document: its URL may have a password in it, which fetch refuses.
+  // Do not resolve against the document's URL: it may contain a password, which fetch rejects.
   const url = new URL(path, location.origin + location.pathname);
   const response = await fetch(url, { headers: { 'X-Ringfort': '1' }, signal: AbortSignal.timeout(patienceSeconds * 1000) });
   const text = await response.text();

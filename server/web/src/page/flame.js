@@ -1,4 +1,4 @@
-// The flame graph, from folded stacks: callers below, and as wide as their share of the samples.
+// Draws a flame graph from folded stacks. Callers are below callees; width is the share of samples.
 
 const FRAME_PIXELS = 18;
 const FRAME_SHARE_MIN = 0.001;
@@ -65,7 +65,7 @@ byId('sample').onclick = async ({ target: button }) => {
     drawFlames(root);
     URL.revokeObjectURL(link.href);
     Object.assign(link, { href: URL.createObjectURL(new Blob([folded])), hidden: false });
-    said.value = root.samples ? `${count(root.samples)} samples of CPU time. Click a frame to zoom.` : 'No samples: the cores were idle.';
+    said.value = root.samples ? `${count(root.samples)} samples of CPU time. Click a frame to zoom.` : 'No samples: the workers were idle.';
   } catch (error) {
     said.value = error.message;
   }

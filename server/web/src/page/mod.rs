@@ -1,7 +1,8 @@
-//! The page: one document with its style and its script inside, the same for every node. It asks for `/state` once a second.
+//! The dashboard: one HTML document with inline style and script, identical on every node. It polls
+//! `/state` once per second.
 //!
-//! What users have named reaches it as JSON and becomes text nodes. Its policy makes the browser refuse anything else: markup from a
-//! string, and any script or style but these.
+//! User-supplied strings arrive as JSON and are inserted as text nodes. The Content Security Policy
+//! forbids creating markup from strings, and any other script or style.
 
 use std::sync::LazyLock;
 
@@ -12,7 +13,7 @@ const STYLE: &str = include_str!("style.css");
 const SCRIPT: &str =
     concat!(include_str!("elements.js"), include_str!("flame.js"), include_str!("panels.js"));
 
-/// The document is these, one after the other.
+/// The parts of the HTML document, to be sent in order.
 pub const PARTS: [&str; 6] = [
     include_str!("page.html"),
     "<style>",
@@ -22,7 +23,7 @@ pub const PARTS: [&str; 6] = [
     "</script>\n",
 ];
 
-/// What it adds to a Content-Security-Policy that allows nothing.
+/// Returns the directives that the dashboard adds to a deny-all Content-Security-Policy.
 pub(crate) fn policy() -> &'static str {
     static POLICY: LazyLock<String> = LazyLock::new(|| {
         let [style, script] = [STYLE, SCRIPT].map(|it| Base64::encode_string(&Sha256::digest(it)));

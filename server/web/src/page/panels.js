@@ -1,4 +1,5 @@
-// The panels. Each gets the node's state and returns what its section shows, or nothing where this role has no such thing.
+// The dashboard panels. Each takes the node's state and returns the content of its section, or
+// nothing if the panel does not apply to this role.
 
 const SLOTS = 16384;
 const HISTORY_SECONDS = 60;
@@ -7,7 +8,7 @@ const rates = [];
 const sum = numbers => numbers.reduce((all, one) => all + +one, 0);
 const pairs = (text, pattern) => Object.fromEntries([...text.matchAll(pattern)].map(([, name, value]) => [name, value]));
 
-// The fields of INFO that are numbered, as `slave0:ip=…,port=…`.
+// Parses the numbered INFO fields of one kind, such as `slave0:ip=…,port=…`.
 const records = (info, kind) => Object.keys(info)
   .filter(name => name.replace(/\d+$/, '') === kind)
   .map(name => pairs(info[name], /(\w+)=(.*?)(?=,\w+=|$)/g));
@@ -18,12 +19,12 @@ const panels = {
   rate() {
     const peak = Math.max(...rates);
     const bar = rate => element('i', { title: count(rate), style: { width: share(1, HISTORY_SECONDS), height: share(rate, peak) } });
-    return [element('div', { className: 'chart' }, ...rates.map(bar)), note(`A bar for each second, the highest ${count(peak)}.`)];
+    return [element('div', { className: 'chart' }, ...rates.map(bar)), note(`One bar per second. Peak: ${count(peak)}.`)];
   },
 
   cores({ info, cores }) {
     const shards = records(info, 'core');
-    return [table(['core', 'busy', '#', '#commands/s', '#a round', '#connections', '#claim waits'], cores.map((core, at) => [
+    return [table(['worker', 'busy', '#', '#commands/s', '#per iteration', '#connections', '#lock waits'], cores.map((core, at) => [
       at, track(stretch(0, core.busy, 1)), `${count(core.busy * 100)} %`, count(core.commands_per_second),
       core.commands_per_round.toFixed(1), count(core.connections), shards[at] ? count(shards[at].claim_waits) : '–',
     ]))];
@@ -34,8 +35,8 @@ const panels = {
     const rows = commands.sort((a, b) => b.ns - a.ns).map(it =>
       [it.name, count(it.calls), ...[...it.percentiles_ns, it.ns].map(ns => ns ? duration(ns / 1000) : '–')]);
     return [
-      table(['command', '#calls', '#p50', '#p99', '#p99.9', '#in all'], rows),
-      note('Time in this process, since its start or CONFIG RESETSTAT.'),
+      table(['command', '#calls', '#p50', '#p99', '#p99.9', '#total'], rows),
+      note('Server-side time since startup or CONFIG RESETSTAT.'),
     ];
   },
 
@@ -46,42 +47,42 @@ const panels = {
       'replication log': info.mem_total_replication_buffers,
       'clients': info.mem_clients_normal,
       'scripts': sum([info.used_memory_vm_total, info.used_memory_scripts]),
-      'kept for a snapshot': info.snapshot_handed_over_bytes,
+      'snapshot copies': info.snapshot_handed_over_bytes,
     };
-    kinds['buffers and the rest'] = Math.max(0, info.used_memory - sum(Object.values(kinds)));
+    kinds['buffers and other'] = Math.max(0, info.used_memory - sum(Object.values(kinds)));
     const rows = Object.entries(kinds).map(([kind, used]) => [kind, track(stretch(0, used, info.used_memory)), bytes(used)]);
     const limit = +info.maxmemory ? `limit ${bytes(info.maxmemory)} (${info.maxmemory_policy})` : 'no limit';
-    return [table(['kind', '', '#used'], rows), note(`Resident ${bytes(info.used_memory_rss)}, peak ${bytes(info.used_memory_peak)}, ${limit}.`)];
+    return [table(['category', '', '#used'], rows), note(`Resident ${bytes(info.used_memory_rss)}, peak ${bytes(info.used_memory_peak)}, ${limit}.`)];
   },
 
   replication({ info }) {
     if (!info.master_replid) return;
-    const link = +info.master_sync_in_progress ? `in a full sync, ${bytes(info.master_sync_read_bytes)} so far` : info.master_link_status;
+    const link = +info.master_sync_in_progress ? `full sync in progress, ${bytes(info.master_sync_read_bytes)} so far` : info.master_link_status;
     const role = link ? [`Replica of ${info.master_host}:${info.master_port}, link `, verdict(link, link === 'up')] : ['Primary'];
     const rows = records(info, 'slave').map(it => [
       `${it.ip}:${it.port}`, verdict(it.state, it.state === 'online'), bytes(Math.max(0, info.master_repl_offset - it.offset)), `${it.lag} s`,
     ]);
     return [
       element('p', {}, ...role, `, at offset ${count(info.master_repl_offset)}.`),
-      rows.length ? table(['replica', 'state', '#not acknowledged', '#lag'], rows) : note('No replicas.'),
+      rows.length ? table(['replica', 'state', '#unacknowledged', '#lag'], rows) : note('No replicas.'),
     ];
   },
 
   snapshot({ info }) {
     if (!info.snapshot_cuts) return;
-    if (!info.snapshot_last_purpose) return [note('None since the start.')];
+    if (!info.snapshot_last_purpose) return [note('No snapshot since startup.')];
     const [cut, whole, state] = [+info.snapshot_last_cut_usec, +info.snapshot_last_usec, info.snapshot_last_state];
     const step = (name, from, to, made = '') => [name, track(stretch(from, to, whole)), duration(to - from), made];
     const cores = records(info, 'snapshot_core');
     const swept = Math.max(...cores.map(core => core.usec));
-    const purpose = { save: 'For the RDB file', sync: 'For a full sync', rewrite: 'For the append-only file' }[info.snapshot_last_purpose];
+    const purpose = { save: 'RDB save', sync: 'Full sync', rewrite: 'AOF rewrite' }[info.snapshot_last_purpose];
     return [
-      element('p', {}, `${purpose}, begun ${moment(info.snapshot_last_start_time * 1000)}: `,
+      element('p', {}, `${purpose}, started ${moment(info.snapshot_last_start_time * 1000)}: `,
         verdict(state, state !== 'failed'), ` after ${duration(whole)}.`),
-      table(['step', '', '#took', '#written'], [
-        step('cut: commands wait', 0, cut),
-        ...cores.map((core, at) => step(`core ${at} sweeps`, cut, core.usec, `${count(core.keys)} keys, ${bytes(core.bytes)}`)),
-        step('finishing', swept, whole),
+      table(['step', '', '#duration', '#written'], [
+        step('snapshot point (commands paused)', 0, cut),
+        ...cores.map((core, at) => step(`worker ${at} scan`, cut, core.usec, `${count(core.keys)} keys, ${bytes(core.bytes)}`)),
+        step('finalization', swept, whole),
       ]),
     ];
   },
@@ -124,7 +125,7 @@ const panels = {
     if (!slow) return withheld('SLOWLOG GET');
     if (!slow.length) return [note('Empty.')];
     const word = text => /^[^\s\p{C}]+$/u.test(text) ? text : JSON.stringify(text);
-    return [table(['when', '#took', 'command', 'client'], slow.map(it =>
+    return [table(['time', '#duration', 'command', 'client'], slow.map(it =>
       [moment(it.at_us / 1000), duration(it.took_us), element('code', {}, it.args.map(word).join(' ')), `${it.peer} ${it.name}`]))];
   },
 };
@@ -136,7 +137,7 @@ function showHeadline(info) {
   byId('about').textContent = facts.join(' · ');
   const reads = sum([info.keyspace_hits, info.keyspace_misses]);
   const figures = {
-    'commands a second': count(info.instantaneous_ops_per_sec),
+    'commands per second': count(info.instantaneous_ops_per_sec),
     'clients': count(info.connected_clients),
     'keys': info.keyspace_hits && count(sum(records(info, 'db').map(it => it.keys))),
     'memory': info.used_memory && bytes(info.used_memory),
@@ -165,14 +166,14 @@ async function refresh() {
     const state = JSON.parse(await ask('state', 5));
     show({ ...state, info: pairs(state.info.join('\n'), /^(\w+):(.*)$/gm) });
   } catch (error) {
-    trouble = `No current figures: ${error.message}`;
+    trouble = `Update failed: ${error.message}`;
   }
   Object.assign(byId('trouble'), { textContent: trouble, hidden: !trouble });
   document.body.classList.toggle('stale', !!trouble);
 }
 
 for (;;) {
-  // A tab that nobody looks at costs the node nothing.
+  // Do not poll while the tab is hidden or paused.
   if (!document.hidden && !byId('paused').checked) await refresh();
   await new Promise(resolve => setTimeout(resolve, 1000));
 }
