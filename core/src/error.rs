@@ -1,12 +1,13 @@
-//! The error replies of commands: every text that clients rely on, in one place.
+//! The error type of commands, and the common error replies that clients rely on.
 
 use std::borrow::Cow;
 
-/// An error reply without its leading `-`: an error code in capitals, a space, a text.
+/// An error reply without its leading `-`: an upper-case error code, a space and a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error(pub Cow<'static, str>);
 
-/// What a command handler returns: its reply is written, or the error is the reply.
+/// The result of a command handler. On `Ok`, the handler has written its reply. On `Err`, the
+/// caller sends the error as the reply.
 pub type CommandResult = Result<(), Error>;
 
 impl Error {
@@ -20,12 +21,12 @@ impl Error {
 
     pub const SYNTAX: Error = Error::new("ERR syntax error");
     pub const UNBLOCKED: Error = Error::new("UNBLOCKED client unblocked via CLIENT UNBLOCK");
-    /// The node became a replica while a client of it waited.
+    /// The node became a replica while the client was blocked.
     pub const ROLE_CHANGED: Error = Error::new(
         "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)",
     );
-    /// Members, fields and values of one collection are 16 GiB at most.
-    pub const COLLECTION_FULL: Error = Error::new("ERR the collection cannot hold any more");
+    /// The members, fields and values of one collection would exceed the limit of 16 GiB.
+    pub const COLLECTION_FULL: Error = Error::new("ERR collection exceeds maximum allowed size");
     pub const WRONG_TYPE: Error =
         Error::new("WRONGTYPE Operation against a key holding the wrong kind of value");
     pub const NOT_AN_INTEGER: Error = Error::new("ERR value is not an integer or out of range");
@@ -83,12 +84,13 @@ impl Error {
     pub const STRING_TOO_LONG: Error =
         Error::new("ERR string exceeds maximum allowed size (proto-max-bulk-len)");
 
-    /// `name` as the table spells it, a subcommand as `config|get`.
+    /// Builds the error for a wrong number of arguments. `name` is spelled as in the command table,
+    /// such as `config|get` for a subcommand.
     pub fn arity(name: &str) -> Self {
         Error::text(format!("ERR wrong number of arguments for '{name}' command"))
     }
 
-    /// What a container says of a subcommand whose arguments do not fit.
+    /// Builds the error for a subcommand of `container` that was called with invalid arguments.
     pub fn subcommand_arity(container: &str, subcommand: &[u8]) -> Self {
         let subcommand = String::from_utf8_lossy(subcommand);
         Error::text(format!(

@@ -1,6 +1,7 @@
 //! Keys, values, expiry, the command table, sessions and RESP.
 //!
-//! Deliberately absent: sockets, clocks and threads. Time and randomness come in as arguments.
+//! This crate opens no sockets, reads no clocks and starts no threads. Time and randomness are
+//! passed in as arguments.
 
 #![forbid(unsafe_op_in_unsafe_fn)]
 

@@ -1,17 +1,19 @@
-//! Hash slots: which of the 16,384 slots a key belongs to, and which core looks after a slot.
+//! Hash slots: maps a key to one of the 16,384 slots, and a slot to its stripe and owner worker.
 //!
-//! Both are pure functions. The slot of a key is the cluster specification's ("Key distribution model"): CRC16-XMODEM of the key,
-//! or of its hash tag if it has one. The core of a slot is Ringfort's own: slots are dealt out in blocks of [`BLOCK_SLOTS`], so
-//! that any contiguous range of slots spreads over all cores. Any core may run commands on a slot; the one that looks after it
-//! does the rest, such as active expiry.
+//! These are pure functions. A key's slot is defined by the cluster specification ("Key
+//! distribution model"): the CRC16-XMODEM of the key, or of its hash tag if it has one.
+//!
+//! The mapping to workers is specific to Ringfort. Stripes of [`BLOCK_SLOTS`] slots are assigned
+//! round-robin, so that a contiguous range of slots spreads over the workers. Any worker can run
+//! commands on any slot. The owner does the maintenance, such as active expiry.
 
 /// Number of hash slots of a cluster.
 pub const SLOTS: usize = 16_384;
 
-/// Neighbouring slots that share one block of tables, and with it one claim.
+/// The number of consecutive slots in a stripe. They share one lock.
 pub const BLOCK_SLOTS: usize = 64;
 
-/// Number of blocks.
+/// The number of stripes.
 pub const BLOCKS: usize = SLOTS / BLOCK_SLOTS;
 
 /// One of the 16,384 hash slots.
@@ -25,12 +27,12 @@ impl Slot {
         if (number as usize) < SLOTS { Some(Slot(number)) } else { None }
     }
 
-    /// All slots, in their order.
+    /// Returns all slots in ascending order.
     pub fn all() -> impl Iterator<Item = Slot> {
         (0..SLOTS as u16).map(Slot)
     }
 
-    /// Those of a block, in their order.
+    /// Returns the slots of one stripe in ascending order.
     pub fn all_of(block: usize) -> impl Iterator<Item = Slot> + Clone {
         let first = (block * BLOCK_SLOTS) as u16;
         (first..first + BLOCK_SLOTS as u16).map(Slot)
@@ -41,42 +43,42 @@ impl Slot {
         self.0
     }
 
-    /// The block it lies in, below [`BLOCKS`].
+    /// Returns the index of the slot's stripe, below [`BLOCKS`].
     #[inline]
     pub const fn block(self) -> usize {
         self.0 as usize / BLOCK_SLOTS
     }
 
-    /// Its place in that block, below [`BLOCK_SLOTS`].
+    /// Returns the slot's index within its stripe, below [`BLOCK_SLOTS`].
     #[inline]
     pub const fn place_in_block(self) -> usize {
         self.0 as usize % BLOCK_SLOTS
     }
 
-    /// The shard, of `shards`, that looks after it.
+    /// Returns the index of the worker that owns this slot, given the number of workers.
     ///
     /// # Panics
-    /// If `shards` is 0.
+    /// Panics if the number of workers is 0.
     #[inline]
     pub const fn shard(self, shards: usize) -> usize {
         self.block() % shards
     }
 }
 
-/// The slot of a key, by its hash tag if it has one.
+/// Returns the slot of a key, using its hash tag if it has one.
 #[inline]
 pub fn slot_of(key: &[u8]) -> Slot {
     Slot(crc16(hash_tag(key)) & (SLOTS as u16 - 1))
 }
 
-/// The shard, of `shards`, that looks after a slot.
+/// Returns the index of the worker that owns `slot`, given the number of workers.
 #[inline]
 pub const fn shard_of(slot: Slot, shards: usize) -> usize {
     slot.shard(shards)
 }
 
-/// The part of a key that decides its slot: what stands between the first `{` and the next `}`, if that is not
-/// empty, else the whole key.
+/// Returns the part of a key that determines its slot: the text between the first `{` and the next
+/// `}` if it is not empty, and otherwise the whole key.
 #[inline]
 pub fn hash_tag(key: &[u8]) -> &[u8] {
     if has_no_brace(key) { key } else { tag_between_braces(key) }
@@ -93,14 +95,14 @@ fn tag_between_braces(key: &[u8]) -> &[u8] {
     }
 }
 
-/// Whether a short key surely has no `{`: most keys are short and have none, and for them the call and the set-up of
-/// a vectorised search cost more than the search.
+/// Returns `true` if `key` is at most 16 bytes long and contains no `{`. This fast path covers most
+/// keys, for which calling and setting up a vectorized search costs more than the search itself.
 #[inline]
 fn has_no_brace(key: &[u8]) -> bool {
     const ONES: u64 = u64::from_ne_bytes([1; 8]);
     const BRACES: u64 = u64::from_ne_bytes([b'{'; 8]);
-    // A byte equal to the brace becomes 0, and 0 is what borrows into its own high bit. (Its neighbour may borrow
-    // too, hence "surely".)
+    // SWAR zero-byte test: XOR turns a brace into 0, and subtracting 1 from that sets its high bit.
+    // The borrow can also flag the adjacent byte, so the result does not locate the brace.
     let borrows = |eight: &[u8; 8]| {
         let difference = u64::from_ne_bytes(*eight) ^ BRACES;
         difference.wrapping_sub(ONES) & !difference & (ONES << 7)
@@ -111,8 +113,8 @@ fn has_no_brace(key: &[u8]) -> bool {
     }
 }
 
-/// Bytes looked up at once. The lookups of one stride do not wait for each other, which is what makes this faster
-/// than a byte at a time; sixteen let most keys go in one.
+/// Bytes processed per CRC step. The table lookups within a step are independent, which makes this
+/// faster than one byte at a time. Most keys fit in a single 16-byte step.
 const STRIDE: usize = 16;
 
 /// `TABLES[n][byte]` is the checksum of `byte` followed by `n` zero bytes.
@@ -151,7 +153,7 @@ pub fn crc16(bytes: &[u8]) -> u16 {
     bytes.chunks(STRIDE).fold(0, advance)
 }
 
-/// The checksum after some more bytes, at most [`STRIDE`].
+/// Updates `crc` with at most [`STRIDE`] more bytes.
 #[inline]
 fn advance(crc: u16, bytes: &[u8]) -> u16 {
     match *bytes {
@@ -179,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_are_those_of_a_running_cluster() {
+    fn slots_match_redis_cluster() {
         check("", 0);
         check("foo", 12182);
         check("bar", 5061);
@@ -188,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn hash_tag_decides_alone() {
+    fn hash_tag_alone_determines_the_slot() {
         check("{foo}.a", 12182);
         check("x{foo}y{bar}", 12182);
         assert_eq!(hash_tag(b"foo{}{bar}"), b"foo{}{bar}");
@@ -198,26 +200,26 @@ mod tests {
     }
 
     #[test]
-    fn any_range_of_slots_spreads_over_all_shards() {
+    fn slots_are_spread_evenly_over_workers() {
         for shards in 1..=17 {
             let mut owned = vec![0; shards];
             for number in 0..SLOTS as u16 {
                 owned[shard_of(Slot::new(number).unwrap(), shards)] += 1;
             }
             let (least, most) = (owned.iter().min().unwrap(), owned.iter().max().unwrap());
-            assert!(most - least <= BLOCK_SLOTS, "{shards} shards own {owned:?}");
+            assert!(most - least <= BLOCK_SLOTS, "slots per worker with {shards} workers: {owned:?}");
         }
         assert_eq!(Slot::new(SLOTS as u16), None);
     }
 
     proptest! {
         #[test]
-        fn short_keys_have_the_tag_that_a_plain_search_finds(key in "[{}a|z\u{7a}\u{7c}]{0,40}") {
+        fn hash_tag_fast_path_matches_a_plain_search(key in "[{}a|z\u{7a}\u{7c}]{0,40}") {
             prop_assert_eq!(hash_tag(key.as_bytes()), tag_between_braces(key.as_bytes()));
         }
 
         #[test]
-        fn strides_give_the_same_sum_as_single_bytes(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
+        fn crc16_matches_the_reference_implementation(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
             prop_assert_eq!(crc16(&bytes), crc16::State::<crc16::XMODEM>::calculate(&bytes));
         }
     }

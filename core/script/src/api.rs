@@ -1,4 +1,5 @@
-//! The functions of the table `redis`, which is also `server`: `call`, `pcall`, `log`, `register_function` and the others.
+//! The Lua table `redis` (alias `server`): `call`, `pcall`, `log`, `register_function` and the
+//! other API functions.
 
 use ringfort_core::resp::Protocol;
 use sha1::{Digest, Sha1};
@@ -8,7 +9,7 @@ use crate::lua::{Kind, Raise, Reference, Results, Stack};
 use crate::reply;
 use crate::{Called, FunctionFlags, LogLevel};
 
-/// A function that a library has registered.
+/// A function that a library registered with `redis.register_function`.
 #[derive(Debug)]
 pub struct Registered {
     pub name: String,
@@ -17,7 +18,7 @@ pub struct Registered {
     pub function: Reference,
 }
 
-/// Pushes the table for running scripts and functions.
+/// Pushes the `redis` table that running scripts and functions see.
 pub fn push(stack: &mut Stack) {
     push_shared(stack);
     stack.set_function(-1, "call", |stack: &mut Stack| command(stack, true));
@@ -28,7 +29,7 @@ pub fn push(stack: &mut Stack) {
     stack.set_function(-1, "setresp", setresp);
     stack.set_function(-1, "set_repl", set_repl);
     stack.set_function(-1, "acl_check_cmd", acl_check_cmd);
-    // Effects are always replicated, and there is no debugger.
+    // Stubs: scripts always propagate the commands they run, and debugging is not supported.
     stack.set_function(-1, "replicate_commands", |stack: &mut Stack| answer_boolean(stack, true));
     stack.set_function(-1, "breakpoint", |stack: &mut Stack| answer_boolean(stack, false));
     stack.set_function(-1, "debug", |_: &mut Stack| Ok(0));
@@ -40,7 +41,7 @@ pub fn push(stack: &mut Stack) {
     }
 }
 
-/// Pushes the table for a library of functions that is being loaded.
+/// Pushes the reduced `redis` table that a function library sees during FUNCTION LOAD.
 pub fn push_of_loading(stack: &mut Stack) {
     push_shared(stack);
     stack.set_function(-1, "register_function", register_function);
@@ -68,13 +69,15 @@ fn answer_boolean(stack: &mut Stack, answer: bool) -> Results {
     Ok(1)
 }
 
-/// An error as commands give them, to be raised or returned.
+/// Pushes an `ERR` error table, in the form that failed commands produce. The caller raises or
+/// returns it.
 fn refuse(stack: &mut Stack, text: &str) -> Raise {
     reply::push_error(stack, format!("ERR {text}").as_bytes(), false);
     Raise::Value
 }
 
-/// `redis.call`, and `redis.pcall`, which returns errors.
+/// Implements `redis.call` (`raises` is true) and `redis.pcall`, which returns errors instead of
+/// raising them.
 fn command(stack: &mut Stack, raises: bool) -> Results {
     let inside = Inside::of(stack);
     let mut talk = inside.talk.take();
@@ -105,7 +108,7 @@ fn command(stack: &mut Stack, raises: bool) -> Results {
             talk.reply.first() == Some(&b'-')
         }
     };
-    /// Larger buffers are freed.
+    /// Buffers up to this size are reused for the next command. Larger ones are freed.
     const KEPT_BYTES_MAX: usize = 1 << 16;
     if talk.reply.capacity() + talk.args.memory_bytes() < KEPT_BYTES_MAX {
         inside.talk.set(talk);
@@ -113,12 +116,14 @@ fn command(stack: &mut Stack, raises: bool) -> Results {
     if is_error && raises { Err(Raise::Value) } else { Ok(1) }
 }
 
-/// All arguments of the running function as a command's.
+/// Copies the arguments of the running Lua function into `args`. Fails unless there is at least one
+/// and all are strings or numbers.
 fn read_command(
     stack: &mut Stack,
     args: &mut ringfort_core::resp::args::OwnedArgs,
 ) -> Result<(), &'static str> {
-    /// As much as a client may send. One string can be many arguments.
+    /// The same limit as for a client's request. Lua's memory limit is not enough, because a script
+    /// can pass the same string many times.
     const BYTES_MAX: usize = 1 << 30;
     args.clear();
     if stack.top() == 0 {
@@ -152,7 +157,8 @@ fn sha1hex(stack: &mut Stack) -> Results {
     Ok(1)
 }
 
-/// The one argument, a string; else the error to return is on top.
+/// Returns the function's only argument if it is a string. Otherwise pushes an error table and
+/// returns `None`.
 fn only_string(stack: &mut Stack) -> Option<Vec<u8>> {
     if stack.top() == 1
         && let Some(text) = stack.bytes(1)
@@ -167,7 +173,7 @@ fn error_reply(stack: &mut Stack) -> Results {
     if let Some(text) = only_string(stack) {
         let text = text.strip_prefix(b"-").unwrap_or(&text);
         let text = text.trim_ascii_end();
-        // What has no code gets one.
+        // A message without a space has no error code, so prefix it with `ERR`.
         let code: &[u8] = if text.contains(&b' ') { b"" } else { b"ERR " };
         reply::push_error(stack, &[code, text].concat(), false);
     }
@@ -249,15 +255,16 @@ fn log(stack: &mut Stack) -> Results {
     Ok(0)
 }
 
-/// `redis.register_function`, with a name and a function, or with one table of named arguments.
+/// Implements `redis.register_function`, which takes either a name and a callback, or one table of
+/// named arguments.
 fn register_function(stack: &mut Stack) -> Results {
     let inside = Inside::of(stack);
     if inside.registered.borrow().is_none() {
-        // A function has kept what only its library was to have.
+        // A function saved a reference to `register_function` and called it after loading finished.
         let text = "redis.register_function can only be called on FUNCTION LOAD command";
         return Err(refuse(stack, text));
     }
-    // Few instructions can register very much.
+    // A few Lua instructions can register a lot of data, so check the limits on every call.
     stack.pulse()?;
     let result = match stack.top() {
         1 => read_named(stack),
@@ -332,7 +339,7 @@ fn read_named(stack: &mut Stack) -> Result<Registered, &'static str> {
     if !has_callback {
         return Err("redis.register_function must get a callback argument");
     }
-    // Its name may be written in any case.
+    // The `callback` key is case-insensitive, so find its value by type.
     stack.push_nil();
     while stack.next(1) {
         if stack.kind(-1) == Kind::Function {
@@ -343,7 +350,7 @@ fn read_named(stack: &mut Stack) -> Result<Registered, &'static str> {
     Ok(Registered { name, description, flags, function: stack.refer() })
 }
 
-/// The list of names on top.
+/// Parses the array of flag names on top of the stack.
 fn read_flags(stack: &mut Stack) -> Result<FunctionFlags, &'static str> {
     if stack.kind(-1) != Kind::Table {
         return Err(

@@ -2,7 +2,8 @@
 
 use ringfort_core::resp::request::split_words;
 
-/// The flags that a script declares in its first line, and a function with `redis.register_function`.
+/// The flags that a script declares in its shebang line, or a function in
+/// `redis.register_function`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FunctionFlags(u8);
 
@@ -38,15 +39,16 @@ impl FunctionFlags {
     }
 }
 
-/// A script's shebang line and the code behind it. The code begins with that line's end, so that lines keep their numbers.
+/// A script, split into its shebang flags and its code. The code starts at the newline that ends
+/// the shebang line, so line numbers are preserved.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Script<'s> {
-    /// `None`: there is no shebang line, and the rules of Redis before 7.0 hold.
+    /// `None` without a shebang line. The rules of Redis before 7.0 then apply.
     pub flags: Option<FunctionFlags>,
     pub code: &'s [u8],
 }
 
-/// Takes a script's first line apart. Error: why the script cannot be taken.
+/// Parses a script's optional shebang line. Returns the error message if the line is invalid.
 pub fn read_script(source: &[u8]) -> Result<Script<'_>, String> {
     if !source.starts_with(b"#!") {
         return Ok(Script { flags: None, code: source });
@@ -70,12 +72,12 @@ pub fn read_script(source: &[u8]) -> Result<Script<'_>, String> {
     Ok(Script { flags: Some(flags), code: &source[end..] })
 }
 
-/// Of a first line, where they may stand in quotes. `None`: a quote is not closed.
+/// Splits a shebang line into words, which may be quoted. Returns `None` if a quote is not closed.
 fn words_of(line: &[u8]) -> Option<impl Iterator<Item = String>> {
     Some(split_words(line)?.into_iter().map(|word| String::from_utf8_lossy(&word).into_owned()))
 }
 
-/// [`read_script`] for a library of functions: its name, and its code.
+/// Like [`read_script`], but for a function library. Returns the library's name and code.
 pub fn read_library(source: &[u8]) -> Result<(String, &[u8]), String> {
     if !source.starts_with(b"#!") {
         return Err("Missing library metadata".to_owned());
@@ -85,7 +87,7 @@ pub fn read_library(source: &[u8]) -> Result<(String, &[u8]), String> {
     let first = words.next().unwrap_or_default();
     let mut engine = first.trim_start_matches("#!").to_owned();
     let mut words = words.peekable();
-    // Libraries that begin with `#! lua` are in files of earlier releases.
+    // Accept `#! lua` with a space: files written by earlier releases can contain such libraries.
     if let Some(apart) = words.next_if(|word| engine.is_empty() && !word.contains('=')) {
         engine = apart;
     }
@@ -111,7 +113,7 @@ pub fn read_library(source: &[u8]) -> Result<(String, &[u8]), String> {
     Ok((name, &source[end..]))
 }
 
-/// Whether a library or a function may be called so.
+/// Returns whether `name` is a valid library or function name.
 pub fn is_name(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
 }

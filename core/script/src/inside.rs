@@ -1,4 +1,4 @@
-//! The state that the API functions of a running script share: stage, protocol, buffers.
+//! State shared by the API functions of a running script: coroutine, protocol and buffers.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -11,17 +11,18 @@ use crate::api::Registered;
 use crate::lua::{Raise, Stack};
 use crate::stage::Stage;
 
-/// One for each Lua state, shared by all its scripts.
+/// The context of the API functions. Each Lua state has one, which all its scripts share.
 pub struct Inside {
     pub stage: Rc<Stage>,
     pub redis_version: &'static str,
-    /// The protocol in which the script gets replies: see `redis.setresp`.
+    /// The RESP version of the replies that the script receives. Set by `redis.setresp`.
     pub protocol: Cell<Protocol>,
-    /// Room for a command and its reply, kept from one to the next.
+    /// Buffers for a command and its reply, reused between calls.
     pub talk: Cell<Talk>,
-    /// The functions of the library that is being loaded; `None`: a script runs.
+    /// The functions registered so far by the library being loaded. `None` if no library is being
+    /// loaded.
     pub registered: RefCell<Option<Vec<Registered>>>,
-    /// Memory of the state when the script last yielded.
+    /// Bytes used by the Lua state when the script last yielded.
     pub used_bytes: Cell<usize>,
 }
 
@@ -43,7 +44,7 @@ impl Inside {
     }
 }
 
-/// The hook that Lua calls at intervals: goes on, yields or ends the script, as the host says.
+/// The periodic hook of a running script. Asks the host whether to continue, yield or abort.
 pub fn pulse(stack: &Stack) -> Result<(), Raise> {
     let inside = Inside::of(stack);
     loop {

@@ -1,9 +1,11 @@
-//! Lua 5.1 scripts and functions in a sandbox, with the API that Redis gives them.
+//! Sandboxed Lua 5.1 scripts and functions, with the Redis scripting API.
 //!
-//! Lua reaches the node by one trait, [`Host`]: `redis.call` gathers its arguments, the host looks the command up and runs its
-//! handler as for a client, and the reply is converted to Lua values.
+//! Lua reaches the node only through the [`Host`] trait. `redis.call` collects its arguments, the
+//! host looks up the command and runs its handler as it would for a client, and the reply is
+//! converted to Lua values.
 //!
-//! Deliberately absent: keys, shards, sockets, clocks, and the list of known scripts.
+//! This crate has no access to keys, workers, sockets or clocks, and does not hold the script
+//! cache.
 
 mod api;
 mod flags;
@@ -28,22 +30,24 @@ pub use flags::{FunctionFlags, Script, is_name, read_library, read_script};
 pub use lua::Reference;
 pub use machine::{Call, Machine, Name, Outcome};
 
-/// What runs scripts, as the functions of a script see it.
+/// The interface through which a running script calls into the node.
 pub trait Host {
-    /// Runs a command and appends its reply. After [`Called::Later`] the script yields, and fetches the reply with
-    /// [`Host::take_reply`] when it is resumed.
+    /// Runs a command and appends its reply to `reply`. If this returns [`Called::Later`], the
+    /// script yields and fetches the reply with [`Host::take_reply`] once it is resumed.
     fn call(&mut self, args: &Args, protocol: Protocol, reply: &mut Vec<u8>) -> Called;
 
-    /// Appends the reply to the command that [`Host::call`] answered with [`Called::Later`].
+    /// Appends the reply of the command for which [`Host::call`] returned [`Called::Later`].
     fn take_reply(&mut self, reply: &mut Vec<u8>);
 
-    /// Whether the script may go on. Called about every ten microseconds while Lua code runs.
+    /// Decides whether the script continues, yields or aborts. Called about every ten microseconds
+    /// while Lua code runs.
     fn tick(&mut self) -> Tick;
 
-    /// Whether the effects of the commands that follow are replicated.
+    /// Sets whether the script's subsequent writes are propagated (`redis.set_repl`).
     fn set_replicated(&mut self, is_replicated: bool);
 
-    /// Whether the client may run a command; `None`: there is no such command.
+    /// Returns whether the client has permission to run the command, or `None` if the command does
+    /// not exist.
     fn allows(&self, args: &Args) -> Option<bool>;
 
     fn log(&mut self, level: LogLevel, text: &str);
@@ -52,19 +56,19 @@ pub trait Host {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Called {
     Done,
-    /// The script is to yield until there is a reply.
+    /// The reply is not ready yet. The script must yield until it is.
     Later,
-    /// The script ends here: [`Host::tick`] says why.
+    /// The script must abort. [`Host::tick`] returns the reason.
     Never,
 }
 
-/// What a running script is to do next.
+/// The host's instruction to a running script.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Tick {
     GoOn,
-    /// Yield, and go on when it is resumed.
+    /// Yield, and continue when resumed.
     Leave,
-    /// Raise this error, which the script cannot survive by catching it.
+    /// Abort with this error. The script cannot keep running by catching it.
     End(String),
 }
 

@@ -1,14 +1,16 @@
-//! A safe interface to Lua 5.1's C API: a state with its memory, the stack of the function that is being called, and functions
-//! written in Rust.
+//! A safe wrapper for the Lua 5.1 C API: a state with memory accounting, the stack of the running
+//! function, and Lua functions written in Rust.
 //!
-//! **Errors.** Lua raises errors with `longjmp`, which runs no destructors. So no error is raised while a Rust value is alive:
+//! **Errors.** Lua raises errors with `longjmp`, which runs no destructors. An error must therefore
+//! never be raised while a Rust value is alive:
 //!
-//! - Only functions of the API are used that cannot fail but for want of memory.
-//! - Memory is never refused to Rust ([`Memory`]).
-//! - A Rust function returns its error to [`enter`], which raises it when all values have been dropped.
+//! - This module uses only API functions that cannot fail except by running out of memory.
+//! - The memory limit never fails an allocation while Rust code runs ([`Memory`]).
+//! - A Rust function returns its error to [`enter`], which raises it after all values have been
+//!   dropped.
 //!
-//! **Memory** is the process's, and counted. The limit holds while Lua code runs. Where a Rust function exceeds it, the script
-//! fails when that function returns.
+//! **Memory** comes from the global allocator and is counted. The limit is enforced while Lua code
+//! runs. If a Rust function exceeds the limit, the script fails when that function returns.
 
 use std::alloc::{Layout, alloc, dealloc, realloc};
 use std::any::Any;
@@ -19,10 +21,10 @@ use std::rc::Rc;
 
 use mlua_sys::{self as ffi, lua_State};
 
-/// Those of Lua's own libraries that scripts see something of.
+/// The Lua standard libraries that are exposed to scripts, at least in part.
 #[derive(Clone, Copy, Debug)]
 pub enum Library {
-    /// With coroutines.
+    /// The base library, including `coroutine`.
     Base,
     Table,
     String,
@@ -30,30 +32,30 @@ pub enum Library {
     Os,
 }
 
-/// The table that only Rust sees.
+/// Pseudo-index of the Lua registry, a table that scripts cannot access.
 pub const REGISTRY: c_int = ffi::LUA_REGISTRYINDEX;
 
-/// As many results as there are.
+/// Result count that makes a call return all its results (`LUA_MULTRET`).
 pub const ALL: c_int = ffi::LUA_MULTRET;
 
-/// A value that is kept from the garbage collector.
+/// A handle to a value stored in the registry, which protects the value from garbage collection.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Reference(c_int);
 
-/// Where a function that is being called stands.
+/// The current source location of a function on the call stack.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Place {
-    /// It has no lines: it is written in C, or in Rust.
+    /// Whether the function is written in C or Rust, and so has no line numbers.
     pub is_foreign: bool,
-    /// As it was named when it was loaded.
+    /// The chunk name given when the function was loaded.
     pub source: Vec<u8>,
     pub line: c_int,
 }
 
-/// What a value is.
+/// The type of a Lua value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// There is no argument here.
+    /// The stack index holds no value.
     None,
     Nil,
     Boolean,
@@ -61,18 +63,19 @@ pub enum Kind {
     String,
     Table,
     Function,
-    /// Userdata of both sorts, and threads.
+    /// Full userdata, light userdata or a thread.
     Other,
 }
 
-/// Why a function written in Rust fails.
+/// An error raised by a Lua function written in Rust.
 #[derive(Debug)]
 pub enum Raise {
-    /// With where the caller stands before it, as Lua's own functions do.
+    /// Raise this message, prefixed with the caller's source location as Lua's built-in functions
+    /// do.
     Message(Vec<u8>),
-    /// The value on top of the stack.
+    /// Raise the value on top of the stack.
     Value,
-    /// The script is to end with this: see [`Pulse`].
+    /// Abort the script with this message. See [`Pulse`].
     End(Vec<u8>),
 }
 
@@ -81,34 +84,35 @@ impl Raise {
         Raise::Message(text.into().into_bytes())
     }
 
-    /// An argument is not what it should be.
+    /// Builds the "bad argument" error for argument `at` of `function`.
     pub fn argument(at: c_int, function: &str, what: &str) -> Raise {
         Raise::new(format!("bad argument #{at} to '{function}' ({what})"))
     }
 }
 
-/// Where a function finds the `index`th value, from 1 on, that it was pushed with.
+/// Returns the pseudo-index of the running closure's upvalue `index`, counted from 1.
 pub const fn captured(index: c_int) -> c_int {
     ffi::lua_upvalueindex(index)
 }
 
-/// How many results there are, the last on top of the stack.
+/// The return value of a Lua function written in Rust: the number of results that it left on top of
+/// the stack.
 pub type Results = Result<c_int, Raise>;
 
-/// A check that is called at intervals while Lua runs. Its error ends the script: it is raised again at every instruction, so
-/// that catching it does not help.
+/// The periodic hook, called at intervals while Lua runs. An error from the hook aborts the script:
+/// it is raised again at every instruction, so the script cannot recover by catching it.
 pub type Pulse = fn(&Stack) -> Result<(), Raise>;
 
-/// How many numbers the libraries keep for a script.
+/// The number of integers that libraries can store with a Lua state.
 const KEPT: usize = 8;
 
-/// Beside a state: whose memory is counted, and what its functions need.
+/// Data attached to a Lua state: memory accounting, and the context that Rust functions need.
 struct Memory {
     used_bytes: usize,
     limit_bytes: usize,
-    /// Rust runs: nothing is refused.
+    /// Whether the limit is suspended because Rust code is running.
     is_lifted: bool,
-    /// What [`Stack::context`] gives.
+    /// The value returned by [`Stack::context`].
     context: Rc<dyn Any>,
     pulse: Pulse,
     kept: [u64; KEPT],
@@ -117,7 +121,7 @@ struct Memory {
 const ALIGN: usize = 16;
 
 fn layout(bytes: usize) -> Layout {
-    Layout::from_size_align(bytes, ALIGN).expect("a size that was allocated before, or is checked")
+    Layout::from_size_align(bytes, ALIGN).expect("size was checked or allocated before")
 }
 
 unsafe extern "C" fn allocate(
@@ -126,13 +130,13 @@ unsafe extern "C" fn allocate(
     old_bytes: usize,
     new_bytes: usize,
 ) -> *mut c_void {
-    // SAFETY: it is the one that `State::new` gave, which lives as long as the state; nobody else has a reference to it
-    // while Lua calls this.
+    // SAFETY: `State::new` passed this pointer to Lua, and it stays valid as long as the state. No
+    // other reference to it exists while Lua calls the allocator.
     let memory = unsafe { &mut *memory.cast::<Memory>() };
     let old_bytes = if old.is_null() { 0 } else { old_bytes };
     if new_bytes == 0 {
         if old_bytes > 0 {
-            // SAFETY: Lua frees what it got from here, and says how large it was.
+            // SAFETY: Lua only frees blocks from this allocator, and passes their original size.
             unsafe { dealloc(old.cast(), layout(old_bytes)) };
         }
         memory.used_bytes -= old_bytes;
@@ -143,7 +147,8 @@ unsafe extern "C" fn allocate(
     if is_refused || new_bytes > isize::MAX as usize - ALIGN {
         return std::ptr::null_mut();
     }
-    // SAFETY: the size is not zero, and `old` is null or came from here with that size.
+    // SAFETY: The new size is not zero, and `old` is null or was allocated here with size
+    // `old_bytes`.
     let new = unsafe {
         match old_bytes {
             0 => alloc(layout(new_bytes)),
@@ -156,15 +161,15 @@ unsafe extern "C" fn allocate(
     new.cast()
 }
 
-/// The memory's bookkeeping of a running state.
+/// Returns the [`Memory`] attached to a live Lua state.
 fn memory_of(lua: *mut lua_State) -> *mut Memory {
     let mut memory = std::ptr::null_mut();
-    // SAFETY: the state is alive; the call writes the pointer that `State::new` gave.
+    // SAFETY: The state is alive. The call writes the pointer that `State::new` passed to Lua.
     unsafe { ffi::lua_getallocf(lua, &mut memory) };
     memory.cast()
 }
 
-/// A Lua state. One script at a time runs in it.
+/// A Lua state. It runs one script at a time.
 pub struct State {
     lua: *mut lua_State,
     memory: *mut Memory,
@@ -181,11 +186,13 @@ impl State {
             kept: [0; KEPT],
         });
         let memory = Box::into_raw(memory);
-        // SAFETY: the allocator keeps to Lua's contract; its data lives until `drop` has closed the state.
+        // SAFETY: The allocator follows Lua's contract, and its user data lives until `drop` has
+        // closed the state.
         let lua = unsafe { ffi::lua_newstate(allocate, memory.cast()) };
-        assert!(!lua.is_null(), "no memory for a Lua state");
+        assert!(!lua.is_null(), "failed to allocate a Lua state");
         let mut state = State { lua, memory };
-        // What Lua says where it cannot bear that there is no memory for it.
+        // Intern these messages now and keep them alive. Lua creates them at points where it cannot
+        // handle an allocation failure.
         for text in [&b"error in error handling"[..], b"C stack overflow"] {
             let mut stack = state.stack();
             stack.push_bytes(text);
@@ -194,36 +201,38 @@ impl State {
         state
     }
 
-    /// The stack, with no function running.
+    /// Returns the state's stack, for use while no Lua function is running.
     pub fn stack(&mut self) -> Stack<'_> {
         Stack { lua: self.lua, state: PhantomData }
     }
 
     pub fn used_bytes(&self) -> usize {
-        // SAFETY: it lives as long as `self`, and Lua does not run now.
+        // SAFETY: `memory` lives as long as `self`, and Lua is not running.
         unsafe { (*self.memory).used_bytes }
     }
 
-    /// Sets how many instructions lie between two calls of the pulse.
+    /// Installs the periodic hook, to be called every `instructions` VM instructions.
     pub fn watch(&mut self, instructions: c_int) {
-        // SAFETY: as above; the hook keeps to what Lua asks of one.
+        // SAFETY: The state is alive and not running, and the hook follows Lua's contract for
+        // hooks.
         unsafe { ffi::lua_sethook(self.lua, Some(ask_pulse), ffi::LUA_MASKCOUNT, instructions) };
     }
 }
 
-/// Lua's hook.
+/// The count hook registered with Lua. Calls the state's [`Pulse`] and raises its error.
 unsafe extern "C-unwind" fn ask_pulse(lua: *mut lua_State, _: *mut ffi::lua_Debug) {
-    /// `false`: the error is on top of the stack.
+    /// Returns whether the script may continue. On `false`, the error is on top of the stack.
     fn goes_on(lua: *mut lua_State) -> bool {
         let mut stack = Stack { lua, state: PhantomData };
         let memory = memory_of(lua);
-        // SAFETY: the bookkeeping lives as long as the state, and is touched by this thread only.
+        // SAFETY: `memory` lives as long as the state, and only this thread accesses it.
         unsafe { (*memory).is_lifted = true };
         let result = stack.pulse();
         if let Err(Raise::Message(text) | Raise::End(text)) = &result {
             stack.push_bytes(text);
         }
-        // SAFETY: as above. From now on it is asked at every instruction, so that no script lives on by catching this.
+        // SAFETY: As above. After an error the hook runs at every instruction, so the script cannot
+        // keep running by catching the error.
         unsafe {
             if result.is_err() {
                 ffi::lua_sethook(lua, Some(ask_pulse), ffi::LUA_MASKCOUNT, 1);
@@ -233,14 +242,15 @@ unsafe extern "C-unwind" fn ask_pulse(lua: *mut lua_State, _: *mut ffi::lua_Debu
         result.is_ok()
     }
     if !goes_on(lua) {
-        // SAFETY: the error is on the stack, and no value that needs dropping is alive here.
+        // SAFETY: The error is on the stack, and no value with a destructor is alive in this frame.
         unsafe { ffi::lua_error(lua) };
     }
 }
 
 impl Drop for State {
     fn drop(&mut self) {
-        // SAFETY: nothing runs in the state, whose memory is given back before its bookkeeping is.
+        // SAFETY: The state is not running. It is closed before `memory`, which its allocator uses,
+        // is freed.
         unsafe {
             ffi::lua_close(self.lua);
             drop(Box::from_raw(self.memory));
@@ -248,24 +258,25 @@ impl Drop for State {
     }
 }
 
-/// A function that keeps its own error to itself.
+/// A Rust function that Lua can call. It returns its error instead of raising it.
 pub trait Callable: Fn(&mut Stack) -> Results + Copy + 'static {}
 impl<F: Fn(&mut Stack) -> Results + Copy + 'static> Callable for F {}
 
 unsafe extern "C-unwind" {
-    /// Has `to` count nested calls from where `from` stands.
+    /// Copies the count of nested C calls from `from` to `to`.
     fn lua_setlevel(from: *mut lua_State, to: *mut lua_State);
 }
 
-/// Calls `F`, a function item without data, for Lua.
+/// The trampoline through which Lua calls `F`, which must be zero-sized.
 unsafe extern "C-unwind" fn enter<F: Callable>(lua: *mut lua_State) -> c_int {
-    /// `Err`: the error is on top of the stack.
+    /// Calls `F` and returns its result count. On `Err`, the error is on top of the stack.
     fn run<F: Callable>(lua: *mut lua_State) -> Result<c_int, ()> {
-        const { assert!(size_of::<F>() == 0, "a function item has no data") };
-        // SAFETY: a value without data can be made of nothing, and `F` exists: somebody passed one to `push_function`.
+        const { assert!(size_of::<F>() == 0, "the function must be zero-sized") };
+        // SAFETY: Reading a zero-sized value from a dangling pointer is valid, and `F` is inhabited
+        // because a value of it was passed to `push_function`.
         let function: F = unsafe { std::ptr::NonNull::dangling().read() };
         let memory = memory_of(lua);
-        // SAFETY: the bookkeeping lives as long as the state, and is touched by this thread only.
+        // SAFETY: `memory` lives as long as the state, and only this thread accesses it.
         unsafe { (*memory).is_lifted = true };
         let mut stack = Stack { lua, state: PhantomData };
         let results = function(&mut stack).map_err(|raise| match raise {
@@ -276,7 +287,7 @@ unsafe extern "C-unwind" fn enter<F: Callable>(lua: *mut lua_State) -> c_int {
                 stack.ask_pulse_at_once();
             }
             Raise::Message(text) => {
-                // It may have left no room.
+                // The function may have filled the stack, so clear it first.
                 stack.set_top(0);
                 stack.push_place(1);
                 let place = stack.bytes(-1).unwrap_or_default().to_vec();
@@ -301,29 +312,32 @@ unsafe extern "C-unwind" fn enter<F: Callable>(lua: *mut lua_State) -> c_int {
     }
     match run::<F>(lua) {
         Ok(results) => results,
-        // SAFETY: the error is on the stack, and no value that needs dropping is alive here.
+        // SAFETY: The error is on the stack, and no value with a destructor is alive in this frame.
         Err(()) => unsafe { ffi::lua_error(lua) },
     }
 }
 
-/// The stack of a function that is being called, its arguments from 1 on. Positions below zero count from the top.
+/// The Lua stack of the running function. Its arguments start at index 1. Negative indices count
+/// from the top.
 pub struct Stack<'a> {
     lua: *mut lua_State,
     state: PhantomData<&'a mut State>,
 }
 
-// Every method: the state is alive and this thread's, since `Stack` borrows it or was made by `enter` for the time of the
-// call. Positions are the caller's to get right: a wrong one within the stack is a wrong value, and what lies above it is
-// asked for with `kind` first, which Lua answers for any position up to the room that `reserve` has made.
+// Safety argument for all methods below: the state is alive and belongs to this thread, because a
+// `Stack` either borrows it or was created by `enter` for the duration of a call. The caller must
+// pass valid indices. A wrong index within the stack only yields a wrong value. For an index above
+// the top, callers check `kind` first, which Lua supports for any index within the space guaranteed
+// by `reserve`.
 impl Stack<'_> {
     pub fn top(&self) -> c_int {
-        // SAFETY: see above.
+        // SAFETY: The state is alive; see the note on `impl Stack`.
         unsafe { ffi::lua_gettop(self.lua) }
     }
 
-    /// Removes what lies above, or fills up with nil.
+    /// Sets the stack size to `top`, removing values above it or padding with nil.
     pub fn set_top(&mut self, top: c_int) {
-        // SAFETY: see above.
+        // SAFETY: The state is alive; see the note on `impl Stack`.
         unsafe { ffi::lua_settop(self.lua, top) };
     }
 
@@ -331,9 +345,10 @@ impl Stack<'_> {
         self.set_top(-count - 1);
     }
 
-    /// Makes room for so many more values: there are twenty places at first. Error: the stack is full.
+    /// Ensures space for `count` more values. A function starts with 20 free slots. Fails if the
+    /// stack cannot grow that far.
     pub fn reserve(&mut self, count: c_int) -> Result<(), Raise> {
-        // SAFETY: see above; memory is not refused to Rust.
+        // SAFETY: see above; the memory limit does not apply while Rust code runs.
         match unsafe { ffi::lua_checkstack(self.lua, count) } {
             0 => Err(Raise::new("stack overflow")),
             _ => Ok(()),
@@ -341,7 +356,7 @@ impl Stack<'_> {
     }
 
     pub fn kind(&self, at: c_int) -> Kind {
-        // SAFETY: see above.
+        // SAFETY: The state is alive; see the note on `impl Stack`.
         match unsafe { ffi::lua_type(self.lua, at) } {
             ffi::LUA_TNONE => Kind::None,
             ffi::LUA_TNIL => Kind::Nil,
@@ -354,32 +369,32 @@ impl Stack<'_> {
         }
     }
 
-    /// The word that `type` has for it.
+    /// Returns the type name of the value at `at`, as Lua's `type` would.
     pub fn kind_name(&self, at: c_int) -> &'static str {
-        // SAFETY: see above; the names are constants of Lua's.
+        // SAFETY: see above; the names are static strings in Lua.
         let name =
             unsafe { CStr::from_ptr(ffi::lua_typename(self.lua, ffi::lua_type(self.lua, at))) };
         name.to_str().unwrap_or("value")
     }
 
-    /// Whether it is anything but nil and false.
+    /// Returns whether the value at `at` is truthy: neither nil nor false.
     pub fn truth(&self, at: c_int) -> bool {
-        // SAFETY: see above.
+        // SAFETY: The state is alive; see the note on `impl Stack`.
         unsafe { ffi::lua_toboolean(self.lua, at) != 0 }
     }
 
-    /// A number, or a string that spells one.
+    /// Returns the value at `at` if it is a number or a numeric string.
     pub fn number(&self, at: c_int) -> Option<f64> {
-        // SAFETY: see above.
+        // SAFETY: The state is alive; see the note on `impl Stack`.
         unsafe { (ffi::lua_isnumber(self.lua, at) != 0).then(|| ffi::lua_tonumber(self.lua, at)) }
     }
 
-    /// The bytes of a string, and of nothing else.
+    /// Returns the bytes of the value at `at` if it is a string. Numbers are not converted.
     #[inline]
     pub fn bytes(&self, at: c_int) -> Option<&[u8]> {
         let mut length = 0;
-        // SAFETY: see above. A string stays where it is while it is on the stack, which does not change while `self` is
-        // borrowed.
+        // SAFETY: see above. A string is not moved or freed while it is on the stack, and the stack
+        // does not change while `self` is borrowed.
         unsafe {
             if ffi::lua_type(self.lua, at) != ffi::LUA_TSTRING {
                 return None;
@@ -389,7 +404,8 @@ impl Stack<'_> {
         }
     }
 
-    /// The bytes of a string, or of a number as Lua writes it.
+    /// Returns a copy of the string at `at`, or a number formatted as Lua does. Returns `None` for
+    /// other types.
     pub fn text(&self, at: c_int) -> Option<Vec<u8>> {
         if let Some(bytes) = self.bytes(at) {
             return Some(bytes.to_vec());
@@ -398,35 +414,35 @@ impl Stack<'_> {
         Some(crate::number::as_lua(number).into_bytes())
     }
 
-    /// Whether it is the light userdata that stands for JSON's null.
+    /// Returns whether the value at `at` is `cjson.null`, a null light userdata.
     pub fn is_null(&self, at: c_int) -> bool {
-        // SAFETY: see above.
+        // SAFETY: The state is alive; see the note on `impl Stack`.
         unsafe {
             ffi::lua_type(self.lua, at) == ffi::LUA_TLIGHTUSERDATA
                 && ffi::lua_touserdata(self.lua, at).is_null()
         }
     }
 
-    /// The length of a string, or that of the list in a table.
+    /// Returns the length of the string at `at`, or the array length of the table there.
     pub fn len(&self, at: c_int) -> usize {
-        // SAFETY: see above.
+        // SAFETY: The state is alive; see the note on `impl Stack`.
         unsafe { ffi::lua_objlen(self.lua, at) }
     }
 
     // --- Pushing ------------------------------------------------------------------------------------------
 
     pub fn push_nil(&mut self) {
-        // SAFETY: see above.
+        // SAFETY: The state is alive; see the note on `impl Stack`.
         unsafe { ffi::lua_pushnil(self.lua) };
     }
 
     pub fn push_boolean(&mut self, value: bool) {
-        // SAFETY: see above.
+        // SAFETY: The state is alive; see the note on `impl Stack`.
         unsafe { ffi::lua_pushboolean(self.lua, value.into()) };
     }
 
     pub fn push_number(&mut self, value: f64) {
-        // SAFETY: see above.
+        // SAFETY: The state is alive; see the note on `impl Stack`.
         unsafe { ffi::lua_pushnumber(self.lua, value) };
     }
 
@@ -436,42 +452,45 @@ impl Stack<'_> {
         unsafe { ffi::lua_pushlstring_(self.lua, bytes.as_ptr().cast(), bytes.len()) };
     }
 
-    /// JSON's null: userdata that is true and equal to itself.
+    /// Pushes `cjson.null`: a light userdata that is truthy and equal to itself.
     pub fn push_null(&mut self) {
-        // SAFETY: see above; nobody follows the pointer.
+        // SAFETY: see above; the pointer is never dereferenced.
         unsafe { ffi::lua_pushlightuserdata(self.lua, std::ptr::null_mut()) };
     }
 
-    /// Pushes a part of the string at `at`. Panics if it has no such part. Error: there is no room for it.
+    /// Pushes the byte range `part` of the string at `at`. Fails if that would exceed the memory
+    /// limit. Panics if the range is out of bounds.
     pub fn push_part(&mut self, at: c_int, part: Range<usize>) -> Result<(), Raise> {
         self.afford(part.len())?;
         let part = &self.bytes(at).unwrap_or_default()[part];
-        // SAFETY: see above; the string stays where it is while it is on the stack, and Lua copies the part.
+        // SAFETY: see above; the string is not moved or freed while it is on the stack, and Lua
+        // copies the bytes.
         unsafe { ffi::lua_pushlstring_(self.lua, part.as_ptr().cast(), part.len()) };
         Ok(())
     }
 
     pub fn push_copy(&mut self, at: c_int) {
-        // SAFETY: see above.
+        // SAFETY: The state is alive; see the note on `impl Stack`.
         unsafe { ffi::lua_pushvalue(self.lua, at) };
     }
 
-    /// With room for so many elements and fields.
+    /// Pushes a new table, preallocated for `elements` array elements and `fields` other entries.
     pub fn push_table(&mut self, elements: usize, fields: usize) {
-        /// What is announced is not always there.
+        /// Limits preallocation, because the declared count may exceed the actual data.
         const ROOM_MAX: usize = 1 << 16;
         let room = |count: usize| count.min(ROOM_MAX) as c_int;
-        // SAFETY: see above.
+        // SAFETY: The state is alive; see the note on `impl Stack`.
         unsafe { ffi::lua_createtable(self.lua, room(elements), room(fields)) };
     }
 
-    /// A function item; one that holds data does not compile.
+    /// Pushes a Rust function. A closure that captures data fails to compile.
     pub fn push_function<F: Callable>(&mut self, _function: F) {
-        // SAFETY: see above; `enter` keeps to what Lua asks of a function.
+        // SAFETY: see above; `enter` follows Lua's contract for C functions.
         unsafe { ffi::lua_pushcclosure(self.lua, enter::<F>, 0) };
     }
 
-    /// The same with the `count` values on top, which it takes. The function finds them at [`captured`].
+    /// Pushes a Rust function that takes the top `count` values as its upvalues. The function
+    /// accesses them through [`captured`].
     pub fn push_closure<F: Callable>(&mut self, _function: F, count: c_int) {
         // SAFETY: as above.
         unsafe { ffi::lua_pushcclosure(self.lua, enter::<F>, count) };
@@ -484,13 +503,14 @@ impl Stack<'_> {
         self.set(if table < 0 && table > ffi::LUA_REGISTRYINDEX { table - 2 } else { table });
     }
 
-    /// Where the function stands that called the running one, `level` calls up: `user_script:1: `, or nothing.
+    /// Pushes the source location of the function `level` calls up the call stack, such as
+    /// `user_script:1: `. Pushes an empty string if there is none.
     pub fn push_place(&mut self, level: c_int) {
-        // SAFETY: see above.
+        // SAFETY: The state is alive; see the note on `impl Stack`.
         unsafe { ffi::luaL_where(self.lua, level) };
     }
 
-    /// Has one of Lua's own libraries set its globals.
+    /// Opens a Lua standard library, which defines its globals.
     pub fn open(&mut self, library: Library) {
         let open = match library {
             Library::Base => ffi::luaopen_base,
@@ -499,26 +519,26 @@ impl Stack<'_> {
             Library::Math => ffi::luaopen_math,
             Library::Os => ffi::luaopen_os,
         };
-        // SAFETY: see above; these functions fail for want of memory only.
+        // SAFETY: see above; these functions can fail only by running out of memory.
         unsafe {
             ffi::lua_pushcclosure(self.lua, open, 0);
             ffi::lua_call(self.lua, 0, 0);
         }
     }
 
-    /// Pushes the table that globals are in.
+    /// Pushes the table of globals.
     pub fn push_globals(&mut self) {
         self.push_copy(ffi::LUA_GLOBALSINDEX);
     }
 
-    /// Makes the table on top the one that global names are looked up in, and pops it.
+    /// Pops a table and makes it the table of globals.
     pub fn set_globals(&mut self) {
         self.replace(ffi::LUA_GLOBALSINDEX);
     }
 
-    /// Pops a value and keeps it.
+    /// Pops a value, stores it in the registry and returns a handle to it.
     pub fn refer(&mut self) -> Reference {
-        // SAFETY: see above.
+        // SAFETY: The state is alive; see the note on `impl Stack`.
         Reference(unsafe { ffi::luaL_ref(self.lua, ffi::LUA_REGISTRYINDEX) })
     }
 
@@ -527,11 +547,13 @@ impl Stack<'_> {
     }
 
     pub fn forget(&mut self, reference: Reference) {
-        // SAFETY: see above; it came from `refer`, and there is no second one like it.
+        // SAFETY: see above; the reference came from `refer` and cannot be cloned, so it is
+        // released only once.
         unsafe { ffi::luaL_unref(self.lua, ffi::LUA_REGISTRYINDEX, reference.0) };
     }
 
-    /// The name by which the running function was called, if Lua can tell, and whether as a method: `text:rep(3)`.
+    /// Returns the name by which the running function was called, and whether it was a method call
+    /// such as `text:rep(3)`. Returns `None` if Lua cannot determine the name.
     pub fn called_as(&self) -> Option<(Vec<u8>, bool)> {
         // SAFETY: as in `place`.
         unsafe {
@@ -548,9 +570,11 @@ impl Stack<'_> {
         }
     }
 
-    /// The function `level` calls up from the running one.
+    /// Returns the source location of the function `level` calls up from the running one, or `None`
+    /// if the call stack is not that deep.
     pub fn place(&self, level: c_int) -> Option<Place> {
-        // SAFETY: see above; `lua_getstack` fills in what `lua_getinfo` reads, whose strings are alive for now.
+        // SAFETY: see above; `lua_getstack` initializes the fields that `lua_getinfo` reads, and
+        // the strings stay valid until they are copied.
         unsafe {
             let mut activation: ffi::lua_Debug = std::mem::zeroed();
             if ffi::lua_getstack(self.lua, level, &mut activation) == 0 {
@@ -567,35 +591,38 @@ impl Stack<'_> {
 
     // --- Moving -------------------------------------------------------------------------------------------
 
-    /// Moves the top to `at`, what lies there up.
+    /// Moves the top value to index `at`, shifting the values from there upwards.
     pub fn insert(&mut self, at: c_int) {
-        // SAFETY: see above.
+        // SAFETY: The state is alive; see the note on `impl Stack`.
         unsafe { ffi::lua_insert(self.lua, at) };
     }
 
-    /// Moves the top into the place of what is at `at`.
+    /// Pops the top value and stores it at index `at`, overwriting the value there.
     pub fn replace(&mut self, at: c_int) {
-        // SAFETY: see above.
+        // SAFETY: The state is alive; see the note on `impl Stack`.
         unsafe { ffi::lua_replace(self.lua, at) };
     }
 
-    // --- Tables, without their metatables -----------------------------------------------------------------
+    // --- Raw table access -------------------------------------------------------------------------
 
-    /// Replaces the key on top by its value in the table at `table`.
+    /// Replaces the key on top of the stack with its value in the table at `table`. Ignores
+    /// metamethods.
     pub fn get(&mut self, table: c_int) {
         // SAFETY: see above; no metamethod is called.
         unsafe { ffi::lua_rawget_(self.lua, table) };
     }
 
-    /// Replaces the key on top by its value in the table at `table` as scripts see it: with its metatable.
+    /// Replaces the key on top of the stack with its value in the table at `table`, honouring
+    /// `__index` as a script's lookup would.
     pub fn look_up(&mut self, table: c_int) -> Result<(), Raise> {
         unsafe extern "C-unwind" fn look_up(lua: *mut lua_State) -> c_int {
-            // SAFETY: `call` gives a table and a key, and catches what their metatable raises.
+            // SAFETY: `call` passes a table and a key, and catches any error raised by a
+            // metamethod.
             unsafe { ffi::lua_gettable_(lua, 1) };
             1
         }
         self.push_copy(table);
-        // SAFETY: see above.
+        // SAFETY: The state is alive; see the note on `impl Stack`.
         unsafe { ffi::lua_pushcclosure(self.lua, look_up, 0) };
         self.insert(-3);
         self.insert(-2);
@@ -604,61 +631,65 @@ impl Stack<'_> {
 
     /// Pushes element `index` of the table at `table`.
     pub fn get_element(&mut self, table: c_int, index: usize) {
-        // SAFETY: see above.
+        // SAFETY: The state is alive; see the note on `impl Stack`.
         unsafe { ffi::lua_rawgeti_(self.lua, table, index as c_int) };
     }
 
-    /// Pushes a field of the table at `table`, which is not relative to the top.
+    /// Pushes the field `name` of the table at `table`. Ignores metamethods.
     pub fn get_field(&mut self, table: c_int, name: &str) {
         self.push_bytes(name.as_bytes());
         self.get(if table < 0 && table > ffi::LUA_REGISTRYINDEX { table - 1 } else { table });
     }
 
-    /// Sets the key below the top to the value on top, and pops both. The key must be neither nil nor no number.
+    /// Pops a value (top) and a key (below it) and stores them in the table at `table`. The key
+    /// must not be nil or NaN.
     pub fn set(&mut self, table: c_int) {
-        // SAFETY: see above; Lua refuses nil and not-a-number as keys with an error, which callers exclude.
+        // SAFETY: see above; Lua raises an error for nil and NaN keys, which callers rule out.
         unsafe { ffi::lua_rawset(self.lua, table) };
     }
 
-    /// Sets element `index` to the value on top, and pops it.
+    /// Pops a value and stores it as element `index` of the table at `table`.
     pub fn set_element(&mut self, table: c_int, index: usize) {
-        // SAFETY: see above.
+        // SAFETY: The state is alive; see the note on `impl Stack`.
         unsafe { ffi::lua_rawseti_(self.lua, table, index as c_int) };
     }
 
-    /// Sets a field to the value on top, and pops it.
+    /// Pops a value and stores it as field `name` of the table at `table`.
     pub fn set_field(&mut self, table: c_int, name: &str) {
         self.push_bytes(name.as_bytes());
         self.insert(-2);
         self.set(if table < 0 && table > ffi::LUA_REGISTRYINDEX { table - 1 } else { table });
     }
 
-    /// Replaces the key on top by the next one and its value. `false`: there is none, and the key is gone. Begin with nil, and
-    /// do not change the table meanwhile.
+    /// Iterates over the table at `table`: pops a key and pushes the next key and its value.
+    /// Returns `false` and pushes nothing at the end. Start with a nil key, and do not modify the
+    /// table during the iteration.
     pub fn next(&mut self, table: c_int) -> bool {
-        // SAFETY: see above; the key is nil or came from here, so it is in the table.
+        // SAFETY: see above; the key is nil or was returned by this function, so it is in the
+        // table.
         unsafe { ffi::lua_next(self.lua, table) != 0 }
     }
 
-    /// Pushes the metatable of a value; `false`: it has none.
+    /// Pushes the metatable of the value at `at`. Returns `false` and pushes nothing if it has
+    /// none.
     pub fn get_metatable(&mut self, at: c_int) -> bool {
-        // SAFETY: see above.
+        // SAFETY: The state is alive; see the note on `impl Stack`.
         unsafe { ffi::lua_getmetatable(self.lua, at) != 0 }
     }
 
-    /// Gives the table at `at` the one on top as its metatable, and pops that.
+    /// Pops a table and sets it as the metatable of the table at `at`.
     pub fn set_metatable(&mut self, at: c_int) {
-        // SAFETY: see above.
+        // SAFETY: The state is alive; see the note on `impl Stack`.
         unsafe { ffi::lua_setmetatable(self.lua, at) };
     }
 
     // --- Calling ------------------------------------------------------------------------------------------
 
-    /// Calls the function below its `arguments`, which lie on top; its results take their place. Error: the value that it
-    /// raised takes it.
+    /// Makes a protected call of the function below the top `arguments` values. The function and
+    /// its arguments are replaced with the results, or with the raised value on error.
     pub fn call(&mut self, arguments: c_int, results: c_int) -> Result<(), Raise> {
         let memory = memory_of(self.lua);
-        // SAFETY: see above; the call is protected, so nothing jumps over this frame.
+        // SAFETY: see above; the call is protected, so no `longjmp` crosses this frame.
         let status = unsafe {
             let was_lifted = std::mem::replace(&mut (*memory).is_lifted, false);
             let status = ffi::lua_pcall(self.lua, arguments, results, 0);
@@ -668,7 +699,8 @@ impl Stack<'_> {
         if status == ffi::LUA_OK { Ok(()) } else { Err(Raise::Value) }
     }
 
-    /// The same with a function at `handler` that is given the error where it is raised, and returns another.
+    /// Like [`Stack::call`], with an error handler at index `handler`. The handler runs where the
+    /// error is raised, and its result replaces the error.
     pub fn call_handled(
         &mut self,
         arguments: c_int,
@@ -686,15 +718,16 @@ impl Stack<'_> {
         if status == ffi::LUA_OK { Ok(()) } else { Err(Raise::Value) }
     }
 
-    /// Whether it is a function written in Lua.
+    /// Returns whether the value at `at` is a function written in Lua.
     pub fn is_own_function(&self, at: c_int) -> bool {
-        // SAFETY: see above.
+        // SAFETY: The state is alive; see the note on `impl Stack`.
         self.kind(at) == Kind::Function && unsafe { ffi::lua_iscfunction(self.lua, at) == 0 }
     }
 
-    /// Puts a coroutine in the place of the function on top, which it will run.
+    /// Replaces the function on top of the stack with a new coroutine that will run it.
     pub fn make_coroutine(&mut self) {
-        // SAFETY: see above; the new state is on the stack, and has room for a function.
+        // SAFETY: see above; the new thread is anchored on the stack and has space for one
+        // function.
         unsafe {
             let coroutine = ffi::lua_newthread(self.lua);
             self.insert(-2);
@@ -702,9 +735,11 @@ impl Stack<'_> {
         }
     }
 
-    /// The word that Lua has for how a coroutine stands; `None`: it is none.
+    /// Returns the status of the coroutine at `at`, as `coroutine.status` does, or `None` if the
+    /// value is not a coroutine.
     pub fn coroutine_status(&self, at: c_int) -> Option<&'static str> {
-        // SAFETY: see above; a coroutine lives while it is on the stack, and `lua_getstack` fills in what it is given.
+        // SAFETY: see above; a coroutine stays alive while it is on the stack, and `lua_getstack`
+        // only writes to `activation`.
         unsafe {
             let coroutine = ffi::lua_tothread(self.lua, at);
             if coroutine.is_null() {
@@ -715,20 +750,22 @@ impl Stack<'_> {
                 _ if coroutine == self.lua => "running",
                 ffi::LUA_YIELD => "suspended",
                 ffi::LUA_OK if ffi::lua_getstack(coroutine, 0, &mut activation) != 0 => "normal",
-                // What it is to run.
+                // Not started yet: its function is still on its stack.
                 ffi::LUA_OK if ffi::lua_gettop(coroutine) > 0 => "suspended",
                 _ => "dead",
             })
         }
     }
 
-    /// Lets the coroutine at `at`, which must be suspended, go on with the `arguments` values on top, until it yields or ends.
-    /// Returns how many results take their place. Error: what it raised is on top.
+    /// Resumes the suspended coroutine at `at` with the top `arguments` values, and runs it until
+    /// it yields or returns. Returns the number of results, which replace the arguments. If the
+    /// coroutine raises an error, that error is on top of the stack.
     pub fn resume(&mut self, at: c_int, arguments: c_int) -> Results {
         let memory = memory_of(self.lua);
-        // SAFETY: see above; a suspended coroutine is not this state, so that values can move between the two. What it raises
-        // ends in `lua_resume`. There is room in it before it is given any; memory is not refused for that, because Lua has
-        // nowhere to go with an error that a coroutine has while it does not run.
+        // SAFETY: see above; a suspended coroutine is a different thread from this one, so values
+        // can be moved between them. `lua_resume` catches its errors. Stack space is reserved
+        // before values are moved. The memory limit does not apply to that, because Lua cannot
+        // handle an error in a coroutine that is not running.
         unsafe {
             let coroutine = ffi::lua_tothread(self.lua, at);
             if ffi::lua_checkstack(coroutine, arguments) == 0 {
@@ -752,8 +789,11 @@ impl Stack<'_> {
         }
     }
 
-    /// Compiles source text to a function, called `name` in messages. Error: the message is on top. What begins like
-    /// compiled code is refused: Lua would believe it. So is what is so long that the parser's `int`s could not count it.
+    /// Compiles `source` and pushes the resulting function. `name` is the chunk name in messages.
+    /// On error, pushes the message instead.
+    ///
+    /// Rejects bytecode, which Lua does not validate, and source long enough to overflow the
+    /// parser's `int` counters.
     pub fn load(&mut self, source: &[u8], name: &CStr) -> Result<(), Raise> {
         if source.first() == ffi::LUA_SIGNATURE.first() {
             self.push_bytes(b"compiled code is not accepted");
@@ -763,11 +803,12 @@ impl Stack<'_> {
             self.push_bytes(b"chunk is too long");
             return Err(Raise::Value);
         }
-        // The parser leaves the name that it makes a string of to the garbage collector. It is this one.
+        // The parser interns the chunk name without protecting it from garbage collection. Pushing
+        // the same string here keeps it alive.
         self.push_bytes(name.to_bytes());
         let (start, length) = (source.as_ptr().cast::<c_char>(), source.len());
         let (lua, memory) = (self.lua, memory_of(self.lua));
-        // SAFETY: see above; the parser runs protected.
+        // SAFETY: see above; the parser runs in protected mode.
         let parse = || unsafe {
             let was_lifted = std::mem::replace(&mut (*memory).is_lifted, false);
             let status = ffi::luaL_loadbuffer(lua, start, length, name.as_ptr());
@@ -776,7 +817,7 @@ impl Stack<'_> {
         };
         let mut status = parse();
         if status == ffi::LUA_ERRMEM {
-            // Others may have left garbage.
+            // Earlier scripts may have left garbage. Collect it and retry.
             self.pop(1);
             self.collect_garbage();
             status = parse();
@@ -786,19 +827,20 @@ impl Stack<'_> {
     }
 
     pub fn used_bytes(&self) -> usize {
-        // SAFETY: see above.
+        // SAFETY: The state is alive; see the note on `impl Stack`.
         unsafe { (*memory_of(self.lua)).used_bytes }
     }
 
-    /// To be asked before much is taken for a value. Error: the state may not have so many more bytes.
+    /// Checks that `bytes` more bytes fit within the memory limit, collecting garbage first if
+    /// necessary. Call this before a large allocation.
     pub fn afford(&self, bytes: usize) -> Result<(), Raise> {
         let memory = memory_of(self.lua);
-        // SAFETY: see above.
+        // SAFETY: The state is alive; see the note on `impl Stack`.
         let is_short =
             || unsafe { (*memory).limit_bytes.saturating_sub((*memory).used_bytes) < bytes };
         if is_short() {
             self.pulse()?;
-            // SAFETY: see above; what is on the stack stays.
+            // SAFETY: see above; values on the stack are not collected.
             unsafe { ffi::lua_gc(self.lua, ffi::LUA_GCCOLLECT, 0) };
         }
         if is_short() { Err(Raise::new("not enough memory")) } else { Ok(()) }
@@ -806,27 +848,27 @@ impl Stack<'_> {
 
     /// Runs the garbage collector.
     pub fn collect_garbage(&mut self) {
-        // SAFETY: see above; there are no finalizers that could fail.
+        // SAFETY: see above; no finalizers exist that could fail.
         unsafe { ffi::lua_gc(self.lua, ffi::LUA_GCCOLLECT, 0) };
     }
 
-    /// What the state was made with. Panics if that is not of this type.
+    /// Returns the context passed to [`State::new`]. Panics if its type is not `T`.
     pub fn context<T: 'static>(&self) -> Rc<T> {
-        // SAFETY: see above.
+        // SAFETY: The state is alive; see the note on `impl Stack`.
         let context = unsafe { Rc::clone(&(*memory_of(self.lua)).context) };
-        context.downcast().expect("the type that the state was made with")
+        context.downcast().expect("context has the type that was passed to State::new")
     }
 
-    /// Calls the pulse. To be called about every ten thousand steps by functions whose running time a script decides, such as a
-    /// pattern that backtracks. Bytes of this stack stay where they are.
+    /// Calls the periodic hook. Functions whose running time the script controls, such as pattern
+    /// matching, must call this about every 10,000 steps. Strings on this stack remain valid.
     pub fn pulse(&self) -> Result<(), Raise> {
-        // SAFETY: see above.
+        // SAFETY: The state is alive; see the note on `impl Stack`.
         let pulse = unsafe { (*memory_of(self.lua)).pulse };
         pulse(self)
     }
 
-    /// To be called at each of many steps, the `step`th, with how many bytes were taken beside the state so far. Now and then it
-    /// asks the pulse, and for the memory.
+    /// Accounts for iteration `step` of a long loop that has allocated `bytes` outside the Lua
+    /// state so far. Every 10,000 steps, calls the periodic hook and checks the memory limit.
     #[inline]
     pub fn spend(&self, step: usize, bytes: usize) -> Result<(), Raise> {
         if !step.is_multiple_of(10_000) {
@@ -836,20 +878,21 @@ impl Stack<'_> {
         self.afford(bytes + 1)
     }
 
-    /// Has the pulse called before the next instruction.
+    /// Makes Lua call the periodic hook before the next instruction.
     pub fn ask_pulse_at_once(&mut self) {
-        // SAFETY: see above; the hook keeps to what Lua asks of one.
+        // SAFETY: see above; the hook follows Lua's contract for hooks.
         unsafe { ffi::lua_sethook(self.lua, Some(ask_pulse), ffi::LUA_MASKCOUNT, 1) };
     }
 
-    /// A number that a library keeps: zero at first.
+    /// Returns the integer that a library stored in slot `at` with [`Stack::keep`]. All slots start
+    /// at 0.
     pub fn kept(&self, at: usize) -> u64 {
-        // SAFETY: see above.
+        // SAFETY: The state is alive; see the note on `impl Stack`.
         unsafe { (*memory_of(self.lua)).kept[at] }
     }
 
     pub fn keep(&mut self, at: usize, number: u64) {
-        // SAFETY: see above.
+        // SAFETY: The state is alive; see the note on `impl Stack`.
         unsafe { (*memory_of(self.lua)).kept[at] = number };
     }
 }
@@ -859,7 +902,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_program_is_larger_than_the_memory() {
+    fn compilation_respects_the_memory_limit() {
         let mut state = State::new(1 << 23, |_| Ok(()), Rc::new(()));
         let mut stack = state.stack();
         assert!(stack.load("a = a ".repeat(1 << 20).as_bytes(), c"=long").is_err());

@@ -1,4 +1,5 @@
-//! One core's Lua interpreter: compiles scripts, loads libraries of functions, and runs one script at a time.
+//! A worker's Lua interpreter: compiles scripts, loads function libraries and runs one script at a
+//! time.
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
@@ -16,10 +17,11 @@ use crate::reply;
 use crate::sandbox::Sandbox;
 use crate::stage::Stage;
 
-/// Memory that one core's scripts may use together.
+/// Memory limit for all scripts of one worker together.
 const MEMORY_BYTES_MAX: usize = 1 << 30;
 
-/// Instructions between two calls of [`Host::tick`]: some ten microseconds.
+/// Lua instructions between two calls of [`Host::tick`], which take on the order of ten
+/// microseconds.
 const PULSE_INSTRUCTIONS: i32 = 10_000;
 
 pub struct Machine {
@@ -28,7 +30,7 @@ pub struct Machine {
     sandbox: Sandbox,
     error_handler: Reference,
     outcome: Rc<RefCell<Outcome>>,
-    /// Memory in use after the last garbage collection between scripts.
+    /// Bytes in use after the last garbage collection between scripts.
     kept_bytes: usize,
 }
 
@@ -36,16 +38,16 @@ pub struct Machine {
 #[derive(Debug, Default)]
 pub struct Outcome {
     pub reply: Vec<u8>,
-    /// The reply is the error of a command, which the statistics have counted already.
+    /// Whether the reply is a command's error that the error statistics have already counted.
     pub is_counted: bool,
-    /// The reply was too long, and is cut off.
+    /// Whether the reply exceeded the size limit and was truncated.
     pub is_cut: bool,
 }
 
-/// The name of a script in messages.
+/// Identifies a script or function in error messages.
 #[derive(Clone, Debug)]
 pub enum Name {
-    /// By its SHA-1.
+    /// A script, identified by its SHA-1 digest.
     Script([u8; 20]),
     Function(String),
 }
@@ -61,13 +63,14 @@ impl fmt::Display for Name {
     }
 }
 
-/// How a script is called.
+/// The parameters of one script or function call.
 pub struct Call<'a> {
-    /// A function gets its keys and arguments as arguments, a script as globals.
+    /// Also selects how keys and arguments are passed: as parameters to a function, or as the
+    /// globals `KEYS` and `ARGV` to a script.
     pub name: Name,
     pub keys: Args<'a>,
     pub args: Args<'a>,
-    /// The client's.
+    /// The calling client's RESP version.
     pub protocol: Protocol,
     pub reply_bytes_max: usize,
 }
@@ -94,7 +97,8 @@ impl Machine {
         Machine { state, inside, sandbox, error_handler, outcome: Rc::default(), kept_bytes: 0 }
     }
 
-    /// Memory of the interpreter; while a script is suspended, as of its last yield.
+    /// Returns the bytes used by the interpreter. While a script is suspended, this is the value at
+    /// its last yield.
     pub fn used_bytes(&self) -> usize {
         match self.state.try_borrow() {
             Ok(state) => state.used_bytes(),
@@ -102,7 +106,7 @@ impl Machine {
         }
     }
 
-    /// Compiles a script. Error: the compiler's message.
+    /// Compiles a script. Returns the compiler's message on error.
     pub fn compile(&mut self, code: &[u8]) -> Result<Reference, String> {
         let mut state = self.state.borrow_mut();
         let mut stack = state.stack();
@@ -116,8 +120,9 @@ impl Machine {
         function
     }
 
-    /// Collects garbage between scripts. Lua itself begins at twice the memory that its last collection left, which may be above
-    /// the limit: the next script would fail for want of memory that is only garbage.
+    /// Collects garbage between scripts if memory use has grown by 32 MiB. Lua only starts a
+    /// collection when memory has doubled since the last one. That threshold can be above the
+    /// limit, so garbage alone could make the next script run out of memory.
     fn give_back_much(&mut self) {
         const MUCH_BYTES: usize = 32 << 20;
         let mut state = self.state.borrow_mut();
@@ -141,7 +146,7 @@ impl Machine {
         self.state.borrow_mut().stack().forget(function);
     }
 
-    /// Runs the code of a library, which registers its functions.
+    /// Runs a library's code and returns the functions that it registers.
     pub fn load_library(
         &mut self,
         code: &[u8],
@@ -174,9 +179,9 @@ impl Machine {
             }
         });
         let has_ended = self.inside.stage.go_on(host);
-        assert!(has_ended, "nothing makes a library leave while it is loaded");
+        assert!(has_ended, "a library must not yield while loading");
         let registered = self.inside.registered.take().expect("set above");
-        // A script that was ended has its state ask at every instruction.
+        // An aborted script leaves the hook firing at every instruction, so restore the interval.
         self.state.borrow_mut().watch(PULSE_INSTRUCTIONS);
         let failure = failure.take();
         match failure {
@@ -188,7 +193,8 @@ impl Machine {
         }
     }
 
-    /// Prepares the call of a compiled script or function, which [`Machine::go_on`] runs. One at a time.
+    /// Prepares a call of a compiled script or function. [`Machine::go_on`] then runs it. Only one
+    /// call can be in progress at a time.
     pub fn begin(&mut self, function: &Reference, call: Call) {
         let is_function = matches!(call.name, Name::Function(_));
         self.inside.protocol.set(Protocol::Resp2);
@@ -235,7 +241,8 @@ impl Machine {
         });
     }
 
-    /// Runs the script until it ends or yields; `None`: it has yielded, as the host demanded.
+    /// Runs the script until it finishes or yields. Returns `None` if it yielded at the host's
+    /// request.
     pub fn go_on(&mut self, host: &mut dyn Host) -> Option<Outcome> {
         let has_ended = self.inside.stage.go_on(host);
         has_ended.then(|| {
@@ -257,8 +264,9 @@ fn push_list(stack: &mut Stack, list: &Args) {
     }
 }
 
-/// The error handler, called where an error is raised: makes a table of the error, with source and line. An error that is a table
-/// already is not changed, as other scripts may share it.
+/// The Lua error handler, called where an error is raised. Builds a new error table with the
+/// message, source and line. If the error is already a table, that table is not modified, because
+/// other scripts may share it.
 fn describe_error(stack: &mut Stack) -> Results {
     stack.set_top(1);
     let (text, is_counted) = if stack.kind(1) == Kind::Table {
@@ -281,8 +289,9 @@ fn describe_error(stack: &mut Stack) -> Results {
     Ok(1)
 }
 
-/// The reply for the error on top, which went through [`describe_error`] if there was memory for it. Returns whether it was
-/// counted.
+/// Writes the error on top of the stack as the reply. The error has passed through
+/// [`describe_error`], unless memory ran out. Returns whether the error statistics have already
+/// counted it.
 fn write_failure(stack: &mut Stack, reply: &mut Reply, name: &Name) -> bool {
     if stack.kind(-1) != Kind::Table {
         let text = format!("ERR Error running script, {}", text_on_top(stack));

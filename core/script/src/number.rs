@@ -1,7 +1,7 @@
-//! Formats numbers as C's `printf` does with `%.Ng`, the format of Lua and its libraries.
+//! Formats numbers like C's `printf` with `%.Ng`, the format that Lua and its libraries use.
 
-/// `%.{precision}g`: the shorter of plain and scientific notation, without trailing zeros. `precision`: significant digits, 1 to
-/// 17 make sense.
+/// Formats `value` like `%.{precision}g`: plain or scientific notation depending on the exponent,
+/// without trailing zeros. `precision` is the number of significant digits, usefully 1 to 17.
 pub fn general(value: f64, precision: usize) -> String {
     if value.is_nan() {
         return if value.is_sign_negative() { "-nan" } else { "nan" }.to_owned();
@@ -11,7 +11,7 @@ pub fn general(value: f64, precision: usize) -> String {
     }
     let precision = precision.max(1);
     let scientific = format!("{:.*e}", precision - 1, value);
-    let (digits, exponent) = scientific.split_once('e').expect("it has an exponent");
+    let (digits, exponent) = scientific.split_once('e').expect("scientific notation has an exponent");
     let exponent: i32 = exponent.parse().expect("an integer");
     let trimmed = |digits: &str| match digits.contains('.') {
         true => digits.trim_end_matches('0').trim_end_matches('.').to_owned(),
@@ -25,7 +25,7 @@ pub fn general(value: f64, precision: usize) -> String {
     trimmed(&format!("{value:.decimals$}"))
 }
 
-/// As `tostring` does.
+/// Formats `value` like Lua's `tostring`.
 pub fn as_lua(value: f64) -> String {
     general(value, 14)
 }
@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_written_as_by_printf() {
+    fn formatting_matches_printf() {
         for (value, precision, text) in [
             (0.0, 14, "0"),
             (-0.0, 14, "-0"),

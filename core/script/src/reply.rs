@@ -6,8 +6,9 @@ use ringfort_core::text::number::parse_integer;
 
 use crate::lua::{Kind, Raise, Stack};
 
-/// Pushes what the reply that `bytes` begin with is to a script. Returns what follows. The reply is one that was written here, so
-/// it has no faults; but what there was no room for is not there.
+/// Converts the first RESP reply in `bytes` to a Lua value and pushes it. Returns the remaining
+/// bytes. This process wrote the reply, so it is well-formed, but it may have been truncated at the
+/// size limit.
 pub fn push<'r>(stack: &mut Stack, bytes: &'r [u8]) -> Result<&'r [u8], Raise> {
     stack.reserve(8)?;
     let Some(end) = memchr::memchr(b'\r', bytes) else {
@@ -56,7 +57,7 @@ pub fn push<'r>(stack: &mut Stack, bytes: &'r [u8]) -> Result<&'r [u8], Raise> {
             stack.pop(1);
             return push(stack, rest);
         }
-        _ => unreachable!("no reply begins with {}", kind.escape_ascii()),
+        _ => unreachable!("invalid RESP type byte {}", kind.escape_ascii()),
     }
     Ok(rest)
 }
@@ -79,7 +80,8 @@ fn push_list<'r>(stack: &mut Stack, count: usize, mut rest: &'r [u8]) -> Result<
     Ok(rest)
 }
 
-/// A map, or a set as keys that are true.
+/// Pushes a table for a RESP map, or for a set, whose members become keys with the value `true`.
+/// Returns the remaining bytes.
 fn push_keyed<'r>(
     stack: &mut Stack,
     count: usize,
@@ -104,15 +106,15 @@ fn push_keyed<'r>(
     Ok(rest)
 }
 
-/// A table with one field, whose value `value` pushes.
+/// Pushes a table with the single field `name`. The closure `value` pushes that field's value.
 fn push_field(stack: &mut Stack, name: &str, value: impl FnOnce(&mut Stack)) {
     stack.push_table(0, 1);
     value(stack);
     stack.set_field(-2, name);
 }
 
-/// An error as scripts see it. `is_counted`: it is in the statistics already, and need not be counted again if the script
-/// returns it.
+/// Pushes an error table, `{err = text}`. `is_counted` marks an error that is already in the error
+/// statistics, so that it is not counted again if the script returns it.
 pub fn push_error(stack: &mut Stack, text: &[u8], is_counted: bool) {
     push_field(stack, "err", |stack| stack.push_bytes(text));
     if is_counted {
@@ -123,7 +125,8 @@ pub fn push_error(stack: &mut Stack, text: &[u8], is_counted: bool) {
 
 const IS_COUNTED: &str = "ignore_error_stats_update";
 
-/// Whether the table on top says that the error in it was counted.
+/// Returns whether the error table on top of the stack is marked as already counted in the error
+/// statistics.
 pub fn is_counted(stack: &mut Stack) -> bool {
     stack.get_field(-1, IS_COUNTED);
     let is_counted = stack.truth(-1);
@@ -131,8 +134,9 @@ pub fn is_counted(stack: &mut Stack) -> bool {
     is_counted
 }
 
-/// Writes the value on top as a reply, and pops it. `protocol`: what the script asked for, which says what its booleans are.
-/// Returns whether it is an error that is in the statistics already.
+/// Pops the top value and writes it as a reply. `protocol` is the RESP version selected by the
+/// script, which determines how booleans are converted. Returns whether the value is an error that
+/// the statistics have already counted.
 pub fn write(stack: &mut Stack, reply: &mut Reply, protocol: Protocol) -> bool {
     let mut is_known_error = false;
     if stack.reserve(6).is_err() || !reply.has_room() {
@@ -155,13 +159,16 @@ pub fn write(stack: &mut Stack, reply: &mut Reply, protocol: Protocol) -> bool {
     is_known_error
 }
 
-/// As C does it on most machines: what an integer cannot hold is the lowest.
+/// Truncates to an integer as C does on most machines: NaN and out-of-range values become
+/// `i64::MIN`.
 fn truncated(number: f64) -> i64 {
     const END: f64 = 9_223_372_036_854_775_808.0;
     if (-END..END).contains(&number) { number as i64 } else { i64::MIN }
 }
 
-/// The table on top, which stays. One field says what it is; else it is a list.
+/// Writes the table on top of the stack as a reply, without popping it. A field such as `err`, `ok`
+/// or `map` selects the reply type. The default is an array. Returns whether it is an error that
+/// has already been counted.
 fn write_table(stack: &mut Stack, reply: &mut Reply, protocol: Protocol) -> bool {
     let mut has = |name, kind| {
         stack.get_field(-1, name);
@@ -202,7 +209,7 @@ fn write_table(stack: &mut Stack, reply: &mut Reply, protocol: Protocol) -> bool
     false
 }
 
-/// Up to the first element that is nil.
+/// Writes the table on top of the stack as an array, up to its first nil element.
 fn write_list(stack: &mut Stack, reply: &mut Reply, protocol: Protocol) {
     let mut count = 0;
     loop {
@@ -224,7 +231,7 @@ fn write_list(stack: &mut Stack, reply: &mut Reply, protocol: Protocol) {
     }
 }
 
-/// The table on top as a map, or its keys as a set.
+/// Writes the table on top of the stack as a map, or writes its keys as a set.
 fn write_keyed(stack: &mut Stack, reply: &mut Reply, protocol: Protocol, is_map: bool) {
     let mut count = 0;
     stack.push_nil();

@@ -1,11 +1,13 @@
-//! The sandbox: the global environment of scripts, in which everything that scripts share is read-only.
+//! The sandbox: the global environment of scripts, in which everything shared between scripts is
+//! read-only.
 //!
-//! Lua 5.1 has no read-only tables. So a script sees an empty proxy in place of each shared table. The proxy's metatable looks
-//! names up in the real table and refuses writes. Functions that bypass metatables, such as `next` and `rawset`, are replaced by
-//! versions that know of proxies.
+//! Lua 5.1 has no read-only tables, so a script sees an empty proxy in place of each shared table.
+//! The proxy's metatable forwards reads to the real table and rejects writes. Functions that bypass
+//! metatables, such as `next` and `rawset`, are replaced with proxy-aware versions.
 //!
-//! Functions of Lua's own libraries are replaced too where a script could use them to write out of bounds, to take any amount of
-//! time or stack, or to run for ever. Each replacement says what it prevents ([`set_guarded`], [`crate::libraries`]).
+//! Built-in functions are also replaced if a script could use them to write out of bounds, to use
+//! unbounded time or stack, or to run forever. Each replacement documents what it prevents
+//! ([`set_guarded`], [`crate::libraries`]).
 
 use std::cell::Cell;
 
@@ -13,32 +15,34 @@ use crate::libraries::arguments::{integer, integer_or, refused};
 use crate::libraries::{bits, coroutines, json, msgpack, random, structs, text};
 use crate::lua::{ALL, Kind, Library, REGISTRY, Raise, Reference, Results, Stack};
 
-/// Lua's own functions that scripts keep as they are.
+/// The built-in globals that are exposed to scripts unchanged.
 const OWN: &[&str] = &[
     "_VERSION", "assert", "error", "gcinfo", "ipairs", "rawequal", "select", "tonumber",
     "tostring", "type",
 ];
 
-/// The registry's name for the table that leads from each proxy to its real table.
+/// The registry key of the table that maps each proxy to its real table.
 const LOCKED: &str = "locked";
 
-/// The registry's name for Lua's own `next`.
+/// The registry key of Lua's built-in `next`.
 const OWN_NEXT: &str = "next";
 
-/// The global environments of a Lua state: one for running scripts, one for loading libraries of functions.
+/// The two global environments of a Lua state: one for running scripts and one for loading function
+/// libraries.
 pub struct Sandbox {
-    /// The table in which global names are looked up: a proxy.
+    /// The read-only proxy that serves as the table of globals.
     pub globals: Reference,
-    /// The real table behind it while scripts run.
+    /// The real table of globals while scripts run.
     pub names: Reference,
-    /// The real table behind it while a library of functions is loaded.
+    /// The real table of globals while a function library is being loaded.
     names_of_loading: Reference,
     is_loading: Cell<bool>,
     metatable: Reference,
 }
 
 impl Sandbox {
-    /// `api` pushes the functions of `redis`, `loading_api` those that are there while a library is loaded.
+    /// Builds both environments. `api` pushes the `redis` table for running scripts, and
+    /// `loading_api` pushes the one for loading a library.
     pub fn new(stack: &mut Stack, api: fn(&mut Stack), loading_api: fn(&mut Stack)) -> Sandbox {
         for library in [Library::Base, Library::Table, Library::String, Library::Math, Library::Os]
         {
@@ -88,7 +92,8 @@ impl Sandbox {
         stack.push_copy(-1);
         stack.set_field(names, "_G");
         stack.get_metatable(-1);
-        // Scripts find a metatable there, as in Redis, but not the one that leads to the real table.
+        // As in Redis, `getmetatable(_G)` returns a table. Use a dummy, because the actual
+        // metatable exposes the real globals.
         stack.push_table(0, 0);
         lock(stack);
         stack.set_field(-2, "__metatable");
@@ -99,7 +104,8 @@ impl Sandbox {
         Sandbox { globals, names, names_of_loading, is_loading: Cell::new(false), metatable }
     }
 
-    /// Switches the global environment: to that of loading libraries, or to that of running scripts.
+    /// Switches the globals to the library-loading environment if `is_loading`, and otherwise to
+    /// the script environment.
     pub fn show(&self, stack: &mut Stack, is_loading: bool) {
         if self.is_loading.replace(is_loading) == is_loading {
             return;
@@ -114,8 +120,8 @@ impl Sandbox {
 
 type Push = fn(&mut Stack);
 
-/// The libraries of scripts beside `redis`. Each `push` finds Lua's own table of this name on top of the stack, or nil, and
-/// replaces it by the one that scripts see.
+/// Lists the libraries other than `redis`. Each function finds Lua's built-in table of that name
+/// (or nil) on top of the stack, and replaces it with the table that scripts see.
 fn libraries() -> [(&'static str, Push); 9] {
     fn instead(stack: &mut Stack, push: Push) {
         stack.pop(1);
@@ -128,7 +134,8 @@ fn libraries() -> [(&'static str, Push); 9] {
         ("coroutine", coroutines::set),
         ("struct", |stack| instead(stack, structs::push)),
         ("math", random::set),
-        // The strings' own metatable has this table too: `("x"):rep(3)`.
+        // Modify the table in place, because the string metatable also refers to it:
+        // `("x"):rep(3)`.
         ("string", text::set),
         ("table", |stack| {
             stack.set_function(-1, "insert", insert);
@@ -143,7 +150,7 @@ fn libraries() -> [(&'static str, Push); 9] {
     ]
 }
 
-/// Replaces the table on top by a read-only proxy of it.
+/// Replaces the table on top of the stack with a read-only proxy for it.
 fn lock(stack: &mut Stack) {
     stack.push_table(0, 0);
     stack.push_table(0, 2);
@@ -160,7 +167,7 @@ fn lock(stack: &mut Stack) {
     stack.replace(-2);
 }
 
-/// Has the table at `table` raise an error for names that it does not have.
+/// Makes the table at `table` raise an error when a missing key is read.
 fn refuse_unknown(stack: &mut Stack, table: i32) {
     stack.push_copy(table);
     stack.push_table(0, 1);
@@ -179,7 +186,7 @@ fn refuse_change(_: &mut Stack) -> Results {
     Err(Raise::new("Attempt to modify a readonly table"))
 }
 
-/// Replaces the value at `at` by the real table if it is a proxy. Returns whether it was one.
+/// If the value at `at` is a proxy, replaces it with the real table and returns `true`.
 fn see_through(stack: &mut Stack, at: i32) -> bool {
     if stack.kind(at) != Kind::Table || !stack.get_metatable(at) {
         return false;
@@ -197,8 +204,8 @@ fn see_through(stack: &mut Stack, at: i32) -> bool {
     is_locked
 }
 
-/// Replaces the functions that would see a proxy as the empty table that it is, or would write to it, and those of Lua's own that
-/// would do harm.
+/// Installs replacements for the built-in functions that would see a proxy as empty, would write to
+/// a proxy, or are unsafe to expose.
 fn set_guarded(stack: &mut Stack, own: i32, names: i32) {
     stack.get_field(own, "next");
     stack.set_field(REGISTRY, OWN_NEXT);
@@ -234,7 +241,7 @@ fn next(stack: &mut Stack) -> Results {
     if stack.kind(2) == Kind::Nil {
         return Ok(if stack.next(1) { 2 } else { no_next(stack) });
     }
-    // Lua raises an error if there is no such key, which only a call can catch.
+    // Lua raises an error if the key is not in the table, so this needs a protected call.
     stack.get_field(REGISTRY, OWN_NEXT);
     stack.insert(1);
     stack.call(2, 2)?;
@@ -256,7 +263,8 @@ fn pairs(stack: &mut Stack) -> Results {
         stack.pop(1);
         is_locked
     };
-    // Lua's own is quicker, and would give the real table away.
+    // The built-in `next` is faster, but a proxy needs our version, which iterates without exposing
+    // the real table.
     if is_locked {
         stack.push_function(next)
     } else {
@@ -296,7 +304,8 @@ fn rawset(stack: &mut Stack) -> Results {
     Ok(1)
 }
 
-/// `table.insert`.
+/// Implements `table.insert`. Rejects read-only tables, and can be aborted while it shifts
+/// elements.
 fn insert(stack: &mut Stack) -> Results {
     table_argument(stack, 1, "insert")?;
     if see_through(stack, 1) {
@@ -320,7 +329,8 @@ fn insert(stack: &mut Stack) -> Results {
     Ok(0)
 }
 
-/// `unpack`. Lua's own counts the results in an `int`, and writes beyond its stack where that overflows.
+/// Implements `unpack`. The built-in version counts results in an `int`, and writes past the end of
+/// its stack when that overflows.
 fn unpack(stack: &mut Stack) -> Results {
     if stack.kind(1) != Kind::Table {
         let what = format!("table expected, got {}", stack.kind_name(1));
@@ -342,7 +352,7 @@ fn getmetatable(stack: &mut Stack) -> Results {
         return Err(Raise::argument(1, "getmetatable", "value expected"));
     }
     stack.set_top(1);
-    // The metatables of strings and of proxies are shared by all scripts.
+    // Hide the metatables of strings and proxies, because all scripts share them.
     if stack.kind(1) != Kind::Table || !stack.get_metatable(1) {
         stack.push_nil();
         return Ok(1);
@@ -378,7 +388,7 @@ fn setmetatable(stack: &mut Stack) -> Results {
     Ok(1)
 }
 
-/// `pcall`. The error of a command is caught as its text, as in Redis before 7.0.
+/// Implements `pcall`. A command's error is returned as a string, as in Redis before 7.0.
 fn pcall(stack: &mut Stack) -> Results {
     let arguments = stack.top() - 1;
     if arguments < 0 {
@@ -401,8 +411,9 @@ fn pcall(stack: &mut Stack) -> Results {
     Ok(stack.top())
 }
 
-/// `xpcall`. The handler runs when the failed function has ended. Lua's own runs it where the error is raised, and a handler that
-/// never returns could not be ended there.
+/// Implements `xpcall`. The handler runs after the failed function has unwound. The built-in
+/// version runs it where the error is raised, where a handler that never returns could not be
+/// aborted.
 fn xpcall(stack: &mut Stack) -> Results {
     if stack.top() < 2 {
         return Err(refused(stack, 2, "value expected"));
@@ -424,11 +435,12 @@ fn xpcall(stack: &mut Stack) -> Results {
     Ok(2)
 }
 
-/// Compiles source text for `load` and `loadstring`. Bytecode is refused, as Lua does not validate it.
+/// Compiles source text for `load` and `loadstring`. Bytecode is rejected, because Lua does not
+/// validate it.
 fn loaded(stack: &mut Stack, source: &[u8], name_at: i32) -> Results {
     let name = stack.text(name_at).unwrap_or_else(|| source.to_vec());
     let name: Vec<u8> = name.into_iter().take_while(|byte| *byte != 0).collect();
-    let name = std::ffi::CString::new(name).expect("without zeros");
+    let name = std::ffi::CString::new(name).expect("name contains no NUL bytes");
     match stack.load(source, &name) {
         Ok(()) => Ok(1),
         Err(_) => {
@@ -474,7 +486,8 @@ fn load(stack: &mut Stack) -> Results {
     loaded(stack, &source, 2)
 }
 
-/// `collectgarbage`. Scripts can start a collection and ask for the memory in use, but cannot tune the collector.
+/// Implements `collectgarbage`. Scripts can start a collection and query memory use, but cannot
+/// tune the collector.
 fn collectgarbage(stack: &mut Stack) -> Results {
     match stack.bytes(1).unwrap_or(b"collect") {
         b"count" => {

@@ -1,6 +1,8 @@
-//! Runs a script as a coroutine on a stack of its own, so that it can yield in the middle of a call and be resumed later.
+//! Runs a script as a stackful coroutine, so that it can yield in the middle of a call and be
+//! resumed later.
 //!
-//! The script borrows its [`Host`] only while it runs: each [`Stage::go_on`] lends it one.
+//! The script borrows its [`Host`] only while it runs. Each call of [`Stage::go_on`] lends it the
+//! host again.
 
 use std::cell::Cell;
 use std::ptr::NonNull;
@@ -11,41 +13,45 @@ use corosensei::{Coroutine, CoroutineResult, Yielder};
 
 use crate::Host;
 
-/// Much more than Lua's limits on nested calls let a script use. Only pages that were touched take memory.
+/// Far more stack than a script can use within Lua's limits on nested calls. Only touched pages use
+/// memory.
 const STACK_BYTES: usize = 8 << 20;
 
 type Running = Coroutine<(), (), (), DefaultStack>;
 
-/// A coroutine that has begun keeps its stage alive until it has ended: its stack has frames of C, which cannot be unwound.
+/// Holds a script's coroutine and its reusable stack. A started coroutine keeps its `Stage` alive
+/// until it finishes, because its stack contains C frames, which cannot be unwound.
 #[derive(Default)]
 pub struct Stage {
     stack: Cell<Option<DefaultStack>>,
     running: Cell<Option<Running>>,
-    /// Set while the coroutine runs, but for the time of a call of the host.
+    /// The borrowed host. Set while the coroutine runs, except during a call into the host.
     host: Cell<Option<NonNull<dyn Host>>>,
-    /// Of the coroutine that has begun.
+    /// The yielder of the started coroutine.
     yielder: Cell<Option<NonNull<Yielder<(), ()>>>>,
 }
 
 impl Stage {
-    /// Sets the work that [`Stage::go_on`] runs. One at a time.
+    /// Creates the coroutine that [`Stage::go_on`] will run. Panics if the previous one has not
+    /// finished.
     pub fn begin(self: &Rc<Self>, work: impl FnOnce() + 'static) {
         let stack = self.stack.take();
         let stack =
-            stack.unwrap_or_else(|| DefaultStack::new(STACK_BYTES).expect("memory for a stack"));
+            stack.unwrap_or_else(|| DefaultStack::new(STACK_BYTES).expect("failed to allocate a coroutine stack"));
         let stage = Rc::clone(self);
         let running = Coroutine::with_stack(stack, move |yielder: &Yielder<(), ()>, ()| {
             stage.yielder.set(Some(NonNull::from(yielder)));
             work();
         });
         let before = self.running.replace(Some(running));
-        assert!(before.is_none(), "begun while something else has not ended");
+        assert!(before.is_none(), "the previous coroutine has not finished");
     }
 
-    /// Resumes the coroutine until it ends (`true`) or yields.
+    /// Resumes the coroutine. Returns `true` if it finished and `false` if it yielded.
     pub fn go_on(&self, host: &mut dyn Host) -> bool {
-        let mut running = self.running.take().expect("something has begun");
-        // SAFETY: only the lifetime changes, which `ask` and the end of this function see to.
+        let mut running = self.running.take().expect("a coroutine was started");
+        // SAFETY: This only erases the lifetime. The pointer is used only by `ask`, and is cleared
+        // before this function returns.
         let host: NonNull<dyn Host> =
             unsafe { std::mem::transmute::<NonNull<dyn Host + '_>, _>(NonNull::from(host)) };
         self.host.set(Some(host));
@@ -63,21 +69,23 @@ impl Stage {
         }
     }
 
-    /// Called by the coroutine: lets `question` use the host, which must not call this again meanwhile.
+    /// Calls `question` with the host. Must be called from the coroutine, and is not reentrant.
     pub fn ask<T>(&self, question: impl FnOnce(&mut dyn Host) -> T) -> T {
-        let mut host = self.host.take().expect("something runs, and does not ask already");
-        // SAFETY: `go_on` was lent the host until it returns, and does not touch it; it has not returned, for it alone sets
-        // this pointer. Taken out of its place there is no second reference made of it.
+        let mut host = self.host.take().expect("called from the coroutine, and not reentrantly");
+        // SAFETY: `go_on` borrows the host mutably until it returns, and does not use it meanwhile.
+        // It has not returned, because the pointer is set only during that call. The pointer was
+        // taken out of its cell, so no second reference can be created.
         let answer = question(unsafe { host.as_mut() });
         self.host.set(Some(host));
         answer
     }
 
-    /// Called by the coroutine: yields until the next [`Stage::go_on`].
+    /// Yields until the next [`Stage::go_on`]. Must be called from the coroutine.
     pub fn leave(&self) {
-        assert!(self.host.take().is_some(), "something runs, and does not ask");
-        let yielder = self.yielder.get().expect("set by what runs");
-        // SAFETY: it lies on the stack of what has begun, on which this is called.
+        assert!(self.host.take().is_some(), "must yield from the coroutine, outside a host call");
+        let yielder = self.yielder.get().expect("the coroutine has set its yielder");
+        // SAFETY: The yielder lives on the stack of the started coroutine, and this function is
+        // called on that stack.
         unsafe { yielder.as_ref() }.suspend(());
     }
 }

@@ -1,9 +1,9 @@
-//! A bare Lua state for tests of single libraries.
+//! A minimal Lua state for testing individual libraries.
 
 use crate::lua::{Kind, Library, Stack, State};
 
-/// Runs `source` with Lua's own libraries and a global `name` with what `push` pushes. Returns its result as text, or the
-/// error's.
+/// Runs `source` with Lua's standard libraries, and with the global `name` set to the value that
+/// `push` pushes. Returns the result or the error as text.
 pub fn run(name: &str, push: fn(&mut Stack), source: &str) -> Result<Vec<u8>, String> {
     let mut state = State::new(256 << 20, |_| Ok(()), std::rc::Rc::new(()));
     let mut stack = state.stack();

@@ -1,16 +1,18 @@
-//! Scripts against a host that knows a few commands.
+//! Tests that run scripts against a mock host with a few commands.
 
 use ringfort_core::resp::Protocol;
 use ringfort_core::resp::args::{Args, OwnedArgs};
 
 use crate::{Call, Called, Host, LogLevel, Machine, Name, Reference, Tick};
 
-/// ECHO, LATER (the same, but the script has to leave for it), FAIL, CUT (whose reply had no room).
+/// A mock host. Its commands are ECHO, LATER (like ECHO, but the script must yield), FAIL, and CUT
+/// (returns a truncated reply).
 #[derive(Default)]
 struct Echo {
     later: Vec<u8>,
     left: usize,
-    /// How often it is asked for the time until the script has to end.
+    /// The number of ticks that yield before the script is aborted. With `None`, ticks never
+    /// interrupt the script.
     ticks_left: Option<usize>,
     log: Vec<String>,
 }
@@ -126,7 +128,7 @@ fn check(cases: &[(&str, &str)]) {
 }
 
 #[test]
-fn what_a_script_returns_is_its_reply() {
+fn return_values_are_converted_to_replies() {
     check(&[
         ("return 3.99", ":3"),
         ("return {1,'two',true,false,{ok='fine'},nil,7}", "*5 :1 $3 two :1 $-1 +fine"),
@@ -176,7 +178,7 @@ fn commands_are_called_and_fail_as_in_redis() {
 }
 
 #[test]
-fn nothing_that_a_script_changes_is_seen_by_the_next() {
+fn scripts_cannot_modify_shared_state() {
     const LOCKED: &str = "Attempt to modify a readonly table script: sha, on @user_script:1.";
     let mut runner = Runner::new();
     for source in [
@@ -219,7 +221,7 @@ fn nothing_that_a_script_changes_is_seen_by_the_next() {
 }
 
 #[test]
-fn tables_that_are_locked_can_be_read_like_others() {
+fn read_only_tables_can_be_read_normally() {
     check(&[
         ("local n = 0 for _ in pairs(redis) do n = n + 1 end return n > 15", ":1"),
         ("return rawget(redis, 'LOG_NOTICE')", ":2"),
@@ -263,9 +265,10 @@ fn a_hostile_script_ends_in_an_error() {
     }
 }
 
-/// What a script has left was the next one's, until Lua thought it worth while.
+/// Regression: a script's garbage must be freed when it finishes, not count against the next
+/// script's memory limit.
 #[test]
-fn what_a_script_leaves_is_given_back() {
+fn garbage_is_collected_after_a_script() {
     let mut runner = Runner::new();
     let before = runner.machine.used_bytes();
     let script = "local s = string.rep('x', 2 ^ 28) ARGV[1] = s return #s";
@@ -274,7 +277,7 @@ fn what_a_script_leaves_is_given_back() {
 }
 
 #[test]
-fn a_script_that_runs_for_ever_leaves_now_and_then_and_can_be_ended() {
+fn infinite_loop_yields_periodically_and_can_be_aborted() {
     let mut runner = Runner::new();
     for source in [
         "while true do end",
@@ -293,9 +296,10 @@ fn a_script_that_runs_for_ever_leaves_now_and_then_and_can_be_ended() {
     }
 }
 
-/// A function can keep what only its library was to have; the process ended when it was called with that.
+/// Regression: calling a saved reference to `redis.register_function` after loading must return an
+/// error, not crash the process.
 #[test]
-fn functions_register_no_functions() {
+fn register_function_fails_after_loading() {
     let mut runner = Runner::new();
     let code = "local register = redis.register_function
                 register('f', function() register('g', function() end) end)";

@@ -1,8 +1,9 @@
-//! Watches (WATCH) and queues of blocked clients (BLPOP and its kin) for all keys, shared by the cores of a node.
+//! The watched keys (WATCH) and the queues of blocked clients (BLPOP etc.), shared by all workers
+//! of a node.
 //!
-//! They are kept by blocks of slots, each behind a mutex that is held for a moment. A core that changes a key has claimed the
-//! key's block, as had the one that began a watch or a wait. So no change falls between a look at the key and the watch or wait
-//! that follows it.
+//! The state is partitioned by stripe, each part behind a briefly held mutex. A worker holds a
+//! key's stripe lock both when it modifies the key and when it registers a watch or a blocked
+//! client. No write can therefore slip in between reading a key and registering on it.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,7 +17,7 @@ use crate::store::number_set::NumberSet;
 
 #[derive(Debug)]
 pub struct Followers {
-    /// Blocks that have watches or blocked clients.
+    /// The number of stripes that have watches or blocked clients.
     followed: AtomicUsize,
     blocks: Box<[Mutex<OfBlock>]>,
 }
@@ -41,7 +42,8 @@ impl Default for Followers {
 }
 
 impl Followers {
-    /// Whether any key is watched or waited for. Costs one load: all that a write pays while there is none.
+    /// Returns whether any key is watched or has a blocked client. When none does, this single load
+    /// is the only cost to a write.
     #[inline]
     pub fn are_there(&self) -> bool {
         self.followed.load(Relaxed) > 0
@@ -63,7 +65,8 @@ impl Followers {
         result
     }
 
-    /// A write changed `key`; `now` is what is there now. Returns whether a blocked client waits for it.
+    /// Records a write to `key`, whose state is now `now`, and invalidates its watches. Returns
+    /// whether a client is blocked on the key.
     #[cold]
     pub fn touch(&self, database: usize, key: &Key, now: Presence) -> bool {
         let mut of_block = self.lock(key.slot.block());
@@ -73,8 +76,8 @@ impl Followers {
         of_block.waiters.has(database, key.bytes)
     }
 
-    /// A whole database changed in a block (FLUSHDB, SWAPDB); `change` tells what was and what is at a key. Returns the keys that
-    /// blocked clients wait for.
+    /// Records that a whole database changed within one stripe (FLUSHDB, SWAPDB). `change` returns
+    /// a key's state before and after. Returns the keys that clients are blocked on.
     pub fn touch_all(
         &self,
         database: usize,
@@ -88,17 +91,18 @@ impl Followers {
 
     // --- Watches ------------------------------------------------------------------------------------------------
 
-    /// `expired`: the key is there, but its time has passed.
+    /// Adds a watch on `key`. `expired` means that the key exists but has already expired.
     pub fn watch(&self, watcher: Watcher, database: usize, key: &Key, expired: bool) {
         self.change(key.slot.block(), |it| it.watches.watch(watcher, database, key.bytes, expired));
     }
 
-    /// Removes all watches of `watcher` in these blocks.
+    /// Removes all watches of `watcher` in the given stripes.
     pub fn unwatch(&self, watcher: Watcher, blocks: &NumberSet) {
         blocks.iter().for_each(|block| self.change(block, |it| it.watches.unwatch(watcher)));
     }
 
-    /// Whether nothing that `watcher` watches in these blocks has changed; see [`Watches::is_clean`].
+    /// Returns whether all keys that `watcher` watches in the given stripes are unchanged. See
+    /// [`Watches::is_clean`].
     pub fn is_clean(
         &self,
         watcher: Watcher,
@@ -109,7 +113,7 @@ impl Followers {
         blocks.iter().all(is_clean)
     }
 
-    // --- Waits --------------------------------------------------------------------------------------------------
+    // --- Blocked clients -------------------------------------------------------------------------
 
     /// See [`Waiters::add`].
     pub fn add_waiter(&self, database: usize, key: &[u8], waiter: Waiter) {
@@ -120,12 +124,12 @@ impl Followers {
         self.change(slot_of(key).block(), |it| it.waiters.remove(database, key, waiter));
     }
 
-    /// The queue of a key.
+    /// Returns the clients blocked on `key`, in arrival order.
     pub fn waiters_of(&self, database: usize, key: &[u8]) -> Vec<Waiter> {
         self.lock(slot_of(key).block()).waiters.of_key(database, key)
     }
 
-    /// How many keys have a queue.
+    /// Returns the number of keys that have blocked clients.
     pub fn waited_keys(&self) -> usize {
         match self.are_there() {
             true => (0..BLOCKS).map(|block| self.lock(block).waiters.keys()).sum(),
@@ -140,7 +144,7 @@ mod tests {
     use crate::store::Hasher;
 
     #[test]
-    fn a_change_reaches_who_follows_its_key_and_nobody_else() {
+    fn write_affects_only_watchers_and_waiters_of_its_key() {
         let (followers, hasher) = (Followers::default(), Hasher::new([1, 2, 3, 4]));
         let [watched, waited, other] = [b"a", b"b", b"c"].map(|key| hasher.key(key));
         let all = NumberSet::all(BLOCKS);

@@ -1,18 +1,21 @@
-//! The registries of publish and subscribe: which clients subscribe to which channels, patterns and shard channels.
+//! The Pub/Sub registries: which clients subscribe to which channels, patterns and shard channels.
 //!
-//! Every channel has a *home* core. All messages to the channel go through it, so all subscribers see them in one order. Any core
-//! may be the home of a channel that a pattern matches, so every core is a home of every pattern.
+//! Every channel has a *home* worker. All messages to the channel pass through its home, so all
+//! subscribers see them in the same order. A pattern can match channels of any home, so every
+//! worker is a home of every pattern.
 //!
-//! A core has two registries:
+//! Each worker has two registries:
 //!
-//! - the [`Directory`], as a home: how many clients of each core subscribe
-//! - its [`Subscribers`]: which of its own clients subscribe
+//! - the [`Directory`], for its role as a home: the number of subscribers on each worker
+//! - its [`Subscribers`]: the subscriptions of its own clients
 //!
-//! A client must receive exactly those messages that a home published while the home counted it. Messages between cores keep
-//! their order. So a subscription begins on the client's core when the home's acknowledgement arrives ([`Subscribers::hear`]),
-//! and it ends with the acknowledgement of the unsubscription ([`Subscribers::unhear`]).
+//! A client must receive exactly the messages that a home published while it counted that client.
+//! Messages between workers are delivered in order. A subscription therefore takes effect on the
+//! client's worker when the home's acknowledgement arrives ([`Subscribers::hear`]), and ends when
+//! the unsubscription is acknowledged ([`Subscribers::unhear`]).
 //!
-//! Owned by one thread. Deliberately absent: IO, and the messages between cores, which the node sends.
+//! Each registry is owned by one thread. This module does no IO. The node sends the messages
+//! between workers.
 
 use std::rc::Rc;
 
@@ -21,7 +24,7 @@ use ahash::{HashMap, HashSet};
 use crate::store::number_set::NumberSet;
 use crate::text::glob::{self, Case};
 
-/// The kinds of names that clients subscribe to.
+/// The type of a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Channel,
@@ -31,31 +34,32 @@ pub enum Kind {
 
 const KINDS: usize = 3;
 
-/// A client of this core, by a number that no other client of the core ever has.
+/// Identifies a client of this worker. The worker never reuses an ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Subscriber(pub u64);
 
-/// The subscribers of all cores, as a home counts them.
+/// A home worker's subscriber counts for its channels and patterns, across all workers.
 #[derive(Debug, Default)]
 pub struct Directory {
     names: [HashMap<Box<[u8]>, Counts>; KINDS],
 }
 
-/// Subscribers per core; cores without any are not listed.
+/// Subscriber counts as `(worker, count)` pairs. Workers without subscribers are omitted.
 #[derive(Debug, Default)]
 struct Counts(Vec<(u16, u32)>);
 
 /// The receivers of a message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Audience {
-    /// Deliveries: a client counts once for the channel and once for each pattern of its own that matches.
+    /// The number of deliveries. A client counts once for the channel and once for each of its
+    /// matching patterns.
     pub receivers: usize,
-    /// The cores that have receivers.
+    /// The workers that have receivers.
     pub cores: NumberSet,
 }
 
 impl Directory {
-    /// One more client of `core` subscribes.
+    /// Counts one more subscriber to `name` on the given worker.
     pub fn add(&mut self, kind: Kind, name: &[u8], core: usize) {
         let names = &mut self.names[kind as usize];
         let counts = match names.get_mut(name) {
@@ -68,11 +72,11 @@ impl Directory {
         }
     }
 
-    /// One client of `core` fewer subscribes.
+    /// Counts one subscriber fewer to `name` on the given worker.
     pub fn remove(&mut self, kind: Kind, name: &[u8], core: usize) {
         let names = &mut self.names[kind as usize];
         let Some(counts) = names.get_mut(name) else {
-            debug_assert!(false, "removed without having been added");
+            debug_assert!(false, "removed a subscription that was never added");
             return;
         };
         if let Some(place) = counts.0.iter().position(|(at, _)| usize::from(*at) == core) {
@@ -86,7 +90,8 @@ impl Directory {
         }
     }
 
-    /// The receivers of a message to `channel`. Cost: every pattern is matched.
+    /// Returns the receivers of a message to `channel`. Takes time linear in the number of
+    /// patterns.
     pub fn audience(&self, kind: Kind, channel: &[u8]) -> Audience {
         let mut audience = Audience::default();
         let mut invite = |counts: &Counts| {
@@ -108,7 +113,7 @@ impl Directory {
         audience
     }
 
-    /// Clients that subscribe to exactly this name.
+    /// Returns the number of clients subscribed to exactly this name.
     pub fn listeners(&self, kind: Kind, name: &[u8]) -> usize {
         let counts = self.names[kind as usize].get(name);
         counts.map_or(0, |counts| counts.0.iter().map(|(_, count)| *count as usize).sum())
@@ -119,7 +124,7 @@ impl Directory {
         self.names[kind as usize].keys().map(|name| &**name)
     }
 
-    /// How many of them there are.
+    /// Returns the number of names of this kind that have subscribers.
     pub fn len(&self, kind: Kind) -> usize {
         self.names[kind as usize].len()
     }
@@ -129,30 +134,32 @@ impl Directory {
     }
 }
 
-/// A name, shared by all its subscribers.
+/// A channel name or pattern, shared by all its subscribers.
 type Name = Rc<[u8]>;
 
-/// The homes whose messages a subscriber does not get: those that do not count it yet, or any more. `None`: it gets all.
+/// The home workers whose messages a subscriber must not receive, because they do not count it yet
+/// or no longer count it. `None` if it receives from all homes.
 type Deaf = Option<Box<NumberSet>>;
 
-/// The clients of one core that subscribe to anything.
+/// The subscriptions of one worker's clients.
 #[derive(Debug, Default)]
 pub struct Subscribers {
     names: [HashMap<Name, HashMap<Subscriber, Deaf>>; KINDS],
     clients: HashMap<Subscriber, Client>,
 }
 
-/// The names that a client subscribes to.
+/// The channels and patterns that one client subscribes to.
 #[derive(Debug, Default)]
 struct Client {
     names: [HashSet<Name>; KINDS],
 }
 
-/// A kind and its names.
+/// A list of channel names or patterns, with their subscription type.
 pub type Names = (Kind, Vec<Name>);
 
 impl Subscribers {
-    /// `client` subscribes. It gets no messages before [`Subscribers::hear`]. `false`: it has subscribed already.
+    /// Subscribes `client` to `name`. The client receives no messages from a home until
+    /// [`Subscribers::hear`] is called for that home. Returns `false` if it was already subscribed.
     pub fn join(&mut self, client: Subscriber, kind: Kind, name: &[u8], homes: NumberSet) -> bool {
         let own = &mut self.clients.entry(client).or_default().names[kind as usize];
         if own.contains(name) {
@@ -168,7 +175,8 @@ impl Subscribers {
         true
     }
 
-    /// `home` counts the client from now on, so the client gets its messages. Does nothing if the client has gone.
+    /// Records that `home` acknowledged the subscription, so the client now receives its messages.
+    /// Does nothing if the client has disconnected.
     pub fn hear(&mut self, client: Subscriber, kind: Kind, name: &[u8], home: usize) {
         let Some(deaf) = self.deaf(client, kind, name) else {
             return;
@@ -181,7 +189,8 @@ impl Subscribers {
         }
     }
 
-    /// `client` unsubscribes. It gets messages until [`Subscribers::unhear`]. `false`: it has not subscribed.
+    /// Unsubscribes `client` from `name`. The client still receives messages until
+    /// [`Subscribers::unhear`] is called. Returns `false` if it was not subscribed.
     pub fn leave(&mut self, client: Subscriber, kind: Kind, name: &[u8]) -> bool {
         let Some(own) = self.clients.get_mut(&client) else {
             return false;
@@ -193,7 +202,8 @@ impl Subscribers {
         left
     }
 
-    /// `home`, one of `homes`, does not count the client any more, so the client gets no more of its messages.
+    /// Records that `home` acknowledged the unsubscription, so the client no longer receives its
+    /// messages. Removes the entry once all `homes` have acknowledged.
     pub fn unhear(
         &mut self,
         client: Subscriber,
@@ -212,7 +222,8 @@ impl Subscribers {
         }
     }
 
-    /// Removes a client that has disconnected or was reset. Returns the names that its homes must be told of.
+    /// Removes a client that has disconnected or was reset. Returns its subscriptions, which the
+    /// caller must remove from their home workers.
     pub fn forget(&mut self, client: Subscriber) -> Vec<Names> {
         let Some(own) = self.clients.remove(&client) else {
             return Vec::new();
@@ -238,12 +249,13 @@ impl Subscribers {
         own.map_or_else(Vec::new, |own| own.names[kind as usize].iter().cloned().collect())
     }
 
-    /// How many clients subscribe to anything.
+    /// Returns the number of clients with at least one subscription.
     pub fn clients(&self) -> usize {
         self.clients.len()
     }
 
-    /// The clients of this core that get a message of `home` to `channel` because they subscribe to the channel itself.
+    /// Returns this worker's clients that receive a message from `home` through a direct
+    /// subscription to `channel`.
     pub fn receivers(
         &self,
         kind: Kind,
@@ -256,7 +268,8 @@ impl Subscribers {
             .flat_map(move |listeners| hearing(listeners, home))
     }
 
-    /// The patterns that match `channel`, each with the clients that get a message of `home` by it.
+    /// Returns the patterns that match `channel`, each with its subscribers that receive messages
+    /// from `home`.
     pub fn matching<'a>(
         &'a self,
         channel: &'a [u8],
@@ -283,7 +296,7 @@ impl Subscribers {
     }
 }
 
-/// Those of `listeners` that get the messages of `home`.
+/// Returns the `listeners` that currently receive messages from `home`.
 fn hearing(listeners: &HashMap<Subscriber, Deaf>, home: usize) -> impl Iterator<Item = Subscriber> {
     listeners
         .iter()
@@ -303,14 +316,15 @@ mod tests {
         cores.iter().copied().collect()
     }
 
-    /// Joins and is acknowledged by all homes.
+    /// Subscribes `client` and acknowledges the subscription from all homes.
     fn subscribe(subscribers: &mut Subscribers, client: Subscriber, kind: Kind, name: &str) {
         let homes = if kind == Pattern { cores(&[0, 1]) } else { cores(&[0]) };
         assert!(subscribers.join(client, kind, name.as_bytes(), homes));
         homes.iter().for_each(|home| subscribers.hear(client, kind, name.as_bytes(), home));
     }
 
-    /// The receivers of a message from `home`, those by pattern with a `p` before them.
+    /// Returns the sorted IDs of the receivers of a message from `home`. Pattern subscribers are
+    /// prefixed with `p`.
     fn heard(subscribers: &Subscribers, channel: &str, home: usize) -> Vec<String> {
         let channel = channel.as_bytes();
         let mut all: Vec<String> =
@@ -329,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn a_home_counts_listeners_by_channel_and_pattern() {
+    fn directory_counts_subscribers_by_channel_and_pattern() {
         let mut directory = Directory::default();
         check_audience(&directory, "news", 0, &[]);
         directory.add(Channel, b"news", 0);
@@ -346,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_without_listeners_is_forgotten() {
+    fn channel_without_subscribers_is_removed() {
         let mut directory = Directory::default();
         for core in [0, 1, 1] {
             directory.add(Channel, b"a", core);
@@ -360,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_hears_a_home_only_while_that_counts_it() {
+    fn client_receives_only_while_the_home_counts_it() {
         let mut subscribers = Subscribers::default();
         let homes = cores(&[0, 1]);
         assert!(subscribers.join(ANNA, Pattern, b"a*", homes));
@@ -372,7 +386,7 @@ mod tests {
         assert_eq!(heard(&subscribers, "abc", 0), ["p1"]);
 
         assert!(subscribers.leave(ANNA, Pattern, b"a*"));
-        assert_eq!(heard(&subscribers, "abc", 0), ["p1"], "what was counted still arrives");
+        assert_eq!(heard(&subscribers, "abc", 0), ["p1"], "messages arrive until the home acknowledges");
         subscribers.unhear(ANNA, Pattern, b"a*", 0, homes);
         assert!(heard(&subscribers, "abc", 0).is_empty());
         assert_eq!(heard(&subscribers, "abc", 1), ["p1"]);
@@ -381,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn joining_twice_and_leaving_what_was_not_joined_change_nothing() {
+    fn redundant_subscribe_and_unsubscribe_have_no_effect() {
         let mut subscribers = Subscribers::default();
         subscribe(&mut subscribers, ANNA, Channel, "a");
         assert!(!subscribers.join(ANNA, Channel, b"a", cores(&[0])));
@@ -395,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn kinds_are_worlds_of_their_own() {
+    fn subscription_types_have_separate_namespaces() {
         let mut subscribers = Subscribers::default();
         subscribe(&mut subscribers, ANNA, Channel, "news");
         subscribe(&mut subscribers, BERT, Pattern, "n*");
@@ -408,12 +422,13 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_goes_leaves_nothing_behind() {
+    fn disconnect_removes_all_subscriptions() {
         let mut subscribers = Subscribers::default();
         subscribe(&mut subscribers, ANNA, Channel, "a");
         subscribe(&mut subscribers, ANNA, Pattern, "*");
         subscribe(&mut subscribers, BERT, Channel, "a");
-        // Joining when it goes: the home was asked to count it, and must be told.
+        // The client disconnects before this subscription is acknowledged. The home must still be
+        // told to remove it.
         assert!(subscribers.join(ANNA, Channel, b"b", cores(&[0])));
         let mut told = subscribers.forget(ANNA);
         told.iter_mut().for_each(|(_, names)| names.sort());

@@ -1,6 +1,6 @@
-//! A client's session: what the commands of one connection have agreed on so far.
+//! A client's session: the per-connection state set by its earlier commands.
 //!
-//! Owned by the core of the connection; the socket half is the node's. No IO, no clock.
+//! Owned by the connection's worker. The socket is kept elsewhere. No IO and no clock.
 
 use crate::acl::User;
 use crate::command_table::OwnedCommand;
@@ -11,15 +11,15 @@ use crate::tracking::{self, Mode, Notices};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// CLIENT REPLY.
+/// The mode set by CLIENT REPLY.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReplyMode {
     #[default]
     On,
     Off,
-    /// The next command is not answered.
+    /// Suppress the reply to the next command.
     Skip,
-    /// This command is not answered (SKIP was the one before it).
+    /// Suppress the reply to the current command, which follows CLIENT REPLY SKIP.
     Skipping,
 }
 
@@ -29,9 +29,10 @@ pub struct Transaction {
     /// Add commands with [`Transaction::push`].
     pub queued: Vec<OwnedCommand>,
     queued_bytes: usize,
-    /// A command could not be queued: EXEC refuses.
+    /// Whether a command failed to queue, in which case EXEC aborts.
     pub failed: bool,
-    /// What the last SELECT among them names. Kept for users with restrictions only.
+    /// The database chosen by the last queued SELECT. Tracked only for users with restricted
+    /// permissions.
     pub database: Option<usize>,
 }
 
@@ -55,11 +56,11 @@ pub struct WatchedKeys {
 }
 
 impl WatchedKeys {
-    /// `false`: the key is watched already.
+    /// Adds a key. Returns `false` if it is already watched.
     pub fn insert(&mut self, database: usize, key: &[u8]) -> bool {
         let is_new = self.keys.insert((database, key.into()));
         if is_new {
-            // It lies here and with the shard that notes its changes.
+            // The key is stored twice: here and in its stripe's watch table.
             self.bytes += 2 * (size_of::<(usize, Box<[u8]>)>() + key.len());
         }
         is_new
@@ -87,9 +88,11 @@ pub struct Session {
     pub database: usize,
     pub protocol: Protocol,
     pub authenticated: bool,
-    /// `None`: the process has made the connection itself, as that to its primary, and no rules hold for it.
+    /// `None` for an internal connection, such as the link to the primary. ACL rules do not apply
+    /// to those.
     user: Option<Arc<User>>,
-    /// The same if it has restrictions, so that others pay one comparison.
+    /// The same as `user`, but set only if the user has restrictions. The ACL check for other users
+    /// is then a single comparison.
     restricted_user: Option<Arc<User>>,
     pub transaction: Option<Transaction>,
     pub watched: WatchedKeys,
@@ -99,28 +102,29 @@ pub struct Session {
     pub name: String,
     pub library_name: String,
     pub library_version: String,
-    /// Channels and patterns subscribed to, and shard channels.
+    /// The number of channel and pattern subscriptions. Shard channels are counted separately.
     pub subscriptions: usize,
     /// How many of `subscriptions` are patterns.
     pub patterns: usize,
     pub shard_subscriptions: usize,
-    /// About what all these hold, in bytes.
+    /// Approximate memory used by all subscriptions, in bytes.
     pub subscription_bytes: usize,
     pub monitor: bool,
-    /// `caller` has what commands need to know of these two.
+    /// The CLIENT TRACKING options. `caller` caches the parts of these and of `has_opted` that
+    /// command handlers need.
     tracking: Option<Box<tracking::Options>>,
     has_opted: bool,
 }
 
 impl Session {
-    /// Of a client that has just connected.
+    /// Creates the session of a newly connected client, logged in as the default user.
     pub fn of_client(default_user: &Arc<User>) -> Session {
         let mut session = Session { authenticated: default_user.is_open(), ..Session::default() };
         session.set_user(Arc::clone(default_user));
         session
     }
 
-    /// Of a connection that the process has made itself.
+    /// Creates the session of an internal connection, which has no user and no ACL restrictions.
     pub fn own() -> Session {
         Session { authenticated: true, ..Session::default() }
     }
@@ -129,7 +133,7 @@ impl Session {
         self.user.as_ref()
     }
 
-    /// `None`: it may do everything.
+    /// Returns the user if it has ACL restrictions, or `None` if the session may do everything.
     #[inline]
     pub fn restricted_user(&self) -> Option<&Arc<User>> {
         self.restricted_user.as_ref()
@@ -140,7 +144,8 @@ impl Session {
         self.user = Some(user);
     }
 
-    /// Nothing but its user's rights stands between a command and its execution.
+    /// Returns whether commands can take the fast path, which checks only the user's permissions:
+    /// the client is authenticated and in no special mode.
     #[inline]
     pub fn is_plain(&self) -> bool {
         self.authenticated
@@ -152,12 +157,14 @@ impl Session {
             && !self.has_opted
     }
 
-    /// A RESP2 client with subscriptions may send little else, since pushes and replies look alike there.
+    /// Returns whether this is a RESP2 client with subscriptions. Such a client may run only a few
+    /// commands, because RESP2 cannot distinguish pushes from replies.
     pub fn is_subscriber_only(&self) -> bool {
         self.protocol == Protocol::Resp2 && self.subscriptions + self.shard_subscriptions > 0
     }
 
-    /// About what the client holds by what it has agreed on, in bytes: queued commands, watched keys, subscriptions, prefixes.
+    /// Returns the approximate bytes used by queued commands, watched keys, subscriptions and
+    /// tracking prefixes.
     pub fn memory_bytes(&self) -> usize {
         let tracking = self.tracking().map_or(0, tracking::Options::memory_bytes);
         self.queued_bytes() + self.watched.bytes + self.subscription_bytes + tracking
@@ -172,7 +179,7 @@ impl Session {
         self.transaction.is_some()
     }
 
-    /// Marks the transaction under way, if any, as failed.
+    /// Marks the open transaction, if any, as failed.
     pub fn fail_transaction(&mut self) {
         if let Some(transaction) = &mut self.transaction {
             transaction.failed = true;
@@ -196,7 +203,8 @@ impl Session {
         former.map(|former| *former)
     }
 
-    /// Whether CLIENT CACHING has made an exception for the next command or transaction.
+    /// Returns whether CLIENT CACHING has overridden the tracking mode for the next command or
+    /// transaction.
     #[inline]
     pub fn has_opted(&self) -> bool {
         self.has_opted

@@ -1,20 +1,21 @@
-//! The queues of blocked clients (BLPOP and its kin) for the keys of one block of slots, each first come, first served.
+//! FIFO queues of the clients blocked on the keys of one stripe (BLPOP etc.).
 //!
-//! Deliberately absent: the clients, what they wait for, and time.
+//! The queues hold only IDs. The clients, their commands and their timeouts are kept elsewhere.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
-/// The number of a blocked client, unique in the node.
+/// The ID of a blocked client, unique within the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Waiter(pub u64);
 
-/// A key with its database.
+/// A database index and a key.
 pub type WaitedKey = (usize, Box<[u8]>);
 
-/// The queues of one block.
+/// The queues of blocked clients for one stripe.
 #[derive(Debug, Default)]
 pub struct Waiters {
-    /// By database and key; none is empty. Two levels let a write look its key up without a copy.
+    /// Indexed by database, then by key, so that a write can look up its key without copying it. No
+    /// queue is empty.
     queues: BTreeMap<usize, HashMap<Box<[u8]>, VecDeque<Waiter>>>,
 }
 
@@ -24,12 +25,12 @@ impl Waiters {
         self.queues.is_empty()
     }
 
-    /// How many keys have a queue.
+    /// Returns the number of keys that have blocked clients.
     pub fn keys(&self) -> usize {
         self.queues.values().map(HashMap::len).sum()
     }
 
-    /// Puts a client at the end of a key's queue. One that is in it already keeps its place.
+    /// Appends a client to a key's queue. A client that is already queued keeps its position.
     pub fn add(&mut self, database: usize, key: &[u8], waiter: Waiter) {
         let queue = self.queues.entry(database).or_default().entry(key.into()).or_default();
         if !queue.contains(&waiter) {
@@ -53,17 +54,17 @@ impl Waiters {
         self.queues.get(&database)?.get(key)
     }
 
-    /// The queue of a key.
+    /// Returns the clients blocked on `key`, in arrival order.
     pub fn of_key(&self, database: usize, key: &[u8]) -> Vec<Waiter> {
         self.queue(database, key).map(|queue| queue.iter().copied().collect()).unwrap_or_default()
     }
 
-    /// Whether a key has a queue.
+    /// Returns whether any client is blocked on `key`.
     pub fn has(&self, database: usize, key: &[u8]) -> bool {
         self.queue(database, key).is_some()
     }
 
-    /// The keys of a database that have a queue.
+    /// Returns the keys in `database` that have blocked clients.
     pub fn keys_of(&self, database: usize) -> Vec<WaitedKey> {
         let keys = self.queues.get(&database).into_iter().flat_map(HashMap::keys);
         keys.map(|key| (database, key.clone())).collect()
@@ -91,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_nobody_waits_for_are_not_known() {
+    fn only_keys_with_waiters_are_listed() {
         let mut waiters = Waiters::default();
         waiters.add(0, b"a", Waiter(1));
         waiters.add(2, b"b", Waiter(1));

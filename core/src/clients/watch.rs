@@ -1,19 +1,19 @@
-//! The watches of WATCH on the keys of one block of slots, and the watchers whose watch a write has spoiled.
+//! The WATCH state of one stripe: the watched keys, and the watchers that a write has marked dirty.
 //!
-//! The session keeps the list of the keys that it watches; here are, for each key, the watchers to mark. EXEC claims all blocks
-//! concerned and asks each whether the watcher is still clean.
+//! Each session lists the keys that it watches. This module holds the reverse mapping, from key to
+//! watchers. EXEC locks all stripes involved and checks in each that the watcher is still clean.
 
 use std::collections::{HashMap, HashSet};
 
-/// A watching connection, unique in the node.
+/// The ID of a connection that uses WATCH, unique within the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Watcher(pub u64);
 
-/// What can be found at a key.
+/// Whether a key exists, and whether it has expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
     Absent,
-    /// There, but its time has passed.
+    /// The key has expired but has not been deleted yet.
     Expired,
     Live,
 }
@@ -21,13 +21,14 @@ pub enum Presence {
 #[derive(Debug)]
 struct Watch {
     watcher: Watcher,
-    /// The key was there but expired when it was watched: its removal then spoils nothing.
+    /// The key had already expired when it was watched, so deleting it does not invalidate the
+    /// watch.
     was_expired: bool,
 }
 
 impl Watch {
-    /// Whether the change from one presence to another spoils this watch. What changes between nothing and an
-    /// expired key is no change to see.
+    /// Returns whether the key's change from `before` to `after` invalidates this watch. A change
+    /// between absent and expired does not, because clients cannot observe it.
     fn is_spoiled(&mut self, before: Presence, after: Presence) -> bool {
         use Presence::*;
         match (before, after) {
@@ -61,7 +62,7 @@ impl Watches {
         self.by_key.is_empty()
     }
 
-    /// `expired`: the key is there, but its time has passed.
+    /// Adds a watch on `key`. `expired` means that the key exists but has already expired.
     pub fn watch(&mut self, watcher: Watcher, database: usize, key: &[u8], expired: bool) {
         let watched: WatchedKey = (database, key.into());
         let watches = self.by_key.entry(watched.clone()).or_default();
@@ -85,12 +86,12 @@ impl Watches {
         }
     }
 
-    /// A write changed `key`; `now` is what is there now.
+    /// Records a write to `key`, whose state is now `now`, and marks the affected watchers dirty.
     #[cold]
     pub fn touch(&mut self, database: usize, key: &[u8], now: Presence) {
         let watched: WatchedKey = (database, key.into());
         if let Some(watches) = self.by_key.get_mut(&watched) {
-            // What was written or removed was there.
+            // A key that was written or deleted counts as having existed.
             let spoiled = watches
                 .iter_mut()
                 .filter_map(|watch| watch.is_spoiled(Presence::Live, now).then_some(watch.watcher));
@@ -98,7 +99,8 @@ impl Watches {
         }
     }
 
-    /// A whole database changed (FLUSHDB, SWAPDB); `change` tells what was and what is at a key.
+    /// Records that a whole database changed (FLUSHDB, SWAPDB). `change` returns a key's state
+    /// before and after.
     pub fn touch_all(&mut self, database: usize, change: impl Fn(&[u8]) -> (Presence, Presence)) {
         for ((watched, key), watches) in &mut self.by_key {
             if *watched == database {
@@ -112,8 +114,9 @@ impl Watches {
         }
     }
 
-    /// Whether nothing that `watcher` watches here has changed; `is_expired` tells of keys that are there but
-    /// past their time, which counts as a change unless they were so when they were watched.
+    /// Returns whether all keys that `watcher` watches in this stripe are unchanged. `is_expired`
+    /// reports keys that have expired but still exist. Expiry counts as a change, unless the key
+    /// had already expired when it was watched.
     pub fn is_clean(
         &self,
         watcher: Watcher,
@@ -141,7 +144,7 @@ mod tests {
     const B: Watcher = Watcher(2);
 
     #[test]
-    fn a_write_spoils_only_the_watches_of_its_key() {
+    fn write_invalidates_only_watches_of_its_key() {
         let mut watches = Watches::default();
         watches.watch(A, 0, b"x", false);
         watches.watch(B, 1, b"x", false);
@@ -155,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_expires_under_the_watch_spoils_it() {
+    fn expiry_after_watch_invalidates_it() {
         let mut watches = Watches::default();
         watches.watch(A, 0, b"x", false);
         watches.watch(B, 0, b"x", true);
@@ -164,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn the_removal_of_a_key_that_had_expired_before_spoils_nothing() {
+    fn deleting_an_already_expired_key_keeps_the_watch_valid() {
         let mut watches = Watches::default();
         watches.watch(A, 0, b"x", false);
         watches.watch(B, 0, b"x", true);
@@ -176,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_database_spoils_the_watches_of_keys_that_changed() {
+    fn database_change_invalidates_watches_of_changed_keys() {
         use Presence::*;
         for (before, after, spoiled, spoiled_if_was_expired) in [
             (Live, Absent, true, false),

@@ -1,4 +1,4 @@
-//! The words that the table's files are written in: builders that run when the crate is compiled.
+//! The `const` builders used to declare the rows of the command table at compile time.
 
 use super::spec::{
     Acl, Argument, ArgumentKind, Begin, Docs, Find, Flags, Handler, KeyFlags, KeySpec, NodeCommand,
@@ -9,7 +9,8 @@ use crate::error::CommandResult;
 use crate::resp::args::Args;
 
 impl Spec {
-    /// A container, until one of `run`, `session` and `node` says who runs it.
+    /// Creates a command spec. It is a container command until `run`, `session`, `node` or `script`
+    /// sets a handler.
     pub const fn new(name: &'static str, arity: i16) -> Spec {
         Spec {
             words: (0, 0),
@@ -82,7 +83,7 @@ impl Spec {
         self
     }
 
-    /// Only the categories that the flags do not imply.
+    /// Sets the ACL categories. List only those that the flags do not imply.
     pub const fn acl(mut self, words: &str) -> Spec {
         self.acl = Acl::of(words);
         self
@@ -110,7 +111,7 @@ impl Spec {
         self
     }
 
-    /// What each version added or changed.
+    /// Sets the change history, as pairs of Redis version and description.
     pub const fn history(mut self, history: &'static [(&'static str, &'static str)]) -> Spec {
         self.docs.history = history;
         self
@@ -143,32 +144,33 @@ impl KeySpec {
         KeySpec { flags: KeyFlags::of(flags), flags_in_use: None, begin, find, notes: None }
     }
 
-    /// One key, at `index`.
+    /// A single key at argument `index`.
     pub const fn at(index: u8, flags: &str) -> KeySpec {
         KeySpec::range(index, 0, flags)
     }
 
-    /// All arguments from `index` on.
+    /// Keys from argument `index` to the last argument.
     pub const fn all_from(index: u8, flags: &str) -> KeySpec {
         KeySpec::range(index, -1, flags)
     }
 
-    /// From `index` to `last`, which is relative to it or, when negative, counts from the end.
+    /// Keys from argument `index` to `last`. `last` is relative to `index`, or counts from the end
+    /// if negative.
     pub const fn range(index: u8, last: i16, flags: &str) -> KeySpec {
         KeySpec::new(flags, Begin::Index(index), Find::Range { last, step: 1, limit: 0 })
     }
 
-    /// Keys behind their number, which stands at `index`.
+    /// Keys that follow a `numkeys` argument at `index`.
     pub const fn counted(index: u8, flags: &str) -> KeySpec {
         KeySpec::new(flags, Begin::Index(index), Find::Count { count: 0, first: 1, step: 1 })
     }
 
-    /// Keys that no rule leads to.
+    /// Keys whose start position cannot be described by an index or a keyword.
     pub const fn unknown(flags: &str, find: Find) -> KeySpec {
         KeySpec::new(flags, Begin::Unknown, find)
     }
 
-    /// Only every `step`th argument.
+    /// Makes only every `step`th argument a key.
     pub const fn step(mut self, step: u8) -> KeySpec {
         self.find = match self.find {
             Find::Range { last, limit, .. } => Find::Range { last, step, limit },
@@ -178,7 +180,8 @@ impl KeySpec {
         self
     }
 
-    /// Where options decide what the command does to the keys: says which flags hold.
+    /// Sets a function that computes the key flags from the arguments, for commands whose options
+    /// change how they access their keys.
     pub const fn flags_in_use(mut self, flags_in_use: fn(&Args) -> KeyFlags) -> KeySpec {
         self.flags_in_use = Some(flags_in_use);
         self
@@ -190,7 +193,7 @@ impl KeySpec {
     }
 }
 
-/// The argument of most commands with one key.
+/// The `key` argument of most single-key commands.
 pub const KEY: Argument = key("key");
 
 pub const fn key(name: &'static str) -> Argument {
@@ -217,7 +220,7 @@ pub const fn unix_time(name: &'static str) -> Argument {
     argument(name, ArgumentKind::UnixTime)
 }
 
-/// A bare word.
+/// A literal keyword without a value.
 pub const fn token(name: &'static str, word: &'static str) -> Argument {
     argument(name, ArgumentKind::PureToken).token(word)
 }
@@ -226,7 +229,7 @@ pub const fn one_of(name: &'static str, children: &'static [Argument]) -> Argume
     Argument { children, ..argument(name, ArgumentKind::OneOf) }
 }
 
-/// Arguments that come together.
+/// A group of arguments that appear together.
 pub const fn block(name: &'static str, children: &'static [Argument]) -> Argument {
     Argument { children, ..argument(name, ArgumentKind::Block) }
 }
@@ -248,13 +251,13 @@ const fn argument(name: &'static str, kind: ArgumentKind) -> Argument {
 }
 
 impl Argument {
-    /// The word before the argument.
+    /// Sets the keyword that precedes the argument.
     pub const fn token(mut self, word: &'static str) -> Argument {
         self.token = Some(word);
         self
     }
 
-    /// Of a key: which of the command's key specs finds it.
+    /// Sets the index of the key spec that locates this key argument.
     pub const fn key_spec(mut self, index: u8) -> Argument {
         self.key_spec_index = Some(index);
         self
@@ -285,7 +288,7 @@ impl Argument {
         self
     }
 
-    /// Its token is repeated with every value.
+    /// Marks the keyword as repeated before every value.
     pub const fn multiple_token(mut self) -> Argument {
         self.multiple_token = true;
         self

@@ -1,11 +1,11 @@
-//! A command as somebody calls it: what the table says of it, and its arguments.
+//! A command invocation: its entry in the command table, and its arguments.
 
 use super::lookup::resolve;
 use super::spec::Spec;
 use crate::error::Error;
 use crate::resp::args::{Args, OwnedArgs};
 
-/// A command whose arguments lie in somebody else's buffer.
+/// A command that borrows its arguments.
 #[derive(Clone, Copy, Debug)]
 pub struct Command<'a> {
     pub spec: &'static Spec,
@@ -13,14 +13,15 @@ pub struct Command<'a> {
 }
 
 impl<'a> Command<'a> {
-    /// What the arguments call; see [`resolve`].
+    /// Looks up the command named by `args`. See [`resolve`].
     #[inline]
     pub fn of(args: Args<'a>) -> Result<Command<'a>, Error> {
         Ok(Command { spec: resolve(&args)?, args })
     }
 }
 
-/// A command with a buffer of its own, for who runs it later: a transaction, a task, a blocked client.
+/// A command that owns its arguments, so that a transaction, task or blocked client can run it
+/// later.
 #[derive(Clone, Debug)]
 pub struct OwnedCommand {
     pub spec: &'static Spec,

@@ -1,10 +1,10 @@
-//! What HELP of a container says, put together from the table.
+//! The HELP reply of container commands, generated from the command table.
 
 use super::rows::commands;
 use super::spec::{Argument, ArgumentKind, Spec};
 use crate::resp::Reply;
 
-/// The reply of `help`, the HELP subcommand of some container.
+/// Writes the reply for `help`, which is the HELP subcommand of a container command.
 pub fn write_help(reply: &mut Reply, help: &Spec) {
     let name = help.name.split('|').next().unwrap_or_default();
     let container = commands().iter().find(|spec| spec.name == name);
@@ -18,7 +18,7 @@ fn lines(container: &Spec) -> Vec<String> {
     let name = container.name.to_ascii_uppercase();
     let mut lines =
         vec![format!("{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:")];
-    // COMMAND runs without a subcommand as well.
+    // COMMAND can also be called without a subcommand.
     if container.takes(1) {
         lines.push("(no subcommand)".to_owned());
         lines.push(format!("    {}", container.docs.summary));
@@ -35,7 +35,8 @@ fn lines(container: &Spec) -> Vec<String> {
     lines
 }
 
-/// The syntax of each argument behind a `separator`, or only between two of them.
+/// Appends the syntax of `arguments`, joined by `separator`. With `leading`, the separator also
+/// precedes the first argument.
 fn write_all(line: &mut String, arguments: &[Argument], separator: &str, leading: bool) {
     for (index, argument) in arguments.iter().enumerate() {
         if leading || index > 0 {
@@ -45,7 +46,8 @@ fn write_all(line: &mut String, arguments: &[Argument], separator: &str, leading
     }
 }
 
-/// `<key>`, `[TYPE <type>]`, `ON|OFF`, `<value> [<value> ...]`.
+/// Appends the syntax of one argument, for example `<key>`, `[TYPE <type>]`, `ON|OFF` or
+/// `<value> [<value> ...]`.
 fn write_argument(line: &mut String, argument: &Argument) {
     if argument.optional {
         line.push('[');
@@ -76,7 +78,7 @@ fn write_value(line: &mut String, argument: &Argument) {
         ArgumentKind::PureToken => {}
         ArgumentKind::Block => write_all(line, argument.children, " ", false),
         ArgumentKind::OneOf => {
-            // Inside brackets the alternatives need none of their own.
+            // Alternatives that are already in square brackets need no parentheses.
             let enclosed = argument.optional && !argument.multiple && argument.token.is_none();
             line.push_str(if enclosed { "" } else { "(" });
             write_all(line, argument.children, "|", false);
@@ -108,11 +110,11 @@ mod tests {
         check(
             "config",
             "CONFIG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:\n\
-             GET <parameter> [<parameter> ...]\n    Reads the parameters whose names match.\n\
-             RESETSTAT\n    Sets the statistics back to zero.\n\
-             REWRITE\n    Writes the configuration in force back to its file.\n\
+             GET <parameter> [<parameter> ...]\n    Returns the parameters that match a pattern.\n\
+             RESETSTAT\n    Resets the statistics to zero.\n\
+             REWRITE\n    Saves the current configuration to its file.\n\
              SET <parameter> <value> [<parameter> <value> ...]\n    \
-             Changes parameters while the server runs.\n\
+             Changes parameters at runtime.\n\
              HELP\n    Lists the subcommands.",
         );
     }

@@ -1,6 +1,6 @@
-//! The replies of COMMAND and its subcommands, all read from the table.
+//! COMMAND and its subcommands. All replies are generated from the command table.
 //!
-//! Source of the shapes: the COMMAND pages of redis.io and a running Redis 7.
+//! The reply formats follow the COMMAND pages of redis.io and a running Redis 7.
 
 use super::call::Command;
 use super::keys;
@@ -15,7 +15,7 @@ use crate::resp::Reply;
 use crate::resp::args::Args;
 use crate::text::glob::{self, Case};
 
-/// Runs one of the `Command…` commands; the others are not for this room.
+/// Runs COMMAND or one of its subcommands. Panics if `which` is any other command.
 pub fn run(which: SessionCommand, whom: Audience, reply: &mut Reply, args: &Args) -> CommandResult {
     match which {
         SessionCommand::Command => command_info(whom, reply, &args.from(args.len())),
@@ -36,7 +36,7 @@ fn commands_for(whom: Audience) -> impl Iterator<Item = &'static Spec> {
     commands().iter().filter(move |spec| spec.is_for(whom))
 }
 
-/// COMMAND INFO for `names`, for all commands when there is none.
+/// Writes the COMMAND INFO reply for `names`, or for all commands if `names` is empty.
 fn command_info(whom: Audience, reply: &mut Reply, names: &Args) {
     if names.is_empty() {
         reply.array(commands_for(whom).count());
@@ -52,7 +52,8 @@ fn command_info(whom: Audience, reply: &mut Reply, names: &Args) {
     }
 }
 
-/// COMMAND DOCS for `names`, for all commands when there is none; unknown names are left out.
+/// Writes the COMMAND DOCS reply for `names`, or for all commands if `names` is empty. Unknown
+/// names are skipped.
 fn command_docs(whom: Audience, reply: &mut Reply, names: &Args) {
     let named: Vec<&Spec> = if names.is_empty() {
         commands_for(whom).collect()
@@ -66,7 +67,7 @@ fn command_docs(whom: Audience, reply: &mut Reply, names: &Args) {
     }
 }
 
-/// COMMAND LIST with what follows it.
+/// Runs COMMAND LIST. `options` are the arguments after `LIST`.
 fn command_list(whom: Audience, reply: &mut Reply, options: &Args) -> CommandResult {
     enum Filter<'a> {
         All,
@@ -92,7 +93,7 @@ fn command_list(whom: Audience, reply: &mut Reply, options: &Args) -> CommandRes
     };
     let is_wanted = |spec: &Spec| match filter {
         Filter::All => true,
-        // No command comes from a module.
+        // Modules are not supported.
         Filter::Module => false,
         Filter::Category(category) => spec.acl.has(category),
         Filter::Pattern(pattern) => glob::matches(pattern, spec.name.as_bytes(), Case::Insensitive),
@@ -103,7 +104,7 @@ fn command_list(whom: Audience, reply: &mut Reply, options: &Args) -> CommandRes
     Ok(())
 }
 
-/// COMMAND GETKEYS or GETKEYSANDFLAGS of the command that `args` call.
+/// Runs COMMAND GETKEYS, or GETKEYSANDFLAGS if `with_flags`. `args` is the command to inspect.
 fn command_getkeys(
     whom: Audience,
     reply: &mut Reply,
@@ -159,13 +160,13 @@ fn write_info(reply: &mut Reply, spec: &Spec) {
     }
 }
 
-/// First key, last key and step: all that clients knew of keys before there were key specs.
+/// The first key, last key and step in COMMAND INFO, which clients used before key specs existed.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct LegacyRange {
     first: i64,
     last: i64,
     step: i64,
-    /// There are keys that the range does not cover.
+    /// Whether the command can have keys outside this range.
     incomplete: bool,
 }
 
@@ -335,7 +336,7 @@ fn write_arguments(reply: &mut Reply, arguments: &[Argument]) {
 }
 
 impl ArgumentKind {
-    /// What COMMAND DOCS calls it.
+    /// Returns the type's name in COMMAND DOCS.
     fn word(self) -> &'static str {
         match self {
             ArgumentKind::String => "string",
@@ -351,7 +352,7 @@ impl ArgumentKind {
     }
 }
 
-/// A set of simple strings.
+/// Writes `words` as a set of simple strings.
 fn write_words<'a>(reply: &mut Reply, words: impl Iterator<Item = &'a str>) {
     let words: Vec<_> = words.collect();
     reply.set(words.len());
@@ -363,7 +364,7 @@ fn write_pair(reply: &mut Reply, name: &str, value: &str) {
     reply.text(value);
 }
 
-/// How many pairs it wrote.
+/// Writes a name-value pair if `value` is present. Returns the number of pairs written, 0 or 1.
 fn write_optional_pair(reply: &mut Reply, name: &str, value: Option<&str>) -> usize {
     if let Some(value) = value {
         write_pair(reply, name, value);
@@ -371,7 +372,7 @@ fn write_optional_pair(reply: &mut Reply, name: &str, value: Option<&str>) -> us
     usize::from(value.is_some())
 }
 
-/// The `spec` of a key spec's half.
+/// Writes the `spec` map of a key spec's `begin_search` or `find_keys`.
 fn write_numbers(reply: &mut Reply, numbers: &[(&str, i64)]) {
     reply.text("spec");
     reply.map(numbers.len());
@@ -390,12 +391,12 @@ mod tests {
     use crate::resp::Protocol;
     use crate::resp::args::OwnedArgs;
 
-    /// The reply with `|` between its lines.
+    /// Runs `line` and returns the raw reply, with `|` in place of line breaks.
     fn ask(protocol: Protocol, line: &str) -> String {
         let owned = OwnedArgs::new(line.split(' ').map(str::as_bytes));
         let args = owned.args();
         let Handler::Session(which) = resolve(&args).unwrap().handler else {
-            panic!("{line} does not run here")
+            panic!("{line} is not a session command")
         };
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, protocol);
@@ -457,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn getkeys_picks_the_keys_out() {
+    fn getkeys_extracts_the_keys() {
         check("command getkeys mset a 1 b 2", "*2|$1|a|$1|b");
         check("command getkeys object freq k", "*1|$1|k");
         check("command getkeys nosuch k", "-ERR Invalid command specified");
@@ -468,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn getkeysandflags_tells_what_the_options_make_of_a_key() {
+    fn getkeysandflags_reflects_the_options() {
         let flags = |line: &str| ask(Protocol::Resp2, &format!("command getkeysandflags {line}"));
         assert_eq!(flags("get k"), "*1|*2|$1|k|*2|+RO|+access");
         assert_eq!(flags("set k v"), "*1|*2|$1|k|*2|+OW|+update");
@@ -502,7 +503,7 @@ mod tests {
         fn check(spec: &Spec, arguments: &[Argument]) {
             for argument in arguments {
                 let index = argument.key_spec_index.map(usize::from);
-                // Patterns of keys (SORT) do too.
+                // Key patterns (SORT) may also refer to a key spec.
                 let is_key = argument.kind == KEY.kind;
                 let may = is_key || argument.kind == ArgumentKind::Pattern;
                 assert!(index.is_some() && may || index.is_none() && !is_key, "{}", spec.name);

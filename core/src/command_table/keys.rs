@@ -1,20 +1,21 @@
-//! Which arguments of a command are its keys.
+//! Finds the key arguments of a command.
 //!
-//! Every key spec comes down to one arithmetic progression of positions, so finding the keys allocates
-//! nothing, however many there are. Rules: redis.io, "Key specifications".
+//! Every key spec reduces to an arithmetic progression of positions, so finding keys never
+//! allocates. The rules are from redis.io, "Key specifications".
 //!
-//! Claims and the rights of users go by these keys, so they have to be those that the handler uses, whatever a client sends. Hence a
-//! keyword counts only where an option may stand, not as a name, a password or a key.
+//! Stripe locking and ACL checks rely on these keys, so for any input they must be the keys that
+//! the handler uses. A keyword is therefore recognized only in an option position, not where it is
+//! a name, password or key.
 
 use super::call::Command;
 use super::spec::{Begin, Find, Flags, KeyFlags, KeySpec, OtherDatabase, Spec};
 use crate::resp::args::Args;
 use crate::text::number;
 
-/// More key specs than this no command has.
+/// The maximum number of key specs per command.
 pub(super) const KEY_SPECS_MAX: usize = 3;
 
-/// The positions of a command's keys among its arguments, in the order of the key specs.
+/// An iterator over the argument positions of a command's keys, in key spec order.
 #[derive(Clone, Debug, Default)]
 pub struct KeyPositions {
     runs: [Run; KEY_SPECS_MAX],
@@ -29,26 +30,29 @@ struct Run {
     flags: KeyFlags,
 }
 
-/// The arguments do not fit the command's key specs; running it will end in a syntax error.
+/// The arguments do not match the command's key specs. Running the command will fail with a syntax
+/// error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Misfit;
 
 impl<'a> Command<'a> {
-    /// Its keys, by which the blocks that it runs on are chosen: of each key spec that its arguments fit. (PFMERGE may have a
-    /// destination alone.) The caller has checked the arity.
+    /// Returns the command's keys, which determine the stripes to lock. Key specs that the
+    /// arguments do not match are skipped: for example, PFMERGE may have only a destination. The
+    /// caller must have checked the arity.
     #[inline]
     pub fn keys(&self) -> impl ExactSizeIterator<Item = &'a [u8]> + use<'a> {
         let args = self.args;
         self.key_positions().map(move |at| args.at(at))
     }
 
-    /// Where [`Command::keys`] stand among its arguments.
+    /// Returns the argument positions of [`Command::keys`].
     #[inline]
     pub fn key_positions(&self) -> KeyPositions {
         self.spec.key_positions(&self.args)
     }
 
-    /// The same with what it does to each key. Error: the arguments do not fit one of the key specs.
+    /// Returns the key positions, including each key's access flags. Fails if the arguments do not
+    /// match one of the key specs.
     pub fn checked_key_positions(&self) -> Result<KeyPositions, Misfit> {
         let mut positions = KeyPositions::default();
         for (run, key_spec) in positions.runs.iter_mut().zip(key_specs(self.spec)) {
@@ -62,7 +66,7 @@ impl<'a> Command<'a> {
         Ok(positions)
     }
 
-    /// Where [`Command::keys`] stand, each with what it does to the key.
+    /// Returns the argument position and access flags of each key in [`Command::keys`].
     pub fn key_uses(&self) -> impl Iterator<Item = (usize, KeyFlags)> + use<> {
         let mut positions = KeyPositions::default();
         for (run, key_spec) in positions.runs.iter_mut().zip(key_specs(self.spec)) {
@@ -72,14 +76,16 @@ impl<'a> Command<'a> {
         positions.with_flags()
     }
 
-    /// Where the first option of SORT stands that may lead to other keys: GET, or BY with a star.
+    /// For SORT, returns the position of the first option that can read other keys: GET, or BY with
+    /// a `*` in its pattern.
     pub fn sort_pattern(&self) -> Option<usize> {
         let args = Some(&self.args).filter(|_| self.spec.flags.has(Flags::PATTERN_KEYS))?;
         sort_options(args)
             .find(|at| args.is(*at, "get") || args.is(*at, "by") && args[at + 1].contains(&b'*'))
     }
 
-    /// The database that it names beside its own. The last one counts.
+    /// Returns the destination database of MOVE or COPY, if one is given. The last `DB` option
+    /// wins.
     pub fn other_database(&self) -> Option<usize> {
         usize::try_from(number::parse_integer(
             self.args.at(self.other_database_positions().last()?),
@@ -87,7 +93,7 @@ impl<'a> Command<'a> {
         .ok()
     }
 
-    /// Where it names such.
+    /// Returns the positions of the arguments that name a destination database (MOVE, COPY).
     pub fn other_database_positions(&self) -> impl Iterator<Item = usize> {
         let (fixed, options) = match self.spec.other_database {
             OtherDatabase::Never => (None, 0..0),
@@ -99,7 +105,8 @@ impl<'a> Command<'a> {
 }
 
 impl Spec {
-    /// [`Command::key_positions`] for who has only just looked the command up, and would have to copy its arguments.
+    /// Like [`Command::key_positions`], but avoids copying `args` into a [`Command`] right after a
+    /// lookup.
     #[inline]
     pub fn key_positions(&self, args: &Args) -> KeyPositions {
         match self.only_key() {
@@ -122,13 +129,14 @@ fn key_specs(spec: &Spec) -> impl Iterator<Item = &KeySpec> {
     spec.keys.iter().filter(|key_spec| !key_spec.flags.has(KeyFlags::NOT_KEY))
 }
 
-/// Whether a command may have keys at all.
+/// Returns whether the command can take any keys.
 pub fn may_have_keys(spec: &Spec) -> bool {
     spec.keys.iter().any(|key_spec| !key_spec.flags.has(KeyFlags::NOT_KEY))
 }
 
 impl KeyPositions {
-    /// Each position with what the command does to the key there; not of [`Command::key_positions`].
+    /// Yields each position with the key's access flags. The flags are not reliable for positions
+    /// from [`Command::key_positions`].
     pub fn with_flags(mut self) -> impl Iterator<Item = (usize, KeyFlags)> {
         std::iter::from_fn(move || self.advance())
     }
@@ -164,11 +172,12 @@ impl Iterator for KeyPositions {
 
 impl ExactSizeIterator for KeyPositions {}
 
-/// `None`: the keyword before the keys is not there, so neither are they; or they are not among the arguments.
+/// Finds the key positions of one key spec. Returns `None` if its keyword is absent, or if its keys
+/// are not given as arguments.
 fn find(key_spec: &KeySpec, args: &Args) -> Result<Option<Run>, Misfit> {
     let count = args.len() as i64;
     let begin = match key_spec.begin {
-        // MIGRATE has its keys elsewhere then.
+        // MIGRATE with an empty key argument takes its keys from the KEYS option.
         Begin::Index(index)
             if key_spec.flags.has(KeyFlags::INCOMPLETE)
                 && args.get(index.into()).is_some_and(<[u8]>::is_empty)
@@ -199,7 +208,7 @@ fn find(key_spec: &KeySpec, args: &Args) -> Result<Option<Run>, Misfit> {
         }
         Find::Count { count: at, first, step } => {
             let keys = args.get((begin + i64::from(at)) as usize).and_then(number::parse_integer);
-            // More keys than arguments is a misfit below, whatever their number.
+            // Clamp the count to avoid overflow. More keys than arguments are still rejected below.
             let keys = keys.filter(|&keys| keys >= 0).ok_or(Misfit)?.min(count);
             let first = begin + i64::from(first);
             (first, first + (keys - 1) * i64::from(step), step)
@@ -214,7 +223,8 @@ fn find(key_spec: &KeySpec, args: &Args) -> Result<Option<Run>, Misfit> {
     Ok(Some(Run { next: first as usize, left, step, flags: key_spec.flags }))
 }
 
-/// The positions of the options from `first` on. `with_values`: those that are followed by values, and by how many.
+/// Returns the positions of option keywords from `first` on, skipping their values. `with_values`
+/// lists the options that take values, and how many.
 fn options(
     args: &Args,
     first: usize,
@@ -226,30 +236,31 @@ fn options(
         .take_while(|at| *at < args.len())
 }
 
-/// Those of SORT that have something behind them.
+/// Returns the positions of SORT's options, except one that is the last argument.
 fn sort_options(args: &Args) -> impl Iterator<Item = usize> {
     options(args, 2, &[("limit", 2), ("by", 1), ("get", 1), ("store", 1)])
         .filter(|at| at + 1 < args.len())
 }
 
-/// The position behind the last STORE of SORT.
+/// Returns the position of the key after SORT's last STORE option.
 fn sort_destination(args: &Args) -> Option<usize> {
     sort_options(args).filter(|at| args.is(*at, "store")).last().map(|at| at + 1)
 }
 
-/// Where KEYS of MIGRATE stands.
+/// Returns the position of MIGRATE's KEYS option.
 fn migrate_keys(args: &Args) -> Option<usize> {
     options(args, 6, &[("auth", 1), ("auth2", 2)]).find(|at| args.is(*at, "keys"))
 }
 
-/// The position behind `word`, if there is something.
+/// Returns the position after the keyword `word`, or `None` if the keyword is absent or is the last
+/// argument.
 fn behind_keyword(word: &str, start_from: i16, args: &Args) -> Option<i64> {
     let has_more = |at: &usize| at + 1 < args.len();
     let found = match word {
         "KEYS" => migrate_keys(args),
         "STREAMS" => options(args, 1, &[("group", 2), ("count", 1), ("block", 1)])
             .find(|at| args.is(*at, word)),
-        // GEORADIUS: only the last of both counts, and the others name no key.
+        // GEORADIUS: only the last STORE or STOREDIST option names a key.
         "STORE" | "STOREDIST" => {
             let all =
                 options(args, start_from as usize, &[("count", 1), ("store", 1), ("storedist", 1)]);
@@ -258,12 +269,12 @@ fn behind_keyword(word: &str, start_from: i16, args: &Args) -> Option<i64> {
                 .filter(|at| args.is(*at, "store") || args.is(*at, "storedist"));
             stores.last().filter(|at| args.is(*at, word))
         }
-        _ => unreachable!("the table has no other keyword"),
+        _ => unreachable!("unknown keyword in a key spec"),
     };
     found.filter(has_more).map(|at| at as i64 + 1)
 }
 
-/// What SET does to its key.
+/// Returns the key flags of a SET call, which reads the key only with the GET option.
 pub(super) fn flags_of_set(args: &Args) -> KeyFlags {
     match (3..args.len()).any(|index| args.is(index, "get")) {
         true => KeyFlags::of("RW access update"),
@@ -271,7 +282,7 @@ pub(super) fn flags_of_set(args: &Args) -> KeyFlags {
     }
 }
 
-/// What BITFIELD does to its key.
+/// Returns the key flags of a BITFIELD call, which is read-only if it has only GET operations.
 pub(super) fn flags_of_bitfield(args: &Args) -> KeyFlags {
     match only_reads_bits(args) {
         true => KeyFlags::of("RO access"),
@@ -310,7 +321,7 @@ mod tests {
     fn check(line: &str, expected: &[usize]) {
         let owned = words(line);
         let args = owned.args();
-        let spec = lookup::find(Audience::OfData, &args).expect("a command of the table");
+        let spec = lookup::find(Audience::OfData, &args).expect("a known command");
         let keys = Command { spec, args }.key_positions();
         assert_eq!(keys.len(), expected.len(), "{line}");
         assert_eq!(keys.collect::<Vec<_>>(), expected, "{line}");
@@ -327,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_stand_where_the_table_says() {
+    fn key_positions_follow_the_key_specs() {
         check("get k", &[1]);
         check("ping", &[]);
         check("mget a b c", &[1, 2, 3]);
@@ -345,9 +356,10 @@ mod tests {
         check("msetex 2 a 1 b 2 ex 5", &[2, 4]);
     }
 
-    /// The first one was taken for the key, and what was stored lay on the wrong shard, where nobody found it.
+    /// Regression: the last STORE or STOREDIST option is the destination key, so that its stripe is
+    /// the one locked.
     #[test]
-    fn the_last_destination_of_georadius_counts() {
+    fn georadius_uses_the_last_destination() {
         check("georadius src 1 1 1 km", &[1]);
         check("georadius src 1 1 1 km store a store b", &[1, 9]);
         check("georadius src 1 1 1 km storedist a count 1 STORE b", &[1, 11]);
@@ -356,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn a_single_key_at_a_fixed_place_needs_no_search() {
+    fn single_fixed_key_position_is_precomputed() {
         let only_key =
             |line: &str| lookup::find(Audience::OfData, &words(line).args()).unwrap().only_key();
         assert_eq!(only_key("get"), Some(1));
@@ -367,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn a_counted_list_is_as_long_as_its_count_says() {
+    fn numkeys_determines_the_number_of_keys() {
         let key_spec = KeySpec::counted(1, "RO");
         check_spec(key_spec, "zunion 2 a b weights 1 2", Ok(&[2, 3]));
         for line in ["zunion", "zunion x a", "zunion -1 a", "zunion 0 a", "zunion 3 a b"] {
@@ -377,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_behind_a_keyword_follow_it() {
+    fn keys_are_found_after_their_keyword() {
         let streams = KeySpec::new(
             "RO",
             Begin::Keyword { word: "STREAMS", start_from: 1 },

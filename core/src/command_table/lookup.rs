@@ -1,19 +1,20 @@
-//! From the name in a request to its [`Spec`], and the errors when there is none.
+//! Resolves a command name to its [`Spec`], and builds the errors for unknown commands.
 //!
-//! The hot path compares two words: a name's first and last bytes with its length say which command is meant,
-//! and for nearly all names they say everything. The hash table over them is built when the crate is compiled.
+//! The hot path compares two 64-bit words that hold the first and last bytes of the name. Together
+//! with the length, they identify nearly all commands without a full string comparison. The hash
+//! table is built at compile time.
 
 use super::rows::{ALL, COMMANDS};
 use super::spec::{Audience, Spec};
 use crate::error::Error;
 use crate::resp::args::Args;
 
-/// A power of two, several times the number of commands, so that most names hash to a bucket of their own.
+/// A power of two, several times the number of commands, so that collisions are rare.
 const BUCKETS: usize = 1024;
 const EMPTY: u16 = u16::MAX;
 const _: () = assert!(COMMANDS * 3 < BUCKETS);
 
-/// Ids of commands at the place of their hash, or behind it where that was taken.
+/// A hash table of command IDs, with linear probing.
 static INDEX: [u16; BUCKETS] = build_index();
 
 const fn build_index() -> [u16; BUCKETS] {
@@ -34,13 +35,13 @@ const fn build_index() -> [u16; BUCKETS] {
     index
 }
 
-/// The command of this name in any case, without subcommands, of a process that holds data.
+/// Looks up a top-level command of a data node by name, ignoring case.
 #[inline]
 pub fn lookup(name: &[u8]) -> Option<&'static Spec> {
     let words = name_words(name);
     let mut bucket = bucket_of(words, name.len());
     loop {
-        // An empty bucket holds an id behind the end of the table.
+        // An empty bucket holds an out-of-range ID, which ends the search.
         let spec = ALL.get(INDEX[bucket] as usize)?;
         if spec.words == words && spec.is_called(name) {
             return Some(spec);
@@ -49,17 +50,17 @@ pub fn lookup(name: &[u8]) -> Option<&'static Spec> {
     }
 }
 
-/// [`lookup`] for any process.
+/// Like [`lookup`], for any process role.
 fn lookup_for(audience: Audience, name: &[u8]) -> Option<&'static Spec> {
     if audience == Audience::OfData {
         return lookup(name);
     }
-    // Few commands, and none of them in a hurry.
+    // A linear search is enough: these lookups are not performance-critical.
     let mut own = super::rows::commands().iter().filter(|spec| spec.is_for(audience));
     own.find(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
-/// The command or, as `container|sub`, the subcommand of this name.
+/// Looks up a command by name, or a subcommand by `container|sub`.
 pub fn lookup_full(audience: Audience, name: &[u8]) -> Option<&'static Spec> {
     match name.iter().position(|&byte| byte == b'|') {
         None => lookup_for(audience, name),
@@ -67,18 +68,18 @@ pub fn lookup_full(audience: Audience, name: &[u8]) -> Option<&'static Spec> {
     }
 }
 
-/// What the arguments (at least one) call: a command, or a subcommand of the container that they name.
-/// The error for an unknown name, or for a wrong number of arguments, is the reply.
+/// Resolves non-empty `args` to a command or subcommand and checks the arity. For an unknown name
+/// or a wrong argument count, returns the error to send to the client.
 #[inline]
 pub fn resolve(args: &Args) -> Result<&'static Spec, Error> {
     checked(lookup(args.at(0)), args)
 }
 
-/// [`resolve`] for any process.
+/// Like [`resolve`], for any process role.
 pub fn resolve_for(audience: Audience, args: &Args) -> Result<&'static Spec, Error> {
     let spec = checked(lookup_for(audience, args.at(0)), args);
     match find(audience, args) {
-        // A subcommand that others have.
+        // This subcommand exists only in other roles.
         Some(found) if !found.is_for(audience) => Err(unknown_subcommand(args)),
         _ => spec,
     }
@@ -98,7 +99,7 @@ fn checked(command: Option<&'static Spec>, args: &Args) -> Result<&'static Spec,
     Ok(spec)
 }
 
-/// What the arguments call, whatever their number.
+/// Resolves `args` to a command or subcommand without checking the arity.
 pub fn find(audience: Audience, args: &Args) -> Option<&'static Spec> {
     let spec = lookup_for(audience, args.get(0)?)?;
     match args.get(1) {
@@ -108,25 +109,29 @@ pub fn find(audience: Audience, args: &Args) -> Option<&'static Spec> {
 }
 
 impl Spec {
-    /// The subcommand of this name in any case.
+    /// Looks up a subcommand by name, ignoring case.
     pub fn subcommand(&self, name: &[u8]) -> Option<&'static Spec> {
         self.subcommands().iter().find(|sub| sub.last_name().as_bytes().eq_ignore_ascii_case(name))
     }
 
-    /// Whether this is its name, given that [`name_words`] of both are equal.
+    /// Returns whether `name` is this command's name. The caller has already checked that their
+    /// [`name_words`] are equal.
     #[inline]
     fn is_called(&self, name: &[u8]) -> bool {
         let own = self.name.as_bytes();
-        // Folding maps only the two cases of a letter to that letter, so a short name of letters is settled.
+        // Case folding maps only the two cases of a letter to that letter, so for a short
+        // alphabetic name, equal words and lengths prove a match.
         let settled = self.words_settle && own.len() == name.len();
         settled || own.eq_ignore_ascii_case(name)
     }
 }
 
-/// The first and the last (up to) eight bytes of a name, letters in lower case.
+/// Packs up to eight bytes from each end of a name into two words, with letters folded to lower
+/// case.
 #[inline]
 pub(super) const fn name_words(name: &[u8]) -> (u64, u64) {
-    // Sets the bit that tells small letters from capitals; what else that makes equal, `is_called` tells apart.
+    // Sets the ASCII lower-case bit. This also conflates some non-letters, which `is_called`
+    // distinguishes.
     const FOLD: u64 = 0x2020_2020_2020_2020;
     if let (Some(first), Some(last)) = (name.first_chunk::<8>(), name.last_chunk::<8>()) {
         (u64::from_le_bytes(*first) | FOLD, u64::from_le_bytes(*last) | FOLD)
@@ -142,8 +147,9 @@ pub(super) const fn name_words(name: &[u8]) -> (u64, u64) {
     }
 }
 
-/// Whether a name equals this one when their words and lengths do: the words cover it whole, and each folded
-/// byte has no preimages but the two cases of its letter.
+/// Returns whether equal [`name_words`] and lengths prove a match with `name`. That holds if the
+/// words cover the whole name and it has only letters, since only a letter's two cases fold to that
+/// letter.
 pub(super) const fn words_settle(name: &[u8]) -> bool {
     let mut index = 0;
     while index < name.len() {
@@ -162,7 +168,7 @@ const fn bucket_of(words: (u64, u64), len: usize) -> usize {
     (mixed.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (64 - BUCKETS.ilog2())) as usize
 }
 
-/// Redis quotes at most this many bytes of what a client sent.
+/// Redis quotes at most this many bytes of client input in an error message.
 const QUOTED_BYTES_MAX: usize = 128;
 
 #[cold]
@@ -193,7 +199,7 @@ fn unknown_subcommand(args: &Args) -> Error {
     Error::text(String::from_utf8_lossy(&text))
 }
 
-/// The bytes of an argument up to a NUL, `bytes_max` of them at most.
+/// Truncates `arg` at its first NUL byte or at `bytes_max` bytes, whichever comes first.
 fn quoted(arg: &[u8], bytes_max: usize) -> &[u8] {
     let arg = &arg[..arg.len().min(bytes_max)];
     &arg[..memchr::memchr(0, arg).unwrap_or(arg.len())]
@@ -227,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_hands_over_to_its_subcommand() {
+    fn container_resolves_to_its_subcommand() {
         check("config get x", Ok("config|get"));
         check("CONFIG Get", Err("ERR wrong number of arguments for 'config|get' command"));
         check("config", Err("ERR wrong number of arguments for 'config' command"));
@@ -284,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_fold_to_a_letter_do_not_make_a_name() {
+    fn case_folding_causes_no_false_matches() {
         for name in [&b"bitfield\x7fro"[..], b"get\0", b"", b"\0", b"ge", b"gett", b"g\xe5t"] {
             assert!(lookup(name).is_none(), "{name:?}");
         }

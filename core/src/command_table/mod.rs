@@ -1,4 +1,4 @@
-//! The command table: what every command is called, takes and touches.
+//! The command table: the name, arguments, flags and keys of every command.
 
 pub mod build;
 mod call;

@@ -1,7 +1,7 @@
-//! `rename-command`: commands that clients and scripts call by other names, or cannot call.
+//! The `rename-command` directive, which renames or disables commands for clients and scripts.
 //!
-//! A call gets the table's name back before anything else looks at it. So rules of users, replicas, files and the nodes behind a
-//! proxy see those names alone.
+//! A renamed call is translated back to the original name before any other processing. ACL rules,
+//! replicas, persistence files and a proxy's backends therefore see only the original names.
 
 use super::rows::{self, COUNT};
 use super::{Audience, Command, Spec, lookup};
@@ -9,23 +9,24 @@ use crate::resp::args::{Args, OwnedArgs};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Renames {
-    /// By id: the table's name does not lead to it.
+    /// Indexed by command ID: whether the command's original name is disabled.
     hidden: [bool; COUNT],
-    /// In lower case, each with the table's.
+    /// Each new name in lower case, with the command's original name.
     names: Vec<(Vec<u8>, &'static str)>,
 }
 
-/// What the first argument of a call means.
+/// The result of applying `rename-command` to a call.
 pub enum Meant {
-    /// What it does without any renaming.
+    /// The call is not affected by any rename.
     Itself,
     Nothing,
-    /// This call.
+    /// The call uses a new name. These are its arguments with the original name restored.
     Other(OwnedArgs),
 }
 
 impl Meant {
-    /// The command that `given` calls, whatever the number of its arguments.
+    /// Returns the command that `given` resolves to after renaming, without checking the arity.
+    /// Returns `None` if it is disabled or unknown.
     #[inline]
     pub fn command<'a>(&'a self, audience: Audience, given: Args<'a>) -> Option<Command<'a>> {
         let args = match self {
@@ -44,7 +45,8 @@ impl Default for Renames {
 }
 
 impl Renames {
-    /// The command that is called `from` by now is called `to`; if that is empty, not at all. Error: why not.
+    /// Renames the command currently named `from` to `to`, or disables it if `to` is empty. Fails
+    /// if `from` is unknown or `to` is already in use.
     pub fn rename(&mut self, from: &[u8], to: &[u8]) -> Result<(), &'static str> {
         let (from, to) = (from.to_ascii_lowercase(), to.to_ascii_lowercase());
         let Some(spec) = self.called(&from) else {
@@ -65,7 +67,8 @@ impl Renames {
         Ok(())
     }
 
-    /// Whether a call for which the table has found this means something else.
+    /// Returns whether `spec` was renamed or disabled, so that its original name no longer refers
+    /// to it.
     #[inline]
     pub fn hides(&self, spec: &Spec) -> bool {
         self.hidden[spec.id()]

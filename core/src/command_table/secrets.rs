@@ -1,4 +1,5 @@
-//! Which arguments are passwords, or names that go with them. Monitors and the slow log do not get those.
+//! Identifies the arguments that are passwords or usernames, which MONITOR and the slow log must
+//! redact.
 
 use super::{Command, Handler, NodeCommand, SessionCommand};
 
@@ -14,13 +15,14 @@ pub const SECRET_DIRECTIVES: [&str; 7] = [
 ];
 
 impl<'a> Command<'a> {
-    /// Its arguments as others may see them.
+    /// Returns the command's arguments, with secrets replaced by `(redacted)`.
     pub fn shown_args(&self) -> impl ExactSizeIterator<Item = &'a [u8]> {
         (0..self.args.len())
             .map(|at| if self.is_secret(at) { b"(redacted)" } else { self.args.at(at) })
     }
 
-    /// Goes by the words in front, so that it holds for a command with a mistake in it too.
+    /// Returns whether argument `at` is a secret. Looks only at the preceding keywords, so that
+    /// malformed commands are redacted too.
     fn is_secret(&self, at: usize) -> bool {
         use NodeCommand::{AclDeluser, AclGetuser, AclSetuser, ConfigSet, Migrate};
         let follows = |word, by: usize| at > by && self.args.is(at - by, word);

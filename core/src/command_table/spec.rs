@@ -1,40 +1,43 @@
-//! What the command table says of one command.
+//! The types that describe one command in the command table.
 //!
-//! One [`Spec`] drives dispatch, arity errors, key extraction, COMMAND and COMMAND DOCS. Field meanings are
-//! those of the COMMAND and COMMAND DOCS replies of Redis 7 (redis.io, "Command tips", "Key specifications").
+//! A [`Spec`] drives dispatch, arity errors, key extraction, COMMAND and COMMAND DOCS. Its fields
+//! have the same meaning as in the COMMAND and COMMAND DOCS replies of Redis 7 (redis.io, "Command
+//! tips" and "Key specifications").
 
 use crate::commands::context::Cx;
 use crate::error::CommandResult;
 use crate::resp::args::Args;
 
-/// A command, or a subcommand (then `name` is `container|sub`).
+/// Describes a command, or a subcommand if `name` has the form `container|sub`.
 ///
-/// Those that a client can reach are the elements of [`super::rows::ALL`]; the first fields are what running
-/// a command needs, and come first so that they share a cache line.
+/// The specs used at runtime are the elements of [`super::rows::ALL`]. The fields needed to run a
+/// command come first, so that they share a cache line.
 #[derive(Clone, Copy, Debug)]
 #[repr(C, align(64))]
 pub struct Spec {
-    /// The beginning and the end of the name, for [`super::lookup`].
+    /// The first and last bytes of the name, packed for fast comparison in [`mod@super::lookup`].
     pub(super) words: (u64, u64),
-    /// Lower case; a subcommand as `config|get`.
+    /// The lower-case name. A subcommand's name has the form `config|get`.
     pub name: &'static str,
     pub handler: Handler,
     pub flags: Flags,
     pub(super) id: u16,
-    /// Number of arguments with the name; negative: at least that many.
+    /// The number of arguments, including the command name. A negative arity `-n` means at least
+    /// `n`.
     pub arity: i16,
     pub split: Split,
-    /// See [`Spec::only_key`]; 0 for none.
+    /// The position returned by [`Spec::only_key`], or 0 for none.
     pub(super) only_key: u8,
-    /// Whether equal `words` and lengths mean equal names.
+    /// Whether equal `words` and equal lengths prove that a name matches.
     pub(super) words_settle: bool,
     pub waits_for: WaitsFor,
-    /// See [`Spec::subcommands`]: first id and how many.
+    /// The first ID and the number of the subcommands. See [`Spec::subcommands`].
     pub(super) children: (u16, u16),
     pub acl: Acl,
     pub other_database: OtherDatabase,
     pub keys: &'static [KeySpec],
-    /// As the family's file lists them, without ids: only to put the table together.
+    /// The subcommands as declared in the group's file, without IDs. Used only to assemble the
+    /// table.
     pub(super) declared_subcommands: &'static [Spec],
     pub docs: Docs,
 }
@@ -44,11 +47,11 @@ pub struct Docs {
     pub summary: &'static str,
     pub since: &'static str,
     pub group: &'static str,
-    /// Empty where Redis gives none.
+    /// Empty if Redis documents no complexity for the command.
     pub complexity: &'static str,
     pub deprecated_since: Option<&'static str>,
     pub replaced_by: Option<&'static str>,
-    /// Meant for the server's developers only.
+    /// Whether the command is for internal use only (the `syscmd` doc flag).
     pub system: bool,
     pub history: &'static [(&'static str, &'static str)],
     pub tips: &'static [&'static str],
@@ -59,7 +62,7 @@ pub struct Docs {
 pub struct Argument {
     pub name: &'static str,
     pub kind: ArgumentKind,
-    /// What stands for the value in a syntax line, where that is not the name.
+    /// The placeholder shown in a syntax line, if it differs from `name`.
     pub display: Option<&'static str>,
     pub token: Option<&'static str>,
     pub key_spec_index: Option<u8>,
@@ -68,7 +71,7 @@ pub struct Argument {
     pub optional: bool,
     pub multiple: bool,
     pub multiple_token: bool,
-    /// Of a `OneOf` or `Block`.
+    /// The nested arguments of a `OneOf` or `Block` argument.
     pub children: &'static [Argument],
 }
 
@@ -85,25 +88,25 @@ pub enum ArgumentKind {
     Block,
 }
 
-/// Runs a command on the shard that owns its keys.
+/// A handler for a data command. It runs while the stripes of the command's keys are locked.
 pub type KeysHandler = fn(&mut Cx, &Args) -> CommandResult;
 
-/// Who runs a command.
+/// Selects how a command is executed.
 #[derive(Clone, Copy, Debug)]
 pub enum Handler {
-    /// The shard that owns its keys.
+    /// A data command, run by this function while the stripes of its keys are locked.
     Keys(KeysHandler),
-    /// The core of the connection, from the connection's session alone.
+    /// A command that the connection's worker runs using only the session.
     Session(SessionCommand),
-    /// The node: other cores or its configuration take part.
+    /// A command that involves other workers or the node's configuration.
     Node(NodeCommand),
-    /// A script, where the keys that it declares are.
+    /// A command that runs a script with its declared keys locked.
     Script(ScriptCommand),
-    /// Nobody: only its subcommands run.
+    /// A container command, which has no handler. Only its subcommands run.
     Container,
 }
 
-/// Commands that need only the connection they arrive on.
+/// Commands that need only the state of their own connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SessionCommand {
     Ping,
@@ -127,7 +130,7 @@ pub enum SessionCommand {
     CommandList,
     CommandGetkeys,
     CommandGetkeysandflags,
-    /// HELP of any container: the container's name is in the spec's name.
+    /// The HELP subcommand of any container. The spec's name identifies the container.
     Help,
     ClientId,
     ClientInfo,
@@ -149,18 +152,18 @@ pub enum SessionCommand {
     Sync,
 }
 
-/// Commands that run a script, by what their first argument is.
+/// Commands that run a script, distinguished by how their first argument identifies it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScriptCommand {
-    /// Its source.
+    /// The argument is the script's source.
     Eval,
-    /// Its SHA-1.
+    /// The argument is the script's SHA-1 digest.
     Evalsha,
-    /// The name of a function.
+    /// The argument is a function name.
     Fcall,
 }
 
-/// Commands that several cores, or the node's configuration, take part in.
+/// Commands that involve several workers or the node's configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeCommand {
     Info,
@@ -194,7 +197,7 @@ pub enum NodeCommand {
     ClientUnblock,
     ClientTracking,
     Debug,
-    /// All subcommands of each.
+    /// Every subcommand of SCRIPT. `Function` does the same for FUNCTION.
     Script,
     Function,
     MemoryStats,
@@ -237,7 +240,7 @@ pub enum NodeCommand {
     /// Every subcommand of CLUSTER.
     Cluster,
     Migrate,
-    /// Every other subcommand of SENTINEL.
+    /// Every subcommand of SENTINEL that has no variant of its own.
     Sentinel,
     SentinelFailover,
     ProxyKeep,
@@ -246,13 +249,14 @@ pub enum NodeCommand {
 }
 
 impl Spec {
-    /// Its place among all commands and subcommands, for statistics: below [`super::rows::COUNT`].
+    /// Returns the command's index in the table, used for per-command statistics. It is below
+    /// [`super::rows::COUNT`].
     #[inline]
     pub fn id(&self) -> usize {
         self.id as usize
     }
 
-    /// Whether it may be called with `count` arguments, its name among them.
+    /// Returns whether the arity allows `count` arguments, including the command name.
     #[inline]
     pub const fn takes(&self, count: usize) -> bool {
         if self.arity >= 0 {
@@ -262,13 +266,14 @@ impl Spec {
         }
     }
 
-    /// Where its key stands, if it has exactly one key and that always stands there.
+    /// Returns the key's argument position if the command always has exactly one key at a fixed
+    /// position.
     #[inline]
     pub const fn only_key(&self) -> Option<usize> {
         if self.only_key == 0 { None } else { Some(self.only_key as usize) }
     }
 
-    /// Whether some call of the command changes data or appends to the replication log.
+    /// Returns whether the command can modify data or append to the replication log.
     #[inline]
     pub const fn may_write(&self) -> bool {
         self.flags.has(Flags::WRITE.and(Flags::MAY_REPLICATE))
@@ -279,7 +284,7 @@ impl Spec {
         self.children.1 != 0
     }
 
-    /// Whether processes of this kind have it.
+    /// Returns whether the command is available in the given process role.
     #[inline]
     pub const fn is_for(&self, whom: Audience) -> bool {
         match whom {
@@ -294,13 +299,13 @@ impl Spec {
         &super::rows::ALL[first as usize..][..count as usize]
     }
 
-    /// The last part of the name: `get` of `config|get`.
+    /// Returns the name without its container: `get` for `config|get`.
     pub fn last_name(&self) -> &'static str {
         self.name.rsplit('|').next().unwrap_or(self.name)
     }
 }
 
-/// Whose clients it is that see the table: not every role of the process has every command.
+/// The process role, which determines the commands available to clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Audience {
     OfData,
@@ -308,55 +313,60 @@ pub enum Audience {
     OfProxy,
 }
 
-/// What a command may wait for that finds nothing at its keys.
+/// The kind of data that a blocking command waits for when its keys are empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WaitsFor {
     Nothing,
-    /// A list to take elements from.
+    /// A list to pop from.
     List,
-    /// A list to take an element from, which goes to the second key.
+    /// A list to pop from. The element is then pushed to the second key.
     ListToMove,
     SortedSet,
-    /// Entries of streams, if it is called with BLOCK.
+    /// New stream entries, if the command has the BLOCK option.
     Entries,
-    /// The same for a group. It goes with its stream, and so does the wait.
+    /// New stream entries for a consumer group. Deleting the stream deletes the group and ends the
+    /// wait.
     EntriesForGroup,
 }
 
-/// Which keys of a command may be in another database than its own, which it names then.
+/// Which key of a command, if any, can be in another database that is named in its arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OtherDatabase {
     Never,
-    /// The key goes there (MOVE).
+    /// The key is moved to the other database (MOVE).
     OfKey,
-    /// The second key is there (COPY … DB).
+    /// The second key is in the other database (COPY … DB).
     OfSecondKey,
 }
 
-/// How a proxy runs a command on several nodes: because its keys lie there, or because it is about all nodes.
+/// How a proxy fans a command out to several nodes and combines their replies. This applies to
+/// multi-key commands and to commands that concern all nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Split {
-    /// Not in parts.
+    /// The command is never split.
     Never,
-    /// Each node runs it on its own keys; the integers are added up (DEL, EXISTS).
+    /// Each node runs it on its own keys, and the integer replies are summed (DEL, EXISTS).
     Sum,
-    /// Each node runs it on its own keys; the elements go back to their places (MGET).
+    /// Each node runs it on its own keys, and the reply elements are merged in key order (MGET).
     Elements,
-    /// Each node runs it on its own key-value pairs; the answer is OK (MSET).
+    /// Each node runs it on its own key-value pairs, and the reply is OK (MSET).
     Ok,
-    /// All nodes have the same, so one is asked (FUNCTION LIST).
+    /// All nodes would give the same reply, so only one is asked (FUNCTION LIST).
     Same,
-    /// At most one node has something to do: that the others have not is no error (SCRIPT KILL).
+    /// The command applies to at most one node. Errors from the idle nodes are ignored (SCRIPT
+    /// KILL).
     Any,
-    /// Each node says yes or no to each argument; the answer is yes where all say so (SCRIPT EXISTS).
+    /// Each node returns a boolean per argument, and the replies are combined with AND (SCRIPT
+    /// EXISTS).
     All,
 }
 
-/// Where keys stand among the arguments.
+/// Describes where a group of keys appears among a command's arguments.
 #[derive(Clone, Copy, Debug)]
 pub struct KeySpec {
     pub flags: KeyFlags,
-    /// What the command does to the keys where its options decide ([`KeyFlags::VARIABLE_FLAGS`]).
+    /// Computes the key flags from the arguments, if they depend on options
+    /// ([`KeyFlags::VARIABLE_FLAGS`]).
     pub flags_in_use: Option<fn(&Args) -> KeyFlags>,
     pub begin: Begin,
     pub find: Find,
@@ -370,27 +380,28 @@ pub enum Begin {
     Unknown,
 }
 
-/// Which arguments after the beginning are keys; positions relative to it.
+/// The `find_keys` part of a key spec. Positions are relative to the one found by [`Begin`].
 #[derive(Clone, Copy, Debug)]
 pub enum Find {
-    /// `last`: negative counts from the end (-1 the last argument); `limit` as in Redis (2: half of the rest).
+    /// A range of keys. A negative `last` counts from the end, with -1 as the last argument. As in
+    /// Redis, a `limit` of 2 selects half of the remaining arguments.
     Range {
         last: i16,
         step: u8,
         limit: u8,
     },
-    /// The number of keys stands at `count`, they begin at `first`.
+    /// The number of keys is the argument at `count`, and the keys start at `first`.
     Count {
         count: u8,
         first: u8,
         step: u8,
     },
-    /// The destination behind the last STORE of SORT, which clients are not told: they see [`Find::Unknown`].
+    /// The key after the last STORE option of SORT. COMMAND reports this as [`Find::Unknown`].
     SortDestination,
     Unknown,
 }
 
-/// Equality that constants can use.
+/// Compares byte slices in a `const` context.
 const fn same(a: &[u8], b: &[u8]) -> bool {
     let mut index = 0;
     while index < a.len() && index < b.len() && a[index] == b[index] {
@@ -407,14 +418,14 @@ macro_rules! flags {
         impl $name {
             pub const NONE: $name = $name(0);
             $(pub const $flag: $name = $name(1 << $bit);)*
-            /// Each flag with the word the wire has for it.
+            /// Each flag with its name in replies.
             pub const WORDS: &'static [($name, &'static str)] = &[$(($name::$flag, $text)),*];
             #[inline]
             pub const fn has(self, flag: $name) -> bool {
                 self.0 & flag.0 != 0
             }
-            /// The flags whose words these are, with one space between two. Panics at an unknown word:
-            /// in a constant that stops the build.
+            /// Parses flag names separated by single spaces. Panics on an unknown name, which fails
+            /// the build when evaluated in a constant.
             pub const fn of(words: &str) -> $name {
                 let mut flags = $name::NONE;
                 let mut rest = words.as_bytes();
@@ -433,11 +444,11 @@ macro_rules! flags {
                 }
                 flags
             }
-            /// Both; usable in constants.
+            /// Returns the union of both sets of flags. Unlike `|`, this works in constants.
             pub const fn and(self, other: $name) -> $name {
                 $name(self.0 | other.0)
             }
-            /// The words of the flags that are set.
+            /// Returns the names of the flags that are set.
             pub fn words(self) -> impl Iterator<Item = &'static str> {
                 Self::WORDS.iter().filter(move |(flag, _)| self.has(*flag)).map(|(_, word)| *word)
             }
@@ -452,7 +463,7 @@ macro_rules! flags {
 }
 
 flags! {
-    /// Command flags, as COMMAND INFO names them, and those that it leaves out ([`Flags::INTERNAL`]).
+    /// Command flags: those reported by COMMAND INFO, and internal ones ([`Flags::INTERNAL`]).
     Flags: u32 {
         WRITE = 0, "write";
         READONLY = 1, "readonly";
@@ -478,17 +489,18 @@ flags! {
         SENTINEL = 21, "sentinel";
         ONLY_SENTINEL = 22, "only_sentinel";
         ONLY_PROXY = 23, "only_proxy";
-        // It may read keys that patterns among its arguments name.
+        // The command can read keys that are named by patterns in its arguments.
         PATTERN_KEYS = 24, "pattern_keys";
-        // Replicas run it when their primary sends it, unlike other subcommands of its container.
+        // Replicas accept this subcommand in the replication stream, unlike the others of its
+        // container.
         STREAMED = 25, "streamed";
-        // It changes all databases, whichever is selected.
+        // The command affects all databases, not only the selected one.
         ALL_DATABASES = 26, "all_databases";
     }
 }
 
 impl Flags {
-    /// Those between the server and itself, which no reply has.
+    /// The flags that are used only internally and omitted from replies.
     pub const INTERNAL: Flags = Flags::MAY_REPLICATE
         .and(Flags::PROTECTED)
         .and(Flags::SENTINEL)
@@ -527,7 +539,7 @@ flags! {
 }
 
 impl Acl {
-    /// The category of this name in any case.
+    /// Looks up a category by name, ignoring case.
     pub fn named(name: &[u8]) -> Option<Acl> {
         let known = Acl::WORDS.iter().find(|(_, word)| word.as_bytes().eq_ignore_ascii_case(name));
         known.map(|(category, _)| *category)
@@ -535,7 +547,7 @@ impl Acl {
 }
 
 flags! {
-    /// What a command does with the keys of a key spec.
+    /// How a command accesses the keys of a key spec.
     KeyFlags: u16 {
         RO = 0, "RO";
         RW = 1, "RW";
@@ -551,5 +563,5 @@ flags! {
     }
 }
 
-// What running a command reads stays within one cache line.
+// The fields needed to run a command must fit in one cache line.
 const _: () = assert!(std::mem::offset_of!(Spec, acl) <= 64);

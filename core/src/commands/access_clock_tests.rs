@@ -1,7 +1,7 @@
-//! What write commands do to a key's access clock.
+//! Tests how write commands update a key's LRU or LFU data.
 //!
-//! Compared with Valkey 9.1, which counts two uses where a command looks its key up twice (GETSET,
-//! SET GET, PFMERGE, XREADGROUP), and resets the counter in RENAME and MOVE.
+//! Valkey 9.1 differs: it counts two accesses if a command looks up its key twice (GETSET, SET GET,
+//! PFMERGE, XREADGROUP), and it resets the counter in RENAME and MOVE.
 
 use super::testing::TestShard;
 use crate::keyspace::shard::Policy;
@@ -120,8 +120,8 @@ const CREATIONS: &[&str] = &[
     "XADD k 1 a b",
 ];
 
-/// Runs `setup`, then gives `k` a counter of 100 or an idle time of 100 seconds. Every use
-/// increments a counter.
+/// Runs `setup`, then gives `k` an LFU counter of 100 or an idle time of 100 seconds. The log
+/// factor is 0, so every access increments the counter.
 fn prepared(policy: Policy, setup: &str) -> TestShard {
     let mut test = TestShard::default();
     test.shard.settings.maxmemory_policy = policy;
@@ -153,7 +153,7 @@ fn check_writes(policy: Policy, no_touch: bool, query: &str, expected: &str) {
 
 /// Regression: a write counts as one use of an existing key, and does not reset its LFU counter.
 #[test]
-fn a_write_counts_one_use() {
+fn write_counts_as_one_access() {
     check_writes(Policy::AllKeysLfu, false, "OBJECT FREQ k", "101");
 }
 
@@ -163,20 +163,20 @@ fn a_write_resets_the_idle_time() {
 }
 
 #[test]
-fn a_write_under_no_touch_leaves_the_access_clock() {
+fn write_with_no_touch_keeps_lru_and_lfu_data() {
     check_writes(Policy::AllKeysLfu, true, "OBJECT FREQ k", "100");
     check_writes(Policy::AllKeysLru, true, "OBJECT IDLETIME k", "100");
 }
 
 #[test]
-fn each_command_counts_its_own_use() {
+fn each_command_counts_as_one_access() {
     let mut test = prepared(Policy::AllKeysLfu, "SET k 1");
     ["GET k", "GET k", "SET k 2", "INCR k"].iter().for_each(|line| run(&mut test, line));
     test.check(&[("OBJECT FREQ k", "104")]);
 }
 
 #[test]
-fn a_new_key_starts_at_five() {
+fn new_key_has_an_lfu_counter_of_five() {
     for write in CREATIONS {
         let mut test = prepared(Policy::AllKeysLfu, "");
         run(&mut test, write);
@@ -195,7 +195,7 @@ fn the_counter_follows_a_renamed_or_moved_key() {
     test.check(&[("OBJECT FREQ j", "102")]);
 }
 
-/// As in Valkey, REPLACE deletes the key and creates another one.
+/// As in Valkey, REPLACE deletes the key and creates a new one.
 #[test]
 fn copy_and_restore_create_new_keys() {
     let mut test = prepared(Policy::AllKeysLfu, "MSET k 1 j 2");

@@ -1,6 +1,7 @@
-//! It does not matter which core runs a command: what several cores do on the databases that they share, one command after the
-//! other, is what one core does alone. Replies, effects and data are compared; and a command that reaches a key which its
-//! arguments do not name, so that nobody has claimed it, is a panic.
+//! Tests that a command's result does not depend on the worker that runs it. Several workers take
+//! turns on shared databases, and must produce the same replies, propagated commands and data as a
+//! single worker. A command panics if it accesses a key that its arguments do not name, because
+//! that key's stripe is not locked.
 
 use proptest::prelude::*;
 
@@ -13,7 +14,7 @@ use crate::slot::slot_of;
 use crate::store::number_set::NumberSet;
 use crate::store::{Databases, Hasher, Own};
 
-/// `count` cores, which share four databases.
+/// Creates `count` workers that share four databases.
 fn cores(count: usize) -> Vec<TestShard> {
     let databases = Databases::new(4);
     let core = |core| {
@@ -29,10 +30,10 @@ fn cores(count: usize) -> Vec<TestShard> {
     (0..count).map(core).collect()
 }
 
-/// The blocks of a command's keys.
+/// Returns the stripes of the keys of the command in `line`.
 fn blocks_of(line: &str) -> NumberSet {
     let args = OwnedArgs::new(words(line).iter().map(Vec::as_slice));
-    let command = Command::of(args.args()).expect("a command that exists");
+    let command = Command::of(args.args()).expect("a known command");
     command.keys().map(|key| slot_of(key).block()).collect()
 }
 
@@ -46,7 +47,7 @@ fn check(templates: &[&[&str]], steps: &[(usize, Step)], count: usize) {
         let core = &mut cores[at % count];
         (core.now, core.database) = (alone.now, *database);
         alone.shard.random = core.shard.random;
-        assert!(core.shard.hold().try_take_all(&blocks_of(&line)), "nobody else has any");
+        assert!(core.shard.hold().try_take_all(&blocks_of(&line)), "no other worker holds a lock");
         assert_eq!(core.run(&line), alone.run(&line), "{line}");
         assert_eq!(core.take_effects(), alone.take_effects(), "{line}");
         core.shard.let_go();
@@ -71,22 +72,22 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn strings_and_sets_are_the_same_on_any_core(steps in steps(), count in 2usize..9) {
+    fn strings_and_sets_are_the_same_on_any_worker(steps in steps(), count in 2usize..9) {
         check(&[replay::STRINGS, replay::SETS, replay::KEYS, replay::DATABASES], &steps, count);
     }
 
     #[test]
-    fn hashes_are_the_same_on_any_core(steps in steps(), count in 2usize..9) {
+    fn hashes_are_the_same_on_any_worker(steps in steps(), count in 2usize..9) {
         check(&[replay::HASHES, replay::HASHES, replay::KEYS, replay::DATABASES], &steps, count);
     }
 
     #[test]
-    fn lists_and_sorted_sets_are_the_same_on_any_core(steps in steps(), count in 2usize..9) {
+    fn lists_and_sorted_sets_are_the_same_on_any_worker(steps in steps(), count in 2usize..9) {
         check(&[replay::LISTS, replay::SORTED_SETS, replay::PLACES, replay::KEYS], &steps, count);
     }
 
     #[test]
-    fn streams_are_the_same_on_any_core(steps in steps(), count in 2usize..9) {
+    fn streams_are_the_same_on_any_worker(steps in steps(), count in 2usize..9) {
         check(&[replay::STREAMS, replay::STREAMS, replay::KEYS], &steps, count);
     }
 }

@@ -1,4 +1,5 @@
-//! BITFIELD: a string as integers of 1 to 64 bits at any bit offset, the highest bit first.
+//! BITFIELD: accesses a string as integers of 1 to 64 bits at any bit offset, most significant bit
+//! first.
 
 use super::bits::bit_offset;
 use crate::commands::context::Cx;
@@ -7,13 +8,13 @@ use crate::keyspace::notify::Classes;
 use crate::resp::args::Args;
 use crate::text::number::{integer, parse_integer};
 
-/// What happens to a number that its field cannot hold.
+/// How to handle a value that does not fit in its field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Overflow {
     Wrap,
-    /// The nearest number that it can hold is taken.
+    /// Clamp the value to the field's range.
     Saturate,
-    /// Nothing is written, and null is the answer.
+    /// Write nothing and reply with null.
     Fail,
 }
 
@@ -49,14 +50,15 @@ impl Type {
         (largest >> (64 - self.bits)) as i64
     }
 
-    /// The low bits of a number as this type.
+    /// Truncates `number` to the field's width, sign-extending it if the field is signed.
     fn wrap(self, number: i128) -> i64 {
         let shift = 64 - self.bits;
         let top = (number as u64) << shift;
         if self.signed { top as i64 >> shift } else { (top >> shift) as i64 }
     }
 
-    /// `None` where the number does not fit, and that is to fail.
+    /// Applies the overflow policy to `number`. Returns `None` if it does not fit and the policy is
+    /// FAIL.
     fn fit(self, number: i128, overflow: Overflow) -> Option<i64> {
         let (min, max) = (i128::from(self.min()), i128::from(self.max()));
         match overflow {
@@ -78,20 +80,20 @@ enum Action {
 #[derive(Clone, Copy, Debug)]
 struct Operation {
     field: Type,
-    /// In bits.
+    /// The field's offset in bits.
     offset: u64,
     action: Action,
     overflow: Overflow,
 }
 
 impl Operation {
-    /// One past the field's last byte.
+    /// Returns the offset one past the field's last byte.
     fn end(&self) -> usize {
         ((self.offset + u64::from(self.field.bits) - 1) >> 3) as usize + 1
     }
 }
 
-/// The operations of `BITFIELD key …`.
+/// Parses the operations that follow `BITFIELD key`.
 fn parse(args: &Args, string_bytes_max: usize) -> Result<Vec<Operation>, Error> {
     let mut operations = Vec::new();
     let mut overflow = Overflow::Wrap;
@@ -128,7 +130,7 @@ fn parse(args: &Args, string_bytes_max: usize) -> Result<Vec<Operation>, Error> 
     Ok(operations)
 }
 
-/// `5`, or `#5` for five fields of this type.
+/// Parses a bit offset. `5` is bit 5, and `#5` is five times the field's width.
 fn parse_offset(text: &[u8], field: Type, string_bytes_max: usize) -> Result<u64, Error> {
     let offset = match text {
         [b'#', digits @ ..] => parse_integer(digits).and_then(|n| n.checked_mul(field.bits.into())),
@@ -137,8 +139,8 @@ fn parse_offset(text: &[u8], field: Type, string_bytes_max: usize) -> Result<u64
     bit_offset(offset.unwrap_or(-1), string_bytes_max)
 }
 
-/// BITFIELD key [GET type offset | [OVERFLOW WRAP | SAT | FAIL] SET type offset value | INCRBY type offset
-/// increment …]
+/// Implements `BITFIELD key [operation …]`. An operation is `GET type offset`,
+/// `SET type offset value`, `INCRBY type offset increment` or `OVERFLOW WRAP | SAT | FAIL`.
 pub fn bitfield(cx: &mut Cx, args: &Args) -> CommandResult {
     let operations = parse(args, cx.keys.string_bytes_max())?;
     if operations.iter().all(|operation| matches!(operation.action, Action::Get)) {
@@ -147,7 +149,7 @@ pub fn bitfield(cx: &mut Cx, args: &Args) -> CommandResult {
     write(cx, args, &operations)
 }
 
-/// BITFIELD_RO key [GET type offset …]
+/// Implements `BITFIELD_RO key [GET type offset …]`.
 pub fn bitfield_ro(cx: &mut Cx, args: &Args) -> CommandResult {
     let operations = parse(args, cx.keys.string_bytes_max())?;
     if operations.iter().any(|operation| !matches!(operation.action, Action::Get)) {
@@ -189,7 +191,7 @@ fn write(cx: &mut Cx, args: &Args, operations: &[Operation]) -> CommandResult {
                 cx.reply.int(old);
                 continue;
             }
-            // An unsigned field takes a negative number as its bits, the largest of numbers.
+            // For an unsigned field, a negative value is reinterpreted as a very large `u64`.
             Action::Set(value) if !field.signed => (i128::from(value as u64), false),
             Action::Set(value) => (i128::from(settable(value, *field, *overflow)), false),
             Action::Increment(by) => (i128::from(old) + i128::from(by), true),
@@ -205,11 +207,12 @@ fn write(cx: &mut Cx, args: &Args, operations: &[Operation]) -> CommandResult {
     }
     if changes > 0 {
         cx.keys.changed(&key, Classes::STRING, "setbit");
-        // Each field counts as a change.
+        // Each modified field counts as one change.
         cx.keys.shard.stats.dirty += changes - 1;
         cx.keys.effect_verbatim(args);
     } else if grown {
-        // Every write failed, but the string grew. Redis tells nobody, not even its replicas, which then differ.
+        // Every write failed, but the string grew. Redis does not propagate this, so its replicas
+        // diverge. Propagate it here.
         cx.keys.touch(&key);
         cx.keys.shard.stats.dirty += 1;
         cx.keys.effect_verbatim(args);
@@ -217,14 +220,16 @@ fn write(cx: &mut Cx, args: &Args, operations: &[Operation]) -> CommandResult {
     Ok(())
 }
 
-/// A number that a signed field is set to. Redis takes a field's largest in place of its smallest number where the
-/// distance to the largest overflows 64 bits; so do we, since the two must agree on data.
+/// Adjusts the value of a signed SET to match a Redis quirk. When saturating, Redis stores the
+/// field's maximum instead of its minimum if `max - value` overflows 64 bits. Both servers must
+/// store the same data.
 fn settable(value: i64, field: Type, overflow: Overflow) -> i64 {
     let mistaken = value < field.min() && field.max().checked_sub(value).is_none();
     if mistaken && overflow == Overflow::Saturate { field.max() } else { value }
 }
 
-/// The up to nine bytes that a field touches, as one number, and how far up in it the field lies.
+/// Loads the up to nine bytes that a field spans as a big-endian integer. Also returns the right
+/// shift that moves the field to bit 0.
 fn window(bytes: &[u8], offset: u64, field: Type) -> (u128, u32) {
     let first = usize::try_from(offset >> 3).unwrap_or(usize::MAX);
     let mut around = [0; 16];
@@ -234,13 +239,13 @@ fn window(bytes: &[u8], offset: u64, field: Type) -> (u128, u32) {
     (u128::from_be_bytes(around), 128 - (offset & 7) as u32 - field.bits)
 }
 
-/// Reads a field; what lies behind the end of the bytes is zero.
+/// Reads a field. Bits past the end of `bytes` are zero.
 fn load(bytes: &[u8], offset: u64, field: Type) -> i64 {
     let (around, shift) = window(bytes, offset, field);
     field.wrap((around >> shift) as i128)
 }
 
-/// Writes a field, which must lie within the bytes.
+/// Writes a field, which must fit inside `bytes`.
 fn store(bytes: &mut [u8], offset: u64, field: Type, number: i64) {
     let (around, shift) = window(bytes, offset, field);
     let mask = (u128::from(u64::MAX) >> (64 - field.bits)) << shift;
@@ -301,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_operations_are_refused() {
+    fn invalid_operations_are_rejected() {
         TestShard::default().check(&[
             ("BITFIELD k GET u64 0", BAD_TYPE),
             ("BITFIELD k GET i65 0", BAD_TYPE),
@@ -322,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_changes_has_an_effect() {
+    fn only_modifications_are_propagated() {
         let mut test = TestShard::default();
         test.check_effects("BITFIELD k GET u8 0", &[]);
         test.check_effects("BITFIELD k SET u8 0 0", &["BITFIELD k SET u8 0 0"]);
@@ -345,7 +350,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_field_holds_what_was_stored_and_its_neighbours_stay(
+        fn store_round_trips_and_preserves_adjacent_bits(
             bytes in prop::collection::vec(any::<u8>(), 9..20),
             signed: bool,
             bits in 1u32..=64,

@@ -1,4 +1,4 @@
-//! BITOP: strings combined bit by bit.
+//! BITOP: bitwise operations on strings.
 
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
@@ -38,7 +38,7 @@ impl Operation {
     }
 }
 
-/// BITOP AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE destination key [key …]
+/// Implements `BITOP AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE destination key [key …]`.
 pub fn bitop(cx: &mut Cx, args: &Args) -> CommandResult {
     use Operation::*;
     let operation = Operation::of_word(args.at(1)).ok_or(Error::SYNTAX)?;
@@ -107,7 +107,7 @@ fn combine(result: &mut Vec<u8>, mask: &mut Vec<u8>, operation: Operation, sourc
     }
 }
 
-/// Turns what [`combine`] has collected into the final result.
+/// Computes the final result from the values accumulated by [`combine`].
 fn finish(result: &mut Vec<u8>, mask: &mut Vec<u8>, operation: Operation) {
     use Operation::*;
     if matches!(operation, Diff | Diff1 | AndOr | One) {
@@ -124,7 +124,8 @@ fn finish(result: &mut Vec<u8>, mask: &mut Vec<u8>, operation: Operation) {
     }
 }
 
-/// [`pairwise`] for an operation that leaves a byte unchanged when the other one is zero.
+/// Like [`pairwise`], but also appends the rest of a longer `source`. The operation must have zero
+/// as its identity.
 #[inline]
 fn merge(result: &mut Vec<u8>, source: &[u8], operation: impl Fn(u8, u8) -> u8) {
     let shared = result.len().min(source.len());
@@ -132,7 +133,8 @@ fn merge(result: &mut Vec<u8>, source: &[u8], operation: impl Fn(u8, u8) -> u8) 
     result.extend_from_slice(&source[shared..]);
 }
 
-/// One loop per operation, of a form that compiles to vector instructions.
+/// Applies `operation` to each pair of bytes, in place. The loop is monomorphized per operation, so
+/// that the compiler can vectorize it.
 #[inline]
 fn pairwise(result: &mut [u8], source: &[u8], operation: impl Fn(u8, u8) -> u8) {
     for (left, right) in result.iter_mut().zip(source) {
@@ -151,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shorter_string_goes_on_with_zeros() {
+    fn shorter_strings_are_zero_padded() {
         let mut test = example();
         for (line, result) in [
             ("AND k a b", r"\x0c\x0f\x00"),
@@ -208,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_operations_are_refused() {
+    fn invalid_operations_are_rejected() {
         example().check(&[
             ("BITOP FOO k a", "-ERR syntax error"),
             ("BITOP diff1 k a", "-ERR BITOP DIFF1 must be called with at least two source keys."),
@@ -217,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn events_say_whether_it_was_set_or_deleted() {
+    fn destination_emits_a_set_or_del_event() {
         let mut test = example();
         test.check_events("BITOP AND k a b", &["set k"]);
         test.check_events("BITOP AND k none", &["del k"]);

@@ -1,4 +1,5 @@
-//! Strings as arrays of bits: SETBIT, GETBIT, BITCOUNT, BITPOS. Bit 0 is the highest of the first byte.
+//! Strings as bit arrays: SETBIT, GETBIT, BITCOUNT and BITPOS. Bit 0 is the most significant bit of
+//! the first byte.
 
 use super::string_ranges::{included, included_if_crossed};
 use crate::commands::context::Cx;
@@ -11,7 +12,7 @@ use std::ops::Range;
 const BIT_OFFSET: Error = Error::new("ERR bit offset is not an integer or out of range");
 const BIT_VALUE: Error = Error::new("ERR bit is not an integer or out of range");
 
-/// SETBIT key offset value
+/// Implements `SETBIT key offset value`.
 pub fn setbit(cx: &mut Cx, args: &Args) -> CommandResult {
     let offset = parse_integer(args.at(2)).ok_or(BIT_OFFSET)?;
     let offset = bit_offset(offset, cx.keys.string_bytes_max())?;
@@ -39,7 +40,7 @@ pub fn setbit(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// GETBIT key offset
+/// Implements `GETBIT key offset`.
 pub fn getbit(cx: &mut Cx, args: &Args) -> CommandResult {
     let offset = parse_integer(args.at(2)).ok_or(BIT_OFFSET)?;
     let offset = bit_offset(offset, cx.keys.string_bytes_max())?;
@@ -52,7 +53,7 @@ pub fn getbit(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// A bit's place, which must lie in a string of the longest size.
+/// Validates a bit offset: it must be non-negative and within the maximum string size.
 pub(super) fn bit_offset(offset: i64, string_bytes_max: usize) -> Result<u64, Error> {
     match u64::try_from(offset) {
         Ok(offset) if offset >> 3 < string_bytes_max as u64 => Ok(offset),
@@ -60,7 +61,7 @@ pub(super) fn bit_offset(offset: i64, string_bytes_max: usize) -> Result<u64, Er
     }
 }
 
-/// Whether a range counts bits (`BIT`) or, also when nothing is said, bytes (`BYTE`).
+/// Parses the optional range unit. Returns `true` for `BIT`, and `false` for `BYTE`, the default.
 fn counts_bits(word: Option<&[u8]>) -> Result<bool, Error> {
     match word {
         None => Ok(false),
@@ -70,7 +71,7 @@ fn counts_bits(word: Option<&[u8]>) -> Result<bool, Error> {
     }
 }
 
-/// BITCOUNT key [start end [BYTE | BIT]]
+/// Implements `BITCOUNT key [start end [BYTE | BIT]]`.
 pub fn bitcount(cx: &mut Cx, args: &Args) -> CommandResult {
     let range = match args.len() {
         2 => None,
@@ -95,7 +96,7 @@ pub fn bitcount(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// BITPOS key bit [start [end [BYTE | BIT]]]
+/// Implements `BITPOS key bit [start [end [BYTE | BIT]]]`.
 pub fn bitpos(cx: &mut Cx, args: &Args) -> CommandResult {
     let wanted = match integer(args.at(2))? {
         0 => false,
@@ -110,7 +111,7 @@ pub fn bitpos(cx: &mut Cx, args: &Args) -> CommandResult {
     let end = args.get(4).map_or(Ok(i64::MAX), integer)?;
     let key = cx.keys.key(args.at(1));
     let Some(value) = cx.keys.read_string(&key)? else {
-        // It is zeros without end.
+        // A missing key is treated as an infinite run of zero bits.
         cx.reply.int(if wanted { -1 } else { 0 });
         return Ok(());
     };
@@ -123,11 +124,11 @@ pub fn bitpos(cx: &mut Cx, args: &Args) -> CommandResult {
             range.start * 8..range.end * 8
         };
         if range.is_empty() {
-            // Of an empty string asked about as a whole, too.
+            // This also covers an empty string without an explicit range.
             return None;
         }
         let found = find_bit(bytes, range, wanted);
-        // Without an end the string goes on with zeros.
+        // Without an explicit end, the string is treated as padded with zero bits.
         let endless = !wanted && args.len() < 5;
         found.or(endless.then_some(bits))
     });
@@ -135,7 +136,7 @@ pub fn bitpos(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// How many bits are one.
+/// Counts the set bits.
 fn count_ones(bytes: &[u8]) -> usize {
     let words = bytes.chunks_exact(8);
     let rest = words.remainder();
@@ -145,7 +146,7 @@ fn count_ones(bytes: &[u8]) -> usize {
     in_words + rest.iter().map(|byte| byte.count_ones() as usize).sum::<usize>()
 }
 
-/// How many bits of a range of bits are one.
+/// Counts the set bits in the bit range `bits`.
 fn count_ones_between(bytes: &[u8], bits: Range<usize>) -> usize {
     if bits.is_empty() {
         return 0;
@@ -156,9 +157,9 @@ fn count_ones_between(bytes: &[u8], bits: Range<usize>) -> usize {
     count_ones(&bytes[first..=last]) - (before.count_ones() + behind.count_ones()) as usize
 }
 
-/// The first bit in a range of bits, not empty, that is as wanted.
+/// Returns the position of the first bit equal to `wanted` in the non-empty bit range `bits`.
 fn find_bit(bytes: &[u8], bits: Range<usize>, wanted: bool) -> Option<usize> {
-    // What is looked for becomes ones.
+    // XOR with `flip` turns the wanted bits into ones.
     let flip = if wanted { 0 } else { 0xff };
     let (first, last) = (bits.start / 8, (bits.end - 1) / 8);
     let place = |byte: usize, ones: u8| byte * 8 + ones.leading_zeros() as usize;
@@ -186,7 +187,7 @@ mod tests {
     const BAD_BIT: &str = "-ERR bit is not an integer or out of range";
 
     #[test]
-    fn bits_are_set_and_got() {
+    fn setbit_and_getbit_round_trip() {
         TestShard::default().check(&[
             ("GETBIT k 7", "0"),
             ("SETBIT k 7 1", "0"),
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn bits_and_their_places_are_checked() {
+    fn bit_values_and_offsets_are_validated() {
         TestShard::default().check(&[
             ("SETBIT k -1 1", BAD_OFFSET),
             ("SETBIT k x 1", BAD_OFFSET),
@@ -264,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bit_that_was_so_before_is_no_change() {
+    fn setting_a_bit_to_its_current_value_is_not_a_change() {
         let mut test = TestShard::default();
         test.check_effects("SETBIT k 9 0", &["SETBIT k 9 0"]);
         test.check_effects("SETBIT k 9 0", &[]);
@@ -277,7 +278,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn counting_and_finding_agree_with_looking_at_each_bit(
+        fn count_and_find_match_a_naive_scan(
             pattern in prop::collection::vec(prop::sample::select(vec![0u8, 0xff, 0x10, 0xef]), 1..60),
             repeat in 1usize..4,
             start in 0usize..2000,

@@ -1,9 +1,10 @@
-//! Time limits of commands that wait for their keys.
+//! Parses the timeouts of blocking commands.
 
 use crate::error::Error;
 use crate::text::number;
 
-/// When to give up after `seconds`, a number with a fraction, 0 for never. In milliseconds since the Unix epoch.
+/// Converts a timeout in fractional seconds to a deadline in Unix milliseconds. Returns `None` for
+/// a timeout of 0, which never expires.
 pub fn deadline_in_seconds(seconds: &[u8], now: i64) -> Result<Option<i64>, Error> {
     let seconds = number::parse_double(seconds)
         .ok_or(Error::new("ERR timeout is not a float or out of range"))?;
@@ -11,7 +12,7 @@ pub fn deadline_in_seconds(seconds: &[u8], now: i64) -> Result<Option<i64>, Erro
     if ms < 0.0 {
         return Err(Error::new("ERR timeout is negative"));
     }
-    // A part of a millisecond counts as a whole one.
+    // Round up to a whole millisecond.
     let ms = ms.ceil();
     if ms >= i64::MAX as f64 {
         return Err(Error::new("ERR timeout is out of range"));
@@ -19,7 +20,8 @@ pub fn deadline_in_seconds(seconds: &[u8], now: i64) -> Result<Option<i64>, Erro
     after(ms as i64, now)
 }
 
-/// When to give up after `ms` milliseconds, 0 for never.
+/// Converts a timeout in milliseconds to a deadline in Unix milliseconds. Returns `None` for a
+/// timeout of 0, which never expires.
 pub fn deadline_in_ms(ms: &[u8], now: i64) -> Result<Option<i64>, Error> {
     let ms = number::parse_integer(ms)
         .ok_or(Error::new("ERR timeout is not an integer or out of range"))?;

@@ -1,28 +1,29 @@
-//! The context in which a command runs: its keys, the place for its reply, and its wish to block.
+//! The context of a command handler: keyspace access, the reply writer, and an optional request to
+//! block.
 
 use crate::keyspace::keys::Keys;
 use crate::maintenance::eviction::CountedUses;
 use crate::resp::Reply;
 
-/// The context of one command. Keys and reply are separate fields, so that a value can be read from the one into the other
-/// without a copy in between.
+/// The context of one command. `keys` and `reply` are separate fields, so that a handler can write
+/// a borrowed value to the reply without an intermediate copy.
 pub struct Cx<'a> {
     pub keys: Keys<'a>,
     pub reply: Reply<'a>,
-    /// Set by a command that blocks its client: see [`Cx::wait`].
+    /// Set by a command that blocks its client. See [`Cx::wait`].
     pub wait: Option<Wait>,
 }
 
-/// How long a client blocks.
+/// A command's request to block its client, with its deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wait {
-    /// Milliseconds since the Unix epoch; `None`: for ever.
+    /// The deadline in Unix milliseconds, or `None` to block indefinitely.
     pub deadline: Option<i64>,
     pub timeout_reply: TimeoutReply,
 }
 
-/// The reply of a blocking command that finds nothing where it cannot block, as in a transaction. (After a timeout the reply is a
-/// null array, whatever the command.)
+/// The reply of a blocking command that finds no data in a context where it cannot block, such as a
+/// transaction. An actual timeout always replies with a null array.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeoutReply {
     Null,
@@ -31,7 +32,7 @@ pub enum TimeoutReply {
 
 impl<'a> Cx<'a> {
     pub fn new(keys: Keys<'a>, reply: Reply<'a>) -> Cx<'a> {
-        /// The memory of a script has no room for more.
+        /// A larger reply would exceed the Lua memory limit.
         const SCRIPT_REPLY_BYTES_MAX: usize = 1 << 30;
         let bytes_max = match keys.caller.is_script {
             true => SCRIPT_REPLY_BYTES_MAX,
@@ -41,8 +42,9 @@ impl<'a> Cx<'a> {
         Cx { keys, reply: reply.limited(bytes_max), wait: None }
     }
 
-    /// Blocks the client, as no key has anything for it. The command must not have written or changed anything, and ends with
-    /// this call. The node runs it again when one of its keys has something.
+    /// Blocks the client because none of its keys has data. The command must not have replied or
+    /// changed anything, and must return right after this call. The node runs the command again
+    /// when one of its keys becomes ready.
     pub fn wait(&mut self, deadline: Option<i64>, timeout_reply: TimeoutReply) {
         self.wait = Some(Wait { deadline, timeout_reply });
     }

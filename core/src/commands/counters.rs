@@ -1,4 +1,4 @@
-//! Strings that count: INCR and its kin.
+//! Numeric operations on strings: INCR, DECR, INCRBY, DECRBY and INCRBYFLOAT.
 
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
@@ -8,23 +8,23 @@ use crate::store::{Expiry, StringValue};
 use crate::text::long_double::LongDouble;
 use crate::text::number::{integer, parse_integer};
 
-/// INCR key
+/// Implements `INCR key`.
 pub fn incr(cx: &mut Cx, args: &Args) -> CommandResult {
     add(cx, args, 1)
 }
 
-/// DECR key
+/// Implements `DECR key`.
 pub fn decr(cx: &mut Cx, args: &Args) -> CommandResult {
     add(cx, args, -1)
 }
 
-/// INCRBY key increment
+/// Implements `INCRBY key increment`.
 pub fn incrby(cx: &mut Cx, args: &Args) -> CommandResult {
     let increment = integer(args.at(2))?;
     add(cx, args, increment)
 }
 
-/// DECRBY key decrement
+/// Implements `DECRBY key decrement`.
 pub fn decrby(cx: &mut Cx, args: &Args) -> CommandResult {
     let decrement = integer(args.at(2))?;
     let increment = decrement.checked_neg().ok_or(Error::new("ERR decrement would overflow"))?;
@@ -46,7 +46,8 @@ fn add(cx: &mut Cx, args: &Args, increment: i64) -> CommandResult {
     Ok(())
 }
 
-/// INCRBYFLOAT key increment. The effect carries the sum, since another machine might round otherwise.
+/// Implements `INCRBYFLOAT key increment`. It is propagated as a SET of the result, because another
+/// machine might round differently.
 pub fn incrbyfloat(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let old = match cx.keys.write_string(&key)? {
@@ -75,7 +76,7 @@ mod tests {
     const OVERFLOW: &str = "-ERR increment or decrement would overflow";
 
     #[test]
-    fn counters_count_both_ways() {
+    fn counters_increment_and_decrement() {
         TestShard::default().check(&[
             ("INCR k", "1"),
             ("INCRBY k 41", "42"),
@@ -87,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn only_integers_count_and_never_beyond_their_range() {
+    fn non_integers_and_overflow_are_rejected() {
         TestShard::default().check(&[
             ("SET k abc", "OK"),
             ("INCR k", NOT_INTEGER),
@@ -148,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn events_name_the_kind_of_counting() {
+    fn counters_emit_incrby_and_incrbyfloat_events() {
         let mut test = TestShard::with_events("KEAn");
         test.check_events("INCR k", &["new k", "incrby k"]);
         test.check_events("DECRBY k 2", &["incrby k"]);

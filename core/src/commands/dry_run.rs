@@ -31,7 +31,8 @@ impl Default for DryRun {
 }
 
 impl DryRun {
-    /// Error: the command fails whatever the data is. Only writes to keys are checked.
+    /// Returns an error if the command would fail regardless of the data. Only commands that write
+    /// keys are checked.
     pub fn check(&mut self, command: &Command) -> Result<(), Error> {
         if !command.spec.flags.has(Flags::WRITE) {
             return Ok(());
@@ -59,7 +60,8 @@ impl DryRun {
     }
 }
 
-/// Whether an error of a dry run comes from its missing data or its settings.
+/// Returns whether a dry run's error is caused by its missing data or its settings, and not by the
+/// arguments.
 fn depends_on_node(error: &Error) -> bool {
     const PREFIXES: [&str; 4] = [
         "NOGROUP",
@@ -125,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_that_need_data_pass_and_leave_nothing() {
+    fn data_dependent_commands_pass_and_leave_no_keys() {
         let mut dry_run = DryRun::default();
         for line in [
             "SET k v PXAT 5",

@@ -1,7 +1,7 @@
-//! DUMP and RESTORE: a value as a payload that any node can take.
+//! DUMP and RESTORE: serialize a value to a portable payload and back.
 //!
-//! Source: redis.io, "Commands", group generic; the order of checks and the effects as in Redis 7.2's
-//! `restoreCommand`. The payload itself is `crate::rdb::dump`.
+//! Source: redis.io, "Commands", group generic. The order of checks and the propagated commands
+//! follow `restoreCommand` in Redis 7.2. The payload format is in `crate::rdb::dump`.
 
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
@@ -14,7 +14,7 @@ use crate::resp::args::Args;
 use crate::store::{Key, OwnedEntry};
 use crate::text::number;
 
-/// DUMP key
+/// Implements `DUMP key`.
 pub fn dump(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let format = cx.keys.shard.settings.dump_format();
@@ -25,7 +25,8 @@ pub fn dump(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
+/// Implements `RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds]
+/// [FREQ frequency]`.
 pub fn restore(cx: &mut Cx, args: &Args) -> CommandResult {
     let options = Options::parse(args)?;
     let keys = &mut cx.keys;
@@ -37,14 +38,14 @@ pub fn restore(cx: &mut Cx, args: &Args) -> CommandResult {
         ..0 => return Err(Error::new("ERR Invalid TTL value, must be >= 0")),
         0 => None,
         at if options.absolute => Some(at),
-        // A time that no clock shows stands for one that no clock will show.
+        // A TTL that overflows saturates, so the key effectively never expires.
         ttl => Some(keys.now.saturating_add(ttl)),
     };
     let payload = args.at(3);
     let Loaded { value, version } = dump::load(payload, &keys.shard.builder()).map_err(refusal)?;
 
     let replaced = options.replace && keys.remove(&key);
-    // A replica waits for its primary's DEL, as with any key whose time has come.
+    // On a replica this is never true: as with any expired key, it waits for the primary's DEL.
     if expire_at.is_some_and(|at| keys.is_past(at)) {
         if replaced {
             keys.changed(&key, Classes::GENERIC, "del");
@@ -61,7 +62,7 @@ pub fn restore(cx: &mut Cx, args: &Args) -> CommandResult {
             OwnedEntry::collection(key.bytes, collection, expire_at, access)
         }
     };
-    // A replica may know no newer version than ours.
+    // Re-encode a payload of a newer RDB version, because replicas may not understand it.
     let own = keys.shard.settings.dump_format();
     let rewritten = version > own.version && keys.shard.effects.enabled;
     let rewritten = rewritten.then(|| dump::dump(&entry.get(), own));
@@ -73,7 +74,7 @@ pub fn restore(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// The effect: the command with an absolute time.
+/// Propagates the RESTORE command, with the TTL converted to an absolute time.
 fn effect(keys: &mut Keys, key: &Key, expire_at: Option<i64>, payload: &[u8], args: &Args) {
     if !keys.shard.effects.enabled {
         return;
@@ -91,13 +92,13 @@ fn effect(keys: &mut Keys, key: &Key, expire_at: Option<i64>, payload: &[u8], ar
 
 struct Options {
     replace: bool,
-    /// The time to live is a Unix time in milliseconds.
+    /// Whether the TTL argument is a Unix time in milliseconds (ABSTTL).
     absolute: bool,
     access: AccessHint,
 }
 
 impl Options {
-    /// IDLETIME and FREQ exclude each other.
+    /// Parses the options of RESTORE. IDLETIME and FREQ are mutually exclusive.
     fn parse(args: &Args) -> Result<Options, Error> {
         let mut options = Options { replace: false, absolute: false, access: AccessHint::None };
         let mut at = 4;
@@ -133,7 +134,7 @@ impl Options {
 fn refusal(error: LoadError) -> Error {
     match error {
         LoadError::VersionOrChecksum => Error::BAD_PAYLOAD,
-        // The reason goes behind what clients look for.
+        // Append the reason after the standard text, which clients match on.
         LoadError::Value(
             error @ (DecodeError::NotSupported { .. } | DecodeError::ModuleValue { .. }),
         ) => Error::text(format!("ERR Bad data format: {error}")),
@@ -151,7 +152,7 @@ mod tests {
         sealed(b"\x00\x05hello".to_vec(), version)
     }
 
-    /// RESTORE with `payload` in the place of `$`.
+    /// Runs the RESTORE command in `line`, with `payload` substituted for `$`.
     fn restore(test: &mut TestShard, line: &str, payload: &[u8]) -> String {
         let words: Vec<&[u8]> = line
             .split(' ')
@@ -165,18 +166,18 @@ mod tests {
         assert_eq!(restore(test, line, &payload(10)), reply, "{line}");
     }
 
-    /// The words of the one effect since they were last taken, but for the payload.
+    /// Takes the single propagated command. Returns its text without the payload, and the payload.
     fn effect(test: &mut TestShard) -> (String, Vec<u8>) {
         let mut effects = test.take_effects();
         assert_eq!(effects.len(), 1, "{effects:?}");
         let mut words = effects.remove(0).1;
         let payload = if words.len() > 3 { words.remove(3) } else { Vec::new() };
         let line = words.join(&b' ');
-        (String::from_utf8(line).expect("plain words"), payload)
+        (String::from_utf8(line).expect("arguments are valid UTF-8"), payload)
     }
 
     #[test]
-    fn a_dump_is_null_where_there_is_no_key_and_restores_where_there_is() {
+    fn dump_round_trips_and_is_null_for_a_missing_key() {
         let mut test = TestShard::default();
         test.check(&[("DUMP a", "nil"), ("SET a 12", "OK")]);
         assert_eq!((test.shard.stats.keyspace_hits, test.shard.stats.keyspace_misses), (0, 1));
@@ -215,7 +216,8 @@ mod tests {
         ] {
             check(&mut test, line, reply);
         }
-        // What redis-server 8.8 answers to DUMP of an array, and how that of a vector set begins.
+        // Payloads from redis-server 8.8: the DUMP of an array, and the start of the DUMP of a
+        // vector set.
         let array = b"\x1c\x01\x00\x00\x03\x01x\x0e\x00\xadV\x8e\x03\x97b\x8e\x9c";
         let vectors = sealed(b"\x07\x81\xbd\xe7\x2d\xa2\xbb\x1e\xb4\x00".to_vec(), 14);
         for (payload, named) in [
@@ -235,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restored_key_replaces_and_expires_as_asked() {
+    fn restore_honours_replace_and_ttl() {
         let mut test = TestShard::with_events("KEAn");
         check(&mut test, "RESTORE a 0 $", "OK");
         test.check(&[("GET a", "\"hello\""), ("PTTL a", "-1")]);
@@ -251,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_that_has_passed_makes_no_key_and_removes_the_one_to_replace() {
+    fn past_expiry_creates_no_key_and_deletes_the_replaced_one() {
         let mut test = TestShard::with_events("KEA");
         check(&mut test, "RESTORE a 1 $ ABSTTL", "OK");
         test.check(&[("EXISTS a", "0")]);
@@ -272,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn the_effect_has_an_absolute_time_and_a_version_that_replicas_read() {
+    fn restore_propagates_an_absolute_ttl_and_a_compatible_version() {
         let mut test = TestShard::default();
         let at = NOW + 5000;
         for (line, expected) in [
@@ -291,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_time_and_frequency_are_taken_where_the_policy_uses_them() {
+    fn idletime_and_freq_apply_only_under_the_matching_policy() {
         let mut test = TestShard::default();
         check(&mut test, "RESTORE a 0 $ IDLETIME 1000", "OK");
         test.check(&[("OBJECT IDLETIME a", "1000")]);

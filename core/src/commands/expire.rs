@@ -1,8 +1,8 @@
-//! Commands about when keys expire: EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT, TTL, PTTL, EXPIRETIME, PEXPIRETIME,
-//! PERSIST.
+//! The key expiry commands: EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT, TTL, PTTL, EXPIRETIME,
+//! PEXPIRETIME and PERSIST.
 //!
-//! Source: redis.io, "Commands", group generic. Expired keys are removed by `crate::keyspace::keys` when somebody meets
-//! one and by `crate::maintenance::active_expiry` otherwise.
+//! Source: redis.io, "Commands", group generic. Expired keys are deleted on access by
+//! `crate::keyspace::keys`, and in the background by `crate::maintenance::active_expiry`.
 
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
@@ -10,29 +10,29 @@ use crate::keyspace::notify::Classes;
 use crate::resp::args::Args;
 use crate::text::number;
 
-/// EXPIRE key seconds [NX | XX | GT | LT]
+/// Implements `EXPIRE key seconds [NX | XX | GT | LT]`.
 pub fn expire(cx: &mut Cx, args: &Args) -> CommandResult {
     let now = cx.keys.now;
     set_expiry(cx, args, "expire", now, 1000)
 }
 
-/// PEXPIRE key milliseconds [NX | XX | GT | LT]
+/// Implements `PEXPIRE key milliseconds [NX | XX | GT | LT]`.
 pub fn pexpire(cx: &mut Cx, args: &Args) -> CommandResult {
     let now = cx.keys.now;
     set_expiry(cx, args, "pexpire", now, 1)
 }
 
-/// EXPIREAT key unix-time-seconds [NX | XX | GT | LT]
+/// Implements `EXPIREAT key unix-time-seconds [NX | XX | GT | LT]`.
 pub fn expireat(cx: &mut Cx, args: &Args) -> CommandResult {
     set_expiry(cx, args, "expireat", 0, 1000)
 }
 
-/// PEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT]
+/// Implements `PEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT]`.
 pub fn pexpireat(cx: &mut Cx, args: &Args) -> CommandResult {
     set_expiry(cx, args, "pexpireat", 0, 1)
 }
 
-/// Under which expiry, if any, the new one is set.
+/// The NX, XX, GT and LT options, which make a new expiry conditional on the current one.
 #[derive(Default)]
 pub(super) struct Conditions {
     none_yet: bool,
@@ -70,7 +70,8 @@ impl Conditions {
         Ok(conditions)
     }
 
-    /// No expiry counts as one in an infinite future.
+    /// Returns whether the conditions allow replacing the expiry `current` with `new`. No expiry
+    /// counts as infinitely far in the future.
     pub(super) fn allow(&self, current: Option<i64>, new: i64) -> bool {
         !(self.none_yet && current.is_some()
             || self.some_already && current.is_none()
@@ -79,7 +80,8 @@ impl Conditions {
     }
 }
 
-/// `base`: the time that the argument counts from; `unit_ms`: what one of it stands for.
+/// Implements the EXPIRE family. The expiry is `base + argument * unit_ms`, in Unix milliseconds.
+/// `name` is the command name for errors.
 fn set_expiry(cx: &mut Cx, args: &Args, name: &str, base: i64, unit_ms: i64) -> CommandResult {
     let conditions = Conditions::parse(args.from(3).iter())?;
     let at = number::integer(args.at(2))?
@@ -94,7 +96,7 @@ fn set_expiry(cx: &mut Cx, args: &Args, name: &str, base: i64, unit_ms: i64) -> 
         cx.reply.int(0);
         return Ok(());
     }
-    // A replica waits for its primary's DEL, as with any key whose time has come.
+    // On a replica this is never true: as with any expired key, it waits for the primary's DEL.
     if keys.is_past(at) {
         keys.remove(&key);
         keys.changed(&key, Classes::GENERIC, "del");
@@ -109,24 +111,24 @@ fn set_expiry(cx: &mut Cx, args: &Args, name: &str, base: i64, unit_ms: i64) -> 
     Ok(())
 }
 
-/// TTL key
+/// Implements `TTL key`.
 pub fn ttl(cx: &mut Cx, args: &Args) -> CommandResult {
     let now = cx.keys.now;
     reply_expiry(cx, args, |at| seconds(remaining(at, now)))
 }
 
-/// PTTL key
+/// Implements `PTTL key`.
 pub fn pttl(cx: &mut Cx, args: &Args) -> CommandResult {
     let now = cx.keys.now;
     reply_expiry(cx, args, |at| remaining(at, now))
 }
 
-/// EXPIRETIME key
+/// Implements `EXPIRETIME key`.
 pub fn expiretime(cx: &mut Cx, args: &Args) -> CommandResult {
     reply_expiry(cx, args, |at| seconds(at.max(0)))
 }
 
-/// PEXPIRETIME key
+/// Implements `PEXPIRETIME key`.
 pub fn pexpiretime(cx: &mut Cx, args: &Args) -> CommandResult {
     reply_expiry(cx, args, |at| at.max(0))
 }
@@ -135,12 +137,13 @@ pub(super) fn remaining(at: i64, now: i64) -> i64 {
     at.saturating_sub(now).max(0)
 }
 
-/// Rounded to the nearest; `milliseconds` is not negative.
+/// Converts non-negative `milliseconds` to seconds, rounding to the nearest.
 pub(super) fn seconds(milliseconds: i64) -> i64 {
     ((milliseconds as u64 + 500) / 1000) as i64
 }
 
-/// -2: no such key; -1: it does not expire.
+/// Replies with the key's expiry time converted by `shown`, with -1 if the key has no expiry, or
+/// with -2 if it does not exist.
 fn reply_expiry(cx: &mut Cx, args: &Args, shown: impl Fn(i64) -> i64) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let answer = match cx.keys.inspect(&key) {
@@ -151,7 +154,7 @@ fn reply_expiry(cx: &mut Cx, args: &Args, shown: impl Fn(i64) -> i64) -> Command
     Ok(())
 }
 
-/// PERSIST key
+/// Implements `PERSIST key`.
 pub fn persist(cx: &mut Cx, args: &Args) -> CommandResult {
     let keys = &mut cx.keys;
     let key = keys.key(args.at(1));
@@ -189,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_that_has_passed_deletes() {
+    fn past_expiry_deletes_the_key() {
         for line in ["EXPIRE a 0", "PEXPIRE a -1", "EXPIREAT a 1", "PEXPIREAT a 1700000000000"] {
             let mut test = shard_with(&["SET a 1"]);
             test.check_effects(line, &["DEL a"]);
@@ -204,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_sets_a_time_that_has_passed() {
+    fn replica_stores_a_past_expiry_without_deleting() {
         let mut test = shard_with(&["SET a 1"]);
         test.shard.settings.is_replica = true;
         test.check(&[("PEXPIREAT a 1000", "1"), ("EXISTS a", "0")]);
@@ -212,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_compare_with_the_expiry_there_is() {
+    fn conditions_compare_with_the_current_expiry() {
         for (before, option, seconds, set) in [
             (None, "NX", 100, true),
             (Some(50), "NX", 100, false),
@@ -248,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_options_and_times_are_refused() {
+    fn invalid_options_and_times_are_rejected() {
         let mut test = shard_with(&["SET a 1"]);
         let incompatible = "-ERR NX and XX, GT or LT options at the same time are not compatible";
         test.check(&[

@@ -1,8 +1,9 @@
-//! The HyperLogLog commands. To all others a HyperLogLog is a string.
+//! The HyperLogLog commands. All other commands see a HyperLogLog as a string.
 //!
-//! Source of replies, events and effects: redis.io, command reference; checked against redis-server 7.0.15. One
-//! difference: PFADD looks through all of a sparse HyperLogLog and refuses a corrupt one, where Redis looks as far as the
-//! register that it changes.
+//! Replies, keyspace events and propagated commands follow the redis.io command reference, and were
+//! checked against redis-server 7.0.15. One difference: PFADD validates the whole of a sparse
+//! HyperLogLog and rejects it if it is corrupt, while Redis reads only up to the register that it
+//! changes.
 
 use crate::collections::hyperloglog::{
     self, Corrupt, Encoding, HyperLogLog, Mark, REGISTERS, Registers,
@@ -23,7 +24,7 @@ fn corrupt(_: Corrupt) -> Error {
     CORRUPT
 }
 
-/// PFADD key [element ...]
+/// Implements `PFADD key [element ...]`.
 pub fn pfadd(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let sparse_max = cx.keys.shard.settings.limits.hll_sparse_max_bytes;
@@ -81,9 +82,10 @@ fn added(cx: &mut Cx, key: &Key, args: &Args, raised: u64) -> CommandResult {
     Ok(())
 }
 
-/// PFCOUNT key [key ...]
+/// Implements `PFCOUNT key [key ...]`.
 ///
-/// That of one key is stored with it, which is a change like any other where changes may be made.
+/// For a single key, the estimate is cached in the value if writes are currently allowed. That
+/// update is propagated like any other write.
 pub fn pfcount(cx: &mut Cx, args: &Args) -> CommandResult {
     if args.len() > 2 {
         let mut registers = [0; REGISTERS];
@@ -120,7 +122,7 @@ pub fn pfcount(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// PFMERGE destkey [sourcekey ...]
+/// Implements `PFMERGE destkey [sourcekey ...]`.
 pub fn pfmerge(cx: &mut Cx, args: &Args) -> CommandResult {
     let sparse_max = cx.keys.shard.settings.limits.hll_sparse_max_bytes;
     let mut registers: Registers = [0; REGISTERS];
@@ -150,7 +152,7 @@ pub fn pfmerge(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// PFDEBUG ENCODING | DECODE | TODENSE | GETREG key
+/// Implements `PFDEBUG ENCODING | DECODE | TODENSE | GETREG key`.
 pub fn pfdebug(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(2));
     let value = cx.keys.write_string(&key)?.ok_or(NO_KEY)?;
@@ -188,7 +190,8 @@ pub fn pfdebug(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// Makes the HyperLogLog at a key dense, if it is not.
+/// Converts the HyperLogLog at `key` to the dense encoding. Returns `false` if it was already
+/// dense.
 fn to_dense(cx: &mut Cx, key: &Key, args: &Args) -> Result<bool, Error> {
     let value = cx.keys.write_string(key)?.ok_or(NO_KEY)?;
     if log_of(value)?.encoding() == Encoding::Dense {
@@ -202,16 +205,16 @@ fn to_dense(cx: &mut Cx, key: &Key, args: &Args) -> Result<bool, Error> {
     Ok(true)
 }
 
-/// PFSELFTEST
+/// Implements `PFSELFTEST`.
 pub fn pfselftest(cx: &mut Cx, _args: &Args) -> CommandResult {
     if !hyperloglog::self_test() {
-        return Err(Error::new("ERR the estimates of HyperLogLogs are wrong"));
+        return Err(Error::new("ERR HyperLogLog self-test failed: inaccurate estimates"));
     }
     cx.reply.ok();
     Ok(())
 }
 
-/// The bytes of a string that is a HyperLogLog.
+/// Returns the bytes of `value`, or a WRONGTYPE error if it is not a HyperLogLog.
 fn bytes_of<'a>(value: StringValue<'a>) -> Result<&'a [u8], Error> {
     match value {
         StringValue::Bytes(bytes) if HyperLogLog::new(bytes).is_some() => Ok(bytes),
@@ -223,7 +226,7 @@ fn log_of<'a>(value: StringValue<'a>) -> Result<HyperLogLog<'a>, Error> {
     bytes_of(value).and_then(|bytes| HyperLogLog::new(bytes).ok_or(NOT_ONE))
 }
 
-/// Writes a HyperLogLog; the key's expiry stays.
+/// Stores a HyperLogLog at `key`, keeping the key's expiry.
 fn write(keys: &mut Keys, key: &Key, bytes: &[u8]) {
     keys.string_mut(key, bytes.len()).copy_from_slice(bytes);
 }
@@ -261,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn other_values_are_refused() {
+    fn invalid_values_are_rejected() {
         const NOT_ONE: &str = "-WRONGTYPE Key is not a valid HyperLogLog string value.";
         const WRONG_TYPE: &str =
             "-WRONGTYPE Operation against a key holding the wrong kind of value";
@@ -279,7 +282,7 @@ mod tests {
             ("PFDEBUG ENCODING none", "-ERR The specified key does not exist"),
             ("PFADD a x", "1"),
             ("PFDEBUG WHAT a", "-ERR Unknown PFDEBUG subcommand 'WHAT'"),
-            // Its runs cover a part of the registers only.
+            // A corrupt sparse value whose runs cover only some of the registers.
             (r#"SET bad "HYLL\x01\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x80\x05""#, "OK"),
             ("PFCOUNT bad", "-INVALIDOBJ Corrupted HLL object detected"),
             ("PFMERGE a bad", "-INVALIDOBJ Corrupted HLL object detected"),
@@ -287,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_count_that_is_stored_is_an_effect() {
+    fn caching_the_estimate_is_propagated() {
         let mut test = TestShard::with_events("KEA");
         test.check_effects("PFADD a x", &["PFADD a x"]);
         test.check_effects("PFADD a x", &[]);

@@ -1,8 +1,11 @@
-//! Commands that work on keys of any type: DEL, UNLINK, EXISTS, TOUCH, TYPE, RENAME, RENAMENX, COPY, MOVE.
+//! The commands that work on keys of any type: DEL, UNLINK, EXISTS, TOUCH, TYPE, RENAME, RENAMENX,
+//! COPY and MOVE.
 //!
-//! Source: redis.io, "Commands", group generic; replies and events as a running Redis 7 gives them.
-//! Deliberately absent: expiry (`expire`), introspection (`object`), and commands over the whole key space
-//! (KEYS, SCAN, FLUSHALL …), of which a shard answers its part (`crate::keyspace::scan`, `crate::keyspace::flush`).
+//! Source: redis.io, "Commands", group generic. Replies and events match a running Redis 7.
+//!
+//! Expiry is in `expire` and introspection in `object`. For commands on the whole keyspace (KEYS,
+//! SCAN, FLUSHALL …), each worker handles its part in `crate::keyspace::scan` and
+//! `crate::keyspace::flush`.
 
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
@@ -13,17 +16,18 @@ use crate::resp::args::Args;
 use crate::store::{Key, OwnedEntry};
 use crate::text::number;
 
-/// DEL key [key …]
+/// Implements `DEL key [key …]`.
 pub fn del(cx: &mut Cx, args: &Args) -> CommandResult {
     remove_all(cx, args)
 }
 
-/// UNLINK key [key …]
+/// Implements `UNLINK key [key …]`.
 pub fn unlink(cx: &mut Cx, args: &Args) -> CommandResult {
     remove_all(cx, args)
 }
 
-/// A shard frees the memory of a value in either case at once; the two names differ for replicas only.
+/// Implements DEL and UNLINK. Both free memory in the same way, and differ only in the command name
+/// that is propagated.
 fn remove_all(cx: &mut Cx, args: &Args) -> CommandResult {
     let mut removed = 0;
     for name in args.from(1).iter() {
@@ -40,7 +44,7 @@ fn remove_all(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// EXISTS key [key …]: a key that is named twice counts twice.
+/// Implements `EXISTS key [key …]`. A key that is given twice is counted twice.
 pub fn exists(cx: &mut Cx, args: &Args) -> CommandResult {
     let mut found = 0;
     for name in args.from(1).iter() {
@@ -51,7 +55,7 @@ pub fn exists(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// TOUCH key [key …]: renews access times even for a client that said CLIENT NO-TOUCH.
+/// Implements `TOUCH key [key …]`. Updates access times even under CLIENT NO-TOUCH.
 pub fn touch(cx: &mut Cx, args: &Args) -> CommandResult {
     cx.keys.caller.no_touch = false;
     let mut found = 0;
@@ -63,7 +67,7 @@ pub fn touch(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// TYPE key
+/// Implements `TYPE key`.
 pub fn key_type(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let name = cx.keys.inspect(&key).map_or("none", |entry| entry.type_name());
@@ -71,21 +75,22 @@ pub fn key_type(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// RENAME key newkey
+/// Implements `RENAME key newkey`.
 pub fn rename(cx: &mut Cx, args: &Args) -> CommandResult {
     rename_key(cx, args, true)?;
     cx.reply.ok();
     Ok(())
 }
 
-/// RENAMENX key newkey
+/// Implements `RENAMENX key newkey`.
 pub fn renamenx(cx: &mut Cx, args: &Args) -> CommandResult {
     let renamed = rename_key(cx, args, false)?;
     cx.reply.int(renamed.into());
     Ok(())
 }
 
-/// `false`: nothing was done, since the new name is the old one, or is taken and not to be overwritten.
+/// Renames a key. Returns `false` and does nothing if both names are equal, or if the new name
+/// exists and `overwrite` is false.
 fn rename_key(cx: &mut Cx, args: &Args, overwrite: bool) -> Result<bool, Error> {
     let keys = &mut cx.keys;
     let (source, target) = (keys.key(args.at(1)), keys.key(args.at(2)));
@@ -109,7 +114,7 @@ fn rename_key(cx: &mut Cx, args: &Args, overwrite: bool) -> Result<bool, Error> 
     Ok(true)
 }
 
-/// COPY source destination [DB destination-db] [REPLACE]
+/// Implements `COPY source destination [DB destination-db] [REPLACE]`.
 pub fn copy(cx: &mut Cx, args: &Args) -> CommandResult {
     let mut target_database = cx.keys.database;
     let mut replace = false;
@@ -140,7 +145,8 @@ pub fn copy(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// Puts a copy of the entry at `source` where `target` is. `false`: there is no such entry.
+/// Copies the entry at `source` to `target` in `database`. Returns `false` if the source does not
+/// exist.
 fn duplicate(keys: &mut Keys, source: &Key, database: usize, target: &Key) -> bool {
     let access = eviction::first_access(&keys.shard.settings, keys.now);
     let Some(entry) = keys.peek(source).map(|entry| entry.copy_as(target.bytes)) else {
@@ -153,7 +159,7 @@ fn duplicate(keys: &mut Keys, source: &Key, database: usize, target: &Key) -> bo
     true
 }
 
-/// MOVE key db
+/// Implements `MOVE key db`.
 pub fn move_key(cx: &mut Cx, args: &Args) -> CommandResult {
     let keys = &mut cx.keys;
     let target_database = database_argument(keys, args.at(2))?;
@@ -179,13 +185,13 @@ pub fn move_key(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// Puts an entry where `key` is, which counts as a new key even where it replaces one.
+/// Stores `entry` at `key` and emits the `new` event, even if it replaces an existing key.
 fn put_new(keys: &mut Keys, key: &Key, entry: OwnedEntry) {
     keys.put(key, entry);
     keys.notify(key, Classes::NEW, "new");
 }
 
-/// A database number that SELECT could reach.
+/// Parses a database index and checks that the database exists.
 fn database_argument(keys: &Keys, text: &[u8]) -> Result<usize, Error> {
     let number = number::int32(text)?;
     usize::try_from(number)
@@ -211,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn removals_count_what_was_there() {
+    fn del_and_unlink_count_existing_keys() {
         for command in ["DEL", "UNLINK"] {
             let mut test = shard_with(&["SET a 1", "SET b 2"]);
             test.check(&[
@@ -233,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn lookups_count_hits_and_misses_and_announce_misses() {
+    fn lookups_count_hits_and_misses_and_emit_keymiss() {
         let mut test = shard_with(&["SET a 1"]);
         for (line, events, hits, misses) in [
             ("EXISTS a x a", &["keymiss x"][..], 2, 1),
@@ -251,13 +257,13 @@ mod tests {
     }
 
     #[test]
-    fn types_have_names() {
+    fn type_returns_the_type_name() {
         let mut test = shard_with(&["SET a 1"]);
         test.check(&[("TYPE a", "string"), ("TYPE x", "none"), ("EXISTS a a x", "2")]);
     }
 
     #[test]
-    fn touch_renews_access_times_and_other_lookups_by_name_do_not() {
+    fn touch_updates_the_access_time_and_metadata_lookups_do_not() {
         let mut test = shard_with(&["SET a 1"]);
         test.now += 100_000;
         test.check(&[("EXISTS a", "1"), ("TYPE a", "string"), ("TTL a", "-1")]);
@@ -285,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn renamenx_leaves_a_taken_name_alone() {
+    fn renamenx_does_not_overwrite() {
         let mut test = shard_with(&["SET a 1", "SET b 2"]);
         test.check(&[
             ("RENAMENX a b", "0"),
@@ -371,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn watches_of_both_names_are_spoiled() {
+    fn watches_of_modified_keys_are_invalidated() {
         let watcher = |test: &mut TestShard, database: usize, key: &str| {
             let watcher = Watcher(7);
             let key = test.shard.hasher.key(key.as_bytes());

@@ -1,7 +1,8 @@
-//! LCS: the longest common subsequence of two strings, by the textbook table of prefixes.
+//! LCS: the longest common subsequence of two strings, by the textbook dynamic programming
+//! algorithm.
 //!
-//! Which of several longest subsequences is found, and how its matches are cut into ranges, follows Redis:
-//! the walk back from the end prefers to shorten the second string.
+//! Ties between subsequences and the split into match ranges follow Redis: the backtrace from the
+//! end prefers to shorten the second string.
 
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
@@ -43,7 +44,7 @@ impl Options {
     }
 }
 
-/// LCS key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]
+/// Implements `LCS key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]`.
 pub fn lcs(cx: &mut Cx, args: &Args) -> CommandResult {
     let mut read = |index: usize| {
         let key = cx.keys.key(args.at(index));
@@ -58,7 +59,7 @@ pub fn lcs(cx: &mut Cx, args: &Args) -> CommandResult {
     if left.len() >= too_long || right.len() >= too_long {
         return Err(Error::new("ERR String too long for LCS"));
     }
-    // Fits: both lengths are below 2³².
+    // This cannot overflow, because both lengths are below 2³².
     let cells = (left.len() as u64 + 1) * (right.len() as u64 + 1);
     if cells
         .checked_mul(4)
@@ -110,7 +111,7 @@ fn reply_matches(reply: &mut Reply, table: &Table, options: &Options) {
     reply.int(table.len(table.left.len(), table.right.len()).into());
 }
 
-/// A run of equal bytes: where it begins in both strings, and its length.
+/// A run of matching bytes: its start offset in each string, and its length.
 #[derive(Clone, Copy)]
 struct Match {
     left: usize,
@@ -118,7 +119,7 @@ struct Match {
     len: u32,
 }
 
-/// The length of the longest common subsequence of every two prefixes.
+/// The dynamic programming table: the LCS length for every pair of prefixes.
 struct Table<'a> {
     left: &'a [u8],
     right: &'a [u8],
@@ -142,13 +143,14 @@ impl<'a> Table<'a> {
         Table { left, right, lengths }
     }
 
-    /// For the first `left` bytes of the one and the first `right` bytes of the other string.
+    /// Returns the LCS length of the first `left` bytes of the left string and the first `right`
+    /// bytes of the right string.
     fn len(&self, left: usize, right: usize) -> u32 {
         self.lengths[left * (self.right.len() + 1) + right]
     }
 
-    /// Goes through a longest common subsequence from its end: each byte's places, and each run of bytes that
-    /// lie together in both strings.
+    /// Walks one longest common subsequence backwards. Calls `byte` with the offsets of each
+    /// matching byte, and `run` with each run that is contiguous in both strings.
     fn walk(&self, mut byte: impl FnMut(usize, usize), mut run: impl FnMut(Match)) {
         let (mut left, mut right) = (self.left.len(), self.right.len());
         let mut current: Option<Match> = None;
@@ -187,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn the_subsequence_its_length_and_its_places() {
+    fn returns_the_subsequence_its_length_and_its_ranges() {
         example().check(&[
             ("LCS a b", "\"mytext\""),
             ("LCS a b LEN", "6"),
@@ -207,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_options_are_refused() {
+    fn invalid_options_are_rejected() {
         example().check(&[
             ("LCS a b FOO", "-ERR syntax error"),
             ("LCS a b MINMATCHLEN", "-ERR syntax error"),
@@ -220,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_stays_within_the_limit_of_strings() {
+    fn table_size_is_limited_by_proto_max_bulk_len() {
         let mut test = example();
         test.shard.settings.string_bytes_max = 359;
         test.check(&[(

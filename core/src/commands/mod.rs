@@ -1,7 +1,8 @@
-//! What commands do to keys, a family of commands a file.
+//! The handlers of the data commands, with one module per command group.
 //!
-//! A handler takes its arguments, changes keys through `crate::keyspace::keys::Keys`, writes one reply, and hands over
-//! its effect. Which handler a command has is in `crate::command_table::rows`.
+//! A handler parses its arguments, accesses keys through `crate::keyspace::keys::Keys`, writes one
+//! reply, and records the command to propagate. `crate::command_table::rows` maps commands to their
+//! handlers.
 
 #[cfg(test)]
 mod access_clock_tests;
@@ -40,7 +41,7 @@ use crate::keyspace::keys::Keys;
 use crate::store::Key;
 
 impl Command<'_> {
-    /// Whether it may wait for its keys, called like this.
+    /// Returns whether the command can block on its keys, given these arguments.
     #[inline]
     pub fn waits_for_keys(&self) -> bool {
         match self.spec.waits_for {
@@ -54,7 +55,8 @@ impl Command<'_> {
         (1..self.args.len()).any(|at| self.args.is(at, "block"))
     }
 
-    /// Whether the command of a blocked client would now reply, by a look at `key` alone. Changes nothing.
+    /// Returns whether the current value of `key` would let this blocked command reply. Does not
+    /// modify any data.
     pub fn is_ready(&self, keys: &mut Keys, key: &Key) -> bool {
         match self.spec.waits_for {
             WaitsFor::Nothing => false,
@@ -66,7 +68,8 @@ impl Command<'_> {
         }
     }
 
-    /// The command as it blocks: arguments that refer to the present are replaced by what they mean now (`$` of XREAD).
+    /// Returns the command to store while its client is blocked. Arguments that depend on the
+    /// current state, such as `$` in XREAD, are resolved to their current values.
     pub fn settled(&self, keys: &mut Keys) -> OwnedCommand {
         match self.spec.waits_for {
             WaitsFor::Entries => {
@@ -77,7 +80,8 @@ impl Command<'_> {
         }
     }
 
-    /// Whether it may read keys that are not among its arguments: those that patterns of SORT name.
+    /// Returns whether the command can read keys that are not among its arguments, as SORT does
+    /// through its patterns.
     #[inline]
     pub fn has_keys_beside_args(&self) -> bool {
         self.spec.flags.has(Flags::PATTERN_KEYS) && sort::has_patterns(&self.args)

@@ -1,4 +1,5 @@
-//! What LMPOP, ZMPOP and those of them that wait are asked for: `numkeys key [key …] end [COUNT count]`.
+//! Parses the arguments shared by LMPOP, ZMPOP and their blocking variants:
+//! `numkeys key [key …] end [COUNT count]`.
 
 use crate::error::Error;
 use crate::resp::args::Args;
@@ -6,14 +7,15 @@ use crate::text::number;
 use std::ops::Range;
 
 pub struct MultiPop<E> {
-    /// Where the keys begin and end among the arguments.
+    /// The argument positions of the keys.
     pub keys: Range<usize>,
     pub end: E,
     pub count: usize,
 }
 
 impl<E> MultiPop<E> {
-    /// `at`: where the number of keys stands. `end` reads the argument at a position.
+    /// Parses the arguments from `numkeys` at position `at` on. `end` parses the argument at a
+    /// given position as the end to pop from.
     pub fn parse(
         args: &Args,
         at: usize,

@@ -60,7 +60,7 @@ fn aggregate_count_adds_the_weights() {
 }
 
 #[test]
-fn places_are_found_in_a_polygon() {
+fn geosearch_finds_members_in_a_polygon() {
     const TOO_FEW: &str = "-ERR GEOSEARCH BYPOLYGON must have at least 3 vertices";
     let triangle = "BYPOLYGON 3 10 30 20 30 14 45";
     let mut test = TestShard::default();

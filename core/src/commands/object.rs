@@ -1,4 +1,4 @@
-//! Commands that look behind a key: OBJECT ENCODING, FREQ, IDLETIME, REFCOUNT, and MEMORY USAGE.
+//! The key introspection commands: OBJECT ENCODING, FREQ, IDLETIME and REFCOUNT, and MEMORY USAGE.
 //!
 //! Source: redis.io, "Commands", groups generic and server.
 
@@ -9,13 +9,13 @@ use crate::resp::args::Args;
 use crate::store::{EntryRef, StringValue};
 use crate::text::number;
 
-/// What Redis answers for values of which it keeps one copy for all keys.
+/// The reference count that Redis reports for shared objects.
 const SHARED_REFCOUNT: i64 = i32::MAX as i64;
 
-/// Integers from 0 to below this are such values.
+/// Redis shares the integers from 0 up to, but not including, this value.
 const SHARED_INTEGERS: i64 = 10_000;
 
-/// OBJECT ENCODING key
+/// Implements `OBJECT ENCODING key`.
 pub fn encoding(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(2));
     match cx.keys.inspect_quietly(&key).map(|entry| entry.encoding().name()) {
@@ -25,7 +25,7 @@ pub fn encoding(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// OBJECT REFCOUNT key
+/// Implements `OBJECT REFCOUNT key`.
 pub fn refcount(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(2));
     match cx.keys.inspect_quietly(&key).map(|entry| reference_count(&entry)) {
@@ -35,7 +35,8 @@ pub fn refcount(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// How many users a value would have in Redis. Here each has one.
+/// Returns the reference count that Redis would report for the value. This server does not share
+/// values between keys.
 pub fn reference_count(entry: &EntryRef) -> i64 {
     match entry.string() {
         Some(StringValue::Integer(number)) if (0..SHARED_INTEGERS).contains(&number) => {
@@ -45,7 +46,7 @@ pub fn reference_count(entry: &EntryRef) -> i64 {
     }
 }
 
-/// OBJECT IDLETIME key
+/// Implements `OBJECT IDLETIME key`.
 pub fn idletime(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(2));
     let now = cx.keys.now;
@@ -60,7 +61,7 @@ pub fn idletime(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// OBJECT FREQ key
+/// Implements `OBJECT FREQ key`.
 pub fn freq(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(2));
     let Some(access) = cx.keys.inspect_quietly(&key).map(|entry| entry.access()) else {
@@ -75,7 +76,7 @@ pub fn freq(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// MEMORY USAGE key [SAMPLES count]. A string is measured whole, so the number of samples changes nothing.
+/// Implements `MEMORY USAGE key [SAMPLES count]`. SAMPLES is validated but has no effect.
 pub fn memory_usage(cx: &mut Cx, args: &Args) -> CommandResult {
     let mut at = 3;
     while at < args.len() {
@@ -88,7 +89,7 @@ pub fn memory_usage(cx: &mut Cx, args: &Args) -> CommandResult {
         at += 2;
     }
     let key = cx.keys.key(args.at(2));
-    // Looks behind expiry too: what is still there uses memory.
+    // Bypass the expiry check: an expired key uses memory until it is deleted.
     match cx.keys.shard.databases[cx.keys.database].get(&key) {
         None => cx.reply.null(),
         Some(entry) => cx.reply.int((entry.memory_bytes() + size_of::<usize>()) as i64),
@@ -102,7 +103,7 @@ mod tests {
     use crate::keyspace::shard::Policy;
 
     #[test]
-    fn encodings_and_reference_counts_are_those_of_redis() {
+    fn encodings_and_reference_counts_match_redis() {
         let mut test = TestShard::with_events("KEAm");
         test.run("SET int 9999");
         test.run("SET large 10000");
@@ -133,7 +134,7 @@ mod tests {
         let refused = test.run("OBJECT FREQ a");
         assert!(refused.starts_with("-ERR An LFU maxmemory policy is not selected, access"));
         test.shard.settings.maxmemory_policy = Policy::AllKeysLfu;
-        // A new key: a write keeps an existing key's counter.
+        // Recreate the key, because a write keeps an existing key's counter.
         test.run("DEL a");
         test.run("SET a 1");
         test.check(&[("OBJECT FREQ a", "5")]);

@@ -1,11 +1,16 @@
-//! Effects are right if replaying them makes an equal database: random commands run on one shard, what they
-//! hand over as effects runs on another, which is a replica and late, and both must hold the same. On the way,
-//! every key that a command changes must be invalidated.
+//! Property tests that replaying the propagated commands reproduces the database.
 //!
-//! A family of commands joins with a list of templates: lines in which `$k` stands for a key, `$v` a value, `$n`
-//! an integer, `$h` a field of a hash, `$f` a number with a fraction, `$o` a small offset, `$i` an index from either
-//! end, `$b` a bit, `$t` a bit field's type, `$s` and `$ms` a time to live, `$at` and `$atms` a time, `$db` a database,
-//! `$p` a payload of DUMP, `$sid` the id of a stream's entry, `$g` the name of a group or consumer.
+//! Random commands run on a primary. The commands that it propagates run on a replica whose clock
+//! reads a later time, and both must end up with the same data. The tests also check that
+//! client-side caching invalidates every key that a command changes.
+//!
+//! Each command group provides a list of command templates with these placeholders:
+//!
+//! - `$k` key, `$v` value, `$h` hash field, `$db` database, `$p` DUMP payload
+//! - `$n` integer, `$f` floating-point number, `$o` small offset, `$i` index from either end
+//! - `$b` bit, `$t` bit field type
+//! - `$s` and `$ms` time to live, `$at` and `$atms` Unix time
+//! - `$sid` stream entry ID, `$g` group or consumer name
 
 use super::testing::{NOW, TestShard};
 use crate::collections::stream::StreamId;
@@ -92,7 +97,7 @@ pub const KEYS: &[&str] = &[
     "RESTORE $k $atms $p ABSTTL",
 ];
 
-/// From one database to another.
+/// Commands that copy or move a key to another database.
 pub const DATABASES: &[&str] = &["COPY $k $k DB $db REPLACE", "MOVE $k $db"];
 
 pub const HASHES: &[&str] = &[
@@ -203,7 +208,7 @@ pub const PLACES: &[&str] = &[
     "GEORADIUSBYMEMBER $k x$o 1000 km STOREDIST $k",
 ];
 
-/// Without reading what is pending, which counts as a delivery and, as in Redis, is kept from replicas.
+/// Omits reads of pending entries. They count as deliveries but, as in Redis, are not propagated.
 pub const STREAMS: &[&str] = &[
     "XADD $k * $v $v",
     "XADD $k * $v $v $v $v",
@@ -252,7 +257,7 @@ pub const SETS: &[&str] = &[
     "PFMERGE $k $k $k",
 ];
 
-/// A template with its blanks filled in by chance.
+/// Fills in a template's placeholders with values derived from the random `draws`.
 pub fn filled(template: &str, draws: &[u16]) -> String {
     let mut draws = draws.iter().map(|draw| i64::from(*draw)).cycle();
     let words = template.split(' ').map(|word| {
@@ -277,7 +282,7 @@ pub fn filled(template: &str, draws: &[u16]) -> String {
             "b" => (draw % 2).to_string(),
             "t" => format!("{}{}", if draw % 2 == 0 { 'i' } else { 'u' }, draw / 2 % 63 + 1),
             "s" => (draw % 5).to_string(),
-            // No time at all is as frequent as it is special.
+            // Zero is a special case, so generate it often.
             "ms" => (if draw % 8 == 0 { 0 } else { draw % 4000 }).to_string(),
             "at" => (NOW / 1000 + draw % 40 - 5).to_string(),
             "atms" => (NOW + draw % 40_000 - 5000).to_string(),
@@ -286,14 +291,14 @@ pub fn filled(template: &str, draws: &[u16]) -> String {
             "g" => pick(&["one", "two"]),
             "" => "$".to_owned(),
             "p" => payload(draw),
-            other => panic!("no blank is called {other}"),
+            other => panic!("unknown placeholder {other}"),
         };
         format!("{before}{value}")
     });
     words.collect::<Vec<_>>().join(" ")
 }
 
-/// A payload that Redis 7.0, Redis 8 or Valkey 9 may have written.
+/// Returns a DUMP payload with the RDB version of Redis 7.0, Redis 8 or Valkey 9.
 fn payload(draw: i64) -> String {
     let body: &[u8] = [&b"\x00\xc0\x07"[..], b"\x00\x02ab", b"\x00\x00"][draw as usize % 3];
     let payload = dump::sealed(body.to_vec(), [10, 12, 80][draw as usize / 3 % 3]);
@@ -301,7 +306,8 @@ fn payload(draw: i64) -> String {
     format!("\"{}\"", escaped.collect::<String>())
 }
 
-/// A command as its template, what fills it in, the database, and the milliseconds that pass before it.
+/// One test step: a template index, random draws for its placeholders, the database, and the
+/// milliseconds that pass before it.
 pub type Step = (prop::sample::Index, [u16; 6], usize, i64);
 
 pub fn step() -> impl Strategy<Value = Step> {
@@ -309,7 +315,7 @@ pub fn step() -> impl Strategy<Value = Step> {
 }
 
 fn check(templates: &[&[&str]], steps: &[Step]) {
-    // A primary runs effects too: those of its append-only file.
+    // A primary also replays propagated commands, when it loads its AOF.
     for is_replica in [true, false] {
         check_on(is_replica, templates, steps);
     }
@@ -335,10 +341,10 @@ fn check_on(is_replica: bool, templates: &[&[&str]], steps: &[Step]) {
         }
         let effects = primary.take_effects();
         let has_changed = changes(&primary) != before.0;
-        // Fields that HSETEX sets in the past count as expired, though there may have been none to remove.
+        // HSETEX with a past expiry counts its fields as expired, even if none of them existed.
         let has_fields_expired = expired_fields(&primary) != before.1;
         match effects.is_empty() {
-            true => assert!(!has_changed, "{line}: no effects"),
+            true => assert!(!has_changed, "{line}: data changed but nothing was propagated"),
             false => assert!(has_changed || has_fields_expired, "{line}: {effects:?}"),
         }
         replica.now = primary.now + 10_000;
@@ -353,7 +359,7 @@ fn check_on(is_replica: bool, templates: &[&[&str]], steps: &[Step]) {
     }
 }
 
-/// Runs a command while a client caches all keys: it must hear of each one that is different afterwards.
+/// Runs a command while a client tracks all keys, and checks that every changed key is invalidated.
 fn run_cached(test: &mut TestShard, cache: &Cache, line: &str) {
     let state = |test: &TestShard| -> BTreeSet<_> {
         let values = test
@@ -374,7 +380,8 @@ fn run_cached(test: &mut TestShard, cache: &Cache, line: &str) {
     }
 }
 
-/// The consumer groups of all streams, which digests pass over: all but when consumers were seen.
+/// Describes the consumer groups of all streams, which data digests ignore. Omits the times at
+/// which consumers were last seen.
 pub fn groups(test: &TestShard) -> Vec<String> {
     let mut list = Vec::new();
     for (number, database) in test.shard.databases.iter().enumerate() {
@@ -406,36 +413,36 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 500, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn replayed_effects_make_the_same_database(
+    fn replay_reproduces_strings_and_bitmaps(
         steps in prop::collection::vec(step(), 1..80),
     ) {
         check(&[STRINGS, BITS, KEYS, DATABASES], &steps);
     }
 
     #[test]
-    fn replayed_effects_make_the_same_hashes(steps in prop::collection::vec(step(), 1..80)) {
+    fn replay_reproduces_hashes(steps in prop::collection::vec(step(), 1..80)) {
         check(&[HASHES, HASHES, KEYS, DATABASES], &steps);
     }
 
     #[test]
-    fn replayed_effects_on_lists_make_the_same_database(
+    fn replay_reproduces_lists(
         steps in prop::collection::vec(step(), 1..80),
     ) {
         check(&[LISTS, LISTS, KEYS, DATABASES, &["SET $k $v"]], &steps);
     }
 
     #[test]
-    fn replayed_effects_make_the_same_sorted_sets(steps in prop::collection::vec(step(), 1..80)) {
+    fn replay_reproduces_sorted_sets(steps in prop::collection::vec(step(), 1..80)) {
         check(&[SORTED_SETS, PLACES, KEYS, DATABASES], &steps);
     }
 
     #[test]
-    fn replayed_effects_make_the_same_sets(steps in prop::collection::vec(step(), 1..80)) {
+    fn replay_reproduces_sets(steps in prop::collection::vec(step(), 1..80)) {
         check(&[SETS, SETS, KEYS, DATABASES], &steps);
     }
 
     #[test]
-    fn replayed_effects_make_the_same_streams(steps in prop::collection::vec(step(), 1..80)) {
+    fn replay_reproduces_streams(steps in prop::collection::vec(step(), 1..80)) {
         check(&[STREAMS, STREAMS, KEYS, DATABASES], &steps);
     }
 }

@@ -1,6 +1,8 @@
-//! What several sets have in common: intersections, unions and differences, answered, counted or stored.
+//! The set operations: intersection, union and difference, with the result returned, counted or
+//! stored.
 //!
-//! Source of replies, events and effects: redis.io, command reference; checked against redis-server 7.0.15.
+//! Replies, keyspace events and propagated commands follow the redis.io command reference, and were
+//! checked against redis-server 7.0.15.
 
 use super::sets::write_member;
 use crate::collections::Set;
@@ -22,37 +24,37 @@ enum Operation {
     Difference,
 }
 
-/// SINTER key [key ...]
+/// Implements `SINTER key [key ...]`.
 pub fn sinter(cx: &mut Cx, args: &Args) -> CommandResult {
     answer(cx, &args.from(1), Operation::Intersection)
 }
 
-/// SUNION key [key ...]
+/// Implements `SUNION key [key ...]`.
 pub fn sunion(cx: &mut Cx, args: &Args) -> CommandResult {
     answer(cx, &args.from(1), Operation::Union)
 }
 
-/// SDIFF key [key ...]
+/// Implements `SDIFF key [key ...]`.
 pub fn sdiff(cx: &mut Cx, args: &Args) -> CommandResult {
     answer(cx, &args.from(1), Operation::Difference)
 }
 
-/// SINTERSTORE destination key [key ...]
+/// Implements `SINTERSTORE destination key [key ...]`.
 pub fn sinterstore(cx: &mut Cx, args: &Args) -> CommandResult {
     store(cx, args, Operation::Intersection, "sinterstore")
 }
 
-/// SUNIONSTORE destination key [key ...]
+/// Implements `SUNIONSTORE destination key [key ...]`.
 pub fn sunionstore(cx: &mut Cx, args: &Args) -> CommandResult {
     store(cx, args, Operation::Union, "sunionstore")
 }
 
-/// SDIFFSTORE destination key [key ...]
+/// Implements `SDIFFSTORE destination key [key ...]`.
 pub fn sdiffstore(cx: &mut Cx, args: &Args) -> CommandResult {
     store(cx, args, Operation::Difference, "sdiffstore")
 }
 
-/// SINTERCARD numkeys key [key ...] [LIMIT limit]
+/// Implements `SINTERCARD numkeys key [key ...] [LIMIT limit]`.
 pub fn sintercard(cx: &mut Cx, args: &Args) -> CommandResult {
     const COUNT: Error = Error::new("ERR numkeys should be greater than 0");
     const TOO_MANY: Error = Error::new("ERR Number of keys can't be greater than number of args");
@@ -127,7 +129,7 @@ fn store(cx: &mut Cx, args: &Args, operation: Operation, event: &'static str) ->
     Ok(())
 }
 
-/// Puts a set in the place of whatever is at a key; one without members only removes that.
+/// Replaces the value at `key` with `set`. If `set` is empty, only deletes the key.
 fn put(keys: &mut Keys, key: &Key, set: Collection, args: &Args, event: &'static str) {
     let is_empty = SetView::of(set.get()).is_empty();
     let access = keys.access_of_replacement(key);
@@ -145,12 +147,14 @@ fn put(keys: &mut Keys, key: &Key, set: Collection, args: &Args, event: &'static
     }
 }
 
-/// The sets at some keys, `None` where there is none. Error: one is of another type.
+/// Returns the set at each key in `names`, with `None` for a missing key. Fails if a key holds
+/// another type.
 fn read_all<'k, 'n>(
     keys: &'k mut Keys,
     names: impl Iterator<Item = &'n [u8]> + Clone,
 ) -> Result<Vec<Option<SetView<'k>>>, Error> {
-    // First they are looked up as reading demands it, one by one, then all at once.
+    // Two passes: first do the regular read lookups, which need mutable access, then borrow all the
+    // sets at once.
     let mut there = Vec::new();
     for name in names.clone() {
         let key = keys.key(name);
@@ -188,7 +192,8 @@ fn collect(
     if found.is_over_limit() { Err(Error::COLLECTION_FULL) } else { Ok(()) }
 }
 
-/// Calls `f` with each member that all sets have, as long as it returns true. Goes through the smallest.
+/// Calls `f` with each member of the intersection until it returns `false`. Iterates over the
+/// smallest set.
 fn each_in_all<'a>(
     sets: &[Option<SetView<'a>>],
     hasher: &Hasher,
@@ -203,7 +208,7 @@ fn each_in_all<'a>(
     });
 }
 
-/// Calls `f` with each member that only the first set has.
+/// Calls `f` with each member of the first set that is in none of the others.
 fn each_in_first_only<'a>(
     sets: &[Option<SetView<'a>>],
     hasher: &Hasher,
@@ -212,12 +217,13 @@ fn each_in_first_only<'a>(
     let Some((Some(first), others)) = sets.split_first() else { return };
     let mut others: Vec<SetView> = others.iter().copied().flatten().collect();
     let members: usize = others.iter().map(|set| set.len()).sum();
-    // That way copies members of the first set, in an order that may need more space.
+    // `each_not_in_any` copies the members of the first set, in an order that may need more space
+    // than the original.
     let may_copy = !matches!(first, SetView::Large(set) if set.arena_bytes() > USABLE_BYTES / 2);
     if may_copy && first.len() * others.len() > first.len() + members {
         return each_not_in_any(*first, &others, hasher, f);
     }
-    // What the first has is most likely found in the largest.
+    // Check the largest sets first, because they are the most likely to contain a member.
     others.sort_by_key(|set| std::cmp::Reverse(set.len()));
     first.for_each(|member| {
         let mut sought = Sought::new(member, hasher);
@@ -227,7 +233,8 @@ fn each_in_first_only<'a>(
     });
 }
 
-/// As [`each_in_first_only`], at the cost of one look-up for each member of each set.
+/// Like [`each_in_first_only`], but with one lookup per member of each set. This is faster when
+/// there are many small sets.
 fn each_not_in_any<'a>(
     first: SetView<'a>,
     others: &[SetView],

@@ -1,6 +1,8 @@
-//! The commands on one set (and SMOVE, on two). What several sets have in common is in `set_algebra`.
+//! The commands on a single set, and SMOVE. Intersection, union and difference are in
+//! `set_algebra`.
 //!
-//! Source of replies, events and effects: redis.io, command reference; checked against redis-server 7.0.15.
+//! Replies, keyspace events and propagated commands follow the redis.io command reference, and were
+//! checked against redis-server 7.0.15.
 
 use crate::collections::Growth;
 use crate::collections::listpack::Element;
@@ -19,7 +21,7 @@ use crate::values::set::{self, SetView};
 
 const MUST_BE_POSITIVE: Error = Error::new("ERR value is out of range, must be positive");
 
-/// SADD key member [member ...]
+/// Implements `SADD key member [member ...]`.
 pub fn sadd(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let added = add_all(&mut cx.keys, &key, &args.from(2))?;
@@ -31,7 +33,7 @@ pub fn sadd(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// Puts members into a set that may not be there yet, and returns how many are new.
+/// Adds `members` to the set at `key`, creating it if needed. Returns the number of new members.
 #[inline]
 fn add_all(keys: &mut Keys, key: &Key, members: &Args) -> Result<u64, Error> {
     let limits = keys.shard.settings.limits;
@@ -45,7 +47,7 @@ fn add_all(keys: &mut Keys, key: &Key, members: &Args) -> Result<u64, Error> {
     Ok(edited.result as u64)
 }
 
-/// SREM key member [member ...]
+/// Implements `SREM key member [member ...]`.
 pub fn srem(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let members = args.from(2);
@@ -66,7 +68,7 @@ pub fn srem(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// SMOVE source destination member
+/// Implements `SMOVE source destination member`.
 pub fn smove(cx: &mut Cx, args: &Args) -> CommandResult {
     let (source, destination) = (cx.keys.key(args.at(1)), cx.keys.key(args.at(2)));
     let member = args.at(3);
@@ -98,7 +100,7 @@ pub fn smove(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// SCARD key
+/// Implements `SCARD key`.
 pub fn scard(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let found = cx.keys.read_collection(&key, Type::Set)?;
@@ -106,7 +108,7 @@ pub fn scard(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// SISMEMBER key member
+/// Implements `SISMEMBER key member`.
 pub fn sismember(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let hasher = cx.keys.shard.hasher.clone();
@@ -116,7 +118,7 @@ pub fn sismember(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// SMISMEMBER key member [member ...]
+/// Implements `SMISMEMBER key member [member ...]`.
 pub fn smismember(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let hasher = cx.keys.shard.hasher.clone();
@@ -130,7 +132,7 @@ pub fn smismember(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// SMEMBERS key
+/// Implements `SMEMBERS key`.
 pub fn smembers(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let found = cx.keys.read_collection(&key, Type::Set)?.map(SetView::of);
@@ -141,7 +143,7 @@ pub fn smembers(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// SPOP key [count]
+/// Implements `SPOP key [count]`.
 pub fn spop(cx: &mut Cx, args: &Args) -> CommandResult {
     match args.len() {
         2 => spop_one(cx, args),
@@ -216,7 +218,8 @@ fn spop_many(cx: &mut Cx, args: &Args) -> CommandResult {
     })?;
     cx.keys.changed_many(&key, Classes::SET, "spop", count as u64);
     if cx.keys.shard.effects.enabled {
-        /// A replica takes no command that is longer than its `client-query-buffer-limit`.
+        /// Members per propagated SREM. A replica rejects a command that exceeds its
+        /// `client-query-buffer-limit`.
         const MEMBERS_MAX: usize = 1024;
         let first_effect = cx.keys.shard.effects.len();
         for members in chosen.chunks(MEMBERS_MAX) {
@@ -233,7 +236,7 @@ fn spop_many(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// SRANDMEMBER key [count]
+/// Implements `SRANDMEMBER key [count]`.
 pub fn srandmember(cx: &mut Cx, args: &Args) -> CommandResult {
     match args.len() {
         2 => {}
@@ -250,7 +253,8 @@ pub fn srandmember(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// A positive count: so many different members, or all. A negative one: so many, perhaps the same several times.
+/// Implements SRANDMEMBER with a count. A positive count returns up to that many distinct members.
+/// A negative count returns exactly that many, possibly with repeats.
 fn srandmember_many(cx: &mut Cx, args: &Args) -> CommandResult {
     let count = number::integer(args.at(2))?;
     if count == i64::MIN {
@@ -285,7 +289,7 @@ fn srandmember_many(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// SSCAN key cursor [MATCH pattern] [COUNT count]
+/// Implements `SSCAN key cursor [MATCH pattern] [COUNT count]`.
 pub fn sscan(cx: &mut Cx, args: &Args) -> CommandResult {
     let options = ScanOptions::parse(&args.from(1));
     if options.as_ref().is_err_and(|error| *error == Error::INVALID_CURSOR) {
@@ -293,7 +297,7 @@ pub fn sscan(cx: &mut Cx, args: &Args) -> CommandResult {
     }
     let key = cx.keys.key(args.at(1));
     let Some(value) = cx.keys.read_collection(&key, Type::Set)? else {
-        // Options of a scan over nothing are not looked at.
+        // For a missing key, invalid options are ignored.
         cx.reply.array(2);
         cx.reply.bulk_int(0);
         cx.reply.array(0);
@@ -319,7 +323,7 @@ pub fn sscan(cx: &mut Cx, args: &Args) -> CommandResult {
         SetView::Large(set) => {
             set.scan(options.cursor, options.count, |member| visit(Element::Bytes(member)))
         }
-        // What is packed is shown at once.
+        // A set in a compact encoding is returned in one call.
         packed => {
             packed.for_each(visit);
             0

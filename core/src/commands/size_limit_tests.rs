@@ -1,17 +1,18 @@
-//! Every command that grows or builds a set, hash or sorted set respects the size limit, which
-//! these tests lower from 16 GiB.
+//! Tests that every command that grows or builds a set, hash or sorted set respects the collection
+//! size limit. The tests lower the limit from 16 GiB.
 
 use super::testing::TestShard;
 use crate::error::Error;
 
 const LIMIT_BYTES: usize = 256 << 10;
 
-/// The arguments for a range of 1,000-byte members, each between `before` and `after`.
+/// Builds the arguments for a range of 1,000-byte members, each between `before` and `after`.
 fn members(range: std::ops::Range<usize>, before: &str, after: &str) -> String {
     range.map(|number| format!(" {before} {number:x>1000} {after}")).collect()
 }
 
-/// Sets `s1` and `s2`, sorted sets `z1` and `z2`, a hash `h` and places `g`, of 150 KB each.
+/// Creates the sets `s1` and `s2`, the sorted sets `z1` and `z2`, the hash `h` and the geospatial
+/// index `g`, of 150 KB each.
 fn shard() -> TestShard {
     let mut test = TestShard::with_events("KEA");
     test.shard.settings.limits.collection_bytes_max = LIMIT_BYTES;
@@ -68,7 +69,7 @@ fn a_command_that_would_exceed_the_limit_changes_nothing() {
 }
 
 #[test]
-fn a_full_collection_takes_no_member_and_can_shrink() {
+fn full_collection_rejects_additions_but_allows_removals() {
     let mut test = shard();
     test.shard.settings.limits.collection_bytes_max = LIMIT_BYTES / 2;
     let member = members(0..1, "", "");

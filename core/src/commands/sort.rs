@@ -1,10 +1,12 @@
-//! SORT and SORT_RO: the elements of a list, set or sorted set in an order, or what lies at keys that they name.
+//! SORT and SORT_RO: sort the elements of a list, set or sorted set, optionally using values from
+//! other keys.
 //!
-//! A pattern of BY or GET is a key in which `*` stands for the element; behind `->` it names a field of a hash. Those keys
-//! are no arguments, so a command with patterns runs on all blocks.
+//! A BY or GET pattern is a key name in which `*` is replaced with the element. A `->field` suffix
+//! selects a hash field. These keys are not among the arguments, so a command with patterns locks
+//! all stripes.
 //!
-//! Source: redis.io, "SORT"; checked against redis-server 7.0.15, which sorts with a method that leaves equal elements in
-//! no certain order. The effect of STORE is its outcome: elements of a set have an order of their own on each node.
+//! Source: redis.io, "SORT", checked against redis-server 7.0.15, whose sort is not stable. STORE
+//! is propagated as its result, because a set's iteration order differs between nodes.
 
 use crate::collections::listpack::Element;
 use crate::commands::context::Cx;
@@ -20,15 +22,16 @@ use crate::values::set::SetView;
 use crate::values::sorted_set;
 use std::ops::Range;
 
-/// Elements that one effect of STORE pushes at most.
+/// Maximum number of elements per RPUSH when the result of STORE is propagated.
 const ELEMENTS_PER_EFFECT: usize = 4096;
 
-/// SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA] [STORE destination]
+/// Implements `SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA]
+/// [STORE destination]`.
 pub fn sort(cx: &mut Cx, args: &Args) -> CommandResult {
     run(cx, args, true)
 }
 
-/// SORT_RO key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA]
+/// Implements `SORT_RO key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA]`.
 pub fn sort_ro(cx: &mut Cx, args: &Args) -> CommandResult {
     run(cx, args, false)
 }
@@ -65,12 +68,12 @@ pub fn has_patterns(args: &Args) -> bool {
     Options::parse(args, true).is_ok_and(|options| options.patterns().next().is_some())
 }
 
-/// Where an element leads.
+/// A parsed BY or GET pattern, which maps an element to a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pattern<'a> {
-    /// `#`
+    /// `#`: the element itself.
     Element,
-    /// No `*`: nowhere.
+    /// A pattern without `*`, which never yields a value.
     Nothing,
     Key {
         before: &'a [u8],
@@ -86,7 +89,7 @@ impl<'a> Pattern<'a> {
         }
         let Some(star) = memchr::memchr(b'*', text) else { return Pattern::Nothing };
         let (before, rest) = (&text[..star], &text[star + 1..]);
-        // An arrow with nothing behind it belongs to the key.
+        // A trailing `->` without a field name is part of the key name.
         match memchr::memmem::find(rest, b"->").filter(|arrow| arrow + 2 < rest.len()) {
             Some(arrow) => {
                 let (behind, field) = (&rest[..arrow], Some(&rest[arrow + 2..]));
@@ -103,7 +106,8 @@ impl<'a> Pattern<'a> {
         }
     }
 
-    /// What is there for an element. A value of another type is as good as none.
+    /// Returns the value that the pattern yields for `element`. Returns `None` if the key or field
+    /// is missing, or if the key has the wrong type.
     fn look_up(&self, keys: &mut Keys, element: &[u8]) -> Option<Vec<u8>> {
         let (name, field) = match self {
             Pattern::Element => return Some(element.to_vec()),
@@ -126,11 +130,11 @@ impl<'a> Pattern<'a> {
 
 struct Options<'a> {
     by: Option<Pattern<'a>>,
-    /// BY something without `*`: the order stays as it is.
+    /// Whether a BY pattern without `*` was given, which disables sorting.
     is_unsorted: bool,
     gets: Vec<Pattern<'a>>,
     offset: i64,
-    /// Negative: all.
+    /// The LIMIT count. A negative count means no limit.
     count: i64,
     descending: bool,
     alpha: bool,
@@ -165,7 +169,7 @@ impl<'a> Options<'a> {
                     at += 1;
                 }
                 (Some(pattern), _) if args.is(at, "by") => {
-                    // Once said, it stays said.
+                    // A later BY option does not turn sorting back on.
                     options.is_unsorted |= !pattern.contains(&b'*');
                     options.by = Some(Pattern::parse(pattern));
                     at += 1;
@@ -181,13 +185,13 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// Those that lead to keys.
+    /// Returns the patterns in use that read other keys.
     fn patterns(&self) -> impl Iterator<Item = &Pattern<'a>> {
         let by = self.by.iter().filter(|_| !self.is_unsorted);
         by.chain(&self.gets).filter(|pattern| matches!(pattern, Pattern::Key { .. }))
     }
 
-    /// The part of `len` elements that is wanted.
+    /// Returns the index range that LIMIT selects from `len` elements.
     fn range(&self, len: usize) -> Range<usize> {
         let start = usize::try_from(self.offset).unwrap_or(0).min(len);
         let count = usize::try_from(self.count).unwrap_or(usize::MAX);
@@ -195,7 +199,8 @@ impl<'a> Options<'a> {
     }
 }
 
-/// The elements that are wanted, in their order. Error: the key holds something that has none.
+/// Returns the elements at `key`, sorted and limited. Fails if the key is not a list, set or sorted
+/// set, or if a numeric sort meets a non-number.
 fn sorted(keys: &mut Keys, key: &Key, options: &Options) -> Result<Vec<Vec<u8>>, Error> {
     let Some(entry) = keys.read(key) else { return Ok(Vec::new()) };
     let value = entry.value();
@@ -204,7 +209,8 @@ fn sorted(keys: &mut Keys, key: &Key, options: &Options) -> Result<Vec<Vec<u8>>,
         return Ok(unsorted(value, options));
     }
     let mut elements = elements_of(value).ok_or(Error::WRONG_TYPE)?;
-    // A set has no order that is worth storing, or that a script may go by.
+    // A set's iteration order is not deterministic, so sort it anyway if the result is stored or
+    // goes to a script.
     let is_set_ordered = options.is_unsorted && (options.store.is_some() || keys.caller.is_script);
     if !options.is_unsorted || is_set_ordered {
         let by = options.by.filter(|_| !is_set_ordered);
@@ -233,7 +239,8 @@ fn sorted(keys: &mut Keys, key: &Key, options: &Options) -> Result<Vec<Vec<u8>>,
     Ok(elements.split_off(range.start))
 }
 
-/// A part of a list or sorted set as it lies, or from its end.
+/// Returns the LIMIT range of a list or sorted set in its stored order, or in reverse order for
+/// DESC.
 fn unsorted(value: Value, options: &Options) -> Vec<Vec<u8>> {
     let mut elements = Vec::new();
     match value.value_type() {
@@ -262,7 +269,7 @@ fn unsorted(value: Value, options: &Options) -> Vec<Vec<u8>> {
     elements
 }
 
-/// All elements of a list, set or sorted set.
+/// Returns all elements of a list, set or sorted set, or `None` for other types.
 fn elements_of(value: Value) -> Option<Vec<Vec<u8>>> {
     Some(match value.value_type() {
         Type::List => ListRef::of(value).iter().map(Element::to_vec).collect(),
@@ -282,11 +289,11 @@ fn elements_of(value: Value) -> Option<Vec<Vec<u8>>> {
     })
 }
 
-/// What an element is sorted by; one kind in one command.
+/// The sort key of an element. All elements in one command use the same variant.
 enum Weight {
     Itself,
     Number(f64),
-    /// None comes before all.
+    /// A string looked up with BY. `None` sorts first.
     Text(Option<Vec<u8>>),
 }
 
@@ -297,7 +304,7 @@ impl Weight {
     ) -> std::cmp::Ordering {
         match (one, other) {
             (Weight::Number(one), Weight::Number(other)) => {
-                // Zeros of both signs are equal.
+                // Unlike `total_cmp`, this treats -0 and +0 as equal.
                 let order = one.partial_cmp(other).unwrap_or(std::cmp::Ordering::Equal);
                 order.then_with(|| element.cmp(other_element))
             }
@@ -307,7 +314,7 @@ impl Weight {
     }
 }
 
-/// As `strtod` reads it: spaces may stand before it, and nothing is 0.
+/// Parses a number as `strtod` does: leading whitespace is allowed, and the empty string is 0.
 fn number(text: &[u8]) -> Result<f64, Error> {
     if text.is_empty() {
         return Ok(0.0);
@@ -318,14 +325,15 @@ fn number(text: &[u8]) -> Result<f64, Error> {
         .ok_or(Error::new("ERR One or more scores can't be converted into double"))
 }
 
-/// Puts the result in the place of what the destination holds. Returns how many elements it has.
+/// Replaces `destination` with the result as a list, or deletes it if the result is empty. Returns
+/// the number of elements stored.
 fn store(keys: &mut Keys, destination: &[u8], sorted: Vec<Vec<u8>>, gets: &[Pattern]) -> usize {
     let elements = if gets.is_empty() {
         sorted
     } else {
         let mut found = Vec::with_capacity(sorted.len() * gets.len());
         for element in &sorted {
-            // What is not there is stored as nothing.
+            // A missing value is stored as an empty string.
             found.extend(gets.iter().map(|get| get.look_up(keys, element).unwrap_or_default()));
         }
         found
@@ -368,7 +376,7 @@ mod tests {
     const SYNTAX: &str = "-ERR syntax error";
     const NO_NUMBER: &str = "-ERR One or more scores can't be converted into double";
 
-    /// Lines with replies of redis-server 7.0.15.
+    /// The expected replies are from redis-server 7.0.15.
     #[test]
     fn elements_are_sorted_as_in_redis() {
         TestShard::default().check(&[
@@ -405,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn sets_of_both_kinds_have_elements() {
+    fn sets_and_sorted_sets_can_be_sorted() {
         TestShard::default().check(&[
             ("ZADD z 3 a 1 b 2 c", "3"),
             ("SORT z ALPHA", r#"["a" "b" "c"]"#),
@@ -422,9 +430,9 @@ mod tests {
         ]);
     }
 
-    /// Scripts and what is stored are the same wherever they run.
+    /// Scripts and stored results must not depend on a node's set iteration order.
     #[test]
-    fn a_script_gets_a_set_in_an_order_of_its_own() {
+    fn script_gets_set_members_in_deterministic_order() {
         let mut test = TestShard::default();
         test.run("SADD s c b d a e 10 9");
         test.caller.is_script = true;
@@ -435,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns_lead_to_other_keys() {
+    fn patterns_read_other_keys() {
         TestShard::default().check(&[
             ("RPUSH l 3 1 2 10", "4"),
             ("MSET w_1 5 w_2 4 w_3 3 w_10 x", "OK"),
@@ -462,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_stored_is_replicated_as_its_outcome() {
+    fn store_is_propagated_as_its_result() {
         let mut test = TestShard::with_events("KEA");
         test.run("RPUSH l 3 1 2");
         test.check_effects("SORT l", &[]);
@@ -475,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_beside_the_arguments_are_known_beforehand() {
+    fn key_patterns_are_detected_before_execution() {
         let has_some = |line: &str| {
             let args = OwnedArgs::new(words(line).iter().map(Vec::as_slice));
             has_patterns(&args.args())

@@ -1,4 +1,4 @@
-//! The options of SET and GETEX, and the times at which they let keys expire.
+//! Parses the options of SET and GETEX, including their expiry times.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -7,7 +7,7 @@ use crate::resp::args::Args;
 use crate::store::StringValue;
 use crate::text::number::integer;
 
-/// How an expiry time is given.
+/// The unit of an expiry option, and whether it is relative or absolute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Time {
     /// EX
@@ -32,8 +32,8 @@ impl Time {
     }
 }
 
-/// Milliseconds since the Unix epoch of the time that `text` gives. Errors: no integer; not positive or too
-/// large for milliseconds in 63 bits, in the name of `command`.
+/// Parses an expiry argument and returns the Unix time in milliseconds. Fails if it is not an
+/// integer, is not positive, or overflows an `i64`. `command` is the name for the error message.
 pub fn deadline(text: &[u8], time: Time, now: i64, command: &str) -> Result<i64, Error> {
     let number = integer(text)?;
     let milliseconds = match time {
@@ -52,7 +52,8 @@ pub fn deadline(text: &[u8], time: Time, now: i64, command: &str) -> Result<i64,
     }
 }
 
-/// An expiry option, its number not yet read: a wrong one is an error of lower rank than a wrong syntax.
+/// An expiry option with its number still unparsed, because syntax errors take precedence over an
+/// invalid number.
 #[derive(Clone, Copy, Debug)]
 pub struct TimeOption<'a> {
     time: Time,
@@ -65,8 +66,8 @@ impl TimeOption<'_> {
     }
 }
 
-/// Takes an expiry option and its number off `words`. The same option again replaces the first, another one
-/// is a contradiction.
+/// Parses the expiry option `word` and consumes its number from `words`. Repeating the `earlier`
+/// option overrides it. A different expiry option is a syntax error.
 fn take_time<'a>(
     word: &[u8],
     words: &mut impl Iterator<Item = &'a [u8]>,
@@ -129,7 +130,7 @@ pub struct SetOptions<'a> {
     pub only_absent: bool,
     /// XX
     pub only_present: bool,
-    /// With its operand.
+    /// The IFEQ, IFNE, IFDEQ or IFDNE condition, with its operand.
     pub comparison: Option<(Comparison, &'a [u8])>,
     pub get: bool,
     pub keep_ttl: bool,
@@ -137,7 +138,7 @@ pub struct SetOptions<'a> {
 }
 
 impl<'a> SetOptions<'a> {
-    /// The options of `SET key value …`, which are all that `args` holds.
+    /// Parses the options of SET. `args` contains only the options, without the key and value.
     pub fn parse(args: &Args<'a>) -> Result<Self, Error> {
         let mut options = SetOptions::default();
         let mut words = args.iter();
@@ -174,7 +175,7 @@ pub struct GetexOptions<'a> {
 }
 
 impl<'a> GetexOptions<'a> {
-    /// The options of `GETEX key …`.
+    /// Parses the options of GETEX. `args` is the whole command.
     pub fn parse(args: &Args<'a>) -> Result<Self, Error> {
         let mut options = GetexOptions::default();
         let mut words = args.from(2).iter();

@@ -1,4 +1,4 @@
-//! Commands on parts of strings: GETRANGE, SETRANGE, APPEND.
+//! The commands on parts of strings: GETRANGE, SETRANGE and APPEND.
 
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
@@ -8,7 +8,8 @@ use crate::store::Expiry;
 use crate::text::number::integer;
 use std::ops::Range;
 
-/// GETRANGE key start end, and SUBSTR, its old name. Both ends are included; negative ones count from the end.
+/// Implements `GETRANGE key start end` and its old name, SUBSTR. Both offsets are inclusive, and
+/// negative offsets count from the end.
 pub fn getrange(cx: &mut Cx, args: &Args) -> CommandResult {
     let (start, end) = (integer(args.at(2))?, integer(args.at(3))?);
     let key = cx.keys.key(args.at(1));
@@ -21,14 +22,16 @@ pub fn getrange(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// What `start` to `end`, included, is of something `len` long; negative numbers count from its end. An empty
-/// range comes out as 0..0.
+/// Converts the inclusive `start` and `end` to an index range clamped to `len`. Negative values
+/// count from the end. An empty range is returned as `0..0`.
 pub(super) fn included(start: i64, end: i64, len: usize) -> Range<usize> {
-    // Cut to the beginning of the string, such ends would meet there.
+    // Check for reversed negative bounds first, because clamping both to 0 would select one
+    // element.
     if start < 0 && end < 0 && start > end { 0..0 } else { included_if_crossed(start, end, len) }
 }
 
-/// As [`included`], but of ends that cross and both lie before the beginning the first element is left.
+/// Like [`included`], except that reversed bounds that both clamp to index 0 select the first
+/// element.
 pub(super) fn included_if_crossed(start: i64, end: i64, len: usize) -> Range<usize> {
     let from_end = |index: i64| {
         let index = if index < 0 { index.saturating_add(len as i64) } else { index };
@@ -38,7 +41,7 @@ pub(super) fn included_if_crossed(start: i64, end: i64, len: usize) -> Range<usi
     if start >= end { 0..0 } else { start..end }
 }
 
-/// SETRANGE key offset value
+/// Implements `SETRANGE key offset value`.
 pub fn setrange(cx: &mut Cx, args: &Args) -> CommandResult {
     let offset = integer(args.at(2))?;
     let offset = usize::try_from(offset).map_err(|_| Error::new("ERR offset is out of range"))?;
@@ -59,7 +62,7 @@ pub fn setrange(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// APPEND key value
+/// Implements `APPEND key value`.
 pub fn append(cx: &mut Cx, args: &Args) -> CommandResult {
     let value = args.at(2);
     let key = cx.keys.key(args.at(1));
@@ -81,7 +84,7 @@ pub fn append(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// Whether a string may grow to `len` and `more` bytes.
+/// Checks that a string of `len + more` bytes is within the size limit.
 fn check_length(cx: &Cx, len: usize, more: usize) -> CommandResult {
     match len.checked_add(more) {
         Some(sum) if sum <= cx.keys.string_bytes_max() => Ok(()),
@@ -164,13 +167,13 @@ mod tests {
             ("SETBIT k 39 1", "0"),
             ("SETBIT k 40 1", "-ERR bit offset is not an integer or out of range"),
         ]);
-        // What a primary allowed stands.
+        // Commands from the primary are exempt from the limit.
         test.caller = Caller { is_primary: true, ..Caller::default() };
         test.check(&[("APPEND k x", "6")]);
     }
 
     #[test]
-    fn a_changed_part_is_replicated_as_it_came() {
+    fn append_and_setrange_are_propagated_verbatim() {
         let mut test = TestShard::default();
         test.check_effects("APPEND k ab", &["APPEND k ab"]);
         test.check_effects("SETRANGE k 1 x", &["SETRANGE k 1 x"]);

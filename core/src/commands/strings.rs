@@ -1,6 +1,7 @@
-//! Commands that read and write whole strings: GET and SET with their kin, MGET and MSET.
+//! The commands that read and write whole strings: GET, SET, their variants, MGET and MSET.
 //!
-//! Source of replies, events and effects: redis.io, command reference; checked against redis-server 7.0.15.
+//! Replies, keyspace events and propagated commands follow the redis.io command reference, and were
+//! checked against redis-server 7.0.15.
 
 use super::string_options::{Comparison, GetexOptions, SetOptions, Time, deadline};
 use crate::commands::context::Cx;
@@ -11,15 +12,17 @@ use crate::resp::args::Args;
 use crate::store::{Expiry, Key, StringValue};
 use crate::text::number::parse_integer;
 
-/// GET key
+/// Implements `GET key`.
 pub fn get(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     reply_current(cx, &key)?;
     Ok(())
 }
 
-/// SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET]
-/// [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]
+/// Implements `SET key value [condition] [GET] [expiry]`.
+///
+/// - The condition is `NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest`.
+/// - The expiry is `EX s | PX ms | EXAT s | PXAT ms | KEEPTTL`.
 pub fn set(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     if args.len() == 3 {
@@ -72,15 +75,15 @@ fn set_until(cx: &mut Cx, key: &Key, value: &[u8], expire_at: Option<i64>, keep_
     }
 }
 
-/// Sets a value that does not expire; the effect is a bare SET.
+/// Sets a value without an expiry, and propagates a plain SET.
 fn set_plain(cx: &mut Cx, key: &Key, value: &[u8]) {
     cx.keys.set(key, value, Expiry::Clear);
     cx.keys.changed(key, Classes::STRING, "set");
     cx.keys.effect(&[b"SET", key.bytes, value]);
 }
 
-/// Sets a value that expires. A time in the past is no exception: the key is there, and expires when it is next
-/// looked at.
+/// Sets a value that expires at `expire_at`, in Unix milliseconds. The key is stored even if that
+/// time is in the past, and then expires on its next access.
 fn set_expiring(cx: &mut Cx, key: &Key, value: &[u8], expire_at: i64) {
     cx.keys.set(key, value, Expiry::At(expire_at));
     cx.keys.changed(key, Classes::STRING, "set");
@@ -90,7 +93,7 @@ fn set_expiring(cx: &mut Cx, key: &Key, value: &[u8], expire_at: i64) {
     cx.keys.effect(&[b"SET", key.bytes, value, b"PXAT", digits]);
 }
 
-/// SETNX key value
+/// Implements `SETNX key value`.
 pub fn setnx(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let absent = cx.keys.write(&key).is_none();
@@ -101,13 +104,13 @@ pub fn setnx(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// SETEX key seconds value
+/// Implements `SETEX key seconds value`.
 pub fn setex(cx: &mut Cx, args: &Args) -> CommandResult {
     let expire_at = deadline(args.at(2), Time::InSeconds, cx.keys.now, "setex")?;
     set_for_a_time(cx, args, expire_at)
 }
 
-/// PSETEX key milliseconds value
+/// Implements `PSETEX key milliseconds value`.
 pub fn psetex(cx: &mut Cx, args: &Args) -> CommandResult {
     let expire_at = deadline(args.at(2), Time::InMilliseconds, cx.keys.now, "psetex")?;
     set_for_a_time(cx, args, expire_at)
@@ -120,7 +123,7 @@ fn set_for_a_time(cx: &mut Cx, args: &Args, expire_at: i64) -> CommandResult {
     Ok(())
 }
 
-/// GETSET key value
+/// Implements `GETSET key value`.
 pub fn getset(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     reply_current(cx, &key)?;
@@ -128,7 +131,7 @@ pub fn getset(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// GETDEL key
+/// Implements `GETDEL key`.
 pub fn getdel(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     if reply_current(cx, &key)? {
@@ -139,12 +142,12 @@ pub fn getdel(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]
+/// Implements `GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]`.
 pub fn getex(cx: &mut Cx, args: &Args) -> CommandResult {
     let options = GetexOptions::parse(args)?;
     let key = cx.keys.key(args.at(1));
     let now = cx.keys.now;
-    // A missing key and a wrong type come before a wrong time.
+    // The key's existence and type are checked before the expiry time is parsed.
     let Some(value) = cx.keys.read_string(&key)? else {
         cx.reply.null();
         return Ok(());
@@ -155,7 +158,7 @@ pub fn getex(cx: &mut Cx, args: &Args) -> CommandResult {
     };
     reply_value(&mut cx.reply, value);
     match expire_at {
-        // Only an absolute time can be past.
+        // Only an absolute time can be in the past.
         Some(at) if cx.keys.is_past(at) => {
             let lazy = cx.keys.shard.settings.lazyfree_lazy_expire;
             cx.keys.remove(&key);
@@ -182,7 +185,7 @@ pub fn getex(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// STRLEN key
+/// Implements `STRLEN key`.
 pub fn strlen(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let bytes = cx.keys.read_string(&key)?.map_or(0, |value| value.len());
@@ -190,7 +193,7 @@ pub fn strlen(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// MGET key [key …]. A key of another type is as good as absent.
+/// Implements `MGET key [key …]`. A key of another type yields null.
 pub fn mget(cx: &mut Cx, args: &Args) -> CommandResult {
     cx.reply.array(args.len() - 1);
     for name in args.from(1).iter() {
@@ -203,7 +206,7 @@ pub fn mget(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// MSET key value [key value …]
+/// Implements `MSET key value [key value …]`.
 pub fn mset(cx: &mut Cx, args: &Args) -> CommandResult {
     if args.len().is_multiple_of(2) {
         return Err(Error::arity("mset"));
@@ -213,7 +216,7 @@ pub fn mset(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// MSETNX key value [key value …]: all of them or, if one of the keys is there, none.
+/// Implements `MSETNX key value [key value …]`. Sets all keys, or none if any of them exists.
 pub fn msetnx(cx: &mut Cx, args: &Args) -> CommandResult {
     if args.len().is_multiple_of(2) {
         return Err(Error::arity("msetnx"));
@@ -230,8 +233,10 @@ pub fn msetnx(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// MSETEX numkeys key value [key value …] [NX | XX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]: all of them or, if the
-/// condition does not hold for each key, none. The effects are a SET for each, which older replicas know too.
+/// Implements `MSETEX numkeys key value [key value …] [NX | XX] [expiry]`, with the expiry options
+/// of SET. Sets all keys, or none if the condition fails for any of them.
+///
+/// It is propagated as one SET per key, which older replicas also understand.
 pub fn msetex(cx: &mut Cx, args: &Args) -> CommandResult {
     const BAD_COUNT: Error = Error::new("ERR invalid numkeys value or out of range");
     let count = parse_integer(args.at(1)).and_then(|count| i32::try_from(count).ok());
@@ -251,7 +256,7 @@ pub fn msetex(cx: &mut Cx, args: &Args) -> CommandResult {
     let pairs = (2..end).step_by(2);
     for at in pairs.clone() {
         let key = cx.keys.key(args.at(at));
-        // The write below counts the use.
+        // Use `peek`, because the write below counts the access.
         let exists = cx.keys.peek(&key).is_some();
         if options.only_absent && exists || options.only_present && !exists {
             cx.reply.int(0);
@@ -268,7 +273,7 @@ pub fn msetex(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// DELIFEQ key value
+/// Implements `DELIFEQ key value`.
 pub fn delifeq(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let holds = Comparison::Equal.holds(cx.keys.read_string(&key)?, args.at(2))?;
@@ -290,7 +295,7 @@ fn set_pairs(cx: &mut Cx, args: &Args) {
     cx.keys.effect_verbatim(args);
 }
 
-/// Replies with the string at `key`, or with null; says whether it was there.
+/// Replies with the string at `key`, or with null. Returns whether the key exists.
 #[inline]
 fn reply_current(cx: &mut Cx, key: &Key) -> Result<bool, Error> {
     match cx.keys.read_string(key)? {
@@ -328,7 +333,7 @@ mod tests {
     const BAD_TIME: &str = "-ERR invalid expire time in 'set' command";
 
     #[test]
-    fn what_is_set_is_got() {
+    fn set_and_get_round_trip() {
         check(&[
             ("GET k", "nil"),
             ("SET k v", "OK"),
@@ -360,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_can_be_a_condition() {
+    fn ifeq_and_delifeq_compare_the_value() {
         check(&[
             ("SET k v IFEQ v", "nil"),
             ("SET k 1", "OK"),
@@ -379,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn several_are_set_for_a_time_or_none() {
+    fn msetex_sets_all_keys_or_none() {
         const BAD_COUNT: &str = "-ERR invalid numkeys value or out of range";
         check(&[
             ("MSETEX 2 a 1 b 2 XX", "0"),
@@ -402,9 +407,10 @@ mod tests {
         ]);
     }
 
-    /// A replica could be seen with some of the keys set and others not.
+    /// Regression: the SETs propagated for one MSETEX must be atomic, so that a replica never
+    /// exposes only some of the keys.
     #[test]
-    fn the_effects_of_setting_several_belong_together() {
+    fn msetex_is_propagated_atomically() {
         let mut test = TestShard::with_events("KEA");
         test.run("SET z 0");
         test.run("MSETEX 2 a 1 b 2 PX 5");
@@ -420,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn set_refuses_options_that_contradict_each_other() {
+    fn set_rejects_conflicting_options() {
         for options in [
             "NX XX",
             "XX NX",
@@ -439,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn times_must_be_positive_and_fit() {
+    fn expiry_must_be_positive_and_in_range() {
         for (options, error) in [
             ("EX 0", BAD_TIME),
             ("EX -1", BAD_TIME),
@@ -465,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_gone_after_their_time() {
+    fn values_expire_after_their_ttl() {
         let mut test = TestShard::default();
         for line in ["SET a v EX 1", "SET b v PX 1000", "SETEX c 1 v", "PSETEX d 1000 v"] {
             test.run(line);
@@ -483,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn getex_changes_the_time() {
+    fn getex_changes_the_expiry() {
         let mut test = TestShard::default();
         test.check(&[
             ("GETEX k EX 5", "nil"),
@@ -501,7 +507,7 @@ mod tests {
     }
 
     #[test]
-    fn getset_and_getdel_answer_what_was_there() {
+    fn getset_and_getdel_return_the_old_value() {
         check(&[
             ("GETSET k v", "nil"),
             ("GETSET k w", "\"v\""),
@@ -514,7 +520,7 @@ mod tests {
     }
 
     #[test]
-    fn many_keys_at_once() {
+    fn mset_msetnx_and_mget_handle_multiple_keys() {
         check(&[
             ("MSET a 1 b two", "OK"),
             ("MGET a b c", r#"["1" "two" nil]"#),
@@ -528,13 +534,13 @@ mod tests {
     }
 
     #[test]
-    fn null_is_of_the_protocol() {
+    fn missing_values_are_null_in_resp3() {
         let mut test = TestShard { protocol: Protocol::Resp3, ..TestShard::default() };
         test.check(&[("GET k", "nil"), ("MGET k", "[nil]"), ("SET k v XX", "nil")]);
     }
 
     #[test]
-    fn effects_set_plain_values_with_absolute_times() {
+    fn writes_propagate_without_conditions_and_with_absolute_times() {
         let mut test = TestShard::default();
         let at = |ms: i64| format!("SET k v PXAT {}", NOW + ms);
         test.check_effects("SET k v", &["SET k v"]);
@@ -564,7 +570,7 @@ mod tests {
     }
 
     #[test]
-    fn events_come_in_the_order_of_redis() {
+    fn event_order_matches_redis() {
         let mut test = TestShard::with_events("KEAnm");
         test.check_events("GET k", &["keymiss k"]);
         test.check_events("SET k v", &["new k", "set k"]);

@@ -1,7 +1,8 @@
-//! What the tests of commands share: a shard that runs lines of text as commands, and replies as text.
+//! A harness for command tests: runs lines of text as commands and renders the replies as text.
 //!
-//! A line is words between spaces; a word in double quotes may hold spaces and the escapes `\xHH`, `\"`, `\\`.
-//! A reply is `OK`, `-ERR …`, `7`, `"bulk"`, `nil`, `[1 2]`, `{"key" 1}`.
+//! Arguments are separated by spaces. An argument in double quotes can contain spaces and the
+//! escapes `\xHH`, `\"` and `\\`. Replies are rendered as `OK`, `-ERR …`, `7`, `"bulk"`, `nil`,
+//! `[1 2]` or `{"key" 1}`.
 
 use crate::command_table::{Command, Handler};
 use crate::commands::context::Cx;
@@ -18,7 +19,7 @@ use std::fmt::Write;
 
 pub const NOW: i64 = 1_700_000_000_000;
 
-/// A shard with four databases, and who talks to it.
+/// A keyspace with four databases, together with the state of a test client and its clock.
 pub struct TestShard {
     pub shard: Shard,
     pub database: usize,
@@ -42,7 +43,7 @@ impl Default for TestShard {
 }
 
 impl TestShard {
-    /// A shard that publishes these classes of keyspace events.
+    /// Creates a harness with the keyspace event classes in `letters` enabled.
     pub fn with_events(letters: &str) -> Self {
         let mut test = TestShard::default();
         test.shard.settings.notify = Classes::parse(letters).expect("classes");
@@ -67,14 +68,14 @@ impl TestShard {
         let mut cx = Cx::new(keys, Reply::new(&mut out, self.protocol));
         let outcome = Command::of(args.args()).and_then(|command| match command.spec.handler {
             Handler::Keys(function) => function(&mut cx, &command.args),
-            other => Err(Error::text(format!("ERR {other:?} does not run on a shard"))),
+            other => Err(Error::text(format!("ERR {other:?} is not a data command"))),
         });
-        // As in a transaction.
+        // Tests cannot block, so reply as inside a transaction.
         if let Some(wait) = cx.wait {
             wait.timeout_reply.write(&mut cx.reply);
         }
         if let Err(error) = outcome {
-            assert!(out.is_empty(), "{:?} was answered before the error", words_as_text(words));
+            assert!(out.is_empty(), "{:?} replied before failing", words_as_text(words));
             Reply::new(&mut out, self.protocol).error(&error);
         }
         reply_as_text(&out)
@@ -88,7 +89,7 @@ impl TestShard {
         }
     }
 
-    /// Runs a line and compares its effects, each as a line.
+    /// Runs `line` and checks the commands that it propagates, each given as a line.
     #[track_caller]
     pub fn check_effects(&mut self, line: &str, effects: &[&str]) {
         self.shard.effects.clear();
@@ -98,7 +99,7 @@ impl TestShard {
         assert_eq!(found, effects, "{line}");
     }
 
-    /// Runs a line and compares its events, each as `event key`.
+    /// Runs `line` and checks its keyspace events, each given as `event key`.
     #[track_caller]
     pub fn check_events(&mut self, line: &str, events: &[&str]) {
         self.shard.events.list.clear();
@@ -110,7 +111,7 @@ impl TestShard {
         assert_eq!(found, events, "{line}");
     }
 
-    /// The effects since they were last taken: database and words.
+    /// Removes and returns the commands propagated so far, each as its database and arguments.
     pub fn take_effects(&mut self) -> Vec<(usize, Vec<Vec<u8>>)> {
         let taken = self.shard.effects.iter().map(|(db, command)| (db, effect_words(command)));
         let taken = taken.collect();
@@ -118,7 +119,7 @@ impl TestShard {
         taken
     }
 
-    /// Every entry of every database in order, those past their time too.
+    /// Returns the entries of all databases, sorted, including expired ones.
     pub fn contents(&self) -> Vec<Content> {
         let mut contents = Vec::new();
         for (number, database) in self.shard.databases.iter().enumerate() {
@@ -136,7 +137,8 @@ impl TestShard {
     }
 }
 
-/// A string as it is, a collection as its digest, with the times of a hash's fields.
+/// Returns a comparable form of a value: a string's bytes or a collection's digest. For a hash, it
+/// includes the field expiry times.
 fn value_as_bytes(entry: &EntryRef) -> Vec<u8> {
     if let Some(hash) = HashView::whole(entry.value()) {
         let mut fields = Vec::new();
@@ -161,7 +163,7 @@ pub struct Content {
     pub expire_at: Option<i64>,
 }
 
-/// The words of a line.
+/// Splits a line into arguments, handling quotes and escapes.
 pub fn words(line: &str) -> Vec<Vec<u8>> {
     let mut words = Vec::new();
     let mut bytes = line.bytes().peekable();
@@ -202,7 +204,7 @@ pub fn words_as_text<W: AsRef<[u8]>>(words: &[W]) -> String {
     words.join(" ")
 }
 
-/// The words of an effect, which is an array of bulk strings.
+/// Parses a propagated command, a RESP array of bulk strings, into its arguments.
 fn effect_words(command: &[u8]) -> Vec<Vec<u8>> {
     let mut rest = command;
     let (_, count) = head(&mut rest);
@@ -231,7 +233,7 @@ fn element(rest: &mut &[u8], text: &mut String) {
         b'$' | b'*' if line == "-1" => text.push_str("nil"),
         b'$' | b'=' => {
             let bytes = bulk(rest, line);
-            write!(text, "\"{}\"", bytes.escape_ascii()).expect("a String takes all");
+            write!(text, "\"{}\"", bytes.escape_ascii()).expect("writing to a String cannot fail");
         }
         b'*' | b'~' | b'>' | b'%' => {
             let count: usize = line.parse().expect("count");
@@ -245,11 +247,11 @@ fn element(rest: &mut &[u8], text: &mut String) {
             }
             text.push(close);
         }
-        other => panic!("no type of reply: {}", other.escape_ascii()),
+        other => panic!("invalid RESP type byte: {}", other.escape_ascii()),
     }
 }
 
-/// A line's first byte and the text behind it.
+/// Consumes one RESP line. Returns its type byte and the text after it.
 fn head(rest: &mut &[u8]) -> (u8, String) {
     let end = memchr::memchr(b'\r', rest).expect("end of line");
     let line = &rest[..end];

@@ -1,8 +1,10 @@
-//! Checks and converts arguments of library functions, with the error messages and conversions of Lua's own functions.
+//! Checks and converts the arguments of library functions, with the same conversions and error
+//! messages as Lua's built-in functions.
 
 use crate::lua::{Kind, Raise, Stack};
 
-/// An argument is not what it should be. Lua's own functions name themselves as their caller does.
+/// Builds the "bad argument" error for argument `at`. As in Lua, the message uses the name by which
+/// the function was called.
 pub fn refused(stack: &Stack, at: i32, what: impl AsRef<[u8]>) -> Raise {
     let (name, is_method) = stack.called_as().unwrap_or((b"?".to_vec(), false));
     let place = match at - i32::from(is_method) {
@@ -16,12 +18,13 @@ fn expected(stack: &Stack, at: i32, kind: &str) -> Raise {
     refused(stack, at, format!("{kind} expected, got {}", stack.kind_name(at)))
 }
 
-/// A number, or a string that spells one.
+/// Returns argument `at` as a number. Numeric strings are converted.
 pub fn number(stack: &Stack, at: i32) -> Result<f64, Raise> {
     stack.number(at).ok_or_else(|| expected(stack, at, "number"))
 }
 
-/// The same without its fraction. `as i32` gives what Lua's functions take for a small one.
+/// Returns argument `at` truncated to an integer. Cast the result with `as i32` to match Lua
+/// functions that take a C `int`.
 pub fn integer(stack: &Stack, at: i32) -> Result<i64, Raise> {
     number(stack, at).map(truncated)
 }
@@ -33,7 +36,7 @@ pub fn integer_or(stack: &Stack, at: i32, default: i64) -> Result<i64, Raise> {
     }
 }
 
-/// Makes sure of a string at `at`, where a number becomes its text.
+/// Checks that argument `at` is a string. A number is converted to a string in place.
 pub fn text(stack: &mut Stack, at: i32) -> Result<(), Raise> {
     match stack.kind(at) {
         Kind::String => Ok(()),
@@ -47,7 +50,8 @@ pub fn text(stack: &mut Stack, at: i32) -> Result<(), Raise> {
     }
 }
 
-/// As x86-64 converts: what is too large, either way, and what is no number become the lowest integer.
+/// Truncates to an integer as x86-64 does: NaN and values out of range in either direction become
+/// `i64::MIN`.
 pub fn truncated(number: f64) -> i64 {
     const LIMIT: f64 = (1_u64 << 63) as f64;
     if (-LIMIT..LIMIT).contains(&number) { number as i64 } else { i64::MIN }
@@ -70,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn functions_are_named_as_their_caller_does() {
+    fn errors_use_the_name_the_function_was_called_by() {
         let what = "number expected, got";
         check(
             "ours.half()",

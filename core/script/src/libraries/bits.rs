@@ -1,6 +1,6 @@
-//! `bit`: operations on the bits of numbers, as 32 bits with a sign.
+//! The `bit` library: bitwise operations on signed 32-bit integers.
 //!
-//! Behaviour as that of Lua BitOp 1.0.2, which Redis has.
+//! Matches the behaviour of Lua BitOp 1.0.2, which Redis bundles.
 
 use super::arguments::number;
 use crate::lua::{Kind, Raise, Results, Stack};
@@ -23,9 +23,11 @@ pub fn push(stack: &mut Stack) {
     stack.set_function(-1, "tohex", tohex);
 }
 
-/// The low bits of a number, rounded to the nearest integer, of two to the even one.
+/// Returns the low 32 bits of argument `at`, after rounding it to the nearest integer (ties to
+/// even).
 fn bits(stack: &Stack, at: i32) -> Result<u32, Raise> {
-    /// So large that a double has no room for a fraction beside it, and its lowest bits are those of the integer.
+    /// Adding this value leaves no mantissa bits for a fraction, so the low bits of the sum are
+    /// those of the rounded integer.
     const SHIFT: f64 = (3_u64 << 51) as f64;
     Ok((number(stack, at)? + SHIFT).to_bits() as u32)
 }
@@ -42,20 +44,21 @@ fn change(stack: &mut Stack, change: fn(u32) -> u32) -> Results {
 
 fn join(stack: &mut Stack, join: fn(u32, u32) -> u32) -> Results {
     let mut joined = bits(stack, 1)?;
-    // From behind: of several wrong arguments the last is named.
+    // Iterate in reverse, so that the error names the last invalid argument.
     for at in (2..=stack.top()).rev() {
         joined = join(joined, bits(stack, at)?);
     }
     push_bits(stack, joined)
 }
 
-/// By the low five bits of the second argument.
+/// Shifts or rotates the first argument by the low five bits of the second.
 fn shift(stack: &mut Stack, shift: fn(u32, u32) -> u32) -> Results {
     let (value, by) = (bits(stack, 1)?, bits(stack, 2)? & 31);
     push_bits(stack, shift(value, by))
 }
 
-/// The second argument says how many digits, below zero in capitals.
+/// Implements `bit.tohex`. The second argument is the number of digits. A negative count selects
+/// upper case.
 fn tohex(stack: &mut Stack) -> Results {
     let value = bits(stack, 1)?;
     let digits = if stack.kind(2) == Kind::None { 8 } else { bits(stack, 2)? as i32 };
@@ -73,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_become_32_bits_with_a_sign() {
+    fn numbers_convert_to_signed_32_bit_integers() {
         check("return bit.tobit(0xffffffff)", "-1");
         check("return bit.tobit(2^40 + 7.5)", "8");
         check("return bit.tobit(2.5)", "2");
@@ -83,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn bits_are_joined_and_moved() {
+    fn bitwise_operations_shifts_and_rotations() {
         check("return bit.band(15, '9', 3)", "1");
         check("return bit.bor(1, 2, 4)", "7");
         check("return bit.bxor(1, 3)", "2");
@@ -97,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn hexadecimal_has_as_many_digits_as_asked_for() {
+    fn tohex_returns_the_requested_number_of_digits() {
         check("return bit.tohex(255)", "000000ff");
         check("return bit.tohex(255, -4)", "00FF");
         check("return bit.tohex(-1, 100)", "ffffffff");
@@ -106,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_wrong_argument_is_named() {
+    fn error_names_the_last_invalid_argument() {
         let error = crate::testing::run("bit", super::push, "bit.band(1, {}, 'x')");
         let what = "user_script:1: bad argument #3 to 'band' (number expected, got string)";
         assert_eq!(error, Err(what.to_owned()));

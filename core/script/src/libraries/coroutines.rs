@@ -1,13 +1,16 @@
-//! `coroutine`: replaces the functions with which a script could escape its limits.
+//! The `coroutine` library: replaces the built-in functions that would let a script escape its
+//! limits.
 //!
-//! - In Lua, each coroutine counts its instructions anew, so a script of many short ones would never call the
-//!   [pulse](crate::lua::Pulse). Here every resume calls it.
-//! - Lua ends the process when memory runs out while a coroutine is given its arguments. Here that memory is not refused.
+//! - Lua restarts the instruction count for each coroutine, so a script made of many short
+//!   coroutines would never trigger the [periodic hook](crate::lua::Pulse). Here, every resume
+//!   calls the hook.
+//! - Lua exits the process if memory runs out while arguments are passed to a coroutine. Here, the
+//!   memory limit does not apply to that allocation.
 
 use super::arguments::refused;
 use crate::lua::{Raise, Results, Stack, captured};
 
-/// Sets them in the table on top, which has the others of `coroutine`.
+/// Installs the replacements in Lua's `coroutine` table, which is on top of the stack.
 pub fn set(stack: &mut Stack) {
     stack.set_function(-1, "create", create);
     stack.set_function(-1, "resume", resume);
@@ -40,7 +43,8 @@ fn status(stack: &mut Stack) -> Results {
     Ok(1)
 }
 
-/// Gives what lies on top to the coroutine at `at`. [`Raise::Value`]: what it raised.
+/// Resumes the coroutine at `at` with the top `arguments` values. On [`Raise::Value`], the
+/// coroutine's error is on top of the stack.
 fn go_on(stack: &mut Stack, at: i32, status: &str, arguments: i32) -> Results {
     stack.pulse()?;
     if status != "suspended" {
@@ -64,13 +68,13 @@ fn resume(stack: &mut Stack) -> Results {
     Ok(results + 1)
 }
 
-/// What `wrap` gives, which keeps its coroutine.
+/// The closure returned by `coroutine.wrap`. Its upvalue is the coroutine to resume.
 fn resume_wrapped(stack: &mut Stack) -> Results {
     const COROUTINE: i32 = captured(1);
     let status = status_of(stack, COROUTINE)?;
     let arguments = stack.top();
     go_on(stack, COROUTINE, status, arguments).map_err(|raise| match raise {
-        // A text gets its place once more, as with Lua's own.
+        // As in Lua, a string error is prefixed with the source location a second time.
         Raise::Value => stack.text(-1).map_or(Raise::Value, Raise::Message),
         message => message,
     })
@@ -92,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn coroutines_go_on_where_they_left() {
+    fn coroutines_resume_where_they_yielded() {
         check(
             "local c = coroutine.create(function(a, b)
                  local c, d = coroutine.yield(a + b)
@@ -115,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_coroutine_raises_is_its_resumers() {
+    fn coroutine_errors_propagate_to_the_resumer() {
         check(
             "local c = coroutine.create(function() error('x') end)
              return tostring(coroutine.resume(c)) .. select(2, coroutine.resume(c))",
@@ -136,9 +140,10 @@ mod tests {
         );
     }
 
-    /// Lua's own ended the process.
+    /// Regression: running out of memory while passing arguments to a coroutine must raise an
+    /// error. Lua's built-in `resume` exits the process.
     #[test]
-    fn no_memory_for_arguments_is_an_error() {
+    fn out_of_memory_while_passing_arguments_is_an_error() {
         check(
             "local threads, arguments = {}, {}
              for n = 1, 7000 do arguments[n] = n end

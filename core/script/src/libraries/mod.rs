@@ -1,6 +1,7 @@
-//! The libraries that scripts find beside Lua's own functions.
+//! The libraries available to scripts in addition to Lua's built-in functions.
 //!
-//! Each file pushes a table of functions (`push`), or replaces functions in Lua's own table of that name (`set`).
+//! Each library module either pushes a new table of functions (`push`) or replaces functions in
+//! Lua's built-in table of the same name (`set`).
 
 pub mod arguments;
 pub mod bits;
@@ -12,13 +13,14 @@ pub mod random;
 pub mod structs;
 pub mod text;
 
-/// Which library uses which of the numbers that a state keeps ([`Stack::kept`](crate::lua::Stack::kept)).
+/// Each library's index into the integers stored with a Lua state
+/// ([`Stack::kept`](crate::lua::Stack::kept)).
 pub mod kept {
     pub const RANDOM: usize = 0;
     pub const JSON: usize = 1;
 }
 
-/// To be called before each script: resets the settings of the last one.
+/// Resets the library settings changed by the previous script. Call this before each script.
 pub fn begin(stack: &mut crate::lua::Stack) {
     stack.keep(kept::JSON, 0);
 }

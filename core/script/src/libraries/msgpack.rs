@@ -1,12 +1,12 @@
-//! `cmsgpack`: values to MessagePack and back.
+//! The `cmsgpack` library: converts between Lua values and MessagePack.
 //!
-//! Behaviour as that of lua-cmsgpack 0.4.0 in Redis 7.0: it knows neither binary data nor extensions, and has large unsigned
-//! integers become negative.
+//! Matches the behaviour of lua-cmsgpack 0.4.0 in Redis 7.0: the binary and extension types are not
+//! supported, and large unsigned integers decode as negative numbers.
 
 use super::arguments::{integer, integer_or, text, truncated};
 use crate::lua::{Kind, Raise, Results, Stack};
 
-/// Tables within so many others are written as nil, which ends those that have themselves in them.
+/// Tables nested this deep are encoded as nil, which also terminates cyclic tables.
 const DEPTH_MAX: usize = 16;
 
 pub fn push(stack: &mut Stack) {
@@ -26,7 +26,7 @@ pub fn push(stack: &mut Stack) {
     }
 }
 
-/// One string with all arguments, one after the other.
+/// Implements `cmsgpack.pack`: encodes all arguments, concatenated into one string.
 fn pack(stack: &mut Stack) -> Results {
     let count = stack.top();
     if count == 0 {
@@ -51,7 +51,7 @@ struct Packer {
 }
 
 impl Packer {
-    /// Writes the value on top and pops it. `depth`: how many tables it is in.
+    /// Encodes and pops the top value. `depth` is the number of enclosing tables.
     fn write(&mut self, stack: &mut Stack, depth: usize) -> Result<(), Raise> {
         self.step(stack)?;
         match stack.kind(-1) {
@@ -73,7 +73,7 @@ impl Packer {
     fn write_string(&mut self, stack: &Stack) -> Result<(), Raise> {
         let bytes = stack.bytes(-1).unwrap_or_default();
         if bytes.len() > 1000 {
-            // Memory for shorter ones is asked for now and then.
+            // For shorter strings, the periodic check of the memory limit is enough.
             stack.afford(self.packed.len() + bytes.len())?;
         }
         match bytes.len() {
@@ -85,7 +85,7 @@ impl Packer {
         Ok(())
     }
 
-    /// In two bytes after `code`, or in four after the next one.
+    /// Writes `code` and a 16-bit length, or `code + 1` and a 32-bit length if needed.
     fn write_length(&mut self, length: usize, code: u8) {
         match u16::try_from(length) {
             Ok(length) => self.write_coded(code, length.to_be_bytes()),
@@ -98,7 +98,7 @@ impl Packer {
         self.packed.extend_from_slice(&bytes);
     }
 
-    /// In as few bytes as it fits in without loss.
+    /// Writes a number in its shortest lossless encoding.
     fn write_number(&mut self, number: f64) {
         let integer = truncated(number);
         if integer as f64 != number {
@@ -147,7 +147,8 @@ impl Packer {
         Ok(())
     }
 
-    /// How many fields the table on top has, and whether they are 1, 2 and so on.
+    /// Returns the number of entries in the table on top of the stack, and whether its keys are
+    /// exactly 1 to n.
     fn measure(&mut self, stack: &mut Stack) -> Result<(usize, bool), Raise> {
         let (mut count, mut last, mut is_list) = (0, 0.0_f64, true);
         stack.push_nil();
@@ -169,7 +170,7 @@ fn unpack(stack: &mut Stack) -> Results {
     unpack_some(stack, 0, 0)
 }
 
-/// The value at an offset, and before it the offset of the next.
+/// Implements `cmsgpack.unpack_one`: returns the next offset, then the value at the given offset.
 fn unpack_one(stack: &mut Stack) -> Results {
     let offset = integer_or(stack, 2, 0)?;
     unpack_some(stack, 1, offset)
@@ -181,7 +182,8 @@ fn unpack_limit(stack: &mut Stack) -> Results {
     unpack_some(stack, limit, offset)
 }
 
-/// Up to `limit` values, and before them where the next one is: -1 if there is none. Zero twice: all values and nothing else.
+/// Decodes up to `limit` values from `offset`. Returns to Lua the next offset (-1 at the end of the
+/// input), then the values. If `limit` and `offset` are both 0, returns all values and no offset.
 fn unpack_some(stack: &mut Stack, limit: i64, offset: i64) -> Results {
     stack.set_top(stack.top().min(1));
     text(stack, 1)?;
@@ -219,32 +221,34 @@ fn reserve(stack: &mut Stack, what: &str) -> Result<(), Raise> {
     stack.reserve(1).map_err(|_| Raise::new(format!("stack overflow ({what})")))
 }
 
-/// Reads the first argument.
+/// Decodes the string passed as the first argument.
 struct Unpacker {
     at: usize,
     steps: usize,
 }
 
-/// What was read.
+/// The result of reading one MessagePack item.
 enum Item {
-    /// A value, which is pushed.
+    /// A scalar value, already pushed on the Lua stack.
     Plain,
-    /// The start of a table with so many elements or fields.
+    /// The header of an array with this many elements. `Map` is the same for key-value pairs.
     List(usize),
     Map(usize),
 }
 
-/// A table that is being filled. It lies on the stack, above it the index or the key of the value that is next.
+/// A table that is still being filled. It is on the Lua stack, with the index or key of the next
+/// value above it.
 struct Open {
     is_map: bool,
-    /// Values, and the keys of a map.
+    /// Items still to read. For a map, keys and values both count.
     left: usize,
-    /// Of a list.
+    /// Total number of elements, if the table is an array.
     length: usize,
 }
 
 impl Unpacker {
-    /// Tables within tables wait in a list of our own: how deep they are is the script's choice.
+    /// Decodes one value and pushes it. Uses an explicit stack instead of recursion, because the
+    /// script controls the nesting depth.
     fn push_value(&mut self, stack: &mut Stack) -> Result<(), Raise> {
         let mut open: Vec<Open> = Vec::new();
         loop {
@@ -317,7 +321,8 @@ impl Unpacker {
         Ok(Item::Plain)
     }
 
-    /// `code`: that of the shorter length.
+    /// Handles a string, array or map with an explicit length. `code` is the type byte of the
+    /// 16-bit variant.
     fn read_long(&mut self, stack: &mut Stack, code: u8, length: usize) -> Result<Item, Raise> {
         match code {
             0xDA => self.push_string(stack, length).map(|()| Item::Plain),
@@ -349,12 +354,12 @@ fn missing() -> Raise {
 }
 
 impl Open {
-    /// Takes the value on top.
+    /// Adds the top value to the table. A map key stays on the stack until its value is read.
     fn put(&mut self, stack: &mut Stack) -> Result<(), Raise> {
         self.left -= 1;
         if self.is_map {
             if self.left % 2 == 1 {
-                // A key waits for its value.
+                // This is a key. Its value comes next.
                 return Ok(());
             }
             let what = match stack.kind(-2) {
@@ -402,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_take_as_few_bytes_as_they_can() {
+    fn numbers_use_the_shortest_encoding() {
         packs("0, 127, -1, -32", &[0, 127, 0xFF, 0xE0]);
         packs("128, 255, 256", &[0xCC, 128, 0xCC, 255, 0xCD, 1, 0]);
         packs("65536, 2^32", &[0xCE, 0, 1, 0, 0, 0xCF, 0, 0, 0, 1, 0, 0, 0, 0]);
@@ -416,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn other_values_are_packed() {
+    fn strings_tables_booleans_and_nil_are_packed() {
         packs("nil, false, true, type", &[0xC0, 0xC2, 0xC3, 0xC0]);
         packs("'ab', {}, {1, {2}}, {a = 1}", b"\xA2ab\x90\x92\x01\x91\x02\x81\xA1a\x01");
         packs("{[2] = 1}", &[0x81, 2, 1]);
@@ -431,13 +436,13 @@ mod tests {
     }
 
     #[test]
-    fn tables_in_sixteen_others_are_nil() {
+    fn tables_nested_sixteen_deep_pack_as_nil() {
         let packed = [[0x91; 16].as_slice(), &[0xC0]].concat();
         check("local t = {} t[1] = t return cmsgpack.pack(t)", Ok(&packed));
     }
 
     #[test]
-    fn what_is_packed_is_unpacked() {
+    fn pack_and_unpack_round_trip() {
         let values =
             "nil, true, -1, 200, -200, 70000, -70000, 2^40, -2^40, 0.5, 0.1, 'ab', ('x'):rep(40)";
         let text = "nil true -1 200 -200 70000 -70000 1099511627776 -1099511627776 0.5 0.1 ab";
@@ -451,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn some_values_are_unpacked_with_the_next_offset() {
+    fn partial_unpack_returns_the_next_offset() {
         unpacks("cmsgpack.unpack_one('abc')", "1 97");
         unpacks("cmsgpack.unpack_one('abc', 2)", "-1 99");
         unpacks("cmsgpack.unpack_limit('abc', 2, 0)", "2 97 98");
@@ -465,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_input_is_refused() {
+    fn invalid_input_is_rejected() {
         for (packed, error) in [
             ("\\193", "Bad data format in input."),
             ("\\162a", "Missing bytes in input."),
@@ -479,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn depth_and_results_end_where_the_stack_does() {
+    fn lua_stack_limits_nesting_and_result_count() {
         unpacks("type(cmsgpack.unpack(('\\145'):rep(3990) .. '\\1'))", "table");
         fails(
             "cmsgpack.unpack(('\\145'):rep(4010) .. '\\1')",
@@ -492,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn what_memory_has_no_room_for_ends_early() {
+    fn output_over_the_memory_limit_fails_early() {
         let long = "local s = ('x'):rep(1100000) for _ = 1, 6 do s = s .. s end";
         fails(&format!("{long} cmsgpack.pack(s, s, s)"), "not enough memory");
     }

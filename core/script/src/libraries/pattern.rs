@@ -1,9 +1,11 @@
-//! Lua's patterns, matched by backtracking with bounds on time and depth.
+//! A backtracking matcher for Lua patterns, with limits on time and depth.
 //!
-//! The choices to go back to lie in a list, not in recursive calls, so neither a long subject nor a long pattern needs stack.
-//! At intervals the state's [pulse](crate::lua::Pulse) is called, which can end a match that backtracks without end.
+//! Backtrack points are kept in a vector instead of in recursive calls, so stack use does not grow
+//! with the subject or the pattern. The matcher calls the state's [periodic
+//! hook](crate::lua::Pulse), which can abort a match that backtracks for too long.
 //!
-//! Source: the reference manual of Lua 5.1, section 5.4.1, and for what it leaves open, the behaviour of Lua 5.1.5.
+//! Source: the Lua 5.1 reference manual, section 5.4.1, and the behaviour of Lua 5.1.5 where the
+//! manual is silent.
 
 use std::ops::Range;
 
@@ -13,25 +15,25 @@ use crate::lua::{Raise, Stack};
 
 const CAPTURES_MAX: usize = 32;
 
-/// The most choices to go back to: more than any sensible pattern has.
+/// Maximum number of backtrack points. No reasonable pattern needs this many.
 const CHOICES_MAX: usize = 1 << 15;
 
 const STEPS_PER_PULSE: usize = 10_000;
 
-/// What is matched with what. The pattern has no zeros.
+/// The inputs of a match. The pattern contains no NUL bytes.
 #[derive(Clone, Copy)]
 pub struct Texts<'a> {
     pub subject: &'a [u8],
     pub pattern: &'a [u8],
-    /// Whose pulse is asked.
+    /// The Lua stack whose periodic hook is called during the match.
     pub stack: &'a Stack<'a>,
 }
 
-/// What a pair of parentheses got.
+/// The value of a capture.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Captured {
     Part(Range<usize>),
-    /// Counted from 0.
+    /// The zero-based offset recorded by a position capture, `()`.
     Position(usize),
 }
 
@@ -44,41 +46,43 @@ struct Capture {
 #[derive(Clone, Copy)]
 enum End {
     Open,
-    /// `()`, which captures where it is.
+    /// A position capture, `()`.
     Position,
     At(usize),
 }
 
-/// What to do if the rest of the pattern does not match. `next` is where the rest begins.
+/// A backtrack point: the action to take if the rest of the pattern fails to match. `next` is the
+/// offset of that rest in the pattern.
 enum Choice {
-    /// Let a repetition that took all it could end one byte earlier, but not before `least`.
+    /// Shorten a greedy repetition by one byte. It must not end before offset `least`.
     Less {
         least: usize,
         at: usize,
         next: usize,
     },
-    /// Let a repetition that took as little as it could take one byte more.
+    /// Extend a lazy repetition by one byte.
     More {
         item: usize,
         at: usize,
         next: usize,
     },
-    /// Forget the last capture.
+    /// Discard the most recently opened capture.
     Unopen,
     Unclose(usize),
 }
 
-/// The state of a match, and afterwards its captures.
+/// The state of a pattern match. Holds the captures after the match succeeds.
 #[derive(Default)]
 pub struct Matcher {
     captures: Vec<Capture>,
     choices: Vec<Choice>,
-    /// Since the last pulse.
+    /// Steps since the periodic hook was last called.
     steps: usize,
 }
 
 impl Matcher {
-    /// The first match that begins at `from` or, unless it `is_anchored`, later.
+    /// Returns the first match that starts at or after `from`. If `is_anchored`, the match must
+    /// start exactly at `from`.
     pub fn find(
         &mut self,
         texts: Texts,
@@ -106,7 +110,8 @@ impl Matcher {
         self.captures.len()
     }
 
-    /// What the capture `index`, from 0 on, got in the match `whole`, which stands for the first if there are none.
+    /// Returns the zero-based capture `index` of the match `whole`. If the pattern has no captures,
+    /// index 0 is the whole match.
     pub fn captured(&self, index: usize, whole: &Range<usize>) -> Result<Captured, Raise> {
         match self.captures.get(index) {
             None if index == 0 => Ok(Captured::Part(whole.clone())),
@@ -117,7 +122,7 @@ impl Matcher {
         }
     }
 
-    /// Counts bytes that were looked at.
+    /// Counts `steps` examined bytes and calls the periodic hook when it is due.
     #[inline]
     pub fn spend(&mut self, stack: &Stack, steps: usize) -> Result<(), Raise> {
         self.steps += steps;
@@ -128,7 +133,8 @@ impl Matcher {
         Ok(())
     }
 
-    /// Where the match that begins at `start` ends.
+    /// Matches the pattern at offset `start` of the subject. Returns the end offset of the match,
+    /// if any.
     fn match_at(&mut self, texts: Texts, start: usize) -> Result<Option<usize>, Raise> {
         self.captures.clear();
         self.choices.clear();
@@ -146,7 +152,8 @@ impl Matcher {
         Ok(Some(at))
     }
 
-    /// Matches what stands at `next` in the pattern with the subject at `at`, and says where both go on.
+    /// Matches the pattern item at `next` against the subject at `at`. Returns the following
+    /// subject and pattern offsets, or `None` on a mismatch.
     fn step(
         &mut self,
         texts: Texts,
@@ -190,7 +197,7 @@ impl Matcher {
                 }
                 let end = item_end(pattern, set)?;
                 self.spend(stack, end - set)?;
-                // Both ends of the subject count as zeros.
+                // The positions before and after the subject count as NUL bytes.
                 let before = if at == 0 { 0 } else { subject[at - 1] };
                 let after = subject.get(at).copied().unwrap_or(0);
                 let set = &pattern[set..end];
@@ -213,7 +220,8 @@ impl Matcher {
         }
     }
 
-    /// Matches a single byte's item, and what repeats it.
+    /// Matches a single-byte item with its optional quantifier. Returns the following subject and
+    /// pattern offsets, or `None` on a mismatch.
     fn repeat(
         &mut self,
         texts: Texts,
@@ -244,7 +252,7 @@ impl Matcher {
         if text == b"." {
             count = rest.len();
         } else {
-            // As many bytes at a time as one pulse allows.
+            // Scan in chunks, so that the periodic hook is called in time.
             for block in rest.chunks((STEPS_PER_PULSE / text.len()).max(1)) {
                 let end = block.iter().position(|byte| !is_of(*byte, text));
                 let taken = end.unwrap_or(block.len());
@@ -266,7 +274,8 @@ impl Matcher {
         Ok(Some((at, next)))
     }
 
-    /// Where a part ends that begins with `open` and has as many of `close`.
+    /// Matches `%b`: returns the end offset of the balanced run of `open` and `close` that starts
+    /// at `at`.
     fn balance(
         &mut self,
         texts: Texts,
@@ -300,7 +309,8 @@ impl Matcher {
         Ok(())
     }
 
-    /// Takes back what was done since the last choice that can still be made differently, and says where both go on.
+    /// Backtracks to the latest point that has an untried alternative. Returns the subject and
+    /// pattern offsets to continue from, or `None` if the match has failed.
     fn choose(&mut self, texts: Texts) -> Result<Option<(usize, usize)>, Raise> {
         while let Some(choice) = self.choices.pop() {
             match choice {
@@ -330,20 +340,20 @@ impl Matcher {
     }
 }
 
-/// The byte that every match begins with, if the pattern says so at once.
+/// Returns the literal byte that every match must start with, if the pattern begins with one.
 fn first_byte(pattern: &[u8]) -> Option<u8> {
     let &first = pattern.first().filter(|byte| !b"%.[()$".contains(byte))?;
     (!matches!(pattern.get(1), Some(b'*' | b'?' | b'-'))).then_some(first)
 }
 
-/// Where the item that stands for one byte ends: `a`, `%a` or `[a-z]`.
+/// Returns the end offset of the single-byte item (`a`, `%a` or `[a-z]`) at `start`.
 fn item_end(pattern: &[u8], start: usize) -> Result<usize, Raise> {
     match pattern[start] {
         b'%' if start + 1 == pattern.len() => Err(Raise::new("malformed pattern (ends with '%')")),
         b'%' => Ok(start + 2),
         b'[' => {
             let mut at = start + 1 + usize::from(pattern.get(start + 1) == Some(&b'^'));
-            // A bracket that comes first is one of the set.
+            // A `]` in the first position is a member of the set.
             loop {
                 at += match pattern.get(at) {
                     None => return Err(Raise::new("malformed pattern (missing ']')")),
@@ -359,7 +369,7 @@ fn item_end(pattern: &[u8], start: usize) -> Result<usize, Raise> {
     }
 }
 
-/// Whether an item stands for this byte.
+/// Returns whether the single-byte pattern `item` matches `byte`.
 #[inline]
 fn is_of(byte: u8, item: &[u8]) -> bool {
     match item[0] {
@@ -370,7 +380,7 @@ fn is_of(byte: u8, item: &[u8]) -> bool {
     }
 }
 
-/// `set`: with its brackets.
+/// Returns whether `byte` is in the character set `set`, which includes its brackets.
 fn is_in_set(byte: u8, set: &[u8]) -> bool {
     let end = set.len() - 1;
     let is_inverted = set[1] == b'^';
@@ -390,7 +400,8 @@ fn is_in_set(byte: u8, set: &[u8]) -> bool {
     is_inverted
 }
 
-/// The letter after a `%`; a large one means all other bytes, and what is none of them itself.
+/// Returns whether `byte` is in the class `%letter`. An upper-case letter negates the class. A
+/// character that names no class matches itself.
 #[inline]
 fn is_in_class(byte: u8, letter: u8) -> bool {
     let is_in = match letter.to_ascii_lowercase() {

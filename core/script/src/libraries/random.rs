@@ -1,6 +1,7 @@
-//! `math.random` and `math.randomseed`: pseudo-random numbers, the same sequence on every machine.
+//! `math.random` and `math.randomseed`, with the same pseudo-random sequence on every machine.
 //!
-//! It is the sequence of `lrand48`: a linear congruential generator of 48 bits, of which the upper 31 are used.
+//! The sequence is that of `lrand48`: a 48-bit linear congruential generator whose upper 31 bits
+//! are used.
 
 use super::arguments::{integer, refused};
 use super::kept::RANDOM;
@@ -8,16 +9,17 @@ use crate::lua::{Raise, Results, Stack};
 
 const MASK: u64 = (1 << 48) - 1;
 
-/// The state of one that was never seeded. What is kept is the difference from it, so that zero stands for it.
+/// The state of an unseeded generator. The stored state is XORed with this value, so a stored zero
+/// means unseeded.
 const START: u64 = 0x1234_ABCD_330E;
 
-/// Sets both in the table on top, which has the others of `math`.
+/// Installs both functions in Lua's `math` table, which is on top of the stack.
 pub fn set(stack: &mut Stack) {
     stack.set_function(-1, "random", random);
     stack.set_function(-1, "randomseed", randomseed);
 }
 
-/// From 0 to below 1.
+/// Advances the generator and returns a number in `[0, 1)`.
 fn next(stack: &mut Stack) -> f64 {
     let state = stack.kept(RANDOM) ^ START;
     let state = state.wrapping_mul(0x5_DEEC_E66D).wrapping_add(0xB) & MASK;
@@ -26,9 +28,10 @@ fn next(stack: &mut Stack) -> f64 {
     ((state >> 17) % limit) as f64 / limit as f64
 }
 
-/// Without arguments a fraction, with one an integer from 1 to it, with two one from the first to the second.
+/// Implements `math.random`. Returns a fraction without arguments, an integer from 1 to `m` with
+/// one argument, and an integer from `m` to `n` with two.
 fn random(stack: &mut Stack) -> Results {
-    // It goes on even if the arguments are wrong.
+    // The generator advances even if the arguments are invalid.
     let fraction = next(stack);
     let (low, high) = match stack.top() {
         0 => {
@@ -42,7 +45,7 @@ fn random(stack: &mut Stack) -> Results {
     if low > high {
         return Err(refused(stack, stack.top(), "interval is empty"));
     }
-    // Overflows as the original does: the sequence is to be the same for such ranges too.
+    // Wrap on overflow as Redis does, so that the sequence also matches for very wide ranges.
     let width = high.wrapping_sub(low).wrapping_add(1);
     stack.push_number((fraction * f64::from(width)).floor() + f64::from(low));
     Ok(1)
@@ -68,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sequence_is_that_of_redis() {
+    fn sequence_matches_redis() {
         check("return math.random()", Ok("0.39646477363839"));
         check("math.random() return math.random()", Ok("0.84048536971234"));
         check("math.randomseed(0) return math.random(1000000)", Ok("170829"));
@@ -77,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_without_numbers_are_refused() {
+    fn empty_ranges_are_rejected() {
         let refused =
             |at| format!("user_script:1: bad argument #{at} to 'random' (interval is empty)");
         check("math.random(0)", Err(&refused(1)));

@@ -1,25 +1,26 @@
-//! `struct`: packs numbers and strings into bytes and unpacks them, by a format string.
+//! The `struct` library: packs numbers and strings into bytes and unpacks them, according to a
+//! format string.
 //!
 //! | letter | value |
 //! | --- | --- |
 //! | `b`, `h`, `l` | a signed integer of 1, 2 or 8 bytes |
-//! | `i` with a size | a signed integer of that many bytes, else of 4 |
-//! | `B`, `H`, `L`, `I` | the same without a sign; `T` is `L` |
+//! | `i` with a size | a signed integer of that many bytes (default: 4) |
+//! | `B`, `H`, `L`, `I` | the unsigned equivalents; `T` is the same as `L` |
 //! | `f`, `d` | a floating-point number of 4 or 8 bytes |
 //! | `c` with a size | a string of that length |
-//! | `s` | a string that ends with a zero |
+//! | `s` | a NUL-terminated string |
 //! | `x` | a byte of padding |
 //! | `<`, `>` | sets the byte order |
 //! | `!` | sets the alignment |
 //!
-//! Behaviour as that of the library `struct` 0.2 with the changes of Redis.
+//! Matches the behaviour of `struct` 0.2 as modified by Redis.
 
 use memchr::memchr;
 
 use super::arguments::{integer_or, number, refused, text, truncated};
 use crate::lua::{Raise, Results, Stack};
 
-/// Of an integer, in bytes.
+/// Maximum size of an integer, in bytes.
 const SIZE_MAX: usize = 32;
 
 pub fn push(stack: &mut Stack) {
@@ -38,15 +39,16 @@ enum Item {
     Float,
     Double,
     Blank,
-    /// Zero: all of a string, or as many as the number before says.
+    /// A fixed-length string. Length 0 packs the whole string, and unpacks as many bytes as the
+    /// preceding value specifies.
     Bytes(usize),
     Text,
-    /// Changes how others are read, if it is known at all.
+    /// A modifier such as byte order or alignment, or an unknown letter.
     Other(u8),
 }
 
 impl Item {
-    /// In bytes, as far as the format says.
+    /// Returns the item's size in bytes, or 0 if the format does not fix it.
     fn size(self) -> usize {
         match self {
             Item::Integer { size, .. } | Item::Bytes(size) => size,
@@ -58,7 +60,7 @@ impl Item {
     }
 }
 
-/// A format, the first argument, as far as it has been read.
+/// A cursor over the format string, which is the first argument.
 struct Format {
     at: usize,
     is_big_endian: bool,
@@ -122,12 +124,13 @@ impl Format {
         Ok(Some(Item::Integer { size, is_signed: letter.is_ascii_lowercase() }))
     }
 
-    /// How many bytes are left out before an item that would begin at `position`.
+    /// Returns the number of padding bytes before `item` at offset `position`.
     fn padding(&self, item: Item, position: usize) -> usize {
         if item.size() == 0 || matches!(item, Item::Bytes(_)) {
             return 0;
         }
-        // For sizes that are no powers of two this is no alignment, but it is how existing data is packed.
+        // This does not truly align sizes that are not powers of two, but existing data is packed
+        // this way.
         let size = item.size().min(self.alignment);
         (size - (position & (size - 1))) & (size - 1)
     }
@@ -155,7 +158,7 @@ impl Format {
         Ok(())
     }
 
-    /// Appends bytes that are in the order of little endian, or the other way around.
+    /// Appends the little-endian `bytes` in the format's current byte order.
     fn append(&self, result: &mut Vec<u8>, bytes: &[u8]) {
         let start = result.len();
         result.extend_from_slice(bytes);
@@ -164,7 +167,7 @@ impl Format {
         }
     }
 
-    /// The other way around for big endian. Zeros follow.
+    /// Converts `bytes` from the format's byte order to little-endian, zero-extended to `N` bytes.
     fn ordered<const N: usize>(&self, bytes: &[u8]) -> [u8; N] {
         let mut ordered = [0; N];
         ordered[..bytes.len()].copy_from_slice(bytes);
@@ -175,7 +178,7 @@ impl Format {
     }
 }
 
-/// As x86-64 converts to an integer without a sign, with the bits of one that has it for numbers below zero.
+/// Converts to `u64` as x86-64 does. Negative numbers yield their two's complement.
 fn to_unsigned(number: f64) -> u64 {
     const LIMIT: f64 = (1_u64 << 63) as f64;
     if number >= 2.0 * LIMIT {
@@ -189,7 +192,7 @@ fn to_unsigned(number: f64) -> u64 {
 
 fn pack(stack: &mut Stack) -> Results {
     text(stack, 1)?;
-    // What is missing counts as nil.
+    // A missing argument is reported as nil.
     stack.push_nil();
     let mut format = Format::new();
     let mut result = Vec::new();
@@ -213,7 +216,7 @@ fn pack(stack: &mut Stack) -> Results {
                 let bytes = stack.bytes(argument).unwrap_or_default();
                 let size = if size == 0 { bytes.len() } else { size };
                 let Some(bytes) = bytes.get(..size) else {
-                    // The one after it is named, as ever.
+                    // For compatibility, the message names the following argument.
                     return Err(refused(stack, argument + 1, "string too short"));
                 };
                 stack.afford(result.len() + size)?;
@@ -294,7 +297,7 @@ fn unpack(stack: &mut Stack) -> Results {
     Ok(results + 1)
 }
 
-/// The value of so many bytes in the order of little endian, of which the first eight count.
+/// Decodes a little-endian integer of `size` bytes. Only the first eight bytes are significant.
 fn integer(bytes: &[u8; SIZE_MAX], size: usize, is_signed: bool) -> f64 {
     let value = u64::from_le_bytes(bytes[..8].try_into().expect("eight bytes"));
     if !is_signed {
@@ -312,7 +315,7 @@ fn size(stack: &mut Stack) -> Results {
         match item {
             Item::Text => return Err(refused(stack, 1, "option 's' has no fixed size")),
             Item::Bytes(0) => return Err(refused(stack, 1, "option 'c0' has no fixed size")),
-            // Unknown letters take no room.
+            // Unknown letters and digits have size 0.
             Item::Other(letter) if !letter.is_ascii_alphanumeric() => format.set(stack, letter)?,
             _ => position += format.padding(item, position) + item.size(),
         }
@@ -328,7 +331,7 @@ mod tests {
         Ok(String::from_utf8_lossy(&result).into_owned())
     }
 
-    /// Compares the bytes that are packed, in hexadecimal.
+    /// Packs `arguments` and compares the result with the hexadecimal string `bytes`.
     fn check_packed(arguments: &str, bytes: &str) {
         let source = format!(
             "return (struct.pack({arguments}):gsub('.', function(c) return ('%02x'):format(c:byte()) end))"
@@ -346,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_packed_in_either_order() {
+    fn values_are_packed_in_both_byte_orders() {
         check_packed("'>I2i4bB', 258, -2, -1, 300", "0102fffffffeff2c");
         check_packed("'<I2 >I2', 258, 258", "02010102");
         check_packed("'>i9', -1", "00ffffffffffffffff");
@@ -374,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_that_lie_are_refused() {
+    fn invalid_sizes_are_rejected() {
         let short = "bad argument #2 to 'unpack' (data string too short)";
         check_error("struct.unpack('c2147483647', 'abc')", short);
         check_error(r"struct.unpack('bc0', '\255abc')", short);
@@ -391,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_letters_are_refused() {
+    fn invalid_formats_and_missing_arguments_are_rejected() {
         check_error("struct.pack('z')", "bad argument #1 to 'pack' (invalid format option 'z')");
         check_error("struct.size('s')", "bad argument #1 to 'size' (option 's' has no fixed size)");
         check_error("struct.pack('b')", "bad argument #2 to 'pack' (number expected, got nil)");

@@ -1,4 +1,5 @@
-//! `string`: replaces the functions in which Lua's own would take any amount of time or stack: pattern matching and `rep`.
+//! The `string` library: replaces the pattern matching functions and `rep`, whose built-in versions
+//! can use unbounded time or stack.
 
 use std::ops::Range;
 
@@ -8,7 +9,7 @@ use super::arguments::{integer, integer_or, refused, text};
 use super::pattern::{Captured, Matcher, Texts};
 use crate::lua::{Kind, Raise, Results, Stack, captured};
 
-/// Sets them in the table on top, which has the others of `string`.
+/// Installs the replacements in Lua's `string` table, which is on top of the stack.
 pub fn set(stack: &mut Stack) {
     stack.set_function(-1, "find", find);
     stack.set_function(-1, "match", match_);
@@ -20,7 +21,7 @@ pub fn set(stack: &mut Stack) {
     stack.set_field(-2, "gfind");
 }
 
-/// Lua's own functions take a pattern to end where it has a zero.
+/// Truncates the pattern at stack index `at` at its first NUL byte, as Lua's built-in functions do.
 fn end_at_zero(stack: &mut Stack, at: i32) -> Result<(), Raise> {
     if let Some(end) = memchr(0, stack.bytes(at).unwrap_or_default()) {
         stack.push_part(at, 0..end)?;
@@ -29,13 +30,14 @@ fn end_at_zero(stack: &mut Stack, at: i32) -> Result<(), Raise> {
     Ok(())
 }
 
-/// The strings at these places, the pattern from `pattern_start` on.
+/// Borrows the subject and the pattern at the given stack indices. Skips the first `pattern_start`
+/// bytes of the pattern.
 fn texts<'a>(stack: &'a Stack, subject: i32, pattern: i32, pattern_start: usize) -> Texts<'a> {
     let bytes = |at| stack.bytes(at).unwrap_or_default();
     Texts { subject: bytes(subject), pattern: &bytes(pattern)[pattern_start..], stack }
 }
 
-/// Pushes a capture of a match in the string at `subject`.
+/// Pushes one capture of a match in the string at stack index `subject`.
 fn push_captured(stack: &mut Stack, subject: i32, captured: Captured) -> Result<(), Raise> {
     match captured {
         Captured::Part(part) => stack.push_part(subject, part),
@@ -46,7 +48,7 @@ fn push_captured(stack: &mut Stack, subject: i32, captured: Captured) -> Result<
     }
 }
 
-/// Pushes so many captures.
+/// Pushes the first `count` captures and returns `count`.
 fn push_all(
     stack: &mut Stack,
     subject: i32,
@@ -69,7 +71,8 @@ fn match_(stack: &mut Stack) -> Results {
     search(stack, false)
 }
 
-/// `find` tells where the match is; `match` gives it, if it has no captures.
+/// Implements `string.find` (`is_find`) and `string.match`. `find` returns the position of the
+/// match and the captures. `match` returns the captures, or the whole match if there are none.
 fn search(stack: &mut Stack, is_find: bool) -> Results {
     text(stack, 1)?;
     text(stack, 2)?;
@@ -109,13 +112,13 @@ fn search(stack: &mut Stack, is_find: bool) -> Results {
     Ok(2 + push_all(stack, 1, &matcher, matcher.count(), &whole)?)
 }
 
-/// Whether nothing in a pattern has a meaning of its own.
+/// Returns whether the pattern contains no special characters.
 fn is_plain(pattern: &[u8]) -> bool {
     let pattern = pattern.iter().take_while(|byte| **byte != 0);
     !pattern.into_iter().any(|byte| b"^$*+?.([%-".contains(byte))
 }
 
-/// Whether the pattern, the second argument, matches only where the search begins.
+/// Returns whether the pattern (the second argument) is anchored with `^`.
 fn is_anchored(stack: &Stack) -> bool {
     stack.bytes(2).is_some_and(|pattern| pattern.starts_with(b"^"))
 }
@@ -130,7 +133,8 @@ fn gmatch(stack: &mut Stack) -> Results {
     Ok(1)
 }
 
-/// The iterator of `gmatch`, which keeps subject, pattern, and where to go on.
+/// The iterator returned by `gmatch`. Its upvalues are the subject, the pattern and the next
+/// offset.
 fn next_match(stack: &mut Stack) -> Results {
     const SUBJECT: i32 = captured(1);
     const PATTERN: i32 = captured(2);
@@ -140,7 +144,7 @@ fn next_match(stack: &mut Stack) -> Results {
     let Some(whole) = matcher.find(texts(stack, SUBJECT, PATTERN, 0), start, false)? else {
         return Ok(0);
     };
-    // After an empty match it goes on one byte later.
+    // After an empty match, continue one byte later.
     stack.push_number((whole.end + usize::from(whole.is_empty())) as f64);
     stack.replace(START);
     push_all(stack, SUBJECT, &matcher, matcher.count().max(1), &whole)
@@ -169,7 +173,7 @@ fn gsub(stack: &mut Stack) -> Results {
         replace(stack, &mut matcher, &whole, &mut result)?;
         start = whole.end;
         if whole.is_empty() {
-            // The byte after an empty match stays.
+            // After an empty match, copy the next byte unchanged.
             let Some(&byte) = stack.bytes(1).unwrap_or_default().get(start) else { break };
             result.push(byte);
             start += 1;
@@ -185,7 +189,8 @@ fn gsub(stack: &mut Stack) -> Results {
     Ok(2)
 }
 
-/// Appends what the third argument of `gsub` has for a match.
+/// Appends the replacement for one match, as given by the third argument of `gsub`: a string, table
+/// or function.
 fn replace(
     stack: &mut Stack,
     matcher: &mut Matcher,
@@ -219,7 +224,8 @@ fn replace(
     Ok(())
 }
 
-/// Appends the string that is the third argument, with captures in the place of `%1` and the like.
+/// Appends the replacement string (the third argument of `gsub`), with `%0` to `%9` expanded to
+/// captures.
 fn expand(
     stack: &Stack,
     matcher: &mut Matcher,
@@ -232,7 +238,8 @@ fn expand(
     stack.afford(result.len() + rest.len())?;
     while let Some(plain) = memchr(b'%', rest) {
         result.extend_from_slice(&rest[..plain]);
-        // At the very end Lua's own finds the zero that all its strings end with.
+        // After a trailing `%`, Lua's built-in `gsub` reads the string's terminating NUL byte. Do
+        // the same.
         let escaped = rest.get(plain + 1).copied().unwrap_or(0);
         rest = rest.get(plain + 2..).unwrap_or_default();
         let captured = match escaped {
@@ -292,7 +299,8 @@ mod tests {
         assert_eq!(run(source), Err(format!("user_script:1: {error}")), "{source}");
     }
 
-    /// Runs `source` with a pulse that ends it at once.
+    /// Runs `source` with a periodic hook that aborts it on the first call. Returns whether the
+    /// script finished.
     fn run_impatiently(source: &str) -> bool {
         let mut state = State::new(1 << 24, |_| Err(Raise::new("ended")), std::rc::Rc::new(()));
         let mut stack = state.stack();
@@ -305,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_text_is_found_with_its_zeros() {
+    fn plain_find_handles_nul_bytes() {
         check(r"ours.find('a\0b', '\0b')", "2|3");
         check("ours.find('a.b', '.b', 1, true)", "2|3");
         check("ours.find('abcabc', 'b', -3)", "5|5");
@@ -314,13 +322,13 @@ mod tests {
     }
 
     #[test]
-    fn a_start_out_of_range_is_the_first_byte() {
+    fn out_of_range_start_searches_from_the_first_byte() {
         check("ours.find('abc', 'b', 1e300)", "2|2");
         check("ours.find('abc', 'b', -1e300)", "2|2");
     }
 
     #[test]
-    fn replacements_are_texts_functions_or_tables() {
+    fn gsub_accepts_strings_functions_and_tables() {
         check("ours.gsub('hello world', 'o', '<%0>')", "hell<o> w<o>rld|2");
         check("ours.gsub('abc', '()b', '%1')", "a2c|1");
         check(r"ours.gsub('abc', 'b', '%') == 'a\0c' and 'zero'", "zero");
@@ -333,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn replacements_may_fail() {
+    fn gsub_reports_replacement_errors() {
         check_error(
             "ours.gsub('a', 'a')",
             "bad argument #3 to 'gsub' (string/function/table expected)",
@@ -351,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn text_is_repeated() {
+    fn rep_repeats_a_string() {
         check(
             "ours.rep('ab', 3), ours.rep('ab', -1), ours.rep(12, '2'), ours.rep('x', 2^32 + 3)",
             "ababab||1212|xxx",
@@ -361,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn what_memory_has_no_room_for_is_not_made() {
+    fn results_over_the_memory_limit_are_rejected() {
         check_error("ours.rep('abc', 2^31 - 1)", "not enough memory");
         check_error("local x = ours.rep('x', 1e6) ours.gsub(x, 'x', x)", "not enough memory");
         check_error(
@@ -371,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_that_tries_for_ever_is_ended() {
+    fn runaway_backtracking_is_aborted() {
         assert!(run_impatiently("string.find(string.rep('a', 9), 'a*a*b')"));
         assert!(!run_impatiently("string.find(string.rep('a', 30), string.rep('a*', 20) .. 'b')"));
         assert!(!run_impatiently("string.find(string.rep('a', 30), string.rep('.-', 20) .. 'b')"));
@@ -380,13 +388,14 @@ mod tests {
     }
 
     #[test]
-    fn long_subjects_and_patterns_need_no_stack() {
+    fn long_subjects_and_patterns_do_not_overflow_the_stack() {
         check("#ours.match(ours.rep('a', 1e6), '^(.-)$')", "1000000");
         check("ours.find(ours.rep('a', 9), ours.rep('a?', 1e4))", "1|9");
         check_error("ours.find('a', ours.rep('a-', 1e5) .. 'b')", "pattern too complex");
     }
 
-    /// Everything that Lua's own functions, or ours, say of a subject and a pattern.
+    /// Lua code that prints the results of all pattern functions of a library for one subject and
+    /// pattern.
     const TELL: &str = "
         local function told(...)
             local all = {}
@@ -420,7 +429,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(2000))]
 
         #[test]
-        fn patterns_match_as_with_luas_own_functions(
+        fn pattern_functions_match_the_lua_builtins(
             subject in "[ab\0(\\]-]{0,9}",
             pattern in proptest::collection::vec(proptest::sample::select(PIECES), 0..9),
         ) {

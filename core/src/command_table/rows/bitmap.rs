@@ -1,4 +1,4 @@
-//! The commands on the bits of strings.
+//! The bitmap commands, which operate on the bits of strings.
 
 use crate::command_table::build::*;
 use crate::command_table::keys::flags_of_bitfield;
@@ -12,7 +12,7 @@ pub const COMMANDS: &[Spec] = &[
         .acl("bitmap")
         .keys(&[KeySpec::at(1, "RW access update")])
         .arguments(&[KEY, integer("offset"), integer("value")])
-        .docs("2.2.0", "O(1)", "Sets or clears one bit of a string and returns what it was."),
+        .docs("2.2.0", "O(1)", "Sets or clears one bit of a string and returns its old value."),
     Spec::new("getbit", 3)
         .run(bits::getbit)
         .flags("readonly fast")
@@ -26,7 +26,7 @@ pub const COMMANDS: &[Spec] = &[
         .acl("bitmap")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, block("range", &[integer("start"), integer("end"), BIT_UNIT]).optional()])
-        .docs("2.6.0", "O(N)", "Counts the bits that are set in a string or in part of it.")
+        .docs("2.6.0", "O(N)", "Counts the set bits in a string or a range of it.")
         .history(&[("7.0.0", "`BYTE` and `BIT`.")]),
     Spec::new("bitpos", -3)
         .run(bits::bitpos)
@@ -45,7 +45,7 @@ pub const COMMANDS: &[Spec] = &[
             )
             .optional(),
         ])
-        .docs("2.8.7", "O(N)", "Finds the first bit of a string that is set, or that is clear.")
+        .docs("2.8.7", "O(N)", "Finds the first set or clear bit in a string.")
         .history(&[("7.0.0", "`BYTE` and `BIT`.")]),
     Spec::new("bitop", -4)
         .run(bitop::bitop)
@@ -69,14 +69,14 @@ pub const COMMANDS: &[Spec] = &[
             key("destkey"),
             KEY.key_spec(1).multiple(),
         ])
-        .docs("2.6.0", "O(N)", "Combines strings bit by bit and stores the outcome."),
+        .docs("2.6.0", "O(N)", "Applies a bitwise operation to strings and stores the result."),
     Spec::new("bitfield", -2)
         .run(bitfield::bitfield)
         .flags("write denyoom")
         .acl("bitmap")
         .keys(&[KeySpec::at(1, "RW access update variable_flags")
             .flags_in_use(flags_of_bitfield)
-            .notes("reads, writes or both, as its operations say")])
+            .notes("Read or write access, depending on the operations")])
         .arguments(&[
             KEY,
             one_of(
@@ -125,7 +125,7 @@ pub const COMMANDS: &[Spec] = &[
         .docs(
             "3.2.0",
             "O(1) for each operation",
-            "Reads and writes integers of any width at any bit of a string.",
+            "Reads and writes integers of any width at any bit offset of a string.",
         ),
     Spec::new("bitfield_ro", -2)
         .run(bitfield::bitfield_ro)
@@ -143,7 +143,7 @@ pub const COMMANDS: &[Spec] = &[
         .docs(
             "6.0.0",
             "O(1) for each operation",
-            "Reads integers of any width at any bit of a string.",
+            "Reads integers of any width at any bit offset of a string.",
         ),
 ];
 

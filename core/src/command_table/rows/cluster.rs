@@ -1,4 +1,4 @@
-//! CLUSTER, and what cluster clients say of their own connection.
+//! The CLUSTER command, and the connection commands for cluster clients.
 
 use crate::command_table::build::*;
 use crate::command_table::spec::{NodeCommand, SessionCommand, Spec};
@@ -7,18 +7,18 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("cluster", -2).subcommands_of(CLUSTER).docs(
         "3.0.0",
         "",
-        "Container of the commands on the cluster.",
+        "Inspects and manages the cluster.",
     ),
     Spec::new("readonly", 1)
         .session(SessionCommand::Readonly)
         .flags("loading stale fast")
         .acl("connection")
-        .docs("3.0.0", "O(1)", "Allows reads on this connection to a cluster replica."),
+        .docs("3.0.0", "O(1)", "Allows this connection to read from a cluster replica."),
     Spec::new("readwrite", 1)
         .session(SessionCommand::Readwrite)
         .flags("loading stale fast")
         .acl("connection")
-        .docs("3.0.0", "O(1)", "Ends what READONLY allowed."),
+        .docs("3.0.0", "O(1)", "Turns off READONLY mode for this connection."),
     Spec::new("asking", 1).session(SessionCommand::Asking).flags("fast").acl("connection").docs(
         "3.0.0",
         "O(1)",
@@ -33,8 +33,8 @@ const CLUSTER: &[Spec] = &[
         .arguments(&[integer("slot").multiple()])
         .docs(
             "3.0.0",
-            "O(N), N the number of slots",
-            "Makes this node the owner of slots that nobody owns.",
+            "O(N), where N is the number of slots",
+            "Assigns unowned slots to this node.",
         ),
     Spec::new("cluster|addslotsrange", -4)
         .node(NodeCommand::Cluster)
@@ -42,50 +42,50 @@ const CLUSTER: &[Spec] = &[
         .arguments(&[block("range", &[integer("start-slot"), integer("end-slot")]).multiple()])
         .docs(
             "7.0.0",
-            "O(N), N the number of slots",
-            "Makes this node the owner of ranges of slots that nobody owns.",
+            "O(N), where N is the number of slots",
+            "Assigns ranges of unowned slots to this node.",
         ),
     Spec::new("cluster|bumpepoch", 2)
         .node(NodeCommand::Cluster)
         .flags("no_async_loading admin stale")
-        .docs("3.0.0", "O(1)", "Gives this node a greater configuration epoch than any other has.")
+        .docs("3.0.0", "O(1)", "Raises this node's config epoch above that of all other nodes.")
         .tips(&["nondeterministic_output"]),
     Spec::new("cluster|cancelslotmigrations", 2)
         .node(NodeCommand::Cluster)
         .flags("no_async_loading admin stale all_databases")
-        .docs("9.0.0", "O(N), N the number of moves", "Ends all moves of slots from this node."),
+        .docs("9.0.0", "O(N), where N is the number of migrations", "Cancels all slot migrations from this node."),
     Spec::new("cluster|count-failure-reports", 3)
         .node(NodeCommand::Cluster)
         .flags("admin stale")
         .arguments(&[string("node-id")])
         .docs(
             "3.0.0",
-            "O(N), N the number of reports",
-            "Tells how many nodes say that a node has failed.",
+            "O(N), where N is the number of reports",
+            "Counts the active failure reports for a node.",
         )
         .tips(&["nondeterministic_output"]),
     Spec::new("cluster|countkeysinslot", 3)
         .node(NodeCommand::Cluster)
         .flags("stale")
         .arguments(&[integer("slot")])
-        .docs("3.0.0", "O(1)", "Tells how many keys this node has in a slot."),
+        .docs("3.0.0", "O(1)", "Counts this node's keys in a slot."),
     Spec::new("cluster|delslots", -3)
         .node(NodeCommand::Cluster)
         .flags("no_async_loading admin stale")
         .arguments(&[integer("slot").multiple()])
-        .docs("3.0.0", "O(N), N the number of slots", "Forgets who owns slots."),
+        .docs("3.0.0", "O(N), where N is the number of slots", "Marks slots as unassigned on this node."),
     Spec::new("cluster|delslotsrange", -4)
         .node(NodeCommand::Cluster)
         .flags("no_async_loading admin stale")
         .arguments(&[block("range", &[integer("start-slot"), integer("end-slot")]).multiple()])
-        .docs("7.0.0", "O(N), N the number of slots", "Forgets who owns ranges of slots."),
+        .docs("7.0.0", "O(N), where N is the number of slots", "Marks ranges of slots as unassigned on this node."),
     Spec::new("cluster|failover", -2)
         .node(NodeCommand::Cluster)
         .flags("no_async_loading admin stale streamed")
         .arguments(&[
             one_of("options", &[token("force", "FORCE"), token("takeover", "TAKEOVER")]).optional()
         ])
-        .docs("3.0.0", "O(1)", "Has this replica take its primary's place."),
+        .docs("3.0.0", "O(1)", "Promotes this replica in a manual failover."),
     Spec::new("cluster|flushslot", -3)
         .node(NodeCommand::Cluster)
         .flags("write no_async_loading admin all_databases")
@@ -94,24 +94,24 @@ const CLUSTER: &[Spec] = &[
             integer("slot"),
             one_of("flush-type", &[token("async", "ASYNC"), token("sync", "SYNC")]).optional(),
         ])
-        .docs("9.0.0", "O(N), N the number of keys", "Removes the keys of a slot."),
+        .docs("9.0.0", "O(N), where N is the number of keys", "Removes the keys of a slot."),
     Spec::new("cluster|flushslots", 2)
         .node(NodeCommand::Cluster)
         .flags("no_async_loading admin stale")
-        .docs("3.0.0", "O(1)", "Forgets all slots of this node, which must be empty."),
+        .docs("3.0.0", "O(1)", "Unassigns all slots of this node, which must be empty."),
     Spec::new("cluster|forget", 3)
         .node(NodeCommand::Cluster)
         .flags("no_async_loading admin stale")
         .arguments(&[string("node-id")])
-        .docs("3.0.0", "O(1)", "Removes a node from those that this one knows."),
+        .docs("3.0.0", "O(1)", "Removes a node from this node's view of the cluster."),
     Spec::new("cluster|getkeysinslot", 4)
         .node(NodeCommand::Cluster)
         .flags("stale")
         .arguments(&[integer("slot"), integer("count")])
         .docs(
             "3.0.0",
-            "O(N), N the number of keys asked for",
-            "Lists keys that this node has in a slot.",
+            "O(N), where N is the number of keys requested",
+            "Lists this node's keys in a slot.",
         )
         .tips(&["nondeterministic_output"]),
     Spec::new("cluster|getslotmigrations", 2)
@@ -119,26 +119,26 @@ const CLUSTER: &[Spec] = &[
         .flags("no_async_loading admin stale")
         .docs(
             "9.0.0",
-            "O(N), N the number of moves",
-            "Lists moves of slots to and from this node, also those that have ended.",
+            "O(N), where N is the number of migrations",
+            "Lists active and finished slot migrations to and from this node.",
         )
         .tips(&["nondeterministic_output"]),
     Spec::new("cluster|info", 2)
         .node(NodeCommand::Cluster)
         .flags("stale loading")
-        .docs("3.0.0", "O(1)", "Tells how the cluster is, as this node sees it.")
+        .docs("3.0.0", "O(1)", "Reports the cluster's state as seen by this node.")
         .tips(&["nondeterministic_output"]),
     Spec::new("cluster|keyslot", 3)
         .node(NodeCommand::Cluster)
         .flags("stale")
         .arguments(&[string("key")])
-        .docs("3.0.0", "O(N), N the length of the key", "Tells the slot of a key."),
+        .docs("3.0.0", "O(N), where N is the length of the key", "Computes the slot of a key."),
     Spec::new("cluster|links", 2)
         .node(NodeCommand::Cluster)
         .flags("stale")
         .docs(
             "7.0.0",
-            "O(N), N the number of nodes",
+            "O(N), where N is the number of nodes",
             "Lists the connections of this node on the cluster bus.",
         )
         .tips(&["nondeterministic_output"]),
@@ -150,8 +150,8 @@ const CLUSTER: &[Spec] = &[
             integer("port"),
             integer("cluster-bus-port").since("4.0.0").optional(),
         ])
-        .docs("3.0.0", "O(1)", "Brings this node and another into one cluster.")
-        .history(&[("4.0.0", "Takes the port of the cluster bus.")]),
+        .docs("3.0.0", "O(1)", "Joins this node and another node into one cluster.")
+        .history(&[("4.0.0", "Accepts the cluster bus port.")]),
     Spec::new("cluster|migrateslots", -4)
         .node(NodeCommand::Cluster)
         .flags("no_async_loading admin stale all_databases")
@@ -167,33 +167,33 @@ const CLUSTER: &[Spec] = &[
         .multiple()])
         .docs(
             "9.0.0",
-            "O(N), N the number of slots",
-            "Moves slots of this node to others, all keys at once.",
+            "O(N), where N is the number of slots",
+            "Migrates slots with all their keys to other nodes atomically.",
         ),
     Spec::new("cluster|myid", 2).node(NodeCommand::Cluster).flags("stale loading").docs(
         "3.0.0",
         "O(1)",
-        "Tells the name of this node.",
+        "Returns this node's ID.",
     ),
     Spec::new("cluster|myshardid", 2)
         .node(NodeCommand::Cluster)
         .flags("stale loading")
-        .docs("7.2.0", "O(1)", "Tells the name of this node's replica group.")
+        .docs("7.2.0", "O(1)", "Returns the ID of this node's shard.")
         .tips(&["nondeterministic_output"]),
     Spec::new("cluster|nodes", 2)
         .node(NodeCommand::Cluster)
         .flags("stale loading")
         .docs(
             "3.0.0",
-            "O(N), N the number of nodes",
-            "Lists the nodes with their slots, as nodes.conf has them.",
+            "O(N), where N is the number of nodes",
+            "Lists the nodes and their slots in the format of nodes.conf.",
         )
         .tips(&["nondeterministic_output"]),
     Spec::new("cluster|replicas", 3)
         .node(NodeCommand::Cluster)
         .flags("admin stale")
         .arguments(&[string("node-id")])
-        .docs("5.0.0", "O(N), N the number of replicas", "Lists the replicas of a primary.")
+        .docs("5.0.0", "O(N), where N is the number of replicas", "Lists the replicas of a primary.")
         .tips(&["nondeterministic_output"]),
     Spec::new("cluster|replicate", -3)
         .node(NodeCommand::Cluster)
@@ -206,7 +206,7 @@ const CLUSTER: &[Spec] = &[
             ],
         )])
         .docs("3.0.0", "O(1)", "Makes this node a replica of another.")
-        .history(&[("9.0.0", "Takes `NO ONE`.")]),
+        .history(&[("9.0.0", "Accepts `NO ONE`.")]),
     Spec::new("cluster|reset", -2)
         .node(NodeCommand::Cluster)
         .flags("admin stale noscript")
@@ -215,8 +215,8 @@ const CLUSTER: &[Spec] = &[
         ])
         .docs(
             "3.0.0",
-            "O(N), N the number of nodes; a replica's keys are removed",
-            "Has this node leave its cluster and begin anew.",
+            "O(N), where N is the number of nodes; a replica's keys are removed",
+            "Removes this node from its cluster and resets its cluster state.",
         ),
     Spec::new("cluster|saveconfig", 2)
         .node(NodeCommand::Cluster)
@@ -242,21 +242,21 @@ const CLUSTER: &[Spec] = &[
                 ],
             ),
         ])
-        .docs("3.0.0", "O(1)", "Changes the owner of a slot, or says where its keys are going."),
+        .docs("3.0.0", "O(1)", "Assigns a slot to a node, or sets its migration state."),
     Spec::new("cluster|shards", 2)
         .node(NodeCommand::Cluster)
         .flags("stale loading")
         .docs(
             "7.0.0",
-            "O(N), N the number of nodes",
-            "Lists the replica groups with their slots and nodes.",
+            "O(N), where N is the number of nodes",
+            "Lists the shards with their slots and nodes.",
         )
         .tips(&["nondeterministic_output"]),
     Spec::new("cluster|slaves", 3)
         .node(NodeCommand::Cluster)
         .flags("admin stale")
         .arguments(&[string("node-id")])
-        .docs("3.0.0", "O(N), N the number of replicas", "Lists the replicas of a primary.")
+        .docs("3.0.0", "O(N), where N is the number of replicas", "Lists the replicas of a primary.")
         .tips(&["nondeterministic_output"])
         .deprecated("5.0.0", "`CLUSTER REPLICAS`"),
     Spec::new("cluster|slot-stats", -4)
@@ -280,20 +280,20 @@ const CLUSTER: &[Spec] = &[
         )])
         .docs(
             "8.0.0",
-            "O(N), N the number of slots; O(N log N) when ordered",
-            "Tells how slots are used.",
+            "O(N), where N is the number of slots; O(N log N) when ordered",
+            "Returns usage statistics per slot.",
         )
         .tips(&["nondeterministic_output", "request_policy:all_shards"]),
     Spec::new("cluster|slots", 2)
         .node(NodeCommand::Cluster)
         .flags("stale loading")
-        .docs("3.0.0", "O(N), N the number of nodes", "Lists which nodes serve which slots.")
-        .history(&[("4.0.0", "Names of nodes."), ("7.0.0", "Host names and the like.")])
+        .docs("3.0.0", "O(N), where N is the number of nodes", "Lists which nodes serve which slots.")
+        .history(&[("4.0.0", "Includes node IDs."), ("7.0.0", "Includes hostnames and other network metadata.")])
         .tips(&["nondeterministic_output"]),
     Spec::new("cluster|syncslots", -3)
         .node(NodeCommand::Cluster)
         .flags("no_async_loading admin stale may_replicate streamed all_databases")
-        .docs("9.0.0", "", "What nodes tell each other while slots move."),
+        .docs("9.0.0", "", "Coordinates slot migration between nodes. For internal use."),
     Spec::new("cluster|help", 2).session(SessionCommand::Help).flags("loading stale").docs(
         "5.0.0",
         "O(1)",

@@ -1,4 +1,4 @@
-//! The commands on the connection they arrive on, and CLIENT.
+//! The connection commands, including CLIENT.
 
 use crate::command_table::build::*;
 use crate::command_table::spec::{Argument, NodeCommand, SessionCommand, Spec};
@@ -9,25 +9,25 @@ pub const COMMANDS: &[Spec] = &[
         .flags("fast sentinel")
         .acl("connection")
         .arguments(&[string("message").optional()])
-        .docs("1.0.0", "O(1)", "Answers PONG, or with the message it is given.")
+        .docs("1.0.0", "O(1)", "Replies with PONG, or with the given message.")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
     Spec::new("echo", 2)
         .session(SessionCommand::Echo)
         .flags("loading stale fast")
         .acl("connection")
         .arguments(&[string("message")])
-        .docs("1.0.0", "O(1)", "Answers with the message it is given."),
+        .docs("1.0.0", "O(1)", "Replies with the given message."),
     Spec::new("quit", -1)
         .session(SessionCommand::Quit)
         .flags("noscript loading stale fast no_auth allow_busy sentinel")
         .acl("connection")
-        .docs("1.0.0", "O(1)", "Closes the connection after its replies.")
+        .docs("1.0.0", "O(1)", "Closes the connection after sending pending replies.")
         .deprecated("7.2.0", "just closing the connection"),
     Spec::new("reset", 1)
         .session(SessionCommand::Reset)
         .flags("noscript loading stale fast no_auth allow_busy sentinel")
         .acl("connection")
-        .docs("6.2.0", "O(1)", "Puts the connection back into the state of a new one."),
+        .docs("6.2.0", "O(1)", "Resets the connection to its initial state."),
     Spec::new("select", 2)
         .session(SessionCommand::Select)
         .flags("loading stale fast")
@@ -41,10 +41,10 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[string("username").since("6.0.0").optional(), string("password")])
         .docs(
             "1.0.0",
-            "O(N), N the number of the user's passwords",
+            "O(N), where N is the number of the user's passwords",
             "Authenticates the connection.",
         )
-        .history(&[("6.0.0", "Takes a user name.")]),
+        .history(&[("6.0.0", "Accepts a username.")]),
     Spec::new("hello", -1)
         .session(SessionCommand::Hello)
         .flags("noscript loading stale fast no_auth allow_busy sentinel")
@@ -61,9 +61,9 @@ pub const COMMANDS: &[Spec] = &[
         .docs(
             "6.0.0",
             "O(1)",
-            "Chooses the protocol version; may authenticate and name the connection too.",
+            "Selects the protocol version, and optionally authenticates and names the connection.",
         )
-        .history(&[("6.2.0", "The version may be left out to ask for the connection's state.")]),
+        .history(&[("6.2.0", "Without a version, returns the connection's current state.")]),
     Spec::new("client", -2)
         .flags("sentinel")
         .docs("2.4.0", "Depends on the subcommand", "Inspects and controls client connections.")
@@ -76,17 +76,17 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
         .flags("noscript loading stale sentinel")
         .acl("connection")
         .arguments(&[one_of("mode", &[token("yes", "YES"), token("no", "NO")])])
-        .docs("6.0.0", "O(1)", "Says whether the keys of the next command are tracked."),
+        .docs("6.0.0", "O(1)", "Sets whether the keys of the next command are tracked."),
     Spec::new("client|getname", 2)
         .session(SessionCommand::ClientGetname)
         .flags("noscript loading stale sentinel")
         .acl("connection")
-        .docs("2.6.9", "O(1)", "Tells the name of the connection."),
+        .docs("2.6.9", "O(1)", "Returns the connection's name."),
     Spec::new("client|getredir", 2)
         .session(SessionCommand::ClientGetredir)
         .flags("noscript loading stale sentinel")
         .acl("connection")
-        .docs("6.0.0", "O(1)", "Tells which client gets this connection's tracking messages."),
+        .docs("6.0.0", "O(1)", "Returns the ID of the client that receives this connection's invalidations."),
     Spec::new("client|help", 2)
         .session(SessionCommand::Help)
         .flags("loading stale sentinel")
@@ -96,7 +96,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
         .session(SessionCommand::ClientId)
         .flags("noscript loading stale sentinel")
         .acl("connection")
-        .docs("5.0.0", "O(1)", "Tells the id of the connection."),
+        .docs("5.0.0", "O(1)", "Returns the connection's ID."),
     Spec::new("client|import-source", 3)
         .session(SessionCommand::ClientImportSource)
         .flags("noscript loading stale")
@@ -146,7 +146,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
                 .multiple(),
             ],
         )])
-        .docs("2.4.0", "O(N), N the number of connections", "Closes the connections that match.")
+        .docs("2.4.0", "O(N), where N is the number of connections", "Closes the connections that match.")
         .history(&[
             ("2.8.12", "Filters."),
             ("2.8.12", "`ID`."),
@@ -174,7 +174,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
             .optional(),
             integer("client-id").token("ID").since("6.2.0").optional().multiple(),
         ])
-        .docs("2.4.0", "O(N), N the number of connections", "Describes the open connections.")
+        .docs("2.4.0", "O(N), where N is the number of connections", "Describes the open connections.")
         .history(&[
             ("2.8.12", "Field `id`."),
             ("5.0.0", "`TYPE`."),
@@ -189,7 +189,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
         .flags("admin noscript loading stale sentinel")
         .acl("connection")
         .arguments(&[ON_OFF])
-        .docs("7.0.0", "O(1)", "Exempts the connection from client eviction, or ends that."),
+        .docs("7.0.0", "O(1)", "Sets whether the connection is exempt from client eviction."),
     Spec::new("client|no-touch", 3)
         .session(SessionCommand::ClientNoTouch)
         .flags("noscript loading stale")
@@ -198,7 +198,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
         .docs(
             "7.2.0",
             "O(1)",
-            "Lets the connection's commands leave access times of keys alone, or ends that.",
+            "Sets whether the connection's commands leave LRU and LFU data unchanged.",
         ),
     Spec::new("client|pause", -3)
         .node(NodeCommand::ClientPause)
@@ -210,8 +210,8 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
                 .since("6.2.0")
                 .optional(),
         ])
-        .docs("3.0.0", "O(1)", "Holds back commands for a while.")
-        .history(&[("6.2.0", "The mode; `WRITE`.")]),
+        .docs("3.0.0", "O(1)", "Pauses client commands for a given time.")
+        .history(&[("6.2.0", "Accepts a mode, `WRITE` or `ALL`.")]),
     Spec::new("client|reply", 3)
         .session(SessionCommand::ClientReply)
         .flags("noscript loading stale sentinel")
@@ -223,7 +223,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
         .docs(
             "3.2.0",
             "O(1)",
-            "Switches the replies to the connection on or off, or skips the next one.",
+            "Turns replies on or off for the connection, or skips the next reply.",
         ),
     Spec::new("client|setinfo", 4)
         .session(SessionCommand::ClientSetinfo)
@@ -233,14 +233,14 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
             "attr",
             &[string("libname").token("lib-name"), string("libver").token("lib-ver")],
         )])
-        .docs("7.2.0", "O(1)", "Notes the name or the version of the library that the client uses.")
+        .docs("7.2.0", "O(1)", "Records the name or version of the client library.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
     Spec::new("client|setname", 3)
         .session(SessionCommand::ClientSetname)
         .flags("noscript loading stale sentinel")
         .acl("connection")
         .arguments(&[string("connection-name")])
-        .docs("2.6.9", "O(1)", "Names the connection.")
+        .docs("2.6.9", "O(1)", "Sets the connection's name.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
     Spec::new("client|tracking", -3)
         .node(NodeCommand::ClientTracking)
@@ -258,13 +258,13 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
         .docs(
             "6.0.0",
             "O(N log N) for N prefixes",
-            "Has the connection told when keys that it caches change, or ends that.",
+            "Turns key invalidation messages for client-side caching on or off.",
         ),
     Spec::new("client|trackinginfo", 2)
         .session(SessionCommand::ClientTrackinginfo)
         .flags("noscript loading stale sentinel")
         .acl("connection")
-        .docs("6.2.0", "O(1)", "Tells how the connection uses tracking."),
+        .docs("6.2.0", "O(1)", "Returns the connection's tracking settings."),
     Spec::new("client|unblock", -3)
         .node(NodeCommand::ClientUnblock)
         .flags("admin noscript loading stale sentinel")
@@ -276,8 +276,8 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
         ])
         .docs(
             "5.0.0",
-            "O(log N), N the number of connections",
-            "Ends the wait of a client that a command blocks.",
+            "O(log N), where N is the number of connections",
+            "Unblocks a client that is waiting in a blocking command.",
         ),
     Spec::new("client|unpause", 2)
         .node(NodeCommand::ClientUnpause)
@@ -285,8 +285,8 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
         .acl("connection")
         .docs(
             "6.2.0",
-            "O(N), N the number of paused connections",
-            "Lets held back commands go on.",
+            "O(N), where N is the number of paused connections",
+            "Resumes clients paused by CLIENT PAUSE.",
         ),
 ];
 

@@ -1,4 +1,4 @@
-//! The commands on keys of any type: removal, expiry, names, walks.
+//! The commands that work on keys of any type: deletion, expiry, renaming and iteration.
 
 use crate::command_table::build::*;
 use crate::command_table::spec::{
@@ -21,7 +21,7 @@ const SORT_ORDER: Argument =
     one_of("order", &[token("asc", "ASC"), token("desc", "DESC")]).optional();
 const SORT_ALPHA: Argument = token("sorting", "ALPHA").optional();
 const SORT_COST: &str =
-    "O(N+M*log(M)), N the number of elements, M the number returned; O(N) if unsorted";
+    "O(N+M*log(M)) for N elements and M returned; O(N) if unsorted";
 
 const RESTORE_ARGUMENTS: &[Argument] = &[
     KEY,
@@ -43,7 +43,7 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY.multiple()])
         .docs(
             "1.0.0",
-            "O(N), N the number of keys; a collection adds its number of elements",
+            "O(N) for N keys, plus the number of elements of each collection",
             "Removes keys.",
         )
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
@@ -57,7 +57,7 @@ pub const COMMANDS: &[Spec] = &[
         .docs(
             "4.0.0",
             "O(1) for each key; its memory is freed later",
-            "Removes keys and leaves freeing their memory for later.",
+            "Removes keys and frees their memory in the background.",
         )
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
     Spec::new("exists", -2)
@@ -67,8 +67,8 @@ pub const COMMANDS: &[Spec] = &[
         .acl("keyspace")
         .keys(&[KeySpec::all_from(1, "RO")])
         .arguments(&[KEY.multiple()])
-        .docs("1.0.0", "O(N), N the number of keys", "Counts how many of the keys exist.")
-        .history(&[("3.0.3", "Takes several keys.")])
+        .docs("1.0.0", "O(N), where N is the number of keys", "Counts how many of the keys exist.")
+        .history(&[("3.0.3", "Accepts multiple keys.")])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
     Spec::new("touch", -2)
         .run(keys::touch)
@@ -79,8 +79,8 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY.multiple()])
         .docs(
             "3.2.1",
-            "O(N), N the number of keys",
-            "Marks keys as used just now and counts those that exist.",
+            "O(N), where N is the number of keys",
+            "Updates the access time of keys and counts those that exist.",
         )
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
     Spec::new("type", 2)
@@ -89,14 +89,14 @@ pub const COMMANDS: &[Spec] = &[
         .acl("keyspace")
         .keys(&[KeySpec::at(1, "RO")])
         .arguments(&[KEY])
-        .docs("1.0.0", "O(1)", "Tells the type of the value under a key."),
+        .docs("1.0.0", "O(1)", "Returns the type of a key's value."),
     Spec::new("expire", -3)
         .run(expire::expire)
         .flags("write fast")
         .acl("keyspace")
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[KEY, integer("seconds"), EXPIRE_CONDITION])
-        .docs("1.0.0", "O(1)", "Makes a key expire after some seconds.")
+        .docs("1.0.0", "O(1)", "Sets a key's time to live in seconds.")
         .history(&[("7.0.0", "`NX`, `XX`, `GT` and `LT`.")]),
     Spec::new("pexpire", -3)
         .run(expire::pexpire)
@@ -104,7 +104,7 @@ pub const COMMANDS: &[Spec] = &[
         .acl("keyspace")
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[KEY, integer("milliseconds"), EXPIRE_CONDITION])
-        .docs("2.6.0", "O(1)", "Makes a key expire after some milliseconds.")
+        .docs("2.6.0", "O(1)", "Sets a key's time to live in milliseconds.")
         .history(&[("7.0.0", "`NX`, `XX`, `GT` and `LT`.")]),
     Spec::new("expireat", -3)
         .run(expire::expireat)
@@ -128,8 +128,8 @@ pub const COMMANDS: &[Spec] = &[
         .acl("keyspace")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY])
-        .docs("1.0.0", "O(1)", "Tells in how many seconds a key expires.")
-        .history(&[("2.8.0", "Answers -2 for a key that does not exist.")])
+        .docs("1.0.0", "O(1)", "Returns a key's remaining time to live in seconds.")
+        .history(&[("2.8.0", "Returns -2 for a key that does not exist.")])
         .tips(&["nondeterministic_output"]),
     Spec::new("pttl", 2)
         .run(expire::pttl)
@@ -137,8 +137,8 @@ pub const COMMANDS: &[Spec] = &[
         .acl("keyspace")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY])
-        .docs("2.6.0", "O(1)", "Tells in how many milliseconds a key expires.")
-        .history(&[("2.8.0", "Answers -2 for a key that does not exist.")])
+        .docs("2.6.0", "O(1)", "Returns a key's remaining time to live in milliseconds.")
+        .history(&[("2.8.0", "Returns -2 for a key that does not exist.")])
         .tips(&["nondeterministic_output"]),
     Spec::new("expiretime", 2)
         .run(expire::expiretime)
@@ -146,35 +146,35 @@ pub const COMMANDS: &[Spec] = &[
         .acl("keyspace")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY])
-        .docs("7.0.0", "O(1)", "Tells the Unix time in seconds at which a key expires."),
+        .docs("7.0.0", "O(1)", "Returns the Unix time in seconds at which a key expires."),
     Spec::new("pexpiretime", 2)
         .run(expire::pexpiretime)
         .flags("readonly fast")
         .acl("keyspace")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY])
-        .docs("7.0.0", "O(1)", "Tells the Unix time in milliseconds at which a key expires."),
+        .docs("7.0.0", "O(1)", "Returns the Unix time in milliseconds at which a key expires."),
     Spec::new("persist", 2)
         .run(expire::persist)
         .flags("write fast")
         .acl("keyspace")
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[KEY])
-        .docs("2.2.0", "O(1)", "Drops the expiry of a key."),
+        .docs("2.2.0", "O(1)", "Removes a key's time to live."),
     Spec::new("rename", 3)
         .run(keys::rename)
         .flags("write")
         .acl("keyspace")
         .keys(&[KeySpec::at(1, "RW access delete"), KeySpec::at(2, "OW update")])
         .arguments(&[KEY, key("newkey").key_spec(1)])
-        .docs("1.0.0", "O(1)", "Gives a key another name, replacing what has that name."),
+        .docs("1.0.0", "O(1)", "Renames a key, replacing any key that has the new name."),
     Spec::new("renamenx", 3)
         .run(keys::renamenx)
         .flags("write fast")
         .acl("keyspace")
         .keys(&[KeySpec::at(1, "RW access delete"), KeySpec::at(2, "OW insert")])
         .arguments(&[KEY, key("newkey").key_spec(1)])
-        .docs("1.0.0", "O(1)", "Gives a key another name unless that name is taken.")
+        .docs("1.0.0", "O(1)", "Renames a key unless the new name already exists.")
         .history(&[("3.2.0", "Both names may be the same.")]),
     Spec::new("copy", -3)
         .run(keys::copy)
@@ -208,9 +208,9 @@ pub const COMMANDS: &[Spec] = &[
         .keys(&[
             KeySpec::at(1, "RO access"),
             KeySpec::unknown("RO access", Find::Unknown)
-                .notes("of BY and GET, whose patterns are filled in with the elements"),
+                .notes("Keys named by the BY and GET patterns, which depend on the elements"),
             KeySpec::unknown("OW update", Find::SortDestination)
-                .notes("of STORE, which may stand anywhere among the options"),
+                .notes("The STORE destination, which can appear anywhere among the options"),
         ])
         .arguments(&[
             KEY,
@@ -224,7 +224,7 @@ pub const COMMANDS: &[Spec] = &[
         .docs(
             "1.0.0",
             SORT_COST,
-            "Puts a list, a set or a sorted set in order, and replies with it or stores it as a list.",
+            "Sorts a list, set or sorted set, and returns the result or stores it as a list.",
         ),
     Spec::new("sort_ro", -2)
         .run(sort::sort_ro)
@@ -233,17 +233,17 @@ pub const COMMANDS: &[Spec] = &[
         .keys(&[
             KeySpec::at(1, "RO access"),
             KeySpec::unknown("RO access", Find::Unknown)
-                .notes("of BY and GET, whose patterns are filled in with the elements"),
+                .notes("Keys named by the BY and GET patterns, which depend on the elements"),
         ])
         .arguments(&[KEY, SORT_BY, SORT_LIMIT, SORT_GET, SORT_ORDER, SORT_ALPHA])
-        .docs("7.0.0", SORT_COST, "Replies with a list, a set or a sorted set in order."),
+        .docs("7.0.0", SORT_COST, "Sorts a list, set or sorted set, and returns the result."),
     Spec::new("dump", 2)
         .run(dump::dump)
         .flags("readonly")
         .acl("keyspace")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY])
-        .docs("2.6.0", "O(N), N the bytes of the value", "Gives a value as a payload for RESTORE.")
+        .docs("2.6.0", "O(N), where N is the size of the value in bytes", "Serializes a key's value for RESTORE.")
         .tips(&["nondeterministic_output"]),
     Spec::new("restore", -4)
         .run(dump::restore)
@@ -251,7 +251,7 @@ pub const COMMANDS: &[Spec] = &[
         .acl("keyspace dangerous")
         .keys(&[KeySpec::at(1, "OW update")])
         .arguments(RESTORE_ARGUMENTS)
-        .docs("2.6.0", "O(N), N the bytes of the value", "Makes a key of a payload of DUMP.")
+        .docs("2.6.0", "O(N), where N is the size of the value in bytes", "Creates a key from a DUMP payload.")
         .history(&[
             ("3.0.0", "`REPLACE`."),
             ("5.0.0", "`ABSTTL`."),
@@ -265,8 +265,8 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(RESTORE_ARGUMENTS)
         .docs(
             "3.0.0",
-            "O(N), N the bytes of the value",
-            "What a node of a cluster says in place of RESTORE when it moves a slot.",
+            "O(N), where N is the size of the value in bytes",
+            "The variant of RESTORE that cluster nodes send during slot migration.",
         )
         .system(),
     Spec::new("migrate", -6)
@@ -303,8 +303,8 @@ pub const COMMANDS: &[Spec] = &[
         ])
         .docs(
             "2.6.0",
-            "O(N), N the bytes of the values",
-            "Moves keys to another server: they are deleted here once that has them.",
+            "O(N), where N is the size of the values in bytes",
+            "Transfers keys to another server, then deletes them from this one.",
         )
         .history(&[
             ("3.0.0", "`COPY` and `REPLACE`."),
@@ -320,7 +320,7 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[pattern("pattern")])
         .docs(
             "1.0.0",
-            "O(N), N the number of keys in the database",
+            "O(N), where N is the number of keys in the database",
             "Lists all keys whose names match a pattern.",
         )
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"]),
@@ -336,8 +336,8 @@ pub const COMMANDS: &[Spec] = &[
         ])
         .docs(
             "2.8.0",
-            "O(1) for a call, O(N) for a whole walk over N keys",
-            "Walks over the keys of the database a few at a time.",
+            "O(1) per call, O(N) for a full iteration over N keys",
+            "Iterates incrementally over the keys of the database.",
         )
         .history(&[("6.0.0", "`TYPE`.")])
         .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"]),
@@ -345,10 +345,10 @@ pub const COMMANDS: &[Spec] = &[
         .node(NodeCommand::Randomkey)
         .flags("readonly")
         .acl("keyspace")
-        .docs("1.0.0", "O(1)", "Picks a key of the database at random.")
+        .docs("1.0.0", "O(1)", "Returns a random key from the database.")
         .tips(&["request_policy:all_shards", "response_policy:special", "nondeterministic_output"]),
     Spec::new("object", -2)
-        .docs("2.2.3", "Depends on the subcommand", "Looks inside the value of a key.")
+        .docs("2.2.3", "Depends on the subcommand", "Inspects the internal representation of a key.")
         .subcommands_of(OBJECT_SUBCOMMANDS),
     Spec::new("wait", 3)
         .node(NodeCommand::Wait)
@@ -367,7 +367,7 @@ pub const COMMANDS: &[Spec] = &[
         .docs(
             "7.2.0",
             "O(1)",
-            "Waits until this connection's writes are on this node's disk, and on those of enough replicas.",
+            "Waits until this connection's writes are synced to the AOF locally and on enough replicas.",
         )
         .tips(&["request_policy:all_shards", "response_policy:agg_min"]),
 ];
@@ -379,7 +379,7 @@ const OBJECT_SUBCOMMANDS: &[Spec] = &[
         .acl("keyspace")
         .keys(&[KeySpec::at(2, "RO")])
         .arguments(&[KEY])
-        .docs("2.2.3", "O(1)", "Tells how the value of a key is encoded.")
+        .docs("2.2.3", "O(1)", "Returns the encoding of a key's value.")
         .tips(&["nondeterministic_output"]),
     Spec::new("object|freq", 3)
         .run(object::freq)
@@ -390,7 +390,7 @@ const OBJECT_SUBCOMMANDS: &[Spec] = &[
         .docs(
             "4.0.0",
             "O(1)",
-            "Tells the access frequency counter of a key, which an LFU policy keeps.",
+            "Returns a key's access frequency counter under an LFU policy.",
         )
         .tips(&["nondeterministic_output"]),
     Spec::new("object|help", 2)
@@ -404,7 +404,7 @@ const OBJECT_SUBCOMMANDS: &[Spec] = &[
         .acl("keyspace")
         .keys(&[KeySpec::at(2, "RO")])
         .arguments(&[KEY])
-        .docs("2.2.3", "O(1)", "Tells for how many seconds a key was not used.")
+        .docs("2.2.3", "O(1)", "Returns the seconds since a key was last accessed.")
         .tips(&["nondeterministic_output"]),
     Spec::new("object|refcount", 3)
         .run(object::refcount)
@@ -412,7 +412,7 @@ const OBJECT_SUBCOMMANDS: &[Spec] = &[
         .acl("keyspace")
         .keys(&[KeySpec::at(2, "RO")])
         .arguments(&[KEY])
-        .docs("2.2.3", "O(1)", "Tells how many references the value of a key has.")
+        .docs("2.2.3", "O(1)", "Returns the reference count of a key's value.")
         .tips(&["nondeterministic_output"]),
 ];
 

@@ -1,4 +1,4 @@
-//! The commands on places, which lie in sorted sets.
+//! The geospatial commands. A geospatial index is stored as a sorted set.
 
 use crate::command_table::build::*;
 use crate::command_table::spec::{Argument, Begin, Find, KeySpec, Spec};
@@ -31,8 +31,8 @@ pub const COMMANDS: &[Spec] = &[
         ])
         .docs(
             "3.2.0",
-            "O(M*log(N)), M the places given, N those there",
-            "Puts places into an index, or moves those that are there.",
+            "O(M*log(N)) to add M members to an index of N",
+            "Adds members to a geospatial index, or updates their positions.",
         )
         .history(&[("6.2.0", "`CH`, `NX` and `XX`.")]),
     Spec::new("georadius", -6)
@@ -67,10 +67,10 @@ pub const COMMANDS: &[Spec] = &[
         ])
         .docs(
             "3.2.0",
-            "O(N+log(M)), N the places near, M all places",
-            "Finds the places within a distance of a point, and may store them.",
+            "O(N+log(M)) for N nearby members in an index of M",
+            "Finds the members within a radius of a point, and optionally stores them.",
         )
-        .history(&[("6.2.0", "`ANY` with `COUNT`."), ("7.0.0", "Units in any case.")])
+        .history(&[("6.2.0", "`ANY` with `COUNT`."), ("7.0.0", "Units are case-insensitive.")])
         .deprecated("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` argument"),
     Spec::new("georadiusbymember", -5)
         .run(radius::georadiusbymember)
@@ -100,10 +100,10 @@ pub const COMMANDS: &[Spec] = &[
         ])
         .docs(
             "3.2.0",
-            "O(N+log(M)), N the places near, M all places",
-            "Finds the places within a distance of a place, and may store them.",
+            "O(N+log(M)) for N nearby members in an index of M",
+            "Finds the members within a radius of a member, and optionally stores them.",
         )
-        .history(&[("7.0.0", "Units in any case.")])
+        .history(&[("7.0.0", "Units are case-insensitive.")])
         .deprecated(
             "6.2.0",
             "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` and `FROMMEMBER` arguments",
@@ -134,8 +134,8 @@ pub const COMMANDS: &[Spec] = &[
         ])
         .docs(
             "3.2.10",
-            "O(N+log(M)), N the places near, M all places",
-            "Finds the places within a distance of a point.",
+            "O(N+log(M)) for N nearby members in an index of M",
+            "Finds the members within a radius of a point.",
         )
         .history(&[("6.2.0", "`ANY` with `COUNT`.")])
         .deprecated("6.2.0", "`GEOSEARCH` with the `BYRADIUS` argument"),
@@ -161,8 +161,8 @@ pub const COMMANDS: &[Spec] = &[
         ])
         .docs(
             "3.2.10",
-            "O(N+log(M)), N the places near, M all places",
-            "Finds the places within a distance of a place.",
+            "O(N+log(M)) for N nearby members in an index of M",
+            "Finds the members within a radius of a member.",
         )
         .deprecated("6.2.0", "`GEOSEARCH` with the `BYRADIUS` and `FROMMEMBER` arguments"),
     Spec::new("geohash", -2)
@@ -171,7 +171,7 @@ pub const COMMANDS: &[Spec] = &[
         .acl("geo")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, string("member").multiple()])
-        .docs("3.2.0", "O(N), N the places asked for", "Returns places as Geohash texts."),
+        .docs("3.2.0", "O(N) for N members", "Returns the Geohash strings of members."),
     Spec::new("geopos", -2)
         .run(read::geopos)
         .flags("readonly")
@@ -180,8 +180,8 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY, string("member").multiple()])
         .docs(
             "3.2.0",
-            "O(N), N the places asked for",
-            "Returns the longitude and the latitude of places.",
+            "O(N) for N members",
+            "Returns the longitude and latitude of members.",
         ),
     Spec::new("geodist", -4)
         .run(read::geodist)
@@ -198,7 +198,7 @@ pub const COMMANDS: &[Spec] = &[
             )
             .optional(),
         ])
-        .docs("3.2.0", "O(1)", "Returns the distance between two places."),
+        .docs("3.2.0", "O(1)", "Returns the distance between two members."),
     Spec::new("geosearch", -7)
         .run(search::geosearch)
         .flags("readonly")
@@ -261,10 +261,10 @@ pub const COMMANDS: &[Spec] = &[
         ])
         .docs(
             "6.2.0",
-            "O(N+log(M)), N the places near, M all places",
-            "Finds the places in a circle or a rectangle.",
+            "O(N+log(M)) for N nearby members in an index of M",
+            "Finds the members inside a circle, box or polygon.",
         )
-        .history(&[("7.0.0", "Units in any case.")]),
+        .history(&[("7.0.0", "Units are case-insensitive.")]),
     Spec::new("geosearchstore", -8)
         .run(search::geosearchstore)
         .flags("write denyoom")
@@ -326,13 +326,14 @@ pub const COMMANDS: &[Spec] = &[
         ])
         .docs(
             "6.2.0",
-            "O(N+log(M)), N the places near, M all places",
-            "Stores the places in a circle or a rectangle under a key.",
+            "O(N+log(M)) for N nearby members in an index of M",
+            "Stores the members inside a circle, box or polygon in another key.",
         )
-        .history(&[("7.0.0", "Units in any case.")]),
+        .history(&[("7.0.0", "Units are case-insensitive.")]),
 ];
 
-/// A key behind a word that stands from an argument on.
+/// A key spec for the single key after the keyword `word`, which is searched for from argument
+/// `start_from` on.
 const fn behind(word: &'static str, start_from: i16, flags: &str) -> KeySpec {
     KeySpec::new(
         flags,

@@ -1,4 +1,4 @@
-//! The hash commands. Those about the expiry of fields are as in Valkey 9, which has them all.
+//! The hash commands. The field expiry commands follow Valkey 9, which has all of them.
 
 use crate::command_table::build::*;
 use crate::command_table::spec::{Argument, KeySpec, Spec};
@@ -17,7 +17,7 @@ const PX: Argument = integer("milliseconds").token("PX");
 const EXAT: Argument = unix_time("unix-time-seconds").token("EXAT");
 const PXAT: Argument = unix_time("unix-time-milliseconds").token("PXAT");
 
-const O_FIELDS: &str = "O(N), N the number of fields named";
+const O_FIELDS: &str = "O(N), where N is the number of fields given";
 
 pub const COMMANDS: &[Spec] = &[
     Spec::new("hset", -4)
@@ -26,8 +26,8 @@ pub const COMMANDS: &[Spec] = &[
         .acl("hash")
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[KEY, PAIRS])
-        .docs("2.0.0", O_FIELDS, "Sets fields of a hash, which begins empty, to values.")
-        .history(&[("4.0.0", "Several fields at once.")]),
+        .docs("2.0.0", O_FIELDS, "Sets fields of a hash, creating the hash if needed.")
+        .history(&[("4.0.0", "Accepts multiple fields.")]),
     Spec::new("hsetnx", 4)
         .run(write::hsetnx)
         .flags("write denyoom fast")
@@ -63,7 +63,7 @@ pub const COMMANDS: &[Spec] = &[
         .acl("hash")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY])
-        .docs("2.0.0", "O(N), N the size of the hash", "Reads a hash with all fields and values.")
+        .docs("2.0.0", "O(N), where N is the size of the hash", "Reads all fields and values of a hash.")
         .tips(&["nondeterministic_output_order"]),
     Spec::new("hkeys", 2)
         .run(read::hkeys)
@@ -71,7 +71,7 @@ pub const COMMANDS: &[Spec] = &[
         .acl("hash")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY])
-        .docs("2.0.0", "O(N), N the size of the hash", "Lists the fields of a hash.")
+        .docs("2.0.0", "O(N), where N is the size of the hash", "Lists the fields of a hash.")
         .tips(&["nondeterministic_output_order"]),
     Spec::new("hvals", 2)
         .run(read::hvals)
@@ -79,7 +79,7 @@ pub const COMMANDS: &[Spec] = &[
         .acl("hash")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY])
-        .docs("2.0.0", "O(N), N the size of the hash", "Lists the values of a hash.")
+        .docs("2.0.0", "O(N), where N is the size of the hash", "Lists the values of a hash.")
         .tips(&["nondeterministic_output_order"]),
     Spec::new("hlen", 2)
         .run(read::hlen)
@@ -94,36 +94,36 @@ pub const COMMANDS: &[Spec] = &[
         .acl("hash")
         .keys(&[KeySpec::at(1, "RO")])
         .arguments(&[KEY, FIELD])
-        .docs("3.2.0", "O(1)", "Tells the length of a field's value in bytes."),
+        .docs("3.2.0", "O(1)", "Returns the length of a field's value in bytes."),
     Spec::new("hexists", 3)
         .run(read::hexists)
         .flags("readonly fast")
         .acl("hash")
         .keys(&[KeySpec::at(1, "RO")])
         .arguments(&[KEY, FIELD])
-        .docs("2.0.0", "O(1)", "Tells whether a hash has a field."),
+        .docs("2.0.0", "O(1)", "Checks whether a hash has a field."),
     Spec::new("hdel", -3)
         .run(write::hdel)
         .flags("write fast")
         .acl("hash")
         .keys(&[KeySpec::at(1, "RW delete")])
         .arguments(&[KEY, FIELD.multiple()])
-        .docs("2.0.0", O_FIELDS, "Removes fields from a hash, and the hash with the last of them.")
-        .history(&[("2.4.0", "Several fields at once.")]),
+        .docs("2.0.0", O_FIELDS, "Removes fields from a hash, and deletes the hash if it becomes empty.")
+        .history(&[("2.4.0", "Accepts multiple fields.")]),
     Spec::new("hincrby", 4)
         .run(counters::hincrby)
         .flags("write denyoom fast")
         .acl("hash")
         .keys(&[KeySpec::at(1, "RW access update")])
         .arguments(&[KEY, FIELD, integer("increment")])
-        .docs("2.0.0", "O(1)", "Adds to the integer in a field, which begins as 0."),
+        .docs("2.0.0", "O(1)", "Adds an integer to a field. A missing field counts as 0."),
     Spec::new("hincrbyfloat", 4)
         .run(counters::hincrbyfloat)
         .flags("write denyoom fast")
         .acl("hash")
         .keys(&[KeySpec::at(1, "RW access update")])
         .arguments(&[KEY, FIELD, double("increment")])
-        .docs("2.6.0", "O(1)", "Adds to the floating point number in a field, which begins as 0."),
+        .docs("2.6.0", "O(1)", "Adds a floating-point number to a field. A missing field counts as 0."),
     Spec::new("hrandfield", -2)
         .run(random::hrandfield)
         .flags("readonly")
@@ -134,7 +134,7 @@ pub const COMMANDS: &[Spec] = &[
             block("options", &[integer("count"), token("withvalues", "WITHVALUES").optional()])
                 .optional(),
         ])
-        .docs("6.2.0", "O(N), N the number of fields returned", "Reads fields chosen by chance.")
+        .docs("6.2.0", "O(N), where N is the number of fields returned", "Returns random fields of a hash.")
         .tips(&["nondeterministic_output"]),
     Spec::new("hscan", -3)
         .run(scan::hscan)
@@ -150,8 +150,8 @@ pub const COMMANDS: &[Spec] = &[
         ])
         .docs(
             "2.8.0",
-            "O(1) for a call, O(N) for all of them, N the size of the hash",
-            "Walks through the fields of a hash, some at a time.",
+            "O(1) per call, O(N) for a full iteration over N fields",
+            "Iterates incrementally over the fields of a hash.",
         )
         .tips(&["nondeterministic_output"]),
     Spec::new("hexpire", -6)
@@ -160,63 +160,63 @@ pub const COMMANDS: &[Spec] = &[
         .acl("hash")
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[KEY, integer("seconds"), CONDITION, FIELDS])
-        .docs("9.0.0", O_FIELDS, "Lets fields of a hash expire after some seconds."),
+        .docs("9.0.0", O_FIELDS, "Sets the time to live of hash fields in seconds."),
     Spec::new("hpexpire", -6)
         .run(expiry::hpexpire)
         .flags("write fast")
         .acl("hash")
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[KEY, integer("milliseconds"), CONDITION, FIELDS])
-        .docs("9.0.0", O_FIELDS, "Lets fields of a hash expire after some milliseconds."),
+        .docs("9.0.0", O_FIELDS, "Sets the time to live of hash fields in milliseconds."),
     Spec::new("hexpireat", -6)
         .run(expiry::hexpireat)
         .flags("write fast")
         .acl("hash")
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[KEY, integer("unix-time-seconds"), CONDITION, FIELDS])
-        .docs("9.0.0", O_FIELDS, "Lets fields of a hash expire at a time in seconds."),
+        .docs("9.0.0", O_FIELDS, "Makes hash fields expire at a Unix time in seconds."),
     Spec::new("hpexpireat", -6)
         .run(expiry::hpexpireat)
         .flags("write fast")
         .acl("hash")
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[KEY, integer("unix-time-milliseconds"), CONDITION, FIELDS])
-        .docs("9.0.0", O_FIELDS, "Lets fields of a hash expire at a time in milliseconds."),
+        .docs("9.0.0", O_FIELDS, "Makes hash fields expire at a Unix time in milliseconds."),
     Spec::new("hpersist", -5)
         .run(expiry::hpersist)
         .flags("write fast")
         .acl("hash")
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[KEY, FIELDS])
-        .docs("9.0.0", O_FIELDS, "Lets fields of a hash stay that would expire."),
+        .docs("9.0.0", O_FIELDS, "Removes the time to live of hash fields."),
     Spec::new("httl", -5)
         .run(expiry::httl)
         .flags("readonly fast")
         .acl("hash")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, FIELDS])
-        .docs("9.0.0", O_FIELDS, "Tells how many seconds fields of a hash have left."),
+        .docs("9.0.0", O_FIELDS, "Returns the remaining time to live of hash fields in seconds."),
     Spec::new("hpttl", -5)
         .run(expiry::hpttl)
         .flags("readonly fast")
         .acl("hash")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, FIELDS])
-        .docs("9.0.0", O_FIELDS, "Tells how many milliseconds fields of a hash have left."),
+        .docs("9.0.0", O_FIELDS, "Returns the remaining time to live of hash fields in milliseconds."),
     Spec::new("hexpiretime", -5)
         .run(expiry::hexpiretime)
         .flags("readonly fast")
         .acl("hash")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, FIELDS])
-        .docs("9.0.0", O_FIELDS, "Tells when fields of a hash expire, in seconds."),
+        .docs("9.0.0", O_FIELDS, "Returns the Unix time in seconds at which hash fields expire."),
     Spec::new("hpexpiretime", -5)
         .run(expiry::hpexpiretime)
         .flags("readonly fast")
         .acl("hash")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, FIELDS])
-        .docs("9.0.0", O_FIELDS, "Tells when fields of a hash expire, in milliseconds."),
+        .docs("9.0.0", O_FIELDS, "Returns the Unix time in milliseconds at which hash fields expire."),
     Spec::new("hgetex", -5)
         .run(get_and_set::hgetex)
         .flags("write fast")
@@ -227,7 +227,7 @@ pub const COMMANDS: &[Spec] = &[
             one_of("expiration", &[EX, PX, EXAT, PXAT, token("persist", "PERSIST")]).optional(),
             FIELDS,
         ])
-        .docs("9.0.0", O_FIELDS, "Reads fields of a hash and sets, changes or drops their expiry."),
+        .docs("9.0.0", O_FIELDS, "Reads hash fields and optionally sets or removes their expiry."),
     Spec::new("hsetex", -6)
         .run(get_and_set::hsetex)
         .flags("write denyoom fast")
@@ -244,7 +244,7 @@ pub const COMMANDS: &[Spec] = &[
             )
             .token("FIELDS"),
         ])
-        .docs("9.0.0", O_FIELDS, "Sets fields of a hash to values, and when they expire."),
+        .docs("9.0.0", O_FIELDS, "Sets hash fields and optionally their expiry."),
     Spec::new("hgetdel", -5)
         .run(get_and_set::hgetdel)
         .flags("write fast")

@@ -11,18 +11,18 @@ pub const COMMANDS: &[Spec] = &[
         .acl("hyperloglog")
         .keys(&[KeySpec::at(1, "RW insert")])
         .arguments(&[KEY, string("element").optional().multiple()])
-        .docs("2.8.9", "O(1) for each element", "Has a HyperLogLog, which begins empty, see elements."),
+        .docs("2.8.9", "O(1) for each element", "Adds elements to a HyperLogLog, creating it if needed."),
     Spec::new("pfcount", -2)
         .run(hyperloglogs::pfcount)
         .flags("readonly may_replicate")
         .acl("hyperloglog")
         .keys(&[KeySpec::all_from(1, "RW access")
-            .notes("RW because the estimate is stored with the key, there and on replicas")])
+            .notes("RW because the cached estimate is written to the key and replicated")])
         .arguments(&[KEY.multiple()])
         .docs(
             "2.8.9",
-            "O(1) where the estimate of one key is up to date, else O(N), N the number of keys, each of them dear",
-            "Estimates how many different elements one or more HyperLogLogs have seen.",
+            "O(1) for one key with a cached estimate, otherwise O(N) for N keys, with a large constant",
+            "Estimates the number of distinct elements in one or more HyperLogLogs.",
         ),
     Spec::new("pfmerge", -2)
         .run(hyperloglogs::pfmerge)
@@ -32,8 +32,8 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[key("destkey"), key("sourcekey").key_spec(1).multiple()])
         .docs(
             "2.8.9",
-            "O(N), N the number of keys, each of them dear",
-            "Has a HyperLogLog see all that others have seen.",
+            "O(N) for N keys, with a large constant",
+            "Merges HyperLogLogs into a destination key.",
         ),
     Spec::new("pfdebug", 3)
         .run(hyperloglogs::pfdebug)
@@ -41,12 +41,12 @@ pub const COMMANDS: &[Spec] = &[
         .acl("hyperloglog")
         .keys(&[KeySpec::at(2, "RW access")])
         .arguments(&[string("subcommand"), KEY])
-        .docs("2.8.9", "N/A", "Shows or converts the inside of a HyperLogLog.")
+        .docs("2.8.9", "N/A", "Inspects or converts the encoding of a HyperLogLog.")
         .system(),
     Spec::new("pfselftest", 1)
         .run(hyperloglogs::pfselftest)
         .flags("admin")
         .acl("hyperloglog")
-        .docs("2.8.9", "N/A", "Tries out whether HyperLogLogs work.")
+        .docs("2.8.9", "N/A", "Runs a self-test of the HyperLogLog implementation.")
         .system(),
 ];

@@ -22,10 +22,10 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY, string("element").multiple()])
         .docs(
             "1.0.0",
-            "O(N), N the number of elements pushed",
-            "Puts elements at the left end of a list, which begins empty.",
+            "O(N), where N is the number of elements pushed",
+            "Pushes elements onto the head of a list, creating it if needed.",
         )
-        .history(&[("2.4.0", "More than one `element`.")]),
+        .history(&[("2.4.0", "Accepts multiple elements.")]),
     Spec::new("rpush", -3)
         .run(lists::rpush)
         .flags("write denyoom fast")
@@ -34,10 +34,10 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY, string("element").multiple()])
         .docs(
             "1.0.0",
-            "O(N), N the number of elements pushed",
-            "Puts elements at the right end of a list, which begins empty.",
+            "O(N), where N is the number of elements pushed",
+            "Pushes elements onto the tail of a list, creating it if needed.",
         )
-        .history(&[("2.4.0", "More than one `element`.")]),
+        .history(&[("2.4.0", "Accepts multiple elements.")]),
     Spec::new("lpushx", -3)
         .run(lists::lpushx)
         .flags("write denyoom fast")
@@ -46,10 +46,10 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY, string("element").multiple()])
         .docs(
             "2.2.0",
-            "O(N), N the number of elements pushed",
-            "Puts elements at the left end of a list if there is one.",
+            "O(N), where N is the number of elements pushed",
+            "Pushes elements onto the head of an existing list.",
         )
-        .history(&[("4.0.0", "More than one `element`.")]),
+        .history(&[("4.0.0", "Accepts multiple elements.")]),
     Spec::new("rpushx", -3)
         .run(lists::rpushx)
         .flags("write denyoom fast")
@@ -58,10 +58,10 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY, string("element").multiple()])
         .docs(
             "2.2.0",
-            "O(N), N the number of elements pushed",
-            "Puts elements at the right end of a list if there is one.",
+            "O(N), where N is the number of elements pushed",
+            "Pushes elements onto the tail of an existing list.",
         )
-        .history(&[("4.0.0", "More than one `element`.")]),
+        .history(&[("4.0.0", "Accepts multiple elements.")]),
     Spec::new("lpop", -2)
         .run(lists::lpop)
         .flags("write fast")
@@ -70,8 +70,8 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY, integer("count").since("6.2.0").optional()])
         .docs(
             "1.0.0",
-            "O(N), N the number of elements popped",
-            "Takes the first elements of a list.",
+            "O(N), where N is the number of elements popped",
+            "Pops elements from the head of a list.",
         )
         .history(&[("6.2.0", "`count`.")]),
     Spec::new("rpop", -2)
@@ -82,8 +82,8 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY, integer("count").since("6.2.0").optional()])
         .docs(
             "1.0.0",
-            "O(N), N the number of elements popped",
-            "Takes the last elements of a list.",
+            "O(N), where N is the number of elements popped",
+            "Pops elements from the tail of a list.",
         )
         .history(&[("6.2.0", "`count`.")]),
     Spec::new("llen", 2)
@@ -92,7 +92,7 @@ pub const COMMANDS: &[Spec] = &[
         .acl("list")
         .keys(&[KeySpec::at(1, "RO")])
         .arguments(&[KEY])
-        .docs("1.0.0", "O(1)", "Tells how many elements a list has."),
+        .docs("1.0.0", "O(1)", "Counts the elements of a list."),
     Spec::new("lindex", 3)
         .run(lists::lindex)
         .flags("readonly")
@@ -101,7 +101,7 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY, integer("index")])
         .docs(
             "1.0.0",
-            "O(N), N the elements in one node of the list",
+            "O(N), where N is the number of elements in one list node",
             "Reads an element of a list by its index.",
         ),
     Spec::new("lrange", 4)
@@ -112,8 +112,8 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY, integer("start"), integer("stop")])
         .docs(
             "1.0.0",
-            "O(N), N the number of elements read",
-            "Reads the elements of a list from one index to another.",
+            "O(N), where N is the number of elements read",
+            "Reads a range of list elements by index.",
         ),
     Spec::new("lset", 4)
         .run(lists::lset)
@@ -123,7 +123,7 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY, integer("index"), string("element")])
         .docs(
             "1.0.0",
-            "O(N), N the elements in one node of the list",
+            "O(N), where N is the number of elements in one list node",
             "Replaces an element of a list by its index.",
         ),
     Spec::new("linsert", 5)
@@ -139,8 +139,8 @@ pub const COMMANDS: &[Spec] = &[
         ])
         .docs(
             "2.2.0",
-            "O(N), N the number of elements before the pivot",
-            "Puts an element beside another one in a list.",
+            "O(N), where N is the number of elements before the pivot",
+            "Inserts an element before or after a pivot element in a list.",
         ),
     Spec::new("ltrim", 4)
         .run(lists::ltrim)
@@ -150,8 +150,8 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY, integer("start"), integer("stop")])
         .docs(
             "1.0.0",
-            "O(N), N the number of nodes removed",
-            "Removes all elements of a list but those from one index to another.",
+            "O(N), where N is the number of nodes removed",
+            "Trims a list to a range of indices.",
         ),
     Spec::new("lrem", 4)
         .run(lists::lrem)
@@ -161,8 +161,8 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY, integer("count"), string("element")])
         .docs(
             "1.0.0",
-            "O(N), N the length of the list",
-            "Removes elements of a list that are equal to a given one.",
+            "O(N), where N is the length of the list",
+            "Removes occurrences of an element from a list.",
         ),
     Spec::new("lpos", -3)
         .run(lists::lpos)
@@ -178,8 +178,8 @@ pub const COMMANDS: &[Spec] = &[
         ])
         .docs(
             "6.0.6",
-            "O(N), N the number of elements looked at",
-            "Finds the indices of elements of a list that are equal to a given one.",
+            "O(N), where N is the number of elements examined",
+            "Finds the indices of an element in a list.",
         ),
     Spec::new("lmove", 5)
         .run(lists::lmove)
@@ -192,14 +192,14 @@ pub const COMMANDS: &[Spec] = &[
             one_of("wherefrom", LEFT_OR_RIGHT),
             one_of("whereto", LEFT_OR_RIGHT),
         ])
-        .docs("6.2.0", "O(1)", "Moves an element from an end of a list to an end of another."),
+        .docs("6.2.0", "O(1)", "Pops an element from one list and pushes it onto another."),
     Spec::new("rpoplpush", 3)
         .run(lists::rpoplpush)
         .flags("write denyoom")
         .acl("list")
         .keys(SOURCE_AND_TARGET)
         .arguments(&[SOURCE, TARGET])
-        .docs("1.2.0", "O(1)", "Moves the last element of a list to the front of another.")
+        .docs("1.2.0", "O(1)", "Moves the tail element of one list to the head of another.")
         .deprecated("6.2.0", "`LMOVE` with the `RIGHT` and `LEFT` arguments"),
     Spec::new("lmpop", -4)
         .run(lists::lmpop)
@@ -214,8 +214,8 @@ pub const COMMANDS: &[Spec] = &[
         ])
         .docs(
             "7.0.0",
-            "O(N+M), N the number of keys and M of elements popped",
-            "Takes elements from an end of the first of several lists that is there.",
+            "O(N+M) for N keys and M elements popped",
+            "Pops elements from the first non-empty list.",
         ),
     Spec::new("blpop", -3)
         .run(lists::blpop)
@@ -226,10 +226,10 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY.multiple(), double("timeout")])
         .docs(
             "2.0.0",
-            "O(N), N the number of keys",
-            "Takes the first element of the first of several lists, for which it waits.",
+            "O(N), where N is the number of keys",
+            "Pops the head of the first non-empty list, or blocks until there is one.",
         )
-        .history(&[("6.0.0", "`timeout` may have a fraction.")]),
+        .history(&[("6.0.0", "`timeout` can be fractional.")]),
     Spec::new("brpop", -3)
         .run(lists::brpop)
         .flags("write blocking")
@@ -239,10 +239,10 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY.multiple(), double("timeout")])
         .docs(
             "2.0.0",
-            "O(N), N the number of keys",
-            "Takes the last element of the first of several lists, for which it waits.",
+            "O(N), where N is the number of keys",
+            "Pops the tail of the first non-empty list, or blocks until there is one.",
         )
-        .history(&[("6.0.0", "`timeout` may have a fraction.")]),
+        .history(&[("6.0.0", "`timeout` can be fractional.")]),
     Spec::new("blmpop", -5)
         .run(lists::blmpop)
         .flags("write blocking movablekeys")
@@ -258,8 +258,8 @@ pub const COMMANDS: &[Spec] = &[
         ])
         .docs(
             "7.0.0",
-            "O(N+M), N the number of keys and M of elements popped",
-            "Takes elements from an end of the first of several lists, for which it waits.",
+            "O(N+M) for N keys and M elements popped",
+            "Pops elements from the first non-empty list, or blocks until there is one.",
         ),
     Spec::new("blmove", 6)
         .run(lists::blmove)
@@ -277,7 +277,7 @@ pub const COMMANDS: &[Spec] = &[
         .docs(
             "6.2.0",
             "O(1)",
-            "Moves an element from an end of a list, for which it waits, to an end of another.",
+            "Moves an element from one list to another, blocking while the source is empty.",
         ),
     Spec::new("brpoplpush", 4)
         .run(lists::brpoplpush)
@@ -289,8 +289,8 @@ pub const COMMANDS: &[Spec] = &[
         .docs(
             "2.2.0",
             "O(1)",
-            "Moves the last element of a list, for which it waits, to the front of another.",
+            "Moves the tail of one list to the head of another, blocking while the source is empty.",
         )
-        .history(&[("6.0.0", "`timeout` may have a fraction.")])
+        .history(&[("6.0.0", "`timeout` can be fractional.")])
         .deprecated("6.2.0", "`BLMOVE` with the `RIGHT` and `LEFT` arguments"),
 ];

@@ -1,7 +1,7 @@
-//! Every command there is, one file a family.
+//! The rows of the command table, with one file per command group.
 //!
-//! Facts (arities, flags, key specs, versions, argument lists) are those of Redis 7.2. The families are put
-//! together when the crate is compiled, so the table costs nothing at start and cannot change.
+//! Arities, flags, key specs, versions and argument lists match Redis 7.2. The table is assembled
+//! at compile time, so it is immutable and has no startup cost.
 
 mod acl;
 mod bitmap;
@@ -49,26 +49,29 @@ const FAMILIES: &[(&str, &[Spec])] = &[
     ("proxy", proxy::COMMANDS),
 ];
 
-/// How many commands there are without subcommands.
+/// The number of top-level commands, not counting subcommands.
 pub const COMMANDS: usize = count().0;
 
-/// How many ids there are: commands and subcommands.
+/// The number of command IDs: top-level commands plus subcommands.
 pub const COUNT: usize = count().0 + count().1;
 
-/// Commands first, then the subcommands, those of one container together; a spec's index is its id.
+/// The whole table, indexed by command ID. Top-level commands come first, then the subcommands,
+/// grouped by container.
 pub static ALL: [Spec; COUNT] = assemble();
 
-/// Commands without subcommands.
+/// Returns the top-level commands.
 pub fn commands() -> &'static [Spec] {
     &ALL[..COMMANDS]
 }
 
-/// The command or, as `container|sub`, the subcommand of this name in any case, whichever role has it. Goes through all.
+/// Looks up a command, or a subcommand as `container|sub`, in any role and ignoring case. This is a
+/// linear search.
 pub fn named(name: &[u8]) -> Option<&'static Spec> {
     ALL.iter().find(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
-/// Whether this is the name, in lower case, of a command of Redis 7.2 that is not here. Configurations may name it all the same.
+/// Returns whether the lower-case `name` is a Redis 7.2 command that is not implemented.
+/// Configuration files may still refer to such commands.
 pub fn is_missing(name: &[u8]) -> bool {
     const NAMES: &str = "module module|help module|list module|load module|loadex module|unload";
     NAMES.split(' ').any(|missing| missing.as_bytes() == name)
@@ -115,7 +118,7 @@ const fn assemble() -> [Spec; COUNT] {
     all
 }
 
-/// Fills in what follows from what the family's file says.
+/// Fills in the derived fields of a declared spec.
 const fn finish(mut spec: Spec, id: usize, group: &'static str) -> Spec {
     assert!(spec.keys.len() <= KEY_SPECS_MAX);
     assert!(spec.flags.has(Flags::BLOCKING) != matches!(spec.waits_for, WaitsFor::Nothing));

@@ -1,4 +1,4 @@
-//! PROXY: only proxies have it.
+//! The PROXY command, which is available only in a proxy.
 
 use crate::command_table::build::*;
 use crate::command_table::spec::{NodeCommand, SessionCommand, Spec};
@@ -8,7 +8,7 @@ pub const COMMANDS: &[Spec] = &[Spec::new("proxy", -2)
     .docs(
         "7.2.0",
         "Depends on the subcommand",
-        "Shows and changes which group of nodes has which slots.",
+        "Shows and changes the assignment of slots to node groups.",
     )
     .subcommands_of(SUBCOMMANDS)];
 
@@ -25,19 +25,19 @@ const SUBCOMMANDS: &[Spec] = &[
         .arguments(&[integer("first-slot"), integer("last-slot")])
         .docs(
             "7.2.0",
-            "O(N), N the number of slots",
-            "Leaves slots where they are, unless their keys are moving already.",
+            "O(N), where N is the number of slots",
+            "Cancels the pending migration of slots, unless their keys are already moving.",
         ),
     proxy("proxy|move", 5, NodeCommand::ProxyMove)
         .arguments(&[integer("first-slot"), integer("last-slot"), integer("group")])
         .docs(
             "7.2.0",
-            "O(N), N the number of keys in the slots",
-            "Begins to move slots with all their keys to a group.",
+            "O(N), where N is the number of keys in the slots",
+            "Starts migrating slots with all their keys to a group.",
         ),
     proxy("proxy|slots", 2, NodeCommand::ProxySlots).docs(
         "7.2.0",
-        "O(N), N the number of slots",
-        "Tells which group has which slots, and how far moves are.",
+        "O(N), where N is the number of slots",
+        "Lists the slots of each group and the progress of migrations.",
     ),
 ];

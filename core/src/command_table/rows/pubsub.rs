@@ -1,4 +1,4 @@
-//! The commands on channels.
+//! The Pub/Sub commands.
 
 use crate::command_table::build::*;
 use crate::command_table::spec::{KeySpec, NodeCommand, SessionCommand, Spec};
@@ -8,45 +8,45 @@ pub const COMMANDS: &[Spec] = &[
         .node(NodeCommand::Subscribe)
         .flags("pubsub noscript loading stale sentinel")
         .arguments(&[string("channel").multiple()])
-        .docs("2.0.0", "O(N), N the number of channels", "Listens to channels."),
+        .docs("2.0.0", "O(N), where N is the number of channels", "Subscribes to channels."),
     Spec::new("unsubscribe", -1)
         .node(NodeCommand::Unsubscribe)
         .flags("pubsub noscript loading stale sentinel")
         .arguments(&[string("channel").optional().multiple()])
-        .docs("2.0.0", "O(N), N the number of channels", "Stops listening to channels."),
+        .docs("2.0.0", "O(N), where N is the number of channels", "Unsubscribes from channels."),
     Spec::new("psubscribe", -2)
         .node(NodeCommand::Psubscribe)
         .flags("pubsub noscript loading stale sentinel")
         .arguments(&[pattern("pattern").multiple()])
         .docs(
             "2.0.0",
-            "O(N), N the number of patterns",
-            "Listens to all channels whose names match.",
+            "O(N), where N is the number of patterns",
+            "Subscribes to all channels that match a pattern.",
         ),
     Spec::new("punsubscribe", -1)
         .node(NodeCommand::Punsubscribe)
         .flags("pubsub noscript loading stale sentinel")
         .arguments(&[pattern("pattern").optional().multiple()])
-        .docs("2.0.0", "O(N), N the number of patterns", "Stops listening to patterns."),
+        .docs("2.0.0", "O(N), where N is the number of patterns", "Unsubscribes from patterns."),
     Spec::new("ssubscribe", -2)
         .node(NodeCommand::Ssubscribe)
         .flags("pubsub noscript loading stale")
         .keys(&[KeySpec::all_from(1, "not_key")])
         .arguments(&[string("shardchannel").multiple()])
-        .docs("7.0.0", "O(N), N the number of channels", "Listens to shard channels."),
+        .docs("7.0.0", "O(N), where N is the number of channels", "Subscribes to shard channels."),
     Spec::new("sunsubscribe", -1)
         .node(NodeCommand::Sunsubscribe)
         .flags("pubsub noscript loading stale")
         .keys(&[KeySpec::all_from(1, "not_key")])
         .arguments(&[string("shardchannel").optional().multiple()])
-        .docs("7.0.0", "O(N), N the number of channels", "Stops listening to shard channels."),
+        .docs("7.0.0", "O(N), where N is the number of channels", "Unsubscribes from shard channels."),
     Spec::new("publish", 3)
         .node(NodeCommand::Publish)
         .flags("pubsub loading stale fast may_replicate sentinel")
         .arguments(&[string("channel"), string("message")])
         .docs(
             "2.0.0",
-            "O(N+M), N the channel's subscribers, M all subscribed patterns",
+            "O(N+M) for N subscribers of the channel and M subscribed patterns",
             "Sends a message to a channel.",
         ),
     Spec::new("spublish", 3)
@@ -54,7 +54,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags("pubsub loading stale fast may_replicate")
         .keys(&[KeySpec::at(1, "not_key")])
         .arguments(&[string("shardchannel"), string("message")])
-        .docs("7.0.0", "O(N), N the channel's subscribers", "Sends a message to a shard channel."),
+        .docs("7.0.0", "O(N) for N subscribers of the channel", "Sends a message to a shard channel."),
     Spec::new("pubsub", -2)
         .docs("2.8.0", "Depends on the subcommand", "Inspects channels and their subscribers.")
         .subcommands_of(PUBSUB_SUBCOMMANDS),
@@ -67,7 +67,7 @@ const PUBSUB_SUBCOMMANDS: &[Spec] = &[
         .arguments(&[pattern("pattern").optional()])
         .docs(
             "2.8.0",
-            "O(N), N the number of channels",
+            "O(N), where N is the number of channels",
             "Lists the channels that have subscribers.",
         ),
     Spec::new("pubsub|help", 2).session(SessionCommand::Help).flags("loading stale").docs(
@@ -85,7 +85,7 @@ const PUBSUB_SUBCOMMANDS: &[Spec] = &[
         .arguments(&[string("channel").optional().multiple()])
         .docs(
             "2.8.0",
-            "O(N), N the number of channels named",
+            "O(N), where N is the number of channels given",
             "Counts the subscribers of channels.",
         ),
     Spec::new("pubsub|shardchannels", -2)
@@ -94,7 +94,7 @@ const PUBSUB_SUBCOMMANDS: &[Spec] = &[
         .arguments(&[pattern("pattern").optional()])
         .docs(
             "7.0.0",
-            "O(N), N the number of channels",
+            "O(N), where N is the number of channels",
             "Lists the shard channels that have subscribers.",
         ),
     Spec::new("pubsub|shardnumsub", -2)
@@ -103,7 +103,7 @@ const PUBSUB_SUBCOMMANDS: &[Spec] = &[
         .arguments(&[string("shardchannel").optional().multiple()])
         .docs(
             "7.0.0",
-            "O(N), N the number of channels named",
+            "O(N), where N is the number of channels given",
             "Counts the subscribers of shard channels.",
         ),
 ];

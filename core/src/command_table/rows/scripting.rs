@@ -1,4 +1,4 @@
-//! Scripts and functions.
+//! The scripting and function commands.
 
 use crate::command_table::build::*;
 use crate::command_table::spec::{
@@ -13,28 +13,28 @@ pub const COMMANDS: &[Spec] =
             "Runs a script.",
         ),
         script("eval_ro", ScriptCommand::Eval, &[string("script"), NUMKEYS, KEYS, ARGS], true)
-            .docs("7.0.0", "Depends on the script", "Runs a script that only reads."),
+            .docs("7.0.0", "Depends on the script", "Runs a read-only script."),
         script("evalsha", ScriptCommand::Evalsha, &[string("sha1"), NUMKEYS, KEYS, ARGS], false)
-            .docs("2.6.0", "Depends on the script", "Runs a script that the server knows."),
+            .docs("2.6.0", "Depends on the script", "Runs a cached script by its SHA-1."),
         script("evalsha_ro", ScriptCommand::Evalsha, &[string("sha1"), NUMKEYS, KEYS, ARGS], true)
             .docs(
                 "7.0.0",
                 "Depends on the script",
-                "Runs a script that the server knows, and that only reads.",
+                "Runs a cached read-only script by its SHA-1.",
             ),
         script("fcall", ScriptCommand::Fcall, &[string("function"), NUMKEYS, KEYS, ARGS], false)
             .docs("7.0.0", "Depends on the function", "Runs a function."),
         script("fcall_ro", ScriptCommand::Fcall, &[string("function"), NUMKEYS, KEYS, ARGS], true)
-            .docs("7.0.0", "Depends on the function", "Runs a function that only reads."),
+            .docs("7.0.0", "Depends on the function", "Runs a read-only function."),
         Spec::new("script", -2).subcommands_of(SCRIPT).docs(
             "2.6.0",
             "Depends on the subcommand",
-            "Container of the commands on scripts.",
+            "Manages the script cache.",
         ),
         Spec::new("function", -2).subcommands_of(FUNCTION).docs(
             "7.0.0",
             "Depends on the subcommand",
-            "Container of the commands on functions.",
+            "Manages function libraries.",
         ),
     ];
 
@@ -45,7 +45,7 @@ const NUMKEYS: Argument = integer("numkeys");
 const KEYS: Argument = KEY.optional().multiple();
 const ARGS: Argument = string("arg").optional().multiple();
 
-/// What all that run a script have in common.
+/// Builds the spec of an EVAL or FCALL variant. `reads` selects the read-only variant.
 const fn script(
     name: &'static str,
     which: ScriptCommand,
@@ -73,21 +73,21 @@ const SCRIPT: &[Spec] = &[
             "mode",
             &[token("yes", "YES"), token("sync", "SYNC"), token("no", "NO")],
         )])
-        .docs("3.2.0", "O(1)", "Has scripts debugged, which this node does not offer."),
+        .docs("3.2.0", "O(1)", "Sets the script debugging mode. Debugging is not supported."),
     Spec::new("script|exists", -3)
         .node(NodeCommand::Script)
         .flags("noscript stale")
         .split(Split::All)
         .acl("scripting")
         .arguments(&[string("sha1").multiple()])
-        .docs("2.6.0", "O(N), N the number of scripts", "Tells which scripts the server knows.")
+        .docs("2.6.0", "O(N), where N is the number of scripts", "Checks which scripts are in the script cache.")
         .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"]),
     Spec::new("script|flush", -2)
         .node(NodeCommand::Script)
         .flags("noscript stale streamed")
         .acl("scripting")
         .arguments(&[FLUSH_MODE])
-        .docs("2.6.0", "O(N), N the number of scripts", "Forgets all scripts.")
+        .docs("2.6.0", "O(N), where N is the number of scripts", "Empties the script cache.")
         .history(&[("6.2.0", "`ASYNC` and `SYNC`.")])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
     Spec::new("script|help", 2)
@@ -100,21 +100,21 @@ const SCRIPT: &[Spec] = &[
         .flags("noscript allow_busy")
         .split(Split::Any)
         .acl("scripting")
-        .docs("2.6.0", "O(1)", "Ends the script that runs, if it has written nothing.")
+        .docs("2.6.0", "O(1)", "Aborts the running script if it has not written any data.")
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
     Spec::new("script|load", 3)
         .node(NodeCommand::Script)
         .flags("noscript stale streamed")
         .acl("scripting")
         .arguments(&[string("script")])
-        .docs("2.6.0", "O(N), N the length of the script", "Has the server know a script.")
+        .docs("2.6.0", "O(N), where N is the length of the script", "Adds a script to the script cache.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
     Spec::new("script|show", 3)
         .node(NodeCommand::Script)
         .flags("noscript stale")
         .acl("scripting")
         .arguments(&[string("sha1")])
-        .docs("8.0.0", "O(1)", "Gives the text of a script."),
+        .docs("8.0.0", "O(1)", "Returns the source of a cached script."),
 ];
 
 const FUNCTION: &[Spec] = &[
@@ -130,13 +130,13 @@ const FUNCTION: &[Spec] = &[
         .flags("noscript")
         .split(Split::Same)
         .acl("scripting")
-        .docs("7.0.0", "O(N), N the number of functions", "Gives all libraries as one payload."),
+        .docs("7.0.0", "O(N), where N is the number of functions", "Serializes all libraries for FUNCTION RESTORE."),
     Spec::new("function|flush", -2)
         .node(NodeCommand::Function)
         .flags("write noscript")
         .acl("scripting")
         .arguments(&[FLUSH_MODE])
-        .docs("7.0.0", "O(N), N the number of functions", "Removes all libraries.")
+        .docs("7.0.0", "O(N), where N is the number of functions", "Removes all libraries.")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
     Spec::new("function|help", 2)
         .session(SessionCommand::Help)
@@ -148,7 +148,7 @@ const FUNCTION: &[Spec] = &[
         .flags("noscript allow_busy")
         .split(Split::Any)
         .acl("scripting")
-        .docs("7.0.0", "O(1)", "Ends the function that runs, if it has written nothing.")
+        .docs("7.0.0", "O(1)", "Aborts the running function if it has not written any data.")
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
     Spec::new("function|list", -2)
         .node(NodeCommand::Function)
@@ -159,14 +159,14 @@ const FUNCTION: &[Spec] = &[
             string("library-name-pattern").token("LIBRARYNAME").optional(),
             token("withcode", "WITHCODE").optional(),
         ])
-        .docs("7.0.0", "O(N), N the number of functions", "Lists the libraries.")
+        .docs("7.0.0", "O(N), where N is the number of functions", "Lists the libraries.")
         .tips(&["nondeterministic_output_order"]),
     Spec::new("function|load", -3)
         .node(NodeCommand::Function)
         .flags("write denyoom noscript")
         .acl("scripting")
         .arguments(&[token("replace", "REPLACE").optional(), string("function-code")])
-        .docs("7.0.0", "O(1) beside the compilation", "Adds a library of functions.")
+        .docs("7.0.0", "O(1), not counting compilation", "Loads a function library.")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
     Spec::new("function|restore", -3)
         .node(NodeCommand::Function)
@@ -180,13 +180,13 @@ const FUNCTION: &[Spec] = &[
             )
             .optional(),
         ])
-        .docs("7.0.0", "O(N), N the number of functions", "Takes the libraries of a payload.")
+        .docs("7.0.0", "O(N), where N is the number of functions", "Loads libraries from a FUNCTION DUMP payload.")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
     Spec::new("function|stats", 2)
         .node(NodeCommand::Function)
         .flags("noscript allow_busy")
         .split(Split::Same)
         .acl("scripting")
-        .docs("7.0.0", "O(1)", "Tells which function runs, and how many there are.")
+        .docs("7.0.0", "O(1)", "Reports the running function and the number of libraries and functions.")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
 ];

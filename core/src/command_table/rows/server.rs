@@ -1,4 +1,4 @@
-//! The commands on the server as a whole: databases, configuration, introspection.
+//! The server commands: databases, configuration and introspection.
 
 use crate::command_table::build::*;
 use crate::command_table::spec::{Argument, KeySpec, NodeCommand, SessionCommand, Spec};
@@ -18,7 +18,7 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[FLUSH_TYPE])
         .docs(
             "1.0.0",
-            "O(N), N the number of keys in the database",
+            "O(N), where N is the number of keys in the database",
             "Removes every key of the database.",
         )
         .history(&[("4.0.0", "`ASYNC`."), ("6.2.0", "`SYNC`.")])
@@ -30,7 +30,7 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[FLUSH_TYPE])
         .docs(
             "1.0.0",
-            "O(N), N the number of keys in all databases",
+            "O(N), where N is the number of keys in all databases",
             "Removes every key of every database.",
         )
         .history(&[("4.0.0", "`ASYNC`."), ("6.2.0", "`SYNC`.")])
@@ -42,13 +42,13 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[integer("index1"), integer("index2")])
         .docs(
             "4.0.0",
-            "O(N), N the number of clients that watch or wait for keys of the two",
-            "Exchanges two databases.",
+            "O(N) for N clients that watch or block on keys in the two databases",
+            "Swaps two databases.",
         ),
     Spec::new("time", 1)
         .session(SessionCommand::Time)
         .flags("loading stale fast")
-        .docs("2.6.0", "O(1)", "Tells the server's clock.")
+        .docs("2.6.0", "O(1)", "Returns the server's current time.")
         .tips(&["nondeterministic_output"]),
     Spec::new("info", -1)
         .node(NodeCommand::Info)
@@ -56,7 +56,7 @@ pub const COMMANDS: &[Spec] = &[
         .acl("dangerous")
         .arguments(&[string("section").optional().multiple()])
         .docs("1.0.0", "O(1)", "Reports the server's state and statistics.")
-        .history(&[("7.0.0", "Takes several sections.")])
+        .history(&[("7.0.0", "Accepts multiple sections.")])
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
     Spec::new("config", -2)
         .docs("2.0.0", "Depends on the subcommand", "Reads and changes the configuration.")
@@ -65,16 +65,16 @@ pub const COMMANDS: &[Spec] = &[
         .session(SessionCommand::Command)
         .flags("loading stale sentinel")
         .acl("connection")
-        .docs("2.8.13", "O(N), N the number of commands", "Describes every command.")
+        .docs("2.8.13", "O(N), where N is the number of commands", "Describes every command.")
         .tips(&["nondeterministic_output_order"])
         .subcommands_of(COMMAND_SUBCOMMANDS),
     Spec::new("debug", -2)
         .node(NodeCommand::Debug)
         .flags("admin noscript loading stale protected")
-        .docs("1.0.0", "Depends on the subcommand", "Serves those who debug or test the server.")
+        .docs("1.0.0", "Depends on the subcommand", "Provides subcommands for debugging and testing the server.")
         .system(),
     Spec::new("memory", -2)
-        .docs("4.0.0", "Depends on the subcommand", "Looks into memory use.")
+        .docs("4.0.0", "Depends on the subcommand", "Inspects memory use.")
         .subcommands_of(MEMORY_SUBCOMMANDS),
     Spec::new("slowlog", -2)
         .docs("2.2.12", "Depends on the subcommand", "Inspects the log of slow commands.")
@@ -99,38 +99,38 @@ pub const COMMANDS: &[Spec] = &[
         .docs(
             "1.0.0",
             "O(N) when it saves N keys, otherwise O(1)",
-            "Stops the server, saving first where that is configured.",
+            "Stops the server, after saving if that is configured.",
         )
         .history(&[("7.0.0", "`NOW`, `FORCE` and `ABORT`.")]),
     Spec::new("lolwut", -1)
         .session(SessionCommand::Lolwut)
         .flags("readonly fast")
         .arguments(&[integer("version").token("VERSION").optional()])
-        .docs("5.0.0", "", "Draws a piece of computer art and tells the version."),
+        .docs("5.0.0", "", "Draws a piece of computer art and shows the version."),
     Spec::new("lastsave", 1)
         .node(NodeCommand::Lastsave)
         .flags("loading stale fast")
         .acl("admin dangerous")
-        .docs("1.0.0", "O(1)", "Tells the Unix time of the last successful save.")
+        .docs("1.0.0", "O(1)", "Returns the Unix time of the last successful save.")
         .tips(&["nondeterministic_output"]),
     Spec::new("save", 1)
         .node(NodeCommand::Save)
         .flags("admin noscript no_async_loading no_multi")
         .docs(
             "1.0.0",
-            "O(N), N the number of keys",
-            "Saves a snapshot to disk and answers when it is there.",
+            "O(N), where N is the number of keys",
+            "Saves an RDB snapshot and replies when it is on disk.",
         ),
     Spec::new("bgsave", -1)
         .node(NodeCommand::Bgsave)
         .flags("admin noscript no_async_loading")
         .arguments(&[token("schedule", "SCHEDULE").since("3.2.2").optional()])
-        .docs("1.0.0", "O(1)", "Begins to save a snapshot to disk.")
+        .docs("1.0.0", "O(1)", "Starts saving an RDB snapshot in the background.")
         .history(&[("3.2.2", "`SCHEDULE`.")]),
     Spec::new("bgrewriteaof", 1)
         .node(NodeCommand::Bgrewriteaof)
         .flags("admin noscript no_async_loading")
-        .docs("1.0.0", "O(1)", "Begins to rewrite the append-only file."),
+        .docs("1.0.0", "O(1)", "Starts rewriting the append-only file in the background."),
     Spec::new("replicaof", 3)
         .node(NodeCommand::Replicaof)
         .flags("admin noscript stale no_async_loading")
@@ -156,7 +156,7 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("replconf", -1)
         .session(SessionCommand::Replconf)
         .flags("admin noscript loading stale allow_busy")
-        .docs("3.0.0", "O(1)", "Serves replicas and primaries to tell each other of themselves.")
+        .docs("3.0.0", "O(1)", "Exchanges replication settings and offsets between a replica and its primary.")
         .system(),
     Spec::new("psync", -3)
         .session(SessionCommand::Psync)
@@ -165,19 +165,19 @@ pub const COMMANDS: &[Spec] = &[
         .docs(
             "2.8.0",
             "",
-            "Asks for the replication stream, from an offset on or with a snapshot first.",
+            "Requests the replication stream, from an offset or after a full sync.",
         )
         .system(),
     Spec::new("sync", 1)
         .session(SessionCommand::Sync)
         .flags("admin noscript no_async_loading no_multi")
-        .docs("1.0.0", "", "Asks for a snapshot and the replication stream behind it.")
+        .docs("1.0.0", "", "Requests a snapshot, followed by the replication stream.")
         .system(),
     Spec::new("role", 1)
         .node(NodeCommand::Role)
         .flags("noscript loading stale fast sentinel")
         .acl("admin dangerous")
-        .docs("2.8.12", "O(1)", "Tells whether the server is a primary or a replica, and of whom."),
+        .docs("2.8.12", "O(1)", "Returns the server's replication role and its primary or replicas."),
 ];
 
 const REPLICAOF_ARGUMENTS: Argument = one_of(
@@ -195,10 +195,10 @@ const CONFIG_SUBCOMMANDS: &[Spec] = &[
         .arguments(&[string("parameter").multiple()])
         .docs(
             "2.0.0",
-            "O(N), N the number of parameters",
-            "Reads the parameters whose names match.",
+            "O(N), where N is the number of parameters",
+            "Returns the parameters that match a pattern.",
         )
-        .history(&[("7.0.0", "Takes several patterns.")]),
+        .history(&[("7.0.0", "Accepts multiple patterns.")]),
     Spec::new("config|help", 2).session(SessionCommand::Help).flags("loading stale").docs(
         "5.0.0",
         "O(1)",
@@ -207,12 +207,12 @@ const CONFIG_SUBCOMMANDS: &[Spec] = &[
     Spec::new("config|resetstat", 2)
         .node(NodeCommand::ConfigResetstat)
         .flags("admin noscript loading stale")
-        .docs("2.0.0", "O(1)", "Sets the statistics back to zero.")
+        .docs("2.0.0", "O(1)", "Resets the statistics to zero.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
     Spec::new("config|rewrite", 2)
         .node(NodeCommand::ConfigRewrite)
         .flags("admin noscript loading stale")
-        .docs("2.8.0", "O(1)", "Writes the configuration in force back to its file.")
+        .docs("2.8.0", "O(1)", "Saves the current configuration to its file.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
     Spec::new("config|set", -4)
         .node(NodeCommand::ConfigSet)
@@ -220,8 +220,8 @@ const CONFIG_SUBCOMMANDS: &[Spec] = &[
         .arguments(&[block("data", &[string("parameter"), string("value")]).multiple()])
         .docs(
             "2.0.0",
-            "O(N), N the number of parameters",
-            "Changes parameters while the server runs.",
+            "O(N), where N is the number of parameters",
+            "Changes parameters at runtime.",
         )
         .history(&[("7.0.0", "Sets several parameters at once.")])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
@@ -238,7 +238,7 @@ const COMMAND_SUBCOMMANDS: &[Spec] = &[
         .flags("loading stale sentinel")
         .acl("connection")
         .arguments(&[string("command-name").optional().multiple()])
-        .docs("7.0.0", "O(N), N the number of names", "Documents commands.")
+        .docs("7.0.0", "O(N), where N is the number of names", "Returns the documentation of commands.")
         .tips(&["nondeterministic_output_order"]),
     Spec::new("command|getkeys", -3)
         .session(SessionCommand::CommandGetkeys)
@@ -247,8 +247,8 @@ const COMMAND_SUBCOMMANDS: &[Spec] = &[
         .arguments(&[string("command"), string("arg").optional().multiple()])
         .docs(
             "2.8.13",
-            "O(N), N the number of arguments",
-            "Picks the keys out of a command with its arguments.",
+            "O(N), where N is the number of arguments",
+            "Extracts the keys from a full command.",
         ),
     Spec::new("command|getkeysandflags", -3)
         .session(SessionCommand::CommandGetkeysandflags)
@@ -257,8 +257,8 @@ const COMMAND_SUBCOMMANDS: &[Spec] = &[
         .arguments(&[string("command"), string("arg").optional().multiple()])
         .docs(
             "7.0.0",
-            "O(N), N the number of arguments",
-            "Picks the keys out of a command with its arguments and tells how each is used.",
+            "O(N), where N is the number of arguments",
+            "Extracts the keys and their access flags from a full command.",
         ),
     Spec::new("command|help", 2)
         .session(SessionCommand::Help)
@@ -270,8 +270,8 @@ const COMMAND_SUBCOMMANDS: &[Spec] = &[
         .flags("loading stale sentinel")
         .acl("connection")
         .arguments(&[string("command-name").optional().multiple()])
-        .docs("2.8.13", "O(N), N the number of names", "Describes commands.")
-        .history(&[("7.0.0", "Without a name, all commands.")])
+        .docs("2.8.13", "O(N), where N is the number of names", "Describes commands.")
+        .history(&[("7.0.0", "Without a name, describes all commands.")])
         .tips(&["nondeterministic_output_order"]),
     Spec::new("command|list", -2)
         .session(SessionCommand::CommandList)
@@ -287,14 +287,14 @@ const COMMAND_SUBCOMMANDS: &[Spec] = &[
         )
         .token("FILTERBY")
         .optional()])
-        .docs("7.0.0", "O(N), N the number of commands", "Lists the names of commands.")
+        .docs("7.0.0", "O(N), where N is the number of commands", "Lists the names of commands.")
         .tips(&["nondeterministic_output_order"]),
 ];
 
 const MEMORY_SUBCOMMANDS: &[Spec] = &[
     Spec::new("memory|doctor", 2)
         .node(NodeCommand::MemoryDoctor)
-        .docs("4.0.0", "O(1)", "Looks for trouble with memory and says what it found.")
+        .docs("4.0.0", "O(1)", "Reports possible memory problems.")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
     Spec::new("memory|help", 2).session(SessionCommand::Help).flags("loading stale").docs(
         "4.0.0",
@@ -314,12 +314,12 @@ const MEMORY_SUBCOMMANDS: &[Spec] = &[
         .docs(
             "4.0.0",
             "Depends on the memory in use; may be slow",
-            "Asks the allocator to give unused memory back.",
+            "Asks the allocator to return unused memory to the system.",
         )
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
     Spec::new("memory|stats", 2)
         .node(NodeCommand::MemoryStats)
-        .docs("4.0.0", "O(1)", "Reports what memory is used for.")
+        .docs("4.0.0", "O(1)", "Reports a breakdown of memory use.")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
     Spec::new("memory|usage", -3)
         .run(object::memory_usage)
@@ -328,8 +328,8 @@ const MEMORY_SUBCOMMANDS: &[Spec] = &[
         .arguments(&[KEY, integer("count").token("SAMPLES").optional()])
         .docs(
             "4.0.0",
-            "O(N), N the number of samples",
-            "Estimates the memory that a key and its value take.",
+            "O(N), where N is the number of samples",
+            "Estimates the memory used by a key and its value.",
         ),
 ];
 
@@ -340,10 +340,10 @@ const SLOWLOG_SUBCOMMANDS: &[Spec] = &[
         .arguments(&[integer("count").optional()])
         .docs(
             "2.2.12",
-            "O(N), N the number of entries",
+            "O(N), where N is the number of entries",
             "Lists the latest entries of the slow log.",
         )
-        .history(&[("4.0.0", "The client's address and name.")])
+        .history(&[("4.0.0", "Entries include the client's address and name.")])
         .tips(&["request_policy:all_nodes", "nondeterministic_output"]),
     Spec::new("slowlog|help", 2).session(SessionCommand::Help).flags("loading stale").docs(
         "6.2.0",
@@ -358,7 +358,7 @@ const SLOWLOG_SUBCOMMANDS: &[Spec] = &[
     Spec::new("slowlog|reset", 2)
         .node(NodeCommand::SlowlogReset)
         .flags("admin loading stale")
-        .docs("2.2.12", "O(N), N the number of entries", "Empties the slow log.")
+        .docs("2.2.12", "O(N), where N is the number of entries", "Empties the slow log.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
 ];
 
@@ -366,7 +366,7 @@ const LATENCY_SUBCOMMANDS: &[Spec] = &[
     Spec::new("latency|doctor", 2)
         .node(NodeCommand::LatencyDoctor)
         .flags("admin noscript loading stale")
-        .docs("2.8.13", "O(1)", "Looks for causes of latency and says what it found.")
+        .docs("2.8.13", "O(1)", "Reports possible causes of latency.")
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"]),
     Spec::new("latency|graph", 3)
         .node(NodeCommand::LatencyGraph)
@@ -385,8 +385,8 @@ const LATENCY_SUBCOMMANDS: &[Spec] = &[
         .arguments(&[string("COMMAND").optional().multiple()])
         .docs(
             "7.0.0",
-            "O(N), N the number of commands with samples",
-            "Reports how long commands took as histograms.",
+            "O(N), where N is the number of commands with samples",
+            "Returns latency histograms per command.",
         )
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"]),
     Spec::new("latency|history", 3)
@@ -404,7 +404,7 @@ const LATENCY_SUBCOMMANDS: &[Spec] = &[
         .node(NodeCommand::LatencyReset)
         .flags("admin noscript loading stale")
         .arguments(&[string("event").optional().multiple()])
-        .docs("2.8.13", "O(1)", "Forgets the samples of events.")
+        .docs("2.8.13", "O(1)", "Clears the latency samples of events.")
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum"]),
 ];
 

@@ -9,8 +9,8 @@ const SOURCES: Argument = key("key").key_spec(1).multiple();
 const DESTINATION: Argument = key("destination");
 
 const INTERSECTION_COST: &str =
-    "O(N*M), N the members of the smallest set, M the number of sets, at worst";
-const ALL_MEMBERS_COST: &str = "O(N), N the members of all sets together";
+    "O(N*M) in the worst case, for M sets of which the smallest has N members";
+const ALL_MEMBERS_COST: &str = "O(N), where N is the total number of members in all sets";
 
 pub const COMMANDS: &[Spec] = &[
     Spec::new("sadd", -3)
@@ -21,10 +21,10 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY, string("member").multiple()])
         .docs(
             "1.0.0",
-            "O(N), N the number of members given",
-            "Puts members into a set, which begins empty.",
+            "O(N), where N is the number of members given",
+            "Adds members to a set, creating it if needed.",
         )
-        .history(&[("2.4.0", "Takes several members.")]),
+        .history(&[("2.4.0", "Accepts multiple members.")]),
     Spec::new("srem", -3)
         .run(sets::srem)
         .flags("write fast")
@@ -33,10 +33,10 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY, string("member").multiple()])
         .docs(
             "1.0.0",
-            "O(N), N the number of members given",
-            "Takes members out of a set, and its key away with the last.",
+            "O(N), where N is the number of members given",
+            "Removes members from a set, and deletes the set if it becomes empty.",
         )
-        .history(&[("2.4.0", "Takes several members.")]),
+        .history(&[("2.4.0", "Accepts multiple members.")]),
     Spec::new("scard", 2)
         .run(sets::scard)
         .flags("readonly fast")
@@ -50,7 +50,7 @@ pub const COMMANDS: &[Spec] = &[
         .acl("set")
         .keys(&[KeySpec::at(1, "RO")])
         .arguments(&[KEY, string("member")])
-        .docs("1.0.0", "O(1)", "Tells whether a set has a member."),
+        .docs("1.0.0", "O(1)", "Checks whether a set contains a member."),
     Spec::new("smismember", -3)
         .run(sets::smismember)
         .flags("readonly fast")
@@ -59,8 +59,8 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY, string("member").multiple()])
         .docs(
             "6.2.0",
-            "O(N), N the number of members given",
-            "Tells of each of some members whether a set has it.",
+            "O(N), where N is the number of members given",
+            "Checks for each given member whether a set contains it.",
         ),
     Spec::new("smembers", 2)
         .run(sets::smembers)
@@ -68,7 +68,7 @@ pub const COMMANDS: &[Spec] = &[
         .acl("set")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY])
-        .docs("1.0.0", "O(N), N the number of members", "Lists the members of a set.")
+        .docs("1.0.0", "O(N), where N is the number of members", "Lists the members of a set.")
         .tips(&["nondeterministic_output_order"]),
     Spec::new("smove", 4)
         .run(sets::smove)
@@ -85,10 +85,10 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY, integer("count").since("3.2.0").optional()])
         .docs(
             "1.0.0",
-            "O(1) without a count, else O(N), N being the count",
-            "Takes one or more random members out of a set and returns them.",
+            "O(1) without a count, otherwise O(N) for a count of N",
+            "Removes and returns random members of a set.",
         )
-        .history(&[("3.2.0", "Takes a count.")])
+        .history(&[("3.2.0", "Accepts a count.")])
         .tips(&["nondeterministic_output"]),
     Spec::new("srandmember", -2)
         .run(sets::srandmember)
@@ -98,10 +98,10 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY, integer("count").since("2.6.0").optional()])
         .docs(
             "1.0.0",
-            "O(1) without a count, else O(N), N being the count without its sign",
+            "O(1) without a count, otherwise O(N), where N is the absolute value of the count",
             "Returns one or more random members of a set.",
         )
-        .history(&[("2.6.0", "Takes a count.")])
+        .history(&[("2.6.0", "Accepts a count.")])
         .tips(&["nondeterministic_output"]),
     Spec::new("sinter", -2)
         .run(set_algebra::sinter)
@@ -109,7 +109,7 @@ pub const COMMANDS: &[Spec] = &[
         .acl("set")
         .keys(&[KeySpec::all_from(1, "RO access")])
         .arguments(&[KEYS])
-        .docs("1.0.0", INTERSECTION_COST, "Lists the members that all of some sets have.")
+        .docs("1.0.0", INTERSECTION_COST, "Returns the intersection of sets.")
         .tips(&["nondeterministic_output_order"]),
     Spec::new("sintercard", -3)
         .run(set_algebra::sintercard)
@@ -117,7 +117,7 @@ pub const COMMANDS: &[Spec] = &[
         .acl("set")
         .keys(&[KeySpec::counted(1, "RO access")])
         .arguments(&[integer("numkeys"), KEYS, integer("limit").token("LIMIT").optional()])
-        .docs("7.0.0", INTERSECTION_COST, "Counts the members that all of some sets have."),
+        .docs("7.0.0", INTERSECTION_COST, "Counts the members in the intersection of sets."),
     Spec::new("sinterstore", -3)
         .run(set_algebra::sinterstore)
         .flags("write denyoom")
@@ -127,7 +127,7 @@ pub const COMMANDS: &[Spec] = &[
         .docs(
             "1.0.0",
             INTERSECTION_COST,
-            "Stores a set of the members that all of some sets have.",
+            "Stores the intersection of sets in a key.",
         ),
     Spec::new("sunion", -2)
         .run(set_algebra::sunion)
@@ -135,7 +135,7 @@ pub const COMMANDS: &[Spec] = &[
         .acl("set")
         .keys(&[KeySpec::all_from(1, "RO access")])
         .arguments(&[KEYS])
-        .docs("1.0.0", ALL_MEMBERS_COST, "Lists the members that any of some sets has.")
+        .docs("1.0.0", ALL_MEMBERS_COST, "Returns the union of sets.")
         .tips(&["nondeterministic_output_order"]),
     Spec::new("sunionstore", -3)
         .run(set_algebra::sunionstore)
@@ -143,7 +143,7 @@ pub const COMMANDS: &[Spec] = &[
         .acl("set")
         .keys(&[KeySpec::at(1, "OW update"), KeySpec::all_from(2, "RO access")])
         .arguments(&[DESTINATION, SOURCES])
-        .docs("1.0.0", ALL_MEMBERS_COST, "Stores a set of the members that any of some sets has."),
+        .docs("1.0.0", ALL_MEMBERS_COST, "Stores the union of sets in a key."),
     Spec::new("sdiff", -2)
         .run(set_algebra::sdiff)
         .flags("readonly")
@@ -153,7 +153,7 @@ pub const COMMANDS: &[Spec] = &[
         .docs(
             "1.0.0",
             ALL_MEMBERS_COST,
-            "Lists the members of the first of some sets that no other has.",
+            "Returns the members of the first set that are in none of the others.",
         )
         .tips(&["nondeterministic_output_order"]),
     Spec::new("sdiffstore", -3)
@@ -165,7 +165,7 @@ pub const COMMANDS: &[Spec] = &[
         .docs(
             "1.0.0",
             ALL_MEMBERS_COST,
-            "Stores a set of the members of the first of some sets that no other has.",
+            "Stores the members of the first set that are in none of the others.",
         ),
     Spec::new("sscan", -3)
         .run(sets::sscan)
@@ -180,8 +180,8 @@ pub const COMMANDS: &[Spec] = &[
         ])
         .docs(
             "2.8.0",
-            "O(1) for each call, O(N) for a whole walk, N the number of members",
-            "Lists the members of a set bit by bit.",
+            "O(1) per call, O(N) for a full iteration over N members",
+            "Iterates incrementally over the members of a set.",
         )
         .tips(&["nondeterministic_output"]),
 ];

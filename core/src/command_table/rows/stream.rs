@@ -6,7 +6,7 @@ use crate::commands::streams::{
     add, claim, consumers, delete, group, info, pending, range, read, set_id, trim,
 };
 
-/// The keys behind STREAMS, which are followed by as many ids.
+/// A key spec for the keys after STREAMS, which are followed by the same number of IDs.
 const fn streams_keys(start_from: i16) -> KeySpec {
     KeySpec::new(
         "RO access",
@@ -45,12 +45,12 @@ pub const COMMANDS: &[Spec] = &[
         ])
         .docs(
             "5.0.0",
-            "O(1), and O(N) for trimming, N the number of entries removed",
-            "Appends an entry to a stream, which is created if it is not there.",
+            "O(1), and O(N) for trimming, where N is the number of entries removed",
+            "Appends an entry to a stream, creating it if needed.",
         )
         .history(&[
             ("6.2.0", "`NOMKSTREAM`, trimming by `MINID`, and `LIMIT`."),
-            ("7.0.0", "Ids of the form `<ms>-*`."),
+            ("7.0.0", "IDs of the form `<ms>-*`."),
         ])
         .tips(&["nondeterministic_output"]),
     Spec::new("xlen", 2)
@@ -68,10 +68,10 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY, string("start"), string("end"), COUNT])
         .docs(
             "5.0.0",
-            "O(N), N the number of entries returned",
-            "Returns the entries of a stream between two ids, oldest first.",
+            "O(N), where N is the number of entries returned",
+            "Returns the stream entries in a range of IDs, oldest first.",
         )
-        .history(&[("6.2.0", "Ids that are themselves left out.")]),
+        .history(&[("6.2.0", "Accepts exclusive bounds.")]),
     Spec::new("xrevrange", -4)
         .run(range::xrevrange)
         .flags("readonly")
@@ -80,17 +80,17 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY, string("end"), string("start"), COUNT])
         .docs(
             "5.0.0",
-            "O(N), N the number of entries returned",
-            "Returns the entries of a stream between two ids, newest first.",
+            "O(N), where N is the number of entries returned",
+            "Returns the stream entries in a range of IDs, newest first.",
         )
-        .history(&[("6.2.0", "Ids that are themselves left out.")]),
+        .history(&[("6.2.0", "Accepts exclusive bounds.")]),
     Spec::new("xdel", -3)
         .run(delete::xdel)
         .flags("write fast")
         .acl("stream")
         .keys(&[KeySpec::at(1, "RW delete")])
         .arguments(&[KEY, string("id").multiple()])
-        .docs("5.0.0", "O(1) for each id", "Deletes entries of a stream, and tells how many."),
+        .docs("5.0.0", "O(1) for each ID", "Deletes stream entries and returns how many were deleted."),
     Spec::new("xtrim", -4)
         .run(trim::xtrim)
         .flags("write")
@@ -99,8 +99,8 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY, block("trim", TRIM)])
         .docs(
             "5.0.0",
-            "O(N), N the number of entries removed, with a small factor, as whole nodes are freed",
-            "Removes the oldest entries of a stream, down to a length or up to an id.",
+            "O(N) for N entries removed, with a small constant because whole nodes are freed",
+            "Removes the oldest entries of a stream, by maximum length or minimum ID.",
         )
         .history(&[("6.2.0", "Trimming by `MINID`, and `LIMIT`.")])
         .tips(&["nondeterministic_output"]),
@@ -115,7 +115,7 @@ pub const COMMANDS: &[Spec] = &[
             integer("entries-added").token("ENTRIESADDED").since("7.0.0").optional(),
             string("max-deleted-id").token("MAXDELETEDID").since("7.0.0").optional(),
         ])
-        .docs("5.0.0", "O(1)", "Sets a stream's counters; meant for replication.")
+        .docs("5.0.0", "O(1)", "Sets a stream's last ID and counters. Used for replication.")
         .history(&[("7.0.0", "`ENTRIESADDED` and `MAXDELETEDID`.")]),
     Spec::new("xread", -4)
         .run(read::xread)
@@ -126,8 +126,8 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[COUNT, BLOCK, STREAMS])
         .docs(
             "5.0.0",
-            "O(N) for each stream, N the number of entries returned; XADD pays O(M) for M clients that wait",
-            "Returns the entries of streams that come after given ids, or waits for some.",
+            "O(N) per stream for N entries returned; M blocked clients add O(M) to XADD",
+            "Returns the stream entries after the given IDs, optionally blocking for new ones.",
         ),
     Spec::new("xreadgroup", -7)
         .run(read::xreadgroup)
@@ -144,8 +144,8 @@ pub const COMMANDS: &[Spec] = &[
         ])
         .docs(
             "5.0.0",
-            "O(N) for each stream, N the number of entries returned; XADD pays O(M) for M clients that wait",
-            "Delivers entries that a group has not seen to one of its consumers, or returns those pending with it.",
+            "O(N) per stream for N entries returned; M blocked clients add O(M) to XADD",
+            "Delivers new entries to a consumer of a group, or returns its pending entries.",
         ),
     Spec::new("xack", -4)
         .run(pending::xack)
@@ -153,7 +153,7 @@ pub const COMMANDS: &[Spec] = &[
         .acl("stream")
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[KEY, string("group"), string("id").multiple()])
-        .docs("5.0.0", "O(1) for each id", "Acknowledges entries, and tells how many were pending."),
+        .docs("5.0.0", "O(1) for each ID", "Acknowledges entries and returns how many were pending."),
     Spec::new("xpending", -3)
         .run(pending::xpending)
         .flags("readonly")
@@ -176,11 +176,10 @@ pub const COMMANDS: &[Spec] = &[
         ])
         .docs(
             "5.0.0",
-            "O(N), N the number of entries returned, or looked at with IDLE; the summary is O(C), C the number of \
-             consumers",
-            "Tells what was delivered to a group's consumers and not acknowledged.",
+            "O(N) for N entries returned, or examined with IDLE; the summary is O(C) for C consumers",
+            "Lists the entries delivered to a group's consumers but not yet acknowledged.",
         )
-        .history(&[("6.2.0", "`IDLE`, and ids that are themselves left out.")])
+        .history(&[("6.2.0", "Accepts `IDLE` and exclusive bounds.")])
         .tips(&["nondeterministic_output"]),
     Spec::new("xclaim", -6)
         .run(claim::xclaim)
@@ -202,8 +201,8 @@ pub const COMMANDS: &[Spec] = &[
         ])
         .docs(
             "5.0.0",
-            "O(log N) for each id, N the number of the group's pending entries",
-            "Hands pending entries over to another consumer.",
+            "O(log N) for each ID, where N is the number of the group's pending entries",
+            "Transfers pending entries to another consumer.",
         )
         .tips(&["nondeterministic_output"]),
     Spec::new("xautoclaim", -6)
@@ -223,7 +222,7 @@ pub const COMMANDS: &[Spec] = &[
         .docs(
             "6.2.0",
             "O(1) for a small COUNT",
-            "Hands entries that have been pending for long over to another consumer.",
+            "Transfers pending entries that exceed an idle time to another consumer.",
         )
         .history(&[("7.0.0", "The reply lists the pending entries that were found to be deleted.")])
         .tips(&["nondeterministic_output"]),
@@ -261,7 +260,7 @@ const XGROUP_SUBCOMMANDS: &[Spec] = &[
         .acl("stream")
         .keys(&[KeySpec::at(2, "RW update")])
         .arguments(&[KEY, string("group"), GROUP_ID, ENTRIES_READ])
-        .docs("5.0.0", "O(1)", "Sets the id up to which a group has read.")
+        .docs("5.0.0", "O(1)", "Sets a group's last delivered ID.")
         .history(&[("7.0.0", "`ENTRIESREAD`.")]),
     Spec::new("xgroup|destroy", 4)
         .run(group::destroy)
@@ -269,7 +268,7 @@ const XGROUP_SUBCOMMANDS: &[Spec] = &[
         .acl("stream")
         .keys(&[KeySpec::at(2, "RW delete")])
         .arguments(&[KEY, string("group")])
-        .docs("5.0.0", "O(N), N the number of the group's pending entries", "Removes a group."),
+        .docs("5.0.0", "O(N), where N is the number of the group's pending entries", "Removes a group."),
     Spec::new("xgroup|createconsumer", 5)
         .run(consumers::create)
         .flags("write denyoom")
@@ -286,7 +285,7 @@ const XGROUP_SUBCOMMANDS: &[Spec] = &[
         .docs(
             "5.0.0",
             "O(1)",
-            "Removes a consumer from a group, with all that is pending with it.",
+            "Removes a consumer and its pending entries from a group.",
         ),
     Spec::new("xgroup|help", 2)
         .session(SessionCommand::Help)
@@ -302,7 +301,7 @@ const XINFO_SUBCOMMANDS: &[Spec] = &[
         .acl("stream")
         .keys(&[KeySpec::at(2, "RO access")])
         .arguments(&[KEY, block("full-block", &[token("full", "FULL"), COUNT]).optional()])
-        .docs("5.0.0", "O(1)", "Describes a stream, with FULL also its entries and groups.")
+        .docs("5.0.0", "O(1)", "Describes a stream. FULL includes its entries and groups.")
         .history(&[
             ("6.0.0", "`FULL`."),
             (

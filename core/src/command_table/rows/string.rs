@@ -12,7 +12,7 @@ pub const COMMANDS: &[Spec] = &[
         .acl("string")
         .keys(&[KeySpec::at(1, "RW access update variable_flags")
             .flags_in_use(flags_of_set)
-            .notes("RW and access only with the `GET` option")])
+            .notes("RW and ACCESS apply only with the `GET` option")])
         .arguments(&[
             KEY,
             string("value"),
@@ -42,12 +42,12 @@ pub const COMMANDS: &[Spec] = &[
             )
             .optional(),
         ])
-        .docs("1.0.0", "O(1)", "Stores a string under a key, whatever was there before.")
+        .docs("1.0.0", "O(1)", "Stores a string in a key, replacing a value of any type.")
         .history(&[
             ("2.6.12", "`EX`, `PX`, `NX` and `XX`."),
             ("6.0.0", "`KEEPTTL`."),
             ("6.2.0", "`GET`, `EXAT` and `PXAT`."),
-            ("7.0.0", "`NX` and `GET` may stand together."),
+            ("7.0.0", "`NX` and `GET` can be combined."),
             ("8.1.0", "`IFEQ`."),
             ("8.4.0", "`IFNE`, `IFDEQ` and `IFDNE`."),
         ]),
@@ -79,7 +79,7 @@ pub const COMMANDS: &[Spec] = &[
             )
             .optional(),
         ])
-        .docs("6.2.0", "O(1)", "Reads a string and sets, changes or drops its expiry."),
+        .docs("6.2.0", "O(1)", "Reads a string and optionally sets or removes its expiry."),
     Spec::new("getdel", 2)
         .run(strings::getdel)
         .flags("write fast")
@@ -93,7 +93,7 @@ pub const COMMANDS: &[Spec] = &[
         .acl("string")
         .keys(&[KeySpec::at(1, "RW access update")])
         .arguments(&[KEY, string("value")])
-        .docs("1.0.0", "O(1)", "Stores a string and returns the one it replaces.")
+        .docs("1.0.0", "O(1)", "Stores a string and returns the old value.")
         .deprecated("6.2.0", "`SET` with the `!GET` argument"),
     Spec::new("getrange", 4)
         .run(string_ranges::getrange)
@@ -101,14 +101,14 @@ pub const COMMANDS: &[Spec] = &[
         .acl("string")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, integer("start"), integer("end")])
-        .docs("2.4.0", "O(N), N the length of the reply", "Reads part of a string."),
+        .docs("2.4.0", "O(N), where N is the length of the reply", "Reads part of a string."),
     Spec::new("substr", 4)
         .run(string_ranges::getrange)
         .flags("readonly")
         .acl("string")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, integer("start"), integer("end")])
-        .docs("1.0.0", "O(N), N the length of the reply", "Reads part of a string.")
+        .docs("1.0.0", "O(N), where N is the length of the reply", "Reads part of a string.")
         .deprecated("2.0.0", "`GETRANGE`"),
     Spec::new("setrange", 4)
         .run(string_ranges::setrange)
@@ -119,7 +119,7 @@ pub const COMMANDS: &[Spec] = &[
         .docs(
             "2.2.0",
             "O(M), M the length of the value",
-            "Writes over part of a string from an offset on, padding with zero bytes.",
+            "Overwrites a string from an offset, padding with zero bytes if needed.",
         ),
     Spec::new("append", 3)
         .run(string_ranges::append)
@@ -130,7 +130,7 @@ pub const COMMANDS: &[Spec] = &[
         .docs(
             "2.0.0",
             "O(1) amortized, for short values",
-            "Adds bytes at the end of a string, which begins empty.",
+            "Appends bytes to a string, creating it if needed.",
         ),
     Spec::new("strlen", 2)
         .run(strings::strlen)
@@ -138,42 +138,42 @@ pub const COMMANDS: &[Spec] = &[
         .acl("string")
         .keys(&[KeySpec::at(1, "RO")])
         .arguments(&[KEY])
-        .docs("2.2.0", "O(1)", "Tells the length of a string in bytes."),
+        .docs("2.2.0", "O(1)", "Returns the length of a string in bytes."),
     Spec::new("incr", 2)
         .run(counters::incr)
         .flags("write denyoom fast")
         .acl("string")
         .keys(&[KeySpec::at(1, "RW access update")])
         .arguments(&[KEY])
-        .docs("1.0.0", "O(1)", "Adds one to the integer in a string, which begins as 0."),
+        .docs("1.0.0", "O(1)", "Adds 1 to an integer value. A missing key counts as 0."),
     Spec::new("incrby", 3)
         .run(counters::incrby)
         .flags("write denyoom fast")
         .acl("string")
         .keys(&[KeySpec::at(1, "RW access update")])
         .arguments(&[KEY, integer("increment")])
-        .docs("1.0.0", "O(1)", "Adds to the integer in a string, which begins as 0."),
+        .docs("1.0.0", "O(1)", "Adds to an integer value. A missing key counts as 0."),
     Spec::new("incrbyfloat", 3)
         .run(counters::incrbyfloat)
         .flags("write denyoom fast")
         .acl("string")
         .keys(&[KeySpec::at(1, "RW access update")])
         .arguments(&[KEY, double("increment")])
-        .docs("2.6.0", "O(1)", "Adds to the floating point number in a string, which begins as 0."),
+        .docs("2.6.0", "O(1)", "Adds to a floating-point value. A missing key counts as 0."),
     Spec::new("decr", 2)
         .run(counters::decr)
         .flags("write denyoom fast")
         .acl("string")
         .keys(&[KeySpec::at(1, "RW access update")])
         .arguments(&[KEY])
-        .docs("1.0.0", "O(1)", "Takes one from the integer in a string, which begins as 0."),
+        .docs("1.0.0", "O(1)", "Subtracts 1 from an integer value. A missing key counts as 0."),
     Spec::new("decrby", 3)
         .run(counters::decrby)
         .flags("write denyoom fast")
         .acl("string")
         .keys(&[KeySpec::at(1, "RW access update")])
         .arguments(&[KEY, integer("decrement")])
-        .docs("1.0.0", "O(1)", "Subtracts from the integer in a string, which begins as 0."),
+        .docs("1.0.0", "O(1)", "Subtracts from an integer value. A missing key counts as 0."),
     Spec::new("mset", -3)
         .run(strings::mset)
         .split(Split::Ok)
@@ -181,7 +181,7 @@ pub const COMMANDS: &[Spec] = &[
         .acl("string")
         .keys(&[KeySpec::all_from(1, "OW update").step(2)])
         .arguments(&[block("data", &[KEY, string("value")]).multiple()])
-        .docs("1.0.1", "O(N), N the number of keys", "Stores several strings at once.")
+        .docs("1.0.1", "O(N), where N is the number of keys", "Stores several strings at once.")
         .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"]),
     Spec::new("msetnx", -3)
         .run(strings::msetnx)
@@ -191,8 +191,8 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[block("data", &[KEY, string("value")]).multiple()])
         .docs(
             "1.0.1",
-            "O(N), N the number of keys",
-            "Stores several strings at once, or none if one of the keys exists.",
+            "O(N), where N is the number of keys",
+            "Stores several strings at once, only if none of the keys exists.",
         ),
     Spec::new("msetex", -4)
         .run(strings::msetex)
@@ -215,14 +215,14 @@ pub const COMMANDS: &[Spec] = &[
             )
             .optional(),
         ])
-        .docs("9.1.0", "O(N), N the number of keys", "Stores several strings at once for a time."),
+        .docs("9.1.0", "O(N), where N is the number of keys", "Stores several strings at once, with a shared expiry."),
     Spec::new("delifeq", 3)
         .run(strings::delifeq)
         .flags("write fast")
         .acl("string")
         .keys(&[KeySpec::at(1, "RW access delete")])
         .arguments(&[KEY, string("value")])
-        .docs("9.0.0", "O(1)", "Removes a key if it holds a certain string."),
+        .docs("9.0.0", "O(1)", "Removes a key if its value equals the given string."),
     Spec::new("mget", -2)
         .run(strings::mget)
         .split(Split::Elements)
@@ -230,7 +230,7 @@ pub const COMMANDS: &[Spec] = &[
         .acl("string")
         .keys(&[KeySpec::all_from(1, "RO access")])
         .arguments(&[KEY.multiple()])
-        .docs("1.0.0", "O(N), N the number of keys", "Reads several strings at once.")
+        .docs("1.0.0", "O(N), where N is the number of keys", "Reads several strings at once.")
         .tips(&["request_policy:multi_shard"]),
     Spec::new("setnx", 3)
         .run(strings::setnx)
@@ -246,7 +246,7 @@ pub const COMMANDS: &[Spec] = &[
         .acl("string")
         .keys(&[KeySpec::at(1, "OW update")])
         .arguments(&[KEY, integer("seconds"), string("value")])
-        .docs("2.0.0", "O(1)", "Stores a string that expires after some seconds.")
+        .docs("2.0.0", "O(1)", "Stores a string with a time to live in seconds.")
         .deprecated("2.6.12", "`SET` with the `EX` argument"),
     Spec::new("psetex", 4)
         .run(strings::psetex)
@@ -254,7 +254,7 @@ pub const COMMANDS: &[Spec] = &[
         .acl("string")
         .keys(&[KeySpec::at(1, "OW update")])
         .arguments(&[KEY, integer("milliseconds"), string("value")])
-        .docs("2.6.0", "O(1)", "Stores a string that expires after some milliseconds.")
+        .docs("2.6.0", "O(1)", "Stores a string with a time to live in milliseconds.")
         .deprecated("2.6.12", "`SET` with the `PX` argument"),
     Spec::new("lcs", -3)
         .run(lcs::lcs)

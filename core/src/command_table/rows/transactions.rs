@@ -1,4 +1,4 @@
-//! MULTI and what belongs to it.
+//! The transaction commands: MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 
 use crate::command_table::build::*;
 use crate::command_table::spec::{KeySpec, SessionCommand, Spec};
@@ -8,17 +8,17 @@ pub const COMMANDS: &[Spec] = &[
         .session(SessionCommand::Multi)
         .flags("noscript loading stale fast allow_busy")
         .acl("transaction")
-        .docs("1.2.0", "O(1)", "Begins a transaction."),
+        .docs("1.2.0", "O(1)", "Opens a transaction."),
     Spec::new("exec", 1)
         .session(SessionCommand::Exec)
         .flags("noscript loading stale skip_slowlog")
         .acl("transaction")
-        .docs("1.2.0", "Depends on the commands", "Runs the commands of a transaction."),
+        .docs("1.2.0", "Depends on the commands", "Runs the queued commands of a transaction."),
     Spec::new("discard", 1)
         .session(SessionCommand::Discard)
         .flags("noscript loading stale fast allow_busy")
         .acl("transaction")
-        .docs("2.0.0", "O(N), N the number of queued commands", "Gives up a transaction."),
+        .docs("2.0.0", "O(N), where N is the number of queued commands", "Cancels a transaction and its queued commands."),
     Spec::new("watch", -2)
         .session(SessionCommand::Watch)
         .flags("noscript loading stale fast allow_busy")
@@ -28,11 +28,11 @@ pub const COMMANDS: &[Spec] = &[
         .docs(
             "2.2.0",
             "O(1) for each key",
-            "Makes the next transaction fail if one of the keys changes first.",
+            "Makes the next EXEC fail if any of the keys changes before it.",
         ),
     Spec::new("unwatch", 1)
         .session(SessionCommand::Unwatch)
         .flags("noscript loading stale fast allow_busy")
         .acl("transaction")
-        .docs("2.2.0", "O(1)", "Forgets the watched keys."),
+        .docs("2.2.0", "O(1)", "Stops watching all keys."),
 ];

@@ -1,6 +1,8 @@
-//! The geo commands: places as members of a sorted set, whose scores are their geohashes.
+//! The geospatial commands. Locations are stored as sorted set members whose scores are their
+//! geohashes.
 //!
-//! Source of replies, events and effects: redis.io, command reference; checked against redis-server 7.0.15.
+//! Replies, keyspace events and propagated commands follow the redis.io command reference, and were
+//! checked against redis-server 7.0.15.
 
 pub mod radius;
 pub mod read;
@@ -15,7 +17,7 @@ use crate::geo::Position;
 use crate::resp::Reply;
 use crate::text::number;
 
-/// Two arguments as a position.
+/// Parses and validates a longitude and a latitude.
 fn parse_position(longitude: &[u8], latitude: &[u8]) -> Result<Position, Error> {
     let longitude = number::parse_double(longitude).ok_or(Error::NOT_A_FLOAT)?;
     let latitude = number::parse_double(latitude).ok_or(Error::NOT_A_FLOAT)?;
@@ -28,7 +30,7 @@ fn parse_position(longitude: &[u8], latitude: &[u8]) -> Result<Position, Error> 
     Ok(position)
 }
 
-/// Meters in a unit.
+/// Parses a distance unit and returns its length in meters.
 fn parse_unit(text: &[u8]) -> Result<f64, Error> {
     match () {
         () if text.eq_ignore_ascii_case(b"m") => Ok(1.0),
@@ -39,12 +41,12 @@ fn parse_unit(text: &[u8]) -> Result<f64, Error> {
     }
 }
 
-/// A distance with four decimals, in either protocol a bulk string.
+/// Writes a distance with four decimals, as a bulk string in both RESP2 and RESP3.
 fn reply_distance(reply: &mut Reply, distance: f64) {
     reply.text(&format!("{distance:.4}"));
 }
 
-/// Longitude and latitude with up to 17 decimals.
+/// Writes longitude and latitude as a two-element array, with up to 17 decimals.
 fn reply_position(reply: &mut Reply, position: Position) {
     reply.array(2);
     for coordinate in [position.longitude, position.latitude] {

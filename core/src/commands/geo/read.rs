@@ -1,4 +1,4 @@
-//! Commands about places that are named: GEOPOS, GEOHASH, GEODIST.
+//! The commands that look up members by name: GEOPOS, GEOHASH and GEODIST.
 
 use super::{parse_unit, reply_distance, reply_position};
 use crate::commands::context::Cx;
@@ -9,7 +9,8 @@ use crate::resp::args::Args;
 use crate::store::Type;
 use crate::values::sorted_set::View;
 
-/// Calls `f` with where each member of a sorted set is.
+/// Replies with an array that has one element per member argument. `f` writes each element from the
+/// member's position, which is `None` for a missing member.
 fn each_position(
     cx: &mut Cx,
     args: &Args,
@@ -26,7 +27,7 @@ fn each_position(
     Ok(())
 }
 
-/// GEOPOS key [member …]
+/// Implements `GEOPOS key [member …]`.
 pub fn geopos(cx: &mut Cx, args: &Args) -> CommandResult {
     each_position(cx, args, |reply, position| match position {
         Some(position) => reply_position(reply, position),
@@ -34,7 +35,7 @@ pub fn geopos(cx: &mut Cx, args: &Args) -> CommandResult {
     })
 }
 
-/// GEOHASH key [member …]
+/// Implements `GEOHASH key [member …]`.
 pub fn geohash(cx: &mut Cx, args: &Args) -> CommandResult {
     each_position(cx, args, |reply, position| match position {
         Some(position) => reply.bulk(&position.to_text()),
@@ -42,7 +43,7 @@ pub fn geohash(cx: &mut Cx, args: &Args) -> CommandResult {
     })
 }
 
-/// GEODIST key member member [M | KM | FT | MI]
+/// Implements `GEODIST key member member [M | KM | FT | MI]`.
 pub fn geodist(cx: &mut Cx, args: &Args) -> CommandResult {
     let unit = match args.len() {
         4 => 1.0,

@@ -1,4 +1,4 @@
-//! GEOSEARCH and GEOSEARCHSTORE, and the search that GEORADIUS shares with them.
+//! GEOSEARCH and GEOSEARCHSTORE, and the search code that they share with GEORADIUS.
 
 use super::{parse_position, parse_unit, reply_distance, reply_position};
 use crate::collections::listpack::Element;
@@ -14,13 +14,13 @@ use crate::values::sorted_set::{ScoreRange, View};
 
 const UNDECODABLE: Error = Error::new("ERR could not decode requested zset member");
 
-/// Tells where a member is.
+/// A function that looks up a member's position.
 type PositionOf<'a> = dyn Fn(&[u8]) -> Option<Position> + 'a;
 
-/// Which command it is.
+/// The variant of the search command being run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
-    /// GEORADIUS, GEORADIUSBYMEMBER, with STORE.
+    /// GEORADIUS or GEORADIUSBYMEMBER. `stores` is false for the `_RO` variants.
     Radius {
         by_member: bool,
         stores: bool,
@@ -41,36 +41,37 @@ enum Sort {
     Farthest,
 }
 
-/// Where results go.
+/// The destination key for stored results.
 #[derive(Clone, Copy)]
 struct Target<'a> {
     key: &'a [u8],
-    /// Their distances are their scores.
+    /// Whether to store distances as scores instead of geohashes (STOREDIST).
     distances: bool,
 }
 
-/// What is asked for.
+/// The parsed arguments of a geospatial search.
 struct Request<'a> {
     center: Option<Position>,
-    /// A centre was named, even if there is no sorted set to look it up in.
+    /// Whether a center was given. This can be true while `center` is `None`, if the source key
+    /// does not exist.
     has_center: bool,
     extent: Option<(Extent, f64)>,
     with_distance: bool,
     with_hash: bool,
     with_position: bool,
     sort: Option<Sort>,
-    /// 0: all.
+    /// The maximum number of results, or 0 for no limit.
     count: usize,
     any: bool,
     target: Option<Target<'a>>,
 }
 
-/// A place that was found.
+/// A member that matches the search.
 struct Found {
     member: Vec<u8>,
     score: f64,
     position: Position,
-    /// In meters.
+    /// Distance from the center, in meters.
     distance: f64,
 }
 
@@ -91,7 +92,7 @@ fn parse_box(width: &[u8], height: &[u8], unit: &[u8]) -> Result<(Extent, f64), 
     Ok((Extent::Rectangle { width, height }, parse_unit(unit)?))
 }
 
-/// The polygon that `args` begin with, and how many arguments it takes.
+/// Parses the polygon at the start of `args`. Also returns the number of arguments consumed.
 fn parse_polygon(args: &Args) -> Result<(Polygon, usize), Error> {
     const TOO_FEW: Error = Error::new("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices");
     let count =
@@ -108,7 +109,8 @@ impl<'a> Request<'a> {
         matches!(self.extent, Some((Extent::Polygon(_), _)))
     }
 
-    /// `position_of` tells where a member is; `None` where there is no sorted set.
+    /// Parses and validates a search command. `position_of` looks up members, and is `None` if the
+    /// source key does not exist.
     fn parse(
         args: &Args<'a>,
         form: Form,
@@ -135,7 +137,7 @@ impl<'a> Request<'a> {
         Ok(request)
     }
 
-    /// What stands in its place. Returns where the options begin.
+    /// Parses the positional arguments. Returns the index of the first option.
     fn parse_base(
         &mut self,
         args: &Args<'a>,
@@ -177,7 +179,7 @@ impl<'a> Request<'a> {
             (false, false, false, false);
         let mut at = first;
         while at < args.len() {
-            // How many arguments stand behind this one.
+            // The number of arguments after this one.
             let left = args.len() - at - 1;
             // A polygon is both the center and the extent.
             let takes_polygon = is_search && !(by_radius || by_box || from_member || from_position);
@@ -277,7 +279,7 @@ impl<'a> Request<'a> {
         Some(Shape { center: self.center?, unit, extent })
     }
 
-    /// What is within the shape, in the order that was asked for, and as many.
+    /// Returns the members inside `shape`, sorted and limited as requested.
     fn find(&self, view: View, shape: &Shape) -> Vec<Found> {
         let enough = if self.any { self.count } else { usize::MAX };
         let mut found = Vec::new();
@@ -318,7 +320,7 @@ impl<'a> Request<'a> {
     }
 }
 
-/// Finds places, and replies or stores them.
+/// Runs a geospatial search, and replies with the results or stores them.
 pub(super) fn search(cx: &mut Cx, args: &Args, form: Form) -> CommandResult {
     let source = cx.keys.key(args.at(if form == Form::SearchStore { 2 } else { 1 }));
     let hasher = cx.keys.shard.hasher.clone();
@@ -341,7 +343,7 @@ pub(super) fn search(cx: &mut Cx, args: &Args, form: Form) -> CommandResult {
             let key = cx.keys.key(target.key);
             let count = found.len();
             if store(cx, &key, scored(found, target, unit), event)? {
-                // Each member counts as a change, of which one is counted already.
+                // Each member counts as a change. `store` has already counted one.
                 cx.keys.shard.stats.dirty += count.saturating_sub(1) as u64;
                 match request.is_polygon() {
                     true => cx.keys.effect_of_value(&key),
@@ -376,7 +378,7 @@ fn reply_found(cx: &mut Cx, request: &Request, found: &[Found], unit: f64) {
     }
 }
 
-/// The members to store, with their scores.
+/// Pairs each result with the score to store: its distance or its geohash.
 fn scored(found: Vec<Found>, target: Target, unit: f64) -> Vec<(Vec<u8>, f64)> {
     let with_score = |place: Found| {
         (place.member, if target.distances { place.distance / unit } else { place.score })
@@ -384,17 +386,19 @@ fn scored(found: Vec<Found>, target: Target, unit: f64) -> Vec<(Vec<u8>, f64)> {
     found.into_iter().map(with_score).collect()
 }
 
-/// GEOSEARCH key FROMMEMBER member | FROMLONLAT longitude latitude BYRADIUS radius unit | BYBOX width height unit
-/// [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]
+/// Implements `GEOSEARCH key center shape [options]`.
 ///
-/// `BYPOLYGON count longitude latitude …` replaces both the center and the extent, also in
-/// GEOSEARCHSTORE.
+/// - The center is `FROMMEMBER member` or `FROMLONLAT longitude latitude`.
+/// - The shape is `BYRADIUS radius unit` or `BYBOX width height unit`.
+/// - `BYPOLYGON count longitude latitude …` replaces both the center and the shape.
+/// - The options are `[ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]`.
 pub fn geosearch(cx: &mut Cx, args: &Args) -> CommandResult {
     search(cx, args, Form::Search)
 }
 
-/// GEOSEARCHSTORE destination source FROMMEMBER member | FROMLONLAT longitude latitude BYRADIUS radius unit | BYBOX
-/// width height unit [ASC | DESC] [COUNT count [ANY]] [STOREDIST]
+/// Implements `GEOSEARCHSTORE destination source center shape
+/// [options]`. The center and shape are as in [`geosearch`]. The options are `[ASC | DESC] [COUNT
+/// count [ANY]] [STOREDIST]`.
 pub fn geosearchstore(cx: &mut Cx, args: &Args) -> CommandResult {
     search(cx, args, Form::SearchStore)
 }

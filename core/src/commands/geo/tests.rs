@@ -1,4 +1,5 @@
-//! The geo commands, as their callers see them: what the comparison with Redis in `node/tests` does not.
+//! Tests of geospatial command behaviour that the comparison with Redis in `node/tests` does not
+//! cover.
 
 use crate::commands::testing::TestShard;
 use crate::resp::Protocol;
@@ -10,7 +11,7 @@ fn sicily() -> TestShard {
 }
 
 #[test]
-fn a_place_is_added_as_a_member() {
+fn geoadd_adds_a_sorted_set_member() {
     let mut test = TestShard::with_events("KEAn");
     test.check_effects(
         "GEOADD s CH 13.361389 38.115556 Palermo",
@@ -26,7 +27,7 @@ fn a_place_is_added_as_a_member() {
 }
 
 #[test]
-fn what_is_found_is_stored() {
+fn search_results_are_stored() {
     let mut test = sicily();
     let store = "GEOSEARCHSTORE t s FROMLONLAT 15 37 BYRADIUS 200 km";
     test.check_effects(store, &[store]);

@@ -1,4 +1,4 @@
-//! GEOADD, which is a ZADD.
+//! GEOADD, which is translated to a ZADD with geohash scores.
 
 use super::parse_position;
 use crate::commands::context::Cx;
@@ -6,7 +6,7 @@ use crate::commands::sorted_sets::write::zadd;
 use crate::error::{CommandResult, Error};
 use crate::resp::args::{Args, OwnedArgs};
 
-/// GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member …]
+/// Implements `GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member …]`.
 pub fn geoadd(cx: &mut Cx, args: &Args) -> CommandResult {
     let (mut only_absent, mut only_present) = (false, false);
     let mut at = 2;

@@ -1,4 +1,4 @@
-//! Fields that count: HINCRBY and HINCRBYFLOAT. A field keeps the time at which it expires.
+//! HINCRBY and HINCRBYFLOAT. Both preserve the field's expiry.
 
 use super::{NEW, drop_due};
 use crate::collections::Growth;
@@ -15,11 +15,11 @@ use crate::values::hash::{self, Found};
 const NOT_AN_INTEGER: Error = Error::new("ERR hash value is not an integer");
 const NOT_A_FLOAT: Error = Error::new("ERR hash value is not a float");
 
-/// The longest texts of a sum.
+/// Maximum lengths of a formatted result, in bytes.
 const INTEGER_BYTES_MAX: usize = 20;
 const FLOAT_BYTES_MAX: usize = 5 << 10;
 
-/// HINCRBY key field increment
+/// Implements `HINCRBY key field increment`.
 pub fn hincrby(cx: &mut Cx, args: &Args) -> CommandResult {
     let increment = integer(args.at(3))?;
     let keys = &mut cx.keys;
@@ -51,7 +51,8 @@ pub fn hincrby(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// HINCRBYFLOAT key field increment. The effect carries the sum, since another machine might round otherwise.
+/// Implements `HINCRBYFLOAT key field increment`. The result is propagated instead of the
+/// increment, because another machine might round differently.
 pub fn hincrbyfloat(cx: &mut Cx, args: &Args) -> CommandResult {
     let increment = LongDouble::parse(args.at(3)).ok_or(Error::NOT_A_FLOAT)?;
     if LongDouble::from(0).checked_add(increment).is_none() {
@@ -99,7 +100,7 @@ mod tests {
     use crate::commands::testing::{NOW, TestShard};
 
     #[test]
-    fn fields_count() {
+    fn fields_are_incremented() {
         TestShard::default().check(&[
             ("HINCRBY h a 5", "5"),
             ("HINCRBY h a -7", "-2"),
@@ -137,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_that_is_due_counts_from_nothing() {
+    fn expired_field_restarts_from_zero() {
         let mut test = TestShard::with_events("KEA");
         test.run("HSET h a 5 b 5");
         test.run("HPEXPIRE h 7 FIELDS 1 a");

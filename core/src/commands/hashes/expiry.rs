@@ -1,8 +1,8 @@
-//! Commands about when fields expire: HEXPIRE, HPEXPIRE, HEXPIREAT, HPEXPIREAT, HPERSIST, HTTL, HPTTL, HEXPIRETIME,
-//! HPEXPIRETIME.
+//! The field expiry commands: HEXPIRE, HPEXPIRE, HEXPIREAT, HPEXPIREAT, HPERSIST, HTTL, HPTTL,
+//! HEXPIRETIME and HPEXPIRETIME.
 //!
-//! Their effects carry the fields that changed and absolute times. A Redis older than 7.4 knows none of these commands,
-//! so it cannot follow as a replica where they are used.
+//! They are propagated with absolute times, and only for the fields that changed. Redis before 7.4
+//! has none of these commands, so it cannot be a replica of a node that uses them.
 
 use super::{check_room_to_rewrite, drop_due, effect_on_fields, view};
 use crate::commands::context::Cx;
@@ -15,7 +15,7 @@ use crate::store::{Key, Type};
 use crate::text::number::integer;
 use crate::values::hash;
 
-/// What a command says of a field.
+/// The per-field reply codes.
 const NO_FIELD: i64 = -2;
 const NO_EXPIRY: i64 = -1;
 const REFUSED: i64 = 0;
@@ -25,29 +25,32 @@ const REMOVED: i64 = 2;
 pub(super) const WRONG_NUMBER_OF_FIELDS: Error =
     Error::new("ERR numfields should be greater than 0 and match the provided number of fields");
 
-/// HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field [field …]
+/// Implements `HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field [field …]`.
 pub fn hexpire(cx: &mut Cx, args: &Args) -> CommandResult {
     let now = cx.keys.now;
     set_expiry(cx, args, "hexpire", now, 1000)
 }
 
-/// HPEXPIRE key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field …]
+/// Implements `HPEXPIRE key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field …]`.
 pub fn hpexpire(cx: &mut Cx, args: &Args) -> CommandResult {
     let now = cx.keys.now;
     set_expiry(cx, args, "hpexpire", now, 1)
 }
 
-/// HEXPIREAT key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field [field …]
+/// Implements `HEXPIREAT key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field
+/// [field …]`.
 pub fn hexpireat(cx: &mut Cx, args: &Args) -> CommandResult {
     set_expiry(cx, args, "hexpireat", 0, 1000)
 }
 
-/// HPEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field …]
+/// Implements `HPEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field
+/// [field …]`.
 pub fn hpexpireat(cx: &mut Cx, args: &Args) -> CommandResult {
     set_expiry(cx, args, "hpexpireat", 0, 1)
 }
 
-/// The fields after `FIELDS numfields` at `position`, which must be the last arguments.
+/// Returns the fields after `FIELDS numfields` at `position`. Fails with `wrong_number` unless
+/// `numfields` matches the remaining arguments exactly.
 pub(super) fn fields_at<'a>(
     args: &Args<'a>,
     position: usize,
@@ -59,8 +62,9 @@ pub(super) fn fields_at<'a>(
     }
 }
 
-/// The fields after `FIELDS numfields` at `position`, `arguments_each` for each field, and the
-/// arguments that follow them. `None`: `numfields` is not positive, or too large.
+/// Splits the arguments after `FIELDS numfields` at `position` into the fields (`arguments_each`
+/// arguments per field) and the rest. Returns `None` if `numfields` is not positive or is too
+/// large.
 fn split_fields<'a>(
     args: &Args<'a>,
     position: usize,
@@ -74,8 +78,8 @@ fn split_fields<'a>(
 }
 
 /// Parses `[options] FIELDS numfields fields… [options]` from argument `from` on. Redis 8.6 accepts
-/// options on both sides and propagates them in the client's order. Trailing arguments that are no
-/// valid options are reported as a wrong `numfields`, as Valkey does.
+/// options on both sides and propagates them in the client's order. As in Valkey, trailing
+/// arguments that are not valid options are reported as a wrong `numfields`.
 pub(super) fn options_and_fields<'a, T>(
     args: &Args<'a>,
     from: usize,
@@ -95,7 +99,8 @@ pub(super) fn options_and_fields<'a, T>(
     Ok((options, fields))
 }
 
-/// `base`: the time that the argument counts from; `unit_ms`: what one of it stands for.
+/// Implements the HEXPIRE family. The expiry is `base + argument * unit_ms`, in Unix milliseconds.
+/// `name` is the command name for errors.
 fn set_expiry(cx: &mut Cx, args: &Args, name: &str, base: i64, unit_ms: i64) -> CommandResult {
     let (conditions, fields) = options_and_fields(args, 3, 1, |words| Conditions::parse(words))?;
     let at = integer(args.at(2))?
@@ -144,8 +149,8 @@ fn set_expiry(cx: &mut Cx, args: &Args, name: &str, base: i64, unit_ms: i64) -> 
     Ok(())
 }
 
-/// Says that `count` fields were given a time which is past. `removed`: those of them that were there before, and
-/// alone are a change.
+/// Records that `count` fields were given an expiry in the past: updates statistics, emits events
+/// and propagates HDEL. `removed` lists the fields that existed. Only those count as changes.
 pub(super) fn fields_removed_by_time(
     keys: &mut Keys,
     key: &Key,
@@ -163,7 +168,7 @@ pub(super) fn fields_removed_by_time(
     }
 }
 
-/// Says that fields were given a time.
+/// Records that fields were given an expiry: emits `hexpire` and propagates HPEXPIREAT.
 pub(super) fn fields_expire_at(keys: &mut Keys, key: &Key, names: &[&[u8]], at: i64) {
     keys.changed_many(key, Classes::HASH, "hexpire", names.len() as u64);
     let (mut at_digits, mut count_digits) = (itoa::Buffer::new(), itoa::Buffer::new());
@@ -172,7 +177,7 @@ pub(super) fn fields_expire_at(keys: &mut Keys, key: &Key, names: &[&[u8]], at: 
     effect_on_fields(keys, &[b"HPEXPIREAT", key.bytes, at, b"FIELDS", count], names);
 }
 
-/// Says that fields do not expire any more.
+/// Records that the expiry of fields was removed: emits `hpersist` and propagates HPERSIST.
 pub(super) fn fields_persist(keys: &mut Keys, key: &Key, names: &[&[u8]]) {
     keys.changed_many(key, Classes::HASH, "hpersist", names.len() as u64);
     let mut count_digits = itoa::Buffer::new();
@@ -180,7 +185,7 @@ pub(super) fn fields_persist(keys: &mut Keys, key: &Key, names: &[&[u8]]) {
     effect_on_fields(keys, &[b"HPERSIST", key.bytes, b"FIELDS", count], names);
 }
 
-/// HPERSIST key FIELDS numfields field [field …]
+/// Implements `HPERSIST key FIELDS numfields field [field …]`.
 pub fn hpersist(cx: &mut Cx, args: &Args) -> CommandResult {
     if !args.is(2, "fields") {
         return Err(Error::SYNTAX);
@@ -212,24 +217,24 @@ pub fn hpersist(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// HTTL key FIELDS numfields field [field …]
+/// Implements `HTTL key FIELDS numfields field [field …]`.
 pub fn httl(cx: &mut Cx, args: &Args) -> CommandResult {
     let now = cx.keys.now;
     reply_expiries(cx, args, |at| seconds(remaining(at, now)))
 }
 
-/// HPTTL key FIELDS numfields field [field …]
+/// Implements `HPTTL key FIELDS numfields field [field …]`.
 pub fn hpttl(cx: &mut Cx, args: &Args) -> CommandResult {
     let now = cx.keys.now;
     reply_expiries(cx, args, |at| remaining(at, now))
 }
 
-/// HEXPIRETIME key FIELDS numfields field [field …]
+/// Implements `HEXPIRETIME key FIELDS numfields field [field …]`.
 pub fn hexpiretime(cx: &mut Cx, args: &Args) -> CommandResult {
     reply_expiries(cx, args, |at| seconds(at.max(0)))
 }
 
-/// HPEXPIRETIME key FIELDS numfields field [field …]
+/// Implements `HPEXPIRETIME key FIELDS numfields field [field …]`.
 pub fn hpexpiretime(cx: &mut Cx, args: &Args) -> CommandResult {
     reply_expiries(cx, args, |at| at.max(0))
 }
@@ -263,7 +268,7 @@ mod tests {
     const SYNTAX: &str = "-ERR syntax error";
 
     #[test]
-    fn times_are_set_shown_and_taken_back_as_in_valkey() {
+    fn field_ttls_are_set_read_and_removed_as_in_valkey() {
         TestShard::default().check(&[
             ("HSET h a 1 b 2 c 3", "3"),
             ("HEXPIRE h 100 FIELDS 2 a x", "[1 -2]"),
@@ -292,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_those_of_valkey() {
+    fn errors_match_valkey() {
         let mut test = TestShard::default();
         test.run("HSET h a 1 b 2");
         test.run("SET s v");
@@ -334,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_is_hidden_once_its_time_has_passed() {
+    fn expired_field_is_hidden() {
         let mut test = TestShard::default();
         test.run("HSET h a 1 b 2 c 3");
         test.run("HPEXPIRE h 10 FIELDS 2 a b");
@@ -353,7 +358,7 @@ mod tests {
             ("HTTL h FIELDS 2 a c", "[-2 -1]"),
             ("HSCAN h 0", r#"["0" ["c" "3"]]"#),
         ]);
-        // Removed by those who would change them.
+        // A write to an expired field deletes the field first.
         test.check_effects("HDEL h a", &["HDEL h a"]);
         test.check(&[("HSETNX h b 5", "1"), ("HTTL h FIELDS 1 b", "[-1]")]);
         test.run("HPEXPIRE h 10 FIELDS 2 b c");
@@ -363,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn setting_a_value_ends_the_time_and_counting_does_not() {
+    fn hset_clears_the_field_ttl_and_increments_keep_it() {
         TestShard::default().check(&[
             ("HSET h a 1 b 2", "2"),
             ("HEXPIRE h 100 FIELDS 2 a b", "[1 1]"),
@@ -376,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn effects_are_absolute_and_events_those_of_valkey() {
+    fn propagated_times_are_absolute_and_events_match_valkey() {
         let mut test = TestShard::with_events("KEA");
         test.run("HSET h a 1 b 2 c 3");
         let at = |ms: i64, rest: &str| format!("HPEXPIREAT h {} FIELDS {rest}", NOW + ms);
@@ -395,12 +400,12 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_hides_what_is_due_and_removes_nothing() {
+    fn replica_hides_expired_fields_without_deleting_them() {
         let mut test = TestShard::default();
         test.run("HSET h a 1 b 2");
         test.shard.settings.is_replica = true;
         test.caller.is_primary = true;
-        // A time that was in the future when the primary set it.
+        // This time was still in the future when the primary set it.
         test.check(&[
             (&format!("HPEXPIREAT h {} FIELDS 1 a", NOW - 5), "[1]"),
             ("HLEN h", "2"),

@@ -1,4 +1,5 @@
-//! HGETEX, HSETEX and HGETDEL: fields are read or set, and in the same go given a time, or removed.
+//! HGETEX, HSETEX and HGETDEL, which read or set fields and also change their expiry or delete
+//! them.
 
 use super::expiry::{
     WRONG_NUMBER_OF_FIELDS, fields_at, fields_expire_at, fields_persist, fields_removed_by_time,
@@ -16,12 +17,13 @@ use crate::store::{Hasher, Key, Type};
 use crate::text::number::integer;
 use crate::values::hash;
 
-/// What an option says about the time.
+/// An expiry option of HGETEX or HSETEX.
 #[derive(Clone, Copy, Debug)]
 enum Time<'a> {
     Persist,
     Keep,
-    /// EX, PX, EXAT, PXAT: the number, what one of it stands for, and whether it counts from now.
+    /// EX, PX, EXAT or PXAT, with the unparsed number, its unit in milliseconds, and whether it is
+    /// relative to now.
     At {
         text: &'a [u8],
         unit_ms: i64,
@@ -33,7 +35,8 @@ enum Time<'a> {
 #[derive(Debug, Default)]
 struct Options<'a> {
     time: Option<Time<'a>>,
-    /// NX and XX (for the key), FNX and FXX (for the fields): whether it must be there.
+    /// Whether the key must exist (XX) or must not (NX). The next field does the same for FXX and
+    /// FNX.
     key_is_there: Option<bool>,
     fields_are_there: Option<bool>,
 }
@@ -79,7 +82,7 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// The time in milliseconds since the Unix epoch, if the options give one.
+    /// Returns the expiry in Unix milliseconds, if the options specify one.
     fn deadline(&self, now: i64, command: &str) -> Result<Option<i64>, Error> {
         let Some(Time::At { text, unit_ms, is_relative }) = self.time else { return Ok(None) };
         integer(text)?
@@ -91,7 +94,7 @@ impl<'a> Options<'a> {
     }
 }
 
-/// Replies with the values of fields.
+/// Replies with an array of the values of `fields`, with null for each missing field.
 fn reply_values(cx: &mut Cx, key: &Key, hasher: &Hasher, fields: &Args) -> Result<(), Error> {
     let hash = view(&mut cx.keys, key)?;
     cx.reply.array(fields.len());
@@ -104,7 +107,8 @@ fn reply_values(cx: &mut Cx, key: &Key, hasher: &Hasher, fields: &Args) -> Resul
     Ok(())
 }
 
-/// HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS numfields field [field …]
+/// Implements `HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS numfields field
+/// [field …]`.
 pub fn hgetex(cx: &mut Cx, args: &Args) -> CommandResult {
     let (options, fields) = options_and_fields(args, 2, 1, |words| Options::parse(words, false))?;
     let at = options.deadline(cx.keys.now, "hgetex")?;
@@ -143,7 +147,7 @@ pub fn hgetex(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// HGETDEL key FIELDS numfields field [field …]
+/// Implements `HGETDEL key FIELDS numfields field [field …]`.
 pub fn hgetdel(cx: &mut Cx, args: &Args) -> CommandResult {
     if !args.is(2, "fields") {
         return Err(Error::SYNTAX);
@@ -151,7 +155,7 @@ pub fn hgetdel(cx: &mut Cx, args: &Args) -> CommandResult {
     let fields = fields_at(args, 2, WRONG_NUMBER_OF_FIELDS)?;
     let key = cx.keys.key(args.at(1));
     drop_due(&mut cx.keys, &key, fields.iter());
-    // The look-up is counted as one that reads.
+    // Count the lookup as a read in the keyspace statistics.
     cx.keys.read_collection(&key, Type::Hash)?;
     let (keys, reply) = (&mut cx.keys, &mut cx.reply);
     let mut done: Vec<&[u8]> = Vec::new();
@@ -183,8 +187,10 @@ pub fn hgetdel(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// HSETEX key [NX | XX] [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS numfields field value
-/// [field value …]: all fields are set, or none where a condition is not met.
+/// Implements `HSETEX key [options] FIELDS numfields field value [field value …]`. Sets all fields,
+/// or none if a condition is not met.
+///
+/// The options are `[NX | XX] [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`.
 pub fn hsetex(cx: &mut Cx, args: &Args) -> CommandResult {
     let (options, pairs) = options_and_fields(args, 2, 2, |words| Options::parse(words, true))?;
     let at = options.deadline(cx.keys.now, "hsetex")?;
@@ -228,7 +234,7 @@ pub fn hsetex(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// Whether all fields are there, or none is.
+/// Returns whether all the fields exist if `wanted` is true, or whether none exists if it is false.
 fn are_all<'f>(
     keys: &mut Keys,
     key: &Key,
@@ -242,7 +248,8 @@ fn are_all<'f>(
     Ok(names.all(|name| is_there(name) == wanted))
 }
 
-/// Fields are set to values that are gone at once, whether there were such fields or not.
+/// Handles HSETEX with an expiry in the past: deletes the fields that exist, and emits events as if
+/// all had been set and had expired.
 fn set_in_the_past<'f>(
     keys: &mut Keys,
     key: &Key,
@@ -260,7 +267,8 @@ fn set_in_the_past<'f>(
     Ok(())
 }
 
-/// HSET where no time is set, which older nodes know.
+/// Propagates HSETEX. Without an expiry option it is propagated as HSET, which older servers
+/// understand.
 fn effect(keys: &mut Keys, key: &Key, expiry: FieldExpiry, pairs: &Args) {
     if !keys.shard.effects.enabled {
         return;
@@ -289,7 +297,7 @@ mod tests {
     const NOT_INTEGER: &str = "-ERR value is not an integer or out of range";
 
     #[test]
-    fn fields_are_set_with_times_as_in_valkey() {
+    fn hsetex_matches_valkey() {
         TestShard::default().check(&[
             ("HSETEX h EX 100 FIELDS 2 a 1 b 2", "1"),
             ("HSETEX h FIELDS 1 c 3", "1"),
@@ -315,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_options_are_refused_as_in_valkey() {
+    fn invalid_options_are_rejected_as_in_valkey() {
         let mut test = TestShard::default();
         test.run("HSET h a 1");
         test.check(&[
@@ -356,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_are_read_and_given_times_or_removed() {
+    fn hgetex_updates_ttls_and_hgetdel_deletes() {
         TestShard::default().check(&[
             ("HSET h a 1 b 2 c 3 d 4", "4"),
             ("HGETEX h FIELDS 2 a zz", r#"["1" nil]"#),
@@ -377,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn effects_and_events_name_what_was_done() {
+    fn propagated_commands_and_events_reflect_actual_changes() {
         let mut test = TestShard::with_events("KEA");
         let at = NOW + 5;
         test.check_effects("HSETEX h FIELDS 2 a 1 b 2", &["HSET h a 1 b 2"]);
@@ -402,7 +410,7 @@ mod tests {
         let (expired_fields, dirty) = (test.shard.stats.expired_fields, test.shard.stats.dirty);
         test.check_events("HSETEX h PXAT 1 FIELDS 2 y 1 z 1", &gone_at_once);
         assert_eq!(test.shard.stats.expired_fields, expired_fields + 2);
-        assert_eq!(test.shard.stats.dirty, dirty, "nothing that was there has changed");
+        assert_eq!(test.shard.stats.dirty, dirty, "no existing field has changed");
         let new = ["hset new", "hexpire new", "hexpired new", "del new"];
         test.check_events("HSETEX new PXAT 1 FIELDS 1 z 1", &new);
         test.check_events("HGETEX h PERSIST FIELDS 1 a", &["hpersist h"]);

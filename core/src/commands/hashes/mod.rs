@@ -1,12 +1,14 @@
-//! The hash commands, a family a file, and what they share.
+//! The hash commands and their shared helpers.
 //!
-//! Source of replies, events and effects: redis.io, command reference; checked against redis-server 7.0.15, and of field expiry
-//! against valkey-server 9.1 (Redis 8 has other error texts there, hides fields one millisecond earlier, and says `hdel` where
-//! Valkey says `hexpired`).
+//! Replies, keyspace events and propagated commands follow the redis.io command reference. They
+//! were checked against redis-server 7.0.15, and field expiry against valkey-server 9.1. Redis 8
+//! differs in field expiry: it has other error texts, hides fields one millisecond earlier, and
+//! emits `hdel` where Valkey emits `hexpired`.
 //!
-//! **Expired fields** are hidden from reads, and stay until they are removed: by a command that is about to change them
-//! ([`drop_due`]), by `crate::maintenance::active_expiry`, or on a replica by the stream of its primary, whose commands see them, as they see
-//! expired keys.
+//! **Expired fields** are hidden from reads, but remain stored until they are deleted by a command
+//! that is about to modify them ([`drop_due`]) or by `crate::maintenance::active_expiry`. On a
+//! replica, only the replication stream deletes them. Commands from the primary see expired fields,
+//! just as they see expired keys.
 
 pub mod counters;
 pub mod expiry;
@@ -23,7 +25,8 @@ use crate::keyspace::notify::Classes;
 use crate::store::{Key, Packing, Type, Value};
 use crate::values::hash::{self, HashView};
 
-/// The hash at `key` as the caller sees it. Error: the key holds another type.
+/// Returns the hash at `key`, hiding the expired fields that the caller must not see. Fails if the
+/// key holds another type.
 #[inline]
 fn view<'k>(keys: &'k mut Keys<'_>, key: &Key) -> Result<Option<HashView<'k>>, Error> {
     let seen_from = seen_from(keys);
@@ -31,23 +34,25 @@ fn view<'k>(keys: &'k mut Keys<'_>, key: &Key) -> Result<Option<HashView<'k>>, E
     Ok(value.and_then(|value| HashView::new(value, seen_from)))
 }
 
-/// Fields whose time is earlier are hidden from the caller.
+/// Returns the time, in Unix milliseconds, such that fields with an earlier expiry are hidden from
+/// the caller.
 #[inline]
 pub(super) fn seen_from(keys: &Keys) -> i64 {
     if keys.caller.sees_expired() { i64::MIN } else { keys.now }
 }
 
-/// Checks that the hash at `key` has room to change the expiry times of `count` fields, each of
-/// which is written anew before its old copy is collected.
+/// Checks that the hash at `key` has room to change the expiry of `count` fields. Each field is
+/// rewritten before its old copy is reclaimed.
 fn check_room_to_rewrite(keys: &mut Keys, key: &Key, count: usize) -> Result<(), Error> {
     let used_bytes = keys.peek(key).map_or(0, |entry| entry.value().arena_bytes());
     keys.shard.settings.limits.check_room(used_bytes, Growth::of(count, used_bytes))
 }
 
-/// How a hash begins.
+/// The initial encoding of a new hash.
 const NEW: New = New::Packed(Packing::Hash);
 
-/// Before a command changes fields: removes those of them that are due, so that it finds what its client sees.
+/// Deletes the expired fields among `names`. Called before a write, so that the write sees the same
+/// fields as a read would.
 #[inline]
 fn drop_due<'f>(keys: &mut Keys, key: &Key, names: impl Iterator<Item = &'f [u8]>) {
     let may_be_due = keys.shard.databases[keys.database].may_expire_fields(key);
@@ -72,7 +77,7 @@ fn drop_due_fields<'f>(keys: &mut Keys, key: &Key, names: impl Iterator<Item = &
         return;
     }
     let edited = keys.edit(key, Type::Hash, |entry, hasher| {
-        // A name may be there twice.
+        // The same field may be listed twice.
         due.retain(|name| hash::remove(entry, hasher, name));
     });
     if let Ok(Some(Edited { removed, .. })) = edited {
@@ -80,7 +85,8 @@ fn drop_due_fields<'f>(keys: &mut Keys, key: &Key, names: impl Iterator<Item = &
     }
 }
 
-/// Says that fields which were due were removed, and perhaps the hash with them.
+/// Records the deletion of expired fields: updates statistics, emits events and propagates HDEL.
+/// `hash_removed` means that the hash became empty and was deleted.
 pub fn fields_expired(keys: &mut Keys, key: &Key, names: &[&[u8]], hash_removed: bool) {
     keys.shard.stats.expired_fields += names.len() as u64;
     keys.touch_expired(key);
@@ -91,7 +97,7 @@ pub fn fields_expired(keys: &mut Keys, key: &Key, names: &[&[u8]], hash_removed:
     }
 }
 
-/// The effect made of `front` and the names of fields.
+/// Propagates the command that consists of `front` followed by the field `names`.
 fn effect_on_fields(keys: &mut Keys, front: &[&[u8]], names: &[&[u8]]) {
     if keys.shard.effects.enabled {
         keys.effect(&[front, names].concat());

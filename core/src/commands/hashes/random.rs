@@ -1,4 +1,4 @@
-//! HRANDFIELD: fields by chance.
+//! HRANDFIELD: returns random fields of a hash.
 
 use super::view;
 use crate::collections::listpack::Element;
@@ -11,7 +11,7 @@ use crate::text::number::integer;
 use crate::values::hash::HashView;
 use std::collections::HashSet;
 
-/// HRANDFIELD key [count [WITHVALUES]]
+/// Implements `HRANDFIELD key [count [WITHVALUES]]`.
 pub fn hrandfield(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let seed = cx.keys.shard.next_random() | 1;
@@ -56,7 +56,8 @@ struct Out<'o, 'r> {
 }
 
 impl Out<'_, '_> {
-    /// In RESP3 each field with its value is an array of its own.
+    /// Writes the array header for `fields` results. With values, RESP2 uses a flat array, and
+    /// RESP3 an array of pairs.
     fn begin(&mut self, fields: usize) {
         let is_flat = self.with_values && !self.reply.is_resp3();
         self.reply.array(if is_flat { fields * 2 } else { fields });
@@ -83,7 +84,8 @@ fn with_repetitions(hash: HashView, count: usize, seed: u64, mut out: Out) {
     });
 }
 
-/// All fields, if there are no more; otherwise as many different ones.
+/// Replies with `count` distinct random fields, or with all fields if the hash has no more than
+/// `count`.
 fn without_repetitions(hash: HashView, count: usize, seed: u64, mut out: Out) {
     let len = hash.len();
     let mut state = seed;
@@ -91,7 +93,7 @@ fn without_repetitions(hash: HashView, count: usize, seed: u64, mut out: Out) {
     if count >= len {
         hash.for_each(|name, found| out.pair((name, found.value)));
     } else if hash.is_large() && count < len / 3 {
-        // Few enough that a draw seldom finds one that was drawn before.
+        // The sample is small enough that duplicate draws are rare.
         let mut drawn = HashSet::with_capacity(count);
         let mut draw = hash.draws(move || next_random(&mut state));
         while drawn.len() < count {
@@ -103,7 +105,7 @@ fn without_repetitions(hash: HashView, count: usize, seed: u64, mut out: Out) {
             }
         }
     } else {
-        // Each field with the chance that as many as are still wanted come from those that are left.
+        // Selection sampling: pick each field with probability `wanted / left`.
         let (mut wanted, mut left) = (count, len);
         hash.for_each(|name, found| {
             let draw = (u128::from(next_random(&mut state)) * left as u128) >> u64::BITS;
@@ -137,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn as_many_fields_come_as_are_asked_for() {
+    fn returns_the_requested_number_of_fields() {
         for (fields, listpack_entries) in [(50, 512), (50, 10), (5, 512), (5, 0)] {
             let mut test = filled(fields, listpack_entries);
             for count in [1, 2, 4, 20, 49, 50, 60] {
@@ -160,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_that_are_due_are_not_drawn() {
+    fn expired_fields_are_never_returned() {
         let mut test = filled(50, 512);
         for field in 1..50 {
             test.run(&format!("HPEXPIRE h 5 FIELDS 1 f{field}"));
@@ -177,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_have_the_form_of_redis() {
+    fn reply_format_matches_redis() {
         let mut test = filled(1, 512);
         test.check(&[
             ("HRANDFIELD h 2 WITHVALUES", r#"["f0" "v0"]"#),

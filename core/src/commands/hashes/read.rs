@@ -6,7 +6,7 @@ use crate::error::CommandResult;
 use crate::resp::args::Args;
 use crate::values::hash::Found;
 
-/// HGET key field
+/// Implements `HGET key field`.
 pub fn hget(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let hasher = cx.keys.shard.hasher.clone();
@@ -18,7 +18,7 @@ pub fn hget(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// HMGET key field [field …]
+/// Implements `HMGET key field [field …]`.
 pub fn hmget(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let hasher = cx.keys.shard.hasher.clone();
@@ -33,7 +33,7 @@ pub fn hmget(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// HGETALL key
+/// Implements `HGETALL key`.
 pub fn hgetall(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let hash = view(&mut cx.keys, &key)?;
@@ -47,7 +47,7 @@ pub fn hgetall(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// HKEYS key
+/// Implements `HKEYS key`.
 pub fn hkeys(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let hash = view(&mut cx.keys, &key)?;
@@ -58,7 +58,7 @@ pub fn hkeys(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// HVALS key
+/// Implements `HVALS key`.
 pub fn hvals(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let hash = view(&mut cx.keys, &key)?;
@@ -69,7 +69,7 @@ pub fn hvals(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// HLEN key
+/// Implements `HLEN key`.
 pub fn hlen(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let fields = view(&mut cx.keys, &key)?.map_or(0, |hash| hash.len());
@@ -77,7 +77,7 @@ pub fn hlen(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// HSTRLEN key field
+/// Implements `HSTRLEN key field`.
 pub fn hstrlen(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let hasher = cx.keys.shard.hasher.clone();
@@ -87,7 +87,7 @@ pub fn hstrlen(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// HEXISTS key field
+/// Implements `HEXISTS key field`.
 pub fn hexists(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let hasher = cx.keys.shard.hasher.clone();
@@ -103,7 +103,7 @@ mod tests {
     use crate::resp::Protocol;
 
     #[test]
-    fn fields_are_read_in_both_forms() {
+    fn fields_are_read_in_both_encodings() {
         for entries in [512, 0] {
             let mut test = TestShard::default();
             test.shard.settings.limits.hash_max_listpack_entries = entries;
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_absent_is_empty_and_what_is_no_hash_is_refused() {
+    fn missing_key_is_empty_and_wrong_type_is_rejected() {
         let mut test = TestShard::default();
         test.run("SET s v");
         let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value";
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn pairs_are_a_map_where_the_protocol_has_one() {
+    fn hgetall_returns_a_map_in_resp3() {
         let mut test = TestShard { protocol: Protocol::Resp3, ..TestShard::default() };
         test.check(&[
             ("HSET h a 1", "1"),

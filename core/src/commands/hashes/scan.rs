@@ -1,4 +1,4 @@
-//! HSCAN: the fields of a hash, some at a time.
+//! HSCAN: iterates incrementally over the fields of a hash.
 
 use super::seen_from;
 use crate::collections::listpack::Element;
@@ -11,13 +11,14 @@ use crate::text::glob::{self, Case};
 use crate::text::number::integer;
 use crate::values::hash::HashView;
 
-/// HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]. A packed hash comes whole. A field that is there from the
-/// first call to the last is shown at least once.
+/// Implements `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`. A hash in the compact
+/// encoding is returned in one call. A field that exists throughout the iteration is returned at
+/// least once.
 pub fn hscan(cx: &mut Cx, args: &Args) -> CommandResult {
     let cursor = parse_cursor(args.at(2))?;
     let key = cx.keys.key(args.at(1));
     let seen_from = seen_from(&cx.keys);
-    // An absent key comes before wrong options.
+    // For a missing key, the options are not validated.
     let Some(value) = cx.keys.read_collection(&key, Type::Hash)? else {
         cx.reply.array(2);
         cx.reply.text("0");
@@ -25,7 +26,7 @@ pub fn hscan(cx: &mut Cx, args: &Args) -> CommandResult {
         return Ok(());
     };
     let options = Options::parse(args)?;
-    let hash = HashView::new(value, seen_from).expect("its type was looked at");
+    let hash = HashView::new(value, seen_from).expect("the type was checked");
     let reply = &mut cx.reply;
     let mut found = Vec::new();
     let mut elements = 0;
@@ -92,7 +93,7 @@ mod tests {
     use std::collections::HashSet;
 
     #[test]
-    fn a_small_hash_comes_at_once() {
+    fn small_hash_is_returned_in_one_call() {
         TestShard::default().check(&[
             ("HSET h a 1 b 2 33 3", "3"),
             ("HSCAN h 0 COUNT 1", r#"["0" ["a" "1" "b" "2" "33" "3"]]"#),
@@ -109,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_hash_comes_piece_by_piece_without_what_is_due() {
+    fn large_hash_is_paged_and_skips_expired_fields() {
         let mut test = TestShard::default();
         for field in 0..1000 {
             test.run(&format!("HSET h f{field} {field}"));

@@ -10,21 +10,21 @@ use crate::resp::args::Args;
 use crate::store::Type;
 use crate::values::hash;
 
-/// HSET key field value [field value …]
+/// Implements `HSET key field value [field value …]`.
 pub fn hset(cx: &mut Cx, args: &Args) -> CommandResult {
     let added = set_all(cx, args, "hset")?;
     cx.reply.int(added);
     Ok(())
 }
 
-/// HMSET key field value [field value …]
+/// Implements `HMSET key field value [field value …]`.
 pub fn hmset(cx: &mut Cx, args: &Args) -> CommandResult {
     set_all(cx, args, "hmset")?;
     cx.reply.ok();
     Ok(())
 }
 
-/// Returns how many fields are new.
+/// Sets the field-value pairs of HSET or HMSET. Returns the number of new fields.
 #[inline]
 fn set_all(cx: &mut Cx, args: &Args, command: &str) -> Result<i64, Error> {
     if args.len() % 2 == 1 {
@@ -47,7 +47,7 @@ fn set_all(cx: &mut Cx, args: &Args, command: &str) -> Result<i64, Error> {
     Ok(edited.result)
 }
 
-/// HSETNX key field value
+/// Implements `HSETNX key field value`.
 pub fn hsetnx(cx: &mut Cx, args: &Args) -> CommandResult {
     let keys = &mut cx.keys;
     let key = keys.key(args.at(1));
@@ -68,7 +68,7 @@ pub fn hsetnx(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// HDEL key field [field …]
+/// Implements `HDEL key field [field …]`.
 pub fn hdel(cx: &mut Cx, args: &Args) -> CommandResult {
     let keys = &mut cx.keys;
     let key = keys.key(args.at(1));
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_becomes_large_as_in_redis() {
+    fn hash_converts_to_hashtable_as_in_redis() {
         let mut test = TestShard::default();
         test.shard.settings.limits.hash_max_listpack_entries = 2;
         let long = "x".repeat(65);
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn effects_and_events_are_those_of_redis() {
+    fn propagation_and_events_match_redis() {
         let mut test = TestShard::with_events("KEAn");
         test.check_events("HSET h a 1", &["new h", "hset h"]);
         test.check_events("HMSET h b 1 c 2 d 3", &["hset h"]);

@@ -1,6 +1,7 @@
-//! Those that wait for an element: BLPOP, BRPOP, BLMPOP, BLMOVE, BRPOPLPUSH.
+//! The blocking list commands: BLPOP, BRPOP, BLMPOP, BLMOVE and BRPOPLPUSH.
 //!
-//! Each does what its kin does where there is an element; its effect is that of the kin.
+//! If an element is available, each behaves like its non-blocking variant and is propagated as that
+//! variant.
 
 use super::ends::{multi_pop, pop_first};
 use super::{limit, moves, pop_name, popped};
@@ -13,12 +14,12 @@ use crate::resp::args::Args;
 use crate::store::{Key, Type};
 use crate::values::list::{self, End};
 
-/// BLPOP key [key …] timeout
+/// Implements `BLPOP key [key …] timeout`.
 pub fn blpop(cx: &mut Cx, args: &Args) -> CommandResult {
     pop(cx, args, End::Left)
 }
 
-/// BRPOP key [key …] timeout
+/// Implements `BRPOP key [key …] timeout`.
 pub fn brpop(cx: &mut Cx, args: &Args) -> CommandResult {
     pop(cx, args, End::Right)
 }
@@ -45,7 +46,7 @@ fn pop(cx: &mut Cx, args: &Args, end: End) -> CommandResult {
     Ok(())
 }
 
-/// BLMPOP timeout numkeys key [key …] LEFT | RIGHT [COUNT count]
+/// Implements `BLMPOP timeout numkeys key [key …] LEFT | RIGHT [COUNT count]`.
 pub fn blmpop(cx: &mut Cx, args: &Args) -> CommandResult {
     let options = multi_pop(args, 2)?;
     let deadline = deadline_in_seconds(args.at(1), cx.keys.now)?;
@@ -55,7 +56,7 @@ pub fn blmpop(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// BLMOVE source destination LEFT | RIGHT LEFT | RIGHT timeout
+/// Implements `BLMOVE source destination LEFT | RIGHT LEFT | RIGHT timeout`.
 pub fn blmove(cx: &mut Cx, args: &Args) -> CommandResult {
     let (from, to) = (super::end(args, 3)?, super::end(args, 4)?);
     let deadline = deadline_in_seconds(args.at(5), cx.keys.now)?;
@@ -68,7 +69,7 @@ pub fn blmove(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// BRPOPLPUSH source destination timeout
+/// Implements `BRPOPLPUSH source destination timeout`.
 pub fn brpoplpush(cx: &mut Cx, args: &Args) -> CommandResult {
     let deadline = deadline_in_seconds(args.at(3), cx.keys.now)?;
     if moves::moved(cx, args, End::Right, End::Left)? {
@@ -79,8 +80,9 @@ pub fn brpoplpush(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// Whether one of these commands, run now with a look at `key` alone, would answer rather than wait: there is a list to
-/// take from. Another type at the key does not end the wait. Changes nothing.
+/// Returns whether `key` can serve the blocked list command, because it holds a list that the
+/// command pops from. A value of another type does not unblock the client. Does not modify any
+/// data.
 pub fn is_ready(command: &Command, keys: &mut Keys, key: &Key) -> bool {
     let moves = command.spec.waits_for == WaitsFor::ListToMove;
     if moves && command.args.at(1) != key.bytes {

@@ -1,4 +1,5 @@
-//! Elements by index, and all that are alike: LLEN, LINDEX, LRANGE, LSET, LINSERT, LTRIM, LREM.
+//! The commands that access list elements by index or by value: LLEN, LINDEX, LRANGE, LSET,
+//! LINSERT, LTRIM and LREM.
 
 use super::limit;
 use crate::commands::context::Cx;
@@ -10,7 +11,7 @@ use crate::text::number;
 use crate::values::list::{self, ListRef};
 use std::ops::Range;
 
-/// LLEN key
+/// Implements `LLEN key`.
 pub fn llen(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let len = match cx.keys.read_collection(&key, Type::List)? {
@@ -21,7 +22,8 @@ pub fn llen(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// LINDEX key index. A missing key and a wrong type come before a wrong index.
+/// Implements `LINDEX key index`. The key's existence and type are checked before the index is
+/// parsed.
 pub fn lindex(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let Some(value) = cx.keys.read_collection(&key, Type::List)? else {
@@ -35,7 +37,7 @@ pub fn lindex(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// LRANGE key start stop
+/// Implements `LRANGE key start stop`.
 pub fn lrange(cx: &mut Cx, args: &Args) -> CommandResult {
     let (start, stop) = (number::integer(args.at(2))?, number::integer(args.at(3))?);
     let key = cx.keys.key(args.at(1));
@@ -52,7 +54,8 @@ pub fn lrange(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// The indices from `start` to `stop`, both of which count from the end if negative.
+/// Converts the inclusive `start` and `stop` to an index range clamped to `len`. Negative values
+/// count from the end.
 fn range(start: i64, stop: i64, len: usize) -> Range<usize> {
     let len = len as i64;
     let from_front = |index: i64| if index < 0 { index + len } else { index };
@@ -61,7 +64,8 @@ fn range(start: i64, stop: i64, len: usize) -> Range<usize> {
     if start > stop { 0..0 } else { start as usize..stop as usize + 1 }
 }
 
-/// LSET key index element. A missing key and a wrong type come before a wrong index.
+/// Implements `LSET key index element`. The key's existence and type are checked before the index
+/// is parsed.
 pub fn lset(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let limit = limit(&cx.keys);
@@ -76,7 +80,7 @@ pub fn lset(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// LINSERT key BEFORE | AFTER pivot element
+/// Implements `LINSERT key BEFORE | AFTER pivot element`.
 pub fn linsert(cx: &mut Cx, args: &Args) -> CommandResult {
     let is_before = args.is(2, "before");
     if !is_before && !args.is(2, "after") {
@@ -99,7 +103,7 @@ pub fn linsert(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// LTRIM key start stop
+/// Implements `LTRIM key start stop`.
 pub fn ltrim(cx: &mut Cx, args: &Args) -> CommandResult {
     let (start, stop) = (number::integer(args.at(2))?, number::integer(args.at(3))?);
     let key = cx.keys.key(args.at(1));
@@ -109,7 +113,7 @@ pub fn ltrim(cx: &mut Cx, args: &Args) -> CommandResult {
         list::trim(entry, kept, limit)
     })?;
     if let Some(edited) = edited {
-        // An event even if everything stayed, but no change.
+        // The event is emitted even if nothing was removed, but then no change is counted.
         cx.keys.changed_many(&key, Classes::LIST, "ltrim", edited.result as u64);
         if edited.removed {
             cx.keys.notify(&key, Classes::GENERIC, "del");
@@ -122,7 +126,7 @@ pub fn ltrim(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// LREM key count element
+/// Implements `LREM key count element`.
 pub fn lrem(cx: &mut Cx, args: &Args) -> CommandResult {
     let count = number::integer(args.at(2))?;
     let key = cx.keys.key(args.at(1));

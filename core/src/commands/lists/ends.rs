@@ -12,22 +12,22 @@ use crate::store::{Key, OwnedEntry, Type};
 use crate::text::number;
 use crate::values::list::{self, End};
 
-/// LPUSH key element [element …]
+/// Implements `LPUSH key element [element …]`.
 pub fn lpush(cx: &mut Cx, args: &Args) -> CommandResult {
     push(cx, args, End::Left, true)
 }
 
-/// RPUSH key element [element …]
+/// Implements `RPUSH key element [element …]`.
 pub fn rpush(cx: &mut Cx, args: &Args) -> CommandResult {
     push(cx, args, End::Right, true)
 }
 
-/// LPUSHX key element [element …]
+/// Implements `LPUSHX key element [element …]`.
 pub fn lpushx(cx: &mut Cx, args: &Args) -> CommandResult {
     push(cx, args, End::Left, false)
 }
 
-/// RPUSHX key element [element …]
+/// Implements `RPUSHX key element [element …]`.
 pub fn rpushx(cx: &mut Cx, args: &Args) -> CommandResult {
     push(cx, args, End::Right, false)
 }
@@ -46,8 +46,8 @@ fn push(cx: &mut Cx, args: &Args, end: End, creates: bool) -> CommandResult {
     Ok(())
 }
 
-/// Pushes onto the list at `key`, without telling anybody. Gives how many elements there are then; `None` where there is
-/// no list and none is to be created.
+/// Pushes `texts` onto the list at `key`, without recording a change or propagating. Returns the
+/// new length, or `None` if the list does not exist and `creates` is false.
 #[inline]
 pub(super) fn push_texts<'t>(
     keys: &mut Keys,
@@ -70,12 +70,12 @@ pub(super) fn push_texts<'t>(
     Ok(Some(count))
 }
 
-/// LPOP key [count]
+/// Implements `LPOP key [count]`.
 pub fn lpop(cx: &mut Cx, args: &Args) -> CommandResult {
     pop(cx, args, End::Left)
 }
 
-/// RPOP key [count]
+/// Implements `RPOP key [count]`.
 pub fn rpop(cx: &mut Cx, args: &Args) -> CommandResult {
     pop(cx, args, End::Right)
 }
@@ -121,8 +121,8 @@ fn pop_count(cx: &mut Cx, args: &Args, end: End) -> CommandResult {
     Ok(())
 }
 
-/// Pops up to `count` elements into an array, behind what `head` writes, and says so. Gives how many; `None` where there
-/// is no list.
+/// Pops up to `count` elements and records the change. Calls `head`, then writes the elements as an
+/// array. Returns the number popped, or `None` if the list does not exist.
 fn pop_into(
     keys: &mut Keys,
     reply: &mut Reply,
@@ -148,7 +148,7 @@ fn len(entry: &OwnedEntry) -> usize {
     list::ListRef::of(entry.get().value()).len()
 }
 
-/// LMPOP numkeys key [key …] LEFT | RIGHT [COUNT count]
+/// Implements `LMPOP numkeys key [key …] LEFT | RIGHT [COUNT count]`.
 pub fn lmpop(cx: &mut Cx, args: &Args) -> CommandResult {
     let options = multi_pop(args, 1)?;
     if !pop_first(cx, args, &options)? {
@@ -157,12 +157,12 @@ pub fn lmpop(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// The options of LMPOP and BLMPOP. `at`: where the number of keys stands.
+/// Parses the arguments of LMPOP or BLMPOP. `at` is the position of `numkeys`.
 pub(super) fn multi_pop(args: &Args, at: usize) -> Result<MultiPop<End>, Error> {
     MultiPop::parse(args, at, |index| super::end(args, index))
 }
 
-/// Pops from the first of the keys that holds a list. `false`: none does, and nothing was written.
+/// Pops from the first key that holds a list. Returns `false` without writing a reply if none does.
 pub(super) fn pop_first(cx: &mut Cx, args: &Args, options: &MultiPop<End>) -> Result<bool, Error> {
     for index in options.keys.clone() {
         let key = cx.keys.key(args.at(index));

@@ -1,7 +1,7 @@
-//! The list commands, and what they share.
+//! The list commands and their shared helpers.
 //!
-//! Source: redis.io, "Commands", group list; `src/t_list.c` of Redis 7.2 for the order of checks, the events, the
-//! effects and what counts as a change.
+//! Source: redis.io, "Commands", group list. The order of checks, the events, the propagated
+//! commands and the change counts follow `src/t_list.c` of Redis 7.2.
 
 mod blocking;
 mod elements;
@@ -27,7 +27,7 @@ fn limit(keys: &Keys) -> Limit {
     Limit::of_setting(keys.shard.settings.limits.list_max_listpack_size.into())
 }
 
-/// LEFT or RIGHT.
+/// Parses argument `index` as LEFT or RIGHT.
 fn end(args: &Args, index: usize) -> Result<End, Error> {
     if args.is(index, "left") {
         Ok(End::Left)
@@ -38,7 +38,7 @@ fn end(args: &Args, index: usize) -> Result<End, Error> {
     }
 }
 
-/// The event of a push, and the command that does it.
+/// Returns the name of the keyspace event for a push at `end`.
 fn push_event(end: End) -> &'static str {
     match end {
         End::Left => "lpush",
@@ -53,7 +53,7 @@ fn pop_event(end: End) -> &'static str {
     }
 }
 
-/// The command that pops.
+/// Returns the name of the command that pops from `end`.
 fn pop_name(end: End) -> &'static [u8] {
     match end {
         End::Left => b"LPOP",
@@ -61,7 +61,8 @@ fn pop_name(end: End) -> &'static [u8] {
     }
 }
 
-/// Says that some elements were popped, and that the key went with the last.
+/// Records that `count` elements were popped, and emits the pop event. Also emits `del` if the
+/// emptied list was `removed`.
 #[inline]
 fn popped(keys: &mut Keys, key: &Key, end: End, count: usize, removed: bool) {
     keys.changed_many(key, Classes::LIST, pop_event(end), count as u64);

@@ -1,4 +1,4 @@
-//! From one list to another: LMOVE, RPOPLPUSH.
+//! LMOVE and RPOPLPUSH, which move an element between lists.
 
 use super::ends::push_texts;
 use super::{limit, pop_event, push_event};
@@ -10,7 +10,7 @@ use crate::resp::args::Args;
 use crate::store::Type;
 use crate::values::list::{self, End};
 
-/// LMOVE source destination LEFT | RIGHT LEFT | RIGHT
+/// Implements `LMOVE source destination LEFT | RIGHT LEFT | RIGHT`.
 pub fn lmove(cx: &mut Cx, args: &Args) -> CommandResult {
     let (from, to) = (super::end(args, 3)?, super::end(args, 4)?);
     if moved(cx, args, from, to)? {
@@ -21,7 +21,7 @@ pub fn lmove(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// RPOPLPUSH source destination
+/// Implements `RPOPLPUSH source destination`.
 pub fn rpoplpush(cx: &mut Cx, args: &Args) -> CommandResult {
     if moved(cx, args, End::Right, End::Left)? {
         cx.keys.effect_verbatim(args);
@@ -31,8 +31,8 @@ pub fn rpoplpush(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// Moves an element from an end of the list at the first argument to an end of that at the second, and answers it.
-/// `false`: there is no source, and nothing was done.
+/// Pops an element from the source list (argument 1), pushes it onto the destination (argument 2)
+/// and replies with it. Returns `false` and does nothing if the source does not exist.
 pub(super) fn moved(cx: &mut Cx, args: &Args, from: End, to: End) -> Result<bool, Error> {
     let Cx { keys, reply, .. } = cx;
     let (source, target) = (keys.key(args.at(1)), keys.key(args.at(2)));
@@ -40,7 +40,7 @@ pub(super) fn moved(cx: &mut Cx, args: &Args, from: End, to: End) -> Result<bool
     if source.bytes == target.bytes {
         let edited = keys.edit(&source, Type::List, |entry, _| {
             let element = list::pop(entry, from, limit, |element| element.to_vec());
-            let element = element.expect("no list is empty");
+            let element = element.expect("stored lists are never empty");
             list::push_one(entry, to, &element, limit);
             reply.bulk(&element);
         })?;
@@ -56,7 +56,7 @@ pub(super) fn moved(cx: &mut Cx, args: &Args, from: End, to: End) -> Result<bool
     keys.write_collection(&target, Type::List)?;
     let Some(Edited { result: element, removed }) =
         keys.edit(&source, Type::List, |entry, _| {
-            list::pop(entry, from, limit, |element| element.to_vec()).expect("no list is empty")
+            list::pop(entry, from, limit, |element| element.to_vec()).expect("stored lists are never empty")
         })?
     else {
         return Ok(false);
@@ -67,7 +67,8 @@ pub(super) fn moved(cx: &mut Cx, args: &Args, from: End, to: End) -> Result<bool
     Ok(true)
 }
 
-/// The event of the push comes before that of the pop; the move counts as one change.
+/// Pushes the moved element and emits the push event, which precedes the pop event. Counts no
+/// change, because the pop counts one for the whole move.
 fn push_moved(
     keys: &mut Keys,
     target: &crate::store::Key,

@@ -1,4 +1,4 @@
-//! Where elements are: LPOS.
+//! LPOS: finds the indices of an element in a list.
 
 use crate::collections::listpack::Needle;
 use crate::commands::context::Cx;
@@ -8,7 +8,7 @@ use crate::store::Type;
 use crate::text::number;
 use crate::values::list::ListRef;
 
-/// LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len]
+/// Implements `LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len]`.
 pub fn lpos(cx: &mut Cx, args: &Args) -> CommandResult {
     let options = Options::parse(args)?;
     let key = cx.keys.key(args.at(1));
@@ -30,13 +30,14 @@ pub fn lpos(cx: &mut Cx, args: &Args) -> CommandResult {
 }
 
 struct Options {
-    /// The first match to give, from 1 on.
+    /// The number of the first match to return, counted from 1.
     rank: u64,
-    /// Whether matches count from the right.
+    /// Whether to search from the tail.
     is_backwards: bool,
-    /// How many matches to give, 0 for all; `None`: the first alone, and not in an array.
+    /// The maximum number of matches to return, or 0 for all. With `None`, the first match is
+    /// returned as a single value instead of an array.
     count: Option<usize>,
-    /// How many elements to look at, 0 for all.
+    /// The maximum number of elements to examine, or 0 for all.
     len_max: usize,
 }
 
@@ -69,7 +70,7 @@ impl Options {
         Ok(options)
     }
 
-    /// The indices of what matches.
+    /// Returns the indices of the elements equal to `text`, as selected by the options.
     fn find(&self, list: ListRef, text: &[u8]) -> Vec<usize> {
         let len = list.len();
         let all = |number: usize| if number == 0 { usize::MAX } else { number };

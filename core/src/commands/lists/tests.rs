@@ -1,4 +1,4 @@
-//! The commands from the outside: replies, effects, events.
+//! Tests of the list commands' replies, propagated commands and keyspace events.
 
 use crate::command_table::Command;
 use crate::commands::testing::{TestShard, words};
@@ -15,7 +15,7 @@ const NOT_INTEGER: &str = "-ERR value is not an integer or out of range";
 const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
 
 #[test]
-fn what_is_pushed_is_popped() {
+fn pushed_elements_are_popped() {
     check(&[
         ("RPUSH l a b c", "3"),
         ("LPUSH l 1 2", "5"),
@@ -40,7 +40,7 @@ fn what_is_pushed_is_popped() {
 }
 
 #[test]
-fn counts_of_pops_are_checked_first() {
+fn pop_count_is_validated_before_the_key() {
     let negative = "-ERR value is out of range, must be positive";
     check(&[
         ("RPUSH l a b", "2"),
@@ -54,7 +54,7 @@ fn counts_of_pops_are_checked_first() {
 }
 
 #[test]
-fn elements_are_reached_by_index() {
+fn elements_are_accessed_by_index() {
     check(&[
         ("RPUSH l a 2 c", "3"),
         ("LINDEX l 0", "\"a\""),
@@ -80,7 +80,7 @@ fn elements_are_reached_by_index() {
 }
 
 #[test]
-fn elements_are_inserted_beside_others() {
+fn linsert_inserts_next_to_the_pivot() {
     check(&[
         ("RPUSH l a b a", "3"),
         ("LINSERT l BEFORE a x", "4"),
@@ -169,7 +169,7 @@ fn elements_move_between_lists() {
 }
 
 #[test]
-fn the_first_list_that_is_there_is_popped_from() {
+fn lmpop_pops_from_the_first_existing_list() {
     check(&[
         ("RPUSH b 1 2 3", "3"),
         ("LMPOP 2 a b LEFT", r#"["b" ["1"]]"#),
@@ -192,7 +192,7 @@ fn the_first_list_that_is_there_is_popped_from() {
 }
 
 #[test]
-fn those_that_wait_act_at_once_if_they_can() {
+fn blocking_commands_return_at_once_if_data_is_available() {
     check(&[
         ("RPUSH b 1 2 3 4 5 6", "6"),
         ("BLPOP a b 0", r#"["b" "1"]"#),
@@ -215,7 +215,7 @@ fn those_that_wait_act_at_once_if_they_can() {
 }
 
 #[test]
-fn a_wait_ends_when_there_is_a_list_to_take_from() {
+fn blocked_command_is_ready_when_its_source_is_a_list() {
     let mut test = TestShard::default();
     test.check(&[("RPUSH list a", "1"), ("SET string x", "OK")]);
     let mut ready = |line: &str, key: &str| {
@@ -239,7 +239,7 @@ fn a_wait_ends_when_there_is_a_list_to_take_from() {
 }
 
 #[test]
-fn other_types_are_refused() {
+fn other_types_are_rejected() {
     let mut test = TestShard::default();
     test.check(&[("SET s x", "OK"), ("RPUSH l x", "1")]);
     for line in [
@@ -262,7 +262,7 @@ fn other_types_are_refused() {
 }
 
 #[test]
-fn the_encoding_is_that_of_redis_7_2() {
+fn encoding_matches_redis_7_2() {
     let mut test = TestShard::default();
     test.shard.settings.limits.list_max_listpack_size = 3;
     test.check(&[
@@ -287,7 +287,7 @@ fn the_encoding_is_that_of_redis_7_2() {
 }
 
 #[test]
-fn effects_are_the_commands_but_for_those_that_wait_or_choose() {
+fn commands_propagate_verbatim_except_blocking_and_multi_key_pops() {
     let mut test = TestShard::default();
     test.check_effects("RPUSH l a b c d e f g h", &["RPUSH l a b c d e f g h"]);
     test.check_effects("LPUSHX l x", &["LPUSHX l x"]);
@@ -317,7 +317,7 @@ fn effects_are_the_commands_but_for_those_that_wait_or_choose() {
 }
 
 #[test]
-fn events_come_in_the_order_of_redis() {
+fn event_order_matches_redis() {
     let mut test = TestShard::with_events("KEAn");
     test.check_events("RPUSH l a b c d", &["new l", "rpush l"]);
     test.check_events("LPUSH l x", &["lpush l"]);

@@ -1,6 +1,7 @@
-//! Commands on several sorted sets or sets: ZUNION, ZINTER, ZDIFF, their STORE forms, ZINTERCARD.
+//! The commands that combine sorted sets or sets: ZUNION, ZINTER, ZDIFF, their STORE variants, and
+//! ZINTERCARD.
 //!
-//! A member of a set has the score 1.
+//! Members of a plain set have the score 1.
 
 use super::store;
 use crate::collections::intset::Intset;
@@ -15,7 +16,7 @@ use crate::values::sorted_set::{View, sort};
 use std::collections::HashMap;
 use std::ops::ControlFlow;
 
-/// What a command makes of its sources.
+/// The set operation to apply to the input keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Operation {
     Union,
@@ -29,19 +30,19 @@ enum Aggregate {
     Sum,
     Min,
     Max,
-    /// The sum of the weights of the sources that have the member.
+    /// The sum of the weights of the inputs that contain the member.
     Count,
 }
 
 impl Aggregate {
-    /// What a source contributes for a member that it has with `score`.
+    /// Returns the weighted score that one input contributes for a member.
     fn weigh(self, score: f64, weight: f64) -> f64 {
         if self == Aggregate::Count { weight } else { score * weight }
     }
 
     fn of(self, one: f64, other: f64) -> f64 {
         match self {
-            // Infinity and its opposite come to nothing.
+            // The sum of +inf and -inf is defined as 0.
             Aggregate::Sum | Aggregate::Count => zero_if_nan(one + other),
             Aggregate::Min => {
                 if other < one {
@@ -65,12 +66,13 @@ fn zero_if_nan(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
-/// What is read: a sorted set, a set, or nothing.
+/// One input key and its weight. The value is a sorted set or a set, or `None` if the key is
+/// missing.
 #[derive(Clone, Copy)]
 struct Source<'a> {
     value: Option<Value<'a>>,
     weight: f64,
-    /// Which of the command's keys it is.
+    /// The key name, used to detect a key that is given twice.
     key: &'a [u8],
 }
 
@@ -85,7 +87,7 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Calls `f` with members and scores until it breaks.
+    /// Calls `f` with each member and its score, until `f` returns `Break`.
     fn walk(&self, mut f: impl FnMut(Element<'a>, f64) -> ControlFlow<()>) {
         let _ = match self.value {
             None => ControlFlow::Continue(()),
@@ -128,18 +130,18 @@ impl<'a> Source<'a> {
     }
 }
 
-/// What stands behind a command's keys.
+/// The input keys and parsed options of a union, intersection or difference command.
 struct Request<'a> {
     keys: Args<'a>,
-    /// One for each key, if given.
+    /// One weight per key, or empty if WEIGHTS was not given.
     weights: Vec<f64>,
     aggregate: Aggregate,
     with_scores: bool,
-    /// Of ZINTERCARD; 0: none.
+    /// The LIMIT of ZINTERCARD, or 0 for no limit.
     limit: usize,
 }
 
-/// Which options a command takes.
+/// The options that a command accepts.
 #[derive(Clone, Copy)]
 struct Takes {
     weights: bool,
@@ -147,7 +149,7 @@ struct Takes {
     limit: bool,
 }
 
-/// The number of keys, and the keys behind it. `at` is where the number stands.
+/// Parses the `numkeys` argument at position `at`, and returns the keys that follow it.
 fn parse_keys<'a>(args: &Args<'a>, at: usize) -> Result<Args<'a>, Error> {
     let count = number::integer(args.at(at))?;
     if count < 1 {
@@ -164,7 +166,7 @@ fn parse_keys<'a>(args: &Args<'a>, at: usize) -> Result<Args<'a>, Error> {
 }
 
 impl<'a> Request<'a> {
-    /// `options` is what stands behind the keys.
+    /// Parses `options`, the arguments after the keys.
     fn parse(keys: Args<'a>, options: Args, takes: Takes) -> Result<Request<'a>, Error> {
         let mut request = Request {
             keys,
@@ -208,8 +210,8 @@ impl<'a> Request<'a> {
     }
 }
 
-/// Looks at all keys: expired ones go, hits and misses are counted. Which of them are there. Error: a key holds neither
-/// a sorted set nor a set.
+/// Looks up all input keys, which deletes expired ones and counts hits and misses. Returns whether
+/// each key exists. Fails if a key is neither a sorted set nor a set.
 fn look_at(keys: &mut Keys, names: Args) -> Result<Vec<bool>, Error> {
     let look = |name| {
         let key = keys.key(name);
@@ -222,7 +224,7 @@ fn look_at(keys: &mut Keys, names: Args) -> Result<Vec<bool>, Error> {
     names.iter().map(look).collect()
 }
 
-/// The values of keys that were looked at.
+/// Borrows the values of the input keys. `are_there` is the result of [`look_at`].
 fn sources<'a>(keys: &'a Keys, request: &Request<'a>, are_there: &[bool]) -> Vec<Source<'a>> {
     let database = &keys.shard.databases[keys.database];
     let source = |(index, name): (usize, &'a [u8])| {
@@ -233,7 +235,8 @@ fn sources<'a>(keys: &'a Keys, request: &Request<'a>, are_there: &[bool]) -> Vec
     request.keys.iter().enumerate().map(source).collect()
 }
 
-/// Calls `f` with each member of an intersection and its score, until it breaks. The smallest source comes first.
+/// Calls `f` with each member of the intersection and its aggregated score, until `f` returns
+/// `Break`. The caller puts the smallest input first.
 fn intersect(
     sources: &[Source],
     aggregate: Aggregate,
@@ -255,7 +258,7 @@ fn intersect(
     });
 }
 
-/// The members of the result, in no order.
+/// Applies `operation` to the inputs. Returns the resulting members and scores, unsorted.
 fn combine(
     operation: Operation,
     mut sources: Vec<Source>,
@@ -263,7 +266,7 @@ fn combine(
     hasher: &Hasher,
 ) -> Vec<(Vec<u8>, f64)> {
     if operation != Operation::Difference {
-        // Scores are summed up in this order, which can be seen in their last digits.
+        // Scores are summed in this order, which affects floating-point rounding.
         sources.sort_by_key(Source::len);
     }
     match operation {
@@ -353,37 +356,41 @@ fn store_combined(
     Ok(())
 }
 
-/// ZUNION numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]
+/// Implements `ZUNION numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX | COUNT]
+/// [WITHSCORES]`.
 pub fn zunion(cx: &mut Cx, args: &Args) -> CommandResult {
     reply_combined(cx, args, Operation::Union)
 }
 
-/// ZINTER numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]
+/// Implements `ZINTER numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX | COUNT]
+/// [WITHSCORES]`.
 pub fn zinter(cx: &mut Cx, args: &Args) -> CommandResult {
     reply_combined(cx, args, Operation::Intersection)
 }
 
-/// ZDIFF numkeys key [key …] [WITHSCORES]
+/// Implements `ZDIFF numkeys key [key …] [WITHSCORES]`.
 pub fn zdiff(cx: &mut Cx, args: &Args) -> CommandResult {
     reply_combined(cx, args, Operation::Difference)
 }
 
-/// ZUNIONSTORE destination numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX | COUNT]
+/// Implements `ZUNIONSTORE destination numkeys key [key …] [WEIGHTS weight …]
+/// [AGGREGATE SUM | MIN | MAX | COUNT]`.
 pub fn zunionstore(cx: &mut Cx, args: &Args) -> CommandResult {
     store_combined(cx, args, Operation::Union, "zunionstore")
 }
 
-/// ZINTERSTORE destination numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX | COUNT]
+/// Implements `ZINTERSTORE destination numkeys key [key …] [WEIGHTS weight …]
+/// [AGGREGATE SUM | MIN | MAX | COUNT]`.
 pub fn zinterstore(cx: &mut Cx, args: &Args) -> CommandResult {
     store_combined(cx, args, Operation::Intersection, "zinterstore")
 }
 
-/// ZDIFFSTORE destination numkeys key [key …]
+/// Implements `ZDIFFSTORE destination numkeys key [key …]`.
 pub fn zdiffstore(cx: &mut Cx, args: &Args) -> CommandResult {
     store_combined(cx, args, Operation::Difference, "zdiffstore")
 }
 
-/// ZINTERCARD numkeys key [key …] [LIMIT limit]
+/// Implements `ZINTERCARD numkeys key [key …] [LIMIT limit]`.
 pub fn zintercard(cx: &mut Cx, args: &Args) -> CommandResult {
     let names = parse_keys(args, 1)?;
     let are_there = look_at(&mut cx.keys, names)?;

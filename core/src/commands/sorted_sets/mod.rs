@@ -1,7 +1,8 @@
 //! The sorted set commands.
 //!
-//! Source of replies, events and effects: redis.io, command reference; checked against redis-server 7.0.15, and Valkey 9
-//! for what 7.2 added and for how scores are written.
+//! Replies, keyspace events and propagated commands follow the redis.io command reference. They
+//! were checked against redis-server 7.0.15, and against Valkey 9 for the additions in 7.2 and for
+//! score formatting.
 
 pub mod combine;
 pub mod pop;
@@ -20,13 +21,14 @@ use crate::keyspace::notify::Classes;
 use crate::store::{Key, OwnedEntry, Type};
 use crate::values::sorted_set::{View, collect};
 
-/// The sorted set at a key to be read. Error: the key holds another type.
+/// Looks up the sorted set at `key` for reading. Fails if the key holds another type.
 #[inline]
 fn read<'a>(keys: &'a mut Keys, key: &Key) -> Result<Option<View<'a>>, Error> {
     Ok(keys.read_collection(key, Type::SortedSet)?.map(View::of))
 }
 
-/// Says that members of a sorted set went, and that the set is gone with the last of them.
+/// Records that `count` members were removed, and emits `event`. Also emits `del` if the emptied
+/// sorted set was `removed`.
 fn members_went(keys: &mut Keys, key: &Key, event: &'static str, count: usize, removed: bool) {
     keys.changed_many(key, Classes::ZSET, event, count as u64);
     if removed {
@@ -34,8 +36,8 @@ fn members_went(keys: &mut Keys, key: &Key, event: &'static str, count: usize, r
     }
 }
 
-/// Replaces whatever `key` holds with a sorted set of `members`, or deletes the key if there are
-/// none. Returns whether anything has changed. Error: the members exceed the size limit.
+/// Replaces the value at `key` with a sorted set of `members`, or deletes the key if there are
+/// none. Returns whether anything changed. Fails if the members exceed the collection size limit.
 pub(super) fn store(
     cx: &mut Cx,
     key: &Key,

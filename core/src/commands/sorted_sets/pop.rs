@@ -1,4 +1,5 @@
-//! Commands that take out the lowest members or the highest: ZPOPMIN, ZPOPMAX, ZMPOP, and those that wait for some.
+//! The commands that pop the lowest or highest scoring members: ZPOPMIN, ZPOPMAX, ZMPOP and their
+//! blocking variants.
 
 use super::{members_went, read};
 use crate::commands::blocking::deadline_in_seconds;
@@ -12,7 +13,7 @@ use crate::store::{Key, Type};
 use crate::text::number;
 use crate::values::sorted_set::{self, View};
 
-/// Which end of the order.
+/// The end of a sorted set to pop from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum End {
     Lowest,
@@ -43,8 +44,9 @@ impl End {
     }
 }
 
-/// Takes out up to `count` members of one end and writes them, each as `nested` says, behind what `head` writes for
-/// their number. Where there is no such key nothing is written. How many there were.
+/// Pops up to `count` members from `end`, and returns how many were popped. Calls `head` with that
+/// number, then writes each member and score, as a two-element array if `nested`. Writes nothing if
+/// the key does not exist.
 fn pop(
     cx: &mut Cx,
     key: &Key,
@@ -80,12 +82,12 @@ fn pop(
     Ok(edited.result)
 }
 
-/// ZPOPMIN key [count]
+/// Implements `ZPOPMIN key [count]`.
 pub fn zpopmin(cx: &mut Cx, args: &Args) -> CommandResult {
     pop_of_one(cx, args, End::Lowest)
 }
 
-/// ZPOPMAX key [count]
+/// Implements `ZPOPMAX key [count]`.
 pub fn zpopmax(cx: &mut Cx, args: &Args) -> CommandResult {
     pop_of_one(cx, args, End::Highest)
 }
@@ -103,7 +105,7 @@ fn pop_of_one(cx: &mut Cx, args: &Args, end: End) -> CommandResult {
         }
     };
     let key = cx.keys.key(args.at(1));
-    // With a count, RESP3 gets pairs.
+    // If a count is given, the RESP3 reply is an array of pairs.
     let nested = args.len() == 3 && cx.reply.is_resp3();
     if count == 0 {
         read(&mut cx.keys, &key)?;
@@ -121,12 +123,12 @@ fn pop_of_one(cx: &mut Cx, args: &Args, end: End) -> CommandResult {
     Ok(())
 }
 
-/// BZPOPMIN key [key …] timeout
+/// Implements `BZPOPMIN key [key …] timeout`.
 pub fn bzpopmin(cx: &mut Cx, args: &Args) -> CommandResult {
     pop_or_wait(cx, args, End::Lowest)
 }
 
-/// BZPOPMAX key [key …] timeout
+/// Implements `BZPOPMAX key [key …] timeout`.
 pub fn bzpopmax(cx: &mut Cx, args: &Args) -> CommandResult {
     pop_or_wait(cx, args, End::Highest)
 }
@@ -149,12 +151,13 @@ fn pop_or_wait(cx: &mut Cx, args: &Args, end: End) -> CommandResult {
     Ok(())
 }
 
-/// The options of ZMPOP and BZMPOP. `at`: where the number of keys stands.
+/// Parses the arguments of ZMPOP or BZMPOP. `at` is the position of `numkeys`.
 fn multi_pop(args: &Args, at: usize) -> Result<MultiPop<End>, Error> {
     MultiPop::parse(args, at, |index| End::parse(args.at(index)).ok_or(Error::SYNTAX))
 }
 
-/// Takes members out of the first key that has some; whether there was one.
+/// Pops from the first key that holds a sorted set. Returns `false` without writing a reply if none
+/// does.
 fn pop_first(cx: &mut Cx, args: &Args, options: &MultiPop<End>) -> Result<bool, Error> {
     for index in options.keys.clone() {
         let key = cx.keys.key(args.at(index));
@@ -173,7 +176,7 @@ fn pop_first(cx: &mut Cx, args: &Args, options: &MultiPop<End>) -> Result<bool, 
     Ok(false)
 }
 
-/// ZMPOP numkeys key [key …] MIN | MAX [COUNT count]
+/// Implements `ZMPOP numkeys key [key …] MIN | MAX [COUNT count]`.
 pub fn zmpop(cx: &mut Cx, args: &Args) -> CommandResult {
     let options = multi_pop(args, 1)?;
     if !pop_first(cx, args, &options)? {
@@ -182,7 +185,7 @@ pub fn zmpop(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// BZMPOP timeout numkeys key [key …] MIN | MAX [COUNT count]
+/// Implements `BZMPOP timeout numkeys key [key …] MIN | MAX [COUNT count]`.
 pub fn bzmpop(cx: &mut Cx, args: &Args) -> CommandResult {
     let options = multi_pop(args, 2)?;
     let deadline = deadline_in_seconds(args.at(1), cx.keys.now)?;
@@ -192,7 +195,7 @@ pub fn bzmpop(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// Whether a command of this file that waits would reply now if it looked at `key` only.
+/// Returns whether `key` can serve a blocked pop, because it holds a sorted set.
 pub fn is_ready(keys: &mut Keys, key: &Key) -> bool {
     keys.peek(key).is_some_and(|entry| entry.value_type() == Type::SortedSet)
 }

@@ -1,4 +1,4 @@
-//! Ranges of members: ZRANGE and its older forms, ZRANGESTORE.
+//! The range queries: ZRANGE, its deprecated variants, and ZRANGESTORE.
 
 use super::{read, store};
 use crate::commands::context::Cx;
@@ -9,7 +9,7 @@ use crate::text::number;
 use crate::values::sorted_set::{MemberRange, ScoreRange, View};
 use std::ops::Range;
 
-/// What a range is measured in.
+/// How a range's bounds are interpreted: as ranks, as scores or lexicographically.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum By {
     Rank,
@@ -17,7 +17,7 @@ enum By {
     Member,
 }
 
-/// What a command's name says already.
+/// The options implied by the command name. `None` leaves the choice to the arguments.
 #[derive(Clone, Copy)]
 struct Fixed {
     by: Option<By>,
@@ -25,13 +25,13 @@ struct Fixed {
     stores: bool,
 }
 
-/// A range as it was asked for.
+/// The parsed arguments of a range query.
 struct Request<'a> {
     range: Bounds<'a>,
     reverse: bool,
     with_scores: bool,
     offset: i64,
-    /// Negative: all.
+    /// The LIMIT count. A negative count means no limit.
     limit: i64,
 }
 
@@ -42,7 +42,7 @@ enum Bounds<'a> {
 }
 
 impl<'a> Request<'a> {
-    /// `args` from the key on.
+    /// Parses a range query. `args` starts at the source key.
     fn parse(args: Args<'a>, fixed: Fixed) -> Result<Request<'a>, Error> {
         let (mut by, mut reverse) = (fixed.by, fixed.reverse);
         let (mut with_scores, mut limited, mut offset, mut limit) = (false, false, 0, -1);
@@ -87,7 +87,7 @@ impl<'a> Request<'a> {
         Ok(Request { range, reverse, with_scores, offset, limit })
     }
 
-    /// The ranks, counted from the lowest.
+    /// Returns the ranks that the query selects, counted from the lowest score.
     fn ranks(&self, view: View) -> Range<usize> {
         let ranks = match &self.range {
             Bounds::Ranks(start, stop) => {
@@ -98,7 +98,7 @@ impl<'a> Request<'a> {
             Bounds::Scores(range) => view.ranks_of_scores(range),
             Bounds::Members(range) => view.ranks_of_members(range),
         };
-        // A negative offset passes over everything.
+        // A negative offset skips all members.
         let skipped = usize::try_from(self.offset).unwrap_or(usize::MAX).min(ranks.len());
         let rest = ranks.len() - skipped;
         let count = usize::try_from(self.limit).map_or(rest, |limit| limit.min(rest));
@@ -112,7 +112,8 @@ impl<'a> Request<'a> {
     }
 }
 
-/// The ranks from `start` to `stop`, both counted from the end where they are negative.
+/// Converts the inclusive `start` and `stop` to a rank range clamped to `len`. Negative values
+/// count from the end.
 pub(super) fn ranks(start: i64, stop: i64, len: usize) -> Range<usize> {
     let len = len as i64;
     let from_end = |index: i64| if index < 0 { index + len } else { index };
@@ -125,32 +126,32 @@ pub(super) fn ranks(start: i64, stop: i64, len: usize) -> Range<usize> {
 
 const BY_NAME: Fixed = Fixed { by: None, reverse: None, stores: false };
 
-/// ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]
+/// Implements `ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`.
 pub fn zrange(cx: &mut Cx, args: &Args) -> CommandResult {
     reply_range(cx, args, BY_NAME)
 }
 
-/// ZREVRANGE key start stop [WITHSCORES]
+/// Implements `ZREVRANGE key start stop [WITHSCORES]`.
 pub fn zrevrange(cx: &mut Cx, args: &Args) -> CommandResult {
     reply_range(cx, args, Fixed { by: Some(By::Rank), reverse: Some(true), stores: false })
 }
 
-/// ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]
+/// Implements `ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]`.
 pub fn zrangebyscore(cx: &mut Cx, args: &Args) -> CommandResult {
     reply_range(cx, args, Fixed { by: Some(By::Score), reverse: Some(false), stores: false })
 }
 
-/// ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]
+/// Implements `ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]`.
 pub fn zrevrangebyscore(cx: &mut Cx, args: &Args) -> CommandResult {
     reply_range(cx, args, Fixed { by: Some(By::Score), reverse: Some(true), stores: false })
 }
 
-/// ZRANGEBYLEX key min max [LIMIT offset count]
+/// Implements `ZRANGEBYLEX key min max [LIMIT offset count]`.
 pub fn zrangebylex(cx: &mut Cx, args: &Args) -> CommandResult {
     reply_range(cx, args, Fixed { by: Some(By::Member), reverse: Some(false), stores: false })
 }
 
-/// ZREVRANGEBYLEX key max min [LIMIT offset count]
+/// Implements `ZREVRANGEBYLEX key max min [LIMIT offset count]`.
 pub fn zrevrangebylex(cx: &mut Cx, args: &Args) -> CommandResult {
     reply_range(cx, args, Fixed { by: Some(By::Member), reverse: Some(true), stores: false })
 }
@@ -168,7 +169,8 @@ fn reply_range(cx: &mut Cx, args: &Args, fixed: Fixed) -> CommandResult {
     Ok(())
 }
 
-/// Members at some ranks. Their scores follow them, in RESP3 each in a pair with its member.
+/// Replies with the members at `ranks`. With `scores`, each member is followed by its score, and
+/// RESP3 nests each pair in an array.
 fn reply_ranks(reply: &mut Reply, view: View, ranks: Range<usize>, reverse: bool, scores: bool) {
     let nested = scores && reply.is_resp3();
     reply.array(if scores && !nested { ranks.len() * 2 } else { ranks.len() });
@@ -183,7 +185,7 @@ fn reply_ranks(reply: &mut Reply, view: View, ranks: Range<usize>, reverse: bool
     });
 }
 
-/// ZRANGESTORE dst src start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count]
+/// Implements `ZRANGESTORE dst src start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count]`.
 pub fn zrangestore(cx: &mut Cx, args: &Args) -> CommandResult {
     let request = Request::parse(args.from(2), Fixed { stores: true, ..BY_NAME })?;
     let (to, from) = (cx.keys.key(args.at(1)), cx.keys.key(args.at(2)));

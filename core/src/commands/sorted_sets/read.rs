@@ -1,5 +1,5 @@
-//! Commands that read members by name or count them: ZCARD, ZSCORE, ZMSCORE, ZRANK, ZREVRANK, ZCOUNT, ZLEXCOUNT,
-//! ZRANDMEMBER, ZSCAN.
+//! The commands that look up, count, sample or scan members: ZCARD, ZSCORE, ZMSCORE, ZRANK,
+//! ZREVRANK, ZCOUNT, ZLEXCOUNT, ZRANDMEMBER and ZSCAN.
 
 use super::read;
 use crate::commands::context::Cx;
@@ -15,7 +15,7 @@ use crate::values::sorted_set::{MemberRange, ScoreRange, View};
 use std::collections::HashSet;
 use std::ops::Range;
 
-/// ZCARD key
+/// Implements `ZCARD key`.
 pub fn zcard(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let len = read(&mut cx.keys, &key)?.map_or(0, View::len);
@@ -23,7 +23,7 @@ pub fn zcard(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// ZSCORE key member
+/// Implements `ZSCORE key member`.
 pub fn zscore(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let hasher = cx.keys.shard.hasher.clone();
@@ -32,7 +32,7 @@ pub fn zscore(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// ZMSCORE key member [member …]
+/// Implements `ZMSCORE key member [member …]`.
 pub fn zmscore(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let hasher = cx.keys.shard.hasher.clone();
@@ -51,12 +51,12 @@ fn reply_score(reply: &mut Reply, score: Option<f64>) {
     }
 }
 
-/// ZRANK key member [WITHSCORE]
+/// Implements `ZRANK key member [WITHSCORE]`.
 pub fn zrank(cx: &mut Cx, args: &Args) -> CommandResult {
     rank(cx, args, "zrank", |rank, _| rank)
 }
 
-/// ZREVRANK key member [WITHSCORE]
+/// Implements `ZREVRANK key member [WITHSCORE]`.
 pub fn zrevrank(cx: &mut Cx, args: &Args) -> CommandResult {
     rank(cx, args, "zrevrank", |rank, len| len - 1 - rank)
 }
@@ -93,13 +93,13 @@ fn rank(
     Ok(())
 }
 
-/// ZCOUNT key min max
+/// Implements `ZCOUNT key min max`.
 pub fn zcount(cx: &mut Cx, args: &Args) -> CommandResult {
     let range = ScoreRange::parse(args.at(2), args.at(3))?;
     count(cx, args, |view| view.ranks_of_scores(&range))
 }
 
-/// ZLEXCOUNT key min max
+/// Implements `ZLEXCOUNT key min max`.
 pub fn zlexcount(cx: &mut Cx, args: &Args) -> CommandResult {
     let range = MemberRange::parse(args.at(2), args.at(3))?;
     count(cx, args, |view| view.ranks_of_members(&range))
@@ -112,7 +112,7 @@ fn count(cx: &mut Cx, args: &Args, ranks: impl FnOnce(View) -> Range<usize>) -> 
     Ok(())
 }
 
-/// ZRANDMEMBER key [count [WITHSCORES]]
+/// Implements `ZRANDMEMBER key [count [WITHSCORES]]`.
 pub fn zrandmember(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let Some(count) = args.get(2) else { return random_member(cx, args) };
@@ -134,7 +134,7 @@ pub fn zrandmember(cx: &mut Cx, args: &Args) -> CommandResult {
     let (len, wanted) = (view.len(), count.unsigned_abs() as usize);
     let nested = with_scores && cx.reply.is_resp3();
     let write = |reply: &mut Reply, rank: usize| {
-        let (member, score) = view.nth(rank).expect("a rank below its length");
+        let (member, score) = view.nth(rank).expect("rank is in range");
         if nested {
             reply.array(2);
         }
@@ -169,12 +169,12 @@ fn random_member(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// A number below `end`, each as likely as any other.
+/// Maps `random` to a uniformly distributed number below `end`.
 fn below(end: usize, random: u64) -> usize {
     ((u128::from(random) * end as u128) >> 64) as usize
 }
 
-/// `count` different numbers below `end`, in no order.
+/// Returns `count` distinct random numbers below `end`, in arbitrary order.
 fn different(end: usize, count: usize, mut random: impl FnMut() -> u64) -> Vec<usize> {
     if count * 3 > end {
         let mut all: Vec<usize> = (0..end).collect();
@@ -195,7 +195,7 @@ fn different(end: usize, count: usize, mut random: impl FnMut() -> u64) -> Vec<u
     chosen
 }
 
-/// ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]
+/// Implements `ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]`.
 pub fn zscan(cx: &mut Cx, args: &Args) -> CommandResult {
     let (options, no_scores) = ScanOptions::parse_with(&args.from(1), Some("noscores"))?;
     if options.filter.type_name.is_some() {

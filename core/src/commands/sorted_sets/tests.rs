@@ -1,22 +1,22 @@
-//! The sorted set commands, as their callers see them: what the comparison with Redis in `node/tests` does not: effects,
-//! events, what is left to chance, waiting, and what came with 7.2.
+//! Tests of sorted set behaviour that the comparison with Redis in `node/tests` does not cover:
+//! propagation, events, random results, blocking and the additions in Redis 7.2.
 
 use crate::collections::{Limits, listpack};
 use crate::commands::testing::TestShard;
 use crate::resp::Protocol;
 use crate::store::{OwnedEntry, Packing};
 
-/// A shard on which sorted sets of more than three members are large.
+/// Creates a keyspace in which sorted sets of more than three members use the large encoding.
 fn with_large_sets() -> TestShard {
     let mut test = TestShard::default();
     test.shard.settings.limits = Limits { zset_max_listpack_entries: 3, ..Limits::default() };
     test
 }
 
-/// Sets are another family's; this one only reads them.
+/// Inserts a listpack set and an intset directly, without using the set commands.
 fn put_sets(test: &mut TestShard) {
     let listpack = listpack::from_texts([&b"a"[..], b"b", b"7"]);
-    // The integers 7 and 9 of two bytes each.
+    // An intset of the 16-bit integers 7 and 9.
     let intset = [2, 0, 0, 0, 2, 0, 0, 0, 7, 0, 9, 0];
     for (key, packing, packed) in
         [(b"set", Packing::Set, &listpack[..]), (b"int", Packing::Intset, &intset)]
@@ -28,7 +28,7 @@ fn put_sets(test: &mut TestShard) {
 }
 
 #[test]
-fn what_changes_nothing_has_no_effect() {
+fn no_op_writes_are_not_propagated() {
     for mut test in [TestShard::default(), with_large_sets()] {
         test.check_effects("ZADD z 1 a 2 b 3 c 4 d", &["ZADD z 1 a 2 b 3 c 4 d"]);
         test.check_effects("ZADD z 1 a", &[]);
@@ -52,7 +52,7 @@ fn what_changes_nothing_has_no_effect() {
 }
 
 #[test]
-fn each_change_is_an_event() {
+fn each_change_emits_an_event() {
     let mut test = TestShard::with_events("KEAn");
     test.check_events("ZADD z 1 a 2 b", &["new z", "zadd z"]);
     test.check_events("ZADD z INCR 1 a", &["zincr z"]);
@@ -93,7 +93,7 @@ fn pairs_are_nested_in_resp3_only() {
 }
 
 #[test]
-fn sets_take_part_with_the_score_one() {
+fn plain_set_members_have_score_one() {
     let mut test = TestShard::default();
     put_sets(&mut test);
     test.check(&[
@@ -113,7 +113,7 @@ fn sets_take_part_with_the_score_one() {
 }
 
 #[test]
-fn a_large_set_does_what_a_packed_one_does() {
+fn both_encodings_behave_alike() {
     let mut packed = TestShard::default();
     let mut large = with_large_sets();
     let lines = [
@@ -139,7 +139,7 @@ fn a_large_set_does_what_a_packed_one_does() {
 }
 
 #[test]
-fn members_at_random_are_members() {
+fn zrandmember_returns_existing_members() {
     for (mut test, all) in [(TestShard::default(), 3), (with_large_sets(), 9)] {
         for number in 0..all {
             test.run(&format!("ZADD z {number} m{number}"));
@@ -175,7 +175,7 @@ fn members_at_random_are_members() {
 }
 
 #[test]
-fn a_scan_shows_every_member() {
+fn zscan_returns_every_member() {
     let mut test = with_large_sets();
     for number in 0..500 {
         test.run(&format!("ZADD z {number} m{number}"));
@@ -205,7 +205,7 @@ fn a_scan_shows_every_member() {
 }
 
 #[test]
-fn who_waits_is_served_when_there_is_a_sorted_set() {
+fn blocking_pops_return_at_once_if_a_sorted_set_exists() {
     let mut test = TestShard::default();
     test.check(&[
         ("BZPOPMIN a b 0", "nil"),

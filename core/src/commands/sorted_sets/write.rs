@@ -1,4 +1,4 @@
-//! Commands that put members in, change scores, and take members out: ZADD, ZINCRBY, ZREM, ZREMRANGEBY*.
+//! The commands that add, update and remove members: ZADD, ZINCRBY, ZREM and `ZREMRANGEBY*`.
 
 use super::members_went;
 use crate::collections::Growth;
@@ -14,7 +14,7 @@ use std::ops::Range;
 
 const NOT_A_NUMBER: Error = Error::new("ERR resulting score is not a number (NaN)");
 
-/// What stands between ZADD's key and its members.
+/// The options of ZADD: NX, XX, GT, LT, CH and INCR.
 #[derive(Clone, Copy, Default)]
 struct AddOptions {
     pub only_absent: bool,
@@ -26,11 +26,11 @@ struct AddOptions {
 }
 
 impl AddOptions {
-    /// The options, and where the first score stands.
+    /// Parses the options of ZADD. Also returns the position of the first score.
     fn parse(args: &Args) -> Result<(AddOptions, usize), Error> {
         let mut options = AddOptions::default();
         let mut at = 2;
-        // Only letters begin an option, and few scores do.
+        // Every option starts with a letter and few scores do, so most calls skip the loop.
         while args.get(at).is_some_and(|arg| arg.first().is_some_and(u8::is_ascii_alphabetic)) {
             let word = args.at(at);
             let is = |other: &str| word.eq_ignore_ascii_case(other.as_bytes());
@@ -75,17 +75,17 @@ impl AddOptions {
     }
 }
 
-/// What became of members.
+/// The result of adding or updating members.
 #[derive(Default)]
 struct Outcome {
     pub added: usize,
     pub changed: usize,
-    /// The score of the last one that the options did not pass over.
+    /// The new score of the last member that the options did not skip.
     score: Option<f64>,
     not_a_number: bool,
 }
 
-/// Puts members in, as many as have a score.
+/// Adds or updates the `(score, member)` pairs, as far as `options` allow.
 fn add_members<'m>(
     cx: &mut Cx,
     key: &Key,
@@ -134,7 +134,7 @@ fn add_members<'m>(
     Ok(cx.keys.edit_or_create(key, new, Growth::of(count, bytes), apply)?.result)
 }
 
-/// ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member …]
+/// Implements `ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member …]`.
 pub fn zadd(cx: &mut Cx, args: &Args) -> CommandResult {
     let (options, at) = AddOptions::parse(args)?;
     let key = cx.keys.key(args.at(1));
@@ -152,7 +152,7 @@ pub fn zadd(cx: &mut Cx, args: &Args) -> CommandResult {
     finish_add(cx, args, &key, options, outcome)
 }
 
-/// ZINCRBY key increment member
+/// Implements `ZINCRBY key increment member`.
 pub fn zincrby(cx: &mut Cx, args: &Args) -> CommandResult {
     let options = AddOptions { increment: true, ..AddOptions::default() };
     let score = number::parse_double(args.at(2)).ok_or(Error::NOT_A_FLOAT)?;
@@ -188,7 +188,7 @@ fn finish_add(
     Ok(())
 }
 
-/// ZREM key member [member …]
+/// Implements `ZREM key member [member …]`.
 pub fn zrem(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let edited = cx.keys.edit(&key, Type::SortedSet, |entry, hasher| {
@@ -211,19 +211,19 @@ pub fn zrem(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// ZREMRANGEBYRANK key start stop
+/// Implements `ZREMRANGEBYRANK key start stop`.
 pub fn zremrangebyrank(cx: &mut Cx, args: &Args) -> CommandResult {
     let (start, stop) = (number::integer(args.at(2))?, number::integer(args.at(3))?);
     remove_range(cx, args, "zremrangebyrank", |view| super::range::ranks(start, stop, view.len()))
 }
 
-/// ZREMRANGEBYSCORE key min max
+/// Implements `ZREMRANGEBYSCORE key min max`.
 pub fn zremrangebyscore(cx: &mut Cx, args: &Args) -> CommandResult {
     let range = ScoreRange::parse(args.at(2), args.at(3))?;
     remove_range(cx, args, "zremrangebyscore", |view| view.ranks_of_scores(&range))
 }
 
-/// ZREMRANGEBYLEX key min max
+/// Implements `ZREMRANGEBYLEX key min max`.
 pub fn zremrangebylex(cx: &mut Cx, args: &Args) -> CommandResult {
     let range = MemberRange::parse(args.at(2), args.at(3))?;
     remove_range(cx, args, "zremrangebylex", |view| view.ranks_of_members(&range))

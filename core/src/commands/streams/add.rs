@@ -1,4 +1,4 @@
-//! XADD.
+//! XADD: appends an entry to a stream, and optionally trims the stream.
 
 use super::reply;
 use super::trim_options::{Options, Settled};
@@ -18,7 +18,8 @@ const NOT_AFTER_LAST: Error =
     Error::new("ERR The ID specified in XADD is equal or smaller than the target stream top item");
 const TOO_LARGE: Error = Error::new("ERR Elements are too large to be stored");
 
-/// XADD key [NOMKSTREAM] [MAXLEN | MINID [= | ~] threshold [LIMIT n]] * | id field value [field value …]
+/// Implements `XADD key [NOMKSTREAM] [MAXLEN | MINID [= | ~] threshold [LIMIT n]] * | id field
+/// value [field value …]`.
 pub fn xadd(cx: &mut Cx, args: &Args) -> CommandResult {
     let (options, new_id) = Options::of_xadd(args, cx.keys.now)?;
     let limits = cx.keys.shard.settings.limits;
@@ -68,7 +69,7 @@ pub fn xadd(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// The command with the id that the entry got, and the trimming as it was done.
+/// Propagates XADD, substituting the generated ID and an exact form of any approximate trimming.
 fn effect(keys: &mut Keys, args: &Args, id: Option<(usize, StreamId)>, settled: Option<Settled>) {
     if id.is_none() && settled.is_none() {
         return keys.effect_verbatim(args);

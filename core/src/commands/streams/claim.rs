@@ -1,7 +1,7 @@
-//! XCLAIM, XAUTOCLAIM.
+//! XCLAIM and XAUTOCLAIM, which transfer pending entries to another consumer.
 //!
-//! A pending entry whose entry is deleted cannot be claimed; it is pending no more, which replicas hear of as a claim
-//! that finds the same there.
+//! A pending entry whose stream entry was deleted cannot be claimed, and is removed from the
+//! pending list instead. That is propagated as an XCLAIM, which has the same result on replicas.
 
 use super::effects::{self, Claim};
 use super::{count_group_changes, edit, group_changed, ids, no_group, read, reply};
@@ -19,15 +19,15 @@ const XCLAIM_MIN_IDLE: Error = Error::new("ERR Invalid min-idle-time argument fo
 const XAUTOCLAIM_MIN_IDLE: Error = Error::new("ERR Invalid min-idle-time argument for XAUTOCLAIM");
 const COUNT: Error = Error::new("ERR COUNT must be > 0");
 
-/// How many entries XAUTOCLAIM claims unless COUNT says otherwise, and how many it looks at for each of them.
+/// The number of entries that XAUTOCLAIM claims without a COUNT option.
 const COUNT_DEFAULT: i64 = 100;
 const COUNT_MAX: i64 = i64::MAX / 16;
 const ATTEMPTS_PER_CLAIM: usize = 10;
 
-/// What XCLAIM is to set.
+/// The parsed arguments of XCLAIM.
 struct Options {
     ids: Vec<StreamId>,
-    /// Milliseconds since the last delivery.
+    /// The minimum time since the last delivery, in milliseconds.
     min_idle: i64,
     delivered_at: i64,
     deliveries: Option<u64>,
@@ -37,7 +37,7 @@ struct Options {
 }
 
 impl Options {
-    /// Of what stands behind the consumer.
+    /// Parses the arguments after the consumer name.
     fn parse(args: &Args, now: i64) -> Result<Options, Error> {
         let min_idle = number::parse_integer(args.at(4)).ok_or(XCLAIM_MIN_IDLE)?.max(0);
         let ids: Vec<_> = args.from(5).iter().map_while(|text| ids::strict(text).ok()).collect();
@@ -73,14 +73,15 @@ impl Options {
         Ok(options)
     }
 
-    /// Takes an option with its value. `false`: it is none.
+    /// Parses the option at `at`, which is followed by `value`. Returns `false` if it is not a
+    /// known option that takes a value.
     fn valued(&mut self, args: &Args, at: usize, value: &[u8], now: i64) -> Result<bool, Error> {
         let integer = |name: &str| {
             number::parse_integer(value).ok_or_else(|| {
                 Error::text(format!("ERR Invalid {name} option argument for XCLAIM"))
             })
         };
-        // A time that cannot be is now: a client's clock may be ahead.
+        // Replace a negative or future time with the current time. The client's clock may be ahead.
         let possible = |time: i64| if (0..=now).contains(&time) { time } else { now };
         if args.is(at, "idle") {
             self.delivered_at = possible(now.wrapping_sub(integer("IDLE")?));
@@ -97,17 +98,19 @@ impl Options {
     }
 }
 
-/// What claiming changed.
+/// The changes made by a claim command, which must be propagated.
 #[derive(Default)]
 struct Changes {
-    /// The consumer was new.
+    /// Whether the consumer was created.
     created: bool,
     claims: Vec<Claim>,
-    /// The group was told of a later last id, which no claim tells replicas.
+    /// The group's last delivered ID and read count, if LASTID advanced the ID and no propagated
+    /// XCLAIM carries it.
     progress: Option<(StreamId, Option<u64>)>,
 }
 
-/// XCLAIM key group consumer min-idle-time id [id …] [IDLE ms | TIME ms] [RETRYCOUNT n] [FORCE] [JUSTID] [LASTID id]
+/// Implements `XCLAIM key group consumer min-idle-time id [id …] [IDLE ms | TIME ms]
+/// [RETRYCOUNT n] [FORCE] [JUSTID] [LASTID id]`.
 pub fn xclaim(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let (name, now) = (args.at(2), cx.keys.now);
@@ -164,7 +167,7 @@ pub fn xclaim(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// XAUTOCLAIM key group consumer min-idle-time start [COUNT n] [JUSTID]
+/// Implements `XAUTOCLAIM key group consumer min-idle-time start [COUNT n] [JUSTID]`.
 pub fn xautoclaim(cx: &mut Cx, args: &Args) -> CommandResult {
     let min_idle = number::parse_integer(args.at(4)).ok_or(XAUTOCLAIM_MIN_IDLE)?.max(0);
     let start = ids::start(args.at(5))?;
@@ -227,7 +230,8 @@ pub fn xautoclaim(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// The reply of XAUTOCLAIM: where to go on, what was claimed, what turned out to be deleted.
+/// Writes the XAUTOCLAIM reply: the next cursor, the claimed entries and the IDs of deleted
+/// entries.
 fn write_scan(
     reply: &mut Reply,
     cursor: StreamId,
@@ -254,13 +258,13 @@ fn check_group(cx: &mut Cx, key: &Key, name: &[u8]) -> Result<(), Error> {
     group.map(|_| ()).ok_or_else(|| no_group(key.bytes, name))
 }
 
-/// The consumer that claims, which is created if it is new.
+/// Returns the claiming consumer, creating it if needed, and updates its last-seen time.
 fn claimer(group: &mut GroupMut, name: &[u8], now: i64, changes: &mut Changes) -> ConsumerId {
     let consumer = match group.find_consumer(name) {
         Some(consumer) => consumer,
         None => {
             changes.created = true;
-            group.create_consumer(name, now).expect("it is not there yet")
+            group.create_consumer(name, now).expect("the consumer does not exist yet")
         }
     };
     group.consumer_seen(consumer, now);
@@ -286,7 +290,8 @@ fn publish(keys: &mut Keys, key: &Key, args: &Args, changes: Changes) {
     let (group, consumer) = (args.at(2), args.at(3));
     if changes.created {
         group_changed(keys, key, "xgroup-createconsumer");
-        // The claims of others do not create it, nor those of deleted entries.
+        // The XCLAIMs propagated for deleted entries name their previous owners, so they may not
+        // create this consumer on replicas.
         if !changes.claims.iter().any(|claim| claim.creates(consumer)) {
             effects::consumer_created(keys, key, group, consumer);
         }

@@ -1,4 +1,4 @@
-//! XGROUP CREATECONSUMER, DELCONSUMER.
+//! XGROUP CREATECONSUMER and XGROUP DELCONSUMER.
 
 use super::{NO_SUCH_KEY_FOR_GROUP, edit, group_changed, look, no_group_of_key};
 use crate::commands::context::Cx;
@@ -6,7 +6,7 @@ use crate::error::{CommandResult, Error};
 use crate::resp::args::Args;
 use crate::store::Key;
 
-/// XGROUP CREATECONSUMER key group consumer
+/// Implements `XGROUP CREATECONSUMER key group consumer`.
 pub fn create(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(2));
     let exists = find(cx, &key, args)?;
@@ -23,7 +23,7 @@ pub fn create(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// XGROUP DELCONSUMER key group consumer
+/// Implements `XGROUP DELCONSUMER key group consumer`.
 pub fn remove(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(2));
     let mut pending = 0;
@@ -40,7 +40,7 @@ pub fn remove(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// Whether the consumer is there. Error: its group is not.
+/// Returns whether the consumer exists. Fails if the stream or the group does not exist.
 fn find(cx: &mut Cx, key: &Key, args: &Args) -> Result<bool, Error> {
     let stream = look(&mut cx.keys, key)?.ok_or(NO_SUCH_KEY_FOR_GROUP)?;
     let group = stream.groups.get(args.at(3));

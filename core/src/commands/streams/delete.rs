@@ -1,4 +1,4 @@
-//! XDEL.
+//! XDEL: deletes stream entries by ID.
 
 use super::{edit, ids, look};
 use crate::collections::stream::StreamId;
@@ -7,7 +7,7 @@ use crate::error::{CommandResult, Error};
 use crate::keyspace::notify::Classes;
 use crate::resp::args::Args;
 
-/// XDEL key id [id …]
+/// Implements `XDEL key id [id …]`.
 pub fn xdel(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     if look(&mut cx.keys, &key)?.is_none() {

@@ -1,12 +1,13 @@
-//! What replicas are told of consumer groups: deliveries and claims as XCLAIM with all that is known of the pending
-//! entry, a group's progress as XGROUP SETID.
+//! Propagates consumer group changes. Deliveries and claims become an XCLAIM with the full state of
+//! the pending entry. A group's read position becomes an XGROUP SETID.
 
 use crate::collections::stream::{Group, Pending, StreamId};
 use crate::keyspace::keys::Keys;
 use crate::store::Key;
 use std::sync::Arc;
 
-/// A pending entry as it was set, or as it was when it turned out that its entry is gone.
+/// The state of a pending entry to propagate: its new state, or its last state if the stream entry
+/// was deleted.
 #[derive(Debug)]
 pub(super) struct Claim {
     id: StreamId,
@@ -25,13 +26,14 @@ impl Claim {
         }
     }
 
-    /// Whether a replica that runs it has the consumer then.
+    /// Returns whether replaying this claim creates `consumer` on a replica, because the claim
+    /// names that consumer.
     pub fn creates(&self, consumer: &[u8]) -> bool {
         *self.consumer == *consumer
     }
 }
 
-/// XCLAIM as it comes to the same for whoever runs it, whenever.
+/// Propagates each claim as a deterministic XCLAIM, with an explicit delivery time and count.
 pub(super) fn claims(keys: &mut Keys, key: &Key, group: &[u8], claims: &[Claim]) {
     for claim in claims {
         let mut time = itoa::Buffer::new();
@@ -56,7 +58,7 @@ pub(super) fn claims(keys: &mut Keys, key: &Key, group: &[u8], claims: &[Claim])
     }
 }
 
-/// How far a group has read.
+/// Propagates a group's last delivered ID and read count as XGROUP SETID.
 pub(super) fn progress(
     keys: &mut Keys,
     key: &Key,

@@ -1,4 +1,4 @@
-//! XGROUP CREATE, SETID, DESTROY.
+//! XGROUP CREATE, SETID and DESTROY.
 
 use super::with_stream;
 use super::{NO_SUCH_KEY_FOR_GROUP, edit, group_changed, ids, look, no_group_of_key};
@@ -14,7 +14,7 @@ use crate::text::number;
 const BUSY: Error = Error::new("BUSYGROUP Consumer Group name already exists");
 const ENTRIES_READ: Error = Error::new("ERR value for ENTRIESREAD must be positive or -1");
 
-/// XGROUP CREATE key group id | $ [MKSTREAM] [ENTRIESREAD n]
+/// Implements `XGROUP CREATE key group id | $ [MKSTREAM] [ENTRIESREAD n]`.
 pub fn create(cx: &mut Cx, args: &Args) -> CommandResult {
     let options = options(args)?;
     let key = cx.keys.key(args.at(2));
@@ -46,7 +46,7 @@ pub fn create(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// XGROUP SETID key group id | $ [ENTRIESREAD n]
+/// Implements `XGROUP SETID key group id | $ [ENTRIESREAD n]`.
 pub fn set_id(cx: &mut Cx, args: &Args) -> CommandResult {
     let options = options(args)?;
     let key = cx.keys.key(args.at(2));
@@ -76,9 +76,10 @@ fn set(stream: &mut Stream, name: &[u8], id: StreamId, entries_read: Option<u64>
     }
 }
 
-/// XGROUP DESTROY key group
+/// Implements `XGROUP DESTROY key group`.
 ///
-/// Frees the group with all its pending entries at once, not in steps as [garbage](crate::store::garbage) is.
+/// Frees the group and all its pending entries synchronously, not incrementally through
+/// [`crate::store::garbage`].
 pub fn destroy(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(2));
     let stream = look(&mut cx.keys, &key)?.ok_or(NO_SUCH_KEY_FOR_GROUP)?;
@@ -88,7 +89,7 @@ pub fn destroy(cx: &mut Cx, args: &Args) -> CommandResult {
     }
     edit(&mut cx.keys, &key, |stream| stream.groups.remove(args.at(3)).is_some())?;
     group_changed(&mut cx.keys, &key, "xgroup-destroy");
-    // Those who wait for the group get an error.
+    // Wake the clients blocked on this group, so that they get an error.
     cx.keys.touch(&key);
     cx.keys.effect_verbatim(args);
     cx.reply.int(1);
@@ -101,7 +102,7 @@ struct Options {
     entries_read: Option<u64>,
 }
 
-/// What stands behind the id.
+/// Parses the options after the ID in XGROUP CREATE or SETID.
 fn options(args: &Args) -> Result<Options, Error> {
     let mut options = Options::default();
     let can_create = args.is(1, "create");

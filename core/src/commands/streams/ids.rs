@@ -1,4 +1,4 @@
-//! How commands write stream ids: `ms-seq`, `ms`, `-`, `+`, `(id`, `ms-*`.
+//! Parses stream ID arguments: `ms-seq`, `ms`, `-`, `+`, `(id` and `ms-*`.
 
 use crate::collections::stream::{NewId, StreamId};
 use crate::error::Error;
@@ -7,10 +7,10 @@ const INVALID: Error = Error::new("ERR Invalid stream ID specified as stream com
 const INVALID_START: Error = Error::new("ERR invalid start ID for the interval");
 const INVALID_END: Error = Error::new("ERR invalid end ID for the interval");
 
-/// No longer text is looked at.
+/// The maximum length of an ID argument. Longer ones are rejected.
 const TEXT_BYTES_MAX: usize = 127;
 
-/// An id without the words for the first and the last one; without its sequence number, that is 0.
+/// Parses an explicit ID, rejecting `-` and `+`. A missing sequence number defaults to 0.
 pub(super) fn strict(text: &[u8]) -> Result<StreamId, Error> {
     match text {
         b"-" | b"+" => Err(INVALID),
@@ -18,7 +18,8 @@ pub(super) fn strict(text: &[u8]) -> Result<StreamId, Error> {
     }
 }
 
-/// An id, or `-` or `+` for the first or the last there can be.
+/// Parses an ID, or `-` or `+` for the smallest or largest possible ID. A missing sequence number
+/// defaults to `missing_seq`.
 pub(super) fn any(text: &[u8], missing_seq: u64) -> Result<StreamId, Error> {
     match text {
         b"-" => Ok(StreamId::MIN),
@@ -27,7 +28,7 @@ pub(super) fn any(text: &[u8], missing_seq: u64) -> Result<StreamId, Error> {
     }
 }
 
-/// Where an interval begins; behind a `(`, with the id that follows.
+/// Parses the start of a range as an inclusive bound. A `(` prefix excludes the given ID.
 pub(super) fn start(text: &[u8]) -> Result<StreamId, Error> {
     match text {
         [b'(', excluded @ ..] if !excluded.is_empty() => {
@@ -37,7 +38,8 @@ pub(super) fn start(text: &[u8]) -> Result<StreamId, Error> {
     }
 }
 
-/// Where an interval ends; behind a `(`, with the id before. Without its sequence number, it is the last of its time.
+/// Parses the end of a range as an inclusive bound. A `(` prefix excludes the given ID. A missing
+/// sequence number defaults to the maximum.
 pub(super) fn end(text: &[u8]) -> Result<StreamId, Error> {
     match text {
         [b'(', excluded @ ..] if !excluded.is_empty() => match excluded {
@@ -48,7 +50,7 @@ pub(super) fn end(text: &[u8]) -> Result<StreamId, Error> {
     }
 }
 
-/// The id of a new entry, but `*`.
+/// Parses the ID argument of XADD: an explicit ID or `ms-*`. The caller handles a bare `*`.
 pub(super) fn of_new_entry(text: &[u8]) -> Result<NewId, Error> {
     match text.strip_suffix(b"-*") {
         Some(ms) if text.len() <= TEXT_BYTES_MAX && !ms.contains(&b'-') => {
@@ -68,8 +70,8 @@ fn plain(text: &[u8], missing_seq: u64) -> Option<StreamId> {
     }
 }
 
-/// A number as `strtoull` reads it, all of the text: spaces may stand before it, a sign, zeros. But a canonical negative
-/// one is none.
+/// Parses all of `text` as `strtoull` does, allowing leading whitespace, a sign and leading zeros.
+/// A negative integer in canonical form is rejected.
 fn number(text: &[u8]) -> Option<u64> {
     if let Some(number) = digits(text) {
         return Some(number);
@@ -107,9 +109,9 @@ mod tests {
         Some(StreamId::new(ms, seq))
     }
 
-    /// The outcomes are those of XADD and XRANGE on redis-server 7.0.15.
+    /// The expected results are from XADD and XRANGE on redis-server 7.0.15.
     #[test]
-    fn ids_are_read_as_redis_reads_them() {
+    fn ids_are_parsed_as_in_redis() {
         for (text, expected) in [
             ("5-3", id(5, 3)),
             ("5", id(5, 0)),
@@ -137,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn intervals_may_leave_their_ends_out() {
+    fn range_bounds_can_be_exclusive() {
         assert_eq!(start(b"-"), Ok(StreamId::MIN));
         assert_eq!(end(b"+"), Ok(StreamId::MAX));
         assert_eq!(start(b"5").ok(), id(5, 0));
@@ -153,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_id_may_leave_its_sequence_number_open() {
+    fn new_id_can_have_an_automatic_sequence_number() {
         assert_eq!(of_new_entry(b"5-*"), Ok(NewId::AutoSequence { ms: 5 }));
         assert_eq!(of_new_entry(b"5-2"), Ok(NewId::Exact(StreamId::new(5, 2))));
         assert_eq!(of_new_entry(b"5"), Ok(NewId::Exact(StreamId::new(5, 0))));

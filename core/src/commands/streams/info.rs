@@ -1,4 +1,4 @@
-//! XINFO STREAM, GROUPS, CONSUMERS.
+//! XINFO STREAM, GROUPS and CONSUMERS.
 
 use super::{no_group_of_key, read, reply};
 use crate::collections::Stream;
@@ -9,10 +9,10 @@ use crate::resp::Reply;
 use crate::resp::args::Args;
 use crate::text::number;
 
-/// How many entries FULL shows unless COUNT says otherwise.
+/// The number of entries that FULL returns without a COUNT option.
 const COUNT_DEFAULT: usize = 10;
 
-/// XINFO STREAM key [FULL [COUNT n]]
+/// Implements `XINFO STREAM key [FULL [COUNT n]]`.
 pub fn stream(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(2));
     let stream = read(&mut cx.keys, &key)?.ok_or(Error::NO_SUCH_KEY)?;
@@ -31,7 +31,7 @@ pub fn stream(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// XINFO GROUPS key
+/// Implements `XINFO GROUPS key`.
 pub fn groups(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(2));
     let stream = read(&mut cx.keys, &key)?.ok_or(Error::NO_SUCH_KEY)?;
@@ -50,7 +50,7 @@ pub fn groups(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// XINFO CONSUMERS key group
+/// Implements `XINFO CONSUMERS key group`.
 pub fn consumers(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(2));
     let now = cx.keys.now;
@@ -143,7 +143,8 @@ fn consumer(reply: &mut Reply, group: &Group, consumer: &Consumer, count: usize)
     }
 }
 
-/// Seven fields. Nodes lie in no radix tree here: there is one node of it said for each, and a root.
+/// Writes the seven length and ID fields of XINFO STREAM. Streams here use no radix tree, so it
+/// reports one tree node per stream node, plus a root.
 fn counters(reply: &mut Reply, log: &EntryLog) {
     reply.text("length");
     reply.int(log.len() as i64);
@@ -161,7 +162,7 @@ fn counters(reply: &mut Reply, log: &EntryLog) {
     reply::id(reply, log.first_id());
 }
 
-/// Three fields.
+/// Writes a group's `last-delivered-id`, `entries-read` and `lag` fields.
 fn progress(reply: &mut Reply, group: &Group, log: &EntryLog) {
     reply.text("last-delivered-id");
     reply::id(reply, group.last_delivered_id);

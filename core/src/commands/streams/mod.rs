@@ -1,9 +1,11 @@
 //! The stream commands.
 //!
-//! What a stream is and does is in `crate::collections::stream`; here are arguments, replies, events and effects.
+//! The data structure is in `crate::collections::stream`. This module handles arguments, replies,
+//! keyspace events and propagation.
 //!
-//! Source of replies, events and effects: redis.io, command reference; checked against redis-server 7.0.15 and, for what
-//! 7.2 changed (consumers are there from their first attempt on, `inactive`, `active-time`), Valkey 9.1.
+//! These follow the redis.io command reference, and were checked against redis-server 7.0.15. The
+//! changes in 7.2 were checked against Valkey 9.1: consumers are created on their first attempt,
+//! and XINFO has `inactive` and `active-time`.
 
 pub mod add;
 pub mod claim;
@@ -35,17 +37,17 @@ const NO_SUCH_KEY_FOR_GROUP: Error = Error::new(
      option to create an empty stream automatically.",
 );
 
-/// The stream at a key, looked up to be read.
+/// Looks up the stream at `key` for reading.
 fn read<'k>(keys: &'k mut Keys, key: &Key) -> Result<Option<&'k Stream>, Error> {
     Ok(keys.read_collection(key, Type::Stream)?.and_then(stream_of))
 }
 
-/// The stream at a key, looked up before it is changed.
+/// Looks up the stream at `key` in preparation for a write.
 fn look<'k>(keys: &'k mut Keys, key: &Key) -> Result<Option<&'k Stream>, Error> {
     Ok(keys.write_collection(key, Type::Stream)?.and_then(stream_of))
 }
 
-/// Lets `f` change the stream at a key, `None` where there is none.
+/// Calls `f` to modify the stream at `key`. Returns `None` if the key does not exist.
 fn edit<R>(
     keys: &mut Keys,
     key: &Key,
@@ -55,7 +57,7 @@ fn edit<R>(
     Ok(edited.map(|Edited { result, .. }| result))
 }
 
-/// Lets `f` change the stream of an entry that holds one.
+/// Calls `f` to modify the stream in `entry`. Panics if the entry holds another type.
 #[inline]
 fn with_stream<R>(entry: &mut OwnedEntry, f: impl FnOnce(&mut Stream) -> R) -> R {
     match entry.value_mut() {
@@ -71,8 +73,9 @@ fn stream_of(value: Value<'_>) -> Option<&Stream> {
     }
 }
 
-/// Says that so many things about a stream's groups changed. That spoils no watches, as in Redis. Unlike there it invalidates the
-/// key, since clients cache XPENDING and XINFO.
+/// Counts `changes` changes to a stream's consumer groups. As in Redis, these do not affect WATCH.
+/// Unlike Redis, this invalidates the key for client-side caching, because clients can cache
+/// XPENDING and XINFO replies.
 fn count_group_changes(keys: &mut Keys, key: &Key, changes: usize) {
     keys.shard.stats.dirty += changes as u64;
     if changes > 0 {
@@ -80,7 +83,7 @@ fn count_group_changes(keys: &mut Keys, key: &Key, changes: usize) {
     }
 }
 
-/// The same of one change that is an event.
+/// Counts one change to a stream's consumer groups, and emits the keyspace event `event`.
 fn group_changed(keys: &mut Keys, key: &Key, event: &'static str) {
     count_group_changes(keys, key, 1);
     keys.notify(key, Classes::STREAM, event);

@@ -1,4 +1,4 @@
-//! XACK, XPENDING.
+//! XACK and XPENDING, which acknowledge and list pending entries.
 
 use super::{count_group_changes, edit, ids, no_group, read, reply};
 use crate::collections::stream::{Group, Pending, StreamId};
@@ -9,7 +9,7 @@ use crate::resp::args::Args;
 use crate::text::number;
 use std::ops::RangeInclusive;
 
-/// XACK key group id [id …]
+/// Implements `XACK key group id [id …]`.
 pub fn xack(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let name = args.at(2);
@@ -34,17 +34,18 @@ pub fn xack(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// Which pending entries XPENDING is to list.
+/// The filters in the extended form of XPENDING.
 struct Filters<'a> {
     range: RangeInclusive<StreamId>,
     count: usize,
-    /// Milliseconds since the last delivery.
+    /// The minimum time since the last delivery, in milliseconds.
     min_idle: i64,
     consumer: Option<&'a [u8]>,
 }
 
 impl<'a> Filters<'a> {
-    /// Of `[IDLE ms] start end count [consumer]`, `None` where only the summary is wanted.
+    /// Parses `[IDLE ms] start end count [consumer]`. Returns `None` for the summary form, which
+    /// has no filters.
     fn parse(args: &Args<'a>) -> Result<Option<Filters<'a>>, Error> {
         match args.len() {
             3 => return Ok(None),
@@ -65,7 +66,7 @@ impl<'a> Filters<'a> {
     }
 }
 
-/// XPENDING key group [[IDLE ms] start end count [consumer]]
+/// Implements `XPENDING key group [[IDLE ms] start end count [consumer]]`.
 pub fn xpending(cx: &mut Cx, args: &Args) -> CommandResult {
     let filters = Filters::parse(args)?;
     let key = cx.keys.key(args.at(1));

@@ -1,4 +1,4 @@
-//! XLEN, XRANGE, XREVRANGE.
+//! XLEN, XRANGE and XREVRANGE.
 
 use super::{ids, read, reply};
 use crate::commands::context::Cx;
@@ -6,7 +6,7 @@ use crate::error::{CommandResult, Error};
 use crate::resp::args::Args;
 use crate::text::number;
 
-/// XLEN key
+/// Implements `XLEN key`.
 pub fn xlen(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let len = read(&mut cx.keys, &key)?.map_or(0, |stream| stream.len());
@@ -14,12 +14,12 @@ pub fn xlen(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// XRANGE key start end [COUNT n]
+/// Implements `XRANGE key start end [COUNT n]`.
 pub fn xrange(cx: &mut Cx, args: &Args) -> CommandResult {
     range(cx, args, false)
 }
 
-/// XREVRANGE key end start [COUNT n]
+/// Implements `XREVRANGE key end start [COUNT n]`.
 pub fn xrevrange(cx: &mut Cx, args: &Args) -> CommandResult {
     range(cx, args, true)
 }

@@ -1,6 +1,7 @@
-//! XREAD, XREADGROUP.
+//! XREAD and XREADGROUP.
 //!
-//! A command with BLOCK that finds nothing waits. XREADGROUP creates its consumer even then, and notes that it was seen.
+//! With BLOCK, a command that finds no entries blocks its client. Even then, XREADGROUP creates its
+//! consumer and updates the consumer's last-seen time.
 
 use super::effects::{self, Claim};
 use super::read_options::{self, Options, Wanted};
@@ -15,7 +16,7 @@ use crate::resp::Reply;
 use crate::resp::args::{Args, OwnedArgs};
 use crate::store::{Key, Type};
 
-/// XREAD [COUNT n] [BLOCK ms] STREAMS key … id …
+/// Implements `XREAD [COUNT n] [BLOCK ms] STREAMS key … id …`.
 pub fn xread(cx: &mut Cx, args: &Args) -> CommandResult {
     let options = Options::parse(args, false, cx.keys.now)?;
     let mut wanted = Vec::new();
@@ -45,10 +46,10 @@ pub fn xread(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// XREADGROUP GROUP group consumer [COUNT n] [BLOCK ms] [NOACK] STREAMS key … id …
+/// Implements `XREADGROUP GROUP group consumer [COUNT n] [BLOCK ms] [NOACK] STREAMS key … id …`.
 pub fn xreadgroup(cx: &mut Cx, args: &Args) -> CommandResult {
     let options = Options::parse(args, true, cx.keys.now)?;
-    let (group, consumer) = options.group.expect("its absence is an error");
+    let (group, consumer) = options.group.expect("the parser requires GROUP for XREADGROUP");
     let mut streams = Vec::new();
     let mut has_any = false;
     for (name, text) in options.streams() {
@@ -79,7 +80,8 @@ pub fn xreadgroup(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// No stream has anything: wait, or say so.
+/// Handles a read that found no entries: blocks if BLOCK was given, and otherwise replies with a
+/// null array.
 fn nothing(cx: &mut Cx, options: &Options) -> CommandResult {
     match options.block {
         Some(deadline) => cx.wait(deadline, TimeoutReply::NullArray),
@@ -88,7 +90,7 @@ fn nothing(cx: &mut Cx, options: &Options) -> CommandResult {
     Ok(())
 }
 
-/// RESP3 has a map of streams, RESP2 a list of pairs.
+/// Writes the reply header for `count` streams: a map in RESP3, or an array of pairs in RESP2.
 fn begin_streams(reply: &mut Reply, count: usize) {
     if reply.is_resp3() { reply.map(count) } else { reply.array(count) }
 }
@@ -101,7 +103,8 @@ fn begin_stream(reply: &mut Reply, key: &Key) {
 }
 
 fn has_after(log: &EntryLog, id: StreamId) -> bool {
-    // The last id bounds the last live one; mostly they are the same.
+    // Cheap check first: `last_id` is an upper bound for the last undeleted entry, and usually
+    // equals it.
     log.last_id > id
         && id.next().is_some_and(|start| log.range(start..=StreamId::MAX).next().is_some())
 }
@@ -120,7 +123,7 @@ fn no_group(key: &[u8], group: &[u8]) -> Error {
     ))
 }
 
-/// Who reads, and how.
+/// The group, consumer and options of an XREADGROUP call.
 struct Reader<'a> {
     group: &'a [u8],
     consumer: &'a [u8],
@@ -128,20 +131,21 @@ struct Reader<'a> {
     no_ack: bool,
 }
 
-/// What reading a stream changed.
+/// The changes that XREADGROUP made to one stream.
 #[derive(Default)]
 struct Changes {
-    /// Something was replied.
+    /// Whether the stream was included in the reply.
     served: bool,
-    /// The consumer was new.
+    /// Whether the consumer was created.
     created: bool,
-    /// Entries were delivered, up to this id; and how many entries of the whole history that makes.
+    /// The group's new last delivered ID and total read count, if new entries were delivered.
     progress: Option<(StreamId, Option<u64>)>,
     claims: Vec<Claim>,
 }
 
 impl Reader<'_> {
-    /// Serves the consumer what is wanted of a stream, and notes that it asked. `false`: there was nothing.
+    /// Writes the requested entries of one stream to the reply, and updates the consumer's
+    /// last-seen time. Returns `false` if there was nothing to write.
     fn read(&self, cx: &mut Cx, key: &Key, wanted: Wanted) -> Result<bool, Error> {
         let (now, has_effects) = (cx.keys.now, cx.keys.shard.effects.enabled);
         let reply = &mut cx.reply;
@@ -153,11 +157,12 @@ impl Reader<'_> {
                 Some(consumer) => consumer,
                 None => {
                     changes.created = true;
-                    group.create_consumer(self.consumer, now).expect("it is not there yet")
+                    group.create_consumer(self.consumer, now).expect("the consumer does not exist yet")
                 }
             };
             group.consumer_seen(consumer, now);
-            // One that is named twice has nothing new the second time.
+            // Check again, because a stream that is listed twice may have no new entries the second
+            // time.
             changes.served = is_served(log, &group, wanted);
             if !changes.served {
                 return changes;
@@ -178,7 +183,8 @@ impl Reader<'_> {
         Ok(changes.served)
     }
 
-    /// Delivers what the group has not seen.
+    /// Delivers the entries after the group's last delivered ID. Unless NOACK is set, they become
+    /// pending.
     fn deliver(
         &self,
         reply: &mut Reply,
@@ -208,8 +214,8 @@ impl Reader<'_> {
         reply.finish_array(deferred, written);
     }
 
-    /// Returns what is pending with the consumer. As in Redis, that counts as a delivery here, but replicas do not hear
-    /// of it.
+    /// Writes the consumer's pending entries with IDs greater than `after`. As in Redis, this
+    /// counts as a delivery locally but is not propagated.
     fn history(
         &self,
         reply: &mut Reply,
@@ -244,7 +250,7 @@ impl Reader<'_> {
     fn publish(&self, keys: &mut Keys, key: &Key, changes: &Changes) {
         if changes.created {
             group_changed(keys, key, "xgroup-createconsumer");
-            // A claim creates the consumer too.
+            // Otherwise, a propagated XCLAIM creates the consumer on replicas.
             if changes.progress.is_none() || self.no_ack {
                 effects::consumer_created(keys, key, self.group, self.consumer);
             }
@@ -254,14 +260,15 @@ impl Reader<'_> {
             effects::claims(keys, key, self.group, &changes.claims);
             effects::progress(keys, key, self.group, last_delivered_id, entries_read);
         } else if changes.served {
-            // Pending entries that are read again have another time and count.
+            // Rereading pending entries changes their delivery time and count.
             keys.invalidate(key);
         }
     }
 }
 
-/// Whether a waiting XREAD or XREADGROUP would get something out of `key`, if only an error. One that reads a group
-/// gets an error when key or group are gone; one that does not goes on waiting for a stream.
+/// Returns whether a blocked XREAD or XREADGROUP can now reply for `key`, with entries or with an
+/// error. XREADGROUP fails if the key or group was deleted. XREAD keeps waiting for the stream to
+/// exist.
 pub fn is_ready(command: &Command, keys: &mut Keys, key: &Key) -> bool {
     let is_group = command.spec.waits_for == WaitsFor::EntriesForGroup;
     let Ok(options) = Options::parse(&command.args, is_group, keys.now) else { return true };
@@ -289,8 +296,8 @@ pub fn is_ready(command: &Command, keys: &mut Keys, key: &Key) -> bool {
     }
 }
 
-/// An XREAD with the ids put in that `$` stands for now: what was there when a client began to wait is not what it
-/// waits for.
+/// Returns the XREAD arguments with each `$` replaced by the stream's current last ID. A blocked
+/// client then waits for the entries added after it blocked.
 pub fn resolve_last_ids(keys: &mut Keys, args: &Args) -> OwnedArgs {
     let Ok(options) = Options::parse(args, false, keys.now) else {
         return OwnedArgs::from(*args);

@@ -1,4 +1,4 @@
-//! The arguments of XREAD and XREADGROUP.
+//! Parses the arguments of XREAD and XREADGROUP.
 
 use super::ids;
 use crate::collections::stream::{EntryLog, StreamId};
@@ -18,11 +18,12 @@ const NEW_IN_XREAD: Error = Error::new(
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Options<'a> {
-    /// Entries of each stream; 0: all.
+    /// The maximum number of entries per stream, or 0 for no limit.
     pub count: usize,
-    /// Whether to wait, and until when, in milliseconds since the Unix epoch.
+    /// `None` without BLOCK. Otherwise the deadline in Unix milliseconds, or `Some(None)` to block
+    /// indefinitely.
     pub block: Option<Option<i64>>,
-    /// The group and its consumer; there for XREADGROUP.
+    /// The group and consumer names. Always present for XREADGROUP.
     pub group: Option<(&'a [u8], &'a [u8])>,
     pub no_ack: bool,
     streams: Args<'a>,
@@ -71,7 +72,7 @@ impl<'a> Options<'a> {
         Ok(Options { count, block, group, no_ack, streams })
     }
 
-    /// Each key with the text of its id.
+    /// Returns each stream key with its unparsed ID argument.
     pub fn streams(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
         let streams = self.streams;
         let half = streams.len() / 2;
@@ -79,28 +80,29 @@ impl<'a> Options<'a> {
     }
 }
 
-/// Which entries of a stream are wanted.
+/// The entries that XREADGROUP requests from a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wanted {
-    /// Those after an id; for a group, those that are pending with the consumer.
+    /// The consumer's pending entries after this ID.
     After(StreamId),
-    /// Those that the group has not seen.
+    /// The entries not yet delivered to the group (`>`).
     New,
 }
 
-/// What XREAD wants of a stream, `None` where there is none.
+/// Resolves an ID argument of XREAD to the ID after which entries are returned. `log` is `None` if
+/// the stream does not exist.
 pub(super) fn of_xread(text: &[u8], log: Option<&EntryLog>) -> Result<StreamId, Error> {
     let last = log.map_or(StreamId::MIN, |log| log.last_id);
     match text {
         b"$" => Ok(last),
-        // What comes after is the last entry.
+        // `+` requests the last entry, so start just before it.
         b"+" => Ok(last.previous().unwrap_or(StreamId::MIN)),
         b">" => Err(NEW_IN_XREAD),
         _ => ids::strict(text),
     }
 }
 
-/// What XREADGROUP wants of a stream.
+/// Parses an ID argument of XREADGROUP.
 pub(super) fn of_xreadgroup(text: &[u8]) -> Result<Wanted, Error> {
     match text {
         b">" => Ok(Wanted::New),

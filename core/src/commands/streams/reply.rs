@@ -1,4 +1,4 @@
-//! Ids and entries in replies.
+//! Writes stream IDs and entries to replies.
 
 use crate::collections::stream::{Entry, StreamId};
 use crate::resp::Reply;
@@ -7,7 +7,7 @@ pub(super) fn id(reply: &mut Reply, id: StreamId) {
     id.with_text(|text| reply.bulk(text));
 }
 
-/// The id, and a list of fields and values.
+/// Writes an entry as its ID and a flat array of fields and values.
 pub(super) fn entry(reply: &mut Reply, entry: &Entry) {
     reply.array(2);
     id(reply, entry.id);
@@ -18,7 +18,7 @@ pub(super) fn entry(reply: &mut Reply, entry: &Entry) {
     }
 }
 
-/// As many of the entries as `count` says; 0: all.
+/// Writes an array of up to `count` entries, or of all entries if `count` is 0.
 pub(super) fn entries<'e>(
     reply: &mut Reply,
     entries: impl Iterator<Item = Entry<'e>>,
@@ -33,7 +33,7 @@ pub(super) fn entries<'e>(
     reply.finish_array(deferred, written);
 }
 
-/// A count as a number of elements to take: 0 stands for all.
+/// Converts a COUNT argument, where 0 means no limit, to a maximum number of elements.
 pub(super) fn limit(count: usize) -> usize {
     if count == 0 { usize::MAX } else { count }
 }

@@ -1,4 +1,4 @@
-//! XSETID.
+//! XSETID: sets a stream's last ID and counters.
 
 use super::{edit, ids, look};
 use crate::collections::stream::StreamId;
@@ -19,7 +19,7 @@ const BELOW_LENGTH: Error = Error::new(
     "ERR The entries_added specified in XSETID is smaller than the target stream length",
 );
 
-/// XSETID key last-id [ENTRIESADDED n] [MAXDELETEDID id]
+/// Implements `XSETID key last-id [ENTRIESADDED n] [MAXDELETEDID id]`.
 pub fn xsetid(cx: &mut Cx, args: &Args) -> CommandResult {
     let last_id = ids::strict(args.at(2))?;
     let (mut entries_added, mut max_deleted_id) = (None, StreamId::MIN);
@@ -40,7 +40,8 @@ pub fn xsetid(cx: &mut Cx, args: &Args) -> CommandResult {
         at += 2;
     }
     let key = cx.keys.key(args.at(1));
-    // redis-server 7.0 does not know this rule, and may be the primary.
+    // Skip this check for commands from the primary, which may be a redis-server 7.0 that does not
+    // enforce it.
     let knows_rule = !cx.keys.caller.is_primary;
     let log = &look(&mut cx.keys, &key)?.ok_or(Error::NO_SUCH_KEY)?.log;
     if knows_rule && last_id < log.max_deleted_id {

@@ -1,4 +1,5 @@
-//! Replies, errors, effects and events; those of redis-server 7.0.15 where the versions agree, of 7.2 elsewhere.
+//! Tests of the stream commands' replies, errors, propagation and events. The expected results are
+//! from redis-server 7.0.15, or from 7.2 where the versions differ.
 
 use super::read;
 use crate::command_table::Command;
@@ -20,7 +21,7 @@ fn keys(test: &mut TestShard) -> Keys<'_> {
 }
 
 #[test]
-fn entries_get_ids_that_grow() {
+fn entries_get_increasing_ids() {
     TestShard::default().check(&[
         ("XADD s 5-* a 1", "\"5-0\""),
         ("XADD s 5-* a 1 b 2", "\"5-1\""),
@@ -40,7 +41,7 @@ fn entries_get_ids_that_grow() {
 }
 
 #[test]
-fn what_xadd_cannot_take_changes_nothing() {
+fn rejected_xadd_changes_nothing() {
     let mut test = with_entries(1);
     test.run("SET string 1");
     let before = test.contents();
@@ -86,7 +87,7 @@ fn what_xadd_cannot_take_changes_nothing() {
 }
 
 #[test]
-fn effects_of_entries_carry_what_was_decided() {
+fn generated_ids_and_exact_trims_are_propagated() {
     let mut test = with_entries(3);
     test.check_effects("XADD s 5-1 a 1", &["XADD s 5-1 a 1"]);
     test.check_effects("XADD s nomkstream * a 1", &["XADD s nomkstream 1700000000000-0 a 1"]);
@@ -108,14 +109,14 @@ fn effects_of_entries_carry_what_was_decided() {
 }
 
 #[test]
-fn a_primary_may_name_a_limit_for_an_exact_trimming() {
+fn limit_with_exact_trim_is_accepted_from_the_primary() {
     let mut test = with_entries(5);
     test.caller.is_primary = true;
     test.check(&[("XADD s MAXLEN = 2 LIMIT 1 9-0 a 1", "\"9-0\""), ("XLEN s", "2")]);
 }
 
 #[test]
-fn reading_past_the_end_is_nothing() {
+fn reading_past_the_end_returns_null() {
     let mut test = with_entries(3);
     test.run("SET string 1");
     test.check(&[
@@ -133,7 +134,7 @@ fn reading_past_the_end_is_nothing() {
 }
 
 #[test]
-fn a_group_delivers_each_entry_once_until_it_is_asked_for_again() {
+fn group_delivers_each_entry_once_unless_history_is_read() {
     let mut test = with_entries(3);
     test.check(&[
         ("XGROUP CREATE s g 0", "OK"),
@@ -164,7 +165,7 @@ fn a_group_delivers_each_entry_once_until_it_is_asked_for_again() {
 }
 
 #[test]
-fn a_claim_moves_what_has_been_pending_for_long() {
+fn claim_transfers_idle_pending_entries() {
     let mut test = with_entries(2);
     test.run("XGROUP CREATE s g 0");
     test.run("XREADGROUP GROUP g a STREAMS s >");
@@ -192,7 +193,7 @@ fn a_claim_moves_what_has_been_pending_for_long() {
 }
 
 #[test]
-fn effects_of_groups_tell_replicas_all_that_is_pending() {
+fn group_changes_propagate_the_full_pending_state() {
     let mut test = with_entries(3);
     let claim = |rest: &str| format!("XCLAIM s g {rest}");
     test.check_effects("XGROUP CREATE s g 0", &["XGROUP CREATE s g 0"]);
@@ -230,7 +231,7 @@ fn effects_of_groups_tell_replicas_all_that_is_pending() {
 }
 
 #[test]
-fn events_are_those_of_redis() {
+fn events_match_redis() {
     let mut test = TestShard::with_events("Kt");
     test.check_events("XADD s 1-0 a 1", &["xadd s"]);
     test.check_events("XADD s MAXLEN 1 2-0 a 1", &["xadd s", "xtrim s"]);
@@ -245,7 +246,7 @@ fn events_are_those_of_redis() {
 }
 
 #[test]
-fn xgroup_says_what_is_wrong() {
+fn xgroup_errors_match_redis() {
     let no_key = "-ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the \
                   MKSTREAM option to create an empty stream automatically.";
     let syntax = |name| {
@@ -273,7 +274,7 @@ fn xgroup_says_what_is_wrong() {
 }
 
 #[test]
-fn xsetid_never_goes_below_what_was_there() {
+fn xsetid_rejects_values_below_the_current_state() {
     with_entries(2).check(&[
         ("XSETID s 1-0", "-ERR The ID specified in XSETID is smaller than the target stream top item"),
         ("XSETID s 9 MAXDELETEDID 10", "-ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id"),
@@ -294,7 +295,7 @@ fn xsetid_never_goes_below_what_was_there() {
 }
 
 #[test]
-fn full_information_shows_groups_and_consumers() {
+fn xinfo_full_shows_groups_and_consumers() {
     let mut test = with_entries(1);
     test.run("XGROUP CREATE s g 0");
     test.run("XREADGROUP GROUP g a STREAMS s >");
@@ -311,7 +312,7 @@ fn full_information_shows_groups_and_consumers() {
 }
 
 #[test]
-fn a_waiting_reader_is_ready_when_there_is_something_for_it() {
+fn blocked_reader_is_ready_on_new_entries_or_an_error() {
     let mut test = with_entries(2);
     test.run("XGROUP CREATE s g 0");
     test.run("SET string 1");
@@ -338,7 +339,7 @@ fn a_waiting_reader_is_ready_when_there_is_something_for_it() {
 }
 
 #[test]
-fn the_last_ids_are_those_of_when_the_wait_begins() {
+fn last_ids_are_resolved_when_the_client_blocks() {
     let mut test = with_entries(2);
     let args =
         OwnedArgs::new(words("XREAD BLOCK 0 STREAMS s absent s $ $ 5").iter().map(Vec::as_slice));
@@ -348,7 +349,7 @@ fn the_last_ids_are_those_of_when_the_wait_begins() {
 }
 
 #[test]
-fn a_reader_that_finds_nothing_becomes_a_consumer() {
+fn empty_read_still_creates_the_consumer() {
     let mut test = with_entries(1);
     test.run("XGROUP CREATE s g $");
     test.check_effects(

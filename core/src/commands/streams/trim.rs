@@ -1,4 +1,4 @@
-//! XTRIM.
+//! XTRIM: removes the oldest entries of a stream.
 
 use super::trim_options::Options;
 use super::{edit, look};
@@ -7,7 +7,7 @@ use crate::error::CommandResult;
 use crate::keyspace::notify::Classes;
 use crate::resp::args::Args;
 
-/// XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT n]
+/// Implements `XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT n]`.
 pub fn xtrim(cx: &mut Cx, args: &Args) -> CommandResult {
     let options = Options::of_xtrim(args)?;
     let node_entries = cx.keys.shard.settings.limits.stream_node_max_entries;

@@ -17,27 +17,27 @@ const LIMIT_EXACT: Error =
 const NO_STRATEGY: Error =
     Error::new("ERR syntax error, XTRIM must be called with a trimming strategy");
 
-/// How many nodes an approximate trimming goes through unless LIMIT says otherwise, and entries where nodes are not
-/// limited.
+/// Without LIMIT, approximate trimming removes at most this many nodes' worth of entries, or
+/// `LIMIT_DEFAULT` entries if nodes have no entry limit.
 const NODES_DEFAULT: u64 = 100;
 const LIMIT_DEFAULT: u64 = 10_000;
 const LIMIT_MAX: u64 = 1_000_000;
 
-/// What a command line says.
+/// The parsed options of XADD or XTRIM.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Options {
     keep: Option<Keep>,
     approximate: bool,
     limit: Option<u64>,
-    /// Where the threshold of MAXLEN or MINID stands.
+    /// The argument position of the MAXLEN or MINID threshold.
     threshold_at: usize,
     pub no_create: bool,
-    /// Where the id of XADD stands; behind the last argument if there is none.
+    /// The argument position of XADD's ID, or one past the last argument if the ID is missing.
     pub id_at: usize,
 }
 
 impl Options {
-    /// Of XADD, up to the id.
+    /// Parses the options of XADD, and the entry ID that follows them.
     #[inline]
     pub fn of_xadd(args: &Args, now_ms: i64) -> Result<(Options, NewId), Error> {
         let mut options = Options::default();
@@ -75,7 +75,8 @@ impl Options {
         Ok(options)
     }
 
-    /// Takes one option. Where the next argument is; `None`: it is none of these.
+    /// Parses the MAXLEN, MINID or LIMIT option at `at`. Returns the position after it, or `None`
+    /// if the argument is not one of these options.
     fn option(&mut self, args: &Args, at: usize) -> Result<Option<usize>, Error> {
         let follow = args.len() - 1 - at;
         if follow == 0 {
@@ -113,7 +114,8 @@ impl Options {
         }
     }
 
-    /// The trimming that is asked for, `None` for none. What a primary sends is exact already.
+    /// Returns the requested trim, or `None` if there is none. LIMIT is ignored for commands from
+    /// the primary, whose trims are already exact.
     pub fn trim(&self, is_primary: bool, node_entries: usize) -> Result<Option<Trim>, Error> {
         let limit = match self.limit {
             _ if is_primary => 0,
@@ -128,7 +130,8 @@ impl Options {
         Ok(self.keep.map(|keep| Trim { keep, approximate: self.approximate, limit }))
     }
 
-    /// Puts into a command that is to have the same outcome elsewhere what its trimming came to.
+    /// After an approximate trim, returns the equivalent exact threshold, so that the propagated
+    /// command is deterministic. Returns `None` if the trim was not approximate.
     pub fn settle(&self, log: &EntryLog) -> Option<Settled> {
         if !self.approximate {
             return None;
@@ -142,7 +145,7 @@ impl Options {
     }
 }
 
-/// An approximate trimming as the exact one that does the same.
+/// The exact threshold that reproduces an approximate trim.
 #[derive(Debug)]
 pub(super) struct Settled {
     threshold_at: usize,
@@ -150,7 +153,8 @@ pub(super) struct Settled {
 }
 
 impl Settled {
-    /// What stands at an argument's place instead.
+    /// Returns the replacement for argument `at` in the propagated command, or `None` if that
+    /// argument is unchanged.
     pub fn part(&self, at: usize) -> Option<&[u8]> {
         if at == self.threshold_at {
             Some(self.threshold.as_bytes())

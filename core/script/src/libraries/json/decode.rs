@@ -48,12 +48,12 @@ enum Token<'t> {
     Colon,
     Comma,
     End,
-    /// None. What is wrong.
+    /// An invalid token, with a description of the problem.
     Wrong(&'static str),
 }
 
 impl Token<'_> {
-    /// In messages.
+    /// Returns the token's name for error messages.
     fn name(self) -> &'static str {
         match self {
             Token::Text(_) => "T_STRING",
@@ -72,26 +72,28 @@ impl Token<'_> {
     }
 }
 
-/// A table that is being filled. It lies on the stack, an object with the next key above it.
+/// A table that is still being filled. It is on the Lua stack. For an object, the next key is above
+/// it.
 enum Open {
     List { length: usize },
     Object,
 }
 
 struct Decoder<'j> {
-    /// Ends where it has a zero.
+    /// The input. A NUL byte ends it.
     json: &'j [u8],
     at: usize,
-    /// Where the last token is, or what is wrong with it.
+    /// Offset of the last token, or of the error within it.
     token_at: usize,
-    /// Room for strings that are not there as they are meant.
+    /// Scratch buffer for strings that contain escape sequences.
     unescaped: Vec<u8>,
-    /// Only numbers that JSON has are read.
+    /// Accept only numbers that are valid JSON.
     is_strict: bool,
 }
 
 impl Decoder<'_> {
-    /// Lists and objects within others wait in a list of our own: how deep they are is the script's choice.
+    /// Parses one JSON value and pushes it. Uses an explicit stack instead of recursion, because
+    /// the script controls the nesting depth.
     fn push_value(&mut self, stack: &mut Stack, depth_max: usize) -> Result<(), Raise> {
         let mut open: Vec<Open> = Vec::new();
         let mut steps = 0;
@@ -138,7 +140,8 @@ impl Decoder<'_> {
         }
     }
 
-    /// Moves the value on top to where it belongs. Returns whether that is complete now; if not, a value is next.
+    /// Pops the top value into the open table. Returns `true` if that closes the table, and `false`
+    /// if another value follows.
     fn put(&mut self, stack: &mut Stack, open: &mut Open) -> Result<bool, Raise> {
         let expected = match open {
             Open::List { length } => {
@@ -196,7 +199,7 @@ impl Decoder<'_> {
         }
     }
 
-    /// Goes on behind `byte` if it is next.
+    /// Skips whitespace, then consumes `byte` if it is next. Returns whether it was consumed.
     fn skip(&mut self, byte: u8) -> bool {
         self.skip_blank();
         let is_next = self.byte(self.at) == byte;
@@ -264,7 +267,7 @@ impl Decoder<'_> {
         }
     }
 
-    /// Takes what a backslash begins.
+    /// Consumes one escape sequence and appends the decoded bytes to `unescaped`.
     fn unescape(&mut self) -> Result<(), &'static str> {
         let byte = match self.byte(self.at + 1) {
             byte @ (b'"' | b'\\' | b'/') => byte,
@@ -286,7 +289,8 @@ impl Decoder<'_> {
         Ok(())
     }
 
-    /// That of `\uXXXX`, or of two of them that are a pair, and the length of that.
+    /// Decodes a `\uXXXX` escape or a surrogate pair. Returns its length in the input and the
+    /// character.
     fn code_point(&self) -> Option<(usize, char)> {
         let first = self.code_unit(self.at)?;
         if let Some(character) = char::from_u32(first) {
@@ -314,7 +318,8 @@ fn read_number(text: &[u8]) -> (usize, Token<'static>) {
 mod tests {
     use super::super::tests::check;
 
-    /// `json` must have no `]=]`.
+    /// Decodes `json` into the Lua variable `v` and checks `expression`. `json` must not contain
+    /// `]=]`.
     fn decodes(json: &str, expression: &str, result: &str) {
         check(&format!("local v = cjson.decode([=[{json}]=]) return {expression}"), Ok(result));
     }
@@ -324,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_read() {
+    fn valid_json_is_decoded() {
         decodes(
             " [1, [], {\"a\" : [true, null]}]\r\n\t",
             "v[1] .. #v[2] .. tostring(v[3].a[1])",
@@ -340,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_json_is_refused_with_its_place() {
+    fn invalid_json_is_rejected_with_its_position() {
         fails("", "Expected value but found T_END at character 1");
         fails("[1,]", "Expected value but found T_ARR_END at character 4");
         fails("[1 2]", "Expected comma or array end but found T_NUMBER at character 4");
@@ -361,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_json_does_not_have_are_read_unless_forbidden() {
+    fn non_standard_numbers_are_accepted_unless_disabled() {
         decodes("[+1, 0x10, 007, -Infinity]", "table.concat(v, ' ')", "1 16 7 -inf");
         let strict = |json: &str, error| {
             check(
@@ -375,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn depth_ends_where_it_is_set_or_the_stack_does() {
+    fn nesting_is_limited_by_the_setting_and_the_lua_stack() {
         let what = "Found too many nested data structures";
         check("cjson.decode(('['):rep(9000))", Err(&format!("{what} (1001) at character 1001")));
         let deep = |start, error: &str| {

@@ -37,15 +37,16 @@ struct Encoder {
     invalid_numbers: i32,
 }
 
-/// A table that is being written. It lies on the stack, an object with the last key above it.
+/// A table that is still being encoded. It is on the Lua stack. For an object, the last key is
+/// above it.
 enum Open {
     List { written: usize, length: usize },
     Object { is_begun: bool },
 }
 
 impl Encoder {
-    /// Writes the value on top and pops it. Tables within tables wait in a list of our own: how deep they are is the script's
-    /// choice.
+    /// Encodes and pops the top value. Uses an explicit stack instead of recursion, because the
+    /// script controls the nesting depth.
     fn write(&mut self, stack: &mut Stack) -> Result<(), Raise> {
         let mut open = Vec::new();
         loop {
@@ -81,7 +82,8 @@ impl Encoder {
         Ok(Open::Object { is_begun: false })
     }
 
-    /// Pushes what is to be written next of the table on top; `false`: it is complete.
+    /// Pushes the next value to encode from the open table. If none is left, writes the closing
+    /// bracket and returns `false`.
     fn push_next(&mut self, stack: &mut Stack, open: &mut Open) -> Result<bool, Raise> {
         self.steps += 1;
         stack.spend(self.steps, self.json.len())?;
@@ -111,8 +113,9 @@ impl Encoder {
         Ok(true)
     }
 
-    /// How long the list in the table on top is; `None`: it is an object. So is the empty table, and one with an index of more
-    /// than 31 bits, of which the original may lose elements.
+    /// Returns the array length of the table on top of the stack, or `None` if it must be encoded
+    /// as an object. An empty table is an object. So is a table with an index wider than 31 bits,
+    /// for which lua-cjson may lose elements.
     fn list_length(&mut self, stack: &mut Stack) -> Result<Option<usize>, Raise> {
         let (mut count, mut last) = (0_u64, 0.0_f64);
         stack.push_nil();
@@ -141,7 +144,7 @@ impl Encoder {
         Ok((last > 0 && !is_sparse).then_some(last as usize))
     }
 
-    /// Writes the key below the top.
+    /// Writes the object key, which is just below the top of the stack.
     fn write_key(&mut self, stack: &Stack) -> Result<(), Raise> {
         match stack.kind(-2) {
             Kind::String => self.write_string(stack, -2)?,
@@ -156,7 +159,7 @@ impl Encoder {
         Ok(())
     }
 
-    /// Writes the value on top, which is no table.
+    /// Writes the top value, which must not be a table.
     fn write_plain(&mut self, stack: &Stack) -> Result<(), Raise> {
         match stack.kind(-1) {
             Kind::String => return self.write_string(stack, -1),
@@ -177,8 +180,8 @@ impl Encoder {
             && number as i64 as f64 == number
             && (number != 0.0 || number.is_sign_positive())
         {
-            // What `general` would write, faster.
-            write!(self.json, "{}", number as i64).expect("a vector takes all");
+            // Fast path for integers. The output is the same as from `general`.
+            write!(self.json, "{}", number as i64).expect("writing to a Vec cannot fail");
             return Ok(());
         }
         let text = match self.invalid_numbers {
@@ -195,7 +198,7 @@ impl Encoder {
     fn write_string(&mut self, stack: &Stack, at: i32) -> Result<(), Raise> {
         let mut rest = stack.bytes(at).unwrap_or_default();
         if rest.len() > 1000 {
-            // Memory for shorter ones is asked for now and then.
+            // For shorter strings, the periodic check of the memory limit is enough.
             stack.afford(self.json.len() + rest.len())?;
         }
         self.json.push(b'"');
@@ -210,7 +213,7 @@ impl Encoder {
                 b'\n' => self.json.extend_from_slice(b"\\n"),
                 0x0C => self.json.extend_from_slice(b"\\f"),
                 b'\r' => self.json.extend_from_slice(b"\\r"),
-                byte => write!(self.json, "\\u{byte:04x}").expect("a vector takes all"),
+                byte => write!(self.json, "\\u{byte:04x}").expect("writing to a Vec cannot fail"),
             }
             rest = &rest[length + 1..];
         }
@@ -251,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_values_are_written() {
+    fn scalars_are_encoded() {
         encodes("nil", "null");
         encodes("cjson.null", "null");
         encodes("true", "true");
@@ -266,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_are_lists_or_objects() {
+    fn tables_encode_as_arrays_or_objects() {
         encodes("{}", "{}");
         encodes("{1, {2, {}}, 'x'}", r#"[1,[2,{}],"x"]"#);
         encodes("{[3] = 1}", "[null,null,1]");
@@ -277,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn sparse_lists_are_refused_or_objects() {
+    fn sparse_arrays_are_rejected_or_encoded_as_objects() {
         encodes("{[10] = 1}", "[null,null,null,null,null,null,null,null,null,1]");
         fails("cjson.encode({[11] = 1})", "Cannot serialise table: excessively sparse array");
         check("cjson.encode_sparse_array(true) return cjson.encode({[11] = 1})", Ok(r#"{"11":1}"#));
@@ -289,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_are_not_finite_are_as_set() {
+    fn non_finite_numbers_follow_the_setting() {
         fails("cjson.encode({1 / 0})", "Cannot serialise number: must not be NaN or Inf");
         let set = |how, json| {
             let source = format!(
@@ -302,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn what_json_has_no_form_for_is_refused() {
+    fn unsupported_types_are_rejected() {
         fails("cjson.encode({type})", "Cannot serialise function: type not supported");
         fails(
             "cjson.encode({[true] = 1})",
@@ -312,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn depth_ends_where_it_is_set_or_the_stack_does() {
+    fn nesting_is_limited_by_the_setting_and_the_lua_stack() {
         fails(
             "local t = {} t[1] = t cjson.encode(t)",
             "Cannot serialise, excessive nesting (1001)",
@@ -329,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn what_memory_has_no_room_for_ends_early() {
+    fn output_over_the_memory_limit_fails_early() {
         let long = "local s = ('x'):rep(1100000) for _ = 1, 6 do s = s .. s end";
         fails(&format!("{long} cjson.encode({{s, s, s}})"), "not enough memory");
     }

@@ -1,6 +1,7 @@
-//! `cjson`: Lua values to JSON and back.
+//! The `cjson` library: converts between Lua values and JSON.
 //!
-//! Behaviour as that of lua-cjson 2.1.0 in Redis 7.0, except that settings last no longer than the script that made them.
+//! Matches the behaviour of lua-cjson 2.1.0 in Redis 7.0, except that settings are reset after each
+//! script.
 
 mod decode;
 mod encode;
@@ -9,7 +10,7 @@ mod settings;
 
 use crate::lua::{Callable, Results, Stack};
 
-/// The captured value in which the functions find their settings.
+/// Stack index of the upvalue that holds a function's settings table.
 const SETTINGS: i32 = crate::lua::captured(1);
 
 pub fn push(stack: &mut Stack) {
@@ -17,14 +18,15 @@ pub fn push(stack: &mut Stack) {
     push_with_settings(stack);
 }
 
-/// The same functions with settings of their own.
+/// Implements `cjson.new`: returns a copy of the library with separate settings.
 fn new(stack: &mut Stack) -> Results {
     stack.push_table(0, 0);
     push_with_settings(stack);
     Ok(1)
 }
 
-/// Takes the table of the settings, or nil for those that all scripts share.
+/// Replaces the top value with a `cjson` table. The top value is the settings table to use, or nil
+/// for the global `cjson` settings.
 fn push_with_settings(stack: &mut Stack) {
     fn set<F: Callable>(stack: &mut Stack, name: &str, function: F) {
         stack.push_bytes(name.as_bytes());
@@ -54,7 +56,8 @@ fn push_with_settings(stack: &mut Stack) {
 
 #[cfg(test)]
 mod tests {
-    /// `result`: with the place before an error.
+    /// Runs `source` and compares the result. Give an expected error without its source location
+    /// prefix.
     pub fn check(source: &str, result: Result<&str, &str>) {
         let found = crate::testing::run("cjson", super::push, source);
         let found = found.map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
@@ -66,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_library_has_settings_of_its_own() {
+    fn cjson_new_has_separate_settings() {
         check(
             "cjson.encode_number_precision(3) local own = cjson.new() own.encode_max_depth(7) \
              return own.encode(0.12345) .. cjson.encode(0.12345) .. own.encode_max_depth() .. cjson.encode_max_depth()",

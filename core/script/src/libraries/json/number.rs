@@ -1,6 +1,8 @@
-//! Numbers as C's `strtod` reads them, which is more than JSON has: hexadecimal ones, infinity and what is no number.
+//! Parses numbers like C's `strtod`, which accepts more than JSON does: hexadecimal, infinity and
+//! NaN.
 
-/// Whether `text` begins as a number that JSON does not have.
+/// Returns whether `text` starts like a number that is not valid JSON: a leading `+` or zero,
+/// hexadecimal, `inf` or `nan`.
 pub fn is_foreign(text: &[u8]) -> bool {
     let unsigned = text.strip_prefix(b"-").unwrap_or(text);
     match unsigned {
@@ -10,7 +12,7 @@ pub fn is_foreign(text: &[u8]) -> bool {
     }
 }
 
-/// The number that `text` begins with, and its length.
+/// Parses the number at the start of `text`. Returns its length in bytes and its value.
 pub fn read(text: &[u8]) -> Option<(usize, f64)> {
     let sign_length = usize::from(matches!(text.first(), Some(b'+' | b'-')));
     let (sign, text) = text.split_at(sign_length);
@@ -27,12 +29,12 @@ pub fn read(text: &[u8]) -> Option<(usize, f64)> {
     Some((sign_length + length, if sign == b"-" { -number } else { number }))
 }
 
-/// `word` is in lower case, `text` in any.
+/// Returns whether `text` starts with `word`, ignoring ASCII case.
 fn starts_with(text: &[u8], word: &[u8]) -> bool {
     text.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word))
 }
 
-/// The length of what may follow `nan`: something in parentheses.
+/// Returns the length of the optional parenthesized suffix after `nan`, or 0 if there is none.
 fn note_length(text: &[u8]) -> usize {
     let Some(note) = text.strip_prefix(b"(") else { return 0 };
     let length =
@@ -56,7 +58,8 @@ fn read_decimal(text: &[u8]) -> Option<(usize, f64)> {
     Some((length, number))
 }
 
-/// The length of `e+10` and the like, zero if there is no such thing. `letter` is in lower case.
+/// Returns the length of an exponent such as `e+10` at the start of `text`, or 0 if there is none.
+/// `letter` is the exponent marker in lower case.
 fn exponent_length(text: &[u8], letter: u8) -> usize {
     if !starts_with(text, &[letter]) {
         return 0;
@@ -68,7 +71,8 @@ fn exponent_length(text: &[u8], letter: u8) -> usize {
     }
 }
 
-/// What follows `0x`: digits, perhaps with a point, and perhaps `p` with a power of two.
+/// Parses the part after `0x`: hex digits, an optional fraction and an optional binary exponent
+/// (`p`). Returns its length and value.
 fn read_hexadecimal(text: &[u8]) -> Option<(usize, f64)> {
     let (mut mantissa, mut exponent) = (0_u64, 0_i64);
     let (mut length, mut digit_count, mut has_point) = (0, 0, false);
@@ -80,7 +84,7 @@ fn read_hexadecimal(text: &[u8]) -> Option<(usize, f64)> {
                 if mantissa >> 60 == 0 {
                     mantissa = mantissa << 4 | u64::from(digit);
                 } else {
-                    // It matters only for how the number is rounded.
+                    // The mantissa is full. Further digits only affect rounding.
                     mantissa |= u64::from(digit != 0);
                     exponent += 4;
                 }
@@ -104,7 +108,7 @@ fn read_hexadecimal(text: &[u8]) -> Option<(usize, f64)> {
         exponent = exponent.saturating_add(if is_negative { -power } else { power });
     }
     let mut number = mantissa as f64;
-    // In steps that are no powers beyond what a number can be.
+    // Scale in steps, so that each power of two fits in an `f64`.
     let mut exponent = exponent.clamp(-3000, 3000) as i32;
     while exponent != 0 {
         let step = exponent.clamp(-1000, 1000);
@@ -119,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_end_where_strtod_ends_them() {
+    fn parsing_matches_strtod() {
         for (text, length, number) in [
             ("12]", 2, 12.0),
             ("-.5e", 3, -0.5),

@@ -1,36 +1,37 @@
-//! The settings of `cjson`. Each function takes a new value, or none, and returns the value that holds then.
+//! The `cjson` settings functions. Each takes an optional new value and returns the current value.
 
 use super::SETTINGS;
 use crate::libraries::arguments::{integer, refused, text};
 use crate::libraries::kept;
 use crate::lua::{Kind, REGISTRY, Raise, Results, Stack};
 
-/// The field of the registry with the table of the shared settings.
+/// The registry key of the global `cjson` settings table.
 const SHARED: &str = "cjson";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Setting {
-    /// Whether sparse lists become objects. Otherwise they are errors.
+    /// Whether sparse arrays are encoded as objects. Otherwise they raise an error.
     SparseIsObject = 1,
-    /// A list is sparse if it has fewer elements than the highest index divided by this. Zero: none is.
+    /// An array is sparse if its highest index exceeds its element count times this ratio. With 0,
+    /// no array is sparse.
     SparseRatio,
-    /// A list with no higher index than this is not sparse.
+    /// An array is never sparse if its highest index is at most this value.
     SparseSafe,
     EncodeDepthMax,
     DecodeDepthMax,
-    /// In digits.
+    /// Significant digits of encoded numbers.
     NumberPrecision,
-    /// Without effect: there is no buffer to keep.
+    /// Has no effect, because no encoding buffer is kept.
     KeepsBuffer,
     /// See [`ENCODE_INVALID`].
     EncodeInvalid,
-    /// Whether numbers may be read that JSON does not have.
+    /// Whether decoding accepts numbers that are not valid JSON.
     DecodeInvalid,
 }
 
 const SWITCH: &[&str] = &["off", "on"];
 
-/// What to do with numbers that are not finite: raise an error, write them nevertheless, write `null`.
+/// The ways to encode infinity and NaN: raise an error, write them anyway, or write `null`.
 const ENCODE_INVALID: &[&str] = &["off", "on", "null"];
 
 impl Setting {
@@ -45,7 +46,7 @@ impl Setting {
         }
     }
 
-    /// For the running function.
+    /// Returns the setting's value for the `cjson` instance of the running function.
     pub fn get(self, stack: &mut Stack) -> i32 {
         if stack.kind(SETTINGS) != Kind::Table && stack.kept(kept::JSON) == 0 {
             return self.default();
@@ -65,12 +66,12 @@ impl Setting {
     }
 }
 
-/// Pushes the table of the settings that were made for the running function.
+/// Pushes the settings table of the running function's `cjson` instance.
 fn push_table(stack: &mut Stack) {
     if stack.kind(SETTINGS) == Kind::Table {
         stack.push_copy(SETTINGS);
     } else if stack.kept(kept::JSON) == 0 {
-        // What is there is another script's.
+        // Any table in the registry is left over from an earlier script, so replace it.
         stack.push_table(0, 0);
         stack.push_copy(-1);
         stack.set_field(REGISTRY, SHARED);
@@ -118,7 +119,7 @@ pub fn decode_invalid_numbers(stack: &mut Stack) -> Results {
     choose(stack, 1, Setting::DecodeInvalid, SWITCH)
 }
 
-/// Makes sure that there are `count` arguments, nil where none was given.
+/// Pads the arguments to `count` with nil. Fails if there are more than `count`.
 fn arguments(stack: &mut Stack, count: i32) -> Result<(), Raise> {
     if stack.top() > count {
         return Err(refused(stack, count + 1, "found too many arguments"));
@@ -131,7 +132,7 @@ fn number(stack: &mut Stack, at: i32, setting: Setting, min: i32, max: i32) -> R
     if stack.kind(at) != Kind::Nil {
         let value = integer(stack, at)? as i32;
         if !(min..=max).contains(&value) {
-            // It blames the first argument whichever it was.
+            // The message always names argument 1, whichever argument is out of range.
             return Err(refused(stack, 1, format!("expected integer between {min} and {max}")));
         }
         setting.set(stack, value);
@@ -141,7 +142,8 @@ fn number(stack: &mut Stack, at: i32, setting: Setting, min: i32, max: i32) -> R
     Ok(1)
 }
 
-/// One of `options`, of which the first two are false and true as well.
+/// Updates `setting` from argument `at` unless that is nil, then pushes its value. The argument is
+/// one of `options`. `false` and `true` select the first two.
 fn choose(stack: &mut Stack, at: i32, setting: Setting, options: &[&str]) -> Results {
     match stack.kind(at) {
         Kind::Nil => {}
@@ -174,7 +176,7 @@ mod tests {
     use crate::lua::State;
 
     #[test]
-    fn settings_are_told_and_changed() {
+    fn settings_can_be_read_and_changed() {
         check(
             "return cjson.encode_max_depth() .. cjson.encode_max_depth(2147483647)",
             Ok("10002147483647"),
@@ -192,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_settings_are_refused() {
+    fn invalid_settings_are_rejected() {
         let refused = |source, function, at, what| {
             check(source, Err(&format!("bad argument #{at} to '{function}' ({what})")));
         };
@@ -223,14 +225,14 @@ mod tests {
     }
 
     #[test]
-    fn the_next_script_finds_the_defaults() {
+    fn settings_are_reset_for_the_next_script() {
         let mut state = State::new(1 << 20, |_| Ok(()), std::rc::Rc::new(()));
         let mut stack = state.stack();
         stack.push_globals();
         super::super::push(&mut stack);
         stack.set_field(1, "cjson");
         let mut depths = |source: &str| {
-            stack.load(source.as_bytes(), c"@user_script").expect("right source");
+            stack.load(source.as_bytes(), c"@user_script").expect("source compiles");
             stack.call(0, 1).expect("no error");
             stack.keep(kept::JSON, 0);
             stack.number(-1)
