@@ -1,31 +1,33 @@
-//! A log-structured arena: the memory of all records of one collection.
+//! A log-structured arena that stores all records of one collection.
 //!
-//! A record is a string of bytes that gets a number ([`RecordId`]) when it is pushed. Records lie one after the other in pages of
-//! 64 KiB. So a collection of a million short members is some hundred allocations, is walked in the order of memory, and is freed
-//! in no time.
+//! A record is a byte string that gets a [`RecordId`] when it is pushed. Records are stored
+//! consecutively in pages of 64 KiB. A collection of a million short members therefore needs only a
+//! few hundred allocations, is iterated in memory order, and is freed quickly.
 //!
-//! **Garbage collection.** A record that is freed is only marked as dead. [`Arena::tidy`] gives the memory of dead records back,
-//! and tells the owner which records have got new numbers. The idea is that of log-structured memory (Rumble, Kejriwal and
-//! Ousterhout, FAST '14), with one thread.
+//! **Garbage collection.** Freeing a record only marks it as dead. [`Arena::tidy`] reclaims the
+//! memory of dead records and reports the new IDs of the records that it moves. This is a
+//! single-threaded form of log-structured memory (Rumble, Kejriwal and Ousterhout, FAST '14).
 //!
-//! **Limit.** A record's number has 32 bits: a page, and a place in the page in units of four bytes. So an arena ends at 16 GiB
-//! of records. Payloads of more than 4 KiB do not count there: each is an allocation of its own, to which the page holds a
-//! reference.
+//! **Limit.** A record ID has 32 bits: a page number and an offset in units of four bytes. This
+//! limits an arena to 16 GiB of records. Payloads over 4 KiB do not count towards the limit: each
+//! is a separate allocation (an *external* payload) that the page refers to.
 //!
-//! **Clones** share all pages and outside payloads with the original, copy-on-write. A clone costs a step for each page and for
-//! every 64 payloads outside of them; a change copies a page, or one payload.
+//! **Clones** share all pages and external payloads with the original, copy-on-write. Cloning costs
+//! one step per page and per 64 external payloads. A later write copies one page or one payload.
 //!
-//! A record in a page is a header of one or two bytes, the payload, and zeros up to a multiple of four:
+//! A record consists of a header of one or two bytes, the payload, and zero padding to a multiple
+//! of four bytes:
 //!
-//! | bits of the first byte | what |
+//! | bits of the first byte | meaning |
 //! | --- | --- |
 //! | 7 | the record is dead |
 //! | 6 | a second byte holds bits 6…13 of the length |
 //! | 0…5 | the low bits of the payload's length |
 //!
-//! A length of 16,383 means a payload outside of the page: its number follows in bytes 4…7.
+//! A length of 16,383 marks an external payload, whose index follows in bytes 4…7.
 //!
-//! Deliberately absent: the meaning of the bytes, and finding records by it, which [`records`](super::records) does.
+//! Deliberately absent: the meaning of the bytes, and lookup by content. See
+//! [`records`](super::records).
 
 mod page;
 mod tidy;
@@ -38,10 +40,10 @@ use page::{
 };
 use tidy::Tidying;
 
-/// The page number is in the bits above.
+/// The low bits of a record ID, which hold the offset. The page number is in the remaining bits.
 const UNITS_BITS: u32 = (PAGE_BYTES / UNIT_BYTES).trailing_zeros();
 
-/// Pages an arena can have.
+/// The maximum number of pages in an arena.
 const PAGES_MAX: usize = 1 << (u32::BITS - UNITS_BITS);
 
 /// The bytes of pages that commands may fill. The rest is reserved for garbage collection, which
@@ -56,19 +58,20 @@ pub fn bytes_for(count: usize, payload_bytes: usize) -> usize {
     record_bytes + record_bytes / 8
 }
 
-/// The number of a record, valid until the record is freed or [`Arena::tidy`] says that it has a new one.
+/// Identifies a record. It is valid until the record is freed or [`Arena::tidy`] reports a new ID
+/// for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RecordId(u32);
 
 impl RecordId {
-    /// The bare number, for owners that store many.
+    /// Returns the ID as a plain integer, for compact storage.
     #[inline]
     pub fn to_bits(self) -> u32 {
         self.0
     }
 
-    /// A number that [`Self::to_bits`] gave. With any other the arena panics, or answers with bytes that are no
-    /// record's.
+    /// Converts an integer from [`Self::to_bits`] back to an ID. With any other integer the arena
+    /// panics or returns garbage.
     #[inline]
     pub fn from_bits(bits: u32) -> RecordId {
         RecordId(bits)
@@ -84,7 +87,7 @@ impl RecordId {
         (self.0 >> UNITS_BITS) as usize
     }
 
-    /// The record's first byte in its page.
+    /// The record's byte offset in its page.
     #[inline]
     fn at(self) -> usize {
         (self.0 & ((1 << UNITS_BITS) - 1)) as usize * UNIT_BYTES
@@ -94,18 +97,18 @@ impl RecordId {
 #[derive(Clone, Debug, Default)]
 pub struct Arena {
     pages: Vec<Page>,
-    /// Numbers of pages that were given back.
+    /// The indexes of freed pages, for reuse.
     free_pages: Vec<u32>,
-    /// The page that new records go to; of no meaning while there are no pages.
+    /// The page that new records are appended to. Meaningless while there are no pages.
     head: usize,
-    /// Payloads that lie outside of pages. One that was freed is empty.
+    /// External payloads, which are too long for a page. Freed entries are empty.
     away: Pool<CopyOnWrite<[u8]>>,
     free_away: Vec<u32>,
-    /// Bytes of records that are alive.
+    /// Bytes of live records.
     live: usize,
-    /// Bytes of records in all pages.
+    /// Bytes of live and dead records in all pages.
     used: usize,
-    /// Bytes of pages and of payloads outside of them.
+    /// Bytes allocated for pages and external payloads.
     allocated: usize,
     tidying: Tidying,
 }
@@ -115,18 +118,18 @@ impl Arena {
         Arena::default()
     }
 
-    /// Whether a record fits whatever its length. If not, [`Self::push`] panics.
+    /// Whether another record of any length fits. If not, [`Self::push`] may panic.
     pub fn has_room(&self) -> bool {
         self.pages.len() < PAGES_MAX - 1 || !self.free_pages.is_empty()
     }
 
-    /// How much of the arena's address space is taken, in whole pages.
+    /// Bytes of the arena's 16 GiB address space in use, counted in whole pages.
     #[inline]
     pub fn arena_bytes(&self) -> usize {
         (self.pages.len() - self.free_pages.len()) * PAGE_BYTES
     }
 
-    /// What is allocated, in bytes.
+    /// Allocated memory, in bytes.
     pub fn memory_bytes(&self) -> usize {
         self.allocated
             + self.pages.capacity() * size_of::<Page>()
@@ -134,10 +137,10 @@ impl Arena {
             + (self.free_pages.capacity() + self.free_away.capacity()) * size_of::<u32>()
     }
 
-    /// The payload of a record.
+    /// Returns the payload of a record.
     ///
     /// # Panics
-    /// May do so when the number is not that of a record.
+    /// May panic if `id` does not identify a record.
     #[inline]
     pub fn get(&self, id: RecordId) -> &[u8] {
         let record = self.pages[id.page()].record(id.at());
@@ -155,7 +158,7 @@ impl Arena {
         }
     }
 
-    /// The payload of a record, to be overwritten.
+    /// Returns the payload of a record for modification in place.
     #[inline]
     pub fn get_mut(&mut self, id: RecordId) -> &mut [u8] {
         let record = self.pages[id.page()].record_mut(id.at());
@@ -166,10 +169,10 @@ impl Arena {
         }
     }
 
-    /// A new record of these bytes, put together.
+    /// Appends a record whose payload is the concatenation of `parts`.
     ///
     /// # Panics
-    /// If there is no room: see [`Self::has_room`].
+    /// If the arena is full. See [`Self::has_room`].
     #[inline]
     pub fn push(&mut self, parts: &[&[u8]]) -> RecordId {
         let length = parts.iter().map(|part| part.len()).sum();
@@ -200,7 +203,8 @@ impl Arena {
         RecordId::new(self.head, at)
     }
 
-    /// Gives a record other bytes if that can be done where it lies.
+    /// Replaces a record's payload in place. Returns `false`, leaving it unchanged, if the new
+    /// payload needs a record of another size.
     #[inline]
     pub fn overwrite(&mut self, id: RecordId, parts: &[&[u8]]) -> bool {
         let length: usize = parts.iter().map(|part| part.len()).sum();
@@ -222,11 +226,11 @@ impl Arena {
         true
     }
 
-    /// Frees a record.
+    /// Marks a record as dead, and frees its external payload if it has one.
     pub fn free(&mut self, id: RecordId) {
         let record = self.pages[id.page()].record_mut(id.at());
         let header = Header::read(record);
-        debug_assert!(!header.is_dead(), "a record is freed once");
+        debug_assert!(!header.is_dead(), "a record was freed twice");
         Header::mark_dead(record);
         if let Some(number) = header.away(record) {
             self.allocated -= away_bytes(&std::mem::take(&mut self.away[number]));
@@ -236,7 +240,7 @@ impl Arena {
         self.owe(header.size());
     }
 
-    /// So many bytes of a page are no longer alive. The page goes if they were the last.
+    /// Accounts for `size` newly dead bytes in a page, and frees the page if no live bytes remain.
     fn count_dead(&mut self, number: usize, size: usize) {
         let page = &mut self.pages[number];
         page.count_dead(size);
@@ -254,7 +258,7 @@ impl Arena {
         }
     }
 
-    /// The page for a new record, with room for so many bytes.
+    /// Returns the page to append to, after making room in it for `size` bytes.
     #[inline]
     fn page_for(&mut self, size: usize) -> &mut Page {
         if self.pages.get(self.head).is_none_or(|page| page.room() < size) {
@@ -265,7 +269,8 @@ impl Arena {
 
     #[cold]
     fn make_room(&mut self, size: usize) {
-        // What is there says how much may come: a page begins with an eighth of it, and grows by that.
+        // Size pages by the current contents: a page starts at, and grows by, an eighth of the live
+        // bytes.
         let ahead = self.live / 8;
         match self.pages.get_mut(self.head) {
             Some(page) if page.len() + size <= PAGE_RECORDS_BYTES => {
@@ -277,7 +282,7 @@ impl Arena {
         }
     }
 
-    /// Begins a page with room for so many bytes, or for as many as a page can hold.
+    /// Starts a new head page with room for `bytes`, capped at the maximum page size.
     fn open_page(&mut self, bytes: usize) {
         let mut page = Page::default();
         page.grow(capacity_for(bytes));
@@ -298,12 +303,12 @@ impl Arena {
         }
     }
 
-    /// All records that are alive, in the order of memory.
+    /// Iterates over all live records in memory order.
     pub fn iter(&self) -> impl Iterator<Item = (RecordId, &[u8])> {
         self.iter_from(RecordId(0))
     }
 
-    /// As [`Self::iter`], from one of them on.
+    /// Like [`Self::iter`], but starts at the record `first`.
     pub fn iter_from(&self, first: RecordId) -> impl Iterator<Item = (RecordId, &[u8])> {
         (first.page()..self.pages.len()).flat_map(move |number| {
             let at = if number == first.page() { first.at() } else { 0 };
@@ -319,8 +324,8 @@ impl Arena {
         })
     }
 
-    /// Frees about so many allocations, whatever is in them, and returns whether something is left. All records are
-    /// gone with the first call.
+    /// Frees about `budget` allocations and returns whether any remain. All records are invalid
+    /// after the first call.
     pub fn drop_some(&mut self, budget: usize) -> bool {
         self.pages.truncate(self.pages.len().saturating_sub(budget));
         for _ in 0..budget {
@@ -359,7 +364,7 @@ impl Arena {
     }
 }
 
-/// Bytes that are allocated for a payload outside of pages.
+/// Bytes allocated for an external payload.
 fn away_bytes(payload: &CopyOnWrite<[u8]>) -> usize {
     if payload.is_empty() { 0 } else { payload.len() + COUNTS_BYTES }
 }
@@ -402,7 +407,7 @@ mod tests {
         ]
     }
 
-    /// Runs the steps on an arena and on a plain map from number to bytes.
+    /// Applies the steps to an arena and to a plain map from ID to bytes, and compares them.
     fn check(steps: &[Step]) {
         let mut arena = Arena::new();
         let mut model: BTreeMap<RecordId, Vec<u8>> = BTreeMap::new();
@@ -429,7 +434,7 @@ mod tests {
                 }
             }
             arena.tidy(|payload, old, new| {
-                let bytes = model.remove(&old).expect("only what is alive is moved");
+                let bytes = model.remove(&old).expect("only live records are moved");
                 assert_eq!(payload, bytes);
                 assert_eq!(model.insert(new, bytes), None);
             });
@@ -447,7 +452,7 @@ mod tests {
                 .keys()
                 .all(|&id| arena.iter_from(id).eq(arena.iter().filter(|each| each.0 >= id)))
         );
-        // A clone stays as it was.
+        // A clone is unaffected by changes to the original.
         let clone = arena.clone();
         for (number, &id) in model.keys().enumerate() {
             match number % 3 {
@@ -476,13 +481,13 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn an_arena_holds_what_a_map_holds(steps in prop::collection::vec(step(), 0..400)) {
+        fn arena_behaves_like_a_map(steps in prop::collection::vec(step(), 0..400)) {
             check(&steps);
         }
     }
 
     #[test]
-    fn lengths_about_the_limits_of_headers_and_pages_are_kept() {
+    fn payloads_near_header_and_page_limits_round_trip() {
         let mut arena = Arena::new();
         let lengths = (0..200).chain(4_000..4_200).chain([65_535, 65_536, 70_000]);
         let payloads: Vec<Vec<u8>> =
@@ -495,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_arena_takes_little_memory() {
+    fn small_arena_uses_little_memory() {
         let mut arena = Arena::new();
         for number in 0..200u32 {
             arena.push(&[b"member:", &number.to_le_bytes()]);
@@ -504,7 +509,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_freed_and_pushed_again_for_ever_does_not_add_up() {
+    fn memory_stays_bounded_under_churn() {
         for count in [10, 200, 20_000] {
             let mut arena = Arena::new();
             let mut ids: Vec<RecordId> =
@@ -519,7 +524,7 @@ mod tests {
                     arena.push(&[&number.to_le_bytes(), &(which as u32).to_le_bytes(), b"...."]);
                 arena.tidy(|payload, _, new| {
                     let which = u32::from_le_bytes(payload[4..8].try_into().unwrap());
-                    // Those from the beginning hold their own number there as well.
+                    // The initial records also hold their index at this offset.
                     ids[which as usize] = new;
                 });
                 memory_bytes_max = memory_bytes_max.max(arena.memory_bytes());
@@ -533,7 +538,7 @@ mod tests {
     }
 
     #[test]
-    fn an_arena_that_loses_nearly_all_gives_memory_back() {
+    fn nearly_emptied_arena_releases_memory() {
         let mut arena = Arena::new();
         let mut ids: BTreeMap<u32, RecordId> = (0..50_000)
             .map(|number: u32| (number, arena.push(&[&number.to_le_bytes()[..]; 4])))
@@ -551,7 +556,7 @@ mod tests {
     }
 
     #[test]
-    fn dropped_bit_by_bit_it_ends_empty() {
+    fn incremental_drop_frees_everything() {
         let mut arena = Arena::new();
         for number in 0..30_000u32 {
             arena.push(&[&number.to_le_bytes()[..]; 4]);

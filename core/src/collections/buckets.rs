@@ -1,61 +1,65 @@
-//! The buckets of a hash index: an open-addressing hash table of record numbers. This file moves numbers and knows nothing of
-//! records.
+//! The buckets of a hash index: an open-addressing hash table of record numbers. It does not access
+//! the records.
 //!
-//! A bucket is a cache line with room for twelve numbers, filled from the front. For each number it also has a tag of eight bits
-//! of the number's position, and two bits for the displacement: how many buckets after its home the number lies. A **position**
-//! is a fraction of 2⁶⁴, and the **home bucket** is that fraction of the bucket count. So homes are in the order of positions
-//! whatever the count, on which scans rely.
+//! A bucket is one cache line with twelve slots, filled from the front. Each slot has a record
+//! number, an 8-bit tag taken from the entry's position, and a 2-bit displacement: its distance in
+//! buckets from its home. A **position** is a hash read as a fraction of 2⁶⁴, and the **home
+//! bucket** is that fraction of the bucket count. Home buckets are therefore in position order for
+//! any count, which scans rely on.
 //!
-//! A full home overflows into the next three buckets, round the end to the first. If they are full too, other numbers in them
-//! move on to make room. Each bucket counts how many numbers have overflowed past it, so a search knows where to end, and a
-//! removal need not fill its hole.
+//! A full home bucket overflows into the next three buckets, wrapping around. If those are full
+//! too, their entries are moved further on to make room. Each bucket counts the entries that
+//! overflowed past it, so a lookup knows where to stop and a removal need not fill its hole.
 //!
-//! Only the leading bits of a position count, eight more than it takes to number the buckets, so that home and tag together give
-//! all of them. Between two powers of two the bucket count can therefore change without a look at the records.
+//! Only the leading bits of a position are used: eight more than are needed to index the buckets,
+//! so that home and tag together determine them. The bucket count can therefore change between two
+//! powers of two without reading the records.
 
 use crate::maintenance::defrag::{Defragment, Mover};
 
-/// Numbers that a bucket has room for.
+/// The number of entries per bucket.
 pub(super) const SLOTS: usize = 12;
 
-/// Bucket counts in use: those whose bytes are an allocator's size class, so that nothing is lost there.
+/// The allowed bucket counts. Their sizes in bytes are allocator size classes, so no memory is
+/// wasted.
 const BUCKET_COUNTS: [u16; 28] = [
     1, 2, 3, 4, 5, 6, 7, 8, 10, 12, 14, 16, 20, 24, 28, 32, 40, 48, 56, 64, 80, 96, 112, 128, 160,
     192, 224, 256,
 ];
 
-/// The largest of them. Nothing that touches all of a segment's buckets moves more than a few thousand numbers.
+/// The largest bucket count. It limits any operation on a whole segment to a few thousand entries.
 pub(super) const BUCKETS_MAX: usize = BUCKET_COUNTS[BUCKET_COUNTS.len() - 1] as usize;
 
 const TAG_BITS: u32 = 8;
 
-/// Buckets in which a number may lie: its home and three more.
+/// The number of buckets that may hold an entry: its home and the next three.
 const REACH: usize = 4;
 
 /// How many buckets are searched for a free slot.
 const SEARCH: usize = 48;
 
-/// Where the tags end and the displacements begin.
+/// The byte offset in `tags_and_info` at which the tags end and the displacements start.
 const INFO: usize = SLOTS;
 const DISPLACEMENT_BITS: usize = 2;
 const COUNT_SHIFT: usize = SLOTS * DISPLACEMENT_BITS;
 const PASSED_SHIFT: usize = COUNT_SHIFT + 4;
 
-/// The count saturates here: how many have passed by is unknown then, and the count stays.
+/// The overflow counter saturates at this value and then never changes, because the true count is
+/// unknown.
 const PASSED_MAX: u32 = 15;
 
 #[derive(Clone, Copy)]
 #[repr(C, align(64))]
 struct Bucket {
     numbers: [u32; SLOTS],
-    /// Twelve tags. Then 32 bits: the displacements (0…23), how many slots are full (24…27), and how many numbers have
-    /// passed by (28…31).
+    /// Twelve tags, followed by 32 bits: the displacements (0…23), the number of used slots
+    /// (24…27), and the number of entries that overflowed past this bucket (28…31).
     tags_and_info: [u8; 16],
 }
 
 const _: () = assert!(size_of::<Bucket>() == 64);
 
-/// Where a number lies, until numbers move.
+/// An entry's bucket and slot. Valid until entries move.
 #[derive(Clone, Copy)]
 struct Place {
     bucket: usize,
@@ -65,7 +69,7 @@ struct Place {
 #[derive(Clone, Default)]
 pub(super) struct Buckets {
     buckets: Box<[Bucket]>,
-    /// How many leading bits of a position count.
+    /// The number of leading bits of a position that are used.
     bits: u32,
 }
 
@@ -97,12 +101,12 @@ impl Bucket {
         (self.info() >> (slot * DISPLACEMENT_BITS)) as usize & (REACH - 1)
     }
 
-    /// The slots that have a tag and a displacement.
+    /// Iterates over the slots with the given tag and displacement.
     #[inline]
     fn matching(&self, tag: u8, displacement: usize) -> impl Iterator<Item = usize> {
         const LOW_BITS: u128 = u128::from_ne_bytes([0x7f; 16]);
         let full = (1u128 << (self.count() * 8)) - 1;
-        // A byte of `other` is 0 where the tag is the same; its upper bit in `same` says so.
+        // Where a tag matches, the byte in `other` is 0 and the byte in `same` has its top bit set.
         let other = u128::from_le_bytes(self.tags_and_info) ^ u128::from_ne_bytes([tag; 16]);
         let mut same = !(((other & LOW_BITS) + LOW_BITS) | other | LOW_BITS) & full;
         std::iter::from_fn(move || {
@@ -116,7 +120,7 @@ impl Bucket {
         .filter(move |&slot| self.displacement(slot) == displacement)
     }
 
-    /// Puts a number into the first free slot, which there is.
+    /// Adds an entry in the first free slot. The bucket must not be full.
     #[inline]
     fn push(&mut self, number: u32, tag: u8, displacement: usize) {
         let slot = self.count();
@@ -126,7 +130,7 @@ impl Bucket {
         self.set_info(info + (1 << COUNT_SHIFT));
     }
 
-    /// Takes the number of a slot out; the last one takes its place.
+    /// Removes the entry in `slot` and moves the last entry into it.
     #[inline]
     fn take(&mut self, slot: usize) {
         let last = self.count() - 1;
@@ -139,7 +143,7 @@ impl Bucket {
         self.set_info(info - (1 << COUNT_SHIFT));
     }
 
-    /// One more has passed by.
+    /// Counts one more entry that overflowed past this bucket.
     #[inline]
     fn count_passed(&mut self) {
         if self.passed() < PASSED_MAX {
@@ -147,7 +151,8 @@ impl Bucket {
         }
     }
 
-    /// One that has passed by is gone.
+    /// Decrements the overflow counter, after an entry that overflowed past this bucket was
+    /// removed.
     #[inline]
     fn uncount_passed(&mut self) {
         if self.passed() < PASSED_MAX {
@@ -170,7 +175,7 @@ impl Buckets {
         self.buckets.len()
     }
 
-    /// How many leading bits of a position are known of each number.
+    /// The number of leading position bits that are stored for each entry.
     #[inline]
     pub(super) fn bits(&self) -> u32 {
         self.bits
@@ -193,7 +198,8 @@ impl Buckets {
         self.home_and_tag(position).0
     }
 
-    /// The bucket `steps` after another, `steps` being at most the count.
+    /// Returns the bucket `steps` after `bucket`, wrapping around. `steps` must not exceed the
+    /// bucket count.
     #[inline]
     fn ahead(&self, bucket: usize, steps: usize) -> usize {
         let ahead = bucket + steps;
@@ -223,13 +229,14 @@ impl Buckets {
         None
     }
 
-    /// The first number of this position that `is_it` accepts.
+    /// Returns the first record number stored under `position` for which `is_it` returns true.
     #[inline]
     pub(super) fn find(&self, position: u64, is_it: impl FnMut(u32) -> bool) -> Option<u32> {
         self.find_place(position, is_it).map(|place| self.buckets[place.bucket].numbers[place.slot])
     }
 
-    /// Puts a number where a position belongs, or returns false when there is no room in reach.
+    /// Inserts a record number under `position`. Returns `false` if there is no room within reach
+    /// of its home bucket.
     #[inline]
     pub(super) fn insert(&mut self, position: u64, number: u32) -> bool {
         let (home, tag) = self.home_and_tag(position);
@@ -240,13 +247,13 @@ impl Buckets {
         self.insert_behind(home, tag, number)
     }
 
-    /// As [`Self::insert`] when the home is full.
+    /// The slow path of [`Self::insert`], for a full home bucket.
     fn insert_behind(&mut self, home: usize, tag: u8, number: u32) -> bool {
         let looked_at = 1..self.count().min(SEARCH);
         let free = |&steps: &usize| self.buckets[self.ahead(home, steps)].count() < SLOTS;
         let Some(mut steps) = looked_at.into_iter().find(free) else { return false };
-        // What is out of reach comes nearer by moving others there (hopscotch hashing: Herlihy, Shavit and Tzafrir,
-        // 2008).
+        // If the free slot is out of reach, move other entries into it to bring it closer
+        // (hopscotch hashing: Herlihy, Shavit and Tzafrir, 2008).
         while steps >= REACH {
             let Some(nearer) = (1..REACH).rev().find(|&back| self.make_hole(home, steps, back))
             else {
@@ -260,7 +267,8 @@ impl Buckets {
         true
     }
 
-    /// Moves a number to the free slot that is `steps` ahead of `home`, from `back` before it.
+    /// Moves an entry `back` buckets forward, into the free slot that is `steps` buckets after
+    /// `home`. Returns `false` if no entry can move that far.
     fn make_hole(&mut self, home: usize, steps: usize, back: usize) -> bool {
         let (to, from) = (self.ahead(home, steps), self.ahead(home, steps - back));
         let bucket = &mut self.buckets[from];
@@ -274,7 +282,7 @@ impl Buckets {
         true
     }
 
-    /// One more has passed by a bucket and some after it, `steps` in all.
+    /// Increments the overflow counters of `steps` consecutive buckets, starting at `bucket`.
     fn count_passed(&mut self, bucket: usize, steps: usize) {
         for passed in 0..steps {
             let passed = self.ahead(bucket, passed);
@@ -282,7 +290,8 @@ impl Buckets {
         }
     }
 
-    /// Puts another number in the place of one that lies at this position; false if it does not.
+    /// Replaces the record number `old`, stored under `position`, with `new`. Returns `false` if it
+    /// is not found.
     #[inline]
     pub(super) fn replace(&mut self, position: u64, old: u32, new: u32) -> bool {
         let Some(place) = self.find_place(position, |number| number == old) else { return false };
@@ -290,7 +299,7 @@ impl Buckets {
         true
     }
 
-    /// Takes out a number that lies at this position; false if it does not.
+    /// Removes the record number stored under `position`. Returns `false` if it is not found.
     pub(super) fn remove(&mut self, position: u64, number: u32) -> bool {
         let Some(place) = self.find_place(position, |other| other == number) else { return false };
         let home = self.home(position);
@@ -302,7 +311,8 @@ impl Buckets {
         true
     }
 
-    /// All numbers, each with the leading [`bits`](Self::bits) of its position.
+    /// Iterates over all entries: the leading [`bits`](Self::bits) of the position, and the record
+    /// number.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u64, u32)> {
         self.buckets.iter().enumerate().flat_map(move |(index, bucket)| {
             (0..bucket.count()).map(move |slot| {
@@ -312,7 +322,8 @@ impl Buckets {
                 } else {
                     index + self.count() - displacement
                 };
-                // Not more than one full round of tags lies in a bucket, so the tag says which of its positions it is.
+                // A bucket is home to at most 256 distinct leading-bit values, so the tag
+                // identifies which one this is.
                 let first = self.first_leading(home);
                 let tag = u64::from(bucket.tags_and_info[slot]);
                 let leading = first + (tag.wrapping_sub(first) & ((1 << TAG_BITS) - 1));
@@ -321,18 +332,18 @@ impl Buckets {
         })
     }
 
-    /// The least leading bits of a position whose home is this bucket.
+    /// The smallest leading-bit value whose home is this bucket.
     #[inline]
     fn first_leading(&self, home: usize) -> u64 {
         (home << self.bits).div_ceil(self.count()) as u64
     }
 
-    /// The least position whose home is this bucket.
+    /// The smallest position whose home is this bucket.
     pub(super) fn first_position(&self, home: usize) -> u64 {
         self.first_leading(home) << (u64::BITS - self.bits)
     }
 
-    /// The numbers whose home is this bucket.
+    /// Iterates over the record numbers whose home is this bucket, including those that overflowed.
     pub(super) fn of_home(&self, home: usize) -> impl Iterator<Item = u32> {
         let mut passed = 1;
         (0..self.reach())
@@ -345,7 +356,7 @@ impl Buckets {
             })
     }
 
-    /// The number in a slot of a bucket, if one is there.
+    /// Returns the record number in a slot, or `None` if the slot is empty.
     #[inline]
     pub(super) fn at(&self, bucket: usize, slot: usize) -> Option<u32> {
         let bucket = &self.buckets[bucket];
@@ -368,15 +379,15 @@ impl Buckets {
     }
 }
 
-/// The bucket counts in use, ascending.
+/// The allowed bucket counts, in ascending order.
 pub(super) fn bucket_counts() -> impl Iterator<Item = usize> {
     BUCKET_COUNTS.iter().map(|&count| count as usize)
 }
 
-/// Numbers that so many buckets may hold.
+/// The maximum number of entries for a table of `buckets` buckets.
 #[inline]
 pub(super) const fn capacity(buckets: usize) -> usize {
-    // A single bucket cannot overflow, so it can as well be full.
+    // A single bucket cannot overflow, so it may fill completely.
     if buckets == 1 { SLOTS } else { buckets * SLOTS * 7 / 8 }
 }
 
@@ -394,14 +405,14 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 
-    /// Positions that crowd in few places.
+    /// Generates positions with many collisions.
     fn position() -> impl Strategy<Value = u64> {
         prop_oneof![any::<u64>(), (0..6u64).prop_map(|place| place << 61), Just(u64::MAX)]
     }
 
     proptest! {
         #[test]
-        fn buckets_hold_what_a_map_holds(
+        fn buckets_behave_like_a_map(
             count in prop::sample::select(bucket_counts().take(20).collect::<Vec<_>>()),
             steps in prop::collection::vec((position(), any::<usize>(), 0..3u8), 0..600),
         ) {
@@ -450,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn spread_positions_fit_up_to_the_capacity() {
+    fn uniform_positions_fit_up_to_capacity() {
         for count in bucket_counts() {
             let mut buckets = Buckets::new(count);
             let mut random = 7u64;

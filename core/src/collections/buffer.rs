@@ -1,4 +1,4 @@
-//! The place of a packed blob: a vector of its own, or the entry of its key.
+//! Editable storage for a packed encoding: either a `Vec` or the store entry of its key.
 //!
 //! Deliberately absent: the meaning of the bytes.
 
@@ -8,9 +8,10 @@ pub trait Buffer {
 
     fn bytes_mut(&mut self) -> &mut [u8];
 
-    /// Replaces `removed` bytes at `at` by `inserted` bytes of unspecified content, which the caller overwrites.
+    /// Replaces `removed` bytes at offset `at` with `inserted` bytes of unspecified content, which
+    /// the caller then overwrites.
     ///
-    /// Panics if there are not `removed` bytes at `at`.
+    /// Panics if the removed range is out of bounds.
     fn splice(&mut self, at: usize, removed: usize, inserted: usize);
 }
 
@@ -29,7 +30,7 @@ impl Buffer for Vec<u8> {
     fn splice(&mut self, at: usize, removed: usize, inserted: usize) {
         let len = self.len();
         let tail = at + removed;
-        assert!(tail <= len, "a splice of {removed} bytes at {at} of {len}");
+        assert!(tail <= len, "splice of {removed} bytes at {at} exceeds length {len}");
         if inserted > removed {
             self.resize(len + (inserted - removed), 0);
             self.copy_within(tail..len, at + inserted);
@@ -47,7 +48,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_splice_keeps_what_stands_around_it(
+        fn splice_preserves_surrounding_bytes(
             bytes in prop::collection::vec(1u8.., 0..40),
             cut in (0usize..50, 0usize..50),
             inserted in 0usize..50,
@@ -63,8 +64,8 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "a splice of 2 bytes at 2 of 3")]
-    fn a_splice_behind_the_end_is_refused() {
+    #[should_panic(expected = "splice of 2 bytes at 2 exceeds length 3")]
+    fn splice_past_the_end_panics() {
         Buffer::splice(&mut vec![1u8, 2, 3], 2, 2, 0);
     }
 }

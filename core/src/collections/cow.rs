@@ -1,25 +1,26 @@
-//! Copy-on-write: a reference-counted value that is copied when it is changed while there are other references.
+//! Copy-on-write: a reference-counted value that is copied on write if it is shared.
 //!
-//! The parts of large collections are such values, so that a clone costs little: COPY and snapshots clone a collection, and a
-//! later change copies only the part that it touches.
+//! Large collections consist of such parts, so cloning them is cheap. COPY and snapshots clone a
+//! collection, and a later write copies only the part that it touches.
 //!
-//! Each reference remembers whether it was ever cloned. Where it was not, a change need not read the count, which lies in front
-//! of the value, on a cache line that is seldom at hand.
+//! Each reference records whether it was cloned. If not, a write skips reading the reference count,
+//! which is stored before the value and would usually be a cache miss.
 //!
-//! Deliberately absent: weak references. So a count of one means that nothing else can reach the value.
+//! Deliberately absent: weak references. A count of one therefore means exclusive access.
 
 use crate::maintenance::defrag::Mover;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 
-/// Bytes that are allocated in front of a value: two counts.
+/// The bytes that `Arc` allocates before a value for its two reference counts.
 pub const COUNTS_BYTES: usize = 2 * size_of::<usize>();
 
-/// See the file head.
+/// A reference-counted value that is copied on write. See the module documentation.
 pub struct CopyOnWrite<T: ?Sized> {
     value: Arc<T>,
-    /// There may be other references to the value. Where it is false there are none: a clone sets it in both references.
+    /// Whether other references to the value may exist. If false, there are none, because cloning
+    /// sets it in both references.
     may_be_shared: AtomicBool,
 }
 
@@ -29,14 +30,15 @@ impl<T: ?Sized> CopyOnWrite<T> {
         CopyOnWrite { value, may_be_shared: AtomicBool::new(false) }
     }
 
-    /// The value to be changed; `copy` makes a copy for this reference if there are others.
+    /// Returns the value for writing. If it is shared, first replaces it with the result of `copy`.
     #[inline]
     fn unique(&mut self, copy: impl FnOnce(&T) -> Arc<T>) -> &mut T {
         if *self.may_be_shared.get_mut() {
             self.end_sharing(copy);
         }
-        // SAFETY: this is the only strong reference, there is never a weak one since the field is private, and `self` is borrowed
-        // mutably: nothing can read the value or clone this while the returned reference lives.
+        // SAFETY: this is the only strong reference, no weak reference exists because the field is
+        // private, and `self` is borrowed mutably. Nothing can read the value or clone `self` while
+        // the returned reference lives.
         unsafe { &mut *Arc::as_ptr(&self.value).cast_mut() }
     }
 
@@ -45,7 +47,7 @@ impl<T: ?Sized> CopyOnWrite<T> {
         if Arc::strong_count(&self.value) != 1 {
             self.value = copy(&self.value);
         }
-        // Reads through references that were dropped on other threads happened before.
+        // Orders this write after all reads through references that other threads have dropped.
         fence(Ordering::Acquire);
         *self.may_be_shared.get_mut() = false;
     }
@@ -59,7 +61,7 @@ impl<T> CopyOnWrite<T> {
 }
 
 impl<T: Clone> CopyOnWrite<T> {
-    /// The value to be changed; a copy of it if there are other references.
+    /// Returns the value for writing, copying it first if it is shared.
     #[inline]
     pub fn to_mut(&mut self) -> &mut T {
         self.unique(|value| Arc::new(value.clone()))
@@ -67,12 +69,12 @@ impl<T: Clone> CopyOnWrite<T> {
 }
 
 impl<T: Clone> CopyOnWrite<[T]> {
-    /// So many times the same.
+    /// Creates a slice of `len` copies of `item`.
     pub fn filled(item: T, len: usize) -> CopyOnWrite<[T]> {
         CopyOnWrite::of(std::iter::repeat_n(item, len).collect())
     }
 
-    /// The items to be changed; copies of them if there are other references.
+    /// Returns the items for writing, copying them first if they are shared.
     #[inline]
     pub fn to_mut(&mut self) -> &mut [T] {
         self.unique(|items| Arc::from(items))
@@ -80,7 +82,7 @@ impl<T: Clone> CopyOnWrite<[T]> {
 }
 
 impl CopyOnWrite<[u8]> {
-    /// The bytes of all parts.
+    /// Creates a byte slice by concatenating `parts`.
     pub fn from_parts(parts: &[&[u8]]) -> CopyOnWrite<[u8]> {
         let mut all = CopyOnWrite::filled(0, parts.iter().map(|part| part.len()).sum());
         let mut rest = all.to_mut();
@@ -102,11 +104,12 @@ impl<T: ?Sized> Deref for CopyOnWrite<T> {
     }
 }
 
-/// Another reference to the same value.
+/// Creates another reference to the same value.
 impl<T: ?Sized> Clone for CopyOnWrite<T> {
     #[inline]
     fn clone(&self) -> CopyOnWrite<T> {
-        // A thread that changes the value through this reference has it for itself by then, and sees the store.
+        // Relaxed is enough: a thread needs exclusive access to this reference to write through it,
+        // and so sees this store.
         self.may_be_shared.store(true, Ordering::Relaxed);
         CopyOnWrite { value: Arc::clone(&self.value), may_be_shared: AtomicBool::new(true) }
     }
@@ -128,14 +131,14 @@ impl<T: ?Sized + std::fmt::Debug> std::fmt::Debug for CopyOnWrite<T> {
 }
 
 impl<T: Default> CopyOnWrite<T> {
-    /// As [`Mover::arc`].
+    /// Moves the allocation if that reduces fragmentation. See [`Mover::arc`].
     pub fn defragment(&mut self, mover: &mut Mover) -> Option<&mut T> {
         mover.arc(&mut self.value)
     }
 }
 
 impl<T: Clone> CopyOnWrite<[T]> {
-    /// As [`Mover::arc_slice`].
+    /// Moves the allocation if that reduces fragmentation. See [`Mover::arc_slice`].
     pub fn defragment(&mut self, mover: &mut Mover) -> Option<&mut [T]> {
         mover.arc_slice(&mut self.value)
     }
@@ -146,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_holds_it_alone_changes_it_in_place() {
+    fn unshared_value_is_modified_in_place() {
         let mut value = CopyOnWrite::new(vec![1, 2]);
         let place = value.as_ptr();
         value.to_mut()[0] = 3;
@@ -156,11 +159,11 @@ mod tests {
     }
 
     #[test]
-    fn of_two_clones_neither_sees_what_the_other_changes() {
+    fn clones_do_not_see_each_others_writes() {
         let mut value = CopyOnWrite::new(1);
         let (mut one, mut other) = (value.clone(), value.clone());
         (*one.to_mut(), *other.to_mut()) = (2, 3);
-        // Alone again, and held again.
+        // The value is unshared again, and is then cloned again.
         *value.to_mut() = 4;
         let late = value.clone();
         *value.to_mut() = 5;
@@ -168,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn another_hold_does_not_see_a_change() {
+    fn clone_does_not_see_writes_to_the_original() {
         let mut value = CopyOnWrite::new(String::from("a"));
         let other = CopyOnWrite::clone(&value);
         value.to_mut().push('b');

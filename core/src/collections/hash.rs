@@ -1,29 +1,33 @@
-//! A large hash: fields with values, some of which may expire.
+//! The encoding for large hashes, with optional per-field expiry.
 //!
-//! A field is one record of [`Records`]: name, value, and eight bytes more if it expires. The fields that expire are also in an
-//! index by time, so that those that are due are found without a walk. To set or clear a field's time costs O(log n) in their
-//! number; a hash without such fields pays nothing for them.
+//! Each field is one record in [`Records`]: name, value, and eight more bytes if it has an expiry
+//! time. Such fields are also in an expiry index, so expired fields are found without a scan.
+//! Setting or clearing an expiry time costs O(log n) in the number of expiring fields. A hash
+//! without them has no overhead.
 //!
-//! Times are only compared with a time that the caller gives. A field that is due stays until the caller removes it.
+//! The caller supplies the current time. An expired field stays until the caller removes it.
 //!
-//! Deliberately absent: small hashes, which are listpacks, and when a hash becomes large (`crate::values::hash`).
+//! Deliberately absent: small hashes, which are listpacks, and the conversion to this encoding
+//! (`crate::values::hash`).
 
 use super::records::{Field, RecordId, Records, StillRecords};
 use crate::maintenance::defrag::{Defragment, Mover};
 use crate::store::Hasher;
 use std::collections::BTreeSet;
 
-/// Memory of an entry in the index by time, about: its 16 bytes in nodes that are two thirds full.
+/// Estimated memory per entry of the expiry index: 16 bytes, in B-tree nodes that are two thirds
+/// full.
 const EXPIRY_BYTES: usize = 32;
 
 #[derive(Clone, Default)]
 pub struct Hash {
     fields: Records<Field>,
-    /// The index by time: the expiry time and the record of each field that expires. A clone copies it.
+    /// The expiry index: the expiry time and record ID of each expiring field. Cloning the hash
+    /// copies it.
     expiries: BTreeSet<(i64, RecordId)>,
 }
 
-/// A field as it is in a [`Hash`].
+/// A borrowed view of one field of a [`Hash`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FieldRef<'a> {
     pub name: &'a [u8],
@@ -32,7 +36,7 @@ pub struct FieldRef<'a> {
 }
 
 impl<'a> FieldRef<'a> {
-    /// What a record of a hash holds.
+    /// Decodes a field from its record.
     #[inline]
     pub fn of(record: &'a [u8]) -> FieldRef<'a> {
         let (name, value) = Field::key_and_value(record);
@@ -40,7 +44,7 @@ impl<'a> FieldRef<'a> {
     }
 }
 
-/// What setting a value does to the field's expiry time.
+/// How setting a field's value affects its expiry time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FieldExpiry {
     Keep,
@@ -53,7 +57,7 @@ impl Hash {
         Hash::default()
     }
 
-    /// All fields, those that are due among them.
+    /// The number of fields, including expired ones that have not been removed yet.
     #[inline]
     pub fn len(&self) -> usize {
         self.fields.len()
@@ -64,34 +68,34 @@ impl Hash {
         self.fields.is_empty()
     }
 
-    /// What is allocated, in bytes; of the index by time an estimate.
+    /// Allocated memory in bytes. The share of the expiry index is an estimate.
     #[inline]
     pub fn memory_bytes(&self) -> usize {
         self.fields.memory_bytes() + self.expiries.len() * EXPIRY_BYTES
     }
 
-    /// As [`Records::arena_bytes`].
+    /// Bytes of arena address space in use. See [`Records::arena_bytes`].
     #[inline]
     pub fn arena_bytes(&self) -> usize {
         self.fields.arena_bytes()
     }
 
-    /// As [`Records::has_room`].
+    /// Whether another field fits. See [`Records::has_room`].
     pub fn has_room(&self) -> bool {
         self.fields.has_room()
     }
 
-    /// `hash` is [`Hasher::hash`] of the name, here and below.
+    /// Looks up a field. In all methods, `hash` is [`Hasher::hash`] of the field name.
     #[inline]
     pub fn get(&self, hash: u64, name: &[u8]) -> Option<FieldRef<'_>> {
         let id = self.fields.find(hash, name)?;
         Some(FieldRef::of(self.fields.record(id)))
     }
 
-    /// Sets a field to a value; true if it was not there.
+    /// Sets a field's value. Returns `true` if the field is new.
     ///
     /// # Panics
-    /// When there is no room: see [`Self::has_room`].
+    /// If the hash is full. See [`Self::has_room`].
     #[inline]
     pub fn set(
         &mut self,
@@ -123,7 +127,7 @@ impl Hash {
         false
     }
 
-    /// Gives a field another time, or none; false if it is not there.
+    /// Sets or clears a field's expiry time. Returns `false` if the field does not exist.
     pub fn set_expiry(
         &mut self,
         hasher: &Hasher,
@@ -140,7 +144,7 @@ impl Hash {
         true
     }
 
-    /// Takes a field out; false if it is not there.
+    /// Removes a field. Returns `false` if it does not exist.
     #[inline]
     pub fn remove(&mut self, hasher: &Hasher, hash: u64, name: &[u8]) -> bool {
         let Some(id) = self.fields.find(hash, name) else { return false };
@@ -148,24 +152,25 @@ impl Hash {
         true
     }
 
-    /// When the first field expires, if any does.
+    /// The earliest expiry time of any field.
     #[inline]
     pub fn next_expiry(&self) -> Option<i64> {
         self.expiries.first().map(|(at, _)| *at)
     }
 
-    /// How many fields expire sooner or later.
+    /// The number of fields that have an expiry time.
     pub fn expiring_len(&self) -> usize {
         self.expiries.len()
     }
 
-    /// How many fields expire before `time`. Costs a step for each of them.
+    /// The number of fields that expire before `time`. The cost is linear in that number.
     #[inline]
     pub fn due_len(&self, time: i64) -> usize {
         self.expiries.iter().take_while(|(at, _)| *at < time).count()
     }
 
-    /// Takes out the field that expires first, if that is before `time`, and gives its name.
+    /// Removes the field with the earliest expiry time, if that is before `time`, and returns its
+    /// name.
     pub fn take_due(&mut self, hasher: &Hasher, time: i64) -> Option<Vec<u8>> {
         let &(at, id) = self.expiries.first()?;
         if at >= time {
@@ -176,28 +181,29 @@ impl Hash {
         Some(name)
     }
 
-    /// A field chosen by random bits, each about as likely as any other.
+    /// Picks a field approximately uniformly, using the bits of `random`.
     #[inline]
     pub fn random(&self, random: u64) -> Option<FieldRef<'_>> {
         self.fields.random(random).map(|id| FieldRef::of(self.fields.record(id)))
     }
 
-    /// All fields. The order changes only with the hash.
+    /// Iterates over all fields. The order is stable until the hash is modified.
     pub fn iter(&self) -> impl Iterator<Item = FieldRef<'_>> {
         self.fields.iter().map(|(_, record)| FieldRef::of(record))
     }
 
-    /// As [`Records::scan`].
+    /// Runs one step of a cursor scan over the fields. See [`Records::scan`].
     pub fn scan(&self, cursor: u64, limit: usize, mut f: impl FnMut(FieldRef<'_>)) -> u64 {
         self.fields.scan(cursor, limit, |_, record| f(FieldRef::of(record)))
     }
 
-    /// As [`Records::hold`]. [`FieldRef::of`] tells what is in them.
+    /// Returns a copy-on-write snapshot of the records, as [`Records::hold`] does. [`FieldRef::of`]
+    /// decodes them.
     pub fn hold(&self) -> StillRecords<Field> {
         self.fields.hold()
     }
 
-    /// As [`Records::drop_some`].
+    /// Frees part of the hash and returns whether more remains. See [`Records::drop_some`].
     pub fn drop_some(&mut self, budget: usize) -> bool {
         for _ in 0..budget {
             if self.expiries.pop_first().is_none() {
@@ -225,7 +231,7 @@ impl Hash {
         }
     }
 
-    /// Gives a record another value or time.
+    /// Rewrites a field's record with a new value or expiry time, and updates the expiry index.
     fn replace(
         &mut self,
         hasher: &Hasher,
@@ -236,7 +242,7 @@ impl Hash {
         after: Option<i64>,
     ) {
         let Hash { fields, expiries } = self;
-        // Out of the index first: others may get this record's number.
+        // Remove the index entry first, because another record may take over this ID.
         if let Some(at) = before {
             expiries.remove(&(at, id));
         }
@@ -266,7 +272,7 @@ impl Hash {
     }
 }
 
-/// Replaces the number of a record in the index by time.
+/// Updates the expiry index after garbage collection moved a record from `old` to `new`.
 #[inline]
 fn follow(expiries: &mut BTreeSet<(i64, RecordId)>, record: &[u8], old: RecordId, new: RecordId) {
     if let Some(at) = Field::expire_at(record) {
@@ -301,16 +307,16 @@ mod tests {
         Hasher::new([1, 2, 3, 4])
     }
 
-    /// A field's value and time.
+    /// Maps each field name to its value and expiry time.
     type Model = BTreeMap<Vec<u8>, (Vec<u8>, Option<i64>)>;
 
     #[derive(Clone, Debug)]
     enum Step {
-        /// From a field on, so many, to values of a length.
+        /// Sets a range of fields: first field, count, value length, expiry.
         Set(u32, u32, usize, FieldExpiry),
         SetExpiry(u32, u32, Option<i64>),
         Remove(u32, u32),
-        /// All that are due at a time, up to a number of them.
+        /// Removes the fields that expire before a time, up to a maximum count.
         TakeDue(i64, usize),
         Clone,
     }
@@ -376,7 +382,7 @@ mod tests {
                 assert_eq!(hash.due_len(time), due);
                 let mut last = i64::MIN;
                 for left in (0..due).rev().take(max) {
-                    let name = hash.take_due(&hasher, time).expect("one that is due");
+                    let name = hash.take_due(&hasher, time).expect("an expired field");
                     let at = model.remove(&name).and_then(|(_, at)| at).expect("it expires");
                     assert!(at >= last && at < time);
                     last = at;
@@ -394,7 +400,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
         #[test]
-        fn a_hash_is_a_map_that_knows_what_is_due(steps in prop::collection::vec(step(), 1..30)) {
+        fn hash_behaves_like_a_map_with_field_expiry(steps in prop::collection::vec(step(), 1..30)) {
             let (mut hash, mut model) = (Hash::new(), Model::new());
             for step in steps {
                 apply(&step, &mut hash, &mut model);
@@ -419,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_can_change_threads_and_be_dropped_bit_by_bit() {
+    fn hash_is_send_and_drops_incrementally() {
         fn is_send<T: Send>(_: &T) {}
         let (hasher, mut hash) = (hasher(), Hash::new());
         is_send(&hash);
@@ -432,7 +438,7 @@ mod tests {
         assert!(hash.memory_bytes() > 20_000 * (11 + 5 + 8 + EXPIRY_BYTES));
         let mut seen = HashSet::new();
         for random in 0..500 {
-            seen.insert(hash.random(random).expect("there are fields").name);
+            seen.insert(hash.random(random).expect("the hash is not empty").name);
         }
         assert!(seen.len() > 400);
         let mut rounds = 0;

@@ -1,41 +1,43 @@
-//! A hash index of record numbers that grows in bounded steps, by extendible hashing (Fagin, Nievergelt, Pippenger and Strong,
-//! 1979).
+//! A hash index of record numbers that grows in bounded steps, using extendible hashing (Fagin,
+//! Nievergelt, Pippenger and Strong, 1979).
 //!
-//! Numbers lie in segments of at most 256 buckets, each for those hashes that have some leading bits in common. A directory leads
-//! from the leading bits to the segment. A full segment is split in two, and two nearly empty neighbours are merged, so no step
-//! moves more than a few thousand numbers. (Doubling the directory copies four bytes per segment.) An index of a million numbers
-//! is some hundred segments, so it is freed in few steps.
+//! Entries are stored in segments of at most 256 buckets. Each segment covers the hashes with a
+//! common prefix, and a directory maps prefixes to segments. A full segment is split in two, and
+//! two nearly empty siblings are merged, so no step moves more than a few thousand entries.
+//! (Doubling the directory copies four bytes per segment.) An index of a million entries has a few
+//! hundred segments, so it is freed in few steps.
 //!
-//! As in the store's tables, the order is that of the hashes whatever the size. So the cursor of a scan, which is a hash's
-//! leading bits, stays valid: SSCAN, HSCAN and ZSCAN rely on it.
+//! As in the store's tables, entries are in hash order at any size. A scan cursor, which is a hash
+//! prefix, therefore stays valid across resizes. SSCAN, HSCAN and ZSCAN rely on this.
 //!
-//! Deliberately absent: records and their keys. The caller says whether a number is the one that is looked for, and what the hash
-//! of a number's key is.
+//! Deliberately absent: records and their keys. The caller supplies closures that compare and hash
+//! the key of a record number.
 
 use super::buckets::{BUCKETS_MAX, Buckets, SLOTS, bucket_counts, capacity};
 use crate::maintenance::defrag::{Defragment, Mover};
 
-/// Segments have at most this many leading bits in common.
+/// The maximum length of a segment's hash prefix, in bits.
 const DEPTH_MAX: u32 = 28;
 
-/// Two neighbours are merged when they hold no more than this together, well below what makes a segment split.
+/// Two sibling segments are merged when they have at most this many entries in total. It is well
+/// below the size at which a segment splits.
 const MERGE_LEN_MAX: usize = 600;
 
-/// Bits of a cursor: more than the depth and what counts in a segment. Few, so that any client can carry them: Lua
-/// writes out 46 bits of a number.
+/// The width of a scan cursor. It exceeds the maximum depth plus the bits used within a segment,
+/// and is small enough for any client: Lua formats integers of up to 46 bits exactly.
 const CURSOR_BITS: u32 = 46;
 
 #[derive(Clone, Default)]
 pub(super) struct HashIndex {
     segments: Vec<Segment>,
-    /// 2^depth numbers of segments, by the leading bits of the hash; empty when the depth is 0.
+    /// Maps each hash prefix of `depth` bits to a segment index. Empty when `depth` is 0.
     directory: Vec<u32>,
     depth: u32,
     len: usize,
     bucket_bytes: usize,
 }
 
-/// The numbers whose hashes' leading `depth` bits are `prefix`.
+/// The entries whose hashes start with the `depth` bits of `prefix`.
 #[derive(Clone)]
 struct Segment {
     buckets: Buckets,
@@ -56,7 +58,7 @@ impl HashIndex {
             + self.directory.capacity() * size_of::<u32>()
     }
 
-    /// The number of the segment of a hash, if there are any.
+    /// Returns the index of the segment that covers `hash`, or 0 if there are no segments.
     #[inline]
     fn segment_of(&self, hash: u64) -> usize {
         if self.depth == 0 {
@@ -66,14 +68,16 @@ impl HashIndex {
         }
     }
 
-    /// The first number of this hash that `is_it` accepts. It is asked for others as well, though seldom.
+    /// Returns the first record number stored under `hash` for which `is_it` returns true. `is_it`
+    /// is occasionally called for entries with other hashes.
     #[inline]
     pub(super) fn find(&self, hash: u64, is_it: impl FnMut(u32) -> bool) -> Option<u32> {
         let segment = self.segments.get(self.segment_of(hash))?;
         segment.buckets.find(segment.local(hash), is_it)
     }
 
-    /// Puts in a number. `hash_of` tells the hash of any number that is there.
+    /// Inserts a record number. `hash_of` returns the hash of any number in the index, for
+    /// resizing.
     #[inline]
     pub(super) fn insert(&mut self, hash: u64, number: u32, hash_of: impl Fn(u32) -> u64) {
         loop {
@@ -88,25 +92,25 @@ impl HashIndex {
         }
     }
 
-    /// Puts another number in the place of one, which has this hash too.
+    /// Replaces the record number `old` with `new`, which has the same hash.
     ///
     /// # Panics
-    /// If the old number is not there.
+    /// If `old` is not in the index.
     #[inline]
     pub(super) fn replace(&mut self, hash: u64, old: u32, new: u32) {
         let index = self.segment_of(hash);
         let segment = &mut self.segments[index];
-        assert!(segment.buckets.replace(segment.local(hash), old, new), "the number is not there");
+        assert!(segment.buckets.replace(segment.local(hash), old, new), "record is not indexed");
     }
 
-    /// Takes a number out.
+    /// Removes a record number.
     ///
     /// # Panics
-    /// If it is not there.
+    /// If it is not in the index.
     pub(super) fn remove(&mut self, hash: u64, number: u32, hash_of: impl Fn(u32) -> u64) {
         let index = self.segment_of(hash);
         let segment = &mut self.segments[index];
-        assert!(segment.buckets.remove(segment.local(hash), number), "the number is not there");
+        assert!(segment.buckets.remove(segment.local(hash), number), "record is not indexed");
         segment.len -= 1;
         self.len -= 1;
         if segment.is_sparse() || segment.len() <= MERGE_LEN_MAX / 2 && segment.depth > 0 {
@@ -114,12 +118,12 @@ impl HashIndex {
         }
     }
 
-    /// Visits numbers in the order of their hashes, whole buckets of them, until `limit` were visited or
-    /// more. Begins at a cursor, at first 0, and
-    /// returns the one to go on from, which is 0 at the end.
+    /// Visits record numbers in hash order, whole buckets at a time, until at least `limit` were
+    /// visited. Starts at `cursor` (initially 0) and returns the next cursor, which is 0 at the
+    /// end.
     ///
-    /// A number that is there from the first call to the last is visited at least once, whatever happens to others
-    /// between the calls.
+    /// An entry that is present for the whole scan is visited at least once, regardless of changes
+    /// between calls.
     pub(super) fn scan(&self, cursor: u64, limit: usize, mut f: impl FnMut(u32)) -> u64 {
         if self.len == 0 {
             return 0;
@@ -149,14 +153,15 @@ impl HashIndex {
         }
     }
 
-    /// A number chosen by `random`, each about as likely as any other.
+    /// Picks a record number approximately uniformly, using the bits of `random`.
     pub(super) fn random(&self, mut random: u64) -> Option<u32> {
         if self.len == 0 {
             return None;
         }
         loop {
-            // Each segment by its share of the hashes, which is about its share of the numbers; there each place alike.
-            // The numbers are found in the first few attempts, as segments are well filled.
+            // Pick a segment by its share of the hash space, which approximates its share of the
+            // entries, and then a slot uniformly. Segments are well filled, so a few attempts
+            // suffice.
             random = mixed(random);
             let buckets = &self.segments[self.segment_of(random)].buckets;
             let place = mixed(random) as u32;
@@ -169,7 +174,7 @@ impl HashIndex {
         }
     }
 
-    /// Frees about so many allocations, and returns whether something is left.
+    /// Frees about `budget` allocations and returns whether any remain.
     pub(super) fn drop_some(&mut self, budget: usize) -> bool {
         self.segments.truncate(self.segments.len().saturating_sub(budget));
         let is_left = !self.segments.is_empty();
@@ -179,7 +184,7 @@ impl HashIndex {
         is_left
     }
 
-    /// Lets a segment grow, or splits it, or makes the first.
+    /// Makes room for an insert by growing or splitting a segment, or by creating the first one.
     #[cold]
     fn make_room(&mut self, index: usize, hash_of: &impl Fn(u32) -> u64) {
         let Some(segment) = self.segments.get(index) else {
@@ -195,7 +200,8 @@ impl HashIndex {
         }
     }
 
-    /// Gives a segment the least bucket count of `count_min` or more that works.
+    /// Rebuilds a segment with the smallest bucket count, at least `count_min`, that holds its
+    /// entries. Returns `false` if none does.
     fn resize(&mut self, index: usize, count_min: usize, hash_of: &impl Fn(u32) -> u64) -> bool {
         let segment = &self.segments[index];
         let resized = Segment::of(
@@ -216,10 +222,10 @@ impl HashIndex {
         self.bucket_bytes -= old.buckets.memory_bytes();
     }
 
-    /// Splits a segment into the two halves of its hashes.
+    /// Splits a segment in two by the next bit of the hash.
     fn split(&mut self, index: usize, hash_of: &impl Fn(u32) -> u64) {
         let Segment { prefix, depth, .. } = self.segments[index];
-        assert!(depth < DEPTH_MAX, "too many keys share a hash with a secret seed");
+        assert!(depth < DEPTH_MAX, "too many hash collisions despite the secret seed");
         if depth == self.depth {
             self.directory = match self.depth {
                 0 => vec![0, 0],
@@ -240,7 +246,7 @@ impl HashIndex {
                 with_some_room(entries.len()),
                 hash_of,
             )
-            .expect("too many keys share a hash with a secret seed")
+            .expect("too many hash collisions despite the secret seed")
         };
         self.put(index, half(lower, prefix << 1));
         let upper = half(upper, prefix << 1 | 1);
@@ -249,7 +255,7 @@ impl HashIndex {
         self.point_to(self.segments.len() - 1);
     }
 
-    /// Enters a segment into the directory, for all of its hashes.
+    /// Points all directory entries in a segment's hash range to that segment.
     fn point_to(&mut self, index: usize) {
         let Segment { prefix, depth, .. } = self.segments[index];
         let width = 1 << (self.depth - depth);
@@ -259,7 +265,8 @@ impl HashIndex {
         }
     }
 
-    /// Merges a segment with its neighbour, or gives back some of its buckets.
+    /// Shrinks a segment after removals, by merging it with its sibling or reducing its bucket
+    /// count.
     fn tidy(&mut self, index: usize, hash_of: &impl Fn(u32) -> u64) {
         let mut index = index;
         while let Some(merged) = self.merge(index, hash_of) {
@@ -271,8 +278,8 @@ impl HashIndex {
         }
     }
 
-    /// Merges a segment with the other half of the one that both came from, if they are small enough. Returns the
-    /// number of the merged one.
+    /// Merges a segment with its sibling if both are small enough. Returns the index of the merged
+    /// segment.
     fn merge(&mut self, index: usize, hash_of: &impl Fn(u32) -> u64) -> Option<usize> {
         let segment = &self.segments[index];
         let Segment { prefix, depth, .. } = *segment;
@@ -292,7 +299,7 @@ impl HashIndex {
             Segment::of(&entries, known, prefix >> 1, depth - 1, with_some_room(len), hash_of)?;
         self.put(index, merged);
         self.point_to(index);
-        // The last segment takes the free number.
+        // The last segment moves to the freed index.
         let removed = self.segments.swap_remove(other_index);
         self.bucket_bytes -= removed.buckets.memory_bytes();
         let moved = self.segments.len();
@@ -304,7 +311,7 @@ impl HashIndex {
         Some(if index == moved { other_index } else { index })
     }
 
-    /// Halves the directory as long as no segment needs its depth.
+    /// Halves the directory repeatedly while no segment needs the full depth.
     fn narrow(&mut self) {
         while self.depth > 0 && self.directory.chunks_exact(2).all(|pair| pair[0] == pair[1]) {
             self.directory = self.directory.chunks_exact(2).map(|pair| pair[0]).collect();
@@ -349,7 +356,7 @@ impl Segment {
         self.len as usize
     }
 
-    /// A hash of this segment as a position there.
+    /// Converts a hash to a position within this segment by removing the prefix.
     #[inline]
     fn local(&self, hash: u64) -> u64 {
         hash << self.depth
@@ -361,7 +368,7 @@ impl Segment {
         u64::from(self.prefix) << (u64::BITS - 1 - self.depth) << 1 | position >> self.depth
     }
 
-    /// The hash after the segment's last, or `None` if there is none.
+    /// The first hash after this segment's range, or `None` for the last segment.
     fn end(&self) -> Option<u64> {
         let end = (u128::from(self.prefix) + 1) << (u64::BITS - self.depth);
         u64::try_from(end).ok()
@@ -375,21 +382,22 @@ impl Segment {
         fits
     }
 
-    /// Whether so few numbers are left that it is worth giving back buckets.
+    /// Whether the segment has so few entries that it should shrink.
     #[inline]
     fn is_sparse(&self) -> bool {
         let count = self.buckets.count();
         count > 1 && self.len() * 5 <= capacity(count) * 2
     }
 
-    /// All numbers, each with as many leading bits of its hash as are known.
+    /// Returns all record numbers, each with the stored leading bits of its hash.
     fn entries(&self) -> Vec<(u64, u32)> {
         let positions = self.buckets.iter();
         positions.map(|(position, number)| (self.global(position), number)).collect()
     }
 
-    /// A segment of these numbers and the leading bits of their hashes, of which so many are known; with `count_min`
-    /// buckets or more. `None` if even the largest has no room.
+    /// Builds a segment with at least `count_min` buckets from pairs of hash and record number.
+    /// Only the leading `known` bits of those hashes are valid; `hash_of` is used if more are
+    /// needed. Returns `None` if the entries do not fit the largest size.
     fn of(
         entries: &[(u64, u32)],
         known: u32,
@@ -410,13 +418,13 @@ impl Segment {
     }
 }
 
-/// The bucket count for so many numbers and some more.
+/// The bucket count for `len` entries plus an eighth of headroom.
 fn with_some_room(len: usize) -> usize {
     let wanted = len + len / 8;
     bucket_counts().find(|&count| capacity(count) >= wanted).unwrap_or(BUCKETS_MAX)
 }
 
-/// Other bits for each input, all depending on all (the finaliser of SplitMix64).
+/// Mixes the bits so that every output bit depends on every input bit (the SplitMix64 finalizer).
 fn mixed(bits: u64) -> u64 {
     let mut bits = bits.wrapping_add(0x9e37_79b9_7f4a_7c15);
     bits = (bits ^ bits >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -463,7 +471,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(24))]
 
         #[test]
-        fn an_index_holds_what_a_set_holds(
+        fn index_behaves_like_a_set(
             steps in prop::collection::vec((any::<bool>(), 0..20_000u32, 0..4_000u32), 0..12),
         ) {
             let mut index = HashIndex::default();
@@ -489,7 +497,7 @@ mod tests {
         }
 
         #[test]
-        fn a_scan_sees_what_stays_whatever_comes_and_goes(
+        fn scan_visits_stable_entries_despite_changes(
             stay in 0..3_000u32,
             steps in prop::collection::vec((any::<bool>(), 0..6u32), 1..12),
             limit in 1..2_000usize,
@@ -506,7 +514,7 @@ mod tests {
                     break;
                 }
                 prop_assert!(cursor < 1 << CURSOR_BITS);
-                let (inserts, which) = steps.next().expect("it is a cycle");
+                let (inserts, which) = steps.next().expect("the iterator is infinite");
                 for number in stay + which * 2_000..stay + (which + 1) * 2_000 {
                     if inserts && others.insert(number) {
                         index.insert(hash(number), number, hash);
@@ -520,21 +528,21 @@ mod tests {
     }
 
     #[test]
-    fn the_order_of_a_scan_does_not_depend_on_the_size() {
+    fn scan_follows_hash_order() {
         let mut index = HashIndex::default();
         insert(&mut index, 0..20_000);
         let scanned = scan_all(&index, 1);
         let mut sorted = scanned.clone();
         sorted.sort_by_key(|&number| hash(number) >> 40);
         assert_eq!(scanned.len(), 20_000);
-        // In buckets that stand for about this much of the range.
+        // The order is exact only up to a bucket, which covers about this much of the hash space.
         assert!(scanned.iter().zip(&sorted).all(|(&number, &other)| {
             (hash(number) >> 50).abs_diff(hash(other) >> 50) < 1 << 5
         }));
     }
 
     #[test]
-    fn random_numbers_are_spread_evenly() {
+    fn random_picks_are_uniform() {
         let mut index = HashIndex::default();
         insert(&mut index, 0..20_000);
         let mut counts = vec![0; 20_000];
@@ -542,13 +550,13 @@ mod tests {
             counts[index.random(random).unwrap() as usize] += 1;
         }
         let (least, most) = (counts.iter().min().unwrap(), counts.iter().max().unwrap());
-        // 20 each; a fair choice leaves hardly any outside.
+        // The mean is 20. A uniform choice almost never falls outside these bounds.
         assert!(*least > 0 && *most < 60, "{least}…{most}");
         assert_eq!(HashIndex::default().random(1), None);
     }
 
     #[test]
-    fn an_index_takes_about_seven_bytes_a_number() {
+    fn index_uses_about_seven_bytes_per_entry() {
         let mut index = HashIndex::default();
         for (from, to, most) in [
             (0, 200, 8.5),
@@ -559,12 +567,12 @@ mod tests {
         ] {
             insert(&mut index, from..to);
             let each = index.memory_bytes() as f64 / f64::from(to);
-            assert!(each < most, "{each} bytes with {to}");
+            assert!(each < most, "{each} bytes per entry with {to} entries");
         }
     }
 
     #[test]
-    fn an_emptied_index_has_given_memory_back() {
+    fn emptied_index_releases_memory() {
         let mut index = HashIndex::default();
         insert(&mut index, 0..50_000);
         for number in 0..50_000 - 20 {

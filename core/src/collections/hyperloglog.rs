@@ -1,22 +1,25 @@
-//! HyperLogLog: an estimate of how many different elements there were, from 16,384 registers of six bits.
+//! HyperLogLog: estimates the number of distinct elements from 16,384 six-bit registers.
 //!
-//! The bytes are Redis's, as they lie in a string value:
+//! The encoding is Redis's, stored as a string value:
 //!
 //! ```text
-//! "HYLL" | encoding: 0 dense, 1 sparse (u8) | 3 bytes not in use | last estimate (u64; top bit set: out of date) | registers
-//! dense:  12,288 bytes, six bits a register, the lowest bits first
+//! "HYLL" | encoding: 0 dense, 1 sparse (u8) | 3 unused bytes | cached estimate (u64; top bit set: stale) | registers
+//! dense:  12,288 bytes, six bits per register, lowest bits first
 //! sparse: 00nnnnnn                  1 to 64 registers of 0
-//!         01nnnnnn nnnnnnnn         1 to 16,384 registers of 0, the high bits first
+//!         01nnnnnn nnnnnnnn         1 to 16,384 registers of 0, high bits first
 //!         1vvvvvnn                  1 to 4 registers of the same value, 1 to 32
 //! ```
 //!
-//! A sparse one becomes dense when a value needs more than five bits, or when it would get longer than a limit.
+//! The sparse encoding is converted to dense when a value needs more than five bits, or when it
+//! would exceed a size limit.
 //!
-//! To make a [`HyperLogLog`] of bytes from outside checks the header only. Runs that do not add up to all registers are noticed
-//! when they are read ([`Corrupt`]). Nothing here panics, whatever the bytes.
+//! Creating a [`HyperLogLog`] from untrusted bytes validates only the header. Runs that do not
+//! cover exactly all registers are detected when they are read ([`Corrupt`]). No input causes a
+//! panic.
 //!
-//! Sources: Flajolet, Fusy, Gandouet and Meunier, "HyperLogLog" (2007); Ertl, "New cardinality estimation algorithms for
-//! HyperLogLog sketches" (2017), for the estimate; `src/hyperloglog.c` of Redis 7.0 for the bytes.
+//! Sources: Flajolet, Fusy, Gandouet and Meunier, "HyperLogLog" (2007); Ertl, "New cardinality
+//! estimation algorithms for HyperLogLog sketches" (2017), for the estimate; `src/hyperloglog.c` of
+//! Redis 7.0 for the encoding.
 
 mod estimate;
 mod hash;
@@ -28,7 +31,7 @@ pub const REGISTERS: usize = 1 << INDEX_BITS;
 
 const INDEX_BITS: u32 = 14;
 
-/// Bits of a hash that make the value.
+/// The number of hash bits from which a register's value is computed.
 const VALUE_BITS: u32 = u64::BITS - INDEX_BITS;
 
 const HEADER_BYTES: usize = 16;
@@ -44,32 +47,32 @@ const DENSE_BYTES: usize = HEADER_BYTES + REGISTERS * REGISTER_BITS / 8;
 /// The values of all registers.
 pub type Registers = [u8; REGISTERS];
 
-/// How the registers lie in the bytes.
+/// The encoding of the registers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
     Dense,
     Sparse,
 }
 
-/// The header is right, and the registers are not.
+/// The error for a HyperLogLog with a valid header but invalid register data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Corrupt;
 
-/// Bytes whose header is that of a HyperLogLog.
+/// A view of bytes that have a valid HyperLogLog header.
 #[derive(Clone, Copy, Debug)]
 pub struct HyperLogLog<'a> {
     bytes: &'a [u8],
     encoding: Encoding,
 }
 
-/// What an element does: it raises this register to this value.
+/// The register that an element hashes to, and the value to which the element raises it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mark {
     index: usize,
     value: u8,
 }
 
-/// A HyperLogLog that has seen nothing.
+/// Returns the bytes of an empty, sparse HyperLogLog.
 pub fn new_empty() -> Vec<u8> {
     let mut bytes = vec![0; HEADER_BYTES];
     bytes[..MAGIC.len()].copy_from_slice(MAGIC);
@@ -81,14 +84,14 @@ pub fn new_empty() -> Vec<u8> {
 impl Mark {
     pub fn of(element: &[u8]) -> Mark {
         let hash = hash::murmur_hash_64a(element);
-        // One bit more is set, so that there always is one.
+        // Set a sentinel bit, so that the count of trailing zeros is bounded.
         let rest = hash >> INDEX_BITS | 1 << VALUE_BITS;
         Mark { index: hash as usize & (REGISTERS - 1), value: rest.trailing_zeros() as u8 + 1 }
     }
 }
 
 impl<'a> HyperLogLog<'a> {
-    /// `None` where these bytes are something else.
+    /// Returns `None` if `bytes` has no valid HyperLogLog header.
     pub fn new(bytes: &'a [u8]) -> Option<HyperLogLog<'a>> {
         if bytes.len() < HEADER_BYTES || !bytes.starts_with(MAGIC) {
             return None;
@@ -105,13 +108,13 @@ impl<'a> HyperLogLog<'a> {
         self.encoding
     }
 
-    /// The estimate that was stored last, if nothing has changed since.
+    /// Returns the cached estimate, or `None` if it is stale.
     pub fn stored_estimate(self) -> Option<u64> {
         let bytes: [u8; 8] = *self.bytes[ESTIMATE].first_chunk()?;
         (bytes[7] & OUT_OF_DATE == 0).then_some(u64::from_le_bytes(bytes))
     }
 
-    /// The estimate, made anew.
+    /// Computes the cardinality estimate from the registers, ignoring the cached one.
     pub fn estimate(self) -> Result<u64, Corrupt> {
         let mut histogram = estimate::Histogram::default();
         match self.encoding {
@@ -125,7 +128,7 @@ impl<'a> HyperLogLog<'a> {
         Ok(histogram.estimate())
     }
 
-    /// Raises the registers to those of this one, where these are greater.
+    /// Sets each of `registers` to the maximum of its value and this HyperLogLog's.
     pub fn merge_into(self, registers: &mut Registers) -> Result<(), Corrupt> {
         match self.encoding {
             Encoding::Dense => {
@@ -145,7 +148,8 @@ impl<'a> HyperLogLog<'a> {
         Ok(())
     }
 
-    /// The runs of a sparse one, which cover all registers.
+    /// Returns the runs of a sparse HyperLogLog, after checking that they cover exactly all
+    /// registers.
     pub fn runs(self) -> Result<impl Iterator<Item = Run> + use<'a>, Corrupt> {
         let bytes = &self.bytes[HEADER_BYTES..];
         let covered = Run::all(bytes).try_fold(0usize, |sum, run| {
@@ -168,7 +172,7 @@ impl<'a> HyperLogLog<'a> {
     }
 }
 
-/// Whether an element with this mark would change the registers.
+/// Whether adding the element that produced `mark` would change a register.
 pub fn would_raise(bytes: &[u8], mark: Mark) -> Result<bool, Corrupt> {
     let log = HyperLogLog::new(bytes).ok_or(Corrupt)?;
     match log.encoding {
@@ -180,8 +184,9 @@ pub fn would_raise(bytes: &[u8], mark: Mark) -> Result<bool, Corrupt> {
     }
 }
 
-/// Raises a register, and returns whether that changed it; then the stored estimate is out of date. A sparse
-/// HyperLogLog that gets longer than `sparse_max` bytes becomes dense.
+/// Raises a register to the value in `mark`. Returns whether it changed, in which case the cached
+/// estimate is marked stale. A sparse HyperLogLog that would exceed `sparse_max` bytes becomes
+/// dense.
 pub fn raise(bytes: &mut Vec<u8>, mark: Mark, sparse_max: usize) -> Result<bool, Corrupt> {
     if !would_raise(bytes, mark)? {
         return Ok(false);
@@ -197,7 +202,8 @@ pub fn raise(bytes: &mut Vec<u8>, mark: Mark, sparse_max: usize) -> Result<bool,
     Ok(true)
 }
 
-/// Raises a register of a dense HyperLogLog where it lies; see [`raise`].
+/// Overwrites a register of a dense HyperLogLog in place. The caller checks that the value is
+/// greater; see [`raise`].
 pub fn raise_dense(bytes: &mut [u8], mark: Mark) {
     let bit = mark.index * REGISTER_BITS;
     let (at, shift) = (HEADER_BYTES + bit / 8, bit % 8);
@@ -208,7 +214,7 @@ pub fn raise_dense(bytes: &mut [u8], mark: Mark) {
     }
 }
 
-/// Makes a sparse HyperLogLog a dense one. One that is dense stays as it is.
+/// Converts a sparse HyperLogLog to the dense encoding. Does nothing if it is already dense.
 pub fn make_dense(bytes: &mut Vec<u8>) -> Result<(), Corrupt> {
     let log = HyperLogLog::new(bytes).ok_or(Corrupt)?;
     if log.encoding == Encoding::Dense {
@@ -225,7 +231,7 @@ pub fn make_dense(bytes: &mut Vec<u8>) -> Result<(), Corrupt> {
     Ok(())
 }
 
-/// Raises all registers to these, where these are greater; see [`raise`].
+/// Merges `registers` into the encoded HyperLogLog, keeping each maximum. See [`raise`].
 pub fn raise_all(
     bytes: &mut Vec<u8>,
     registers: &Registers,
@@ -237,24 +243,24 @@ pub fn raise_all(
     Ok(())
 }
 
-/// The estimate of registers that are in no string.
+/// Estimates the cardinality from a plain array of registers.
 pub fn estimate_of(registers: &Registers) -> u64 {
     let mut histogram = estimate::Histogram::default();
     registers.iter().for_each(|register| histogram.add(*register, 1));
     histogram.estimate()
 }
 
-/// Stores an estimate that is up to date.
+/// Caches `estimate` in the header and clears the stale flag.
 pub fn store_estimate(bytes: &mut [u8], estimate: u64) {
     bytes[ESTIMATE].copy_from_slice(&estimate.to_le_bytes());
 }
 
-/// Says that the stored estimate is not up to date.
+/// Marks the cached estimate as stale.
 pub fn set_out_of_date(bytes: &mut [u8]) {
     bytes[ESTIMATE.end - 1] |= OUT_OF_DATE;
 }
 
-/// Whether what this file does is right, as far as it can be tried out in a moment.
+/// Runs a quick check that both encodings agree and estimate accurately. Returns whether it passed.
 pub fn self_test() -> bool {
     let (mut sparse, mut dense) = (new_empty(), new_empty());
     if make_dense(&mut dense).is_err() {
@@ -267,7 +273,7 @@ pub fn self_test() -> bool {
         }
         if number.is_power_of_two() || number % 5_000 == 0 {
             let of = |bytes| HyperLogLog::new(bytes).and_then(|log| log.estimate().ok());
-            // Six times the standard error, 1.04 / √16,384, and one for the smallest.
+            // Allow six times the standard error (1.04 / √16,384), plus one for very small counts.
             let error_max = number * 6 / 123 + 1;
             let right = of(&dense).is_some_and(|found| found.abs_diff(number) <= error_max);
             if !right || of(&sparse) != of(&dense) {
@@ -299,7 +305,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn both_encodings_hold_what_a_plain_array_holds(
+        fn both_encodings_match_a_plain_array(
             marks in prop::collection::vec(mark(), 0..150),
             sparse_max in prop::sample::select(&[30usize, 200, 3_000][..]),
             wide in any::<bool>(),
@@ -331,7 +337,7 @@ mod tests {
         }
 
         #[test]
-        fn whatever_the_bytes_nothing_panics(
+        fn arbitrary_bytes_never_panic(
             tail in prop::collection::vec(any::<u8>(), 0..80),
             mark in mark(),
         ) {
@@ -345,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_hyperloglog_is_not_taken_for_one() {
+    fn invalid_headers_are_rejected() {
         let mut dense = new_empty();
         make_dense(&mut dense).unwrap();
         assert_eq!(dense.len(), 12_304);

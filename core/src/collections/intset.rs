@@ -1,17 +1,17 @@
-//! Intset: the integers of a small set, sorted, in one blob.
+//! Intset: a small set of integers, stored as one sorted array.
 //!
-//! The layout is Redis's, byte for byte, so that a blob goes into an RDB and out of it as it is:
+//! The layout is identical to Redis's, so it is copied to and from RDB files unchanged:
 //!
 //! ```text
 //! bytes per integer: 2, 4 or 8 (u32) | number of integers (u32) | integers, ascending
 //! ```
 //!
-//! All numbers are little-endian. All integers take as many bytes as the widest that was ever inserted.
+//! All numbers are little-endian. All integers have the width of the widest one ever inserted.
 //!
-//! Views and edits trust the blob: what comes from outside goes through [`validate`] first. (A blob that lies makes
-//! them panic or read nonsense within it, and nothing worse.)
+//! Reads and edits assume valid bytes, so untrusted input must pass [`validate`] first. Invalid
+//! bytes can cause a panic or wrong results, but no out-of-bounds access.
 //!
-//! Deliberately absent: when a set stops being an intset.
+//! Deliberately absent: the rules for converting to another encoding.
 //!
 //! Source: `src/intset.c` of Redis 7.2.
 
@@ -19,12 +19,12 @@ use super::buffer::Buffer;
 
 const HEADER_BYTES: usize = 8;
 
-/// An intset without integers.
+/// Returns the bytes of an empty intset.
 pub const fn new_empty() -> [u8; HEADER_BYTES] {
     [2, 0, 0, 0, 0, 0, 0, 0]
 }
 
-/// An intset that is trusted.
+/// A read-only view of a valid intset.
 #[derive(Clone, Copy, Debug)]
 pub struct Intset<'a> {
     bytes: &'a [u8],
@@ -51,9 +51,9 @@ impl<'a> Intset<'a> {
         self.search(integer).is_ok()
     }
 
-    /// The integer with an index in ascending order.
+    /// Returns the integer at `index`, in ascending order.
     ///
-    /// Panics if there are not so many.
+    /// Panics if `index` is out of range.
     #[inline]
     pub fn nth(self, index: usize) -> i64 {
         match self.width() {
@@ -63,7 +63,7 @@ impl<'a> Intset<'a> {
         }
     }
 
-    /// In ascending order.
+    /// Iterates over the integers in ascending order.
     #[inline]
     pub fn iter(
         self,
@@ -81,7 +81,8 @@ impl<'a> Intset<'a> {
         *self.bytes[HEADER_BYTES + index * WIDTH..].first_chunk().expect("an integer")
     }
 
-    /// The index of an integer, or that of the next greater one.
+    /// Binary search: returns `Ok` with the integer's index, or `Err` with the index at which to
+    /// insert it.
     #[inline]
     fn search(self, integer: i64) -> Result<usize, usize> {
         match self.width() {
@@ -94,7 +95,7 @@ impl<'a> Intset<'a> {
     #[inline]
     fn search_by(self, integer: i64, nth: impl Fn(usize) -> i64) -> Result<usize, usize> {
         let len = self.len();
-        // Sets filled in ascending order are common.
+        // Fast path: sets are often filled in ascending order.
         if len == 0 || nth(len - 1) < integer {
             return Err(len);
         }
@@ -111,7 +112,7 @@ impl<'a> Intset<'a> {
     }
 }
 
-/// An intset that can be changed, wherever it lies.
+/// A mutable view of a valid intset in any [`Buffer`].
 #[derive(Debug)]
 pub struct IntsetMut<'b, B> {
     buffer: &'b mut B,
@@ -128,8 +129,8 @@ impl<'b, B: Buffer> IntsetMut<'b, B> {
         Intset::new(self.buffer.bytes())
     }
 
-    /// Gives whether the integer is new. Moves what is greater; rewrites all if the integer needs more bytes than any
-    /// before.
+    /// Inserts an integer and returns whether it is new. Shifts all greater integers, and rewrites
+    /// the whole set if the integer needs a larger width.
     pub fn insert(&mut self, integer: i64) -> bool {
         let width = width_of(integer);
         if width > self.view().width() {
@@ -145,7 +146,8 @@ impl<'b, B: Buffer> IntsetMut<'b, B> {
         true
     }
 
-    /// Gives whether the integer was there. Moves what is greater; the width stays.
+    /// Removes an integer and returns whether it was present. Shifts all greater integers. The
+    /// width never shrinks.
     pub fn remove(&mut self, integer: i64) -> bool {
         let Ok(index) = self.view().search(integer) else { return false };
         let (len, width) = (self.view().len(), self.view().width());
@@ -154,12 +156,12 @@ impl<'b, B: Buffer> IntsetMut<'b, B> {
         true
     }
 
-    /// Gives each integer `width` bytes, which are more than it has.
+    /// Re-encodes all integers with the larger `width`, in bytes.
     fn widen(&mut self, width: usize) {
         let (len, narrow) = (self.view().len(), self.view().width());
         let end = self.buffer.bytes().len();
         self.buffer.splice(end, 0, len * (width - narrow));
-        // From the last to the first, each moves to where only those that have moved were.
+        // Work backwards, so that no integer is overwritten before it is moved.
         for index in (0..len).rev() {
             let integer = self.view().nth(index).to_le_bytes();
             let at = HEADER_BYTES + index * width;
@@ -183,11 +185,12 @@ fn width_of(integer: i64) -> usize {
     }
 }
 
-/// The bytes are no intset.
+/// The error for bytes that are not a valid intset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Invalid;
 
-/// Checks bytes from outside, after which views and edits may trust them. Gives the number of integers.
+/// Validates untrusted bytes as an intset, so that they can be read and edited. Returns the number
+/// of integers.
 pub fn validate(bytes: &[u8]) -> Result<usize, Invalid> {
     if bytes.len() < HEADER_BYTES || !matches!(bytes[..4], [2 | 4 | 8, 0, 0, 0]) {
         return Err(Invalid);
@@ -237,7 +240,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_intset_is_a_set(
+        fn intset_behaves_like_a_set(
             narrow in prop::collection::vec((any::<bool>(), -5i64..5), 0..20),
             wide in prop::collection::vec((any::<bool>(), integer()), 0..40),
         ) {
@@ -255,7 +258,7 @@ mod tests {
         }
 
         #[test]
-        fn bytes_that_pass_can_be_trusted(
+        fn validated_bytes_are_safe_to_use(
             width in prop_oneof![Just(2u8), Just(4), Just(8), any::<u8>()], len in 0u8..5,
             integers in prop::collection::vec(any::<u8>(), 0..40),
         ) {
@@ -278,20 +281,20 @@ mod tests {
         for integer in [5, -1, 300] {
             assert!(IntsetMut::new(&mut bytes).insert(integer));
         }
-        // The blob in what redis-server 7.0 answers to DUMP after SADD s 5 -1 300.
+        // The intset in redis-server 7.0's DUMP payload after `SADD s 5 -1 300`.
         assert_eq!(bytes, b"\x02\0\0\0\x03\0\0\0\xff\xff\x05\0\x2c\x01");
         assert!(IntsetMut::new(&mut bytes).insert(-70000));
         assert_eq!(
             bytes,
             b"\x04\0\0\0\x04\0\0\0\x90\xee\xfe\xff\xff\xff\xff\xff\x05\0\0\0\x2c\x01\0\0"
         );
-        // Bytes once needed stay.
+        // The width never shrinks.
         assert!(IntsetMut::new(&mut bytes).remove(-70000));
         assert_eq!(bytes[0], 4);
     }
 
     #[test]
-    fn what_is_no_intset_is_refused() {
+    fn invalid_intsets_are_rejected() {
         assert_eq!(validate(b"\x02\0\0\0\x02\0\0\0\x01\0\x02\0"), Ok(2));
         let wrong: [&[u8]; 8] = [
             b"",
@@ -306,7 +309,7 @@ mod tests {
         for bytes in wrong {
             assert_eq!(validate(bytes), Err(Invalid), "{bytes:?}");
         }
-        // A length that lies costs nothing.
+        // A huge declared length is rejected without any work.
         assert_eq!(validate(b"\x08\0\0\0\xff\xff\xff\xff"), Err(Invalid));
     }
 }

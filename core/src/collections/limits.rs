@@ -1,29 +1,31 @@
-//! The limits of packed collections and of nodes: the settings `*-max-listpack-*` and their like.
+//! Size limits for the packed encodings and for list and stream nodes: `*-max-listpack-*` and
+//! similar directives.
 
 use super::arena;
 use crate::error::Error;
 use crate::resp::args::Args;
 
-/// The settings of one node. Defaults are those of Redis.
+/// The configured encoding limits. The defaults are the same as in Redis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// `list-max-listpack-size`: negative: -1 to -5 for 4 to 64 KiB; positive: elements.
+    /// `list-max-listpack-size`: a maximum number of elements if positive, or -1 to -5 for a
+    /// maximum size of 4 to 64 KiB.
     pub list_max_listpack_size: i32,
     pub hash_max_listpack_entries: usize,
-    /// Bytes of a field or value.
+    /// The maximum length of a field name or value in a packed hash, in bytes.
     pub hash_max_listpack_value: usize,
     pub set_max_intset_entries: usize,
     pub set_max_listpack_entries: usize,
-    /// Bytes of a member.
+    /// The maximum length of a member of a packed set, in bytes.
     pub set_max_listpack_value: usize,
     pub zset_max_listpack_entries: usize,
-    /// Bytes of a member.
+    /// The maximum length of a member of a packed sorted set, in bytes.
     pub zset_max_listpack_value: usize,
-    /// Bytes of a sparse HyperLogLog.
+    /// The maximum size of a sparse HyperLogLog, in bytes.
     pub hll_sparse_max_bytes: usize,
-    /// Bytes of a stream's node; 0: no limit.
+    /// The maximum size of a stream node in bytes, or 0 for no limit.
     pub stream_node_max_bytes: usize,
-    /// Entries of a stream's node; 0: no limit.
+    /// The maximum number of entries in a stream node, or 0 for no limit.
     pub stream_node_max_entries: usize,
     /// Arena bytes that commands let one set, hash or sorted set occupy. No directive sets this;
     /// tests lower it.
@@ -31,7 +33,8 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Checks that a collection which occupies `used_bytes` of its arena can take `growth`.
+    /// Returns an error if `growth` would take a collection that uses `used_bytes` of its arena
+    /// over the size limit.
     #[inline]
     pub fn check_room(&self, used_bytes: usize, growth: Growth) -> Result<(), Error> {
         let fits = used_bytes + growth.arena_bytes <= self.collection_bytes_max;
@@ -39,8 +42,8 @@ impl Limits {
     }
 }
 
-/// An upper bound of the arena space that a command adds to a collection. Commands check it before
-/// their first change, so that one that is refused leaves its keys as they were.
+/// An upper bound on the arena space that a command adds to a collection. Commands check it before
+/// their first write, so that a rejected command changes nothing.
 #[derive(Clone, Copy, Debug)]
 pub struct Growth {
     arena_bytes: usize,
@@ -49,15 +52,15 @@ pub struct Growth {
 impl Growth {
     pub const NONE: Growth = Growth { arena_bytes: 0 };
 
-    /// For `count` members or fields, whose names and values have `bytes` in total.
+    /// Returns the bound for adding `count` members or fields whose names and values total `bytes`.
     #[inline]
     pub fn of(count: usize, bytes: usize) -> Growth {
-        /// A score, or a field's length and expiry time.
+        /// The largest overhead per record: a score, or a field's length and expiry time.
         const LAYOUT_BYTES_MAX: usize = 24;
         Growth { arena_bytes: arena::bytes_for(count, bytes + count * LAYOUT_BYTES_MAX) }
     }
 
-    /// For one member or field for each argument.
+    /// Returns the bound for adding each argument as a member or field.
     #[inline]
     pub fn of_args(args: &Args) -> Growth {
         Growth::of(args.len(), args.bytes())

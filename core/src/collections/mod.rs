@@ -1,7 +1,7 @@
-//! The data structures of all values other than strings.
+//! The data structures for all value types except strings.
 //!
-//! A small collection is *packed*: one blob ([`listpack`], [`intset`]) that lies in its key's entry, byte for byte as in an RDB.
-//! A large one is a structure of its own:
+//! A small collection is *packed*: one byte array ([`listpack`], [`intset`]) stored inline in its
+//! key's entry, in the same encoding as in an RDB. Large collections use these structures:
 //!
 //! | type | structure |
 //! | --- | --- |
@@ -11,11 +11,12 @@
 //! | sorted set | records, and a B+tree by score ([`ordered`]) |
 //! | stream | listpacks in an ordered copy-on-write map, and consumer groups ([`stream`]) |
 //!
-//! All of them know in O(1) how much memory they have allocated, can be freed in steps, and move at most a few thousand elements
-//! in one operation. A clone shares its parts with the original, copy-on-write ([`cow`]).
+//! All of them report their allocated memory in O(1), can be freed incrementally, and move at most
+//! a few thousand elements per operation. A clone shares its parts with the original, copy-on-write
+//! ([`cow`]).
 //!
-//! Deliberately absent: keys, commands, RESP, clocks, randomness. The owner of a collection reaches it through `&mut`. All are
-//! `Send`, because a key is used now by one core, now by another.
+//! Deliberately absent: keys, commands, RESP, clocks, randomness. A collection is modified only
+//! through `&mut`. All are `Send`, because any worker may access a key.
 
 pub mod arena;
 mod buckets;

@@ -1,15 +1,17 @@
-//! The order of a large sorted set: a B+tree of scores and record numbers that knows ranks (an order-statistic tree).
+//! The order of a large sorted set: a B+tree of scores and record IDs with rank queries (an
+//! order-statistic tree).
 //!
-//! An element is a score and the number of the record that holds the member. Elements are ordered by score, those with equal
-//! scores by the bytes of their members, which the owner of the records provides ([`Members`]). Inner nodes know how many
-//! elements each child has, so one walk down finds a rank, or the element at a rank.
+//! An element is a score and the ID of the record that holds the member. Elements are ordered by
+//! score, and then by member bytes, which the caller supplies ([`Members`]). Inner nodes store each
+//! child's element count, so one descent finds an element's rank or the element at a rank.
 //!
-//! A leaf is a kilobyte. It is split only when its neighbours are full too, so random insertion leaves about four fifths of each
-//! leaf in use, and ascending or descending insertion all of it. Nodes lie in pools without gaps ([`pool`](super::pool)) and know
-//! their parents; leaves know their neighbours. A clone of the tree is a clone of the pools, copy-on-write.
+//! A leaf is about one kilobyte. It is split only when its neighbours are full too, so leaves are
+//! about 80% full after random inserts and completely full after ascending or descending inserts.
+//! Nodes are stored in dense pools ([`pool`](super::pool)) and link to their parents; leaves also
+//! link to their neighbours. Cloning the tree clones the pools, copy-on-write.
 //!
-//! Deliberately absent: members, and whether one is in the set. To insert an element twice, or to remove one that is not there,
-//! is a bug of the owner.
+//! Deliberately absent: the members themselves, and membership tests. Inserting an element twice or
+//! removing an absent one is a bug in the caller.
 
 mod grow;
 mod iter;
@@ -24,10 +26,10 @@ use super::pool::Pool;
 use crate::maintenance::defrag::{Defragment, Mover};
 use node::{Inner, Leaf, before_member};
 
-/// No node.
+/// The null node index.
 const NIL: u32 = u32::MAX;
 
-/// Provides the members that ids stand for.
+/// Resolves record IDs to member bytes.
 pub trait Members {
     fn member(&self, id: u32) -> &[u8];
 }
@@ -38,7 +40,7 @@ pub struct Element {
     pub id: u32,
 }
 
-/// An element whose record has got another id.
+/// An element whose record was moved from ID `old` to ID `new`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Moved {
     pub score: f64,
@@ -50,16 +52,17 @@ pub struct Moved {
 pub struct Ordered {
     leaves: Pool<Leaf>,
     inners: Pool<Inner>,
-    /// A leaf if `height` is 0, else an inner node; [`NIL`] without elements.
+    /// The root's index: a leaf if `height` is 0, otherwise an inner node. [`NIL`] if the tree is
+    /// empty.
     root: u32,
-    /// Levels of inner nodes.
+    /// The number of levels of inner nodes.
     height: u32,
     first: u32,
     last: u32,
     len: usize,
 }
 
-/// Where an element lies.
+/// An element's leaf and its index in that leaf.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Place {
     leaf: u32,
@@ -95,13 +98,13 @@ impl Ordered {
         self.len == 0
     }
 
-    /// What is allocated.
+    /// Allocated memory, in bytes.
     pub fn memory_bytes(&self) -> usize {
         self.leaves.memory_bytes() + self.inners.memory_bytes()
     }
 
-    /// Frees about `budget` allocations; true while something is left. There is nothing else to do with the tree
-    /// afterwards.
+    /// Frees about `budget` allocations and returns whether any remain. After the first call, no
+    /// other method may be used.
     pub fn drop_some(&mut self, budget: usize) -> bool {
         for _ in 0..budget {
             if !self.leaves.drop_chunk() && !self.inners.drop_chunk() {
@@ -112,13 +115,13 @@ impl Ordered {
         self.leaves.len() + self.inners.len() > 0
     }
 
-    /// The rank of an element that is in the tree, counted from the lowest.
+    /// Returns an element's zero-based rank in ascending order, or `None` if it is not in the tree.
     pub fn rank<M: Members + ?Sized>(&self, score: f64, id: u32, members: &M) -> Option<usize> {
         let (place, before) = self.locate(score, id, members)?;
         Some(before + place.at)
     }
 
-    /// How many elements come before (score, member).
+    /// The number of elements that sort before `(score, member)`.
     pub fn rank_of<M: Members + ?Sized>(&self, score: f64, member: &[u8], members: &M) -> usize {
         self.count(
             |leaf| leaf.lower((score, member), members),
@@ -126,19 +129,20 @@ impl Ordered {
         )
     }
 
-    /// How many elements have a lower score.
+    /// The number of elements with a score less than `score`.
     pub fn count_below(&self, score: f64) -> usize {
         let smaller = |scores: &[f64]| scores.iter().map(|&each| usize::from(each < score)).sum();
         self.count(|leaf| smaller(leaf.scores()), |inner| smaller(inner.scores()))
     }
 
-    /// How many elements have this score or a lower one.
+    /// The number of elements with a score less than or equal to `score`.
     pub fn count_through(&self, score: f64) -> usize {
         let smaller = |scores: &[f64]| scores.iter().map(|&each| usize::from(each <= score)).sum();
         self.count(|leaf| smaller(leaf.scores()), |inner| smaller(inner.scores()))
     }
 
-    /// How many members are less than `member`. All scores must be equal, else it is some number.
+    /// The number of members less than `member`. The result is unspecified unless all scores are
+    /// equal.
     pub fn count_members_below<M: Members + ?Sized>(&self, member: &[u8], members: &M) -> usize {
         self.count(
             |leaf| before_member(leaf.ids(), member, false, members),
@@ -146,7 +150,8 @@ impl Ordered {
         )
     }
 
-    /// How many members are less than `member` or equal. All scores must be equal, else it is some number.
+    /// The number of members less than or equal to `member`. The result is unspecified unless all
+    /// scores are equal.
     pub fn count_members_through<M: Members + ?Sized>(&self, member: &[u8], members: &M) -> usize {
         self.count(
             |leaf| before_member(leaf.ids(), member, true, members),
@@ -154,7 +159,7 @@ impl Ordered {
         )
     }
 
-    /// The element at a rank.
+    /// Returns the element at `rank`.
     pub fn nth(&self, rank: usize) -> Option<Element> {
         self.place_at(rank).map(|place| self.element(place))
     }
@@ -168,23 +173,25 @@ impl Ordered {
         (self.len > 0).then(|| self.element(Place { leaf, at: self.leaves[leaf].len() - 1 }))
     }
 
-    /// The elements from a rank on, the lowest first.
+    /// Iterates in ascending order, starting at `rank`.
     pub fn from(&self, rank: usize) -> Forward<'_> {
         Forward::new(self, self.place_at(rank))
     }
 
-    /// The elements from a rank down, the highest first.
+    /// Iterates in descending order, starting at `rank`.
     pub fn down_from(&self, rank: usize) -> Backward<'_> {
         Backward::new(self, self.place_at(rank))
     }
 
-    /// Gives elements other ids: their records have moved. `members` must show the members of the old ids.
+    /// Updates the IDs of elements whose records have moved. `members` must still resolve the old
+    /// IDs.
     pub fn replace_ids<M: Members + ?Sized>(&mut self, moves: &[Moved], members: &M) {
-        // All are found before any is replaced, for an old id may be another record's new one.
+        // Locate all elements before replacing any ID, because one record's old ID may be another's
+        // new one.
         let places = moves.iter().map(|moved| self.locate(moved.score, moved.old, members));
         let places: Vec<_> = places.collect();
         for (located, moved) in places.into_iter().zip(moves) {
-            debug_assert!(located.is_some(), "the element is in the tree");
+            debug_assert!(located.is_some(), "element is not in the tree");
             let Some((place, _)) = located else { continue };
             self.leaves[place.leaf].set_id(place.at, moved.new);
             if place.at == 0 {
@@ -198,7 +205,8 @@ impl Ordered {
         Element { score: leaf.scores()[place.at], id: leaf.ids()[place.at] }
     }
 
-    /// How many elements come before a bound, which the closures find in a node.
+    /// Counts the elements before a bound. The closures return the bound's index within a leaf or
+    /// an inner node.
     #[inline]
     fn count(&self, in_leaf: impl Fn(&Leaf) -> usize, in_inner: impl Fn(&Inner) -> usize) -> usize {
         if self.len == 0 {
@@ -234,8 +242,8 @@ impl Ordered {
         Some(Place { leaf: node, at: rest })
     }
 
-    /// Where an element lies, and how many are in leaves before its. Members are compared only where a score
-    /// spreads over several leaves.
+    /// Returns an element's location and the number of elements in earlier leaves. Members are
+    /// compared only if equal scores span several leaves.
     fn locate<M: Members + ?Sized>(
         &self,
         score: f64,
@@ -267,7 +275,7 @@ impl Ordered {
         Some((Place { leaf: node, at: ties.start + at }, before))
     }
 
-    /// Lets the nodes above a leaf know that it begins with another element.
+    /// Updates a leaf's ancestors after its first element changed.
     fn first_changed(&mut self, leaf: u32) {
         let child = self.leaves[leaf].as_child(leaf);
         let (mut node, mut parent) = (leaf, self.leaves[leaf].parent);
@@ -290,7 +298,7 @@ impl Ordered {
         }
     }
 
-    /// Lets children of `parent` know whose they are.
+    /// Sets the parent link of the children of `parent` in the index range `places`.
     fn adopt(&mut self, parent: u32, places: std::ops::Range<usize>) {
         let level = self.inners[parent].level - 1;
         for at in places {

@@ -1,25 +1,26 @@
-//! A pool of items of one kind, which lie one behind the other and are addressed by `u32`.
+//! A dense, chunked array of items addressed by `u32` index.
 //!
-//! The pool has no gaps: its owner fills the place of a removed item with the last one, so that memory follows what is in use. It
-//! grows and shrinks by chunks, and growing never moves more than one chunk. A clone shares all chunks, copy-on-write.
+//! The pool has no gaps: the caller moves the last item into a removed item's slot, so memory
+//! tracks the number of items. It grows and shrinks by chunks, and growing never copies more than
+//! one chunk. A clone shares all chunks, copy-on-write.
 //!
-//! Deliberately absent: the content of items, and references between them.
+//! Deliberately absent: the meaning of items, and references between them.
 
 use super::cow::{COUNTS_BYTES, CopyOnWrite};
 use crate::maintenance::defrag::Mover;
 use std::ops::{Index, IndexMut};
 
 const CHUNK_BITS: u32 = 6;
-/// Items in a chunk.
+/// The number of items in a full chunk.
 const CHUNK: usize = 1 << CHUNK_BITS;
-/// What the second and later chunks begin with; the first begins with one item.
+/// The initial capacity of the second and later chunks. The first chunk starts with one item.
 const CHUNK_FIRST: usize = CHUNK / 4;
 
 pub struct Pool<T> {
-    /// Each as long as its capacity; behind the last item lie others that mean nothing.
+    /// Each chunk's length is its capacity. Slots after the last item hold placeholders.
     chunks: Vec<CopyOnWrite<[T]>>,
     len: u32,
-    /// Allocated for chunks, without the list of them.
+    /// Bytes allocated for the chunks, excluding the `chunks` vector.
     bytes: usize,
 }
 
@@ -28,7 +29,8 @@ fn allocated_bytes<T>(chunk: &CopyOnWrite<[T]>) -> usize {
 }
 
 impl<T> Pool<T> {
-    /// What a whole chunk takes. A power of two, or a little less, is what allocators serve best.
+    /// The allocation size of a full chunk. Allocators waste least on a power of two or slightly
+    /// less.
     pub const CHUNK_BYTES: usize = COUNTS_BYTES + CHUNK * size_of::<T>();
 }
 
@@ -46,12 +48,12 @@ impl<T: Clone + Default> Pool<T> {
         self.bytes + self.chunks.capacity() * size_of::<CopyOnWrite<[T]>>()
     }
 
-    /// Items in the last chunk, which is there.
+    /// The number of items in the last chunk. The pool must not be empty.
     fn last_len(&self) -> usize {
         (self.len as usize - 1) % CHUNK + 1
     }
 
-    /// The index of the new item, which is the last.
+    /// Appends an item and returns its index.
     pub fn push(&mut self, item: T) -> u32 {
         let index = self.len;
         let place = index as usize % CHUNK;
@@ -60,7 +62,7 @@ impl<T: Clone + Default> Pool<T> {
             let chunk = CopyOnWrite::filled(T::default(), first);
             self.bytes += allocated_bytes(&chunk);
             self.chunks.push(chunk);
-        } else if place == self.chunks.last().expect("it holds an item").len() {
+        } else if place == self.chunks.last().expect("the pool is not empty").len() {
             self.resize_last((2 * place).min(CHUNK));
         }
         self.len += 1;
@@ -68,12 +70,12 @@ impl<T: Clone + Default> Pool<T> {
         index
     }
 
-    /// The last item.
+    /// Removes and returns the last item.
     pub fn pop(&mut self) -> Option<T> {
         let index = self.len.checked_sub(1)?;
         let item = std::mem::take(&mut self[index]);
         let len = self.last_len() - 1;
-        let capacity = self.chunks.last().expect("it holds an item").len();
+        let capacity = self.chunks.last().expect("the pool is not empty").len();
         if len == 0 {
             self.drop_chunk();
         } else {
@@ -85,17 +87,17 @@ impl<T: Clone + Default> Pool<T> {
         Some(item)
     }
 
-    /// Gives the last chunk another capacity.
+    /// Reallocates the last chunk with `capacity` slots.
     fn resize_last(&mut self, capacity: usize) {
         let len = self.last_len();
-        let chunk = self.chunks.last_mut().expect("it holds an item");
+        let chunk = self.chunks.last_mut().expect("the pool is not empty");
         let mut resized = CopyOnWrite::filled(T::default(), capacity);
         resized.to_mut()[..len].clone_from_slice(&chunk[..len]);
         self.bytes = self.bytes + allocated_bytes(&resized) - allocated_bytes(chunk);
         *chunk = resized;
     }
 
-    /// Frees the last chunk with all that is in it; false if there is none.
+    /// Frees the last chunk and its items. Returns `false` if there are no chunks.
     pub fn drop_chunk(&mut self) -> bool {
         let Some(chunk) = self.chunks.pop() else { return false };
         self.len = (self.chunks.len() * CHUNK) as u32;
@@ -106,15 +108,15 @@ impl<T: Clone + Default> Pool<T> {
         true
     }
 
-    /// Two items at once.
+    /// Returns mutable references to two items.
     ///
     /// # Panics
     ///
-    /// If they are one.
+    /// If the indexes are equal.
     pub fn pair(&mut self, one: u32, other: u32) -> (&mut T, &mut T) {
         let chunk = |index: u32| (index >> CHUNK_BITS) as usize;
         let place = |index: u32| index as usize % CHUNK;
-        assert_ne!(one, other, "an item is not two");
+        assert_ne!(one, other, "the indexes must differ");
         let (low, high) = (one.min(other), one.max(other));
         let (low, high) = if chunk(low) == chunk(high) {
             let (before, from) = self.chunks[chunk(low)].to_mut().split_at_mut(place(high));
@@ -163,7 +165,7 @@ impl<T: Clone> IndexMut<u32> for Pool<T> {
 }
 
 impl<T: Clone> Pool<T> {
-    /// Moves the chunks. `f` moves what an item owns.
+    /// Defragments the chunks, and calls `f` to defragment the allocations that each item owns.
     pub fn defragment(&mut self, mover: &mut Mover, mut f: impl FnMut(&mut Mover, &mut T)) {
         mover.vec(&mut self.chunks);
         mover.parts(self.chunks.iter_mut(), |mover, chunk| {
@@ -182,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_follows_what_is_in_use() {
+    fn memory_tracks_the_number_of_items() {
         let mut pool = Pool::new();
         for number in 0..10 * CHUNK as u64 {
             assert_eq!(u64::from(pool.push([number; 16])), number);
@@ -200,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pair_is_two_items_of_any_chunks() {
+    fn pair_works_within_and_across_chunks() {
         let mut pool = Pool::new();
         (0..200).for_each(|number| {
             pool.push(number);
@@ -211,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clone_stays_as_it_was() {
+    fn clone_is_unaffected_by_writes() {
         let mut pool = Pool::new();
         (0..300).for_each(|number| assert_eq!(pool.push(number), number));
         let clone = pool.clone();

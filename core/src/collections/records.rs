@@ -1,17 +1,19 @@
-//! The members of one large set, hash or sorted set: records in an [`Arena`](super::arena), and a hash index to find them by
-//! their keys.
+//! The members of one large set, hash or sorted set: records in an [`Arena`](super::arena), with a
+//! hash index on their keys.
 //!
-//! Looking a member up, adding or removing it costs O(1). A million members of twelve bytes take about 23 bytes each, all in.
+//! Lookup, insertion and removal are O(1). A million 12-byte members use about 23 bytes each,
+//! including all overhead.
 //!
-//! A [`Layout`] says what a record holds beside its key: nothing for the members of a set ([`Member`]), a score for those of a
-//! sorted set ([`Scored`]), a value and perhaps an expiry time for the fields of a hash ([`Field`]).
+//! A [`Layout`] defines what a record holds besides its key: nothing for a set ([`Member`]), a
+//! score for a sorted set ([`Scored`]), and a value and optional expiry time for a hash
+//! ([`Field`]).
 //!
-//! A [`RecordId`] stays valid until a method that takes `moved` says otherwise. Such a method may give other records new numbers,
-//! to keep waste small, and tells the old and the new one with the record itself. An owner that stores numbers elsewhere, such as
-//! in a tree, must replace them then.
+//! Methods that take a `moved` callback may run garbage collection, which changes the [`RecordId`]
+//! of other records. They call `moved` with each such record and its old and new ID. A caller that
+//! stores IDs elsewhere, such as in a tree, must update them. IDs are otherwise stable.
 //!
-//! Hashes come from the process's [`Hasher`], whose seed all cores share, so that any core can use a collection. A key that is
-//! looked up in several collections is hashed once.
+//! Hashes come from the process-wide [`Hasher`], so any worker can use a collection, and a key that
+//! is looked up in several collections is hashed only once.
 
 mod layout;
 mod still;
@@ -47,27 +49,27 @@ impl<L: Layout> Records<L> {
         self.len() == 0
     }
 
-    /// What is allocated, in bytes.
+    /// Allocated memory, in bytes.
     pub fn memory_bytes(&self) -> usize {
         self.arena.memory_bytes() + self.index.memory_bytes()
     }
 
-    /// Whether another record fits, whatever its length. A collection ends at about 16 GiB of records, where those of more than
-    /// four kilobytes do not count. Beyond that an insertion panics, which aborts the node.
+    /// Whether another record of any length fits. A collection is limited to about 16 GiB of
+    /// records, not counting those over 4 KiB. Beyond that an insert panics, which aborts the node.
     ///
-    /// Loaders ask this before each element. Commands compare [`Self::arena_bytes`] with a
-    /// slightly lower limit before they begin: see [`Growth`](super::Growth).
+    /// Loaders check this before each element. Commands instead compare [`Self::arena_bytes`] with
+    /// a slightly lower limit before they start: see [`Growth`](super::Growth).
     pub fn has_room(&self) -> bool {
         self.arena.has_room()
     }
 
-    /// How much of the arena's 16 GiB is taken.
+    /// Bytes of the arena's 16 GiB address space in use.
     #[inline]
     pub fn arena_bytes(&self) -> usize {
         self.arena.arena_bytes()
     }
 
-    /// The record with a key. `hash` is [`Hasher::hash`] of it.
+    /// Finds the record with `key`. `hash` is [`Hasher::hash`] of the key.
     #[inline]
     pub fn find(&self, hash: u64, key: &[u8]) -> Option<RecordId> {
         let is_it = |number| same_bytes(L::key(self.arena.get(RecordId::from_bits(number))), key);
@@ -79,7 +81,7 @@ impl<L: Layout> Records<L> {
         self.find(hash, key).is_some()
     }
 
-    /// The bytes of a record, as [`Layout`] says.
+    /// Returns a record's raw bytes, encoded as its [`Layout`] defines.
     #[inline]
     pub fn record(&self, id: RecordId) -> &[u8] {
         self.arena.get(id)
@@ -90,11 +92,12 @@ impl<L: Layout> Records<L> {
         L::key(self.arena.get(id))
     }
 
-    /// Puts in a record whose key is not there yet, put together from `parts` (see the layout's own `parts`). `hash`
-    /// is that of the key. The number returned takes account of what `moved` was told.
+    /// Inserts a record whose key is not yet present. The record is the concatenation of `parts`
+    /// (see the layout's `parts` function), and `hash` is the hash of its key. Returns the record's
+    /// ID after any garbage collection.
     ///
     /// # Panics
-    /// When there is no room: see [`Self::has_room`].
+    /// If the collection is full. See [`Self::has_room`].
     #[inline]
     pub fn insert(
         &mut self,
@@ -110,8 +113,8 @@ impl<L: Layout> Records<L> {
         self.tidy(hasher, Some(id), moved).unwrap_or(id)
     }
 
-    /// Gives a record other bytes, its key staying the same, in its place if they fit there. Returns its number from
-    /// now on; `moved` hears of others only.
+    /// Replaces a record's bytes, in place if they fit. The key must stay the same. Returns the
+    /// record's current ID. `moved` is called only for other records.
     #[inline]
     pub fn replace(
         &mut self,
@@ -131,7 +134,7 @@ impl<L: Layout> Records<L> {
         self.tidy(hasher, Some(new), moved).unwrap_or(new)
     }
 
-    /// Takes a record out. `hash` is that of its key.
+    /// Removes a record. `hash` is the hash of its key.
     #[inline]
     pub fn remove(
         &mut self,
@@ -147,7 +150,8 @@ impl<L: Layout> Records<L> {
         self.tidy(hasher, None, moved);
     }
 
-    /// Lets the arena collect garbage. Returns the new number of `watched` if it has got one; `moved` is not told of that one.
+    /// Runs a step of garbage collection. If it moves the record `watched`, returns its new ID
+    /// instead of passing it to `moved`.
     #[inline]
     fn tidy(
         &mut self,
@@ -168,11 +172,11 @@ impl<L: Layout> Records<L> {
         renamed
     }
 
-    /// Visits records in the order of their keys' hashes, until `limit` were visited or a few more. Begins at a
-    /// cursor, at first 0, and returns the one to go on from: 0 at the end, otherwise less than 2⁴⁶.
+    /// Visits at least `limit` records, or all remaining ones, in hash order. Starts at `cursor`
+    /// (initially 0) and returns the next cursor, which is less than 2⁴⁶, or 0 at the end.
     ///
-    /// A record that is there from the first call to the last is visited at least once, whatever happens to others
-    /// between the calls.
+    /// A record that is present for the whole scan is visited at least once, regardless of changes
+    /// between calls.
     pub fn scan(&self, cursor: u64, limit: usize, mut f: impl FnMut(RecordId, &[u8])) -> u64 {
         self.index.scan(cursor, limit, |number| {
             let id = RecordId::from_bits(number);
@@ -180,24 +184,25 @@ impl<L: Layout> Records<L> {
         })
     }
 
-    /// A record chosen by random bits, each about as likely as any other: to within a few percent.
+    /// Picks a record using the bits of `random`. The choice is uniform to within a few percent.
     #[inline]
     pub fn random(&self, random: u64) -> Option<RecordId> {
         self.index.random(random).map(RecordId::from_bits)
     }
 
-    /// All records, in the order of memory: the fastest way to see all of them, in an order that means nothing.
+    /// Iterates over all records in memory order, which is arbitrary but the fastest.
     pub fn iter(&self) -> impl Iterator<Item = (RecordId, &[u8])> {
         self.arena.iter()
     }
 
-    /// The records as they are now, which they stay whatever happens to these. Costs a step for each 64 KiB.
+    /// Returns a copy-on-write snapshot of the records, unaffected by later writes. Costs one step
+    /// per 64 KiB.
     pub fn hold(&self) -> StillRecords<L> {
         StillRecords::new(self.arena.clone(), self.len())
     }
 
-    /// Frees about so many allocations, and returns whether something is left. After the first call nothing else may
-    /// be called but this.
+    /// Frees about `budget` allocations and returns whether any remain. After the first call, no
+    /// other method may be used.
     pub fn drop_some(&mut self, budget: usize) -> bool {
         self.index.drop_some(budget) | self.arena.drop_some(budget)
     }
@@ -216,7 +221,7 @@ impl Records<Scored> {
         Scored::score(self.arena.get(id))
     }
 
-    /// Gives a record another score, where it is.
+    /// Overwrites a record's score in place.
     #[inline]
     pub fn set_score(&mut self, id: RecordId, score: f64) {
         Scored::set_score(self.arena.get_mut(id), score);
@@ -229,13 +234,13 @@ impl Records<Field> {
         Field::value(self.arena.get(id))
     }
 
-    /// The value, to be overwritten by one of the same length.
+    /// Returns a field's value for overwriting in place with one of the same length.
     #[inline]
     pub fn value_mut(&mut self, id: RecordId) -> &mut [u8] {
         Field::value_mut(self.arena.get_mut(id))
     }
 
-    /// When the field expires, if it does.
+    /// The field's expiry time, if it has one.
     #[inline]
     pub fn expire_at(&self, id: RecordId) -> Option<i64> {
         Field::expire_at(self.arena.get(id))
@@ -249,14 +254,14 @@ impl<L: Layout> Default for Records<L> {
 }
 
 impl<L> Clone for Records<L> {
-    /// Records keep their numbers. The pages of the arena are shared, copy-on-write; the hash index is copied. A snapshot needs
-    /// no index: see [`Self::hold`].
+    /// Preserves record IDs. The arena's pages are shared, copy-on-write, but the hash index is
+    /// copied. Snapshots need no index and use [`Self::hold`] instead.
     fn clone(&self) -> Records<L> {
         Records { arena: self.arena.clone(), index: self.index.clone(), layout: PhantomData }
     }
 }
 
-/// What the index asks for when it must hash again.
+/// Returns the function that the index uses to rehash a record's key.
 #[inline]
 fn hash_of<L: Layout>(arena: &Arena, hasher: &Hasher) -> impl Fn(u32) -> u64 {
     |number| hasher.hash(L::key(arena.get(RecordId::from_bits(number))))
@@ -281,7 +286,7 @@ mod tests {
 
     #[derive(Clone, Debug)]
     enum Step {
-        /// Sets fields from a number on, so many, to values of a length, with an expiry or not.
+        /// Sets a range of fields: first field, count, value length, optional expiry time.
         Set(u32, u32, usize, Option<i64>),
         Remove(u32, u32),
         Scan,
@@ -304,7 +309,7 @@ mod tests {
         key
     }
 
-    /// Keeps the numbers that the records have, as a sorted set's tree does.
+    /// Tracks record IDs externally, as a sorted set's tree does.
     #[derive(Default)]
     struct Owner {
         records: Records<Field>,
@@ -345,7 +350,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(32))]
 
         #[test]
-        fn records_hold_what_a_map_holds(steps in prop::collection::vec(step(), 0..24)) {
+        fn records_behave_like_a_map(steps in prop::collection::vec(step(), 0..24)) {
             let hasher = hasher();
             let mut owner = Owner::default();
             for step in steps {
@@ -397,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_of_twelve_bytes_takes_less_than_24() {
+    fn twelve_byte_member_uses_under_24_bytes() {
         let hasher = hasher();
         for count in [100_000, 300_000, 500_000] {
             let mut records: Records<Member> = Records::new();
@@ -411,12 +416,12 @@ mod tests {
                 );
             }
             let each = records.memory_bytes() as f64 / f64::from(count);
-            assert!(each < 24.0, "{each} bytes with {count}");
+            assert!(each < 24.0, "{each} bytes per member with {count} members");
         }
     }
 
     #[test]
-    fn a_score_is_overwritten_in_its_place() {
+    fn score_is_overwritten_in_place() {
         let hasher = hasher();
         let mut records: Records<Scored> = Records::new();
         let long = vec![b'x'; 10_000];
@@ -436,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_overwritten_in_its_place() {
+    fn value_is_overwritten_in_place() {
         let hasher = hasher();
         let mut records: Records<Field> = Records::new();
         let hash = hasher.hash(b"key");
@@ -454,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn dropped_bit_by_bit_nothing_is_left() {
+    fn incremental_drop_frees_everything() {
         let hasher = hasher();
         let mut records: Records<Member> = Records::new();
         for number in 0..100_000u32 {

@@ -1,6 +1,7 @@
-//! A large set: the members of [`Records`] and nothing else.
+//! The encoding for large sets: a thin wrapper around [`Records`].
 //!
-//! The members are bytes, in no order. Deliberately absent: small sets, which are packed, and when a set becomes large.
+//! Members are unordered byte strings. Deliberately absent: the packed encodings for small sets,
+//! and the conversion from them.
 
 use super::records::{Member, Records, StillRecords};
 use crate::maintenance::defrag::{Defragment, Mover};
@@ -27,32 +28,32 @@ impl Set {
         self.members.is_empty()
     }
 
-    /// What is allocated, in bytes.
+    /// Allocated memory, in bytes.
     pub fn memory_bytes(&self) -> usize {
         self.members.memory_bytes()
     }
 
-    /// As [`Records::arena_bytes`].
+    /// Bytes of arena address space in use. See [`Records::arena_bytes`].
     #[inline]
     pub fn arena_bytes(&self) -> usize {
         self.members.arena_bytes()
     }
 
-    /// As [`Records::has_room`].
+    /// Whether another member fits. See [`Records::has_room`].
     pub fn has_room(&self) -> bool {
         self.members.has_room()
     }
 
-    /// `hash` is [`Hasher::hash`] of the member.
+    /// Whether `member` is in the set. `hash` is [`Hasher::hash`] of the member.
     #[inline]
     pub fn contains(&self, hash: u64, member: &[u8]) -> bool {
         self.members.contains(hash, member)
     }
 
-    /// Puts a member in; false if it was there.
+    /// Adds a member. Returns `false` if it was already present.
     ///
     /// # Panics
-    /// When there is no room: see [`Self::has_room`].
+    /// If the set is full. See [`Self::has_room`].
     #[inline]
     pub fn insert(&mut self, hasher: &Hasher, hash: u64, member: &[u8]) -> bool {
         let is_new = !self.members.contains(hash, member);
@@ -62,7 +63,7 @@ impl Set {
         is_new
     }
 
-    /// Takes a member out; false if it was not there.
+    /// Removes a member. Returns `false` if it was not present.
     #[inline]
     pub fn remove(&mut self, hasher: &Hasher, hash: u64, member: &[u8]) -> bool {
         let found = self.members.find(hash, member);
@@ -72,27 +73,27 @@ impl Set {
         found.is_some()
     }
 
-    /// A member chosen by random bits, each about as likely as any other.
+    /// Picks a member approximately uniformly, using the bits of `random`.
     pub fn random(&self, random: u64) -> Option<&[u8]> {
         self.members.random(random).map(|id| self.members.key(id))
     }
 
-    /// All members. The order changes only with the set.
+    /// Iterates over all members. The order is stable until the set is modified.
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
         self.members.iter().map(|(_, member)| member)
     }
 
-    /// As [`Records::scan`].
+    /// Runs one step of a cursor scan over the members. See [`Records::scan`].
     pub fn scan(&self, cursor: u64, limit: usize, mut f: impl FnMut(&[u8])) -> u64 {
         self.members.scan(cursor, limit, |_, member| f(member))
     }
 
-    /// As [`Records::hold`].
+    /// Returns a copy-on-write snapshot of the members. See [`Records::hold`].
     pub fn hold(&self) -> StillRecords<Member> {
         self.members.hold()
     }
 
-    /// As [`Records::drop_some`].
+    /// Frees part of the set and returns whether more remains. See [`Records::drop_some`].
     pub fn drop_some(&mut self, budget: usize) -> bool {
         self.members.drop_some(budget)
     }

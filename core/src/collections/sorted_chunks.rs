@@ -1,48 +1,52 @@
-//! An ordered map whose clone costs the same however large the map is: a copy-on-write B+tree.
+//! An ordered map with O(1) clones: a copy-on-write B+tree.
 //!
-//! Pairs lie in sorted chunks of up to `N`, the chunks in the order of their keys under inner nodes. Every node is a
-//! [`CopyOnWrite`]. A clone shares the root. The first write to a shared chunk copies that chunk and the inner nodes above it:
-//! pairs and child pointers in the hundreds, whatever the size of the map. (A plain row of chunks would have to be copied whole:
-//! some ten thousand counts for a million pairs, each far away in memory.)
+//! Key-value pairs are stored in sorted leaves, called chunks, of up to `N` pairs. Every node is a
+//! [`CopyOnWrite`], and a clone shares the root. The first write to a shared chunk copies it and
+//! its ancestors: a few hundred pairs and child pointers at any map size. (A flat array of chunks
+//! would have to be copied whole. For a million pairs that means updating about ten thousand
+//! reference counts, each a cache miss.)
 //!
-//! Keys that come in ascending order, the usual case, leave all chunks full. A full chunk in the middle is split. One of which a
-//! quarter or less is left is merged with a neighbour where both together are half full at most.
+//! Inserting keys in ascending order, the usual case, leaves all chunks full. A full chunk in the
+//! middle is split. A chunk that is at most a quarter full is merged with a neighbour if the result
+//! is at most half full.
 //!
-//! The owner changes the map through `&mut`; clones may be on other threads. Deliberately absent: pointers to parents and
-//! neighbours, which a node of several trees cannot have, so going on to the next chunk is one walk down; and the memory of
-//! values, which the owner counts.
+//! The map is modified only through `&mut`; clones may be on other threads. Deliberately absent:
+//! parent and sibling pointers, which a node shared by several trees cannot have, so moving to the
+//! next chunk takes one descent. The caller accounts for any memory that values own.
 
 use super::cow::{COUNTS_BYTES, CopyOnWrite};
 use crate::maintenance::defrag::Mover;
 use std::ops::{Bound, RangeBounds};
 
-/// Children of an inner node.
+/// The maximum number of children of an inner node.
 const CHILDREN_MAX: usize = 128;
 
-/// Pairs or children that a node has room for at least.
+/// The minimum capacity of a node, in pairs or children.
 const ROOM_MIN: usize = 4;
 
 #[derive(Clone, Debug)]
 pub struct SortedChunks<K, V, const N: usize> {
-    /// Absent until something is inserted. A chunk that has become empty stays when it is the only one, so that a map
-    /// that holds one pair now and then does not allocate each time.
+    /// `None` until the first insert. An empty root chunk is kept, so that a map that alternates
+    /// between zero and one pair does not allocate each time.
     root: Option<CopyOnWrite<Node<K, V, N>>>,
     len: usize,
-    /// What the nodes have allocated.
+    /// Bytes allocated for all nodes.
     bytes: usize,
 }
 
-/// All chunks are at the same depth. No node but the root is empty.
+/// A tree node. All chunks are at the same depth, and only the root may be empty.
 #[derive(Debug)]
 enum Node<K, V, const N: usize> {
     Chunk(Vec<(K, V)>),
-    /// Each child with a key that is not after any of its own, and after all of the child before.
+    /// The children, each with a separator key: at most the child's first key, and greater than all
+    /// keys of the previous child.
     Inner(Vec<Child<K, V, N>>),
 }
 
 type Child<K, V, const N: usize> = (K, CopyOnWrite<Node<K, V, N>>);
 
-/// What an insertion into a node gives: the value that was there, and the node that is to follow if there was no room.
+/// The result of inserting into a node: the replaced value, and the new right sibling if the node
+/// was split.
 type Inserted<K, V, const N: usize> = (Option<V>, Option<Child<K, V, N>>);
 
 impl<K, V, const N: usize> Default for SortedChunks<K, V, N> {
@@ -67,7 +71,7 @@ impl<K: Copy + Ord, V: Clone, const N: usize> SortedChunks<K, V, N> {
         }
     }
 
-    /// The value of a key, to be changed. What lies on the way there is copied where it is shared.
+    /// Returns the value of `key` for writing. Copies any shared nodes on the path to it.
     pub fn get_mut(&mut self, key: K) -> Option<&mut V> {
         let mut node = self.root.as_mut()?.to_mut();
         loop {
@@ -84,7 +88,7 @@ impl<K: Copy + Ord, V: Clone, const N: usize> SortedChunks<K, V, N> {
         }
     }
 
-    /// Sets the value of a key. The one it had.
+    /// Sets the value of `key` and returns the previous value.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let root = self.root.get_or_insert_with(|| {
             let empty = Node::Chunk(Vec::new());
@@ -117,7 +121,7 @@ impl<K: Copy + Ord, V: Clone, const N: usize> SortedChunks<K, V, N> {
         Some(removed)
     }
 
-    /// The pairs whose keys are in a range, in order. A range whose ends are the wrong way round is empty.
+    /// Iterates over the pairs with keys in `range`, in order. An inverted range is empty.
     pub fn range(&self, range: impl RangeBounds<K>) -> Range<'_, K, V, N> {
         Range {
             root: self.root.as_deref(),
@@ -128,14 +132,14 @@ impl<K: Copy + Ord, V: Clone, const N: usize> SortedChunks<K, V, N> {
         }
     }
 
-    /// What is allocated, in bytes, as if nothing were shared. O(1).
+    /// Allocated memory in bytes, counting shared nodes in full. O(1).
     #[inline]
     pub fn memory_bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Frees chunks until they had about as many pairs as `budget` says, which is lessened by those. The map must be
-    /// used for nothing else any more. `true`: something is left.
+    /// Frees chunks with about `budget` pairs in total, and subtracts them from `budget`. Returns
+    /// whether any remain. After the first call, no other method may be used.
     pub fn drop_some(&mut self, budget: &mut usize) -> bool {
         (self.len, self.bytes) = (0, 0);
         while *budget > 0
@@ -163,7 +167,7 @@ impl<K: Copy + Ord, V: Clone, const N: usize> Node<K, V, N> {
         }
     }
 
-    /// How many pairs or children it can have.
+    /// The maximum number of pairs or children.
     fn len_max(&self) -> usize {
         match self {
             Node::Chunk(_) => N,
@@ -180,7 +184,7 @@ impl<K: Copy + Ord, V: Clone, const N: usize> Node<K, V, N> {
         COUNTS_BYTES + size_of::<Self>() + items
     }
 
-    /// A key that is not after any of its own. It must not be empty.
+    /// A lower bound on the node's keys. The node must not be empty.
     fn first_key(&self) -> K {
         match self {
             Node::Chunk(pairs) => pairs[0].0,
@@ -228,8 +232,8 @@ impl<K: Copy + Ord, V: Clone, const N: usize> Node<K, V, N> {
                 let child = children[at].1.to_mut();
                 let value = child.remove(key, bytes)?;
                 let len = child.len();
-                // Neighbours are looked at each time that half of what was left is gone, not each time: they are far
-                // away in memory. Two of which a quarter is left meet when the second comes to that.
+                // Reading the neighbours misses the cache, so try to merge only when the length has
+                // halved. Two quarter-full nodes merge when the second one gets there.
                 if len > child.len_max() / 4 || !(len == 0 || len.is_power_of_two()) {
                     return Some(value);
                 }
@@ -242,7 +246,7 @@ impl<K: Copy + Ord, V: Clone, const N: usize> Node<K, V, N> {
         Some(removed)
     }
 
-    /// Moves all of the node behind it, which is of the same kind, to its own end.
+    /// Moves all entries of the next sibling, which is of the same kind, to the end of this node.
     fn append(&mut self, next: &mut Self) {
         match (self, next) {
             (Node::Chunk(pairs), Node::Chunk(more)) => pairs.append(more),
@@ -251,9 +255,9 @@ impl<K: Copy + Ord, V: Clone, const N: usize> Node<K, V, N> {
         }
     }
 
-    /// Takes the last chunk out of an inner node. `None`: none is left.
+    /// Removes and returns the last chunk under an inner node, or `None` if there is none.
     fn pop_chunk(&mut self) -> Option<CopyOnWrite<Self>> {
-        let Node::Inner(children) = self else { unreachable!("a chunk has none below it") };
+        let Node::Inner(children) = self else { unreachable!("a chunk has no children") };
         while let Some((_, last)) = children.last_mut() {
             if let Node::Inner(_) = **last
                 && let Some(chunk) = last.to_mut().pop_chunk()
@@ -268,7 +272,7 @@ impl<K: Copy + Ord, V: Clone, const N: usize> Node<K, V, N> {
         None
     }
 
-    /// The pairs of the first chunk that has any from `start` on, from there on.
+    /// Returns the pairs at or after `start`, from the first chunk that has any.
     fn part_from(&self, start: Bound<K>) -> &[(K, V)] {
         match self {
             Node::Chunk(pairs) => &pairs[pairs.partition_point(|&(key, _)| !after(start, key))..],
@@ -286,7 +290,7 @@ impl<K: Copy + Ord, V: Clone, const N: usize> Node<K, V, N> {
         }
     }
 
-    /// The pairs of the last chunk that has any up to `end`, up to there.
+    /// Returns the pairs up to `end`, from the last chunk that has any.
     fn part_to(&self, end: Bound<K>) -> &[(K, V)] {
         match self {
             Node::Chunk(pairs) => &pairs[..pairs.partition_point(|&(key, _)| before(key, end))],
@@ -305,8 +309,8 @@ impl<K: Copy + Ord, V: Clone, const N: usize> Node<K, V, N> {
     }
 }
 
-/// The copy has as much room as the original, so that what is counted as allocated stays right when a shared node is
-/// copied, and so that rooms stay powers of two.
+/// Preserves the capacity, so that memory accounting stays correct when a shared node is copied,
+/// and capacities stay powers of two.
 impl<K: Copy, V: Clone, const N: usize> Clone for Node<K, V, N> {
     fn clone(&self) -> Self {
         fn copy<T: Clone>(items: &Vec<T>) -> Vec<T> {
@@ -321,13 +325,13 @@ impl<K: Copy, V: Clone, const N: usize> Clone for Node<K, V, N> {
     }
 }
 
-/// Where a key is, or where it would be.
+/// Binary search: returns `Ok` with the key's index, or `Err` with the index at which to insert it.
 #[inline]
 fn find<K: Ord, V>(pairs: &[(K, V)], key: K) -> Result<usize, usize> {
     pairs.binary_search_by(|(other, _)| other.cmp(&key))
 }
 
-/// As [`find`], for one that is mostly the first.
+/// Like [`find`], with a fast path for the first key.
 #[inline]
 fn find_from_start<K: Ord, V>(pairs: &[(K, V)], key: K) -> Result<usize, usize> {
     match pairs.first() {
@@ -336,7 +340,7 @@ fn find_from_start<K: Ord, V>(pairs: &[(K, V)], key: K) -> Result<usize, usize> 
     }
 }
 
-/// As [`find`], for one that is mostly to be appended.
+/// Like [`find`], with a fast path for a key that sorts after all others.
 #[inline]
 fn find_from_end<K: Ord, V>(pairs: &[(K, V)], key: K) -> Result<usize, usize> {
     match pairs.last() {
@@ -345,8 +349,8 @@ fn find_from_end<K: Ord, V>(pairs: &[(K, V)], key: K) -> Result<usize, usize> {
     }
 }
 
-/// The child in which a key is, if any. Mostly it is in the last, where keys are added, or in the first, where they are
-/// removed.
+/// Returns the index of the child whose range covers `key`. It has fast paths for the last child,
+/// where keys are usually added, and the first, where they are usually removed.
 #[inline]
 fn child_of<K: Ord, C>(children: &[(K, C)], key: K) -> usize {
     match children {
@@ -356,7 +360,7 @@ fn child_of<K: Ord, C>(children: &[(K, C)], key: K) -> usize {
     }
 }
 
-/// Whether a key is within a range that starts so.
+/// Whether `key` satisfies the lower bound `start`.
 #[inline]
 fn after<K: Ord>(start: Bound<K>, key: K) -> bool {
     match start {
@@ -366,7 +370,7 @@ fn after<K: Ord>(start: Bound<K>, key: K) -> bool {
     }
 }
 
-/// Whether a key is within a range that ends so.
+/// Whether `key` satisfies the upper bound `end`.
 #[inline]
 fn before<K: Ord>(key: K, end: Bound<K>) -> bool {
     match end {
@@ -376,8 +380,8 @@ fn before<K: Ord>(key: K, end: Bound<K>) -> bool {
     }
 }
 
-/// Inserts an item among those of a node. Where there is no room, the items that are to follow in a node of their own:
-/// half of them, or only the new one where it is the last.
+/// Inserts `item` at index `at`. If the node is full, splits it and returns the items for the new
+/// right sibling: half of them, or only the new item if it is the last.
 fn place<T>(items: &mut Vec<T>, at: usize, item: T, len_max: usize) -> Option<Vec<T>> {
     if items.len() < len_max {
         take_room(items, len_max);
@@ -395,7 +399,7 @@ fn place<T>(items: &mut Vec<T>, at: usize, item: T, len_max: usize) -> Option<Ve
     Some(next)
 }
 
-/// Makes room for one item more: twice as much, but no more than a node can ever use.
+/// Doubles the capacity if `items` is full, up to `len_max`.
 #[inline]
 fn take_room<T>(items: &mut Vec<T>, len_max: usize) {
     let room = items.capacity();
@@ -404,7 +408,7 @@ fn take_room<T>(items: &mut Vec<T>, len_max: usize) {
     }
 }
 
-/// Gives half of the room back where a quarter is enough.
+/// Halves the capacity if at most a quarter of it is used.
 #[inline]
 fn give_back<T>(items: &mut Vec<T>) {
     let room = items.capacity();
@@ -413,8 +417,7 @@ fn give_back<T>(items: &mut Vec<T>) {
     }
 }
 
-/// Removes a child that has become empty, or joins one of which little is left with a neighbour of which little is left
-/// too.
+/// Removes the child at index `at` if it is empty, or merges it with a neighbour if both are small.
 fn tidy<K: Copy + Ord, V: Clone, const N: usize>(
     children: &mut Vec<Child<K, V, N>>,
     at: usize,
@@ -440,11 +443,11 @@ fn tidy<K: Copy + Ord, V: Clone, const N: usize>(
     }
 }
 
-/// The pairs of a range, in ascending or descending order.
+/// A double-ended iterator over the pairs in a key range.
 #[derive(Debug)]
 pub struct Range<'a, K, V, const N: usize> {
     root: Option<&'a Node<K, V, N>>,
-    /// The range without what was looked up already, which is the next two.
+    /// The bounds of the part not yet looked up. `front` and `back` hold the pairs that were.
     start: Bound<K>,
     end: Bound<K>,
     front: &'a [(K, V)],
@@ -520,7 +523,7 @@ impl<K, V, const N: usize> Default for Node<K, V, N> {
 }
 
 impl<K, V, const N: usize> SortedChunks<K, V, N> {
-    /// Moves the nodes. `f` moves what a value owns.
+    /// Defragments the nodes, and calls `f` to defragment the allocations that each value owns.
     pub fn defragment(&mut self, mover: &mut Mover, f: &mut impl FnMut(&mut Mover, &mut V)) {
         if let Some(root) = &mut self.root {
             Self::defragment_node(root, mover, f);
@@ -540,7 +543,8 @@ impl<K, V, const N: usize> SortedChunks<K, V, N> {
             }
             Some(Node::Inner(children)) => {
                 mover.vec(children);
-                // Chunks are the parts: higher levels are few, and are visited in each step.
+                // Chunks are the unit of incremental work. The few higher nodes are visited in
+                // every step.
                 let is_lowest = matches!(*children[0].1, Node::Chunk(_));
                 let mut visit = |mover: &mut Mover, (_, child): &mut Child<K, V, N>| {
                     Self::defragment_node(child, mover, f);

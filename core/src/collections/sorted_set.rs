@@ -1,10 +1,11 @@
-//! A large sorted set: a record of score and member for each member ([`Records`]), and a B+tree of their order ([`Ordered`]).
+//! The encoding for large sorted sets: one record with score and member per element ([`Records`]),
+//! and a B+tree for their order ([`Ordered`]).
 //!
-//! The records answer in O(1) which score a member has. The tree, whose elements are scores and numbers of records, answers in
-//! O(log n) which rank an element has and which element a rank has. A range by score or by member is turned into a range of
-//! ranks. Changes cost O(log n).
+//! The records give a member's score in O(1). The tree stores scores and record IDs, and maps
+//! between elements and ranks in O(log n). Ranges by score or by member are converted to ranges of
+//! ranks. Updates cost O(log n).
 //!
-//! A small sorted set is [`packed`].
+//! Small sorted sets use the [`packed`] encoding.
 
 pub mod packed;
 
@@ -20,7 +21,7 @@ pub struct SortedSet {
     order: Ordered,
 }
 
-/// A snapshot of a sorted set, to be written while the sorted set goes on changing.
+/// A snapshot of a sorted set, which can be serialized while the original keeps changing.
 pub struct StillSortedSet {
     records: StillRecords<Scored>,
     order: Ordered,
@@ -31,12 +32,12 @@ impl StillSortedSet {
         self.order.len()
     }
 
-    /// As [`SortedSet::drop_some`].
+    /// Frees part of the snapshot and returns whether more remains. See [`SortedSet::drop_some`].
     pub fn drop_some(&mut self, budget: usize) -> bool {
         self.order.drop_some(budget) || self.records.drop_some(budget)
     }
 
-    /// As [`SortedSet::down_from`].
+    /// Iterates over members and scores in descending order, starting at `rank`.
     pub fn down_from(&self, rank: usize) -> impl Iterator<Item = (&[u8], f64)> {
         self.order.down_from(rank).map(|Element { score, id }| {
             (Scored::key(self.records.record(RecordId::from_bits(id))), score)
@@ -51,7 +52,7 @@ impl Members for Records<Scored> {
     }
 }
 
-/// Shows the members of numbers that are no longer valid.
+/// Resolves members by their old IDs after their records have moved.
 struct Stale<'a> {
     records: &'a Records<Scored>,
     new: HashMap<u32, u32>,
@@ -63,7 +64,7 @@ impl Members for Stale<'_> {
     }
 }
 
-/// Records that moved while records were put in or taken out. Seldom any.
+/// The records that garbage collection moved during an insert or removal. Usually empty.
 #[derive(Default)]
 struct Moves(Vec<Moved>);
 
@@ -73,7 +74,7 @@ impl Moves {
         self.0.push(moved);
     }
 
-    /// One move each for records that moved several times.
+    /// Collapses successive moves of the same record into one.
     fn join(&mut self) {
         let mut index: HashMap<u32, usize> = HashMap::with_capacity(self.0.len());
         let mut joined: Vec<Moved> = Vec::with_capacity(self.0.len());
@@ -115,24 +116,24 @@ impl SortedSet {
         self.order.is_empty()
     }
 
-    /// What is allocated, in bytes.
+    /// Allocated memory, in bytes.
     pub fn memory_bytes(&self) -> usize {
         self.records.memory_bytes() + self.order.memory_bytes()
     }
 
-    /// As [`Records::arena_bytes`].
+    /// Bytes of arena address space in use. See [`Records::arena_bytes`].
     #[inline]
     pub fn arena_bytes(&self) -> usize {
         self.records.arena_bytes()
     }
 
-    /// As [`Records::has_room`].
+    /// Whether another member fits. See [`Records::has_room`].
     pub fn has_room(&self) -> bool {
         self.records.has_room()
     }
 
-    /// Frees about so many allocations, and returns whether something is left. After the first call nothing else may
-    /// be called but this.
+    /// Frees about `budget` allocations and returns whether any remain. After the first call, no
+    /// other method may be used.
     pub fn drop_some(&mut self, budget: usize) -> bool {
         self.order.drop_some(budget) || self.records.drop_some(budget)
     }
@@ -142,7 +143,7 @@ impl SortedSet {
         Some(self.records.score(id))
     }
 
-    /// How many come before a member, and its score.
+    /// Returns a member's zero-based rank and its score.
     pub fn rank(&self, hasher: &Hasher, member: &[u8]) -> Option<(usize, f64)> {
         let id = self.records.find(hasher.hash(member), member)?;
         let score = self.records.score(id);
@@ -151,11 +152,12 @@ impl SortedSet {
         Some((rank?, score))
     }
 
-    /// Gives a member the score that `f` makes of the one it has, or leaves it alone where `f` gives none. Returns
-    /// the score it had. No score is NaN.
+    /// Calls `f` with the member's current score, if any, and sets the score that it returns,
+    /// adding the member if necessary. `None` from `f` changes nothing. Returns the previous score.
+    /// Scores must not be NaN.
     ///
     /// # Panics
-    /// When there is no room: see [`Self::has_room`].
+    /// If the sorted set is full. See [`Self::has_room`].
     pub fn update(
         &mut self,
         hasher: &Hasher,
@@ -177,7 +179,7 @@ impl SortedSet {
         Some(old)
     }
 
-    /// Gives a member a score. Returns the score it had.
+    /// Sets a member's score, adding the member if necessary. Returns the previous score.
     pub fn set(&mut self, hasher: &Hasher, member: &[u8], score: f64) -> Option<f64> {
         self.update(hasher, member, |_| Some(score))
     }
@@ -187,7 +189,7 @@ impl SortedSet {
         self.order.insert(score, id.to_bits(), &self.records);
     }
 
-    /// Puts a member that is not there into the records, not yet into the order.
+    /// Adds a record for a new member. The caller must add it to the tree.
     fn insert_record(&mut self, hasher: &Hasher, hash: u64, member: &[u8], score: f64) -> RecordId {
         let mut moves = Moves::default();
         let bytes = score.to_le_bytes();
@@ -199,7 +201,7 @@ impl SortedSet {
         id
     }
 
-    /// Takes a member out; its score if it was there.
+    /// Removes a member and returns its score, or `None` if it was not present.
     pub fn remove(&mut self, hasher: &Hasher, member: &[u8]) -> Option<f64> {
         let hash = hasher.hash(member);
         let id = self.records.find(hash, member)?;
@@ -212,7 +214,8 @@ impl SortedSet {
         Some(score)
     }
 
-    /// Takes out up to `count` members from a rank on, the lowest first, and shows each.
+    /// Removes up to `count` members in ascending order, starting at `rank`, and passes each to
+    /// `removed`.
     pub fn remove_range(
         &mut self,
         hasher: &Hasher,
@@ -220,7 +223,8 @@ impl SortedSet {
         count: usize,
         mut removed: impl FnMut(&[u8], f64),
     ) {
-        /// So many are out of the tree and still in the records at once.
+        /// The number of elements removed from the tree at a time, before their records are
+        /// removed.
         const BATCH: usize = 64;
         let mut rest = count.min(self.len().saturating_sub(rank));
         if rest == 1 {
@@ -262,7 +266,7 @@ impl SortedSet {
         self.follow(moves);
     }
 
-    /// Tells the tree of the new numbers of records.
+    /// Updates the tree with the new IDs of moved records.
     #[inline]
     fn follow(&mut self, moves: Moves) {
         if !moves.0.is_empty() {
@@ -277,17 +281,17 @@ impl SortedSet {
         self.order.replace_ids(&moves.0, &Stale { records: &self.records, new });
     }
 
-    /// The member and the score at a rank.
+    /// Returns the member and score at `rank`.
     pub fn nth(&self, rank: usize) -> Option<(&[u8], f64)> {
         self.order.nth(rank).map(|element| self.resolve(element))
     }
 
-    /// Members and scores from a rank on, the lowest first.
+    /// Iterates over members and scores in ascending order, starting at `rank`.
     pub fn from(&self, rank: usize) -> impl Iterator<Item = (&[u8], f64)> + Clone {
         self.order.from(rank).map(|element| self.resolve(element))
     }
 
-    /// Members and scores from a rank down, the highest first.
+    /// Iterates over members and scores in descending order, starting at `rank`.
     pub fn down_from(&self, rank: usize) -> impl Iterator<Item = (&[u8], f64)> + Clone {
         self.order.down_from(rank).map(|element| self.resolve(element))
     }
@@ -297,48 +301,51 @@ impl SortedSet {
         (self.records.member(element.id), element.score)
     }
 
-    /// How many scores are lower.
+    /// The number of members with a score less than `score`.
     pub fn count_below(&self, score: f64) -> usize {
         self.order.count_below(score)
     }
 
-    /// How many scores are lower or equal.
+    /// The number of members with a score less than or equal to `score`.
     pub fn count_through(&self, score: f64) -> usize {
         self.order.count_through(score)
     }
 
-    /// How many members are less; of a set whose scores are all equal, else it is some number.
+    /// The number of members less than `member`. The result is unspecified unless all scores are
+    /// equal.
     pub fn count_members_below(&self, member: &[u8]) -> usize {
         self.order.count_members_below(member, &self.records)
     }
 
-    /// How many members are less or equal; of a set whose scores are all equal, else it is some number.
+    /// The number of members less than or equal to `member`. The result is unspecified unless all
+    /// scores are equal.
     pub fn count_members_through(&self, member: &[u8]) -> usize {
         self.order.count_members_through(member, &self.records)
     }
 
-    /// A member chosen by random bits, each about as likely as any other.
+    /// Picks a member approximately uniformly, using the bits of `random`.
     pub fn random(&self, random: u64) -> Option<(&[u8], f64)> {
         let id = self.records.random(random)?;
         Some((self.records.key(id), self.records.score(id)))
     }
 
-    /// As [`Records::scan`].
+    /// Runs one step of a cursor scan over members and scores. See [`Records::scan`].
     pub fn scan(&self, cursor: u64, limit: usize, mut f: impl FnMut(&[u8], f64)) -> u64 {
         self.records.scan(cursor, limit, |id, _| f(self.records.key(id), self.records.score(id)))
     }
 
-    /// All members and scores, in the order of memory, which is the fastest.
+    /// Iterates over all members and scores in memory order, which is unsorted but the fastest.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], f64)> {
         self.records.iter().map(|(id, record)| (self.records.key(id), Scored::score(record)))
     }
 
-    /// The sorted set as it is now, which it stays whatever happens to this one. Costs a step for each 64 KiB.
+    /// Returns a copy-on-write snapshot, unaffected by later writes. Costs one step per 64 KiB.
     pub fn hold(&self) -> StillSortedSet {
         StillSortedSet { records: self.records.hold(), order: self.order.clone() }
     }
 
-    /// Puts in a member that is not there and comes behind all that are; false if that is not so.
+    /// Appends a new member that sorts after all others. Returns `false` and changes nothing if it
+    /// already exists or does not sort last.
     pub fn push_back(&mut self, hasher: &Hasher, member: &[u8], score: f64) -> bool {
         let hash = hasher.hash(member);
         let is_behind = self.order.last().is_none_or(|last| {
@@ -372,7 +379,8 @@ mod tests {
 
     #[derive(Clone, Debug)]
     enum Step {
-        /// Members from a number on, so many, get a score from a few or from many.
+        /// Sets a range of members: first member, count, base score, and whether they all get that
+        /// same score.
         Set(u32, u32, f64, bool),
         Remove(u32, u32),
         RemoveRange(usize, usize),
@@ -396,7 +404,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(24))]
 
         #[test]
-        fn any_steps_give_what_a_map_gives(steps in prop::collection::vec(step(), 0..24)) {
+        fn sorted_set_behaves_like_a_map(steps in prop::collection::vec(step(), 0..24)) {
             let hasher = hasher();
             let mut set = SortedSet::new();
             let mut model: BTreeMap<Vec<u8>, f64> = BTreeMap::new();
@@ -453,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn records_that_move_within_one_score_are_followed() {
+    fn tree_tracks_moved_records_with_equal_scores() {
         let hasher = hasher();
         let mut set = SortedSet::new();
         for number in 0..60_000 {
@@ -472,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_of_twelve_bytes_takes_less_than_fifty() {
+    fn twelve_byte_member_uses_under_50_bytes() {
         let hasher = hasher();
         for count in [100_000u64, 300_000] {
             let mut set = SortedSet::new();
@@ -481,12 +489,12 @@ mod tests {
                 set.set(&hasher, format!("member{number:06}").as_bytes(), number as f64 * 0.5);
             }
             let each = set.memory_bytes() as f64 / count as f64;
-            assert!(each < 50.0, "{each} bytes with {count}");
+            assert!(each < 50.0, "{each} bytes per member with {count} members");
         }
     }
 
     #[test]
-    fn dropped_bit_by_bit_nothing_is_left() {
+    fn incremental_drop_frees_everything() {
         fn is_send<T: Send>(_: &T) {}
         let hasher = hasher();
         let mut set = SortedSet::new();

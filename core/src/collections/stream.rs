@@ -1,13 +1,14 @@
 //! A stream: an append-only log of entries, and the consumer groups that read it.
 //!
-//! Entries lie in nodes, listpacks in the format of Redis, and nodes in an ordered map. So to append, or to remove at the front,
-//! touches one node. An entry is found by its id in O(log n) of the nodes, then by a walk through one. Groups know entries by id
-//! only.
+//! Entries are stored in nodes, which are listpacks in Redis's format, and the nodes in an ordered
+//! map. Appending or removing at the front touches one node. A lookup by ID takes O(log n) in the
+//! number of nodes, plus a scan of one node. Groups refer to entries only by ID.
 //!
-//! **Clones.** A clone costs a step for each group and consumer, however long the stream is. It shares nodes and pending entries,
-//! which lie in copy-on-write maps (`sorted_chunks`), and copies the last node where that is small. The first write to a shared
-//! part copies that part: for an entry its node, for a pending entry the chunk of up to 64 that it lies in, once in the group and
-//! once with its consumer; and for each the pointers above it, a few hundred at most.
+//! **Clones.** Cloning costs one step per group and consumer, regardless of the stream's length.
+//! Nodes and pending entries are shared through copy-on-write maps (`sorted_chunks`); only a small
+//! last node is copied. The first write to a shared part copies it: an entry's node, or a pending
+//! entry's chunk of up to 64 in both the group and the consumer. It also copies at most a few
+//! hundred pointers in the tree above.
 //!
 //! Deliberately absent: keys, commands, clocks, blocking.
 
@@ -34,8 +35,8 @@ pub use trim::{Keep, Trim};
 
 use crate::maintenance::defrag::{Defragment, Mover};
 
-/// The entries and the groups. They are apart so that a group can be changed while entries are read. Cloning costs by
-/// the number of consumers, not of entries.
+/// A stream's entries and consumer groups. They are separate fields so that a group can be modified
+/// while entries are borrowed. The cost of cloning depends on the number of consumers, not entries.
 #[derive(Clone, Debug, Default)]
 pub struct Stream {
     pub log: EntryLog,
@@ -43,7 +44,7 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// How many live entries there are.
+    /// The number of live entries.
     pub fn len(&self) -> usize {
         self.log.len() as usize
     }
@@ -52,12 +53,14 @@ impl Stream {
         self.log.is_empty()
     }
 
-    /// About what is allocated, in bytes, without the structure itself, as if nothing were shared with a clone. O(1).
+    /// Approximate allocated memory in bytes, excluding this struct and counting shared parts in
+    /// full. O(1).
     pub fn memory_bytes(&self) -> usize {
         self.log.memory_bytes() + self.groups.memory_bytes()
     }
 
-    /// Frees about `budget` allocations. The stream must be used for nothing else any more. `true`: something is left.
+    /// Frees about `budget` allocations and returns whether any remain. After the first call, no
+    /// other method may be used.
     pub fn drop_some(&mut self, budget: usize) -> bool {
         self.log.drop_some(budget) || self.groups.drop_some(budget)
     }

@@ -1,14 +1,14 @@
-//! Ziplist: how Redis before 7.0 packed small collections. RDBs of that age hold it.
+//! Ziplist: the encoding for small collections before Redis 7.0, found in older RDB files.
 //!
 //! ```text
 //! total bytes (u32) | offset of the last element (u32) | number of elements (u16; 65535: must be counted)
 //! element ... | 0xff
-//! element: bytes of the element before it (1 byte, or 0xfe and a u32) | encoding and length | content
+//! element: size of the previous element (1 byte, or 0xfe and a u32) | encoding and length | content
 //! ```
 //!
-//! Numbers are little-endian but for the lengths of strings of 64 bytes and more.
+//! Numbers are little-endian, except for the lengths of strings of 64 bytes or more.
 //!
-//! Read only, and only from outside: a [`Ziplist`] is one that was checked.
+//! Ziplists are only read, never written. A [`Ziplist`] has always been validated.
 //!
 //! Source: the comment at the head of `src/ziplist.c` of Redis 6.2.
 
@@ -17,14 +17,14 @@ use super::listpack::Element;
 const HEADER_BYTES: usize = 10;
 const END: u8 = 0xff;
 
-/// Said in the place of a number of elements that does not fit there.
+/// The header's count when the real count does not fit.
 const COUNT_UNKNOWN: u16 = u16::MAX;
 
-/// The bytes are no ziplist.
+/// The error for bytes that are not a valid ziplist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Invalid;
 
-/// A ziplist that was checked.
+/// A validated ziplist.
 #[derive(Clone, Copy, Debug)]
 pub struct Ziplist<'a> {
     elements: &'a [u8],
@@ -76,15 +76,15 @@ impl<'a> Ziplist<'a> {
 }
 
 struct Entry<'a> {
-    /// The bytes that the element before is said to take.
+    /// The declared size of the previous element, in bytes.
     previous: usize,
     element: Element<'a>,
-    /// What stands behind the element.
+    /// The bytes after this element.
     rest: &'a [u8],
 }
 
 impl<'a> Entry<'a> {
-    /// The element at the beginning of `bytes`, if there is one.
+    /// Parses the element at the start of `bytes`. Returns `None` if it is invalid or truncated.
     fn parse(bytes: &'a [u8]) -> Option<Entry<'a>> {
         let (previous, bytes) = match bytes.split_first()? {
             (254, bytes) => {
@@ -137,7 +137,7 @@ pub(crate) mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// A ziplist with these texts, laid out as Redis 6.2 lays it out.
+    /// Encodes `texts` as a ziplist, as Redis 6.2 does.
     pub(crate) fn ziplist(texts: &[&[u8]]) -> Vec<u8> {
         let (mut elements, mut last) = (Vec::new(), 0);
         for text in texts {
@@ -198,7 +198,7 @@ pub(crate) mod tests {
 
     proptest! {
         #[test]
-        fn a_ziplist_is_read(texts in prop::collection::vec(text(), 0..20)) {
+        fn ziplist_round_trips(texts in prop::collection::vec(text(), 0..20)) {
             let texts: Vec<_> = texts.iter().map(Vec::as_slice).collect();
             let bytes = ziplist(&texts);
             let ziplist = Ziplist::parse(&bytes).expect("a ziplist");
@@ -212,7 +212,7 @@ pub(crate) mod tests {
         }
 
         #[test]
-        fn no_bytes_make_it_panic(
+        fn arbitrary_bytes_never_panic(
             texts in prop::collection::vec(prop::collection::vec(b'0'..b'4', 0..80), 0..5),
             at: prop::sample::Index, byte: u8, bytes in prop::collection::vec(any::<u8>(), 0..40),
         ) {
@@ -229,8 +229,8 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_layout_is_that_of_redis() {
-        // The example in the description: two integers, then one with a string.
+    fn layout_matches_redis() {
+        // The examples from the format description: two integers, then with a string added.
         let bytes = b"\x0f\0\0\0\x0c\0\0\0\x02\0\0\xf3\x02\xf6\xff";
         assert_eq!(ziplist(&[b"2", b"5"]), bytes);
         let read: Vec<_> = Ziplist::parse(bytes).expect("a ziplist").iter().collect();
@@ -241,17 +241,17 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_is_no_ziplist_is_refused() {
+    fn invalid_ziplists_are_rejected() {
         assert!(Ziplist::parse(b"\x0b\0\0\0\x0a\0\0\0\0\0\xff").is_ok());
         let wrong: [&[u8]; 9] = [
             b"\x0c\0\0\0\x0a\0\0\0\0\0\xff",
             b"\x0b\0\0\0\x0b\0\0\0\0\0\xff",
             b"\x0b\0\0\0\x0a\0\0\0\x01\0\xff",
             b"\x0b\0\0\0\x0a\0\0\0\0\0\xfe",
-            // The length of the element before is wrong, then the offset of the last one.
+            // A wrong size for the previous element, then a wrong offset for the last one.
             b"\x0f\0\0\0\x0c\0\0\0\x02\0\0\xf3\x03\xf6\xff",
             b"\x0f\0\0\0\x0d\0\0\0\x02\0\0\xf3\x02\xf6\xff",
-            // No encoding; an integer and a string that are cut.
+            // An invalid encoding, a truncated integer, and a truncated string.
             b"\x0d\0\0\0\x0a\0\0\0\x01\0\0\x81\xff",
             b"\x0d\0\0\0\x0a\0\0\0\x01\0\0\xc0\xff",
             b"\x0e\0\0\0\x0a\0\0\0\x01\0\0\x02x\xff",

@@ -1,23 +1,24 @@
-//! Zipmap: how Redis before 2.6 packed small hashes. RDBs of that age hold it.
+//! Zipmap: the encoding for small hashes before Redis 2.6, found in older RDB files.
 //!
 //! ```text
 //! number of fields (1 byte; 254 and more: must be counted) | field ... | 0xff
-//! field: length | name | length of the value | unused bytes (1 byte) | value | so many unused bytes
+//! field: length | name | length of the value | padding length (1 byte) | value | padding
 //! length: 1 byte below 254, or 254 and a u32, little-endian
 //! ```
 //!
-//! Read only, and only from outside: a [`Zipmap`] is one that was checked. Names may still repeat.
+//! Zipmaps are only read, never written. A [`Zipmap`] has always been validated, but may contain
+//! duplicate names.
 //!
 //! Source: the comment at the head of `src/zipmap.c` of Redis 7.2.
 
 const COUNT_UNKNOWN: u8 = 254;
 const END: u8 = 0xff;
 
-/// The bytes are no zipmap.
+/// The error for bytes that are not a valid zipmap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Invalid;
 
-/// A zipmap that was checked.
+/// A validated zipmap.
 #[derive(Clone, Copy, Debug)]
 pub struct Zipmap<'a> {
     fields: &'a [u8],
@@ -45,7 +46,7 @@ impl<'a> Zipmap<'a> {
         self.len == 0
     }
 
-    /// (name, value) of each field.
+    /// Iterates over the name and value of each field.
     pub fn iter(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone + use<'a> {
         let mut left = self.fields;
         std::iter::from_fn(move || {
@@ -58,7 +59,8 @@ impl<'a> Zipmap<'a> {
 
 type Field<'a> = (&'a [u8], &'a [u8]);
 
-/// The field at the beginning of `bytes`, if there is one, and what stands behind it.
+/// Parses the field at the start of `bytes` and returns it with the remaining bytes, or `None` if
+/// it is invalid.
 fn field(bytes: &[u8]) -> Option<(Field<'_>, &[u8])> {
     let (length, bytes) = length(bytes)?;
     let (name, bytes) = bytes.split_at_checked(length)?;
@@ -115,7 +117,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_zipmap_is_read(fields in prop::collection::vec((text(), text(), 0u8..5), 0..9)) {
+        fn zipmap_round_trips(fields in prop::collection::vec((text(), text(), 0u8..5), 0..9)) {
             let bytes = zipmap(&fields);
             let zipmap = Zipmap::parse(&bytes).expect("a zipmap");
             prop_assert_eq!(zipmap.len(), fields.len());
@@ -125,7 +127,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_make_it_panic(
+        fn arbitrary_bytes_never_panic(
             fields in prop::collection::vec((text(), text(), 0u8..5), 0..4),
             at: prop::sample::Index, byte: u8, bytes in prop::collection::vec(any::<u8>(), 0..40),
         ) {
@@ -141,15 +143,15 @@ mod tests {
     }
 
     #[test]
-    fn the_layout_is_that_of_redis() {
-        // The example in the description.
+    fn layout_matches_redis() {
+        // The example from the format description.
         let bytes = b"\x02\x03foo\x03\0bar\x05hello\x05\0world\xff";
         let read: Vec<_> = Zipmap::parse(bytes).expect("a zipmap").iter().collect();
         assert_eq!(read, [(&b"foo"[..], &b"bar"[..]), (b"hello", b"world")]);
     }
 
     #[test]
-    fn what_is_no_zipmap_is_refused() {
+    fn invalid_zipmaps_are_rejected() {
         assert!(Zipmap::parse(b"\0\xff").is_ok());
         assert!(Zipmap::parse(b"\xfe\x01a\0\0\xff").is_ok());
         let wrong: [&[u8]; 8] = [

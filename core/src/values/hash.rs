@@ -1,25 +1,26 @@
-//! Hashes in either form: a listpack of fields, each followed by its value, or a large [`Hash`].
+//! Hash operations on either encoding: a listpack of field-value pairs, or a large [`Hash`].
 //!
-//! A hash becomes large when it gets too many fields, a field or value that is too long, or a field that expires. It never goes
-//! back. Expired fields are hidden by the reader: a [`HashView`] is told from which expiry time on fields are visible.
+//! A hash is converted to the large encoding when it gets too many fields, a field or value that is
+//! too long, or a field with an expiry time. It is never converted back. Reads hide expired fields:
+//! a [`HashView`] is given the earliest expiry time that is still visible.
 
 use crate::collections::hash::FieldExpiry;
 use crate::collections::listpack::{Element, Listpack, ListpackMut};
 use crate::collections::{Buffer, Hash, Limits};
 use crate::store::{Collection, Hasher, LargeValue, OwnedEntry, Packing, Value, ValueMut};
 
-/// A field's value and time.
+/// A hash field's value and expiry time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Found<'a> {
     pub value: Element<'a>,
     pub expire_at: Option<i64>,
 }
 
-/// A hash to be read.
+/// A read-only view of a hash in either encoding, which hides expired fields.
 #[derive(Clone, Copy, Debug)]
 pub struct HashView<'a> {
     form: Form<'a>,
-    /// Fields that expire earlier are not seen.
+    /// Fields that expire before this time are hidden.
     seen_from: i64,
 }
 
@@ -30,7 +31,8 @@ enum Form<'a> {
 }
 
 impl<'a> HashView<'a> {
-    /// `None` where the value is no hash. `seen_from`: fields whose time is before are hidden.
+    /// Creates a view that hides fields that expire before `seen_from`. Returns `None` if the value
+    /// is not a hash.
     #[inline]
     pub fn new(value: Value<'a>, seen_from: i64) -> Option<HashView<'a>> {
         let form = match value {
@@ -41,7 +43,7 @@ impl<'a> HashView<'a> {
         Some(HashView { form, seen_from })
     }
 
-    /// All fields that are there, as [`Self::new`] with all times seen.
+    /// Like [`Self::new`], but also shows expired fields.
     pub fn whole(value: Value<'a>) -> Option<HashView<'a>> {
         HashView::new(value, i64::MIN)
     }
@@ -51,13 +53,13 @@ impl<'a> HashView<'a> {
         expire_at.is_none_or(|at| at >= self.seen_from)
     }
 
-    /// Whether some field is hidden.
+    /// Whether any field is hidden as expired.
     #[inline]
     fn hides(&self, hash: &Hash) -> bool {
         hash.next_expiry().is_some_and(|at| at < self.seen_from)
     }
 
-    /// The number of fields. Costs a step for each that is hidden.
+    /// The number of visible fields. Costs one step per hidden field.
     #[inline]
     pub fn len(&self) -> usize {
         match self.form {
@@ -71,7 +73,7 @@ impl<'a> HashView<'a> {
         self.len() == 0
     }
 
-    /// Whether it is a large hash, of which any number of fields may expire.
+    /// Whether the hash uses the large encoding, the only one that supports field expiry.
     pub fn is_large(&self) -> bool {
         matches!(self.form, Form::Large(_))
     }
@@ -92,7 +94,7 @@ impl<'a> HashView<'a> {
         }
     }
 
-    /// Calls `f` with each field, its value and its time.
+    /// Calls `f` with each visible field's name, value and expiry time.
     #[inline]
     pub fn for_each(&self, mut f: impl FnMut(Element<'a>, Found<'a>)) {
         match self.form {
@@ -111,21 +113,21 @@ impl<'a> HashView<'a> {
         }
     }
 
-    /// All fields with their values.
+    /// Returns all visible field-value pairs.
     pub fn pairs(&self) -> Vec<(Element<'a>, Element<'a>)> {
         let mut pairs = Vec::with_capacity(self.len());
         self.for_each(|name, found| pairs.push((name, found.value)));
         pairs
     }
 
-    /// Draws fields by chance, each as likely as any other: what it returns gives one more each time it is asked, `None`
-    /// only if there are none.
+    /// Returns a sampler that picks a uniformly random field and its value on each call. It yields
+    /// `None` only if no field is visible.
     pub fn draws(
         self,
         mut random: impl FnMut() -> u64 + 'a,
     ) -> Box<dyn FnMut() -> Option<(Element<'a>, Element<'a>)> + 'a> {
         match self.form {
-            // Where fields are hidden, those that are seen are gathered first.
+            // If some fields are hidden, the other arm collects the visible ones first.
             Form::Large(hash) if !self.hides(hash) => Box::new(move || {
                 let field = hash.random(random())?;
                 Some((Element::Bytes(field.name), Element::Bytes(field.value)))
@@ -140,7 +142,7 @@ impl<'a> HashView<'a> {
         }
     }
 
-    /// One field by chance.
+    /// Picks one random field and its value, using the bits of `random`.
     pub fn random(&self, random: u64) -> Option<(Element<'a>, Element<'a>)> {
         match self.form {
             Form::Packed(listpack) => {
@@ -152,8 +154,8 @@ impl<'a> HashView<'a> {
         }
     }
 
-    /// Visits a packed hash whole, a large one from a cursor on as [`Hash::scan`] does. Returns the cursor to go on
-    /// from, 0 at the end.
+    /// Visits a packed hash completely, or a large one from `cursor` as [`Hash::scan`] does.
+    /// Returns the next cursor, or 0 at the end.
     pub fn scan(
         &self,
         cursor: u64,
@@ -174,7 +176,7 @@ impl<'a> HashView<'a> {
     }
 }
 
-/// Sets a field to a value; true if it was not there.
+/// Sets a field's value, converting the encoding if necessary. Returns `true` if the field is new.
 #[inline]
 pub fn set(
     entry: &mut OwnedEntry,
@@ -196,11 +198,12 @@ pub fn set(
             }
             make_large(entry, hasher).set(hasher, hasher.hash(name), name, value, expiry)
         }
-        _ => unreachable!("the caller has looked at the type"),
+        _ => unreachable!("the caller checked that the value is a hash"),
     }
 }
 
-/// `None`: that would be one field too many.
+/// Sets a field of a packed hash and returns whether it is new, or `None` if adding it would exceed
+/// the entry limit.
 #[inline]
 fn set_packed(
     packed: &mut impl Buffer,
@@ -225,7 +228,8 @@ fn set_packed(
     Some(true)
 }
 
-/// Gives a field another time, or none; false if there is no such field. A hash of which a field expires is large.
+/// Sets or clears a field's expiry time. Returns `false` if the field does not exist. Setting one
+/// converts a packed hash to the large encoding.
 pub fn set_expiry(
     entry: &mut OwnedEntry,
     hasher: &Hasher,
@@ -242,7 +246,7 @@ pub fn set_expiry(
     make_large(entry, hasher).set_expiry(hasher, hasher.hash(name), name, expire_at)
 }
 
-/// Takes a field out; false if it was not there.
+/// Removes a field. Returns `false` if it did not exist.
 #[inline]
 pub fn remove(entry: &mut OwnedEntry, hasher: &Hasher, name: &[u8]) -> bool {
     match entry.value_mut() {
@@ -254,17 +258,17 @@ pub fn remove(entry: &mut OwnedEntry, hasher: &Hasher, name: &[u8]) -> bool {
             listpack.remove_many(at, 2);
             true
         }
-        _ => unreachable!("the caller has looked at the type"),
+        _ => unreachable!("the caller checked that the value is a hash"),
     }
 }
 
-/// The field of a hash under change.
+/// Looks up a field, expired or not, in an entry that is being modified.
 #[inline]
 pub fn get<'e>(entry: &'e OwnedEntry, hasher: &Hasher, name: &[u8]) -> Option<Found<'e>> {
     HashView::whole(entry.get().value())?.get(hasher, name)
 }
 
-/// The hash in its large form, which it has from now on.
+/// Converts the entry's hash to the large encoding if necessary, and returns it.
 fn make_large<'e>(entry: &'e mut OwnedEntry, hasher: &Hasher) -> &'e mut Hash {
     if let ValueMut::Packed(_, packed) = entry.value_mut() {
         let hash = Box::new(unpacked(packed.bytes(), hasher));
@@ -272,11 +276,11 @@ fn make_large<'e>(entry: &'e mut OwnedEntry, hasher: &Hasher) -> &'e mut Hash {
     }
     match entry.value_mut() {
         ValueMut::Hash(hash) => hash,
-        _ => unreachable!("it has just been put there"),
+        _ => unreachable!("the hash was just converted"),
     }
 }
 
-/// What a packed hash holds, as a large one.
+/// Builds a large hash from a packed one.
 pub fn unpacked(packed: &[u8], hasher: &Hasher) -> Hash {
     let mut hash = Hash::new();
     let mut elements = Listpack::new(packed).iter();
@@ -339,7 +343,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn both_forms_are_the_same_map(
+        fn both_encodings_behave_like_a_map(
             steps in prop::collection::vec(step(), 0..80),
             seen_from in 0..100i64,
         ) {

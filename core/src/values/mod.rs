@@ -1,9 +1,11 @@
-//! Operations on lists, sets, hashes and sorted sets, whatever their form: packed in the key's entry, or a structure of its own.
+//! Operations on lists, sets, hashes and sorted sets in any encoding: packed in the key's entry, or
+//! a separate large structure.
 //!
-//! A type's file reads a [`Value`](crate::store::Value), changes an [`OwnedEntry`](crate::store::OwnedEntry), and converts the
-//! one form into the other where the settings say so.
+//! Each type's module reads a [`Value`](crate::store::Value), modifies an
+//! [`OwnedEntry`](crate::store::OwnedEntry), and converts between encodings at the configured
+//! limits.
 //!
-//! Deliberately absent: keys, arguments, replies, effects.
+//! Deliberately absent: keys, arguments, replies, and command propagation.
 
 pub mod hash;
 pub mod list;

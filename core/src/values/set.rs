@@ -1,8 +1,8 @@
-//! Sets in any form: an intset while all members are integers and not too many, a listpack while there are few and short ones,
-//! else a large [`Set`].
+//! Set operations on any encoding: an intset for a limited number of integers, a listpack for a few
+//! short members, and otherwise a large [`Set`].
 //!
-//! When a set changes its form follows Redis 7.2 (`src/t_set.c`). It never goes back, unless a new set is made of the members of
-//! others.
+//! The conversion rules follow Redis 7.2 (`src/t_set.c`). A set is never converted back, but a new
+//! set built from others gets the most compact encoding that fits.
 
 mod choice;
 
@@ -13,7 +13,7 @@ use crate::collections::listpack::{self, Element, Listpack, ListpackMut};
 use crate::collections::{Limits, Set};
 use crate::store::{Collection, Hasher, LargeValue, OwnedEntry, Packing, Value, ValueMut};
 
-/// A set to be read.
+/// A read-only view of a set in any encoding.
 #[derive(Clone, Copy, Debug)]
 pub enum SetView<'a> {
     Intset(Intset<'a>),
@@ -21,7 +21,7 @@ pub enum SetView<'a> {
     Large(&'a Set),
 }
 
-/// A member that is looked up in several sets, with its hash, which is computed once.
+/// A member to look up in several sets. It caches its hash, so that this is computed at most once.
 #[derive(Clone, Copy, Debug)]
 pub struct Sought<'m, 'h> {
     member: Element<'m>,
@@ -30,15 +30,17 @@ pub struct Sought<'m, 'h> {
 }
 
 impl<'a> SetView<'a> {
+    /// Creates a view of a set value.
+    ///
     /// # Panics
-    /// If the value is no set.
+    /// If the value is not a set.
     #[inline]
     pub fn of(value: Value<'a>) -> SetView<'a> {
         match value {
             Value::Packed(Packing::Intset, bytes) => SetView::Intset(Intset::new(bytes)),
             Value::Packed(Packing::Set, bytes) => SetView::Listpack(Listpack::new(bytes)),
             Value::Set(set) => SetView::Large(set),
-            other => panic!("a {} is taken for a set", other.value_type().name()),
+            other => panic!("expected a set, found a {}", other.value_type().name()),
         }
     }
 
@@ -66,7 +68,7 @@ impl<'a> SetView<'a> {
         }
     }
 
-    /// As [`Self::contains`], for a member that is looked for in several sets.
+    /// Like [`Self::contains`], but reuses the hash cached in `sought`.
     pub fn contains_sought(self, sought: &mut Sought) -> bool {
         match self {
             SetView::Intset(intset) => {
@@ -82,7 +84,7 @@ impl<'a> SetView<'a> {
         }
     }
 
-    /// Calls `f` with each member, as long as it returns true.
+    /// Calls `f` with each member until it returns `false`.
     #[inline]
     pub fn each_while(self, f: impl FnMut(Element<'a>) -> bool) {
         let mut f = f;
@@ -109,7 +111,7 @@ impl<'a> SetView<'a> {
         });
     }
 
-    /// A member chosen by random bits. `None`: there are none.
+    /// Picks a member using the bits of `random`. Returns `None` if the set is empty.
     pub fn random(self, random: u64) -> Option<Element<'a>> {
         let index = |len: usize| ((u128::from(random) * len as u128) >> 64) as usize;
         match self {
@@ -128,7 +130,7 @@ impl<'m, 'h> Sought<'m, 'h> {
     }
 }
 
-/// How a set begins whose first member this is.
+/// Returns the initial encoding for a set whose first member is `first`.
 #[inline]
 pub fn packing_for(first: &[u8]) -> Packing {
     match Element::of(first) {
@@ -137,7 +139,8 @@ pub fn packing_for(first: &[u8]) -> Packing {
     }
 }
 
-/// Makes a set large if so many members would by themselves, be some of them in it already or not. As Redis.
+/// Converts to a hash table if `more` alone exceeds the packed encoding's entry limit, even if some
+/// of those members are already present. Redis does the same.
 #[inline]
 pub fn expect_more(entry: &mut OwnedEntry, hasher: &Hasher, limits: &Limits, more: usize) {
     let view = SetView::of(entry.get().value());
@@ -152,14 +155,14 @@ pub fn expect_more(entry: &mut OwnedEntry, hasher: &Hasher, limits: &Limits, mor
     }
 }
 
-/// Puts a member in; false if it was there.
+/// Adds a member, converting the encoding if necessary. Returns `false` if it was already present.
 #[inline]
 pub fn add(entry: &mut OwnedEntry, hasher: &Hasher, limits: &Limits, member: &[u8]) -> bool {
     match entry.value_mut() {
         ValueMut::Set(set) => set.insert(hasher, hasher.hash(member), member),
         ValueMut::Packed(Packing::Intset, _) => add_to_intset(entry, hasher, limits, member),
         ValueMut::Packed(Packing::Set, _) => add_to_listpack(entry, hasher, limits, member),
-        _ => panic!("a member is added to what is no set"),
+        _ => panic!("cannot add a member: the value is not a set"),
     }
 }
 
@@ -216,7 +219,7 @@ fn add_to_listpack(
     true
 }
 
-/// Takes a member out; false if it was not there. The set may be empty then.
+/// Removes a member, which may leave the set empty. Returns `false` if it was not present.
 #[inline]
 pub fn remove(entry: &mut OwnedEntry, hasher: &Hasher, member: &[u8]) -> bool {
     match entry.value_mut() {
@@ -234,12 +237,12 @@ pub fn remove(entry: &mut OwnedEntry, hasher: &Hasher, member: &[u8]) -> bool {
             }
             found.is_some()
         }
-        _ => panic!("a member is removed from what is no set"),
+        _ => panic!("cannot remove a member: the value is not a set"),
     }
 }
 
-/// A set of what others hold, in the form that it would have got by insertion. Members that are there twice are kept
-/// once.
+/// Builds a new set member by member, in the encoding that individual inserts would give it.
+/// Duplicates are ignored.
 #[derive(Debug)]
 pub struct SetBuilder<'h> {
     hasher: &'h Hasher,
@@ -265,22 +268,22 @@ impl<'h> SetBuilder<'h> {
             Collection::Packed(Packing::Intset, bytes) => Form::Intset(bytes),
             Collection::Packed(Packing::Set, bytes) => Form::Listpack(bytes),
             Collection::Large(LargeValue::Set(set)) => Form::Large(set),
-            _ => unreachable!("the collection is a set"),
+            _ => unreachable!("the collection is not a set"),
         };
         SetBuilder { hasher, limits, form }
     }
 
-    /// Whether any further member fits; see [`Set::has_room`].
+    /// Whether another member fits. See [`Set::has_room`].
     pub fn has_room(&self) -> bool {
         !matches!(&self.form, Form::Large(set) if !set.has_room())
     }
 
-    /// Whether the set has grown beyond what a command may build.
+    /// Whether the set exceeds the size limit for collections that commands build.
     pub fn is_over_limit(&self) -> bool {
         matches!(&self.form, Form::Large(set) if set.arena_bytes() > self.limits.collection_bytes_max)
     }
 
-    /// Puts a member in; false if it was there.
+    /// Adds a member. Returns `false` if it was already present.
     pub fn add(&mut self, member: Element) -> bool {
         if let (Form::Intset(bytes), Some(integer)) = (&mut self.form, member.integer()) {
             let mut intset = IntsetMut::new(bytes);
@@ -303,7 +306,7 @@ impl<'h> SetBuilder<'h> {
         member.with_bytes(|member| self.add_text(member))
     }
 
-    /// As [`Self::add`], where the set is no intset.
+    /// The part of [`Self::add`] for a set that is not an intset.
     fn add_text(&mut self, member: &[u8]) -> bool {
         if let Form::Listpack(bytes) = &mut self.form {
             let mut packed = ListpackMut::new(bytes);
@@ -331,7 +334,7 @@ impl<'h> SetBuilder<'h> {
         }
     }
 
-    /// The set. It may be empty.
+    /// Returns the finished set, which may be empty.
     pub fn finish(self) -> Collection {
         match self.form {
             Form::Intset(bytes) => Collection::Packed(Packing::Intset, bytes),
@@ -345,14 +348,14 @@ impl<'h> SetBuilder<'h> {
     }
 }
 
-/// The listpack of the same members.
+/// Copies a set's members into a listpack.
 fn listpack(view: SetView) -> Vec<u8> {
     let mut packed = listpack::new_empty().to_vec();
     view.for_each(|member| ListpackMut::new(&mut packed).push_back(member));
     packed
 }
 
-/// The large set of the same members.
+/// Copies a set's members into a large set.
 fn large(view: SetView, hasher: &Hasher) -> Collection {
     Collection::Large(LargeValue::Set(large_set(view, hasher)))
 }
@@ -367,7 +370,7 @@ fn large_set(view: SetView, hasher: &Hasher) -> Box<Set> {
     set
 }
 
-/// The length of the longest member of an intset.
+/// The length of an intset's longest member as decimal text, or 0 for other encodings.
 fn longest(view: SetView) -> usize {
     match view {
         SetView::Intset(intset) if !intset.is_empty() => {
@@ -415,7 +418,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_set_of_any_form_holds_what_a_set_holds(
+        fn every_encoding_behaves_like_a_set(
             steps in prop::collection::vec((any::<bool>(), member()), 0..60),
         ) {
             let (hasher, limits) = (hasher(), small_limits());
@@ -455,7 +458,7 @@ mod tests {
         }
     }
 
-    /// The form of a set after these members.
+    /// Returns the encoding of a set after these members are added.
     fn form(members: &[&str]) -> &'static str {
         let hasher = hasher();
         let first = packing_for(members[0].as_bytes());
@@ -467,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn a_set_changes_its_form_where_redis_does() {
+    fn encoding_conversions_match_redis() {
         assert_eq!(form(&["1", "2", "3", "4", "5", "6"]), "intset");
         assert_eq!(form(&["1", "2", "3", "4", "5", "6", "7"]), "hashtable");
         assert_eq!(form(&["1", "2", "3", "a"]), "listpack");
@@ -480,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn a_set_that_is_to_get_many_members_is_large_at_once() {
+    fn large_batch_converts_the_set_in_advance() {
         let hasher = hasher();
         for (packing, more, encoding) in [
             (Packing::Intset, 6, "intset"),

@@ -1,7 +1,9 @@
-//! Sorted sets in either form: a listpack, or a large [`SortedSet`]. [`View`] reads one, functions change one in its entry.
+//! Sorted set operations on either encoding: a listpack, or a large [`SortedSet`]. [`View`] reads a
+//! sorted set, and the free functions modify one in its entry.
 //!
-//! A sorted set becomes large with more members, or longer ones, than the limits allow. It never goes back. Ranges by score or by
-//! member are turned into ranges of ranks first.
+//! A sorted set is converted to the large encoding when it gets more or longer members than the
+//! limits allow. It is never converted back. Ranges by score or by member are first converted to
+//! ranges of ranks.
 
 use crate::collections::listpack::{self, Element};
 use crate::collections::sorted_set::packed::{Packed, PackedMut};
@@ -12,14 +14,14 @@ use crate::text::number;
 use std::cmp::Ordering;
 use std::ops::Range;
 
-/// A sorted set to be read.
+/// A read-only view of a sorted set in either encoding.
 #[derive(Clone, Copy, Debug)]
 pub enum View<'a> {
     Packed(Packed<'a>),
     Large(&'a SortedSet),
 }
 
-/// Scores between two bounds.
+/// A range of scores, with inclusive or exclusive bounds.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct ScoreRange {
     pub min: f64,
@@ -28,18 +30,18 @@ pub struct ScoreRange {
     pub max_excluded: bool,
 }
 
-/// Where a range of members begins or ends.
+/// One bound of a lexicographic range of members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberBound<'a> {
-    /// Before all members.
+    /// `-`: before all members.
     First,
-    /// Behind all members.
+    /// `+`: after all members.
     Last,
     Included(&'a [u8]),
     Excluded(&'a [u8]),
 }
 
-/// Members between two bounds, of a sorted set whose scores are all equal.
+/// A lexicographic range of members, for a sorted set whose scores are all equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberRange<'a> {
     pub min: MemberBound<'a>,
@@ -47,7 +49,7 @@ pub struct MemberRange<'a> {
 }
 
 impl ScoreRange {
-    /// Bounds as commands have them: a number, with `(` before it if it does not belong to the range.
+    /// Parses a command's score bounds: each is a number, prefixed with `(` if it is exclusive.
     pub fn parse(min: &[u8], max: &[u8]) -> Result<ScoreRange, Error> {
         let bound = |text: &[u8]| {
             let (excluded, text) = match text {
@@ -70,7 +72,8 @@ impl ScoreRange {
     }
 }
 
-/// A bound as `strtod` reads it: with spaces before it, of any size, and nothing at all for zero.
+/// Parses a score bound as `strtod` does: leading spaces are allowed, overflow gives infinity, and
+/// empty text is zero.
 fn parse_bound(text: &[u8]) -> Option<f64> {
     let text = text.trim_ascii_start();
     if text.is_empty() {
@@ -82,7 +85,8 @@ fn parse_bound(text: &[u8]) -> Option<f64> {
 }
 
 impl<'a> MemberRange<'a> {
-    /// Bounds as commands have them: `-`, `+`, or a member behind `[` or `(`.
+    /// Parses a command's lexicographic bounds: `-`, `+`, or a member prefixed with `[` (inclusive)
+    /// or `(` (exclusive).
     pub fn parse(min: &'a [u8], max: &'a [u8]) -> Result<MemberRange<'a>, Error> {
         let bound = |text: &'a [u8]| match text {
             b"-" => Some(MemberBound::First),
@@ -99,16 +103,16 @@ impl<'a> MemberRange<'a> {
 }
 
 impl<'a> View<'a> {
-    /// The view of a value that is a sorted set.
+    /// Creates a view of a sorted set value.
     ///
     /// # Panics
-    /// If it is something else.
+    /// If the value is not a sorted set.
     #[inline]
     pub fn of(value: Value<'a>) -> View<'a> {
         match value {
             Value::Packed(Packing::SortedSet, packed) => View::Packed(Packed::new(packed)),
             Value::SortedSet(set) => View::Large(set),
-            _ => panic!("the value is a sorted set"),
+            _ => panic!("the value is not a sorted set"),
         }
     }
 
@@ -132,7 +136,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// How many come before a member, and its score.
+    /// Returns a member's zero-based rank and its score.
     #[inline]
     pub fn rank(self, hasher: &Hasher, member: &[u8]) -> Option<(usize, f64)> {
         match self {
@@ -141,7 +145,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The member and the score at a rank.
+    /// Returns the member and score at `rank`.
     pub fn nth(self, rank: usize) -> Option<(Element<'a>, f64)> {
         match self {
             View::Packed(packed) => packed.nth(rank).map(|pair| (pair.member, pair.score)),
@@ -151,7 +155,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The ranks of the scores in a range.
+    /// Returns the ranks of the members whose scores are in `range`.
     pub fn ranks_of_scores(self, range: &ScoreRange) -> Range<usize> {
         let (start, end) = match self {
             View::Packed(packed) => (
@@ -174,7 +178,7 @@ impl<'a> View<'a> {
         start..end.max(start)
     }
 
-    /// The ranks of the members in a range.
+    /// Returns the ranks of the members in the lexicographic `range`.
     pub fn ranks_of_members(self, range: &MemberRange) -> Range<usize> {
         let start = match range.min {
             MemberBound::First => 0,
@@ -191,7 +195,7 @@ impl<'a> View<'a> {
         start..end.max(start)
     }
 
-    /// How many members are less, or equal if `through`.
+    /// The number of members less than `member`, or also equal if `through`.
     fn members_before(self, member: &[u8], through: bool) -> usize {
         match self {
             View::Packed(packed) => packed.count_while(|pair| {
@@ -203,7 +207,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Calls `f` with members and scores at some ranks, the highest first if `reverse`.
+    /// Calls `f` with each member and score in `ranks`, in descending order if `reverse`.
     #[inline]
     pub fn walk(self, ranks: Range<usize>, reverse: bool, mut f: impl FnMut(Element<'a>, f64)) {
         if ranks.is_empty() {
@@ -228,7 +232,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// As [`SortedSet::scan`]; a packed one is shown all at once.
+    /// Runs one step of a cursor scan, as [`SortedSet::scan`] does. A packed set is visited in one
+    /// step.
     pub fn scan(self, cursor: u64, limit: usize, mut f: impl FnMut(&[u8], f64)) -> u64 {
         match self {
             View::Packed(packed) => {
@@ -242,18 +247,20 @@ impl<'a> View<'a> {
     }
 }
 
-/// Whether a member fits into a packed sorted set of `len` members, one of which it becomes.
+/// Whether `member` can be added to a packed sorted set that has `len` members and a size of
+/// `bytes`.
 fn fits(limits: &Limits, len: usize, bytes: usize, member: &[u8]) -> bool {
     len < limits.zset_max_listpack_entries
         && member.len() <= limits.zset_max_listpack_value
         && bytes + member.len() < listpack::BYTES_MAX
 }
 
-/// Gives a member the score that `f` makes of the one it has, or leaves it alone where `f` gives none. Returns the score
-/// it had.
+/// Calls `f` with the member's current score, if any, and sets the score that it returns, adding
+/// the member and converting the encoding if necessary. `None` from `f` changes nothing. Returns
+/// the previous score.
 ///
 /// # Panics
-/// When there is no room: see [`SortedSet::has_room`].
+/// If the sorted set is full. See [`SortedSet::has_room`].
 #[inline]
 pub fn update(
     entry: &mut OwnedEntry,
@@ -282,7 +289,7 @@ pub fn update(
             }
             old
         }
-        _ => panic!("the value is a sorted set"),
+        _ => panic!("the value is not a sorted set"),
     }
 }
 
@@ -294,18 +301,18 @@ fn enlarge(entry: &mut OwnedEntry, hasher: &Hasher) {
     entry.set_collection(Collection::Large(LargeValue::SortedSet(Box::new(large))));
 }
 
-/// A packed sorted set as a large one.
+/// Builds a large sorted set from a packed one.
 pub fn to_large(packed: Packed, hasher: &Hasher) -> SortedSet {
     let mut large = SortedSet::new();
     for pair in packed.iter() {
         let is_behind =
             pair.member.with_bytes(|member| large.push_back(hasher, member, pair.score));
-        debug_assert!(is_behind, "a packed sorted set is in order");
+        debug_assert!(is_behind, "a packed sorted set must be sorted");
     }
     large
 }
 
-/// Takes a member out; its score if it was there.
+/// Removes a member and returns its score, or `None` if it was not present.
 #[inline]
 pub fn remove(entry: &mut OwnedEntry, hasher: &Hasher, member: &[u8]) -> Option<f64> {
     match entry.value_mut() {
@@ -313,11 +320,11 @@ pub fn remove(entry: &mut OwnedEntry, hasher: &Hasher, member: &[u8]) -> Option<
         ValueMut::Packed(Packing::SortedSet, mut buffer) => {
             PackedMut::new(&mut buffer).remove(member)
         }
-        _ => panic!("the value is a sorted set"),
+        _ => panic!("the value is not a sorted set"),
     }
 }
 
-/// Takes out the members at some ranks.
+/// Removes the members whose ranks are in `ranks`.
 pub fn remove_ranks(entry: &mut OwnedEntry, hasher: &Hasher, ranks: Range<usize>) {
     match entry.value_mut() {
         ValueMut::SortedSet(set) => {
@@ -326,11 +333,11 @@ pub fn remove_ranks(entry: &mut OwnedEntry, hasher: &Hasher, ranks: Range<usize>
         ValueMut::Packed(Packing::SortedSet, mut buffer) => {
             PackedMut::new(&mut buffer).remove_range(ranks.start, ranks.len());
         }
-        _ => panic!("the value is a sorted set"),
+        _ => panic!("the value is not a sorted set"),
     }
 }
 
-/// The sorted set of some members, each there once, in any order; packed if the limits allow.
+/// Builds a sorted set from distinct members in any order. It is packed if the limits allow.
 pub fn collect<M: AsRef<[u8]>>(
     mut members: Vec<(M, f64)>,
     hasher: &Hasher,
@@ -355,7 +362,7 @@ pub fn collect<M: AsRef<[u8]>>(
     Collection::Large(LargeValue::SortedSet(Box::new(set)))
 }
 
-/// Puts members in the order of a sorted set.
+/// Sorts members by score, then by their bytes.
 pub fn sort<M: AsRef<[u8]>>(members: &mut [(M, f64)]) {
     members.sort_unstable_by(|(one, score), (other, other_score)| {
         let by_score = score.partial_cmp(other_score).unwrap_or(Ordering::Equal);
@@ -368,7 +375,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bounds_are_read_as_redis_reads_them() {
+    fn bounds_are_parsed_as_in_redis() {
         let range = |min: &str, max: &str| {
             let range = ScoreRange::parse(min.as_bytes(), max.as_bytes()).ok()?;
             Some((range.min, range.min_excluded, range.max, range.max_excluded))

@@ -4,19 +4,19 @@ use crate::collections::cow::{COUNTS_BYTES, CopyOnWrite};
 use crate::maintenance::defrag::{Defragment, Mover};
 use std::ops::Range;
 
-/// The largest page. Every place in a page is below it.
+/// The maximum page size. Every offset in a page is less than this.
 pub(super) const PAGE_BYTES: usize = 1 << 16;
 
-/// Records begin at multiples of this.
+/// The alignment of records, in bytes.
 pub(super) const UNIT_BYTES: usize = 4;
 
-/// A longer payload lies outside of pages.
+/// The longest payload stored inside a page. Longer ones are external.
 pub(super) const PAYLOAD_MAX: usize = 4 << 10;
 
-/// Size of a record whose payload lies elsewhere.
+/// The size of a record that refers to an external payload.
 pub(super) const AWAY_BYTES: usize = 8;
 
-/// The number of such a payload, in its record.
+/// The bytes of such a record that hold the external payload's index.
 const AWAY_NUMBER: Range<usize> = 4..8;
 
 const DEAD: u8 = 1 << 7;
@@ -27,10 +27,10 @@ const LENGTH_AWAY: u16 = (1 << 14) - 1;
 
 const _: () = assert!(PAYLOAD_MAX < LENGTH_AWAY as usize);
 
-/// The least that is allocated for a page.
+/// The smallest allocation for a page, in bytes.
 const ALLOCATED_MIN: usize = 64;
 
-/// The beginning of a record.
+/// A record's header: its payload length and its dead flag.
 #[derive(Clone, Copy)]
 pub(super) struct Header {
     length: u16,
@@ -38,14 +38,14 @@ pub(super) struct Header {
 }
 
 impl Header {
-    /// For a payload in the page.
+    /// Creates the header for an inline payload of `length` bytes.
     #[inline]
     pub(super) fn new(length: usize) -> Header {
         debug_assert!(length <= PAYLOAD_MAX);
         Header { length: length as u16, is_dead: false }
     }
 
-    /// Where the payload lies in a record with this first byte, if that alone says it.
+    /// Returns the payload's range within a record, if `first` is a one-byte header.
     #[inline]
     pub(super) fn short(first: u8) -> Option<Range<usize>> {
         (first & LONG == 0).then(|| 1..1 + (first as usize & SHORT_MAX))
@@ -76,13 +76,13 @@ impl Header {
         if self.length as usize > SHORT_MAX { 2 } else { 1 }
     }
 
-    /// Where the payload lies in the record, if it lies there.
+    /// The range of an inline payload within the record.
     #[inline]
     pub(super) fn payload(self) -> Range<usize> {
         self.header_bytes()..self.header_bytes() + self.length as usize
     }
 
-    /// The number of the payload if it lies elsewhere.
+    /// Returns the index of the record's external payload, or `None` if the payload is inline.
     #[inline]
     pub(super) fn away(self, record: &[u8]) -> Option<u32> {
         if self.length != LENGTH_AWAY {
@@ -91,7 +91,7 @@ impl Header {
         record[AWAY_NUMBER].first_chunk().map(|bytes| u32::from_le_bytes(*bytes))
     }
 
-    /// Bytes of the whole record in its page.
+    /// The bytes that the record occupies in its page, including header and padding.
     #[inline]
     pub(super) fn size(self) -> usize {
         if self.length == LENGTH_AWAY {
@@ -108,7 +108,7 @@ impl Header {
     }
 }
 
-/// Writes a record over `record`, which has its size.
+/// Writes the header, payload and padding into `record`, which must have exactly the record's size.
 pub(super) fn write(record: &mut [u8], header: Header, parts: &[&[u8]]) {
     let Range { start, end } = header.payload();
     record[..start].copy_from_slice(&header.bytes()[..start]);
@@ -123,21 +123,21 @@ pub(super) fn write(record: &mut [u8], header: Header, parts: &[&[u8]]) {
 /// Bytes of records that a page can hold.
 pub(super) const PAGE_RECORDS_BYTES: usize = PAGE_BYTES - COUNTS_BYTES;
 
-/// The capacity of a page for so many bytes, or for as many as a page can hold: the next size class of common allocators, of
-/// which there are four for each power of two, so that no memory is lost.
+/// Returns the page capacity for `bytes`, capped at the maximum. It rounds up to a size class of
+/// common allocators (four per power of two), so that no memory is wasted.
 pub(super) fn capacity_for(bytes: usize) -> usize {
     let allocated = (bytes + COUNTS_BYTES).clamp(ALLOCATED_MIN, PAGE_BYTES);
     allocated.next_multiple_of(1 << (allocated.ilog2() - 2)) - COUNTS_BYTES
 }
 
-/// A page. It grows only by [`Page::grow`]. A clone shares its bytes, copy-on-write.
+/// A page of records. It grows only through [`Page::grow`]. Clones share its bytes, copy-on-write.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Page {
-    /// All that is allocated.
+    /// The whole allocation, including unused capacity.
     memory: CopyOnWrite<[u8]>,
-    /// How much of it is records.
+    /// Bytes occupied by live and dead records.
     len: u32,
-    /// Bytes of records that are alive.
+    /// Bytes of live records.
     live: u32,
 }
 
@@ -148,13 +148,13 @@ impl Page {
         &self.memory[..self.len()]
     }
 
-    /// Bytes of all records.
+    /// Bytes occupied by live and dead records.
     #[inline]
     pub(super) fn len(&self) -> usize {
         self.len as usize
     }
 
-    /// A record, and what follows it.
+    /// Returns the page's bytes from the record at offset `at` to the end.
     #[inline]
     pub(super) fn record(&self, at: usize) -> &[u8] {
         &self.memory[at..]
@@ -180,25 +180,25 @@ impl Page {
         self.memory.len()
     }
 
-    /// What is allocated for it, in bytes.
+    /// Bytes allocated for the page.
     pub(super) fn allocated_bytes(&self) -> usize {
         if self.memory.is_empty() { 0 } else { self.memory.len() + COUNTS_BYTES }
     }
 
-    /// Bytes that can still be pushed.
+    /// Bytes of unused capacity.
     #[inline]
     pub(super) fn room(&self) -> usize {
         self.capacity() - self.len()
     }
 
-    /// Makes the capacity this large.
+    /// Reallocates the page with `capacity` bytes.
     pub(super) fn grow(&mut self, capacity: usize) {
         let mut memory = CopyOnWrite::filled(0, capacity);
         memory.to_mut()[..self.len()].copy_from_slice(self.bytes());
         self.memory = memory;
     }
 
-    /// Appends a record, for which there is room, and returns where it begins.
+    /// Appends a record, which must fit, and returns its offset.
     #[inline]
     pub(super) fn push(&mut self, header: Header, parts: &[&[u8]]) -> usize {
         self.push_with(header.size(), |record| write(record, header, parts))
@@ -213,7 +213,7 @@ impl Page {
         })
     }
 
-    /// Appends a record as it lies in another page.
+    /// Appends an encoded record copied from another page, and returns its offset.
     #[inline]
     pub(super) fn push_record(&mut self, bytes: &[u8]) -> usize {
         self.push_with(bytes.len(), |record| record.copy_from_slice(bytes))
@@ -228,19 +228,20 @@ impl Page {
         at
     }
 
-    /// So many bytes of records have been marked as dead.
+    /// Accounts for `size` bytes of records that were marked as dead.
     #[inline]
     pub(super) fn count_dead(&mut self, size: usize) {
         self.live -= size as u32;
     }
 
-    /// Forgets all records, which are dead, and keeps the memory.
+    /// Empties a page whose records are all dead, keeping its memory.
     pub(super) fn clear(&mut self) {
         debug_assert_eq!(self.live, 0);
         self.len = 0;
     }
 
-    /// The records from a place on, dead ones too: where each begins, its header, and its bytes and all that follow.
+    /// Iterates over live and dead records from offset `at`. Yields each record's offset, its
+    /// header, and the bytes from its start to the end of the page.
     pub(super) fn records_from(&self, at: usize) -> impl Iterator<Item = (usize, Header, &[u8])> {
         let mut at = at;
         std::iter::from_fn(move || {

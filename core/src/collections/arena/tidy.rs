@@ -1,44 +1,46 @@
-//! Garbage collection of an arena: live records are moved out of pages with many dead ones, until such a page can be freed.
+//! Garbage collection for an arena: moves live records out of pages with many dead ones, so that
+//! those pages can be freed.
 //!
-//! It begins when more than about a quarter of all bytes is dead, and takes the emptiest of some pages, a few records with each
-//! call.
+//! Collection starts when more than about a quarter of all bytes are dead. It picks the emptiest
+//! page of a sample and moves a few records per call.
 //!
-//! How much a call does follows what has been freed. A page is left alone until a quarter of it is dead, so at most three live
-//! bytes are moved for each dead one that is won back. Walking over four bytes for each that was freed therefore keeps up with
-//! any load. Where records differ much in length that can be many records, so a call is bounded, and the rest is left to the next
-//! ones.
+//! The work per call is proportional to the bytes freed. A page is collected only once a quarter of
+//! it is dead, so at most three live bytes are moved per byte reclaimed. Scanning four bytes per
+//! freed byte therefore keeps up with any load. If record lengths vary widely, that can be many
+//! records, so each call is bounded and leaves the rest to later calls.
 
 use super::page::Header;
 use super::{Arena, RecordId};
 
-/// Dead bytes that are tolerated beyond a quarter of all.
+/// Dead bytes tolerated in addition to a quarter of all record bytes.
 const DEAD_FREE: usize = 512;
 
-/// The fewest and the most records that a call walks over.
+/// The minimum and maximum number of records that one call scans.
 const RECORDS_MIN: usize = 8;
 const RECORDS_MAX: usize = 512;
 
-/// Bytes to walk over for each that is freed.
+/// Bytes to scan per byte freed.
 const PACE: usize = 4;
 
-/// Pages among which the next one is chosen.
+/// The number of pages sampled when choosing the next page to collect.
 const CHOICE: usize = 64;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tidying {
-    /// The page that is being emptied, and how far.
+    /// The page being collected, and the offset reached in it.
     page: Option<(usize, usize)>,
-    /// Bytes to walk over, for what was freed.
+    /// Bytes still to scan, to keep pace with the bytes freed.
     owed: usize,
-    /// The page at which the next choice begins.
+    /// The page at which the next sample starts.
     from: usize,
 }
 
 impl Arena {
-    /// Does some garbage collection, if there is enough to collect. `moved` is told the payload, the old and the new number of
-    /// each record that has got a new one. The old number is invalid then, and may soon stand for another record.
+    /// Runs a bounded step of garbage collection if there is enough garbage. Calls `moved` with the
+    /// payload, old ID and new ID of each moved record. The old ID becomes invalid and may be
+    /// reused.
     ///
-    /// To be called after records were freed or pushed.
+    /// Call it after freeing or pushing records.
     #[inline]
     pub fn tidy(&mut self, moved: impl FnMut(&[u8], RecordId, RecordId)) {
         if self.tidying.page.is_some() || self.is_wasteful() {
@@ -58,7 +60,7 @@ impl Arena {
         self.tidying.owed += freed_bytes * PACE;
     }
 
-    /// A page was given back.
+    /// Stops collecting page `number`, which was just freed.
     pub(super) fn page_is_gone(&mut self, number: usize) {
         if self.tidying.page.is_some_and(|(page, _)| page == number) {
             self.tidying.page = None;
@@ -79,7 +81,8 @@ impl Arena {
         }
     }
 
-    /// Chooses the emptiest of some pages, if a quarter of it is dead.
+    /// Selects the emptiest sampled page that is at least a quarter dead for collection. Returns
+    /// `false` if there is none.
     fn choose_page(&mut self) -> bool {
         let count = self.pages.len();
         let looked_at = (0..CHOICE.min(count)).map(|index| (self.tidying.from + index) % count);
@@ -92,14 +95,15 @@ impl Arena {
         self.tidying.from = (self.tidying.from + CHOICE.min(count)) % count;
         let Some(number) = emptiest else { return false };
         if number == self.head {
-            // Nothing more goes to the page that is to be emptied.
+            // New records must not go to the page being collected.
             self.open_page(self.pages[number].live() + self.live / 8);
         }
         self.tidying.page = Some((number, 0));
         true
     }
 
-    /// Goes on with the page that is being emptied. Returns how many records and bytes it went over.
+    /// Continues moving live records out of the page being collected. Returns the records and bytes
+    /// scanned.
     fn walk(
         &mut self,
         records_max: usize,
@@ -129,7 +133,7 @@ impl Arena {
         }
         self.pages[number] = page;
         self.tidying.page = Some((number, at));
-        // The last record takes the page with it.
+        // This frees the page if its last live record was moved.
         self.count_dead(number, moved_bytes);
         (records, at - begin)
     }

@@ -1,14 +1,14 @@
-//! From registers to a number of elements (Ertl's improved raw estimator).
+//! Estimates the cardinality from the registers, using Ertl's improved raw estimator.
 
 use super::{REGISTERS, VALUE_BITS};
 
-/// The greatest value of a register, 51.
+/// The maximum value of a register, 51.
 const VALUE_MAX: usize = VALUE_BITS as usize + 1;
 
 /// 1 / (2 ln 2)
 const ALPHA: f64 = std::f64::consts::LOG2_E / 2.0;
 
-/// How many registers have each value.
+/// The number of registers that have each value.
 pub(super) struct Histogram {
     counts: [usize; 64],
 }
@@ -20,7 +20,7 @@ impl Default for Histogram {
 }
 
 impl Histogram {
-    /// `value` is of six bits.
+    /// Counts `registers` more registers with the six-bit `value`.
     #[inline]
     pub(super) fn add(&mut self, value: u8, registers: usize) {
         self.counts[value as usize & 63] += registers;
@@ -38,7 +38,7 @@ impl Histogram {
     }
 }
 
-/// What the full registers add.
+/// The estimator's correction term for registers at the maximum value (Ertl's τ).
 fn tau(share: f64) -> f64 {
     if share == 0.0 || share == 1.0 {
         return 0.0;
@@ -55,7 +55,7 @@ fn tau(share: f64) -> f64 {
     }
 }
 
-/// What the empty registers add.
+/// The estimator's correction term for registers that are zero (Ertl's σ).
 fn sigma(share: f64) -> f64 {
     if share == 1.0 {
         return f64::INFINITY;

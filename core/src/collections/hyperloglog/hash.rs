@@ -1,4 +1,5 @@
-//! The hash of elements, which is a part of the format: MurmurHash64A (Austin Appleby), with Redis's seed.
+//! The element hash, which is part of the HyperLogLog format: MurmurHash64A (Austin Appleby) with
+//! Redis's seed.
 
 const SEED: u64 = 0xadc8_3b19;
 const MULTIPLIER: u64 = 0xc6a4_a793_5bd1_e995;

@@ -1,16 +1,17 @@
-//! The sparse encoding: runs of registers with one value.
+//! The sparse HyperLogLog encoding: run-length encoded registers.
 
 use super::{Corrupt, REGISTERS};
 
-/// Registers next to each other that have one value.
+/// Consecutive registers with the same value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Run {
     pub value: u8,
-    /// At least 1.
+    /// The number of registers, at least 1.
     pub len: usize,
 }
 
-/// The longest run of a value, the greatest value, and the longest run of zeros in one byte.
+/// Encoding limits: the longest non-zero run, the largest value, and the longest run of zeros that
+/// fits one byte.
 const VALUE_LEN_MAX: usize = 4;
 const VALUE_MAX: u8 = 32;
 const SHORT_ZERO_MAX: usize = 64;
@@ -18,22 +19,23 @@ const SHORT_ZERO_MAX: usize = 64;
 const IS_VALUE: u8 = 0x80;
 const IS_LONG_ZERO: u8 = 0x40;
 
-/// Runs that a merge looks at.
+/// The number of runs that one merge pass examines.
 const MERGE_STEPS: usize = 5;
 
-/// A run with its place.
+/// A run and its location in the encoded bytes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Found {
     pub(super) run: Run,
-    /// The first register of the run.
+    /// The index of the run's first register.
     first: usize,
-    /// Where the run is written, and where the one before is, if there is one.
+    /// The byte offset of the run. `before` is the offset of the previous run, if any.
     at: usize,
     before: Option<usize>,
 }
 
 impl Run {
-    /// The run at the beginning of some bytes, and how many it takes. `None`: it is cut.
+    /// Decodes the run at the start of `bytes` and returns it with its encoded length, or `None` if
+    /// it is truncated.
     fn read(bytes: &[u8]) -> Option<(Run, usize)> {
         let first = *bytes.first()?;
         let low = usize::from(first & 0x3f);
@@ -57,12 +59,13 @@ impl Run {
         }
     }
 
-    /// Whether it is written as a long run of zeros, however short it is. This is what PFDEBUG DECODE shows.
+    /// Whether this is a run of zeros that needs the two-byte encoding. PFDEBUG DECODE shows the
+    /// difference.
     pub fn is_long_zero(self) -> bool {
         self.value == 0 && self.len > SHORT_ZERO_MAX
     }
 
-    /// All runs; `None` for one that is cut, after which there are no more.
+    /// Iterates over all runs. A truncated run yields `None` and ends the iteration.
     pub(super) fn all(bytes: &[u8]) -> impl Iterator<Item = Option<Run>> {
         let mut rest = Some(bytes);
         std::iter::from_fn(move || {
@@ -74,7 +77,7 @@ impl Run {
     }
 }
 
-/// The run that covers a register.
+/// Finds the run that covers register `index`. Returns `None` if the runs are corrupt.
 pub(super) fn find(bytes: &[u8], index: usize) -> Option<Found> {
     let (mut at, mut first, mut before) = (0, 0, None);
     loop {
@@ -88,8 +91,9 @@ pub(super) fn find(bytes: &[u8], index: usize) -> Option<Found> {
     }
 }
 
-/// Raises a register to a value that is greater than its own. `header` bytes come before the runs. False, and nothing is
-/// changed, if the runs cannot hold it or would become longer than `bytes_max`, with the header.
+/// Sets register `index` to `value`, which must be greater than its current value. The runs start
+/// after `header` bytes. Returns `false` and changes nothing if the value is too large for the
+/// sparse encoding or the total size would exceed `bytes_max`.
 pub(super) fn raise(
     bytes: &mut Vec<u8>,
     header: usize,
@@ -122,7 +126,8 @@ pub(super) fn raise(
     Ok(true)
 }
 
-/// Merges neighbours of one value, as long as one run can hold them, among a few runs from a place on.
+/// Merges adjacent runs with the same value where they fit in one run. Examines a few runs,
+/// starting at offset `from`.
 fn merge(bytes: &mut Vec<u8>, from: usize) {
     let mut at = from;
     for _ in 0..MERGE_STEPS {
@@ -136,7 +141,7 @@ fn merge(bytes: &mut Vec<u8>, from: usize) {
             {
                 let mut merged = Vec::with_capacity(1);
                 Run { value: run.value, len: run.len + next.len }.write(&mut merged);
-                // Both are of one byte. The merged one may be merged with the next.
+                // Both runs are one byte long. The merged run may merge with the next one too.
                 bytes.splice(at..at + 2, merged);
             }
             _ => at += taken,

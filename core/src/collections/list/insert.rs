@@ -1,10 +1,10 @@
-//! Operations that add elements to a list, or replace them.
+//! List operations that add or replace elements.
 
 use super::node::Node;
 use super::{Limit, List, Place};
 use crate::collections::listpack::Element;
 
-/// A new node at an end may take this part of what the list has allocated, ahead of what will come.
+/// A new end node preallocates at most the list's allocated bytes divided by this.
 const AHEAD_DIVISOR: usize = 8;
 
 impl List {
@@ -38,16 +38,17 @@ impl List {
         }
     }
 
-    /// What the node behind a full one will probably take, within bounds.
+    /// The bytes to preallocate for the node that follows `full`: the same size, capped at a
+    /// fraction of the list's memory.
     fn bytes_ahead(&self, full: Option<&Node>) -> usize {
         full.map_or(0, Node::bytes).min(self.allocated / AHEAD_DIVISOR)
     }
 
-    /// Puts an element in the place of another.
+    /// Replaces the element at `index`.
     ///
-    /// Panics if there is no such index.
+    /// Panics if `index` is out of range.
     pub fn set(&mut self, index: usize, element: Element, limit: Limit) {
-        let place = self.seek(index).expect("an index of the list");
+        let place = self.seek(index).expect("list index is in range");
         let fits = match &self.chunks[place.chunk].nodes[place.node] {
             Node::Packed(node) => {
                 let old = node.view().at(node.seek(place.index)).stored_bytes();
@@ -65,9 +66,9 @@ impl List {
         }
     }
 
-    /// Inserts before the element with an index, or at the end.
+    /// Inserts an element before `index`, or appends it if `index` equals the length.
     ///
-    /// Panics if the index is beyond the end.
+    /// Panics if `index` is greater than the length.
     pub fn insert(&mut self, index: usize, element: Element, limit: Limit) {
         if index == 0 {
             return self.push_front(element, limit);
@@ -75,14 +76,14 @@ impl List {
         if index == self.len() {
             return self.push_back(element, limit);
         }
-        let place = self.seek(index).expect("an index of the list, or its end");
+        let place = self.seek(index).expect("list index is at most the length");
         let Place { chunk, node, index } = place;
         if self.chunks[chunk].nodes[node].admits(element, limit) {
             self.edit(chunk, node, |node| node.packed_mut().insert(index, element, limit));
         } else if index > 0 {
             self.insert_between_halves(place, element, limit);
         } else {
-            let before = self.node_before(chunk, node).expect("not the first node");
+            let before = self.node_before(chunk, node).expect("an index above 0 has a previous node");
             if self.chunks[before.0].nodes[before.1].admits(element, limit) {
                 self.edit(before.0, before.1, |node| node.packed_mut().push_back(element, limit));
             } else {
@@ -91,8 +92,9 @@ impl List {
         }
     }
 
-    /// Splits a node before the element at a place, and inserts there. The halves are joined with the nodes beside them
-    /// if they fit: else insertions in the wrong places would leave many nodes with next to nothing in them.
+    /// Splits a node at `place` and inserts the element there. The halves are merged with their
+    /// neighbours if they fit, because repeated inserts could otherwise leave many nearly empty
+    /// nodes.
     fn insert_between_halves(&mut self, place: Place, element: Element, limit: Limit) {
         let half =
             self.edit(place.chunk, place.node, |node| node.packed_mut().split_off(place.index));
@@ -112,7 +114,7 @@ impl List {
         }
     }
 
-    /// The place of the node before another.
+    /// Returns the chunk and node index of the previous node, or `None` for the first node.
     fn node_before(&self, chunk: usize, node: usize) -> Option<(usize, usize)> {
         match node.checked_sub(1) {
             Some(before) => Some((chunk, before)),
@@ -120,7 +122,8 @@ impl List {
         }
     }
 
-    /// Joins a node with the one behind it, if there is one in the chunk and the limit admits it.
+    /// Merges a node with the next one in its chunk, if there is one and the result is within
+    /// `limit`.
     fn join_nodes(&mut self, chunk: usize, at: usize, limit: Limit) {
         let nodes = &self.chunks[chunk].nodes;
         let joins = |next: &Node| nodes[at].admits_node(next, limit);

@@ -4,16 +4,16 @@ use super::List;
 use super::node::Node;
 use crate::collections::listpack::{self, Element};
 
-/// Elements of a list, one after the other or one before the other.
+/// An iterator over a list's elements, forwards or backwards.
 #[derive(Clone, Debug)]
 pub struct Iter<'l> {
     list: &'l List,
     chunk: usize,
     node: usize,
-    /// What is left of the node.
+    /// The remaining elements of the current node.
     elements: Elements<'l>,
     is_backwards: bool,
-    /// Elements that are left.
+    /// The number of elements not yet returned.
     left: usize,
 }
 
@@ -50,7 +50,7 @@ impl<'l> Iter<'l> {
         Iter { list, chunk, node, elements, is_backwards, left }
     }
 
-    /// Steps to the next node, which must be there.
+    /// Advances to the next node in the direction of iteration. That node must exist.
     #[inline(never)]
     fn step(&mut self) {
         if self.is_backwards {

@@ -1,22 +1,23 @@
-//! The limits of one node of a list, and of a list that is a single listpack.
+//! The size limit for one list node, which also applies to a list stored as a single listpack.
 
-/// What one listpack of a list may hold.
+/// The size limit for one listpack of a list.
 ///
-/// Source: `list-max-listpack-size` in `redis.conf` of Redis 7.2; `quicklistNodeExceedsLimit` in its
-/// `src/quicklist.c` for what is compared.
+/// Source: `list-max-listpack-size` in `redis.conf` of Redis 7.2, and `quicklistNodeExceedsLimit`
+/// in its `src/quicklist.c` for the comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Limit {
-    /// So many bytes, all told.
+    /// The maximum total size, in bytes.
     Bytes(usize),
-    /// So many elements, in no more than [`Limit::COUNTED_BYTES_MAX`].
+    /// The maximum number of elements. The size is also limited to [`Limit::COUNTED_BYTES_MAX`].
     Count(usize),
 }
 
 impl Limit {
-    /// What a node with a limit by count may take, in bytes.
+    /// The maximum size in bytes of a node that is limited by element count.
     const COUNTED_BYTES_MAX: usize = 8192;
 
-    /// The limit that a value of `list-max-listpack-size` means: elements if positive, 4 to 64 KiB for -1 to -5.
+    /// Converts a `list-max-listpack-size` value: an element count if positive, 4 to 64 KiB for -1
+    /// to -5.
     pub fn of_setting(setting: i64) -> Limit {
         match setting {
             0.. => Limit::Count(setting.max(1) as usize),
@@ -24,7 +25,7 @@ impl Limit {
         }
     }
 
-    /// Whether a listpack of so many bytes and elements is within it.
+    /// Whether a listpack of `bytes` bytes and `count` elements is within the limit.
     #[inline]
     pub fn admits(self, bytes: usize, count: usize) -> bool {
         match self {
@@ -33,8 +34,8 @@ impl Limit {
         }
     }
 
-    /// Whether a list of so many bytes and elements has shrunk so far that it goes back to being one listpack. Half of
-    /// the limit, lest a list at the limit go to and fro.
+    /// Whether a list has shrunk enough to convert back to a single listpack. The threshold is half
+    /// the limit, so that a list near the limit does not convert back and forth.
     pub fn admits_shrunk(self, bytes: usize, count: usize) -> bool {
         match self {
             Limit::Bytes(max) => bytes <= max / 2,
@@ -42,7 +43,7 @@ impl Limit {
         }
     }
 
-    /// Whether a list of so many bytes and elements, loaded as it was kept elsewhere, is one listpack.
+    /// Whether a list of this size, loaded from an RDB, is stored as a single listpack.
     pub fn admits_loaded(self, bytes: usize, count: usize) -> bool {
         match self {
             Limit::Bytes(max) => bytes <= max,
@@ -50,7 +51,7 @@ impl Limit {
         }
     }
 
-    /// No listpack within it has more bytes.
+    /// The maximum size in bytes of any listpack within the limit.
     #[inline]
     pub fn bytes_max(self) -> usize {
         match self {
@@ -65,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_setting_is_bytes_or_elements() {
+    fn setting_selects_a_byte_or_element_limit() {
         for (setting, limit) in [
             (-1, Limit::Bytes(4096)),
             (-2, Limit::Bytes(8192)),
@@ -81,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_admits_what_is_not_beyond_it() {
+    fn limits_are_inclusive() {
         let (bytes, count) = (Limit::Bytes(100), Limit::Count(3));
         assert!(bytes.admits(100, 1000) && !bytes.admits(101, 1));
         assert!(count.admits(8192, 3) && !count.admits(8193, 1) && !count.admits(10, 4));

@@ -1,22 +1,25 @@
-//! A large list: a sequence of any length, with pushes and pops in O(1) at both ends.
+//! The encoding for large lists, with O(1) push and pop at both ends.
 //!
-//! Elements lie in **nodes**, listpacks of some kilobytes ([`Limit`]). An element that is too large for that is a plain node of
-//! its own. Nodes lie in **chunks** of up to 64, and chunks in a row. Chunks and nodes know how many elements they hold.
+//! Elements are stored in **nodes**: listpacks of a few kilobytes ([`Limit`]). An element too large
+//! for a listpack gets a plain node of its own. Nodes are grouped into **chunks** of up to 64,
+//! which are kept in a deque. Chunks and nodes store their element counts.
 //!
-//! An index is found by a look at each chunk from the nearer end, then at the nodes of one chunk, then at the elements of one
-//! node. With nodes of 8 KiB, a list of a gigabyte has some 2,000 chunks. (A tree would be flatter still, but its pushes and pops
-//! would be slower, and those are what lists are for.) When a node comes or goes only the pointers of one chunk move, and when a
-//! chunk does only those of the chunks. Elements move within their node as little as possible ([`node`]).
+//! A lookup by index scans the chunks from the nearer end, then the nodes of one chunk, then the
+//! elements of one node. With 8 KiB nodes, a 1 GB list has about 2,000 chunks. (A tree would find
+//! indexes faster, but would slow down push and pop, which matter most for lists.) Adding or
+//! removing a node shifts only the pointers in its chunk, and adding or removing a chunk shifts
+//! only the chunk pointers. Edits within a node move as few bytes as possible ([`node`]).
 //!
-//! A clone shares all chunks, copy-on-write, which costs a step for each. A change copies one chunk: half a megabyte with nodes
-//! of 8 KiB.
+//! A clone shares all chunks, copy-on-write, and costs one step per chunk. A later write copies one
+//! chunk: half a megabyte with 8 KiB nodes.
 //!
-//! Nodes are filled as those of Redis are, so a node can be written to an RDB as it is. Memory is what has been allocated: only
-//! nodes to which elements were pushed last have room to grow in.
+//! Nodes are filled as in Redis, so they can be written to an RDB unchanged. Reported memory is
+//! allocated capacity. Only the nodes that were pushed to most recently keep spare capacity.
 //!
-//! Deliberately absent: keys, replies, and when a list is a single listpack instead, which [`Limit`] says.
+//! Deliberately absent: keys, replies, and the decision to use a single listpack instead (see
+//! [`Limit`]).
 //!
-//! Source: `src/quicklist.c` of Redis 7.2 for what a node may hold.
+//! Source: `src/quicklist.c` of Redis 7.2 for the node limits.
 
 mod insert;
 mod iter;
@@ -36,37 +39,38 @@ use node::Node;
 use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};
 
-/// What a chunk may hold.
+/// The maximum number of nodes in a chunk.
 const CHUNK_NODES_MAX: usize = 64;
 
-/// Two neighbours with so few nodes between them become one chunk.
+/// Adjacent chunks are merged when they have at most this many nodes in total.
 const CHUNK_NODES_JOINED: usize = 32;
 
-/// The largest listpack that becomes a node as it is, in bytes: the largest limit there is.
+/// The largest listpack that is adopted as a node unchanged, in bytes. It equals the largest
+/// configurable limit.
 const NODE_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Clone, Debug, Default)]
 pub struct List {
     chunks: VecDeque<Chunk>,
-    /// Elements.
+    /// The number of elements.
     len: usize,
-    /// Bytes allocated for nodes, and for the nodes' places in chunks.
+    /// Bytes allocated for the nodes and for the chunks' node arrays.
     allocated: usize,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Chunk {
-    /// At least one.
+    /// The chunk's nodes. Never empty.
     nodes: CopyOnWrite<Nodes>,
-    /// Elements.
+    /// The number of elements in the chunk.
     len: usize,
 }
 
-/// Nodes whose clone has the same room, for the count of what is allocated.
+/// A chunk's nodes. Cloning preserves the capacity, so that memory accounting stays correct.
 #[derive(Debug, Default)]
 struct Nodes(VecDeque<Node>);
 
-/// Where an element is.
+/// The location of an element in a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Place {
     chunk: usize,
@@ -75,14 +79,14 @@ struct Place {
     index: usize,
 }
 
-/// Where a node is, until the list is changed; by default the first.
+/// The location of a node, valid until the list is modified. The default is the first node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodePlace {
     chunk: usize,
     node: usize,
 }
 
-/// A node, for writing the list to an RDB.
+/// A borrowed node, for writing the list to an RDB.
 #[derive(Clone, Copy, Debug)]
 pub enum NodeRef<'l> {
     Packed(Listpack<'l>),
@@ -104,7 +108,7 @@ impl List {
         self.len == 0
     }
 
-    /// What is allocated, in bytes.
+    /// Allocated memory, in bytes.
     pub fn memory_bytes(&self) -> usize {
         let nodes_bytes = COUNTS_BYTES + size_of::<Nodes>();
         self.allocated
@@ -112,7 +116,7 @@ impl List {
             + self.chunks.len() * nodes_bytes
     }
 
-    /// Appends all elements of a trusted listpack.
+    /// Appends all elements of a validated listpack.
     pub fn push_listpack(&mut self, listpack: Listpack, limit: Limit) {
         if listpack.bytes().len() > NODE_BYTES_MAX {
             listpack.iter().for_each(|element| self.push_back(element, limit));
@@ -121,12 +125,12 @@ impl List {
         }
     }
 
-    /// Appends a text as it is written in a plain node. One that fits into a listpack goes where others do.
+    /// Appends the element of a plain RDB node. It is stored in a listpack if it fits.
     pub fn push_plain(&mut self, text: &[u8], limit: Limit) {
         self.push_back(Element::of(text), limit);
     }
 
-    /// Its only node, if that is a listpack.
+    /// Returns the listpack if the list consists of exactly one packed node.
     pub fn only_listpack(&self) -> Option<Listpack<'_>> {
         let is_one = self.chunks.len() == 1 && self.chunks[0].nodes.len() == 1;
         match self.chunks.front()?.nodes.front()? {
@@ -135,12 +139,12 @@ impl List {
         }
     }
 
-    /// The nodes, from the first to the last.
+    /// Iterates over the nodes in order.
     pub fn nodes(&self) -> impl Iterator<Item = NodeRef<'_>> {
         self.nodes_from(NodePlace::default()).map(|(_, node)| node)
     }
 
-    /// The nodes from a place on, each with its own.
+    /// Iterates over the nodes and their locations, starting at `first`.
     pub fn nodes_from(&self, first: NodePlace) -> impl Iterator<Item = (NodePlace, NodeRef<'_>)> {
         (first.chunk..self.chunks.len()).flat_map(move |chunk| {
             let from = if chunk == first.chunk { first.node } else { 0 };
@@ -155,7 +159,7 @@ impl List {
         })
     }
 
-    /// How many nodes there are. Costs a step for each 64 of them.
+    /// The number of nodes. Costs one step per chunk.
     pub fn node_count(&self) -> usize {
         self.chunks.iter().map(|chunk| chunk.nodes.len()).sum()
     }
@@ -170,29 +174,29 @@ impl List {
         Some(self.chunks.back()?.nodes.back()?.last())
     }
 
-    /// The element with an index.
+    /// Returns the element at `index`.
     pub fn get(&self, index: usize) -> Option<Element<'_>> {
         let place = self.seek(index)?;
         Some(self.chunks[place.chunk].nodes[place.node].get(place.index))
     }
 
-    /// All elements, from the first to the last.
+    /// Iterates over all elements in order.
     pub fn iter(&self) -> Iter<'_> {
         self.iter_from(0)
     }
 
-    /// The element with an index, then those behind it. (None where there is no such index.)
+    /// Iterates forwards from `index`. Yields nothing if `index` is out of range.
     pub fn iter_from(&self, index: usize) -> Iter<'_> {
         Iter::forwards(self, index)
     }
 
-    /// The element with an index, then those before it. (None where there is no such index.)
+    /// Iterates backwards from `index`. Yields nothing if `index` is out of range.
     pub fn iter_back_from(&self, index: usize) -> Iter<'_> {
         Iter::backwards(self, index)
     }
 
-    /// Frees some `budget` nodes, in whole chunks. Gives whether there is more; nothing else may be asked of a list that
-    /// was begun.
+    /// Frees about `budget` nodes, in whole chunks, and returns whether any remain. After the first
+    /// call, no other method may be used.
     pub fn drop_some(&mut self, budget: usize) -> bool {
         for _ in 0..budget.div_ceil(CHUNK_NODES_MAX) {
             self.chunks.pop_back();
@@ -204,7 +208,7 @@ impl List {
         is_left
     }
 
-    /// Where the element with an index is. Looks from the nearer end.
+    /// Locates the element at `index`, searching from the nearer end.
     fn seek(&self, index: usize) -> Option<Place> {
         if index >= self.len {
             return None;
@@ -215,7 +219,8 @@ impl List {
         Some(Place { chunk, node, index })
     }
 
-    /// Changes a node, and updates the counts. A caller that leaves it empty must remove it.
+    /// Applies `f` to a node and updates the length and memory counts. The caller must remove a
+    /// node that becomes empty.
     #[inline]
     fn edit<T>(&mut self, chunk: usize, node: usize, f: impl FnOnce(&mut Node) -> T) -> T {
         let chunk = &mut self.chunks[chunk];
@@ -228,7 +233,8 @@ impl List {
         result
     }
 
-    /// Puts a node before the one at a place, or behind the last of the chunk. Gives its place.
+    /// Inserts a node at index `at` of a chunk, splitting the chunk if it is full. Returns the
+    /// node's final chunk and index.
     fn insert_node(&mut self, mut chunk: usize, mut at: usize, node: Node) -> (usize, usize) {
         if self.chunks[chunk].nodes.len() == CHUNK_NODES_MAX {
             self.split_chunk(chunk);
@@ -269,7 +275,7 @@ impl List {
         node
     }
 
-    /// Removes a node, and leaves the chunk to be settled.
+    /// Removes and returns a node. The caller must then call `settle` on its chunk.
     fn take_node(&mut self, chunk: usize, at: usize) -> Node {
         let chunk = &mut self.chunks[chunk];
         let node = chunk.nodes.to_mut().remove(at).expect("a node");
@@ -279,7 +285,7 @@ impl List {
         node
     }
 
-    /// Removes a chunk without nodes; joins one that has become small with a neighbour.
+    /// Removes a chunk if it is empty, or merges it with a neighbour if both are small.
     fn settle(&mut self, at: usize) {
         if self.chunks[at].nodes.is_empty() {
             self.remove_chunk(at);
@@ -294,7 +300,7 @@ impl List {
         self.chunks.push_back(chunk);
     }
 
-    /// Removes a chunk, with what is in it.
+    /// Removes and returns a chunk with all its nodes.
     fn remove_chunk(&mut self, at: usize) -> Chunk {
         let chunk = self.chunks.remove(at).expect("a chunk");
         self.len -= chunk.len;
@@ -313,7 +319,7 @@ impl List {
         self.chunks.insert(at + 1, Chunk { nodes: CopyOnWrite::new(Nodes(nodes)), len });
     }
 
-    /// Joins a chunk that has become small with a neighbour.
+    /// Merges a chunk with a neighbour if both are small.
     fn join_chunks(&mut self, at: usize) {
         let joins = |at: usize| match (self.chunks.get(at), self.chunks.get(at + 1)) {
             (Some(one), Some(next)) => one.nodes.len() + next.nodes.len() <= CHUNK_NODES_JOINED,
@@ -358,13 +364,14 @@ impl Clone for Nodes {
 }
 
 impl Chunk {
-    /// Costs a step for each node.
+    /// Bytes allocated for the chunk. Costs one step per node.
     fn allocated(&self) -> usize {
         self.nodes.iter().map(Node::room).sum::<usize>() + self.nodes.capacity() * size_of::<Node>()
     }
 }
 
-/// In which of some parts, of `total` elements together, the element with an index is, and its index there.
+/// Finds element `index` among parts with the lengths `lens`, which sum to `total`. Returns the
+/// part's index and the element's index within it.
 fn locate(
     total: usize,
     index: usize,
@@ -387,7 +394,7 @@ fn locate(
             }
         }
     }
-    unreachable!("the parts hold {total} elements and an index of {index}");
+    unreachable!("index {index} not found in parts with {total} elements");
 }
 
 impl Defragment for List {

@@ -1,4 +1,4 @@
-//! A node of a list: some elements in one listpack, or one that is too large for that.
+//! A list node: either a listpack of elements, or a single element that is too large for one.
 
 use super::Limit;
 use crate::collections::buffer::Buffer;
@@ -7,23 +7,23 @@ use crate::collections::listpack::{self, Element, Listpack, ListpackMut, Needle}
 use crate::maintenance::defrag::{Defragment, Mover};
 use std::sync::Arc;
 
-/// What new room is a multiple of.
+/// Buffer capacities are rounded up to a multiple of this.
 const ROOM_BYTES: usize = 64;
 
-/// Room that a node may keep however little is in it.
+/// A buffer of up to this capacity is not shrunk when elements are removed.
 const ROOM_BYTES_KEPT: usize = 256;
 
 #[derive(Clone, Debug)]
 pub(super) enum Node {
     Packed(Packed),
-    /// Shared by clones: it can be of any size.
+    /// A single large element. Clones share it, because its size is unbounded.
     Plain(Arc<[u8]>),
 }
 
 const _: () = assert!(size_of::<Node>() == 32);
 
 impl Node {
-    /// A node with one element. `bytes_hint` is what it may grow to soon.
+    /// Creates a node with one element, preallocating `bytes_hint` bytes for expected growth.
     pub fn new(element: Element, limit: Limit, bytes_hint: usize) -> Node {
         let bytes = listpack::EMPTY_BYTES + element.stored_bytes();
         match element {
@@ -44,19 +44,20 @@ impl Node {
         Node::Packed(packed)
     }
 
-    /// A node of which only the removal is left.
+    /// Creates an empty placeholder node, which the caller must remove from the list.
     pub fn empty() -> Node {
         let mut packed = Packed::with_room(listpack::EMPTY_BYTES);
         packed.buffer.extend_from_slice(&listpack::new_empty());
         Node::Packed(packed)
     }
 
-    /// What a caller knows not to be a plain node, since that admits nothing.
+    /// Returns the packed node for editing. Panics on a plain node, which callers rule out because
+    /// it never admits more elements.
     #[inline]
     pub fn packed_mut(&mut self) -> &mut Packed {
         match self {
             Node::Packed(packed) => packed,
-            Node::Plain(_) => unreachable!("a plain node has one element and keeps it"),
+            Node::Plain(_) => unreachable!("a plain node cannot be edited"),
         }
     }
 
@@ -68,7 +69,7 @@ impl Node {
         }
     }
 
-    /// What it has allocated, in bytes.
+    /// Allocated memory, in bytes.
     #[inline]
     pub fn room(&self) -> usize {
         match self {
@@ -77,7 +78,7 @@ impl Node {
         }
     }
 
-    /// The bytes of its elements.
+    /// The size of the node's contents, in bytes.
     pub fn bytes(&self) -> usize {
         match self {
             Node::Packed(packed) => packed.bytes().len(),
@@ -85,7 +86,7 @@ impl Node {
         }
     }
 
-    /// How many of its elements are `needle`.
+    /// The number of elements equal to `needle`.
     pub fn count(&self, needle: &Needle) -> usize {
         match self {
             Node::Packed(packed) => {
@@ -95,7 +96,7 @@ impl Node {
         }
     }
 
-    /// Gives back room that was for more elements, if it is much.
+    /// Releases spare capacity if it exceeds about an eighth of the contents.
     pub fn trim_room(&mut self) {
         if let Node::Packed(packed) = self {
             let len = packed.bytes().len();
@@ -105,7 +106,7 @@ impl Node {
         }
     }
 
-    /// Whether one more element would leave it within the limit.
+    /// Whether `element` can be added without exceeding `limit`.
     #[inline]
     pub fn admits(&self, element: Element, limit: Limit) -> bool {
         match self {
@@ -116,7 +117,7 @@ impl Node {
         }
     }
 
-    /// Whether another's elements would leave it within the limit.
+    /// Whether `other` can be merged into this node without exceeding `limit`.
     pub fn admits_node(&self, other: &Node, limit: Limit) -> bool {
         match (self, other) {
             (Node::Packed(one), Node::Packed(other)) => {
@@ -127,7 +128,7 @@ impl Node {
         }
     }
 
-    /// The element with an index, which must be there.
+    /// Returns the element at `index`, which must be in range.
     pub fn get(&self, index: usize) -> Element<'_> {
         match self {
             Node::Packed(packed) => packed.view().at(packed.seek(index)),
@@ -155,16 +156,16 @@ impl Node {
     }
 }
 
-/// Elements in one listpack, of at most some 64 KiB.
+/// A listpack of at most about 64 KiB.
 ///
-/// It lies anywhere in its buffer, with room before it and behind: an element that comes or goes near the front moves
-/// what stands before it, which is the header of the listpack, and not all that follows.
+/// Its buffer can have spare capacity on both sides. An insert or removal near the front therefore
+/// moves only the bytes before it, such as the listpack header, and not everything after it.
 #[derive(Debug)]
 pub(super) struct Packed {
-    /// The listpack is what stands from `start` on.
+    /// Holds the listpack, from offset `start` to the end.
     buffer: Vec<u8>,
     start: u32,
-    /// The elements, known without a look at the buffer, which is far away.
+    /// The number of elements, cached here to avoid a cache miss on the buffer.
     count: u32,
 }
 
@@ -179,12 +180,12 @@ impl Packed {
         Listpack::new(self.bytes())
     }
 
-    /// The position of the element with an index; the end behind the last.
+    /// Returns the byte offset of the element at `index`, or the end offset if it is out of range.
     pub fn seek(&self, index: usize) -> usize {
         self.view().seek(index as i64).unwrap_or(self.view().end())
     }
 
-    /// All edits go through here, for the count.
+    /// Applies `f` to the listpack. All edits use this, to keep `count` up to date.
     #[inline]
     pub fn edit<T>(&mut self, f: impl FnOnce(&mut ListpackMut<Packed>) -> T) -> T {
         let result = f(&mut ListpackMut::new(self));
@@ -217,7 +218,7 @@ impl Packed {
         self.edit(|listpack| listpack.replace(position, element));
     }
 
-    /// The node must not be empty, here and below.
+    /// Removes the first element. The node must not be empty, as for `pop_back`.
     #[inline]
     pub fn pop_front(&mut self) {
         self.edit(|listpack| listpack.remove(listpack.view().first()));
@@ -236,7 +237,7 @@ impl Packed {
         self.edit(|listpack| listpack.remove_many(position, count));
     }
 
-    /// Makes room for some more bytes, and some beyond those but not beyond the limit.
+    /// Reserves capacity for `bytes` more bytes, plus headroom up to `limit`.
     #[inline]
     fn make_room(&mut self, bytes: usize, limit: Limit) {
         let needed = self.bytes().len() + bytes;
@@ -253,8 +254,8 @@ impl Packed {
         *self = moved;
     }
 
-    /// Moves the listpack within its buffer, so that at least `before` or `behind` bytes of room are there and the rest
-    /// is on either side alike.
+    /// Moves the listpack within its buffer so that at least `before` bytes are free in front and
+    /// `behind` bytes at the back. Any other free space is split evenly.
     #[cold]
     fn spread_room(&mut self, before: usize, behind: usize) {
         let len = self.bytes().len();
@@ -269,7 +270,7 @@ impl Packed {
         self.start = to as u32;
     }
 
-    /// Removes all elements from the one with an index on. Gives a node with those.
+    /// Moves the elements from `index` onwards into a new node and returns it.
     pub fn split_off(&mut self, index: usize) -> Packed {
         let position = self.seek(index);
         let count = self.count as usize - index;
@@ -295,7 +296,7 @@ impl Packed {
 }
 
 impl Clone for Packed {
-    /// With the same room.
+    /// Preserves the capacity, so that memory accounting stays correct.
     fn clone(&self) -> Packed {
         let mut buffer = Vec::with_capacity(self.buffer.capacity());
         buffer.extend_from_slice(&self.buffer);
@@ -368,7 +369,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_node_is_edited_like_a_vector(
+        fn splices_match_a_vector(
             edits in prop::collection::vec((any::<prop::sample::Index>(), 0u8..8, 0usize..9, 0usize..9), 0..200),
         ) {
             let mut vector = vec![0; 7];
@@ -381,7 +382,7 @@ mod tests {
                     _ => at.index(vector.len() + 1),
                 };
                 let removed = removed.min(vector.len() - at);
-                // More comes than goes, and then the other way round.
+                // The node first grows and then shrinks.
                 let (removed, inserted) =
                     if number < 100 { (removed / 2, inserted) } else { (removed, inserted / 2) };
                 Buffer::splice(&mut vector, at, removed, inserted);
@@ -394,18 +395,18 @@ mod tests {
         }
     }
 
-    /// The cost of a push at the front is not that of moving the node.
+    /// Pushing at the front must not usually move the whole listpack.
     #[test]
-    fn a_push_at_either_end_moves_a_node_rarely() {
+    fn pushes_at_either_end_rarely_move_the_listpack() {
         for is_front in [false, true] {
             let limit = Limit::Bytes(8192);
             let Node::Packed(mut node) = Node::new(Element::Bytes(b"first"), limit, 0) else {
-                panic!("a small element is packed");
+                panic!("a small element must be packed");
             };
             let mut moves = 0;
             while limit.admits(node.bytes().len() + 12, 1) {
                 node.make_room(12, limit);
-                // The end that nothing is pushed to.
+                // Watch the address of the end that is not pushed to.
                 let far = |node: &Packed| node.bytes().as_ptr_range();
                 let before = far(&node);
                 let element = Element::Bytes(b"0123456789");
@@ -419,7 +420,7 @@ mod tests {
                     true => before.end != after.end,
                 });
             }
-            assert!(moves < 80, "{moves} moves for some 600 pushes");
+            assert!(moves < 80, "{moves} moves for about 600 pushes");
         }
     }
 }

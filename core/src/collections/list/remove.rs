@@ -5,7 +5,8 @@ use super::{List, Place};
 use crate::collections::listpack::{Element, Needle};
 
 impl List {
-    /// Removes the first element, once `f` has had it.
+    /// Passes the first element to `f`, removes it, and returns the result of `f`. Returns `None`
+    /// if the list is empty.
     #[inline]
     pub fn pop_front<T>(&mut self, f: impl FnOnce(Element) -> T) -> Option<T> {
         let node = self.chunks.front()?.nodes.front()?;
@@ -18,7 +19,8 @@ impl List {
         Some(result)
     }
 
-    /// Removes the last element, once `f` has had it.
+    /// Passes the last element to `f`, removes it, and returns the result of `f`. Returns `None` if
+    /// the list is empty.
     #[inline]
     pub fn pop_back<T>(&mut self, f: impl FnOnce(Element) -> T) -> Option<T> {
         let chunk = self.chunks.len().checked_sub(1)?;
@@ -33,7 +35,7 @@ impl List {
         Some(result)
     }
 
-    /// Removes the element with an index, if there is one.
+    /// Removes the element at `index`, if it exists.
     pub fn remove(&mut self, index: usize) {
         if let Some(place) = self.seek(index) {
             self.remove_at(place);
@@ -44,8 +46,8 @@ impl List {
         self.remove_some(place, 1);
     }
 
-    /// Removes up to `count` elements from an index on. Gives a list with the nodes that went as a whole, which its
-    /// owner may want to free bit by bit.
+    /// Removes up to `count` elements, starting at index `from`. Returns the nodes that were
+    /// removed whole as a list, so that the caller can free them incrementally.
     pub fn remove_range(&mut self, from: usize, count: usize) -> List {
         let mut removed = List::new();
         let mut left = count.min(self.len().saturating_sub(from));
@@ -67,7 +69,7 @@ impl List {
         removed
     }
 
-    /// Removes up to `count` elements of one node from a place on. Gives how many.
+    /// Removes up to `count` elements of one node, starting at `place`. Returns the number removed.
     fn remove_some(&mut self, place: Place, count: usize) -> usize {
         let len = self.chunks[place.chunk].nodes[place.node].len();
         let count = count.min(len - place.index);
@@ -81,15 +83,15 @@ impl List {
         count
     }
 
-    /// Removes up to `count` elements that are `text`, the first ones. Gives how many. Costs a look at each element, up
-    /// to the last that is removed.
+    /// Removes the first `count` elements equal to `text` and returns the number removed. Scans all
+    /// elements up to the last one removed.
     pub fn remove_first(&mut self, text: &[u8], count: usize) -> usize {
         let needle = Needle::new(text);
         let mut left = count;
         for chunk in 0..self.chunks.len() {
             let mut at = 0;
             while at < self.chunks[chunk].nodes.len() && left > 0 {
-                // Not touched without need: a clone may share it.
+                // Skip nodes without a match: editing would copy a chunk that a clone shares.
                 if self.chunks[chunk].nodes[at].count(&needle) == 0 {
                     at += 1;
                     continue;
@@ -105,7 +107,7 @@ impl List {
         count - left
     }
 
-    /// The same for the last ones.
+    /// Removes the last `count` elements equal to `text` and returns the number removed.
     pub fn remove_last(&mut self, text: &[u8], count: usize) -> usize {
         let needle = Needle::new(text);
         let mut left = count;
@@ -129,7 +131,7 @@ impl List {
         count - left
     }
 
-    /// After nodes were taken anywhere.
+    /// Removes empty chunks and merges small ones, after nodes were removed throughout the list.
     fn settle_all(&mut self) {
         for chunk in (0..self.chunks.len()).rev() {
             self.settle(chunk);
@@ -137,7 +139,8 @@ impl List {
     }
 }
 
-/// Removes up to `count` elements of a node behind `kept` ones. Gives how many; maybe all.
+/// Skips the first `kept` matches of `needle` in a node, then removes up to `count` matches.
+/// Returns the number removed. The node may become empty.
 fn remove_matching(node: &mut Node, needle: &Needle, kept: usize, count: usize) -> usize {
     match node {
         Node::Packed(packed) => {

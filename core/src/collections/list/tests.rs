@@ -1,4 +1,4 @@
-//! Lists against a plain model, and what they may cost.
+//! Tests lists against a plain model, and checks their memory use.
 
 use super::*;
 use proptest::prelude::*;
@@ -116,7 +116,7 @@ fn apply(list: &mut List, model: &mut Vec<Vec<u8>>, edit: Edit, limit: Limit) {
     }
 }
 
-/// What must be true of every list; with a limit, also of each node.
+/// Checks the list's invariants and, if `limit` is given, that each node is within it.
 fn check(list: &List, limit: Option<Limit>) {
     let mut allocated = 0;
     for chunk in &list.chunks {
@@ -163,7 +163,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(100))]
 
     #[test]
-    fn a_list_is_a_sequence(
+    fn list_behaves_like_a_vector(
         edits in prop::collection::vec(edit(), 0..400),
         later in prop::collection::vec(edit(), 0..40),
         limit in prop_oneof![
@@ -202,7 +202,7 @@ fn numbered(count: usize, limit: Limit) -> List {
 
 #[test]
 fn chunks_are_split_and_joined() {
-    // One element a node, so that chunks come and go.
+    // With one element per node, chunks are split and merged often.
     let limit = Limit::Count(1);
     let mut model: Vec<_> =
         (0..2000).map(|number| format!("element:{number}").into_bytes()).collect();
@@ -226,7 +226,7 @@ fn chunks_are_split_and_joined() {
 }
 
 #[test]
-fn a_large_list_wastes_little() {
+fn large_list_has_little_memory_overhead() {
     for setting in [-1, -2, -5, 128] {
         let limit = Limit::of_setting(setting);
         let list = numbered(100_000, limit);
@@ -242,9 +242,9 @@ fn a_large_list_wastes_little() {
     }
 }
 
-/// A queue that is drained gives its room back, and so does a list of which elements are taken anywhere.
+/// A list releases memory whether it is drained from one end, thinned out, or trimmed.
 #[test]
-fn what_is_removed_is_given_back() {
+fn removals_release_memory() {
     let limit = Limit::of_setting(-2);
     let full = numbered(50_000, limit);
     let mut queue = full.clone();
@@ -270,10 +270,10 @@ fn what_is_removed_is_given_back() {
 }
 
 #[test]
-fn insertions_in_bad_places_leave_no_trail_of_small_nodes() {
+fn worst_case_inserts_do_not_fragment_nodes() {
     let limit = Limit::of_setting(-2);
     let mut list = numbered(20_000, limit);
-    // Each time behind the first element of the second node.
+    // Always insert after the first element of the second node.
     for number in 0..20_000 {
         let first = list.chunks[0].nodes[0].len();
         list.insert(first + 1, Element::Integer(number), limit);
@@ -285,7 +285,7 @@ fn insertions_in_bad_places_leave_no_trail_of_small_nodes() {
 }
 
 #[test]
-fn an_element_too_large_for_a_listpack_stands_alone() {
+fn oversized_element_gets_a_plain_node() {
     let limit = Limit::of_setting(-1);
     let large = vec![b'x'; 5000];
     let mut list = numbered(10, limit);
@@ -306,7 +306,7 @@ fn an_element_too_large_for_a_listpack_stands_alone() {
 }
 
 #[test]
-fn a_list_is_freed_bit_by_bit() {
+fn list_is_freed_incrementally() {
     let mut list = numbered(3000, Limit::Count(1));
     let mut steps = 1;
     while list.drop_some(100) {

@@ -1,11 +1,11 @@
-//! Changing a listpack in place.
+//! In-place edits of a listpack.
 
 use super::{COUNT_UNKNOWN, Element, HEADER_BYTES, Listpack, Needle};
 use crate::collections::buffer::Buffer;
 
-/// A listpack that can be changed, wherever it lies.
+/// A mutable view of a valid listpack in any [`Buffer`].
 ///
-/// Each edit moves what stands behind it, once. A caller that lets a listpack grow keeps it below
+/// Each edit shifts the following bytes once. The caller must keep the listpack below
 /// [`BYTES_MAX`](super::BYTES_MAX).
 #[derive(Debug)]
 pub struct ListpackMut<'b, B> {
@@ -23,7 +23,8 @@ impl<'b, B: Buffer> ListpackMut<'b, B> {
         Listpack::new(self.buffer.bytes())
     }
 
-    /// Inserts before the element at a position, or at the end. Gives the position behind the new element.
+    /// Inserts an element at `position`, which may be the end. Returns the position after the new
+    /// element.
     #[inline]
     pub fn insert(&mut self, position: usize, element: Element) -> usize {
         self.exchange(position..position, 0, &[element])
@@ -39,21 +40,23 @@ impl<'b, B: Buffer> ListpackMut<'b, B> {
         self.insert(HEADER_BYTES, element);
     }
 
-    /// Puts an element in the place of the one at a position, which must not be the end. Gives the position behind it.
+    /// Replaces the element at `position`, which must not be the end. Returns the position after
+    /// the new element.
     #[inline]
     pub fn replace(&mut self, position: usize, element: Element) -> usize {
         let next = self.view().next(position);
         self.exchange(position..next, 1, &[element])
     }
 
-    /// Removes the element at a position, which must not be the end. The next one moves to that position.
+    /// Removes the element at `position`, which must not be the end. The next element moves to that
+    /// position.
     #[inline]
     pub fn remove(&mut self, position: usize) {
         let next = self.view().next(position);
         self.exchange(position..next, 1, &[]);
     }
 
-    /// Removes up to `count` elements from a position on. Gives how many there were.
+    /// Removes up to `count` elements, starting at `position`. Returns the number removed.
     pub fn remove_many(&mut self, position: usize, count: usize) -> usize {
         let view = self.view();
         let (mut to, mut removed) = (position, 0);
@@ -65,8 +68,8 @@ impl<'b, B: Buffer> ListpackMut<'b, B> {
         removed
     }
 
-    /// Removes what is `needle`: of the elements that are, `kept` stay at the front, then up to `count` go. Gives how
-    /// many went. Each other element moves once at most.
+    /// Skips the first `kept` elements equal to `needle`, then removes up to `count` such elements.
+    /// Returns the number removed. Every other element moves at most once.
     pub fn remove_matching(&mut self, needle: &Needle, kept: usize, count: usize) -> usize {
         let view = self.view();
         let mut found = view.find_needle(view.first(), needle, 0);
@@ -74,7 +77,7 @@ impl<'b, B: Buffer> ListpackMut<'b, B> {
             found = found.and_then(|position| view.find_needle(view.next(position), needle, 0));
         }
         let (Some(first), 1..) = (found, count) else { return 0 };
-        // What stays and was looked at ends at `to`; what was not looked at begins at `from`.
+        // The retained elements scanned so far end at `to`. The unscanned ones start at `from`.
         let (mut to, mut from, mut removed) = (first, view.next(first), 1);
         while removed < count {
             let view = self.view();
@@ -87,7 +90,7 @@ impl<'b, B: Buffer> ListpackMut<'b, B> {
         removed
     }
 
-    /// Appends `count` elements that are laid out as in another listpack.
+    /// Appends `count` already encoded elements, copied from another listpack.
     pub fn append_raw(&mut self, elements: &[u8], count: usize) {
         let end = self.view().end();
         self.buffer.splice(end, 0, elements.len());
@@ -98,7 +101,8 @@ impl<'b, B: Buffer> ListpackMut<'b, B> {
         self.change_count(0, count);
     }
 
-    /// Replaces the `removed` elements between two positions by others, in one move. Gives the position behind those.
+    /// Replaces the `removed` elements in the byte range `positions` with `elements`, shifting the
+    /// rest once. Returns the position after the new elements.
     #[inline]
     pub fn exchange(
         &mut self,
@@ -121,8 +125,9 @@ impl<'b, B: Buffer> ListpackMut<'b, B> {
         position
     }
 
-    /// A number that the header cannot say stays unknown, as in Redis, until elements are counted anew: which is never,
-    /// since that would cost a walk for each of a few removals.
+    /// Updates the element count in the header. As in Redis, a count that overflows the field
+    /// becomes "unknown". It then stays unknown, because recounting would cost a full scan on each
+    /// removal.
     #[inline]
     fn change_count(&mut self, removed: usize, inserted: usize) {
         let bytes = self.buffer.bytes_mut();
@@ -238,19 +243,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn edits_are_those_of_a_sequence(edits in prop::collection::vec(edit(), 0..40)) {
+        fn edits_match_a_vector(edits in prop::collection::vec(edit(), 0..40)) {
             let (mut bytes, mut model) = (new_empty().to_vec(), Vec::new());
             for edit in edits {
                 apply(edit, &mut bytes, &mut model);
                 prop_assert_eq!(validate(&bytes), Ok(model.len()));
-                // The same bytes, whatever the way to them.
+                // The encoding is canonical: it does not depend on the sequence of edits.
                 prop_assert_eq!(&bytes, &from_texts(model.iter().map(Vec::as_slice)));
             }
         }
     }
 
     #[test]
-    fn a_count_that_does_not_fit_stays_unknown() {
+    fn overflowed_count_stays_unknown() {
         let mut bytes = from_texts(std::iter::repeat_n(&b"1"[..], 65_534));
         let mut listpack = ListpackMut::new(&mut bytes);
         assert_eq!(listpack.view().len(), 65_534);

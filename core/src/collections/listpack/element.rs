@@ -2,7 +2,7 @@
 
 use crate::text::number;
 
-/// What stands in one place of a listpack: a string, or an integer in place of its decimal form.
+/// A listpack element: a string, or an integer that replaces its decimal form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Element<'a> {
     Bytes(&'a [u8]),
@@ -10,7 +10,8 @@ pub enum Element<'a> {
 }
 
 impl<'a> Element<'a> {
-    /// How `text` is stored: as an integer if it canonically spells one.
+    /// Converts `text` to an element: an integer if it is a canonical decimal `i64`, otherwise a
+    /// string.
     #[inline]
     pub fn of(text: &'a [u8]) -> Element<'a> {
         match text {
@@ -22,7 +23,7 @@ impl<'a> Element<'a> {
         }
     }
 
-    /// The text, for an integer written into `digits`.
+    /// Returns the element as text. An integer is formatted into `digits`.
     #[inline]
     pub fn text<'t>(self, digits: &'t mut itoa::Buffer) -> &'t [u8]
     where
@@ -34,7 +35,7 @@ impl<'a> Element<'a> {
         }
     }
 
-    /// Calls `f` with the text.
+    /// Calls `f` with the element as text.
     #[inline]
     pub fn with_bytes<T>(self, f: impl FnOnce(&[u8]) -> T) -> T {
         f(self.text(&mut itoa::Buffer::new()))
@@ -44,7 +45,7 @@ impl<'a> Element<'a> {
         self.with_bytes(<[u8]>::to_vec)
     }
 
-    /// The integer that the text canonically spells.
+    /// Returns the element as an integer, if it is one or its text is a canonical decimal `i64`.
     #[inline]
     pub fn integer(self) -> Option<i64> {
         match self {
@@ -61,7 +62,7 @@ impl<'a> Element<'a> {
         }
     }
 
-    /// Whether this is the element whose text is `text`.
+    /// Whether the element's text equals `text`.
     #[inline]
     pub fn is(self, text: &[u8]) -> bool {
         match self {
@@ -70,7 +71,7 @@ impl<'a> Element<'a> {
         }
     }
 
-    /// The length of the text, in bytes.
+    /// The length of the element as text, in bytes.
     pub fn text_len(self) -> usize {
         match self {
             Element::Bytes(bytes) => bytes.len(),
@@ -81,7 +82,7 @@ impl<'a> Element<'a> {
         }
     }
 
-    /// The bytes that it takes in a listpack, all told.
+    /// The encoded size in bytes, including the header and the back-length.
     #[inline]
     pub fn stored_bytes(self) -> usize {
         let bytes = match self {
@@ -91,7 +92,7 @@ impl<'a> Element<'a> {
         bytes + back_length_bytes(bytes)
     }
 
-    /// Lays the element out at the beginning of `out`. Gives the bytes that it took.
+    /// Encodes the element at the start of `out` and returns the number of bytes written.
     #[inline]
     pub(super) fn write(self, out: &mut [u8]) -> usize {
         let bytes = match self {
@@ -105,13 +106,13 @@ impl<'a> Element<'a> {
         bytes + write_back_length(bytes, &mut out[bytes..])
     }
 
-    /// The element at the beginning of `bytes`.
+    /// Decodes the element at the start of `bytes`.
     #[inline]
     pub(super) fn read(bytes: &'a [u8]) -> Element<'a> {
         Element::read_stored(bytes).0
     }
 
-    /// The element at the beginning of `bytes`, and the bytes that it takes all told.
+    /// Decodes the element at the start of `bytes` and returns it with its total encoded size.
     #[inline]
     pub(super) fn read_stored(bytes: &'a [u8]) -> (Element<'a>, usize) {
         let first = bytes[0];
@@ -131,11 +132,12 @@ impl<'a> Element<'a> {
     }
 }
 
-/// A text that many elements are compared with.
+/// A search value, prepared for comparison with many elements.
 #[derive(Clone, Copy, Debug)]
 pub struct Needle<'n> {
     text: &'n [u8],
-    /// What it canonically spells. No element that is an integer has to be turned into text.
+    /// The text parsed as a canonical integer, so that integer elements need not be formatted for
+    /// comparison.
     integer: Option<i64>,
 }
 
@@ -153,7 +155,7 @@ impl<'n> Needle<'n> {
         }
     }
 
-    /// Whether it is the element at the beginning of `bytes`.
+    /// Whether the encoded element at the start of `bytes` equals the needle.
     #[inline]
     pub(super) fn is_at(&self, bytes: &[u8]) -> bool {
         match bytes[0] {
@@ -166,14 +168,16 @@ impl<'n> Needle<'n> {
         }
     }
 
-    /// Texts in one collection often begin alike and seldom end alike.
+    /// Compares the last byte first, because strings in a collection often share a prefix but
+    /// rarely a suffix.
     #[inline]
     fn is_text(&self, bytes: &[u8]) -> bool {
         bytes.len() == self.text.len() && bytes.last() == self.text.last() && bytes == self.text
     }
 }
 
-/// The bytes that an element takes all told, by its first byte; 0 where that does not say it.
+/// An element's total encoded size, indexed by its first byte. 0 means that the first byte does not
+/// determine it.
 const STORED_BYTES: [u8; 256] = {
     let mut bytes = [0; 256];
     let mut first = 0;
@@ -194,7 +198,7 @@ const STORED_BYTES: [u8; 256] = {
     bytes
 };
 
-/// The bytes that the element at the beginning of `bytes` takes all told.
+/// The total encoded size of the element at the start of `bytes`.
 #[inline]
 pub(super) fn stored_bytes(bytes: &[u8]) -> usize {
     match STORED_BYTES[usize::from(bytes[0])] {
@@ -206,7 +210,7 @@ pub(super) fn stored_bytes(bytes: &[u8]) -> usize {
     }
 }
 
-/// The bytes of the encoding and the content of the element at the beginning of `bytes`.
+/// The size of the element at the start of `bytes`, excluding its back-length.
 #[inline]
 pub(super) fn content_bytes(bytes: &[u8]) -> usize {
     let first = bytes[0];
@@ -220,7 +224,7 @@ pub(super) fn content_bytes(bytes: &[u8]) -> usize {
         0xf2 => 4,
         0xf3 => 5,
         0xf4 => 9,
-        // No encoding; validation refuses it.
+        // An invalid encoding, which validation rejects.
         _ => 1,
     }
 }
@@ -281,7 +285,8 @@ fn write_integer(integer: i64, out: &mut [u8]) -> usize {
 
 #[inline]
 fn read_integer(bytes: &[u8]) -> i64 {
-    // Widths that vary would be guessed wrong, so all of them are read as eight bytes wherever there are so many.
+    // A branch on the width would often be mispredicted, so read eight bytes whenever they are
+    // available.
     if let [first @ 0xf1..=0xf4, rest @ ..] = bytes
         && let Some(eight) = rest.first_chunk()
     {
@@ -289,7 +294,7 @@ fn read_integer(bytes: &[u8]) -> i64 {
         return i64::from_le_bytes(*eight) << shift >> shift;
     }
     match bytes[0] {
-        // Thirteen bits: their sign is moved to the top and back again.
+        // Sign-extend the 13-bit value.
         first @ 0xc0..0xe0 => (i64::from(first & 0x1f) << 8 | i64::from(bytes[1])) << 51 >> 51,
         0xf1 => i16::from_le_bytes([bytes[1], bytes[2]]).into(),
         0xf2 => (i32::from_le_bytes([0, bytes[1], bytes[2], bytes[3]]) >> 8).into(),
@@ -299,8 +304,8 @@ fn read_integer(bytes: &[u8]) -> i64 {
     }
 }
 
-/// The bytes in which the length of an element stands behind it. (For a length of all ones, Redis takes one byte more
-/// than is needed.)
+/// The size of the back-length field for an element of `bytes` bytes. As in Redis, some lengths of
+/// all one bits take one byte more than necessary.
 #[inline]
 pub(super) fn back_length_bytes(bytes: usize) -> usize {
     match bytes {
@@ -312,7 +317,8 @@ pub(super) fn back_length_bytes(bytes: usize) -> usize {
     }
 }
 
-/// Seven bits a byte, the highest first, all but the first with the top bit set.
+/// Writes the back-length and returns its size. Each byte holds seven bits, most significant first,
+/// and all but the first have the top bit set.
 #[inline]
 pub(super) fn write_back_length(bytes: usize, out: &mut [u8]) -> usize {
     if bytes < 128 {
@@ -329,7 +335,7 @@ pub(super) fn write_back_length(bytes: usize, out: &mut [u8]) -> usize {
     width
 }
 
-/// The length that stands at the end of `bytes`, and the bytes in which it stands.
+/// Decodes the back-length at the end of `bytes`. Returns its value and its size.
 #[inline]
 pub(super) fn read_back_length(bytes: &[u8]) -> (usize, usize) {
     let mut at = bytes.len() - 1;
@@ -395,7 +401,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(
+        fn elements_round_trip(
             integer in any::<i64>(), shift in 0u32..64, len in 0usize..20_000, around in 0i64..3,
         ) {
             let text = vec![b'x'; len];

@@ -1,23 +1,25 @@
-//! Listpack: a sequence of strings and integers in one blob, which is how Redis packs all small collections.
+//! Listpack: a sequence of strings and integers in one byte array, Redis's encoding for small
+//! collections.
 //!
-//! The layout is Redis's, byte for byte, so that a blob goes into an RDB and out of it as it is:
+//! The layout is identical to Redis's, so it is copied to and from RDB files unchanged:
 //!
 //! ```text
 //! total bytes (u32) | number of elements (u16; 65535: must be counted) | element ... | 0xff
-//! element: encoding and length (1 to 5 bytes) | content | length of the two before, 1 to 5 bytes, readable backwards
+//! element: encoding and length (1 to 5 bytes) | content | back-length (1 to 5 bytes)
 //! ```
 //!
-//! An element that canonically spells an `i64` is stored as an integer of 1 to 9 bytes. All numbers are
-//! little-endian.
+//! The back-length is the size of the element's first two parts, and can be read backwards. An
+//! element that is a canonical decimal `i64` is stored as an integer of 1 to 9 bytes. All numbers
+//! are little-endian.
 //!
-//! A *position* is the offset of an element in the blob; the place behind the last element is the position of the
-//! end byte ([`Listpack::end`]). An edit makes positions behind it stale.
+//! A *position* is the byte offset of an element. The position after the last element is that of
+//! the end byte ([`Listpack::end`]). An edit invalidates all later positions.
 //!
-//! Views and edits trust the blob: what comes from outside goes through [`validate`] first. (A blob that lies makes
-//! them panic or read nonsense within it, and nothing worse.)
+//! Reads and edits assume valid bytes, so untrusted input must pass [`validate`] first. Invalid
+//! bytes can cause a panic or wrong results, but no out-of-bounds access.
 //!
-//! Source: "Listpack specification" by Salvatore Sanfilippo (github.com/antirez/listpack); `src/listpack.c` of Redis
-//! 7.2 for the choice between encodings.
+//! Source: "Listpack specification" by Salvatore Sanfilippo (github.com/antirez/listpack);
+//! `src/listpack.c` of Redis 7.2 for the choice between encodings.
 
 mod edit;
 mod element;
@@ -29,26 +31,26 @@ pub use element::{Element, Needle};
 pub use validate::{Invalid, validate};
 pub use view::{Iter, Listpack};
 
-/// Total bytes and number of elements.
+/// The size of the header, which holds the total size and the element count.
 const HEADER_BYTES: usize = 6;
 
 const END: u8 = 0xff;
 
-/// Said in the place of a number of elements that does not fit there.
+/// The header's count when the real count does not fit.
 const COUNT_UNKNOWN: u16 = u16::MAX;
 
-/// The largest blob that Redis makes, in bytes.
+/// The largest listpack that Redis creates, in bytes.
 pub const BYTES_MAX: usize = 1 << 30;
 
-/// The bytes of a listpack without elements.
+/// The size of an empty listpack, in bytes.
 pub const EMPTY_BYTES: usize = HEADER_BYTES + 1;
 
-/// A listpack without elements.
+/// Returns the bytes of an empty listpack.
 pub const fn new_empty() -> [u8; EMPTY_BYTES] {
     [EMPTY_BYTES as u8, 0, 0, 0, 0, 0, END]
 }
 
-/// The listpack of these texts.
+/// Builds a listpack from `texts`.
 pub fn from_texts<'t>(texts: impl IntoIterator<Item = &'t [u8]>) -> Vec<u8> {
     let mut bytes = new_empty().to_vec();
     for text in texts {
@@ -62,8 +64,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_listpack_has_the_bytes_that_redis_gives_it() {
-        // The blob in what redis-server 7.0 answers to DUMP after RPUSH with the same texts.
+    fn encoding_matches_redis() {
+        // The listpack in redis-server 7.0's DUMP payload after RPUSH of the same elements.
         let texts: [&[u8]; 6] = [b"a", b"5", b"-70000", b"200", b"hello", b"123456789012"];
         assert_eq!(
             from_texts(texts),

@@ -1,13 +1,14 @@
-//! Validates a listpack from outside.
+//! Validation of untrusted listpacks.
 
 use super::element::{back_length_bytes, content_bytes, write_back_length};
 use super::{COUNT_UNKNOWN, EMPTY_BYTES, END, HEADER_BYTES};
 
-/// The bytes are no listpack.
+/// The error for bytes that are not a valid listpack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Invalid;
 
-/// Checks bytes from outside, after which views and edits may trust them. Gives the number of elements.
+/// Validates untrusted bytes as a listpack, so that they can be read and edited. Returns the number
+/// of elements.
 pub fn validate(bytes: &[u8]) -> Result<usize, Invalid> {
     if bytes.len() < EMPTY_BYTES || u32::try_from(bytes.len()).is_err() {
         return Err(Invalid);
@@ -30,7 +31,7 @@ pub fn validate(bytes: &[u8]) -> Result<usize, Invalid> {
     Ok(count)
 }
 
-/// The bytes of the first of some elements, of which there are some bytes at least.
+/// Validates the first element in the non-empty slice `elements` and returns its encoded size.
 fn element_bytes(elements: &[u8]) -> Result<usize, Invalid> {
     let header = match elements[0] {
         0xf0 => 5,
@@ -57,7 +58,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Everything that reads, and some edits: none may panic.
+    /// If the bytes validate, runs all reads and some edits on them. None may panic.
     fn exercise(bytes: &[u8]) {
         let Ok(count) = validate(bytes) else { return };
         let listpack = Listpack::new(bytes);
@@ -79,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_listpack_is_refused() {
+    fn invalid_listpacks_are_rejected() {
         assert_eq!(validate(&new_empty()), Ok(0));
         let good = from_texts([&b"abc"[..], b"5", b"-70000", &[b'x'; 5000]]);
         assert_eq!(validate(&good), Ok(4));
@@ -103,7 +104,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn bytes_that_pass_can_be_trusted(
+        fn validated_bytes_are_safe_to_use(
             elements in prop::collection::vec(any::<u8>(), 0..20), count in 0u8..5,
         ) {
             let total = (elements.len() + EMPTY_BYTES) as u8;
@@ -112,7 +113,7 @@ mod tests {
         }
 
         #[test]
-        fn a_listpack_with_a_changed_byte_can_be_trusted_if_it_passes(
+        fn corrupted_listpack_is_rejected_or_safe_to_use(
             texts in prop::collection::vec(prop::collection::vec(b'0'..b'4', 0..80), 0..6),
             at: prop::sample::Index, byte: u8,
         ) {

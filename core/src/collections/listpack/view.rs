@@ -1,9 +1,9 @@
-//! Reads a listpack: by position, by index, from either end, and by searching for a text.
+//! Read access to a listpack: by position, by index from either end, and by value.
 
 use super::element::{read_back_length, stored_bytes};
 use super::{COUNT_UNKNOWN, Element, HEADER_BYTES, Needle};
 
-/// A listpack that is trusted.
+/// A read-only view of a valid listpack.
 #[derive(Clone, Copy, Debug)]
 pub struct Listpack<'a> {
     bytes: &'a [u8],
@@ -20,7 +20,8 @@ impl<'a> Listpack<'a> {
         self.bytes
     }
 
-    /// The number of elements. Costs a walk if there are more than 65534.
+    /// The number of elements. Requires a full scan if the header's count has overflowed (above
+    /// 65,534).
     #[inline]
     pub fn len(self) -> usize {
         match self.known_len() {
@@ -40,39 +41,39 @@ impl<'a> Listpack<'a> {
         (count != COUNT_UNKNOWN).then_some(count.into())
     }
 
-    /// The position of the first element; [`Listpack::end`] where there is none.
+    /// The position of the first element, which equals [`Listpack::end`] if the listpack is empty.
     #[inline]
     pub fn first(self) -> usize {
         HEADER_BYTES
     }
 
-    /// The position behind the last element.
+    /// The position after the last element.
     #[inline]
     pub fn end(self) -> usize {
         self.bytes.len() - 1
     }
 
-    /// The element at a position, which must not be the end.
+    /// Returns the element at `position`, which must not be the end.
     #[inline]
     pub fn at(self, position: usize) -> Element<'a> {
         Element::read(&self.bytes[position..])
     }
 
-    /// The position behind the element at `position`, which must not be the end.
+    /// Returns the position after the element at `position`, which must not be the end.
     #[inline]
     pub fn next(self, position: usize) -> usize {
         position + stored_bytes(&self.bytes[position..])
     }
 
-    /// The position before `position`, which must not be the first.
+    /// Returns the position of the element before `position`, which must not be the first.
     #[inline]
     pub fn previous(self, position: usize) -> usize {
         let (content, width) = read_back_length(&self.bytes[..position]);
         position - content - width
     }
 
-    /// The position of the element with an index; a negative one counts from the end, where the last is -1. Walks from
-    /// the nearer end.
+    /// Returns the position of the element at `index`, scanning from the nearer end. A negative
+    /// index counts from the end, where -1 is the last element.
     pub fn seek(self, index: i64) -> Option<usize> {
         let (from_end, mut steps) = match index {
             0.. => (false, index as u64),
@@ -110,19 +111,20 @@ impl<'a> Listpack<'a> {
         }
     }
 
-    /// The element with an index, as in [`Listpack::seek`].
+    /// Returns the element at `index`, which may be negative as in [`Listpack::seek`].
     pub fn get(self, index: i64) -> Option<Element<'a>> {
         self.seek(index).map(|position| self.at(position))
     }
 
-    /// The position of the first element that is `text`, of those at `from` and then each behind `skipped` others.
-    /// So `find(first, field, 1)` looks at the fields of field and value pairs.
+    /// Returns the position of the first element equal to `text`, starting at `from` and skipping
+    /// `skipped` elements after each comparison. For example, `find(first, field, 1)` searches only
+    /// the fields of field-value pairs.
     #[inline]
     pub fn find(self, from: usize, text: &[u8], skipped: usize) -> Option<usize> {
         self.find_needle(from, &Needle::new(text), skipped)
     }
 
-    /// The same for a text that is looked for in several listpacks.
+    /// Like [`Listpack::find`], with a prepared needle that can be reused across listpacks.
     pub fn find_needle(self, from: usize, needle: &Needle, skipped: usize) -> Option<usize> {
         let end = self.end();
         let mut position = from;
@@ -146,13 +148,13 @@ impl<'a> Listpack<'a> {
         self.iter_from(self.first())
     }
 
-    /// From the element at a position to the last.
+    /// Iterates from the element at `position` to the last one.
     #[inline]
     pub fn iter_from(self, position: usize) -> Iter<'a> {
         Iter { listpack: self, front: position, back: self.end() }
     }
 
-    /// The elements between two positions.
+    /// Iterates over the elements from position `from` up to, but excluding, position `to`.
     #[inline]
     pub fn iter_between(self, from: usize, to: usize) -> Iter<'a> {
         Iter { listpack: self, front: from, back: to }
@@ -168,7 +170,7 @@ impl<'a> IntoIterator for Listpack<'a> {
     }
 }
 
-/// The elements from one position to another, from either end.
+/// A double-ended iterator over a range of listpack elements.
 #[derive(Clone, Debug)]
 pub struct Iter<'a> {
     listpack: Listpack<'a>,
@@ -177,13 +179,13 @@ pub struct Iter<'a> {
 }
 
 impl Iter<'_> {
-    /// The position of what `next` gives.
+    /// The position of the element that `next` will return.
     #[inline]
     pub fn position(&self) -> usize {
         self.front
     }
 
-    /// The position behind what `next_back` gives.
+    /// The position after the element that `next_back` will return.
     #[inline]
     pub fn position_back(&self) -> usize {
         self.back
@@ -233,7 +235,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_listpack_is_a_sequence(texts in prop::collection::vec(text(), 0..30), other in text()) {
+        fn listpack_behaves_like_a_vector(texts in prop::collection::vec(text(), 0..30), other in text()) {
             let bytes = from_texts(texts.iter().map(Vec::as_slice));
             let listpack = Listpack::new(&bytes);
             let len = texts.len() as i64;
@@ -263,7 +265,7 @@ mod tests {
         }
 
         #[test]
-        fn both_ends_of_an_iteration_meet(texts in prop::collection::vec(text(), 0..9), turns: u16) {
+        fn double_ended_iteration_meets_in_the_middle(texts in prop::collection::vec(text(), 0..9), turns: u16) {
             let bytes = from_texts(texts.iter().map(Vec::as_slice));
             let (mut iter, mut model) = (Listpack::new(&bytes).iter(), texts.iter());
             for turn in 0..10 {
@@ -278,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn elements_that_the_header_cannot_count_are_counted() {
+    fn length_is_computed_when_the_header_count_overflows() {
         let texts: Vec<_> = (0..65_540).map(|number| number.to_string().into_bytes()).collect();
         let bytes = from_texts(texts.iter().map(Vec::as_slice));
         let listpack = Listpack::new(&bytes);
@@ -292,9 +294,10 @@ mod tests {
         assert_eq!((Listpack::new(&bytes).len(), &bytes[4..6]), (65_534, &[0xfe, 0xff][..]));
     }
 
-    /// A listpack of another hand may hold a number as a string, or wider than it need be.
+    /// Another implementation may store a number as a string, or in a wider encoding than
+    /// necessary.
     #[test]
-    fn an_encoding_that_is_not_the_shortest_is_found() {
+    fn find_matches_non_canonical_encodings() {
         let bytes = b"\x11\0\0\0\x02\0\x8278\x03\xf3\x07\0\0\0\x05\xff";
         assert_eq!(validate(bytes), Ok(2));
         let listpack = Listpack::new(bytes);

@@ -1,20 +1,20 @@
-//! Insertion: room is made by moving elements to a neighbour, else by a split.
+//! B+tree insertion. A full leaf moves elements to a neighbour if possible, and is split otherwise.
 
 use super::node::{Child, INNER, Inner, LEAF, Leaf, before_member};
 use super::{Element, Members, NIL, Ordered};
 
-/// A neighbour with fewer elements takes some before a leaf is split. So many are moved at once, on average,
-/// that it does not happen at every insertion.
+/// A full leaf shares elements with a neighbour that has fewer than this many, instead of
+/// splitting. The margin keeps this from happening on every insert.
 const TAKES_MORE: usize = LEAF - LEAF / 8;
 
 impl Ordered {
-    /// Inserts an element that is not in the tree; its member must already be shown.
+    /// Inserts an element that is not in the tree. `members` must already resolve `id`.
     pub fn insert<M: Members + ?Sized>(&mut self, score: f64, id: u32, members: &M) {
         debug_assert!(!score.is_nan());
         if self.len == 0 {
             return self.begin(score, id);
         }
-        // Fetched for ties only, at most once.
+        // The member is fetched only to break ties, and at most once.
         let mut member = None;
         let mut node = self.root;
         for _ in 0..self.height {
@@ -48,7 +48,7 @@ impl Ordered {
         self.insert_into(node, at, score, id);
     }
 
-    /// Appends an element that comes behind all others.
+    /// Appends an element that sorts after all others.
     pub fn push_back(&mut self, score: f64, id: u32) {
         debug_assert!(!score.is_nan());
         if self.len == 0 {
@@ -67,11 +67,11 @@ impl Ordered {
         self.insert_into(node, at, score, id);
     }
 
-    /// Gives an element another score. It stays where it is if its neighbours allow.
+    /// Changes an element's score from `old` to `new`, in place if its order does not change.
     pub fn update<M: Members + ?Sized>(&mut self, old: f64, new: f64, id: u32, members: &M) {
         debug_assert!(!new.is_nan());
         let located = self.locate(old, id, members);
-        debug_assert!(located.is_some(), "the element is in the tree");
+        debug_assert!(located.is_some(), "element is not in the tree");
         let Some((place, _)) = located else { return };
         let leaf = &self.leaves[place.leaf];
         let behind = if place.at + 1 < leaf.len() {
@@ -85,7 +85,7 @@ impl Ordered {
             let before = leaf.previous;
             (before != NIL).then(|| *self.leaves[before].scores().last().expect("an element"))
         };
-        // A tie with a neighbour is left to the members' order.
+        // A tie with a neighbour depends on the member order, so it takes the slow path.
         if before.is_none_or(|before| before < new) && behind.is_none_or(|behind| new < behind) {
             self.leaves[place.leaf].set_score(place.at, new);
             if place.at == 0 {
@@ -104,7 +104,8 @@ impl Ordered {
         (self.root, self.height, self.first, self.last, self.len) = (index, 0, index, index, 1);
     }
 
-    /// Inserts into a leaf. The nodes above have counted the element and know it if it is their first.
+    /// Inserts an element into a leaf. The ancestors' counts and first elements must already
+    /// include it.
     fn insert_into(&mut self, leaf: u32, at: usize, score: f64, id: u32) {
         if self.leaves[leaf].len() < LEAF {
             return self.leaves[leaf].insert(at, score, id);
@@ -134,8 +135,8 @@ impl Ordered {
         self.add_leaf(leaf, behind);
     }
 
-    /// A new leaf at an end for an element of which no others are beyond, so that leaves stay full where elements come
-    /// in their order.
+    /// Adds a leaf at the front or back of the tree for a new first or last element. This keeps
+    /// leaves full when elements are inserted in order.
     fn extend(&mut self, leaf: u32, back: bool, element: Element) {
         let mut new = Leaf::default();
         new.insert(0, element.score, element.id);
@@ -144,7 +145,8 @@ impl Ordered {
             self.add_leaf(leaf, new);
             return;
         }
-        // In front of the first: the new leaf takes its place, and it comes behind.
+        // At the front, the new leaf takes the first leaf's index, and the old contents move after
+        // it.
         std::mem::swap(&mut self.leaves[leaf], &mut new);
         let first = &mut self.leaves[leaf];
         (first.parent, first.previous, first.next) = (new.parent, NIL, new.next);
@@ -152,8 +154,8 @@ impl Ordered {
         self.add_leaf(leaf, behind);
     }
 
-    /// Two neighbours share their elements equally, one of them being full, and take one more. `at` is counted in
-    /// `other` if `in_other`.
+    /// Rebalances two adjacent leaves, one of them full, and inserts `new`. `at` is an index into
+    /// `other` if `in_other`, otherwise into `one`.
     fn share_and_insert(&mut self, one: u32, other: u32, in_other: bool, at: usize, new: Element) {
         let (left, right) = self.leaves.pair(one, other);
         let at = if in_other { left.len() + at } else { at };
@@ -168,7 +170,7 @@ impl Ordered {
         self.refresh_leaf(other);
     }
 
-    /// The leaves beside one that have the same parent, or [`NIL`].
+    /// Returns the previous and next leaf if they have the same parent, otherwise [`NIL`].
     fn siblings(&self, leaf: u32) -> [u32; 2] {
         let leaf = &self.leaves[leaf];
         [leaf.previous, leaf.next].map(|beside| match beside {
@@ -178,7 +180,8 @@ impl Ordered {
         })
     }
 
-    /// Puts a new leaf behind another one, not yet below any parent.
+    /// Links `new` into the leaf list after `leaf` and returns its index. The caller must add it to
+    /// a parent.
     fn link_behind(&mut self, leaf: u32, mut new: Leaf) -> u32 {
         let next = self.leaves[leaf].next;
         (new.previous, new.next) = (leaf, next);
@@ -191,7 +194,8 @@ impl Ordered {
         index
     }
 
-    /// Lets the parent of `leaf` know of `new`, linked behind it, to which elements of `leaf` may have gone.
+    /// Adds the leaf `new`, already linked after `leaf`, to the parent. Also refreshes the parent's
+    /// entry for `leaf`, which may have lost elements.
     fn add_leaf(&mut self, leaf: u32, new: u32) {
         let child = self.leaves[new].as_child(new);
         if self.leaves[leaf].parent == NIL {
@@ -202,7 +206,8 @@ impl Ordered {
         self.add_child(parent, at + 1, child);
     }
 
-    /// Lets the parent of a leaf know what is in it; returns the parent and the leaf's place there.
+    /// Refreshes a leaf's count and first element in its parent. Returns the parent and the leaf's
+    /// index in it.
     pub(super) fn refresh_leaf(&mut self, leaf: u32) -> (u32, usize) {
         let child = self.leaves[leaf].as_child(leaf);
         let parent = self.leaves[leaf].parent;
@@ -212,7 +217,8 @@ impl Ordered {
         (parent, at)
     }
 
-    /// Inserts a child, whose elements the nodes above `parent` have counted.
+    /// Inserts a child into `parent`, splitting it if it is full. The counts in the ancestors of
+    /// `parent` must already include the child.
     fn add_child(&mut self, parent: u32, at: usize, child: Child) {
         let level = self.inners[parent].level;
         if self.inners[parent].len() < INNER {
@@ -221,7 +227,7 @@ impl Ordered {
             return;
         }
         let new = self.inners.push(Inner::new(level));
-        // All stay where they are if nodes are only ever added at this end.
+        // At either end of the tree, split unevenly, so that ordered inserts leave nodes full.
         let keep = if at == INNER && self.is_at_end(parent, true) {
             INNER
         } else if at <= 1 && self.is_at_end(parent, false) {
@@ -250,7 +256,7 @@ impl Ordered {
         self.add_child(above, at + 1, other);
     }
 
-    /// Whether an inner node is the last of its level, or the first.
+    /// Whether an inner node is the last on its level or, if `last` is false, the first.
     fn is_at_end(&self, mut node: u32, last: bool) -> bool {
         loop {
             let parent = self.inners[node].parent;

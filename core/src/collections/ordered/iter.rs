@@ -1,8 +1,8 @@
-//! Iterators along the leaves, in either direction.
+//! Iterators over the B+tree's leaves, in either direction.
 
 use super::{Element, NIL, Ordered, Place};
 
-/// Elements in ascending order.
+/// An iterator over elements in ascending order.
 #[derive(Clone)]
 pub struct Forward<'a> {
     tree: &'a Ordered,
@@ -10,12 +10,12 @@ pub struct Forward<'a> {
     at: usize,
 }
 
-/// Elements in descending order.
+/// An iterator over elements in descending order.
 #[derive(Clone)]
 pub struct Backward<'a> {
     tree: &'a Ordered,
     leaf: u32,
-    /// One behind the next element.
+    /// The index of the next element, plus one.
     end: usize,
 }
 

@@ -1,20 +1,23 @@
-//! The two kinds of nodes, each a few arrays of which the first `len` places are in use.
+//! The B+tree's leaf and inner nodes. Each consists of parallel arrays whose first `len` entries
+//! are in use.
 //!
-//! A search counts smaller scores instead of halving: the loop has no branch to guess, is done with vectors, and
-//! asks for all cache lines of a node at once where halving would wait for one after the other.
+//! A search counts the smaller scores instead of bisecting. That loop is branch-free, is
+//! vectorized, and loads all of a node's cache lines in parallel, whereas a binary search would
+//! wait for each in turn.
 
 use super::{Members, NIL, Pool};
 use std::ops::Range;
 
-/// Elements in a leaf, which makes it a little less than a kilobyte: a pool's chunk of 64 with its counts is then just
-/// within 64 KiB. Allocators serve that without loss, and would add a quarter to a byte more.
+/// The maximum number of elements in a leaf. It makes a leaf just under 1 KiB, so a pool chunk of
+/// 64 leaves and its reference counts fits in 64 KiB. Allocators would round anything larger up by
+/// a quarter.
 pub(super) const LEAF: usize = 83;
-/// Children of an inner node.
+/// The maximum number of children of an inner node.
 pub(super) const INNER: usize = 64;
 
 const _: () = assert!(Pool::<Leaf>::CHUNK_BYTES <= 1 << 16);
 
-/// Elements in their order, between the leaves before and behind it.
+/// A leaf: sorted elements, with links to the parent and the adjacent leaves.
 #[derive(Clone)]
 pub(super) struct Leaf {
     scores: [f64; LEAF],
@@ -25,7 +28,7 @@ pub(super) struct Leaf {
     pub(super) next: u32,
 }
 
-/// Children in their order, each with its first element and how many it has.
+/// An inner node: sorted children, each with its first element and its element count.
 #[derive(Clone)]
 pub(super) struct Inner {
     scores: [f64; INNER],
@@ -34,11 +37,11 @@ pub(super) struct Inner {
     counts: [u32; INNER],
     len: u32,
     pub(super) parent: u32,
-    /// 1 above leaves.
+    /// The height above the leaves: 1 for a parent of leaves.
     pub(super) level: u32,
 }
 
-/// What an inner node knows of a child.
+/// An inner node's entry for one child: its index, first element and element count.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Child {
     pub(super) node: u32,
@@ -47,7 +50,8 @@ pub(super) struct Child {
     pub(super) count: u32,
 }
 
-/// Places whose scores equal `score`; those before are smaller.
+/// Returns the index range of the sorted `scores` that equal `score`. All earlier scores are
+/// smaller.
 #[inline]
 fn ties(scores: &[f64], score: f64) -> Range<usize> {
     let smaller: usize = scores.iter().map(|&each| usize::from(each < score)).sum();
@@ -55,7 +59,7 @@ fn ties(scores: &[f64], score: f64) -> Range<usize> {
     while end < scores.len() && scores[end] == score {
         end += 1;
         if end == smaller + 8 {
-            // Many of them: not one by one.
+            // With many ties, count the rest in a vectorized loop.
             let rest: usize = scores[end..].iter().map(|&each| usize::from(each == score)).sum();
             end += rest;
             break;
@@ -64,7 +68,7 @@ fn ties(scores: &[f64], score: f64) -> Range<usize> {
     smaller..end
 }
 
-/// How many come before (score, member).
+/// The number of elements that sort before `(score, member)`.
 #[inline]
 fn lower<M: Members + ?Sized>(
     scores: &[f64],
@@ -76,7 +80,8 @@ fn lower<M: Members + ?Sized>(
     ties.start + before_member(&ids[ties], member, false, members)
 }
 
-/// How many of `ids`, ordered by member, come before `member`, or stand for it if `through`.
+/// The number of `ids`, sorted by member, whose member is less than `member`, or also equal if
+/// `through`.
 pub(super) fn before_member<M: Members + ?Sized>(
     ids: &[u32],
     member: &[u8],
@@ -101,7 +106,7 @@ impl Default for Leaf {
 }
 
 impl Default for Inner {
-    /// One above leaves.
+    /// Creates an empty parent of leaves.
     fn default() -> Inner {
         Inner::new(1)
     }
@@ -158,7 +163,7 @@ impl Leaf {
         self.ids[at] = id;
     }
 
-    /// Moves elements between this leaf and the next so that this one has `len`.
+    /// Moves elements between this leaf and `next` until this one has `len` elements.
     pub(super) fn share(&mut self, next: &mut Leaf, len: usize) {
         let before = self.len();
         if len < before {
@@ -178,7 +183,7 @@ impl Leaf {
         self.len = len as u32;
     }
 
-    /// What its parent is to know of it.
+    /// Returns the parent's entry for this leaf, whose index is `node`.
     #[inline]
     pub(super) fn as_child(&self, node: u32) -> Child {
         Child { node, score: self.scores[0], id: self.ids[0], count: self.len }
@@ -223,7 +228,7 @@ impl Inner {
         &self.counts[..self.len as usize]
     }
 
-    /// How many children begin before (score, member).
+    /// The number of children whose first element sorts before `(score, member)`.
     #[inline]
     pub(super) fn lower<M: Members + ?Sized>(&self, key: (f64, &[u8]), members: &M) -> usize {
         lower(self.scores(), self.ids(), key, members)
@@ -234,17 +239,17 @@ impl Inner {
         ties(self.scores(), score)
     }
 
-    /// The place of a child.
+    /// Returns the index of `child` among this node's children.
     ///
     /// # Panics
     ///
-    /// If it is none.
+    /// If it is not a child of this node.
     #[inline]
     pub(super) fn place_of(&self, child: u32) -> usize {
-        self.children().iter().position(|&each| each == child).expect("a child of its parent")
+        self.children().iter().position(|&each| each == child).expect("a node is among its parent's children")
     }
 
-    /// Elements under the first `end` children.
+    /// The number of elements under the first `end` children.
     #[inline]
     pub(super) fn count_before(&self, end: usize) -> usize {
         self.counts[..end].iter().map(|&count| count as usize).sum()
@@ -260,7 +265,7 @@ impl Inner {
         self.counts[at] -= count;
     }
 
-    /// Which element a child begins with.
+    /// Records the first element of the child at index `at`.
     #[inline]
     pub(super) fn set_first(&mut self, at: usize, score: f64, id: u32) {
         self.scores[at] = score;
@@ -295,8 +300,8 @@ impl Inner {
         self.len -= range.len() as u32;
     }
 
-    /// Moves children between this node and the next so that this one has `len`. The caller must set the new parent of
-    /// those that moved.
+    /// Moves children between this node and `next` until this one has `len`. The caller must update
+    /// the parent links of the moved children.
     pub(super) fn share(&mut self, next: &mut Inner, len: usize) {
         let before = self.len();
         if len < before {
@@ -322,7 +327,7 @@ impl Inner {
         self.len = len as u32;
     }
 
-    /// What its parent is to know of it.
+    /// Returns the parent's entry for this node, whose index is `node`.
     pub(super) fn as_child(&self, node: u32) -> Child {
         let count = self.counts().iter().sum();
         Child { node, score: self.scores[0], id: self.ids[0], count }

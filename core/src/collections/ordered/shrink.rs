@@ -1,24 +1,26 @@
-//! Removal: a node that is left with little is merged with a neighbour, or takes elements from it.
+//! B+tree removal. An underfull node is merged with a neighbour or borrows from it.
 
 use super::node::{INNER, LEAF};
 use super::{Element, Members, NIL, Ordered, Place};
 
-/// With fewer elements or children, a node turns to a neighbour.
+/// A node with fewer elements or children than this is merged or rebalanced with a neighbour.
 const LEAF_MIN: usize = LEAF / 3;
 const INNER_MIN: usize = INNER / 3;
-/// Two nodes become one if it does not hold more; there is room for some insertions before it is split again.
+/// Two nodes are merged if they total at most this many entries, which leaves room for inserts
+/// before the next split.
 const LEAF_JOINED: usize = LEAF / 4 * 3;
 const INNER_JOINED: usize = INNER / 4 * 3;
 
 impl Ordered {
-    /// Removes an element; false if there is none.
+    /// Removes an element. Returns `false` if it is not in the tree.
     pub fn remove<M: Members + ?Sized>(&mut self, score: f64, id: u32, members: &M) -> bool {
         let Some((place, _)) = self.locate(score, id, members) else { return false };
         self.remove_at(place, 1);
         true
     }
 
-    /// Removes up to `count` elements from a rank on, the lowest first, and shows each.
+    /// Removes up to `count` elements in ascending order, starting at `rank`, and passes each to
+    /// `removed`.
     pub fn remove_range(&mut self, rank: usize, count: usize, mut removed: impl FnMut(Element)) {
         let mut rest = count.min(self.len.saturating_sub(rank));
         while rest > 0 {
@@ -33,7 +35,7 @@ impl Ordered {
         }
     }
 
-    /// Removes `count` elements of one leaf.
+    /// Removes `count` elements from one leaf, starting at `place`, and rebalances.
     pub(super) fn remove_at(&mut self, place: Place, count: usize) {
         let leaf = &mut self.leaves[place.leaf];
         leaf.remove(place.at..place.at + count);
@@ -56,7 +58,7 @@ impl Ordered {
         }
     }
 
-    /// Joins a leaf with a neighbour, or takes elements from it.
+    /// Merges an underfull leaf with a neighbour, or borrows elements from it.
     fn fill_leaf(&mut self, leaf: u32) {
         let parent = self.leaves[leaf].parent;
         if parent == NIL || self.inners[parent].len() == 1 {
@@ -78,7 +80,7 @@ impl Ordered {
         }
     }
 
-    /// Removes a leaf without elements.
+    /// Unlinks and frees an empty leaf.
     fn remove_leaf(&mut self, leaf: u32) {
         debug_assert_eq!(self.leaves[leaf].len(), 0);
         let (parent, previous, next) = {
@@ -103,7 +105,7 @@ impl Ordered {
         }
     }
 
-    /// Makes a parent forget a child.
+    /// Removes the entry for `child` from `parent`.
     fn take_child(&mut self, parent: u32, child: u32) {
         let inner = &mut self.inners[parent];
         let at = inner.place_of(child);
@@ -113,7 +115,7 @@ impl Ordered {
         }
     }
 
-    /// Looks whether an inner node that has lost a child has enough of them.
+    /// Rebalances an inner node that has lost a child, or removes it if it is empty.
     fn settle(&mut self, node: u32) {
         if self.inners[node].len() > 0 {
             return self.fill_inner(node);
@@ -127,14 +129,15 @@ impl Ordered {
         }
     }
 
-    /// Removes an inner node without children.
+    /// Unlinks and frees an inner node that has no children.
     fn remove_inner(&mut self, node: u32, parent: u32) {
         self.take_child(parent, node);
         let moved = self.free_inner(node);
         self.settle(if parent == moved { node } else { parent });
     }
 
-    /// Joins an inner node with a neighbour, or takes children from it; a root with one child goes.
+    /// Merges an underfull inner node with a neighbour, or borrows children from it. A root with
+    /// one child is removed.
     fn fill_inner(&mut self, node: u32) {
         let parent = self.inners[node].parent;
         if parent == NIL {
@@ -174,7 +177,7 @@ impl Ordered {
         }
     }
 
-    /// Lets the nodes above an inner node know that it begins with another element.
+    /// Updates an inner node's ancestors after its first element changed.
     fn inner_first_changed(&mut self, node: u32) {
         let (score, id) = (self.inners[node].scores()[0], self.inners[node].ids()[0]);
         let (mut node, mut parent) = (node, self.inners[node].parent);
@@ -189,7 +192,7 @@ impl Ordered {
         }
     }
 
-    /// Frees a leaf that nothing refers to but its parent; the last one takes its index.
+    /// Frees an unlinked leaf. The pool's last leaf moves to its index.
     fn free_leaf(&mut self, leaf: u32) {
         let moved = self.leaves.len() - 1;
         let last = self.leaves.pop().expect("a leaf");
@@ -214,8 +217,8 @@ impl Ordered {
         self.leaves[leaf] = last;
     }
 
-    /// Frees an inner node that nothing refers to but its parent; the last one takes its index. Returns the index
-    /// which the last one had.
+    /// Frees an unlinked inner node. The pool's last inner node moves to its index. Returns the
+    /// moved node's former index.
     fn free_inner(&mut self, node: u32) -> u32 {
         let moved = self.inners.len() - 1;
         let last = self.inners.pop().expect("an inner node");

@@ -1,11 +1,11 @@
-//! The tree against a sorted vector.
+//! Tests the B+tree against a sorted vector.
 
 use super::node::INNER;
 use super::*;
 use proptest::prelude::*;
 use std::collections::HashSet;
 
-/// Members by id; an id that moved shows the member that it had.
+/// Members indexed by ID. The old ID of a moved record still resolves to its member.
 struct Names(Vec<Vec<u8>>);
 
 impl Members for Names {
@@ -20,7 +20,7 @@ impl Names {
     }
 }
 
-/// What the tree is to hold.
+/// The expected contents of the tree, in order.
 #[derive(Default)]
 struct Model(Vec<(f64, u32)>);
 
@@ -37,7 +37,7 @@ impl Model {
 }
 
 impl Ordered {
-    /// Everything that must always be true of the nodes.
+    /// Checks all structural invariants of the tree.
     fn check(&self, names: &Names) {
         let pair = |element: Element| (element.score, element.id);
         let all: Vec<_> = self.from(0).map(pair).collect();
@@ -77,7 +77,7 @@ impl Ordered {
                 }
                 inner.as_child(node)
             };
-            assert!(known.is_none_or(|known| known == child), "{known:?} is {child:?}");
+            assert!(known.is_none_or(|known| known == child), "parent has {known:?}, child is {child:?}");
         }
         assert_eq!((leaves, inners), (self.leaves.len(), self.inners.len()));
     }
@@ -95,12 +95,12 @@ impl Ordered {
     }
 }
 
-/// So many make a tree of three levels.
+/// Enough elements for a tree of three levels.
 const IDS: u32 = 12_000;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// An element that is not there is inserted, one that is gets the score.
+    /// Inserts an element, or updates its score if it exists.
     Put(u32, f64),
     Remove(u32),
     RemoveRange(usize, usize),
@@ -131,12 +131,12 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn any_steps_give_what_a_sorted_vector_gives(
+    fn tree_behaves_like_a_sorted_vector(
         filled in prop_oneof![Just(0), 0..IDS],
         steps in prop::collection::vec(step(IDS), 0..3000),
     ) {
         let mut names = Names::numbered(IDS as usize);
-        // The score of each member, and the id that it has now.
+        // Each member's score and current ID.
         let mut scores: Vec<Option<(f64, u32)>> = vec![None; IDS as usize];
         let (mut tree, mut model) = (Ordered::new(), Model::default());
         for id in 0..filled {
@@ -210,7 +210,7 @@ proptest! {
     }
 
     #[test]
-    fn bounds_are_where_a_sorted_vector_has_them(
+    fn bounds_match_a_sorted_vector(
         elements in prop::collection::btree_map(0u32..1500, score(), 0..1500),
         bounds in prop::collection::vec((score(), 0u32..1500), 20),
     ) {
@@ -244,7 +244,7 @@ proptest! {
     }
 }
 
-/// `count` different numbers below it, in no order.
+/// Returns a pseudo-random permutation of `0..count`.
 fn shuffled(count: u32) -> impl Iterator<Item = u32> {
     let mut state = 88_172_645_463_325_252u64;
     let mut numbers: Vec<u32> = (0..count).collect();
@@ -258,7 +258,7 @@ fn shuffled(count: u32) -> impl Iterator<Item = u32> {
 }
 
 #[test]
-fn insertion_costs_sixteen_bytes_an_element_and_ordered_insertion_thirteen() {
+fn element_costs_16_bytes_or_13_if_inserted_in_order() {
     const COUNT: u32 = 100_000;
     let names = Names::numbered(COUNT as usize);
     let check = |order: &mut dyn Iterator<Item = u32>, bytes: f64| {
@@ -279,7 +279,7 @@ fn insertion_costs_sixteen_bytes_an_element_and_ordered_insertion_thirteen() {
 }
 
 #[test]
-fn members_order_elements_of_one_score_over_many_leaves() {
+fn equal_scores_are_ordered_by_member_across_leaves() {
     const COUNT: u32 = 20_000;
     let names = Names::numbered(COUNT as usize);
     let (mut tree, mut model) = (Ordered::new(), Model::default());
@@ -302,7 +302,7 @@ fn members_order_elements_of_one_score_over_many_leaves() {
 }
 
 #[test]
-fn memory_is_given_back_as_elements_go() {
+fn removals_release_memory() {
     const COUNT: u32 = 50_000;
     let names = Names::numbered(COUNT as usize);
     let mut tree = Ordered::new();
@@ -321,7 +321,7 @@ fn memory_is_given_back_as_elements_go() {
 }
 
 #[test]
-fn ends_are_popped_from_both_sides() {
+fn elements_can_be_popped_from_both_ends() {
     let names = Names::numbered(10_000);
     let mut tree = Ordered::new();
     shuffled(10_000).for_each(|number| tree.insert(f64::from(number), number, &names));
@@ -340,7 +340,7 @@ fn ends_are_popped_from_both_sides() {
 }
 
 #[test]
-fn a_tree_is_dropped_in_parts() {
+fn tree_is_freed_incrementally() {
     let names = Names::numbered(30_000);
     let mut tree = Ordered::new();
     assert!(!tree.drop_some(1));
@@ -355,6 +355,6 @@ fn a_tree_is_dropped_in_parts() {
 }
 
 #[test]
-fn nodes_hold_what_their_sizes_say() {
+fn inner_node_has_the_expected_size() {
     assert_eq!(size_of::<node::Inner>(), 20 * INNER + 16);
 }

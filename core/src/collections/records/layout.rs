@@ -1,26 +1,27 @@
-//! The layouts of records: what a record holds, and where.
+//! The byte layouts of records.
 //!
 //! | layout | bytes of a record |
 //! | --- | --- |
 //! | [`Member`] | the key |
 //! | [`Scored`] | the score (an `f64`, little-endian), the key |
-//! | [`Field`] | a head, the expiry time if there is one (an `i64`, little-endian), the key, the value |
+//! | [`Field`] | a header, the expiry time if there is one (an `i64`, little-endian), the key, the value |
 //!
-//! The head of a field is twice the key's length, plus 1 if the field expires, in LEB128.
+//! A field's header is a LEB128 integer: twice the key's length, plus 1 if the field has an expiry
+//! time.
 
-/// Where the key lies in a record.
+/// Defines where the key is within a record.
 pub trait Layout {
-    /// The key of a record that has this layout.
+    /// Returns the key of a record that has this layout.
     fn key(record: &[u8]) -> &[u8];
 }
 
-/// A member of a set: nothing but its key.
+/// The layout of a set member: only the key.
 pub enum Member {}
 
-/// A member of a sorted set: a score and a key.
+/// The layout of a sorted set member: a score and a key.
 pub enum Scored {}
 
-/// A field of a hash: a key, a value, and perhaps an expiry time.
+/// The layout of a hash field: a key, a value, and an optional expiry time.
 pub enum Field {}
 
 impl Layout for Member {
@@ -33,14 +34,16 @@ impl Layout for Member {
 const SCORE_BYTES: usize = 8;
 
 impl Scored {
-    /// The parts of a record, of a score's bytes (`score.to_le_bytes()`) and a key.
+    /// Returns the slices that make up a record. `score` is `score.to_le_bytes()`.
     #[inline]
     pub fn parts<'a>(score: &'a [u8; SCORE_BYTES], key: &'a [u8]) -> [&'a [u8]; 2] {
         [score, key]
     }
 
+    /// Returns the score of a record.
+    ///
     /// # Panics
-    /// If the record has another layout and is too short.
+    /// If the record is too short, which means that it has another layout.
     #[inline]
     pub fn score(record: &[u8]) -> f64 {
         f64::from_le_bytes(*record.first_chunk().expect("a scored record has a score"))
@@ -59,7 +62,7 @@ impl Layout for Scored {
     }
 }
 
-/// The parts of a field's record.
+/// The slices that make up a hash field's record.
 pub struct FieldParts<'a> {
     head: [u8; HEAD_MAX],
     head_len: usize,
@@ -78,11 +81,12 @@ impl FieldParts<'_> {
     }
 }
 
-/// The beginning of a field's record.
+/// The decoded header of a field's record.
 #[derive(Clone, Copy)]
 struct Head {
     expires: bool,
-    /// Where the time lies, if the field expires; otherwise where the key begins.
+    /// The offset after the header: that of the expiry time if there is one, otherwise that of the
+    /// key.
     at: usize,
     key_len: usize,
 }
@@ -118,7 +122,8 @@ impl Head {
 }
 
 impl Field {
-    /// The parts of a record. `expire_at` is not looked at here, so its unit is the caller's.
+    /// Encodes a field as the parts of a record. `expire_at` is stored as is, so the caller chooses
+    /// its unit.
     #[inline]
     pub fn parts<'a>(key: &'a [u8], value: &'a [u8], expire_at: Option<i64>) -> FieldParts<'a> {
         let mut head = [0; HEAD_MAX];
@@ -158,7 +163,7 @@ impl Field {
         record[head.at..].first_chunk().map(|bytes| i64::from_le_bytes(*bytes))
     }
 
-    /// Key and value.
+    /// Splits a field's record into its key and value.
     #[inline]
     pub fn key_and_value(record: &[u8]) -> (&[u8], &[u8]) {
         let head = Head::read(record);
@@ -178,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_field_is_read_as_it_was_written() {
+    fn field_round_trips() {
         for key_len in [0, 1, 31, 63, 64, 65, 8_191, 8_192, 3_000_000] {
             for expire_at in [None, Some(0), Some(i64::MIN), Some(i64::MAX)] {
                 for value in [&b""[..], b"value"] {
@@ -194,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_field_costs_one_byte() {
+    fn short_field_has_one_byte_of_overhead() {
         assert_eq!(Field::parts(b"key", b"value", None).slices().concat().len(), 9);
     }
 }

@@ -1,6 +1,7 @@
-//! A snapshot of a collection's records, to be written while the collection goes on changing.
+//! A snapshot of a collection's records, which can be serialized while the collection keeps
+//! changing.
 //!
-//! It has no index: records are walked in the order of memory, or found by their numbers.
+//! It has no hash index: records are iterated in memory order or accessed by ID.
 
 use super::{Layout, RecordId};
 use crate::collections::arena::Arena;
@@ -21,17 +22,19 @@ impl<L: Layout> StillRecords<L> {
         self.len
     }
 
-    /// As [`Records::drop_some`](super::Records::drop_some).
+    /// Frees part of the snapshot and returns whether more remains. See
+    /// [`Records::drop_some`](super::Records::drop_some).
     pub fn drop_some(&mut self, budget: usize) -> bool {
         self.arena.drop_some(budget)
     }
 
-    /// The record with a number.
+    /// Returns the bytes of the record `id`.
     pub fn record(&self, id: RecordId) -> &[u8] {
         self.arena.get(id)
     }
 
-    /// The records from one on, in the order of memory; `None`: from the first.
+    /// Iterates over the records in memory order, starting at `first`, or at the beginning for
+    /// `None`.
     pub fn iter_from(&self, first: Option<RecordId>) -> impl Iterator<Item = (RecordId, &[u8])> {
         self.arena.iter_from(first.unwrap_or(RecordId::from_bits(0)))
     }

@@ -2,11 +2,12 @@ use super::*;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
-/// Small, so that few pairs make a tree that is deep in chunks; inner nodes are as wide as ever.
+/// A map with tiny chunks, so that few pairs need many chunks. Inner nodes keep their normal width.
 type Small = SortedChunks<u32, u32, 4>;
 type Model = BTreeMap<u32, u32>;
 
-/// Whether the rules of the tree are kept; its pairs, its bytes, and the chunks with what they could hold.
+/// Checks the invariants of a subtree, collects its pairs and allocated bytes, and returns its
+/// height.
 fn walk<const N: usize>(
     node: &Node<u32, u32, N>,
     is_root: bool,
@@ -50,7 +51,7 @@ fn check<const N: usize>(map: &SortedChunks<u32, u32, N>, model: &Model) {
     assert_eq!((map.len(), map.memory_bytes()), (model.len(), bytes));
 }
 
-/// Takes pairs from both ends of a range as `sides` says, until none is left.
+/// Consumes a range from the ends that `sides` selects, comparing each pair with the model.
 fn check_range(map: &Small, model: &Model, range: (Bound<u32>, Bound<u32>), sides: &[bool]) {
     let is_empty = match range {
         (Bound::Included(start), Bound::Included(end)) => start > end,
@@ -113,7 +114,7 @@ fn bound() -> impl Strategy<Value = Bound<u32>> {
 
 proptest! {
     #[test]
-    fn pairs_are_those_of_an_ordered_map_and_clones_stay_as_they_were(
+    fn map_behaves_like_a_btree_map_and_clones_are_isolated(
         steps in prop::collection::vec(step(), 1..100),
         range in (bound(), bound()),
         sides in prop::collection::vec(any::<bool>(), 1..9),
@@ -159,7 +160,7 @@ proptest! {
         for (clone, model) in &mut clones {
             check(clone, model);
             check_range(clone, model, range, &sides);
-            // A clone can be changed too.
+            // A clone is writable too.
             clone.insert(1_000_000, 1);
             model.insert(1_000_000, 1);
         }
@@ -186,25 +187,25 @@ fn filled(keys: impl Iterator<Item = u32>) -> SortedChunks<u32, u32, 128> {
 }
 
 #[test]
-fn ascending_keys_leave_no_gaps_and_random_removal_no_ruins() {
+fn memory_stays_compact_after_appends_and_random_removals() {
     const COUNT: u32 = 200_000;
     let mut map = filled(0..COUNT);
     let pair_bytes = size_of::<(u32, u32)>();
     assert!(map.memory_bytes() < COUNT as usize * pair_bytes * 11 / 10);
-    // A prime steps through all keys in no order.
+    // Multiplying by a prime visits all keys in scattered order.
     for step in 0..COUNT - 1000 {
-        map.remove((u64::from(step) * 7919 % u64::from(COUNT)) as u32).expect("it is there");
+        map.remove((u64::from(step) * 7919 % u64::from(COUNT)) as u32).expect("the key is present");
     }
     assert_eq!(map.len(), 1000);
     assert!(map.memory_bytes() < 1000 * pair_bytes * 8, "{}", map.memory_bytes());
     let last: Vec<u32> = map.range(..).map(|(key, _)| key).collect();
     last.into_iter().for_each(|key| assert!(map.remove(key).is_some()));
-    // The one chunk that stays.
+    // The empty root chunk is kept.
     assert_eq!(map.memory_bytes(), 48 + ROOM_MIN * pair_bytes);
     assert_eq!((map.len(), map.range(..).count()), (0, 0));
 }
 
-/// How many chunks two maps have in common, and how many the first has.
+/// Returns the number of chunks that the maps share, and the number of chunks in the first map.
 fn shared(one: &SortedChunks<u32, u32, 128>, two: &SortedChunks<u32, u32, 128>) -> (usize, usize) {
     fn chunks(node: &CopyOnWrite<Node<u32, u32, 128>>, list: &mut Vec<*const (u32, u32)>) {
         match &**node {
@@ -219,7 +220,7 @@ fn shared(one: &SortedChunks<u32, u32, 128>, two: &SortedChunks<u32, u32, 128>) 
 }
 
 #[test]
-fn a_write_copies_one_chunk_of_those_that_are_shared() {
+fn write_copies_only_one_shared_chunk() {
     let mut map = filled(0..100_000);
     let clone = map.clone();
     assert_eq!(shared(&map, &clone), (782, 782));

@@ -1,10 +1,10 @@
-//! A small sorted set: a listpack of members, each followed by its score, in their order.
+//! The encoding for small sorted sets: a sorted listpack of members, each followed by its score.
 //!
-//! The order is that of the scores, and of the members' bytes where scores are equal. A score is an integer of the listpack where
-//! it is a whole number, else text ([`score`]). Everything is found by walking: the commands keep such a set short
-//! (`zset-max-listpack-entries`).
+//! Pairs are ordered by score, and then by member bytes. A whole-number score is stored as a
+//! listpack integer, and any other as text ([`score`]). All lookups are linear scans, because
+//! commands keep such sets small (`zset-max-listpack-entries`).
 //!
-//! Edits go through [`PackedMut`]. Blobs from outside are checked by [`load`].
+//! Edits use [`PackedMut`]. Untrusted bytes are validated by [`load`].
 //!
 //! Source: `src/t_zset.c` of Redis 7.2.
 
@@ -15,13 +15,13 @@ use crate::text::score;
 use std::cmp::Ordering;
 use std::collections::HashSet;
 
-/// A trusted blob.
+/// A read-only view of a valid packed sorted set.
 #[derive(Clone, Copy, Debug)]
 pub struct Packed<'a> {
     listpack: Listpack<'a>,
 }
 
-/// A member and its score where they lie.
+/// A member and its score, borrowed from a packed sorted set.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Pair<'a> {
     pub member: Element<'a>,
@@ -30,11 +30,11 @@ pub struct Pair<'a> {
     position: usize,
 }
 
-/// The blob is no sorted set.
+/// The error for bytes that are not a valid packed sorted set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Invalid;
 
-/// The score that an element stands for; 0 for one that is none, which a trusted blob does not have.
+/// Converts an element to a score. Returns 0 for invalid text, which validation rules out.
 #[inline]
 fn score_of(element: Element) -> f64 {
     match element {
@@ -43,7 +43,7 @@ fn score_of(element: Element) -> f64 {
     }
 }
 
-/// Whether a pair comes before (score, member), is it, or comes behind.
+/// Compares `pair` with `(score, member)` in sorted set order.
 fn compare(pair: &Pair, score: f64, member: &[u8]) -> Ordering {
     let by_score = pair.score.partial_cmp(&score).unwrap_or(Ordering::Equal);
     by_score.then_with(|| pair.member.with_bytes(|bytes| bytes.cmp(member)))
@@ -85,20 +85,20 @@ impl<'a> Packed<'a> {
         self.find(member).map(|pair| pair.score)
     }
 
-    /// How many come before a member, and its score.
+    /// Returns a member's zero-based rank and its score.
     pub fn rank(self, member: &[u8]) -> Option<(usize, f64)> {
         let found = self.find(member)?;
         let before = self.listpack.iter_between(self.listpack.first(), found.position);
         Some((before.count() / 2, found.score))
     }
 
-    /// The pair at a rank.
+    /// Returns the pair at `rank`.
     pub fn nth(self, rank: usize) -> Option<Pair<'a>> {
         let position = self.listpack.seek(rank as i64 * 2)?;
         Some(self.pair(position))
     }
 
-    /// How many pairs come before the first of which `before` is false, it being true for none behind.
+    /// Counts the leading pairs for which `before` is true. It must be false for all later pairs.
     pub fn count_while(self, mut before: impl FnMut(&Pair<'a>) -> bool) -> usize {
         self.iter().take_while(|pair| before(pair)).count()
     }
@@ -108,14 +108,14 @@ impl<'a> Packed<'a> {
         Pairs { packed: self, front: self.listpack.first(), back: self.listpack.end() }
     }
 
-    /// The pairs from a rank on.
+    /// Iterates in ascending order, starting at `rank`.
     pub fn from(self, rank: usize) -> Pairs<'a> {
         let end = self.listpack.end();
         let front = self.listpack.seek(rank as i64 * 2).unwrap_or(end);
         Pairs { packed: self, front, back: end }
     }
 
-    /// The pairs from a rank down to the first, the highest first.
+    /// Iterates in descending order, starting at `rank`.
     pub fn down_from(self, rank: usize) -> std::iter::Rev<Pairs<'a>> {
         let front = self.listpack.first();
         let back = self.listpack.seek(rank as i64 * 2 + 2).unwrap_or(self.listpack.end());
@@ -123,7 +123,7 @@ impl<'a> Packed<'a> {
     }
 }
 
-/// Pairs in their order, from either end.
+/// A double-ended iterator over pairs in sorted order.
 #[derive(Clone, Debug)]
 pub struct Pairs<'a> {
     packed: Packed<'a>,
@@ -160,7 +160,7 @@ impl DoubleEndedIterator for Pairs<'_> {
     }
 }
 
-/// Edits a trusted blob.
+/// A mutable view of a valid packed sorted set.
 #[derive(Debug)]
 pub struct PackedMut<'b, B> {
     buffer: &'b mut B,
@@ -177,7 +177,7 @@ impl<'b, B: Buffer> PackedMut<'b, B> {
         Packed::new(self.buffer.bytes())
     }
 
-    /// Puts in a member that is not there.
+    /// Inserts a member that is not yet present, in sorted order.
     pub fn insert(&mut self, member: &[u8], score: f64) {
         debug_assert!(!score.is_nan());
         let view = self.view();
@@ -205,7 +205,7 @@ impl<'b, B: Buffer> PackedMut<'b, B> {
         listpack.exchange(position..position, 0, &[Element::of(member), score]);
     }
 
-    /// Takes a member out; its score if it was there.
+    /// Removes a member and returns its score, or `None` if it was not present.
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
         let pair = self.view().find(member)?;
         let (position, score) = (pair.position, pair.score);
@@ -213,7 +213,7 @@ impl<'b, B: Buffer> PackedMut<'b, B> {
         Some(score)
     }
 
-    /// Gives a member another score, or puts it in with this one. Returns the score it had.
+    /// Sets a member's score, adding the member if necessary. Returns the previous score.
     pub fn set(&mut self, member: &[u8], score: f64) -> Option<f64> {
         let old = match self.view().find(member) {
             Some(pair) if pair.score == score => return Some(score),
@@ -224,7 +224,7 @@ impl<'b, B: Buffer> PackedMut<'b, B> {
         old
     }
 
-    /// Takes out up to `count` pairs from a rank on; how many there were.
+    /// Removes up to `count` pairs, starting at `rank`. Returns the number removed.
     pub fn remove_range(&mut self, rank: usize, count: usize) -> usize {
         let listpack = self.view().listpack;
         let Some(position) = listpack.seek(rank as i64 * 2) else { return 0 };
@@ -232,7 +232,7 @@ impl<'b, B: Buffer> PackedMut<'b, B> {
     }
 }
 
-/// An untrusted blob as a sorted set's, put in order if it is not.
+/// Validates untrusted bytes as a packed sorted set and returns a copy, sorted if necessary.
 pub fn load(bytes: &[u8]) -> Result<Vec<u8>, Invalid> {
     let count = listpack::validate(bytes).map_err(|_| Invalid)?;
     if count % 2 != 0 {
@@ -314,7 +314,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_steps_give_what_a_sorted_vector_gives(
+        fn packed_set_behaves_like_a_sorted_vector(
             steps in prop::collection::vec(step(), 0..60), other in member(),
         ) {
             let mut bytes = listpack::new_empty().to_vec();
@@ -359,7 +359,7 @@ mod tests {
         }
 
         #[test]
-        fn what_comes_in_no_order_is_put_in_order(
+        fn load_sorts_unordered_input(
             pairs in prop::collection::btree_map(member(), score(), 0..20),
         ) {
             let texts: Vec<Vec<u8>> =
@@ -371,7 +371,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_loaded_or_refused(
+        fn corrupted_bytes_are_rejected_or_load_sorted(
             texts in prop::collection::vec(member(), 0..8),
             changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
         ) {
@@ -388,16 +388,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_sorted_set_is_refused() {
+    fn invalid_sorted_sets_are_rejected() {
         for texts in [&[&b"a"[..]][..], &[b"a", b"x"], &[b"a", b"nan"], &[b"a", b"1", b"a", b"2"]] {
             assert_eq!(load(&listpack::from_texts(texts.iter().copied())), Err(Invalid));
         }
         assert_eq!(load(b""), Err(Invalid));
     }
 
-    /// The blob in what Valkey 9 answers to DUMP.
+    /// The expected bytes come from Valkey 9's DUMP payload.
     #[test]
-    fn the_bytes_are_those_of_redis() {
+    fn encoding_matches_redis() {
         let mut bytes = listpack::new_empty().to_vec();
         let mut packed = PackedMut::new(&mut bytes);
         for (member, score) in

@@ -1,17 +1,19 @@
-//! How many entries of a stream's whole history a group has read, and how many it has still to read.
+//! A consumer group's `entries-read` counter and its lag: the number of entries that it has yet to
+//! read.
 //!
-//! The count is kept while it is certain, found again where the log's own counters tell it, and unknown otherwise: an
-//! entry that was deleted ahead may or may not have been counted.
+//! The counter is incremented while it is known to be exact, and recomputed from the stream's
+//! counters where possible. Otherwise it is unknown, because a deleted entry may or may not have
+//! been counted.
 //!
-//! Source of the rules: redis.io on XINFO GROUPS; checked against Valkey 9.1. Redis 7.0 goes on counting over
-//! entries that were removed unread, and so shows a lag for ever.
+//! Source of the rules: redis.io on XINFO GROUPS; checked against Valkey 9.1. Redis 7.0 keeps
+//! counting past entries that were removed unread, and so reports a permanent lag.
 
 use super::group::Group;
 use super::id::StreamId;
 use super::log::EntryLog;
 
 impl EntryLog {
-    /// Whether an entry after `id`, or the one with that id, may have been deleted from among those that are left.
+    /// Whether a deletion may have left a gap between the remaining entries at or after `id`.
     fn may_have_gap_from(&self, id: StreamId) -> bool {
         self.len > 0
             && self.max_deleted_id != StreamId::MIN
@@ -19,7 +21,8 @@ impl EntryLog {
             && id <= self.max_deleted_id
     }
 
-    /// How many entries were ever added up to `id`, if the counters tell.
+    /// The number of entries ever added up to and including `id`, or `None` if the stream's
+    /// counters do not determine it.
     pub fn entries_up_to(&self, id: StreamId) -> Option<u64> {
         if self.entries_added == 0 {
             return Some(0);
@@ -38,7 +41,8 @@ impl EntryLog {
 }
 
 impl Group {
-    /// Notes that the entry `id`, which is after the last delivered one, is delivered.
+    /// Records the delivery of entry `id`, which must be after the last delivered ID, and updates
+    /// `entries_read`.
     pub fn advance(&mut self, id: StreamId, log: &EntryLog) {
         let last = self.last_delivered_id;
         let is_next = last >= log.first_id && !log.may_have_gap_from(last);
@@ -49,7 +53,8 @@ impl Group {
         self.last_delivered_id = id;
     }
 
-    /// How many entries the group has still to read; `None`: unknown. Negative where the counter was set too high.
+    /// The number of entries that the group has yet to read, or `None` if unknown. Negative if
+    /// `entries_read` was set too high.
     pub fn lag(&self, log: &EntryLog) -> Option<i64> {
         if log.entries_added == 0 {
             return Some(0);
@@ -81,14 +86,15 @@ mod tests {
         log
     }
 
-    /// Counter and lag after reading entries one by one, as redis-server 7.0 shows them after XREADGROUP.
+    /// Delivers one entry and returns the counter and lag. The expected values come from
+    /// redis-server 7.0 after XREADGROUP.
     fn read(group: &mut Group, log: &EntryLog, ms: u64) -> (Option<u64>, Option<i64>) {
         group.advance(id(ms), log);
         (group.entries_read, group.lag(log))
     }
 
     #[test]
-    fn a_group_that_reads_all_from_the_start_is_counted_exactly() {
+    fn counter_is_exact_when_reading_from_the_start() {
         let log = log(3);
         let mut group = Group::new(StreamId::MIN, Some(0));
         assert_eq!(group.lag(&log), Some(3));
@@ -98,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_counter_is_lost_ahead_of_a_deleted_entry_and_found_at_the_end() {
+    fn deletion_makes_the_counter_unknown_until_the_last_entry() {
         let mut log = log(5);
         assert!(log.delete(id(3)));
         let mut group = Group::new(StreamId::MIN, Some(0));
@@ -108,9 +114,10 @@ mod tests {
         assert_eq!(read(&mut group, &log, 5), (Some(5), Some(0)));
     }
 
-    /// Entry n is the n-th, so that is the count behind it. It stayed too low by the entries that were removed unread.
+    /// Regression: a known counter includes the entries that were removed unread. Entry n has the
+    /// ID n-0, so the counter after it must be n.
     #[test]
-    fn a_count_that_is_known_is_right_whatever_was_removed() {
+    fn known_counter_is_correct_after_any_deletions() {
         const ENTRIES: u64 = 7;
         for (removed, read_before) in
             (0..1 << (ENTRIES - 1)).flat_map(|bits| (0..ENTRIES).map(move |read| (bits, read)))
@@ -128,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_in_the_middle_is_not_counted_but_one_at_an_edge_is() {
+    fn lag_without_a_counter_is_known_only_at_either_end() {
         let mut log = log(5);
         assert_eq!(Group::new(id(3), None).lag(&log), None);
         assert_eq!(Group::new(id(1), None).lag(&log), Some(4));

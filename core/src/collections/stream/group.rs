@@ -1,10 +1,13 @@
-//! A consumer group: how far it has read, its consumers, and what was delivered and not acknowledged yet.
+//! A consumer group: its read position, its consumers, and its pending entries (delivered but not
+//! acknowledged).
 //!
-//! Every pending entry stands twice: in the group with all that is known of it, and as a bare id with the consumer that
-//! it was last delivered to. Both are kept in step here and nowhere else. Both lie in maps that a clone shares
-//! ([`SortedChunks`]), so that cloning a group costs by its consumers, not by what is pending.
+//! Each pending entry is stored twice: in the group with its delivery data, and as a bare ID in the
+//! consumer that last received it. Only this module keeps the two in sync. Both are in
+//! copy-on-write maps ([`SortedChunks`]), so the cost of cloning a group depends on its consumers,
+//! not its pending entries.
 //!
-//! Deliberately absent: the entries themselves (a pending entry may be long deleted), clocks, and how commands claim.
+//! Deliberately absent: the stream entries themselves (a pending entry may have been deleted),
+//! clocks, and the logic of XCLAIM.
 
 use super::id::StreamId;
 use super::memory::tree_bytes;
@@ -14,13 +17,13 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
-/// Pending entries that lie together, and ids of such: as many as are copied when one of them is changed that a clone
-/// shares.
+/// The number of pending entries or IDs per chunk. A write to a chunk that a clone shares copies
+/// this many.
 const PENDING_PER_CHUNK: usize = 64;
 
 type Ids = SortedChunks<StreamId, (), PENDING_PER_CHUNK>;
 
-/// A consumer within its group, for as long as the group lives; not used again when the consumer is gone.
+/// Identifies a consumer within its group. IDs are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConsumerId(u64);
 
@@ -28,23 +31,23 @@ pub struct ConsumerId(u64);
 /// [`Group::assign_pending`].
 const UNASSIGNED: ConsumerId = ConsumerId(u64::MAX);
 
-/// An entry that was delivered and not acknowledged.
+/// The delivery state of an entry that has not been acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pending {
-    /// When it was last delivered, in milliseconds since the Unix epoch.
+    /// The time of the last delivery, in milliseconds since the Unix epoch.
     pub delivered_at: i64,
-    /// How often it was delivered.
+    /// The number of deliveries.
     pub deliveries: u64,
-    /// The consumer to which it was last delivered.
+    /// The consumer that received the last delivery.
     pub consumer: ConsumerId,
 }
 
 #[derive(Clone, Debug)]
 pub struct Consumer {
     name: Arc<[u8]>,
-    /// When it last tried to read or claim, in milliseconds since the Unix epoch.
+    /// The time of the last attempt to read or claim, in milliseconds since the Unix epoch.
     pub seen_at: i64,
-    /// When it last got something; `None`: never.
+    /// The time of the last read or claim that returned an entry, or `None` if there was none.
     pub active_at: Option<i64>,
     pending: Ids,
 }
@@ -54,22 +57,22 @@ impl Consumer {
         &self.name
     }
 
-    /// The name, counted.
+    /// Returns a reference-counted handle to the consumer's name.
     pub fn shared_name(&self) -> Arc<[u8]> {
         Arc::clone(&self.name)
     }
 
-    /// How many entries are pending with it.
+    /// The number of entries pending for this consumer.
     pub fn pending_len(&self) -> usize {
         self.pending.len()
     }
 
-    /// The ids of the entries that are pending with it, in order.
+    /// Iterates over the IDs of this consumer's pending entries, in order.
     pub fn pending_ids(&self) -> impl DoubleEndedIterator<Item = StreamId> {
         self.pending_ids_in(..)
     }
 
-    /// The ids in a range of entries that are pending with it, in order.
+    /// Iterates over the IDs in `range` of this consumer's pending entries, in order.
     pub fn pending_ids_in(
         &self,
         range: impl RangeBounds<StreamId>,
@@ -85,15 +88,15 @@ impl Consumer {
 
 #[derive(Clone, Debug)]
 pub struct Group {
-    /// Entries after it were never delivered.
+    /// The group's read position. Later entries have not been delivered.
     pub last_delivered_id: StreamId,
-    /// How many entries of the stream's whole history lie up to there; `None`: unknown.
+    /// The number of entries ever added up to `last_delivered_id`, or `None` if unknown.
     pub entries_read: Option<u64>,
     pending: SortedChunks<StreamId, Pending, PENDING_PER_CHUNK>,
     names: BTreeMap<Arc<[u8]>, ConsumerId>,
     consumers: BTreeMap<ConsumerId, Box<Consumer>>,
     next_consumer: u64,
-    /// [`Consumer::memory_bytes`] of all.
+    /// The sum of [`Consumer::memory_bytes`] over all consumers.
     consumer_bytes: usize,
 }
 
@@ -116,12 +119,12 @@ impl Group {
         self.consumers.len()
     }
 
-    /// All consumers in the order of their names.
+    /// Iterates over all consumers, sorted by name.
     pub fn consumers(&self) -> impl Iterator<Item = (ConsumerId, &Consumer)> {
         self.consumers_from(Bound::Unbounded)
     }
 
-    /// The consumers whose names are not before `start`, in the order of these.
+    /// Iterates over the consumers sorted by name, starting at `start`.
     pub fn consumers_from(
         &self,
         start: Bound<&[u8]>,
@@ -130,27 +133,28 @@ impl Group {
         names.map(|(_, &id)| (id, self.consumer(id)))
     }
 
-    /// The consumer of that name.
+    /// Looks up a consumer by name.
     pub fn find_consumer(&self, name: &[u8]) -> Option<ConsumerId> {
         self.names.get(name).copied()
     }
 
-    /// Panics when the consumer was removed.
+    /// Returns the consumer `id`. Panics if it was removed.
     pub fn consumer(&self, id: ConsumerId) -> &Consumer {
         &self.consumers[&id]
     }
 
-    /// Notes that a consumer tried to read or claim. Panics when it was removed.
+    /// Records that a consumer tried to read or claim. Panics if it was removed.
     pub fn consumer_seen(&mut self, id: ConsumerId, now: i64) {
         self.consumer_mut(id).seen_at = now;
     }
 
-    /// Notes that a consumer got something. Panics when it was removed.
+    /// Records that a consumer received an entry. Panics if it was removed.
     pub fn consumer_active(&mut self, id: ConsumerId, now: i64) {
         self.consumer_mut(id).active_at = Some(now);
     }
 
-    /// A new consumer, seen now, not active yet. `None`: there is one of that name.
+    /// Creates a consumer that was seen at `now` and has not been active. Returns `None` if the
+    /// name is taken.
     pub fn create_consumer(&mut self, name: &[u8], now: i64) -> Option<ConsumerId> {
         if self.names.contains_key(name) {
             return None;
@@ -170,11 +174,11 @@ impl Group {
         Some(id)
     }
 
-    /// Removes a consumer and all that is pending with it. How many entries that were; `None`: there is no such
-    /// consumer. Cost: a removal from the group's map for each of them.
+    /// Removes a consumer and its pending entries. Returns their number, or `None` if the consumer
+    /// does not exist. Costs one map removal per pending entry.
     pub fn remove_consumer(&mut self, name: &[u8]) -> Option<usize> {
         let id = self.names.remove(name)?;
-        let consumer = self.consumers.remove(&id).expect("its name led here");
+        let consumer = self.consumers.remove(&id).expect("a named consumer exists");
         self.consumer_bytes -= consumer.memory_bytes();
         for entry in consumer.pending_ids() {
             self.pending.remove(entry);
@@ -183,22 +187,22 @@ impl Group {
     }
 
     fn consumer_mut(&mut self, id: ConsumerId) -> &mut Consumer {
-        self.consumers.get_mut(&id).expect("the consumer is there")
+        self.consumers.get_mut(&id).expect("the consumer exists")
     }
 
     // Pending entries.
 
-    /// How many entries are pending.
+    /// The number of pending entries in the group.
     pub fn pending_len(&self) -> usize {
         self.pending.len()
     }
 
-    /// What is known of a pending entry.
+    /// Returns the delivery state of entry `id`, if it is pending.
     pub fn pending(&self, id: StreamId) -> Option<&Pending> {
         self.pending.get(id)
     }
 
-    /// The pending entries in a range, in order.
+    /// Iterates over the pending entries in `range`, in order.
     pub fn pending_in(
         &self,
         range: impl RangeBounds<StreamId>,
@@ -206,19 +210,20 @@ impl Group {
         self.pending.range(range)
     }
 
-    /// The entries in a range that are pending with one consumer, in order. Panics when it was removed.
+    /// Iterates over one consumer's pending entries in `range`, in order. Panics if the consumer
+    /// was removed.
     pub fn pending_of(
         &self,
         consumer: ConsumerId,
         range: impl RangeBounds<StreamId>,
     ) -> impl Iterator<Item = (StreamId, &Pending)> {
         self.consumer(consumer).pending_ids_in(range).map(|id| {
-            (id, self.pending.get(id).expect("what is pending with a consumer is with the group"))
+            (id, self.pending.get(id).expect("a consumer's pending entry is also in its group"))
         })
     }
 
-    /// Makes an entry pending, or changes what is known of it; it moves to the consumer named there. Panics when that
-    /// was removed.
+    /// Adds or updates a pending entry, and assigns it to `pending.consumer`. Panics if that
+    /// consumer was removed.
     pub fn set_pending(&mut self, id: StreamId, pending: Pending) {
         let old = self.pending.insert(id, pending);
         match old {
@@ -229,8 +234,9 @@ impl Group {
         self.change_pending_of(pending.consumer, |ids| ids.insert(id, ()));
     }
 
-    /// Adds a pending entry without a consumer, as an RDB lists all entries before the consumers.
-    /// The group must not be used until each such entry is assigned. `false`: `id` was pending.
+    /// Adds a pending entry without a consumer, because an RDB lists all pending entries before the
+    /// consumers. The group must not be used until every such entry is assigned. Returns `false` if
+    /// `id` was already pending.
     pub fn add_unassigned_pending(
         &mut self,
         id: StreamId,
@@ -242,7 +248,8 @@ impl Group {
             .is_none()
     }
 
-    /// Gives a pending entry its first consumer. `false`: it is not pending, or has a consumer.
+    /// Assigns an unassigned pending entry to `consumer`. Returns `false` if it is not pending or
+    /// is already assigned.
     pub fn assign_pending(&mut self, id: StreamId, consumer: ConsumerId) -> bool {
         let pending = self.pending.get_mut(id).filter(|pending| pending.consumer == UNASSIGNED);
         let Some(pending) = pending else { return false };
@@ -251,14 +258,14 @@ impl Group {
         true
     }
 
-    /// Changes when and how often a pending entry was delivered. `false`: it is not pending.
+    /// Sets a pending entry's delivery time and count. Returns `false` if it is not pending.
     pub fn set_delivery(&mut self, id: StreamId, delivered_at: i64, deliveries: u64) -> bool {
         let Some(pending) = self.pending.get_mut(id) else { return false };
         (pending.delivered_at, pending.deliveries) = (delivered_at, deliveries);
         true
     }
 
-    /// The entry is pending no more. `false`: it was not.
+    /// Removes an entry from the pending entries. Returns `false` if it was not pending.
     pub fn acknowledge(&mut self, id: StreamId) -> bool {
         let Some(pending) = self.pending.remove(id) else { return false };
         self.detach(pending.consumer, id);
@@ -274,16 +281,16 @@ impl Group {
         consumer: ConsumerId,
         change: impl FnOnce(&mut Ids) -> R,
     ) -> R {
-        let ids = &mut self.consumers.get_mut(&consumer).expect("the consumer is there").pending;
+        let ids = &mut self.consumers.get_mut(&consumer).expect("the consumer exists").pending;
         let before = ids.memory_bytes();
         let result = change(ids);
         self.consumer_bytes = self.consumer_bytes + ids.memory_bytes() - before;
         result
     }
 
-    // The whole.
+    // Memory.
 
-    /// About what the group has allocated, in bytes, as if nothing were shared with a clone. O(1).
+    /// Approximate allocated memory in bytes, counting shared parts in full. O(1).
     pub fn memory_bytes(&self) -> usize {
         self.consumer_bytes
             + self.pending.memory_bytes()
@@ -291,12 +298,13 @@ impl Group {
             + tree_bytes::<ConsumerId, Box<Consumer>>(self.consumers.len())
     }
 
-    /// Frees about `budget` parts. The group must be used for nothing else any more. `true`: something is left.
+    /// Frees about `budget` pending entries or consumers and returns whether any remain. After the
+    /// first call, no other method may be used.
     pub fn drop_some(&mut self, mut budget: usize) -> bool {
         self.drop_parts(&mut budget)
     }
 
-    /// As [`Group::drop_some`], and says how much of the budget is left.
+    /// Like [`Group::drop_some`], but subtracts the work done from `budget`.
     pub(super) fn drop_parts(&mut self, budget: &mut usize) -> bool {
         if self.pending.drop_some(budget) {
             return true;
@@ -329,7 +337,7 @@ mod tests {
         StreamId::new(1, seq)
     }
 
-    /// What the group would be if it were kept in the plainest way.
+    /// A simple reference model of a group.
     #[derive(Default)]
     struct Model {
         pending: BTreeMap<StreamId, (Vec<u8>, i64, u64)>,
@@ -375,7 +383,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn pending_entries_and_consumers_are_what_a_plain_model_says(
+        fn group_matches_a_plain_model(
             steps in prop::collection::vec((0u8..8, 0u64..30, 0u8..4, any::<u16>()), 1..200),
         ) {
             let mut group = Group::new(StreamId::MIN, Some(0));
@@ -443,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_the_wrong_way_round_is_empty() {
+    fn inverted_range_is_empty() {
         let mut group = Group::new(id(1), None);
         let consumer = group.create_consumer(b"c", 0).unwrap();
         group.set_pending(id(3), Pending { delivered_at: 0, deliveries: 1, consumer });
@@ -453,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_grows_and_shrinks_with_what_is_pending() {
+    fn memory_tracks_pending_entries() {
         let mut group = Group::new(id(1), None);
         assert_eq!(group.memory_bytes(), 0);
         let consumer = group.create_consumer(b"c", 0).unwrap();
@@ -466,12 +474,12 @@ mod tests {
         let full = group.memory_bytes();
         assert!(full > one + 900 * (size_of::<Pending>() + 2 * size_of::<StreamId>()));
         (0..1000).for_each(|seq| assert!(group.acknowledge(id(seq))));
-        // What a single one needs is kept for the next.
+        // The capacity for one pending entry is kept for reuse.
         assert_eq!(group.memory_bytes(), one);
     }
 
     #[test]
-    fn a_clone_stays_as_it_was_whatever_becomes_of_the_group() {
+    fn clone_is_unaffected_by_changes_to_the_group() {
         let mut group = Group::new(id(1), None);
         let consumer = group.create_consumer(b"c", 0).unwrap();
         let other = group.create_consumer(b"d", 0).unwrap();

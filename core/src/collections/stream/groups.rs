@@ -8,7 +8,7 @@ use std::ops::{Bound, Deref, DerefMut};
 #[derive(Clone, Debug, Default)]
 pub struct Groups {
     groups: BTreeMap<Box<[u8]>, Box<Group>>,
-    /// What all groups and their names have allocated.
+    /// Bytes allocated for all groups and their names.
     bytes: usize,
 }
 
@@ -21,12 +21,12 @@ impl Groups {
         self.groups.is_empty()
     }
 
-    /// All groups in the order of their names.
+    /// Iterates over all groups, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &Group)> {
         self.iter_from(Bound::Unbounded)
     }
 
-    /// The groups whose names are not before `start`, in the order of these.
+    /// Iterates over the groups sorted by name, starting at `start`.
     pub fn iter_from(&self, start: Bound<&[u8]>) -> impl Iterator<Item = (&[u8], &Group)> {
         let groups = self.groups.range::<[u8], _>((start, Bound::Unbounded));
         groups.map(|(name, group)| (&name[..], &**group))
@@ -42,7 +42,7 @@ impl Groups {
         Some(GroupMut { group, total: &mut self.bytes, before })
     }
 
-    /// Adds a group. `false`: there is one of that name, which stays.
+    /// Adds a group. Returns `false` and changes nothing if the name is taken.
     pub fn insert(&mut self, name: &[u8], group: Group) -> bool {
         if self.groups.contains_key(name) {
             return false;
@@ -52,19 +52,20 @@ impl Groups {
         true
     }
 
-    /// Removes a group and hands it over, so that one with much pending can be dropped bit by bit.
+    /// Removes and returns a group, so that the caller can free a large one incrementally.
     pub fn remove(&mut self, name: &[u8]) -> Option<Box<Group>> {
         let group = self.groups.remove(name)?;
         self.bytes -= whole_bytes(name, &group);
         Some(group)
     }
 
-    /// About what is allocated, in bytes, as if nothing were shared with a clone. O(1).
+    /// Approximate allocated memory in bytes, counting shared parts in full. O(1).
     pub fn memory_bytes(&self) -> usize {
         self.bytes + tree_bytes::<Box<[u8]>, Box<Group>>(self.groups.len())
     }
 
-    /// Frees about `budget` parts. The groups must be used for nothing else any more. `true`: something is left.
+    /// Frees about `budget` pending entries or consumers and returns whether any remain. After the
+    /// first call, no other method may be used.
     pub fn drop_some(&mut self, budget: usize) -> bool {
         let mut left = budget;
         while let Some(mut last) = self.groups.last_entry() {
@@ -81,7 +82,7 @@ fn whole_bytes(name: &[u8], group: &Group) -> usize {
     name.len() + size_of::<Group>() + group.memory_bytes()
 }
 
-/// A group that can be changed; when it is let go of, what it has allocated is counted anew.
+/// Mutable access to a group. Dropping this guard updates the stream's memory count.
 #[derive(Debug)]
 pub struct GroupMut<'a> {
     group: &'a mut Group,

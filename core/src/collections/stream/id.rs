@@ -1,31 +1,31 @@
-//! The ids of stream entries: a time in milliseconds and a sequence number within it.
+//! Stream entry IDs: a time in milliseconds and a sequence number.
 //!
-//! Deliberately absent: the forms in which commands take ids (`*`, `5-*`, `(5-1`), which are the commands' own.
+//! Deliberately absent: the ID syntax of commands (`*`, `5-*`, `(5-1`), which the commands parse.
 
 use std::cmp::Ordering;
 use std::fmt;
 
-/// An entry's id. Ids are ordered by time, then by sequence number.
+/// A stream entry's ID. IDs are ordered by time, then by sequence number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct StreamId {
-    /// Milliseconds since the Unix epoch, if the id was made from a clock.
+    /// Milliseconds since the Unix epoch, if the ID was generated from the clock.
     pub ms: u64,
     pub seq: u64,
 }
 
 impl StreamId {
-    /// The id before all others. No entry has it.
+    /// The smallest ID, 0-0. No entry has it.
     pub const MIN: StreamId = StreamId { ms: 0, seq: 0 };
     pub const MAX: StreamId = StreamId { ms: u64::MAX, seq: u64::MAX };
 
-    /// The longest decimal form, in bytes.
+    /// The maximum length of the text form, in bytes.
     pub const TEXT_BYTES_MAX: usize = 41;
 
     pub fn new(ms: u64, seq: u64) -> Self {
         StreamId { ms, seq }
     }
 
-    /// The id that follows. `None` after [`StreamId::MAX`].
+    /// Returns the next greater ID, or `None` for [`StreamId::MAX`].
     pub fn next(self) -> Option<StreamId> {
         match self.seq.checked_add(1) {
             Some(seq) => Some(StreamId { ms: self.ms, seq }),
@@ -33,7 +33,7 @@ impl StreamId {
         }
     }
 
-    /// The id that comes before. `None` before [`StreamId::MIN`].
+    /// Returns the next smaller ID, or `None` for [`StreamId::MIN`].
     pub fn previous(self) -> Option<StreamId> {
         match self.seq.checked_sub(1) {
             Some(seq) => Some(StreamId { ms: self.ms, seq }),
@@ -41,18 +41,18 @@ impl StreamId {
         }
     }
 
-    /// Both numbers with the most significant byte first, as RDB has them.
+    /// Encodes both numbers in big-endian order, as in an RDB.
     pub fn to_bytes(self) -> [u8; 16] {
         self.number().to_be_bytes()
     }
 
-    /// Of [`StreamId::to_bytes`].
+    /// The inverse of [`StreamId::to_bytes`].
     pub fn from_bytes(bytes: [u8; 16]) -> Self {
         let number = u128::from_be_bytes(bytes);
         StreamId { ms: (number >> 64) as u64, seq: number as u64 }
     }
 
-    /// Calls `f` with the decimal form, `ms-seq`.
+    /// Calls `f` with the ID formatted as `ms-seq`.
     pub fn with_text<R>(self, f: impl FnOnce(&[u8]) -> R) -> R {
         let mut text = [0; Self::TEXT_BYTES_MAX];
         let mut end = 0;
@@ -72,7 +72,8 @@ impl StreamId {
     }
 }
 
-/// As one number, which is compared without a branch; a branch would go wrong at every other step of a binary search.
+/// Compares IDs as one 128-bit number, without a branch. A branch would be mispredicted in every
+/// other step of a binary search.
 impl Ord for StreamId {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
@@ -98,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neighbours_carry_over_and_end_at_the_edges() {
+    fn next_and_previous_carry_and_stop_at_the_limits() {
         let check = |id: StreamId, next: StreamId| {
             assert_eq!(id.next(), Some(next));
             assert_eq!(next.previous(), Some(id));
@@ -110,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_and_text_tell_the_whole_id() {
+    fn binary_and_text_forms_preserve_the_id() {
         let id = StreamId::new(0x0102, 3);
         assert_eq!(id.to_bytes(), [0, 0, 0, 0, 0, 0, 1, 2, 0, 0, 0, 0, 0, 0, 0, 3]);
         for id in [id, StreamId::MIN, StreamId::MAX] {

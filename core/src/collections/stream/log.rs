@@ -1,6 +1,6 @@
-//! The entries of a stream, and what is remembered of those that are gone.
+//! A stream's entries, and the counters that outlive deleted entries.
 //!
-//! Deliberately absent: consumer groups, and where ids come from but for the rules between them.
+//! Deliberately absent: consumer groups and the clock. The caller supplies the time for new IDs.
 //!
 //! Source of the rules: redis.io on streams; checked against redis-server 7.0.15.
 
@@ -11,26 +11,26 @@ use super::range::{Range, RangeBack};
 use crate::collections::listpack::Invalid;
 use std::ops::{Bound, RangeInclusive};
 
-/// When a node is full. What is not limited is 0.
+/// The limits at which a stream node is full. 0 means no limit.
 #[derive(Clone, Copy, Debug)]
 pub struct NodeLimits {
-    /// Size in bytes.
+    /// The maximum size, in bytes.
     pub bytes: usize,
-    /// Entries, deleted ones among them.
+    /// The maximum number of entries, including deleted ones.
     pub entries: u64,
 }
 
-/// No node gets larger, whatever the limits, and no entry.
+/// The hard size limit for a node or an entry, regardless of configuration.
 const NODE_BYTES_MAX: usize = 1 << 30;
 
-/// The id that a new entry is to have.
+/// How the ID of a new entry is chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NewId {
-    /// The time, or what follows the last id where that is later.
+    /// `*`: the current time, or the successor of the last ID if that is greater.
     Auto {
         now_ms: u64,
     },
-    /// A given time, and the first sequence number that is free in it.
+    /// `ms-*`: the given time with its next free sequence number.
     AutoSequence {
         ms: u64,
     },
@@ -40,28 +40,28 @@ pub enum NewId {
 /// Why an entry was not appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendError {
-    /// Its id is not after the last one.
+    /// The ID is not greater than the stream's last ID.
     NotAfterLast,
-    /// Its fields and values are too long for a node.
+    /// The fields and values are too large for a node.
     TooLarge,
 }
 
-/// The entries, oldest first.
+/// A stream's entries, oldest first.
 #[derive(Clone, Debug, Default)]
 pub struct EntryLog {
     pub(super) nodes: Nodes,
     pub(super) len: u64,
     pub(super) first_id: StreamId,
-    /// The last id that was given out, or that was declared to be.
+    /// The last ID that was generated, or set with XSETID.
     pub last_id: StreamId,
-    /// The greatest id of an entry that was deleted by its id. Trimming does not count.
+    /// The greatest ID of an explicitly deleted entry. Trimming does not update it.
     pub max_deleted_id: StreamId,
-    /// How many entries were ever added.
+    /// The number of entries ever added.
     pub entries_added: u64,
 }
 
 impl EntryLog {
-    /// How many live entries there are.
+    /// The number of live entries.
     #[inline]
     pub fn len(&self) -> u64 {
         self.len
@@ -72,28 +72,29 @@ impl EntryLog {
         self.len == 0
     }
 
-    /// The id of the first live entry; [`StreamId::MIN`] where there is none.
+    /// The ID of the first live entry, or [`StreamId::MIN`] if there is none.
     #[inline]
     pub fn first_id(&self) -> StreamId {
         self.first_id
     }
 
-    /// The id of the last live entry, which may be before [`EntryLog::last_id`]. Cost: the deleted ones behind it.
+    /// The ID of the last live entry, which may be less than [`EntryLog::last_id`]. The cost is
+    /// linear in the deleted entries after it.
     pub fn last_live_id(&self) -> Option<StreamId> {
         self.range_back(StreamId::MIN..=StreamId::MAX).next().map(|entry| entry.id)
     }
 
-    /// The live entries in a range, in ascending order.
+    /// Iterates over the live entries in `range`, in ascending order.
     pub fn range(&self, range: RangeInclusive<StreamId>) -> Range<'_> {
         Range::new(&self.nodes, range)
     }
 
-    /// The live entries in a range, in descending order.
+    /// Iterates over the live entries in `range`, in descending order.
     pub fn range_back(&self, range: RangeInclusive<StreamId>) -> RangeBack<'_> {
         RangeBack::new(&self.nodes, range)
     }
 
-    /// The live entry with that id.
+    /// Returns the entry `id`, unless it is absent or deleted.
     pub fn get(&self, id: StreamId) -> Option<Entry<'_>> {
         let node = self.nodes.at_or_before(id)?;
         Some(node.open(&node.master(), &node.find(id)?))
@@ -103,7 +104,8 @@ impl EntryLog {
         self.nodes.at_or_before(id).is_some_and(|node| node.find(id).is_some())
     }
 
-    /// The id that an entry would get, if it is one that the log can take.
+    /// Returns the ID that a new entry would get, or an error if it would not be greater than the
+    /// last ID.
     pub fn resolve(&self, id: NewId) -> Result<StreamId, AppendError> {
         let last = self.last_id;
         let id = match id {
@@ -119,7 +121,8 @@ impl EntryLog {
         if id > last { Ok(id) } else { Err(AppendError::NotAfterLast) }
     }
 
-    /// Appends an entry. `pairs`: field, value, field, value …, an even number.
+    /// Appends an entry and returns its ID. `pairs` alternates fields and values, and must have an
+    /// even length.
     pub fn append<'p>(
         &mut self,
         id: NewId,
@@ -145,7 +148,7 @@ impl EntryLog {
         Ok(id)
     }
 
-    /// Whether an entry whose fields and values are so long goes into the last node.
+    /// Whether an entry with `bytes` of fields and values fits in the last node.
     fn fits_last_node(&self, bytes: usize, limits: &NodeLimits) -> bool {
         let Some(last) = self.nodes.last() else { return false };
         let bytes_max = match limits.bytes {
@@ -156,7 +159,7 @@ impl EntryLog {
         last.bytes() + bytes < bytes_max && (limits.entries == 0 || live + deleted < limits.entries)
     }
 
-    /// Deletes an entry. `false`: there is none of that id.
+    /// Deletes the entry `id`. Returns `false` if it does not exist.
     pub fn delete(&mut self, id: StreamId) -> bool {
         let Some(node) = self.nodes.at_or_before(id) else { return false };
         let Some(raw) = node.find(id) else { return false };
@@ -177,31 +180,32 @@ impl EntryLog {
         true
     }
 
-    /// Looks for the first live entry, after others were removed.
+    /// Recomputes `first_id` after entries were removed.
     pub(super) fn find_first(&mut self) {
         let first = self.range(StreamId::MIN..=StreamId::MAX).next_raw();
         self.first_id = first.map_or(StreamId::MIN, |(_, _, raw)| raw.id);
     }
 
-    // Nodes as they are stored elsewhere.
+    // Raw nodes, for saving and loading.
 
-    /// How many nodes there are.
+    /// The number of nodes.
     pub fn nodes_len(&self) -> usize {
         self.nodes.len()
     }
 
-    /// The nodes as RDB has them: the id that each is stored under, and its listpack.
+    /// Iterates over the nodes as an RDB stores them: each node's key ID and its listpack.
     pub fn nodes(&self) -> impl Iterator<Item = (StreamId, &[u8])> {
         self.nodes_from(Bound::Unbounded)
     }
 
-    /// As [`EntryLog::nodes`], without those stored under ids before `start`.
+    /// Like [`EntryLog::nodes`], but skips nodes with keys before `start`.
     pub fn nodes_from(&self, start: Bound<StreamId>) -> impl Iterator<Item = (StreamId, &[u8])> {
         self.nodes.iter_from(start)
     }
 
-    /// Appends a node that came from elsewhere, if it has live entries; `last_id`, `max_deleted_id` and `entries_added` are
-    /// the caller's to set. Error: the bytes are no node, or its entries are not all behind those that are there.
+    /// Validates and appends a loaded node, or skips it if it has no live entries. The caller must
+    /// set `last_id`, `max_deleted_id` and `entries_added`. Fails if the node is invalid or does
+    /// not come after all existing entries.
     pub fn push_node(&mut self, key: StreamId, bytes: Vec<u8>) -> Result<(), Invalid> {
         let checked = node::validate(key, &bytes)?;
         let Some((first_id, _)) = checked.edges else { return Ok(()) };
@@ -220,15 +224,16 @@ impl EntryLog {
         Ok(())
     }
 
-    // The whole.
+    // Memory.
 
-    /// About what is allocated, in bytes, as if nothing were shared with a clone. O(1).
+    /// Approximate allocated memory in bytes, counting shared parts in full. O(1).
     #[inline]
     pub fn memory_bytes(&self) -> usize {
         self.nodes.memory_bytes()
     }
 
-    /// Frees about `budget` nodes. The log must be used for nothing else any more. `true`: something is left.
+    /// Frees about `budget` nodes and returns whether any remain. After the first call, no other
+    /// method may be used.
     pub fn drop_some(&mut self, budget: usize) -> bool {
         self.nodes.drop_some(budget)
     }

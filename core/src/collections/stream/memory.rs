@@ -1,18 +1,18 @@
-//! Estimates the memory of the standard library's ordered maps, which do not tell it.
+//! Estimates the memory use of a `BTreeMap`, which does not report it.
 //!
-//! Their nodes hold eleven pairs. Keys that come in ascending order, as nearly all do here, leave six in each leaf and one above
-//! it.
+//! Its nodes hold up to eleven pairs. With keys inserted in ascending order, as nearly all are
+//! here, each leaf keeps six pairs and has one separator pair in its parent.
 
-/// Pairs in a node.
+/// The capacity of a node, in pairs.
 const NODE_PAIRS: usize = 11;
-/// Pairs for each leaf, with the one above it, when keys came in order.
+/// The pairs per leaf, including its separator, when keys are inserted in order.
 const PAIRS_PER_LEAF: usize = 7;
-/// A node's link to its parent and its counters.
+/// The size of a node's parent pointer and counters.
 const NODE_HEAD_BYTES: usize = 16;
-/// The links that an inner node has besides; there is one such node for about seven leaves.
+/// The size of an inner node's child pointers. There is about one inner node per seven leaves.
 const INNER_BYTES: usize = 12 * 8;
 
-/// About how many bytes a `BTreeMap<K, V>` of `len` pairs has allocated.
+/// Estimates the bytes allocated by a `BTreeMap<K, V>` with `len` pairs.
 pub(super) fn tree_bytes<K, V>(len: usize) -> usize {
     let leaf = NODE_PAIRS * (size_of::<K>() + size_of::<V>()) + NODE_HEAD_BYTES;
     match len {
@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tree_costs_whole_nodes() {
+    fn estimate_counts_whole_nodes() {
         assert_eq!(tree_bytes::<u64, u64>(0), 0);
         assert_eq!(tree_bytes::<u64, u64>(1), 192);
         assert_eq!(tree_bytes::<u64, u64>(11), 192);

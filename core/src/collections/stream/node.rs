@@ -1,17 +1,18 @@
-//! One node of a stream: up to some hundred entries in one listpack, as Redis lays them out.
+//! A stream node: up to a few hundred entries in one listpack, in Redis's layout.
 //!
 //! ```text
 //! live | deleted | field count | field ... | 0                                        the master entry
-//! flags | ms | seq | [field count | field value ...] or [value ...] | element count   an entry, and the next ...
+//! flags | ms | seq | [field count | field value ...] or [value ...] | element count   each entry
 //! ```
 //!
-//! The node is stored under the id of its first entry, and `ms` and `seq` are differences to that. An entry whose
-//! fields are those of the master entry is flagged so and has only its values. A deleted entry is flagged and stays. The
-//! count at the end of an entry leads back to its beginning; the master entry's is 0, where going back ends.
+//! A node's key is the ID of its first entry, and `ms` and `seq` are deltas from that key. An entry
+//! with the same fields as the master entry has a flag set and stores only its values. A deleted
+//! entry is flagged but stays in place. The element count that ends each entry allows iterating
+//! backwards; the master entry's count is 0, which ends that iteration.
 //!
-//! Deliberately absent: which node an entry belongs to, and everything that is known of the stream as a whole.
+//! Deliberately absent: choosing the node for an entry, and all stream-wide state.
 //!
-//! Source: the payloads that redis-server 7.0 gives out; the comments of `src/t_stream.c` in Valkey 8.0.
+//! Source: DUMP payloads of redis-server 7.0; the comments of `src/t_stream.c` in Valkey 8.0.
 
 use super::id::StreamId;
 use crate::collections::listpack::{self, Element, Invalid, Listpack, ListpackMut};
@@ -19,17 +20,18 @@ use crate::collections::listpack::{self, Element, Invalid, Listpack, ListpackMut
 const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
 
-/// Flags, two differences, and the element count.
+/// The elements in every entry besides fields and values: the flags, two ID deltas, and the element
+/// count.
 const FRAME_ELEMENTS: usize = 4;
 
-/// A node that is trusted: made here, or passed by [`validate`].
+/// A read-only view of a valid node: one that was built here or passed [`validate`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Node<'a> {
     key: StreamId,
     listpack: Listpack<'a>,
 }
 
-/// Where the fields that entries share lie, and where entries begin.
+/// A node's master entry: the position of its shared field names, and of the first real entry.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Master {
     field_count: usize,
@@ -37,10 +39,10 @@ pub(super) struct Master {
     pub entries_at: usize,
 }
 
-/// An entry of a node up to where its fields or values begin.
+/// A decoded entry header: everything before the entry's fields or values.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RawEntry {
-    /// The position of its flags.
+    /// The position of the entry's first element, the flags.
     at: usize,
     flags: i64,
     pub id: StreamId,
@@ -80,13 +82,13 @@ impl<'a> Node<'a> {
         self.listpack.end()
     }
 
-    /// Its size.
+    /// The node's size, in bytes.
     #[inline]
     pub fn bytes(&self) -> usize {
         self.listpack.bytes().len()
     }
 
-    /// How many entries are live, and how many deleted.
+    /// The numbers of live and deleted entries.
     #[inline]
     pub fn counts(&self) -> (u64, u64) {
         let first = self.listpack.first();
@@ -100,7 +102,7 @@ impl<'a> Node<'a> {
         Master { field_count, fields_at, entries_at: self.skip(fields_at, field_count + 1) }
     }
 
-    /// The entry whose flags are at a position; `None` at the end.
+    /// Decodes the header of the entry at position `at`. Returns `None` at the end of the node.
     #[inline]
     pub fn entry_at(&self, master: &Master, at: usize) -> Option<RawEntry> {
         if at >= self.end() {
@@ -122,14 +124,15 @@ impl<'a> Node<'a> {
         Some(RawEntry { at, flags, id, field_count, data_at })
     }
 
-    /// The position behind an entry.
+    /// The position after `entry`.
     #[inline]
     pub fn behind(&self, entry: &RawEntry) -> usize {
         let elements = entry.field_count * if entry.has_same_fields() { 1 } else { 2 };
         self.skip(entry.data_at, elements + 1)
     }
 
-    /// The entry that ends at a position; `None` where entries begin.
+    /// Decodes the entry that ends at position `behind`. Returns `None` if that is the start of the
+    /// entries.
     pub fn entry_before(&self, master: &Master, behind: usize) -> Option<RawEntry> {
         if behind <= master.entries_at {
             return None;
@@ -141,7 +144,7 @@ impl<'a> Node<'a> {
         self.entry_at(master, at)
     }
 
-    /// The entry with its fields and values.
+    /// Returns a view of the entry `raw` that gives access to its fields and values.
     #[inline]
     pub fn open(&self, master: &Master, raw: &RawEntry) -> Entry<'a> {
         let fields_at = raw.has_same_fields().then_some(master.fields_at);
@@ -154,13 +157,13 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// The id of the last entry, live or deleted. A node has at least one.
+    /// The ID of the last entry, live or deleted. A node always has at least one.
     pub fn last_id(&self) -> StreamId {
         let master = self.master();
         self.entry_before(&master, self.end()).map_or(self.key, |entry| entry.id)
     }
 
-    /// The live entry with that id.
+    /// Finds the entry `id`, unless it is absent or deleted.
     pub fn find(&self, id: StreamId) -> Option<RawEntry> {
         let master = self.master();
         let mut at = master.entries_at;
@@ -187,19 +190,19 @@ impl<'a> Node<'a> {
     }
 }
 
-/// An entry: its id, and pairs of fields and values.
+/// A stream entry: its ID and its field-value pairs.
 #[derive(Clone, Copy, Debug)]
 pub struct Entry<'a> {
     pub id: StreamId,
     listpack: Listpack<'a>,
     field_count: usize,
-    /// Where the fields are, if they are the master entry's.
+    /// The position of the master entry's field names, if this entry shares them.
     fields_at: Option<usize>,
     data_at: usize,
 }
 
 impl<'a> Entry<'a> {
-    /// How many pairs there are.
+    /// The number of field-value pairs.
     pub fn len(&self) -> usize {
         self.field_count
     }
@@ -208,7 +211,7 @@ impl<'a> Entry<'a> {
         self.field_count == 0
     }
 
-    /// Each field with its value.
+    /// Iterates over the field-value pairs.
     #[inline]
     pub fn fields(&self) -> Fields<'a> {
         Fields {
@@ -255,7 +258,7 @@ fn take<'a>(listpack: Listpack<'a>, at: &mut usize) -> Element<'a> {
     element
 }
 
-/// Elements that are put in at once, without an allocation while they are few.
+/// Collects elements for a single insert, without allocating if there are few.
 struct Elements<'a> {
     few: [Element<'a>; Elements::FEW],
     len: usize,
@@ -287,7 +290,8 @@ impl<'a> Elements<'a> {
     }
 }
 
-/// A node of one entry, whose fields are the master's. `pairs`: field, value, field, value ….
+/// Builds a node with one entry, whose fields also become the master entry's. `pairs` alternates
+/// fields and values.
 pub(super) fn with_entry<'p>(pairs: impl Iterator<Item = &'p [u8]> + Clone) -> Vec<u8> {
     let mut elements = Elements::new();
     elements.push(Element::Integer(1));
@@ -311,7 +315,7 @@ pub(super) fn with_entry<'p>(pairs: impl Iterator<Item = &'p [u8]> + Clone) -> V
     bytes
 }
 
-/// Appends a live entry to the node stored under `key`.
+/// Appends an entry to the node whose key is `key`.
 pub(super) fn append<'p>(
     bytes: &mut Vec<u8>,
     key: StreamId,
@@ -346,13 +350,14 @@ pub(super) fn append<'p>(
     edit.replace(edit.view().first(), Element::Integer(live as i64 + 1));
 }
 
-/// Flags the live entry whose flags are at a position as deleted, without counting it. Nothing moves.
+/// Sets a live entry's deleted flag, without moving any bytes. The caller must update the counts
+/// with `count_deleted`.
 pub(super) fn flag_deleted(bytes: &mut Vec<u8>, entry: &RawEntry) {
     let flags = Element::Integer(entry.flags | DELETED);
     ListpackMut::new(bytes).replace(entry.at, flags);
 }
 
-/// Counts `count` live entries as deleted.
+/// Moves `count` entries from the node's live count to its deleted count.
 pub(super) fn count_deleted(bytes: &mut Vec<u8>, count: u64) {
     let (live, deleted) = Node::new(StreamId::MIN, bytes).counts();
     let mut edit = ListpackMut::new(bytes);
@@ -362,17 +367,18 @@ pub(super) fn count_deleted(bytes: &mut Vec<u8>, count: u64) {
     edit.exchange(first..behind, 2, &counts.map(|number| Element::Integer(number as i64)));
 }
 
-/// What is known of a node that was checked.
+/// The summary of a validated node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Checked {
     pub live: u64,
-    /// The ids of the first and the last live entry.
+    /// The IDs of the first and last live entry, if there are any.
     pub edges: Option<(StreamId, StreamId)>,
 }
 
-/// Whether bytes from outside are the node stored under `key`: a listpack of whole entries, as many as the master entry says, the
-/// live ones in ascending order. (The ids of deleted ones are never read. Redis leaves a node without live entries behind where
-/// trimming by id ends at a deleted one.)
+/// Validates untrusted bytes as the node with `key`: a listpack of complete entries that match the
+/// master entry's counts, with live IDs in ascending order. The IDs of deleted entries are not
+/// checked, because they are never used. A node without live entries is valid: Redis leaves one
+/// when trimming by ID stops at a deleted entry.
 pub(super) fn validate(key: StreamId, bytes: &[u8]) -> Result<Checked, Invalid> {
     listpack::validate(bytes)?;
     let mut walk = Walk { listpack: Listpack::new(bytes), at: Listpack::new(bytes).first() };
@@ -418,7 +424,7 @@ pub(super) fn validate(key: StreamId, bytes: &[u8]) -> Result<Checked, Invalid> 
     Ok(Checked { live, edges })
 }
 
-/// Goes through a listpack whose elements may be anything.
+/// A bounds-checked cursor over a listpack whose elements are untrusted.
 struct Walk<'a> {
     listpack: Listpack<'a>,
     at: usize,
@@ -500,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_gives_its_entries_from_both_ends() {
+    fn node_iterates_in_both_directions() {
         let mut bytes = node();
         let entry = Node::new(KEY, &bytes).find(StreamId::new(6, 1)).unwrap();
         flag_deleted(&mut bytes, &entry);
@@ -519,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_of_many_fields_is_whole() {
+    fn entry_with_many_fields_round_trips() {
         let words: Vec<String> = (0..200).map(|number| format!("w{number}")).collect();
         let parts = || words.iter().map(|word| word.as_bytes());
         let mut bytes = with_entry(parts());
@@ -531,7 +537,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_contradict_themselves_are_refused() {
+    fn inconsistent_nodes_are_rejected() {
         let good: [&[u8]; 9] = [b"1", b"0", b"1", b"f", b"0", b"2", b"0", b"0", b"v"];
         let of = |change: &dyn Fn(&mut Vec<&[u8]>)| {
             let mut parts = good.to_vec();
@@ -540,18 +546,18 @@ mod tests {
             validate(KEY, &listpack::from_texts(parts)).is_ok()
         };
         assert!(of(&|_| {}));
-        assert!(!of(&|parts| parts.truncate(9)), "without its end");
-        assert!(!of(&|parts| parts.truncate(5)), "without entries");
+        assert!(!of(&|parts| parts.truncate(9)), "missing element count");
+        assert!(!of(&|parts| parts.truncate(5)), "no entries");
         assert!(!of(&|parts| parts[9] = b"5"), "wrong element count");
         assert!(!of(&|parts| parts[0] = b"2"), "wrong count of live entries");
         assert!(!of(&|parts| parts[1] = b"1"), "wrong count of deleted entries");
         assert!(!of(&|parts| parts[2] = b"2"), "wrong count of fields");
-        assert!(!of(&|parts| parts[2] = b"9223372036854775807"), "a count past all bounds");
+        assert!(!of(&|parts| parts[2] = b"9223372036854775807"), "huge field count");
         assert!(!of(&|parts| parts[2] = b"x"), "no count");
         assert!(!of(&|parts| parts[5] = b"3"), "a deleted entry counted as live");
         assert!(of(&|parts| (parts[0], parts[1], parts[5]) = (b"0", b"1", b"3")));
-        assert!(!of(&|parts| parts[6] = b"-1"), "an id before the node's");
-        assert!(!of(&|parts| parts.push(b"1")), "something behind the last entry");
+        assert!(!of(&|parts| parts[6] = b"-1"), "ID before the node's key");
+        assert!(!of(&|parts| parts.push(b"1")), "trailing element");
         assert!(!of(&|parts| {
             parts[0] = b"2";
             parts.extend_from_slice(&[b"2", b"0", b"0", b"v", b"4"]);
@@ -564,7 +570,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_node_that_passes_can_be_read_and_edited(
+        fn validated_node_can_be_read_and_edited(
             parts in prop::collection::vec(
                 prop_oneof![
                     6 => (0i64..6).prop_map(|number| number.to_string().into_bytes()),
@@ -603,7 +609,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_make_validation_panic(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
+        fn validation_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
             let _ = validate(KEY, &bytes);
         }
     }

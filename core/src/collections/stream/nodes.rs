@@ -1,10 +1,10 @@
-//! The nodes of a stream in the order of their keys.
+//! A stream's nodes, ordered by key.
 //!
-//! The last node lies apart from the others. Nearly all changes are made there, and a short stream is that node alone, without a
-//! map. A clone copies it, and shares all others, copy-on-write. So that a clone stays cheap, a last node that becomes large is
-//! put to the others at once.
+//! The last node, the *tail*, is stored outside the map. Nearly all writes go there, and a short
+//! stream needs no map at all. A clone copies the tail and shares all other nodes, copy-on-write.
+//! To keep clones cheap, a tail that grows large moves into the map immediately.
 //!
-//! Deliberately absent: the content of nodes.
+//! Deliberately absent: the contents of nodes.
 
 use super::id::StreamId;
 use super::node::Node;
@@ -13,21 +13,22 @@ use crate::collections::sorted_chunks::SortedChunks;
 use crate::maintenance::defrag::{Defragment, Mover};
 use std::ops::{Bound, RangeBounds};
 
-/// How large a node that lies apart may be, in bytes: four times what the default limit allows.
+/// The maximum size of the tail, in bytes: four times the default node limit.
 const TAIL_BYTES_MAX: usize = 16 << 10;
 
 const NODES_PER_CHUNK: usize = 64;
 
-/// What a node that can be shared has allocated besides its bytes: two counts, and where the bytes are.
+/// The overhead of a node in the map: two reference counts and the `Vec` header.
 const SHARED_HEAD_BYTES: usize = COUNTS_BYTES + size_of::<Vec<u8>>();
 
 #[derive(Debug, Default)]
 pub(super) struct Nodes {
-    /// All but the tail.
+    /// All nodes except the tail.
     full: SortedChunks<StreamId, CopyOnWrite<Vec<u8>>, NODES_PER_CHUNK>,
-    /// The last, if it is not too large, and was not left by the removal of one behind it.
+    /// The last node. `None` if that node is in the map, because it is too large or its successor
+    /// was removed.
     tail: Option<(StreamId, Vec<u8>)>,
-    /// Capacity of all.
+    /// The total capacity of all nodes, in bytes.
     bytes: usize,
 }
 
@@ -50,7 +51,7 @@ impl Nodes {
         self.tail.as_ref().map(|(key, bytes)| Node::new(*key, bytes))
     }
 
-    /// The last node whose key is not after `id`.
+    /// Returns the last node whose key is at most `id`.
     #[inline]
     pub fn at_or_before(&self, id: StreamId) -> Option<Node<'_>> {
         match &self.tail {
@@ -59,18 +60,18 @@ impl Nodes {
         }
     }
 
-    /// The node behind the one with that key.
+    /// Returns the first node whose key is greater than `key`.
     pub fn after(&self, key: StreamId) -> Option<Node<'_>> {
         let behind = (Bound::Excluded(key), Bound::Unbounded);
         self.full.range(behind).next().map(node).or_else(|| self.tail().filter(|n| n.key() > key))
     }
 
-    /// The node in front of the one with that key.
+    /// Returns the last node whose key is less than `key`.
     pub fn before(&self, key: StreamId) -> Option<Node<'_>> {
         key.previous().and_then(|id| self.at_or_before(id))
     }
 
-    /// Key and bytes of each whose key is not before `start`, in order.
+    /// Iterates over the key and bytes of each node in order, starting at `start`.
     pub fn iter_from(&self, start: Bound<StreamId>) -> impl Iterator<Item = (StreamId, &[u8])> {
         let range = (start, Bound::Unbounded);
         let tail = self.tail.as_ref().filter(|(key, _)| range.contains(key));
@@ -78,7 +79,7 @@ impl Nodes {
         full.chain(tail.map(|(key, bytes)| (*key, &bytes[..])))
     }
 
-    /// Appends a node. Its key must be after all others.
+    /// Appends a node. Its key must be greater than all others.
     pub fn push(&mut self, key: StreamId, bytes: Vec<u8>) {
         debug_assert!(self.last().is_none_or(|last| last.key() < key));
         self.settle_last();
@@ -90,8 +91,8 @@ impl Nodes {
         }
     }
 
-    /// Puts the last node to the others, if it lies apart, and gives the room back that it has for more: it will hardly
-    /// grow any more.
+    /// Moves the tail into the map, if there is one, and releases the last node's spare capacity,
+    /// since it is unlikely to grow.
     fn settle_last(&mut self) {
         if let Some((key, mut bytes)) = self.tail.take() {
             self.bytes -= bytes.capacity();
@@ -105,7 +106,7 @@ impl Nodes {
         }
     }
 
-    /// Lets `edit` change the last node.
+    /// Applies `edit` to the last node. Returns `None` if there are no nodes.
     #[inline]
     pub fn edit_last<R>(&mut self, edit: impl FnOnce(StreamId, &mut Vec<u8>) -> R) -> Option<R> {
         if let Some((key, _)) = self.tail {
@@ -115,7 +116,7 @@ impl Nodes {
         self.edit_full(key, |bytes| edit(key, bytes))
     }
 
-    /// Lets `edit` change the node with that key, if there is one.
+    /// Applies `edit` to the node with `key`. Returns `None` if there is no such node.
     pub fn edit<R>(&mut self, key: StreamId, edit: impl FnOnce(&mut Vec<u8>) -> R) -> Option<R> {
         match &self.tail {
             Some((tail, _)) if *tail == key => self.edit_tail(edit),
@@ -137,7 +138,7 @@ impl Nodes {
 
     fn edit_full<R>(&mut self, key: StreamId, edit: impl FnOnce(&mut Vec<u8>) -> R) -> Option<R> {
         let bytes = self.full.get_mut(key)?;
-        // A copy has another capacity.
+        // Read the capacity first, because copy-on-write changes it.
         let before = bytes.capacity();
         let bytes = bytes.to_mut();
         let result = edit(bytes);
@@ -145,7 +146,7 @@ impl Nodes {
         Some(result)
     }
 
-    /// Removes the node with that key, if there is one.
+    /// Removes the node with `key`, if it exists.
     pub fn remove(&mut self, key: StreamId) {
         if let Some((_, bytes)) = self.tail.take_if(|(tail, _)| *tail == key) {
             self.bytes -= bytes.capacity();
@@ -154,13 +155,14 @@ impl Nodes {
         }
     }
 
-    /// Frees about `budget` nodes. There must be nothing else to do with them any more. `true`: something is left.
+    /// Frees about `budget` nodes and returns whether any remain. After the first call, no other
+    /// method may be used.
     pub fn drop_some(&mut self, mut budget: usize) -> bool {
         (self.tail, self.bytes) = (None, 0);
         self.full.drop_some(&mut budget)
     }
 
-    /// Allocated bytes, as if nothing were shared.
+    /// Allocated memory in bytes, counting shared nodes in full.
     #[inline]
     pub fn memory_bytes(&self) -> usize {
         self.bytes + self.full.memory_bytes() + self.full.len() * SHARED_HEAD_BYTES
@@ -230,7 +232,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn nodes_are_an_ordered_map_and_clones_stay_as_they_were(
+        fn nodes_behave_like_an_ordered_map_and_clones_are_isolated(
             steps in prop::collection::vec((0u8..5, 0u64..40, len()), 1..80),
         ) {
             let mut nodes = Nodes::default();
@@ -293,13 +295,13 @@ mod tests {
         }
     }
 
-    /// Where the bytes of each node are.
+    /// Returns the address of each node's bytes.
     fn places(nodes: &Nodes) -> Vec<*const u8> {
         nodes.iter_from(Bound::Unbounded).map(|(_, bytes)| bytes.as_ptr()).collect()
     }
 
     #[test]
-    fn a_clone_shares_all_nodes_but_a_small_last_one_and_a_write_copies_one() {
+    fn clone_shares_all_but_the_tail_and_a_write_copies_one_node() {
         let mut nodes = Nodes::default();
         (1..=100).for_each(|ms| nodes.push(id(ms), vec![7; 100]));
         let shared = |one: &Nodes, two: &Nodes| {
@@ -313,7 +315,7 @@ mod tests {
         assert_eq!(shared(&nodes, &clone), 98);
         nodes.push(id(101), vec![7; TAIL_BYTES_MAX + 1]);
         assert_eq!(shared(&nodes, &nodes.clone()), 101);
-        // It may grow there, and gives back what it did not use when the next one comes.
+        // A last node in the map can still grow. The next push releases its spare capacity.
         nodes.edit_last(|_, bytes| bytes.reserve(1000));
         let before = nodes.bytes;
         nodes.push(id(102), vec![7]);

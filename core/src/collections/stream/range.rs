@@ -1,19 +1,19 @@
-//! Iterators over the entries of a stream, in either direction.
+//! Iterators over a stream's entries, in either direction.
 //!
-//! Any range is allowed. One whose end lies before its start is empty.
+//! Any range is allowed. An inverted range is empty.
 
 use super::id::StreamId;
 use super::node::{Entry, Master, Node, RawEntry};
 use super::nodes::Nodes;
 use std::ops::RangeInclusive;
 
-/// The live entries in a range, in ascending order.
+/// An iterator over the live entries in a range, in ascending order.
 #[derive(Clone, Debug)]
 pub struct Range<'a> {
     nodes: &'a Nodes,
     start: StreamId,
     end: StreamId,
-    /// The node that is gone through, and the position of the next entry's flags.
+    /// The current node, its master entry, and the position of the next entry.
     current: Option<(Node<'a>, Master, usize)>,
 }
 
@@ -24,7 +24,7 @@ impl<'a> Range<'a> {
         Range { nodes, start, end, current: first.map(enter) }
     }
 
-    /// The next entry up to where its fields begin.
+    /// Returns the next live entry's header, with its node and master entry.
     pub(super) fn next_raw(&mut self) -> Option<(Node<'a>, Master, RawEntry)> {
         loop {
             let (node, master, at) = self.current.as_mut()?;
@@ -59,13 +59,13 @@ impl<'a> Iterator for Range<'a> {
     }
 }
 
-/// The live entries in a range, in descending order.
+/// An iterator over the live entries in a range, in descending order.
 #[derive(Clone, Debug)]
 pub struct RangeBack<'a> {
     nodes: &'a Nodes,
     start: StreamId,
     end: StreamId,
-    /// The node that is gone through, and the position behind the next entry.
+    /// The current node, its master entry, and the position at which the next entry ends.
     current: Option<(Node<'a>, Master, usize)>,
 }
 

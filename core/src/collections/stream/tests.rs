@@ -1,4 +1,5 @@
-//! The entries of streams against a plain model, and against what a Redis made of the same commands.
+//! Tests stream entries against a plain model, and against the nodes that Redis builds for the same
+//! commands.
 
 use super::*;
 use proptest::prelude::*;
@@ -72,7 +73,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What an exact trimming removes, as ids.
+/// Returns the IDs that an exact trim would remove.
 fn outdated(model: &Model, keep: Keep) -> Vec<StreamId> {
     let ids = model.keys().copied();
     match keep {
@@ -128,7 +129,7 @@ fn apply(log: &mut EntryLog, model: &mut Model, step: Step, limits: &NodeLimits)
 
 proptest! {
     #[test]
-    fn entries_are_those_of_an_ordered_map(
+    fn log_behaves_like_an_ordered_map(
         steps in prop::collection::vec(step(), 1..120),
         limits in prop_oneof![
             Just(LIMITS),
@@ -165,10 +166,10 @@ proptest! {
     }
 }
 
-/// Each file was written by a client of redis-server 7.0.15: random commands with their outcomes, then what XINFO
-/// STREAM said, and the nodes out of the answer to DUMP.
+/// Each file was recorded from redis-server 7.0.15: random commands with their results, then the
+/// output of XINFO STREAM, and the nodes from the DUMP payload.
 #[test]
-fn nodes_are_those_of_redis_after_the_same_commands() {
+fn nodes_match_redis_after_the_same_commands() {
     for script in [
         include_str!("testdata/nodes_1.txt"),
         include_str!("testdata/nodes_2.txt"),
@@ -229,7 +230,7 @@ fn replay(script: &str) {
 }
 
 #[test]
-fn ids_never_go_back() {
+fn ids_strictly_increase() {
     let mut log = EntryLog::default();
     let mut add = |id| log.append(id, [&b"f"[..], b"v"].into_iter(), &LIMITS);
     assert_eq!(add(NewId::Exact(StreamId::MIN)), Err(AppendError::NotAfterLast));
@@ -248,7 +249,7 @@ fn ids_never_go_back() {
 }
 
 #[test]
-fn nodes_out_of_order_are_refused() {
+fn out_of_order_nodes_are_rejected() {
     let mut log = EntryLog::default();
     let limits = NodeLimits { entries: 2, ..LIMITS };
     for ms in 1..=6 {
@@ -265,17 +266,17 @@ fn nodes_out_of_order_are_refused() {
     };
     assert!(load(&[0, 1, 2]) && load(&[0, 2]));
     assert!(!load(&[1, 0]) && !load(&[1, 1]));
-    // A node stored under a key that its neighbour's entries reach past.
+    // A node whose key is less than an entry of the previous node.
     let mut log = EntryLog::default();
     assert!(log.push_node(nodes[0].0, nodes[0].1.clone()).is_ok());
     assert!(log.push_node(StreamId::new(1, 5), nodes[1].1.clone()).is_err());
     assert_eq!(log.len(), 2);
 }
 
-/// Trimming by id stops at a deleted entry that is not old enough. Redis keeps the node that then has no live entry;
-/// here it goes.
+/// Trimming by ID stops at a deleted entry at or after the threshold. Redis keeps the node although
+/// it has no live entries; Ringfort removes it.
 #[test]
-fn a_node_without_live_entries_goes() {
+fn node_without_live_entries_is_removed() {
     let mut log = EntryLog::default();
     for ms in 1..=3 {
         let id = NewId::Exact(StreamId::new(ms, 0));
@@ -286,7 +287,7 @@ fn a_node_without_live_entries_goes() {
     let trim = Trim { keep: Keep::From(StreamId::new(3, 0)), approximate: false, limit: 0 };
     assert_eq!(log.trim(&trim), 2);
     assert_eq!((log.len(), log.nodes_len(), log.first_id()), (0, 0, StreamId::MIN));
-    // Such a node in what is loaded is passed over.
+    // Loading skips such a node.
     let mut dead = before;
     for ms in 1..=3 {
         let raw = node::Node::new(key, &dead).find(StreamId::new(ms, 0)).unwrap();
@@ -298,7 +299,7 @@ fn a_node_without_live_entries_goes() {
 }
 
 #[test]
-fn memory_of_a_stream_is_that_of_its_parts() {
+fn stream_memory_is_the_sum_of_log_and_groups() {
     let mut stream = Stream::default();
     assert_eq!(stream.memory_bytes(), 0);
     for ms in 1..=1000 {
@@ -328,7 +329,7 @@ fn memory_of_a_stream_is_that_of_its_parts() {
     while dropped.drop_some(100) {
         rounds += 1;
     }
-    // What lies together goes together, so it is more than a hundred at a time.
+    // Whole chunks are freed at once, so each step frees more than its budget of 100.
     assert!((15..25).contains(&rounds), "{rounds}");
 }
 

@@ -1,32 +1,33 @@
-//! Trimming a stream: removing its oldest entries until few enough are left, or all are new enough.
+//! Stream trimming: removes the oldest entries, by maximum length or minimum ID.
 //!
-//! Whole nodes go first; only exact trimming then flags entries within the next one. What an approximate or limited
-//! trimming leaves behind is what Redis leaves behind.
+//! Whole nodes are removed first. Only an exact trim then flags entries in the next node as
+//! deleted. Approximate and limited trims leave the same entries as Redis does.
 
 use super::id::StreamId;
 use super::log::EntryLog;
 use super::node::{self, Node};
 
-/// What is to be left.
+/// The entries that a trim keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keep {
-    /// So many of the newest entries (MAXLEN).
+    /// Keep this many of the newest entries (MAXLEN).
     Newest(u64),
-    /// The entries from this id on (MINID).
+    /// Keep the entries with at least this ID (MINID).
     From(StreamId),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Trim {
     pub keep: Keep,
-    /// Only whole nodes are removed.
+    /// Remove only whole nodes (`~`).
     pub approximate: bool,
-    /// So many entries are removed at most; 0: any number. A node that goes beyond it is left.
+    /// The maximum number of entries to remove, or 0 for no limit. A node that would exceed it is
+    /// kept.
     pub limit: u64,
 }
 
 impl EntryLog {
-    /// Removes what `trim` asks for. How many entries that were.
+    /// Trims the stream and returns the number of entries removed.
     pub fn trim(&mut self, trim: &Trim) -> u64 {
         let mut removed = 0;
         while let Some(first) = self.nodes.first() {
@@ -58,8 +59,8 @@ impl EntryLog {
         removed
     }
 
-    /// Flags the oldest entries of a node. How many. (The node goes if none is left, which is so where a deleted entry
-    /// was what kept it.)
+    /// Flags the oldest entries of a node as deleted and returns their number. Removes the node if
+    /// no live entries remain, which happens when only a deleted entry reached the threshold.
     fn trim_node(&mut self, key: StreamId, keep: Keep) -> u64 {
         let len = self.len;
         let trimmed = self.nodes.edit(key, |bytes| {

@@ -1,4 +1,5 @@
-//! Changes the list of an entry, which must hold one. An entry that is left with an empty list is for the caller to remove.
+//! Modifies the list in an entry, which must hold a list. The caller must remove the entry if the
+//! list becomes empty.
 
 use super::view::resolve;
 use super::{End, Limit, ListRef};
@@ -7,7 +8,7 @@ use crate::collections::{Buffer, List};
 use crate::store::{Collection, LargeValue, OwnedEntry, Packing, Value, ValueMut, garbage};
 use std::ops::Range;
 
-/// A new list of some elements, each pushed at an end.
+/// Creates a list by pushing each of `texts` at `end`, in the encoding that suits its size.
 pub fn created<'t>(
     end: End,
     texts: impl ExactSizeIterator<Item = &'t [u8]> + Clone,
@@ -26,7 +27,7 @@ pub fn created<'t>(
     }
 }
 
-/// A list that was loaded from elsewhere, in the form that its size calls for.
+/// Chooses the encoding for a loaded list: packed if it is a single listpack within `limit`.
 pub fn loaded(list: List, limit: Limit) -> Collection {
     match list.only_listpack() {
         Some(packed) if limit.admits_loaded(packed.bytes().len(), packed.len()) => {
@@ -40,7 +41,7 @@ fn large(list: List) -> Collection {
     Collection::Large(LargeValue::List(Box::new(list)))
 }
 
-/// Pushes elements one by one. Gives how many there are then.
+/// Pushes each of `texts` at `end`. Returns the new length.
 pub fn push<'t>(
     entry: &mut OwnedEntry,
     end: End,
@@ -55,7 +56,7 @@ pub fn push<'t>(
     }
 }
 
-/// The same for one element.
+/// Pushes one element at `end`. Returns the new length.
 #[inline]
 pub fn push_one(entry: &mut OwnedEntry, end: End, text: &[u8], limit: Limit) -> usize {
     push(entry, end, std::iter::once(text), limit)
@@ -100,7 +101,8 @@ fn push_large<'t>(
     list.len()
 }
 
-/// Removes the element at an end, once `f` has had it. The list is not empty.
+/// Passes the element at `end` to `f`, removes it, and returns the result of `f`. Returns `None` if
+/// the list is empty.
 #[inline]
 pub fn pop<T>(
     entry: &mut OwnedEntry,
@@ -134,7 +136,7 @@ pub fn pop<T>(
     }
 }
 
-/// Removes up to `count` elements at an end, each once `f` has had it.
+/// Pops up to `count` elements from `end`, passing each to `f`.
 pub fn pop_many(
     entry: &mut OwnedEntry,
     end: End,
@@ -171,7 +173,8 @@ pub fn pop_many(
     }
 }
 
-/// Inserts beside the first element that is `pivot`. Gives how many there are then; `None` if none is.
+/// Inserts `text` before or after the first element equal to `pivot`. Returns the new length, or
+/// `None` if `pivot` is not found.
 pub fn insert(
     entry: &mut OwnedEntry,
     pivot: &[u8],
@@ -199,7 +202,8 @@ pub fn insert(
     }
 }
 
-/// Replaces the element with an index, negative from the end. `false`: there is none.
+/// Replaces the element at `index`, which counts from the end if negative. Returns `false` if it is
+/// out of range.
 pub fn set(entry: &mut OwnedEntry, index: i64, text: &[u8], limit: Limit) -> bool {
     grow(entry, text.len(), 1, limit);
     match entry.value_mut() {
@@ -218,7 +222,7 @@ pub fn set(entry: &mut OwnedEntry, index: i64, text: &[u8], limit: Limit) -> boo
     true
 }
 
-/// Removes all elements but those with an index in the range. Gives how many.
+/// Removes all elements outside the index range `kept`. Returns the number removed.
 pub fn trim(entry: &mut OwnedEntry, kept: Range<usize>, limit: Limit) -> usize {
     let before = ListRef::of(entry.get().value()).len();
     let left = kept.len();
@@ -242,8 +246,8 @@ pub fn trim(entry: &mut OwnedEntry, kept: Range<usize>, limit: Limit) -> usize {
     before - left
 }
 
-/// Removes elements that are `text`: up to `count` from the left, up to `-count` from the right, or with 0 all. Gives
-/// how many.
+/// Removes elements equal to `text`, as LREM does: up to `count` from the left, up to `-count` from
+/// the right, or all for 0. Returns the number removed.
 pub fn remove(entry: &mut OwnedEntry, count: i64, text: &[u8], limit: Limit) -> usize {
     let count_max = match count {
         0 => usize::MAX,
@@ -275,8 +279,8 @@ pub fn remove(entry: &mut OwnedEntry, count: i64, text: &[u8], limit: Limit) -> 
     }
 }
 
-/// Makes a listpack that would no longer be within the limit a large list. `bytes` is the length of the texts that are
-/// to come.
+/// Converts a packed list to the large encoding if adding `count` elements of `bytes` in total
+/// would exceed `limit`.
 #[inline]
 fn grow(entry: &mut OwnedEntry, bytes: usize, count: usize, limit: Limit) {
     if let Value::Packed(_, packed) = entry.get().value() {
@@ -289,7 +293,7 @@ fn grow(entry: &mut OwnedEntry, bytes: usize, count: usize, limit: Limit) {
     }
 }
 
-/// Makes a large list that has shrunk to half of the limit a listpack.
+/// Converts a large list back to a listpack if it has shrunk to one node within half the limit.
 #[inline]
 fn shrink(entry: &mut OwnedEntry, limit: Limit) {
     if let Value::List(list) = entry.get().value()
@@ -303,5 +307,5 @@ fn shrink(entry: &mut OwnedEntry, limit: Limit) {
 
 #[cold]
 fn no_list() -> ! {
-    unreachable!("callers have looked at the type")
+    unreachable!("the caller checked that the value is a list")
 }

@@ -1,9 +1,9 @@
-//! Lists in either form: one listpack, or a large [`List`](crate::collections::List).
+//! List operations on either encoding: one listpack, or a large [`List`](crate::collections::List).
 //!
-//! A list becomes large when a change might take it beyond its [`Limit`], and a listpack again when it has shrunk to half of
-//! that.
+//! A list is converted to the large encoding when a change might exceed its [`Limit`], and back to
+//! a listpack when it has shrunk to half of that.
 //!
-//! Source: `listTypeTryConversion` in `src/t_list.c` of Redis 7.2 for when a list changes its form.
+//! Source: `listTypeTryConversion` in `src/t_list.c` of Redis 7.2 for the conversion rules.
 
 mod edit;
 #[cfg(test)]
@@ -17,7 +17,7 @@ pub use view::{Iter, ListRef};
 /// One end of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// Where index 0 is.
+    /// The head, at index 0.
     Left,
     Right,
 }

@@ -1,4 +1,4 @@
-//! Both forms of a list against a plain model, and when one becomes the other.
+//! Tests both list encodings against a plain model, and the conversions between them.
 
 use super::*;
 use crate::store::{Encoding, OwnedEntry};
@@ -116,7 +116,7 @@ fn apply(entry: &mut OwnedEntry, model: &mut Vec<Vec<u8>>, edit: Edit, limit: Li
 
 proptest! {
     #[test]
-    fn a_list_is_a_sequence_in_either_form(
+    fn both_encodings_behave_like_a_vector(
         start in prop::collection::vec(text(), 1..20),
         end in prop_oneof![Just(End::Left), Just(End::Right)],
         edits in prop::collection::vec(edit(), 0..60),
@@ -150,7 +150,7 @@ fn encoding(entry: &OwnedEntry) -> Encoding {
 }
 
 #[test]
-fn a_list_beyond_its_limit_is_large_until_it_has_half_of_it() {
+fn list_converts_at_the_limit_and_back_at_half() {
     let limit = Limit::Count(4);
     let texts: Vec<_> = (0..4).map(|number: u8| vec![b'a' + number]).collect();
     let mut list = entry(&texts, End::Right, limit);
@@ -163,7 +163,7 @@ fn a_list_beyond_its_limit_is_large_until_it_has_half_of_it() {
     pop(&mut list, End::Right, limit, |_| ());
     assert_eq!(encoding(&list), Encoding::Listpack);
     assert_eq!(contents(&list), texts[..2]);
-    // What may not come counts too, as in Redis.
+    // As in Redis, an insert triggers the conversion even if its pivot is missing.
     push_one(&mut list, End::Left, b"x", limit);
     push_one(&mut list, End::Left, b"y", limit);
     assert_eq!(insert(&mut list, b"absent", true, b"z", limit), None);
@@ -173,7 +173,7 @@ fn a_list_beyond_its_limit_is_large_until_it_has_half_of_it() {
 }
 
 #[test]
-fn bytes_count_as_those_of_the_texts() {
+fn byte_limit_counts_unencoded_element_lengths() {
     let limit = Limit::Bytes(100);
     let list = entry(&[vec![b'x'; 93]], End::Right, limit);
     assert_eq!(encoding(&list), Encoding::Listpack);

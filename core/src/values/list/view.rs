@@ -1,11 +1,11 @@
-//! Reading a list.
+//! Read access to a list in either encoding.
 
 use crate::collections::listpack::{self, Element, Listpack};
 use crate::collections::{List, list};
 use crate::store::Value;
 use std::iter::Rev;
 
-/// A list, whatever its form.
+/// A read-only view of a list in either encoding.
 #[derive(Clone, Copy, Debug)]
 pub enum ListRef<'a> {
     Small(Listpack<'a>),
@@ -13,13 +13,13 @@ pub enum ListRef<'a> {
 }
 
 impl<'a> ListRef<'a> {
-    /// Panics if the value is no list: callers have looked at the type.
+    /// Creates a view of `value`. The caller must have checked that it is a list.
     #[inline]
     pub fn of(value: Value<'a>) -> ListRef<'a> {
         match value {
             Value::Packed(_, bytes) => ListRef::Small(Listpack::new(bytes)),
             Value::List(list) => ListRef::Large(list),
-            _ => unreachable!("callers have looked at the type"),
+            _ => unreachable!("the caller checked that the value is a list"),
         }
     }
 
@@ -35,7 +35,8 @@ impl<'a> ListRef<'a> {
         self.len() == 0
     }
 
-    /// The element with an index; a negative one counts from the end, where the last is -1.
+    /// Returns the element at `index`. A negative index counts from the end, where -1 is the last
+    /// element.
     pub fn get(self, index: i64) -> Option<Element<'a>> {
         match self {
             ListRef::Small(listpack) => listpack.get(index),
@@ -43,7 +44,7 @@ impl<'a> ListRef<'a> {
         }
     }
 
-    /// The element with an index, then those behind it.
+    /// Iterates forwards from `index`.
     #[inline]
     pub fn iter_from(self, index: usize) -> Iter<'a> {
         match self {
@@ -55,7 +56,7 @@ impl<'a> ListRef<'a> {
         }
     }
 
-    /// The element with an index, then those before it. (None where there is no such index.)
+    /// Iterates backwards from `index`. Yields nothing if `index` is out of range.
     pub fn iter_back_from(self, index: usize) -> Iter<'a> {
         match self {
             ListRef::Small(listpack) => {
@@ -74,13 +75,14 @@ impl<'a> ListRef<'a> {
     }
 }
 
-/// The index that a negative one stands for; `None` where there is no such element.
+/// Converts a possibly negative index to an offset from the start. Returns `None` if it is out of
+/// range.
 pub(super) fn resolve(index: i64, len: usize) -> Option<usize> {
     let index = if index < 0 { index + len as i64 } else { index };
     usize::try_from(index).ok().filter(|index| *index < len)
 }
 
-/// Elements of a list.
+/// An iterator over a list in either encoding.
 #[derive(Clone, Debug)]
 pub enum Iter<'a> {
     Small(listpack::Iter<'a>),

@@ -1,14 +1,16 @@
-//! Choosing several members of a set by chance.
+//! Random sampling of distinct set members.
 
 use super::SetView;
 use crate::collections::Set;
 use crate::collections::listpack::Element;
 use crate::store::Hasher;
 
-/// With less than this share left out, it is cheaper to look at each member once than to draw until enough are found.
+/// Members are drawn at random only if at most 1/`DRAW_UP_TO` of the set is wanted. For more, one
+/// pass over all members is cheaper.
 const DRAW_UP_TO: usize = 3;
 
-/// Calls `f` with `count` different members, which must not be more than there are. `random` gives random bits.
+/// Calls `f` with `count` distinct random members. `count` must not exceed the set's size. `random`
+/// supplies random bits.
 pub fn choose<'a>(
     set: SetView<'a>,
     count: usize,
@@ -30,8 +32,8 @@ pub fn choose<'a>(
         }
         return;
     }
-    // Each member is taken with the chance that those still wanted have among those still to come (Knuth, "Selection
-    // sampling technique").
+    // Select each member with the probability `wanted` / `left` (Knuth, "Selection sampling
+    // technique").
     let (mut wanted, mut left) = (count, len);
     set.each_while(|member| {
         if wanted > 0 && ((u128::from(random()) * left as u128) >> 64) < wanted as u128 {
@@ -52,7 +54,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     #[test]
-    fn different_members_are_chosen_each_as_often_as_any_other() {
+    fn chosen_members_are_distinct_and_uniform() {
         let hasher = Hasher::new([1, 2, 3, 4]);
         let mut state = 1;
         for (len, prefix) in [(20, ""), (20, "m"), (300, "m")] {
