@@ -5,19 +5,19 @@
 
 use crc_fast::{CrcAlgorithm, Digest};
 
-/// The checksum of `bytes` behind bytes whose checksum is `seed`; zero where nothing stands before them.
+/// Continues the checksum `seed` over `bytes`. Use a seed of 0 to start.
 pub fn checksum(seed: u64, bytes: &[u8]) -> u64 {
     let mut digest = Digest::new_with_init_state(CrcAlgorithm::Crc64Redis, seed);
     digest.update(bytes);
     digest.finalize()
 }
 
-/// The checksum of two parts put together, from the checksum of each. Costs a tenth of a microsecond for each bit that
-/// is set in `second_bytes`, the length of the second part.
+/// Computes the checksum of two concatenated parts from the checksum of each. Takes about 0.1 µs
+/// per set bit in `second_bytes`, the length of the second part.
 ///
-/// A checksum is the remainder of a polynomial whose coefficients are the bits. Bytes behind it multiply it by a power
-/// of x, which is put together from the squares in [`POWERS`]. (`crc_fast::checksum_combine` multiplies matrices for
-/// the same: 190 microseconds.)
+/// A checksum is the remainder of a polynomial whose coefficients are the input bits. Appending
+/// bytes multiplies it by a power of x, which is composed from the repeated squares in [`POWERS`].
+/// (`crc_fast::checksum_combine` uses matrix multiplication instead, and takes 190 µs.)
 pub fn combine(first: u64, second: u64, second_bytes: u64) -> u64 {
     let mut shifted = first;
     let mut bytes = second_bytes;
@@ -31,7 +31,7 @@ pub fn combine(first: u64, second: u64, second_bytes: u64) -> u64 {
 /// The polynomial without its highest term, reflected: the lowest bit is the coefficient of x^63.
 const POLYNOMIAL: u64 = 0xad93_d235_94c9_35a9_u64.reverse_bits();
 
-/// At index n: x to the power of 8 * 2^n, which is what 2^n bytes multiply by.
+/// Entry n is x^(8 * 2^n), the factor for appending 2^n bytes.
 const POWERS: [u64; 64] = {
     // x^8; x^0 is the highest bit.
     let mut power = 1 << (63 - 8);
@@ -45,13 +45,13 @@ const POWERS: [u64; 64] = {
     powers
 };
 
-/// The remainder of a product.
+/// Multiplies two polynomials modulo the CRC polynomial.
 const fn multiply(one: u64, mut other: u64) -> u64 {
     let mut product = 0;
     let mut bit = u64::BITS;
     while bit > 0 {
         bit -= 1;
-        // All ones where the bit is set: a branch would be guessed wrong half of the time.
+        // Use a mask of all ones if the bit is set. A branch would be mispredicted half the time.
         product ^= other & (one >> bit & 1).wrapping_neg();
         other = other >> 1 ^ POLYNOMIAL & (other & 1).wrapping_neg();
     }
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Bit by bit, from the definition.
+    /// Computes the checksum bit by bit, from its definition.
     fn model(seed: u64, bytes: &[u8]) -> u64 {
         bytes.iter().fold(seed, |checksum, byte| {
             (0..8).fold(checksum ^ u64::from(*byte), |state, _| {
@@ -73,14 +73,14 @@ mod tests {
     }
 
     #[test]
-    fn the_check_value_is_that_of_redis() {
+    fn check_value_matches_redis() {
         assert_eq!(checksum(0, b"123456789"), 0xe9c6_d914_c4b8_d9ca);
         assert_eq!(checksum(0, b""), 0);
         assert_eq!(combine(7, 0, 0), 7);
     }
 
     #[test]
-    fn long_parts_are_put_together_as_well() {
+    fn combine_handles_long_parts() {
         let long = vec![1; 3 << 20];
         let whole = checksum(checksum(0, b"front"), &long);
         assert_eq!(combine(checksum(0, b"front"), checksum(0, &long), 3 << 20), whole);
@@ -88,14 +88,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_fast_checksum_is_that_of_the_definition(
+        fn checksum_matches_the_bitwise_definition(
             seed: u64, bytes in prop::collection::vec(any::<u8>(), 0..2000),
         ) {
             prop_assert_eq!(checksum(seed, &bytes), model(seed, &bytes));
         }
 
         #[test]
-        fn a_checksum_is_made_of_those_of_the_parts(
+        fn checksums_of_parts_combine(
             first in prop::collection::vec(any::<u8>(), 0..600),
             second in prop::collection::vec(any::<u8>(), 0..600),
         ) {

@@ -1,14 +1,13 @@
-//! Decodes a value from input that arrives in pieces, so that its encoded form is never in memory
-//! as a whole.
+//! Decodes a value incrementally, so that its whole encoded form never has to be in memory.
 //!
-//! A decoder adds one element at a time to the value and sets a checkpoint in the [`Input`] behind
-//! it. When the input is cut short, the caller discards the bytes before the checkpoint and calls
-//! the decoder again with the rest and more. The decoder then runs from its top and skips the
-//! parts that it has finished ([`Repeat`], [`once`]). An element must therefore be parsed
+//! A decoder adds one element at a time to the value and then sets a checkpoint in the [`Input`].
+//! When the input runs out, the caller discards the bytes before the checkpoint and calls the
+//! decoder again with the remainder plus new bytes. The decoder then runs from the top and skips
+//! the parts that it has finished ([`Repeat`], [`once`]). An element must therefore be parsed
 //! completely before it changes any state.
 //!
 //! The unit of input is one element, or one listpack, ziplist or intset. Only a string value is
-//! split further ([`LongString`]). No count in the input reserves memory.
+//! split further ([`LongString`]). Counts in the input are never used to reserve memory.
 
 use super::hash::{HashDecoder, Templates};
 use super::input::{DecodeError, Input};
@@ -20,10 +19,10 @@ use super::sorted_set::SortedSetDecoder;
 use super::stream::StreamDecoder;
 use super::value::{Builder, StoredValue};
 
-/// One value that is being decoded.
+/// A resumable decoder for one value.
 pub struct ValueDecoder {
     type_byte: u8,
-    /// The position of the value's first byte, for errors that concern all of it.
+    /// The position of the value's first byte, for errors about the value as a whole.
     start: usize,
     partial: PartialValue,
 }
@@ -38,7 +37,7 @@ enum PartialValue {
 }
 
 impl ValueDecoder {
-    /// A decoder for the collection that comes next. `type_byte` has passed
+    /// Creates a decoder for the next collection in `input`. `type_byte` must have passed
     /// [`check_type`](super::value::check_type).
     #[inline]
     pub fn of_collection(type_byte: u8, input: &mut Input) -> Result<ValueDecoder, DecodeError> {
@@ -53,13 +52,14 @@ impl ValueDecoder {
                 let module_type = length::parse_plain(input)?;
                 return Err(DecodeError::ModuleValue { at: start, module_type });
             }
-            _ => return Err(Input::malformed(start, "no type of value has this byte")),
+            _ => return Err(Input::malformed(start, "unknown value type")),
         };
         input.set_checkpoint();
         Ok(ValueDecoder { type_byte, start, partial })
     }
 
-    /// A decoder for the string that comes next, if that is long. Otherwise `input` is unchanged.
+    /// Creates a decoder for the next string if it is long. Otherwise returns `None` and leaves
+    /// `input` unchanged.
     #[inline]
     pub fn of_long_string(input: &mut Input) -> Option<ValueDecoder> {
         let start = input.position();
@@ -67,8 +67,8 @@ impl ValueDecoder {
         Some(ValueDecoder { type_byte: super::value::STRING, start, partial })
     }
 
-    /// Continues with `input`, which starts at the last checkpoint. After any result other than
-    /// [`DecodeError::CutShort`] the decoder is spent.
+    /// Continues decoding from `input`, which starts at the last checkpoint. After any result other
+    /// than [`DecodeError::CutShort`], the decoder must not be used again.
     #[inline]
     pub fn resume(
         &mut self,
@@ -104,7 +104,7 @@ impl ValueDecoder {
         }
     }
 
-    /// Bytes behind the last checkpoint that the value is already known to have.
+    /// The number of bytes after the last checkpoint that are already known to belong to the value.
     pub fn announced_bytes(&self) -> usize {
         match &self.partial {
             PartialValue::String(string) => string.unread_bytes(),
@@ -115,11 +115,11 @@ impl ValueDecoder {
 
 impl std::fmt::Debug for ValueDecoder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "a value of type {} from position {}", self.type_byte, self.start)
+        write!(f, "value of type {} at position {}", self.type_byte, self.start)
     }
 }
 
-/// Progress through a count that is followed by that many elements.
+/// Tracks progress through a sequence that is encoded as a count and that many elements.
 #[derive(Default)]
 pub(super) struct Repeat {
     count: Option<u64>,
@@ -127,7 +127,7 @@ pub(super) struct Repeat {
 }
 
 impl Repeat {
-    /// Reads the count, unless an earlier call has.
+    /// Reads the count, or returns the one that an earlier call read.
     #[inline]
     pub(super) fn count(&mut self, input: &mut Input) -> Result<u64, DecodeError> {
         once(&mut self.count, input, length::parse_plain).copied()
@@ -150,7 +150,7 @@ impl Repeat {
     }
 }
 
-/// Parses a part into `slot`, unless an earlier call has.
+/// Parses a part into `slot`, unless an earlier call already did, and returns it.
 #[inline]
 pub(super) fn once<'s, 'a, T>(
     slot: &'s mut Option<T>,
@@ -167,8 +167,8 @@ pub(super) fn once<'s, 'a, T>(
     }
 }
 
-/// The tests of every type decode through these functions, so each of their inputs, valid or not,
-/// also shows that a split of the input does not change the result.
+/// The tests of every type decode through these functions, so every test input, valid or not, also
+/// checks that splitting the input does not change the result.
 #[cfg(test)]
 pub(super) mod testing {
     use super::*;
@@ -192,12 +192,12 @@ pub(super) mod testing {
         let front = input.clone();
         let whole = value::parse(type_byte, input, builder, templates);
         let splits: &[usize] = match (type_byte, &whole) {
-            // Only payloads have these types, and those never arrive in pieces.
+            // These types occur only in DUMP payloads, which are never split.
             (
                 value::type_byte::HASH_TEMPLATE_LISTPACK | value::type_byte::HASH_TEMPLATE_ARRAY,
                 _,
             ) => &[],
-            // Some tests try every prefix of a value, which is slow enough.
+            // Some tests try every prefix of a value, so use fewer splits for truncated input.
             (_, Err(DecodeError::CutShort { .. })) => &[23],
             _ => &[1, 23],
         };
@@ -210,11 +210,11 @@ pub(super) mod testing {
         }
         match whole? {
             StoredValue::Collection(collection) => Ok(collection),
-            other => panic!("no collection: {other:?}"),
+            other => panic!("expected a collection: {other:?}"),
         }
     }
 
-    /// Lets the rest of `input` arrive in pieces. Returns the last result and position.
+    /// Feeds the rest of `input` to `resume` in pieces. Returns the final result and position.
     pub fn in_pieces<T>(
         input: &Input,
         piece_bytes: usize,

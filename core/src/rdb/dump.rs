@@ -1,8 +1,8 @@
-//! What DUMP answers and RESTORE takes: a value's type and encoding, the RDB version in two bytes, and the checksum of all that
-//! in eight, both little-endian.
+//! The payload format of DUMP and RESTORE: a value's type and encoding, a two-byte RDB version, and
+//! an eight-byte checksum of everything before it. Both numbers are little-endian.
 //!
-//! Payloads of Redis from 8.6 on may differ in two ways. The checksum is 0 in those that only its own replicas read, and data
-//! about the key may stand in front of the type.
+//! Payloads from Redis 8.6 and later may differ in two ways: the checksum is 0 in those meant only
+//! for its replicas, and key metadata may precede the type.
 
 use super::hash::Templates;
 use super::input::{DecodeError, Input};
@@ -13,19 +13,19 @@ use crate::store::{EntryRef, Value};
 /// The newest version that Redis 7.0 reads.
 pub const VERSION: u16 = 10;
 
-/// The versions of Redis that are read, in files too (17 is that of Redis 8.12), and those of Valkey, which has numbers of its
-/// own.
+/// The RDB versions that can be read, in payloads and files. 17 is Redis 8.12. Valkey uses its own
+/// range.
 pub const REDIS_VERSIONS: std::ops::RangeInclusive<u16> = 1..=17;
 pub const VALKEY_VERSIONS: std::ops::RangeInclusive<u16> = 80..=82;
 
-/// From this version on the checksum may be missing.
+/// The first version in which a payload may omit its checksum.
 const VERSION_WITHOUT_CHECKSUM: u16 = 13;
 
-/// The version of a payload with TTLs of hash fields, whatever `rdb-compat` says. A reader that does not know them refuses the
-/// version.
+/// The version used for payloads with hash field TTLs, regardless of `rdb-compat`. A reader without
+/// field TTLs rejects this version.
 const VERSION_WITH_FIELD_TIMES: u16 = 80;
 
-/// The payload of an entry's value.
+/// Serializes an entry's value as a DUMP payload.
 pub fn dump(entry: &EntryRef, format: Format) -> Vec<u8> {
     let value = entry.value();
     let format = format_of(&value, format);
@@ -34,7 +34,8 @@ pub fn dump(entry: &EntryRef, format: Format) -> Vec<u8> {
     sealed(body, format.version)
 }
 
-/// How a value's payload is written that is to be in `format` if that can tell all of it.
+/// Returns the format for a value's payload: `format`, with its version raised if the value has
+/// hash field TTLs.
 pub fn format_of(value: &Value, format: Format) -> Format {
     match value {
         Value::Hash(hash) if hash.next_expiry().is_some() => {
@@ -44,7 +45,8 @@ pub fn format_of(value: &Value, format: Format) -> Format {
     }
 }
 
-/// The payload whose type and encoding of a value are `body`.
+/// Completes a payload by appending the version and checksum to `body`, a value's type and
+/// encoding.
 pub fn sealed(mut body: Vec<u8>, version: u16) -> Vec<u8> {
     body.extend_from_slice(&version.to_le_bytes());
     let checksum = crc64::checksum(0, &body);
@@ -52,23 +54,23 @@ pub fn sealed(mut body: Vec<u8>, version: u16) -> Vec<u8> {
     body
 }
 
-/// A payload that was checked.
+/// A validated and decoded payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Loaded<'a> {
     pub value: StoredValue<'a>,
-    /// The RDB version that it claims.
+    /// The RDB version that the payload declares.
     pub version: u16,
 }
 
-/// Why a payload was not taken.
+/// Why a payload was rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LoadError {
-    /// Not a payload, damaged, or of a version that is not read.
+    /// The payload is too short, fails its checksum, or has an unsupported version.
     VersionOrChecksum,
     Value(DecodeError),
 }
 
-/// What a payload holds, and its version, if it is whole and of a version that is read.
+/// Verifies a payload's version and checksum, and returns its body and version.
 pub fn unsealed(payload: &[u8]) -> Result<(&[u8], u16), LoadError> {
     let (summed, checksum) = payload.split_last_chunk::<8>().ok_or(LoadError::VersionOrChecksum)?;
     let (body, version) = summed.split_last_chunk::<2>().ok_or(LoadError::VersionOrChecksum)?;
@@ -83,7 +85,7 @@ pub fn unsealed(payload: &[u8]) -> Result<(&[u8], u16), LoadError> {
     Ok((body, version))
 }
 
-/// The value of a payload. Bytes behind the value do not matter, as they do not in Redis.
+/// Verifies and decodes a payload. As in Redis, bytes after the value are ignored.
 pub fn load<'a>(payload: &'a [u8], builder: &Builder) -> Result<Loaded<'a>, LoadError> {
     let (body, version) = unsealed(payload)?;
     let value = parse(&mut Input::new(body), Family::of_version(version), builder);
@@ -130,8 +132,8 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_is_that_of_redis() {
-        // What redis-server 7.0 answers to DUMP after SET k 7 and SET k hello.
+    fn payload_matches_redis() {
+        // The replies of redis-server 7.0 to DUMP after `SET k 7` and `SET k hello`.
         let seven = OwnedEntry::integer(b"k", 7, None, 0);
         assert_eq!(dump(&seven.get(), FORMAT), b"\x00\xc0\x07\x0a\x00t\xcdH\xa2\x83\xab\xce\x92");
         let hello = OwnedEntry::string(b"k", b"hello", None, 0);
@@ -139,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_of_both_families_are_taken() {
+    fn redis_and_valkey_versions_are_accepted() {
         for version in [0, 1, 9, 10, 11, 12, 13, 17, 80, 81, 82] {
             let payload = payload(b"\x00\x01a", version);
             let loaded = loaded(&payload).expect("a known version");
@@ -151,7 +153,8 @@ mod tests {
         }
     }
 
-    /// What redis-server 8.8 hands to its replicas has no checksum; what anybody else hands over needs one.
+    /// redis-server 8.8 sends payloads without a checksum to its replicas. Older versions and
+    /// Valkey must have one.
     #[test]
     fn a_checksum_may_be_missing_from_redis_8_6_on() {
         for (version, is_taken) in [(10, false), (12, false), (13, true), (17, true), (80, false)] {
@@ -163,8 +166,8 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_in_front_of_the_type_is_passed_over() {
-        // The key stays; a module has a number and a string with it.
+    fn key_metadata_before_the_type_is_skipped() {
+        // The no-eviction flag, then module metadata with a number and a string.
         let front = b"\xf1\xf3\x01\x01abc\x02\x05\x05\x02xy\x00";
         let read = |front: &[u8], version| {
             let payload = payload(&[front, b"\x00\x01a"].concat(), version);
@@ -172,15 +175,15 @@ mod tests {
         };
         assert_eq!(read(front, 17), Ok(Some(b"a".to_vec())));
         assert!(matches!(read(front, 80), Err(LoadError::Value(DecodeError::Malformed { .. }))));
-        // The module says that the key is nothing without it.
+        // The module marks its metadata as required for loading the key.
         let needed = read(b"\xf3\x01\x00abc\x00", 17).unwrap_err();
         let LoadError::Value(error) = needed else { panic!("{needed:?}") };
-        let expected = "data that a module has with a key (RDB type 243) is not supported yet";
+        let expected = "per-key module data (RDB type 243) is not supported yet";
         assert_eq!(error.to_string(), expected);
     }
 
     #[test]
-    fn a_damaged_payload_is_refused() {
+    fn corrupt_payload_is_rejected() {
         let good = payload(b"\x00\x01a", 10);
         for index in 0..good.len() {
             let mut bad = good.clone();
@@ -195,7 +198,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_dumped_is_loaded(
+        fn payload_round_trips(
             value in prop::collection::vec(0u8..5, 0..500),
             compress: bool,
         ) {
@@ -206,7 +209,7 @@ mod tests {
         }
 
         #[test]
-        fn no_body_makes_loading_panic(
+        fn loading_never_panics(
             body in prop::collection::vec(any::<u8>(), 0..60),
             bare in prop::collection::vec(any::<u8>(), 0..60),
         ) {

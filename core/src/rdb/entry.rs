@@ -1,7 +1,7 @@
-//! A key with its value, expiry and access, as a file or stream of entries carries it.
+//! Writes RDB entries: a key with its value, expiry time and access hint.
 //!
-//! `[252 expiry] [248 idle | 249 frequency] type key value`. Writing them is most of what a full sync costs the
-//! primary's core, so nothing here allocates but the output.
+//! The layout is `[252 expiry] [248 idle | 249 frequency] type key value`. Writing entries is most
+//! of the primary's CPU cost in a full sync, so nothing here allocates except the output buffer.
 
 use super::length;
 use super::opcode;
@@ -9,22 +9,22 @@ use super::string;
 use super::value::{self, Format, STRING};
 use crate::store::{StringValue, Value};
 
-/// When an entry was used, as far as the eviction policy of the writer cares.
+/// An entry's LRU or LFU information, depending on the writer's eviction policy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AccessHint {
     #[default]
     None,
-    /// Seconds since the last use.
+    /// LRU: seconds since the last access.
     IdleSeconds(u64),
-    /// The logarithmic counter of uses.
+    /// LFU: the logarithmic access counter.
     Frequency(u8),
 }
 
-/// The longest front of an entry without its key: expiry, idle time, type, two lengths.
+/// The maximum size of an entry's framing: expiry time, idle time, type, and two lengths.
 const FRONT_BYTES_MAX: usize = 9 + 1 + length::BYTES_MAX + 1 + 2 * length::BYTES_MAX;
 
-/// Appends an entry. `expire_at` is in milliseconds since the Unix epoch. A key is written as it is, which all readers
-/// take and costs the least.
+/// Appends an entry. `expire_at` is in milliseconds since the Unix epoch. The key is written as a
+/// plain string, which is cheapest and which all readers accept.
 #[inline]
 pub fn write_entry(
     out: &mut Vec<u8>,
@@ -39,13 +39,14 @@ pub fn write_entry(
         Value::String(StringValue::Integer(_)) => 20,
         _ => 0,
     };
-    // One look at the capacity's end, instead of growing several times.
+    // Reserve once instead of growing several times.
     out.reserve(FRONT_BYTES_MAX + key.len() + value_bytes);
     write_key(out, key, value::type_byte_of(value, format), expire_at, access);
     value::write(out, value, format);
 }
 
-/// Appends an entry up to the first byte of its value, a string of `value_bytes` bytes, which the caller lets follow.
+/// Appends a string entry up to the first byte of its value. The caller must then append the
+/// `value_bytes` bytes of the value.
 #[inline]
 pub fn write_entry_front(
     out: &mut Vec<u8>,
@@ -59,7 +60,7 @@ pub fn write_entry_front(
     length::write(out, value_bytes as u64);
 }
 
-/// Appends an entry up to its value, of which only the type is said.
+/// Appends everything that precedes an entry's value: expiry time, access hint, type byte and key.
 #[inline]
 pub fn write_key(
     out: &mut Vec<u8>,
@@ -98,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_is_what_precedes_it_then_type_key_and_value() {
+    fn entry_is_metadata_type_key_and_value() {
         assert_eq!(entry(StringValue::Bytes(b"v"), None, AccessHint::None), b"\x00\x03key\x01v");
         assert_eq!(
             entry(StringValue::Integer(300), Some(0x0102), AccessHint::IdleSeconds(64)),
@@ -115,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_front_and_its_value_make_the_entry() {
+    fn entry_front_plus_value_equals_the_entry() {
         let value = vec![b'x'; 70_000];
         let access = AccessHint::Frequency(1);
         let mut whole = Vec::new();

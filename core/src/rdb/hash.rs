@@ -1,4 +1,4 @@
-//! Hashes in RDB.
+//! The RDB encodings of hashes.
 //!
 //! | type | since | layout |
 //! | --- | --- | --- |
@@ -10,13 +10,14 @@
 //! | 24 | Redis 7.4 (RDB 12) | the earliest time (`i64`); number of fields; time, name, value … |
 //! | 25 | Redis 7.4 (RDB 12) | the earliest time (`i64`); a listpack of names, values and times (0: never), as a string |
 //!
-//! Times are milliseconds since the Unix epoch; those of type 24 are lengths: 0 for never, otherwise what the time is
-//! behind the earliest, plus 1.
+//! Times are field expiry times, in milliseconds since the Unix epoch. Type 24 encodes each as an
+//! RDB length: 0 for no expiry, otherwise the offset from the earliest time, plus 1.
 //!
-//! Versions 9 to 11 have no times: their readers get the fields without them. (Fields that are due are among them: nothing
-//! here knows the time.)
+//! Versions 9 to 11 cannot store field expiry times, so fields are written without them. That
+//! includes expired fields, because this module has no clock.
 //!
-//! Source: `src/rdb.c` of Redis 7.2, and what DUMP of redis-server 8.0 and valkey-server 9.1 answer.
+//! Source: `src/rdb.c` of Redis 7.2, and the DUMP payloads of redis-server 8.0 and valkey-server
+//! 9.1.
 
 mod template;
 
@@ -38,14 +39,14 @@ use crate::store::{Collection, DropSome, Hasher, LargeValue, Packing, Value};
 use crate::values::hash::{HashView, unpacked};
 use std::borrow::Cow;
 
-/// The first version of Redis, and of Valkey, that has times of fields.
+/// The first RDB versions of Redis and Valkey that store field expiry times.
 const REDIS_WITH_TIMES: u16 = 12;
 const VALKEY_WITH_TIMES: u16 = 80;
 
-/// What is said in the place of a time by type 22.
+/// The time that type 22 stores for a field without expiry.
 const NEVER: i64 = -1;
 
-/// The type byte under which [`write`] writes it.
+/// Returns the RDB type that [`write`] uses for this hash.
 pub fn type_byte(value: &Value, format: Format) -> u8 {
     match value {
         Value::Packed(..) if format.has_listpacks() => type_byte::HASH_LISTPACK,
@@ -58,7 +59,7 @@ pub fn type_byte(value: &Value, format: Format) -> u8 {
     }
 }
 
-/// Appends it without its type byte.
+/// Appends a hash's encoding, without the type byte.
 pub fn write(out: &mut Vec<u8>, value: &Value, format: Format) {
     match (type_byte(value, format), value) {
         (type_byte::HASH_LISTPACK, Value::Packed(_, packed)) => {
@@ -80,10 +81,10 @@ pub fn write(out: &mut Vec<u8>, value: &Value, format: Format) {
     }
 }
 
-/// How a large hash is written.
+/// The encoding chosen for writing a large hash.
 struct LargeLayout {
     type_byte: u8,
-    /// When the first field expires; of type 24 only.
+    /// The earliest field expiry time. Used only by type 24.
     earliest: i64,
     compress: bool,
 }
@@ -117,11 +118,11 @@ impl LargeLayout {
     }
 }
 
-/// A large hash that is written bit by bit.
+/// Serializes a snapshot of a large hash incrementally.
 pub struct HashSlices {
     fields: StillRecords<Field>,
     layout: LargeLayout,
-    /// The field to go on from; `None`: nothing was written.
+    /// The next field to write, or `None` before the first slice.
     next: Option<RecordId>,
 }
 
@@ -149,13 +150,13 @@ impl Slices for HashSlices {
     }
 }
 
-/// A hash that is being decoded.
+/// A resumable decoder for a hash.
 pub(super) struct HashDecoder {
     fields: Fields,
     items: Repeat,
-    /// The earliest time of type 24.
+    /// For type 24: the earliest expiry time, once it has been read.
     earliest: Option<i64>,
-    /// The template's number of type 32, and how many of its fields have their value.
+    /// For type 32: the template ID and the number of values read so far.
     template: Option<(u64, usize)>,
 }
 
@@ -190,7 +191,7 @@ impl HashDecoder {
                         match length::parse_plain(input)? {
                             0 => None,
                             behind => Some(earliest.checked_add_unsigned(behind - 1).ok_or_else(
-                                || fields.malformed("a field expires beyond all times"),
+                                || fields.malformed("hash field expiry time is out of range"),
                             )?),
                         };
                     let (name, value) = (string::parse_bytes(input)?, string::parse_bytes(input)?);
@@ -218,7 +219,7 @@ impl HashDecoder {
     }
 }
 
-/// A hash that is stored as one string.
+/// Decodes a hash that is stored as one string: a zipmap, ziplist or listpack.
 fn parse_packed(
     type_byte: u8,
     input: &mut Input,
@@ -230,49 +231,49 @@ fn parse_packed(
     match type_byte {
         type_byte::HASH_ZIPMAP => {
             let blob = string::parse_bytes(input)?;
-            let zipmap = Zipmap::parse(&blob).map_err(|_| malformed("a zipmap is corrupt"))?;
+            let zipmap = Zipmap::parse(&blob).map_err(|_| malformed("corrupt zipmap"))?;
             for (name, value) in zipmap.iter() {
                 fields.add(builder, name, value, None)?;
             }
         }
         type_byte::HASH_ZIPLIST => {
             let blob = string::parse_bytes(input)?;
-            let ziplist = Ziplist::parse(&blob).map_err(|_| malformed("a ziplist is corrupt"))?;
+            let ziplist = Ziplist::parse(&blob).map_err(|_| malformed("corrupt ziplist"))?;
             if ziplist.len() % 2 != 0 {
-                return Err(malformed("a hash has a field without a value"));
+                return Err(malformed("hash field has no value"));
             }
             fields.add_elements(builder, ziplist.iter(), false)?;
         }
         type_byte::HASH_LISTPACK => {
             let blob = string::parse_bytes(input)?;
             let elements = listpack::validate(&blob);
-            let elements = elements.map_err(|_| malformed("a listpack is corrupt"))?;
+            let elements = elements.map_err(|_| malformed("corrupt listpack"))?;
             if elements % 2 != 0 {
-                return Err(malformed("a hash has a field without a value"));
+                return Err(malformed("hash field has no value"));
             }
             return fields.whole_listpack(builder, blob, elements / 2);
         }
         type_byte::HASH_LISTPACK_EX => {
-            // The times say which is the earliest.
+            // Skip the earliest expiry time, which follows from the fields.
             let _: [u8; 8] = input.array()?;
             let blob = string::parse_bytes(input)?;
             let elements = listpack::validate(&blob);
-            let elements = elements.map_err(|_| malformed("a listpack is corrupt"))?;
+            let elements = elements.map_err(|_| malformed("corrupt listpack"))?;
             if elements % 3 != 0 {
-                return Err(malformed("a hash has a field without a value or a time"));
+                return Err(malformed("hash field has no value or expiry time"));
             }
             fields.add_elements(builder, Listpack::new(&blob).iter(), true)?;
         }
-        _ => return Err(malformed("no type of value has this byte")),
+        _ => return Err(malformed("unknown value type")),
     }
     fields.finish(builder)
 }
 
-const EMPTY: &str = "a hash has no fields";
+const EMPTY: &str = "empty hash";
 
-/// A hash that is being read: packed as long as the limits allow.
+/// Builds a hash from decoded fields, keeping it packed while the limits allow.
 struct Fields {
-    /// Where it begins, for errors.
+    /// The hash's position in the input, for errors.
     at: usize,
     packed: Vec<u8>,
     large: Option<Box<Hash>>,
@@ -288,7 +289,7 @@ impl Fields {
     }
 
     fn duplicate(&self) -> DecodeError {
-        self.malformed("a hash has a field twice")
+        self.malformed("duplicate hash field")
     }
 
     #[inline]
@@ -316,9 +317,9 @@ impl Fields {
             self.become_large(builder)?;
         }
         let hasher = &builder.hasher;
-        let hash = self.large.as_mut().expect("it has just become large");
+        let hash = self.large.as_mut().expect("the hash was just converted");
         if !hash.has_room() {
-            return Err(self.malformed("a hash has too many fields"));
+            return Err(self.malformed("hash is too large"));
         }
         let expiry = expire_at.map_or(FieldExpiry::Clear, FieldExpiry::At);
         let is_new = hash.set(hasher, hasher.hash(name), name, value, expiry);
@@ -335,7 +336,7 @@ impl Fields {
         Ok(())
     }
 
-    /// Fields as names, values and perhaps times in one sequence.
+    /// Adds fields from a flat sequence of names, values and, if `with_times`, expiry times.
     fn add_elements<'e>(
         &mut self,
         builder: &Builder,
@@ -348,7 +349,7 @@ impl Fields {
                 None | Some(Element::Integer(0)) => None,
                 Some(Element::Integer(at)) => Some(at),
                 Some(Element::Bytes(_)) => {
-                    return Err(self.malformed("a field expires at a time that is no number"));
+                    return Err(self.malformed("hash field expiry time is not an integer"));
                 }
             };
             self.add(
@@ -361,7 +362,8 @@ impl Fields {
         Ok(())
     }
 
-    /// A listpack that was checked and holds so many fields. It stays as it lies if the limits allow.
+    /// Builds the hash from a validated listpack with `fields` fields. The listpack is used
+    /// unchanged if it is within the limits.
     fn whole_listpack(
         &mut self,
         builder: &Builder,
@@ -401,9 +403,9 @@ impl Fields {
     }
 }
 
-/// Whether a name occurs twice.
+/// Whether a listpack of field-value pairs has a duplicate field name.
 fn has_duplicates(listpack: Listpack, hasher: &Hasher) -> bool {
-    /// Up to so many fields each name is compared with those before it.
+    /// Up to this many fields, names are compared pairwise instead of by hash.
     const FEW: usize = 12;
     let names = || listpack.iter().step_by(2);
     if listpack.len() <= 2 * FEW {
@@ -453,7 +455,7 @@ mod tests {
         let loaded = dump::load(payload, &builder())?;
         match loaded.value {
             crate::rdb::StoredValue::Collection(collection) => Ok(contents(&collection)),
-            other => panic!("no collection: {other:?}"),
+            other => panic!("expected a collection: {other:?}"),
         }
     }
 
@@ -466,16 +468,16 @@ mod tests {
         let builder = builder();
         let mut fields = Fields::new(0);
         for (name, (value, expire_at)) in model {
-            fields.add(&builder, name, value, *expire_at).expect("no name is there twice");
+            fields.add(&builder, name, value, *expire_at).expect("names are unique");
         }
-        fields.finish(&builder).expect("it has fields")
+        fields.finish(&builder).expect("the hash is not empty")
     }
 
     const TIME: i64 = 4_102_444_800_123;
 
-    /// What valkey-server 9.1 and redis-server 8.0 answer to DUMP of one hash.
+    /// The payloads are DUMP replies for the same hash from valkey-server 9.1 and redis-server 8.0.
     #[test]
-    fn hashes_with_times_are_read_as_valkey_and_redis_write_them() {
+    fn field_ttls_from_valkey_and_redis_are_read() {
         let wanted = model(&[
             ("a", "1", None),
             ("bb", "22", Some(TIME)),
@@ -490,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_hash_is_refused() {
+    fn invalid_hashes_are_rejected() {
         let version = |body: &[u8]| if body[0] == type_byte::HASH_2 { 80 } else { 12 };
         let refused = |body: &[u8]| match loaded(&dump::sealed(body.to_vec(), version(body))) {
             Err(dump::LoadError::Value(
@@ -498,33 +500,33 @@ mod tests {
             )) => reason,
             other => panic!("{other:?}"),
         };
-        assert_eq!(refused(b"\x04\x00"), "a hash has no fields");
-        assert_eq!(refused(b"\x16\x00"), "a hash has no fields");
-        assert_eq!(refused(b"\x10\x07\x07\0\0\0\0\0\xff"), "a hash has no fields");
-        assert_eq!(refused(b"\x04\x02\x01a\x01b\x01a\x01c"), "a hash has a field twice");
+        assert_eq!(refused(b"\x04\x00"), "empty hash");
+        assert_eq!(refused(b"\x16\x00"), "empty hash");
+        assert_eq!(refused(b"\x10\x07\x07\0\0\0\0\0\xff"), "empty hash");
+        assert_eq!(refused(b"\x04\x02\x01a\x01b\x01a\x01c"), "duplicate hash field");
         let packed = |texts: &[&str]| {
             let blob = listpack::from_texts(texts.iter().map(|text| text.as_bytes()));
             let mut body = vec![16];
             string::write_plain(&mut body, &blob);
             body
         };
-        assert_eq!(refused(&packed(&["a"])), "a hash has a field without a value");
-        assert_eq!(refused(&packed(&["a", "1", "a", "2"])), "a hash has a field twice");
+        assert_eq!(refused(&packed(&["a"])), "hash field has no value");
+        assert_eq!(refused(&packed(&["a", "1", "a", "2"])), "duplicate hash field");
         let names: Vec<String> = (0..40).map(|number| number.to_string()).collect();
         let mut many: Vec<&str> = names.iter().flat_map(|name| [&**name, "v"]).collect();
         assert_eq!(loaded(&dump::sealed(packed(&many), 10)).map(|model| model.len()), Ok(40));
         many.extend(["17", "again"]);
-        assert_eq!(refused(&packed(&many)), "a hash has a field twice");
+        assert_eq!(refused(&packed(&many)), "duplicate hash field");
         let never = b"\x18\xff\xff\xff\xff\xff\xff\xff\x7f\x01\x02\x01a\x01b";
-        assert_eq!(refused(never), "a field expires beyond all times");
-        // A count that lies costs nothing.
+        assert_eq!(refused(never), "hash field expiry time is out of range");
+        // A huge declared count allocates nothing.
         let lie = dump::sealed(b"\x04\x81\xff\xff\xff\xff\xff\xff\xff\xff\x01a\x01b".to_vec(), 10);
         let cut = dump::LoadError::Value(DecodeError::CutShort { needs: 15 });
         assert_eq!(loaded(&lie), Err(cut));
     }
 
     #[test]
-    fn the_type_is_one_that_the_reader_knows() {
+    fn written_type_suits_the_rdb_version() {
         let plain = collection(&model(&[("a", "1", None)]));
         let with_times = collection(&model(&[("a", "1", None), ("b", "2", Some(TIME))]));
         let types = |collection: &Collection| {
@@ -549,7 +551,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(
+        fn hash_round_trips(
             model in any_model(),
             version in prop::sample::select(vec![9, 10, 11, 12, 80]),
             compress: bool,
@@ -567,21 +569,21 @@ mod tests {
         }
 
         #[test]
-        fn a_dump_is_read_with_its_times(model in any_model()) {
+        fn dump_preserves_field_ttls(model in any_model()) {
             let entry = OwnedEntry::collection(b"k", collection(&model), None, 0);
             let format = Format { version: 10, compress: true };
             prop_assert_eq!(loaded(&dump::dump(&entry.get(), format)), Ok(model));
         }
 
         #[test]
-        fn no_bytes_make_reading_panic(
+        fn decoding_never_panics(
             type_byte in prop::sample::select(vec![4u8, 9, 13, 16, 22, 24, 25]),
             model in any_model(),
             changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
             noise in prop::collection::vec(any::<u8>(), 0..80),
         ) {
             let _ = parse(type_byte, &mut Input::new(&noise), &builder());
-            // A hash of which some bytes are wrong.
+            // A valid hash with some bytes corrupted.
             let value = collection(&model);
             for version in [9, 10, 12, 80] {
                 let format = Format { version, compress: false };

@@ -1,4 +1,4 @@
-//! A slice that is read from front to back, and what may be wrong with it.
+//! A cursor over RDB input, and the decoding errors.
 
 use super::module;
 use std::fmt;
@@ -6,22 +6,22 @@ use std::fmt;
 /// Why bytes could not be decoded. Positions are those of the [`Input`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DecodeError {
-    /// The input ends too early. It must reach position `needs` to get any further.
+    /// The input is incomplete. Decoding can continue once it reaches position `needs`.
     CutShort { needs: usize },
-    /// The bytes from `at` on are not what the format allows.
+    /// The bytes at position `at` violate the format.
     Malformed { at: usize, reason: &'static str },
-    /// A collection without members, which no server has as a value. All of it has been read.
+    /// An empty collection, which is not a valid value. It has been consumed completely.
     Empty { at: usize, reason: &'static str },
-    /// Something that exists but that this node does not have, with the byte that it begins with.
+    /// A known RDB type or opcode that Ringfort does not support.
     NotSupported { at: usize, type_byte: u8, name: &'static str },
-    /// A value of a module's own type.
+    /// A value of a module-defined type.
     ModuleValue { at: usize, module_type: u64 },
 }
 
 impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            DecodeError::CutShort { .. } => f.write_str("the data is cut short"),
+            DecodeError::CutShort { .. } => f.write_str("unexpected end of data"),
             DecodeError::Malformed { reason, .. } | DecodeError::Empty { reason, .. } => {
                 f.write_str(reason)
             }
@@ -38,13 +38,13 @@ impl fmt::Display for DecodeError {
 
 impl std::error::Error for DecodeError {}
 
-/// Bytes with a position. A method that fails may leave the position anywhere.
+/// A cursor over input bytes. After an error, the position is unspecified.
 #[derive(Clone, Debug)]
 pub struct Input<'a> {
     bytes: &'a [u8],
-    /// The position of the first of `bytes`.
+    /// The position of `bytes[0]` in the whole input.
     offset: usize,
-    /// Indexes into `bytes`.
+    /// The index of the next byte in `bytes`. `checkpoint` is also such an index.
     at: usize,
     checkpoint: usize,
 }
@@ -54,7 +54,7 @@ impl<'a> Input<'a> {
         Input::at_offset(bytes, 0)
     }
 
-    /// A part of a longer input, which begins at position `offset` of that input.
+    /// Creates a cursor over the part of a longer input that starts at position `offset`.
     #[inline]
     pub fn at_offset(bytes: &'a [u8], offset: usize) -> Self {
         Input { bytes, offset, at: 0, checkpoint: 0 }
@@ -91,7 +91,7 @@ impl<'a> Input<'a> {
         Ok(byte)
     }
 
-    /// The next `count` bytes.
+    /// Consumes and returns the next `count` bytes.
     #[inline]
     pub fn take(&mut self, count: usize) -> Result<&'a [u8], DecodeError> {
         let end = self.at.saturating_add(count);
@@ -107,10 +107,10 @@ impl<'a> Input<'a> {
 
     #[inline]
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
-        self.take(N).map(|bytes| bytes.try_into().expect("so many were taken"))
+        self.take(N).map(|bytes| bytes.try_into().expect("`take` returned N bytes"))
     }
 
-    /// The error that the bytes at `at` are.
+    /// Creates a `Malformed` error for position `at`.
     #[cold]
     pub fn malformed(at: usize, reason: &'static str) -> DecodeError {
         DecodeError::Malformed { at, reason }

@@ -1,27 +1,27 @@
-//! RDB's lengths: 6, 14, 32 or 64 bits, most significant first; or, in place of a string's length, how else the
-//! string is kept.
+//! RDB's length encoding: a big-endian number of 6, 14, 32 or 64 bits. In place of a string's
+//! length, it can instead select a special string encoding.
 //!
-//! | first byte | |
+//! | first byte | meaning |
 //! | --- | --- |
 //! | `00xxxxxx` | the length |
 //! | `01xxxxxx` | its upper bits; one more byte follows |
 //! | `10000000` | four bytes follow |
 //! | `10000001` | eight bytes follow |
-//! | `11xxxxxx` | no length but a special encoding |
+//! | `11xxxxxx` | a special encoding, not a length |
 
 use super::input::{DecodeError, Input};
 
-/// The longest form, in bytes.
+/// The maximum size of an encoded length, in bytes.
 pub const BYTES_MAX: usize = 9;
 
-/// The upper bits of a special encoding.
+/// The two top bits that mark a special encoding.
 pub const SPECIAL: u8 = 0b1100_0000;
 
-/// What stands where a length may stand.
+/// A decoded length field: a length or a special string encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Length {
     Plain(u64),
-    /// A special encoding, without [`SPECIAL`].
+    /// A special encoding, with the [`SPECIAL`] bits cleared.
     Special(u8),
 }
 
@@ -41,7 +41,7 @@ pub fn write(out: &mut Vec<u8>, length: u64) {
     }
 }
 
-/// The length or special encoding that comes next.
+/// Reads a length or a special encoding.
 #[inline]
 pub fn parse(input: &mut Input) -> Result<Length, DecodeError> {
     let first = input.byte()?;
@@ -53,19 +53,19 @@ pub fn parse(input: &mut Input) -> Result<Length, DecodeError> {
         _ if first == 0x81 => u64::from_be_bytes(input.array()?),
         _ => {
             let at = input.position() - 1;
-            return Err(Input::malformed(at, "no length starts with this byte"));
+            return Err(Input::malformed(at, "invalid length encoding"));
         }
     };
     Ok(Length::Plain(length))
 }
 
-/// The length that comes next, where a special encoding may not stand.
+/// Reads a length. A special encoding is an error.
 #[inline]
 pub fn parse_plain(input: &mut Input) -> Result<u64, DecodeError> {
     let at = input.position();
     match parse(input)? {
         Length::Plain(length) => Ok(length),
-        Length::Special(_) => Err(Input::malformed(at, "a special encoding stands for a length")),
+        Length::Special(_) => Err(Input::malformed(at, "expected a length, found a special string encoding")),
     }
 }
 
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn special_encodings_are_no_lengths() {
+    fn special_encodings_are_not_lengths() {
         assert_eq!(parse(&mut Input::new(&[0xc3])), Ok(Length::Special(3)));
         assert!(matches!(
             parse_plain(&mut Input::new(&[0xc3])),
@@ -114,7 +114,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn lengths_come_back(length: u64, shift in 0u32..64) {
+        fn lengths_round_trip(length: u64, shift in 0u32..64) {
             let mut out = Vec::new();
             write(&mut out, length >> shift);
             prop_assert!(out.len() <= BYTES_MAX);

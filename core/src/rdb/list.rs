@@ -1,5 +1,6 @@
-//! Lists in RDB: as listpacks and plain nodes (since RDB 10), or as strings one by one for readers before that. What is
-//! read may also be one ziplist or several.
+//! The RDB encodings of lists. Lists are written as listpacks and plain nodes (RDB 10 and later),
+//! or as individual strings for older versions. A single ziplist and a quicklist of ziplists can
+//! also be read.
 //!
 //! Source: `rdbSaveObject` and `rdbLoadObject` in `src/rdb.c` of Redis 7.2.
 
@@ -15,16 +16,16 @@ use crate::collections::ziplist::Ziplist;
 use crate::store::{Collection, DropSome, Packing, Value};
 use crate::values::list::{self, Limit, ListRef};
 
-/// What a node of a list is.
+/// The container types of a quicklist node.
 const PLAIN: u64 = 1;
 const PACKED: u64 = 2;
 
-/// The type byte under which [`write`] writes it.
+/// Returns the RDB type that [`write`] uses for a list.
 pub fn type_byte(_value: &Value, format: Format) -> u8 {
     if format.has_listpacks() { type_byte::LIST_QUICKLIST_2 } else { type_byte::LIST }
 }
 
-/// Appends it without its type byte.
+/// Appends a list's encoding, without the type byte.
 pub fn write(out: &mut Vec<u8>, value: &Value, format: Format) {
     match ListRef::of(*value) {
         ListRef::Small(listpack) => {
@@ -38,7 +39,7 @@ pub fn write(out: &mut Vec<u8>, value: &Value, format: Format) {
     }
 }
 
-/// What a list is said to consist of: so many nodes, or elements.
+/// The count written before a large list: its nodes, or its elements in formats without listpacks.
 fn large_len(list: &List, format: Format) -> u64 {
     let len = if format.has_listpacks() { list.node_count() } else { list.len() };
     len as u64
@@ -61,11 +62,11 @@ fn write_node(out: &mut Vec<u8>, node: NodeRef, format: Format) {
     string::write(out, bytes, format.compress);
 }
 
-/// A large list that is written bit by bit.
+/// Serializes a snapshot of a large list incrementally.
 pub struct ListSlices {
     list: List,
     format: Format,
-    /// The node to go on with; `None`: nothing was written.
+    /// The next node to write, or `None` before the first slice.
     next: Option<NodePlace>,
 }
 
@@ -93,11 +94,11 @@ impl Slices for ListSlices {
     }
 }
 
-/// A list that is being decoded.
+/// A resumable decoder for a list.
 #[derive(Default)]
 pub(super) struct ListDecoder {
     list: List,
-    /// Elements or nodes.
+    /// The progress through the elements or nodes.
     items: Repeat,
 }
 
@@ -133,7 +134,7 @@ impl ListDecoder {
             }
         }
         if list.is_empty() {
-            return Err(DecodeError::Empty { at: start, reason: "a list has no elements" });
+            return Err(DecodeError::Empty { at: start, reason: "empty list" });
         }
         Ok(list::loaded(std::mem::take(list), limit))
     }
@@ -143,7 +144,8 @@ impl ListDecoder {
     }
 }
 
-/// Appends what a node holds. If that is the whole list, and is to stay packed, it is given back instead.
+/// Decodes a quicklist node and appends it to `list`. If it is the only node and is within `limit`,
+/// returns it as a packed list instead.
 fn push_node(
     list: &mut List,
     input: &mut Input,
@@ -154,17 +156,17 @@ fn push_node(
     let container = length::parse_plain(input)?;
     let bytes = string::parse_bytes(input)?;
     match container {
-        PLAIN if bytes.is_empty() => return Err(Input::malformed(at, "a node of a list is empty")),
+        PLAIN if bytes.is_empty() => return Err(Input::malformed(at, "empty list node")),
         PLAIN => list.push_plain(&bytes, limit),
         PACKED => {
             let len = listpack::validate(&bytes)
-                .map_err(|_| Input::malformed(at, "a node of a list is no listpack"))?;
+                .map_err(|_| Input::malformed(at, "corrupt listpack in list node"))?;
             if is_only && len > 0 && limit.admits_loaded(bytes.len(), len) {
                 return Ok(Some(Collection::Packed(Packing::List, bytes.into_owned())));
             }
             list.push_listpack(Listpack::new(&bytes), limit);
         }
-        _ => return Err(Input::malformed(at, "a node of a list is of an unknown kind")),
+        _ => return Err(Input::malformed(at, "unknown list node type")),
     }
     Ok(None)
 }
@@ -173,9 +175,9 @@ fn push_ziplist(list: &mut List, input: &mut Input, limit: Limit) -> Result<(), 
     let at = input.position();
     let bytes = string::parse_bytes(input)?;
     let ziplist =
-        Ziplist::parse(&bytes).map_err(|_| Input::malformed(at, "a list is no ziplist"))?;
+        Ziplist::parse(&bytes).map_err(|_| Input::malformed(at, "corrupt ziplist in list"))?;
     for element in ziplist.iter() {
-        // A string that spells an integer is kept as one.
+        // A string that is a canonical integer is stored as an integer.
         match element {
             Element::Bytes(text) => list.push_back(Element::of(text), limit),
             Element::Integer(_) => list.push_back(element, limit),
@@ -224,7 +226,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(
+        fn list_round_trips(
             elements in prop::collection::vec(text(), 1..40),
             version in prop::sample::select(vec![9u16, 10, 11, 80]),
             compress: bool,
@@ -239,7 +241,7 @@ mod tests {
             prop_assert_eq!(type_byte, if version == 9 { 1 } else { 18 });
             let loaded = read(type_byte, &out, setting).expect("a list");
             prop_assert_eq!(&texts(&loaded), &elements);
-            // A list of more than the limit is large, and one of half of it is not.
+            // A list over the limit is not packed, and a list within half the limit is.
             let stored = listpack::from_texts(elements.iter().map(Vec::as_slice)).len();
             if !limit.admits_loaded(stored, elements.len()) {
                 prop_assert!(!is_packed(&loaded));
@@ -254,7 +256,7 @@ mod tests {
         }
 
         #[test]
-        fn no_input_makes_parsing_panic(
+        fn decoding_never_panics(
             bytes in prop::collection::vec(any::<u8>(), 0..80),
             type_byte in prop::sample::select(vec![1u8, 10, 14, 18]),
             head in prop::sample::select(vec![&b""[..], b"\x01\x02", b"\x02\x02\x07\x07\0\0\0\0\0\xff"]),
@@ -265,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn older_lists_are_read() {
+    fn legacy_list_encodings_are_read() {
         let old = ziplist(&[b"a", b"5", b"-70000"]);
         let as_string = |bytes: &[u8]| [&[bytes.len() as u8], bytes].concat();
         let expected = [&b"a"[..], b"5", b"-70000"];
@@ -282,20 +284,20 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_list_is_refused() {
+    fn invalid_lists_are_rejected() {
         for (type_byte, bytes, reason) in [
-            (1, &b"\0"[..], "a list has no elements"),
-            (18, b"\0", "a list has no elements"),
-            (18, b"\x01\x02\x07\x07\0\0\0\0\0\xff", "a list has no elements"),
-            (18, b"\x01\x03\x01a", "a node of a list is of an unknown kind"),
-            (18, b"\x01\x02\x01a", "a node of a list is no listpack"),
-            (10, b"\x01a", "a list is no ziplist"),
-            (14, b"\x01\x0b\x0b\0\0\0\x0a\0\0\0\0\0\xff", "a list has no elements"),
+            (1, &b"\0"[..], "empty list"),
+            (18, b"\0", "empty list"),
+            (18, b"\x01\x02\x07\x07\0\0\0\0\0\xff", "empty list"),
+            (18, b"\x01\x03\x01a", "unknown list node type"),
+            (18, b"\x01\x02\x01a", "corrupt listpack in list node"),
+            (10, b"\x01a", "corrupt ziplist in list"),
+            (14, b"\x01\x0b\x0b\0\0\0\x0a\0\0\0\0\0\xff", "empty list"),
         ] {
             let refusal = read(type_byte, bytes, -2).unwrap_err();
             assert_eq!(refusal.to_string(), reason);
         }
-        // A count that lies costs nothing.
+        // A huge declared count allocates nothing.
         let lie = parse(1, &mut Input::new(b"\x81\xff\xff\xff\xff\xff\xff\xff\xff"), &builder(-2));
         assert!(matches!(lie, Err(DecodeError::CutShort { .. })));
     }

@@ -9,10 +9,11 @@ use super::input::{DecodeError, Input};
 use super::lzf::{self, Decompressor};
 use super::string::{self, Header};
 
-/// A string that occupies no more input than this is parsed in one piece.
+/// A string with at most this many encoded bytes is parsed in one piece.
 const SHORT_BYTES_MAX: usize = 64 << 10;
 
-/// The input that must have arrived before a buffer of `length` bytes is allocated: at most 8 MB.
+/// The bytes of input that must arrive before a buffer of `length` bytes is allocated: at most 8
+/// MB.
 fn deposit_bytes(length: usize) -> usize {
     (length / 64).max(SHORT_BYTES_MAX)
 }
@@ -33,8 +34,8 @@ enum Output {
 }
 
 impl LongString {
-    /// Reads the header of the string that comes next, if the string is long. Otherwise, or if the
-    /// header is invalid or incomplete, `input` is unchanged and [`string::parse`] has the answer.
+    /// Reads the next string's header if the string is long. If it is short, or the header is
+    /// invalid or incomplete, returns `None` and leaves `input` unchanged for [`string::parse`].
     #[inline]
     pub(super) fn begin(input: &mut Input) -> Option<LongString> {
         let mut ahead = input.clone();
@@ -53,7 +54,8 @@ impl LongString {
         Some(LongString { length, unread_bytes, decompressor, output: Output::Unallocated })
     }
 
-    /// `start`: the position of the header.
+    /// Continues decoding, and returns the string once it is complete. `start` is the position of
+    /// its header, for errors.
     pub(super) fn resume(
         &mut self,
         start: usize,
@@ -107,7 +109,7 @@ mod tests {
     use crate::rdb::decoder::testing::in_pieces;
     use proptest::prelude::*;
 
-    /// A string of which about half can be compressed.
+    /// Generates a string of which about half is compressible.
     fn text(length: usize, mut seed: u64) -> Vec<u8> {
         let byte = |at: usize| {
             seed = seed.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
@@ -117,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_allocated_before_a_part_has_arrived() {
+    fn buffer_is_not_allocated_until_enough_input_arrives() {
         let bytes = [&b"\x80\x20\0\0\0"[..], &[0; 1 << 20]].concat();
         let mut input = Input::new(&bytes);
         let mut string = LongString::begin(&mut input).unwrap();
@@ -132,7 +134,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 48, failure_persistence: None, ..Default::default() })]
 
         #[test]
-        fn any_split_gives_what_the_plain_parser_gives(
+        fn split_input_matches_the_one_piece_parser(
             length in 150_000usize..200_000,
             seed: u64,
             compress: bool,
@@ -142,7 +144,7 @@ mod tests {
             let mut bytes = Vec::new();
             string::write(&mut bytes, &text(length, seed), compress);
             if let Some((index, byte)) = damage {
-                // Behind the header, so that the string stays long.
+                // Corrupt a byte after the header, so that the string stays long.
                 let at = 11 + index.index(bytes.len() - 11);
                 bytes[at] = byte;
             }

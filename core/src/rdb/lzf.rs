@@ -1,15 +1,16 @@
-//! LZF, the compression of strings in RDB.
+//! LZF, the string compression in RDB.
 //!
-//! A stream of runs. A control byte below 32 stands before that many literal bytes and one more. Any other starts a
-//! back reference: the upper three bits are the length less 2, or 7 when one more byte of length follows; the lower
-//! five bits and the next byte are the distance less 1.
+//! The compressed data is a sequence of runs. A control byte n below 32 is followed by n + 1
+//! literal bytes. Any other control byte starts a back reference. Its upper three bits are the
+//! length minus 2, or 7 if another length byte follows. Its lower five bits and the next byte are
+//! the distance minus 1.
 //!
-//! Source: Marc Lehmann's description of LibLZF's format; when a string is compressed at all follows `src/rdb.c` of
-//! Redis 7.0.
+//! Source: Marc Lehmann's description of the LibLZF format; `src/rdb.c` of Redis 7.0 for when to
+//! compress.
 
-/// Strings up to this length are written as they are.
+/// Strings up to this length are not compressed.
 const INPUT_BYTES_MIN: usize = 20;
-/// What compression must save.
+/// The minimum number of bytes that compression must save.
 const SAVING_BYTES_MIN: usize = 4;
 
 const LITERALS_MAX: usize = 32;
@@ -17,7 +18,8 @@ const MATCH_BYTES_MIN: usize = 3;
 const MATCH_BYTES_MAX: usize = 7 + 255 + 2;
 const DISTANCE_MAX: usize = 1 << 13;
 
-/// The compressed form, or `None` where that would not save at least 4 bytes, or `input` is no longer than 20.
+/// Compresses `input`. Returns `None` if it has at most 20 bytes or compression would save fewer
+/// than 4.
 pub fn compress(input: &[u8]) -> Option<Vec<u8>> {
     if input.len() <= INPUT_BYTES_MIN || u32::try_from(input.len()).is_err() {
         return None;
@@ -29,7 +31,7 @@ pub fn compress(input: &[u8]) -> Option<Vec<u8>> {
     while at + MATCH_BYTES_MIN <= input.len() {
         let Some(earlier) = recent.replace(input, at) else {
             at += 1;
-            // What will not be saved in the end is not worth going on for.
+            // Give up as soon as the minimum saving is out of reach.
             if out.len() + (at - literals_from) > bytes_max {
                 return None;
             }
@@ -38,7 +40,7 @@ pub fn compress(input: &[u8]) -> Option<Vec<u8>> {
         let length = match_length(&input[earlier..], &input[at..]);
         write_literals(&mut out, &input[literals_from..at]);
         write_reference(&mut out, length, at - earlier);
-        // The end of what was matched is where the next match is likely to start.
+        // Index the end of the match, where the next match is likely to start.
         for inside in at + length - 2..at + length {
             if inside + MATCH_BYTES_MIN <= input.len() {
                 recent.replace(input, inside);
@@ -51,25 +53,26 @@ pub fn compress(input: &[u8]) -> Option<Vec<u8>> {
     (out.len() <= bytes_max).then_some(out)
 }
 
-/// Where three bytes with the same hash were last seen.
+/// A hash table from three-byte sequences to their most recent position.
 struct Recent {
-    /// Position plus one; zero is none.
+    /// Each slot holds a position plus one, or zero if it is empty.
     positions: Vec<u32>,
     shift: u32,
 }
 
 impl Recent {
-    /// A short input gets a small table, which is quickly cleared.
+    /// Sizes the table by the input, so that short inputs do not pay for clearing a large one.
     fn new(input_bytes: usize) -> Self {
         let bits = input_bytes.ilog2().clamp(7, 14);
         Recent { positions: vec![0; 1 << bits], shift: u32::BITS - bits }
     }
 
-    /// Notes the three bytes at `at` and gives the place where the same ones stood before, if it is in reach.
+    /// Records the three bytes at `at`, and returns their previous position if it is within
+    /// reference distance.
     #[inline]
     fn replace(&mut self, input: &[u8], at: usize) -> Option<usize> {
         let three = three_bytes(input, at);
-        // Fibonacci hashing: the upper bits of the product depend on all of the number's.
+        // Fibonacci hashing: the product's upper bits depend on all input bits.
         let hash = three.wrapping_mul(0x9e37_79b1) >> self.shift;
         let before = std::mem::replace(&mut self.positions[hash as usize], at as u32 + 1);
         let earlier = (before as usize).checked_sub(1)?;
@@ -83,7 +86,8 @@ fn three_bytes(input: &[u8], at: usize) -> u32 {
     u32::from_be_bytes([0, bytes[0], bytes[1], bytes[2]])
 }
 
-/// How far two places that agree in three bytes agree. The bytes behind `earlier` are more than those behind `later`.
+/// The length of the common prefix of two slices whose first three bytes match, up to the maximum
+/// match length. `earlier` must be the longer slice.
 fn match_length(earlier: &[u8], later: &[u8]) -> usize {
     let bytes_max = later.len().min(MATCH_BYTES_MAX);
     let mut length = MATCH_BYTES_MIN;
@@ -120,12 +124,12 @@ fn write_reference(out: &mut Vec<u8>, length: usize, distance: usize) {
     out.push(distance as u8);
 }
 
-/// Not an LZF stream, or not one of the length that was named.
+/// The error for invalid LZF data, or data that does not decompress to the declared length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Corrupt;
 
-/// What `input` was made from, which must have `length` bytes. Allocates once, and only after a look through the runs
-/// has shown that they make so many bytes, whatever the caller was told.
+/// Decompresses `input` to exactly `length` bytes. It checks that length against the runs before
+/// its single allocation, so a false length cannot reserve memory.
 pub fn decompress(input: &[u8], length: usize) -> Result<Vec<u8>, Corrupt> {
     if decompressed_bytes(input) != Some(length) {
         return Err(Corrupt);
@@ -137,7 +141,7 @@ pub fn decompress(input: &[u8], length: usize) -> Result<Vec<u8>, Corrupt> {
 
 /// Decompresses a stream that arrives in pieces.
 pub(super) struct Decompressor {
-    /// The length that the result must have.
+    /// The declared length of the decompressed data.
     length: usize,
     produced_bytes: usize,
 }
@@ -147,8 +151,8 @@ impl Decompressor {
         Decompressor { length, produced_bytes: 0 }
     }
 
-    /// Decodes the complete runs at the front of `input` and returns how many bytes they occupy.
-    /// `out` holds the output of all earlier calls. Without it the runs are only validated.
+    /// Decodes the complete runs at the start of `input` and returns the number of bytes consumed.
+    /// `out` holds the output of all earlier calls. If it is `None`, the runs are only validated.
     #[inline]
     pub(super) fn feed(
         &mut self,
@@ -185,7 +189,8 @@ impl Decompressor {
     }
 }
 
-/// A reference into what it makes itself: the bytes from `start` to the end, over and over.
+/// Expands a reference that overlaps its own output, by repeating the bytes from `start` until
+/// `length` bytes are appended.
 fn repeat(out: &mut Vec<u8>, start: usize, length: usize) {
     let end = out.len() + length;
     while out.len() < end {
@@ -194,7 +199,7 @@ fn repeat(out: &mut Vec<u8>, start: usize, length: usize) {
     }
 }
 
-/// `None`: the last run is cut.
+/// Computes the decompressed size. Returns `None` if the last run is truncated.
 fn decompressed_bytes(input: &[u8]) -> Option<usize> {
     let mut bytes = 0;
     let mut rest = input;
@@ -212,7 +217,7 @@ enum Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    /// How many bytes it produces.
+    /// The number of bytes that the run decompresses to.
     #[inline]
     fn length(&self) -> usize {
         match self {
@@ -221,7 +226,8 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// The first run and what follows it; `None` at the end, or where the run is cut.
+    /// Splits the first run from the rest of `input`. Returns `None` if `input` is empty or the run
+    /// is truncated.
     #[inline]
     fn split(input: &'a [u8]) -> Option<(Run<'a>, &'a [u8])> {
         let (&control, rest) = input.split_first()?;
@@ -246,7 +252,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn only_what_saves_four_bytes_is_compressed() {
+    fn compression_must_save_four_bytes() {
         assert_eq!(compress(&[b'a'; 20]), None);
         assert_eq!(compress(&[b'a'; 21]).map(|bytes| bytes.len()), Some(1 + 1 + 3));
         assert_eq!(compress(b"abcdefghijklmnopqrstuvwxyz0123456789"), None);
@@ -257,13 +263,13 @@ mod tests {
     }
 
     #[test]
-    fn references_may_reach_into_what_they_make() {
-        // "ab", then seven bytes from two before.
+    fn references_may_overlap_their_output() {
+        // "ab", then a reference of length 7 at distance 2.
         assert_eq!(decompress(&[1, b'a', b'b', 5 << 5, 1], 9).unwrap(), b"ababababa");
     }
 
     #[test]
-    fn streams_that_are_none_are_refused() {
+    fn invalid_streams_are_rejected() {
         for (stream, length) in [
             (&b""[..], 1),
             (&[0], 1),
@@ -281,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn long_inputs_come_back() {
+    fn long_inputs_round_trip() {
         let long: Vec<u8> = (0..300_000u32).flat_map(|n| (n / 7 % 5000).to_le_bytes()).collect();
         let compressed = compress(&long).expect("it repeats");
         assert!(compressed.len() < long.len() / 2, "{}", compressed.len());
@@ -294,7 +300,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_compressed_comes_back(
+        fn compression_round_trips(
             input in prop::collection::vec(0u8..4, 0..3000), spread in 1u8..90,
         ) {
             let input: Vec<u8> = input.iter().map(|byte| byte.wrapping_mul(spread)).collect();
@@ -305,7 +311,7 @@ mod tests {
         }
 
         #[test]
-        fn no_input_makes_decompression_panic(
+        fn decompression_never_panics(
             input in prop::collection::vec(any::<u8>(), 0..300), length in 0usize..3000,
         ) {
             for length in [Some(length), decompressed_bytes(&input)].into_iter().flatten() {

@@ -1,24 +1,27 @@
-//! Value encodings of RDB, DUMP and RESTORE.
+//! The value encodings of RDB, DUMP and RESTORE.
 //!
-//! [`string`] and [`length`] are the building blocks, [`value`] knows the types of values, [`entry`] writes a key with its value,
-//! [`slices`] writes a large value in slices, [`dump`] is what DUMP answers and RESTORE takes.
+//! [`string`] and [`length`] are the building blocks. [`value`] dispatches on the value type,
+//! [`entry`] writes a key with its value, [`slices`] writes a large value incrementally, and
+//! [`dump`] handles DUMP and RESTORE payloads.
 //!
-//! **Writing.** The encoding depends on the RDB version that the reader knows ([`Format`]). Three versions are written:
+//! **Writing.** The encoding depends on the RDB version that the reader supports ([`Format`]).
+//! Three versions are written:
 //!
 //! | version | for | encodings |
 //! | --- | --- | --- |
-//! | 9 | Redis 5 and 6 (`rdb-compat 9`) | no listpacks: all but intsets element by element; streams of the first form |
-//! | 10 | Redis 7.0 and all since: the default | listpacks, but for sets; streams of the second form |
-//! | 80 | Valkey 9 | TTLs of hash fields; listpacks of sets; streams of the third form |
+//! | 9 | Redis 5 and 6 (`rdb-compat 9`) | no listpacks: collections other than intsets element by element; streams of version 1 |
+//! | 10 | Redis 7.0 and later (the default) | listpacks, except for sets; streams of version 2 |
+//! | 80 | Valkey 9 | hash field TTLs; listpacks for sets; streams of version 3 |
 //!
-//! **Reading.** Parsing works on a slice ([`input`]) and says when it ends too early, so that the
-//! receiver of a stream can come back with more of it. A [`ValueDecoder`] keeps the part of a value
-//! that it has built until then. Input is validated before it is trusted: listpacks, intsets, and
-//! the ziplists and zipmaps of older versions, which are converted to the present forms.
+//! **Reading.** Parsing works on a slice ([`input`]) and reports when it is incomplete, so that the
+//! caller can retry with more input. A [`ValueDecoder`] keeps the partly built value in between.
+//! Listpacks and intsets are validated before use, as are the ziplists and zipmaps of older
+//! versions, which are converted to the current encodings.
 //!
-//! Deliberately absent: IO, and the frame around the entries of a whole file, which is the replication crate's.
+//! Deliberately absent: IO, and the framing of a whole RDB file, which is in the replication crate.
 //!
-//! Source of the formats: the files and payloads that Redis 7.0 and Valkey write, and their `src/rdb.h`.
+//! Source of the formats: the files and payloads that Redis 7.0 and Valkey write, and their
+//! `src/rdb.h`.
 
 pub mod crc64;
 mod decoder;

@@ -1,14 +1,16 @@
-//! What modules write into an RDB. This node has no modules: their data beside the keys is passed over, their values are refused.
+//! Module data in RDB. Ringfort has no modules, so it skips their auxiliary data and rejects their
+//! values.
 //!
-//! Data of modules is a sequence of parts, each with its kind in front, so that a reader that does not know the module finds the
-//! end.
+//! Module data is a sequence of parts, each prefixed with its type, so a reader can find the end
+//! without knowing the module.
 //!
-//! Source: `src/rdb.h` and `src/module.c` of Redis 8.0; `src/keymeta.c` of Redis 8.8 for [`pass_key_data_front`].
+//! Source: `src/rdb.h` and `src/module.c` of Redis 8.0; `src/keymeta.c` of Redis 8.8 for
+//! [`pass_key_data_front`].
 
 use super::input::{DecodeError, Input};
 use super::{length, opcode, string};
 
-/// The marks before the parts.
+/// The opcodes that prefix each part of module data.
 mod mark {
     pub const END: u64 = 0;
     pub const SIGNED: u64 = 1;
@@ -24,7 +26,7 @@ pub enum Part {
     End,
 }
 
-/// Passes over the next part.
+/// Skips the next part of module data, and returns whether it was data or the end marker.
 pub fn pass_part(input: &mut Input) -> Result<Part, DecodeError> {
     let at = input.position();
     match length::parse_plain(input)? {
@@ -33,39 +35,39 @@ pub fn pass_part(input: &mut Input) -> Result<Part, DecodeError> {
         mark::FLOAT => drop(input.take(4)?),
         mark::DOUBLE => drop(input.take(8)?),
         mark::STRING => string::skip(input)?,
-        _ => return Err(Input::malformed(at, "module data has an unknown part")),
+        _ => return Err(Input::malformed(at, "unknown opcode in module data")),
     }
     Ok(Part::Data)
 }
 
-/// Passes over what stands in front of data beside the keys: which module it is, and when its data was written, which
-/// is marked as a number.
+/// Skips the header of a module's auxiliary data: the module ID and the `when` field, which must be
+/// tagged as an unsigned integer.
 pub fn pass_front(input: &mut Input) -> Result<(), DecodeError> {
     length::parse_plain(input)?;
     let at = input.position();
     if length::parse_plain(input)? != mark::UNSIGNED {
-        return Err(Input::malformed(at, "module data does not say when it was written"));
+        return Err(Input::malformed(at, "module aux data has no valid 'when' field"));
     }
     length::parse_plain(input)?;
     Ok(())
 }
 
-/// Passes over what stands in front of data that a module has with a key. Refused if the module says that the key is
-/// not to be loaded without it.
+/// Skips the header of a module's per-key data. Fails if the module requires this data for loading
+/// the key.
 pub fn pass_key_data_front(input: &mut Input) -> Result<(), DecodeError> {
-    /// The lowest bit of the four bytes that name the module and its version.
+    /// The flag for optional data: the lowest bit of the four bytes that identify the module and
+    /// its version.
     const MAY_BE_LEFT_OUT: u8 = 1;
     let at = input.position();
     let class: [u8; 4] = input.array()?;
     if class[0] & MAY_BE_LEFT_OUT == 0 {
-        let name = "data that a module has with a key";
+        let name = "per-key module data";
         return Err(DecodeError::NotSupported { at, type_byte: opcode::KEY_MODULE_DATA, name });
     }
     Ok(())
 }
 
-/// The name in the number that a module's type of values has: nine characters of six bits each, in front of a version of
-/// ten.
+/// Extracts the name from a module type ID: nine six-bit characters, followed by a ten-bit version.
 pub fn type_name(id: u64) -> String {
     const CHARACTERS: &[u8; 64] =
         b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";

@@ -1,43 +1,45 @@
-//! RDB opcodes: the bytes that stand where the type of an entry stands but are none.
+//! RDB opcodes: special bytes that appear in place of an entry's type byte.
 //!
-//! Redis and Valkey use some of them for different things: see [`Family`](super::Family).
+//! Redis and Valkey give some of them different meanings: see [`Family`](super::Family).
 //!
-//! Source: `src/rdb.h` of Redis 8.8 and Valkey 9.1; `src/bless.c` of Redis's main branch, the tests of Redis 8.10, and
-//! `src/replication.c` of Valkey's main branch for what is newer.
+//! Source: `src/rdb.h` of Redis 8.8 and Valkey 9.1. For newer opcodes: `src/bless.c` of Redis's
+//! main branch, the tests of Redis 8.10, and `src/replication.c` of Valkey's main branch.
 
-/// Redis 8.12: the next key is not to be evicted.
+/// Redis 8.12: the next key must not be evicted.
 pub const KEY_STAYS: u8 = 241;
-/// Redis 8.10: names of fields that hashes share. Their number, how many they are, and so many strings.
+/// Redis 8.10: a template of hash field names. Followed by its ID, a count, and that many strings.
 pub const HASH_TEMPLATE: u8 = 242;
-/// Valkey 9.2: a command that ran while the file was made, for replicas that said that they take such.
+/// Valkey 9.2: a command that ran while the RDB was generated. Sent only to replicas that announce
+/// support for it.
 pub const COMMAND: u8 = 242;
-/// Redis 8.6: what modules have with the next key. A count, and so many times four bytes that name the module, and
-/// annotated parts.
+/// Redis 8.6: module data for the next key. Followed by a count and, per module, a four-byte ID and
+/// type-prefixed parts.
 pub const KEY_MODULE_DATA: u8 = 243;
-/// Valkey 9: a slot migration under way. A string of 40 bytes (the migration's name), a count, and so many pairs of
-/// first and last slot, as lengths.
+/// Valkey 9: a slot migration in progress. Followed by its 40-byte name as a string, a count, and
+/// that many pairs of first and last slot, as lengths.
 pub const SLOT_IMPORT: u8 = 243;
-/// Redis 7.4 and later: what a slot holds. Slot, keys, keys that expire, as lengths.
+/// Redis 7.4 and later: a slot's size. Followed by the slot, its key count and its expiring key
+/// count, as lengths.
 pub const SLOT_INFO: u8 = 244;
-/// A function library: its source as a string.
+/// A function library. Followed by its source code as a string.
 pub const FUNCTION: u8 = 245;
-/// A function library as the release candidates of Redis 7.0 wrote it.
+/// A function library in the format of the Redis 7.0 release candidates.
 pub const FUNCTION_OF_CANDIDATES: u8 = 246;
-/// Data of a module beside the keys: its identity as a length, then annotated parts.
+/// A module's auxiliary data. Followed by the module ID as a length, then type-prefixed parts.
 pub const MODULE_AUX: u8 = 247;
-/// The next key's seconds since its last use, as a length.
+/// The next key's idle time in seconds, as a length.
 pub const IDLE: u8 = 248;
 /// The next key's access frequency, one byte.
 pub const FREQUENCY: u8 = 249;
-/// A fact about the file: name and value as strings.
+/// A metadata field of the file. Followed by its name and value as strings.
 pub const AUX: u8 = 250;
-/// How many keys of the database follow, and how many of them expire, as lengths.
+/// A size hint for the database: its numbers of keys and of expiring keys, as lengths.
 pub const RESIZE_DATABASE: u8 = 251;
 /// The next key's expiry: milliseconds since the Unix epoch, 8 bytes, little-endian.
 pub const EXPIRE_AT_MS: u8 = 252;
 /// The next key's expiry: seconds since the Unix epoch, 4 bytes, little-endian.
 pub const EXPIRE_AT_SECONDS: u8 = 253;
-/// The database of the keys that follow, as a length.
+/// Selects the database for the following keys. Followed by its number as a length.
 pub const SELECT_DATABASE: u8 = 254;
-/// The end; from version 5 on followed by the checksum of all before it.
+/// The end of the file. Since version 5, followed by the checksum of all preceding bytes.
 pub const END: u8 = 255;

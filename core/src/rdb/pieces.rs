@@ -1,38 +1,38 @@
-//! Bytes to be sent or written: small ones gathered in one buffer, large ones by reference.
+//! An output buffer that copies small writes and holds large ones by reference.
 
 use super::crc64;
 use bytes::Bytes;
 
-/// A sequence of bytes in pieces. It keeps alive what it refers to.
+/// A byte sequence made of copied and referenced pieces. It keeps the referenced pieces alive.
 #[derive(Debug, Default)]
 pub struct Pieces {
-    /// What was gathered.
+    /// All copied bytes, concatenated.
     tail: Vec<u8>,
-    /// What lies in it by reference, each with the length of the tail before it.
+    /// The referenced pieces, each with the offset in `tail` at which it belongs.
     referred: Vec<(usize, Bytes)>,
-    /// The length of those together.
+    /// The total length of the referenced pieces.
     referred_bytes: usize,
 }
 
 impl Pieces {
-    /// Empty, with room for so many small bytes.
+    /// Creates an empty sequence with capacity for `tail_bytes` copied bytes.
     pub fn with_capacity(tail_bytes: usize) -> Pieces {
         Pieces { tail: Vec::with_capacity(tail_bytes), ..Pieces::default() }
     }
 
-    /// Where small things are appended.
+    /// Returns the buffer to which small writes are appended.
     #[inline]
     pub fn tail(&mut self) -> &mut Vec<u8> {
         &mut self.tail
     }
 
-    /// Appends something without copying it.
+    /// Appends `piece` without copying it.
     pub fn refer(&mut self, piece: Bytes) {
         self.referred_bytes += piece.len();
         self.referred.push((self.tail.len(), piece));
     }
 
-    /// Length in bytes.
+    /// The total length, in bytes.
     #[inline]
     pub fn len(&self) -> usize {
         self.referred_bytes + self.tail.len()
@@ -42,7 +42,7 @@ impl Pieces {
         self.len() == 0
     }
 
-    /// The pieces, in order. Those that were gathered share one buffer.
+    /// Returns the pieces in order. The copied ones are slices of one buffer.
     pub fn into_list(self) -> Vec<Bytes> {
         let tail = Bytes::from(self.tail);
         let mut list = Vec::with_capacity(2 * self.referred.len() + 1);
@@ -60,7 +60,7 @@ impl Pieces {
         list
     }
 
-    /// CRC-64 of all of it, going on from `seed`.
+    /// Continues the CRC-64 `seed` over all bytes, in order.
     pub fn checksum(&self, seed: u64) -> u64 {
         let (mut crc, mut from) = (seed, 0);
         for (at, piece) in &self.referred {
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_come_in_the_order_in_which_they_were_appended() {
+    fn pieces_keep_their_order() {
         let mut pieces = sample();
         assert_eq!((pieces.len(), pieces.is_empty()), (26, false));
         pieces.refer(Bytes::from_static(b", more"));
@@ -94,11 +94,11 @@ mod tests {
         assert_eq!(pieces.len(), 33);
         let list = pieces.into_list();
         assert_eq!(list.concat(), b"first small large too last, more.");
-        assert_eq!(list.len(), 7, "no empty ones, and each as it came");
+        assert_eq!(list.len(), 7, "pieces must not be empty, split or merged");
     }
 
     #[test]
-    fn the_checksum_is_that_of_the_bytes_in_order() {
+    fn checksum_covers_the_bytes_in_order() {
         let mut pieces = sample();
         let all = b"first small large too last";
         assert_eq!(pieces.checksum(7), crc64::checksum(7, all));

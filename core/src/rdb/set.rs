@@ -1,7 +1,7 @@
-//! Sets in RDB: a count and the members, or an intset or a listpack in a string.
+//! The RDB encodings of sets: a count and the members, or an intset or listpack in a string.
 //!
-//! A count of members that are said to come reserves nothing, and a set of one member twice, or of none, is refused, as
-//! Redis does.
+//! The declared count is never used to reserve memory. As in Redis, empty sets and duplicate
+//! members are rejected.
 
 use super::decoder::Repeat;
 use super::input::{DecodeError, Input};
@@ -14,10 +14,10 @@ use crate::collections::{Set, intset, listpack};
 use crate::store::{Collection, DropSome, Packing, Value};
 use crate::values::set::{SetBuilder, SetView};
 
-/// Since this version a listpack may be written.
+/// The first RDB version that allows a set as a listpack.
 const LISTPACK_SINCE: u16 = 11;
 
-/// The type byte under which [`write`] writes it.
+/// Returns the RDB type that [`write`] uses for this set.
 pub fn type_byte(value: &Value, format: Format) -> u8 {
     match value {
         Value::Packed(Packing::Intset, _) => byte::SET_INTSET,
@@ -26,7 +26,7 @@ pub fn type_byte(value: &Value, format: Format) -> u8 {
     }
 }
 
-/// Appends it without its type byte.
+/// Appends a set's encoding, without the type byte.
 pub fn write(out: &mut Vec<u8>, value: &Value, format: Format) {
     match value {
         Value::Packed(_, bytes) if type_byte(value, format) != byte::SET => {
@@ -40,11 +40,11 @@ pub fn write(out: &mut Vec<u8>, value: &Value, format: Format) {
     }
 }
 
-/// A large set that is written bit by bit.
+/// Serializes a snapshot of a large set incrementally.
 pub struct SetSlices {
     members: StillRecords<Member>,
     format: Format,
-    /// The member to go on from; `None`: nothing was written.
+    /// The next member to write, or `None` before the first slice.
     next: Option<RecordId>,
 }
 
@@ -72,7 +72,7 @@ impl Slices for SetSlices {
     }
 }
 
-/// A set that is being decoded.
+/// A resumable decoder for a set.
 #[derive(Default)]
 pub(super) struct SetDecoder {
     /// The members that earlier calls have read.
@@ -94,7 +94,7 @@ impl SetDecoder {
             _ => parse_listpack(input, builder)?,
         };
         if SetView::of(set.get()).is_empty() {
-            return Err(DecodeError::Empty { at: start, reason: "a set has no members" });
+            return Err(DecodeError::Empty { at: start, reason: "empty set" });
         }
         Ok(set)
     }
@@ -116,7 +116,7 @@ impl SetDecoder {
         let result = self.members.run(input, |input| {
             let member = string::parse_bytes(input)?;
             if !set.has_room() {
-                return Err(Input::malformed(start, "a set is too large"));
+                return Err(Input::malformed(start, "set is too large"));
             }
             if set.add(Element::of(&member)) { Ok(()) } else { Err(twice(start)) }
         });
@@ -132,7 +132,7 @@ fn parse_intset(input: &mut Input, builder: &Builder) -> Result<Collection, Deco
     let at = input.position();
     let bytes = string::parse_bytes(input)?;
     let len = intset::validate(&bytes)
-        .map_err(|_| Input::malformed(at, "the integers of a set are not in order"))?;
+        .map_err(|_| Input::malformed(at, "corrupt or unsorted intset"))?;
     if len <= builder.limits.set_max_intset_entries {
         Ok(Collection::Packed(Packing::Intset, bytes.into_owned()))
     } else {
@@ -144,7 +144,7 @@ fn parse_listpack(input: &mut Input, builder: &Builder) -> Result<Collection, De
     let at = input.position();
     let bytes = string::parse_bytes(input)?;
     let len = listpack::validate(&bytes)
-        .map_err(|_| Input::malformed(at, "the listpack of a set is corrupt"))?;
+        .map_err(|_| Input::malformed(at, "corrupt listpack in set"))?;
     let view = SetView::Listpack(Listpack::new(&bytes));
     if len <= builder.limits.set_max_listpack_entries && fits(view, builder) {
         refuse_duplicates(view, builder, at)?;
@@ -154,7 +154,8 @@ fn parse_listpack(input: &mut Input, builder: &Builder) -> Result<Collection, De
     }
 }
 
-/// The set of these members, in another form if they are too many or too long.
+/// Rebuilds a packed set that exceeds the configured limits in a suitable encoding. Fails on
+/// duplicate members.
 fn unpacked(view: SetView, builder: &Builder, at: usize) -> Result<Collection, DecodeError> {
     let mut set = SetBuilder::new(&builder.hasher, builder.limits);
     let mut different = true;
@@ -175,7 +176,7 @@ fn refuse_duplicates(view: SetView, builder: &Builder, at: usize) -> Result<(), 
     if seen.len() == view.len() { Ok(()) } else { Err(twice(at)) }
 }
 
-/// Whether no member is too long for a listpack.
+/// Whether all members are short enough for a listpack.
 fn fits(view: SetView, builder: &Builder) -> bool {
     let mut fits = true;
     view.each_while(|member| {
@@ -186,7 +187,7 @@ fn fits(view: SetView, builder: &Builder) -> bool {
 }
 
 fn twice(at: usize) -> DecodeError {
-    Input::malformed(at, "a set has a member twice")
+    Input::malformed(at, "duplicate set member")
 }
 
 #[cfg(test)]
@@ -239,7 +240,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_set_is_read_as_it_was_written(
+        fn set_round_trips(
             all in prop::collection::vec(member(), 1..60),
             version in prop::sample::select(&[9, 10, 11, 80][..]),
             compress in any::<bool>(),
@@ -257,7 +258,7 @@ mod tests {
         }
 
         #[test]
-        fn whatever_the_bytes_nothing_panics(
+        fn arbitrary_bytes_never_panic(
             type_byte in prop::sample::select(&[byte::SET, byte::SET_INTSET, byte::SET_LISTPACK][..]),
             bytes in prop::collection::vec(any::<u8>(), 0..60),
         ) {
@@ -267,7 +268,7 @@ mod tests {
         }
 
         #[test]
-        fn whatever_is_wrong_with_a_blob_nothing_panics(
+        fn corrupted_sets_never_panic(
             all in prop::collection::vec(member(), 1..30),
             at in any::<prop::sample::Index>(),
             wrong in any::<u8>(),
@@ -289,25 +290,25 @@ mod tests {
     }
 
     #[test]
-    fn a_set_of_nothing_or_of_one_member_twice_is_refused() {
-        check_refused(byte::SET, &[0], "a set has no members");
-        check_refused(byte::SET, &[2, 1, b'a', 1, b'a'], "a set has a member twice");
-        check_refused(byte::SET, &[2, 1, b'7', 0xc0, 7], "a set has a member twice");
-        check_refused(byte::SET_INTSET, &[8, 2, 0, 0, 0, 0, 0, 0, 0], "a set has no members");
+    fn empty_sets_and_duplicate_members_are_rejected() {
+        check_refused(byte::SET, &[0], "empty set");
+        check_refused(byte::SET, &[2, 1, b'a', 1, b'a'], "duplicate set member");
+        check_refused(byte::SET, &[2, 1, b'7', 0xc0, 7], "duplicate set member");
+        check_refused(byte::SET_INTSET, &[8, 2, 0, 0, 0, 0, 0, 0, 0], "empty set");
         check_refused(
             byte::SET_INTSET,
             &[12, 2, 0, 0, 0, 2, 0, 0, 0, 1, 0, 1, 0],
-            "the integers of a set are not in order",
+            "corrupt or unsorted intset",
         );
         let twice = listpack::from_texts([&b"a"[..], b"a"]);
         let bytes = [&[twice.len() as u8], &twice[..]].concat();
-        check_refused(byte::SET_LISTPACK, &bytes, "a set has a member twice");
+        check_refused(byte::SET_LISTPACK, &bytes, "duplicate set member");
         let empty = [&[7][..], &listpack::new_empty()].concat();
-        check_refused(byte::SET_LISTPACK, &empty, "a set has no members");
+        check_refused(byte::SET_LISTPACK, &empty, "empty set");
     }
 
     #[test]
-    fn a_packed_set_beyond_the_limits_becomes_a_large_one() {
+    fn packed_set_over_the_limits_is_converted() {
         let texts: Vec<String> = (0..11).map(|number| format!("member{number}")).collect();
         let packed = listpack::from_texts(texts.iter().map(|text| text.as_bytes()));
         for (take, large) in [(10, false), (11, true)] {

@@ -1,32 +1,37 @@
-//! Writes large collections in slices, for snapshots, while commands go on changing them.
+//! Serializes large collections incrementally for snapshots, while commands keep modifying them.
 //!
-//! Writing a collection at once would stop its core for tens of milliseconds per million elements. Instead [`hold`] takes a
-//! clone, which shares all parts with the original, copy-on-write. The clone is written in as many calls as it takes. The bytes
-//! are those that [`value::write`](super::value::write) would have written.
+//! Serializing a collection in one call would stall its worker for tens of milliseconds per million
+//! elements. Instead, [`hold`] takes a copy-on-write clone, which is then written in slices. The
+//! bytes are the same as those from [`value::write`](super::value::write).
 //!
-//! Measured with a million members (`bench/benches/collections.rs`, on the machine of `perf/results`):
+//! Measured with a million members (`bench/benches/collections.rs`, on the machine of
+//! `perf/results`):
 //!
 //! | step | time |
 //! | --- | --- |
-//! | the clone: one step for each 64 KiB, or for each chunk of a list | 0.1 to 11 µs |
-//! | the first change of a shared part, which copies it | 4 to 28 µs |
+//! | cloning: one step per 64 KiB, or per chunk of a list | 0.1 to 11 µs |
+//! | the first write to a shared part, which copies it | 4 to 28 µs |
 //! | a slice of 32 KiB | 2 to 50 µs |
 //!
-//! Limit: a single element is not cut. One of a hundred megabytes is copied in one go. So is a node of a list or a stream, which
-//! `list-max-listpack-size` and `stream-node-max-bytes` may allow to be large.
+//! Limit: a single element is never split, so a 100 MB element is copied in one call. The same
+//! holds for list and stream nodes, which `list-max-listpack-size` and `stream-node-max-bytes` may
+//! allow to be large.
 
 use super::value::Format;
 use super::{hash, list, set, sorted_set, stream};
 use crate::store::{DropSome, Value};
 
-/// A value that is written slice by slice. It is freed bit by bit too: it may be the last owner of the parts that it shares.
+/// A value that is serialized incrementally. It is also freed incrementally, because it may be the
+/// last owner of the parts that it shares.
 pub trait Slices: DropSome + Send {
-    /// Appends the next slice, of about `bytes_max` bytes: a single element may be longer. `true`: it was the last.
+    /// Appends the next slice of about `bytes_max` bytes; a single element may exceed that. Returns
+    /// `true` once the value is complete.
     fn write_some(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> bool;
 }
 
-/// A clone of a value, to be written in slices, without its type byte. `None` if the value is to be written at once: it is no
-/// large collection, or occupies less than `bytes_min` bytes.
+/// Clones a value for incremental serialization, without its type byte. Returns `None` if the
+/// caller should write it in one call: it is not a large collection, or uses less than `bytes_min`
+/// bytes.
 pub fn hold(value: &Value, format: Format, bytes_min: usize) -> Option<Box<dyn Slices>> {
     if value.outside_bytes() < bytes_min {
         return None;
@@ -41,8 +46,8 @@ pub fn hold(value: &Value, format: Format, bytes_min: usize) -> Option<Box<dyn S
     })
 }
 
-/// The walk of a slice: writes items, each with its place, until `out` is `end` bytes long. `true`: that were all; else
-/// `next` is the place of the item to go on from.
+/// Writes `items` until `out` is at least `end` bytes long. Returns `true` if all were written.
+/// Otherwise stores the position of the next item in `next`.
 pub(super) fn write_items<P, T>(
     out: &mut Vec<u8>,
     end: usize,
@@ -75,7 +80,7 @@ mod tests {
         Hasher::new([1, 2, 3, 4])
     }
 
-    /// One of each kind that changes with the elements it is told of.
+    /// One collection of each type, all modified together.
     #[derive(Default)]
     struct All {
         list: List,
@@ -85,7 +90,7 @@ mod tests {
     }
 
     impl All {
-        /// Puts an element in, or takes it out again.
+        /// Adds an element to each collection, or removes it if it is present.
         fn change(&mut self, number: u32, length: usize) {
             let (hasher, limit) = (hasher(), Limit::Count(5));
             let mut text = number.to_string().into_bytes();
@@ -122,7 +127,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(48))]
 
         #[test]
-        fn slices_are_what_is_written_at_once_whatever_happens_meanwhile(
+        fn slices_match_a_single_write_despite_concurrent_changes(
             before in prop::collection::vec((0u32..600, prop_oneof![9 => 0usize..30, 1 => 4_000usize..9_000]), 1..400),
             during in prop::collection::vec((0u32..600, 0usize..30, 1usize..500), 1..60),
             version in prop_oneof![Just(9u16), Just(10), Just(12), Just(80)],
@@ -140,14 +145,14 @@ mod tests {
             let mut during = during.into_iter().cycle();
             while held.iter().any(|(slices, _)| slices.is_some()) {
                 for (slices, out) in &mut held {
-                    let (number, length, bytes_max) = during.next().expect("there is always more");
+                    let (number, length, bytes_max) = during.next().expect("the iterator is infinite");
                     all.change(number, length);
                     let before = out.len();
                     if let Some(rest) = slices && rest.write_some(out, bytes_max) {
                         *slices = None;
                         prop_assert!(out.len() > before);
                     }
-                    // One element, or node, may be longer.
+                    // A single element or node may exceed the limit.
                     prop_assert!(out.len() < before + bytes_max + 50_000);
                 }
             }

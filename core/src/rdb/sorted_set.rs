@@ -1,7 +1,8 @@
-//! Sorted sets in RDB: packed ones as their listpack, others as members and scores, the highest first.
+//! The RDB encodings of sorted sets: a listpack for packed ones, otherwise members and scores in
+//! descending order.
 //!
-//! What is read comes from anywhere: members that come twice, scores that are no numbers and sorted sets without members
-//! are refused; what is not in order is put in order.
+//! Input is untrusted. Duplicate members, NaN scores and empty sorted sets are rejected, and
+//! unordered input is sorted.
 //!
 //! Source: `src/rdb.c` of Redis 7.2.
 
@@ -22,10 +23,11 @@ use crate::values::sorted_set::{View, collect, to_large};
 use std::collections::HashSet;
 use std::ops::Range;
 
-/// What a slice has at most: members lie anywhere in memory, so each is waited for.
+/// The maximum number of members per slice. They are scattered in memory, so each costs a cache
+/// miss.
 const SLICE_PAIRS: usize = 512;
 
-/// The type byte under which [`write`] writes it.
+/// Returns the RDB type that [`write`] uses for this sorted set.
 pub fn type_byte(value: &Value, format: Format) -> u8 {
     match value {
         Value::Packed(..) if format.has_listpacks() => type_byte::ZSET_LISTPACK,
@@ -33,7 +35,7 @@ pub fn type_byte(value: &Value, format: Format) -> u8 {
     }
 }
 
-/// Appends it without its type byte.
+/// Appends a sorted set's encoding, without the type byte.
 pub fn write(out: &mut Vec<u8>, value: &Value, format: Format) {
     if let Value::Packed(_, packed) = value
         && format.has_listpacks()
@@ -50,11 +52,11 @@ fn write_pair(out: &mut Vec<u8>, member: Element, score: f64, format: Format) {
     out.extend_from_slice(&score.to_le_bytes());
 }
 
-/// A large sorted set that is written bit by bit.
+/// Serializes a snapshot of a large sorted set incrementally.
 pub struct SortedSetSlices {
     set: StillSortedSet,
     format: Format,
-    /// How many were written; `None`: not even their number.
+    /// The number of members written, or `None` before the count is written.
     written: Option<usize>,
 }
 
@@ -91,12 +93,12 @@ impl Slices for SortedSetSlices {
     }
 }
 
-/// A sorted set that is being decoded.
+/// A resumable decoder for a sorted set.
 #[derive(Default)]
 pub(super) struct SortedSetDecoder {
     pairs: Repeat,
-    /// While the set may still become a listpack: its members back to back, and the range and score
-    /// of each.
+    /// The concatenated members, while the set may still fit a listpack. `small_pairs` has the
+    /// range and score of each.
     small_bytes: Vec<u8>,
     small_pairs: Vec<(Range<usize>, f64)>,
     large: Option<Box<SortedSet>>,
@@ -115,7 +117,7 @@ impl SortedSetDecoder {
             type_byte::ZSET_2 => self.resume_pairs(start, input, builder, |input| {
                 let score = f64::from_le_bytes(input.array()?);
                 if score.is_nan() {
-                    Err(Input::malformed(start, "a score is no number"))
+                    Err(Input::malformed(start, "sorted set score is not a number"))
                 } else {
                     Ok(score)
                 }
@@ -137,10 +139,10 @@ impl SortedSetDecoder {
     ) -> Result<Collection, DecodeError> {
         let SortedSetDecoder { pairs, small_bytes, small_pairs, large } = self;
         let Builder { hasher, limits } = builder;
-        let twice = || Input::malformed(start, "a sorted set has a member twice");
+        let twice = || Input::malformed(start, "duplicate sorted set member");
         let add = |set: &mut SortedSet, member: &[u8], score: f64| {
             if !set.has_room() {
-                return Err(Input::malformed(start, "a sorted set is too large"));
+                return Err(Input::malformed(start, "sorted set is too large"));
             }
             if set.set(hasher, member, score).is_some() { Err(twice()) } else { Ok(()) }
         };
@@ -171,7 +173,7 @@ impl SortedSetDecoder {
     }
 }
 
-/// A sorted set that is stored as one string.
+/// Decodes a sorted set that is stored as one string: a listpack or ziplist.
 fn parse_packed(
     type_byte: u8,
     input: &mut Input,
@@ -182,7 +184,7 @@ fn parse_packed(
         type_byte::ZSET_LISTPACK => {
             let bytes = string::parse_bytes(input)?;
             let packed = packed::load(&bytes)
-                .map_err(|_| Input::malformed(at, "the listpack is no sorted set"))?;
+                .map_err(|_| Input::malformed(at, "invalid sorted set listpack"))?;
             if Packed::new(&packed).is_empty() {
                 return Err(DecodeError::Empty { at, reason: EMPTY });
             }
@@ -190,18 +192,18 @@ fn parse_packed(
         }
         type_byte::ZSET_ZIPLIST => {
             let bytes = string::parse_bytes(input)?;
-            let refused = || Input::malformed(at, "the ziplist is no sorted set");
+            let refused = || Input::malformed(at, "invalid sorted set ziplist");
             let ziplist = Ziplist::parse(&bytes).map_err(|_| refused())?;
             if ziplist.is_empty() {
                 return Err(DecodeError::Empty { at, reason: EMPTY });
             }
             from_ziplist(&ziplist, builder).ok_or_else(refused)
         }
-        _ => Err(Input::malformed(at, "no type of value has this byte")),
+        _ => Err(Input::malformed(at, "unknown value type")),
     }
 }
 
-const EMPTY: &str = "a sorted set has no members";
+const EMPTY: &str = "empty sorted set";
 
 fn within_limits(packed: Vec<u8>, builder: &Builder) -> Collection {
     let view = Packed::new(&packed);
@@ -228,16 +230,17 @@ fn is_unique<M: AsRef<[u8]>>(members: &[(M, f64)]) -> bool {
     unique.len() == members.len()
 }
 
-/// A score as RDBs of old have it: a length, then digits; or one of three words.
+/// Reads a score in the legacy text format: a length and digits, or a single byte for infinity or
+/// NaN.
 fn parse_score_text(input: &mut Input) -> Result<f64, DecodeError> {
     let at = input.position();
     match input.byte()? {
         0xff => Ok(f64::NEG_INFINITY),
         0xfe => Ok(f64::INFINITY),
-        0xfd => Err(Input::malformed(at, "a score is no number")),
+        0xfd => Err(Input::malformed(at, "sorted set score is not a number")),
         len => {
             let text = input.take(len.into())?;
-            number::parse_double(text).ok_or(Input::malformed(at, "a score is no number"))
+            number::parse_double(text).ok_or(Input::malformed(at, "sorted set score is not a number"))
         }
     }
 }
@@ -274,7 +277,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(
+        fn sorted_set_round_trips(
             members in prop::collection::btree_map(prop::collection::vec(any::<u8>(), 0..80), score(), 1..200),
             version in 9u16..13, compress: bool,
         ) {
@@ -293,7 +296,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_or_refused(
+        fn arbitrary_bytes_are_rejected_or_give_a_valid_set(
             type_byte in prop::sample::select(vec![3u8, 5, 12, 17]), bytes in prop::collection::vec(any::<u8>(), 0..60),
         ) {
             if let Ok(pairs) = read(type_byte, &bytes) {
@@ -303,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_sorted_set_is_refused() {
+    fn invalid_sorted_sets_are_rejected() {
         let one = 1f64.to_le_bytes();
         let twice = [&b"\x02\x01a"[..], &one, b"\x01a", &one].concat();
         let nan = [&b"\x01\x01a"[..], &f64::NAN.to_le_bytes()].concat();
@@ -322,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn scores_in_digits_are_read() {
+    fn legacy_text_scores_are_read() {
         let read = read(3, b"\x04\x01a\x031.5\x01b\xff\x01c\xfe\x01d\x02-3").unwrap();
         let expected =
             [(b"b", f64::NEG_INFINITY), (b"d", -3.0), (b"a", 1.5), (b"c", f64::INFINITY)];

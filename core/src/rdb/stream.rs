@@ -1,21 +1,22 @@
-//! Streams: nodes as they lie in memory, counters, and groups with what is pending.
+//! The RDB encodings of streams: the nodes as stored in memory, the counters, and the consumer
+//! groups with their pending entries.
 //!
 //! ```text
 //! nodes: count | key (16 bytes, as a string) node (a string) ...
-//! length | last id | [first id | greatest deleted id | entries added]              since type 19
-//! groups: count | name | last delivered id | [entries read] ...                    since type 19
+//! length | last id | [first id | greatest deleted id | entries added]                 since type 19
+//! groups: count | name | last delivered id | [entries read] ...                       since type 19
 //!     pending: count | id (16 bytes) delivery time (8 bytes) deliveries ...
-//!     consumers: count | name | seen time | [active time] | pending: count | id ...  since type 21
-//!     given back: count | id (16 bytes) ...                                          since type 27
-//! seconds and number that messages are remembered                                    since type 26
+//!     consumers: count | name | seen time | [active time] | pending: count | id ...   since type 21
+//!     released by XNACK: count | id (16 bytes) ...                                    since type 27
+//! deduplication limits: seconds | messages                                            since type 26
 //! producers: count | name | messages: count | name | id ...
-//! messages remembered in all | found to be there already
+//! messages tracked in total | duplicates detected
 //! ```
 //!
-//! Ids stand as two lengths where it does not say 16 bytes; times are milliseconds, little-endian.
+//! IDs are two lengths unless marked as 16 bytes. Times are little-endian milliseconds.
 //!
-//! Types 26 and 27 are read, not written. What is remembered of producers' messages is passed over: it is there for an
-//! XADD that tells the message's name, which this node does not take.
+//! Types 26 and 27 are read but never written. Their producer state is skipped: it serves
+//! idempotent XADD, which Ringfort does not support.
 //!
 //! Source: files and payloads of the servers named in the tests; `src/rdb.c` of Redis 8.8.
 
@@ -31,13 +32,13 @@ use crate::collections::Stream;
 use crate::collections::stream::{ConsumerId, Group, StreamId};
 use crate::store::{Collection, LargeValue};
 
-/// Written for a group where it is not known how many entries it has read.
+/// The value written when a group's `entries_read` is unknown.
 const ENTRIES_READ_UNKNOWN: u64 = u64::MAX;
 
-/// The active time of a consumer that never got anything.
+/// The active time written for a consumer that never received an entry.
 const NEVER: i64 = -1;
 
-/// The type byte under which [`write()`] writes it.
+/// Returns the RDB type that [`write()`] uses for streams in this format.
 pub fn type_byte(format: Format) -> u8 {
     match format.version {
         ..10 => type_byte::STREAM,
@@ -46,7 +47,7 @@ pub fn type_byte(format: Format) -> u8 {
     }
 }
 
-/// A stream that is being decoded.
+/// A resumable decoder for a stream.
 #[derive(Default)]
 pub(super) struct StreamDecoder {
     stream: Stream,
@@ -72,9 +73,9 @@ impl StreamDecoder {
         self.groups.run(input, |input| {
             once(&mut self.group, input, |input| GroupDecoder::begin(type_byte, input, stream))?
                 .resume(type_byte, input)?;
-            let GroupDecoder { start, name, group, .. } = self.group.take().expect("it was begun");
+            let GroupDecoder { start, name, group, .. } = self.group.take().expect("the group decoder was just created");
             if !stream.groups.insert(&name, group) {
-                return Err(Input::malformed(start, "a stream has two groups of one name"));
+                return Err(Input::malformed(start, "duplicate consumer group name"));
             }
             Ok(())
         })?;
@@ -84,7 +85,8 @@ impl StreamDecoder {
         Ok(Collection::Large(LargeValue::Stream(Box::new(std::mem::take(stream)))))
     }
 
-    /// The current group stays, because its consumers are validated against its pending entries.
+    /// Frees the stream decoded so far. The current group is kept, because its consumers are
+    /// validated against its pending entries.
     pub(super) fn discard_elements(&mut self) {
         self.has_discarded_nodes |= !self.stream.log.is_empty();
         self.stream = Stream::default();
@@ -96,13 +98,14 @@ fn parse_node(input: &mut Input, stream: &mut Stream) -> Result<(), DecodeError>
     let key = string::parse_bytes(input)?;
     let key: [u8; 16] = (*key)
         .try_into()
-        .map_err(|_| Input::malformed(at, "the key of a stream's node is no id"))?;
+        .map_err(|_| Input::malformed(at, "stream node key is not a valid ID"))?;
     let node = string::parse_bytes(input)?.into_owned();
     let pushed = stream.log.push_node(StreamId::from_bytes(key), node);
-    pushed.map_err(|_| Input::malformed(at, "a stream's node is corrupt"))
+    pushed.map_err(|_| Input::malformed(at, "corrupt stream node"))
 }
 
-/// Only assigns, so it may be repeated after the input was cut short.
+/// Reads the stream's length, last ID and counters. It only assigns fields, so it can be retried
+/// after incomplete input.
 fn parse_counters(
     type_byte: u8,
     input: &mut Input,
@@ -113,12 +116,12 @@ fn parse_counters(
     let at = input.position();
     let len = length::parse_plain(input)?;
     if len > 0 && log.is_empty() && !has_discarded_nodes {
-        return Err(Input::malformed(at, "a stream has a length but no entries"));
+        return Err(Input::malformed(at, "stream has a non-zero length but no entries"));
     }
     let at = input.position();
     log.last_id = parse_id(input)?;
     if log.last_live_id().is_some_and(|id| id > log.last_id) {
-        return Err(Input::malformed(at, "a stream has entries behind its last id"));
+        return Err(Input::malformed(at, "stream has entries after its last ID"));
     }
     if type_byte >= type_byte::STREAM_2 {
         // The first id follows from the entries.
@@ -131,14 +134,14 @@ fn parse_counters(
     Ok(())
 }
 
-/// A consumer group that is being decoded.
+/// A resumable decoder for a consumer group.
 struct GroupDecoder {
     start: usize,
     name: Vec<u8>,
     group: Group,
     pending_start: usize,
     pending: Repeat,
-    /// How many pending entries have got their consumer.
+    /// The number of pending entries assigned to a consumer so far.
     assigned: usize,
     consumers: Repeat,
     /// The current consumer, and the progress through its pending entries.
@@ -153,7 +156,7 @@ impl GroupDecoder {
         let last_delivered_id = parse_id(input)?;
         let entries_read = if type_byte >= type_byte::STREAM_2 {
             let count = length::parse_plain(input)?;
-            // No count is so high; Redis takes it for a negative number.
+            // Redis reads such a large count as negative, which means unknown.
             (count <= i64::MAX as u64).then_some(count)
         } else {
             stream.log.entries_up_to(last_delivered_id)
@@ -186,23 +189,23 @@ impl GroupDecoder {
             let (consumer, ids) = once(&mut self.consumer, input, |input| {
                 Ok((parse_consumer(type_byte, input, group)?, Repeat::default()))
             })?;
-            let reason = "a consumer's entry is not pending with its group";
+            let reason = "consumer's pending entry is missing from its group or already assigned";
             ids.run(input, |input| assign(input, group, *consumer, reason))?;
             self.consumer = None;
             Ok(())
         })?;
         if type_byte >= type_byte::STREAM_5 {
-            // Entries that consumers gave back with XNACK, to be delivered again. Here each pending
-            // entry belongs to a consumer, so these get one without a name, as XPENDING of Redis
-            // shows them. Their delivery time is so long ago that any claim gets them.
+            // Entries that consumers released with XNACK, for redelivery. In Ringfort every pending
+            // entry has a consumer, so these get one with an empty name, which is how Redis's
+            // XPENDING shows them. Their delivery time is old enough for any claim to succeed.
             self.given_back.run(input, |input| {
                 let nameless = group.find_consumer(b"").or_else(|| group.create_consumer(b"", 0));
-                let reason = "an entry that was given back is not pending with its group";
+                let reason = "XNACKed entry is missing from its group or already assigned";
                 assign(input, group, nameless.expect("it was found or created"), reason)
             })?;
         }
         if self.assigned != self.group.pending_len() {
-            let reason = "a stream's pending entry has no consumer";
+            let reason = "pending stream entry has no consumer";
             return Err(Input::malformed(self.pending_start, reason));
         }
         Ok(())
@@ -215,12 +218,13 @@ fn parse_pending(input: &mut Input, group: &mut Group) -> Result<(), DecodeError
     let delivered_at = i64::from_le_bytes(input.array()?);
     let deliveries = length::parse_plain(input)?;
     if !group.add_unassigned_pending(id, delivered_at, deliveries) {
-        return Err(Input::malformed(at, "a stream's entry is pending twice"));
+        return Err(Input::malformed(at, "duplicate pending stream entry"));
     }
     Ok(())
 }
 
-/// A consumer without its pending entries.
+/// Reads a consumer's name and times, and adds it to the group. Its pending entries follow in the
+/// input.
 fn parse_consumer(
     type_byte: u8,
     input: &mut Input,
@@ -233,19 +237,19 @@ fn parse_consumer(
         if type_byte >= type_byte::STREAM_3 { i64::from_le_bytes(input.array()?) } else { seen_at };
     let consumer = group
         .create_consumer(&name, seen_at)
-        .ok_or_else(|| Input::malformed(at, "a stream's group has two consumers of one name"))?;
+        .ok_or_else(|| Input::malformed(at, "duplicate consumer name in a group"))?;
     if active_at != NEVER {
         group.consumer_active(consumer, active_at);
     }
     Ok(consumer)
 }
 
-/// Skips the messages that a stream remembers of its producers.
+/// Skips a stream's deduplication state for idempotent producers.
 #[derive(Default)]
 struct ProducersSkipper {
     settings: Option<()>,
     producers: Repeat,
-    /// Of the current producer.
+    /// The progress through the current producer's messages.
     messages: Option<Repeat>,
 }
 
@@ -299,7 +303,7 @@ mod tests {
         00000000000000010000000000000001000000000000000300000000000000000374776f6d0efb0da2010000ffffffffffff\
         ffff00";
 
-    /// What redis-server 8.8 answered to DUMP, after XADD with the names of messages and XNACK of entry 1-1.
+    /// A DUMP payload from redis-server 8.8, after idempotent XADDs and an XNACK of entry 1-1.
     const TYPE_27: &str = "\
         011000000000000000010000000000000001404b4b0000001900040100010101816602000102010001000182763103040102\
         01010100018276320304010201020100018276330304010201f43baa68a0a201000009dfff02827634030401ff0481000001\
@@ -307,7 +311,7 @@ mod tests {
         02000000000000000100db309ba20100000101026d6524aa68a0a201000024aa68a0a2010000010000000000000002000000\
         0000000001010000000000000001000000000000000140644064010870726f647563657201076d65737361676581000001a2\
         a068aa3c000101";
-    /// The same of redis-server 8.6, without the XNACK.
+    /// The same payload from redis-server 8.6, without the XNACK.
     const TYPE_26: &str = "\
         011000000000000000010000000000000001404b4b0000001900040100010101816602000102010001000182763103040102\
         01010100018276320304010201020100018276330304010201f4d3a868a0a201000009dfff02827634030401ff0481000001\
@@ -327,7 +331,7 @@ mod tests {
         let builder = Builder { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() };
         match parse(type_byte, &mut Input::new(bytes), &builder)? {
             Collection::Large(LargeValue::Stream(stream)) => Ok(stream),
-            other => panic!("no stream: {other:?}"),
+            other => panic!("expected a stream: {other:?}"),
         }
     }
 
@@ -337,7 +341,7 @@ mod tests {
         out
     }
 
-    /// What is pending, by group and consumer.
+    /// Formats all pending entries, by group and consumer.
     fn pending_of_all(stream: &Stream) -> Vec<String> {
         let of_group = |(name, group): (&[u8], &Group)| {
             let of_consumer = |(id, consumer): (_, &Consumer)| {
@@ -356,9 +360,10 @@ mod tests {
         stream.groups.iter().flat_map(of_group).collect()
     }
 
-    /// What redis-server 7.0.15 and Valkey 9.1 answered to DUMP without rdbcompression, after the same commands.
+    /// The payloads are DUMP replies from redis-server 7.0.15 and Valkey 9.1 after the same
+    /// commands, without `rdbcompression`.
     #[test]
-    fn streams_are_written_as_they_were_read() {
+    fn redis_and_valkey_streams_round_trip_exactly() {
         for (type_byte, version, hex) in [(19, 10, TYPE_19), (21, 11, TYPE_21)] {
             let bytes = bytes_of(hex);
             let stream = loaded(type_byte, &bytes).unwrap();
@@ -371,7 +376,7 @@ mod tests {
             assert_eq!(group.pending(StreamId::new(1, 1)).unwrap().deliveries, 300);
             assert_eq!(group.pending_len(), 2);
             let two = group.consumer(group.find_consumer(b"two").unwrap());
-            // An older type does not say; the time of the last attempt stands in.
+            // Older types store no active time, so the seen time is used.
             assert_eq!(two.active_at.is_none(), type_byte == 21);
             assert_eq!(stream.groups.get(b"12").unwrap().entries_read, None);
         }
@@ -383,7 +388,7 @@ mod tests {
             let bytes = bytes_of(hex);
             let stream = loaded(type_byte, &bytes).unwrap();
             assert_eq!((stream.log.len(), stream.log.entries_added), (4, 4));
-            // An entry that was given back is with nobody, and due at once.
+            // An entry released by XNACK has a nameless consumer and can be claimed at once.
             let first = if type_byte == 27 { "g : 1-1 0 1" } else { "g me: 1-1 1797900000000 1" };
             let mut pending = pending_of_all(&stream);
             pending.sort();
@@ -398,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_old_type_does_not_say_is_worked_out() {
+    fn counters_missing_from_old_types_are_derived() {
         let stream = loaded(21, &bytes_of(TYPE_21)).unwrap();
         let old = Format { version: 9, ..PLAIN };
         assert_eq!(super::type_byte(old), 15);
@@ -410,16 +415,16 @@ mod tests {
     }
 
     #[test]
-    fn streams_that_contradict_themselves_are_refused() {
+    fn inconsistent_streams_are_rejected() {
         let good = bytes_of(TYPE_21);
         for end in 0..good.len() {
             let cut = loaded(21, &good[..end]);
             assert!(matches!(cut, Err(DecodeError::CutShort { needs }) if needs > end));
         }
-        // A length without nodes; counts that lie; an empty stream is a stream.
+        // A length without nodes and false counts are errors. An empty stream is valid.
         let refusal = |bytes: &[u8]| loaded(21, bytes).unwrap_err().to_string();
-        assert_eq!(refusal(&[0, 1, 0, 0]), "a stream has a length but no entries");
-        assert_eq!(refusal(&[1, 1, 0]), "the key of a stream's node is no id");
+        assert_eq!(refusal(&[0, 1, 0, 0]), "stream has a non-zero length but no entries");
+        assert_eq!(refusal(&[1, 1, 0]), "stream node key is not a valid ID");
         let empty = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
         assert_eq!(loaded(21, &empty).unwrap().len(), 0);
         let lying = [[0x81, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff].as_slice(), &[0xff]].concat();
@@ -430,7 +435,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read_back(
+        fn stream_round_trips(
             entries in prop::collection::vec((1u64..9, prop::collection::vec(any::<u8>(), 0..40)), 0..60),
             deleted in prop::collection::vec(0usize..60, 0..9),
             delivered in prop::collection::vec((0usize..60, 0u8..3, any::<i64>(), any::<u64>()), 0..30),
@@ -463,7 +468,7 @@ mod tests {
             let out = written(&stream, format);
             let again = loaded(super::type_byte(format), &out).unwrap();
             prop_assert!(again.log.nodes().eq(stream.log.nodes()));
-            // All but what the old type does not say.
+            // Everything round-trips, except the fields that the old type omits.
             if version > 9 {
                 prop_assert_eq!(written(&again, format), out);
             } else {
@@ -473,7 +478,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_make_parsing_panic(
+        fn decoding_never_panics(
             bytes in prop::collection::vec(any::<u8>(), 0..80),
             at: prop::sample::Index,
             changed in prop::collection::vec(any::<u8>(), 1..3),
@@ -485,7 +490,7 @@ mod tests {
                 let at = at.index(bytes.len() - changed.len());
                 bytes[at..at + changed.len()].copy_from_slice(&changed);
                 if let Ok(mut stream) = loaded(type_byte, &bytes) {
-                    // Whatever was let in can be used.
+                    // Any stream that loads must be usable.
                     let all = || StreamId::MIN..=StreamId::MAX;
                     let len = stream.log.range(all()).count();
                     prop_assert_eq!(len, stream.len());

@@ -1,4 +1,4 @@
-//! RDB's strings: as they are, as an integer of 1, 2 or 4 bytes, or compressed.
+//! RDB's string encodings: plain bytes, an integer of 1, 2 or 4 bytes, or LZF-compressed.
 
 use super::input::{DecodeError, Input};
 use super::length::{self, Length, SPECIAL};
@@ -8,7 +8,7 @@ use crate::collections::listpack::Element;
 use crate::text::number::parse_integer;
 use std::borrow::Cow;
 
-/// No string is longer, compressed or not.
+/// The maximum length of a string, both before and after compression.
 pub const BYTES_MAX: u64 = 512 << 20;
 
 const INT8: u8 = 0;
@@ -16,11 +16,11 @@ const INT16: u8 = 1;
 const INT32: u8 = 2;
 const LZF: u8 = 3;
 
-/// The longest decimal form of a number with an encoding of its own: `-2147483648`.
+/// The length of the longest number that has an integer encoding: `-2147483648`.
 const DIGITS_MAX: usize = 11;
 
-/// Appends a string: as an integer if it is the canonical form of one of 32 bits, else compressed if that is asked
-/// for and saves something, else as it is.
+/// Appends a string. It is encoded as an integer if it is a canonical `i32`, otherwise compressed
+/// if `compress` is set and that saves space, otherwise plain.
 #[inline]
 pub fn write(out: &mut Vec<u8>, bytes: &[u8], compress: bool) {
     if bytes.len() <= DIGITS_MAX
@@ -35,7 +35,7 @@ pub fn write(out: &mut Vec<u8>, bytes: &[u8], compress: bool) {
     write_plain(out, bytes);
 }
 
-/// Appends an element of a collection, as [`write`] does.
+/// Appends a collection element as a string, as [`write`] does.
 pub fn write_element(out: &mut Vec<u8>, element: Element, compress: bool) {
     match element {
         Element::Bytes(bytes) => write(out, bytes, compress),
@@ -43,14 +43,14 @@ pub fn write_element(out: &mut Vec<u8>, element: Element, compress: bool) {
     }
 }
 
-/// Appends a string as it is.
+/// Appends a string as its length and bytes, without integer encoding or compression.
 #[inline]
 pub fn write_plain(out: &mut Vec<u8>, bytes: &[u8]) {
     length::write(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
 }
 
-/// Appends the string that is the decimal form of `number`.
+/// Appends `number` as a string, using an integer encoding if it fits 32 bits.
 #[inline]
 pub fn write_integer(out: &mut Vec<u8>, number: i64) {
     match i32::try_from(number) {
@@ -72,7 +72,8 @@ fn write_int32(out: &mut Vec<u8>, number: i32) {
     }
 }
 
-/// `false`: it would save nothing, and nothing was written.
+/// Appends a compressed string. Returns `false` and writes nothing if compression would not save
+/// enough.
 fn write_compressed(out: &mut Vec<u8>, bytes: &[u8]) -> bool {
     let Some(compressed) = lzf::compress(bytes) else { return false };
     out.push(SPECIAL | LZF);
@@ -82,7 +83,7 @@ fn write_compressed(out: &mut Vec<u8>, bytes: &[u8]) -> bool {
     true
 }
 
-/// The front of a string: how it is stored. No length exceeds [`BYTES_MAX`].
+/// A string's decoded header: its encoding and lengths. No length exceeds [`BYTES_MAX`].
 pub(super) enum Header {
     Plain { length: usize },
     Compressed { stored_bytes: usize, length: usize },
@@ -104,7 +105,7 @@ pub(super) fn parse_header(input: &mut Input) -> Result<Header, DecodeError> {
     })
 }
 
-/// The string that comes next.
+/// Reads the next string, borrowing it from the input if it is stored plain.
 #[inline]
 pub fn parse<'a>(input: &mut Input<'a>) -> Result<StoredValue<'a>, DecodeError> {
     let at = input.position();
@@ -118,17 +119,17 @@ pub fn parse<'a>(input: &mut Input<'a>) -> Result<StoredValue<'a>, DecodeError> 
     }
 }
 
-/// As [`parse`], with an integer as its decimal form.
+/// Like [`parse`], but formats an integer as decimal text.
 #[inline]
 pub fn parse_bytes<'a>(input: &mut Input<'a>) -> Result<Cow<'a, [u8]>, DecodeError> {
     Ok(match parse(input)? {
         StoredValue::String(bytes) => bytes,
         StoredValue::Integer(number) => Cow::Owned(itoa::Buffer::new().format(number).into()),
-        StoredValue::Collection(_) => unreachable!("a string is none"),
+        StoredValue::Collection(_) => unreachable!("`parse` never returns a collection"),
     })
 }
 
-/// Passes over the string that comes next, without decompressing it.
+/// Skips the next string without decompressing it.
 pub fn skip(input: &mut Input) -> Result<(), DecodeError> {
     match parse_header(input)? {
         Header::Plain { length: stored_bytes } | Header::Compressed { stored_bytes, .. } => {
@@ -144,18 +145,18 @@ fn integer(input: &mut Input, at: usize, encoding: u8) -> Result<i64, DecodeErro
         INT8 => i64::from(input.byte()? as i8),
         INT16 => i64::from(i16::from_le_bytes(input.array()?)),
         INT32 => i64::from(i32::from_le_bytes(input.array()?)),
-        _ => return Err(Input::malformed(at, "a string has an unknown encoding")),
+        _ => return Err(Input::malformed(at, "unknown string encoding")),
     })
 }
 
 #[cold]
 pub(super) fn corrupt(at: usize) -> DecodeError {
-    Input::malformed(at, "a compressed string is corrupt")
+    Input::malformed(at, "corrupt LZF-compressed string")
 }
 
 #[cold]
 fn too_long(at: usize) -> DecodeError {
-    Input::malformed(at, "a string is longer than 512 MB")
+    Input::malformed(at, "string is longer than 512 MB")
 }
 
 #[cfg(test)]
@@ -177,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn canonical_integers_of_32_bits_are_written_as_such() {
+    fn canonical_32_bit_integers_use_integer_encodings() {
         for (text, bytes) in [
             ("0", &[0xc0, 0][..]),
             ("-128", &[0xc0, 0x80]),
@@ -202,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn only_on_demand_is_a_string_compressed() {
+    fn strings_are_compressed_only_on_request() {
         let text = [b'a'; 100];
         assert_eq!(written(&text, false).len(), 102);
         let compressed = written(&text, true);
@@ -211,17 +212,17 @@ mod tests {
     }
 
     #[test]
-    fn lengths_that_lie_are_refused_before_anything_is_allocated() {
+    fn false_lengths_are_rejected_before_allocating() {
         for (bytes, error) in [
             (
                 &[0x81, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff][..],
-                "a string is longer than 512 MB",
+                "string is longer than 512 MB",
             ),
-            (&[0x80, 0x20, 0, 0, 1], "a string is longer than 512 MB"),
-            (&[0xc3, 2, 0x80, 0x20, 0, 0, 1, 0, 0], "a string is longer than 512 MB"),
-            (&[0xc3, 2, 0x80, 0x20, 0, 0, 0, 0, 0], "a compressed string is corrupt"),
-            (&[0xc4], "a string has an unknown encoding"),
-            (&[0xc3, 0xc0, 1], "a special encoding stands for a length"),
+            (&[0x80, 0x20, 0, 0, 1], "string is longer than 512 MB"),
+            (&[0xc3, 2, 0x80, 0x20, 0, 0, 1, 0, 0], "string is longer than 512 MB"),
+            (&[0xc3, 2, 0x80, 0x20, 0, 0, 0, 0, 0], "corrupt LZF-compressed string"),
+            (&[0xc4], "unknown string encoding"),
+            (&[0xc3, 0xc0, 1], "expected a length, found a special string encoding"),
         ] {
             assert_eq!(parse(&mut Input::new(bytes)).unwrap_err().to_string(), error);
         }
@@ -232,7 +233,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn strings_come_back(
+        fn strings_round_trip(
             bytes in prop_oneof![
                 prop::collection::vec(any::<u8>(), 0..100),
                 prop::collection::vec(0u8..3, 0..20_000),
@@ -255,7 +256,7 @@ mod tests {
         }
 
         #[test]
-        fn no_input_makes_parsing_panic(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
+        fn decoding_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
             let _ = parse(&mut Input::new(&bytes));
             let _ = skip(&mut Input::new(&bytes));
         }

@@ -1,7 +1,7 @@
-//! The types of values in RDB, each with its byte, and which file of this folder reads and writes them.
+//! RDB value types: their type bytes, and dispatch to the modules that read and write them.
 //!
-//! Source: `src/rdb.h` of Redis 8.8 and Valkey 9.1 and of Valkey's main branch; for the types of Redis 8.10 and 8.12,
-//! which were not at hand, its tests and what RedisShake reads.
+//! Source: `src/rdb.h` of Redis 8.8, Valkey 9.1 and Valkey's main branch. The types of Redis 8.10
+//! and 8.12 come from Redis's tests and RedisShake's reader, not from running servers.
 
 use super::decoder::ValueDecoder;
 use super::hash::Templates;
@@ -11,52 +11,53 @@ use crate::collections::Limits;
 use crate::store::{Collection, Hasher, Packing, StringValue, Value};
 use std::borrow::Cow;
 
-/// The bytes that say what type and encoding a value has.
+/// The type bytes, which identify a value's type and encoding.
 pub mod type_byte {
     pub const STRING: u8 = 0;
     pub const LIST: u8 = 1;
     pub const SET: u8 = 2;
-    /// Scores in decimal.
+    /// A sorted set with scores as decimal text.
     pub const ZSET: u8 = 3;
     pub const HASH: u8 = 4;
-    /// Scores as eight bytes.
+    /// A sorted set with scores as eight-byte doubles.
     pub const ZSET_2: u8 = 5;
     pub const HASH_ZIPMAP: u8 = 9;
     pub const LIST_ZIPLIST: u8 = 10;
     pub const SET_INTSET: u8 = 11;
     pub const ZSET_ZIPLIST: u8 = 12;
     pub const HASH_ZIPLIST: u8 = 13;
-    /// Of ziplists.
+    /// A quicklist of ziplists.
     pub const LIST_QUICKLIST: u8 = 14;
     pub const STREAM: u8 = 15;
-    /// From here on since RDB 10 (Redis 7.0).
+    /// This and the following types were added in RDB 10 (Redis 7.0).
     pub const HASH_LISTPACK: u8 = 16;
     pub const ZSET_LISTPACK: u8 = 17;
-    /// Of listpacks and plain nodes.
+    /// A quicklist of listpacks and plain nodes.
     pub const LIST_QUICKLIST_2: u8 = 18;
     pub const STREAM_2: u8 = 19;
-    /// From here on since RDB 11 (Redis 7.2).
+    /// This and the next type were added in RDB 11 (Redis 7.2).
     pub const SET_LISTPACK: u8 = 20;
     pub const STREAM_3: u8 = 21;
-    /// Valkey 9 (RDB 80): with an expiry for each field.
+    /// Valkey 9 (RDB 80): a hash with field expiry times.
     pub const HASH_2: u8 = 22;
-    /// Redis 7.4 (RDB 12): fields with expiries.
+    /// Redis 7.4 (RDB 12): a hash with field expiry times.
     pub const HASH_METADATA: u8 = 24;
     pub const HASH_LISTPACK_EX: u8 = 25;
-    /// Redis 8.6 (RDB 13): with what producers said, so that nothing is added twice.
+    /// Redis 8.6 (RDB 13): a stream with deduplication state for idempotent producers.
     pub const STREAM_4: u8 = 26;
-    /// Redis 8.8 (RDB 14): with entries that were given back.
+    /// Redis 8.8 (RDB 14): a stream with entries released by XNACK.
     pub const STREAM_5: u8 = 27;
-    /// Redis 8.10 (RDB 15): values of fields whose names stand elsewhere. In payloads the names come first; in files,
-    /// where hashes refer to them, they are in front of all keys.
+    /// Redis 8.10 (RDB 15): hashes whose field names are stored separately. A payload has the names
+    /// before the values. A file has them before all keys, in templates that hashes refer to.
     pub const HASH_TEMPLATE_LISTPACK: u8 = 29;
     pub const HASH_TEMPLATE_LISTPACK_REF: u8 = 30;
     pub const HASH_TEMPLATE_ARRAY: u8 = 31;
     pub const HASH_TEMPLATE_ARRAY_REF: u8 = 32;
 }
 
-/// The server that wrote a file or a payload. From type 22 and opcode 242 on, Redis and Valkey use the same numbers for different
-/// things. In a file the word at the front says which of the two it is, in a payload the version.
+/// The server that wrote a file or payload. From type 22 and opcode 242 onwards, Redis and Valkey
+/// give the same numbers different meanings. A file's magic string identifies the server, and a
+/// payload's version does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Family {
     #[default]
@@ -65,7 +66,7 @@ pub enum Family {
 }
 
 impl Family {
-    /// The family whose versions have such numbers.
+    /// Returns the server that uses this RDB version number.
     pub fn of_version(version: u16) -> Family {
         if version >= 80 { Family::Valkey } else { Family::Redis }
     }
@@ -73,40 +74,41 @@ impl Family {
 
 pub use type_byte::STRING;
 
-/// How values are written.
+/// The options for writing values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Format {
-    /// The RDB version of the readers: no type is written that is newer.
+    /// The RDB version that the reader supports. No newer type is written.
     pub version: u16,
     /// Whether long strings and packed collections are compressed.
     pub compress: bool,
 }
 
 impl Format {
-    /// Whether listpacks may be written; before, it was ziplists, which are not written any more.
+    /// Whether this version supports listpacks. Older versions use ziplists, which Ringfort does
+    /// not write.
     pub fn has_listpacks(self) -> bool {
         self.version >= 10
     }
 }
 
-/// What values are built with.
+/// The hasher and encoding limits needed to build decoded values.
 #[derive(Clone, Debug)]
 pub struct Builder {
-    /// The process's.
+    /// The process-wide hasher.
     pub hasher: Hasher,
     pub limits: Limits,
 }
 
-/// A value as it was read, a string borrowed where it lay there as it is.
+/// A decoded value. A string that was stored plain is borrowed from the input.
 #[derive(Clone, Debug)]
 pub enum StoredValue<'a> {
     String(Cow<'a, [u8]>),
-    /// A string that is the decimal form of this number.
+    /// A string that was stored in an integer encoding.
     Integer(i64),
     Collection(Collection),
 }
 
-/// Collections are equal if they are written as the same bytes.
+/// Collections are equal if they serialize to the same bytes.
 impl PartialEq for StoredValue<'_> {
     fn eq(&self, other: &Self) -> bool {
         let format = Format { version: u16::MAX, compress: false };
@@ -130,7 +132,7 @@ impl PartialEq for StoredValue<'_> {
 impl Eq for StoredValue<'_> {}
 
 impl StoredValue<'_> {
-    /// The value as others see it.
+    /// Borrows the value as the store's `Value` type.
     pub fn get(&self) -> Value<'_> {
         match self {
             StoredValue::String(bytes) => Value::String(StringValue::Bytes(bytes)),
@@ -139,7 +141,7 @@ impl StoredValue<'_> {
         }
     }
 
-    /// The string it stands for; `None` for a collection.
+    /// Returns a string value as bytes, or `None` for a collection.
     pub fn to_vec(&self) -> Option<Vec<u8>> {
         match self {
             StoredValue::String(bytes) => Some(bytes.to_vec()),
@@ -149,7 +151,7 @@ impl StoredValue<'_> {
     }
 }
 
-/// What a type byte stands for; `None` where it is no type.
+/// Describes a type byte for messages. Returns `None` if the type is unknown.
 pub fn type_name(family: Family, type_byte: u8) -> Option<&'static str> {
     Some(match (type_byte, family) {
         (STRING, _) => "string",
@@ -183,7 +185,7 @@ pub fn type_name(family: Family, type_byte: u8) -> Option<&'static str> {
         (27, Family::Redis) => "stream of version 5",
         (28, Family::Redis) => "array",
         (29..=32, Family::Redis) => "hash with shared field names",
-        // Redis 8.10 had rate limits here, if it was built with them.
+        // Redis 8.10 used this type for rate limits, if built with them.
         (33, Family::Redis) => "bitmap, or GCRA rate limit",
         (34 | 35, Family::Redis) => "set with member TTLs",
         (36, Family::Redis) => "GCRA rate limit",
@@ -191,10 +193,11 @@ pub fn type_name(family: Family, type_byte: u8) -> Option<&'static str> {
     })
 }
 
-/// Refuses, by name, a type that this node does not have. `at`: where its byte stands.
+/// Returns an error that names the type if it is unsupported or unknown. `at` is the position of
+/// the type byte.
 pub fn check_type(family: Family, type_byte: u8, at: usize) -> Result<(), DecodeError> {
     let is_held = match type_byte {
-        // A module's value says itself what it is.
+        // A module value (7) is rejected later, with the name of its module type.
         0..=5 | 7 | 9..=21 => true,
         type_byte::HASH_2 => family == Family::Valkey,
         24..=27 | 29..=32 => family == Family::Redis,
@@ -203,11 +206,11 @@ pub fn check_type(family: Family, type_byte: u8, at: usize) -> Result<(), Decode
     match type_name(family, type_byte) {
         Some(_) if is_held => Ok(()),
         Some(name) => Err(DecodeError::NotSupported { at, type_byte, name }),
-        None => Err(Input::malformed(at, "no type of value has this byte")),
+        None => Err(Input::malformed(at, "unknown value type")),
     }
 }
 
-/// The type byte under which [`write`] writes a value.
+/// Returns the RDB type that [`write`] uses for a value.
 #[inline]
 pub fn type_byte_of(value: &Value, format: Format) -> u8 {
     match value {
@@ -224,7 +227,7 @@ pub fn type_byte_of(value: &Value, format: Format) -> u8 {
     }
 }
 
-/// Appends a value without its type byte.
+/// Appends a value's encoding, without the type byte.
 #[inline]
 pub fn write(out: &mut Vec<u8>, value: &Value, format: Format) {
     match value {
@@ -242,7 +245,8 @@ pub fn write(out: &mut Vec<u8>, value: &Value, format: Format) {
     }
 }
 
-/// The value that comes next, whose type has passed [`check_type`]. `templates`: those of the file that it stands in.
+/// Decodes the next value, whose type must have passed [`check_type`]. `templates` are the hash
+/// templates of the same file.
 #[inline]
 pub fn parse<'a>(
     type_byte: u8,
@@ -261,10 +265,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_type_that_is_not_there_is_refused_by_name() {
+    fn unsupported_type_is_rejected_by_name() {
         use Family::{Redis, Valkey};
         for (type_byte, family, refusal) in [
-            (8, Redis, "no type of value has this byte"),
+            (8, Redis, "unknown value type"),
             (
                 22,
                 Redis,
@@ -275,22 +279,22 @@ mod tests {
             (24, Redis, ""),
             (24, Valkey, "set with member TTLs (RDB type 24) is not supported yet"),
             (26, Redis, ""),
-            (26, Valkey, "no type of value has this byte"),
+            (26, Valkey, "unknown value type"),
             (28, Redis, "array (RDB type 28) is not supported yet"),
             (33, Redis, "bitmap, or GCRA rate limit (RDB type 33) is not supported yet"),
             (34, Redis, "set with member TTLs (RDB type 34) is not supported yet"),
             (35, Redis, "set with member TTLs (RDB type 35) is not supported yet"),
             (36, Redis, "GCRA rate limit (RDB type 36) is not supported yet"),
-            (37, Redis, "no type of value has this byte"),
+            (37, Redis, "unknown value type"),
         ] {
             let found = check_type(family, type_byte, 0).err().map(|error| error.to_string());
             assert_eq!(found.unwrap_or_default(), refusal, "{type_byte} {family:?}");
         }
     }
 
-    /// The number that redis-server 8.0 writes with a vector set.
+    /// The module type ID is the one that redis-server 8.0 writes for a vector set.
     #[test]
-    fn a_module_s_value_is_refused_by_the_name_of_its_type() {
+    fn module_value_is_rejected_with_its_type_name() {
         let builder = Builder { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() };
         let id = b"\x81\xbd\xe7\x2d\xa2\xbb\x1e\xb4\x00";
         let refused = parse(7, &mut Input::new(id), &builder, &Templates::default());

@@ -1,11 +1,11 @@
-//! The arguments of one command as slices of the buffer they arrived in.
+//! A command's arguments, as slices of the buffer in which they were received.
 //!
-//! Nothing is copied to parse a command: [`Args`] borrows the receive buffer (or a message between cores,
-//! or a queued transaction) and a list of ranges into it.
+//! Parsing a command copies nothing: [`Args`] borrows the receive buffer (or a message between
+//! workers, or a queued transaction) and a list of ranges into it.
 
 use std::ops::Index;
 
-/// Where one argument lies in its buffer, in bytes.
+/// The byte range of one argument in its buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ArgRange {
     pub start: u32,
@@ -13,14 +13,14 @@ pub struct ArgRange {
 }
 
 impl ArgRange {
-    /// Where it begins, and the first byte behind it.
+    /// The start and exclusive end offsets.
     #[inline]
     fn bounds(self) -> (usize, usize) {
         (self.start as usize, self.start as usize + self.len as usize)
     }
 }
 
-/// The arguments of one command, the command's name first.
+/// The arguments of one command, starting with the command name.
 #[derive(Clone, Copy, Debug)]
 pub struct Args<'a> {
     buffer: &'a [u8],
@@ -28,7 +28,7 @@ pub struct Args<'a> {
 }
 
 impl<'a> Args<'a> {
-    /// `ranges` must lie inside `buffer`; an argument outside it panics when it is read.
+    /// `ranges` must be within `buffer`. Reading an argument outside it panics.
     pub fn new(buffer: &'a [u8], ranges: &'a [ArgRange]) -> Self {
         Args { buffer, ranges }
     }
@@ -41,7 +41,7 @@ impl<'a> Args<'a> {
         self.ranges.is_empty()
     }
 
-    /// Argument `index`, alive as long as the buffer. Panics when there is none.
+    /// Returns argument `index`, borrowed from the buffer. Panics if it is out of range.
     #[inline]
     pub fn at(&self, index: usize) -> &'a [u8] {
         let (start, end) = self.ranges[index].bounds();
@@ -57,18 +57,19 @@ impl<'a> Args<'a> {
         (0..this.len()).map(move |index| this.at(index))
     }
 
-    /// The arguments from `first` on.
+    /// Returns the arguments from index `first` onwards.
     pub fn from(&self, first: usize) -> Args<'a> {
         Args { buffer: self.buffer, ranges: &self.ranges[first.min(self.len())..] }
     }
 
-    /// The first `count` arguments, or all.
+    /// Returns the first `count` arguments, or all if there are fewer.
     pub fn first(&self, count: usize) -> Args<'a> {
         Args { buffer: self.buffer, ranges: &self.ranges[..count.min(self.len())] }
     }
 
-    /// The command as the array of bulk strings that its arguments make, if it stands so in the buffer (as nearly all
-    /// clients send it): to be copied in one go. `None`: it was written in another way, or has been taken apart.
+    /// Returns the command's original RESP bytes, so that they can be copied in one step. Returns
+    /// `None` unless the buffer holds exactly these arguments as an array of bulk strings, as
+    /// nearly all clients send them.
     #[inline]
     pub fn frame(&self) -> Option<&'a [u8]> {
         let (first, others) = self.ranges.split_first()?;
@@ -86,8 +87,8 @@ impl<'a> Args<'a> {
         frame.ends_with(LINE_END).then_some(frame)
     }
 
-    /// Whether argument `index` is `word`, whatever its case. It may end at a zero byte: the peers compare words as C does, and
-    /// valkey-cli sends one so.
+    /// Whether argument `index` equals `word`, ignoring case. Anything from a NUL byte onwards is
+    /// ignored, because Redis and Valkey compare C strings and valkey-cli sends such an argument.
     #[inline]
     pub fn is(&self, index: usize, word: &str) -> bool {
         let text = self.get(index).and_then(|arg| arg.split_at_checked(word.len()));
@@ -104,7 +105,8 @@ impl<'a> Args<'a> {
 
 const LINE_END: &[u8] = b"\r\n";
 
-/// What stands before the line of a type byte and a number, if that is what `bytes` end with.
+/// If `bytes` ends with the RESP header line for type `kind` and `number`, returns the bytes before
+/// that line.
 #[inline]
 fn strip_line(bytes: &[u8], kind: u8, number: usize) -> Option<&[u8]> {
     match number {
@@ -123,8 +125,9 @@ fn strip_long_line(bytes: &[u8], kind: u8, number: usize) -> Option<&[u8]> {
     rest.strip_suffix(&[kind])
 }
 
-/// Whether `bytes` are what stands between a part and the next, which has `length` bytes. Compared in one go where that is
-/// short: a node with replicas asks for every part of every write.
+/// Whether `bytes` is exactly the CRLF and bulk header that precede an argument of `length` bytes.
+/// Short lengths take one comparison, because a node with replicas checks every argument of every
+/// write.
 #[inline]
 fn is_between_parts(bytes: &[u8], length: usize) -> bool {
     match length {
@@ -145,7 +148,8 @@ impl Index<usize> for Args<'_> {
     }
 }
 
-/// Arguments with a buffer of their own: a queued command of a transaction, a message to another core.
+/// Arguments that own their buffer, for a queued command of a transaction or a message to another
+/// worker.
 #[derive(Clone, Debug, Default)]
 pub struct OwnedArgs {
     buffer: Vec<u8>,
@@ -166,7 +170,7 @@ impl OwnedArgs {
         self.buffer.extend_from_slice(part);
     }
 
-    /// Forgets them, and keeps the room.
+    /// Removes all arguments, keeping the capacity.
     pub fn clear(&mut self) {
         self.buffer.clear();
         self.ranges.clear();
@@ -176,7 +180,7 @@ impl OwnedArgs {
         Args::new(&self.buffer, &self.ranges)
     }
 
-    /// Heap bytes held.
+    /// Allocated memory, in bytes.
     pub fn memory_bytes(&self) -> usize {
         self.buffer.capacity() + self.ranges.capacity() * size_of::<ArgRange>()
     }
@@ -211,7 +215,7 @@ mod tests {
         assert_eq!(args.frame(), None);
     }
 
-    /// What a parser makes of `bytes`, and the frame found in it.
+    /// Parses `bytes` and returns the frame of the last complete command.
     fn frame_in(bytes: &[u8]) -> Option<Vec<u8>> {
         let limits = Limits { bulk_bytes_max: 1 << 20, authenticated: true };
         let mut batch = Batch::default();
@@ -221,17 +225,17 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_is_found_only_where_it_stands_as_it_would_be_written() {
+    fn frame_is_found_only_for_resp_arrays() {
         let set = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$12\r\nhello, world\r\n";
         assert_eq!(frame_in(set).unwrap(), set);
-        // Behind another command, and before the beginning of the next.
+        // The command is between another command and the start of the next.
         let between = [&b"*1\r\n$4\r\nPING\r\n"[..], set, b"*2\r\n$3"].concat();
         assert_eq!(frame_in(&between).unwrap(), set);
         assert_eq!(frame_in(b"SET k v\r\n"), None);
     }
 
     #[test]
-    fn part_of_a_command_is_no_frame() {
+    fn subset_of_arguments_has_no_frame() {
         let set = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$12\r\nhello, world\r\n";
         let mut batch = Batch::default();
         Parser::default().parse(set, &Limits::default(), 9, &mut batch).1.unwrap();
@@ -242,7 +246,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_frame_is_what_would_be_written_for_its_arguments(
+        fn frame_equals_the_encoded_arguments(
             parts in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..150), 1..12),
         ) {
             let mut written = Effects::default();

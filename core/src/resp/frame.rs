@@ -1,18 +1,19 @@
-//! Where replies end, for whoever passes them on without a look at what they say.
+//! Finds the boundaries of RESP replies, so that they can be forwarded without being decoded.
 
 use memchr::memchr;
 
 use super::value::{ReplyError, length, length_of_attribute};
 
-/// A bare string, an error or a number that is longer than this is none.
+/// A simple string, error or number line that has not ended after this many bytes is an error.
 const LINE_BYTES_MAX: usize = 1 << 16;
 
 /// Finds the end of the reply that a connection is receiving.
 #[derive(Debug)]
 pub struct ReplyFrame {
-    /// Bytes of the reply that have been looked at; behind what has come, while a string is on its way.
+    /// The bytes of the reply scanned so far. While a bulk string is incomplete, this points past
+    /// the received data.
     at: usize,
-    /// Values that are still to come.
+    /// The number of values that the reply still lacks.
     missing: usize,
 }
 
@@ -23,8 +24,8 @@ impl Default for ReplyFrame {
 }
 
 impl ReplyFrame {
-    /// The length of the reply that `bytes` begin with, after which the next one can be asked for. `None`: it is not all
-    /// there; to be called again with the same bytes and more behind them.
+    /// Returns the length of the reply at the start of `bytes`, and resets for the next reply.
+    /// Returns `None` if it is incomplete; call again with the same bytes plus new ones.
     #[inline]
     pub fn length(&mut self, bytes: &[u8]) -> Result<Option<usize>, ReplyError> {
         let (mut at, mut missing) = (self.at, self.missing);
@@ -58,13 +59,13 @@ impl ReplyFrame {
                 }
                 b'*' | b'~' | b'>' => missing = more(missing, number()?, 1)?,
                 b'%' => missing = more(missing, number()?, 2)?,
-                // It stands before the value that it is about.
+                // An attribute precedes the value that it describes, which is still missing.
                 b'|' => missing = more(missing + 1, Some(length_of_attribute(text)?), 2)?,
                 first => return Err(ReplyError::UnknownType(first)),
             }
         }
         if at > bytes.len() {
-            // The last string is on its way.
+            // The last bulk string is incomplete.
             (self.at, self.missing) = (at, 0);
             return Ok(None);
         }
@@ -76,7 +77,8 @@ impl ReplyFrame {
     }
 }
 
-/// The length of the string that `bytes` begin with, where all of it is there: what most replies are made of.
+/// The fast path for the most common value: returns the encoded length of a complete bulk string at
+/// the start of `bytes`.
 #[inline]
 fn whole_string(bytes: &[u8]) -> Option<usize> {
     const DIGITS_MAX: usize = 9;
@@ -102,7 +104,7 @@ fn more(missing: usize, count: Option<usize>, each: usize) -> Result<usize, Repl
     members.and_then(|members| missing.checked_add(members)).ok_or(ReplyError::BadLength)
 }
 
-/// The line that `bytes` begin with, its end included.
+/// Returns the first line of `bytes`, including its CRLF, or `None` if it is incomplete.
 #[inline]
 fn line_of(bytes: &[u8]) -> Result<Option<&[u8]>, ReplyError> {
     match memchr(b'\n', bytes) {
@@ -113,15 +115,16 @@ fn line_of(bytes: &[u8]) -> Result<Option<&[u8]>, ReplyError> {
     }
 }
 
-/// The members of an array's reply, each as it came. Panics if it is not a whole reply.
+/// Iterates over the raw bytes of each element of an array reply. Panics if the reply is incomplete
+/// or invalid.
 pub fn members(array: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let header = line_of(array).ok().flatten().expect("a whole reply");
+    let header = line_of(array).ok().flatten().expect("a complete reply");
     let mut rest = &array[header.len()..];
     std::iter::from_fn(move || {
         if rest.is_empty() {
             return None;
         }
-        let length = ReplyFrame::default().length(rest).ok().flatten().expect("a whole reply");
+        let length = ReplyFrame::default().length(rest).ok().flatten().expect("a complete reply");
         let (member, behind) = rest.split_at(length);
         rest = behind;
         Some(member)
@@ -134,7 +137,7 @@ mod tests {
     use crate::resp::{ReplyLimits, ReplyParser};
     use proptest::prelude::*;
 
-    /// The lengths of the replies in `data`, which comes in pieces of `step` bytes.
+    /// Returns the lengths of the replies in `data`, fed in pieces of `step` bytes.
     fn lengths(data: &[u8], step: usize) -> Result<Vec<usize>, ReplyError> {
         let (mut frame, mut found, mut start) = (ReplyFrame::default(), Vec::new(), 0);
         let mut end = 0;
@@ -164,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_are_told_apart() {
+    fn reply_boundaries_are_found() {
         check(&["+OK\r\n", "$-1\r\n", "$0\r\n\r\n", "$5\r\na\r\nbc\r\n", ":17\r\n", "-ERR no\r\n"]);
         check(&["*2\r\n$1\r\na\r\n*0\r\n", "*-1\r\n", "*0\r\n", "_\r\n"]);
         check(&["%1\r\n+a\r\n~2\r\n:1\r\n,1.5\r\n", ">2\r\n+message\r\n=5\r\ntxt:a\r\n", "#t\r\n"]);
@@ -172,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_reply_is_refused() {
+    fn invalid_replies_are_rejected() {
         for data in [
             "hello\r\n",
             "$x\r\n",
@@ -192,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn an_array_has_its_members() {
+    fn array_is_split_into_its_elements() {
         let array = b"*3\r\n$1\r\na\r\n*1\r\n:1\r\n$-1\r\n";
         let found: Vec<&[u8]> = members(array).collect();
         assert_eq!(found, [&b"$1\r\na\r\n"[..], b"*1\r\n:1\r\n", b"$-1\r\n"]);
@@ -220,9 +223,10 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever the parser takes for a reply ends where it ends, in pieces of any size.
+        /// For every reply that the parser accepts, the framer finds the same end, however the
+        /// input is split.
         #[test]
-        fn frames_are_those_of_the_parser(
+        fn frames_agree_with_the_parser(
             data in prop::collection::vec(reply(), 1..5).prop_map(|replies| replies.concat()),
             step in 1..50usize,
         ) {

@@ -1,7 +1,8 @@
-//! RESP2 and RESP3: the parser of requests, the writer of replies, the parser of those that others give, and where those end.
+//! RESP2 and RESP3: the request parser, the reply writer, and the parser and framer for replies
+//! from other servers.
 //!
-//! Source: the RESP specification (redis.io, "Redis serialization protocol specification"); limits and error
-//! texts as a running Redis 7 gives them.
+//! Source: the RESP specification (redis.io, "Redis serialization protocol specification"). Limits
+//! and error texts match a running Redis 7.
 
 pub mod args;
 pub mod frame;

@@ -1,4 +1,4 @@
-//! Writes replies, in RESP2 or RESP3, onto the end of a connection's output.
+//! Appends RESP2 or RESP3 replies to a connection's output buffer.
 
 use crate::collections::listpack::Element;
 use crate::error::Error;
@@ -10,22 +10,22 @@ pub enum Protocol {
     Resp3,
 }
 
-/// A writer of one reply. Aggregates are written as a head with a count, then that many elements
-/// (for a map: twice that many).
+/// Writes one reply. An aggregate is written as a header with a count, followed by that many
+/// elements (twice as many for a map).
 ///
-/// A reply may have a limit ([`Reply::limited`]). Strings that would go beyond it are left out: what is written then is
-/// no reply any more, and its client is to be closed.
+/// A reply may have a size limit ([`Reply::limited`]). Strings that would exceed it are dropped.
+/// The output is then invalid RESP, and the caller must close the client.
 pub struct Reply<'a> {
     out: &'a mut Vec<u8>,
     protocol: Protocol,
-    /// How long `out` may get by strings.
+    /// The length of `out` beyond which bulk strings are dropped.
     end_max: usize,
     is_cut: bool,
-    /// Where the text of the last error written begins (behind its `-`), for the error statistics.
+    /// The offset of the last error's text (after its `-`), for the error statistics.
     error_at: Option<usize>,
 }
 
-/// The place of an aggregate whose length is not known yet; see [`Reply::deferred`].
+/// The position of an aggregate header whose length is not yet known. See [`Reply::deferred`].
 #[must_use]
 pub struct Deferred {
     at: usize,
@@ -36,12 +36,13 @@ impl<'a> Reply<'a> {
         Reply { out, protocol, end_max: usize::MAX, is_cut: false, error_at: None }
     }
 
-    /// The same with room for `bytes_max` bytes, short of what is no string.
+    /// Limits the reply to `bytes_max` bytes. Only bulk strings are checked against the limit
+    /// automatically.
     pub fn limited(self, bytes_max: usize) -> Self {
         Reply { end_max: self.out.len().saturating_add(bytes_max), ..self }
     }
 
-    /// Whether something was left out for want of room.
+    /// Whether output was dropped because the reply reached its limit.
     pub fn is_cut(&self) -> bool {
         self.is_cut
     }
@@ -54,13 +55,13 @@ impl<'a> Reply<'a> {
         self.protocol == Protocol::Resp3
     }
 
-    /// The text of the last error written (`ERR …`), up to the end of its line.
+    /// Returns the text of the last error written (`ERR …`), without the line ending.
     pub fn last_error(&self) -> Option<&[u8]> {
         let text = &self.out[self.error_at?..];
         Some(&text[..memchr::memchr(b'\r', text).unwrap_or(text.len())])
     }
 
-    /// Bytes already encoded.
+    /// Appends bytes that are already RESP-encoded.
     pub fn raw(&mut self, bytes: &[u8]) {
         self.out.extend_from_slice(bytes);
     }
@@ -69,8 +70,8 @@ impl<'a> Reply<'a> {
         self.raw(b"+OK\r\n");
     }
 
-    /// Whether there is room for more. To be asked where what is written has no end but the client's wishes, and may be no
-    /// strings.
+    /// Whether the reply is still within its limit. Call it when the client controls the number of
+    /// elements and they may not be bulk strings.
     pub fn has_room(&mut self) -> bool {
         self.is_cut |= self.out.len() > self.end_max;
         !self.is_cut
@@ -80,7 +81,7 @@ impl<'a> Reply<'a> {
         self.simple_line(text.as_bytes());
     }
 
-    /// Line breaks inside the text become spaces, so that the frame stays whole.
+    /// Writes a simple string. Line breaks in `text` become spaces, to keep the framing valid.
     pub fn simple_line(&mut self, text: &[u8]) {
         self.out.push(b'+');
         self.one_line(text);
@@ -90,7 +91,7 @@ impl<'a> Reply<'a> {
         self.error_line(error.0.as_bytes());
     }
 
-    /// As [`Reply::simple_line`].
+    /// Writes an error. Line breaks in `text` become spaces, as in [`Reply::simple_line`].
     pub fn error_line(&mut self, text: &[u8]) {
         self.out.push(b'-');
         self.error_at = Some(self.out.len());
@@ -122,8 +123,9 @@ impl<'a> Reply<'a> {
         self.out.extend_from_slice(b"\r\n");
     }
 
-    /// Makes room for `needed` bytes, and as many as there are for what follows. `false`: they would be too many. Only
-    /// here, where memory is taken, is the limit looked at, so that it costs nothing otherwise.
+    /// Reserves `needed` bytes, at least doubling the buffer if the limit allows. Returns `false`
+    /// if they would exceed the limit. The limit is checked only here, on allocation, so the fast
+    /// path does not pay for it.
     #[cold]
     fn grow(&mut self, needed: usize) -> bool {
         let len = self.out.len();
@@ -134,8 +136,8 @@ impl<'a> Reply<'a> {
         !self.is_cut
     }
 
-    /// Writes an element `count` times, for as long as there is room. To be used where a client may ask for any number of
-    /// them, whatever there is.
+    /// Calls `element` `count` times, stopping at the reply's limit. Use it where a client can
+    /// request any number of elements, regardless of the data's size.
     pub fn repeat(&mut self, count: usize, mut element: impl FnMut(&mut Self)) {
         for _ in 0..count {
             if self.is_cut {
@@ -149,7 +151,7 @@ impl<'a> Reply<'a> {
         self.bulk(text.as_bytes());
     }
 
-    /// An element of a collection, as a bulk string.
+    /// Writes a collection element as a bulk string.
     #[inline]
     pub fn element(&mut self, element: Element) {
         match element {
@@ -158,7 +160,7 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// An integer as a bulk string.
+    /// Writes an integer as a bulk string.
     pub fn bulk_int(&mut self, value: i64) {
         self.bulk(itoa::Buffer::new().format(value).as_bytes());
     }
@@ -167,7 +169,7 @@ impl<'a> Reply<'a> {
         self.raw(if self.is_resp3() { b"_\r\n" } else { b"$-1\r\n" });
     }
 
-    /// What RESP2 clients get as a null array (EXEC aborted, a blocking pop timed out).
+    /// Writes a null, as a null array in RESP2 (an aborted EXEC, a blocking pop that timed out).
     pub fn null_array(&mut self) {
         self.raw(if self.is_resp3() { b"_\r\n" } else { b"*-1\r\n" });
     }
@@ -176,7 +178,7 @@ impl<'a> Reply<'a> {
         self.head(b'*', elements);
     }
 
-    /// `pairs` keys with their values; RESP2 sees a flat array.
+    /// Writes the header of a map with `pairs` key-value pairs. In RESP2 it is a flat array.
     pub fn map(&mut self, pairs: usize) {
         if self.is_resp3() { self.head(b'%', pairs) } else { self.head(b'*', pairs * 2) }
     }
@@ -185,7 +187,7 @@ impl<'a> Reply<'a> {
         self.head(if self.is_resp3() { b'~' } else { b'*' }, elements);
     }
 
-    /// An out-of-band message; RESP2 sees an array.
+    /// Writes the header of a push message. In RESP2 it is an array.
     pub fn push(&mut self, elements: usize) {
         self.head(if self.is_resp3() { b'>' } else { b'*' }, elements);
     }
@@ -198,18 +200,19 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// RESP3 a double, RESP2 a bulk string of the same digits.
+    /// Writes a double. In RESP2 it is a bulk string with the same digits.
     pub fn double(&mut self, value: f64) {
         let text = crate::text::score::format(value);
         if self.is_resp3() { self.line(b',', &text) } else { self.bulk(&text) }
     }
 
-    /// RESP3 a big number, RESP2 a bulk string.
+    /// Writes a big number. In RESP2 it is a bulk string.
     pub fn big_number(&mut self, digits: &str) {
         if self.is_resp3() { self.line(b'(', digits.as_bytes()) } else { self.text(digits) }
     }
 
-    /// RESP3 a verbatim string of `format` (three letters: txt, mkd), RESP2 a bulk string.
+    /// Writes a verbatim string with a three-letter `format` (txt, mkd). In RESP2 it is a bulk
+    /// string.
     pub fn verbatim(&mut self, format: &str, text: impl AsRef<[u8]>) {
         debug_assert_eq!(format.len(), 3);
         let text = text.as_ref();
@@ -224,7 +227,8 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// Remembers this place; [`Reply::finish_array`] and its siblings put the head there afterwards.
+    /// Marks the current position, where [`Reply::finish_array`] or a similar method later inserts
+    /// the aggregate's header.
     pub fn deferred(&mut self) -> Deferred {
         Deferred { at: self.out.len() }
     }
@@ -288,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn each_type_has_its_form_in_both_protocols() {
+    fn each_type_is_encoded_in_both_protocols() {
         use Protocol::*;
         check(Resp2, |r| r.null(), "$-1\r\n");
         check(Resp3, |r| r.null(), "_\r\n");
@@ -304,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deferred_head_lands_before_its_elements() {
+    fn deferred_header_precedes_its_elements() {
         check(
             Protocol::Resp2,
             |r| {
@@ -318,9 +322,10 @@ mod tests {
         );
     }
 
-    /// HRANDFIELD with a count of minus a billion filled the memory before anybody looked at its client's limit.
+    /// Regression: an unbounded reply, such as HRANDFIELD with a count of minus a billion, stops at
+    /// the client's output limit instead of exhausting memory.
     #[test]
-    fn a_reply_without_end_stops_at_its_limit() {
+    fn unbounded_reply_stops_at_its_limit() {
         let mut out = b"before".to_vec();
         let mut reply = Reply::new(&mut out, Protocol::Resp2).limited(10_000);
         let mut written = 0;
@@ -335,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_error_is_known() {
+    fn last_error_is_recorded() {
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, Protocol::Resp2);
         assert_eq!(reply.last_error(), None);

@@ -1,19 +1,21 @@
-//! Parses requests in place, many at a time.
+//! Parses requests in place, in batches.
 //!
-//! [`Parser::parse`] reads complete commands off the front of a buffer into a [`Batch`] of ranges; nothing is
-//! copied but inline commands, whose words are unquoted. A frame that is cut is remembered, so that a command
-//! of a million arguments arriving in pieces is parsed once, not once per piece.
+//! [`Parser::parse`] reads the complete commands at the start of a buffer into a [`Batch`] of
+//! ranges. Only inline commands are copied, to unquote their words. The parser keeps its progress
+//! through an incomplete command, so a command with a million arguments that arrives in pieces is
+//! parsed once, not once per piece.
 //!
-//! Source: the RESP specification; limits and error texts as Redis 7.2 answers them.
+//! Source: the RESP specification. Limits and error texts match Redis 7.2.
 
 use crate::resp::args::{ArgRange, Args, OwnedArgs};
 
-/// Bounds on what a client may send, in bytes.
+/// The size limits for a client's requests.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// `proto-max-bulk-len`.
+    /// The maximum length of an argument, in bytes (`proto-max-bulk-len`).
     pub bulk_bytes_max: usize,
-    /// Before AUTH at most 10 arguments of 16 KiB.
+    /// Whether the client has authenticated. Until then it may send at most 10 arguments of up to
+    /// 16 KiB.
     pub authenticated: bool,
 }
 
@@ -23,11 +25,11 @@ impl Default for Limits {
     }
 }
 
-/// The longest inline command, and the longest line with a count, in bytes.
+/// The maximum length of an inline command or a header line, in bytes.
 const INLINE_BYTES_MAX: usize = 64 * 1024;
 const ARGUMENTS_MAX: i64 = i32::MAX as i64;
 
-/// What the client did wrong. The connection is closed after the error reply.
+/// A protocol violation by the client. The connection is closed after the error reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProtocolError {
     MultibulkLength,
@@ -65,22 +67,22 @@ impl ProtocolError {
     }
 }
 
-/// Where the arguments of one parsed command are in its batch.
+/// The location of one parsed command's arguments in its batch.
 #[derive(Clone, Copy, Debug)]
 struct Parsed {
     first: u32,
     count: u32,
-    /// The end of the command in the buffer.
+    /// The buffer offset at which the command ends.
     end: u32,
     inline: bool,
 }
 
-/// Commands parsed from one buffer. Reused from round to round.
+/// The commands parsed from one buffer. It is reused across event loop iterations.
 #[derive(Debug, Default)]
 pub struct Batch {
     ranges: Vec<ArgRange>,
     commands: Vec<Parsed>,
-    /// Inline commands: their words are not slices of the buffer.
+    /// The arguments of inline commands, which are not slices of the buffer.
     inline: Vec<OwnedArgs>,
 }
 
@@ -99,7 +101,8 @@ impl Batch {
         self.inline.clear();
     }
 
-    /// The arguments of command `index`; `buffer` is the one they were parsed from.
+    /// Returns the arguments of command `index`. `buffer` must be the one that they were parsed
+    /// from.
     #[inline]
     pub fn args<'a>(&'a self, index: usize, buffer: &'a [u8]) -> Args<'a> {
         let command = self.commands[index];
@@ -109,27 +112,27 @@ impl Batch {
         Args::new(buffer, &self.ranges[command.first as usize..][..command.count as usize])
     }
 
-    /// Where command `index` ends in the buffer.
+    /// Returns the buffer offset at which command `index` ends.
     pub fn end(&self, index: usize) -> usize {
         self.commands[index].end as usize
     }
 }
 
-/// The state of one connection's request stream.
+/// The request parser for one connection.
 #[derive(Debug, Default)]
 pub struct Parser {
-    /// A command whose beginning is there; its ranges are relative to the buffer's front.
+    /// An incomplete command. Its ranges are relative to the start of the buffer.
     partial: Option<Box<Partial>>,
 }
 
 #[derive(Debug)]
 struct Partial {
     ranges: Vec<ArgRange>,
-    /// Arguments still to come.
+    /// The number of arguments not yet parsed.
     missing: u32,
-    /// Where parsing goes on.
+    /// The offset at which parsing resumes.
     at: usize,
-    /// Bytes the buffer must hold before it is worth going on.
+    /// The buffer length needed before parsing can make progress.
     wanted: usize,
 }
 
@@ -140,12 +143,12 @@ enum Step {
 }
 
 impl Parser {
-    /// Appends the complete commands at the front of `buffer` to `batch`, at most `max` of them. Afterwards
-    /// the caller drops what lies before the end of the last command it took, and presents the rest again,
-    /// with more bytes behind it.
+    /// Parses the complete commands at the start of `buffer` into `batch`, until it has `max`
+    /// commands. The caller then discards the bytes up to the end of the last command that it
+    /// consumed, and calls again with the remainder plus new input.
     ///
-    /// Returns the number of bytes that the parsed commands and empty lines span. An error counts from the
-    /// end of the commands parsed before it, which are in the batch and to be run first.
+    /// Returns the number of bytes in the parsed commands and empty lines. On an error, the
+    /// commands before it are in the batch and should run first.
     pub fn parse(
         &mut self,
         buffer: &[u8],
@@ -171,12 +174,13 @@ impl Parser {
         (at, Ok(()))
     }
 
-    /// Bytes that the buffer must hold before the cut command at its front can be whole; 0 if not known.
+    /// The minimum buffer length needed to continue the incomplete command at its start, or 0 if
+    /// unknown.
     pub fn wanted(&self) -> usize {
         self.partial.as_ref().map_or(0, |partial| partial.wanted)
     }
 
-    /// Bytes at the front of `buffer` that belong to the cut command and are parsed already: its
+    /// The bytes of the incomplete command at the start of `buffer` that are already parsed: its
     /// complete arguments, and the length line of the argument that is still arriving.
     pub fn parsed_bytes(&self, buffer: &[u8]) -> usize {
         let Some(partial) = &self.partial else { return 0 };
@@ -185,7 +189,8 @@ impl Parser {
         has_length.then(|| line_number(buffer, at + 1)).flatten().map_or(at, |(_, end)| end)
     }
 
-    /// Forgets the cut command, when its beginning is to be presented again as a new one.
+    /// Discards the progress through an incomplete command, so that it can be parsed again from its
+    /// start.
     pub fn restart(&mut self) {
         self.partial = None;
     }
@@ -255,7 +260,7 @@ impl Parser {
         limits: &Limits,
         batch: &mut Batch,
     ) -> Result<Step, ProtocolError> {
-        let partial = self.partial.as_mut().expect("checked by the caller");
+        let partial = self.partial.as_mut().expect("the caller checked for a partial command");
         if buffer.len() < partial.wanted {
             return Ok(Step::Cut);
         }
@@ -286,7 +291,7 @@ impl Parser {
 
 enum Bulk {
     Whole(ArgRange, usize),
-    /// Bytes wanted in the buffer, 0 if not known.
+    /// The argument is incomplete. Holds the buffer length needed, or 0 if unknown.
     Cut(usize),
 }
 
@@ -316,7 +321,7 @@ fn bulk(buffer: &[u8], start: usize, limits: &Limits) -> Result<Bulk, ProtocolEr
             }
         },
         [other, ..] => {
-            // The line is judged once it is whole, as Redis does.
+            // As in Redis, report the error only once the line is complete.
             return match memchr::memchr(b'\r', &buffer[start..]) {
                 Some(_) => Err(ProtocolError::ExpectedDollar(other)),
                 None if buffer.len() - start > INLINE_BYTES_MAX => Err(ProtocolError::BigBulkCount),
@@ -331,8 +336,8 @@ fn bulk(buffer: &[u8], start: usize, limits: &Limits) -> Result<Bulk, ProtocolEr
     Ok(Bulk::Whole(ArgRange { start: at as u32, len: len as u32 }, end))
 }
 
-/// The number on the line at `start` (`None` inside if it is none) and where the next line begins; `None` if
-/// the line is cut.
+/// Parses the line at `start` as an integer. Returns it (`None` if invalid) with the offset of the
+/// next line, or an outer `None` if the line is incomplete.
 #[inline]
 fn line_number(buffer: &[u8], start: usize) -> Option<(Option<i64>, usize)> {
     // One digit, the usual count of arguments.
@@ -370,10 +375,11 @@ fn inline(buffer: &[u8], start: usize, batch: &mut Batch) -> Result<Step, Protoc
     Ok(Step::Done(end))
 }
 
-/// Splits a line into words as a shell would: `"…"` with `\n \r \t \b \a \xHH` escapes, `'…'` with `\'`.
-/// `None`: a quote is open, or something follows a closing one.
+/// Splits a line into words with shell-like quoting: `"…"` with `\n \r \t \b \a \xHH` escapes, and
+/// `'…'` with `\'`. Returns `None` if a quote is unclosed, or a closing quote is not followed by
+/// whitespace.
 ///
-/// Configuration files have the same syntax.
+/// Configuration files use the same syntax.
 pub fn split_words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut words = Vec::new();
     let mut rest = line;
@@ -510,7 +516,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_cut_anywhere_arrive_whole() {
+    fn commands_parse_however_they_are_split() {
         check(
             b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n*0\r\n*-1\r\nping\r\n\r\n*1\r\n$12\r\nabcdefghijkl\r\nset 'a b' \"c\\x41\\n\"\n",
             &[&["GET", "k"], &["ping"], &["abcdefghijkl"], &["set", "a b", "cA\n"]],
@@ -519,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_frames_give_their_error_after_the_good_ones() {
+    fn protocol_error_follows_the_valid_commands() {
         use ProtocolError::*;
         check(b"PING\r\n*a\r\n", &[&["PING"]], Some(MultibulkLength));
         check(b"*9999999999\r\n", &[], Some(MultibulkLength));
@@ -532,7 +538,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_without_end_are_refused() {
+    fn overlong_lines_are_rejected() {
         let long = vec![b'a'; 70_000];
         assert_eq!(feed(&long, 1000, &Limits::default()).1, Some(ProtocolError::BigInline));
         let mut count = b"*".to_vec();
@@ -547,7 +553,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_may_send_little() {
+    fn unauthenticated_clients_have_tighter_limits() {
         let limits = Limits { authenticated: false, ..Limits::default() };
         assert_eq!(
             feed(b"*11\r\n", 9, &limits).1,
@@ -571,7 +577,7 @@ mod tests {
         }
 
         #[test]
-        fn encoded_commands_come_back(
+        fn commands_round_trip(
             commands in proptest::collection::vec(
                 proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..40), 1..8), 0..8),
             piece in 1usize..100,

@@ -1,7 +1,8 @@
-//! The parser of replies, for connections on which this process asks another one.
+//! The reply parser, for connections on which this process is the client.
 //!
-//! Whoever answers may be slow, cut off or lying: bytes are taken as they come, what is announced is believed only as far as
-//! the limits go, and room is made for what has arrived, not for what was promised.
+//! The peer is untrusted and may be slow or disconnect. Input is parsed incrementally, declared
+//! lengths are checked against limits, and memory is allocated for the bytes received, not the
+//! lengths declared.
 
 use std::fmt;
 
@@ -9,30 +10,30 @@ use memchr::memchr;
 
 use crate::text::number;
 
-/// One reply, of RESP2 or RESP3.
+/// A parsed RESP2 or RESP3 reply.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
-    /// The bare strings of RESP: OK, PONG.
+    /// A simple string, such as OK or PONG.
     Simple(Vec<u8>),
-    /// Without its leading `-`.
+    /// An error's text, without the leading `-`.
     Error(Vec<u8>),
     Integer(i64),
-    /// Bulk and verbatim strings, big numbers: their bytes.
+    /// The bytes of a bulk string, verbatim string or big number.
     Bulk(Vec<u8>),
     Double(f64),
     Boolean(bool),
-    /// In whichever of its three spellings.
+    /// A null, in any of its three encodings.
     Null,
     Array(Vec<Value>),
     Set(Vec<Value>),
-    /// Names and values by turns, as RESP2 gives them in an array.
+    /// A map, as alternating keys and values, like the equivalent RESP2 array.
     Map(Vec<Value>),
-    /// Not an answer: something that the other side says by itself.
+    /// An out-of-band push message, which is not a reply to a request.
     Push(Vec<Value>),
 }
 
 impl Value {
-    /// A string's or an error's bytes.
+    /// Returns the bytes of a string or error, or `None` for other types.
     pub fn bytes(&self) -> Option<&[u8]> {
         match self {
             Value::Simple(bytes) | Value::Error(bytes) | Value::Bulk(bytes) => Some(bytes),
@@ -40,7 +41,8 @@ impl Value {
         }
     }
 
-    /// The members of an array or a set, the names and values of a map.
+    /// Returns an aggregate's elements (alternating keys and values for a map), or an empty slice
+    /// for other types.
     pub fn members(&self) -> &[Value] {
         match self {
             Value::Array(members)
@@ -56,10 +58,10 @@ impl Value {
     }
 }
 
-/// What a reply may be at most.
+/// The size and nesting limits for one reply.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplyLimits {
-    /// All of it, each member counted with the memory that it takes.
+    /// The maximum total size in bytes, including the memory overhead of each element.
     pub bytes_max: usize,
     pub depth_max: usize,
 }
@@ -70,7 +72,8 @@ impl Default for ReplyLimits {
     }
 }
 
-/// Why what came is no reply. The connection has to be closed: there is no telling where the next one begins.
+/// Why the input is not a valid reply. The connection must be closed, because the start of the next
+/// reply is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplyError {
     UnknownType(u8),
@@ -84,25 +87,25 @@ impl fmt::Display for ReplyError {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ReplyError::UnknownType(byte) => {
-                write!(out, "a reply begins with '{}'", byte.escape_ascii())
+                write!(out, "unknown reply type '{}'", byte.escape_ascii())
             }
-            ReplyError::BadLength => out.write_str("a reply's length is not a number"),
-            ReplyError::BadValue => out.write_str("a part of a reply is not what its type says"),
-            ReplyError::TooLong => out.write_str("a reply is longer than may be"),
-            ReplyError::TooDeep => out.write_str("a reply is nested deeper than may be"),
+            ReplyError::BadLength => out.write_str("invalid length in reply"),
+            ReplyError::BadValue => out.write_str("malformed value in reply"),
+            ReplyError::TooLong => out.write_str("reply exceeds the size limit"),
+            ReplyError::TooDeep => out.write_str("reply exceeds the nesting limit"),
         }
     }
 }
 
 impl std::error::Error for ReplyError {}
 
-/// The longest line that is no string: a number, a length, a double.
+/// The maximum length of a line that holds a number, length or double.
 const NUMBER_BYTES_MAX: usize = 64;
 
-/// What a member costs beside its bytes.
+/// The memory overhead per element, in addition to its bytes.
 const MEMBER_BYTES: usize = size_of::<Value>();
 
-/// Room made at once, whatever length was announced.
+/// The most memory reserved in advance, regardless of the declared length.
 const RESERVE_BYTES_MAX: usize = 1 << 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,7 +114,7 @@ enum Kind {
     Set,
     Map,
     Push,
-    /// Something about the reply that follows, which nobody here asked for.
+    /// RESP3 metadata about the next value. It is discarded.
     Attribute,
 }
 
@@ -122,17 +125,18 @@ struct Open {
     missing: usize,
 }
 
-/// Takes the bytes of a connection as they come and gives the replies among them.
+/// An incremental parser for the replies on one connection.
 #[derive(Debug)]
 pub struct ReplyParser {
     limits: ReplyLimits,
-    /// Aggregates that are not complete, the outermost first.
+    /// The incomplete aggregates, outermost first.
     open: Vec<Open>,
-    /// The beginning of a line or a string whose end has not come.
+    /// The bytes received so far of an incomplete line or string.
     partial: Vec<u8>,
-    /// Bytes of the string that is being received, its line end among them, and whether it is verbatim.
+    /// The length of the bulk string being received, including its CRLF, and whether it is
+    /// verbatim.
     string: Option<(usize, bool)>,
-    /// Of the reply that is being received.
+    /// The size of the current reply so far, for the limit.
     bytes: usize,
 }
 
@@ -141,12 +145,13 @@ impl ReplyParser {
         ReplyParser { limits, open: Vec::new(), partial: Vec::new(), string: None, bytes: 0 }
     }
 
-    /// Whether it stands between two replies.
+    /// Whether the parser is between replies, with no partial input.
     pub fn is_idle(&self) -> bool {
         self.open.is_empty() && self.partial.is_empty() && self.string.is_none()
     }
 
-    /// The next reply in `data`, which moves on behind what was taken. `None`: all was taken, and there is none yet.
+    /// Parses the next reply and advances `data` past the consumed bytes. Returns `None` if all of
+    /// `data` was consumed without completing a reply.
     pub fn next(&mut self, data: &mut &[u8]) -> Result<Option<Value>, ReplyError> {
         while !data.is_empty() {
             let value = match self.string {
@@ -188,7 +193,7 @@ impl ReplyParser {
         }
         string.truncate(length - 2);
         if is_verbatim {
-            // Three letters say what it is, and a colon parts them from the text.
+            // Strip the three-letter format and the colon.
             if string.get(3) != Some(&b':') {
                 return Err(ReplyError::BadValue);
             }
@@ -197,12 +202,13 @@ impl ReplyParser {
         Ok(Some(Value::Bulk(string)))
     }
 
-    /// Takes up to the end of a line. Most lines lie in one piece, and are not copied.
+    /// Consumes input up to the end of a line, and parses the line once it is complete. Only a line
+    /// that is split across reads is copied.
     fn take_line(&mut self, data: &mut &[u8]) -> Result<Option<Value>, ReplyError> {
         let end = memchr(b'\n', data);
         let (taken, rest) = data.split_at(end.map_or(data.len(), |end| end + 1));
         *data = rest;
-        let first = *self.partial.first().or(taken.first()).expect("there is data");
+        let first = *self.partial.first().or(taken.first()).expect("the input is not empty");
         let is_text = matches!(first, b'+' | b'-' | b'(');
         if !is_text && self.partial.len() + taken.len() > NUMBER_BYTES_MAX {
             return Err(if is_known(first) {
@@ -224,9 +230,10 @@ impl ReplyParser {
         self.read_line(&line)
     }
 
-    /// A whole line: a value, or the beginning of one.
+    /// Parses a complete line. Returns its value, or `None` if the line starts a bulk string or
+    /// aggregate.
     fn read_line(&mut self, line: &[u8]) -> Result<Option<Value>, ReplyError> {
-        let (first, rest) = line.split_first().expect("a line has an end");
+        let (first, rest) = line.split_first().expect("a line contains at least its newline");
         if !is_known(*first) {
             return Err(ReplyError::UnknownType(*first));
         }
@@ -272,7 +279,8 @@ impl ReplyParser {
         Ok(None)
     }
 
-    /// Puts a value into the aggregate that it belongs to. Returns it if there is none, or what it has completed.
+    /// Adds a value to the innermost open aggregate. Returns the top-level reply if that is now
+    /// complete.
     fn place(&mut self, mut value: Value) -> Option<Value> {
         while let Some(open) = self.open.last_mut() {
             open.members.push(value);
@@ -280,7 +288,7 @@ impl ReplyParser {
             if open.missing > 0 {
                 return None;
             }
-            let open = self.open.pop().expect("looked at above");
+            let open = self.open.pop().expect("the loop condition found an open aggregate");
             value = closed(open.kind, open.members)?;
         }
         Some(value)
@@ -301,7 +309,7 @@ fn is_known(first: u8) -> bool {
     b"+-:$*_#,(=!~%>|".contains(&first)
 }
 
-/// `None`: -1, which stands for nothing.
+/// Parses a length. Returns `None` for -1, which means null.
 pub(super) fn length(text: &[u8]) -> Result<Option<usize>, ReplyError> {
     match number::parse_integer(text) {
         Some(-1) => Ok(None),
@@ -310,7 +318,7 @@ pub(super) fn length(text: &[u8]) -> Result<Option<usize>, ReplyError> {
     }
 }
 
-/// There is no attribute that stands for nothing.
+/// Parses an attribute's length. Unlike other lengths, it cannot be null.
 pub(super) fn length_of_attribute(text: &[u8]) -> Result<usize, ReplyError> {
     length(text)?.ok_or(ReplyError::BadLength)
 }
@@ -328,7 +336,7 @@ mod tests {
         ReplyLimits { bytes_max: 10_000, depth_max: 4 }
     }
 
-    /// What a parser makes of `data` that comes in pieces of `step` bytes.
+    /// Parses all replies in `data`, fed in pieces of `step` bytes.
     fn parse(data: &[u8], step: usize) -> Result<Vec<Value>, ReplyError> {
         let mut parser = ReplyParser::new(limits());
         let mut values = Vec::new();
@@ -353,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn every_type_is_read_in_whatever_pieces_it_comes() {
+    fn every_type_parses_however_it_is_split() {
         check(
             "+OK\r\n-ERR no\r\n:-7\r\n",
             &[Value::Simple(b"OK".to_vec()), Value::Error(b"ERR no".to_vec()), Value::Integer(-7)],
@@ -382,13 +390,13 @@ mod tests {
     }
 
     #[test]
-    fn attributes_are_passed_over_wherever_they_stand() {
+    fn attributes_are_skipped_at_any_depth() {
         let two = Value::Array(vec![Value::Integer(1), Value::Integer(2)]);
         check("|1\r\n+ttl\r\n:9\r\n*2\r\n:1\r\n|0\r\n:2\r\n", &[two]);
     }
 
     #[test]
-    fn what_is_no_reply_is_refused_as_soon_as_that_is_seen() {
+    fn invalid_replies_are_rejected_early() {
         #[track_caller]
         fn check(data: &str, error: ReplyError) {
             assert_eq!(parse(data.as_bytes(), 3), Err(error), "{data:?}");
@@ -455,7 +463,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn replies_come_out_as_they_were(
+        fn replies_round_trip(
             expected in prop::collection::vec(values(), 0..4),
             step in 1usize..40,
         ) {
@@ -464,9 +472,10 @@ mod tests {
             prop_assert_eq!(parse(&data, step), Ok(expected));
         }
 
-        /// Whatever comes, in whatever pieces, the parser holds no more than it may and makes the same of it.
+        /// For any input, the parser's buffer stays bounded and the result does not depend on how
+        /// the input is split.
         #[test]
-        fn anything_may_come(
+        fn corrupted_input_parses_the_same_in_pieces(
             values in prop::collection::vec(values(), 0..3),
             changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..6),
             noise in prop::collection::vec(any::<u8>(), 0..30),
@@ -483,7 +492,7 @@ mod tests {
             data.extend(noise);
             let (whole, pieces) = (parse(&data, data.len()), parse(&data, step));
             if let (Ok(whole), Ok(pieces)) = (whole, pieces) {
-                // Compared as text: a number may be none.
+                // Compare as text, because a double may be NaN.
                 prop_assert_eq!(format!("{whole:?}"), format!("{pieces:?}"));
             }
         }

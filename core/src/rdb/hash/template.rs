@@ -1,18 +1,18 @@
-//! Hashes of Redis 8.10 whose fields have their names elsewhere: in a template, which all hashes with the same fields
-//! share.
+//! Redis 8.10's template hashes, whose field names are stored once in a template that all hashes
+//! with the same fields share.
 //!
 //! | type | in | layout |
 //! | --- | --- | --- |
 //! | 29 | DUMP | names; the listpack of type 30 |
-//! | 30 | files | a listpack of the template's number and the values, as a string |
+//! | 30 | files | a listpack of the template ID and the values, as a string |
 //! | 31 | DUMP | names; values … |
-//! | 32 | files | the template's number; values … |
+//! | 32 | files | the template ID; values … |
 //!
-//! The names in a payload are 0 and a listpack, as a string, or 1, their number and themselves. A file has its templates
-//! in front of the keys.
+//! A payload encodes the names either as 0 and a listpack (as a string), or as 1, a count and that
+//! many strings. A file stores its templates before the keys.
 //!
-//! They become hashes like any other. Source: the payloads in Redis 8.10's own tests of RESTORE, and what RedisShake
-//! reads.
+//! These hashes are loaded as ordinary hashes. Source: the payloads in Redis 8.10's RESTORE tests,
+//! and RedisShake's reader.
 
 use super::Fields;
 use crate::collections::listpack::{self, Element, Listpack};
@@ -25,39 +25,41 @@ use std::collections::BTreeMap;
 
 type Names = Vec<Box<[u8]>>;
 
-/// The templates of one file, by number.
+/// The hash templates of one RDB file, by ID.
 #[derive(Debug, Default)]
 pub struct Templates(BTreeMap<u64, Names>);
 
 impl Templates {
-    /// Begins the template that comes next: its number, and how many names follow, each as a string.
+    /// Reads a template's header and registers the template. Returns its ID and the number of field
+    /// names that follow as strings.
     pub fn begin(&mut self, input: &mut Input) -> Result<(u64, u64), DecodeError> {
         let at = input.position();
         let number = length::parse_plain(input)?;
         let names = length::parse_plain(input)?;
         if names == 0 {
-            return Err(Input::malformed(at, "a template has no fields"));
+            return Err(Input::malformed(at, "hash template has no fields"));
         }
         if self.0.insert(number, Names::new()).is_some() {
-            return Err(Input::malformed(at, "two templates have one number"));
+            return Err(Input::malformed(at, "duplicate hash template ID"));
         }
         Ok((number, names))
     }
 
-    /// The next name of a template that was begun.
+    /// Appends a field name to the template with the ID `number`.
     pub fn add_name(&mut self, number: u64, name: &[u8]) {
         self.0.entry(number).or_default().push(name.into());
     }
 
-    /// The names of a template. `at`: the position of the hash that refers to it.
+    /// Returns a template's field names. `at` is the position of the hash that refers to it, for
+    /// errors.
     pub(super) fn names(&self, number: u64, at: usize) -> Result<&Names, DecodeError> {
         let missing =
-            || Input::malformed(at, "a hash is of a template that the file does not have");
+            || Input::malformed(at, "hash refers to an undefined template");
         self.0.get(&number).ok_or_else(missing)
     }
 
-    /// The hash of type 29, 30 or 31 that comes next, in one piece. Only type 32 can be long and
-    /// occur in a file.
+    /// Decodes a hash of type 29, 30 or 31 in one piece. Only type 32 can both be long and occur in
+    /// a file.
     pub(super) fn parse(
         &self,
         type_byte: u8,
@@ -79,14 +81,14 @@ impl Templates {
         let (blob, elements) = parse_listpack(input)?;
         let mut values = Listpack::new(&blob).iter();
         let Some(Element::Integer(number)) = values.next() else {
-            return Err(Input::malformed(at, "a hash does not say which template it is of"));
+            return Err(Input::malformed(at, "hash has no template ID"));
         };
         let names = match &own_names {
             Some(names) => names,
             None => self.names(number as u64, at)?,
         };
         if names.len() + 1 != elements {
-            return Err(Input::malformed(at, "a hash has more or less values than fields"));
+            return Err(Input::malformed(at, "hash value count does not match its template"));
         }
         let mut digits = itoa::Buffer::new();
         for (name, value) in names.iter().zip(values) {
@@ -96,7 +98,7 @@ impl Templates {
     }
 }
 
-/// The names in a payload.
+/// Decodes the field names in a DUMP payload.
 fn parse_names(input: &mut Input) -> Result<Names, DecodeError> {
     let at = input.position();
     match length::parse_plain(input)? {
@@ -111,16 +113,16 @@ fn parse_names(input: &mut Input) -> Result<Names, DecodeError> {
             }
             Ok(names)
         }
-        _ => Err(Input::malformed(at, "a hash has the names of its fields in an unknown form")),
+        _ => Err(Input::malformed(at, "unknown encoding of hash field names")),
     }
 }
 
-/// A listpack, and how many elements it has.
+/// Reads and validates a listpack. Returns its bytes and its element count.
 fn parse_listpack<'a>(input: &mut Input<'a>) -> Result<(Cow<'a, [u8]>, usize), DecodeError> {
     let at = input.position();
     let blob = string::parse_bytes(input)?;
     let elements = listpack::validate(&blob);
-    let elements = elements.map_err(|_| Input::malformed(at, "a listpack is corrupt"))?;
+    let elements = elements.map_err(|_| Input::malformed(at, "corrupt listpack"))?;
     Ok((blob, elements))
 }
 
@@ -139,7 +141,7 @@ mod tests {
         Builder { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() }
     }
 
-    /// Fields and values in the order of the names.
+    /// Formats the fields and values, sorted by name.
     fn contents(collection: &Collection) -> String {
         let mut fields = Vec::new();
         HashView::whole(collection.get()).expect("a hash").for_each(|name, found| {
@@ -156,16 +158,17 @@ mod tests {
         out
     }
 
-    /// What RESTORE makes of a body, in version 15 and without a checksum, as Redis 8.10 has it in its stream.
+    /// Loads `body` as a version 15 payload without a checksum, as in Redis 8.10's replication
+    /// stream.
     fn restored(body: &[u8]) -> Result<String, LoadError> {
         let payload = [body, &[15, 0], &[0; 8]].concat();
         dump::load(&payload, &builder()).map(|loaded| match loaded.value {
             StoredValue::Collection(collection) => contents(&collection),
-            other => panic!("no collection: {other:?}"),
+            other => panic!("expected a collection: {other:?}"),
         })
     }
 
-    /// A file's templates 5, of `a` and `bb`, and 70, of `a`.
+    /// Returns two templates: ID 5 with the fields `a` and `bb`, and ID 70 with `a`.
     fn templates() -> Templates {
         let mut templates = Templates::default();
         for (record, names) in
@@ -184,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_has_its_names_with_it() {
+    fn payload_includes_its_field_names() {
         let names = listpack(&[b"a", b"bb"]);
         let values = listpack(&[b"77", b"x", b"12"]);
         let fields = Ok("a=x bb=12".to_owned());
@@ -193,14 +196,15 @@ mod tests {
         assert_eq!(restored(&[&b"\x1f\x00"[..], &names, b"\x01x\xc0\x0c"].concat()), fields);
         assert_eq!(restored(b"\x1f\x01\x02\x01a\x02bb\x01x\xc0\x0c"), fields);
         for bad in [
-            // One value too few, none at all, no number, no names, a name twice, a form that nobody knows.
+            // Too few values, no values, no ID, no names, a duplicate name, an unknown name
+            // encoding.
             &[&b"\x1d\x00"[..], &names, &listpack(&[b"77", b"x"])].concat()[..],
             &[&b"\x1d\x00"[..], &names, &listpack(&[])].concat(),
             &[&b"\x1d\x00"[..], &names, &listpack(&[b"no", b"x", b"y"])].concat(),
             b"\x1f\x01\x00",
             b"\x1f\x01\x02\x01a\x01a\x01x\x01y",
             b"\x1f\x02\x01\x01a\x01x",
-            // Only a file has templates.
+            // References to templates are valid only in files.
             &[&b"\x1e"[..], &values].concat(),
             b"\x20\x05\x01x\x01y",
         ] {
@@ -209,27 +213,27 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_in_a_file_is_of_one_of_its_templates() {
+    fn hash_in_a_file_needs_a_defined_template() {
         use type_byte::{HASH_TEMPLATE_ARRAY_REF as ARRAY, HASH_TEMPLATE_LISTPACK_REF as LISTPACK};
         assert_eq!(of_file(LISTPACK, &listpack(&[b"5", b"x", b"y"])), Ok("a=x bb=y".to_owned()));
         assert_eq!(of_file(LISTPACK, &listpack(&[b"70", b"x"])), Ok("a=x".to_owned()));
         assert_eq!(of_file(ARRAY, b"\x05\x01x\x01y"), Ok("a=x bb=y".to_owned()));
         assert_eq!(of_file(ARRAY, b"\x40\x46\x01x"), Ok("a=x".to_owned()));
-        let missing = Err("a hash is of a template that the file does not have".to_owned());
+        let missing = Err("hash refers to an undefined template".to_owned());
         assert_eq!(of_file(ARRAY, b"\x06\x01x\x01y"), missing);
         assert_eq!(of_file(LISTPACK, &listpack(&[b"6", b"x", b"y"])), missing);
     }
 
     #[test]
-    fn templates_that_contradict_each_other_are_refused() {
+    fn duplicate_and_empty_templates_are_rejected() {
         let refusal = |record| templates().begin(&mut Input::new(record)).unwrap_err().to_string();
-        assert_eq!(refusal(b"\x05\x01"), "two templates have one number");
-        assert_eq!(refusal(b"\x06\x00"), "a template has no fields");
+        assert_eq!(refusal(b"\x05\x01"), "duplicate hash template ID");
+        assert_eq!(refusal(b"\x06\x00"), "hash template has no fields");
     }
 
     proptest! {
         #[test]
-        fn no_bytes_make_reading_panic(
+        fn decoding_never_panics(
             type_byte in 29u8..33,
             form in 0u8..3,
             texts in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..9), 0..9),
@@ -244,9 +248,9 @@ mod tests {
             }
         }
 
-        /// Whatever has names and as many values is the hash of these, in each form.
+        /// The same names and values decode to the same hash in every template encoding.
         #[test]
-        fn every_form_is_the_same_hash(
+        fn all_encodings_decode_to_the_same_hash(
             fields in prop::collection::btree_map("[a-z0-9]{1,9}", "[a-z0-9]{0,70}", 1..200),
         ) {
             let mut wanted: Vec<String> =

@@ -1,9 +1,10 @@
-//! Writes a stream, at once or slice by slice.
+//! Serializes a stream, in one call or incrementally.
 //!
-//! Both go through a [`Cursor`], which remembers its place by keys: the last node or pending entry that was written, the group
-//! and the consumer. So to go on costs one walk down a tree, wherever the last slice ended.
+//! Both use a [`Cursor`], which records its position by key: the last node or pending entry
+//! written, and the current group and consumer. Resuming therefore costs one tree lookup, wherever
+//! the last slice ended.
 //!
-//! Deliberately absent: the type byte, and where the slices go.
+//! Deliberately absent: the type byte, and the destination of the slices.
 
 use super::{ENTRIES_READ_UNKNOWN, NEVER};
 use crate::collections::Stream;
@@ -14,13 +15,13 @@ use crate::rdb::{length, string};
 use crate::store::DropSome;
 use std::ops::Bound;
 
-/// Appends it without its type byte.
+/// Appends a stream's encoding, without the type byte.
 pub fn write(out: &mut Vec<u8>, stream: &Stream, format: Format) {
     let is_done = Cursor::default().write_some(out, stream, format, usize::MAX);
     debug_assert!(is_done);
 }
 
-/// A stream that is written slice by slice, as it is now, while the one that it was cloned from is changed.
+/// Serializes a clone of a stream incrementally, while the original keeps changing.
 #[derive(Debug)]
 pub struct StreamSlices {
     stream: Stream,
@@ -35,7 +36,7 @@ impl StreamSlices {
 }
 
 impl Slices for StreamSlices {
-    /// A slice ends with a node, a pending entry, or what is said of a group or a consumer.
+    /// A slice ends after a node, a pending entry, or the header of a group or consumer.
     fn write_some(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> bool {
         self.cursor.write_some(out, &self.stream, self.format, bytes_max)
     }
@@ -47,27 +48,27 @@ impl DropSome for StreamSlices {
     }
 }
 
-/// How far a stream was written. It must be the same stream each time.
+/// The progress of serializing a stream. It must be used with the same stream each time.
 #[derive(Debug)]
 struct Cursor {
     place: Place,
-    /// The group that is written or was written last: what follows is behind its name.
+    /// The name of the current or last written group, as an exclusive lower bound for the next one.
     group: Bound<Box<[u8]>>,
 }
 
-/// What comes next.
+/// The next part of the stream to write.
 #[derive(Clone, Copy, Debug)]
 enum Place {
     Start,
-    /// Nodes from a key on, and what is said of all entries.
+    /// The nodes from this key onwards, then the stream's counters.
     Nodes(Bound<StreamId>),
-    /// The group behind [`Cursor::group`].
+    /// The next group after [`Cursor::group`].
     Group,
-    /// Entries that are pending with the group from an id on, and the number of consumers.
+    /// The group's pending entries from this ID onwards, then the number of consumers.
     Pending(Bound<StreamId>),
-    /// The consumer behind that one, or the first.
+    /// The next consumer after this one, or the first for `None`.
     Consumer(Option<ConsumerId>),
-    /// The ids that are pending with a consumer, from one on.
+    /// This consumer's pending IDs, from the bound onwards.
     Ids(ConsumerId, Bound<StreamId>),
 }
 
@@ -78,7 +79,8 @@ impl Default for Cursor {
 }
 
 impl Cursor {
-    /// As [`Slices::write_some`].
+    /// Appends the next slice and returns whether the stream is complete. See
+    /// [`Slices::write_some`].
     fn write_some(
         &mut self,
         out: &mut Vec<u8>,
@@ -167,16 +169,16 @@ impl Cursor {
         }
     }
 
-    /// The group that is written.
+    /// Returns the group that is being written.
     fn group<'s>(&self, stream: &'s Stream) -> &'s Group {
         match &self.group {
-            Bound::Excluded(name) => stream.groups.get(name).expect("its name was written"),
-            _ => unreachable!("a group's name is written before what it has"),
+            Bound::Excluded(name) => stream.groups.get(name).expect("the current group exists"),
+            _ => unreachable!("a group's name is written before its contents"),
         }
     }
 }
 
-/// What is said of all entries behind the nodes, and the number of groups.
+/// Writes the stream's length, last ID and counters, and the number of groups.
 fn write_counters(out: &mut Vec<u8>, stream: &Stream, type_byte: u8) {
     let log = &stream.log;
     length::write(out, log.len());
@@ -189,7 +191,7 @@ fn write_counters(out: &mut Vec<u8>, stream: &Stream, type_byte: u8) {
     length::write(out, stream.groups.len() as u64);
 }
 
-/// What is said of a group behind its name, and the number of entries that are pending.
+/// Writes a group's read position and its number of pending entries, which follow its name.
 fn write_group_head(out: &mut Vec<u8>, group: &Group, type_byte: u8) {
     write_id(out, group.last_delivered_id);
     if type_byte >= type_byte::STREAM_2 {
@@ -204,7 +206,7 @@ fn write_pending(out: &mut Vec<u8>, id: StreamId, pending: &Pending) {
     length::write(out, pending.deliveries);
 }
 
-/// What is said of a consumer behind its name, and the number of ids that are pending.
+/// Writes a consumer's times and its number of pending IDs, which follow its name.
 fn write_consumer_head(out: &mut Vec<u8>, consumer: &Consumer, type_byte: u8) {
     out.extend_from_slice(&consumer.seen_at.to_le_bytes());
     if type_byte >= type_byte::STREAM_3 {
@@ -225,7 +227,7 @@ mod tests {
     use proptest::prelude::*;
 
     const LIMITS: NodeLimits = NodeLimits { bytes: 200, entries: 7 };
-    /// More than a node, a pending entry, or what is said of a group or a consumer.
+    /// An upper bound on the size of a node, a pending entry, or a group or consumer header.
     const PIECE_BYTES_MAX: usize = 400;
 
     #[derive(Clone, Debug)]
@@ -239,7 +241,7 @@ mod tests {
         RemoveGroup(&'static [u8]),
     }
 
-    /// Names of groups and of consumers; the first of all names among them.
+    /// Generates group and consumer names, including the empty name, which sorts first.
     fn name() -> impl Strategy<Value = &'static [u8]> {
         prop::sample::select(vec![&b""[..], b"11", b"a", b"name"])
     }
@@ -304,7 +306,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn slices_are_what_is_written_at_once_whatever_becomes_of_the_original(
+        fn slices_match_a_single_write_despite_concurrent_changes(
             steps in prop::collection::vec(step(), 0..120),
             slices_bytes_max in prop::collection::vec(
                 prop_oneof![0usize..60, 0usize..2000, Just(usize::MAX)], 1..9),
