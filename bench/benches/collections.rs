@@ -1,8 +1,8 @@
-//! Large collections, of a million members each: what a change costs, and what a snapshot that holds one costs their shard:
-//! to hand it over, to change it while it is held, and to write a slice of it. Each of these is how long other clients
-//! wait.
+//! Benchmarks collections of a million members: the cost of an update, and the cost that a snapshot
+//! adds for the worker (cloning the collection, updating it while the clone exists, and serializing
+//! one slice). Each of these delays other clients.
 //!
-//! Run as a test it only checks its answers.
+//! When run as a test, it only checks the results.
 
 use criterion::{BatchSize, Criterion, criterion_group, criterion_main};
 use ringfort_core::collections::hash::FieldExpiry;
@@ -26,7 +26,7 @@ fn member(number: u64) -> Vec<u8> {
     format!("member:{number:09}").into_bytes()
 }
 
-/// One of each type.
+/// Builds one large collection of each type except stream.
 fn collections(hasher: &Hasher) -> Vec<(&'static str, LargeValue)> {
     let (mut set, mut hash, mut sorted_set) = (Set::new(), Hash::new(), SortedSet::new());
     let (mut list, limit) = (List::new(), Limit::of_setting(-2));
@@ -45,10 +45,10 @@ fn collections(hasher: &Hasher) -> Vec<(&'static str, LargeValue)> {
     ]
 }
 
-/// A member, its number and its hash.
+/// A member's number, bytes and hash.
 type Member = (u64, Vec<u8>, u64);
 
-/// Members in an order that no cache knows.
+/// Returns members in a scattered order, so that accesses miss the CPU caches.
 fn shuffled(hasher: &Hasher) -> Vec<Member> {
     let of_number = |number| {
         let member = member(number);
@@ -58,7 +58,7 @@ fn shuffled(hasher: &Hasher) -> Vec<Member> {
     (0..20_000).map(|index| of_number(index * 7_654_321 % ELEMENTS)).collect()
 }
 
-/// Takes a member out and puts it in again, or gives it another value.
+/// Updates one member: removes and reinserts it, or changes its value or score.
 fn change(value: &mut LargeValue, hasher: &Hasher, (number, member, hash_of_it): &Member) {
     match value {
         LargeValue::Set(set) => {
@@ -75,7 +75,7 @@ fn change(value: &mut LargeValue, hasher: &Hasher, (number, member, hash_of_it):
         LargeValue::List(list) => {
             list.set(*number as usize, Element::of(member), Limit::of_setting(-2));
         }
-        LargeValue::Stream(_) => unreachable!("there is none"),
+        LargeValue::Stream(_) => unreachable!("no stream is benchmarked"),
     }
 }
 

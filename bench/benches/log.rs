@@ -1,12 +1,14 @@
-//! The replication log: appending the effects of a round, alone and with another core at it, and reading.
+//! Benchmarks the replication log: appending one event loop iteration's commands, with one or two
+//! writers, and reading.
 //!
-//! Measured is what every write costs once a replica follows, and whether the place in the log should be taken
-//! under a lock (as it is) or by an atomic add. `reserve` is the best that the latter could be: it wraps around one
-//! buffer, so it has no blocks to allocate, no SELECT to place (which would need an order before the add), and
-//! nobody reads. Both copy the same bytes. Run as a test it only checks its answers.
+//! This is the cost of every write once a replica is attached. It also compares two ways to reserve
+//! space in the log: a lock (the current design) and an atomic add. `reserve` is the best case for
+//! the atomic add: it reuses one ring buffer, so it allocates no blocks, inserts no SELECT (which
+//! would require ordering before the add), and has no readers. Both variants copy the same bytes.
+//! When run as a test, it only checks the results.
 //!
-//! Two virtual cores of a machine that others were using too (thin LTO, three runs, the lowest and highest of
-//! their middle estimates), November 2026, time until each writer has appended a piece of so many commands:
+//! The table shows the time for each writer to append one batch of commands. It was measured on two
+//! virtual CPUs of a shared machine (thin LTO; lowest and highest central estimate of three runs):
 //!
 //! | commands | lock, 1 writer | reserve, 1 writer | lock, 2 writers | reserve, 2 writers |
 //! | --- | --- | --- | --- | --- |
@@ -14,10 +16,11 @@
 //! | 16 | 230-358 ns | 74-124 ns | 429-1012 ns | 98-400 ns |
 //! | 100 | 1.4-2.1 us | 0.5-0.7 us | 2.6-5.0 us | 0.9-2.3 us |
 //!
-//! So the lock is no more than some 20 ns of a piece; the rest is the copy, into blocks that are made and dropped
-//! here and into one buffer that stays in the cache there. A command costs 14 to 25 ns, and two writers wait for
-//! each other's copy and little else. The lock stays until a machine with many cores says otherwise. With two
-//! threads on two busy cores `reserve` spreads widely: whoever waits for its turn may wait for a time slice.
+//! The lock costs at most about 20 ns per batch. The rest is the copy: `lock` writes to newly
+//! allocated blocks, while `reserve` writes to one buffer that stays cached. A command costs 14 to
+//! 25 ns, and two writers mostly wait for each other's copy. The lock stays unless a machine with
+//! many cores shows otherwise. With two threads on two busy CPUs `reserve` varies widely, because a
+//! writer that waits to commit may lose a whole time slice.
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use ringfort_replication::log::{Log, Reader};
@@ -35,15 +38,15 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const COMMAND: &[u8] =
     b"*3\r\n$3\r\nSET\r\n$11\r\nkey:0000001\r\n$32\r\nvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvv\r\n";
 
-/// Commands of a round.
+/// Numbers of commands appended per event loop iteration.
 const ROUNDS: [usize; 3] = [1, 16, 100];
 
 const BACKLOG_BYTES: u64 = 1 << 20;
 
-/// As a node does now and then, not with every append.
+/// A node trims the log periodically, not after every append.
 const APPENDS_PER_TRIM: u64 = 64;
 
-/// What one writer does again and again.
+/// The append operation that each writer thread repeats.
 trait Append: Send + Sync + 'static {
     fn append(&self, number: u64, commands: usize);
     fn end(&self) -> u64;
@@ -74,15 +77,15 @@ impl Append for Locked {
     }
 }
 
-/// A place by an atomic add, a commit in the order of the places.
+/// A log that reserves space with an atomic add and commits in reservation order.
 struct Reserve {
     reserved: AtomicU64,
     committed: AtomicU64,
     bytes: Box<[UnsafeCell<u8>]>,
 }
 
-// SAFETY: the places that writers take by their adds do not overlap, as long as no more than a buffer's length is
-// under way, and two writers are not.
+// SAFETY: the ranges that writers reserve do not overlap as long as the uncommitted bytes fit in
+// the buffer, which holds for two writers.
 unsafe impl Sync for Reserve {}
 
 impl Reserve {
@@ -103,7 +106,7 @@ impl Append for Reserve {
                 let place = (at % BACKLOG_BYTES) as usize;
                 let (now, later) = rest.split_at(rest.len().min(self.bytes.len() - place));
                 let target = self.bytes[place..place + now.len()].as_ptr();
-                // SAFETY: these bytes of the buffer are ours by the add until we commit.
+                // SAFETY: the atomic add reserved this range for this thread until it commits.
                 unsafe {
                     UnsafeCell::raw_get(target).copy_from_nonoverlapping(now.as_ptr(), now.len());
                 }
@@ -112,7 +115,7 @@ impl Append for Reserve {
             }
         }
         while self.committed.load(Ordering::Acquire) != start {
-            // Whoever is before us may not be running.
+            // The previous writer may have been descheduled.
             thread::yield_now();
         }
         self.committed.store(at, Ordering::Release);
@@ -123,7 +126,7 @@ impl Append for Reserve {
     }
 }
 
-/// Time that `writers` take for so many appends each.
+/// Returns the time that `writers` threads need to do `appends` appends each.
 fn timed(log: &Arc<impl Append>, writers: u64, appends: u64, commands: usize) -> Duration {
     let before = log.end();
     let barrier = Arc::new(Barrier::new(writers as usize));
@@ -138,7 +141,7 @@ fn timed(log: &Arc<impl Append>, writers: u64, appends: u64, commands: usize) ->
             })
         })
         .collect();
-    let times = threads.into_iter().map(|thread| thread.join().expect("a writer that ends"));
+    let times = threads.into_iter().map(|thread| thread.join().expect("a writer thread panicked"));
     let longest = times.max().expect("a writer");
     let written = log.end() - before;
     assert_eq!(written, writers * appends * (commands * COMMAND.len()) as u64);
@@ -150,7 +153,7 @@ fn appends(criterion: &mut Criterion) {
     for writers in [1, 2] {
         let mut group = criterion.benchmark_group(format!("log append {writers} writers"));
         for commands in ROUNDS {
-            // Per piece of one writer.
+            // One benchmark iteration appends one batch per writer.
             group.throughput(Throughput::Bytes(writers * (commands * COMMAND.len()) as u64));
             group.bench_function(format!("lock/{commands}"), |b| {
                 b.iter_custom(|appends| timed(&locked, writers, appends, commands))
@@ -164,7 +167,7 @@ fn appends(criterion: &mut Criterion) {
     assert!(locked.0.backlog_bytes() <= BACKLOG_BYTES + (1 << 20));
 }
 
-/// Reads all that there is, and returns the number of bytes.
+/// Reads to the end of the log and returns the number of bytes read.
 fn drain(mut reader: Reader, max: usize) -> usize {
     let mut count = 0;
     while let Some(bytes) = reader.read(max) {
@@ -193,7 +196,7 @@ fn reads(criterion: &mut Criterion) {
     group.finish();
     let mut reader = log.0.reader_at(log.0.end()).expect("the end");
     log.append(1, 1);
-    assert_eq!(&reader.read(usize::MAX).expect("what was appended")[..], COMMAND);
+    assert_eq!(&reader.read(usize::MAX).expect("the appended command is readable")[..], COMMAND);
 }
 
 criterion_group!(benches, appends, reads);

@@ -1,7 +1,9 @@
-//! The mailboxes between cores: one message there and back, and batches of them, between two spinning threads.
+//! Benchmarks the mailboxes between workers: round trips of single messages and batches between two
+//! spinning threads.
 //!
-//! The floor under every command that runs on another core. Both threads look without sleeping, as busy cores do;
-//! what waking a parked one costs is not measured here. Run as a test it only checks its answers.
+//! This is the minimum cost of any request to another worker. Both threads poll without sleeping,
+//! as busy workers do, so the cost of waking a parked worker is not measured. When run as a test,
+//! it only checks the results.
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use ringfort_net::{Mailbox, mesh};
@@ -10,21 +12,21 @@ use std::thread;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// As in the node.
+/// The same flow-control window as in the node.
 const WINDOW_MESSAGES: u32 = 1024;
 
-/// Messages sent before the answers are taken.
+/// Numbers of messages sent before the replies are read.
 const BATCHES: [u64; 4] = [1, 16, 100, 1000];
 
-/// Ends the other thread.
+/// The message that stops the other thread.
 const STOP: u64 = u64::MAX;
 
-/// What the other thread answers.
+/// Computes the other thread's reply to `message`.
 fn answer(message: u64) -> u64 {
     message.wrapping_mul(3) + 1
 }
 
-/// Answers core 0 until it is told to stop.
+/// Replies to each message from worker 0 until `STOP` arrives.
 fn serve(mut mailbox: Mailbox<u64>) {
     loop {
         let mut idle = true;
@@ -43,7 +45,7 @@ fn serve(mut mailbox: Mailbox<u64>) {
     }
 }
 
-/// Takes `count` answers to the messages from `first` on, in order.
+/// Receives and checks the replies to `count` consecutive messages, starting at `first`.
 fn take_answers(mailbox: &mut Mailbox<u64>, first: u64, count: u64) {
     let mut taken = 0;
     while taken < count {
@@ -51,7 +53,7 @@ fn take_answers(mailbox: &mut Mailbox<u64>, first: u64, count: u64) {
             assert_eq!((from, message), (1, answer(first + taken)));
             taken += 1;
         });
-        // Making room may be what the other side waits for, and the other way round.
+        // Either side may be waiting for the other to free space in the window.
         mailbox.flush();
         if received == 0 {
             thread::yield_now();
@@ -62,8 +64,8 @@ fn take_answers(mailbox: &mut Mailbox<u64>, first: u64, count: u64) {
 
 fn there_and_back(criterion: &mut Criterion) {
     let mut mailboxes = mesh::<u64>(2, WINDOW_MESSAGES).expect("two eventfds");
-    let other = mailboxes.pop().expect("the second of two");
-    let mut mailbox = mailboxes.pop().expect("the first of two");
+    let other = mailboxes.pop().expect("the second mailbox");
+    let mut mailbox = mailboxes.pop().expect("the first mailbox");
     let server = thread::spawn(move || serve(other));
     let mut next = 0;
     let mut group = criterion.benchmark_group("mailbox there and back");
@@ -81,11 +83,11 @@ fn there_and_back(criterion: &mut Criterion) {
     group.finish();
     mailbox.send(1, STOP);
     mailbox.flush();
-    server.join().expect("the other thread ends");
+    server.join().expect("the other thread panicked");
     assert!(!mailbox.has_work());
 }
 
-/// Sending and receiving on one thread: what the queue itself costs.
+/// Sends and receives on one thread, to measure the cost of the queue alone.
 fn one_way(criterion: &mut Criterion) {
     let mut mailboxes = mesh::<u64>(2, WINDOW_MESSAGES).expect("two eventfds");
     let mut group = criterion.benchmark_group("mailbox one way");

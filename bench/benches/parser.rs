@@ -1,6 +1,8 @@
-//! The request parser: pipelines of GET and SET, whole and cut, and the slots of their keys.
+//! Benchmarks the request parser on pipelines of GET and SET, whole and split, and the slot
+//! computation for their keys.
 //!
-//! What a busy core does first with every byte. Run as a test it only checks its answers.
+//! Every byte that a worker receives goes through the parser. When run as a test, it only checks
+//! the results.
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use ringfort_core::resp::{Batch, Limits, Parser};
@@ -10,7 +12,7 @@ use std::hint::black_box;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Requests of one pipeline.
+/// Numbers of requests per pipeline.
 const PIPELINES: [usize; 2] = [16, 100];
 
 const VALUE: [u8; 32] = [b'v'; 32];
@@ -28,21 +30,22 @@ fn key(number: usize) -> Vec<u8> {
     format!("key:{number:07}").into_bytes()
 }
 
-/// GET of so many different keys.
+/// Encodes `count` GET requests for distinct keys.
 fn gets(count: usize) -> Vec<u8> {
     let mut buffer = Vec::new();
     (0..count).for_each(|number| request(&[b"GET", &key(number)], &mut buffer));
     buffer
 }
 
-/// SET of so many different keys.
+/// Encodes `count` SET requests for distinct keys.
 fn sets(count: usize) -> Vec<u8> {
     let mut buffer = Vec::new();
     (0..count).for_each(|number| request(&[b"SET", &key(number), &VALUE], &mut buffer));
     buffer
 }
 
-/// The batch holds `count` commands of `args` arguments each, on the keys of the pipeline in order.
+/// Asserts that the batch has `count` commands of `args` arguments each, with the pipeline's keys
+/// in order.
 fn check(batch: &Batch, buffer: &[u8], count: usize, args: usize) {
     assert_eq!(batch.len(), count);
     for number in 0..count {
@@ -73,7 +76,7 @@ fn pipelines(criterion: &mut Criterion) {
     }
 }
 
-/// A pipeline that arrives in two pieces, cut in the middle of a value.
+/// Parses a pipeline that arrives in two reads, split in the middle of a value.
 fn cut_pipelines(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("parse cut");
     let limits = Limits::default();
@@ -89,7 +92,8 @@ fn cut_pipelines(criterion: &mut Criterion) {
                     parser.parse(black_box(&buffer[..cut]), &limits, usize::MAX, &mut batch);
                 assert_eq!(result, Ok(()));
                 let before = batch.len();
-                // The caller drops what it took, and presents the rest with more behind it.
+                // The caller discards the consumed bytes and passes the remainder with the new
+                // input.
                 let mut rest = Batch::default();
                 let (back, result) = parser.parse(&buffer[front..], &limits, usize::MAX, &mut rest);
                 assert_eq!((result, front + back), (Ok(()), buffer.len()));
@@ -100,7 +104,7 @@ fn cut_pipelines(criterion: &mut Criterion) {
     }
 }
 
-/// Parsing a pipeline and finding the slot of each of its keys, which decides where a command runs.
+/// Parses a pipeline and computes each key's slot, which determines the stripe to lock.
 fn slots(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("parse and slot");
     let limits = Limits::default();

@@ -1,6 +1,7 @@
-//! RDB: entries written and read, the checksum, and compression. What a full sync costs a core on either end.
+//! Benchmarks RDB encoding, decoding, checksums and compression: the CPU cost of a full sync on the
+//! primary and the replica.
 //!
-//! Run as a test it only checks its answers.
+//! When run as a test, it only checks the results.
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use ringfort_core::collections::Limits;
@@ -17,7 +18,7 @@ const ENTRIES: usize = 20_000;
 const VALUE: [u8; 32] = [b'v'; 32];
 const FORMAT: Format = Format { version: 10, compress: false };
 
-/// What a socket hands over at a time.
+/// The bytes passed to the reader at a time, as one socket read would deliver.
 const PIECE_BYTES: usize = 64 << 10;
 
 fn write_all(keys: &[Vec<u8>], expire_at: Option<i64>, to: &mut Vec<u8>) {
@@ -27,7 +28,7 @@ fn write_all(keys: &[Vec<u8>], expire_at: Option<i64>, to: &mut Vec<u8>) {
     }
 }
 
-/// How many entries are read.
+/// Parses an RDB file and returns the number of entries.
 fn read_all(file: &[u8]) -> usize {
     let mut reader =
         Reader::new(Builder { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() });

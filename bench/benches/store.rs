@@ -1,7 +1,9 @@
-//! The store: hashing, lookups with and without prefetch, overwriting, growth, expiry, scans.
+//! Benchmarks the store: hashing, lookups with and without prefetch, overwrites, growth, expiry and
+//! scans.
 //!
-//! A million 11-byte keys with 32-byte values, visited in no order, so most lookups miss the caches: that is what a
-//! busy node does all day. Run as a test (`cargo test --benches`) it is small and only checks its answers.
+//! It uses a million 11-byte keys with 32-byte values in random order, so most lookups miss the CPU
+//! caches, as on a busy node. When run as a test (`cargo test --benches`), it uses fewer keys and
+//! only checks the results.
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use ringfort_core::slot::{crc16, slot_of};
@@ -11,7 +13,7 @@ use std::hint::black_box;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Keys of a pipeline that are prefetched together.
+/// The number of pipelined keys that are prefetched together.
 const BATCH: usize = 16;
 
 const VALUE: [u8; 32] = [b'v'; 32];
@@ -21,7 +23,7 @@ fn keys_count() -> usize {
     if is_test || cfg!(debug_assertions) { 10_000 } else { 1_000_000 }
 }
 
-/// Keys in an order that no prefetcher guesses, but that is the same each time.
+/// Returns keys in a fixed pseudo-random order, which defeats the hardware prefetcher.
 fn shuffled_keys(prefix: &str) -> Vec<Vec<u8>> {
     let count = keys_count();
     let mut keys: Vec<Vec<u8>> =

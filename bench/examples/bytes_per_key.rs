@@ -1,5 +1,6 @@
-//! What a key costs: growth of the process for a million 11-byte keys with 32-byte values, tables and allocator
-//! included. Arguments: number of keys, bytes of each value.
+//! Measures memory per key: the growth of RSS for a million 11-byte keys with 32-byte values,
+//! including table and allocator overhead. Optional arguments: the number of keys and the value
+//! size in bytes.
 
 use ringfort_core::store::{Database, Expiry, Hasher};
 
@@ -22,7 +23,7 @@ fn main() {
     let grown = resident_bytes() - before;
     let per_key = |bytes: usize| bytes as f64 / keys as f64;
     println!(
-        "{keys} keys with {value_bytes}-byte values: {:.1} bytes each resident ({:.1} entry, {:.1} table)",
+        "{keys} keys with {value_bytes}-byte values: {:.1} resident bytes per key ({:.1} entry, {:.1} table)",
         per_key(grown),
         per_key(database.entry_bytes()),
         per_key(database.table_bytes())
@@ -32,6 +33,6 @@ fn main() {
 fn resident_bytes() -> usize {
     let status = std::fs::read_to_string("/proc/self/status").expect("Linux");
     let line =
-        status.lines().find(|line| line.starts_with("VmRSS:")).expect("every process has one");
+        status.lines().find(|line| line.starts_with("VmRSS:")).expect("/proc/self/status has a VmRSS line");
     line.split_whitespace().nth(1).expect("in kB").parse::<usize>().expect("a number") * 1024
 }

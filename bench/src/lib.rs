@@ -1,1 +1,1 @@
-//! Timed loops over one part of the node. See `benches/`.
+//! Microbenchmarks of individual components. See `benches/`.

@@ -24,7 +24,8 @@ const EXTENTS: usize = 4;
 struct Bin {
     list: FreeList,
     len: u32,
-    /// 0 while the cache is disabled, and until the bin is first used.
+    /// The most blocks that the bin may hold. It is 0 while the cache is disabled, and until the
+    /// bin is first used.
     limit: u32,
 }
 
@@ -32,7 +33,7 @@ const EMPTY_BIN: Bin = Bin { list: FreeList::EMPTY, len: 0, limit: 0 };
 
 pub(crate) struct Cache {
     bins: [Cell<Bin>; Class::COUNT],
-    /// Start and size of each cached extent, the most recent first. Unused places have size 0.
+    /// Start and size of each cached extent, the most recent first. Unused entries have size 0.
     extents: Cell<[(usize, usize); EXTENTS]>,
     is_enabled: Cell<bool>,
 }
@@ -46,13 +47,14 @@ impl Cache {
         }
     }
 
-    /// Returns the previous setting.
+    /// Flushes the cache and enables or disables it. Returns the previous setting.
     pub(crate) fn set_enabled(&self, is_enabled: bool) -> bool {
         self.flush();
         self.is_enabled.replace(is_enabled)
     }
 
-    /// The layout must not be empty, and must fit a region.
+    /// Allocates a block, or returns `None` if out of memory. The layout must not be empty, and
+    /// must fit a region.
     #[inline]
     pub(crate) fn allocate(&self, layout: Layout) -> Option<NonNull<u8>> {
         let Some(class) = Class::of(layout) else { return self.allocate_extent(layout) };

@@ -19,7 +19,7 @@ pub const fn rounded_size(size: usize) -> usize {
     (size + step - 1) & !(step - 1)
 }
 
-/// The same for any alignment.
+/// The bytes that the data heap uses for a block with this layout, at any alignment.
 #[inline]
 pub(crate) const fn allocated_bytes(layout: Layout) -> usize {
     rounded_size(layout.pad_to_align().size())
@@ -33,7 +33,7 @@ pub(crate) struct Class(u8);
 impl Class {
     pub(crate) const COUNT: usize = Class::of_size(SMALL_BYTES_MAX).index() + 1;
 
-    /// `None` if the block is too large for a slab. The layout must not be empty.
+    /// Returns the size class for a non-empty layout, or `None` if it is too large for a slab.
     #[inline]
     pub(crate) fn of(layout: Layout) -> Option<Class> {
         let bytes = allocated_bytes(layout);

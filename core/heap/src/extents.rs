@@ -30,25 +30,26 @@ const ZONE_BYTES: usize = 16 << 20;
 /// One system call purges about this much at most, because it holds the lock.
 const PURGE_STEP_BYTES: usize = 4 << 20;
 
-/// Dirty bytes that are never purged by themselves: this much, or 1/64 of the allocated bytes.
-/// It exceeds a huge page, so that the one being filled is not split.
+/// The dirty bytes that idle purging keeps: this much, or 1/64 of the allocated bytes if that is
+/// more. It exceeds a huge page, so that the one being filled is not split.
 const DIRTY_BYTES_KEPT: usize = 3 << 20;
 
 /// With more dirty bytes than this, or 1/32 of the allocated bytes, the heap purges as it grows.
 const DIRTY_BYTES_TOLERATED: usize = 4 << 20;
 
-/// Shorter clean ranges wait until their neighbors are freed. A few blocks in each of them would
-/// leave many partial pages.
+/// The shortest clean range that the heap grows into. Shorter ones wait until their neighbors are
+/// freed, because a few blocks in each would leave many partial pages.
 const GROWTH_BYTES_MIN: usize = 256 << 10;
 
-/// Larger blocks are not moved. The partial pages at their ends are at most 3 % of them.
+/// Defragmentation does not move larger blocks. The partial pages at their ends are at most 3 % of
+/// their size.
 const MOVED_BYTES_MAX: usize = 256 << 10;
 
 /// The source of memory.
 pub(crate) trait Pages {
     fn page_bytes(&self) -> usize;
 
-    /// New address space that ends at a multiple of [`ZONE_BYTES`], with huge pages allowed.
+    /// Maps new address space that ends at a multiple of [`ZONE_BYTES`], with huge pages allowed.
     fn map(&mut self) -> Option<Range<usize>>;
 
     /// Returns whole pages to the kernel. They stay mapped.
@@ -64,7 +65,7 @@ pub(crate) struct Extents<P> {
     allocated_bytes: usize,
     /// The minimum of the dirty bytes since [`Self::schedule_idle_pages`].
     idle_bytes: usize,
-    /// What [`Self::purge_step`] has yet to purge.
+    /// The bytes that [`Self::purge_step`] has yet to purge.
     scheduled_bytes: usize,
     /// The starts of the zones in which a huge page was purged in part. The kernel must not
     /// collapse their pages, because that would make the purged ones resident again.
@@ -120,7 +121,7 @@ impl<P: Pages> Extents<P> {
         self.allocated_bytes + self.dirty.bytes()
     }
 
-    /// The address of a new block, which must fit a region. `None` if the kernel has no memory.
+    /// Returns the address of a new block, or `None` if out of memory. The block must fit a region.
     pub(crate) fn allocate(&mut self, bytes: usize, align: usize) -> Option<usize> {
         let free = match self.dirty.best_fit(bytes, align) {
             Some(free) => free,
@@ -198,7 +199,8 @@ impl<P: Pages> Extents<P> {
         Some(pages.len())
     }
 
-    /// After a purge, of which `clean` is the merged result.
+    /// After a purge, disables huge pages in partly purged zones and enables them in fully purged
+    /// ones. `clean` is the merged clean range that contains the purged pages.
     fn choose_page_sizes(&mut self, clean: &Range<usize>) {
         for edge in [clean.start, clean.end] {
             let zone = edge / ZONE_BYTES * ZONE_BYTES;
@@ -215,9 +217,10 @@ impl<P: Pages> Extents<P> {
         }
     }
 
-    /// Whether moving a block fills a smaller hole than it leaves, or releases partial pages that it
-    /// keeps resident. Each pass over all blocks wears down the short runs between holes. Some
-    /// blocks move in every pass, so the caller must stop by the waste, not by the moves.
+    /// Whether moving a block would fill a smaller hole than it leaves, or release partial pages
+    /// that it keeps resident. Each pass over all blocks shortens the runs between holes. Some
+    /// blocks move in every pass, so the caller must stop when the waste is low, not when nothing
+    /// moves.
     pub(crate) fn is_worth_moving(&self, start: usize, bytes: usize) -> bool {
         if bytes > MOVED_BYTES_MAX {
             return false;

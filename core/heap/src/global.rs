@@ -22,7 +22,7 @@ const GENERAL_BYTES_MAX: usize = 64 << 10;
 /// Larger blocks would fill regions poorly. mimalloc gives each of them a mapping of its own.
 const DATA_BYTES_MAX: usize = REGION_BYTES / 4;
 
-/// See the module documentation.
+/// The process's global allocator. See the module documentation.
 pub struct Allocator;
 
 /// The bytes that mimalloc uses for a block: it has four size classes per doubling.
@@ -50,7 +50,7 @@ unsafe fn allocate_in(local: &Local, layout: Layout, is_data: bool) -> *mut u8 {
         let block = local.cache.allocate(layout);
         (block.map_or(ptr::null_mut(), NonNull::as_ptr), allocated_bytes(layout) as isize)
     } else {
-        // SAFETY: the caller's promise is the one that mimalloc needs.
+        // SAFETY: the caller guarantees a non-empty layout, as mimalloc requires.
         (unsafe { MiMalloc.alloc(layout) }, general_bytes(layout.size()))
     };
     if !block.is_null() {
@@ -65,7 +65,7 @@ unsafe fn allocate_in(local: &Local, layout: Layout, is_data: bool) -> *mut u8 {
 /// The layout is not empty.
 #[inline]
 pub unsafe fn allocate(layout: Layout) -> *mut u8 {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller guarantees a non-empty layout.
     LOCAL.with(|local| unsafe { allocate_in(local, layout, true) })
 }
 
@@ -73,7 +73,8 @@ pub unsafe fn allocate(layout: Layout) -> *mut u8 {
 /// `block` came from [`allocate`] or [`Allocator`] with this layout, and is not used again.
 #[inline]
 pub unsafe fn deallocate(block: *mut u8, layout: Layout) {
-    // SAFETY: the caller's promise; the block goes to the heap that it came from.
+    // SAFETY: the caller guarantees a live block with this layout, and it returns to the heap that
+    // allocated it.
     LOCAL.with(|local| unsafe {
         if system::owns(block.addr()) {
             local.count(-(allocated_bytes(layout) as isize));
@@ -92,21 +93,23 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         LOCAL.with(|local| {
             let is_data = local.is_in_data_scope() || layout.size() > GENERAL_BYTES_MAX;
-            // SAFETY: the caller's promise.
+            // SAFETY: the caller guarantees a non-empty layout.
             unsafe { allocate_in(local, layout, is_data) }
         })
     }
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller guarantees a live block of this allocator with this layout.
         unsafe { deallocate(block, layout) }
     }
 
-    /// Outside the data scope this is mimalloc's at any size, which leaves fresh pages untouched.
+    /// Outside the data scope, zeroed blocks of any size come from mimalloc, which leaves fresh
+    /// pages untouched.
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller's promise; a block that is not null has the layout's size.
+        // SAFETY: the caller guarantees a non-empty layout, and a non-null block has the layout's
+        // size.
         LOCAL.with(|local| unsafe {
             if local.is_in_data_scope() && fits_data_heap(layout) {
                 let block = allocate_in(local, layout, true);
@@ -123,8 +126,8 @@ unsafe impl GlobalAlloc for Allocator {
         })
     }
 
-    /// Ignores the scope: a value stays a value, and a reply buffer that grows during a write
-    /// command stays a buffer.
+    /// Ignores the current scope: a stored value stays in the data heap, and a small reply buffer
+    /// that grows during a write command stays in mimalloc.
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         // SAFETY: the caller promises a valid block, and a size that makes a valid layout. A moved
         // block is copied up to the smaller size before the old one is freed.
@@ -152,14 +155,14 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-/// An option of mimalloc 2 that its Rust declarations leave out: its position in `mi_option_t`.
+/// The position in `mi_option_t` of a mimalloc 2 option that the Rust bindings omit.
 const OPTION_PURGE_EXTEND_DELAY: libmimalloc_sys::mi_option_t = 25;
 
 unsafe extern "C" {
     fn mi_arena_area(arena: libc::c_int, size: *mut usize) -> *mut c_void;
 }
 
-/// Sets both heaps up. Call it before the workers start.
+/// Configures both heaps. Call it before the workers start.
 pub fn configure(uses_huge_pages: bool) {
     if !uses_huge_pages {
         system::disable_huge_pages();
@@ -187,9 +190,10 @@ pub fn collect_general() {
 mod tests {
     use super::*;
 
-    /// Another version of mimalloc may renumber its options. The neighbors have other defaults.
+    /// Another version of mimalloc may renumber its options. The adjacent options have different
+    /// defaults, so a shift is detected.
     #[test]
-    fn the_purge_option_is_where_it_is_expected() {
+    fn purge_option_has_the_expected_index() {
         // SAFETY: this only reads a number.
         let option = |at| unsafe { libmimalloc_sys::mi_option_get(at) };
         let around = [-1, 0, 1].map(|by| option(OPTION_PURGE_EXTEND_DELAY + by));

@@ -68,7 +68,7 @@ pub fn thread_bytes() -> isize {
     LOCAL.with(|local| local.bytes.get())
 }
 
-/// The same for all threads that are not workers.
+/// The bytes allocated minus the bytes freed by all threads that are not workers.
 #[inline]
 pub fn bytes_of_other_threads() -> isize {
     BYTES_OF_OTHER_THREADS.load(Relaxed)

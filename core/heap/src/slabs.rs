@@ -32,7 +32,7 @@ impl FreeList {
     /// `block` is a small block of the list's class that nothing else refers to.
     #[inline]
     pub(crate) unsafe fn push(&mut self, block: NonNull<u8>) {
-        // SAFETY: every block is aligned to 8 and at least 8 bytes long, and this one is ours.
+        // SAFETY: every block is aligned to 8 and at least 8 bytes long, and the list owns it.
         unsafe { block.cast::<usize>().write(self.head) };
         self.head = block.addr().get();
     }
@@ -83,7 +83,8 @@ struct Slabs {
     free_blocks: usize,
 }
 
-/// On its own cache line, so that workers that use different classes do not contend.
+/// The lock of one size class. It has its own cache line, so that workers that use different
+/// classes do not contend.
 #[repr(align(64))]
 struct Lock(Mutex<Slabs>);
 
@@ -113,8 +114,8 @@ impl Slabs {
     }
 }
 
-/// Takes up to `count` blocks, and returns them with their number. That is 0 only if the kernel
-/// has no memory.
+/// Takes up to `count` blocks from the slabs. Returns them and their count, which is 0 only if out
+/// of memory.
 pub(crate) fn take(class: Class, count: usize) -> (FreeList, usize) {
     let _scope = Scope::general();
     let (mut slabs, capacity) = (lock(class), class.blocks_per_slab());
@@ -161,7 +162,7 @@ pub(crate) unsafe fn release(class: Class, list: &mut FreeList, count: usize) {
     let (mut slabs, capacity) = (lock(class), class.blocks_per_slab());
     for block in std::iter::from_fn(|| list.pop()).take(count) {
         let slab = block.addr().get() / SLAB_BYTES * SLAB_BYTES;
-        // SAFETY: the block is in a slab, as the caller promises.
+        // SAFETY: the caller guarantees that the block is in a slab.
         let header = unsafe { header(slab) };
         let used = header.used.load(Relaxed) as usize - 1;
         slabs.set_used(slab, header, used, capacity);
@@ -189,7 +190,7 @@ pub(crate) fn unused_bytes() -> usize {
 /// all such blocks once, in any order, leaves at most one partial slab per class.
 pub(crate) fn is_worth_moving(class: Class, address: usize) -> bool {
     assert!(crate::system::owns(address));
-    // SAFETY: just checked.
+    // SAFETY: the assertion above checks that the address is in a region.
     let used = unsafe { header(address) }.used.load(Relaxed) as usize;
     let capacity = class.blocks_per_slab();
     if used >= capacity {

@@ -16,7 +16,8 @@ pub(crate) const HEADER_BYTES: usize = 64 << 10;
 /// Linux maps nothing higher unless a process asks for it.
 const ADDRESS_BITS: u32 = 48;
 
-/// Which aligned ranges of the address space are regions. Only a page or two of it are touched.
+/// One flag per aligned range of the address space, set if the range is a region. Only a page or
+/// two of this table are touched.
 static IS_REGION: [AtomicBool; (1 << ADDRESS_BITS) / REGION_BYTES] =
     [const { AtomicBool::new(false) }; _];
 

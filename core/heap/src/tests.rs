@@ -1,4 +1,4 @@
-//! The whole allocator, as the global allocator of this test program.
+//! Tests of the whole allocator, installed as this test program's global allocator.
 
 use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};
 
@@ -9,7 +9,7 @@ static ALLOCATOR: Allocator = Allocator;
 
 const MB: usize = 1 << 20;
 
-/// These tests measure the one heap of the process, so they take turns.
+/// Serializes the tests, because they all measure the process-wide heap.
 fn exclusive() -> MutexGuard<'static, ()> {
     static TURN: Mutex<()> = Mutex::new(());
     TURN.lock().unwrap_or_else(PoisonError::into_inner)
@@ -88,7 +88,7 @@ fn a_block_counts_with_its_allocated_size() {
 }
 
 #[test]
-fn zeroed_and_aligned_blocks_are_so_after_reuse() {
+fn reused_blocks_are_zeroed_and_aligned_on_request() {
     let _turn = exclusive();
     #[repr(align(64))]
     #[derive(Clone)]

@@ -1,4 +1,5 @@
-//! The commands that a selector allows: a table for the check, and the rules that made it, for who asks.
+//! The commands that a selector allows: a lookup table for permission checks, and the rules that
+//! produced it, for ACL LIST and ACL GETUSER.
 
 use std::sync::LazyLock;
 
@@ -8,15 +9,17 @@ use crate::command_table::{Acl, Command, Flags, Spec};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Commands {
-    /// By [`Spec::id`].
+    /// Whether each command is allowed, indexed by [`Spec::id`].
     allowed: [bool; COUNT],
-    /// Commands that are allowed with this first argument only (`+select|0`), by id.
+    /// Commands that are allowed only with a given first argument (`+select|0`): the command ID and
+    /// that argument.
     first_arguments: Vec<(usize, Vec<u8>)>,
-    /// In lower case, from `+@all` or `-@all` on. One that a later one has replaced is left out.
+    /// The applied rules in lower case, starting with `+@all` or `-@all`. Rules superseded by later
+    /// ones are dropped.
     rules: Vec<Vec<u8>>,
 }
 
-/// The ids of the commands whose replies a client may cache, in order.
+/// The sorted IDs of the commands that read keys, whose replies a client may cache.
 static READS: LazyLock<Vec<usize>> = LazyLock::new(|| {
     ALL.iter()
         .filter(|spec| spec.acl.has(Acl::READ) && !spec.keys.is_empty())
@@ -34,7 +37,7 @@ impl Commands {
         }
     }
 
-    /// Takes a rule in lower case that begins with `+` or `-`.
+    /// Applies a lower-case rule that starts with `+` or `-`.
     pub fn apply(&mut self, rule: &[u8]) -> Result<(), Fault> {
         let (allows, name) = (rule[0] == b'+', &rule[1..]);
         if let Some(category) = name.strip_prefix(b"@") {
@@ -57,7 +60,7 @@ impl Commands {
         &self.rules
     }
 
-    /// Whether it is allowed whatever its arguments.
+    /// Whether the command is allowed with any arguments.
     #[inline]
     pub fn has(&self, spec: &Spec) -> bool {
         self.allowed[spec.id()]
@@ -67,11 +70,11 @@ impl Commands {
         let fits = |(id, first): &(usize, Vec<u8>)| {
             *id == spec.id() && args.get(1).is_some_and(|given| given.eq_ignore_ascii_case(first))
         };
-        // Whoever may do nothing may still become another user, or leave.
+        // Even a user without permissions may authenticate as another user or quit.
         self.has(spec) || spec.flags.has(Flags::NO_AUTH) || self.first_arguments.iter().any(fits)
     }
 
-    /// Whether one of them reads keys, or this key.
+    /// Whether any allowed command could read `key`.
     pub fn reads(&self, key: &[u8]) -> bool {
         let is_about_key = |(id, first): &(usize, Vec<u8>)| {
             ALL[*id].only_key().is_none() || first.eq_ignore_ascii_case(key)

@@ -1,4 +1,5 @@
-//! Why a command is refused, and the words for it in each place where one can be.
+//! The reason an ACL check denied a command, and its error text in each context (direct call,
+//! script, EXEC, ACL DRYRUN).
 
 use std::borrow::Cow;
 
@@ -6,34 +7,35 @@ use super::User;
 use crate::command_table::Command;
 use crate::error::Error;
 
-/// Of the denials of several selectors the largest is told: that selector came closest.
+/// A failed permission check. If several selectors deny a command, the greatest denial is reported,
+/// because that selector came closest to allowing it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Denial {
     pub reason: Reason,
-    /// The argument that it is about; 0: the command as such.
+    /// The index of the denied argument, or 0 if the command itself is denied.
     pub at: usize,
 }
 
-/// In the order in which a selector asks.
+/// The kind of permission that is missing, in the order in which a selector checks them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
     Database,
     Command,
     Key,
     Channel,
-    /// BY or GET of SORT, which may lead to any key.
+    /// The BY or GET option of SORT, which can read any key.
     SortPattern,
-    /// A script that would run where its commands cannot be checked.
+    /// A script whose commands cannot be checked, because a proxy would forward it.
     UncheckedScript,
 }
 
 impl Denial {
-    /// What was refused: a key, a channel, a database, or the command's name.
+    /// Returns the denied key, channel, database number or command name.
     pub fn object<'a>(&self, command: &Command<'a>) -> &'a [u8] {
         if self.at == 0 { command.spec.name.as_bytes() } else { command.args.at(self.at) }
     }
 
-    /// The reply to the command.
+    /// Returns the error reply for the denied command.
     pub fn error(&self, user: &User, command: &Command) -> Error {
         self.with_code("NOPERM", &self.brief(user, command))
     }
@@ -42,7 +44,8 @@ impl Denial {
         self.with_code("ERR ACL failure in script:", &self.brief(user, command))
     }
 
-    /// Its place in the reply to EXEC.
+    /// Returns the error for a queued command that is denied at EXEC, as an element of EXEC's
+    /// reply.
     pub fn error_in_exec(&self, user: &User, command: &Command) -> Error {
         let to = match self.reason {
             Reason::Database => "",
@@ -57,7 +60,7 @@ impl Denial {
         ))
     }
 
-    /// The reply to ACL DRYRUN, which names user and object.
+    /// Returns the reply to ACL DRYRUN, which names the user and the denied object.
     pub fn explanation(&self, user: &User, command: &Command) -> String {
         let object = String::from_utf8_lossy(self.object(command));
         let deed = match self.reason {
@@ -81,7 +84,8 @@ impl Denial {
         format!("User {} has no permissions to {deed}", String::from_utf8_lossy(user.name()))
     }
 
-    /// Names no key: errors end up in the logs of applications.
+    /// Returns the error text without key or channel names, because errors end up in application
+    /// logs.
     fn brief(&self, user: &User, command: &Command) -> Cow<'static, str> {
         match self.reason {
             Reason::Database => "No permissions to access database".into(),
@@ -92,7 +96,7 @@ impl Denial {
     }
 
     fn with_code(&self, code: &str, text: &str) -> Error {
-        // For Redis that is an error of the command's own.
+        // Redis reports this as an error of SORT itself, not as NOPERM.
         let code = if self.reason == Reason::SortPattern { "ERR" } else { code };
         Error::text(format!("{code} {text}"))
     }

@@ -1,10 +1,11 @@
-//! Access control lists: users, the rules that say what each may do, and the check of a command against them.
+//! Access control lists: users, their permission rules, and the check of a command against them.
 //!
-//! A [`User`] has passwords and one or more *selectors*. A selector allows commands, keys, channels and databases, and a command may run
-//! if one selector allows all that it needs. Users are plain data: a change makes a new one.
+//! A [`User`] has passwords and one or more *selectors*. A selector allows a set of commands, keys,
+//! channels and databases. A command may run if a single selector allows everything it needs. Users
+//! are plain data: a change creates a new value.
 //!
-//! Deliberately absent: connections, files, and the log of refusals. Source: redis.io, "ACL" and "ACL SETUSER"; the replies of Redis 7.2,
-//! and of Valkey 9.1 for databases.
+//! Deliberately absent: connections, file IO, and the ACL log. Sources: redis.io, "ACL" and "ACL
+//! SETUSER"; the replies of Redis 7.2, and of Valkey 9.1 for database permissions.
 
 mod commands;
 mod denial;

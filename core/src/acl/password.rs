@@ -1,4 +1,4 @@
-//! What is kept of a password to check others against: its hash, which is also all that Redis writes into its files.
+//! Password hashes. Only the hash of a password is stored, as in Redis's ACL files.
 
 use sha2::{Digest, Sha256};
 
@@ -11,7 +11,7 @@ impl PasswordHash {
         PasswordHash(Sha256::digest(password).into())
     }
 
-    /// Reads what [`PasswordHash::to_hex`] writes: 64 digits, the letters small.
+    /// Parses 64 lower-case hexadecimal digits, as written by [`PasswordHash::to_hex`].
     pub fn from_hex(text: &[u8]) -> Option<PasswordHash> {
         let is_digit = |digit: &u8| matches!(digit, b'0'..=b'9' | b'a'..=b'f');
         if text.len() != 64 || !text.iter().all(is_digit) {
@@ -29,7 +29,7 @@ impl PasswordHash {
     }
 }
 
-/// In a time that does not tell how much of a guess is right.
+/// Compares in constant time, so that timing does not reveal how much of a guess matches.
 impl PartialEq for PasswordHash {
     fn eq(&self, other: &PasswordHash) -> bool {
         self.0.iter().zip(other.0).fold(0, |difference, (own, given)| difference | (own ^ given))
@@ -37,7 +37,7 @@ impl PartialEq for PasswordHash {
     }
 }
 
-/// Neither the password nor what it could be guessed by.
+/// Hides the hash, which could be used to guess the password offline.
 impl std::fmt::Debug for PasswordHash {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("(secret)")
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hash_is_written_as_redis_writes_it() {
+    fn hex_format_matches_redis() {
         let text = "2c26b46b68ffc68ff99b453c1d30413413422d706483bfa0f98a5e886266e7ae";
         let hash = PasswordHash::of(b"foo");
         assert_eq!(hash.to_hex(), text);

@@ -1,6 +1,7 @@
-//! A pattern of keys, made ready to be tried on every command of its user.
+//! Key patterns, precompiled because they are matched on every command of a restricted user.
 //!
-//! Nearly all are a prefix and a star. So the first eight bytes of a key, as one number, rule most patterns out, and settle short ones.
+//! Nearly all patterns are a prefix followed by `*`. Comparing the first eight bytes of a key as
+//! one integer rejects most patterns and fully decides short ones.
 
 use super::rule::{Fault, is_one_word};
 use crate::command_table::spec::KeyFlags;
@@ -13,28 +14,29 @@ const HEAD_BYTES: usize = size_of::<u64>();
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct KeyPattern {
-    /// What a key begins with, and which bits of its head that is about.
+    /// The pattern's literal prefix, up to eight bytes. `mask` selects the bits of a key's head
+    /// that must equal it.
     head: u64,
     mask: u64,
-    /// What commands may not do to such keys.
+    /// The kinds of access that the pattern does not grant.
     forbidden: KeyFlags,
     rest: Rest,
     pub text: Box<[u8]>,
 }
 
-/// What is left to compare when the head fits.
+/// The comparison that remains after the first eight bytes match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rest {
     Nothing,
-    /// It has no wildcard.
+    /// The pattern has no wildcard, so the whole key is compared.
     All,
-    /// Its only wildcard is a star, which stands there.
+    /// The pattern's only wildcard is a `*` at this index.
     AroundStar(usize),
     Glob,
 }
 
 impl KeyPattern {
-    /// Of a rule that begins with `~` or `%`.
+    /// Parses a rule that starts with `~` or `%`.
     pub fn parse(rule: &[u8]) -> Result<KeyPattern, Fault> {
         let mut parts = rule.splitn(2, |byte| *byte == b'~');
         let (letters, text) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
@@ -48,7 +50,7 @@ impl KeyPattern {
         let is_plain = |byte: &u8| !b"*?[\\".contains(byte);
         let plain = text.iter().take_while(|byte| is_plain(byte)).count();
         let rest = match (plain, &text[plain..]) {
-            // A shorter key has zeros in its head, and no pattern has.
+            // A shorter key cannot match: its head is padded with zeros, and patterns contain none.
             (1..=HEAD_BYTES, b"*") => Rest::Nothing,
             (_, b"") => Rest::All,
             (_, [b'*', end @ ..]) if text.len() > 1 && end.iter().all(is_plain) => {
@@ -60,7 +62,7 @@ impl KeyPattern {
         Ok(KeyPattern { head: head_of(text) & mask, mask, forbidden, rest, text: text.into() })
     }
 
-    /// The same pattern was given again.
+    /// Adds the permissions of `other`, which has the same pattern text.
     pub fn widen(&mut self, other: &KeyPattern) {
         self.forbidden.0 &= other.forbidden.0;
     }
@@ -69,7 +71,7 @@ impl KeyPattern {
         let sign: &[u8] = match self.forbidden {
             WRITE => b"%R~",
             READ => b"%W~",
-            // `~*` would be read as `allkeys`, behind which no pattern may come.
+            // `~*` would be parsed as `allkeys`, after which further patterns are rejected.
             _ if glob::is_everything(&self.text) => b"%RW~",
             _ => b"~",
         };
@@ -100,7 +102,7 @@ impl KeyPattern {
     }
 }
 
-/// Whether one of the patterns allows all of `deeds` on the key.
+/// Whether a single pattern grants all the access in `deeds` to `key`.
 #[inline(always)]
 pub(super) fn allow(patterns: &[KeyPattern], key: &[u8], deeds: KeyFlags) -> bool {
     let head = head_of(key);
@@ -111,7 +113,7 @@ pub(super) fn allow(patterns: &[KeyPattern], key: &[u8], deeds: KeyFlags) -> boo
     })
 }
 
-/// The first eight bytes, the first one lowest; zeros for those that are missing.
+/// Returns the first eight bytes as a little-endian integer, padded with zeros.
 #[inline]
 fn head_of(text: &[u8]) -> u64 {
     match text.first_chunk() {
@@ -130,7 +132,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(5000))]
 
         #[test]
-        fn a_pattern_matches_what_its_glob_matches(text in r"a{0,10}[ab*?\[\]\\]{0,2}\*?[ab]{0,2}", key in r"a{0,11}[ab*\x00]{0,3}") {
+        fn compiled_pattern_agrees_with_glob_matching(text in r"a{0,10}[ab*?\[\]\\]{0,2}\*?[ab]{0,2}", key in r"a{0,11}[ab*\x00]{0,3}") {
             let pattern = KeyPattern::parse(format!("~{text}").as_bytes()).unwrap();
             let expected = glob::matches(text.as_bytes(), key.as_bytes(), Case::Sensitive);
             prop_assert_eq!(allow(&[pattern], key.as_bytes(), READ), expected);

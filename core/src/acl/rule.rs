@@ -1,8 +1,8 @@
-//! What rules are made of, and what can be wrong with one.
+//! Splitting words into ACL rules, and the errors for invalid rules.
 
 use std::fmt;
 
-/// The channels with which a new user or selector begins: `acl-pubsub-default`.
+/// The initial channel permissions of a new user or selector (`acl-pubsub-default`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Channels {
     All,
@@ -11,12 +11,12 @@ pub enum Channels {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BadRule {
-    /// It may be a password.
+    /// The invalid rule. It may contain a password.
     pub rule: String,
     pub fault: Fault,
 }
 
-/// Displays in Redis's words.
+/// The reason a rule is invalid. `Display` gives Redis's error text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     Syntax,
@@ -58,7 +58,8 @@ impl fmt::Display for Fault {
     }
 }
 
-/// A word is a rule, but for a selector, which goes from its opening parenthesis to the next word that ends in a closing one.
+/// Groups words into rules. Each word is one rule, except that a selector extends from its `(` to
+/// the next word that ends in `)`.
 pub(super) fn rules_of<'w>(
     mut words: impl Iterator<Item = &'w [u8]>,
 ) -> Result<Vec<Vec<u8>>, BadRule> {
@@ -74,7 +75,7 @@ pub(super) fn rules_of<'w>(
     Ok(rules)
 }
 
-/// Whether it comes back as one word from a line of a file.
+/// Whether `text` has no whitespace or NUL, so that it reads back from an ACL file as one word.
 pub(super) fn is_one_word(text: &[u8]) -> bool {
     !text.iter().any(|byte| matches!(byte, 0 | b'\t'..=b'\r' | b' '))
 }

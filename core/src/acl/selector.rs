@@ -1,4 +1,5 @@
-//! One set of rights: commands, keys, channels and databases. It allows a command as a whole or not at all.
+//! A selector: one set of permissions for commands, keys, channels and databases. It allows a
+//! command entirely or not at all.
 
 use std::collections::BTreeSet;
 use std::num::IntErrorKind;
@@ -18,17 +19,18 @@ use crate::resp::request::split_words;
 use crate::text::glob::{self, Case};
 use crate::text::number;
 
-/// Where a command is to run.
+/// The context in which a command will run, as needed for its permission check.
 #[derive(Clone, Copy, Debug)]
 pub struct Scope {
     pub database: usize,
-    /// How many there are.
+    /// The number of databases.
     pub databases: usize,
-    /// The commands that a script calls are checked too. Not by a proxy, whose nodes run them with the proxy's rights.
+    /// Whether the commands that a script calls are checked too. False in a proxy, whose backends
+    /// run them with the proxy's permissions.
     pub checks_scripts: bool,
 }
 
-/// `None`: all.
+/// One set of permissions. `None` in a field allows all keys, channels or databases.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Selector {
     commands: Commands,
@@ -37,9 +39,9 @@ pub(super) struct Selector {
     databases: Option<BTreeSet<usize>>,
 }
 
-/// From rules and back.
+/// Conversion from and to rules.
 impl Selector {
-    /// One without commands and keys.
+    /// Creates a selector that allows no commands and no keys.
     pub fn new(channels: Channels) -> Selector {
         Selector {
             commands: Commands::all(false),
@@ -49,12 +51,12 @@ impl Selector {
         }
     }
 
-    /// Of what stands between parentheses.
+    /// Parses the rules between a selector's parentheses.
     pub fn parse(text: &[u8], channels: Channels) -> Result<Selector, Fault> {
         let mut selector = Selector::new(channels);
         for rule in split_words(text).ok_or(Fault::Syntax)? {
             selector.apply(&rule)?;
-            // A file would not give such a rule back as it was.
+            // Such a rule would not survive a round trip through an ACL file.
             if rule.ends_with(b")") || memchr::memchr2(b'"', b'\'', &rule).is_some() {
                 return Err(Fault::Syntax);
             }
@@ -105,7 +107,8 @@ impl Selector {
         Ok(())
     }
 
-    /// Rules that make it again, whatever `acl-pubsub-default` is. `alldbs` is left out, as Redis would not read it.
+    /// Returns rules that recreate this selector regardless of `acl-pubsub-default`. `alldbs` is
+    /// omitted, because Redis cannot parse it.
     pub fn rules(&self) -> Vec<Vec<u8>> {
         let mut rules = self.key_rules();
         rules.extend(self.channels.is_some().then(|| b"resetchannels".to_vec()));
@@ -115,7 +118,8 @@ impl Selector {
         rules
     }
 
-    /// Its three pairs in the reply to ACL GETUSER, or four.
+    /// Writes the selector's field-value pairs for ACL GETUSER: commands, keys, channels and
+    /// optionally databases.
     pub fn write(&self, reply: &mut Reply, with_databases: bool) {
         let (keys, channels) = (self.key_rules(), self.channel_rules());
         for (name, rules) in
@@ -162,13 +166,14 @@ fn parse_database(digits: &[u8]) -> Result<usize, Fault> {
     }
 }
 
-/// The check.
+/// Permission checks.
 impl Selector {
-    /// A short way for commands with one key. `false`: [`Selector::check`] has to say.
+    /// The fast path of the permission check, for single-key commands. `true` means allowed; on
+    /// `false` the caller must use [`Selector::check`].
     #[inline(always)]
     pub fn surely_allows(&self, Command { spec, args }: &Command, database: usize) -> bool {
         let (Some(at), [key_spec]) = (spec.only_key(), spec.keys) else { return false };
-        // The flags of the table are those of the options that do most.
+        // The command table's flags cover the most access that any option needs.
         let allow = |patterns: &Vec<_>| pattern::allow(patterns, args.at(at), key_spec.flags);
         let is_among = |all: &BTreeSet<_>| {
             spec.other_database == OtherDatabase::Never && all.contains(&database)
@@ -201,7 +206,8 @@ impl Selector {
         self.databases.is_none()
     }
 
-    /// Whether it allows these commands whatever they are about.
+    /// Whether the selector allows every command that `is_meant` accepts, on all keys, channels and
+    /// databases.
     pub fn allows_any(&self, is_meant: impl Fn(&Spec) -> bool) -> bool {
         self.keys.is_none()
             && self.channels.is_none()
@@ -209,7 +215,8 @@ impl Selector {
             && ALL.iter().all(|spec| self.commands.has(spec) || !is_meant(spec))
     }
 
-    /// A number that is no database's is left to the command, which says so.
+    /// Returns the index of an argument that names a forbidden database, or 0 if the command
+    /// implicitly uses one. Invalid database numbers are left for the command to report.
     fn forbidden_database(&self, command: &Command, scope: Scope) -> Option<usize> {
         let allowed = self.databases.as_ref()?;
         let Command { spec, args } = command;
@@ -249,7 +256,8 @@ impl Selector {
         match spec.handler {
             Handler::Node(Publish | Spublish) => Some(1).filter(is_unmatched),
             Handler::Node(Subscribe | Ssubscribe) => (1..args.len()).find(is_unmatched),
-            // One that an allowed pattern matches may match more than that does.
+            // Patterns are compared literally: a pattern that matches an allowed one may cover more
+            // channels than it does.
             Handler::Node(Psubscribe) => {
                 (1..args.len()).find(|at| !patterns.iter().any(|it| it == args.at(*at)))
             }
@@ -262,7 +270,7 @@ impl Selector {
     }
 }
 
-/// For caches of clients.
+/// Read permissions, for client-side caching.
 impl Selector {
     pub fn reads(&self, key: &[u8], deeds: KeyFlags, database: Option<usize>) -> bool {
         let has_database =
@@ -287,7 +295,7 @@ impl Selector {
     }
 }
 
-/// Whether a script could do something with it.
+/// Whether a script can call the command to any effect.
 fn is_for_scripts(spec: &Spec) -> bool {
     let does_nothing =
         matches!(spec.handler, Handler::Container | Handler::Session(SessionCommand::Help));

@@ -1,4 +1,5 @@
-//! Rules and checks. What Redis has too is compared with it in the node's tests.
+//! Tests of ACL rules and checks. The node's tests compare the features shared with Redis against a
+//! real Redis.
 
 mod keys_used;
 
@@ -16,7 +17,8 @@ fn user(rules: &str) -> User {
         .expect(rules)
 }
 
-/// Each line with the reason and the object of its denial, if there is one.
+/// Checks each command line against its expected denial, written as reason and object. An empty
+/// string means allowed.
 #[track_caller]
 fn check(rules: &str, scope: Scope, lines: &[(&str, &str)]) {
     let user = user(rules);
@@ -32,7 +34,7 @@ fn check(rules: &str, scope: Scope, lines: &[(&str, &str)]) {
 }
 
 #[test]
-fn every_database_that_a_command_uses_has_to_be_allowed() {
+fn command_needs_permission_for_every_database_it_uses() {
     check(
         "+@all ~* db=0,1",
         SCOPE,
@@ -67,7 +69,7 @@ fn every_database_that_a_command_uses_has_to_be_allowed() {
 }
 
 #[test]
-fn a_keyword_hides_no_key() {
+fn keyword_like_arguments_do_not_hide_keys() {
     check(
         "+@all ~own* ~keys ~streams",
         SCOPE,
@@ -87,7 +89,7 @@ fn a_keyword_hides_no_key() {
 }
 
 #[test]
-fn a_script_that_nobody_checks_needs_the_right_to_all_that_it_could_do() {
+fn unchecked_script_needs_full_permissions() {
     let scope = Scope { checks_scripts: false, ..SCOPE };
     check("+@all ~* &* -config -acl|setuser", scope, &[("eval x 0", "")]);
     for rules in ["+@all ~* &* -flushall", "+@all ~a* &*", "+@all ~*", "+@all ~* &* db=0"] {
@@ -96,7 +98,7 @@ fn a_script_that_nobody_checks_needs_the_right_to_all_that_it_could_do() {
 }
 
 #[test]
-fn what_is_wrong_with_a_file_is_told_without_its_passwords() {
+fn acl_file_errors_omit_passwords() {
     let text = b"# Ours.\r\nuser ann on\r\nuser ann\nuser bob <secret\nuser eve +nosuch\n>secret\n";
     assert_eq!(
         Users::new(None).with_file("f", text, Channels::None).unwrap_err(),
@@ -119,7 +121,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(1000))]
 
     #[test]
-    fn a_file_gives_a_user_back_whatever_its_rules(rules in prop::collection::vec(rule(), 0..16)) {
+    fn any_user_round_trips_through_an_acl_file(rules in prop::collection::vec(rule(), 0..16)) {
         let take = |user: User, rule: &String| user.clone().with([rule.as_bytes()], Channels::None).unwrap_or(user);
         let mut users = Users::new(Some(b"secret"));
         users.put(rules.iter().fold(user(""), take));
@@ -129,7 +131,7 @@ proptest! {
     }
 
     #[test]
-    fn any_file_is_refused_or_read_for_good(lines in prop::collection::vec(prop::collection::vec(rule(), 0..4), 0..3), tail: Vec<u8>) {
+    fn any_acl_file_is_rejected_or_round_trips(lines in prop::collection::vec(prop::collection::vec(rule(), 0..4), 0..3), tail: Vec<u8>) {
         let lines = lines.iter().map(|rules| format!("user {}\n", rules.join(" ")));
         let text = [lines.collect::<String>().as_bytes(), b"user z ~", &tail].concat();
         if let Ok(users) = Users::new(None).with_file("f", &text, Channels::None) {

@@ -1,4 +1,4 @@
-//! A user: whether and how it logs in, and its selectors.
+//! An ACL user: its authentication settings and its selectors.
 
 use super::denial::Denial;
 use super::password::PasswordHash;
@@ -12,21 +12,22 @@ use crate::resp::Reply;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
     name: Box<[u8]>,
-    /// It may log in. Connections that have done so go on without this.
+    /// Whether the user may authenticate. Turning it off does not affect authenticated connections.
     is_on: bool,
-    /// `None`: any will do.
+    /// The hashes of the valid passwords. `None` accepts any password (`nopass`).
     passwords: Option<Vec<PasswordHash>>,
-    /// Kept for Redis, which may get the file. Here what RESTORE is given is always checked.
+    /// The `skip-sanitize-payload` flag, kept only in case Redis reads the ACL file. Ringfort
+    /// always validates RESTORE payloads.
     skips_sanitizing: bool,
-    /// What the rules outside of parentheses say.
+    /// The selector defined by the rules outside parentheses.
     root: Selector,
     others: Vec<Selector>,
-    /// Follows from the selectors.
+    /// Cached: true unless some selector allows everything.
     is_restricted: bool,
 }
 
 impl User {
-    /// One that is off, and may run nothing.
+    /// Creates a disabled user that may run no commands.
     pub fn new(name: &[u8], channels: Channels) -> User {
         User {
             name: name.into(),
@@ -43,7 +44,7 @@ impl User {
         is_one_word(name)
     }
 
-    /// The same user after these rules.
+    /// Returns this user with the rules in `words` applied.
     pub fn with<'w>(
         mut self,
         words: impl IntoIterator<Item = &'w [u8]>,
@@ -56,7 +57,7 @@ impl User {
         Ok(User { is_restricted, ..self })
     }
 
-    /// The same user with this password alone, or with `nopass`.
+    /// Returns this user with `password` as its only password, or with `nopass` for `None`.
     pub fn with_password(self, password: Option<&[u8]>) -> User {
         User { passwords: password.map(|password| vec![PasswordHash::of(password)]), ..self }
     }
@@ -107,7 +108,7 @@ impl User {
         self.is_on
     }
 
-    /// Anybody can be this user.
+    /// Whether any client can authenticate as this user: it is enabled and has `nopass`.
     pub fn is_open(&self) -> bool {
         self.is_on && self.takes_any_password()
     }
@@ -116,18 +117,20 @@ impl User {
         self.is_on && self.passwords.as_ref().is_none_or(|all| all.contains(&given))
     }
 
-    /// `false`: none of its commands needs a check.
+    /// Whether this user's commands need a permission check.
     pub fn is_restricted(&self) -> bool {
         self.is_restricted
     }
 
-    /// A short way for the most frequent commands. `false`: [`User::check`] has to say.
+    /// The fast path of the permission check, for the most frequent commands. `true` means allowed;
+    /// on `false` the caller must use [`User::check`].
     #[inline(always)]
     pub fn surely_allows(&self, command: &Command, database: usize) -> bool {
         self.root.surely_allows(command, database)
     }
 
-    /// Takes time by its patterns times the command's keys.
+    /// Checks whether the user may run the command. The cost is the number of patterns times the
+    /// number of keys.
     #[inline(never)]
     pub fn check(&self, command: &Command, scope: Scope) -> Result<(), Denial> {
         self.others.iter().fold(self.root.check(command, scope), |so_far, selector| {
@@ -135,27 +138,30 @@ impl User {
         })
     }
 
-    /// For commands that are about no key, channel or database.
+    /// Whether the user may run a command that involves no key, channel or database.
     pub fn may_run(&self, spec: &Spec) -> bool {
         self.selectors().any(|selector| selector.has(spec))
     }
 
-    /// Whether it has a command that reads this key, in this database or in any.
+    /// Whether the user may read `key` with some command, in `database` or, for `None`, in any
+    /// database.
     pub fn may_read(&self, key: &[u8], database: Option<usize>) -> bool {
         !self.is_restricted || self.selectors().any(|it| it.reads(key, pattern::READ, database))
     }
 
-    /// Whether it may ask about the key at least, as EXISTS does, for which the right to write is enough.
+    /// Whether the user may at least test for `key`, as EXISTS does. Write permission is enough for
+    /// that.
     pub fn may_name(&self, key: &[u8]) -> bool {
         !self.is_restricted || self.selectors().any(|it| it.reads(key, KeyFlags::NONE, None))
     }
 
-    /// Whether it surely may read whatever `other` may. Patterns are compared by their text.
+    /// Whether this user can certainly read everything that `other` can. Patterns are compared
+    /// literally, so false negatives are possible.
     pub fn reads_all_that(&self, other: &User) -> bool {
         other.selectors().all(|others| self.selectors().any(|own| own.reads_all_that(others)))
     }
 
-    /// As ACL LIST and an ACL file have it: words with one space between two.
+    /// Formats the user as a line of ACL LIST or an ACL file, with single spaces between words.
     pub fn line(&self) -> Vec<u8> {
         let mut words = vec![b"user".to_vec(), self.name.to_vec()];
         words.extend(self.flags().into_iter().map(Vec::from));
@@ -167,7 +173,8 @@ impl User {
         words.join(&b' ')
     }
 
-    /// The reply to ACL GETUSER. It has Valkey's field for databases only if that says something: clients of Redis do not know it.
+    /// Writes the reply to ACL GETUSER. Valkey's `databases` field is included only if databases
+    /// are restricted, because Redis clients do not know it.
     pub fn write(&self, reply: &mut Reply) {
         let with_databases = !self.selectors().all(Selector::has_all_databases);
         let selector_pairs = 3 + usize::from(with_databases);

@@ -1,4 +1,4 @@
-//! All users of a process, and the text of an ACL file.
+//! The set of all users, and the ACL file format.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -7,20 +7,20 @@ use rpds::RedBlackTreeMapSync;
 
 use super::{BadRule, Channels, Fault, PasswordHash, User};
 
-/// Of the user that every connection begins as, and that is always there.
+/// The name of the user that every new connection starts as. This user always exists.
 pub const DEFAULT_NAME: &[u8] = b"default";
 
-/// By name. A copy costs nothing, and shares the users that do not change.
+/// All users, by name. Cloning is O(1), and clones share unchanged users.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Users(RedBlackTreeMapSync<Box<[u8]>, Arc<User>>);
 
 impl Users {
-    /// The default user alone, who may do everything.
+    /// Creates a set with only the default user, which has all permissions.
     pub fn new(password: Option<&[u8]>) -> Users {
         let user = User::new(DEFAULT_NAME, Channels::All)
             .with([&b"on"[..], b"~*", b"+@all"], Channels::All);
         let mut users = Users(RedBlackTreeMapSync::new_sync());
-        users.put(user.expect("these are rules").with_password(password));
+        users.put(user.expect("the default user's rules are valid").with_password(password));
         users
     }
 
@@ -29,26 +29,27 @@ impl Users {
     }
 
     pub fn default_user(&self) -> &Arc<User> {
-        self.named(DEFAULT_NAME).expect("it is never removed")
+        self.named(DEFAULT_NAME).expect("the default user is never removed")
     }
 
-    /// Takes as long for a name that is nobody's as for a wrong password.
+    /// Returns the user if it is enabled and the password matches. The password is always hashed,
+    /// so an unknown name takes as long as a wrong password.
     pub fn authenticate(&self, name: &[u8], password: &[u8]) -> Option<&Arc<User>> {
         let given = PasswordHash::of(password);
         self.named(name).filter(|user| user.logs_in_with(given))
     }
 
-    /// In the order of their names.
+    /// Iterates over the users, sorted by name.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &User> {
         self.0.values().map(|user| &**user)
     }
 
-    /// In the place of the one of its name.
+    /// Adds a user, replacing any user with the same name.
     pub fn put(&mut self, user: User) {
         self.0.insert_mut(user.name().into(), Arc::new(user));
     }
 
-    /// `false`: there is none, or it is the default user.
+    /// Removes a user. Returns `false` if it does not exist or is the default user.
     pub fn remove(&mut self, name: &[u8]) -> bool {
         name != DEFAULT_NAME && self.0.remove_mut(name)
     }
@@ -57,14 +58,15 @@ impl Users {
         self.iter().flat_map(|user| user.line().into_iter().chain([b'\n'])).collect()
     }
 
-    /// These and the users of an ACL file. Error: what is wrong in which lines of `file_name`, without anything that may be a password.
+    /// Returns these users plus those defined in the ACL file `text`. The error lists the invalid
+    /// lines of `file_name`, omitting anything that may be a password.
     pub fn with_file(
         mut self,
         file_name: &str,
         text: &[u8],
         channels: Channels,
     ) -> Result<Users, String> {
-        /// Of so many lines it is told: this may be no ACL file at all.
+        /// The most errors reported, because the file may not be an ACL file at all.
         const FAULTS_MAX: usize = 20;
         let (mut names, mut faults) = (HashSet::new(), Vec::new());
         for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii)) {

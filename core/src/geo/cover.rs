@@ -1,13 +1,14 @@
-//! Which cells of the grid cover an area: the one in which its centre lies, and those around it.
+//! Finds the geohash cells that cover a search area: the cell that contains its centre, and that
+//! cell's neighbours.
 
 use super::distance::{EARTH_RADIUS, degrees, distance, latitude_distance, radians};
 use super::hash::{Cell, Edges, LATITUDE_MAX, Position, STEPS_MAX};
 use super::polygon::Polygon;
 
-/// Half of the equator in the grid's projection, in meters.
+/// Half the length of the equator in the Mercator projection, in meters.
 const MERCATOR_MAX: f64 = 20037726.37;
 
-/// An area around a centre. Lengths are in a unit of so many meters as `unit` says.
+/// A search area around a centre. `unit` is the number of meters per unit of length in `extent`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Shape {
     pub center: Position,
@@ -23,7 +24,8 @@ pub enum Extent {
 }
 
 impl Shape {
-    /// The distance of a point from the centre in meters, if it is inside.
+    /// Returns the distance from the centre to `point` in meters, or `None` if the point is outside
+    /// the shape.
     pub fn distance_within(&self, point: Position) -> Option<f64> {
         match self.extent {
             Extent::Circle { radius } => {
@@ -47,7 +49,7 @@ impl Shape {
         }
     }
 
-    /// The rectangle of degrees around it.
+    /// The shape's bounding box, in degrees.
     fn bounds(&self) -> Edges {
         let (width, height) = match self.extent {
             Extent::Circle { radius } => (radius, radius),
@@ -59,7 +61,7 @@ impl Shape {
         let latitude_delta = degrees(height / EARTH_RADIUS);
         let longitude_delta =
             |latitude: f64| degrees(width / EARTH_RADIUS / radians(latitude).cos());
-        // The edge nearer to a pole is the longer one in degrees.
+        // The edge nearer to a pole spans more degrees of longitude.
         let delta = if latitude < 0.0 {
             longitude_delta(latitude - latitude_delta)
         } else {
@@ -73,7 +75,7 @@ impl Shape {
         }
     }
 
-    /// The distance in meters to what is farthest from the centre.
+    /// The distance from the centre to the shape's farthest point, in meters.
     fn reach(&self) -> f64 {
         let reach = match self.extent {
             Extent::Circle { radius } => radius,
@@ -92,7 +94,7 @@ impl Shape {
     }
 }
 
-/// How fine the grid may be so that nine cells cover a circle.
+/// Estimates the finest geohash precision at which nine cells cover a circle of `radius` meters.
 fn steps_for(mut radius: f64, latitude: f64) -> u32 {
     if radius == 0.0 {
         return STEPS_MAX;
@@ -113,7 +115,7 @@ fn steps_for(mut radius: f64, latitude: f64) -> u32 {
     steps.clamp(1, STEPS_MAX as i32) as u32
 }
 
-/// The cells that together cover a shape, which may cover more. All are of one size, none comes twice.
+/// Returns distinct cells of equal size that together cover `shape`, and possibly more.
 pub fn cover(shape: &Shape) -> Vec<Cell> {
     let bounds = shape.bounds();
     let steps = steps_for(shape.reach(), shape.center.latitude);
@@ -128,7 +130,7 @@ pub fn cover(shape: &Shape) -> Vec<Cell> {
     if steps > 1 && falls_short {
         cell = Cell::of(&center, steps - 1);
     }
-    // Neighbours beyond an edge that the shape does not reach are left out.
+    // Omit the neighbours on sides that the shape does not reach.
     let edges = cell.edges();
     let leaves_out = cell.steps >= 2;
     let unneeded = |east: i32, north: i32| {
@@ -154,10 +156,10 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// Whatever is in a shape is in one of its cells. (Not so for shapes of which an edge passes a pole or goes
-        /// around the world, nor in Redis.)
+        /// Every point in a shape is in one of its cells. As in Redis, this does not hold for
+        /// shapes that cross a pole or wrap around the globe.
         #[test]
-        fn what_is_within_a_shape_is_covered(
+        fn cells_cover_every_point_in_the_shape(
             longitude in -100.0f64..100.0, latitude in -60.0f64..60.0,
             east in -1.0f64..1.0, north in -1.0f64..1.0,
             size in 1.0f64..500_000.0, is_circle: bool,

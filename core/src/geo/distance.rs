@@ -1,8 +1,8 @@
-//! The distance of two points on a sphere, by the haversine formula.
+//! The distance between two points on a sphere, by the haversine formula.
 
 use super::hash::Position;
 
-/// In meters.
+/// The Earth's radius in meters, as in Redis.
 pub(super) const EARTH_RADIUS: f64 = 6372797.560856;
 
 const RADIANS: f64 = std::f64::consts::PI / 180.0;
@@ -15,12 +15,12 @@ pub(super) fn degrees(radians: f64) -> f64 {
     radians / RADIANS
 }
 
-/// The way from one latitude to another along a meridian, in meters.
+/// The distance between two latitudes along a meridian, in meters.
 pub(super) fn latitude_distance(one: f64, other: f64) -> f64 {
     EARTH_RADIUS * (radians(other) - radians(one)).abs()
 }
 
-/// In meters.
+/// The great-circle distance between two positions, in meters.
 pub fn distance(one: Position, other: Position) -> f64 {
     let v = ((radians(other.longitude) - radians(one.longitude)) / 2.0).sin();
     if v == 0.0 {
@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_distance_is_that_of_redis() {
+    fn distance_matches_redis() {
         let palermo = Position::of_score(3_479_099_956_230_698.0);
         let catania = Position::of_score(3_479_447_370_796_909.0);
         assert_eq!(format!("{:.4}", distance(palermo, catania)), "166274.1516");

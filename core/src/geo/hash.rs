@@ -1,20 +1,20 @@
-//! Geohashes: the bits of a latitude and of a longitude in turns, that of the longitude first.
+//! Geohashes: the interleaved bits of a longitude and a latitude, starting with the longitude.
 
-/// The ranges of the Mercator projection that web maps use (EPSG:900913).
+/// The coordinate limits of the Web Mercator projection (EPSG:900913), in degrees.
 pub const LATITUDE_MAX: f64 = 85.05112878;
 pub const LONGITUDE_MAX: f64 = 180.0;
 
-/// Bits of each coordinate in a score.
+/// The number of bits per coordinate in a score.
 pub const STEPS_MAX: u32 = 26;
 
-/// A point, in degrees.
+/// A point on the Earth, in degrees.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Position {
     pub longitude: f64,
     pub latitude: f64,
 }
 
-/// A rectangle of the grid in which each coordinate has `steps` bits.
+/// A geohash cell: a rectangle of the grid with `steps` bits per coordinate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cell {
     pub bits: u64,
@@ -34,23 +34,23 @@ const LATITUDE_BITS: u64 = 0x5555_5555_5555_5555;
 const LONGITUDE_BITS: u64 = !LATITUDE_BITS;
 
 impl Position {
-    /// Whether the grid covers it.
+    /// Whether the position is within the geohash grid's coordinate limits.
     pub fn is_valid(&self) -> bool {
         self.longitude.abs() <= LONGITUDE_MAX && self.latitude.abs() <= LATITUDE_MAX
     }
 
-    /// The score of a place in a sorted set.
+    /// Encodes the position as a 52-bit geohash, its score in a sorted set.
     pub fn to_score(&self) -> u64 {
         Cell::of(self, STEPS_MAX).bits
     }
 
-    /// About where a place is; the middle of its cell.
+    /// Decodes a score to the centre of its cell, which approximates the original position.
     pub fn of_score(score: f64) -> Position {
         Cell { bits: score as u64, steps: STEPS_MAX }.middle()
     }
 
-    /// The text that geohash.org has for it: the grid reaches to the poles there. The last letter is always a zero,
-    /// for its bits are not known.
+    /// Encodes the position as a standard geohash string (geohash.org), whose grid extends to the
+    /// poles. The last character is always `0`, because 52 bits do not determine it.
     pub fn to_text(&self) -> [u8; 11] {
         const LETTERS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
         let bits = encode(self, 90.0, STEPS_MAX);
@@ -70,7 +70,7 @@ fn encode(position: &Position, latitude_max: f64, steps: u32) -> u64 {
     spread(latitude) | spread(longitude) << 1
 }
 
-/// Puts a zero before each bit.
+/// Moves each bit to an even position, with zeros in between.
 fn spread(bits: u32) -> u64 {
     let mut bits = u64::from(bits);
     for (shift, mask) in [
@@ -85,7 +85,7 @@ fn spread(bits: u32) -> u64 {
     bits
 }
 
-/// Undoes [`spread`]; every other bit is passed over.
+/// The inverse of [`spread`]. Ignores the odd bits.
 fn gather(bits: u64) -> u32 {
     let mut bits = bits & LATITUDE_BITS;
     for (shift, mask) in [
@@ -101,7 +101,7 @@ fn gather(bits: u64) -> u32 {
 }
 
 impl Cell {
-    /// The cell of a valid position.
+    /// Returns the cell that contains `position`, which must be valid.
     pub fn of(position: &Position, steps: u32) -> Cell {
         Cell { bits: encode(position, LATITUDE_MAX, steps), steps }
     }
@@ -129,14 +129,15 @@ impl Cell {
         }
     }
 
-    /// The cell so many to the east and to the north, around the world.
+    /// Returns the adjacent cell in the direction of the signs of `east` and `north`, wrapping
+    /// around at the grid's edges.
     pub fn moved(&self, east: i32, north: i32) -> Cell {
         let mask = u64::MAX >> (64 - self.steps * 2);
         let step = |bits: u64, by: i32, lane: u64| {
             if by == 0 {
                 return bits & lane;
             }
-            // With the bits of the other lane set, what is carried goes through them.
+            // Setting the other coordinate's bits lets the carry propagate through them.
             let one = 1 << lane.trailing_zeros();
             let moved = if by > 0 {
                 (bits & lane | !lane).wrapping_add(one)
@@ -149,7 +150,7 @@ impl Cell {
         Cell { bits, ..*self }
     }
 
-    /// The scores of the places in it: the first, and the one behind the last.
+    /// The half-open range of scores that the cell covers.
     pub fn scores(&self) -> (u64, u64) {
         let shift = 52 - self.steps * 2;
         (self.bits << shift, (self.bits + 1) << shift)
@@ -161,9 +162,9 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// What redis-server 7.0.15 answers to ZSCORE, GEOPOS and GEOHASH.
+    /// The expected values are redis-server 7.0.15's replies to ZSCORE, GEOPOS and GEOHASH.
     #[test]
-    fn hashes_are_those_of_redis() {
+    fn hashes_match_redis() {
         let palermo = Position { longitude: 13.361389, latitude: 38.115556 };
         assert_eq!(palermo.to_score(), 3_479_099_956_230_698);
         assert_eq!(
@@ -178,7 +179,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_place_is_found_within_its_cell(
+        fn position_lies_within_its_cell(
             longitude in -180.0f64..180.0, latitude in -85.0f64..85.0, steps in 1u32..27,
         ) {
             let position = Position { longitude, latitude };
@@ -188,7 +189,8 @@ mod tests {
             prop_assert!(edges.south <= latitude && latitude <= edges.north);
             let (first, end) = cell.scores();
             prop_assert!((first..end).contains(&position.to_score()));
-            // There and back again, around the world too.
+            // Moving to a neighbour and back returns to the same cell, even across the grid's
+            // edges.
             for (east, north) in [(1, 0), (0, 1), (1, 1), (-1, 1)] {
                 let moved = cell.moved(east, north);
                 prop_assert_eq!(moved.moved(-east, -north), cell);

@@ -1,7 +1,8 @@
-//! Places on the earth: their 52-bit hashes, the distance of two, and which ranges of hashes cover an area.
+//! Geospatial math: 52-bit geohashes, distances, and the geohash ranges that cover a search area.
 //!
-//! Results are those of Redis to the last bit, since scores and digits are seen by clients: the order of the
-//! floating point operations is part of the behaviour. Deliberately absent: where places are kept.
+//! Results match Redis bit for bit, because clients see the scores and digits. The order of
+//! floating-point operations is therefore part of the behaviour. Deliberately absent: the storage
+//! of positions.
 //!
 //! Source: `src/geohash.c`, `src/geohash_helper.c` of Redis 7.2.
 

@@ -8,12 +8,12 @@ use super::hash::{Edges, Position};
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Polygon {
-    /// At least three.
+    /// The vertices. There are at least three.
     vertices: Vec<Position>,
 }
 
 impl Polygon {
-    /// `None`: there are fewer than three vertices.
+    /// Returns `None` if there are fewer than three vertices.
     pub fn new(vertices: Vec<Position>) -> Option<Polygon> {
         (vertices.len() >= 3).then_some(Polygon { vertices })
     }
@@ -30,7 +30,8 @@ impl Polygon {
         Position { longitude: degrees(y.atan2(x)), latitude: degrees(latitude) }
     }
 
-    /// The even-odd rule: a point is inside if a ray to the east crosses an odd number of edges.
+    /// Whether `point` is inside, by the even-odd rule: a ray from it to the east crosses an odd
+    /// number of edges.
     pub fn contains(&self, point: Position) -> bool {
         let previous = self.vertices.iter().cycle().skip(self.vertices.len() - 1);
         let crossed = self.vertices.iter().zip(previous).filter(|(from, to)| {

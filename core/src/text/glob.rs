@@ -1,8 +1,8 @@
-//! Glob patterns as KEYS, SCAN, PSUBSCRIBE and CONFIG GET take them.
+//! Glob patterns, as used by KEYS, SCAN, PSUBSCRIBE and CONFIG GET.
 //!
-//! `*` any bytes, `?` any byte, `[abc]`, `[a-c]`, `[^a]` one byte of (or outside) a class, `\` takes the next
-//! byte as it is. The odd corners (an open class, a range backwards, an empty text) are those of a running
-//! Redis 7. At most pattern length × text length steps.
+//! `*` matches any bytes and `?` any one byte. `[abc]`, `[a-c]` and `[^a]` match one byte in or
+//! outside a class. `\` escapes the next byte. Edge cases (an unclosed class, a reversed range, an
+//! empty text) match a running Redis 7. Matching takes at most pattern length × text length steps.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Case {
@@ -14,12 +14,13 @@ pub enum Case {
 /// Whether `pattern` matches all of `text`.
 pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
     if text.is_empty() {
-        // Not even `*` matches nothing; those who want it to ask before.
+        // As in Redis, even `*` does not match an empty text. Callers that need it to must check
+        // first.
         return pattern.is_empty();
     }
     let (mut at, mut read) = (0, 0);
-    // Behind the last `*`, and where in the text its rest was tried last. Every other element takes exactly
-    // one byte, so when the rest fails an earlier `*` cannot help: it would only begin the rest later.
+    // The pattern offset after the last `*`, and the text offset at which the rest was last tried.
+    // Every other element consumes exactly one byte, so backtracking to an earlier `*` cannot help.
     let mut retry: Option<(usize, usize)> = None;
     loop {
         if read == text.len() {
@@ -46,12 +47,13 @@ pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
     }
 }
 
-/// Whether the pattern is a plain `*`, which callers take as "no pattern".
+/// Whether the pattern is exactly `*`, which callers treat as "no filter".
 pub fn is_everything(pattern: &[u8]) -> bool {
     pattern == b"*"
 }
 
-/// Where the pattern goes on if its element at `at` matches `byte`.
+/// Matches the pattern element at `at` against `byte`. Returns the next element's offset on
+/// success.
 fn element(pattern: &[u8], at: usize, byte: u8, case: Case) -> Option<usize> {
     match *pattern.get(at)? {
         b'?' => Some(at + 1),
@@ -64,14 +66,15 @@ fn element(pattern: &[u8], at: usize, byte: u8, case: Case) -> Option<usize> {
     }
 }
 
-/// Whether the class whose inside begins at `at` has `byte`, and where the pattern goes on behind it.
+/// Matches `byte` against the character class whose contents start at `at`. Returns the result and
+/// the offset after the class.
 fn class(pattern: &[u8], mut at: usize, byte: u8, case: Case) -> (bool, usize) {
     let negated = pattern.get(at) == Some(&b'^');
     at += usize::from(negated);
     let mut found = false;
     loop {
         match pattern[at.min(pattern.len())..] {
-            // Never closed: it ends with the pattern.
+            // An unclosed class ends with the pattern.
             [] => return (found != negated, at),
             [b'\\', literal, ..] => {
                 found |= literal == byte;
@@ -90,7 +93,8 @@ fn class(pattern: &[u8], mut at: usize, byte: u8, case: Case) -> (bool, usize) {
     }
 }
 
-/// Bytes compare as signed characters, and a range may be given backwards.
+/// Whether `byte` is in the range. Bytes compare as signed characters, and the range may be
+/// reversed.
 fn in_range(start: u8, end: u8, byte: u8, case: Case) -> bool {
     let (start, end) = if start as i8 > end as i8 { (end, start) } else { (start, end) };
     let fold = |byte: u8| match case {
@@ -119,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn each_element_matches_what_it_says() {
+    fn wildcards_classes_and_escapes_match() {
         check("h?llo", "hello", true);
         check("h?llo", "hllo", false);
         check("h*llo", "heeeello", true);
@@ -143,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_corners_are_those_of_redis() {
+    fn edge_cases_match_redis() {
         check("*", "", false);
         check("[abc", "a", true);
         check("[", "a", false);
@@ -156,14 +160,14 @@ mod tests {
     }
 
     #[test]
-    fn letters_match_in_either_case_when_asked() {
+    fn case_insensitive_mode_ignores_ascii_case() {
         let check = |pattern: &str, text: &str, expected| {
             assert_eq!(matches(pattern.as_bytes(), text.as_bytes(), Case::Insensitive), expected);
         };
         check("HeL*", "hELLO", true);
         check("[A-C]x", "bX", true);
         check("[xyZ]", "z", true);
-        // An escaped byte of a class is taken as it is.
+        // An escaped byte in a class is case-sensitive.
         check("[\\Z]", "z", false);
     }
 
@@ -174,7 +178,7 @@ mod tests {
         check(&("*a".repeat(40) + "*"), &text, true);
     }
 
-    /// The plain model: try everything, element by element.
+    /// A naive backtracking matcher, as the reference.
     fn model(pattern: &[u8], text: &[u8]) -> bool {
         match (pattern, text) {
             ([], _) => text.is_empty(),
@@ -231,7 +235,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_a_pattern(
+        fn arbitrary_patterns_never_panic(
             pattern in prop::collection::vec(any::<u8>(), 0..20),
             text in prop::collection::vec(any::<u8>(), 0..20),
         ) {

@@ -1,22 +1,26 @@
-//! Extended precision floating point: 64 bits of mantissa, 15 of exponent, as x87's `long double`.
+//! Extended-precision floating point, like x87's `long double`: a 64-bit mantissa and a 15-bit
+//! exponent.
 //!
-//! INCRBYFLOAT and its kin answer with the digits that this format gives, which no double does: 0.1 + 0.2 is
-//! 0.3 here. Reads decimal and hexadecimal text rounding to the nearest (ties to even), adds likewise, and
-//! writes 17 decimals without trailing zeros. Meant for one operation per command: exact and small, not fast.
+//! INCRBYFLOAT and related commands must reply with this format's digits, which an `f64` cannot
+//! reproduce: here 0.1 + 0.2 is 0.3. Parsing (decimal or hexadecimal) and addition round to
+//! nearest, ties to even. Output has up to 17 decimals, without trailing zeros. The code is exact
+//! and small rather than fast, since it runs once per command.
 //!
-//! Source of the format: Intel 64 and IA-32 Architectures Software Developer's Manual, volume 1, section 4.2.
+//! Source of the format: Intel 64 and IA-32 Architectures Software Developer's Manual, volume 1,
+//! section 4.2.
 
 use std::cmp::Ordering;
 
-/// The exponent of the smallest step between two numbers.
+/// The binary exponent of the smallest subnormal number.
 const EXPONENT_MIN: i32 = -16445;
-/// The exponent of the largest finite numbers, whose mantissas have all 64 bits.
+/// The binary exponent of the largest finite numbers, with the mantissa as a 64-bit integer.
 const EXPONENT_MAX: i32 = 16320;
 
-/// Longer texts are no numbers.
+/// The maximum length of a number's text. Longer input is rejected.
 const TEXT_BYTES_MAX: usize = 5 * 1024 - 1;
 
-/// ±mantissa · 2^exponent; the mantissa's top bit is set unless the exponent is the smallest.
+/// An extended-precision number, ±mantissa · 2^exponent. The mantissa's top bit is set unless the
+/// exponent is the minimum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LongDouble {
     negative: bool,
@@ -38,8 +42,9 @@ impl From<i64> for LongDouble {
 }
 
 impl LongDouble {
-    /// Reads what `strtold` reads, with nothing around it: decimal, exponent, hexadecimal, infinity. `None` for
-    /// NaN, and for digits that are too large or too small to be told from infinity or zero.
+    /// Parses the syntax of `strtold`, without surrounding characters: decimal, exponent,
+    /// hexadecimal, infinity. Returns `None` for invalid text, NaN, and numbers that overflow to
+    /// infinity or underflow to zero.
     pub fn parse(text: &[u8]) -> Option<LongDouble> {
         if text.len() > TEXT_BYTES_MAX {
             return None;
@@ -67,7 +72,7 @@ impl LongDouble {
         Some(LongDouble { negative, magnitude })
     }
 
-    /// `None` where infinity or NaN comes out.
+    /// Adds two numbers. Returns `None` if the result would be infinite or NaN.
     pub fn checked_add(self, other: LongDouble) -> Option<LongDouble> {
         use Magnitude::{Finite, Infinite, Zero};
         let sum = match (self.magnitude, other.magnitude) {
@@ -83,13 +88,14 @@ impl LongDouble {
         (sum.magnitude != Infinite).then_some(sum)
     }
 
-    /// The sum of two finite numbers, the second not of the larger exponent.
+    /// Adds two finite numbers. The exponent of `other` must not exceed that of `self`.
     fn add_smaller(self, other: LongDouble) -> LongDouble {
         let Magnitude::Finite { mantissa: large, exponent } = self.magnitude else { return other };
         let Magnitude::Finite { mantissa: small, exponent: lower } = other.magnitude else {
             return self;
         };
-        // 62 bits below the mantissa are more than rounding needs; what falls out below them is one sticky bit.
+        // 62 guard bits are more than rounding needs. Any bits shifted out below them become one
+        // sticky bit.
         let large = u128::from(large) << 62;
         let small = u128::from(small) << 62;
         let distance = (exponent - lower) as u32;
@@ -105,7 +111,7 @@ impl LongDouble {
                 let magnitude = round(large - aligned - u128::from(sticky), exponent - 62, sticky);
                 LongDouble { negative: self.negative, magnitude }
             }
-            // Only of two numbers with one exponent, so nothing fell out.
+            // This happens only with equal exponents, so no bits were shifted out.
             Ordering::Less => {
                 let magnitude = round(aligned - large, exponent - 62, false);
                 LongDouble { negative: other.negative, magnitude }
@@ -113,7 +119,7 @@ impl LongDouble {
         }
     }
 
-    /// Decimal digits, 17 of them behind the point at most, trailing zeros cut; never an exponent.
+    /// Formats the number with at most 17 decimals, without trailing zeros or an exponent.
     pub fn to_decimal(self) -> String {
         let digits = match self.magnitude {
             Magnitude::Infinite => "inf".to_owned(),
@@ -129,10 +135,10 @@ impl LongDouble {
     }
 }
 
-/// `mantissa` / 2^`shift` rounded to 17 decimals.
+/// Formats `mantissa` / 2^`shift`, rounded to 17 decimals.
 fn fraction_to_decimal(mantissa: u64, shift: u32) -> String {
     const ONE: u128 = 100_000_000_000_000_000;
-    // 64 and 57 bits.
+    // The factors have 64 and 57 bits, so the product fits.
     let scaled = u128::from(mantissa) * ONE;
     let rounded = match shift {
         128.. => 0,
@@ -147,8 +153,8 @@ fn fraction_to_decimal(mantissa: u64, shift: u32) -> String {
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-/// `value` · 2^`exponent`, and a little more if `sticky`, rounded to the nearest number of the format. With
-/// `sticky`, `value` has more than 64 bits.
+/// Rounds `value` · 2^`exponent` to the nearest representable number. `sticky` means that the exact
+/// value is slightly greater; `value` must then have more than 64 bits.
 fn round(value: u128, exponent: i32, sticky: bool) -> Magnitude {
     if value == 0 {
         return Magnitude::Zero;
@@ -180,7 +186,7 @@ fn round(value: u128, exponent: i32, sticky: bool) -> Magnitude {
     Magnitude::Finite { mantissa, exponent }
 }
 
-/// A number as it was written: `digits` · `base`^`scale`; for base 16 the scale counts bits.
+/// A parsed but unrounded number: `digits` · `base`^`scale`. For base 16, the scale counts bits.
 struct Text {
     digits: Natural,
     base: u32,
@@ -213,7 +219,7 @@ impl Text {
         if self.digits.is_zero() {
             return Magnitude::Zero;
         }
-        // Outside of the format's range whatever the digits, which bounds the work below.
+        // These scales are out of range for any digits. Returning early bounds the work below.
         match (self.base, self.scale) {
             (10, 5_000..) | (16, 17_000..) => return Magnitude::Infinite,
             (10, ..-11_000) | (16, ..-40_000) => return Magnitude::Zero,
@@ -231,7 +237,7 @@ impl Text {
             }
             scaled.multiply_add(10u32.pow((scale % 9) as u32), 0);
         }
-        // Bring the quotient between 2^66 and 2^68, then divide by subtracting.
+        // Scale the quotient to between 2^66 and 2^68, then use shift-and-subtract division.
         let shift = 67 + below.bits() as i32 - above.bits() as i32;
         if shift >= 0 {
             above = above.shifted_left(shift as usize);
@@ -252,7 +258,7 @@ impl Text {
     }
 }
 
-/// An exponent's digits; beyond any range it is cut to a number that still is.
+/// Parses an exponent. A huge one is clamped to a value that is still out of range.
 fn read_exponent(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', rest @ ..] => (true, rest),
@@ -269,7 +275,8 @@ fn read_exponent(text: &[u8]) -> Option<i64> {
     Some(if negative { -value } else { value })
 }
 
-/// A natural number of any size: limbs of 32 bits, the lowest first, none of the highest zero.
+/// An arbitrary-precision natural number: 32-bit limbs, least significant first, without leading
+/// zero limbs.
 #[derive(Clone, Debug, Default)]
 struct Natural {
     limbs: Vec<u32>,
@@ -339,7 +346,7 @@ impl Natural {
         by_length.then_with(|| self.limbs.iter().rev().cmp(other.limbs.iter().rev()))
     }
 
-    /// `other` must not be larger.
+    /// Subtracts `other`, which must not be greater than `self`.
     fn subtract(&mut self, other: &Natural) {
         let mut borrow = false;
         for (index, limb) in self.limbs.iter_mut().enumerate() {
@@ -387,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_number_is_refused() {
+    fn invalid_numbers_are_rejected() {
         for text in [
             "",
             " 1",
@@ -419,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn infinity_cannot_be_added_to() {
+    fn infinite_sums_are_rejected() {
         check_sum("inf", "1", "overflow");
         check_sum("1", "-Infinity", "overflow");
         check_sum("1.1e4932", "1.1e4932", "overflow");
@@ -434,9 +441,9 @@ mod tests {
         }
     }
 
-    /// What redis-server 7.0.15 answers.
+    /// The expected sums come from redis-server 7.0.15.
     #[test]
-    fn sums_have_the_digits_that_redis_gives() {
+    fn sums_match_redis() {
         for (left, right, sum) in [
             ("10.5", "0.1", "10.6"),
             ("5.0e3", "200", "5200"),

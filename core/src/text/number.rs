@@ -1,11 +1,11 @@
-//! Numbers as Redis reads and writes them.
+//! Parses numbers as Redis does.
 //!
-//! Integers are the canonical decimal form of an `i64` and nothing else (no sign `+`, no leading zeros or
-//! spaces), since a value counts as an integer only if its text can be rebuilt from the number.
+//! Only the canonical decimal form of an `i64` is an integer: no `+`, leading zeros or spaces. This
+//! ensures that the original text can be rebuilt from the number.
 
 use crate::error::Error;
 
-/// The integer that `text` canonically spells.
+/// Parses `text` as a canonical decimal `i64`.
 #[inline]
 pub fn parse_integer(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
@@ -36,12 +36,12 @@ pub fn parse_integer(text: &[u8]) -> Option<i64> {
     }
 }
 
-/// An integer argument of a command.
+/// Parses a command's integer argument, or returns Redis's error reply.
 pub fn integer(text: &[u8]) -> Result<i64, Error> {
     parse_integer(text).ok_or(Error::NOT_AN_INTEGER)
 }
 
-/// An integer argument of a command that must fit 32 bits: a database number.
+/// Parses a command's integer argument that must fit 32 bits, such as a database number.
 pub fn int32(text: &[u8]) -> Result<i32, Error> {
     let number = integer(text)?;
     i32::try_from(number).map_err(|_| {
@@ -50,8 +50,8 @@ pub fn int32(text: &[u8]) -> Result<i32, Error> {
     })
 }
 
-/// A floating point argument or value as `strtod` reads it: decimal, exponent, hex, `inf`; never NaN, never
-/// with spaces around it.
+/// Parses a floating-point number as `strtod` does: decimal, exponent, hexadecimal or `inf`.
+/// Rejects NaN and surrounding spaces.
 pub fn parse_double(text: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(text).ok()?;
     if text.is_empty() || text.len() > 5 * 1024 {
@@ -62,13 +62,13 @@ pub fn parse_double(text: &[u8]) -> Option<f64> {
         let magnitude = parse_hex_double(&unsigned[2..])?;
         if text.starts_with('-') { -magnitude } else { magnitude }
     } else {
-        // Rust reads what strtod reads here, but for "nan", refused below.
+        // Rust accepts the same decimal syntax as strtod. NaN is rejected below.
         text.parse::<f64>().ok()?
     };
     if value.is_nan() {
         return None;
     }
-    // strtod reports ERANGE where digits overflow to infinity; the word itself is fine.
+    // strtod reports ERANGE for digits that overflow to infinity, but accepts the word "inf".
     if value.is_infinite() && !unsigned.as_bytes()[0].eq_ignore_ascii_case(&b'i') {
         return None;
     }

@@ -1,9 +1,11 @@
-//! Words that other processes say and that are kept: in a line of a file or of INFO, or in a message whose parts commas divide.
+//! Validates words from other processes before they are embedded in a file line, an INFO line, or a
+//! comma-separated message.
 
-/// The longest, in bytes.
+/// The maximum length of a word, in bytes.
 const BYTES_MAX: usize = 1024;
 
-/// Whether a word can neither end where it stands nor begin something else.
+/// Whether `word` is safe to embed as one field: 1 to 1,024 printable ASCII characters, without
+/// spaces, quotes, backslashes or commas.
 pub fn is_plain(word: &str) -> bool {
     let is_plain =
         |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\'' | b'\\' | b',');
@@ -15,7 +17,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plain_word_is_one_field_of_one_line() {
+    fn plain_words_exclude_separators_and_quotes() {
         assert!(is_plain("fe80::1%eth0") && is_plain("db-1.example") && is_plain("a=b"));
         for bad in ["", "a b", "a,b", "a\nb", "a\"", "a'", "a\\", "a\0", "\u{e9}"] {
             assert!(!is_plain(bad), "{bad:?}");

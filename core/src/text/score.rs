@@ -1,17 +1,20 @@
-//! Scores as text: in replies, in packed sorted sets, in RDB's listpacks.
+//! Formats scores as text, for replies, packed sorted sets and RDB listpacks.
 //!
-//! A score that is a whole number is written as one, up to half the range of an `i64`; any other with the fewest
-//! digits that read back the same, in plain form where that is short, else with an exponent.
+//! A whole number within half the range of an `i64` is written as an integer. Any other score gets
+//! the fewest digits that round-trip, in plain notation if that is short and with an exponent
+//! otherwise.
 //!
-//! Source: what Redis 7.2 and Valkey 9 answer; the forms are those of fpconv (github.com/night-shift/fpconv). Two texts in
-//! a thousand differ from theirs in the last digit, where fpconv's are not the shortest or not the nearest.
+//! Source: the replies of Redis 7.2 and Valkey 9, which use fpconv (github.com/night-shift/fpconv).
+//! About two in a thousand results differ from theirs in the last digit, where fpconv's output is
+//! not the shortest or nearest.
 
 use std::fmt::Write as _;
 
-/// The longest text: sign, 17 digits, point, `e-324`, or 17 digits and as many zeros as may stand for an exponent.
+/// Enough for the longest text: a sign, 17 digits, a point and `e-324`, or 17 digits and the zeros
+/// that replace a small exponent.
 const TEXT_BYTES: usize = 48;
 
-/// The text of a score, on the stack.
+/// A formatted score, stored on the stack.
 #[derive(Clone, Copy)]
 pub struct Text {
     bytes: [u8; TEXT_BYTES],
@@ -53,7 +56,8 @@ impl Text {
     }
 }
 
-/// The whole number that a score is, if it is written as one. Minus zero is zero here.
+/// Returns the score as an integer if it is a whole number within half the range of an `i64`.
+/// Negative zero becomes zero.
 #[inline]
 pub fn whole(score: f64) -> Option<i64> {
     const MAX: f64 = (i64::MAX / 2) as f64;
@@ -61,7 +65,7 @@ pub fn whole(score: f64) -> Option<i64> {
     (score.abs() <= MAX && number as f64 == score).then_some(number)
 }
 
-/// The text of a score; `nan` for what is none.
+/// Formats a score as Redis does. NaN becomes `nan`.
 pub fn format(score: f64) -> Text {
     if score == 0.0 {
         return Text::of(if score.is_sign_negative() { b"-0" } else { b"0" });
@@ -80,7 +84,7 @@ pub fn format(score: f64) -> Text {
 
 fn format_digits(score: f64) -> Text {
     let mut scientific = Text::of(b"");
-    write!(scientific, "{:e}", score.abs()).expect("room for a double");
+    write!(scientific, "{:e}", score.abs()).expect("the buffer fits any double");
     let at = scientific.iter().position(|&byte| byte == b'e').expect("an exponent");
     let (mantissa, exponent) = (&scientific[..at], &scientific[at + 1..]);
     let exponent = crate::text::number::parse_integer(exponent).expect("an exponent") as i32;
@@ -112,7 +116,7 @@ fn format_digits(score: f64) -> Text {
             text.push(b".");
             text.push(&digits[1..]);
         }
-        write!(text, "e{exponent:+}").expect("room for an exponent");
+        write!(text, "e{exponent:+}").expect("the buffer fits the exponent");
     }
     text
 }
@@ -127,9 +131,9 @@ mod tests {
         String::from_utf8(format(score).to_vec()).unwrap()
     }
 
-    /// What Valkey 9 answers.
+    /// The expected texts come from Valkey 9.
     #[test]
-    fn scores_have_the_forms_that_redis_gives_them() {
+    fn scores_are_formatted_as_in_redis() {
         for (score, expected) in [
             (0.0, "0"),
             (-0.0, "-0"),
@@ -161,7 +165,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_text_reads_back_as_its_score(bits: u64, small in -1_000_000i32..1_000_000) {
+        fn formatted_scores_round_trip(bits: u64, small in -1_000_000i32..1_000_000) {
             for score in [f64::from_bits(bits), f64::from(small) / 1000.0, f64::from(small) * 1e15] {
                 if !score.is_nan() {
                     prop_assert_eq!(parse_double(&format(score)), Some(score));

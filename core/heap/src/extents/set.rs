@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// How many ranges a search tries that may be too short once their start is aligned.
+/// The number of tight ranges that a search tries. They may be too short once their start is
+/// aligned.
 const UNALIGNED_TRIES: usize = 8;
 
 pub(super) struct RangeSet {
-    /// From the start of each range to its end.
+    /// Maps the start of each range to its end.
     by_start: BTreeMap<usize, usize>,
     /// The length and start of each range.
     by_length: BTreeSet<(usize, usize)>,

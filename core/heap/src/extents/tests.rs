@@ -1,4 +1,4 @@
-//! The extents against a model of the kernel.
+//! Tests the extent allocator against a model of the kernel.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,6 @@
-//! The keys that are checked are the keys that are used. Every command on keys is called as the table describes its arguments, and with
-//! options repeated, in another order, and in the place of names. The store tells which keys it was asked for.
+//! Tests that a command accesses only the keys that the ACL check covers. Each key command is
+//! called with arguments generated from the command table, including repeated and reordered options
+//! and option names used as keys. The store records which keys were looked up.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,7 @@ use crate::store::LOOKED_UP;
 
 const CALLS: usize = 400;
 
-/// What the keys `a` and `b` are made with, by the group of the command.
+/// The commands that create the keys `a` and `b`, for each command group.
 const FILLINGS: [(&str, &[&str]); 9] = [
     ("string", &["set K 1"]),
     ("bitmap", &["set K 1"]),
@@ -29,7 +30,7 @@ const FILLINGS: [(&str, &[&str]); 9] = [
 
 struct Caller {
     random: u64,
-    /// The options of the command, to be misused as names.
+    /// The command's option keywords, which are also tried as key names and values.
     tokens: Vec<&'static str>,
 }
 
@@ -83,7 +84,7 @@ impl Caller {
 }
 
 #[test]
-fn a_command_uses_the_keys_that_its_user_needs_and_no_others() {
+fn commands_access_only_the_keys_that_are_checked() {
     for spec in rows::ALL
         .iter()
         .filter(|spec| matches!(spec.handler, Handler::Keys(_)) && !spec.keys.is_empty())
@@ -115,11 +116,12 @@ fn a_command_uses_the_keys_that_its_user_needs_and_no_others() {
                 looked_up += 1;
             }
         }
-        assert!(looked_up > 0, "no call of {} got as far as a key", spec.name);
+        assert!(looked_up > 0, "no call of {} reached a key lookup", spec.name);
     }
 }
 
-/// Checks that it needs each of its keys, and no more unless it has patterns.
+/// Returns whether permission for the command's own keys is enough, which fails only for SORT
+/// patterns. Also asserts that each key's permission is required.
 fn is_allowed_with_its_keys_alone(command: &Command, words: &[&str]) -> bool {
     let keys: BTreeSet<&str> = command.key_positions().map(|at| words[at]).collect();
     let reason = |sign: &str, without: &str| {
