@@ -1,15 +1,15 @@
-# From the top of a checkout: docker build -f containers/Dockerfile -t ringfort .
-# It runs only with a seccomp profile that allows io_uring: seccomp.json, beside this file.
+# Build from the repository root: docker build -f containers/Dockerfile -t ringfort .
+# The image needs a seccomp profile that allows io_uring, such as seccomp.json in this directory.
 
-# Not the slim one: the build of a library calls git.
+# The slim image lacks git, which a dependency's build script needs.
 FROM rust:1-bookworm AS build
 WORKDIR /source
 COPY . .
-# The names of functions stay, for flame graphs.
+# Keep the symbol table for flame graphs.
 RUN cargo build --locked --release -p ringfort-node && mkdir /out && strip --strip-debug -o /out/ringfort target/release/ringfort
 
 FROM debian:bookworm-slim
-# redis-cli is for health checks, and creates clusters.
+# redis-cli is used for health checks and to create clusters.
 RUN apt-get update && apt-get install -y --no-install-recommends redis-tools && rm -rf /var/lib/apt/lists/* \
     && groupadd --gid 6379 ringfort && useradd --uid 6379 --gid 6379 --home-dir /data ringfort \
     && install -d -o ringfort -g ringfort /data \

@@ -1,21 +1,23 @@
-# A node, its replica and three sentinels. Build the Dockerfile, then in this folder: docker compose up -d
+# A primary, a replica and three sentinels. Build the image, then run in this directory:
+#   docker compose up -d
 #
-# There is no password: whoever is in this network may do everything, and so may this machine at the two published ports.
-# Sentinels name nodes by their services, so clients that ask them belong in this network too.
+# No password is set: every container on this network has full access, and so does the host through
+# the two published ports. The sentinels report nodes by service name, so their clients must be on
+# this network too.
 
 x-ringfort: &ringfort
   image: ringfort
   pull_policy: never
   security_opt:
-    # Docker's own profile forbids io_uring.
+    # Docker's default profile blocks io_uring.
     - seccomp=./seccomp.json
     - no-new-privileges
   cap_drop: [ALL]
   read_only: true
   restart: unless-stopped
-  # A node saves before it ends.
+  # Allow time to save on shutdown.
   stop_grace_period: 5m
-  # The file is written once. After a failover it says who is the primary, which a restart must not undo.
+  # Write the configuration only once: it records failovers, which a restart must not undo.
   entrypoint:
     - sh
     - -c

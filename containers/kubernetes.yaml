@@ -1,7 +1,8 @@
-# Six nodes for a cluster of three primaries with a replica each. docs/containers.md has the steps; before this is applied,
-#  - seccomp.json is on every machine as /var/lib/kubelet/seccomp/ringfort.json: the runtimes' own profiles forbid io_uring,
-#  - the secret `ringfort` has a `password` of letters and digits,
-#  - `image` below names your build of the Dockerfile.
+# A cluster of three primaries with one replica each; see docs/containers.md. Before applying it:
+#  - Copy seccomp.json to /var/lib/kubelet/seccomp/ringfort.json on every host. The default
+#    profiles block io_uring.
+#  - Create the secret `ringfort` with an alphanumeric `password`.
+#  - Set `image` below to your build of the Dockerfile.
 
 apiVersion: v1
 kind: Service
@@ -9,7 +10,7 @@ metadata:
   name: ringfort
 spec:
   clusterIP: None
-  # Nodes find each other by name before they are ready, also when all have new addresses.
+  # Nodes must resolve each other before they are ready, for example after all addresses changed.
   publishNotReadyAddresses: true
   selector: {app: ringfort}
   ports:
@@ -22,9 +23,9 @@ metadata:
 spec:
   serviceName: ringfort
   replicas: 6
-  # A replica is not ready without its primary, which may come later in the order.
+  # A replica is not ready without its primary, which may have a higher ordinal.
   podManagementPolicy: Parallel
-  # A primary that returns is ready before it has heard that it was replaced.
+  # A restarted primary reports ready before it learns that it was replaced.
   minReadySeconds: 15
   selector:
     matchLabels: {app: ringfort}
@@ -33,7 +34,7 @@ spec:
       labels: {app: ringfort}
     spec:
       automountServiceAccountToken: false
-      # A node hands over and saves before it ends.
+      # Allow time to fail over and save on shutdown.
       terminationGracePeriodSeconds: 300
       securityContext:
         runAsNonRoot: true
@@ -51,7 +52,7 @@ spec:
         - name: ringfort
           image: ringfort
           imagePullPolicy: IfNotPresent
-          # By standard input, so that the password is in no list of processes.
+          # Pass the configuration on standard input to keep the password out of process listings.
           command:
             - sh
             - -c
@@ -78,7 +79,8 @@ spec:
           ports:
             - {name: clients, containerPort: 6379}
             - {name: bus, containerPort: 16379}
-          # An update goes on to the next pod when this one has loaded its files and, as a replica, has its primary's data.
+          # A rolling update continues once this pod has loaded its data and, if it is a replica,
+          # has synced with its primary.
           readinessProbe:
             periodSeconds: 2
             timeoutSeconds: 2
@@ -87,7 +89,8 @@ spec:
                 - sh
                 - -c
                 - redis-cli ping | grep -q PONG && redis-cli info replication | grep -Eq '^(role:master|master_link_status:up)'
-          # The limit of CPUs decides how many cores hold data. That of memory leaves room beside `maxmemory` for a full sync.
+          # The CPU limit determines the number of workers. The memory limit leaves room above
+          # `maxmemory` for a full sync.
           resources:
             requests: {cpu: "1", memory: 2Gi}
             limits: {cpu: "2", memory: 2Gi}
@@ -114,7 +117,7 @@ spec:
   selector:
     matchLabels: {app: ringfort}
 ---
-# The bus has no password.
+# The cluster bus has no password, so allow only the cluster's pods to reach it.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -1,8 +1,8 @@
-//! The commands of the README and of every page under `docs/` do what the pages say, pasted as they stand.
+//! Runs the shell examples of the README and `docs/` exactly as they are written.
 //!
-//! All `sh` blocks of a page run in one shell and one empty folder, without a wait between them. A line that ends with `# → text` has
-//! to print that text, and no line may fail. Each page has a network and processes of its own, so that it finds its ports free and
-//! nothing stays behind.
+//! All `sh` blocks of a page run back to back in one shell, in an empty directory. No line may
+//! fail, and a line that ends with `# → text` must print that text. Each page runs in its own
+//! network and PID namespaces, so that its ports are free and no process outlives the test.
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 
 use crate::common::node::TemporaryDirectory;
 
-/// A page with the commands that do not run here: installing is what `cargo` has done.
+/// Commands to skip, because `cargo test` has already built the binary.
 const NOT_HERE: &[&str] = &["cargo install"];
 
 fn check(page: &str) {
@@ -26,7 +26,7 @@ fn check(page: &str) {
     let binary = Path::new(env!("CARGO_BIN_EXE_ringfort")).parent().unwrap();
     let path = format!("{}:{}", binary.display(), std::env::var("PATH").unwrap());
     let output = folder.path().join("output");
-    // Whoever is privileged stays so: in a namespace of users its rings would count towards the memory that it may lock.
+    // Root avoids a user namespace, where its rings would count against the locked memory limit.
     let is_root = fs::metadata("/proc/self").unwrap().uid() == 0;
     let as_user: &[&str] = if is_root { &[] } else { &["--user", "--map-root-user"] };
     let run = |arguments: &[&str]| {
@@ -44,7 +44,7 @@ fn check(page: &str) {
         status.unwrap().success()
     };
     if !run(&["true"]) {
-        eprintln!("{page} was not tried: this system allows no namespaces");
+        eprintln!("{page} was skipped: this system does not allow namespaces");
         return;
     }
     let is_done = run(&["timeout", "240", "bash", "page.sh"]);
@@ -52,7 +52,7 @@ fn check(page: &str) {
     assert!(is_done, "{page}:\n{output}");
 }
 
-/// A line of a page that fails unless it prints what it promises.
+/// Converts an example line into shell code that fails unless the line prints its expected output.
 fn checked(line: &str) -> String {
     if NOT_HERE.iter().any(|command| line.starts_with(command)) {
         return String::new();
@@ -65,66 +65,66 @@ fn checked(line: &str) -> String {
 }
 
 #[test]
-fn the_readme_works_as_it_stands() {
+fn readme_examples_work() {
     check("README.md");
 }
 
 #[test]
-fn the_page_on_moving_here_works_as_it_stands() {
-    check("docs/moving-here.md");
+fn migration_examples_work() {
+    check("docs/migrating.md");
 }
 
 #[test]
-fn the_page_on_persistence_works_as_it_stands() {
+fn persistence_examples_work() {
     check("docs/persistence.md");
 }
 
 #[test]
-fn the_page_on_replication_works_as_it_stands() {
+fn replication_examples_work() {
     check("docs/replication.md");
 }
 
 #[test]
-fn the_page_on_the_cluster_works_as_it_stands() {
+fn cluster_examples_work() {
     check("docs/cluster.md");
 }
 
 #[test]
-fn the_page_on_sentinels_works_as_it_stands() {
+fn sentinel_examples_work() {
     check("docs/sentinel.md");
 }
 
 #[test]
-fn the_page_on_the_proxy_works_as_it_stands() {
+fn proxy_examples_work() {
     check("docs/proxy.md");
 }
 
 #[test]
-fn the_page_on_metrics_works_as_it_stands() {
+fn monitoring_examples_work() {
     check("docs/monitoring.md");
 }
 
 #[test]
-fn the_page_on_scripts_works_as_it_stands() {
+fn scripting_examples_work() {
     check("docs/scripts.md");
 }
 
 #[test]
-fn the_page_on_users_works_as_it_stands() {
+fn access_control_examples_work() {
     check("docs/access.md");
 }
 
 #[test]
-fn the_page_on_tls_works_as_it_stands() {
+fn tls_examples_work() {
     check("docs/tls.md");
 }
 
 #[test]
-fn the_page_on_client_side_caching_works_as_it_stands() {
+fn client_side_caching_examples_work() {
     check("docs/client-side-caching.md");
 }
 
 #[test]
-fn the_page_on_checking_files_works_as_it_stands() {
+fn checking_files_examples_work() {
     check("docs/checking-files.md");
 }
