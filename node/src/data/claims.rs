@@ -1,9 +1,10 @@
-//! Claiming blocks of slots: for a command at once, or for a task that uses them over several rounds.
+//! Stripe locking, for single commands and for tasks that span several event loop iterations.
 //!
-//! A command takes the blocks of its keys, runs, and lets them go ([`Core::claim`], [`Core::end_unit`]). If others have them for
-//! longer than a moment, its connection waits and the core goes on with the next one. A task has a [`Claimed`]: its blocks stay
-//! claimed between its turns, and it can lend each core those that the core looks after. Whoever has all blocks has the node
-//! standing still, as far as keys go.
+//! A command locks the stripes of its keys, runs, and unlocks them ([`Core::claim`],
+//! [`Core::end_unit`]). If a lock is not available after a short spin, the connection waits and the
+//! worker serves the next one. A task holds a [`Claimed`] guard: its stripes stay locked across
+//! awaits, and it can lend each stripe to its owner worker. Locking all stripes stops all key
+//! access on the node.
 
 use std::rc::Rc;
 
@@ -20,28 +21,30 @@ use ringfort_server::{CoreId, Flow, Role, Wait};
 
 use crate::data::core::{Core, CoreHandle};
 
-/// Who waits on a core for blocks that others have.
+/// The connections and tasks of one worker that wait for stripe locks.
 #[derive(Default)]
 pub struct BlockWaits {
     connections: Vec<u32>,
     tasks: Vec<WaitingTask>,
-    /// Somebody waits for what is held for a moment only, so it is worth looking every round.
+    /// A waiter needs a lock that is held only briefly, so retry in every iteration.
     is_short: bool,
 }
 
 struct WaitingTask {
-    /// Finished when it is worth another look.
+    /// The call that is completed to make the task retry.
     call: u64,
     blocks: NumberSet,
-    /// It takes no for an answer, should that last.
+    /// Fail with BUSY instead of waiting for a long script.
     is_refusable: bool,
 }
 
-/// What a task waited for, a script has had for long; see [`Core::refuse_waiting`].
+/// Tells a waiting task that a long-running script holds the locks it needs; see
+/// [`Core::refuse_waiting`].
 struct Refused(Error);
 
 impl BlockWaits {
-    /// Somebody waits for `blocks`. If a task has them, it tells when it has not.
+    /// Schedules another attempt to lock `blocks`. A task that holds them signals when it unlocks;
+    /// other locks are polled in every iteration.
     pub fn look_again(&mut self, shard: &Shard, blocks: &NumberSet) {
         self.is_short |= !shard.hold().want(blocks);
     }
@@ -56,7 +59,7 @@ pub fn all_blocks() -> NumberSet {
 }
 
 impl Core {
-    /// The blocks that have the keys of a command.
+    /// Returns the stripes that contain a command's keys.
     pub fn blocks_of(&self, command: &Command) -> NumberSet {
         if command.has_keys_beside_args() {
             return all_blocks();
@@ -64,15 +67,16 @@ impl Core {
         command.keys().map(|key| slot_of(key).block()).collect()
     }
 
-    /// Takes blocks for what runs now, all or none; until [`Core::end_unit`].
+    /// Tries to lock all of `blocks` until [`Core::end_unit`]. Returns false, with none locked, if
+    /// any is unavailable.
     #[inline]
     pub fn claim(&mut self, blocks: &NumberSet) -> bool {
-        // Who waits for some must have none.
+        // Never wait for a lock while holding another one: that could deadlock.
         self.let_go();
         self.shard.hold().try_take_all(blocks)
     }
 
-    /// The same of one block.
+    /// Tries to lock a single stripe until [`Core::end_unit`]. Returns false if it is unavailable.
     #[inline]
     pub fn claim_one(&mut self, block: usize) -> bool {
         if self.commands_together > 0 && !self.shard.hold().take_if_free(block) {
@@ -81,7 +85,7 @@ impl Core {
         self.shard.hold().try_take(block)
     }
 
-    /// Has the next command of a connection wait for blocks that others have.
+    /// Suspends a connection until the stripes that its next command needs may be free.
     #[cold]
     pub fn wait_for_blocks(&mut self, index: u32, blocks: &NumberSet) -> Flow {
         self.stats.claim_waits += 1;
@@ -90,15 +94,16 @@ impl Core {
         Flow::Wait(Wait::Blocks)
     }
 
-    /// Something is through. Who waits for its keys is served, what it did goes into the log, and then others may use its blocks.
+    /// Ends an atomic unit: serves clients blocked on its keys, logs its writes, then unlocks its
+    /// stripes.
     #[inline]
     pub fn end_unit(&mut self) {
         self.serve_waiters();
         self.let_go();
     }
 
-    /// [`Core::end_unit`] of a command of a pipeline. If it is to be logged, a few go into the log together, which costs half as
-    /// much; their blocks stay claimed for so long.
+    /// Like [`Core::end_unit`], for a pipelined command. A few consecutive writes are logged
+    /// together, which halves the cost; their stripes stay locked until then.
     #[inline]
     pub fn end_command(&mut self) {
         const COMMANDS_TOGETHER: u32 = 8;
@@ -113,14 +118,14 @@ impl Core {
     #[inline]
     pub fn let_go(&mut self) {
         self.commands_together = 0;
-        // A core that is alone logs all of a round together.
+        // A single worker logs all writes of an iteration together.
         if self.server.cores > 1 {
             self.publish_effects();
             self.shard.let_go();
         }
     }
 
-    /// Whoever waits for blocks looks again.
+    /// Wakes all connections and tasks that wait for stripe locks, so that they retry.
     pub fn retry_claims(&mut self) {
         self.block_waits.is_short = false;
         for index in std::mem::take(&mut self.block_waits.connections) {
@@ -131,8 +136,9 @@ impl Core {
         }
     }
 
-    /// Works with blocks that a task has claimed, or lends. What is done is part of something larger: nobody is served before
-    /// that is through, and who works takes the effects that are to go into the log as one.
+    /// Runs `work` on stripes that a task has locked or lent, as part of a larger atomic unit.
+    /// Blocked clients are not served until the unit ends. `work` must take any propagated commands
+    /// that are to be logged with the unit.
     pub fn inside<T>(&mut self, blocks: &NumberSet, work: impl FnOnce(&mut Core) -> T) -> T {
         let before = self.shard.enter(blocks);
         let was_inside = std::mem::replace(&mut self.is_inside, true);
@@ -143,7 +149,7 @@ impl Core {
         result
     }
 
-    /// A task has no more use for blocks.
+    /// Unlocks a task's stripes after serving the clients blocked on their keys.
     fn free_blocks(&mut self, blocks: &NumberSet) {
         if self.shard.has_touched() {
             let before = self.shard.enter(blocks);
@@ -156,7 +162,8 @@ impl Core {
         }
     }
 
-    /// A script has had `blocks` for so long that clients who wait for them are told `error` instead.
+    /// Fails the client tasks that wait for `blocks` with `error`, because a long-running script
+    /// holds those locks.
     pub fn refuse_waiting(&mut self, blocks: NumberSet, error: &Error) {
         let is_refused = |task: &mut WaitingTask| task.is_refusable && task.blocks.meets(&blocks);
         let refused: Vec<_> = self.block_waits.tasks.extract_if(.., is_refused).collect();
@@ -167,29 +174,29 @@ impl Core {
     }
 }
 
-/// Blocks that a task has claimed. Must be released.
+/// A guard for stripes locked by a task. It must be released explicitly.
 #[must_use]
 pub struct Claimed {
     pub blocks: NumberSet,
-    /// `false`: they are those of the transaction that the task is part of.
+    /// False if the locks belong to the enclosing transaction.
     is_own: bool,
 }
 
-/// Claims blocks, however long others have them.
+/// Locks the stripes, waiting as long as necessary.
 pub async fn claim(core: &CoreHandle, blocks: NumberSet) -> Claimed {
     match claim_or_refuse(core, blocks, false).await {
         Ok(claimed) => claimed,
-        Err(_) => unreachable!("it does not take no for an answer"),
+        Err(_) => unreachable!("a lock request that is not refusable cannot fail"),
     }
 }
 
-/// Claims all blocks.
+/// Locks all stripes, waiting as long as necessary.
 pub async fn claim_all(core: &CoreHandle) -> Claimed {
     claim(core, all_blocks()).await
 }
 
-/// [`claim`] for a client, who is not to wait for a script that runs for long; this node's primary does, or its data would be
-/// others. Error: one does.
+/// Like [`claim`], but fails with BUSY if a long-running script holds one of the locks. Commands
+/// from this node's primary wait instead, or the replica would diverge.
 pub async fn claim_free(
     core: &CoreHandle,
     blocks: NumberSet,
@@ -207,13 +214,13 @@ async fn claim_or_refuse(
         let answer = {
             let mut core = core.borrow_mut();
             if core.claim(&blocks) {
-                // What this core did with them so far comes before.
+                // Log this worker's earlier writes to these stripes first.
                 core.publish_effects();
                 core.shard.park(&blocks);
                 core.server.refresh_wall_clock();
                 return Ok(Claimed { blocks, is_own: true });
             }
-            // Those who wait are told once, which may have been before.
+            // Waiters are refused only once, possibly before this task began to wait.
             if is_refusable && let Some(error) = core.busy_with(&blocks) {
                 return Err(error);
             }
@@ -229,8 +236,8 @@ async fn claim_or_refuse(
     }
 }
 
-/// Does something that writes although no command has just been let in for it: it waits while `is_held` says that writes are held
-/// back. Whoever holds them has seen the last one.
+/// Locks `blocks` and runs a write that has not just passed admission. Waits while `is_held`
+/// reports that writes are paused, so that no write follows the start of a pause.
 pub async fn write_with<T>(
     core: &CoreHandle,
     blocks: NumberSet,
@@ -247,8 +254,8 @@ pub async fn write_with<T>(
     }
 }
 
-/// Runs `job` on core `to`, on data that has no blocks yet: not while somebody has all, and not while `is_held`; see
-/// [`write_with`].
+/// Runs `job` on worker `to`, on imported data that is not in any stripe yet. Waits while all
+/// stripes are locked or `is_held` reports a pause; see [`write_with`].
 pub async fn while_it_moves<T: Send + 'static>(
     core: &CoreHandle,
     to: usize,
@@ -267,29 +274,29 @@ pub async fn while_it_moves<T: Send + 'static>(
 }
 
 impl Claimed {
-    /// Of a transaction that has claimed them.
+    /// Wraps stripes that the enclosing transaction has locked. Releasing this guard does nothing.
     pub fn of_transaction(blocks: NumberSet) -> Claimed {
         Claimed { blocks, is_own: false }
     }
 
-    /// Blocks that were parked for a task.
+    /// Wraps stripes whose locks have already been transferred to the task.
     pub fn parked(blocks: NumberSet) -> Claimed {
         Claimed { blocks, is_own: true }
     }
 
-    /// Works with them on the task's core.
+    /// Runs `work` on the task's worker with access to the locked stripes.
     pub fn with<T>(&self, core: &CoreHandle, work: impl FnOnce(&mut Core) -> T) -> T {
         core.borrow_mut().inside(&self.blocks, work)
     }
 
-    /// The same, and releases them.
+    /// Runs `work` with access to the locked stripes, then unlocks them.
     pub fn use_once<T>(self, core: &CoreHandle, work: impl FnOnce(&mut Core) -> T) -> T {
         let result = self.with(core, work);
         self.release(core);
         result
     }
 
-    /// Runs `job` on core `to`, which is lent the blocks that it looks after.
+    /// Runs `job` on worker `to`, lending it the locked stripes that it owns.
     pub async fn on_core<T: Send + 'static>(
         &self,
         core: &CoreHandle,
@@ -300,7 +307,7 @@ impl Claimed {
         on_core(core, to, move |core| core.with_lent(&blocks, job)).await
     }
 
-    /// Runs `job` on every core, each of which is lent the blocks that it looks after.
+    /// Runs `job` on every worker, lending each the locked stripes that it owns.
     pub async fn on_all_cores<T: Send + 'static>(
         &self,
         core: &CoreHandle,
@@ -310,7 +317,8 @@ impl Claimed {
         on_all_cores(core, move |core| core.with_lent(&blocks, &job)).await
     }
 
-    /// Publishes what was done as one piece, then lets others have the blocks: what they do next comes behind it.
+    /// Logs `effects` as one transaction, then unlocks the stripes, so that later writes follow it
+    /// in the log.
     pub fn release_with(self, core: &CoreHandle, effects: &mut Effects) {
         if self.is_own {
             core.borrow_mut().publish_transaction(effects);
@@ -318,7 +326,7 @@ impl Claimed {
         }
     }
 
-    /// Lets others have the blocks.
+    /// Unlocks the stripes, unless they belong to an enclosing transaction.
     pub fn release(self, core: &CoreHandle) {
         if self.is_own {
             core.borrow_mut().free_blocks(&self.blocks);
@@ -327,7 +335,8 @@ impl Claimed {
 }
 
 impl Core {
-    /// Works with those of `blocks` that this core looks after. Whoever has claimed them waits for it.
+    /// Runs `work` on the stripes in `blocks` that this worker owns. The task that holds their
+    /// locks must wait for it to finish.
     pub fn with_lent<T>(&mut self, blocks: &NumberSet, work: impl FnOnce(&mut Core) -> T) -> T {
         let own = self.shard.own.iter().filter(|block| blocks.contains(*block)).collect();
         self.inside(&own, work)

@@ -1,4 +1,4 @@
-//! The client of a task, with what its command does on several shards.
+//! The client handle of a command that runs as a task, with its locks and propagated commands.
 
 use std::cell::RefCell;
 use std::ops::{Deref, DerefMut};
@@ -19,7 +19,8 @@ use super::execute::Context;
 #[derive(Clone)]
 pub struct Client {
     client: ringfort_server::Client<Core>,
-    /// What a replica must run to follow, in order; published as one piece before the blocks are released.
+    /// The commands to propagate, in order. They are logged atomically before the stripes are
+    /// unlocked.
     pub effects: Rc<RefCell<Effects>>,
 }
 
@@ -48,8 +49,8 @@ impl Client {
         }
     }
 
-    /// Claims `blocks`, unless a transaction that this command is part of has them. Error: a script that runs for long has
-    /// some of them.
+    /// Locks `blocks`, unless the enclosing transaction already holds them. Fails with BUSY if a
+    /// long-running script holds any of them.
     pub async fn enter(&self, blocks: NumberSet) -> Result<Claimed, Error> {
         match self.inside {
             true => Ok(Claimed::of_transaction(blocks)),
@@ -57,8 +58,8 @@ impl Client {
         }
     }
 
-    /// [`Client::enter`] for a write that was admitted a while ago. It waits for the end of a pause
-    /// of writes that has begun since.
+    /// Like [`Client::enter`], for a write that was admitted earlier. If writes have been paused
+    /// since, it waits for the pause to end.
     pub async fn enter_late(&self, blocks: NumberSet) -> Result<Claimed, Error> {
         self.enter_late_if(blocks, |_| true).await
     }
@@ -80,7 +81,8 @@ impl Client {
         }
     }
 
-    /// Whether writes of this client are held back. Not inside of a transaction, for which whoever holds them waits.
+    /// Returns whether this client's writes are paused. Always false inside a transaction, because
+    /// a pause waits for running transactions.
     pub fn is_held(&self) -> bool {
         let is_free = self.inside || self.caller.is_primary;
         !is_free && self.core.borrow().server.pause.holds_writes()
@@ -92,40 +94,42 @@ impl Client {
         }
     }
 
-    /// To be asked once the blocks are claimed: the node may have become a replica while the command waited, and
-    /// what it writes would be in nobody's log.
+    /// Rejects a write if the node is a read-only replica. Call this after locking: the node may
+    /// have become a replica while the command waited, and the write would not be logged.
     pub fn check_role(&self, writes: bool) -> Result<(), Error> {
         self.core.borrow().check_role(self.caller, writes)
     }
 
-    /// To be called once the blocks are claimed: changes from now on are invalidated behind the reply.
+    /// Delays invalidation messages for later changes until after the reply. Call this after
+    /// locking the stripes.
     pub fn hold_invalidations(&mut self) {
         if self.with_connection(|_, connection| connection.hold_invalidations()).is_none() {
-            // It was closed while it waited, and the id may be another tracker's by now.
+            // The connection closed while waiting, and its tracker ID may have been reused.
             self.caller.tracker = None;
         }
     }
 
-    /// Undoes [`Client::enter`]: publishes what the command did, then lets others have the blocks.
+    /// Counterpart of [`Client::enter`]: logs the command's writes, then unlocks the stripes.
     pub fn leave(&self, claimed: Claimed) {
         claimed.release_with(&self.core, &mut self.effects.borrow_mut());
     }
 
-    /// The effect of a command that is replicated as it is.
+    /// Propagates the command verbatim.
     pub fn add_effect(&self, args: &Args) {
         let mut effects = self.effects.borrow_mut();
         effects.enabled = self.core.borrow().shard.effects.enabled;
         effects.verbatim(self.database, args);
     }
 
-    /// What this command did with blocks that are claimed for it.
+    /// Adds the propagated commands that this command produced on its locked stripes.
     pub fn add_effects(&self, effects: Effects) {
         self.effects.borrow_mut().append_all(effects);
     }
 }
 
 impl Core {
-    /// Starts a task that answers the command of a connection; its input goes on after the answer.
+    /// Starts a task that replies to the connection's current command. Further input is processed
+    /// after the reply.
     pub fn start_task<F, T>(&mut self, index: u32, connection: &mut Connection, task: F) -> Flow
     where
         F: FnOnce(Client) -> T,

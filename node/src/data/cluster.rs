@@ -1,8 +1,8 @@
-//! The data side of a cluster node. Every core checks commands against the slot map ([`SlotMap`]). Core 0 carries out the
-//! control core's orders ([`Order`]).
+//! The data side of a cluster node. Every worker checks commands against the slot map
+//! ([`SlotMap`]). Worker 0 executes the control thread's orders ([`Order`]).
 //!
-//! A command is checked when it runs, not when it arrives, because the map may change while the command waits. If this node
-//! serves the slot, the check is the test of one bit.
+//! A command is checked when it runs, not when it arrives, because the map may change while the
+//! command waits. If this node serves the slot, the check tests a single bit.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -39,24 +39,26 @@ use crate::cluster::{self, Data, Order, SlotMap};
 
 pub type Control = cluster::Control<NodeData>;
 
-/// One core's part in the cluster.
+/// One worker's cluster state.
 pub struct ClusterCore {
     pub control: CoreId<Control>,
     pub map: Arc<SlotMap>,
-    /// On core 0: orders that are not carried out yet, and whether one is under way.
+    /// Worker 0 only: the pending orders. `is_obeying` is set while one is being executed.
     orders: VecDeque<Order>,
     is_obeying: bool,
-    /// On core 0: slots whose keys are being deleted, by task. A map that gives such a slot to this node has to wait.
+    /// Worker 0 only: the slots whose keys are being deleted, one set per task. A map that assigns
+    /// such a slot to this node must wait.
     removals: Vec<Rc<SlotSet>>,
-    /// Writes wait for the next map.
+    /// Writes are paused until the next slot map arrives.
     is_in_doubt: bool,
     pub moves: SlotMoves,
-    /// Slots of other nodes that have keys here: the keys are being deleted, or a replica has them before it serves the
-    /// slots. They are hidden, so that no key is counted on two nodes.
+    /// Slots of other nodes that have keys here, either because the keys are being deleted or
+    /// because a replica received them before it serves the slots. They are hidden, so that no key
+    /// is counted on two nodes.
     gone: SlotSet,
 }
 
-/// What the control core knows of the data.
+/// The control thread's view of the data role.
 pub struct NodeData(pub Arc<Shared>);
 
 impl Data for NodeData {
@@ -105,17 +107,19 @@ impl Core {
         self.cluster.as_ref().is_none_or(|cluster| cluster.map.feeds_replicas)
     }
 
-    /// Whether the slot is this node's or its primary's.
+    /// Returns whether this node or its primary owns the slot.
     pub fn holds(&self, slot: Slot) -> bool {
         self.cluster.as_ref().is_some_and(|cluster| !cluster.map.has_left(slot))
     }
 
-    /// Whether this node owns all of these, and no other node may have claimed one.
+    /// Returns whether this node owns all of `slots` and no other node may have claimed any of
+    /// them.
     pub fn keeps(&self, slots: &SlotSet) -> bool {
         self.cluster.as_ref().is_some_and(|cluster| cluster.map.keeps(slots))
     }
 
-    /// The slot is about to get another owner. It must not get new keys until the next map says who owns it.
+    /// Stops serving a slot that is about to change owner, so that it gets no new keys before the
+    /// next slot map arrives.
     pub fn close_slot(&mut self, slot: Slot) {
         if let Some(cluster) = self.cluster.as_mut().filter(|cluster| cluster.map.serves(slot)) {
             Arc::make_mut(&mut cluster.map).withhold(slot);
@@ -134,13 +138,13 @@ impl Core {
         }
     }
 
-    /// Whether a key that is still here counts as another node's.
+    /// Returns whether a key is hidden because its slot belongs to another node.
     pub fn is_gone(&self, key: &[u8]) -> bool {
         let gone = self.cluster.as_ref().map(|cluster| &cluster.gone);
         gone.is_some_and(|gone| !gone.is_empty() && gone.contains(slot_of(key)))
     }
 
-    /// Keys of a database on this shard that count as this node's.
+    /// Counts the keys of a database in this worker's stripes, excluding hidden slots.
     pub fn count_keys(&self, database: usize) -> usize {
         let keys = &self.shard.databases[database];
         let gone = self.cluster.iter().flat_map(|cluster| cluster.gone.iter());
@@ -148,13 +152,13 @@ impl Core {
         keys.len() - gone.map(|slot| keys.slot_len(slot)).sum::<usize>()
     }
 
-    /// Of those that this core looks after.
+    /// Returns the non-empty slots in the stripes that this worker owns.
     fn slots_with_keys(&mut self) -> Vec<Slot> {
         let own = self.shard.own;
         Slot::all().filter(|slot| own.has(slot.block()) && self.shard.slot_len(*slot) > 0).collect()
     }
 
-    /// Tells the other nodes of a message that a client has published here.
+    /// Forwards a message published on this node to the other nodes over the cluster bus.
     pub fn publish_on_bus(&mut self, kind: Kind, channel: &[u8], message: &[u8]) {
         let Some(cluster) = &self.cluster else { return };
         let (control, is_sharded) = (cluster.control.core, kind == Kind::ShardChannel);
@@ -163,12 +167,13 @@ impl Core {
         self.send(control, Message::post(publish));
     }
 
-    /// Deletes keys for the cluster, whoever owns their slot. Their blocks are claimed. Replicas delete them too.
+    /// Deletes keys regardless of slot ownership and propagates the deletion. Their stripes must be
+    /// locked.
     pub fn delete(&mut self, database: usize, keys: &[impl AsRef<[u8]>]) {
         let mut args = OwnedArgs::new([&b"DEL"[..]]);
         keys.iter().for_each(|key| args.push(key.as_ref()));
-        let spec = command_table::lookup(b"del").expect("a command of ours");
-        let Handler::Keys(handler) = spec.handler else { unreachable!("it has keys") };
+        let spec = command_table::lookup(b"del").expect("DEL is in the command table");
+        let Handler::Keys(handler) = spec.handler else { unreachable!("DEL is a key command") };
         let caller = Caller { is_primary: true, ..Caller::default() };
         let now = self.server.now.wall_ms;
         let context = Context { database, protocol: Protocol::Resp2, caller, client: 0, now };
@@ -176,7 +181,8 @@ impl Core {
         self.run_admitted(&Permit::OF_NODE.admit(command, handler, context), &mut Vec::new());
     }
 
-    /// `false`: the slot, whose block is claimed, had none.
+    /// Deletes a batch of keys from a slot whose stripe is locked. Returns false if the slot was
+    /// empty.
     fn drop_some_keys(&mut self, slot: Slot) -> bool {
         const KEYS_MAX: usize = 100;
         let mut parts = (0..self.settings.databases)
@@ -202,7 +208,8 @@ impl Core {
         next
     }
 
-    /// Starts a task that deletes keys of `slots`, so that the next orders need not wait for it, however many keys there are.
+    /// Starts a background task that deletes the keys of `slots`, so that later orders need not
+    /// wait for it.
     fn start_removal<F>(&mut self, slots: &SlotSet, remove: impl FnOnce(CoreHandle) -> F)
     where
         F: Future<Output = ()> + 'static,
@@ -220,14 +227,16 @@ impl Core {
         });
     }
 
-    /// Whether keys are being deleted in slots that a new map connects with this node. New keys would be deleted too.
+    /// Returns whether keys are still being deleted from slots that `map` assigns to this node.
+    /// Applying the map now would let new keys be deleted too.
     fn removes_from(&self, map: &SlotMap) -> bool {
         let mut removals = self.cluster.iter().flat_map(|cluster| &cluster.removals);
         removals.any(|slots| map.has_any(slots))
     }
 
-    /// This core was frozen for `still_ms` (a stopped process, a paused virtual machine). If this node is a primary, it may
-    /// have been replaced meanwhile. So writes are paused until the control core has sent a new map.
+    /// Handles a freeze of this worker for `still_ms` (a stopped process or a paused virtual
+    /// machine). A primary may have been replaced meanwhile, so after a long freeze writes are
+    /// paused until the control thread sends a new map.
     pub fn doubt_map(&mut self, still_ms: u64) {
         let Some(cluster) = &mut self.cluster else { return };
         let timeout_ms = self.config.cluster.cluster_node_timeout_ms.max(1) as u64;
@@ -239,7 +248,8 @@ impl Core {
         self.tell_control(Control::confirm_map);
     }
 
-    /// Pauses writes until a map says that this node may write. If it cannot reach the cluster, a map refuses the writes.
+    /// Pauses writes until a slot map allows them. If the cluster is unreachable, a map arrives
+    /// that rejects them.
     fn hold_writes_in_doubt(&mut self) {
         pause::start(self, PauseBy::Doubt, u64::MAX, PauseMode::Write);
     }
@@ -258,7 +268,7 @@ impl Core {
         leave_channels(self, |channel| map.has_left(slot_of(channel)));
     }
 
-    /// The configuration has changed: core 0 passes it on.
+    /// Forwards a changed configuration to the control thread. Does nothing except on worker 0.
     pub fn configure_cluster(&mut self) {
         if self.server.id == 0 {
             let config = Arc::clone(&self.config);
@@ -274,7 +284,7 @@ impl Core {
     }
 }
 
-/// Carries out the cluster's orders, one after the other, until there are none. Runs on core 0.
+/// Executes the control thread's pending orders in sequence. Runs on worker 0.
 async fn obey(core: CoreHandle) {
     loop {
         let next = core.borrow_mut().next_order();
@@ -286,7 +296,7 @@ async fn obey(core: CoreHandle) {
                     sleep_ms(&core, 1).await;
                 }
                 core.borrow_mut().tell_replicas_of_arrived(&map);
-                // Slots that this map gives to the node have their keys before any core serves them.
+                // Install the keys of newly assigned slots before any worker serves them.
                 let arrived = core.borrow_mut().blocks_arrived(&map);
                 if !arrived.is_empty() {
                     let (claimed, map) = (claim(&core, arrived).await, Arc::clone(&map));
@@ -309,7 +319,8 @@ async fn obey(core: CoreHandle) {
                 let was_replica = core.borrow().shared.replication.is_replica();
                 become_primary(&core).await;
                 if was_replica {
-                    // Moves from and to the former primary may have left keys of others' slots.
+                    // Slot migrations from or to the former primary may have left keys in other
+                    // nodes' slots.
                     core.borrow_mut().forget_moves_at_primary();
                     tell_of_keys(&core).await;
                 }
@@ -352,7 +363,8 @@ async fn obey(core: CoreHandle) {
     }
 }
 
-/// Tells the control core which slots have keys. It decides what becomes of keys whose slots are not this node's.
+/// Tells the control thread which slots have keys, so that it can decide what to do with keys in
+/// slots that this node does not own.
 pub async fn tell_of_keys(core: &CoreHandle) {
     if core.borrow().cluster.is_none() {
         return;
@@ -369,15 +381,16 @@ pub fn parse_slot(text: &[u8]) -> Result<Slot, Error> {
     slot.ok_or(Error::new("ERR Invalid or out of range slot"))
 }
 
-/// Deletes the keys of slots that another node owns. It stops if this node becomes a replica: then its primary decides what
-/// is deleted.
+/// Deletes the keys of slots that another node owns. Stops if this node becomes a replica, because
+/// its primary then decides what is deleted.
 fn remove_lost(core: &CoreHandle, slots: SlotSet) {
     let removed = slots.clone();
     core.borrow_mut().start_removal(&removed, |core| async move {
-        // Of those that were loaded from a file no map has said that they are lost.
+        // Keys loaded from a file have not been hidden by any map change.
         let hidden = slots.clone();
         on_all_cores(&core, move |core| core.hide_slots(&hidden)).await;
-        // Until then deletions are in no log, and an append-only file would bring the keys back.
+        // Wait for the load to finish. Deletions are not logged during it, so the AOF would restore
+        // the keys.
         while core.borrow().is_data_partial() && !core.borrow().shared.replication.is_replica() {
             sleep_ms(&core, 10).await;
         }
@@ -387,13 +400,14 @@ fn remove_lost(core: &CoreHandle, slots: SlotSet) {
     });
 }
 
-/// Removes the keys of slots, some at a time; replicas are told.
+/// Deletes the keys of `slots` in batches and propagates the deletions.
 pub async fn drop_keys(core: &CoreHandle, slots: &SlotSet) {
     drop_keys_while(core, slots, |_| true).await;
 }
 
-/// Whether a pause stops the deletion of other nodes' keys. That is so during a failover: the DELs would follow the offset
-/// that was promised to the replica. Other pauses do not matter, and some end only with a map that waits for the deletion.
+/// Returns whether a pause stops the deletion of other nodes' keys. Only a failover pause does,
+/// because the DELs would go past the offset promised to the replica. Some other pauses end only
+/// with a map that itself waits for the deletion.
 pub fn gives_way(pause: &Pause) -> bool {
     pause.is_by(PauseBy::Failover)
 }

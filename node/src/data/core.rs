@@ -1,7 +1,8 @@
-//! One core that holds data: its shard, what is under way on it, and its part in replication. What it does with its clients
-//! is its [`Server`]'s.
+//! A worker of the data role: its view of the key space, its pending work and its replication
+//! state. Client handling is in its [`Server`].
 //!
-//! Owned by one thread. The loop borrows it for a round, tasks between their awaits; nobody holds it across an await.
+//! The state belongs to one thread. The event loop borrows it for an iteration, and tasks borrow it
+//! between awaits, never across one.
 
 use std::sync::Arc;
 
@@ -22,17 +23,17 @@ use super::settings::Settings;
 use super::shared::Shared;
 use crate::config::Config;
 
-/// The core a task runs on.
+/// A handle to the worker that a task runs on.
 pub type CoreHandle = tasks::Handle<Core>;
 
 pub type Connection = ringfort_server::Connection<Core>;
 
-/// Counters of one core for INFO.
+/// One worker's counters for INFO.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CoreStats {
-    /// Commands that had to wait because others had the blocks of their keys.
+    /// The number of commands that had to wait for a stripe lock.
     pub claim_waits: u64,
-    /// What claimed blocks for more than a command.
+    /// The number of transactions and scripts that held their locks as a task.
     pub transactions: u64,
     pub pubsub_messages: u64,
 }
@@ -41,17 +42,17 @@ pub struct Core {
     pub server: Server<Core>,
     pub shared: Arc<Shared>,
     pub config: Arc<Version<Config>>,
-    /// What the hot paths need of the configuration, unpacked.
+    /// The configuration values that the hot paths need, precomputed.
     pub settings: Settings,
     pub stats: CoreStats,
 
     pub shard: Shard,
-    /// What happens now is part of something that has not ended: see [`Core::inside`].
+    /// Set while the running code is part of an unfinished atomic unit; see [`Core::inside`].
     pub is_inside: bool,
     pub block_waits: BlockWaits,
-    /// Commands whose blocks are still claimed: see [`Core::end_command`].
+    /// The number of pipelined commands whose stripes are still locked; see [`Core::end_command`].
     pub commands_together: u32,
-    /// Publishers that found the way to some core full.
+    /// Publishing connections that wait because the channel to some worker is full.
     pub backlogged: Vec<u32>,
 
     pub pubsub: PubSub,
@@ -60,7 +61,7 @@ pub struct Core {
     pub defrag: DefragSchedule,
     pub replication: ReplicationCore,
     pub scripts: Scripts,
-    /// `None`: this node is in no cluster.
+    /// `None` if cluster mode is off.
     pub cluster: Option<ClusterCore>,
 }
 
@@ -98,12 +99,12 @@ impl Core {
         }
     }
 
-    /// Takes a changed configuration over.
+    /// Applies a changed configuration.
     pub fn configure(&mut self, config: Arc<Version<Config>>) {
         self.server.configure(config.of_server());
         self.settings = Settings::from_config(&config);
         let old = std::mem::replace(&mut self.shard.settings, self.settings.shard.clone());
-        // Not of the configuration, but of DEBUG, of the role and of CLIENT PAUSE.
+        // These settings come from DEBUG, the role and CLIENT PAUSE, not from the configuration.
         self.shard.settings.active_expire = old.active_expire;
         self.shard.settings.is_replica = old.is_replica;
         self.shard.settings.writes_held = old.writes_held;
@@ -113,7 +114,7 @@ impl Core {
         self.configure_cluster();
     }
 
-    /// CONFIG RESETSTAT on this core.
+    /// Performs CONFIG RESETSTAT on this worker.
     pub fn reset_statistics(&mut self) {
         self.server.reset_statistics();
         self.stats = CoreStats::default();
@@ -123,7 +124,8 @@ impl Core {
         };
     }
 
-    /// Bytes allocated in the node, this core's part as of now, and those of the log.
+    /// Returns the bytes allocated by the node, including the replication log. Only this worker's
+    /// share is exactly current.
     pub fn memory_bytes(&self) -> u64 {
         self.server.memory_bytes() + self.shared.replication.log.memory_bytes()
     }

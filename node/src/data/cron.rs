@@ -1,4 +1,4 @@
-//! What a core does by the clock: expiry in small slices, idle clients, the end of a pause, memory.
+//! A worker's periodic work: active expiry, eviction, incremental freeing and statistics.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -6,38 +6,40 @@ use ringfort_core::maintenance::active_expiry;
 
 use crate::data::core::Core;
 
-/// When the core's periodic work is due, in microseconds of the monotonic clock.
+/// Background work that a worker has yet to finish.
 #[derive(Default)]
 pub struct CronState {
-    /// Active expiry stopped at its budget with keys still due.
+    /// Active expiry used up its time slice while expired keys remained.
     pub expiry_unfinished: bool,
-    /// Detached tables that are freed a little at a time.
+    /// Flushed tables that are being freed incrementally.
     pub detached: Vec<ringfort_core::store::Detached>,
-    /// The node may be over its memory: a command has taken more, the limit is another, or this core's last turn of evicting was not enough.
+    /// The node may be over `maxmemory`: a command has allocated, the limit has changed, or this
+    /// worker's last eviction slice was not enough.
     pub eviction_is_due: bool,
     /// The lowest excess over `maxmemory` at which this worker's eviction has run out of time, since
     /// the node was last under its limit.
     pub unevicted_bytes: Option<u64>,
 }
 
-/// Entries looked at between two looks at the clock.
+/// The number of entries that active expiry examines between clock readings.
 const EXPIRY_STEP_ENTRIES: usize = 400;
 
-/// The share of a busy core that expiry may take: microseconds per turn, with turns this far apart at least.
+/// The time slice of one active expiry run, in microseconds.
 const EXPIRY_SLICE_US: u64 = 1_000;
 
-/// Entries freed per round of a table that was flushed.
+/// The number of entries of a flushed table that are freed per event loop iteration.
 const FREED_PER_ROUND: usize = 2_000;
 
 impl CronState {
-    /// Whether it wants another round at once.
+    /// Returns whether the event loop should run another iteration without sleeping.
     pub fn has_work(&self) -> bool {
         self.eviction_is_due || !self.detached.is_empty()
     }
 }
 
 impl Core {
-    /// Called every round: signals, and what could not be finished in the last one.
+    /// Runs in every event loop iteration: handles signals and continues unfinished background
+    /// work.
     #[inline]
     pub fn run_cron(&mut self) {
         if self.server.id == 0
@@ -56,7 +58,7 @@ impl Core {
         }
     }
 
-    /// Called by the clock.
+    /// Runs the timer-driven work: expiry, eviction, replication, defragmentation and statistics.
     pub fn run_periodic_cron(&mut self) {
         self.run_active_expiry();
         self.evict_if_over_memory();
@@ -70,10 +72,10 @@ impl Core {
         counters.changes.store(self.shard.stats.dirty, Relaxed);
     }
 
-    /// Removes keys whose time has passed, for a bounded time.
+    /// Removes expired keys for at most one time slice.
     fn run_active_expiry(&mut self) {
         self.cron.expiry_unfinished = false;
-        // In an append-only file that is being loaded, commands may still come for keys that have expired since.
+        // An AOF that is being loaded may still contain commands for keys that have since expired.
         let rests = self.server.pause.holds_writes() || self.is_data_partial();
         if !self.shard.settings.active_expire || rests {
             return;

@@ -1,6 +1,8 @@
-//! When a worker runs a defragmentation pass ([`ringfort_core::maintenance::defrag`]), and how fast.
+//! Decides when a worker runs a defragmentation pass ([`ringfort_core::maintenance::defrag`]), and
+//! how fast.
 //!
-//! Each worker decides by itself, from the state of the shared heap, and walks its own stripes.
+//! Each worker decides independently, based on the state of the shared heap, and scans its own
+//! stripes.
 
 use ringfort_core::maintenance::defrag::Pass;
 use ringfort_heap::{Scope, Usage};
@@ -10,10 +12,10 @@ use ringfort_server::tasks::sleep_ms;
 use super::core::{Core, CoreHandle};
 use crate::config::Config;
 
-/// The work between two readings of the clock: some tens of microseconds.
+/// The units of work between two clock readings, which take some tens of microseconds.
 const STEP_WORK: usize = 200;
 
-/// After a pass the pages that it freed need this long to return to the kernel.
+/// The minimum pause after a pass. Freed pages need this long to return to the kernel.
 const PAUSE_MS_MIN: u64 = 1_000;
 const PAUSE_MS_MAX: u64 = 3_600_000;
 
@@ -28,20 +30,20 @@ struct Running {
     since_ms: u64,
     cpu_percent: u32,
     wasted_bytes: usize,
-    /// How long to wait afterwards.
+    /// The pause after this pass.
     pause_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Finished {
     at_ms: u64,
-    /// The waste when that pass started.
+    /// The wasted bytes at the start of that pass.
     wasted_bytes: usize,
     pause_ms: u64,
 }
 
 impl DefragSchedule {
-    /// 0 while no pass runs.
+    /// Returns the CPU share of the running pass, or 0 if none is running.
     pub fn cpu_percent(&self) -> u32 {
         self.running.map_or(0, |running| running.cpu_percent)
     }
@@ -50,10 +52,10 @@ impl DefragSchedule {
         self.running.map_or(0, |running| now_ms.saturating_sub(running.since_ms))
     }
 
-    /// Notes that the heap calls for a pass at `cpu_percent`. Returns whether one starts now.
+    /// Requests a pass at `cpu_percent`. Returns whether a new pass starts now.
     ///
-    /// Some waste cannot be repaired. While passes leave the waste as it was, the pause between them
-    /// doubles, so an idle node stays idle.
+    /// Some fragmentation cannot be removed. While passes do not change the waste, the pause
+    /// between them doubles, so an idle node stays idle.
     fn request(&mut self, cpu_percent: u32, wasted_bytes: usize, now_ms: u64) -> bool {
         if let Some(running) = &mut self.running {
             running.cpu_percent = running.cpu_percent.max(cpu_percent);
@@ -101,7 +103,7 @@ fn wanted_cpu_percent(config: &Config, maxmemory: u64, heap: Usage) -> Option<u3
 }
 
 impl Core {
-    /// Runs with the periodic work.
+    /// Starts a defragmentation pass if one is needed. Called periodically.
     pub fn defragment_if_due(&mut self) {
         if !self.may_defragment() {
             return;
@@ -119,7 +121,8 @@ impl Core {
         self.config.memory.activedefrag && !self.is_data_partial()
     }
 
-    /// Works on `pass` for one time slice. Returns the milliseconds to rest, or `None` at its end.
+    /// Runs `pass` for one time slice. Returns the milliseconds to sleep, or `None` if the pass has
+    /// ended.
     fn defragment_slice(&mut self, pass: &mut Pass) -> Option<u64> {
         // A step unlocks all stripes, so earlier writes must be in the log.
         self.end_unit();
@@ -157,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_effort_grows_with_the_waste() {
+    fn cpu_share_grows_with_fragmentation() {
         const MB: usize = 1 << 20;
         let percent = |allocated: usize, resident: usize, maxmemory: usize| {
             let heap = Usage { allocated_bytes: allocated * MB, resident_bytes: resident * MB };
@@ -172,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn futile_passes_become_rare_until_the_waste_changes() {
+    fn ineffective_passes_back_off_until_fragmentation_changes() {
         let (mut schedule, mut starts) = (DefragSchedule::default(), Vec::new());
         for second in 0..100 {
             let wasted_bytes = if second < 98 { 1000 } else { 2000 };

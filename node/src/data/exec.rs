@@ -1,9 +1,10 @@
-//! EXEC: claims the blocks of all that the transaction needs, then runs its commands one after the other.
+//! EXEC: locks all stripes that the transaction needs, then runs its commands in order.
 //!
-//! Commands on keys and of the session run at once. With one that other cores take part in, or that takes time, the transaction
-//! is a task that has all blocks.
+//! Key and session commands run synchronously. If a command involves other workers or may take
+//! long, the transaction becomes a task that locks all stripes.
 //!
-//! The rights of its user are asked again for each command: they may have changed since it was queued, also by a command before it.
+//! Permissions are checked again for each command. They may have changed since it was queued, even
+//! through an earlier command of the same transaction.
 
 use ringfort_core::clients::session::Transaction;
 use ringfort_core::clients::watch::Watcher;
@@ -28,7 +29,7 @@ use crate::data::client::Client;
 use crate::data::core::{Connection, Core};
 use crate::data::{commands, execute, scripts};
 
-/// Runs the transaction of a connection.
+/// Handles EXEC: runs the connection's queued transaction.
 pub fn exec(core: &mut Core, index: u32, connection: &mut Connection, command: &Command) -> Flow {
     let spec = command.spec;
     let Some(transaction) = connection.session.transaction.take() else {
@@ -40,7 +41,7 @@ pub fn exec(core: &mut Core, index: u32, connection: &mut Connection, command: &
         core.server.feed_monitors(connection, command);
         return core.fail(connection, command, Error::EXEC_ABORT);
     }
-    // All of it runs or none: memory is asked for once, before.
+    // The transaction is all-or-nothing, so check memory once, up front.
     let wants_memory = transaction.queued.iter().any(|it| it.spec.flags.has(Flags::DENYOOM));
     let has_script =
         transaction.queued.iter().any(|it| matches!(it.spec.handler, Handler::Script(_)));
@@ -105,12 +106,12 @@ fn writes(queue: &[OwnedCommand]) -> bool {
     queue.iter().any(|it| it.spec.flags.has(Flags::WRITE))
 }
 
-/// The blocks of the keys that a connection watches.
+/// Returns the stripes of the keys that a connection watches.
 fn watched_blocks(connection: &Connection) -> NumberSet {
     connection.session.watched.keys().map(|key| slot_of(key).block()).collect()
 }
 
-/// Its blocks are claimed: runs it at once.
+/// Runs a transaction synchronously. Its stripes must be locked.
 fn run(
     core: &mut Core,
     index: u32,
@@ -157,7 +158,7 @@ fn run(
 /// Applies the output limit to the reply of EXEC as a whole. When the reply exceeds it, the
 /// transaction still runs to its end, but the reply is discarded and the client is disconnected.
 struct ReplyLimit {
-    /// Where the reply begins in its buffer.
+    /// The offset of the reply in its buffer.
     start: usize,
     bytes_max: usize,
     is_exceeded: bool,
@@ -168,7 +169,8 @@ impl ReplyLimit {
         ReplyLimit { start: buffer.len(), bytes_max, is_exceeded: false }
     }
 
-    /// Call this after each command's reply.
+    /// Discards the reply and disconnects the client once the limit is exceeded. Call this after
+    /// each command's reply.
     fn enforce(&mut self, core: &mut Core, context: execute::Context, buffer: &mut Vec<u8>) {
         if !self.is_exceeded && buffer.len().saturating_sub(self.start) > self.bytes_max {
             self.is_exceeded = true;
@@ -180,7 +182,7 @@ impl ReplyLimit {
     }
 }
 
-/// A transaction with commands that take more than a moment, or more than this core.
+/// Starts a task for a transaction whose commands may take long or involve other workers.
 fn start(
     core: &mut Core,
     index: u32,
@@ -193,7 +195,7 @@ fn start(
     connection.wrote = true;
     connection.tells_of_writes |= writes(&transaction.queued);
     connection.session.watched.clear();
-    // What it publishes to its own client comes behind its reply.
+    // Messages that the transaction publishes to its own client follow its reply.
     connection.hold_pushes();
     let exec = OwnedCommand::from(*exec);
     let label = core.server.monitor_label(connection);
@@ -222,9 +224,10 @@ fn start(
     })
 }
 
-/// What monitors are told of a transaction, in the order of its commands.
+/// The MONITOR output of a transaction, in command order.
 struct MonitorFeed {
-    /// `None`: there were no monitors when it began.
+    /// The client's label in MONITOR lines. `None` if there were no monitors when the transaction
+    /// began.
     label: Option<Box<str>>,
     lines: Vec<u8>,
     exec: OwnedCommand,
@@ -237,7 +240,8 @@ impl MonitorFeed {
         }
     }
 
-    /// EXEC itself comes last. To be told before others have the blocks.
+    /// Appends EXEC itself and sends the lines to the monitors. Call this before unlocking the
+    /// stripes.
     async fn tell(mut self, client: &Client) {
         if let Some(label) = &self.label {
             monitor::write_line(&mut self.lines, client.database, label, &self.exec.get());
@@ -258,7 +262,8 @@ async fn run_task(
     let core = client.core.clone();
     client.inside = true;
     client.effects = Default::default();
-    // Others ran while it waited: its time must not be before theirs.
+    // Other commands ran while the transaction waited, and its time must not be earlier than
+    // theirs.
     client.now = core.borrow().server.now.wall_ms;
     client.renew_user();
     client.hold_invalidations();
@@ -306,15 +311,16 @@ async fn run_task(
             Handler::Node(
                 which @ (NodeCommand::Replicaof | NodeCommand::Failover | NodeCommand::Cluster),
             ) => {
-                // A change of role waits for what the link and the other cores have under way, which needs the keys, and so
-                // may what the cluster orders. So the transaction is two: what stands before the change, and what stands
-                // behind it. Writes among that run all the same, as in Redis, though the node may be a replica by now.
+                // A role change waits for in-flight work of the link and the other workers, which
+                // needs the locks; cluster orders may too. So split the transaction in two, before
+                // and after the change. As in Redis, later writes still run even if the node is now
+                // a replica.
                 claimed.release_with(&core, &mut client.effects.borrow_mut());
                 client.inside = false;
                 let answer = run_for_node(&client, which, command).await;
                 client.inside = true;
                 claimed = claim_all(&core).await;
-                // Slots may be another node's by now.
+                // The slots may belong to another node by now.
                 permit = None;
                 client.now = core.borrow().server.now.wall_ms;
                 answer
@@ -323,11 +329,12 @@ async fn run_task(
             Handler::Script(which) => {
                 scripts::run_inside(&client, &claimed, which, &command.get(), out_of_memory).await
             }
-            Handler::Container => unreachable!("a container is never queued"),
+            Handler::Container => unreachable!("a container command is never queued"),
         };
         reply.extend_from_slice(&answer);
         limit.enforce(&mut core.borrow_mut(), client.context(), &mut reply);
-        // Only then: what others change meanwhile would leave the transaction half done.
+        // Reload the user only after such a command: concurrent ACL changes must not abort the
+        // transaction halfway.
         if may_change_rights(spec) {
             client.renew_user();
         }
@@ -350,7 +357,8 @@ fn enforce_rights(client: &Client, command: &Command) -> Result<(), Error> {
     server.enforce(Sender::Client(client.id), user, command, client.database, Context::Exec)
 }
 
-/// The rest of the transaction tracks as the session does now. CLIENT CACHING holds no longer than that.
+/// Applies the session's current tracking state to the rest of the transaction. CLIENT CACHING
+/// expires with the transaction.
 fn renew_tracking(client: &mut Client) {
     let of_session = client.with_connection(|_, connection| {
         let caller = connection.session.caller;
@@ -368,24 +376,26 @@ fn may_change_rights(spec: &Spec) -> bool {
     }
 }
 
-/// Runs a command of the node in the middle of a transaction or a script.
+/// Runs a node command inside a transaction or script and returns its encoded reply.
 pub async fn run_for_node(client: &Client, which: NodeCommand, command: OwnedCommand) -> Vec<u8> {
     commands::run(client.clone(), which, command).await
 }
 
-/// Where the client's commands go on after one of the session.
+/// Returns the client's selected database after a session command such as SELECT.
 fn database_after(client: &Client, which: SessionCommand, args: &OwnedArgs) -> usize {
     if let Some(database) = client.with_connection(|_, connection| connection.session.database) {
         return database;
     }
-    // The client is gone; the commands still belong to the database that it chose.
+    // The client has disconnected, but the remaining commands must still use the database it
+    // selected.
     let chosen = (which == SessionCommand::Select).then(|| number::int32(&args.args()[1]).ok());
     let chosen = chosen.flatten().and_then(|database| usize::try_from(database).ok());
     let databases = client.core.borrow().settings.databases;
     chosen.filter(|database| *database < databases).unwrap_or(client.database)
 }
 
-/// A command on keys in the middle of a task that has their blocks. `permit`: that of the transaction, if it still holds.
+/// Runs a key command inside a task that holds its locks, and returns the reply. `permit` is the
+/// transaction's permit, if still valid.
 fn run_on_keys(
     client: &Client,
     claimed: &Claimed,
@@ -411,7 +421,7 @@ fn run_on_keys(
     reply
 }
 
-/// A command of the session, its reply cut out of the connection's output.
+/// Runs a session command and returns its reply instead of writing it to the connection's output.
 pub fn run_session_command(client: &Client, which: SessionCommand, command: &Command) -> Vec<u8> {
     client
         .with_connection(|core, connection| {
@@ -424,8 +434,8 @@ pub fn run_session_command(client: &Client, which: SessionCommand, command: &Com
 }
 
 impl Core {
-    /// Runs a transaction whose blocks are claimed. Its effects go into the log as one piece, and its events, which go
-    /// to other cores, come behind that.
+    /// Runs a transaction whose stripes are locked. Its writes are logged atomically, and its
+    /// keyspace events are published afterwards.
     fn run_whole(&mut self, run: impl FnOnce(&mut Core)) {
         self.publish_effects();
         // Otherwise a message to another worker would log the first half of the transaction.
@@ -437,7 +447,7 @@ impl Core {
         self.publish_events(events);
     }
 
-    /// Publishes what [`Core::collect_key_events`] has kept.
+    /// Publishes the events returned by [`Core::collect_key_events`].
     pub fn publish_events(&mut self, events: Vec<KeyEvent>) {
         if !events.is_empty() {
             self.shard.events.list = events;
@@ -445,7 +455,8 @@ impl Core {
         }
     }
 
-    /// Ends the watch of `watcher` on keys of `blocks`, which are claimed; whether nothing it watched had changed.
+    /// Removes the watches of `watcher` in `blocks`, which must be locked. Returns true if no
+    /// watched key has changed or expired.
     pub fn end_watch(&mut self, watcher: Watcher, blocks: &NumberSet, now: i64) -> bool {
         let (databases, hasher) = (&self.shard.databases, &self.shard.hasher);
         let is_clean = self.shard.followers.is_clean(watcher, blocks, |database, key| {
@@ -456,7 +467,7 @@ impl Core {
         is_clean
     }
 
-    /// Forgets all that the connection watches.
+    /// Removes all of the connection's watches.
     pub fn unwatch(&mut self, connection: &mut Connection) {
         let blocks = watched_blocks(connection);
         connection.session.watched.clear();

@@ -1,4 +1,4 @@
-//! Running commands on keys whose blocks are claimed.
+//! Runs key commands whose stripes are locked.
 
 use ringfort_core::command_table::Flags;
 use ringfort_core::commands::context::{Cx, Wait};
@@ -12,13 +12,13 @@ use ringfort_server::Role;
 use crate::data::admission::Admitted;
 use crate::data::core::{Connection, Core};
 
-/// Whose command it is.
+/// The client state and time that a command runs with.
 #[derive(Clone, Copy, Debug)]
 pub struct Context {
     pub database: usize,
     pub protocol: Protocol,
     pub caller: Caller,
-    /// CLIENT ID, for the slow log.
+    /// The client ID, for the slow log.
     pub client: u64,
     /// Milliseconds since the Unix epoch.
     pub now: i64,
@@ -31,7 +31,7 @@ impl Context {
         self
     }
 
-    /// The keys of `shard` as a command in this context sees them.
+    /// Returns the keys of `shard` as seen by a command in this context.
     #[inline]
     pub fn keys<'a>(&self, shard: &'a mut Shard, first: Option<Key<'a>>) -> Keys<'a> {
         Keys { shard, database: self.database, now: self.now, caller: self.caller, first }
@@ -39,7 +39,7 @@ impl Context {
 }
 
 impl Core {
-    /// The context of a command of `connection` that runs now.
+    /// Returns the context for a command that `connection` runs now.
     #[inline]
     pub fn context_of(&self, connection: &Connection) -> Context {
         Context {
@@ -51,7 +51,8 @@ impl Core {
         }
     }
 
-    /// Runs a command and appends its reply to `out`. One that would block replies as if its timeout had passed.
+    /// Runs a command and appends its reply to `out`. A command that would block replies as if it
+    /// had timed out.
     #[inline(always)]
     pub fn run_admitted(&mut self, admitted: &Admitted, out: &mut Vec<u8>) {
         if let Some(wait) = self.attempt(admitted, out) {
@@ -61,7 +62,8 @@ impl Core {
         }
     }
 
-    /// Runs a command and appends its reply to `out`, unless it would block: then it has no reply, and is not counted.
+    /// Runs a command and appends its reply to `out`. If it would block, returns what it waits for,
+    /// without replying or counting the command.
     #[inline]
     pub fn attempt(&mut self, admitted: &Admitted, out: &mut Vec<u8>) -> Option<Wait> {
         let Admitted { command, handler, context, first, .. } = admitted;
@@ -80,7 +82,7 @@ impl Core {
             None => false,
             Some(text) => {
                 self.server.command_stats.error(text);
-                // A script may expect the error, and has had it on the primary too.
+                // A script may expect the error, which also occurred on the primary.
                 if context.caller.is_primary && !context.caller.is_script {
                     let text = text.to_vec();
                     self.note_primary_key_error(command, context, &text);
@@ -88,7 +90,8 @@ impl Core {
                 true
             }
         };
-        // Asking for `caches` here has the compiler take the flags apart bit by bit: 160 instructions more for every command.
+        // Testing `caches` here makes the compiler unpack the flags bit by bit, which costs 160
+        // instructions per command.
         if context.caller.tracker.is_some() {
             self.remember_keys(admitted);
         }
@@ -102,10 +105,10 @@ impl Core {
         None
     }
 
-    /// A reply was cut off at its limit.
+    /// Disconnects the client whose reply was truncated at the output buffer limit.
     #[cold]
     pub fn close_overfed(&mut self, context: Context) {
-        // What a primary's commands answer goes nowhere, and a script finds out by itself.
+        // Replies to the primary are discarded, and a script detects the truncation itself.
         if !context.caller.is_primary && !context.caller.is_script {
             ringfort_server::close_overfed(self, context.client);
         }

@@ -1,7 +1,8 @@
-//! A file that is written while its bytes come, under a temporary name until it is whole and synced to the disk.
+//! Streams data to a file, which has a temporary name until it is complete and synced.
 //!
-//! The executor of files writes ([`ringfort_net::files`]). A core only hands over pieces ([`FileSink::write`]) and is told what
-//! has been written. The pieces come back to the core, whose memory they are.
+//! The file executor ([`ringfort_net::files`]) does the writing. A worker only hands over buffers
+//! ([`FileSink::write`]) and receives progress reports. Written buffers are returned to the worker
+//! that allocated them.
 
 use std::cell::Cell;
 use std::io;
@@ -17,30 +18,32 @@ use crate::data::core::Core;
 use crate::disk::rename;
 use crate::startup::temporary_files;
 
-/// From the core to the writer. If the pieces stop without an end, the file is not wanted.
+/// A message from the worker to the writer. If the channel closes before `End`, the file is
+/// discarded.
 enum Piece {
     Bytes(Bytes),
     End,
 }
 
-/// From the writer to the core.
+/// A message from the writer to the worker.
 enum News {
     Written(Vec<Bytes>),
     Done(Done),
 }
 
-/// What became of a file: its bytes, or why there is none.
+/// The result of writing a file: its size in bytes, or an error message.
 pub type Done = Result<u64, String>;
 
-/// The handle through which the bytes are given. Dropping it without [`FileSink::finish`] removes the file.
+/// A handle for streaming bytes to a file. Dropping it without [`FileSink::finish`] removes the
+/// file.
 pub struct FileSink {
     pieces: UnboundedSender<Piece>,
     queued_bytes: Rc<Cell<usize>>,
 }
 
 impl FileSink {
-    /// Begins a file that will be `path`. `progress` is called on the core with the bytes that have just been written,
-    /// `done` once at the end.
+    /// Starts writing a file that is renamed to `path` when complete. `progress` is called on the
+    /// worker with the number of bytes just written, and `done` once at the end.
     pub fn create(
         core: &mut Core,
         path: PathBuf,
@@ -62,7 +65,7 @@ impl FileSink {
                         progress(&mut handle.borrow_mut(), bytes);
                     }
                     Some(News::Done(outcome)) => break outcome,
-                    None => break Err("the writer of files is gone".to_owned()),
+                    None => break Err("the file writer thread has stopped".to_owned()),
                 }
             };
             done(&mut handle.borrow_mut(), outcome);
@@ -73,17 +76,17 @@ impl FileSink {
     pub fn write(&self, pieces: impl IntoIterator<Item = Bytes>) {
         for piece in pieces {
             self.queued_bytes.set(self.queued_bytes.get() + piece.len());
-            // Nobody takes it if the file has failed, of which `done` tells.
+            // Sending fails if writing has failed, which `done` reports.
             let _ = self.pieces.unbounded_send(Piece::Bytes(piece));
         }
     }
 
-    /// Bytes given and not written yet.
+    /// Returns the number of bytes queued but not yet written.
     pub fn queued_bytes(&self) -> usize {
         self.queued_bytes.get()
     }
 
-    /// All bytes were given.
+    /// Marks the end of the data. The file is then synced and renamed.
     pub fn finish(self) {
         let _ = self.pieces.unbounded_send(Piece::End);
     }
@@ -99,14 +102,15 @@ async fn write(taken: UnboundedReceiver<Piece>, tell: UnboundedSender<News>, pat
     let _ = tell.unbounded_send(News::Done(result));
 }
 
-/// Writes what comes until the end, syncs, and renames. Returns the bytes written.
+/// Writes all received buffers, then syncs and renames the file. Returns the number of bytes
+/// written.
 async fn write_whole(
     taken: UnboundedReceiver<Piece>,
     tell: &UnboundedSender<News>,
     temporary: &Path,
     path: &Path,
 ) -> io::Result<u64> {
-    /// Pieces that the core is told of at once.
+    /// The maximum number of buffers per progress report.
     const PIECES_MAX: usize = 32;
     let mut writer = Writer::create(temporary).await?;
     let mut written_bytes = 0;
@@ -131,5 +135,5 @@ async fn write_whole(
             return Ok(written_bytes);
         }
     }
-    Err(io::Error::other("given up"))
+    Err(io::Error::other("cancelled"))
 }

@@ -1,4 +1,4 @@
-//! A file that is read one piece ahead, on a thread of its own, so that no core waits for a disk.
+//! Reads a file on a separate thread, one chunk ahead, so that no worker blocks on the disk.
 
 use std::fs::File;
 use std::io;
@@ -8,10 +8,10 @@ use std::sync::Arc;
 use ringfort_net::Waker;
 use ringfort_net::blocking::{self, Pending};
 
-/// Bytes read at once.
+/// The number of bytes per read.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// Reads a file, wherever others stand in it.
+/// A read-ahead file reader. It uses its own offset, not the file's shared position.
 pub struct FileSource {
     file: Arc<File>,
     offset: u64,
@@ -20,13 +20,13 @@ pub struct FileSource {
 }
 
 impl FileSource {
-    /// Begins at `offset`. `waker`: of the core that takes the pieces.
+    /// Starts reading at `offset`. `waker` wakes the worker that consumes the chunks.
     pub fn new(file: Arc<File>, offset: u64, waker: Waker) -> FileSource {
         let next = read(&file, offset, &waker);
         FileSource { file, offset, waker, next }
     }
 
-    /// The next piece; an empty one is the end, after which there is an error.
+    /// Returns the next chunk. An empty chunk marks the end of the file; further calls fail.
     pub async fn next(&mut self) -> io::Result<Vec<u8>> {
         let next = std::mem::replace(&mut self.next, Err(io::ErrorKind::UnexpectedEof.into()));
         let piece = next?.await?;

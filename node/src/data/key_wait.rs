@@ -1,21 +1,22 @@
-//! Blocked clients: BLPOP and its kin, from the first attempt to the reply.
+//! Blocked clients: BLPOP and similar commands, from the first attempt to the reply.
 //!
-//! 1. **Attempt.** The command runs like any other. If no key has anything for it, it changes nothing and asks to wait
-//!    ([`ringfort_core::commands::context::Cx::wait`]).
-//! 2. **Block.** The client becomes a task on its core, its *home*, and joins the queue of each of its keys
-//!    ([`ringfort_core::clients::followers`]). The keys' blocks of slots stay claimed from the attempt until then, so no write comes
-//!    between.
-//! 3. **Serve.** A command that changes a key with a queue takes note of it. When the command is complete, and before other cores
-//!    can claim the block, its core goes through the queue, first come, first served, and runs the commands of those clients for
-//!    which the key has something ([`Core::serve_waiters`]). Each has the effect of its kin, LPOP for BLPOP. The reply goes to
-//!    the home by message.
-//! 4. **End.** A timeout, CLIENT UNBLOCK, a change of role or rights, a slot that leaves or a closed connection end the wait with nothing.
+//! 1. **Attempt.** The command runs like any other. If none of its keys has data, it changes
+//!    nothing and asks to wait ([`ringfort_core::commands::context::Cx::wait`]).
+//! 2. **Block.** The client becomes a task on its *home* worker and joins the queue of each key
+//!    ([`ringfort_core::clients::followers`]). The keys' stripes stay locked from the attempt until
+//!    then, so no write can intervene.
+//! 3. **Serve.** A command that changes a key with waiters records that key. After the command, and
+//!    before unlocking, its worker runs the commands of the waiters that can be served, in FIFO
+//!    order ([`Core::serve_waiters`]). Each is propagated in its non-blocking form, such as LPOP
+//!    for BLPOP. The reply is sent to the home worker.
+//! 4. **End.** The wait ends without data on a timeout, CLIENT UNBLOCK, a change of role or
+//!    permissions, the loss of the slot, or a disconnect.
 //!
-//! Several cores may try to serve a client that waits for several keys, while its home ends the wait: only one of them succeeds
-//! ([`Blocked::claim`]).
+//! Several workers may try to serve a client that waits for several keys while its home worker ends
+//! the wait. Only one of them succeeds ([`Blocked::claim`]).
 //!
-//! No command blocks in a transaction, in a script or in the stream of this node's primary: it replies as if its timeout had
-//! passed.
+//! Commands never block in a transaction, a script or the replication stream; they reply as if they
+//! had timed out.
 
 use std::any::Any;
 use std::collections::{HashMap, HashSet};
@@ -45,13 +46,13 @@ use crate::data::client::Client;
 use crate::data::core::{Connection, Core};
 use crate::data::execute::Context;
 
-/// A blocked client, as all cores see it.
+/// The state of a blocked client that all workers share.
 struct Blocked {
     waiter: Waiter,
     /// See [`Blocked::claim`].
     claimed: AtomicBool,
     home: usize,
-    /// The call at the home that the serving core finishes with the reply.
+    /// The call on the home worker that the serving worker completes with the reply.
     served_call: u64,
     command: OwnedCommand,
     handler: KeysHandler,
@@ -61,13 +62,15 @@ struct Blocked {
 }
 
 impl Blocked {
-    /// Claims the right to end this client's wait. To be called before anything is popped for it, or before its wait is ended.
-    /// `false`: another core has claimed it, and the caller must change nothing.
+    /// Takes the exclusive right to end this client's wait. Call this before popping anything for
+    /// the client or ending its wait. Returns false if another worker was first; the caller must
+    /// then change nothing.
     fn claim(&self) -> bool {
         self.claimed.compare_exchange(false, true, AcqRel, Acquire).is_ok()
     }
 
-    /// The keys that the client waits for. The destination of a command that moves an element is not among them.
+    /// Returns the keys that the client waits for. This excludes the destination of commands such
+    /// as BLMOVE.
     fn sources(&self) -> impl Iterator<Item = &[u8]> {
         let moves = self.command.spec.waits_for == WaitsFor::ListToMove;
         self.command.get().keys().take(if moves { 1 } else { usize::MAX })
@@ -86,7 +89,8 @@ impl KeyWaits {
         lock(&self.blocked).values().cloned().collect()
     }
 
-    /// How many keys have clients that are unblocked when the key is deleted: those of XREADGROUP, whose group goes with the key.
+    /// Counts the keys whose deletion would unblock a client. These are the keys of XREADGROUP,
+    /// whose group is deleted with the key.
     pub fn keys_of_groups(&self) -> usize {
         let all = self.all();
         let readers =
@@ -98,11 +102,12 @@ impl KeyWaits {
     }
 }
 
-/// A blocked client, as its home sees it.
+/// The state of a blocked client on its home worker.
 struct Parked {
     blocked: Arc<Blocked>,
     wait: KeyWait,
-    /// The call that a timeout, CLIENT UNBLOCK and the like finish.
+    /// The call that is completed when the wait ends without data, such as on a timeout or CLIENT
+    /// UNBLOCK.
     ended_call: u64,
     served: Answer,
     ended: Answer,
@@ -135,9 +140,9 @@ pub fn start(
         return Flow::Next;
     };
     let parked = core.park_client(&admitted, wait_for, connection.inbox().cloned());
-    // The reply at a timeout tells of the keys as they are now.
+    // A timeout reply reflects the keys' current state, so track them for client-side caching.
     core.remember_keys(&admitted);
-    // XREADGROUP may have made its consumer.
+    // XREADGROUP may have created its consumer.
     let events = std::mem::take(&mut core.shard.events.list);
     core.publish_events(events);
     core.end_unit();
@@ -162,7 +167,7 @@ async fn wait(client: Client, parked: Parked) -> Vec<u8> {
             client.core.borrow_mut().remove_waiter(&blocked);
             Box::new(reply) as Box<dyn Any + Send>
         }
-        // A core has claimed the client and is serving it: its reply is under way.
+        // Another worker is already serving the client, so wait for its reply.
         Either::Right(_) => served.await,
     };
     client.with_connection(|_, connection| {
@@ -172,14 +177,15 @@ async fn wait(client: Client, parked: Parked) -> Vec<u8> {
     let mut core = client.core.borrow_mut();
     core.server.calls.forget(ended_call);
     core.server.calls.forget(blocked.served_call);
-    *reply.downcast().expect("a serve ends in a reply")
+    *reply.downcast().expect("serving a blocked client produces a reply")
 }
 
-/// The reply to a client whose wait ended with nothing. Its command counts in the statistics all the same.
+/// Builds the reply for a client whose wait ended without data, and counts its command in the
+/// statistics.
 fn ended_reply(client: &Client, blocked: &Blocked) -> Vec<u8> {
     let unblocked = client.with_connection(|_, connection| {
         let unblocked = connection.unblocked.take();
-        // As in Redis: the client has to find the new primary.
+        // As in Redis, disconnect the client so that it looks for the new primary.
         connection.close_after_reply |= unblocked == Some(Unblock::RoleChanged);
         unblocked
     });
@@ -195,13 +201,15 @@ fn ended_reply(client: &Client, blocked: &Blocked) -> Vec<u8> {
     match unblocked {
         Some(Unblock::Error) => client.error(Error::UNBLOCKED),
         Some(Unblock::RoleChanged) => client.error(Error::ROLE_CHANGED),
-        // The same for all commands, as in Redis: also for those that reply with a null string in a transaction.
+        // As in Redis, all commands reply with a null array, even those that return a null string
+        // in a transaction.
         Some(Unblock::Timeout) | None => client.reply(|reply| reply.null_array()),
     }
 }
 
 impl Core {
-    /// Puts a client into the queues of its keys, whose blocks are claimed, with its command as [`Command::settled`].
+    /// Adds a client to the wait queues of its keys, whose stripes must be locked. The command is
+    /// stored in its [`Command::settled`] form.
     fn park_client(
         &mut self,
         admitted: &Admitted,
@@ -238,10 +246,11 @@ impl Core {
         }
     }
 
-    /// Serves the blocked clients of all keys that were changed, and of those that serving them changes, until none is left.
+    /// Serves the clients blocked on changed keys, including keys changed by serving them, until
+    /// none is left.
     ///
-    /// Happens when a command, a transaction or a script is complete, never in its middle. So a list that is pushed to and
-    /// emptied in one transaction serves no client.
+    /// This runs only after a command, transaction or script has completed. So a list that is
+    /// pushed to and emptied in one transaction serves no client.
     #[inline]
     pub fn serve_waiters(&mut self) {
         if self.shard.has_touched() && !self.is_inside {
@@ -264,8 +273,8 @@ impl Core {
         }
     }
 
-    /// Serves the queue of a key. `false`: another core has blocks that this takes, such as that of BLMOVE's destination, and the
-    /// key must be looked at again.
+    /// Serves the clients blocked on one key. Returns false if this must be retried because another
+    /// worker holds a required lock, such as that of BLMOVE's destination.
     fn serve_key(&mut self, database: usize, name: &[u8]) -> bool {
         let block = slot_of(name).block();
         if !self.shard.hold().try_take(block) {
@@ -278,19 +287,20 @@ impl Core {
         })
     }
 
-    /// Serves a client if `name` has something for it and no other core has claimed it. `false`: another core has a block that
-    /// its command needs.
+    /// Serves a blocked client if key `name` has data for it and no other worker was first. Returns
+    /// false if another worker holds a lock that its command needs.
     fn serve(&mut self, blocked: &Arc<Blocked>, name: &[u8]) -> bool {
         let context = Context { now: self.server.now.wall_ms, ..blocked.context };
         let command = blocked.command.get();
         let key: Key = self.shard.hasher.key(name);
         let mut keys = context.keys(&mut self.shard, None);
-        // An expired key has nothing to give. It stays, as no command has asked for it.
+        // An expired key cannot serve the client. Do not delete it, since no command has accessed
+        // it.
         if keys.presence(&key) == Presence::Expired || !command.is_ready(&mut keys, &key) {
             return true;
         }
         if self.check_slots(std::iter::once(command), context.caller).is_err() {
-            // Its home is about to redirect it.
+            // The home worker is about to redirect the client.
             return true;
         }
         let blocks = self.blocks_of(&command);
@@ -309,7 +319,7 @@ impl Core {
         self.server.start_timing();
         let admitted = blocked.permit.admit(command, blocked.handler, context);
         let wait = self.attempt(&admitted, &mut reply);
-        debug_assert!(wait.is_none(), "{} was ready", command.spec.name);
+        debug_assert!(wait.is_none(), "{} blocked although its key was ready", command.spec.name);
         if let Some(wait) = wait {
             wait.timeout_reply.write(&mut Reply::new(&mut reply, context.protocol));
         }
@@ -326,15 +336,17 @@ impl Core {
         }
     }
 
-    /// After a change of the slot map: redirects blocked clients whose keys are on another node now.
+    /// Redirects blocked clients whose keys now belong to another node. Call this after the slot
+    /// map changes.
     pub fn redirect_waiters(&mut self) {
-        // While a slot is being migrated, they stay blocked.
+        // Clients stay blocked while their slot is being migrated.
         self.refuse_waiters(|core, command, context| {
             core.check_slots(std::iter::once(command), context.caller)
         });
     }
 
-    /// After a change of users: so no core serves a client that has lost the right to its command.
+    /// Unblocks clients that have lost the permission for their command, with an error. Call this
+    /// after ACL users change.
     pub fn refuse_forbidden_waiters(&mut self) {
         self.refuse_waiters(|Core { server, .. }, command, context| {
             let user =
@@ -355,7 +367,7 @@ impl Core {
         });
     }
 
-    /// Ends the waits of this core's clients for which `check` has an error.
+    /// Unblocks this worker's clients for which `check` fails, replying with its error.
     fn refuse_waiters(&mut self, check: impl Fn(&mut Core, Command, Context) -> Result<(), Error>) {
         let (mut waiting, home) = (self.shared.key_waits.all(), self.server.id);
         waiting.retain(|blocked| blocked.home == home);
@@ -370,7 +382,8 @@ impl Core {
         }
     }
 
-    /// This node becomes a replica: unblocks all clients of this core with UNBLOCKED and closes their connections, as Redis does.
+    /// Unblocks all of this worker's clients with UNBLOCKED and closes their connections, as Redis
+    /// does when it becomes a replica.
     pub fn unblock_key_waits(&mut self) {
         let mut ended = Vec::new();
         for connection in self.server.connections_mut() {

@@ -1,5 +1,5 @@
-//! Enforces `maxmemory`: evicts keys or refuses writes. [`super::memory_use`] says what counts, and
-//! [`ringfort_core::maintenance::eviction`] which keys go.
+//! Enforces `maxmemory` by evicting keys or rejecting writes. [`super::memory_use`] defines which
+//! memory counts, and [`ringfort_core::maintenance::eviction`] selects the keys.
 
 use std::sync::atomic::Ordering::{Acquire, Release};
 
@@ -17,12 +17,13 @@ const EVICTIONS_PER_STEP: usize = 64;
 /// The steps that one write may spend on keeping the excess from growing: some tens of milliseconds.
 const CATCH_UP_STEPS_MAX: usize = 1024;
 
-/// Without a write, this much excess per worker is left alone: commands such as INFO need it only
-/// while they run.
+/// The excess per worker that is tolerated when nothing has been written. Commands such as INFO
+/// need this memory only while they run.
 const TRANSIENT_BYTES: u64 = 32 << 10;
 
 impl Core {
-    /// Runs periodically, and at the end of an event loop iteration that has written.
+    /// Evicts keys if the node is over `maxmemory`. Runs periodically, and after each event loop
+    /// iteration with writes.
     pub fn evict_if_over_memory(&mut self) {
         let is_due = std::mem::take(&mut self.cron.eviction_is_due);
         if self.settings.maxmemory == 0 || self.is_data_partial() {
@@ -45,7 +46,8 @@ impl Core {
         }
     }
 
-    /// A replica holds what its primary holds.
+    /// Returns whether this is a replica that ignores `maxmemory` and leaves eviction to its
+    /// primary.
     fn leaves_memory_to_primary(&self) -> bool {
         self.shard.settings.is_replica && self.config.replication.replica_ignore_maxmemory
     }
@@ -70,7 +72,8 @@ impl Core {
         Ok(())
     }
 
-    /// Evicts until the node is under its limit. Error: it is over it and nothing can go.
+    /// Evicts keys to get under `maxmemory`. Fails with OOM if the node is over the limit and
+    /// nothing can be evicted.
     ///
     /// Call this before locking stripes. Eviction unlocks every stripe that the worker holds, and
     /// logs its deletions at once, ahead of the writes of an unfinished transaction.
@@ -88,7 +91,7 @@ impl Core {
         if self.evict(excess_max) { Ok(()) } else { Err(Error::OUT_OF_MEMORY) }
     }
 
-    /// Evicts for one time slice, and on until at most `excess_max` bytes are over the limit. Returns
+    /// Evicts for one time slice, and longer while the excess is above `excess_max` bytes. Returns
     /// whether a write may proceed: the node is under its limit, or keys were evicted, or can be
     /// once their stripes are unlocked.
     fn evict(&mut self, excess_max: u64) -> bool {
@@ -116,7 +119,8 @@ impl Core {
                 self.cron.eviction_is_due = true;
                 break true;
             }
-            // Half of it, because a key may free more than its entry, such as its tracking state.
+            // Aim for half the excess, because a key may free more than its entry, such as its
+            // tracking state.
             let (now, bytes) = (self.server.now.wall_ms, excess.div_ceil(2) as usize);
             let done = eviction::evict_some(&mut self.shard, now, EVICTIONS_PER_STEP, bytes);
             if is_replica && done.is_some() {

@@ -11,7 +11,8 @@ const RSS_OVERHEAD_BYTES: u64 = 16 << 20;
 /// Allowance for a few connections and for the tables that the first keys need.
 const FIRST_KEYS_BYTES: u64 = 512 << 10;
 
-/// Call after the dataset has been loaded.
+/// Logs a warning if `maxmemory` is unsuitable or already exceeded. Call this after loading the
+/// dataset.
 pub async fn warn_at_startup(core: &CoreHandle) {
     if core.borrow().settings.maxmemory > 0 {
         // A worker has published its startup memory by the time it runs a task.
@@ -28,7 +29,8 @@ pub async fn warn_at_startup(core: &CoreHandle) {
     }
 }
 
-/// Returns whether `maxmemory` leaves no room for keys.
+/// Logs a warning if `maxmemory` is too large or too small. Returns true if it leaves no room for
+/// keys.
 pub fn warn_about_setting(core: &Core) -> bool {
     let maxmemory = core.settings.maxmemory;
     let (limit, available) = (cgroup::memory_limit(), cgroup::available_memory_bytes());
@@ -69,7 +71,8 @@ fn backlog_bytes(core: &Core) -> u64 {
     if keeps_log { config.replication.repl_backlog_size_bytes as u64 } else { 0 }
 }
 
-/// `available` is the smaller of the container's `limit` and the machine's RAM.
+/// Returns a warning if the kernel may kill the node for lack of memory. `available` is the smaller
+/// of the container's `limit` and the machine's RAM.
 fn out_of_memory_risk(maxmemory: u64, limit: Option<u64>, available: u64) -> Option<String> {
     let safe = available.saturating_sub(RSS_OVERHEAD_BYTES) / 11 * 10;
     let bound = match limit == Some(available) {

@@ -1,4 +1,4 @@
-//! What counts against `maxmemory`.
+//! Defines which memory counts against `maxmemory`.
 //!
 //! Allocated memory has two parts: the *dataset* (keys, values and their tables) and the *overhead*
 //! (everything else, such as client buffers). Normally both count, as in Redis.
@@ -6,11 +6,11 @@
 //! At times the overhead holds values that have left the dataset: a snapshot or a slot migration
 //! has yet to send them, or they are being freed in steps. Evicting a key then frees nothing at
 //! first, so eviction would continue until the cache is empty. While any worker *retains* values
-//! like this, the overhead counts only up to its last size before. This rule covers every buffer,
-//! without a list of them.
+//! like this, the overhead counts only up to its previous size. This rule covers every buffer
+//! without listing them.
 //!
-//! Never counted, because they would cost keys for no gain: the memory of running scripts,
-//! invalidations that wait to be sent, and the replication log beyond the backlog.
+//! Some memory never counts, because evicting keys for it would gain nothing: running scripts,
+//! pending invalidations, and the replication log beyond the backlog.
 
 use std::cell::Cell;
 use std::sync::atomic::AtomicI64;
@@ -21,7 +21,8 @@ use ringfort_core::tracking::InFlight;
 
 use super::core::Core;
 
-/// A transfer's last buffers are sent and freed after its end, partly by other threads.
+/// How long a finished snapshot or slot migration still counts as running. Its last buffers are
+/// sent and freed later, partly by other threads.
 const LINGER_MS: u64 = 300;
 
 /// One worker's share of the node's memory. Any worker frees what another allocated, so a share may
@@ -55,14 +56,14 @@ struct Sample {
     is_retaining: bool,
 }
 
-/// A worker's own state.
+/// A worker's private memory accounting state.
 #[derive(Debug, Default)]
 pub struct MemoryUse {
     /// The memory of the worker's Lua states.
     pub scripts_bytes: usize,
     /// The node's overhead when no worker was retaining values. `None` before the first sample.
     normal_overhead_bytes: Cell<Option<i64>>,
-    /// Until then, by the monotonic clock, a transfer counts as running.
+    /// A snapshot or slot migration counts as running until this time on the monotonic clock.
     transfers_until_ms: Cell<u64>,
 }
 
@@ -72,7 +73,7 @@ pub struct Accounted {
     pub counted_bytes: u64,
     /// The overhead's growth since workers began to retain values.
     pub retained_bytes: u64,
-    /// The log that is kept for replicas that lag, beyond the backlog.
+    /// The bytes of the log that are kept for lagging replicas, beyond the backlog.
     pub lagging_log_bytes: u64,
 }
 
@@ -82,9 +83,9 @@ impl MemoryUse {
             Some(normal_bytes) if node.is_retaining => normal_bytes.min(node.overhead_bytes),
             _ => node.overhead_bytes,
         };
-        // It never rises again while values are retained, or they would count in place of buffers
-        // that have drained. A COPY makes the overhead negative, as the dataset counts shared parts
-        // twice; that may end at any time.
+        // The normal overhead must not rise while values are retained, or they would count in place
+        // of buffers that have drained. COPY can make the overhead negative, because the dataset
+        // counts shared parts twice; that may end at any time.
         let floor_bytes = if node.is_retaining { 0 } else { i64::MIN };
         let normal_bytes = self.normal_overhead_bytes.get().unwrap_or(0);
         self.normal_overhead_bytes.set(Some(overhead_bytes.max(floor_bytes.min(normal_bytes))));
@@ -98,7 +99,8 @@ impl MemoryUse {
 }
 
 impl Core {
-    /// Tells the other workers this one's share. Runs at the end of each event loop iteration.
+    /// Publishes this worker's memory use to the other workers. Runs at the end of each event loop
+    /// iteration.
     #[inline]
     pub fn publish_memory_use(&self) {
         let (state, now_ms) = (&self.memory_use, self.server.now.mono_ms());
@@ -117,7 +119,8 @@ impl Core {
         });
     }
 
-    /// This worker's share is current, the others' as of their last write or iteration.
+    /// Sums up the node's memory for `maxmemory`. This worker's share is current; the others' are
+    /// as of their last write or iteration.
     #[inline]
     pub fn account_memory(&self) -> Accounted {
         self.publish_memory_use();
@@ -137,7 +140,8 @@ impl Core {
         self.account_memory().counted_bytes
     }
 
-    /// Runs with the periodic work, so that the normal overhead is recent without any writes.
+    /// Samples memory use periodically, so that the normal overhead stays current even without
+    /// writes.
     pub fn sample_memory_use(&self) {
         self.account_memory();
         let handed_over_bytes = match self.replication.snapshot.is_running() {
@@ -157,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_dataset_counts_more_while_values_are_retained() {
+    fn overhead_growth_is_not_counted_while_values_are_retained() {
         let state = MemoryUse::default();
         let account = |node| {
             let accounted = state.account(node, 0, 0);

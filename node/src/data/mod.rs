@@ -1,8 +1,9 @@
-//! The role that holds data: shards, the commands on them, transactions, waits, publishing, replication.
+//! The data role: the key space, its commands, transactions, blocked clients, pub/sub and
+//! replication.
 //!
-//! [`core::Core`] is one core of it. A command comes from the loop through [`role`] to [`route`], which claims the blocks of
-//! slots that have its keys ([`claims`]), is admitted ([`admission`]), and runs in [`execute`].
-//! Absent: sockets and whatever else is the same for every role.
+//! [`core::Core`] is one worker of this role. The event loop passes a command through [`role`] to
+//! [`route`], which locks the stripes of its keys ([`claims`]), checks it ([`admission`]) and runs
+//! it ([`execute`]). Sockets and everything else that all roles share are in the server crate.
 
 mod admission;
 mod claims;

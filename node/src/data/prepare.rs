@@ -1,5 +1,5 @@
-//! What is found out about a batch of commands before their turn: each one's place in the table, its first key's shard, and
-//! that key's memory, on its way into the cache.
+//! Prepares a batch of commands before it runs: looks each one up in the command table, hashes its
+//! first key, and prefetches that key's memory.
 
 use ringfort_core::clients::session::Session;
 use ringfort_core::command_table::{self, Flags, Handler};
@@ -13,7 +13,7 @@ use super::core::Core;
 use super::route::Prepared;
 
 impl Core {
-    /// Looks a command up and finds the shard of its first key.
+    /// Looks up a command and computes the slot and hash of its first key.
     #[inline]
     fn prepare_one(&self, args: &Args) -> Prepared {
         let Ok(spec) = command_table::resolve(args) else {
@@ -49,8 +49,9 @@ impl Core {
         }
     }
 
-    /// Brings table lines and entries into the cache: one level of pointers behind the other, some commands apart, so that each
-    /// level has arrived when the next one is asked for, and the misses of all commands overlap with the work on the others.
+    /// Prepares a pipeline and prefetches its tables, buckets and entries. Each pointer level is
+    /// requested a few commands after the previous one, so that it has arrived by then and cache
+    /// misses overlap with other work.
     fn prepare_pipeline(
         &self,
         database: usize,
@@ -70,13 +71,14 @@ impl Core {
             }
             prefetch(at, bytes, &look, |at| {
                 let one = prepared.get(at)?;
-                // The key does not matter to a prefetch, only what was computed from it.
+                // A prefetch needs only the slot and hash, not the key's bytes.
                 (one.first_key > 0).then(|| (database, one.key(b"")))
             });
         }
     }
 
-    /// The same with the tracking table, in which writes look their keys up, and the reads of a client that may cache them.
+    /// Prepares a pipeline and also prefetches the tracking table entries for writes, and for reads
+    /// that the client may cache.
     #[inline(never)]
     fn prepare_tracked(
         &self,
@@ -98,15 +100,16 @@ impl Core {
     }
 }
 
-/// Commands between two levels of [`prefetch`]: their look-up and hashing take about as long as a miss.
+/// The number of commands between two levels of [`prefetch`]. Looking them up and hashing takes
+/// about as long as a cache miss.
 const APART: usize = 8;
 
-/// How far behind the front of [`prefetch`] a command is ready.
+/// The number of commands after which [`prefetch`] has requested all levels for a command.
 const PREFETCH_WINDOW: usize = 2 * APART;
 
-/// A step of a window that slides over a batch: asks for the table's line of command `at`, for the bucket of one some
-/// commands before it, and for `bytes` of the entry of one before that. `key` has the databases and keys of the commands,
-/// where there are any.
+/// Advances the prefetch window by one command: requests the table of command `at`, the bucket of
+/// an earlier command, and `bytes` of the entry of a still earlier one. `key` returns a command's
+/// database and key, if it has one.
 #[inline]
 fn prefetch<'k>(
     at: usize,

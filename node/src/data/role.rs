@@ -1,4 +1,4 @@
-//! What the loop asks of a core that holds data.
+//! The data role's implementation of [`Role`], the interface that the event loop calls.
 
 use std::io;
 
@@ -112,7 +112,8 @@ impl Role for Core {
     }
 
     fn work(&mut self, drained: bool) {
-        /// Allocations of large values that went: well under a millisecond.
+        /// Allocations of deleted large values freed per iteration. This takes well under a
+        /// millisecond.
         const FREED_PER_ROUND: usize = 2000;
         if self.pubsub.has_events() {
             self.publish_stamped_events(drained);
@@ -156,7 +157,8 @@ impl Role for Core {
         self.keep_replies(connection, output)
     }
 
-    /// Replicas last: their sends are long, and the kernel carries out one after the other.
+    /// Orders replicas last, because their sends are large and the kernel performs sends
+    /// sequentially.
     fn order_output(&self, dirty: &mut [u32]) {
         let readers = &self.replication.readers;
         if !readers.is_empty() {
@@ -169,7 +171,7 @@ impl Role for Core {
             self.end_backlog_waits();
         }
         if self.replication.snapshot.has_work() {
-            // Replies do not wait for the snapshot's next chunk.
+            // Submit the replies now, so that they do not wait for the next snapshot chunk.
             self.server.ring.round()?;
             self.produce_chunk();
         }

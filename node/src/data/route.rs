@@ -1,4 +1,5 @@
-//! From a command to its keys: what kind it is, whether it may run now, and the blocks of slots that it needs.
+//! Routes a command by its kind: checks whether it may run now, locks its stripes, and runs it or
+//! starts its task.
 
 use ringfort_core::clients::session::ReplyMode;
 use ringfort_core::command_table::spec::KeysHandler;
@@ -12,12 +13,13 @@ use ringfort_server::{Flow, Role, Wait};
 use super::core::{Connection, Core};
 use super::{commands as node_commands, exec, key_wait, scripts};
 
-/// What was found out about a command before its turn.
+/// The results of looking up and hashing a command ahead of running it.
 #[derive(Clone, Copy, Default)]
 pub struct Prepared {
-    /// `None`: there is no such command, or the number of arguments is wrong.
+    /// `None` if the command is unknown or has the wrong number of arguments.
     pub spec: Option<&'static Spec>,
-    /// Position of the first key, 0 if there is none, and what is known of that key.
+    /// The argument index of the first key, or 0 if there is none. `slot` and `hash` belong to that
+    /// key.
     pub first_key: u8,
     pub slot: Slot,
     pub hash: u64,
@@ -48,11 +50,12 @@ impl Core {
         if let Handler::Keys(handler) = spec.handler {
             return self.route_keys(index, connection, command, prepared, handler);
         }
-        // What it asks or tells others comes behind the commands before it.
+        // Log and unlock first, so that this command's messages are ordered after the preceding
+        // commands.
         self.let_go();
         connection.invalidate_before_reply();
         match spec.handler {
-            Handler::Keys(_) => unreachable!("it has its own way"),
+            Handler::Keys(_) => unreachable!("key commands were routed above"),
             Handler::Session(SessionCommand::Exec) => exec::exec(self, index, connection, command),
             Handler::Session(which) => {
                 let flow = self.session_command_timed(index, connection, which, command);
@@ -85,7 +88,8 @@ impl Core {
         }
     }
 
-    /// A command on keys runs at once, if nobody else has their blocks.
+    /// Runs a key command immediately, or makes the connection wait if another worker holds its
+    /// locks.
     #[inline]
     fn route_keys(
         &mut self,
@@ -134,7 +138,7 @@ impl Core {
         }
     }
 
-    /// Claims the blocks of a command's keys. Error: which it has to wait for.
+    /// Tries to lock the stripes of a command's keys. On failure, returns the stripes to wait for.
     #[inline]
     fn claim_keys(&mut self, command: &Command, prepared: &Prepared) -> Result<(), NumberSet> {
         if self.shard.hold().has_everything() {
@@ -151,8 +155,8 @@ impl Core {
         if self.claim(&blocks) { Ok(()) } else { Err(blocks) }
     }
 
-    /// Publishers go on when the ways to all cores have room again. The others are not even listed: trying again
-    /// every round would keep this core busy for as long as the other one is.
+    /// Resumes waiting publishers once the channels to all workers have room. Until then they are
+    /// not scheduled at all: retrying in every iteration would keep this worker spinning.
     #[cold]
     pub fn end_backlog_waits(&mut self) {
         if !self.is_publishing_backlogged() {
@@ -162,14 +166,14 @@ impl Core {
         }
     }
 
-    /// Keeps a command for EXEC.
+    /// Queues a command for EXEC, or rejects it.
     pub fn queue_command(&mut self, connection: &mut Connection, command: &Command) -> Flow {
         let spec = command.spec;
         if spec.flags.has(Flags::NO_MULTI) {
             let error = Error::new("ERR Command not allowed inside a transaction");
             return self.reject(connection, spec, error);
         }
-        // A queue takes memory whatever is in it.
+        // Queueing takes memory, whatever the command.
         if let Err(error) = self.make_room_for(connection.session.caller) {
             return self.reject(connection, spec, error);
         }

@@ -1,4 +1,5 @@
-//! Commands that need only the connection they arrive on, and are about data: transactions, watches, databases.
+//! The data role's session commands, which need only their own connection: MULTI, WATCH, SELECT and
+//! others.
 
 use ringfort_core::clients::session::Transaction;
 use ringfort_core::clients::watch::Watcher;
@@ -12,7 +13,8 @@ use ringfort_server::{Flow, Role, reply_to};
 use crate::data::core::{Connection, Core};
 
 impl Core {
-    /// [`Core::session_command`], counted.
+    /// Runs [`Core::session_command`], writes any error as the reply, and records the command in
+    /// the statistics.
     pub fn session_command_timed(
         &mut self,
         index: u32,
@@ -88,15 +90,15 @@ impl Core {
                 }
                 reply_to(connection).ok();
             }
-            _ => unreachable!("dispatched on its own, or every role's"),
+            _ => unreachable!("dispatched separately or handled by the server crate"),
         }
         Ok(Flow::Next)
     }
 
-    /// SELECT's argument.
+    /// Parses SELECT's argument into a valid database index.
     pub fn database_named(&self, name: &[u8]) -> Result<usize, Error> {
         let database = usize::try_from(number::int32(name)?).ok();
-        // What Redis says, whose clusters have one.
+        // With a single database, return the same error as Redis Cluster.
         if self.cluster.is_some() && self.settings.databases == 1 && database != Some(0) {
             return Err(Error::new("ERR SELECT is not allowed in cluster mode"));
         }
@@ -130,7 +132,7 @@ impl Core {
         Ok(Flow::Next)
     }
 
-    /// Watches a key whose block is claimed.
+    /// Adds a watch on a key. Its stripe must be locked.
     pub fn watch_key(&mut self, watcher: Watcher, database: usize, bytes: &[u8]) {
         let (key, now) = (self.shard.hasher.key(bytes), self.server.now.wall_ms);
         let entry = self.shard.databases[database].get(&key);

@@ -1,4 +1,4 @@
-//! What the hot paths need of the configuration, unpacked once per change.
+//! The configuration values that the hot paths need, precomputed at each change.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -22,9 +22,10 @@ use crate::reconfigure::{Reconfigure, could_not_apply};
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub databases: usize,
-    /// 0: no limit.
+    /// The memory limit in bytes, or 0 for no limit.
     pub maxmemory: u64,
-    /// How long a command or a round may evict; the rest is the next round's.
+    /// How many microseconds a command or an event loop iteration may spend evicting. The rest
+    /// waits for the next iteration.
     pub eviction_slice_us: u64,
     pub shard: ShardSettings,
 }
@@ -51,7 +52,7 @@ impl Reconfigure for Core {
 
     fn reset_statistics(&mut self) {
         Core::reset_statistics(self);
-        // The process has one set of these.
+        // These counters are process-wide, so only one worker resets them.
         if self.server.id == 0 {
             self.shared.replication.counters.reset();
             self.shared.scripts.reset_statistics();
@@ -99,22 +100,24 @@ impl Reconfigure for Core {
 }
 
 impl Core {
-    /// The cores begin to evict by themselves; whoever made the limit so low should know.
+    /// Logs a warning if a new `maxmemory` is below the current usage. The workers start evicting
+    /// on their own.
     fn note_low_memory(&self) {
         let (limit, used) = (self.settings.maxmemory, self.memory_bytes());
         if limit > 0 && self.is_over_memory() {
             crate::warning!(
-                "The new maxmemory ({limit}) is less than what is in use ({used}): keys will be evicted, or \
-                 writes refused, as maxmemory-policy says."
+                "The new maxmemory ({limit}) is less than the current usage ({used}): keys will be \
+                 evicted or writes refused, according to maxmemory-policy."
             );
         }
     }
 }
 
-/// How long a reply may get. Which of the two limits holds for a client is known where it is connected: a reply that is
-/// longer than the one and not the other is not cut, and its client is closed all the same.
+/// Returns the size in bytes at which a reply is truncated, based on the larger of the normal and
+/// pub/sub hard limits. Only the client's connection knows which limit applies: a reply between the
+/// two is built in full, and the client is disconnected there.
 fn reply_bytes_max(limits: &config::OutputLimits) -> usize {
-    /// Where there is no limit. Redis would go on until its memory ends.
+    /// The limit to use when none is configured. Redis would continue until it runs out of memory.
     const UNLIMITED_BYTES: u64 = 4 << 30;
     let hard = [limits.normal, limits.pubsub].map(|limit| match limit.hard_bytes {
         0 => UNLIMITED_BYTES,
@@ -123,8 +126,8 @@ fn reply_bytes_max(limits: &config::OutputLimits) -> usize {
     hard[0].max(hard[1]) as usize + OUTPUT_UNLIMITED_BYTES
 }
 
-/// `maxmemory-eviction-tenacity`: up to 10 half a millisecond at most, then 15 percent more with every step, and
-/// without end at 100. As Redis.
+/// Converts `maxmemory-eviction-tenacity` to a time slice in microseconds, as Redis does: linear up
+/// to 500 at 10, then 15 percent more per step, and unlimited at 100.
 fn eviction_slice_us(tenacity: u32) -> u64 {
     match tenacity {
         ..=10 => 50 * u64::from(tenacity),

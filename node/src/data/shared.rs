@@ -1,4 +1,4 @@
-//! The few facts about data that all cores of the node share, as atomics. Everything else goes by message.
+//! The state of the data role that all workers share. Everything else is exchanged by message.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex};
@@ -18,15 +18,16 @@ use super::shutdown::Shutdown;
 use crate::config::Config;
 use crate::startup::Signals;
 
-/// What a shard publishes. On cache lines of its own: written by one core, read by all.
+/// The counters that one worker publishes and all workers read. Aligned to avoid false sharing.
 #[repr(align(128))]
 #[derive(Debug, Default)]
 pub struct ShardCounters {
-    /// Keys in all databases.
+    /// The number of keys in the worker's stripes, over all databases.
     pub keys: AtomicU64,
-    /// Changes since the start.
+    /// The number of changes since startup.
     pub changes: AtomicU64,
-    /// The former values that a snapshot has copied from this worker's stripes and not yet sent.
+    /// The size of the old values that a snapshot has copied from this worker's stripes and not yet
+    /// sent.
     pub handed_over_bytes: AtomicUsize,
     pub memory: PublishedUse,
 }
@@ -37,28 +38,28 @@ pub struct Shared {
     pub config: Arc<Fact<Config>>,
     pub scripts: scripts::Cache,
     pub functions: Arc<Fact<scripts::Functions>>,
-    /// The scripts that have run for long.
+    /// The long-running scripts.
     pub running: Mutex<scripts::Running>,
-    /// The most memory that the node has had allocated.
+    /// The peak of the node's allocated memory.
     pub peak_memory_bytes: AtomicI64,
     /// A worker is evicting in the background.
     pub is_evicting: CachePadded<AtomicBool>,
-    /// Channels and patterns that clients listen to, each counted per client: while there are none, keyspace
+    /// The number of channel and pattern subscriptions of all clients. While it is zero, keyspace
     /// events need not be published.
     pub subscriptions: AtomicUsize,
-    /// The number of the next keyspace event.
+    /// The sequence number of the next keyspace event.
     pub event_stamps: AtomicU64,
-    /// How far a shutdown is, from when it is asked for.
+    /// The state of a requested shutdown.
     pub shutdown: Mutex<Shutdown>,
-    /// Tells of a signal that asks for a shutdown.
+    /// Reports signals that request a shutdown.
     pub signals: Signals,
-    /// Writes files.
+    /// The executor that writes files.
     pub files: Files,
-    /// Shared on its own, for what outlives a borrow of the core.
+    /// In its own `Arc`, so that it can outlive a borrow of the worker.
     pub replication: Arc<Replication>,
-    /// Seeds of the key hash, the same on every core.
+    /// The seeds of the key hash, which are the same on every worker.
     pub hash_seeds: [u64; 4],
-    /// All keys.
+    /// The key space.
     pub databases: Databases,
     pub key_waits: KeyWaits,
     pub migrate_gate: MigrateGate,
@@ -74,7 +75,7 @@ impl Shared {
         signals: Signals,
         files: Files,
     ) -> Self {
-        // A core that is alone shares none.
+        // A single worker keeps its databases to itself.
         let databases = if shards > 1 { Settings::from_config(&config).databases } else { 0 };
         Shared {
             server,

@@ -1,7 +1,8 @@
-//! SHUTDOWN: waits for replicas, saves, ends the process.
+//! SHUTDOWN: waits for replicas, saves, and ends the process.
 //!
-//! One task carries a shutdown out. A second SHUTDOWN meanwhile can only hurry the first, and waits for its outcome. A second
-//! save would interrupt the first; and if the first failed, writes would go on that the second has not saved.
+//! Only one task performs a shutdown. A concurrent SHUTDOWN can only hurry the first one, and waits
+//! for its outcome. A second save would interrupt the first, and if the first shutdown failed, it
+//! would resume writes that the second had not saved.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -21,7 +22,7 @@ use crate::data::replication::{self, lock, next_ack};
 use crate::data::shared::Shared;
 use crate::startup::ShutdownSignal;
 
-/// SHUTDOWN. No reply: the connection closes with the node.
+/// Handles SHUTDOWN. On success there is no reply; the connection closes when the node exits.
 pub async fn shutdown(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let Some(mut how) = ShutdownOn::asked(&args.args())? else {
         let mut core = client.core.borrow_mut();
@@ -42,7 +43,8 @@ pub async fn shutdown(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Erro
         if !how.nosave {
             return Err(running.busy());
         }
-        // Replicas get nothing from it before it ends, if it does, and its core answers nobody.
+        // Do not wait for replicas: the script's writes reach them only if it ends, and it blocks
+        // its worker.
         how.now = true;
     }
     if !shut_down(&client.core, how).await {
@@ -51,15 +53,16 @@ pub async fn shutdown(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Erro
     Ok(Vec::new())
 }
 
-/// The shutdown that is under way, if one is.
+/// The state of the shutdown in progress, if any.
 #[derive(Debug, Default)]
 pub struct Shutdown {
     stage: Stage,
-    /// It waits for replicas no longer.
+    /// Do not wait for replicas any longer.
     now: bool,
-    /// While it waits for replicas: until when, in milliseconds of the monotonic clock.
+    /// The deadline of the wait for replicas, in monotonic milliseconds. `None` outside that wait.
     pub deadline_ms: Option<u64>,
-    /// Calls to be finished should it come to nothing: (core, number of the call there).
+    /// The calls to complete if the shutdown fails or is aborted, as pairs of worker and call
+    /// number.
     joined: Vec<(usize, u64)>,
 }
 
@@ -67,15 +70,16 @@ pub struct Shutdown {
 enum Stage {
     #[default]
     None,
-    /// For replicas. It can still be called off.
+    /// Waiting for replicas. The shutdown can still be aborted.
     Waiting,
     Aborted,
-    /// It saves, if it is to, and ends the cores.
+    /// Saving, if required, and stopping the workers.
     Finishing,
 }
 
 impl Core {
-    /// A signal asked for a shutdown; the configuration says how to take it. A second one does not wait for replicas.
+    /// Starts a shutdown for a signal, with the configured options. A second signal skips the wait
+    /// for replicas.
     pub fn signalled(&mut self, signal: ShutdownSignal) {
         let mut how = match signal {
             ShutdownSignal::Term => self.config.process.shutdown_on_sigterm,
@@ -89,12 +93,12 @@ impl Core {
     }
 }
 
-/// Shuts the node down, or waits for what becomes of a shutdown that is under way. `false`: data would be lost that was
-/// to be saved, or the shutdown was called off.
+/// Shuts the node down, or waits for the outcome of a shutdown already in progress. Returns false
+/// if the shutdown failed, for example because saving failed, or was aborted.
 async fn shut_down(core: &CoreHandle, how: ShutdownOn) -> bool {
     while let Some((was_aborted, ended)) = join(core, how.now) {
         ended.await;
-        // What was called off before is no answer to this.
+        // A shutdown that was aborted before this request does not answer it, so try again.
         if !was_aborted {
             return false;
         }
@@ -117,8 +121,8 @@ async fn shut_down(core: &CoreHandle, how: ShutdownOn) -> bool {
     false
 }
 
-/// Begins a shutdown: `None`. If one is under way, hurries it if asked to: whether it had been called off already, and
-/// what ends when it comes to nothing.
+/// Starts a shutdown and returns `None`, or joins the one in progress, hurrying it if `now` is set.
+/// In that case returns whether it was already aborted, and a future that completes if it fails.
 fn join(core: &CoreHandle, now: bool) -> Option<(bool, Answer)> {
     let mut core = core.borrow_mut();
     let shared = Arc::clone(&core.shared);
@@ -137,7 +141,8 @@ fn join(core: &CoreHandle, now: bool) -> Option<(bool, Answer)> {
     Some((was_aborted, answer))
 }
 
-/// Waits for replicas, saves, and ends the loops of all cores, and with them the process. `false`: it does not.
+/// Waits for replicas, saves, and stops all workers, which ends the process. Returns false if the
+/// shutdown failed or was aborted.
 async fn carry_out(core: &CoreHandle, how: ShutdownOn) -> bool {
     crate::notice!("User requested shutdown...");
     let shared = Arc::clone(&core.borrow().shared);
@@ -170,11 +175,11 @@ async fn carry_out(core: &CoreHandle, how: ShutdownOn) -> bool {
         crate::warning!("Writing initial AOF. Exit anyway.");
     }
     let save_points = !core.borrow().config.persistence.save.0.is_empty();
-    // What is in the databases while they are being loaded must not take the file's place.
+    // A partially loaded dataset must not overwrite the RDB file.
     let partial = core.borrow().is_data_partial();
     if (how.save || save_points) && !how.nosave && !partial {
         crate::notice!("Saving the final RDB snapshot before exiting.");
-        // What is written from here on would be in no file.
+        // Later writes would not be in any file.
         hold_writes(core).await;
         if let Err(error) = replication::save_before_all(core).await {
             if !how.force {
@@ -201,7 +206,8 @@ async fn carry_out(core: &CoreHandle, how: ShutdownOn) -> bool {
     true
 }
 
-/// From here on clients write nothing; what they had begun is done and in the log, but for a script that may never end.
+/// Pauses client writes and waits until running ones are in the log. It does not wait for a busy
+/// script, which may never end.
 async fn hold_writes(core: &CoreHandle) {
     let pause = |core: &mut Core| pause::start(core, PauseBy::Shutdown, u64::MAX, PauseMode::Write);
     on_all_cores(core, pause).await;
@@ -210,7 +216,8 @@ async fn hold_writes(core: &CoreHandle) {
     }
 }
 
-/// Pauses writes until every replica has what there is, `shutdown-timeout` is over, or the shutdown is hurried or called off.
+/// Pauses writes and waits until every replica has caught up, `shutdown-timeout` expires, or the
+/// shutdown is hurried or aborted.
 async fn wait_for_replicas(core: &CoreHandle) {
     let shared = Arc::clone(&core.borrow().shared);
     let replication = &shared.replication;
@@ -229,8 +236,8 @@ async fn wait_for_replicas(core: &CoreHandle) {
     }
     hold_writes(core).await;
     let end = replication.log.end();
-    // It may have become a replica meanwhile, which appends nothing of its own. Or one is to take over at this very offset; it says
-    // how far it is without being asked, if later.
+    // Do not append a GETACK if this node has become a replica meanwhile, or if a failover needs
+    // this exact offset. Replicas also acknowledge unprompted, only later.
     if !replication.is_replica() && !core.borrow().server.pause.is_by(PauseBy::Failover) {
         core.borrow_mut().request_last_acks();
     }
@@ -244,7 +251,8 @@ async fn wait_for_replicas(core: &CoreHandle) {
         crate::notice!("Waiting for replicas before shutting down.");
     }
     loop {
-        // The call first: what happens between the look and the await ends it.
+        // Register the wait first, so that an acknowledgement between the check and the await is
+        // not missed.
         let acked = next_ack(core, Some(deadline_ms));
         if !waits() || behind() == 0 {
             break;
@@ -255,7 +263,7 @@ async fn wait_for_replicas(core: &CoreHandle) {
     tell_of_replicas(&shared, end);
 }
 
-/// Logs which replicas lack what when the wait for them is over.
+/// Logs how far each replica lags behind `end` after the wait for replicas.
 fn tell_of_replicas(shared: &Shared, end: u64) {
     if lock(&shared.shutdown).stage == Stage::Aborted {
         return;

@@ -1,4 +1,4 @@
-//! From a configuration to running cores that hold data, and back.
+//! Starts the data role's workers from a configuration, and waits for them to stop.
 
 use std::cell::RefCell;
 use std::os::fd::OwnedFd;
@@ -22,17 +22,17 @@ use crate::cluster::{self, SlotMap};
 use crate::config::{Config, Loaded};
 use crate::{random, startup};
 
-/// The listener on a core's own port, by number.
+/// The listener number of a worker's own port.
 pub const OWN_PORT: usize = usize::MAX;
 
-/// Descriptors that a core needs.
+/// The number of file descriptors reserved per worker.
 const FILES_PER_CORE: u64 = 24;
 
 /// Runs the node until it is shut down.
 pub fn serve(mut loaded: Loaded) -> ExitCode {
     let layout = match startup::layout::choose(loaded.config.sharding.shards as usize) {
         Ok(layout) => layout,
-        Err(error) => return fail(format_args!("Can't ask for the allowed CPUs: {error}")),
+        Err(error) => return fail(format_args!("Can't get the CPU affinity of the process: {error}")),
     };
     let shards = layout.shards;
     if let Err(error) = validate_workers(shards) {
@@ -65,7 +65,7 @@ pub fn serve(mut loaded: Loaded) -> ExitCode {
 
     let files = match Files::start("ringfort-files") {
         Ok(files) => files,
-        Err(error) => return fail(format_args!("Can't start the writer of files: {error}")),
+        Err(error) => return fail(format_args!("Can't start the file writer thread: {error}")),
     };
     let member = match cluster::Member::load(&loaded.config, shards, random::bytes()) {
         Ok(member) => member,
@@ -84,7 +84,8 @@ pub fn serve(mut loaded: Loaded) -> ExitCode {
         shared.replication.begin_as_replica(host.to_string(), *port);
     }
     if loaded.config.persistence.appendonly {
-        // Before any core runs: a rewrite, or a client of a core's own port, would take the node for empty.
+        // Do this before any worker runs, or a rewrite or a client of a worker's own port would see
+        // an empty node.
         shared.replication.loading.begin(Loading::REFUSING, 0, shared.server.started_ms / 1000);
         shared.replication.update_loading();
     }
@@ -93,10 +94,10 @@ pub fn serve(mut loaded: Loaded) -> ExitCode {
     let map = member.as_ref().map(cluster::Member::map);
     let starts = (0..shards).map(|core| {
         let own_port = shard_ports.get_mut(core).map(std::mem::take).unwrap_or_default();
-        // Core 0 accepts and deals.
+        // Worker 0 accepts connections and distributes them.
         start(Arc::clone(&shared), listeners.take(), own_port, map.clone(), loading.clone())
     });
-    // The core of the cluster comes behind those that hold data, and holds none.
+    // The cluster's control thread comes after the workers and holds no data.
     let control = member.map(|member| start_control(Arc::clone(&shared), member));
     let starts = starts.chain(control).collect();
     let running = match launch("ringfort", layout.pinned.cpus(), &shared.server, starts) {
@@ -106,7 +107,8 @@ pub fn serve(mut loaded: Loaded) -> ExitCode {
     shared.server.keep_while_serving(layout.pinned);
     let wake = running.waker();
     process.signals.on_shutdown(move |_| wake());
-    // Clients come already, and are told to wait. Without an answer the cores went down before.
+    // Clients can already connect and get LOADING errors. If no result arrives, the workers stopped
+    // during the load.
     drop(loading);
     let began = loaded_all.recv().unwrap_or(Ok(()));
     if began.is_ok() && !shared.server.shutting_down.load(Relaxed) {
@@ -121,20 +123,21 @@ pub fn serve(mut loaded: Loaded) -> ExitCode {
         code = fail(format_args!("Fatal error loading the DB, check server logs. Exiting."));
     }
     for (core, error) in failures {
-        code = fail(format_args!("Core {core} stopped: {error}"));
+        code = fail(format_args!("Worker {core} stopped: {error}"));
     }
     process.end();
     code
 }
 
-/// Startup and `ringfort check` both call this.
+/// Fails if `workers` exceeds the supported maximum. Startup and `ringfort check` both call this.
 pub fn validate_workers(workers: usize) -> Result<(), String> {
     let max = ringfort_core::store::number_set::NUMBERS_MAX;
-    if workers > max { Err(format!("at most {max} shards")) } else { Ok(()) }
+    if workers > max { Err(format!("at most {max} workers")) } else { Ok(()) }
 }
 
-/// The start of one core; the one with listeners loads what was saved, and tells `loaded`. `own_port`: where clients come who
-/// want this core.
+/// Returns the entry point of one worker. The worker with `listeners` loads the saved data and
+/// sends the result to `loaded`. `own_port` holds the sockets for clients that want this specific
+/// worker.
 fn start(
     shared: Arc<Shared>,
     listeners: Option<Listeners>,
@@ -162,7 +165,8 @@ fn start(
 
 fn start_control(shared: Arc<Shared>, member: cluster::Member) -> Start {
     Box::new(move |ring, mailbox| {
-        // Nobody waits for it by the microsecond, and it would spin where shards could run.
+        // The control thread is not latency-critical, and spinning would take CPU time from the
+        // workers.
         let settings = Settings { spin_us: 0, ..shared.config.current().of_server() };
         let (cores, data) = (shared.shards.len(), NodeData(Arc::clone(&shared)));
         let server = Server::new(cores, Arc::clone(&shared.server), settings, ring, mailbox);
@@ -171,7 +175,7 @@ fn start_control(shared: Arc<Shared>, member: cluster::Member) -> Start {
     })
 }
 
-/// The first thing that core 0 does: loads what was saved, then follows the primary it was told to follow.
+/// Worker 0's startup task: loads the saved data, then connects to the configured primary, if any.
 async fn begin(core: CoreHandle, loaded: mpsc::Sender<Result<(), String>>) {
     core.borrow().update_restrictions();
     let result = replication::load_at_start(&core).await;
@@ -186,20 +190,20 @@ async fn begin(core: CoreHandle, loaded: mpsc::Sender<Result<(), String>>) {
         }
         maxmemory_warnings::warn_at_startup(&core).await;
     }
-    // Nobody listens any more if the node is going down.
+    // The receiver is gone if the node is shutting down.
     let _ = loaded.send(result);
 }
 
-/// After a load that has failed.
+/// Logs a hint to run `ringfort check` after a failed load.
 fn advise_check(config: &Config) {
     let persistence = &config.persistence;
-    // Without append-only files the snapshot was read, whatever `appendonly` says.
+    // If there is no AOF, the RDB file was loaded, regardless of `appendonly`.
     let names = persistence.appendonly.then_some(&persistence.appenddirname).into_iter();
     let mut paths = names
         .chain([&persistence.dbfilename])
         .map(|name| persistence.dir.as_path().join(name.as_path()));
     if let Some(path) = paths.find(|path| path.exists()) {
-        crate::warning!("'ringfort check {}' says what is in it, and what to do", path.display());
+        crate::warning!("Run 'ringfort check {}' to inspect it and see how to repair it", path.display());
     }
 }
 
@@ -208,7 +212,7 @@ fn fail(text: std::fmt::Arguments) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// The sockets of each core, if cores have ports of their own.
+/// Opens the listening sockets of each worker, if workers have their own ports.
 fn open_shard_ports(config: &Config, shards: usize) -> Result<Vec<Vec<OwnedFd>>, CannotListen> {
     let ports = cluster::shard_ports(config, config.network.port, shards);
     let ports = ports.filter(|_| config.cluster.cluster_enabled);

@@ -1,6 +1,7 @@
-//! What client-side caching learns from a core that holds data: the keys that commands have read, and slots that leave.
+//! The data role's part in client-side caching: records the keys that commands read, and
+//! invalidates slots that move away.
 //!
-//! Changes of keys reach it through [`ringfort_core::keyspace::keys::Keys`].
+//! Key changes are reported through [`ringfort_core::keyspace::keys::Keys`].
 
 use ringfort_cluster::slots::SlotSet;
 use ringfort_core::command_table::Flags;
@@ -12,11 +13,11 @@ use super::admission::Admitted;
 use super::claims::claim;
 use super::core::{Core, CoreHandle};
 
-/// Keys of these slots may change on another node from now on, also those that were not there when they were read. All cores have
-/// the map that says so.
+/// Invalidates all tracked keys in `slots`, including keys that did not exist when read, because
+/// another node may change them from now on. All workers must already have the new slot map.
 pub async fn invalidate_slots(core: CoreHandle, slots: SlotSet) {
     let blocks: NumberSet = slots.iter().map(|slot| slot.block()).collect();
-    // A transaction that the former map has let in may still be reading.
+    // A transaction admitted under the previous map may still be reading.
     claim(&core, blocks)
         .await
         .use_once(&core, |core| core.shard.tracking.flush_broadcast_trackers());
@@ -27,7 +28,8 @@ pub async fn invalidate_slots(core: CoreHandle, slots: SlotSet) {
 }
 
 impl Core {
-    /// To be called after a command, since a read may remove an expired key, which takes its readers along.
+    /// Records the keys that a tracking client has read. Call this after the command, because a
+    /// read may delete an expired key, which clears its trackers.
     #[inline(never)]
     pub fn remember_keys(&mut self, Admitted { command, context, first, .. }: &Admitted) {
         let caches = context.caller.caches && command.spec.flags.has(Flags::READONLY);

@@ -1,13 +1,13 @@
-//! Admission: whether a command may run now.
+//! Admission: decides whether a command may run now.
 //!
-//! | asked | when | refuses |
+//! | check | when | rejects |
 //! | --- | --- | --- |
-//! | [`Core::refuse_restricted`] | before anything else | what the role, a load, a long script or too few replicas forbid |
-//! | [`Core::check_memory`], [`Core::check_protected`] | before the blocks are claimed, as eviction claims some | writes without memory, DEBUG |
-//! | [`Core::admit`], [`Core::admit_all`] | with the blocks of the keys claimed | keys of other cluster nodes |
+//! | [`Core::refuse_restricted`] | first | commands forbidden by the node's role, a load, a long script or too few replicas |
+//! | [`Core::check_memory`], [`Core::check_protected`] | before locking, because eviction locks stripes itself | writes when out of memory, DEBUG |
+//! | [`Core::admit`], [`Core::admit_all`] | with the keys' stripes locked | keys served by other cluster nodes |
 //!
-//! The result is an [`Admitted`] command, and [`Core::attempt`] runs nothing else. A command that had to wait for any of this is asked
-//! again from the start, because the answers may have changed.
+//! The result is an [`Admitted`] command, the only kind that [`Core::attempt`] runs. A command that
+//! had to wait repeats all checks, because their results may have changed.
 
 mod restrictions;
 mod slots;
@@ -26,31 +26,31 @@ use super::execute::Context;
 
 pub use restrictions::restriction;
 
-/// A command on keys that may run now. The blocks of its keys are claimed.
+/// A key command that has passed admission. The stripes of its keys are locked.
 pub struct Admitted<'a> {
     pub command: Command<'a>,
     pub handler: KeysHandler,
     pub context: Context,
-    /// Its first key, if that was hashed before.
+    /// The command's first key, if it has already been hashed.
     pub first: Option<Key<'a>>,
-    /// So that only this module makes one.
+    /// Private, so that only this module can construct the struct.
     permit: Permit,
 }
 
 impl Admitted<'_> {
-    /// For the same command later.
+    /// Returns a permit to run the same command later without repeating admission.
     pub fn permit(&self) -> Permit {
         self.permit
     }
 }
 
-/// The admission of something that runs several commands, or runs one later: a transaction, a script, a blocked client. Its commands
-/// are not asked again, so that a transaction is not refused in its middle.
+/// Proof of admission for a transaction, a script or a blocked client. Its commands are not checked
+/// again, so a transaction cannot be rejected halfway through.
 #[derive(Clone, Copy, Debug)]
 pub struct Permit(());
 
 impl Permit {
-    /// For what the node does by itself.
+    /// The permit for commands that the node issues itself.
     pub const OF_NODE: Permit = Permit(());
 
     #[inline]
@@ -65,7 +65,8 @@ impl Permit {
 }
 
 impl Core {
-    /// Admits one command of a client. `first`: its first key, if that is hashed.
+    /// Admits a single client command, or returns the cluster error or redirection for its keys.
+    /// `first` is its first key, if already hashed.
     #[inline]
     pub fn admit<'a>(
         &self,
@@ -80,7 +81,7 @@ impl Core {
         Ok(Admitted { command, handler, context, first, permit: Permit(()) })
     }
 
-    /// Admits commands that run as one. The first of them runs in `database`.
+    /// Admits a group of commands that run atomically. The first one runs in `database`.
     #[inline]
     pub fn admit_all<'a>(
         &self,
@@ -94,7 +95,7 @@ impl Core {
         Ok(Permit(()))
     }
 
-    /// DEBUG and the like run only where `enable-debug-command` lets them.
+    /// Rejects DEBUG unless `enable-debug-command` allows it for this connection.
     pub fn check_protected(&self, connection: &Connection, spec: &Spec) -> Result<(), Error> {
         if !matches!(spec.handler, Handler::Node(NodeCommand::Debug))
             || self.config.access.enable_debug_command.allows(connection.is_local())
@@ -110,18 +111,21 @@ impl Core {
         )))
     }
 
-    /// Whether the node has memory for a command that may need some.
+    /// Evicts keys if necessary before a command that may allocate. Fails with OOM if the node
+    /// remains over `maxmemory`.
     #[inline]
     pub fn check_memory(&mut self, spec: &Spec) -> Result<(), Error> {
         if self.settings.maxmemory == 0 || !spec.flags.has(Flags::DENYOOM) {
             return Ok(());
         }
-        // What this command takes is made up for at the end of the round, also if only reads follow.
+        // Evict for this command's allocations at the end of the iteration, even if only reads
+        // follow.
         self.cron.eviction_is_due = true;
         self.make_room()
     }
 
-    /// Answers a command that the node's state keeps from running.
+    /// Replies with an error if the node's state forbids the command. Returns `None` if the command
+    /// may proceed.
     #[cold]
     pub fn refuse_restricted(
         &mut self,
@@ -144,10 +148,10 @@ impl Core {
         };
         let error = busy.or_else(|| refused().err())?;
         if error == Error::LOADING && self.server.pause.holds(self, command, connection) {
-            // It waits with those that are held back: the data may be here in a moment.
+            // Let the command wait with the paused clients: the load may finish in a moment.
             return None;
         }
-        // Where the keys are matters more than what may be done here.
+        // A cluster redirection takes precedence over a local restriction.
         let elsewhere = self.check_slots(std::iter::once(*command).chain(queued), caller).err();
         if is_exec && elsewhere.is_none() {
             return Some(abort_exec(self, connection, &error));
@@ -159,8 +163,8 @@ impl Core {
     }
 }
 
-/// What a linked replica may send: how far it is, and a farewell. Replies to anything else would come into the stream,
-/// so it is disconnected over it, as by Redis.
+/// Returns whether a connected replica may send this command, such as REPLCONF ACK or QUIT. Replies
+/// to other commands would corrupt the replication stream, so they close the link, as in Redis.
 fn is_for_replicas(spec: &Spec) -> bool {
     use SessionCommand::{Ping, Psync, Quit, Replconf, Sync};
     matches!(spec.handler, Handler::Session(Ping | Psync | Quit | Replconf | Sync))

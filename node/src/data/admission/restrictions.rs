@@ -1,7 +1,7 @@
-//! What the state of the node refuses: writes on a replica, most commands while data is loaded, and the like.
+//! Node states that reject commands: writes on a replica, most commands during a load, and so on.
 //!
-//! Each reason is a bit of [`Replication::restrictions`](crate::data::replication::Replication), so the usual case is one comparison
-//! with zero.
+//! Each state is a bit in [`Replication::restrictions`](crate::data::replication::Replication), so
+//! the common case costs one comparison with zero.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -12,32 +12,34 @@ use ringfort_script::FunctionFlags;
 
 use crate::data::core::Core;
 
-/// The reasons.
+/// The restriction bits.
 pub mod restriction {
-    /// Data is being loaded.
+    /// The dataset is being loaded.
     pub const LOADING: u32 = 1;
-    /// A replica takes writes from its primary only.
+    /// The node is a read-only replica and accepts writes only from its primary.
     pub const READ_ONLY: u32 = 2;
-    /// A replica without a link, which shall not serve what may be old.
+    /// The node is a replica that has lost its link and is configured not to serve stale data.
     pub const STALE: u32 = 4;
-    /// Too few replicas are in step (`min-replicas-to-write`).
+    /// Too few replicas are up to date (`min-replicas-to-write`).
     pub const FEW_REPLICAS: u32 = 8;
     /// The last snapshot could not be saved (`stop-writes-on-bgsave-error`).
     pub const UNSAVED: u32 = 16;
 
-    /// A script has run for so long that others are told.
+    /// A script has run for so long that other clients get a BUSY error.
     pub const BUSY: u32 = 32;
-    /// The append-only file cannot be written or synced.
+    /// The AOF cannot be written or synced.
     pub const UNWRITTEN: u32 = 64;
-    /// The node is a replica. This refuses nothing, but lets it notice its clients' writes.
+    /// The node is a replica. This bit rejects nothing, but lets the node detect local client
+    /// writes.
     pub const REPLICA: u32 = 128;
 
-    /// Those that refuse nothing but writes.
+    /// The bits that affect only write commands.
     pub const OF_WRITES: u32 = READ_ONLY | FEW_REPLICAS | REPLICA;
 }
 
 impl Core {
-    /// Why a command may not run now, in the order in which Redis asks. `others`: those that it runs.
+    /// Fails if the node's state forbids the command. The checks run in the same order as in Redis.
+    /// `others` are the commands that it would run (the queue of an EXEC).
     pub fn check_restrictions<'s>(
         &self,
         caller: Caller,
@@ -77,7 +79,8 @@ impl Core {
         Ok(())
     }
 
-    /// The same for the scripts among the commands of a transaction, which runs as a whole or not at all.
+    /// Checks the node's restrictions against the declared flags of each script in a transaction,
+    /// so that the transaction runs completely or not at all.
     pub fn check_restrictions_of_scripts<'c>(
         &self,
         commands: impl Iterator<Item = Command<'c>>,
@@ -90,7 +93,7 @@ impl Core {
         declared.try_for_each(|flags| self.check_restrictions_of_script(flags, caller))
     }
 
-    /// Why a script may not run now, if it says what it does.
+    /// Fails if the node's state forbids a script with these declared flags.
     pub fn check_restrictions_of_script(
         &self,
         flags: FunctionFlags,
@@ -120,8 +123,9 @@ impl Core {
         Ok(())
     }
 
-    /// Whether a command may write here. For tasks, once they have claimed their blocks: the node may have become a replica while
-    /// the command waited, and what it writes would be in no log.
+    /// Rejects a client write if the node is a read-only replica. Tasks call this after locking
+    /// their stripes: the node may have become a replica while the command waited, and the write
+    /// would not be logged.
     pub fn check_role(&self, caller: Caller, writes: bool) -> Result<(), Error> {
         if writes && !caller.is_primary && self.shared.replication.is_replica() {
             if self.config.replication.replica_read_only {

@@ -1,4 +1,4 @@
-//! The checks of a cluster: whether this node serves the slot of a command's keys, and has the keys.
+//! Cluster checks: whether this node serves the slot of a command's keys and still has the keys.
 
 use ringfort_core::command_table::{
     Command, Flags, Handler, NodeCommand, OtherDatabase, SessionCommand,
@@ -9,15 +9,17 @@ use ringfort_core::slot::{Slot, slot_of};
 
 use crate::data::core::Core;
 
-/// The slot of a command's keys. `None`: it has none. Error: they lie in different slots.
+/// Returns the slot of a command's keys, or `None` if it has no keys. Fails with CROSSSLOT if they
+/// are in different slots.
 fn slot_of_keys(command: &Command) -> Result<Option<Slot>, Error> {
     let mut slots = command.keys().map(slot_of);
     let Some(first) = slots.next() else { return Ok(None) };
     if slots.all(|slot| slot == first) { Ok(Some(first)) } else { Err(Error::CROSS_SLOT) }
 }
 
-/// Commands that a cluster refuses: they would reach beyond the slot of their keys, or interfere with the cluster's
-/// decisions. If there are several databases, which only Valkey's clusters have, keys may go from one to another.
+/// Returns an error for commands that are forbidden in cluster mode, because they access other
+/// slots or interfere with the cluster's decisions. With several databases (a Valkey feature), keys
+/// may be moved or copied between them.
 fn refused_in_clusters(command: &Command, databases: usize) -> Option<Error> {
     use NodeCommand::{Failover, Replicaof, Swapdb};
     let args = &command.args;
@@ -46,16 +48,17 @@ fn refused_in_clusters(command: &Command, databases: usize) -> Option<Error> {
 }
 
 impl Core {
-    /// Whether no check is needed: the command has one key, in a slot that this node serves, or there is no cluster. `slot`: of its
-    /// first key, if that is known.
+    /// Returns true if the slot checks can be skipped: cluster mode is off, or the command has a
+    /// single key in a slot that this node serves. `slot` is that of the first key, if known.
     #[inline]
     pub fn serves_only_key(&self, command: &Command, slot: Option<Slot>) -> bool {
         let Some(cluster) = &self.cluster else { return true };
         command.spec.only_key().is_some() && slot.is_some_and(|slot| cluster.map.serves(slot))
     }
 
-    /// Of a command that is queued for EXEC, which asks again. With several databases only EXEC looks whether the keys are here, as
-    /// in Valkey: only then is it known which database is meant.
+    /// Runs the cluster checks for a command being queued in MULTI; EXEC repeats them. With several
+    /// databases only EXEC checks whether the keys are present, as in Valkey, because the database
+    /// is unknown until then.
     #[cold]
     pub fn check_queued(&mut self, command: &Command, caller: Caller) -> Result<(), Error> {
         self.check_slots(std::iter::once(*command), caller)?;
@@ -63,14 +66,14 @@ impl Core {
         if self.settings.databases > 1 || !command.keys().next().map(slot_of).is_some_and(is_open) {
             return Ok(());
         }
-        // If another core has the block of the keys, EXEC finds out.
+        // If another worker holds the stripe's lock, the check is left to EXEC.
         self.claim(&self.blocks_of(command));
         let result = self.check_open_slot(std::iter::once(*command), 0, caller);
         self.let_go();
         result
     }
 
-    /// [`Core::check_slots`] and [`Core::check_open_slot`].
+    /// Runs [`Core::check_slots`], then [`Core::check_open_slot`].
     #[cold]
     pub fn check_keys<'a>(
         &self,
@@ -82,7 +85,8 @@ impl Core {
         self.check_open_slot(commands, database, caller)
     }
 
-    /// Whether commands, which run as one if they are several, have all their keys in one slot that is served here.
+    /// Checks that all keys of `commands`, which run atomically, are in one slot that this node
+    /// serves.
     #[cold]
     pub fn check_slots<'a>(
         &self,
@@ -116,12 +120,13 @@ impl Core {
         Ok(())
     }
 
-    /// Resharding key by key: SETSLOT has opened a slot at two nodes, and MIGRATE moves its keys. If keys of a command are at
-    /// the other node, the answer is ASK or TRYAGAIN. The map does not count an open slot as served, so commands on all other
-    /// slots skip this check.
+    /// Checks commands on a slot that is being migrated key by key (SETSLOT and MIGRATE). Fails
+    /// with ASK or TRYAGAIN if some keys are on the other node. The slot map does not count an open
+    /// slot as served, so commands on other slots skip this check.
     ///
-    /// The commands run as one, as in a transaction, and all their keys are in one slot. The first of them runs in `database`.
-    /// Without a claim of the slot's block nothing is looked at: whoever runs the commands claims it, and asks again.
+    /// The commands run atomically, all their keys are in one slot, and the first runs in
+    /// `database`. The check passes if the slot's stripe is not locked: the code that runs the
+    /// commands locks it and checks again.
     #[cold]
     fn check_open_slot<'a>(
         &self,
@@ -146,7 +151,8 @@ impl Core {
                     return Ok(());
                 }
                 if command.other_database().is_some_and(|other| other != database) {
-                    // It is to make a key there that may be at the other node already.
+                    // The command would create a key in the other database that may already exist
+                    // on the other node.
                     return Err(Error::TRY_AGAIN);
                 }
                 several |= *first.get_or_insert(key.bytes) != key.bytes;
@@ -162,7 +168,7 @@ impl Core {
         redirected.map_or(Ok(()), Err)
     }
 
-    /// The same of shard channels.
+    /// Checks that all shard channels are in one slot that this node or its primary serves.
     pub fn check_channels<'a>(
         &self,
         mut channels: impl Iterator<Item = &'a [u8]>,

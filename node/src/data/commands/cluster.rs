@@ -1,4 +1,4 @@
-//! CLUSTER: what concerns keys is answered here, the rest by the control core.
+//! CLUSTER. Subcommands that access keys are handled here; the rest go to the control thread.
 
 use ringfort_cluster::slots::SlotSet;
 use ringfort_cluster::view;
@@ -20,7 +20,7 @@ use crate::data::slot_moves::sync_slots;
 
 pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let words = args.args();
-    // Also without a cluster: it is only arithmetic.
+    // KEYSLOT is a pure computation, so it also works without cluster mode.
     if words.is(1, "keyslot") {
         let slot = slot_of(words.at(2)).number();
         return Ok(client.reply(|reply| reply.int(slot.into())));
@@ -28,8 +28,8 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let control = client.core.borrow().cluster.as_ref().map(|cluster| cluster.control);
     let core = &client.core;
     if client.caller.is_primary && (control.is_none() || !words.is(1, "syncslots")) {
-        // A replica need not be of the cluster that its primary is in. Nor does this wait for the map: a new one may come behind
-        // an order to follow another primary, which waits for the end of this link.
+        // A replica need not be in its primary's cluster. Do not wait for a new map either: it may
+        // be queued behind an order to follow another primary, which waits for this link to end.
         if let Some(control) = control {
             let args = args.clone();
             at_place(core, control, move |control| control.hear_streamed(&args.args())).await?;
@@ -77,7 +77,7 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         return Ok(client.reply(|reply| reply.ok()));
     }
     let in_all: usize = on_all_cores(core, |core| core.shard.len()).await.into_iter().sum();
-    // The only command that asks whether a certain slot is empty.
+    // This is the only subcommand that depends on whether a specific slot is empty.
     let gives_slot = words.is(1, "setslot") && words.is(3, "node");
     let in_slot = match gives_slot.then(|| parse_slot(words.at(2))) {
         Some(Ok(slot)) => close_if_empty(&client, slot).await?,
@@ -92,13 +92,14 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         core.borrow_mut().replicate_set_slot(&words);
     }
     if gives_slot && in_slot == 0 && answer.is_err() {
-        // It stays, and is served again.
+        // The slot stays with this node, so resume serving it.
         core.borrow_mut().tell_control(Control::confirm_map);
     }
     answer
 }
 
-/// How many keys a slot has that is to leave. If there are none, it gets none before it has left.
+/// Returns the number of keys in a slot that is about to be reassigned. An empty slot is closed, so
+/// that it stays empty until then.
 async fn close_if_empty(client: &Client, slot: Slot) -> Result<usize, Error> {
     let core = &client.core;
     let claimed = client.enter(NumberSet::of(slot.block())).await?;
@@ -113,7 +114,8 @@ async fn close_if_empty(client: &Client, slot: Slot) -> Result<usize, Error> {
 }
 
 impl Core {
-    /// Keys that are here already of a slot that is arriving, in one database or in all.
+    /// Counts the keys received so far for a slot being imported, in one database or (`None`) in
+    /// all.
     fn keys_arriving(&mut self, slot: Slot, database: Option<usize>) -> usize {
         let count = |shard: &mut Shard| match database {
             Some(database) => shard.databases[database].slot_len(slot),

@@ -1,4 +1,4 @@
-//! DEBUG: for tests and for looking inside.
+//! DEBUG: subcommands for tests and introspection.
 
 use ringfort_core::error::Error;
 use ringfort_core::keyspace::debug;
@@ -23,7 +23,7 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         return sleep(&client, &words).await;
     }
     if words.is(1, "segfault") && count == 2 {
-        // The report of a crash is the log's; there is no reply.
+        // The crash report goes to the log; there is no reply.
         signal_hook::low_level::raise(signal_hook::consts::SIGSEGV)
             .map_err(|_| Error::new("ERR The signal could not be raised"))?;
     }
@@ -65,7 +65,7 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         return protocol(&client, &words);
     }
     if words.is(1, "error") && count == 3 {
-        // A reply for a client to try itself on: no command failed, and nothing is counted.
+        // This reply is for testing clients. No command failed, so no error is counted.
         let error = Error::text(String::from_utf8_lossy(&words[2]).into_owned());
         return Ok(client.reply(|reply| reply.error(&error)));
     }
@@ -111,7 +111,7 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     Err(Error::subcommand_arity("DEBUG", &words[1]))
 }
 
-/// DEBUG RELOAD [NOSAVE]: saves, and loads what was saved in place of the data.
+/// `DEBUG RELOAD [NOSAVE]`: saves an RDB file, then replaces the dataset with its contents.
 async fn reload(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
     if client.inside {
         return Err(Error::new("ERR DEBUG RELOAD inside MULTI is not supported by this node"));
@@ -128,7 +128,8 @@ async fn reload(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
     Ok(client.reply(|reply| reply.ok()))
 }
 
-/// DEBUG SLOTMIGRATION PREVENT-PAUSE | PREVENT-FAILOVER 0 | 1: moves from this node go no further than that.
+/// `DEBUG SLOTMIGRATION PREVENT-PAUSE|PREVENT-FAILOVER 0|1`: halts outgoing slot migrations before
+/// that step.
 async fn halt_slot_moves(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
     let (pause, grant) = (words.is(2, "prevent-pause"), words.is(2, "prevent-failover"));
     if !pause && !grant {
@@ -144,30 +145,30 @@ async fn halt_slot_moves(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, E
     Ok(client.reply(|reply| reply.ok()))
 }
 
-/// DEBUG LOSE-RING core: what a core's loop does next fails.
+/// `DEBUG LOSE-RING worker`: makes that worker's next io_uring call fail.
 async fn lose_ring(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
     let cores = client.core.borrow().server.cores;
     let core = usize::try_from(number::integer(&words[2])?).ok().filter(|core| *core < cores);
-    let core = core.ok_or(Error::new("ERR There is no such core"))?;
+    let core = core.ok_or(Error::new("ERR No such worker"))?;
     on_core(&client.core, core, |core| core.server.ring.lose()).await;
     Ok(client.reply(|reply| reply.ok()))
 }
 
-/// Every core sleeps, so nothing at all goes on.
+/// `DEBUG SLEEP seconds`: blocks every worker, so that the whole node stalls.
 async fn sleep(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
-    // What is no number is no time, as in Redis.
+    // An invalid number counts as zero, as in Redis.
     let seconds = number::parse_double(&words[2]).unwrap_or(0.0);
     let duration =
         std::time::Duration::try_from_secs_f64(seconds.max(0.0)).map_err(|_| Error::NOT_A_FLOAT)?;
     let home = client.core.borrow().server.id;
-    // The others first: a job for the own core runs at once.
+    // Message the other workers first, because a job for this worker runs immediately.
     let cores = client.core.borrow().server.cores;
     let others = (0..cores).filter(|core| *core != home);
     let elsewhere = futures_util::future::join_all(others.map(|core| {
         Box::pin(on_core(&client.core, core, move |_: &mut Core| std::thread::sleep(duration)))
     }));
     let here = async {
-        // Polled after the messages above were queued; they leave with it.
+        // This is polled after the messages above were queued, so the flush sends them.
         client.core.borrow_mut().server.mailbox.flush();
         std::thread::sleep(duration);
     };
@@ -211,7 +212,7 @@ async fn object(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     Ok(client.reply(|reply| reply.simple(&line)))
 }
 
-/// DEBUG POPULATE count [prefix [size]]: each core makes the keys that belong to it.
+/// `DEBUG POPULATE count [prefix [size]]`: each worker creates the keys in its own stripes.
 async fn populate(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
     let positive = |word: &[u8]| {
         let number = number::parse_integer(word).and_then(|number| u64::try_from(number).ok());
@@ -243,7 +244,7 @@ fn string_match(client: &Client, words: &Args) -> Result<Vec<u8>, Error> {
     Ok(client.reply(|reply| reply.int(matched.into())))
 }
 
-/// One reply of each type of RESP.
+/// `DEBUG PROTOCOL type`: replies with a sample value of that RESP type.
 fn protocol(client: &Client, words: &Args) -> Result<Vec<u8>, Error> {
     let name = String::from_utf8_lossy(&words[2]).to_lowercase();
     let known = [
@@ -262,7 +263,7 @@ fn protocol(client: &Client, words: &Args) -> Result<Vec<u8>, Error> {
     Ok(client.reply(|reply| match name.as_str() {
         "string" => reply.text("Hello World"),
         "integer" => reply.int(12345),
-        // The text is on the wire of Redis; it is not meant to be pi.
+        // Redis sends exactly this value; it is not an approximation of pi.
         #[expect(clippy::approx_constant)]
         "double" => reply.double(3.141),
         "null" => reply.null(),
@@ -296,7 +297,7 @@ fn protocol(client: &Client, words: &Args) -> Result<Vec<u8>, Error> {
             reply.push(2);
             reply.text("server-cpu-usage");
             reply.int(42);
-            // A push answers nothing.
+            // A push is not a reply, so a real reply must follow.
             reply.text("Some real reply following the push reply");
         }
         "verbatim" => reply.verbatim("txt", "This is a verbatim\nstring"),
@@ -309,57 +310,57 @@ fn help(client: &Client) -> Vec<u8> {
     let lines = [
         "DEBUG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
         "CLOSE-CLUSTER-LINK-ON-PACKET-DROP <0|1>",
-        "    Closes links of the cluster bus on which messages come that are dropped.",
+        "    Close a cluster bus link when a message received on it is dropped.",
         "CLUSTERLINK KILL <to|from|all> <node-id>",
-        "    Closes the links to and from a node of the cluster.",
+        "    Close the links to or from a cluster node.",
         "DIGEST",
-        "    A hash of the whole data set, the same on every server with the same data.",
+        "    Return a hash of the whole dataset. Servers with the same data return the same hash.",
         "DIGEST-VALUE <key> [<key> ...]",
-        "    A hash of the value of each key.",
+        "    Return a hash of the value of each key.",
         "DISABLE-CLUSTER-RANDOM-PING <0|1>",
-        "    Pings other nodes of the cluster only when they have been silent for long.",
+        "    Ping other cluster nodes only after a long silence, not at random.",
         "DISABLE-CLUSTER-RECONNECTION <0|1>",
-        "    Opens no links to other nodes of the cluster.",
+        "    Do not open links to other cluster nodes.",
         "DROP-CLUSTER-PACKET-FILTER <type>",
-        "    Drops messages of a type that come from other nodes of the cluster; -2 for all, -1 for none.",
+        "    Drop incoming cluster bus messages of this type (-2: all, -1: none).",
         "ERROR <string>",
-        "    Answers with this error.",
+        "    Reply with this error.",
         "LOADAOF",
-        "    Loads the append-only files in place of the data.",
+        "    Replace the dataset with the contents of the AOF.",
         "LOG <message>",
-        "    Writes a line to the log.",
+        "    Write a message to the log.",
         "LOSE-RING <core>",
-        "    Makes a core fail, which ends the node.",
+        "    Make a worker fail, which terminates the node.",
         "OBJECT <key>",
-        "    What is stored at a key, and how.",
+        "    Show low-level information about a key and its value.",
         "PAUSE-CRON <0|1>",
-        "    Stops what the cores do by the clock, such as expiry and timeouts of idle clients, or lets it go on.",
+        "    Pause or resume periodic work, such as active expiry and idle client timeouts.",
         "POPULATE <count> [<prefix>] [<size>]",
-        "    Makes string keys that are not there yet.",
+        "    Create string keys. Existing keys are left unchanged.",
         "PROTOCOL <type>",
-        "    Answers with a value of this type.",
+        "    Reply with a sample value of this RESP type.",
         "RELOAD [NOSAVE]",
-        "    Saves, unless told not to, and loads what was saved in place of the data.",
+        "    Save an RDB file (unless NOSAVE is given), then replace the dataset with its contents.",
         "REPLICATE <command> [<arg> ...]",
-        "    Sends replicas a command that does not run here.",
+        "    Send a command to the replicas without running it on this node.",
         "REPLYBUFFER RESIZING <0|1>",
         "    Has no effect: an idle client has no reply buffer to resize.",
         "SEGFAULT",
-        "    Ends the node as a crash does, with a report in the log.",
+        "    Crash the node and write a crash report to the log.",
         "SET-ACTIVE-EXPIRE <0|1>",
-        "    Switches off or on that expired keys are removed though nobody asks for them.",
+        "    Disable or enable the background removal of expired keys.",
         "SET-DISABLE-DENY-SCRIPTS <0|1>",
-        "    Lets scripts call DEBUG and CLIENT LIST.",
+        "    Allow scripts to call DEBUG and CLIENT LIST.",
         "SLEEP <seconds>",
-        "    Stops all cores.",
+        "    Block all workers for the given time.",
         "SLOTMIGRATION PREVENT-PAUSE <0|1>",
-        "    Keeps moves of slots from holding writes back at this node.",
+        "    Halt outgoing slot migrations before they pause writes.",
         "SLOTMIGRATION PREVENT-FAILOVER <0|1>",
-        "    Keeps slots that move from leaving this node.",
+        "    Halt outgoing slot migrations before they transfer ownership.",
         "STRINGMATCH-LEN <len> <pattern>",
-        "    Matches a pattern against so many letters.",
+        "    Match a glob pattern against a string of <len> letters.",
         "HELP",
-        "    This list.",
+        "    Print this help.",
     ];
     client.reply(|reply| {
         reply.array(lines.len());

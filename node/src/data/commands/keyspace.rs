@@ -25,7 +25,7 @@ pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result
         NodeCommand::Flushdb => flush(&client, args, Some(client.database)).await,
         NodeCommand::Flushall => flush(&client, args, None).await,
         NodeCommand::Swapdb => swap_databases(&client, args).await,
-        _ => unreachable!("not a command on databases"),
+        _ => unreachable!("not a database command"),
     }
 }
 
@@ -58,7 +58,7 @@ async fn keys(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     }))
 }
 
-/// SCAN goes from block to block, and has one at a time.
+/// SCAN: iterates over the stripes, locking one at a time.
 async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let options = scan::ScanOptions::parse(&args.args())?;
     let (database, now) = (client.database, client.now);
@@ -72,7 +72,7 @@ async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     {
         let block = slot.block();
         let slots = block * BLOCK_SLOTS..(block + 1) * BLOCK_SLOTS;
-        // Of most blocks of a small database it is enough to know that they are empty.
+        // In a small database most stripes are empty and can be skipped without locking.
         if client.core.borrow().shard.databases[database].block_len(block, false) == 0 {
             progress.cursor = Cursor::at_slot(slots.end);
             continue;
@@ -86,7 +86,7 @@ async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         if client.inside {
             client.add_effects(effects);
         } else {
-            // Keys that expire are no transaction.
+            // Deletions of expired keys need not be propagated as a transaction.
             client.core.borrow_mut().publish_apart(&effects);
         }
         client.leave(claimed);
@@ -101,9 +101,9 @@ async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     }))
 }
 
-/// A core is drawn by how many keys it looks after, then a key of it.
+/// RANDOMKEY: picks a worker, weighted by its number of keys, then one of its keys.
 async fn random_key(client: &Client) -> Result<Vec<u8>, Error> {
-    /// So often is another one drawn if a key is of a slot that is not this node's.
+    /// The maximum number of attempts to pick a key that is not in a hidden slot.
     const DRAWS: usize = 100;
     let claimed = client.enter(all_blocks()).await?;
     let is_gone = |key: &[u8]| client.core.borrow().is_gone(key);
@@ -122,7 +122,7 @@ async fn random_key(client: &Client) -> Result<Vec<u8>, Error> {
     }))
 }
 
-/// Any key, for who has all blocks.
+/// Returns a random key, or `None` if the database is empty. All stripes must be locked.
 async fn draw_key(client: &Client, claimed: &Claimed) -> Option<Vec<u8>> {
     let (database, now) = (client.database, client.now);
     let sizes =
@@ -142,7 +142,7 @@ async fn draw_key(client: &Client, claimed: &Claimed) -> Option<Vec<u8>> {
                 None => true,
             })
             .unwrap_or(0);
-        // All keys of the drawn shard may be expired: then the next one is asked.
+        // If all keys of the chosen worker have expired, try the next worker.
         for step in 0..sizes.len() {
             let shard = (first + step) % sizes.len();
             let draw = move |core: &mut Core| {
@@ -153,7 +153,7 @@ async fn draw_key(client: &Client, claimed: &Claimed) -> Option<Vec<u8>> {
             if client.inside {
                 client.add_effects(effects);
             } else {
-                // Keys that expire are no transaction.
+                // Deletions of expired keys need not be propagated as a transaction.
                 client.core.borrow_mut().publish_apart(&effects);
             }
             found = key;
@@ -165,7 +165,7 @@ async fn draw_key(client: &Client, claimed: &Claimed) -> Option<Vec<u8>> {
     found
 }
 
-/// The option of FLUSHDB and FLUSHALL. `None`: there is none.
+/// Parses the option of FLUSHDB and FLUSHALL: true for ASYNC, false for SYNC, `None` if absent.
 pub(super) fn is_async_flush(args: &Args) -> Result<Option<bool>, Error> {
     match args.len() {
         1 => Ok(None),
@@ -175,8 +175,8 @@ pub(super) fn is_async_flush(args: &Args) -> Result<Option<bool>, Error> {
     }
 }
 
-/// FLUSHDB and FLUSHALL. The tables are detached at once and freed a little per round, so that nobody else waits for it;
-/// with SYNC the reply comes when that is done.
+/// FLUSHDB and FLUSHALL. The tables are detached immediately and freed incrementally, so that other
+/// clients do not wait. With SYNC, the reply is sent once they are freed.
 async fn flush(
     client: &Client,
     args: &OwnedArgs,
@@ -214,7 +214,7 @@ async fn flush(
     }
     let saves = {
         let core = client.core.borrow();
-        // An append-only file that is being loaded may have this too.
+        // FLUSHALL may also come from an AOF that is being loaded; do not save then.
         !core.config.persistence.save.0.is_empty() && !core.is_data_partial()
     };
     if database.is_none() && saves {
@@ -223,12 +223,13 @@ async fn flush(
     Ok(client.reply(|reply| reply.ok()))
 }
 
-/// The file still has what was flushed, and would bring it back at the next start. A client is answered when there is a
-/// new one, as by Redis. Transactions and the link to a primary do not wait: a snapshot begins when they are through.
+/// Saves a new RDB file after FLUSHALL, because the old one would restore the flushed keys at the
+/// next startup. A client gets its reply after the save, as in Redis. Transactions and the
+/// primary's link do not wait, because a snapshot can start only after they finish.
 async fn replace_file(client: &Client) {
     let core = client.core.clone();
     let save = async move {
-        // A failure is in the log. The data is as the client wants it.
+        // A failure has already been logged, and the flush itself succeeded.
         let _ = replication::save_before_all(&core).await;
     };
     if client.inside || client.caller.is_primary {
@@ -238,7 +239,7 @@ async fn replace_file(client: &Client) {
     }
 }
 
-/// All shards changed: one effect and one change for the node, not one per shard.
+/// Propagates a node-wide command and counts it as one change, instead of once per worker.
 fn note_change(client: &Client, args: &Args) {
     client.add_effect(args);
     client.core.borrow_mut().shard.stats.dirty += 1;

@@ -18,9 +18,9 @@ pub async fn run(client: Client, which: NodeCommand) -> Result<Vec<u8>, Error> {
         NodeCommand::MemoryDoctor => Ok(doctor(&client)),
         NodeCommand::MemoryMallocStats => {
             let core = client.core.borrow();
-            let mut text = String::from("mimalloc; bytes allocated less bytes freed, per core:\n");
+            let mut text = String::from("mimalloc; bytes allocated minus bytes freed, per worker:\n");
             for (at, counters) in core.shared.server.cores.iter().enumerate() {
-                text.push_str(&format!("core {at}: {}\n", counters.memory_bytes.load(Relaxed)));
+                text.push_str(&format!("worker {at}: {}\n", counters.memory_bytes.load(Relaxed)));
             }
             let heap = ringfort_heap::usage();
             text.push_str(&format!("data heap allocated: {}\n", heap.allocated_bytes));
@@ -119,11 +119,11 @@ fn doctor(client: &Client) -> Vec<u8> {
     let used = core.memory_bytes();
     let resident = process::resident_bytes();
     let text = if used < 5 << 20 {
-        "There is too little data here to say anything about its memory."
+        "The dataset is too small for a memory analysis."
     } else if resident > used + used / 2 {
-        "Resident memory is over one and a half times what is allocated: activedefrag compacts it, and MEMORY PURGE gives free pages back."
+        "Resident memory is more than 1.5 times the allocated memory. Enable activedefrag to compact it, or run MEMORY PURGE to release free pages."
     } else {
-        "Nothing unusual was found."
+        "No memory problems were found."
     };
     client.reply(|reply| reply.verbatim("txt", text))
 }

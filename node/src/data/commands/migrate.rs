@@ -25,7 +25,7 @@ use crate::data::claims::Claimed;
 use crate::data::client::Client;
 use crate::data::core::Core;
 
-/// Keys that are sent at a time. This limits the memory for their copies.
+/// The number of keys sent per batch. This limits the memory for their serialized copies.
 const KEYS_TOGETHER: usize = 256;
 
 /// The longest timeout inside a transaction or script, which locks all stripes.
@@ -34,14 +34,15 @@ const TRANSACTION_TIMEOUT_MS_MAX: u64 = 1_000;
 struct Order {
     target: Target,
     timeout_ms: u64,
-    /// COPY: the keys stay here too.
+    /// The COPY option: do not delete the local keys.
     keeps: bool,
     replaces: bool,
     keys: Vec<Box<[u8]>>,
 }
 
 impl Order {
-    /// MIGRATE host port key|"" destination-db timeout [COPY] [REPLACE] [AUTH password | AUTH2 user password] [KEYS key ...]
+    /// Parses `MIGRATE host port key|"" destination-db timeout [COPY] [REPLACE] [AUTH password |
+    /// AUTH2 user password] [KEYS key ...]`.
     fn parse(args: &Args) -> Result<Order, Error> {
         let mut order = Order {
             target: Target::default(),
@@ -96,7 +97,7 @@ impl Order {
 
 pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let mut order = Order::parse(&args.args())?;
-    // As in Redis, outside of clusters too.
+    // As in Redis, `tls-cluster` applies to MIGRATE even without cluster mode.
     order.target.is_tls = client.core.borrow().config.tls.tls_cluster;
     if client.inside {
         order.timeout_ms = order.timeout_ms.min(TRANSACTION_TIMEOUT_MS_MAX);
@@ -127,8 +128,8 @@ async fn lock_and_migrate(
     found
 }
 
-/// Returns whether any of the keys existed. A key that the target refuses stays here, and the
-/// remaining keys are still sent.
+/// Sends the keys to the target and returns whether any of them existed. A key that the target
+/// rejects stays here, and the remaining keys are still sent.
 async fn migrate(
     client: &Client,
     locks: &Claimed,
@@ -172,7 +173,7 @@ async fn migrate(
 /// The arguments of a RESTORE.
 struct KeyDump<'a> {
     key: &'a [u8],
-    /// 0: the key does not expire.
+    /// The remaining time to live, or 0 if the key does not expire.
     ttl_ms: i64,
     payload: Vec<u8>,
 }

@@ -1,4 +1,5 @@
-//! Commands that other cores or the node's configuration take part in: each a task that ends in a reply.
+//! Commands that involve other workers or the node's configuration. Each runs as a task that
+//! produces a reply.
 
 mod cluster;
 mod debug;
@@ -28,7 +29,7 @@ use crate::{acl, reconfigure};
 pub use migrate::MigrateGate;
 pub use pubsub::leave_channels;
 
-/// Finds the errors that stop an AOF load at a command, without a node: see
+/// Checks, without a running node, whether a stored command would make an AOF load fail; see
 /// `replication/link/errors.rs`.
 pub fn check_stored(command: &Command, dry_run: &mut DryRun) -> Result<(), Error> {
     match command.spec.handler {
@@ -40,7 +41,7 @@ pub fn check_stored(command: &Command, dry_run: &mut DryRun) -> Result<(), Error
     }
 }
 
-/// Starts the command of a connection.
+/// Starts a connection's node command as a task.
 pub fn start(
     core: &mut Core,
     index: u32,
@@ -57,14 +58,14 @@ pub fn start(
     if matches!(which, NodeCommand::Publish | NodeCommand::Spublish) {
         connection.hold_pushes();
     }
-    // What it changes is invalidated behind its reply, as with every write.
+    // As for every write, invalidations of its changes are sent after its reply.
     if command.spec.flags.has(Flags::WRITE) {
         connection.hold_invalidations();
     }
     core.start_task(index, connection, move |client| run(client, which, command))
 }
 
-/// Runs the command, counts it, and gives its reply.
+/// Runs a node command, records it in the statistics, and returns its encoded reply.
 pub async fn run(client: Client, which: NodeCommand, command: OwnedCommand) -> Vec<u8> {
     let started = ringfort_net::Ticks::now();
     let id = client.id;
@@ -85,18 +86,20 @@ pub async fn run(client: Client, which: NodeCommand, command: OwnedCommand) -> V
     reply
 }
 
-/// Who answers which command.
+/// Dispatches a node command to its handler.
 async fn answer(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     use NodeCommand::*;
     if let Some(answer) = run_on_clients(&client, which, args).await {
-        // Answered when the commands that had begun are done. Inside of EXEC nothing else is under way.
+        // CLIENT PAUSE replies once the running commands have finished. Inside EXEC no other
+        // command is running.
         if which == ClientPause && answer.is_ok() && !client.inside {
             writes_settled(&client.core).await;
         }
         return answer;
     }
     if let Some(answer) = acl::run(&client, which, args).await {
-        // Scripts and transactions keep the rights that they have begun with, so the answer waits for them; but not for ever.
+        // Scripts and transactions keep the permissions they started with, so the reply waits for
+        // them, except for a script that is already BUSY.
         if acl::changes_users(which)
             && let Ok(claimed) = client.enter(all_blocks()).await
         {
@@ -132,10 +135,10 @@ async fn answer(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result<
         | LatencyReset | LatencyGraph | LatencyDoctor | LatencyHistogram | Monitor | AclCat
         | AclDeluser | AclDryrun | AclGenpass | AclGetuser | AclList | AclLoad | AclLog
         | AclSave | AclSetuser | AclUsers | AclWhoami => {
-            unreachable!("every role has it")
+            unreachable!("handled by the code that all roles share")
         }
         Sentinel | SentinelFailover | ProxyKeep | ProxyMove | ProxySlots => {
-            unreachable!("not among the commands of data")
+            unreachable!("not a command of the data role")
         }
     }
 }

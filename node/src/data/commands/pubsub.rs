@@ -1,4 +1,4 @@
-//! SUBSCRIBE, PUBLISH and their kin, where other cores take part in them.
+//! SUBSCRIBE, PUBLISH and related commands, when they involve other workers.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,7 +16,7 @@ use crate::data::client::Client;
 use crate::data::core::{Connection, Core, CoreHandle};
 use crate::data::pubsub::{by_home, home_of, homes_of, published_kind};
 
-/// How long a publisher under backpressure waits before it tries again.
+/// How long a publisher under backpressure waits before it retries.
 const BACKLOG_WAIT_MS: u64 = 1;
 
 pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
@@ -43,12 +43,12 @@ pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result
             let patterns = client.core.borrow().pubsub.figures().patterns;
             client.reply(|reply| reply.int(patterns as i64))
         }
-        _ => unreachable!("not a command of publish and subscribe"),
+        _ => unreachable!("not a pub/sub command"),
     })
 }
 
-/// SUBSCRIBE, UNSUBSCRIBE and their kin. Confirmed when every home has registered the change; messages that arrive meanwhile are
-/// delivered after the confirmation.
+/// Handles SUBSCRIBE, UNSUBSCRIBE and their variants. The confirmation is sent once every home
+/// worker has registered the change. Messages that arrive meanwhile are delivered after it.
 async fn change(client: Client, kind: Kind, change: Change, args: &OwnedArgs) -> Vec<u8> {
     let started = client.with_connection(|core, connection| {
         connection.held_pushes.get_or_insert_default();
@@ -58,7 +58,7 @@ async fn change(client: Client, kind: Kind, change: Change, args: &OwnedArgs) ->
         let (confirmation, changed) = register(core, connection, kind, change, &names);
         (subscriber, confirmation, by_home(kind, changed, core.server.cores))
     });
-    // The client may be gone already.
+    // The client may have disconnected.
     let Some((subscriber, confirmation, homes)) = started else {
         return Vec::new();
     };
@@ -69,7 +69,7 @@ async fn change(client: Client, kind: Kind, change: Change, args: &OwnedArgs) ->
     if client.inside {
         return confirmation;
     }
-    // Confirmations are pushes in all but form: CLIENT REPLY OFF does not stop them.
+    // Confirmations behave like pushes: CLIENT REPLY OFF does not suppress them.
     client.with_connection(|_, connection| {
         connection.reply_buffer().extend_from_slice(&confirmation);
         connection.release_pushes();
@@ -106,7 +106,8 @@ pub fn leave_channels(core: &mut Core, is_gone: impl Fn(&[u8]) -> bool) {
     }
 }
 
-/// Registers the changes on this core. Returns the confirmations and the names that changed anything.
+/// Registers subscription changes on this worker. Returns the encoded confirmations and the names
+/// whose subscription actually changed.
 fn register(
     core: &mut Core,
     connection: &mut Connection,
@@ -123,7 +124,8 @@ fn register(
     registered
 }
 
-/// Has one home register the change. Ends when the home's acknowledgement has taken effect here.
+/// Registers a subscription change with one home worker. Returns once this worker has processed the
+/// acknowledgement.
 async fn tell_home(
     core: &CoreHandle,
     home: usize,
@@ -143,8 +145,8 @@ async fn tell_home(
                     Change::Leave => core.pubsub.directory.remove(kind, name, from),
                 }
             }
-            // Takes effect while this message is handled, not when the task is resumed: the home's next publication may be the
-            // very next message.
+            // Apply this in the message handler, not when the task resumes: the very next message
+            // may be a publication from the home worker.
             core.post(from, move |core| {
                 let (cores, subscribers) = (core.server.cores, &mut core.pubsub.subscribers);
                 for name in names.iter() {
@@ -164,7 +166,7 @@ async fn tell_home(
     answer.await;
 }
 
-/// PUBLISH where the channel's home is another core, or in a transaction.
+/// Handles PUBLISH inside a transaction, or when another worker is the channel's home.
 async fn publish(client: Client, which: NodeCommand, args: &OwnedArgs) -> Vec<u8> {
     let kind = published_kind(which);
     let home = home_of(args.args().at(1), client.core.borrow().server.cores);
@@ -194,7 +196,7 @@ async fn publish(client: Client, which: NodeCommand, args: &OwnedArgs) -> Vec<u8
     }
 }
 
-/// PUBSUB CHANNELS and SHARDCHANNELS: each home lists its own channels.
+/// PUBSUB CHANNELS and SHARDCHANNELS: each home worker lists its own channels.
 async fn channels(client: Client, kind: Kind, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     if args.args().len() > 3 {
         return Err(wrong_subcommand(args));
@@ -219,7 +221,7 @@ fn wrong_subcommand(args: &OwnedArgs) -> Error {
     Error::subcommand_arity("PUBSUB", args.args().at(1))
 }
 
-/// PUBSUB NUMSUB and SHARDNUMSUB: each home counts the subscribers of its own channels.
+/// PUBSUB NUMSUB and SHARDNUMSUB: each home worker counts the subscribers of its own channels.
 async fn listeners(client: Client, kind: Kind, args: &OwnedArgs) -> Vec<u8> {
     let names = Arc::new(args.clone());
     let counts = on_all_cores(&client.core, move |core| {

@@ -1,4 +1,5 @@
-//! REPLICAOF, FAILOVER, WAIT, WAITAOF, ROLE, and what saves: SAVE, BGSAVE, LASTSAVE, BGREWRITEAOF.
+//! Replication and persistence commands: REPLICAOF, FAILOVER, WAIT, WAITAOF, ROLE, SAVE, BGSAVE,
+//! LASTSAVE and BGREWRITEAOF.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -25,7 +26,7 @@ pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result
         NodeCommand::Bgsave => background_save(&client, args),
         NodeCommand::Lastsave => Ok(last_save(&client)),
         NodeCommand::Bgrewriteaof => background_rewrite(&client),
-        _ => unreachable!("not a command of replication"),
+        _ => unreachable!("not a replication command"),
     }
 }
 
@@ -56,7 +57,7 @@ async fn replica_of(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error>
     {
         let link = replication.link();
         let is_same = link.host.eq_ignore_ascii_case(&host) && link.port == port;
-        // Who says it again to a node that has given up means that it should try.
+        // Repeating the command on a replica that has given up makes it retry.
         if replication.is_replica() && is_same && link.refused.is_none() {
             crate::notice!(
                 "REPLICAOF would result into synchronization with the master we are already connected with. No operation performed."
@@ -71,8 +72,9 @@ async fn replica_of(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error>
     Ok(client.reply(|reply| reply.ok()))
 }
 
-/// WAIT numreplicas timeout. If the connection has written anything, it waits for the log's end as it is now: how far the
-/// connection's own writes reach is not recorded. Every WAIT that has to wait appends a GETACK of its own.
+/// `WAIT numreplicas timeout`. If the connection has written anything, this waits for the current
+/// end of the log, because per-connection offsets are not recorded. Every WAIT that blocks appends
+/// its own GETACK.
 async fn wait(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let args = args.args();
     let core = &client.core;
@@ -93,7 +95,8 @@ async fn wait(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     Ok(client.reply(|reply| reply.int(count as i64)))
 }
 
-/// WAITAOF numlocal numreplicas timeout: the same for what is on disks, this node's among them if `numlocal` is 1.
+/// `WAITAOF numlocal numreplicas timeout`: waits until the connection's writes are synced to the
+/// replicas' AOFs, and to the local AOF if `numlocal` is 1.
 async fn wait_for_disks(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let args = args.args();
     let local = number::integer(args.at(1))?;
@@ -149,8 +152,8 @@ fn timeout_ms(text: &[u8], now_ms: i64) -> Result<u64, Error> {
     u64::try_from(timeout_ms).map_err(|_| Error::new("ERR timeout is negative"))
 }
 
-/// Looks how far what this connection has written is stored elsewhere, until that is enough, or the time is up; 0: it never is.
-/// `look`: what there is for an offset of the log, and whether that is enough.
+/// Waits until this connection's writes are sufficiently acknowledged, or for `timeout_ms` (0: no
+/// timeout). `look` takes a log offset and returns the current result and whether it is sufficient.
 async fn acknowledged<T>(
     client: &Client,
     timeout_ms: u64,
@@ -161,7 +164,7 @@ async fn acknowledged<T>(
     let target = {
         let mut core = core.borrow_mut();
         core.publish_effects();
-        // All that this connection wrote was answered, so it is in the log.
+        // All of this connection's writes have been answered, so they are in the log.
         if wrote { core.shared.replication.log.end() } else { 0 }
     };
     let (found, is_enough) = look(&mut core.borrow_mut(), target);
@@ -187,7 +190,7 @@ async fn acknowledged<T>(
                 None => is_enough.then_some(Ok(())),
             }
         });
-        // The client may be gone.
+        // The client may have disconnected.
         match (ended.unwrap_or(Some(Ok(()))), acked) {
             (None, Some(acked)) => {
                 client.close_if_ended();
@@ -256,7 +259,8 @@ fn background_save(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> 
         return Err(SAVE_UNDER_WAY);
     }
     if client.inside || !core.start_save() {
-        // A full sync uses the streamer: the save is next.
+        // Another snapshot, such as a full sync, is running. The save can only be scheduled after
+        // it.
         if !schedule && !client.inside {
             return Err(Error::new(
                 "ERR Another child process is active (AOF?): can't BGSAVE right now. Use BGSAVE SCHEDULE in order to \
@@ -284,7 +288,7 @@ fn background_rewrite(client: &Client) -> Result<Vec<u8>, Error> {
     Ok(client.reply(|reply| reply.simple("Background append only file rewriting started")))
 }
 
-/// The time of the last save; before the first one as Redis the time of the start.
+/// LASTSAVE: the Unix time of the last save or, as in Redis, of startup if there has been none.
 fn last_save(client: &Client) -> Vec<u8> {
     let core = client.core.borrow();
     let saved_s = lock(&core.shared.replication.snapshot).last_save_s;

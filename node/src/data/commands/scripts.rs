@@ -1,4 +1,4 @@
-//! SCRIPT and FUNCTION: manage the known scripts and libraries of functions, and kill a running script.
+//! SCRIPT and FUNCTION: manage cached scripts and function libraries, and kill running scripts.
 
 use std::sync::Arc;
 
@@ -51,7 +51,7 @@ pub async fn script(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> 
             Ok(client.reply(|reply| reply.ok()))
         }
         b"kill" => kill(&client, false),
-        _ => Err(Error::new("ERR Scripts cannot be debugged on this node")),
+        _ => Err(Error::new("ERR Script debugging is not supported by this node")),
     }
 }
 
@@ -60,7 +60,8 @@ fn check_flush_mode(args: &Args, text: &str) -> Result<(), Error> {
     if is_mode { Ok(()) } else { Err(Error::text(format!("ERR {text}"))) }
 }
 
-/// SCRIPT KILL and FUNCTION KILL. Several cores may run a long script each: all that can be killed are.
+/// SCRIPT KILL and FUNCTION KILL. Several workers may each be running a long script; all killable
+/// ones are killed.
 fn kill(client: &Client, functions: bool) -> Result<Vec<u8>, Error> {
     let shared = Arc::clone(&client.core.borrow().shared);
     let running = lock(&shared.running);
@@ -96,7 +97,8 @@ pub async fn function(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error
             let policy = if parts.len() > 3 { Policy::Replace } else { Policy::Append };
             let source = parts.at(parts.len() - 1);
             let (name, _) = ringfort_script::read_library(source).map_err(failure)?;
-            // Also checked before the library's code runs: this error comes before any of the code's.
+            // Check the name before running the library's code too, so that this error takes
+            // precedence.
             all.check_name(&name, policy).map_err(failure)?;
             let library = check_library(source, is_new).map_err(failure)?;
             let add = |all: &Functions| {
@@ -139,7 +141,7 @@ pub async fn function(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error
             change(&client, args, |all| all.with(libraries, policy)).await?;
             Ok(client.reply(|reply| reply.ok()))
         }
-        _ => unreachable!("the table has no other"),
+        _ => unreachable!("the command table has no other FUNCTION subcommand"),
     }
 }
 
@@ -162,7 +164,7 @@ fn failure(text: String) -> Error {
     Error::text(format!("ERR {text}"))
 }
 
-/// Changes the list of libraries, here and on the replicas.
+/// Applies a change to the function libraries and propagates it to replicas.
 async fn change(
     client: &Client,
     args: &OwnedArgs,
@@ -171,14 +173,14 @@ async fn change(
     let fact = Arc::clone(&client.core.borrow().shared.functions);
     let mut change_of = facts::begin(&client.core, &fact).await;
     while client.is_held() {
-        // While this change waited for others, writes were paused.
+        // Writes were paused while this change waited for earlier ones.
         drop(change_of);
         client.writes_go_on().await;
         change_of = facts::begin(&client.core, &fact).await;
     }
     client.check_role(true)?;
     let changed = change(&change_of.current()).map_err(failure)?;
-    // Each core looks at the fact when it runs a function.
+    // No notification is needed: each worker reads the current libraries when it runs a function.
     change_of.put(&client.core, changed, |_: &mut Core, _| {}).await;
     client.core.borrow_mut().shard.stats.dirty += 1;
     if client.inside {

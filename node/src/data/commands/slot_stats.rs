@@ -1,5 +1,5 @@
-//! CLUSTER SLOT-STATS, as Valkey has it: how many keys the slots of this node's replica group hold. What it can count beside
-//! that, with `cluster-slot-stats-enabled`, is not counted here.
+//! Valkey's CLUSTER SLOT-STATS: the number of keys in each slot of this node's shard. The
+//! additional metrics of `cluster-slot-stats-enabled` are not collected.
 
 use std::cmp::Reverse;
 
@@ -13,7 +13,7 @@ use crate::data::client::Client;
 use crate::data::cluster::parse_slot;
 use crate::data::core::Core;
 
-/// Which slots are told, and in which order.
+/// Which slots to report, and in which order.
 #[derive(Debug, PartialEq, Eq)]
 enum Wanted {
     Range(Slot, Slot),
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_are_chosen_by_range_or_by_their_keys() {
+    fn parses_slotsrange_and_orderby() {
         let slot = |number| Slot::new(number).unwrap();
         check("CLUSTER SLOT-STATS SLOTSRANGE 1 5", Ok(Wanted::Range(slot(1), slot(5))));
         check(

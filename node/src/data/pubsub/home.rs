@@ -1,7 +1,8 @@
-//! The home core of a channel: a function of the channel's name and the number of cores.
+//! Maps a channel to its home worker, based on its name and the number of workers.
 //!
-//! It is the core that looks after the slot of the name. A channel `__keyspace@<db>__:<key>` has the home of its key instead, so
-//! that the events of active expiry, which runs there, need no message to another core.
+//! The home is the worker that owns the slot of the name. A `__keyspace@<db>__:<key>` channel uses
+//! the owner of its key instead, so that events from active expiry, which runs there, need no
+//! message to another worker.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use ringfort_core::clients::pubsub::Kind;
 use ringfort_core::slot::{shard_of, slot_of};
 use ringfort_core::store::number_set::NumberSet;
 
-/// The home of a channel or a shard channel.
+/// Returns the home worker of a channel or shard channel.
 pub fn home_of(channel: &[u8], cores: usize) -> usize {
     if cores == 1 {
         return 0;
@@ -18,7 +19,8 @@ pub fn home_of(channel: &[u8], cores: usize) -> usize {
     shard_of(slot_of(watched_key(channel).unwrap_or(channel)), cores)
 }
 
-/// The homes of a name: all cores for a pattern.
+/// Returns the workers that register a subscription: the channel's home, or all workers for a
+/// pattern.
 pub fn homes_of(kind: Kind, name: &[u8], cores: usize) -> NumberSet {
     match kind {
         Kind::Pattern => NumberSet::all(cores),
@@ -26,7 +28,7 @@ pub fn homes_of(kind: Kind, name: &[u8], cores: usize) -> NumberSet {
     }
 }
 
-/// Groups names by the homes that register them.
+/// Groups channel or pattern names by the home workers that register them.
 pub fn by_home(
     kind: Kind,
     names: Vec<Box<[u8]>>,
@@ -46,7 +48,7 @@ pub fn by_home(
     homes.into_iter().map(|(home, names)| (home, Arc::new(names))).collect()
 }
 
-/// The key in `__keyspace@<db>__:<key>`.
+/// Extracts the key from a `__keyspace@<db>__:<key>` channel name.
 fn watched_key(channel: &[u8]) -> Option<&[u8]> {
     let rest = channel.strip_prefix(b"__keyspace@")?;
     let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
@@ -58,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_keys_events_are_at_home_where_the_key_is() {
+    fn keyspace_channel_has_the_home_of_its_key() {
         for cores in [1, 2, 3, 8] {
             for number in 0..100 {
                 let key = format!("key:{number}");
@@ -74,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn each_home_is_told_of_its_own_channels_and_of_every_pattern() {
+    fn channels_go_to_their_home_and_patterns_to_all_workers() {
         let names: Vec<Box<[u8]>> =
             (0..20).map(|number| format!("c{number}").into_bytes().into()).collect();
         let homes = by_home(Kind::Channel, names.clone(), 4);

@@ -1,9 +1,10 @@
-//! Keyspace events, published as messages in the order in which they happened.
+//! Publishes keyspace events in the order in which they happened.
 //!
-//! Commands do not wait for the homes of their events' channels, and one home may get events of several cores. So each event is
-//! stamped with the node's next number when it is published, and a home sorts its events by these numbers. It publishes them only
-//! after it has found its mailbox empty. An event that was caused by an earlier one, say by the next command of a
-//! client that got its reply, has a higher number, and the earlier one is in the mailbox by then.
+//! Commands do not wait for the home workers of their events' channels, and a home may receive
+//! events from several workers. So each event gets a node-wide sequence number, by which the home
+//! sorts. The home publishes only after draining its mailbox. If one event caused another (for
+//! example through a client's next command), the cause has a lower number and is already in the
+//! mailbox.
 //!
 //! Source: redis.io, "Redis keyspace notifications".
 
@@ -16,7 +17,7 @@ use ringfort_server::Role;
 use super::home::home_of;
 use crate::data::core::Core;
 
-/// An event on its way to the home of its channel.
+/// A keyspace event with its sequence number, sent to the home worker of its channel.
 #[derive(Debug)]
 pub struct StampedEvent {
     stamp: u64,
@@ -24,16 +25,17 @@ pub struct StampedEvent {
     message: Box<[u8]>,
 }
 
-/// A home whose mailbox is never empty publishes when it has this many events.
+/// A home worker publishes once this many events are pending, even if its mailbox is not empty.
 const EVENTS_MAX: usize = 10_000;
 
 impl Core {
-    /// Publishes the keyspace events that commands left behind, oldest first.
+    /// Publishes the pending keyspace events, oldest first.
     pub fn publish_key_events(&mut self) {
         if self.pubsub.collects_events {
             return;
         }
-        // Many nodes have events switched on and no subscribers. Then an event costs its record and this look.
+        // Many nodes have events enabled but no subscribers. An event then costs only its record
+        // and this check.
         if self.shared.subscriptions.load(Relaxed) == 0 {
             self.shard.events.list.clear();
             return;
@@ -53,8 +55,8 @@ impl Core {
         }
     }
 
-    /// Runs a part of something larger, such as a transaction or a script, and returns its events instead of publishing them. The
-    /// caller publishes all of them when the whole is complete.
+    /// Runs `work`, a part of a transaction or script, and returns its keyspace events instead of
+    /// publishing them. The caller publishes them when the whole unit is complete.
     pub fn collect_key_events(&mut self, work: impl FnOnce(&mut Core)) -> Vec<KeyEvent> {
         self.pubsub.collects_events = true;
         work(self);
@@ -73,7 +75,8 @@ impl Core {
         self.post(home, move |core| core.pubsub.events.push(event));
     }
 
-    /// Publishes the events that have come to this home. `drained`: the mailbox was emptied.
+    /// Publishes the events received by this home worker, in sequence order. `drained` says whether
+    /// the mailbox was emptied; if not, a small batch waits.
     #[cold]
     pub fn publish_stamped_events(&mut self, drained: bool) {
         if !drained && self.pubsub.events.len() < EVENTS_MAX {

@@ -1,8 +1,9 @@
-//! Publish and subscribe: the messages between cores.
+//! Pub/sub message routing between workers.
 //!
-//! A message goes from the publisher's core to the channel's *home* core, from there once to every core that has subscribers, and
-//! is encoded there once for each protocol. The registries and the rules of their order are in [`ringfort_core::clients::pubsub`],
-//! SUBSCRIBE and its kin in [`crate::data::commands`].
+//! A message goes from the publisher's worker to the channel's *home* worker, and from there once
+//! to every worker with subscribers, which encodes it once per protocol. The registries and
+//! ordering rules are in [`ringfort_core::clients::pubsub`]; SUBSCRIBE and related commands are in
+//! [`crate::data::commands`].
 
 mod home;
 mod key_events;
@@ -21,18 +22,19 @@ use crate::data::core::{Connection, Core};
 
 pub use home::{by_home, home_of, homes_of};
 
-/// One core's registries and pending keyspace events.
+/// One worker's subscription registries and pending keyspace events.
 #[derive(Debug, Default)]
 pub struct PubSub {
     pub directory: Directory,
     pub subscribers: Subscribers,
-    /// Keyspace events of channels whose home this core is, to be published in the order of their stamps.
+    /// Keyspace events for channels whose home is this worker, to be published in sequence order.
     events: Vec<StampedEvent>,
     /// Keyspace events are being collected, not published: see [`Core::collect_key_events`].
     collects_events: bool,
 }
 
-/// Figures of one core for INFO. Channels add up over the cores, patterns are the same on all.
+/// One worker's pub/sub statistics for INFO. Channel counts are summed over workers; the pattern
+/// count is the same on all.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PubSubFigures {
     pub channels: usize,
@@ -42,7 +44,7 @@ pub struct PubSubFigures {
 }
 
 impl PubSubFigures {
-    /// Adds those of another core.
+    /// Adds another worker's statistics.
     pub fn add(&mut self, other: &PubSubFigures) {
         self.channels += other.channels;
         self.patterns = other.patterns;
@@ -51,7 +53,7 @@ impl PubSubFigures {
     }
 }
 
-/// A message on its way from its home to another core.
+/// A message sent from its home worker to a worker with subscribers.
 struct Published {
     kind: Kind,
     channel: Box<[u8]>,
@@ -78,13 +80,13 @@ impl PubSub {
     }
 }
 
-/// What PUBLISH or SPUBLISH publishes to.
+/// Returns the channel kind that PUBLISH or SPUBLISH publishes to.
 pub fn published_kind(which: NodeCommand) -> Kind {
     if which == NodeCommand::Spublish { Kind::ShardChannel } else { Kind::Channel }
 }
 
 impl Core {
-    /// PUBLISH without a task, if this core is the channel's home; `None`: it is not.
+    /// Runs PUBLISH without a task. Returns `None` if this worker is not the channel's home.
     pub fn publish_here(
         &mut self,
         index: u32,
@@ -110,32 +112,33 @@ impl Core {
         let receivers = self.publish_command(kind, args);
         reply_to(connection).int(receivers as i64);
         self.count_command(command, connection.id, false);
-        // A publisher that listens too has its message behind the reply. One that wants no replies has it
-        // later, when the place of the reply has been cut off.
+        // A publisher that is also subscribed gets its message after the reply. With replies turned
+        // off it gets the message later, after the reply has been discarded.
         if self.server.has_late() && connection.session.reply_mode == ReplyMode::On {
             self.server.take_late(index, connection);
         }
         Some(Flow::Next)
     }
 
-    /// Backpressure: whether messages to some core pile up, so that publishers have to wait.
+    /// Returns whether messages to some worker are piling up, so that publishers must wait.
     pub fn is_publishing_backlogged(&self) -> bool {
         (0..self.server.cores).any(|to| {
             to != self.server.id && self.server.mailbox.overflow_len(to) > BACKLOG_MESSAGES_MAX
         })
     }
 
-    /// PUBLISH at the channel's home. It touches no key, so it needs no claim and is replicated at once.
+    /// Runs PUBLISH on the channel's home worker and returns the number of receivers. It touches no
+    /// key, so it needs no lock and is propagated immediately.
     pub fn publish_command(&mut self, kind: Kind, args: &Args) -> usize {
         match self.cluster {
-            // The bus also carries it to replicas.
+            // The cluster bus also delivers the message to replicas.
             Some(_) => self.publish_on_bus(kind, &args[1], &args[2]),
             None => self.replicate_keyless(args),
         }
         self.publish(kind, &args[1], &args[2])
     }
 
-    /// Publishes a message on the channel's home core. Returns the number of receivers.
+    /// Publishes a message on the channel's home worker. Returns the number of receivers.
     pub fn publish(&mut self, kind: Kind, channel: &[u8], message: &[u8]) -> usize {
         let audience = self.pubsub.directory.audience(kind, channel);
         self.stats.pubsub_messages += 1;
@@ -164,7 +167,7 @@ impl Core {
         audience.receivers
     }
 
-    /// Delivers a message that `home` has published to the subscribers of this core.
+    /// Delivers a message from worker `home` to this worker's subscribers.
     fn deliver_published(&mut self, home: usize, kind: Kind, channel: &[u8], message: &[u8]) {
         let subscribers = &self.pubsub.subscribers;
         subscribe::deliver(&mut self.server, subscribers, home, kind, channel, message);

@@ -1,7 +1,7 @@
-//! Waits until replicas have acknowledged a replication offset: WAIT, SHUTDOWN and FAILOVER.
+//! Waiting for replicas to acknowledge a replication offset, for WAIT, SHUTDOWN and FAILOVER.
 //!
-//! All of them ask the replicas for an acknowledgement (REPLCONF GETACK), and look at the replicas again each time that one
-//! arrives ([`next_ack`]).
+//! Each of these requests an acknowledgement (REPLCONF GETACK) and rechecks the replicas whenever
+//! one arrives ([`next_ack`]).
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,12 +15,12 @@ use crate::data::core::{Core, CoreHandle};
 
 const GETACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n";
 
-/// Calls to be finished when some replica acknowledges: the core of each, and its number there.
+/// The calls to complete when any replica acknowledges, as pairs of worker and call number.
 #[derive(Debug, Default)]
 pub struct AckWaiters(Mutex<BTreeSet<(usize, u64)>>);
 
 impl Core {
-    /// Replicas that acknowledged `offset` and are online.
+    /// Counts the online replicas that have acknowledged `offset`.
     pub fn replicas_at(&self, offset: u64) -> usize {
         let replicas = self.shared.replication.replicas();
         let there = |replica: &&Arc<super::Replica>| {
@@ -29,7 +29,7 @@ impl Core {
         replicas.iter().filter(there).count()
     }
 
-    /// Replicas that are online and have `offset` on their disks.
+    /// Counts the online replicas that have synced their AOF up to `offset`.
     pub fn disks_at(&self, offset: u64) -> usize {
         let replicas = self.shared.replication.replicas();
         let there = |replica: &&Arc<super::Replica>| {
@@ -38,7 +38,7 @@ impl Core {
         replicas.iter().filter(there).count()
     }
 
-    /// Something changed that a waiting command may depend on.
+    /// Wakes all commands that wait for acknowledgements, so that they recheck their condition.
     pub fn wake_ack_waiters(&mut self) {
         let calls = std::mem::take(&mut *lock(&self.shared.replication.acks.0));
         for (to, number) in calls {
@@ -46,8 +46,8 @@ impl Core {
         }
     }
 
-    /// Asks all replicas for an acknowledgement; while the stream is paused, once it goes on. They also send one every second by
-    /// themselves.
+    /// Requests an acknowledgement from all replicas. If the stream is paused, the request is sent
+    /// when it resumes. Replicas also acknowledge once per second unprompted.
     pub fn request_acks(&mut self) {
         self.publish_effects();
         if !self.replication.held.ends_with(GETACK) {
@@ -55,8 +55,8 @@ impl Core {
         }
     }
 
-    /// The same at once, for a caller that has paused the stream itself. The request moves the log's end, which the caller must
-    /// allow for.
+    /// Requests acknowledgements immediately, for a caller that has paused the stream itself. The
+    /// request advances the log's end, which the caller must account for.
     pub fn request_last_acks(&mut self) {
         self.publish_effects();
         self.shared.replication.log.append_keyless(GETACK);
@@ -68,14 +68,14 @@ impl Core {
 pub struct NextAck {
     core: CoreHandle,
     replication: Arc<Replication>,
-    /// (core, number of the call there).
+    /// The worker and its call number.
     call: (usize, u64),
     answer: Answer,
 }
 
-/// A wait that ends when a replica acknowledges something, comes or goes after this call, when this node becomes a
-/// replica, or when `deadline_ms` of the monotonic clock is reached. Ask for what is waited for between this call and
-/// [`NextAck::arrives`]. `None`: the time is up.
+/// Registers a wait that ends when a replica acknowledges, connects or disconnects, when this node
+/// becomes a replica, or at `deadline_ms` on the monotonic clock. Check the awaited condition
+/// between this call and [`NextAck::arrives`]. Returns `None` if the deadline has passed.
 pub fn next_ack(core: &CoreHandle, deadline_ms: Option<u64>) -> Option<NextAck> {
     let now_ms = ringfort_net::clock::monotonic_us() / 1000;
     if deadline_ms.is_some_and(|deadline_ms| deadline_ms <= now_ms) {
@@ -93,7 +93,7 @@ pub fn next_ack(core: &CoreHandle, deadline_ms: Option<u64>) -> Option<NextAck> 
 }
 
 impl NextAck {
-    /// The call on this core that ends the wait when it is finished.
+    /// Returns the number of the call on this worker whose completion ends the wait.
     pub fn call(&self) -> u64 {
         self.call.1
     }
@@ -103,8 +103,8 @@ impl NextAck {
     }
 }
 
-/// However the wait ended, nothing of it stays. Most waits end by their timeout, and on a primary without replicas nothing else
-/// would ever take them off the list.
+/// Unregisters the wait. Most waits time out, and on a primary without replicas nothing else would
+/// ever remove them.
 impl Drop for NextAck {
     fn drop(&mut self) {
         lock(&self.replication.acks.0).remove(&self.call);

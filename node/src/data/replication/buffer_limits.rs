@@ -1,7 +1,7 @@
 //! Limits on the buffers of snapshots and of lagging replicas.
 //!
 //! They do not count against `maxmemory`, because evicting for them would make them grow. So a node
-//! with `maxmemory` gives up a transfer whose buffers outgrow the replica's output limit or the
+//! with `maxmemory` aborts a transfer whose buffers outgrow the replica's output limit or the
 //! container's memory limit.
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -40,7 +40,8 @@ impl Core {
         log_bytes.min(workers.map(|worker| worker.handed_over_bytes.load(Relaxed)).sum())
     }
 
-    /// Ends the transfers that would otherwise have the kernel kill the process.
+    /// Aborts snapshots and disconnects lagging replicas whose buffers would exceed the container's
+    /// memory limit.
     pub fn limit_buffers_to_container(&mut self, accounted: Accounted) {
         const RETRY_MS: u64 = 20;
         let Accounted { counted_bytes, retained_bytes, lagging_log_bytes } = accounted;
@@ -78,7 +79,7 @@ impl Core {
         });
         for (index, name, bytes) in lagging.collect::<Vec<_>>() {
             crate::warning!(
-                "Disconnecting replica {name}: the {bytes} bytes that it lags no longer fit the container's \
+                "Disconnecting replica {name}: its {bytes} bytes of lag no longer fit the container's \
                  memory limit. Lower maxmemory or raise the limit."
             );
             self.close_connection(index);
@@ -91,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_room_is_what_the_data_leaves_and_never_nothing() {
+    fn buffer_room_is_the_remaining_memory_with_a_minimum() {
         const MB: u64 = 1 << 20;
         assert_eq!(room_bytes(256 * MB, 192 * MB), 36 * MB);
         assert_eq!(room_bytes(256 * MB, 250 * MB), ROOM_BYTES_MIN);

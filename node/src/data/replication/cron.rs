@@ -1,4 +1,5 @@
-//! What replication does by the clock, ten times a second: each core for its replicas, core 0 for the node.
+//! Periodic replication work, ten times per second. Each worker checks its own replicas; worker 0
+//! also does the node-wide work.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -25,12 +26,14 @@ impl Core {
         }
     }
 
-    /// `repl-ping-replica-period`: a primary that writes nothing still shows that it lives.
+    /// Sends replicas a PING every `repl-ping-replica-period`, so that an idle primary does not
+    /// time out.
     fn ping_replicas(&mut self) {
         let period_ms = u64::from(self.config.replication.repl_ping_replica_period_seconds) * 1000;
         let replication = Arc::clone(&self.shared.replication);
         let now_ms = self.server.now.mono_ms();
-        // A cluster tells clients of replicas only that have something of the stream, if there was nothing to write either.
+        // A cluster advertises only replicas with a nonzero offset, so ping at once if the stream
+        // is still empty.
         let has_said_nothing = self.config.cluster.cluster_enabled
             && replication.log.is_active()
             && replication.log.end() == 0;
@@ -43,8 +46,8 @@ impl Core {
         self.append_keyless(b"*1\r\n$4\r\nPING\r\n");
     }
 
-    /// Keeps the backlog at its size, and gives it up when no replica has come for `repl-backlog-ttl`. From then on
-    /// nothing is counted, so the history ends here.
+    /// Trims the backlog to its size, and frees it after `repl-backlog-ttl` without replicas.
+    /// Writes are not logged after that, so the replication ID changes.
     fn trim_log(&mut self) {
         let replication = Arc::clone(&self.shared.replication);
         let config = &self.config.replication;
@@ -74,12 +77,12 @@ impl Core {
         self.post_all(|core| {
             core.shard.effects.enabled = false;
             core.shard.effects.clear();
-            // One that came in this very moment would wait for a log that has ended.
+            // A replica that has just connected would wait for a log that has ended.
             core.close_replicas();
         });
     }
 
-    /// `save` points.
+    /// Starts a background save if one of the `save` points has been reached.
     fn save_if_due(&mut self) {
         const RETRY_S: i64 = 5;
         let points = &self.config.persistence.save.0;

@@ -1,7 +1,7 @@
-//! What follows from eviction on a replica (`replica-ignore-maxmemory no`).
+//! Eviction on a replica (`replica-ignore-maxmemory no`).
 //!
 //! The replica evicts by its own policy. The deletions reach tracking clients and keyspace
-//! notifications, but not the log, which stays the primary's byte for byte. So they reach neither
+//! notifications, but not the log, which stays identical to the primary's. So they reach neither
 //! sub-replicas nor the AOF, and a promotion treats them like the writes of a writable replica.
 //!
 //! A replicated command can fail because its key was evicted (RENAME, LSET, XCLAIM). That is
@@ -25,7 +25,7 @@ impl Core {
             && self.shared.replication.loading.mode.load(Relaxed) == Loading::NO
     }
 
-    /// Call this before the stripes of the evicted keys are unlocked.
+    /// Records that this replica has evicted keys. Call this before their stripes are unlocked.
     pub fn note_replica_eviction(&self) {
         let has_evicted = &self.shared.replication.has_evicted;
         if !has_evicted.load(Relaxed) && !has_evicted.swap(true, Relaxed) {

@@ -1,4 +1,5 @@
-//! FAILOVER in the node: does what its state machine ([`ringfort_replication::failover`]) says, and tells it what happened.
+//! The I/O side of FAILOVER: feeds events to its state machine ([`ringfort_replication::failover`])
+//! and executes the resulting actions.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,12 +15,12 @@ use crate::data::claims::claim_all;
 use crate::data::client::Client;
 use crate::data::core::{Core, CoreHandle};
 
-/// INFO's master_failover_state.
+/// Returns the value of INFO's `master_failover_state`.
 pub fn failover_word(core: &Core) -> &'static str {
     lock(&core.shared.replication.failover).stage().name()
 }
 
-/// Replicas as the machine wants to know them.
+/// Returns the connected replicas in the form that the state machine takes.
 fn replicas(replication: &Replication) -> Vec<Replica> {
     let all = replication.replicas();
     all.iter()
@@ -32,7 +33,7 @@ fn replicas(replication: &Replication) -> Vec<Replica> {
         .collect()
 }
 
-/// FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds].
+/// `FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]`.
 pub async fn command(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let core = &client.core;
     let command = Command::parse(&args.args())?;
@@ -51,7 +52,8 @@ pub async fn command(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error
     Ok(client.reply(|reply| reply.ok()))
 }
 
-/// Tells the machine of acknowledgements and of its timeout until it knows where to go.
+/// Feeds acknowledgements and timeouts to the state machine until it stops waiting for a replica to
+/// catch up.
 async fn watch(core: CoreHandle, replication: Arc<Replication>) {
     core.borrow_mut().request_last_acks();
     loop {
@@ -74,7 +76,7 @@ async fn watch(core: CoreHandle, replication: Arc<Replication>) {
     }
 }
 
-/// The primary that this node asked to take over answered.
+/// Handles the target replica's answer to this node's request to take over.
 pub fn answered(core: &mut Core, granted: bool) {
     let replication = Arc::clone(&core.shared.replication);
     {
@@ -89,8 +91,8 @@ pub fn answered(core: &mut Core, granted: bool) {
     core.server.spawn(async move { run_actions(&handle).await });
 }
 
-/// Takes the steps that are due, one after the other, whichever cores they were asked for on: the end of a pause must
-/// not overtake its beginning on any of them. Returns when none is left.
+/// Executes the state machine's pending actions until none is left. They are serialized across
+/// workers, so that the end of a pause cannot overtake its start.
 async fn run_actions(core: &CoreHandle) {
     let replication = Arc::clone(&core.borrow().shared.replication);
     let _alone =
@@ -120,8 +122,7 @@ async fn run_actions(core: &CoreHandle) {
     }
 }
 
-/// Waits until all writes are done that had begun when every core learned of the pause: a command that writes has claimed the
-/// blocks of its keys.
+/// Waits for the writes that started before a pause to finish, by briefly locking all stripes.
 pub async fn writes_settled(core: &CoreHandle) {
     claim_all(core).await.release(core);
 }

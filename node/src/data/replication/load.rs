@@ -1,12 +1,13 @@
-//! Loads an RDB into the databases: while it arrives from a primary, or from a file.
+//! Loads an RDB into the databases, from a file or as it arrives from a primary.
 //!
-//! 1. One core reads and parses. It deals the entries, in batches, to the cores that look after their slots. Backpressure: it
-//!    stops reading while more than [`IN_FLIGHT_BYTES_MAX`] are on their way.
-//! 2. Each core builds new databases beside those that are served ([`LoadTarget`]).
-//! 3. When all of it was read and found whole, the new databases take the place of the old ones, all at once ([`commit`]).
+//! 1. One worker reads and parses. It sends the entries in batches to the workers that own their
+//!    slots, and stops reading while more than [`IN_FLIGHT_BYTES_MAX`] are in flight.
+//! 2. Each worker builds new databases next to the ones being served ([`LoadTarget`]).
+//! 3. Once the whole RDB is read and verified, the new databases replace the old ones atomically
+//!    ([`commit`]).
 //!
-//! A load that fails leaves everything as it was. The exception is a full sync by a file, for which the old data is emptied
-//! first: the file had been found good, and could not be read again.
+//! A failed load changes nothing. The exception is a disk-based full sync, which flushes the old
+//! data after verifying the file: the data is lost if the file then cannot be read again.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -36,15 +37,16 @@ use crate::data::core::{Core, CoreHandle};
 use crate::data::file_source::FileSource;
 use crate::data::scripts::{Functions, Policy, check_library};
 
-/// The right to load, until this value goes: the cores have one [`LoadTarget`] each. What belongs to an earlier load and
-/// is still on its way between cores is known by its number.
+/// The exclusive right to load data, released on drop. It is needed because each worker has only
+/// one [`LoadTarget`]. Its number identifies stale messages from earlier loads.
 pub struct Claim {
     replication: Arc<Replication>,
     pub(super) number: u64,
 }
 
 impl Core {
-    /// `None`: a load is under way, be it of a file or of what a primary sends.
+    /// Takes the exclusive right to load. Returns `None` if a load from a file or a primary is in
+    /// progress.
     pub fn claim_load(&self) -> Option<Claim> {
         let replication = Arc::clone(&self.shared.replication);
         if replication.loading.claimed.swap(true, Relaxed) {
@@ -61,21 +63,21 @@ impl Drop for Claim {
     }
 }
 
-/// One core's part of the databases that are being filled and not served yet.
+/// One worker's part of the databases that a load is filling. They are not served yet.
 pub struct LoadTarget {
-    /// Of the load that fills them.
+    /// The number of the load that fills them.
     number: u64,
     databases: Vec<Database>,
-    /// Keys that were there twice: the file is not what a server wrote.
+    /// The number of duplicate keys. A valid RDB has none.
     duplicates: u64,
 }
 
-/// Entries on their way to a core.
+/// A batch of entries sent to the worker that owns them.
 #[derive(Default)]
 struct LoadBatch {
     bytes: Vec<u8>,
     entries: Vec<BatchEntry>,
-    /// Bytes of the values that have allocations of their own.
+    /// The size of the values that are allocated outside `bytes`.
     owned_bytes: usize,
 }
 
@@ -88,21 +90,21 @@ struct BatchEntry {
 }
 
 enum BatchValue {
-    /// A string of so many bytes, which lies behind the key.
+    /// A string of this length, stored after the key in the batch's buffer.
     String(u32),
-    /// A string that is too long to be copied.
+    /// A string that is too long to be worth copying.
     LongString(Vec<u8>),
     Integer(i64),
     Collection(Collection),
 }
 
-/// A batch goes to its core when it is so long, in bytes.
+/// A batch is sent to its worker once it reaches this many bytes.
 const BATCH_BYTES: usize = 64 << 10;
 
-/// Bytes on their way to other cores before the reader waits.
+/// The reader waits while more than this many bytes are in flight to other workers.
 const IN_FLIGHT_BYTES_MAX: usize = 8 << 20;
 
-/// What a snapshot says of the stream that it belongs to.
+/// The position in the replication stream that an RDB records.
 #[derive(Clone, Debug, Default)]
 pub struct StreamPosition {
     pub replid: Option<Replid>,
@@ -110,34 +112,35 @@ pub struct StreamPosition {
     pub database: Option<u32>,
 }
 
-/// Reads an RDB stream and deals its entries.
+/// Parses an RDB stream and distributes its entries to the workers.
 pub struct Loader {
     number: u64,
-    /// Apart only while its items, which borrow from it, are dealt.
+    /// Taken out only while its items, which borrow from it, are processed.
     reader: Option<Reader>,
     database: usize,
     batches: Vec<LoadBatch>,
     in_flight_bytes: usize,
-    /// The call to finish when that is little enough to go on.
+    /// The call to complete once `in_flight_bytes` is low enough to continue.
     waited_for: Option<u64>,
-    /// Keys past their time are left out, unless the data goes on with a history: replicas that resume it have them too
-    /// and need their DEL, which expiry writes. A replica keeps them in any case, its primary removes them.
+    /// Whether expired keys are dropped. They are kept anyway if the RDB has a replication offset:
+    /// replicas that resume from it have them too, and need the DEL that expiry propagates. A
+    /// replica always keeps them, because its primary deletes them.
     drops_expired: bool,
-    /// Only looks whether all is well.
+    /// Only validate the RDB, without storing anything.
     verifies_only: bool,
     pub position: StreamPosition,
-    /// Bytes up to the end, once, when it was found.
+    /// The length of the RDB in bytes, from when its end is found until [`Loader::take_end`].
     ended: Option<u64>,
     pace: Pace,
-    /// It is ahead of its pace.
+    /// The load is paused to honour `key-load-delay`.
     rests: bool,
 }
 
-/// Why data is not taken.
+/// An error that prevents an RDB from being loaded.
 #[derive(Clone, Debug)]
 pub struct Fault {
     text: String,
-    /// It lies in the data, which can never be taken here.
+    /// The data itself is unsupported, so a retry would fail again.
     pub is_lasting: bool,
 }
 
@@ -166,7 +169,7 @@ impl Fault {
 }
 
 impl StreamPosition {
-    /// Whether the data goes on with a history, which others may be in step with.
+    /// Returns whether the RDB has a replication ID and offset, from which replication may resume.
     fn is_known(&self) -> bool {
         self.replid.is_some() && self.offset.is_some()
     }
@@ -204,12 +207,13 @@ impl Loader {
         }
     }
 
-    /// Whether the reader should wait: so much is on its way to other cores, or it is to be slow.
+    /// Returns whether the reader should wait, because too much is in flight to other workers or
+    /// `key-load-delay` applies.
     pub fn is_ahead(&self) -> bool {
         self.in_flight_bytes > IN_FLIGHT_BYTES_MAX || self.rests
     }
 
-    /// `delay`: `key-load-delay`.
+    /// Pauses or resumes the load according to `delay`, the value of `key-load-delay`.
     pub fn keep_pace(&mut self, delay: i32) {
         self.rests = self.pace.is_ahead(delay);
     }
@@ -218,26 +222,26 @@ impl Loader {
         self.rests
     }
 
-    /// The call to finish now that the reader need not wait any more, if it waits.
+    /// Returns the call that resumes a waiting reader, if the reader may now continue.
     pub fn take_waited_for(&mut self) -> Option<u64> {
         if self.is_ahead() { None } else { self.waited_for.take() }
     }
 
-    /// Where the stream ended, if that was found since the last call.
+    /// Returns the RDB's length in bytes if its end was reached since the last call.
     pub fn take_end(&mut self) -> Option<u64> {
         self.ended.take()
     }
 
-    /// Bytes that a batch of load `number` carried have been put in.
+    /// Records that a batch of `bytes` from load `number` has been inserted.
     pub fn settled(&mut self, number: u64, bytes: usize) {
         if self.number == number {
             self.in_flight_bytes -= bytes;
         }
     }
 
-    /// The next bytes of the stream. Error: what is wrong with it, and where.
+    /// Parses the next bytes of the RDB. The error says what is invalid and where.
     pub fn feed(&mut self, core: &mut Core, bytes: &[u8]) -> Result<(), Fault> {
-        let mut reader = self.reader.take().expect("it is put back below");
+        let mut reader = self.reader.take().expect("the reader is put back after each feed");
         reader.push(bytes);
         core.shared.replication.loading.loaded_bytes.fetch_add(bytes.len() as u64, Relaxed);
         let scope = Scope::data();
@@ -256,7 +260,7 @@ impl Loader {
                     self.database = database as usize;
                     if self.database >= core.settings.databases {
                         return Err(Fault::lasting(format!(
-                            "the data is for database {database}, but this node has {} only",
+                            "the data uses database {database}, but this node has only {} databases",
                             core.settings.databases
                         )));
                     }
@@ -264,7 +268,7 @@ impl Loader {
                 Item::Aux { name, value } => self.note_aux(&name, &value),
                 Item::Function { source } => {
                     let library = check_library(&source, false).map_err(|error| {
-                        Fault::lasting(format!("a library of functions cannot be loaded: {error}"))
+                        Fault::lasting(format!("cannot load a function library: {error}"))
                     })?;
                     lock(&core.shared.replication.loading.libraries).push(library);
                 }
@@ -280,9 +284,9 @@ impl Loader {
         Ok(())
     }
 
-    /// The stream is over: it must be whole.
+    /// Sends the remaining batches at the end of the input. Fails if the RDB is incomplete.
     pub fn finish(&mut self, core: &mut Core) -> Result<(), Fault> {
-        let reader = self.reader.as_ref().expect("it is put back after each feed");
+        let reader = self.reader.as_ref().expect("the reader is put back after each feed");
         reader.finish()?;
         for shard in 0..self.batches.len() {
             self.send(core, shard);
@@ -316,9 +320,9 @@ impl Loader {
         }
     }
 
-    /// As Redis does since 7.0: a key that no server has is no reason not to start.
+    /// Skips a key whose collection is empty, instead of failing the load, as Redis does since 7.0.
     fn pass_over(&self, core: &Core, key: &[u8]) {
-        /// Of so many keys the log has the names.
+        /// The maximum number of skipped keys whose names are logged.
         const NAMED: u64 = 10;
         if self.verifies_only {
             return;
@@ -349,7 +353,7 @@ impl Loader {
             slot::slot_of(&entry.key).shard(core.server.cores)
         };
         if shard == core.server.id {
-            let target = core.replication.load.as_mut().expect("a load is under way");
+            let target = core.replication.load.as_mut().expect("a load is in progress");
             target.insert(self.database, &entry.key, entry.value, entry.expire_at, access);
             return;
         }
@@ -450,17 +454,18 @@ impl LoadTarget {
     }
 }
 
-/// What to do with a stream that has a key twice.
+/// How to handle duplicate keys in an RDB.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Duplicates {
     Refuse,
-    /// The old data is gone already: the later value counts.
+    /// The later value wins. Used when the old data is already gone.
     KeepLast,
 }
 
-/// Puts what was loaded in the place of the data, with all blocks claimed, and runs `inside` before others have
-/// them. The caller has the streamer ([`super::snapshot::interrupt`]): a snapshot of the data that is about to go would not be
-/// whole. Error: the data was not what a server wrote; nothing has changed.
+/// Replaces the dataset with the loaded data while all stripes are locked, and runs `inside` before
+/// unlocking them. The caller must hold the streamer ([`super::snapshot::interrupt`]), because a
+/// running snapshot would be incomplete. Fails without changing anything if duplicate keys are
+/// refused.
 pub async fn commit(
     core: &CoreHandle,
     claim: &Claim,
@@ -473,7 +478,7 @@ pub async fn commit(
     result
 }
 
-/// [`commit`] for a caller that has claimed all blocks already.
+/// Like [`commit`], for a caller that has already locked all stripes.
 pub(super) async fn commit_with(
     core: &CoreHandle,
     claimed: &Claimed,
@@ -487,20 +492,20 @@ pub(super) async fn commit_with(
     .await;
     let twice = twice.iter().sum::<u64>();
     if twice > 0 {
-        crate::warning!("The loaded data has {twice} keys twice");
+        crate::warning!("The loaded data has {twice} duplicate keys");
     }
     if duplicates == Duplicates::Refuse && twice > 0 {
         core.borrow_mut().drop_load(claim.number);
-        return Err("a key is there twice".to_owned());
+        return Err("the data contains a duplicate key".to_owned());
     }
     let replace = |core: &mut Core| {
-        let target = core.replication.load.take().expect("the target of who has the claim");
+        let target = core.replication.load.take().expect("the running load has a target on every worker");
         let now = core.server.now.wall_ms;
         let old = flush::replace_all(&mut core.shard, target.databases, now);
         core.cron.detached.extend(old);
     };
     claimed.on_all_cores(core, replace).await;
-    // The functions are those of the data, be there none.
+    // Replace the functions too, even if the RDB has none.
     let (functions, libraries) = {
         let shared = &core.borrow().shared;
         let libraries = std::mem::take(&mut *lock(&shared.replication.loading.libraries));
@@ -514,10 +519,11 @@ pub(super) async fn commit_with(
 }
 
 impl Core {
-    /// At the start: the data stands there in a replication stream, which goes on from there.
+    /// Resumes replication at startup from the replication ID, offset and database stored with the
+    /// data.
     pub fn go_on_from(&mut self, replid: Replid, offset: u64, database: u32) {
         let replication = Arc::clone(&self.shared.replication);
-        // A cluster may have told this node meanwhile to follow another.
+        // The cluster may have made this node a replica meanwhile.
         let follows = replication.is_replica();
         let mut identity = replication.identity();
         replication.log.start(offset);
@@ -532,14 +538,14 @@ impl Core {
         }
     }
 
-    /// From now on what this core does is logged, if the node is a primary and has a log. With all blocks claimed, as a change of role
-    /// changes it too.
+    /// Enables logging of this worker's writes if the node is a primary with an active log, and
+    /// disables it otherwise. All stripes must be locked, to exclude a role change.
     pub fn log_own_writes(&mut self) {
         let is_logged = self.shared.replication.log.is_active();
         self.shard.effects.enabled = is_logged && !self.shard.settings.is_replica;
     }
 
-    /// Forgets what load `number` has loaded so far, on all cores.
+    /// Discards the data of load `number` on all workers.
     pub fn drop_load(&mut self, number: u64) {
         self.post_all(move |core| {
             if let Some(mut target) =
@@ -551,12 +557,13 @@ impl Core {
         });
     }
 
-    /// Whether the databases lack what is being loaded: they must not be taken for the data.
+    /// Returns whether a blocking load is in progress, so that the databases do not hold the
+    /// complete dataset.
     pub fn is_data_partial(&self) -> bool {
         self.shared.replication.loading.mode.load(Relaxed) == Loading::REFUSING
     }
 
-    /// Why a command cannot run while data is loaded.
+    /// Fails with LOADING if the command is not allowed during the current load.
     pub fn check_loading(&self, spec: &Spec) -> Result<(), Error> {
         use ringfort_core::command_table::Flags;
         let refused = match self.shared.replication.loading.mode.load(Relaxed) {
@@ -568,15 +575,16 @@ impl Core {
     }
 }
 
-/// Opens a file, on a thread of its own.
+/// Opens a file on a background thread.
 pub async fn open(core: &CoreHandle, path: &Path) -> Result<Arc<File>, String> {
     let path = path.to_owned();
     let opened = blocking(core, move || File::open(path)).await.and_then(|opened| opened);
     opened.map(Arc::new).map_err(|error| error.to_string())
 }
 
-/// Reads a file from its beginning into the cores' load targets, or only looks at it. Returns where it stands in a replication stream,
-/// and its end, behind which an append-only file may have more. Error: why not, with the place in the file.
+/// Loads an RDB file into the workers' load targets, or only verifies it. Returns its replication
+/// position and the offset of its end, after which an AOF may have commands. An error includes the
+/// offset in the file.
 pub async fn read_file(
     core: &CoreHandle,
     file: &Arc<File>,
@@ -584,7 +592,7 @@ pub async fn read_file(
     drops_expired: bool,
     verifies_only: bool,
 ) -> Result<(StreamPosition, u64), Fault> {
-    /// Bytes parsed in one round.
+    /// The number of bytes parsed per event loop iteration.
     const FED_BYTES: usize = 256 << 10;
     let mut source =
         FileSource::new(Arc::clone(file), 0, core.borrow().server.mailbox.waker().clone());
@@ -610,11 +618,11 @@ pub async fn read_file(
             }
         }
     };
-    let loader = core.borrow_mut().replication.file_loader.take().expect("put there above");
+    let loader = core.borrow_mut().replication.file_loader.take().expect("the loader was stored above");
     result.map(|()| (loader.position, end.unwrap_or(0)))
 }
 
-/// Lends the loader of a file, and its core.
+/// Runs `work` with the file loader and its worker.
 fn with_loader<R>(core: &CoreHandle, work: impl FnOnce(&mut Loader, &mut Core) -> R) -> R {
     let mut core = core.borrow_mut();
     core.server.tick();
@@ -624,7 +632,8 @@ fn with_loader<R>(core: &CoreHandle, work: impl FnOnce(&mut Loader, &mut Core) -
     result
 }
 
-/// If too much of a file is on its way to other cores: what to wait for.
+/// Returns a future to wait for if the file loader must pause, for example because too much is in
+/// flight to other workers.
 fn wait_if_ahead(core: &CoreHandle) -> Option<Answer> {
     let mut core = core.borrow_mut();
     let core = &mut *core;

@@ -1,19 +1,19 @@
-//! Replication in a node that holds data: what all cores know of it, and the IO around the crate `replication`, which has the
-//! rules.
+//! Replication in the data role: the state that all workers share, and the I/O around the protocol
+//! rules in the `replication` crate.
 //!
-//! | module | what it does |
+//! | module | purpose |
 //! | --- | --- |
-//! | `publish` | appends the effects of commands to the replication log |
-//! | `serve`, `session` | replicas of this node, from PSYNC to the live stream |
+//! | `publish` | appends propagated commands to the replication log |
+//! | `serve`, `session` | this node's replicas, from PSYNC to the live stream |
 //! | `snapshot` | full syncs, SAVE and BGSAVE |
 //! | `link` | this node as a replica |
-//! | `load` | RDB into the databases |
-//! | `stored` | which files the start loads |
-//! | `append_only` | the append-only file |
-//! | `role` | REPLICAOF, promotion, and which commands are refused |
+//! | `load` | loads an RDB into the databases |
+//! | `stored` | selects the files to load at startup |
+//! | `append_only` | the AOF |
+//! | `role` | REPLICAOF, promotion, and the resulting restrictions |
 //! | `failover`, `successor` | FAILOVER, SHUTDOWN FAILOVER |
-//! | `ack` | waits for acknowledgements of replicas |
-//! | `cron`, `pace` | what happens by the clock |
+//! | `ack` | waits for acknowledgements from replicas |
+//! | `cron`, `pace` | periodic work and artificial delays |
 
 mod ack;
 pub mod append_only;
@@ -62,31 +62,34 @@ pub use snapshot::{
 pub use stored::{load_at_start, reload};
 pub use successor::name_successor;
 
-/// What all cores share: the log, and facts that change seldom, behind locks that are held for a few lines only.
+/// The replication state that all workers share: the log, and rarely changing state behind briefly
+/// held locks.
 pub struct Replication {
     pub log: Arc<Log>,
     identity: Mutex<Identity>,
-    /// This node follows a primary.
+    /// Whether this node is a replica.
     pub is_replica: AtomicBool,
-    /// That is being changed.
+    /// Serializes role changes.
     role_changes: Turn,
-    /// The steps of a failover are being taken.
+    /// Serializes the actions of a failover.
     failover_steps: Turn,
-    /// Replicas that this node serves, whatever their stage.
+    /// This node's replicas, in any stage.
     replicas: Mutex<Vec<Arc<Replica>>>,
-    /// Per core, how many of its connections are sent the log.
+    /// For each worker, the number of its connections that receive the log.
     pub readers: Vec<AtomicUsize>,
-    /// Replicas whose last acknowledgement is younger than `min-replicas-max-lag`.
+    /// The number of replicas whose last acknowledgement is within `min-replicas-max-lag`.
     pub good_replicas: AtomicUsize,
     pub acks: AckWaiters,
     pub append_only: AppendOnly,
     pub link: Mutex<LinkReport>,
-    /// When the primary last sent something, in milliseconds of the monotonic clock.
+    /// When the primary last sent anything, in monotonic milliseconds.
     pub link_io_ms: AtomicU64,
-    /// The same of its live stream; 0: nothing since this node follows it.
+    /// When the primary last sent data on the live stream, in monotonic milliseconds. 0 if the
+    /// current primary has sent none.
     pub in_step_ms: AtomicU64,
-    /// The data are a whole copy of what a primary had at some time: from a sync that is over, from a file that knows its place, or
-    /// of the time when this node was one. Not while they make way for others.
+    /// The data is a complete copy of a primary's dataset at some point: from a finished sync, from
+    /// a file with a replication offset, or from this node's own time as a primary. False while the
+    /// data is being replaced.
     pub is_whole: AtomicBool,
     /// A client has written to this node since it became a replica (`replica-read-only no`). Such
     /// writes are in neither the log nor the AOF. Only a promotion clears this.
@@ -98,54 +101,57 @@ pub struct Replication {
     /// `replica-serve-stale-data`.
     serves_stale: AtomicBool,
     pub snapshot: Mutex<SnapshotReport>,
-    /// Replicas that wait for a full sync, in the order in which they asked.
+    /// Replicas that wait for a full sync, in the order of their requests.
     pub waiting: Mutex<Vec<serve::Waiting>>,
     pub loading: Loading,
     pub counters: Counters,
-    /// Monotonic milliseconds since when the backlog is not needed; 0: it is.
+    /// Since when the backlog has been unneeded, in monotonic milliseconds. 0 while it is needed.
     pub idle_since_ms: AtomicU64,
     /// When replicas were last sent a PING.
     pub pinged_ms: AtomicU64,
     pub failover: Mutex<Failover>,
 }
 
-/// One core's part in replication.
+/// One worker's replication state.
 #[derive(Default)]
 pub struct ReplicationCore {
     pub snapshot: SnapshotCore,
-    /// Connections of replicas that are sent the log, and its end when that was last looked at.
+    /// The connections of replicas that receive the log. `log_end_seen` is the log's end when they
+    /// were last served.
     pub readers: Vec<u32>,
     pub log_end_seen: u64,
-    /// Its end when this core had last made it longer.
+    /// The log's end after this worker last appended to it.
     pub log_written_to: u64,
-    /// Its end when this core last trimmed it.
+    /// The log's end when this worker last trimmed it.
     log_trimmed_at: u64,
     /// When this worker last found buffers too large for the container, by the monotonic clock.
     buffers_limited_ms: u64,
-    /// Replies that wait for the append-only file.
+    /// Replies that wait for the AOF.
     pub kept: Kept,
-    /// Commands have made it longer in this round.
+    /// Commands have appended to the log in this event loop iteration.
     has_appended: bool,
-    /// Commands without keys that wait for the stream to go on; see [`Core::append_keyless`](crate::data::core::Core).
+    /// Keyless commands that wait for the paused stream to resume; see
+    /// [`Core::append_keyless`](crate::data::core::Core).
     held: Vec<u8>,
     /// Databases that are being loaded.
     load: Option<LoadTarget>,
     file_loader: Option<Loader>,
-    /// On core 0: the primary that this node follows, how often that changed, and the connection to it.
+    /// The primary that this node replicates from. This and the link fields below are used only on
+    /// worker 0.
     following: Option<Following>,
     next_attempt: u64,
     link_index: Option<u32>,
-    /// How many tasks need the link to begin nothing for now, and whether a snapshot is being put into place.
+    /// The number of holds that keep the link from starting new commands.
     pub link_holds: u32,
-    /// One of them, because the append-only file fails or is far behind.
+    /// One of the holds is due to an AOF that is failing or far behind.
     is_held_for_file: bool,
     finishing_sync: bool,
-    /// The database that the primary's stream stands in.
+    /// The database currently selected in the primary's stream.
     stream_database: usize,
     errors: link::StreamErrors,
 }
 
-/// INFO's counters.
+/// Replication counters for INFO.
 #[derive(Debug, Default)]
 pub struct Counters {
     pub sync_full: AtomicU64,
@@ -153,14 +159,14 @@ pub struct Counters {
     pub sync_partial_err: AtomicU64,
     pub input_bytes: AtomicU64,
     pub output_bytes: AtomicU64,
-    /// Commands of the primary that failed here.
+    /// The number of commands from the primary that failed on this node.
     pub unexpected_errors: AtomicU64,
-    /// Links that were broken because the primary sent what we do not know.
+    /// The number of links broken because the primary sent an unsupported command.
     pub unknown_commands: AtomicU64,
 }
 
 impl Counters {
-    /// CONFIG RESETSTAT.
+    /// Resets the counters for CONFIG RESETSTAT, except `unknown_commands`.
     pub fn reset(&self) {
         let Counters {
             sync_full,
@@ -177,24 +183,25 @@ impl Counters {
     }
 }
 
-/// Whether data is being loaded, and how far that is.
+/// The state and progress of loading a dataset.
 #[derive(Debug, Default)]
 pub struct Loading {
-    /// A load is under way; see [`load::Claim`].
+    /// A load is in progress; see [`load::Claim`].
     claimed: AtomicBool,
-    /// Loads so far: the number of the last one.
+    /// The number of loads so far, which is also the ID of the latest one.
     loads: AtomicU64,
-    /// 0: no; 1: clients are refused; 2: the old data is still served.
+    /// 0: not loading; 1: loading, and clients are rejected; 2: loading, and the old data is still
+    /// served.
     pub mode: AtomicU8,
     pub started_s: AtomicI64,
     pub total_bytes: AtomicU64,
     pub loaded_bytes: AtomicU64,
-    /// Of the last load.
+    /// The number of keys read by the last load.
     pub keys_loaded: AtomicU64,
     pub keys_expired: AtomicU64,
-    /// Collections without members, which were passed over.
+    /// The number of empty collections that were skipped.
     pub keys_empty: AtomicU64,
-    /// Functions that have come with the data so far.
+    /// The function libraries read so far by the current load.
     pub libraries: Mutex<Vec<Library>>,
 }
 
@@ -218,34 +225,35 @@ impl Loading {
     }
 }
 
-/// A replica of this node, as every core sees it; its connection's core keeps it up to date.
+/// The state of one of this node's replicas that all workers share. The worker of its connection
+/// updates it.
 #[derive(Debug)]
 pub struct Replica {
-    /// CLIENT ID.
+    /// The client ID of the replica's connection.
     pub id: u64,
     pub address: Mutex<String>,
     pub port: AtomicU16,
     pub stage: AtomicU8,
-    /// The largest offset it acknowledged.
+    /// The highest offset that the replica has acknowledged.
     pub ack: AtomicU64,
-    /// The largest offset that it has on its disk, as far as it said so; 0: nothing.
+    /// The highest offset that the replica has reported as synced to its AOF, or 0.
     pub synced: AtomicU64,
-    /// When it acknowledged, in milliseconds of the monotonic clock.
+    /// When the replica last acknowledged, in monotonic milliseconds.
     pub ack_ms: AtomicU64,
-    /// Bytes that it is behind in the log or the snapshot, which this node keeps for it.
+    /// The bytes of log and snapshot that this node retains for the replica.
     pub pending_bytes: AtomicU64,
-    /// Its position in the log; the largest number while it has none.
+    /// The replica's read position in the log, or `u64::MAX` if it has none yet.
     pub position: AtomicU64,
-    /// It takes CLUSTER SETSLOT from its primary's stream.
+    /// The replica accepts CLUSTER SETSLOT in the replication stream.
     pub reads_open_slots: bool,
-    /// And CLUSTER FAILOVER … REPLICAID.
+    /// The replica accepts CLUSTER FAILOVER … REPLICAID in the replication stream.
     pub takes_successors: bool,
-    /// Which node of the cluster it is.
+    /// The replica's cluster node ID, if it announced one.
     pub member: Option<NodeId>,
 }
 
 impl Replica {
-    /// As the log names it: where it can be reached.
+    /// Returns the replica's `host:port`, for log messages.
     pub fn name(&self) -> String {
         format!("{}:{}", lock(&self.address), self.port.load(Relaxed))
     }
@@ -253,7 +261,7 @@ impl Replica {
 
 impl Replication {
     pub fn new(replid: &str, cores: usize) -> Replication {
-        let replid = Replid::parse(replid.as_bytes()).expect("forty hexadecimal digits");
+        let replid = Replid::parse(replid.as_bytes()).expect("a replication ID has 40 hexadecimal digits");
         Replication {
             log: Arc::new(Log::new()),
             identity: Mutex::new(Identity::new(replid)),
@@ -278,7 +286,8 @@ impl Replication {
             loading: Loading::default(),
             counters: Counters::default(),
             idle_since_ms: AtomicU64::new(0),
-            // As if just now: the first replica must not find a PING behind the offset that it asks for.
+            // Start the PING period now, so that the first replica does not find a PING right after
+            // the offset it requests.
             pinged_ms: AtomicU64::new(ringfort_net::clock::monotonic_us() / 1000),
             failover: Mutex::new(Failover::new()),
         }
@@ -300,7 +309,7 @@ impl Replication {
         self.is_replica.load(Relaxed)
     }
 
-    /// Replicas that are sent the live stream.
+    /// Returns the replicas that receive the live stream.
     pub fn online(&self) -> Vec<Arc<Replica>> {
         let online = |replica: &&Arc<Replica>| replica.stage() == Stage::Online;
         self.replicas().iter().filter(online).cloned().collect()

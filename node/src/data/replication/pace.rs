@@ -1,12 +1,12 @@
-//! `rdb-key-save-delay` and `key-load-delay`: how long each key takes at least, so that tests meet a node in the middle of saving
-//! or loading.
+//! `rdb-key-save-delay` and `key-load-delay`: a minimum time per key, so that tests can observe a
+//! node while it saves or loads.
 //!
-//! Redis sleeps after each key. A core has clients to serve and never sleeps for this. It counts the keys that it saves or loads,
-//! and pauses that work while it is ahead of the time that they should have taken. The pause ends by the clock (`run_pace_cron`).
+//! Redis sleeps after each key. A worker must keep serving clients, so it counts the keys instead
+//! and pauses the work while it is ahead of schedule. `run_pace_cron` ends the pause.
 
 use crate::data::core::Core;
 
-/// Keys that were done since a time of the monotonic clock.
+/// The number of keys processed since a start time on the monotonic clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Pace {
     began_us: u64,
@@ -22,13 +22,14 @@ impl Pace {
         self.keys += keys;
     }
 
-    /// `delay`: microseconds for each key; if negative, the shortest sleep for each so many keys.
+    /// Returns whether the work is ahead of schedule. A positive `delay` is microseconds per key; a
+    /// negative one means one minimal sleep per that many keys.
     pub fn is_ahead(&self, delay: i32) -> bool {
         delay != 0 && self.due_us(delay) > ringfort_net::clock::monotonic_us()
     }
 
     fn due_us(&self, delay: i32) -> u64 {
-        /// What a sleep of a microsecond takes on Linux.
+        /// The actual duration of a one-microsecond sleep on Linux.
         const SHORTEST_SLEEP_US: u64 = 50;
         let each = u64::from(delay.unsigned_abs());
         let took_us = match delay > 0 {
@@ -40,7 +41,7 @@ impl Pace {
 }
 
 impl Core {
-    /// What rested goes on if its time has come, or if the configuration has changed.
+    /// Resumes a throttled save or load once its time has come or the delay has been changed.
     pub fn run_pace_cron(&mut self) {
         let persistence = &self.config.persistence;
         self.replication.snapshot.keep_pace(persistence.rdb_key_save_delay);
@@ -60,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_due_by_the_sign_of_the_delay() {
+    fn positive_delay_is_per_key_and_negative_delay_per_batch() {
         let pace = Pace { began_us: 1000, keys: 30 };
         assert_eq!(pace.due_us(200), 7000);
         assert_eq!(pace.due_us(-10), 1150);

@@ -1,12 +1,13 @@
-//! Publishes effects: appends what commands did to the replication log.
+//! Appends propagated commands to the replication log.
 //!
-//! A core publishes the effects of a command before it gives up its claim on the keys (`data/claims.rs`), and before any reply or
-//! message leaves. So the log has the changes of each key in their order, and no client can know of a write that is not in the
-//! log. A node with one core publishes once a round. Effects that are part of something larger, such as a transaction, are
-//! published with that, as one piece.
+//! A worker logs a command's writes before it unlocks the stripes (`data/claims.rs`), and before
+//! any reply or message is sent. So the log has each key's changes in order, and no client can
+//! observe a write that is not in the log. A node with one worker logs once per event loop
+//! iteration. The writes of a transaction or script are logged together, atomically.
 //!
-//! **When there is a log.** It begins with the first full sync, with the first slots that move to another node, or with an RDB
-//! file at the start that has a replication offset. On a primary without replicas it ends after `repl-backlog-ttl` (`cron`).
+//! **Lifetime of the log.** It starts with the first full sync, the first slot migration to another
+//! node, or the loading of an RDB file with a replication offset. On a primary without replicas it
+//! ends after `repl-backlog-ttl` (`cron`).
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -17,7 +18,8 @@ use ringfort_server::tasks::at_place;
 use crate::data::core::Core;
 
 impl Core {
-    /// Publishes what this core's commands did since the last time.
+    /// Appends this worker's pending propagated commands to the log, unless an atomic unit is still
+    /// open.
     #[inline]
     pub fn publish_effects(&mut self) {
         if !self.shard.effects.is_empty() && !self.is_inside {
@@ -38,12 +40,12 @@ impl Core {
         log.append_effects(effects.runs_in(next..effects.len()));
         effects.clear();
         self.replication.has_appended = true;
-        // Copying a large value takes long.
+        // Copying a large value can take a long time.
         self.server.refresh_wall_clock();
     }
 
-    /// Publishes effects that need not be atomic, or those on keys of slots that are still arriving. Such work may go on when
-    /// this node has become a replica: then nothing is appended, as the log is the primary's.
+    /// Logs writes that need not be atomic, or writes to slots still being imported. Does nothing
+    /// if this node has become a replica meanwhile, because the log then belongs to the primary.
     pub fn publish_apart(&mut self, effects: &Effects) {
         if !effects.is_empty() && self.shard.effects.enabled {
             self.shared.replication.log.append_effects(effects.runs());
@@ -51,7 +53,8 @@ impl Core {
         }
     }
 
-    /// To be called once a round: if commands have made the log longer, readers are told.
+    /// Notifies the log's readers if commands have appended to it. Call this once per event loop
+    /// iteration.
     #[inline]
     pub fn tell_of_appended(&mut self) {
         if std::mem::take(&mut self.replication.has_appended) {
@@ -59,9 +62,9 @@ impl Core {
         }
     }
 
-    /// The log has got longer: readers are told, and what the backlog does not hold any more goes.
+    /// Wakes the log's readers after an append, and trims the backlog if enough has been added.
     pub fn log_grew(&mut self) {
-        /// So much more than its size may the backlog be.
+        /// The backlog may exceed its configured size by this many bytes.
         const TRIM_BYTES: u64 = 256 << 10;
         self.wake_readers();
         let end = self.shared.replication.log.end();
@@ -72,7 +75,8 @@ impl Core {
         }
     }
 
-    /// What the slowest replica keeps in memory anyway stays in the backlog, where it may spare another one a full sync.
+    /// Trims the backlog to its configured size. Data that the slowest replica retains anyway stays
+    /// available, since it may spare another replica a full sync.
     pub fn trim_backlog(&self) {
         let replication = &self.shared.replication;
         let slowest = replication.replicas().iter().map(|it| it.position.load(Relaxed)).min();
@@ -83,7 +87,7 @@ impl Core {
         }
     }
 
-    /// Publishes what a transaction did; more than one command goes between MULTI and EXEC.
+    /// Logs the writes of a transaction, wrapped in MULTI and EXEC if there is more than one.
     pub fn publish_transaction(&mut self, effects: &mut Effects) {
         if effects.is_empty() {
             return;
@@ -107,7 +111,8 @@ impl Core {
         }
     }
 
-    /// CLUSTER SETSLOT, so that a replica that takes over knows which slots are open. Only if all of them take it.
+    /// Replicates CLUSTER SETSLOT, so that a promoted replica knows which slots are migrating. Does
+    /// nothing unless all replicas support it.
     pub fn replicate_set_slot(&mut self, args: &Args) {
         let takes_it = {
             let replicas = self.shared.replication.replicas();
@@ -118,7 +123,8 @@ impl Core {
         }
     }
 
-    /// A replica that has just got its copy of the data has not heard which slots are open: all replicas are told again.
+    /// Sends the migrating and importing slots to all replicas again, because a replica that has
+    /// just finished a full sync does not know them.
     pub fn repeat_open_slots(&mut self) {
         let control = self.cluster.as_ref().map(|cluster| cluster.control);
         let Some(control) = control.filter(|_| !self.shared.replication.is_replica()) else {
@@ -134,11 +140,12 @@ impl Core {
         });
     }
 
-    /// Appends a command that belongs to no key: PING, GETACK, what replicas are told of moving slots. Such commands may come at
-    /// any time, also while writes are paused and the replication offset has to stand still
-    /// ([`holds_stream`](ringfort_server::pause::Pause::holds_stream)). A replica of Redis takes over only at exactly the offset
-    /// that it was told, and a file must not have less than the replicas. So the commands are kept until the pause ends, and
-    /// dropped if this node is a replica by then. All of them come by here, unless their sender has paused the stream itself.
+    /// Appends a keyless command to the log: PING, GETACK or a slot migration notice. These can
+    /// occur while writes are paused and the replication offset must not advance
+    /// ([`holds_stream`](ringfort_server::pause::Pause::holds_stream)): a Redis replica takes over
+    /// only at exactly the announced offset, and a saved file must not be behind the replicas. They
+    /// are then buffered until the pause ends, and dropped if this node is a replica by then. All
+    /// keyless commands go through here, unless the sender has paused the stream itself.
     pub fn append_keyless(&mut self, command: &[u8]) {
         if self.server.pause.holds_stream() {
             self.replication.held.extend_from_slice(command);
@@ -148,19 +155,20 @@ impl Core {
         self.log_grew();
     }
 
-    /// A pause has begun or ended: appends what [`Core::append_keyless`] has kept, if the stream may go on.
+    /// Appends the commands that [`Core::append_keyless`] has buffered, if the stream is no longer
+    /// paused. Call this when a pause changes.
     pub fn append_held(&mut self) {
         if self.replication.held.is_empty() || self.server.pause.holds_stream() {
             return;
         }
         let held = std::mem::take(&mut self.replication.held);
-        // A replica appends nothing of its own.
+        // A replica never appends its own commands.
         if !self.shared.replication.is_replica() {
             self.append_keyless(&held);
         }
     }
 
-    /// Wakes the other cores that send the log to replicas.
+    /// Wakes the other workers that send the log to replicas.
     fn wake_readers(&self) {
         for (core, readers) in self.shared.replication.readers.iter().enumerate() {
             if core != self.server.id && readers.load(Relaxed) > 0 {

@@ -1,6 +1,7 @@
-//! The node's replication role: REPLICAOF, promotion, and which commands are refused.
+//! The node's replication role: REPLICAOF, promotion, and the resulting restrictions on commands.
 //!
-//! Sentinels send REPLICAOF inside of MULTI … EXEC: `data/exec.rs` says what becomes of such a transaction.
+//! Sentinels send REPLICAOF inside MULTI … EXEC; `data/exec.rs` explains how such a transaction
+//! runs.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -21,7 +22,8 @@ use crate::data::claims::claim_all;
 use crate::data::core::{Core, CoreHandle};
 
 impl Replication {
-    /// Whether a command has to pass [`Core::check_restrictions`]. What a replica is read for need not.
+    /// Returns whether a command must go through [`Core::check_restrictions`]. Reads on a healthy
+    /// replica skip it.
     #[inline]
     pub fn may_refuse(&self, spec: &Spec) -> bool {
         let restrictions = self.restrictions.load(Relaxed);
@@ -54,8 +56,8 @@ impl Replication {
         self.restrict(restriction::LOADING, self.loading.mode.load(Relaxed) != Loading::NO);
     }
 
-    /// Before the cores start: a node that is told to follow is a replica while it loads, too. It takes no writes, and
-    /// removes nothing by itself.
+    /// Makes the node a replica before the workers start, so that it neither accepts writes nor
+    /// expires keys while it loads.
     pub fn begin_as_replica(&self, host: String, port: u16) {
         self.set_replica(true);
         self.link().begin(host, port);
@@ -67,7 +69,7 @@ impl Replication {
         log::set_role(if is_replica { log::Role::Replica } else { log::Role::Primary });
     }
 
-    /// The link came up or went down.
+    /// Updates the `STALE` restriction after the link has come up or gone down.
     pub fn update_stale(&self, is_up: bool) {
         let serves = self.serves_stale.load(Relaxed);
         self.restrict(restriction::STALE, self.is_replica() && !is_up && !serves);
@@ -75,7 +77,7 @@ impl Replication {
 }
 
 impl Core {
-    /// Brings up to date what a changed configuration or a changed role restricts.
+    /// Recomputes the restrictions after a change of configuration or role.
     pub fn update_restrictions(&self) {
         let replication = &self.shared.replication;
         let config = &self.config.replication;
@@ -93,7 +95,8 @@ impl Core {
         replication.restrict(restriction::UNSAVED, unsaved);
     }
 
-    /// Replicas in step, for `min-replicas-to-write`.
+    /// Recounts the replicas within the allowed lag, and updates the `min-replicas-to-write`
+    /// restriction.
     pub fn count_good_replicas(&self) {
         let replication = &self.shared.replication;
         let config = &self.config.replication;
@@ -111,13 +114,13 @@ impl Core {
     }
 }
 
-/// Empties all databases for good: the log of a primary says so too.
+/// Flushes all databases and, on a primary, propagates FLUSHALL.
 pub async fn forget_data(core: &CoreHandle) {
     empty_data(core).await;
     core.borrow_mut().replicate_keyless(&OwnedArgs::new([&b"FLUSHALL"[..]]).args());
 }
 
-/// Empties all databases.
+/// Flushes all databases without propagating anything.
 pub async fn empty_data(core: &CoreHandle) {
     let claimed = claim_all(core).await;
     let flush = |core: &mut Core| {
@@ -129,7 +132,7 @@ pub async fn empty_data(core: &CoreHandle) {
     claimed.release(core);
 }
 
-/// Ends whatever this node follows, when all that the link began has been applied.
+/// Stops replicating. Returns once the link has closed and its started commands have been applied.
 async fn stop_following(core: &CoreHandle) {
     on_core(core, 0, |core| {
         core.replication.following = None;
@@ -137,12 +140,12 @@ async fn stop_following(core: &CoreHandle) {
         core.close_link();
     })
     .await;
-    // A snapshot that is being put into place gets there first.
+    // Wait for a snapshot that is being installed, too.
     while on_core(core, 0, |core| core.has_link() || core.replication.finishing_sync).await {
         sleep_ms(core, 1).await;
     }
-    // Not at the end of a link: the cluster may not have looked yet, and would take a replica whose first sync is just over for
-    // one without its primary's data.
+    // Reset this here, not whenever a link ends: the cluster may not have read it yet, and would
+    // conclude that a replica that has just finished its first sync has no data.
     core.borrow().shared.replication.in_step_ms.store(0, Relaxed);
 }
 
@@ -155,10 +158,11 @@ async fn remember_primary(core: &CoreHandle, primary: Option<(String, u16)>) {
     change.put(core, config, Core::configure).await;
 }
 
-/// Promotion, by REPLICAOF NO ONE or a failover. The link to the primary ends when all that it began has been applied. With all
-/// blocks claimed, the log's end is then the offset where the histories part: the node gets a new replid, the old one stays valid
-/// up to there, and the next effect is preceded by SELECT. The node's own replicas are disconnected, and get the new replid with
-/// a partial resynchronization.
+/// Promotes this replica, for REPLICAOF NO ONE or a failover. The link to the primary closes once
+/// its started commands have been applied. With all stripes locked, the log's end is then the
+/// offset where the histories diverge: the node gets a new replid, the old one stays valid up to
+/// there, and the next write is preceded by SELECT. The node's own replicas are disconnected, and
+/// get the new replid with a partial resynchronization.
 ///
 /// A replica that has evicted keys, or whose clients have written to it, has data that the log
 /// never described. It rewrites its AOF first, and drops the old replid, so that other nodes get
@@ -180,7 +184,8 @@ pub async fn become_primary(core: &CoreHandle) {
     }
     super::append_only::wait_for_base(core).await;
     let claimed = claim_all(core).await;
-    // Before the role changes: from then on PINGs and messages are appended, which are this node's own.
+    // Read the offset before the role changes: afterwards this node appends its own PINGs and
+    // messages.
     let replid = crate::random::replid();
     let end = replication.log.end();
     let old = replication.identity().replid();
@@ -221,8 +226,9 @@ pub async fn become_primary(core: &CoreHandle) {
     on_all_cores(core, resume).await;
 }
 
-/// REPLICAOF host port. `failover`: that node is asked to take this one's place. A primary stops collecting effects with all
-/// blocks claimed, and keeps its log, so that it can ask for a partial resynchronization from where it is.
+/// Makes this node a replica of `host:port`. With `failover`, that node is asked to take over as
+/// primary. A former primary stops logging its writes while all stripes are locked, and keeps its
+/// log so that it can request a partial resynchronization.
 pub async fn follow(core: &CoreHandle, host: String, port: u16, failover: bool) {
     let replication = Arc::clone(&core.borrow().shared.replication);
     let _alone =
@@ -235,12 +241,13 @@ pub async fn follow(core: &CoreHandle, host: String, port: u16, failover: bool) 
             "Before turning into a replica, using my own master parameters to synthesize a cached master: I may be able \
              to synchronize with the new master with just a partial transfer."
         );
-        // From here on clients write nothing more; what they had begun is still this primary's, and goes into its log.
+        // Clients cannot start new writes from here on. Writes already started still go into this
+        // primary's log.
         let has_keys = |core: &Core| core.shared.shards.iter().any(|it| it.keys.load(Relaxed) > 0);
         replication.is_whole.fetch_or(has_keys(&core.borrow()), Relaxed);
         replication.set_replica(true);
         core.borrow().update_restrictions();
-        // Clients in WAIT would wait for ever.
+        // Otherwise clients in WAIT would block forever.
         core.borrow_mut().wake_ack_waiters();
         super::failover::writes_settled(core).await;
         let claimed = claim_all(core).await;
@@ -255,7 +262,8 @@ pub async fn follow(core: &CoreHandle, host: String, port: u16, failover: bool) 
     replication.link().begin(host.clone(), port);
     remember_primary(core, Some((host.clone(), port))).await;
     core.borrow().update_restrictions();
-    // Those of a replica stay until its data or its replid change: the new primary may never answer, or have the same history.
+    // A replica keeps its sub-replicas until its data or replid changes: the new primary may never
+    // answer, or may share the same history.
     if !was_replica {
         on_all_cores(core, Core::close_replicas).await;
     }

@@ -1,15 +1,17 @@
-//! Replicas of this node, on the cores of their connections: REPLCONF and PSYNC, the payload of a full sync, the live stream.
+//! Serves this node's replicas, each on the worker of its connection: REPLCONF, PSYNC, the payload
+//! of a full sync, and the live stream.
 //!
-//! **The live stream.** A replica is a connection whose output is a position in the replication log instead of replies. At the
-//! end of a round in which the log has grown, the next pieces go to its socket in one send, straight from the log's blocks.
+//! **The live stream.** A replica is a connection whose output comes from a position in the
+//! replication log instead of from replies. At the end of an iteration in which the log has grown,
+//! the new data is sent directly from the log's memory in one send.
 //!
-//! **A full sync** ([`snapshot`](super::snapshot)). From the cut of the snapshot on the replica has its position in the log, so
-//! the log keeps what comes after it.
+//! **A full sync** ([`snapshot`](super::snapshot)). The replica has a position in the log from the
+//! snapshot point on, so the log retains everything after it.
 //!
-//! | replica | frame of the payload | the live stream begins |
+//! | replica | payload framing | the live stream begins |
 //! | --- | --- | --- |
-//! | with `capa eof`, unless `repl-diskless-sync no` | an end mark | with the first acknowledgement after it |
-//! | any other: it gets a temporary file | the length | when all of it has been sent |
+//! | with `capa eof`, unless `repl-diskless-sync no` | end mark | at the first acknowledgement after the payload |
+//! | any other (served from a temporary file) | length prefix | when the whole payload has been sent |
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU8, AtomicU16, AtomicU64};
@@ -41,24 +43,25 @@ pub struct Waiting {
     pub index: u32,
     pub generation: u32,
     pub replica: Arc<Replica>,
-    /// It takes a payload that ends with a mark instead of having a length.
+    /// The replica accepts a payload with an end mark instead of a length prefix.
     pub eof: bool,
-    /// It can be told when fields of hashes expire.
+    /// The replica supports hash field expiry times.
     pub field_times: bool,
-    /// It asked by SYNC: it knows of no line before the payload.
+    /// The replica sent SYNC instead of PSYNC, so it expects no FULLRESYNC line.
     pub by_sync: bool,
     pub since_ms: u64,
 }
 
-/// From this version on, of those that replicas announce, they read the RDB of Valkey 9.
+/// Replicas that announce at least this version can read the RDB format of Valkey 9.
 pub const READS_FIELD_TIMES: [u8; 3] = [9, 0, 0];
-/// And from this one on they take CLUSTER SETSLOT from the stream.
+/// Replicas that announce at least this version accept CLUSTER SETSLOT in the stream.
 const READS_OPEN_SLOTS: [u8; 3] = [8, 0, 0];
-/// From this one on they read in the stream which replica is to take the place of a primary that shuts down.
+/// Replicas that announce at least this version accept the command that names the successor of a
+/// primary that is shutting down.
 const TAKES_SUCCESSORS: [u8; 3] = [9, 0, 0];
 
 impl Core {
-    /// REPLCONF option value ...
+    /// Handles `REPLCONF option value ...`.
     pub fn replconf(
         &mut self,
         index: u32,
@@ -66,7 +69,7 @@ impl Core {
         args: &Args,
     ) -> Result<(), Error> {
         if connection.purpose.is_link() {
-            // The primary asks how far this node is.
+            // GETACK from the primary requests this node's offset.
             if args.is(1, "getack") {
                 self.acknowledge(connection);
             }
@@ -100,7 +103,7 @@ impl Core {
         Ok(())
     }
 
-    /// PSYNC replid offset [FAILOVER], SYNC.
+    /// Handles `PSYNC replid offset [FAILOVER]` and `SYNC`.
     pub fn psync(
         &mut self,
         index: u32,
@@ -136,7 +139,7 @@ impl Core {
             return Err(Error::new("NOMASTERLINK Can't SYNC while not connected with my master"));
         }
         if !self.feeds_replicas() {
-            // Replicas take this word for "later".
+            // Replicas retry later after this error code.
             return Err(Error::new(
                 "NOMASTERLINK Can't SYNC while the cluster has not confirmed that this is still a primary",
             ));
@@ -146,7 +149,8 @@ impl Core {
         }
         self.publish_effects();
         let is_psync = args.len() == 3;
-        // With a stream behind it (`redis-cli --replica`) a snapshot is the beginning of a history, and has all of it.
+        // A snapshot that is followed by a stream (`redis-cli --replica`) must contain all keys, so
+        // the filter applies only with `rdb-only`.
         let wants_none = |replica: &ReplicaSession| replica.without_keys && replica.rdb_only;
         if connection.purpose.announced().is_some_and(|replica| wants_none(replica)) {
             self.send_functions(connection, is_psync);
@@ -176,7 +180,8 @@ impl Core {
         let mut continued = None;
         if is_psync {
             let asked = PsyncRequest::parse(args)?;
-            // So that the answer does not depend on when that was last done.
+            // Trim first, so that the decision does not depend on when the backlog was last
+            // trimmed.
             self.trim_backlog();
             let log = &replication.log;
             let log = log.is_active().then(|| log.first()..=log.end());
@@ -202,7 +207,7 @@ impl Core {
         {
             crate::verbose!("Could not set socket options of a replica: {error}");
         }
-        // What it is sent from here on is no replies.
+        // From here on the connection gets the replication stream instead of replies.
         connection.session.reply_mode = ReplyMode::Off;
         if let Some((from, reader, replid)) = continued {
             replication.counters.sync_partial_ok.fetch_add(1, Relaxed);
@@ -253,7 +258,8 @@ impl Core {
         Ok(Flow::Next)
     }
 
-    /// For a replica that wants no keys, such as `redis-cli --functions-rdb`: the functions.
+    /// Sends an RDB that contains only the functions, to a client such as
+    /// `redis-cli --functions-rdb`.
     fn send_functions(&self, connection: &mut Connection, is_psync: bool) {
         let mut payload = Vec::new();
         writer::write_header(&mut payload, self.rdb_version());
@@ -271,7 +277,8 @@ impl Core {
         connection.close_after_reply = true;
     }
 
-    /// PSYNC ... FAILOVER of this node's primary: takes its place, then answers it as any replica.
+    /// Handles PSYNC ... FAILOVER from this node's primary: promotes this node, then serves the
+    /// former primary as a replica.
     fn take_over(&mut self, index: u32, connection: &mut Connection, args: &Args) -> Flow {
         let replid = String::from_utf8_lossy(args.at(1)).escape_debug().to_string();
         crate::notice!("Failover request received for replid {replid}.");
@@ -290,22 +297,22 @@ impl Core {
         })
     }
 
-    /// Connection `index` is sent the log from now on.
+    /// Registers connection `index` as a reader of the log.
     fn add_reader(&mut self, index: u32) {
         self.replication.readers.push(index);
         self.shared.replication.readers[self.server.id]
             .store(self.replication.readers.len(), Relaxed);
     }
 
-    /// A replica said how far it is.
+    /// Handles a REPLCONF ACK from a replica, with its applied and synced offsets.
     fn acknowledged(&mut self, index: u32, connection: &mut Connection, offset: u64, synced: u64) {
         let Some(replica) = connection.purpose.replica_mut() else { return };
         let Some(shared) = &replica.shared else { return };
         let end = self.shared.replication.log.end();
         if offset > end {
-            // It is not of this history: what it acknowledges must not count for WAIT.
+            // The replica has a different history, so its acknowledgement must not count for WAIT.
             crate::warning!(
-                "Replica acknowledges offset {offset}, but this node is at {end} only: closing the link."
+                "Replica acknowledged offset {offset}, but this node is only at {end}: closing the link."
             );
             connection.close_after_reply = true;
             self.server.mark_dirty(index, connection);
@@ -314,7 +321,7 @@ impl Core {
         shared.ack.fetch_max(offset, Relaxed);
         shared.synced.fetch_max(synced, Relaxed);
         shared.ack_ms.store(self.server.now.mono_ms(), Relaxed);
-        // It may have the last piece before we know that it was sent.
+        // The acknowledgement may arrive before the completion of the last send.
         let has_it =
             replica.stage() == Stage::Receiving && replica.has_whole_payload() && !replica.rdb_only;
         if has_it && std::mem::take(&mut replica.starts_on_ack) {
@@ -326,10 +333,11 @@ impl Core {
         self.wake_ack_waiters();
     }
 
-    // --- A full sync ------------------------------------------------------------------------------------
+    // --- A full sync -----------------------------------------------------------------------------
 
-    /// The snapshot for a waiting replica begins at the log's `reader`; `first` goes before it. One that gets it from a
-    /// file waits until that is written.
+    /// Starts the full sync of a waiting replica. `reader` is its log position at the snapshot
+    /// point, and `first` is sent before the payload. With `by_file`, the replica waits until the
+    /// file is written.
     pub fn begin_payload(
         &mut self,
         waiting: &Waiting,
@@ -344,7 +352,7 @@ impl Core {
         };
         let Some(replica) = connection.purpose.replica_mut() else { return };
         if let Some(shared) = &replica.shared {
-            // It may have waited for long.
+            // Reset the timeout, because the replica may have waited for a long time.
             shared.ack_ms.store(now_ms, Relaxed);
         }
         replica.reader = reader;
@@ -360,7 +368,8 @@ impl Core {
         self.server.list_dirty(index);
     }
 
-    /// Part of the snapshot, its last one if `ended`. The streamer is told if the replica is gone.
+    /// Queues part of the snapshot for a replica; `ended` marks the last part. Notifies the
+    /// streamer if the replica has disconnected.
     pub fn add_payload(
         &mut self,
         waiting: &Waiting,
@@ -372,7 +381,7 @@ impl Core {
         let connection = self.server.connection_of(index, generation);
         let Some(replica) = connection.and_then(|connection| connection.purpose.replica_mut())
         else {
-            // In a moment: the streamer may be this core, and in the middle of handing the part over.
+            // Defer this: the streamer may be this worker, and still be handing over this part.
             let handle = self.server.handle();
             self.server.spawn(async move {
                 handle.borrow_mut().post(streamer, move |streamer| {
@@ -387,7 +396,7 @@ impl Core {
         self.server.list_dirty(waiting.index);
     }
 
-    /// The snapshot lies in a file.
+    /// Starts sending a finished snapshot file to a replica.
     pub fn send_file(&mut self, waiting: &Waiting, file: Arc<std::fs::File>) {
         let now_ms = self.server.now.mono_ms();
         let Some(connection) = self.server.connection_of(waiting.index, waiting.generation) else {
@@ -407,7 +416,8 @@ impl Core {
         if let Some(shared) = &replica.shared {
             shared.ack_ms.store(now_ms, Relaxed);
         }
-        // The replica knows where the payload ends, and says nothing then.
+        // With a length prefix, the stream can follow the payload without waiting for an
+        // acknowledgement.
         replica.starts_on_ack = false;
         replica.set_stage(Stage::Receiving);
         connection.output.extend_from_slice(format!("${bytes}\r\n").as_bytes());
@@ -428,22 +438,23 @@ impl Core {
         });
     }
 
-    /// The snapshot for this replica failed: the link ends, the replica tries again.
+    /// Disconnects a replica whose snapshot has failed, so that it retries.
     pub fn fail_payload(&mut self, waiting: &Waiting) {
         if self.server.connection_of(waiting.index, waiting.generation).is_some() {
             self.close_connection(waiting.index);
         }
     }
 
-    // --- Sending ------------------------------------------------------------------------------------------
+    // --- Sending ---------------------------------------------------------------------------------
 
-    /// Whether the log has something for a replica of this core.
+    /// Returns whether the log has new data for this worker's replicas.
     pub fn has_log_to_send(&self) -> bool {
         !self.replication.readers.is_empty()
             && self.shared.replication.log.end() != self.replication.log_end_seen
     }
 
-    /// At the end of a round: replicas that are behind the log's end are sent more.
+    /// Schedules a send to this worker's replicas if the log has grown. Runs at the end of each
+    /// event loop iteration.
     pub fn list_readers(&mut self) {
         if !self.has_log_to_send() {
             return;
@@ -454,7 +465,7 @@ impl Core {
         }
     }
 
-    /// Sends a replica's next bytes, if nothing of its is on the way.
+    /// Sends the next bytes to a replica, unless a send to it is already in flight.
     pub fn send_to_replica(&mut self, connection: &mut Connection) {
         let log_end = self.shared.replication.log.end();
         let now_ms = self.server.now.mono_ms();
@@ -462,7 +473,7 @@ impl Core {
         if let (Some(shared), Some(reader)) = (&replica.shared, &replica.reader) {
             shared.position.store(reader.offset(), Relaxed);
         }
-        // One that is being closed is sent nothing more: there might be no end to it.
+        // Send nothing more to a closing replica, or the stream might keep it open forever.
         if connection.is_sending || connection.close_after_reply || !connection.output.is_empty() {
             return;
         }
@@ -514,7 +525,7 @@ impl Core {
         self.repeat_open_slots();
     }
 
-    /// Pieces were sent.
+    /// Handles the completion of a send to a replica.
     pub fn replica_took(&mut self, token: ringfort_net::Token, result: std::io::Result<()>) {
         let Some(index) = self.server.index_of(token) else { return };
         let now_ms = self.server.now.mono_ms();
@@ -524,7 +535,7 @@ impl Core {
         replica.sending_bytes = 0;
         let receives = replica.stage() == Stage::Receiving;
         if let Some(shared) = replica.shared.as_ref().filter(|_| receives && result.is_ok()) {
-            // It takes the snapshot, so it lives.
+            // A replica that is reading the snapshot is alive.
             shared.ack_ms.store(now_ms, Relaxed);
         }
         let payload_bytes = std::mem::take(&mut replica.sending_payload_bytes);
@@ -551,7 +562,8 @@ impl Core {
         }
     }
 
-    /// Called by the clock: sends newlines to replicas that wait, disconnects those that are dead, and updates what is pending.
+    /// Periodically sends keepalive newlines to waiting replicas, disconnects those that have timed
+    /// out, and updates their pending byte counts.
     pub fn watch_replicas(&mut self) {
         const NEWLINE_MS: u64 = 1000;
         let now_ms = self.server.now.mono_ms();
@@ -571,11 +583,12 @@ impl Core {
             shared.pending_bytes.store(replica.pending_bytes(log_end), Relaxed);
             let ack_ms = shared.ack_ms.load(Relaxed);
             let last_ms = match replica.stage() {
-                // Only that it takes the snapshot counts: one that says newlines and reads nothing would hold it up.
+                // Only reading the snapshot counts as progress. A replica that sends newlines but
+                // reads nothing would stall it.
                 Stage::Receiving if is_sending => ack_ms,
-                // The snapshot has nothing for it right now.
+                // The replica is waiting for more snapshot data, so it cannot time out.
                 Stage::Receiving if !replica.payload_sent => now_ms,
-                // A newline while it loads is a sign of life.
+                // A newline sent while the replica loads counts as a keepalive.
                 _ => heard_ms.max(ack_ms),
             };
             let stage = replica.stage();
@@ -590,20 +603,21 @@ impl Core {
                     crate::warning!("Disconnecting timedout replica ({state}): {}", shared.name());
                     self.close_connection(index);
                 }
-                // Its output limit is looked at.
+                // This checks the replica's output buffer limit.
                 _ => self.server.list_dirty(index),
             }
         }
     }
 
-    /// A connection goes: it is no replica any more.
+    /// Unregisters a replica whose connection is closing.
     pub fn forget_replica(&mut self, index: u32, connection: &mut Connection) {
         let Some(replica) = connection.purpose.take_replica() else { return };
         if let Some(call) = replica.payload_taken {
             self.server.calls.finish(call, Box::new(()));
         }
         let Some(shared) = replica.shared else { return };
-        // It may be all that keeps much of the log.
+        // The reader may be the last reference to a large part of the log, so free it
+        // incrementally.
         replica.reader.into_iter().for_each(garbage::discard);
         crate::notice!("Connection with replica {} lost.", shared.name());
         self.replication.readers.retain(|reader| *reader != index);
@@ -623,7 +637,7 @@ impl Core {
         self.wake_ack_waiters();
     }
 
-    /// Ends the links of all replicas of this core.
+    /// Disconnects all replicas on this worker.
     pub fn close_replicas(&mut self) {
         let linked: Vec<u32> = self
             .server
@@ -635,7 +649,7 @@ impl Core {
     }
 }
 
-/// Gives a replica the snapshot of `left` bytes that lies in a file, while it takes it.
+/// Streams a snapshot file of `left` bytes to a replica, at the rate at which the replica reads it.
 async fn feed_file(
     core: &CoreHandle,
     index: u32,
@@ -673,10 +687,11 @@ async fn feed_file(
     Ok(())
 }
 
-/// Replies that may be unsent when a connection becomes a replica: what it asked before in one go.
+/// The maximum bytes of unsent replies, to earlier pipelined commands, that a connection may have
+/// when it becomes a replica.
 const OUTPUT_MAX: usize = 1 << 16;
 
-/// The line that begins a full sync.
+/// Returns the FULLRESYNC line that starts a full sync.
 pub fn full_resync_line(replid: &Replid, offset: u64) -> String {
     format!("+FULLRESYNC {replid} {offset}\r\n")
 }

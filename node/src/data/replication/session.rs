@@ -1,6 +1,7 @@
-//! A replica's half of a connection: its stage, and what it is sent next, pieces of a snapshot and then of the log.
+//! The state of a replica's connection: its stage and its pending output, first the snapshot and
+//! then the log.
 //!
-//! Plain state: [`serve`](super::serve) has what happens on its core.
+//! This module holds only state; the I/O is in [`serve`](super::serve).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,17 +14,18 @@ use ringfort_replication::log::Reader;
 
 use super::Replica;
 
-/// How far a replica's link is; the words are INFO's.
+/// The synchronization stage of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Stage {
-    /// It told of itself (REPLCONF) and asked for nothing yet.
+    /// The replica has sent REPLCONF but has not requested a sync.
     Announced = 0,
-    /// Waits for a snapshot to begin.
+    /// The replica waits for a snapshot to start.
     Waiting = 1,
-    /// Is sent a snapshot.
+    /// The replica is receiving a snapshot.
     Receiving = 2,
-    /// Has it, and is sent the live stream; after a full sync, once it acknowledged.
+    /// The replica receives the live stream. After a diskless full sync, this starts with its first
+    /// acknowledgement.
     Online = 3,
 }
 
@@ -37,7 +39,8 @@ impl Stage {
         }
     }
 
-    /// INFO's word. `is_diskless`: a snapshot is sent while it is taken, and Redis calls all of that waiting.
+    /// Returns the stage's name in INFO. With `is_diskless` the snapshot is sent while it is taken,
+    /// which Redis reports as `wait_bgsave`.
     pub fn word(self, is_diskless: bool) -> &'static str {
         match self {
             Stage::Announced | Stage::Waiting => "wait_bgsave",
@@ -48,51 +51,52 @@ impl Stage {
     }
 }
 
-/// The replica's half of a connection.
+/// The replication state of a connection from a replica.
 #[derive(Default)]
 pub struct ReplicaSession {
     pub port: u16,
     pub announced_ip: Option<String>,
     pub capabilities: ReplicaCapabilities,
-    /// What it announced; zeros where it did not.
+    /// The version that the replica announced, or zeros.
     pub version: [u8; 3],
     pub member: Option<NodeId>,
-    /// It wants a snapshot and nothing behind it.
+    /// The replica wants only a snapshot, without the stream.
     pub rdb_only: bool,
-    /// It wants a snapshot without keys: functions, at most.
+    /// The replica wants a snapshot without keys, containing at most the functions.
     pub(super) without_keys: bool,
-    /// Shared with the other cores from PSYNC on.
+    /// The state shared with the other workers, from PSYNC on.
     pub shared: Option<Arc<Replica>>,
-    /// Its position in the log.
+    /// The replica's position in the log.
     pub(super) reader: Option<Reader>,
-    /// The live stream begins when it acknowledged the snapshot.
+    /// The live stream starts only after the replica has acknowledged the snapshot.
     pub(super) starts_on_ack: bool,
-    /// What of a snapshot waits to be sent.
+    /// Snapshot data waiting to be sent.
     pub(super) payload: VecDeque<Bytes>,
     pub(super) payload_bytes: usize,
-    /// All of the snapshot is in `payload` or was sent.
+    /// The rest of the snapshot is in `payload`; no more will be added.
     pub(super) payload_ended: bool,
-    /// All of it was sent.
+    /// The whole snapshot has been sent.
     pub(super) payload_sent: bool,
-    /// The call to finish when the payload has been given to sends: there is more of it in a file.
+    /// The call to complete once `payload` is drained, so that more is read from the snapshot file.
     pub(super) payload_taken: Option<u64>,
-    /// Bytes of pieces in flight.
+    /// The number of bytes in the send that is in flight.
     pub(super) sending_bytes: usize,
-    /// Of these, bytes of a snapshot.
+    /// The part of `sending_bytes` that is snapshot data.
     pub(super) sending_payload_bytes: usize,
-    /// The core that is told of payload that was sent.
+    /// The worker to notify when snapshot data has been sent.
     pub(super) streamer: usize,
     pub(super) sent_newline_ms: u64,
 }
 
-/// Bytes given to one send. The kernel copies them, and over loopback receives them too, inside of the system call: with
-/// a megabyte that kept other clients waiting for more than two milliseconds.
+/// The maximum bytes per send. The kernel copies them inside the system call, and over loopback
+/// also receives them there. With a megabyte, that stalled other clients for more than two
+/// milliseconds.
 const SEND_BYTES_MAX: usize = 1 << 16;
 
-/// The same of a snapshot, which has less hurry than clients.
+/// The maximum bytes of snapshot data per send. It is smaller because clients have priority.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 1 << 14;
 
-/// Pieces given to one send.
+/// The maximum number of buffers per send.
 const SEND_PIECES_MAX: usize = 1024;
 
 impl ReplicaSession {
@@ -106,14 +110,15 @@ impl ReplicaSession {
         }
     }
 
-    /// Bytes that the node keeps for it: of the snapshot, and of the log behind its position.
+    /// Returns the bytes that the node retains for this replica: unsent snapshot data, and the log
+    /// after its position.
     pub fn pending_bytes(&self, log_end: u64) -> u64 {
         self.limited_bytes(log_end) + (self.payload_bytes + self.sending_payload_bytes) as u64
     }
 
-    /// Of these, the ones that count for `client-output-buffer-limit replica`: what it lacks of the log. What it lacks of the
-    /// snapshot does not count. That is bounded anyway, and a replica that was disconnected over it would begin again and never
-    /// finish.
+    /// Returns the bytes that count against `client-output-buffer-limit replica`: the unsent part
+    /// of the log. Snapshot data does not count. It is bounded anyway, and a replica disconnected
+    /// because of it would restart the sync and never finish.
     pub fn limited_bytes(&self, log_end: u64) -> u64 {
         let log = self.reader.as_ref().map_or(0, |reader| log_end.saturating_sub(reader.offset()));
         log + (self.sending_bytes - self.sending_payload_bytes) as u64
@@ -123,12 +128,12 @@ impl ReplicaSession {
         self.stage() == Stage::Online && !self.starts_on_ack && !self.rdb_only
     }
 
-    /// All of the snapshot was given to sends.
+    /// Returns whether the whole snapshot has been submitted for sending.
     pub(super) fn has_whole_payload(&self) -> bool {
         self.payload_ended && self.payload.is_empty()
     }
 
-    /// The next pieces to send; empty: nothing for now.
+    /// Returns the buffers for the next send, or an empty list if there is nothing to send now.
     pub(super) fn next_pieces(&mut self) -> Vec<Bytes> {
         let mut pieces = Vec::new();
         let mut bytes = 0;
@@ -161,10 +166,10 @@ impl ReplicaSession {
 mod tests {
     use super::*;
 
-    /// A replica that acknowledged before the end of the last send was known was not listened to, and the stream
-    /// began with its next acknowledgement, a second later.
+    /// Regression: an acknowledgement that arrives before the last send has completed must start
+    /// the stream at once, not a second later.
     #[test]
-    fn a_replica_may_have_its_snapshot_while_the_last_piece_is_in_flight() {
+    fn payload_is_complete_while_its_last_send_is_in_flight() {
         let last = Bytes::from_static(b"last");
         let mut replica = ReplicaSession {
             payload: [last.clone()].into(),

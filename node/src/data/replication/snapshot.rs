@@ -1,23 +1,25 @@
-//! Takes snapshots, fork-free and one at a time, for full syncs, SAVE and BGSAVE.
+//! Takes snapshots for full syncs, SAVE and BGSAVE, one at a time and without forking.
 //!
-//! 1. **Wait.** Replicas that cannot have a partial resynchronization are gathered ([`Core::start_sync_if_due`]): all that wait
-//!    get the same snapshot.
-//! 2. **Cut.** One core, the *streamer*, claims all blocks of slots for a moment, and so all keys. Each core begins its part
-//!    ([`ringfort_core::keyspace::snapshot`]), and the log's end is read: that is the offset in FULLRESYNC. No client waits for longer than
-//!    that, not even during SAVE, which only answers at the end.
-//! 3. **Produce.** In each round, when its replies are on their way, every core brings a chunk of its part, of one database.
-//! 4. **Gather.** The streamer puts the frame of an RDB around the chunks ([`gather`]) and hands them to the *takers*: the cores
-//!    of the replicas, which send them from their own rings, and at most one file. Chunks travel as references, so only the
-//!    kernel copies them.
+//! 1. **Wait.** Replicas that need a full sync are collected ([`Core::start_sync_if_due`]), and all
+//!    of them get the same snapshot.
+//! 2. **Snapshot point.** One worker, the *streamer*, briefly locks all stripes. Each worker starts
+//!    its part ([`ringfort_core::keyspace::snapshot`]), and the log's end is read as the offset for
+//!    FULLRESYNC. Clients are blocked only for this step, even during SAVE, which replies at the
+//!    end.
+//! 3. **Produce.** In each event loop iteration, after sending its replies, every worker serializes
+//!    a chunk of one database.
+//! 4. **Gather.** The streamer adds the RDB framing to the chunks ([`gather`]) and passes them to
+//!    the *sinks*: the workers of the replicas, which send them from their own rings, and at most
+//!    one file. Chunks are passed by reference, so only the kernel copies them.
 //!
-//! **Backpressure.** The cores may have [`CREDIT_BYTES`] on the way. A core gets its credit back as the slowest taker has sent
-//! the bytes.
+//! **Backpressure.** The workers may have [`CREDIT_BYTES`] in flight. A worker regains credit when
+//! the slowest sink has sent the bytes.
 //!
-//! **Memory.** A snapshot costs that credit, what `core::store::capture` keeps of overwritten entries, and for a replica the log
-//! since the cut.
+//! **Memory.** A snapshot costs that credit, the overwritten entries that `core::store::capture`
+//! retains and, for a replica, the log since the snapshot point.
 //!
-//! **Failure.** A taker that fails is left out. When none is left the cores only sweep on, so that the next cut finds all entries
-//! on one side.
+//! **Failure.** A failed sink is dropped. When none is left, the workers still finish the sweep
+//! without producing output, so that all entries have the same mark at the next snapshot point.
 //!
 //! Only the files of SAVE and BGSAVE are compressed, if `rdbcompression` is set.
 
@@ -51,82 +53,84 @@ use crate::startup::temporary_files;
 
 pub use save::{AtCut, save, save_before_all, save_claimed, write_base};
 
-/// A chunk's size, in bytes, and the entries looked at for one: what a core does for the snapshot in a round, some 10 µs. Clients
-/// wait for so long, and for the send of it. Larger chunks would gain nothing: a replica that has to load them is slower in any
-/// case.
+/// The size of a chunk in bytes; `CHUNK_ENTRIES` limits the entries examined for one. A chunk is a
+/// worker's snapshot work per iteration, about 10 µs, and clients wait for it and for its send.
+/// Larger chunks would gain nothing, because the loading replica is slower anyway.
 const CHUNK_BYTES: usize = 8 << 10;
 const CHUNK_ENTRIES: usize = 1024;
 
-/// What all cores together may have on the way, in bytes: some chunks of each, so that there is always one to send.
+/// The bytes that all workers together may have in flight. This allows several chunks each, so that
+/// one is always ready to send.
 const CREDIT_BYTES: i64 = 1 << 20;
 
-/// Values from this length on are sent by reference, in bytes: below, a copy costs less than a piece of its own
-/// (measured with `gather`, in the net crate's examples).
+/// Values of at least this many bytes are sent by reference. For smaller ones a copy is cheaper
+/// than a separate buffer (measured with the `gather` example of the net crate).
 const REFERENCE_BYTES_MIN: usize = 2 << 10;
 
-/// Large collections that occupy at least so many bytes are shared with the snapshot and come in slices. A smaller one is written
-/// in less than a tenth of a millisecond.
+/// Collections of at least this many bytes are shared with the snapshot and serialized in slices. A
+/// smaller one takes less than 0.1 ms.
 const HELD_BYTES_MIN: usize = 64 << 10;
 
-/// What INFO and LASTSAVE say of snapshots.
+/// The state and statistics of snapshots, as reported by INFO and LASTSAVE.
 #[derive(Debug, Default)]
 pub struct SnapshotReport {
-    /// A snapshot is under way, its sweep included.
+    /// A snapshot is in progress, including its final sweep.
     pub busy: bool,
     wanted_by: WantedBy,
-    /// It was given up: what is made of it is not wanted either.
+    /// The current snapshot was cancelled, and its output is discarded.
     pub is_unwanted: bool,
-    /// It was given up for lack of memory, which is a failure.
+    /// The snapshot was cancelled for lack of memory, which counts as a failure.
     is_out_of_memory: bool,
-    /// That is a BGSAVE or a SAVE, and since when, in milliseconds of the monotonic clock.
+    /// When the running SAVE or BGSAVE started, in monotonic milliseconds. `None` if there is none.
     pub saving_since_ms: Option<u64>,
-    /// BGSAVE SCHEDULE waits for the snapshot under way.
+    /// A BGSAVE SCHEDULE is waiting for the running snapshot.
     pub scheduled: bool,
     pub last_save_s: i64,
     /// The last BGSAVE failed, and nothing has been saved since.
     pub last_save_failed: bool,
     pub last_save_took_s: Option<u64>,
     pub saves: u64,
-    /// How long the last cut took, in microseconds: no shard was kept from running commands for longer.
+    /// How long the last snapshot point blocked commands, in microseconds.
     pub cut_us: u64,
     pub cuts: u64,
-    /// Changes when the file that was saved last was begun.
+    /// The change counter at the snapshot point of the last successful save.
     pub dirty_saved: u64,
     pub last_try_s: i64,
     pub keys_done: u64,
     pub keys_total: u64,
-    /// `None`: there has been no cut yet.
+    /// The timeline of the latest snapshot. `None` before the first one.
     pub timeline: Option<Timeline>,
 }
 
 impl SnapshotReport {
-    /// Whether it was given up to make way for something else. Then it has not failed.
+    /// Returns whether the snapshot was cancelled in favour of another operation, which does not
+    /// count as a failure.
     pub fn has_made_way(&self) -> bool {
         self.is_unwanted && !self.is_out_of_memory
     }
 
     fn since_cut(&mut self) -> &mut Timeline {
-        self.timeline.as_mut().expect("a snapshot begins with its cut")
+        self.timeline.as_mut().expect("the timeline is created at the snapshot point")
     }
 }
 
-/// Whose the snapshot under way is.
+/// The requester of the running snapshot.
 #[derive(Debug, Default)]
 enum WantedBy {
-    /// Somebody who waits for its outcome.
+    /// A task that waits for the result.
     #[default]
     Task,
     BackgroundSave,
-    /// By CLIENT ID, those that are still there.
+    /// The client IDs of the requesting replicas that are still connected.
     Replicas(Vec<u64>),
 }
 
-/// A core's part: as producer, and as streamer.
+/// One worker's snapshot state, as a producer and as the streamer.
 #[derive(Default)]
 pub struct SnapshotCore {
     producer: Option<Producer>,
     gather: Option<Gather>,
-    /// A task has claimed all blocks, and lends this core those that it looks after.
+    /// A task has locked all stripes, and lends this worker the ones it owns.
     is_lent: bool,
     /// The worker has passed the snapshot point, and has no producer yet.
     is_starting: bool,
@@ -136,25 +140,26 @@ struct Producer {
     streamer: usize,
     credit: i64,
     pace: Pace,
-    /// It is ahead of its pace.
+    /// The producer is paused to honour `rdb-key-save-delay`.
     rests: bool,
-    /// What it brings is not wanted: it keeps to no pace.
+    /// The output is discarded, so the producer ignores `rdb-key-save-delay`.
     hurries: bool,
 }
 
-/// Where and when a snapshot was taken.
+/// A snapshot point: its position in the replication stream and the dataset's size at that time.
 struct Cut {
     offset: u64,
     replid: Replid,
-    /// The database that the stream stands in at the cut; a primary's says it behind that.
+    /// The database selected in a replica's stream at the snapshot point. `None` on a primary,
+    /// which emits SELECT afterwards.
     database: Option<u32>,
-    /// The RDB may name the offset, so that a restart from it can resume replication there.
+    /// The RDB may include the offset, so that a restart from it can resume replication there.
     is_resumable: bool,
     sizes: Vec<DatabaseSize>,
     /// The RDB version that is written.
     version: u16,
     dirty: u64,
-    /// Positions in the log at the cut, as many as were asked for.
+    /// The requested log readers, positioned at the snapshot point.
     readers: Vec<Option<Reader>>,
 }
 
@@ -164,19 +169,19 @@ impl SnapshotCore {
         self.is_starting || self.producer.is_some() || self.gather.is_some()
     }
 
-    /// Whether a round would bring something.
+    /// Returns whether this worker can produce a chunk now.
     pub fn has_work(&self) -> bool {
         self.producer.as_ref().is_some_and(|producer| producer.credit > 0 && !producer.rests)
     }
 
-    /// `delay`: `rdb-key-save-delay`.
+    /// Pauses or resumes the producer according to `delay`, the value of `rdb-key-save-delay`.
     pub fn keep_pace(&mut self, delay: i32) {
         if let Some(producer) = &mut self.producer {
             producer.rests = !producer.hurries && producer.pace.is_ahead(delay);
         }
     }
 
-    /// What is left is only swept.
+    /// Disables throttling, because the rest of the sweep produces no output.
     fn hurry(&mut self) {
         if let Some(producer) = &mut self.producer {
             (producer.hurries, producer.rests) = (true, false);
@@ -184,10 +189,11 @@ impl SnapshotCore {
     }
 }
 
-/// No data changes until [`Still::end`]: the link to a primary begins nothing, and all blocks are claimed.
+/// A guard that freezes the dataset until [`Still::end`]: the link to the primary is held, and all
+/// stripes are locked.
 pub struct Still {
     claimed: Claimed,
-    /// When it began to claim them, by the monotonic clock.
+    /// When locking began, in monotonic microseconds.
     since_us: u64,
 }
 
@@ -203,7 +209,7 @@ impl Still {
         &self.claimed
     }
 
-    /// Whether the cores may use their blocks for the snapshot under way.
+    /// Allows or stops the workers' use of their locked stripes for the running snapshot.
     async fn lend(&self, core: &CoreHandle, is_lent: bool) {
         on_all_cores(core, move |core| core.replication.snapshot.is_lent = is_lent).await;
     }
@@ -214,19 +220,21 @@ impl Still {
     }
 }
 
-/// How a snapshot is taken.
+/// Options for starting a snapshot.
 struct CutOptions {
     purpose: Purpose,
     options: snapshot::Options,
-    /// Its readers can be told when fields of hashes expire, so they are, where there are such fields.
+    /// The readers support hash field expiry times, so the newer RDB version is used if any field
+    /// has one.
     field_times: bool,
-    /// From the cut on there must be a log.
+    /// Start the replication log at the snapshot point if it is not active.
     log_it: bool,
-    /// Positions in the log to keep.
+    /// The number of log readers to create at the snapshot point.
     readers: usize,
 }
 
-/// Claims all blocks, begins the snapshot on each core, and reads the end of the log.
+/// Sets a snapshot point: locks all stripes, starts the snapshot on each worker, and reads the end
+/// of the log.
 async fn cut(core: &CoreHandle, cut_options: CutOptions) -> Cut {
     let still = Still::begin(core).await;
     let cut = cut_still(core, &still, cut_options).await;
@@ -234,7 +242,7 @@ async fn cut(core: &CoreHandle, cut_options: CutOptions) -> Cut {
     cut
 }
 
-/// [`cut`] for a caller that has a [`Still`] already.
+/// Like [`cut`], for a caller that already holds a [`Still`].
 async fn cut_still(core: &CoreHandle, still: &Still, cut_options: CutOptions) -> Cut {
     let CutOptions { purpose, mut options, field_times, log_it, readers } = cut_options;
     if field_times && on_all_cores(core, Core::has_field_times).await.contains(&true) {
@@ -242,7 +250,8 @@ async fn cut_still(core: &CoreHandle, still: &Still, cut_options: CutOptions) ->
     }
     let version = options.format.version;
     let replication = Arc::clone(&core.borrow().shared.replication);
-    // Not the node's role, which changes earlier: the log is this node's own until a change of role has claimed all blocks.
+    // Do not use the node's role, which changes earlier. The log is this node's own until a role
+    // change has locked all stripes.
     let primary = !core.borrow().shard.settings.is_replica;
     if log_it {
         start_log(&replication);
@@ -250,7 +259,7 @@ async fn cut_still(core: &CoreHandle, still: &Still, cut_options: CutOptions) ->
     let logged = replication.log.is_active();
     let is_for_replicas = readers > 0;
     let begin = move |core: &mut Core| {
-        // Only a change of role switches them off.
+        // Only a role change disables propagation.
         core.shard.effects.enabled |= primary && logged;
         core.replication.snapshot.is_starting = true;
         core.publish_memory_use();
@@ -259,7 +268,8 @@ async fn cut_still(core: &CoreHandle, still: &Still, cut_options: CutOptions) ->
         (sizes, core.shard.stats.dirty)
     };
     let parts = still.claimed.on_all_cores(core, begin).await;
-    // A primary says SELECT behind the cut; a replica's stream goes on in the database where it stands.
+    // A primary emits SELECT after the snapshot point. A replica's stream continues in its current
+    // database.
     let stream_database = on_core(core, 0, |core| core.replication.stream_database as u32).await;
     let database = (!primary).then_some(stream_database);
     if primary {
@@ -267,7 +277,7 @@ async fn cut_still(core: &CoreHandle, still: &Still, cut_options: CutOptions) ->
     }
     let offset = replication.log.end();
     let replid = replication.identity().replid();
-    // Taken now, while the log cannot be trimmed past it.
+    // Create the readers now, before the log can be trimmed past this offset.
     let readers = (0..readers).map(|_| replication.log.reader_at(offset)).collect();
     let cut_us = ringfort_net::clock::monotonic_us() - still.since_us;
     let mut sizes = vec![DatabaseSize::default(); parts[0].0.len()];
@@ -292,7 +302,8 @@ async fn cut_still(core: &CoreHandle, still: &Still, cut_options: CutOptions) ->
 }
 
 impl Core {
-    /// Whether fields of hashes expire among what a snapshot would have of this core: arriving slots are in it too.
+    /// Returns whether any hash field on this worker has an expiry time, including in slots being
+    /// imported.
     fn has_field_times(&mut self) -> bool {
         let has_some = |shard: &Shard| shard.databases.iter().any(|it| it.field_expiries() > 0);
         has_some(&self.shard) || self.arriving_shards().any(|shard| has_some(shard))
@@ -301,7 +312,7 @@ impl Core {
 
 pub fn start_log(replication: &Replication) {
     if !replication.log.is_active() {
-        // Writes were not counted so far, so this is a new history, and gets a new replid.
+        // Earlier writes were not logged, so this is a new history and needs a new replid.
         replication.identity().replace(crate::random::replid());
         replication.log.start(replication.log.end());
         let identity = replication.identity();
@@ -313,7 +324,7 @@ pub fn start_log(replication: &Replication) {
     }
 }
 
-/// From now on what commands do on this primary is logged, if it was not.
+/// Starts the replication log on this primary, if it is not active.
 pub async fn begin_log(core: &CoreHandle) {
     let replication = Arc::clone(&core.borrow().shared.replication);
     if replication.log.is_active() {
@@ -325,7 +336,8 @@ pub async fn begin_log(core: &CoreHandle) {
     still.end(core).await;
 }
 
-/// Claims the streamer; `false`: a snapshot is under way.
+/// Claims the streamer, the exclusive right to take a snapshot. Returns false if a snapshot is in
+/// progress.
 pub fn claim(core: &Core) -> bool {
     let mut report = lock(&core.shared.replication.snapshot);
     if report.busy {
@@ -338,12 +350,12 @@ pub fn claim(core: &Core) -> bool {
     true
 }
 
-/// The snapshot under way is not wanted, and ends soon.
+/// Cancels the running snapshot, if any. It ends asynchronously.
 pub fn give_up(core: &mut Core) {
     give_up_if(core, |_| true);
 }
 
-/// Ends the snapshot under way as a failure. Returns whether there was one.
+/// Aborts the running snapshot as a failure. Returns whether there was one.
 pub fn abort_for_memory(core: &mut Core) -> bool {
     let mut report = lock(&core.shared.replication.snapshot);
     let is_running = report.busy && !report.is_unwanted;
@@ -355,12 +367,14 @@ pub fn abort_for_memory(core: &mut Core) -> bool {
     is_running
 }
 
-/// FLUSHALL: a BGSAVE under way would keep all that was flushed in memory, and bring it back at the next start.
+/// Cancels a running BGSAVE for FLUSHALL. It would keep the flushed data in memory and restore it
+/// at the next startup.
 pub fn give_up_background_save(core: &mut Core) {
     give_up_if(core, |wanted_by| matches!(wanted_by, WantedBy::BackgroundSave));
 }
 
-/// The replica with this CLIENT ID is gone. If it was the last one, so is the file that is written for them.
+/// Removes the replica with client ID `id` from the running snapshot, and cancels the snapshot if
+/// no replica is left.
 pub fn forget_taker(core: &mut Core, id: u64) {
     give_up_if(core, |wanted_by| {
         let WantedBy::Replicas(left) = wanted_by else { return false };
@@ -374,7 +388,7 @@ fn give_up_if(core: &mut Core, is_unwanted: impl FnOnce(&mut WantedBy) -> bool) 
     if report.busy && !report.is_unwanted && is_unwanted(&mut report.wanted_by) {
         report.is_unwanted = true;
         drop(report);
-        // In a moment: this core may be the streamer, and in the middle of handing a part over.
+        // Defer this: this worker may be the streamer, and in the middle of handing over a chunk.
         let handle = core.server.handle();
         core.server.spawn(async move { handle.borrow_mut().post_all(abandon_if_unwanted) });
     }
@@ -388,8 +402,9 @@ fn abandon_if_unwanted(core: &mut Core) {
     }
 }
 
-/// Ends the snapshot under way, if there is one, and claims the streamer: the databases are about to be replaced. Replicas that
-/// were being sent the snapshot are disconnected, a file is not kept. To be given back by [`release`].
+/// Cancels any running snapshot and claims the streamer, for example before the databases are
+/// replaced. Replicas that were receiving the snapshot are disconnected, and a partial file is
+/// deleted. Call [`release`] afterwards.
 pub async fn interrupt(core: &CoreHandle) {
     while !claim(&core.borrow()) {
         give_up(&mut core.borrow_mut());
@@ -397,7 +412,8 @@ pub async fn interrupt(core: &CoreHandle) {
     }
 }
 
-/// The snapshot is over, its sweep on all shards too.
+/// Releases the streamer once all workers have finished their sweep, and starts the next pending
+/// snapshot.
 pub fn release(core: &CoreHandle) {
     let mut core = core.borrow_mut();
     lock(&core.shared.replication.snapshot).busy = false;
@@ -405,7 +421,7 @@ pub fn release(core: &CoreHandle) {
     core.post(0, |core| {
         core.start_sync_if_due();
         core.start_scheduled_save();
-        // Not if it made way for somebody, who would never get a turn.
+        // Do not start a rewrite after a cancellation, or it would starve the task that cancelled.
         if !lock(&core.shared.replication.snapshot).is_unwanted {
             core.rewrite_if_due();
         }
@@ -433,7 +449,7 @@ impl Cut {
     }
 }
 
-/// Streams a snapshot to `takers` and returns when every shard has brought its part.
+/// Streams a snapshot to the sinks in `takers`. Returns when every worker has delivered its part.
 async fn stream(core: &CoreHandle, cut: Cut, takers: Vec<TakerKind>, mark: [u8; 40]) {
     let answer = {
         let mut core = core.borrow_mut();
@@ -459,7 +475,7 @@ async fn stream(core: &CoreHandle, cut: Cut, takers: Vec<TakerKind>, mark: [u8; 
 }
 
 impl Core {
-    /// A round's part of the snapshot, which [`SnapshotCore::has_work`] says there is.
+    /// Produces one chunk of the snapshot. Call this only if [`SnapshotCore::has_work`] is true.
     #[cold]
     pub fn produce_chunk(&mut self) {
         let mut freed: Vec<Detached> = Vec::new();
@@ -479,14 +495,14 @@ impl Core {
             Some(captured) => self.bring(captured),
             None => {
                 let producer = self.replication.snapshot.producer.take();
-                let streamer = producer.expect("asked by the caller").streamer;
+                let streamer = producer.expect("the caller checked that there is a producer").streamer;
                 lock(&self.shared.replication.snapshot).since_cut().swept(self.server.id);
                 self.post(streamer, |core| core.take_end());
             }
         }
     }
 
-    /// Sends a part of the snapshot under way to its streamer.
+    /// Sends a chunk of the running snapshot to the streamer.
     pub fn bring(&mut self, captured: Captured) {
         let Some(producer) = &mut self.replication.snapshot.producer else { return };
         if captured.bytes.is_empty() && captured.entries == 0 {
@@ -494,7 +510,7 @@ impl Core {
         }
         let (streamer, shard) = (producer.streamer, self.server.id);
         producer.credit -= captured.bytes.len() as i64;
-        // All shards bring keys at the same time.
+        // Scale the count, because all workers produce keys in parallel.
         producer.pace.count(captured.entries * self.server.cores as u64);
         self.replication.snapshot.keep_pace(self.config.persistence.rdb_key_save_delay);
         let wants_crc = self.config.persistence.rdbchecksum;
@@ -512,14 +528,15 @@ impl Core {
         self.replication.snapshot.gather = Some(gather);
     }
 
-    /// A shard has brought all of its part.
+    /// Records that one worker has delivered its whole part.
     fn take_end(&mut self) {
         let Some(mut gather) = self.replication.snapshot.gather.take() else { return };
         gather.shard_ended(self);
         self.replication.snapshot.gather = Some(gather);
     }
 
-    /// A replica's core has sent part of the payload; `usize::MAX`: it is lost.
+    /// Records that `bytes` of the snapshot were sent to a replica. `usize::MAX` means that it has
+    /// disconnected.
     pub fn payload_sent(&mut self, core: usize, index: u32, generation: u32, bytes: usize) {
         self.taker_sent(bytes, |kind| {
             matches!(kind, TakerKind::Replica(waiting)
@@ -533,10 +550,11 @@ impl Core {
         self.replication.snapshot.gather = Some(gather);
     }
 
-    // --- Full syncs ---------------------------------------------------------------------------------------
+    // --- Full syncs ------------------------------------------------------------------------------
 
-    /// Begins a full sync if the first replica that waits has done so for `repl-diskless-sync-delay`, or
-    /// `repl-diskless-sync-max-replicas` have come. With `repl-diskless-sync no` it begins at once. On core 0.
+    /// Starts a full sync once the first waiting replica has waited for `repl-diskless-sync-delay`,
+    /// or `repl-diskless-sync-max-replicas` are waiting. With `repl-diskless-sync no` it starts
+    /// immediately. Runs on worker 0.
     pub fn start_sync_if_due(&mut self) {
         let config = &self.config.replication;
         let delay_ms = u64::from(config.repl_diskless_sync_delay_seconds) * 1000;
@@ -557,7 +575,7 @@ impl Core {
             lock(&self.shared.replication.snapshot).wanted_by = WantedBy::Replicas(ids);
             std::mem::take(&mut *waiting)
         };
-        // The core of the first one streams: one message less.
+        // The first replica's worker is the streamer, which saves one message per chunk.
         let streamer = waiters[0].core;
         self.post(streamer, move |core| {
             let handle = core.server.handle();
@@ -565,8 +583,8 @@ impl Core {
         });
     }
 
-    /// The RDB version to write, but where fields of hashes expire. Nothing else needs one that is newer, whatever the
-    /// reader announces.
+    /// Returns the RDB version to write unless hash fields have expiry times. Nothing else needs a
+    /// newer version, whatever the reader announces.
     pub fn rdb_version(&self) -> u16 {
         self.settings.shard.dump_version
     }
@@ -576,7 +594,7 @@ impl Core {
     }
 }
 
-/// One full sync: a cut, and its snapshot to all that waited.
+/// Performs one full sync: takes a snapshot and sends it to all `waiters`.
 async fn sync(core: CoreHandle, waiters: Vec<Waiting>, diskless: bool) {
     let (streamed, filed): (Vec<_>, Vec<_>) =
         waiters.into_iter().partition(|waiting| diskless && waiting.eof);
@@ -602,7 +620,7 @@ async fn sync(core: CoreHandle, waiters: Vec<Waiting>, diskless: bool) {
     let mut readers = std::mem::take(&mut cut.readers).into_iter();
     let replication = Arc::clone(&core.borrow().shared.replication);
     let mark = crate::random::hex();
-    let mark: [u8; 40] = mark.as_bytes().try_into().expect("forty digits");
+    let mark: [u8; 40] = mark.as_bytes().try_into().expect("the end mark has 40 digits");
     let line = full_resync_line(&cut.replid, cut.offset);
     let mut takers = Vec::new();
     let streamer = core.borrow().server.id;
@@ -622,7 +640,7 @@ async fn sync(core: CoreHandle, waiters: Vec<Waiting>, diskless: bool) {
             core.begin_payload(&waiting, reader, first, streamer, by_file);
         });
     }
-    // The file for those that want a length before the payload.
+    // Replicas that need a length prefix are served from a temporary file.
     let mut file = None;
     if !filed.is_empty() {
         let (sink, answer, path) = {
@@ -637,7 +655,7 @@ async fn sync(core: CoreHandle, waiters: Vec<Waiting>, diskless: bool) {
     stream(&core, cut, takers, mark).await;
     let mut is_taken = !lock(&replication.snapshot).is_unwanted;
     if let Some((answer, path)) = file {
-        let done: Done = *answer.await.downcast().expect("a file's outcome");
+        let done: Done = *answer.await.downcast().expect("the file sink's result");
         let opened = match done {
             Ok(_) => load::open(&core, &path).await,
             Err(error) => Err(error),
@@ -659,7 +677,7 @@ async fn sync(core: CoreHandle, waiters: Vec<Waiting>, diskless: bool) {
     release(&core);
 }
 
-/// A file as a taker, and the call that ends with its outcome.
+/// Creates a file sink for a snapshot. Also returns a future for the result of writing the file.
 fn file_taker(core: &mut Core, path: PathBuf) -> (FileSink, ringfort_server::tasks::Answer) {
     let (number, answer) = core.server.calls.expect();
     let sink = FileSink::create(

@@ -1,4 +1,5 @@
-//! The data that the node has on its disk: which files the start and DEBUG RELOAD load, and where that of a full sync goes.
+//! The node's files on disk: which ones startup and DEBUG RELOAD load, and where the file of a full
+//! sync is kept.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,7 +16,8 @@ use crate::data::core::{Core, CoreHandle};
 use crate::disk;
 use crate::startup::temporary_files;
 
-/// The file of a full sync, whose data is in place, becomes what the next start loads. The caller has the streamer.
+/// Keeps the RDB file of a completed full sync for the next startup, as the AOF base or as
+/// `dbfilename`. The caller must hold the streamer.
 pub async fn keep_received(core: &CoreHandle, path: &Path) {
     if append_only::begin_with(core, path).await {
         return;
@@ -28,15 +30,15 @@ pub async fn keep_received(core: &CoreHandle, path: &Path) {
         })
     };
     if let Err(error) = blocking_io(core, rename).await {
-        crate::warning!("The snapshot of the MASTER could not be kept as a file: {error}");
+        crate::warning!("Cannot keep the RDB file received from the MASTER: {error}");
     }
 }
 
-/// DEBUG RELOAD: saves, if asked to, and puts the configured file in the place of the data. Nothing is written meanwhile, or
-/// what came between the cut and the commit would be lost.
+/// DEBUG RELOAD: saves if `saves` is set, then replaces the dataset with the configured RDB file.
+/// Writes are blocked throughout, because any between the save and the load would be lost.
 pub async fn reload(core: &CoreHandle, saves: bool) -> Result<(), Error> {
     let claim = core.borrow().claim_load();
-    let claim = claim.ok_or(Error::new("ERR Data is being loaded already"))?;
+    let claim = claim.ok_or(Error::new("ERR Another load is in progress"))?;
     snapshot::interrupt(core).await;
     let still = Still::begin(core).await;
     let result = reload_still(core, &claim, &still, saves).await;
@@ -59,12 +61,13 @@ async fn reload_still(
     let path = PathBuf::from(core.borrow().config.persistence.dbfilename.to_string());
     let loaded = async {
         let file = open(core, &path).await?;
-        // For what it counts. Clients wait, so they need not be refused.
+        // This only resets the load counters. Clients wait for the locks, so they need not be
+        // rejected.
         replication.loading.begin(Loading::NO, 0, 0);
         read_file(core, &file, claim, false, false).await?;
         let anew = |_: &mut Core| {
             if !saves {
-                // An append-only file knows nothing of this data: it begins anew.
+                // The AOF does not contain this data, so it must start afresh.
                 replication.append_only.close(&replication);
             }
         };
@@ -78,11 +81,11 @@ async fn reload_still(
     })
 }
 
-/// At the start: loads the append-only files, or the snapshot. Error: what is wrong; the node must not go on.
+/// Loads the AOF or the RDB file at startup. After an error the node must not start.
 pub async fn load_at_start(core: &CoreHandle) -> Result<(), String> {
     let replication = Arc::clone(&core.borrow().shared.replication);
-    // A cluster may tell this node meanwhile to follow another, whose data has to wait.
-    let claim = core.borrow().claim_load().ok_or("Data is being loaded already")?;
+    // The cluster may make this node a replica meanwhile; its full sync has to wait for this load.
+    let claim = core.borrow().claim_load().ok_or("Another load is in progress")?;
     load_files(core, &claim).await?;
     replication.loading.end();
     replication.update_loading();
@@ -96,16 +99,17 @@ async fn load_files(core: &CoreHandle, claim: &Claim) -> Result<(), String> {
     }
     if let Some(found) = append_only::Folder::of(&core.borrow()).found() {
         crate::warning!(
-            "{} is not read, as 'appendonly' is 'no'. Data that stands only there is missing: start with 'appendonly yes' to have it",
+            "{} is not loaded because 'appendonly' is 'no'. Data that exists only there is missing: \
+             start with 'appendonly yes' to load it",
             found.display()
         );
     }
     load_snapshot(core, claim).await
 }
 
-/// Loads the configured file, if there is one. A file that has a replid and an offset spares full syncs: a replica
-/// asks its primary to go on from there, and a primary keeps them as its second replid, for its replicas. Error: what is wrong
-/// with the file; the node must not go on.
+/// Loads the configured RDB file, if it exists. A replid and offset in the file avoid full syncs: a
+/// replica asks its primary to continue from there, and a primary keeps them as its secondary
+/// replid. After an error the node must not start.
 pub async fn load_snapshot(core: &CoreHandle, claim: &Claim) -> Result<(), String> {
     let path = PathBuf::from(core.borrow().config.persistence.dbfilename.to_string());
     let replication = Arc::clone(&core.borrow().shared.replication);
@@ -119,14 +123,14 @@ pub async fn load_snapshot(core: &CoreHandle, claim: &Claim) -> Result<(), Strin
     let started = std::time::Instant::now();
     crate::notice!("Loading RDB file {}, {} bytes", path.display(), metadata.len());
     let now_s = core.borrow().server.now.wall_ms / 1000;
-    // Before anything is awaited: no client must take a node for empty that has not loaded yet, nor load before it.
+    // Do this before the first await, so that no client sees an empty node or starts another load.
     replication.loading.begin(Loading::REFUSING, metadata.len(), now_s);
     replication.update_loading();
     let file = open(core, &path).await.map_err(|error| at_fault(error.into()))?;
     let (position, end) = read_file(core, &file, claim, !follows, false).await.map_err(at_fault)?;
     let stored = blocking_io(core, move || append_only::checksum::stored_in_rdb(&file, end)).await;
     let has_checksum = stored.map_err(|error| at_fault(error.into()))?.is_some();
-    // No snapshot is under way: none begins while clients are refused.
+    // No snapshot can be running, because none starts during a blocking load.
     commit(core, claim, Duplicates::Refuse, |core| {
         let (Some(replid), Some(offset)) = (position.replid, position.offset) else { return };
         if has_checksum {
@@ -140,7 +144,7 @@ pub async fn load_snapshot(core: &CoreHandle, claim: &Claim) -> Result<(), Strin
     })
     .await
     .map_err(|error| at_fault(error.into()))?;
-    // Before clients come, and before anything expires.
+    // Enable logging before clients are served and before any key expires.
     let claimed = claim_all(core).await;
     claimed.on_all_cores(core, Core::log_own_writes).await;
     claimed.release(core);

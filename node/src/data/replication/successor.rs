@@ -1,4 +1,5 @@
-//! SHUTDOWN FAILOVER: a primary of a cluster that shuts down names, in the stream, the replica that is to take its place.
+//! SHUTDOWN FAILOVER: a cluster primary that is shutting down names its successor in the
+//! replication stream.
 //!
 //! Source: valkey `src/cluster_legacy.c`, `clusterAutoFailoverOnShutdown`, version 9.1.
 
@@ -10,10 +11,12 @@ use ringfort_core::propagation::commands::write_command;
 use super::{Replica, next_ack};
 use crate::data::core::CoreHandle;
 
-/// Milliseconds that replicas have to acknowledge the end of the stream, and that the chosen one has to acknowledge its order.
+/// The milliseconds allowed for replicas to acknowledge the end of the stream, and again for the
+/// successor to acknowledge the failover command.
 const ANSWER_MS: u64 = 1_000;
 
-/// To be called while writes are paused, which they must be until the process ends.
+/// Picks a replica that has the whole stream and tells it to take over. Writes must stay paused
+/// from before this call until the process exits.
 pub async fn name_successor(core: &CoreHandle) {
     let replication = Arc::clone(&core.borrow().shared.replication);
     if replication.is_replica() {
@@ -32,12 +35,12 @@ pub async fn name_successor(core: &CoreHandle) {
         crate::notice!("Unable to find a replica to perform the auto failover on shutdown.");
         return;
     };
-    let member = successor.member.expect("asked for");
+    let member = successor.member.expect("only cluster members are chosen");
     crate::notice!("Perform auto failover to replica {member} on shutdown.");
     let mut order = Vec::new();
     let words = [&b"CLUSTER"[..], b"FAILOVER", b"FORCE", b"REPLICAID", member.as_bytes()];
     write_command(&mut order, words.into_iter());
-    // The stream is paused, and never goes on.
+    // Append directly, because the stream is paused and will never resume.
     replication.log.append_keyless(&order);
     let told = replication.log.end();
     core.borrow_mut().request_last_acks();
@@ -52,7 +55,8 @@ async fn wait_for_replica(
     let replication = Arc::clone(&core.borrow().shared.replication);
     let deadline_ms = ringfort_net::clock::monotonic_us() / 1000 + ANSWER_MS;
     loop {
-        // The call first: what happens between the look and the await ends it.
+        // Register the wait first, so that an acknowledgement between the check and the await is
+        // not missed.
         let acked = next_ack(core, Some(deadline_ms));
         let found = replication.online().into_iter().find(|replica| is_wanted(replica));
         if found.is_some() {

@@ -1,6 +1,7 @@
-//! The script cache: the scripts that the node knows, by their SHA-1, shared by its cores.
+//! The script cache, keyed by SHA-1 and shared by all workers.
 //!
-//! Scripts of SCRIPT LOAD stay until SCRIPT FLUSH. Those that came with EVAL make room for others, the least recently used first.
+//! Scripts from SCRIPT LOAD stay until SCRIPT FLUSH. Scripts from EVAL are evicted in
+//! least-recently-used order.
 
 use std::collections::HashMap;
 use std::sync::atomic::AtomicU64;
@@ -13,22 +14,24 @@ use sha1::Sha1;
 
 pub type Digest = [u8; 20];
 
-/// A script's text, which every core compiles for itself.
+/// A script's source text. Each worker compiles it separately.
 #[derive(Debug)]
 pub struct Source {
     pub text: Box<[u8]>,
     /// See [`ringfort_script::Script::flags`].
     pub flags: Option<FunctionFlags>,
-    /// The number of its last use; [`KEPT`]: SCRIPT LOAD brought it, and it is never evicted.
+    /// The sequence number of the last use, or [`KEPT`] for a script from SCRIPT LOAD, which is
+    /// never evicted.
     used: AtomicU64,
 }
 
 const KEPT: u64 = u64::MAX;
 
-/// The most scripts of EVAL in the cache. Clients that put their values into the text send new ones without end.
+/// The maximum number of cached EVAL scripts. Clients that embed values in the script text would
+/// otherwise grow the cache without bound.
 const PASSING_MAX: usize = 500;
 
-/// The most bytes that the texts of these scripts may have together, unless there is only one.
+/// The maximum total size of the cached EVAL scripts. A single script may exceed it.
 const PASSING_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Debug, Default)]
@@ -40,13 +43,13 @@ pub struct Cache {
 #[derive(Debug, Default)]
 struct Known {
     sources: HashMap<Digest, Arc<Source>>,
-    /// How many came with EVAL.
+    /// The number of evictable scripts, which came from EVAL.
     passing: usize,
     passing_bytes: usize,
     evicted: u64,
 }
 
-/// For INFO.
+/// Script cache statistics for INFO.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Figures {
     pub scripts: usize,
@@ -58,7 +61,7 @@ pub fn digest(text: &[u8]) -> Digest {
     <Sha1 as sha1::Digest>::digest(text).into()
 }
 
-/// The digest that 40 hexadecimal digits spell.
+/// Parses a SHA-1 digest from 40 hexadecimal digits.
 pub fn read_digest(text: &[u8]) -> Option<Digest> {
     let text: &[u8; 40] = text.try_into().ok()?;
     let digit = |byte: u8| (byte as char).to_digit(16).map(|digit| digit as u8);
@@ -95,8 +98,8 @@ impl Cache {
         }
     }
 
-    /// Adds a script that compiles. `is_loaded`: it came with SCRIPT LOAD, and is never evicted. Returns the scripts that were
-    /// evicted for it.
+    /// Adds a script that is known to compile, and returns the digests of the scripts evicted for
+    /// it. `is_loaded` marks a script from SCRIPT LOAD, which is never evicted.
     pub fn add(&self, digest: Digest, source: Arc<Source>, is_loaded: bool) -> Vec<Digest> {
         let now = self.uses.fetch_add(1, Relaxed) + 1;
         let used = if is_loaded { KEPT } else { now };
@@ -121,7 +124,7 @@ impl Cache {
         {
             let used = |source: &Arc<Source>| source.used.load(Relaxed);
             let oldest = known.sources.iter().min_by_key(|(_, source)| used(source));
-            let oldest = *oldest.expect("there is more than one").0;
+            let oldest = *oldest.expect("the cache holds more than one script").0;
             let source = known.sources.remove(&oldest).expect("found above");
             known.passing -= 1;
             known.passing_bytes -= source.text.len();
@@ -131,7 +134,7 @@ impl Cache {
         evicted
     }
 
-    /// Forgets all.
+    /// Removes all scripts.
     pub fn clear(&self) {
         let evicted = lock(&self.known).evicted;
         *lock(&self.known) = Known { evicted, ..Known::default() };
@@ -139,15 +142,15 @@ impl Cache {
 }
 
 impl Source {
-    /// Error: its first line is wrong.
+    /// Creates a source from a script's text. Fails if its shebang line is invalid.
     pub fn new(text: &[u8]) -> Result<Source, String> {
         let flags = read_script(text)?.flags;
         Ok(Source { text: text.into(), flags, used: AtomicU64::new(0) })
     }
 
-    /// What is to be compiled.
+    /// Returns the Lua code to compile.
     pub fn code(&self) -> &[u8] {
-        read_script(&self.text).expect("it was read before").code
+        read_script(&self.text).expect("the text was validated in Source::new").code
     }
 }
 
@@ -161,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_digest_is_read_as_it_is_written_in_any_case() {
+    fn digest_round_trips_and_parses_in_any_case() {
         let digest = digest(b"return 1");
         let text = write_digest(&digest);
         assert_eq!(text, "e0e1f9fabfc9d4800c877a703b823ac0578ff8db");
@@ -172,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn those_of_eval_make_room_the_longest_unused_first_and_loaded_ones_stay() {
+    fn eval_scripts_are_evicted_lru_and_loaded_scripts_stay() {
         let cache = Cache::default();
         let all: Vec<_> = (0..PASSING_MAX + 2).map(source).collect();
         let add = |number: usize, is_loaded| {
@@ -184,7 +187,7 @@ mod tests {
             assert!(add(number, false).is_empty());
         }
         cache.use_again(&all[1].1);
-        // Loading one that came with EVAL makes it stay, and makes room.
+        // SCRIPT LOAD of an EVAL script makes it permanent and frees its place under the limit.
         assert!(add(2, true).is_empty());
         assert!(add(PASSING_MAX + 1, false).is_empty());
         let (digest, new) = source(PASSING_MAX + 2);
@@ -194,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn large_texts_make_room_before_they_are_many() {
+    fn large_scripts_are_evicted_at_the_size_limit() {
         let cache = Cache::default();
         let add = |number: u8, bytes: usize| {
             let text = vec![b'0' + number; bytes];

@@ -1,4 +1,4 @@
-//! One core's Lua interpreter, and the scripts and functions that it has compiled, each when it first runs on this core.
+//! One worker's Lua interpreter, with the scripts and functions it has compiled on their first use.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -17,26 +17,27 @@ pub struct Scripts {
     machine: Option<Machine>,
     has_machine: bool,
     scripts: HashMap<Digest, (Arc<Source>, Reference)>,
-    /// Length of the texts of all compiled scripts.
+    /// The total source size of all compiled scripts.
     text_bytes: usize,
-    /// By name in lower case.
+    /// The loaded functions, by lowercase name.
     functions: HashMap<String, (FunctionInfo, Reference)>,
     loaded: Vec<Arc<Library>>,
     /// The version of the node's list of libraries that `loaded` reflects.
     version: Option<u64>,
-    /// Functions to be freed when the interpreter is back.
+    /// Functions to free once the running script returns the interpreter.
     gone: Vec<Reference>,
-    /// DEBUG SET-DISABLE-DENY-SCRIPTS.
+    /// Set by DEBUG SET-DISABLE-DENY-SCRIPTS: scripts may call DEBUG and CLIENT LIST.
     pub may_debug: bool,
 }
 
-/// The most text that stays compiled. Its code takes up to some ten times as much of the memory that running scripts need too.
+/// The maximum total source size of compiled scripts. Compiled code takes up to about ten times as
+/// much, out of the memory that running scripts also need.
 const TEXT_BYTES_MAX: usize = 32 << 20;
 
 impl Scripts {
     /// Hands the interpreter to a script. Panics if another script has it.
     pub fn take_machine(&mut self) -> Machine {
-        self.machine.take().expect("whoever begins a script has compiled it")
+        self.machine.take().expect("a script is compiled before it starts, and only one runs at a time")
     }
 
     pub fn give_back(&mut self, mut machine: Machine) {
@@ -44,13 +45,13 @@ impl Scripts {
         self.machine = Some(machine);
     }
 
-    /// Whether a script has the interpreter.
+    /// Returns whether a running script has the interpreter.
     fn is_taken(&self) -> bool {
         self.machine.is_none() && self.has_machine
     }
 
     fn machine(&mut self) -> &mut Machine {
-        assert!(!self.is_taken(), "one script at a time");
+        assert!(!self.is_taken(), "only one script can use the interpreter at a time");
         self.has_machine = true;
         self.machine.get_or_insert_with(|| Machine::new(REDIS_VERSION))
     }
@@ -75,7 +76,7 @@ impl Scripts {
             return Ok(());
         }
         if self.text_bytes + source.text.len() > TEXT_BYTES_MAX {
-            // Scripts that are called again are compiled again.
+            // Scripts are recompiled when they are next called.
             self.forget_all();
         }
         let function = self.machine().compile(source.code()).map_err(not_compiled)?;
@@ -99,7 +100,8 @@ impl Scripts {
         }
     }
 
-    /// A function of the node's libraries, which are loaded here if they are not yet.
+    /// Looks up a function by name. First reloads the libraries from `all` if their version
+    /// `number` has changed.
     pub fn function(
         &mut self,
         name: &str,
@@ -113,7 +115,7 @@ impl Scripts {
         self.function_here(name)
     }
 
-    /// The same, of those that are loaded.
+    /// Looks up a function among the libraries already loaded on this worker.
     pub fn function_here(&self, name: &str) -> Option<&(FunctionInfo, Reference)> {
         self.functions.get(&name.to_ascii_lowercase())
     }
@@ -141,7 +143,7 @@ impl Scripts {
                     };
                     self.functions.extend(functions.into_iter().map(named));
                 }
-                // It loaded once, on one core.
+                // This is unexpected, because the library has loaded successfully before.
                 Err(text) => crate::warning!("Library {} cannot be loaded: {text}", library.name),
             }
             self.loaded.push(Arc::clone(library));
@@ -149,7 +151,7 @@ impl Scripts {
     }
 }
 
-/// Why a script cannot be compiled, if it cannot.
+/// Checks that a script compiles, and returns the compile error if not.
 pub fn check_script(source: &Source) -> Result<(), Error> {
     Machine::new(REDIS_VERSION).compile(source.code()).map(drop).map_err(not_compiled)
 }
@@ -158,7 +160,8 @@ fn not_compiled(text: String) -> Error {
     Error::text(format!("ERR Error compiling script (new function): {text}"))
 }
 
-/// A library, if its code is one. `is_new`: it was never loaded anywhere, and may have no end.
+/// Validates a function library by running its code in a fresh interpreter. `is_new` means that it
+/// has never been loaded and might not terminate, so a timeout applies.
 pub fn check_library(source: &[u8], is_new: bool) -> Result<Library, String> {
     let (name, _) = ringfort_script::read_library(source)?;
     let loading = if is_new { Loading::of_new() } else { Loading::for_as_long_as_it_takes() };
@@ -166,7 +169,7 @@ pub fn check_library(source: &[u8], is_new: bool) -> Result<Library, String> {
     library_of(name, source, functions.into_iter().map(|(info, _)| info).collect())
 }
 
-/// What the code of a library registers.
+/// Runs a library's code and returns the functions that it registers.
 fn load(
     machine: &mut Machine,
     source: &[u8],
@@ -181,7 +184,7 @@ fn load(
     Ok(registered.into_iter().map(split).collect())
 }
 
-/// The host of a library that is being loaded: it calls no commands.
+/// The script host used while a library is loaded. It allows no commands.
 struct Loading {
     until_us: Option<u64>,
 }
@@ -192,7 +195,8 @@ impl Loading {
         Loading { until_us: Some(ringfort_net::clock::monotonic_us() + TIME_US) }
     }
 
-    /// It was loaded before, so it has an end; and without it a node does not start, or cannot follow its primary.
+    /// Creates a host without a timeout, for a library that has loaded before and so terminates.
+    /// Failing it would stop startup or replication.
     fn for_as_long_as_it_takes() -> Loading {
         Loading { until_us: None }
     }
@@ -205,7 +209,7 @@ impl Host for Loading {
         _: Protocol,
         _: &mut Vec<u8>,
     ) -> Called {
-        unreachable!("a library has no such function while it is loaded")
+        unreachable!("a library cannot call commands while it is being loaded")
     }
 
     fn take_reply(&mut self, _: &mut Vec<u8>) {}
@@ -232,14 +236,15 @@ impl Host for Loading {
 mod tests {
     use super::*;
 
-    /// What was compiled of them was taken from what every later script could have.
+    /// Regression: large compiled scripts must be dropped, so that they do not use up the memory of
+    /// later scripts.
     #[test]
-    fn large_scripts_leave_room_for_others() {
+    fn compiled_scripts_are_dropped_at_the_size_limit() {
         let mut scripts = Scripts::default();
         let mut compile = |number: u8, bytes: usize| {
             let text = format!("return '{}'", "x".repeat(bytes));
             let source = Source::new(text.as_bytes()).unwrap();
-            scripts.compile([number; 20], Arc::new(source)).expect("a program");
+            scripts.compile([number; 20], Arc::new(source)).expect("valid Lua");
             (scripts.scripts.len(), scripts.memory_bytes())
         };
         let mut most_bytes = 0;
@@ -250,9 +255,10 @@ mod tests {
         assert_eq!(compile(10, 1).0, 2);
     }
 
-    /// On a busy machine a node could not load its own file.
+    /// Regression: stored libraries must load without a timeout, so that a node on a busy machine
+    /// can load its own files.
     #[test]
-    fn only_new_libraries_have_to_hurry() {
+    fn load_timeout_applies_only_to_new_libraries() {
         let source = b"#!lua name=slow
             for number = 1, 1e6 do end
             redis.register_function('f', function() end)";

@@ -1,4 +1,5 @@
-//! The [`Host`] of running scripts: finds, checks and runs the commands that they call, and says when they must yield or end.
+//! The [`Host`] of running scripts: looks up, checks and runs the commands that they call, and
+//! tells them when to yield or abort.
 
 use std::sync::Arc;
 
@@ -24,42 +25,45 @@ use crate::data::core::Core;
 use crate::data::execute::Context;
 use crate::data::pubsub::{home_of, published_kind};
 
-/// The time slice of a script. Then its core runs a round of its loop, if only to tell other clients to wait.
+/// A script's time slice, in nanoseconds. After each one, its worker runs an event loop iteration,
+/// if only to reply BUSY to other clients.
 pub const TURN_NS: u64 = 10_000_000;
 
-/// The state of a script under way, kept from one time slice to the next.
+/// The state of a running script, kept across time slices.
 pub struct Progress {
     pub context: Context,
-    /// Whose rights hold for all its commands; `None`: it may do everything.
+    /// The user whose permissions apply to the script's commands. `None` if it is unrestricted.
     pub user: Option<Arc<User>>,
-    /// ACL LOG has one of them.
+    /// One of the script's commands was denied and recorded in ACL LOG.
     pub was_denied: bool,
     /// See [`ringfort_script::Script::flags`].
     pub flags: Option<FunctionFlags>,
     pub reads_only: bool,
     pub has_written: bool,
     pub is_replicated: bool,
-    /// `maxmemory` was exceeded when it began, so commands that may need memory are refused.
+    /// `maxmemory` was exceeded when the script started, so commands that may allocate are
+    /// rejected.
     pub out_of_memory: bool,
-    /// The slot of the first key, declared or not, for scripts all of whose keys must lie in one slot.
+    /// The slot of the first key, declared or not, for scripts whose keys must all be in one slot.
     pub slot: Option<Slot>,
     pub turn_began: Ticks,
-    /// The undo log; `None`: the script has all blocks, and is never rolled back.
+    /// The undo log. `None` if the script has locked all stripes and is never rolled back.
     pub undo: Option<Undo>,
-    /// The script needs more blocks: it ends here, is rolled back, and begins again with all of them.
+    /// The script needs more locks. It is aborted, rolled back, and restarted with all stripes
+    /// locked.
     pub spreads: bool,
-    /// The command that its task is to run while it is suspended.
+    /// The command that the script's task must run while the script is suspended.
     pub asked: Option<Asked>,
     /// The reply to that command.
     pub answer: Vec<u8>,
-    /// Set once it has run for longer than a time slice.
+    /// Set once the script has run for longer than a time slice.
     pub running: Option<Arc<RunningScript>>,
-    /// Its effects and events so far, which are not published yet.
+    /// The script's propagated commands so far. They and its `events` are published when it ends.
     pub effects: Effects,
     pub events: Vec<KeyEvent>,
 }
 
-/// A command that a script cannot run itself.
+/// A command that a script cannot run synchronously, and hands to its task.
 pub struct Asked {
     pub command: OwnedCommand,
     pub protocol: Protocol,
@@ -72,7 +76,8 @@ pub struct Turn<'t> {
 }
 
 impl Turn<'_> {
-    /// The command of a call, if the script may run it.
+    /// Checks that the script may run the command `found`, which is `None` if unknown. Returns it
+    /// with a permit.
     fn admit<'a>(&mut self, found: Option<Command<'a>>) -> Result<(Command<'a>, Permit), Error> {
         let Some(command @ Command { spec, args }) = found else {
             return Err(Error::new("ERR Unknown Redis command called from script"));
@@ -80,7 +85,7 @@ impl Turn<'_> {
         if !spec.takes(args.len()) {
             return Err(Error::new("ERR Wrong number of args calling Redis command from script"));
         }
-        // A change of the cluster may wait for blocks that the script has claimed: a deadlock.
+        // A cluster change may wait for locks that the script holds, which would deadlock.
         let changes_cluster = matches!(spec.handler, Handler::Node(NodeCommand::Cluster))
             && spec.flags.has(Flags::ADMIN);
         let is_let = || {
@@ -106,7 +111,7 @@ impl Turn<'_> {
         if progress.reads_only && (writes || spec.flags.has(Flags::MAY_REPLICATE)) {
             return Err(Error::new("ERR Write commands are not allowed from read-only scripts."));
         }
-        // A script that has written is not refused any more: it would be left half done.
+        // Once a script has written, it must not be rejected, or it would be left half done.
         if !progress.has_written {
             if progress.out_of_memory && spec.flags.has(Flags::DENYOOM) {
                 return Err(Error::OUT_OF_MEMORY);
@@ -146,7 +151,8 @@ impl Turn<'_> {
         Ok(())
     }
 
-    /// Runs a command if it needs nothing but this core and the script's blocks; `false`: it needs more.
+    /// Runs a command that needs only this worker and the script's locks. Returns false, without
+    /// running it, if it needs more.
     fn run(
         &mut self,
         command: &Command,
@@ -254,7 +260,7 @@ impl Host for Turn<'_> {
     fn tick(&mut self) -> Tick {
         let progress = &self.progress;
         if progress.spreads {
-            return Tick::End("It begins again".to_owned());
+            return Tick::End("Script is restarting with all stripes locked".to_owned());
         }
         if let Some(running) = &progress.running
             && running.is_killed()
@@ -290,7 +296,7 @@ impl Host for Turn<'_> {
     }
 }
 
-/// What a script says for the log.
+/// Writes a script's `redis.log` message to the server log.
 pub fn log(level: LogLevel, text: &str) {
     use ringfort_server::log::Level;
     let level = match level {

@@ -1,4 +1,4 @@
-//! The libraries of functions (FUNCTION LOAD) that the node knows: one list, changed in one place, which all cores read.
+//! The node's function libraries (FUNCTION LOAD): a single list that all workers read.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -9,12 +9,13 @@ use rpds::RedBlackTreeMapSync;
 
 use crate::data::core::Core;
 
-/// Its versions share what they have in common, so a change costs no more for all the libraries that there are.
+/// All function libraries of the node. Versions share their unchanged parts, so a change stays
+/// cheap however many libraries exist.
 #[derive(Clone, Debug, Default)]
 pub struct Functions {
-    /// By name.
+    /// The libraries, by name.
     pub libraries: RedBlackTreeMapSync<String, Arc<Library>>,
-    /// Of all their functions, by [`FunctionInfo::key`].
+    /// The flags of all functions, by [`FunctionInfo::key`].
     flags: RedBlackTreeMapSync<String, FunctionFlags>,
 }
 
@@ -33,23 +34,24 @@ pub struct FunctionInfo {
 }
 
 impl FunctionInfo {
-    /// Its name as callers may write it, in any case.
+    /// Returns the lowercase name, because function lookups are case-insensitive.
     pub fn key(&self) -> String {
         self.name.to_ascii_lowercase()
     }
 }
 
-/// How new libraries meet those that are there already.
+/// How to combine new libraries with the existing ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Policy {
-    /// One of the same name is an error.
+    /// An existing library with the same name is an error.
     Append,
     Replace,
-    /// All old ones are removed first.
+    /// All existing libraries are removed first.
     Flush,
 }
 
-/// A library from what its code registered.
+/// Builds a library from the functions that its code registered. Fails if there are none, or if a
+/// name is invalid or repeated.
 pub fn library_of(
     name: String,
     source: &[u8],
@@ -75,7 +77,8 @@ pub fn library_of(
 }
 
 impl Functions {
-    /// These libraries beside or in place of those that there are.
+    /// Returns a copy with the libraries in `added` merged in according to `policy`. Fails on a
+    /// name conflict.
     pub fn with(&self, added: Vec<Library>, policy: Policy) -> Result<Functions, String> {
         let mut all = if policy == Policy::Flush { Functions::default() } else { self.clone() };
         for library in &added {
@@ -95,7 +98,7 @@ impl Functions {
         Ok(all)
     }
 
-    /// `false`: there is no library of this name.
+    /// Removes a library and its functions. Returns false if there is no such library.
     pub fn remove(&mut self, name: &str) -> bool {
         let Some(library) = self.libraries.get(name) else { return false };
         for function in &library.functions {
@@ -108,7 +111,7 @@ impl Functions {
         self.flags.get(&String::from_utf8_lossy(function).to_ascii_lowercase()).copied()
     }
 
-    /// Whether a library of this name may be loaded.
+    /// Fails if a library with this name exists and `policy` does not allow replacing it.
     pub fn check_name(&self, name: &str, policy: Policy) -> Result<(), String> {
         match policy == Policy::Append && self.libraries.contains_key(name) {
             true => Err(format!("Library '{name}' already exists")),
@@ -126,9 +129,9 @@ impl Functions {
 }
 
 impl Core {
-    /// Appends all libraries as an RDB has them.
+    /// Appends all libraries to `out` in RDB format.
     pub fn write_functions(&self, out: &mut Vec<u8>, rdb_version: u16) {
-        /// Readers of older versions know no functions.
+        /// The first RDB version that supports functions.
         const SINCE: u16 = 10;
         if rdb_version >= SINCE {
             for library in self.shared.functions.current().libraries.values() {
@@ -153,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_there_once() {
+    fn library_and_function_names_must_be_unique() {
         let own = |name, functions: &[&str]| vec![library(name, functions).unwrap()];
         let all = Functions::default().with(own("a", &["f", "g"]), Policy::Append).unwrap();
         let error = |library, policy| all.with(library, policy).unwrap_err();
@@ -165,9 +168,9 @@ mod tests {
         assert_eq!(library("a", &[]).unwrap_err(), "No functions registered");
     }
 
-    /// Each name was compared with each other one, for minutes.
+    /// Regression: the check for duplicate names must not take quadratic time.
     #[test]
-    fn a_library_may_have_very_many_functions() {
+    fn library_with_many_functions_loads_quickly() {
         let names: Vec<String> = (0..200_000).map(|number| format!("f{number}")).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         let all = Functions::default();

@@ -1,14 +1,14 @@
-//! Scripts (EVAL, EVALSHA) and functions (FCALL): which ones the node knows, and how one runs.
+//! Scripts (EVAL, EVALSHA) and functions (FCALL): how they are stored and run.
 //!
-//! | file | what |
+//! | module | purpose |
 //! | --- | --- |
-//! | [`cache`], [`libraries`] | the scripts and libraries that the node knows, for all cores |
-//! | [`compiled`] | one core's Lua interpreter, with what it has compiled |
-//! | [`run`] | where a script runs, and the blocks of slots that it claims |
-//! | [`turns`] | one script from its beginning to its end, in time slices |
+//! | [`cache`], [`libraries`] | the scripts and function libraries, shared by all workers |
+//! | [`compiled`] | one worker's Lua interpreter and compiled code |
+//! | [`run`] | where a script runs, and which stripes it locks |
+//! | [`turns`] | runs one script from start to end, in time slices |
 //! | [`host`] | the commands that a script calls |
-//! | [`undo`] | the rollback of a script that has to begin again |
-//! | [`running`] | scripts that run for long: BUSY, SCRIPT KILL |
+//! | [`undo`] | rolls back a script that has to restart |
+//! | [`running`] | long-running scripts: BUSY and SCRIPT KILL |
 
 mod cache;
 mod compiled;

@@ -1,12 +1,13 @@
-//! Runs EVAL, EVALSHA and FCALL: claims the blocks of slots that a script needs, and drives it to its end.
+//! Runs EVAL, EVALSHA and FCALL: locks the stripes that a script needs and drives it to completion.
 //!
-//! 1. A script runs on the core that received it, with the blocks of the keys that it names ([`start`]).
-//! 2. Whether it will use more than that cannot be known beforehand. When it calls a command that needs other blocks or other
-//!    cores, it is rolled back ([`undo`](super::undo)) and begins again with all blocks claimed.
-//! 3. A script that runs for longer than a time slice becomes a task. It yields after each slice, so that its core can serve
-//!    other connections, and keeps its blocks until it ends.
-//! 4. A command that other cores take part in, or that needs the client's connection, is run by that task while the script is
-//!    suspended.
+//! 1. A script runs on the worker that received it, with the stripes of its declared keys locked
+//!    ([`start`]).
+//! 2. It may turn out to need more. When it calls a command that needs other stripes or other
+//!    workers, it is rolled back ([`undo`](super::undo)) and restarted with all stripes locked.
+//! 3. A script that runs for longer than a time slice becomes a task. It yields after each slice,
+//!    so that its worker can serve other connections, and keeps its locks until it ends.
+//! 4. That task also runs the commands that involve other workers or need the client's connection,
+//!    while the script is suspended.
 
 use ringfort_core::command_table::{Command, Handler, OwnedCommand, ScriptCommand};
 use ringfort_core::propagation::commands::Effects;
@@ -23,10 +24,11 @@ use crate::data::core::{Connection, Core};
 use crate::data::exec::{run_for_node, run_session_command};
 
 impl Core {
-    /// The blocks that a script begins with: those of the keys that it names, and this core's first block. That one guards the
-    /// core's only Lua interpreter: while a script is suspended, no other script can claim the block and begin.
+    /// Returns the stripes that a script locks initially: those of its declared keys, plus this
+    /// worker's first stripe. The latter guards the worker's only Lua interpreter, so that no other
+    /// script can start while one is suspended.
     fn blocks_of_script(&self, command: &Command) -> NumberSet {
-        // No other core is locked out by that, and with all blocks no rollback is needed.
+        // With a single worker this blocks nobody, and a script with all stripes needs no rollback.
         if self.server.cores == 1 {
             return all_blocks();
         }
@@ -36,7 +38,7 @@ impl Core {
     }
 }
 
-/// Runs the script of a connection's command.
+/// Runs a connection's EVAL, EVALSHA or FCALL command.
 pub fn start(
     core: &mut Core,
     index: u32,
@@ -53,7 +55,7 @@ pub fn start(
         return core.wait_for_blocks(index, &blocks);
     }
     connection.invalidate_before_reply();
-    // It may become a task.
+    // The script may become a task.
     connection.hold_invalidations();
     core.server.feed_monitors(connection, command);
     let context = core.context_of(connection);
@@ -102,7 +104,8 @@ pub fn start(
     }
 }
 
-/// Drives a script to its end whose first time slice is over; `None`: it was rolled back, and has to begin again.
+/// Runs a script to completion after its first time slice, and returns its reply. Returns `None` if
+/// it was rolled back and must restart.
 async fn go_on_parked(
     client: &Client,
     claimed: Claimed,
@@ -111,7 +114,7 @@ async fn go_on_parked(
 ) -> Option<Vec<u8>> {
     let reply = go_on(client, &claimed, &mut run, command).await;
     let mut progress = client.core.borrow_mut().put_away(run);
-    // The effects of commands that the task ran come first, in their order.
+    // The writes of commands that the task ran come first, in order.
     end_effects(client, std::mem::take(&mut progress.effects));
     progress.effects = client.effects.take();
     client.core.borrow_mut().publish_script(progress);
@@ -119,7 +122,8 @@ async fn go_on_parked(
     reply
 }
 
-/// The last effects of a script that is a task. Only now is it known whether it has written.
+/// Adds the last propagated commands of a script that runs as a task, and marks the connection if
+/// the script has written.
 fn end_effects(client: &Client, effects: Effects) {
     client.add_effects(effects);
     if !client.effects.borrow().is_empty() {
@@ -127,7 +131,7 @@ fn end_effects(client: &Client, effects: Effects) {
     }
 }
 
-/// Runs a script with all blocks claimed.
+/// Locks all stripes, runs a script, and returns its reply.
 async fn run_with_all(
     mut client: Client,
     which: ScriptCommand,
@@ -135,13 +139,13 @@ async fn run_with_all(
     out_of_memory: bool,
 ) -> Vec<u8> {
     client.core.borrow_mut().stats.transactions += 1;
-    // It may have run for long before it had to begin again.
+    // Writes may have been paused during the script's first attempt.
     let entered = client.enter_late_if(all_blocks(), |core| core.may_write(command)).await;
     let claimed = match entered {
         Ok(claimed) => claimed,
         Err(error) => return client.error(error),
     };
-    // Others ran while it waited: its time must not be before theirs.
+    // Other commands ran while the script waited, and its time must not be earlier than theirs.
     let now = client.core.borrow().server.now.wall_ms;
     client.now = now;
     client.renew_user();
@@ -151,7 +155,8 @@ async fn run_with_all(
     reply
 }
 
-/// Runs a script in a task that has claimed all blocks, such as a transaction.
+/// Runs a script inside a task that has locked all stripes, such as a transaction, and returns its
+/// reply.
 pub async fn run_inside(
     client: &Client,
     claimed: &Claimed,
@@ -177,7 +182,7 @@ pub async fn run_inside(
             core.borrow_mut().count_script(&run, command, &outcome);
             outcome.reply
         }
-        _ => go_on(client, claimed, &mut run, command).await.expect("it has all there is"),
+        _ => go_on(client, claimed, &mut run, command).await.expect("a script with all stripes locked never restarts"),
     };
     let progress = core.borrow_mut().put_away(run);
     end_effects(client, progress.effects);
@@ -185,8 +190,9 @@ pub async fn run_inside(
     reply
 }
 
-/// Resumes a script until it has ended, with a round of the core's loop after each time slice, and runs the commands that it
-/// cannot run itself; `None`: it was rolled back, and has to begin again.
+/// Resumes a script until it ends, and returns its reply. Yields to the event loop after each time
+/// slice, and runs the commands that the script hands over. Returns `None` if the script was rolled
+/// back and must restart.
 async fn go_on(
     client: &Client,
     claimed: &Claimed,
@@ -201,7 +207,8 @@ async fn go_on(
         if let Some(asked) = asked {
             client.add_effects(run.progress.effects.take());
             run.progress.answer = answer(client, run, asked).await;
-            // A reply may be there at once: a script that only calls such commands would never give the core up.
+            // The reply may be immediate, so a script that calls only such commands would otherwise
+            // never yield.
             is_time_up = Ticks::now().since_ns(round_began) > TURN_NS;
         }
         if is_time_up {
@@ -221,7 +228,8 @@ async fn go_on(
     }
 }
 
-/// Runs a command for a suspended script: one that other cores take part in, or that needs the client's connection.
+/// Runs a command for a suspended script and returns the reply. Such a command involves other
+/// workers or needs the client's connection.
 async fn answer(client: &Client, run: &Run, asked: Asked) -> Vec<u8> {
     let Asked { command, protocol } = asked;
     let context = run.progress.context;
@@ -251,9 +259,9 @@ async fn answer(client: &Client, run: &Run, asked: Asked) -> Vec<u8> {
         }
         Handler::Node(which) => run_for_node(&client, which, command).await,
         Handler::Keys(_) | Handler::Script(_) | Handler::Container => {
-            unreachable!("it runs at once, or begins again, or is not allowed")
+            unreachable!("this command runs synchronously, restarts the script, or is not allowed")
         }
     };
-    // The client may have gone meanwhile.
+    // The client may have disconnected meanwhile.
     if reply.is_empty() { client.reply(|reply| reply.null()) } else { reply }
 }

@@ -1,4 +1,4 @@
-//! Scripts that have run for long: other clients get BUSY, and SCRIPT KILL and FUNCTION KILL find them here.
+//! The registry of long-running scripts, used for BUSY errors, SCRIPT KILL and FUNCTION KILL.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -20,7 +20,7 @@ pub const BUSY_FUNCTION: Error = Error::new(
     "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE.",
 );
 
-/// A script that has run for longer than a time slice, as all cores see it.
+/// The shared state of a script that has run for longer than a time slice.
 #[derive(Debug)]
 pub struct RunningScript {
     /// The function's name, or the script's SHA-1.
@@ -28,16 +28,17 @@ pub struct RunningScript {
     pub is_function: bool,
     pub command: OwnedArgs,
     pub started_ms: u64,
-    /// The blocks of slots that it has claimed.
+    /// The stripes that the script has locked.
     pub blocks: NumberSet,
-    /// It came with the stream of this node's primary, and cannot be killed.
+    /// The script came from this node's primary and cannot be killed.
     pub by_primary: bool,
-    /// It has run for `busy-reply-threshold`, and clients that need its blocks get BUSY.
+    /// The script has run for `busy-reply-threshold`, so clients that need its stripes get BUSY.
     pub is_busy: AtomicBool,
     pub fate: Fate,
 }
 
-/// Whether a script has written or was killed. Never both: a script that is killed after a write would be left half done.
+/// Records whether a script has written or was killed. The two are exclusive, because a script
+/// killed after a write would be left half done.
 #[derive(Debug)]
 pub struct Fate(AtomicU8);
 
@@ -50,23 +51,24 @@ impl Fate {
         Fate(AtomicU8::new(if has_written { Fate::WRITTEN } else { Fate::OPEN }))
     }
 
-    /// Settles the fate if it is open. Returns whether it is `fate` then.
+    /// Sets the state to `fate` if it is still undecided. Returns whether the state is now `fate`.
     fn seal(&self, fate: u8) -> bool {
         let sealed = self.0.compare_exchange(Fate::OPEN, fate, Relaxed, Relaxed);
         sealed.is_ok() || sealed == Err(fate)
     }
 }
 
-/// At most one for each core.
+/// The long-running scripts, at most one per worker.
 pub type Running = Vec<Arc<RunningScript>>;
 
 impl RunningScript {
-    /// The error for clients that need its blocks.
+    /// Returns the BUSY error for clients that need this script's stripes.
     pub fn busy(&self) -> Error {
         if self.is_function { BUSY_FUNCTION } else { BUSY_EVAL }
     }
 
-    /// SCRIPT KILL, or FUNCTION KILL.
+    /// Kills the script for SCRIPT KILL or, if `functions` is set, FUNCTION KILL. Fails if it has
+    /// written, came from the primary, or is of the other kind.
     pub fn kill(&self, functions: bool) -> Result<(), Error> {
         if self.by_primary {
             return Err(Error::new(
@@ -90,7 +92,8 @@ impl RunningScript {
         self.fate.0.load(Relaxed) == Fate::KILLED
     }
 
-    /// To be asked before each write. `false`: it was killed, and must not.
+    /// Marks the script as having written, which makes it unkillable. Call this before each write.
+    /// Returns false if it was already killed and must not write.
     pub fn may_write(&self) -> bool {
         self.fate.seal(Fate::WRITTEN)
     }
@@ -101,7 +104,7 @@ impl Core {
         lock(&self.shared.running).push(running);
     }
 
-    /// Removes a script that has ended; `None`: it was never registered.
+    /// Unregisters a script that has ended. `ended` is `None` if it was never registered.
     pub fn end_running(&self, ended: Option<Arc<RunningScript>>) {
         let Some(ended) = ended else { return };
         let mut all = lock(&self.shared.running);
@@ -110,7 +113,8 @@ impl Core {
         self.shared.replication.set_busy(is_busy);
     }
 
-    /// The BUSY error of a command that needs blocks of a script which has run for `busy-reply-threshold`.
+    /// Returns a BUSY error if the command needs stripes held by a script that has exceeded
+    /// `busy-reply-threshold`.
     #[cold]
     pub fn busy_with_script(&self, command: &Command) -> Option<Error> {
         if command.spec.flags.has(Flags::ALLOW_BUSY) || !self.shared.replication.is_busy() {
@@ -123,7 +127,8 @@ impl Core {
         self.busy_with(&needs)
     }
 
-    /// The same of who needs these blocks.
+    /// Returns a BUSY error if a script that has exceeded `busy-reply-threshold` holds any of
+    /// `needs`. An empty set matches every such script.
     pub fn busy_with(&self, needs: &NumberSet) -> Option<Error> {
         let all = lock(&self.shared.running);
         let mut busy = all.iter().filter(|running| running.is_busy.load(Relaxed));
@@ -131,8 +136,8 @@ impl Core {
         busy.find(has).map(|running| running.busy())
     }
 
-    /// Once a script has run for `busy-reply-threshold`: sends BUSY to clients that wait for its blocks, and to those that come
-    /// later.
+    /// Marks a script as busy once it has run for `busy-reply-threshold`. Clients that wait for its
+    /// stripes, now or later, get BUSY.
     pub fn refuse_waiters_of(&mut self, running: &RunningScript, elapsed_ms: u64) {
         let threshold_ms = self.config.clients.busy_reply_threshold_ms as u64;
         if threshold_ms == 0 || elapsed_ms < threshold_ms || running.is_busy.swap(true, Relaxed) {
@@ -167,7 +172,8 @@ mod tests {
         }
     }
 
-    /// It was killed between two looks at whether it was, and wrote meanwhile.
+    /// Regression: a script must not be able to write after it has been killed, even before it
+    /// notices the kill.
     #[test]
     fn a_script_is_killed_or_writes_but_never_both() {
         let killed = running(false);

@@ -1,7 +1,8 @@
-//! One script from its beginning to its end, in time slices, on the core whose Lua interpreter it uses.
+//! Runs one script from start to end, in time slices, on the worker whose Lua interpreter it uses.
 //!
-//! Its effects and keyspace events stay with it ([`Progress`]) until it has ended. Then the effects go into the replication log
-//! as one transaction, and the events are published ([`Core::publish_script`]).
+//! Its propagated commands and keyspace events are buffered in [`Progress`] until it ends. The
+//! commands are then logged as one transaction, and the events are published
+//! ([`Core::publish_script`]).
 
 use std::sync::Arc;
 
@@ -25,21 +26,21 @@ use crate::data::claims::all_blocks;
 use crate::data::core::Core;
 use crate::data::execute::Context;
 
-/// The command that a client sent.
+/// A client's request to run a script or function.
 #[derive(Clone)]
 pub struct Request<'a> {
     pub which: ScriptCommand,
     pub command: Command<'a>,
     pub context: Context,
-    /// `None`: it may do everything.
+    /// The user whose permissions apply. `None` if it is unrestricted.
     pub user: Option<&'a Arc<User>>,
-    /// The blocks that are claimed for it.
+    /// The stripes that are locked for the script.
     pub blocks: NumberSet,
     /// The result of [`Core::make_room_for`], which runs before the stripes are locked.
     pub out_of_memory: bool,
 }
 
-/// A script under way. It owns the core's Lua interpreter for so long.
+/// A running script. It owns the worker's Lua interpreter until it ends.
 pub struct Run {
     machine: Machine,
     pub progress: Progress,
@@ -51,7 +52,7 @@ pub struct Run {
 /// How a time slice of a script ended.
 pub enum Step {
     Ended(Outcome),
-    /// The script needs more blocks. It was rolled back, and must begin again with all of them.
+    /// The script needs more locks. It was rolled back and must restart with all stripes locked.
     Spreads,
     /// The script has yielded.
     GoesOn,
@@ -59,7 +60,7 @@ pub enum Step {
 
 const NO_SCRIPT: Error = Error::new("NOSCRIPT No matching script. Please use EVAL.");
 
-/// The keys and the other arguments of a script's command.
+/// Splits the arguments of EVAL or FCALL into the keys and the remaining arguments.
 fn split<'a>(which: ScriptCommand, args: &Args<'a>) -> Result<(Args<'a>, Args<'a>), Error> {
     let count = match which {
         ScriptCommand::Fcall => {
@@ -77,7 +78,7 @@ fn split<'a>(which: ScriptCommand, args: &Args<'a>) -> Result<(Args<'a>, Args<'a
 }
 
 impl Core {
-    /// The flags of the script or function that a command would run, if it has some.
+    /// Returns the declared flags of the script or function that a command would run, if any.
     pub fn declared_flags(&self, command: &Command) -> Option<FunctionFlags> {
         let Handler::Script(which) = command.spec.handler else { return None };
         let name = &command.args[1];
@@ -123,7 +124,7 @@ impl Core {
         let slot = keys.get(0).map(slot_of);
         if self.cluster.is_some() {
             let mut caller = context.caller;
-            // A script whose flags allow writes does not run on a replica's copy of a slot.
+            // A script whose flags allow writes cannot run on a replica of the slot.
             caller.reads_copies &=
                 reads_only || flags.is_none_or(|flags| flags.has(FunctionFlags::NO_WRITES));
             self.check_keys(std::iter::once(*command), context.database, caller)?;
@@ -138,7 +139,7 @@ impl Core {
         };
         let mut machine = self.scripts.take_machine();
         let function = match &name {
-            Name::Script(digest) => &self.scripts.script(digest).expect("known above").1,
+            Name::Script(digest) => &self.scripts.script(digest).expect("the script was compiled above").1,
             Name::Function(name) => &self.scripts.function_here(name).expect("found above").1,
         };
         machine.begin(function, call);
@@ -162,12 +163,13 @@ impl Core {
             effects: Effects::default(),
             events: Vec::new(),
         };
-        // Earlier effects of this core do not belong to the script's transaction.
+        // This worker's earlier writes are not part of the script's transaction.
         self.publish_effects();
         Ok(Run { machine, progress, name, started, blocks: *blocks })
     }
 
-    /// The script with this digest, compiled. `text`: it came with EVAL, and is added if it is new.
+    /// Looks up the script with this digest and compiles it if necessary. `text` is the source from
+    /// EVAL, which is added to the cache if new.
     fn known_script(&mut self, digest: Digest, text: Option<&[u8]>) -> Result<Arc<Source>, Error> {
         if let Some((source, _)) = self.scripts.script(&digest) {
             let source = Arc::clone(source);
@@ -193,7 +195,8 @@ impl Core {
         Ok(source)
     }
 
-    /// Whether a script with these flags may run now. Returns whether there is no memory for it to write.
+    /// Fails if a script with these flags may not run now. Otherwise returns true if its allocating
+    /// commands must be rejected for lack of memory.
     fn admit_script(
         &self,
         flags: Option<FunctionFlags>,
@@ -202,7 +205,7 @@ impl Core {
         out_of_memory: bool,
     ) -> Result<bool, Error> {
         let Some(flags) = flags else {
-            // Whether it writes shows when it does.
+            // A script without flags is checked again when it first writes.
             self.check_restrictions_of_script(FunctionFlags::NO_WRITES, context.caller)?;
             return Ok(out_of_memory);
         };
@@ -229,7 +232,7 @@ impl Core {
         Ok(false)
     }
 
-    /// Runs a script until it ends or yields, or rolls it back if it needs more blocks.
+    /// Runs a script until it ends or yields. Rolls it back if it needs more locks.
     pub fn step(&mut self, run: &mut Run) -> Step {
         run.progress.turn_began = Ticks::now();
         let mut outcome = None;
@@ -254,8 +257,8 @@ impl Core {
         }
     }
 
-    /// Registers a script that has run for longer than a time slice, so that SCRIPT KILL finds it. Once it has run for
-    /// `busy-reply-threshold`, clients that wait for its blocks get BUSY.
+    /// Registers a script that has run for longer than a time slice, so that SCRIPT KILL finds it.
+    /// Once it has run for `busy-reply-threshold`, clients that wait for its stripes get BUSY.
     pub fn announce(&mut self, run: &mut Run, args: &Args) {
         let elapsed_ms = Ticks::now().since_ns(run.started) / 1_000_000;
         let running = run.progress.running.get_or_insert_with(|| {
@@ -276,7 +279,8 @@ impl Core {
         self.refuse_waiters_of(&running, elapsed_ms);
     }
 
-    /// Ends a script: gives the interpreter back to the core. Returns what is still to be published.
+    /// Ends a script and returns the interpreter to the worker. The result holds the writes and
+    /// events that are yet to be published.
     pub fn put_away(&mut self, run: Run) -> Progress {
         self.scripts.give_back(run.machine);
         let mut progress = run.progress;
@@ -284,7 +288,7 @@ impl Core {
         progress
     }
 
-    /// Counts a script that has ended in the statistics of commands and errors.
+    /// Records a finished script in the command and error statistics.
     pub fn count_script(&mut self, run: &Run, command: &Command, outcome: &Outcome) {
         let context = run.progress.context;
         if outcome.is_cut {
@@ -301,7 +305,7 @@ impl Core {
         self.count_command(command, context.client, error.is_some());
     }
 
-    /// Publishes the effects of a script as one transaction, then its keyspace events.
+    /// Logs a script's writes as one transaction, then publishes its keyspace events.
     pub fn publish_script(&mut self, mut progress: Progress) {
         self.publish_transaction(&mut progress.effects);
         self.publish_events(progress.events);

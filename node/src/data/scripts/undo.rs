@@ -1,8 +1,9 @@
-//! Rollback of a script that needs more blocks of slots than it has claimed.
+//! Rolls back a script that needs more stripes than it has locked.
 //!
-//! Before the script changes a key for the first time, the key's entry is copied; a copy shares the parts of large collections.
-//! The rollback puts these copies back, and drops the effects and events since the first write. None of them has left the core by
-//! then, so the script can begin again as if it had never run.
+//! Before the script first changes a key, the key's entry is copied; the copy shares the parts of
+//! large collections. A rollback restores these copies and drops the propagated commands and events
+//! since the first write. None of them has left the worker yet, so the script can restart as if it
+//! had never run.
 
 use std::collections::{HashMap, HashSet};
 
@@ -14,28 +15,30 @@ use ringfort_core::store::OwnedEntry;
 use super::host::Progress;
 use crate::data::core::Core;
 
-/// The undo log of a script: entries as they were before it changed them.
+/// A script's undo log: the entries as they were before the script changed them.
 #[derive(Default)]
 pub struct Undo {
     entries: Vec<Before>,
-    /// Their keys, by database.
+    /// The keys in `entries`, by database.
     known: HashMap<usize, HashSet<Box<[u8]>>>,
-    /// How many effects and events there were when it first wrote.
+    /// The numbers of propagated commands and of events before the script's first write.
     first_write: Option<(usize, usize)>,
 }
 
-/// The former entry of a key; `None`: there was no such key.
+/// The previous entry of a key. `entry` is `None` if the key did not exist.
 struct Before {
     database: usize,
     key: Box<[u8]>,
     entry: Option<OwnedEntry>,
 }
 
-/// Larger entries are not copied. A script that changes one is rolled back at once, and needs no undo log with all blocks.
+/// Larger entries are not copied. A script that would change one restarts with all stripes locked,
+/// and then needs no undo log.
 const COPIED_BYTES_MAX: usize = 64 << 10;
 
 impl Undo {
-    /// To be called before a command on keys whose blocks are claimed. `false`: the command could not be undone.
+    /// Saves the entries that a key command may change. Call this before the command, with its
+    /// stripes locked. Returns false if the command could not be undone.
     pub fn prepare(
         &mut self,
         core: &Core,
@@ -78,7 +81,7 @@ impl Undo {
 }
 
 impl Core {
-    /// Rolls back all that the script has written.
+    /// Rolls back all of the script's writes.
     pub fn take_back(&mut self, progress: &mut Progress) {
         let Some(undo) = progress.undo.take() else { return };
         if let Some((effects, events)) = undo.first_write {

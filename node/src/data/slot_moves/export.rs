@@ -27,7 +27,7 @@ pub struct Export {
 }
 
 impl Export {
-    /// An export whose departures have nothing to do yet.
+    /// Creates an export with one idle departure per worker.
     pub fn new(workers: usize) -> Arc<Export> {
         let idle = |_| Mutex::new(Departure::new(Vec::new(), 0, HELD_BYTES_MIN));
         Arc::new(Export {
@@ -49,7 +49,7 @@ impl Export {
         now_ms > self.answered_ms.load(Relaxed) + STALL_MS
     }
 
-    /// Frees the queues and stops following writes. The first reason is kept.
+    /// Fails the export: frees the queues and stops recording writes. The first reason is kept.
     pub(super) fn fail(&self, reason: String) {
         if self.failure.set(reason).is_ok() {
             self.departures.iter().for_each(|departure| lock(departure).end());
@@ -64,8 +64,9 @@ impl Export {
         ));
     }
 
-    /// Error: why the export has failed. The departures of a failed export look as if everything
-    /// had been sent, so call this after looking at one and before trusting the result.
+    /// Returns the reason as an error if the export has failed. The departures of a failed export
+    /// look as if everything had been sent, so call this after reading one and before trusting the
+    /// result.
     pub(super) fn check(&self) -> Result<(), String> {
         self.failure.get().cloned().map_or(Ok(()), Err)
     }

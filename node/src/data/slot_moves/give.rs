@@ -1,4 +1,5 @@
-//! The source of a slot migration: sends everything to the target, then pauses writes and sends the rest.
+//! The source of a slot migration: sends the slots' keys to the target, then pauses writes and
+//! sends the remaining changes.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -24,16 +25,18 @@ use super::super::core::{Core, CoreHandle};
 use super::super::replication::{begin_log, writes_settled};
 use super::{Export, HELD_BYTES_MIN, Halts, Leaving};
 
-/// Entries that the sweep looks at per round. Clients wait for that.
+/// The number of entries that the sweep examines per event loop iteration, during which clients
+/// wait.
 const ENTRIES_PER_ROUND: usize = 256;
 
-/// Parts in flight from one core (pipelining), so that the target never waits for the next one.
+/// The number of parts that one worker pipelines, so that the target never waits for the next one.
 const PARTS_AWAY: usize = 16;
 
-/// The target has so long to get the rest while writes are paused, in milliseconds. It needs a few.
+/// The milliseconds that the target has to receive the remaining changes while writes are paused.
+/// It normally needs only a few.
 const HELD_MS: u64 = 5_000;
 
-/// How often a migration that has to wait looks whether it may go on.
+/// How often a halted migration checks whether it may continue.
 const HALT_MS: u64 = 10;
 
 /// How often an export is checked for a failure and against the soft limit.
@@ -47,7 +50,8 @@ struct Destination {
     timeout_ms: u64,
 }
 
-/// Sends the slots, and tells the cluster how that goes.
+/// Exports `slots` to the node at `host:port`, and reports progress to the cluster's control
+/// thread.
 pub async fn give(core: CoreHandle, name: NodeId, slots: SlotSet, host: String, port: u16) {
     let Some(export) = core.borrow_mut().export(name) else { return };
     let destination = {
@@ -100,7 +104,7 @@ impl Destination {
     async fn send_all(&self, core: &CoreHandle, slots: SlotSet) -> Result<(), String> {
         let name = self.name;
         let lanes = self.establish(core, &slots).await?;
-        // Changes are followed by what goes into the log.
+        // The migration tracks changes through propagated commands, so the log must be active.
         begin_log(core).await;
         core.borrow_mut().tell_replicas_of_leave(name, slots.clone());
         on_all_cores(core, move |core| {
@@ -112,7 +116,7 @@ impl Destination {
         })
         .await;
         self.catch_up(core).await?;
-        // Only for who looks at the target.
+        // This only updates the state that the target reports, so errors are ignored.
         let _ = self.ask(core, &[b"SNAPSHOT-EOF", name.as_bytes()]).await;
         self.tell(core, Stage::Following, self.export.backlog_bytes());
         self.catch_up(core).await?;
@@ -137,13 +141,13 @@ impl Destination {
     }
 
     async fn may_hold_writes(&self, core: &CoreHandle) -> bool {
-        let control = core.borrow().cluster.as_ref().expect("it gave the order").control;
+        let control = core.borrow().cluster.as_ref().expect("slots migrate only in cluster mode").control;
         let name = self.name;
         at_place(core, control, move |control| control.may_hold_writes(name)).await
     }
 
-    /// Waits because another migration is first, or because a test has stopped this one. The target is told that it is not
-    /// over.
+    /// Waits briefly because another migration goes first or a test has halted this one. Sends the
+    /// target a keepalive meanwhile.
     async fn halt(&self, core: &CoreHandle, stage: Stage) -> Result<(), String> {
         sleep_ms(core, HALT_MS).await;
         self.catch_up(core).await?;
@@ -159,9 +163,9 @@ impl Destination {
         });
     }
 
-    /// Returns how many shards the target has.
+    /// Opens the migration on the target. Returns the target's number of workers.
     async fn establish(&self, core: &CoreHandle, slots: &SlotSet) -> Result<usize, String> {
-        let control = core.borrow().cluster.as_ref().expect("it gave the order").control;
+        let control = core.borrow().cluster.as_ref().expect("slots migrate only in cluster mode").control;
         let myself = at_place(core, control, |control| control.my_id());
         let myself = myself.await;
         let ranges = slots.ranges().flat_map(|(first, last)| [first, last]);
@@ -171,7 +175,7 @@ impl Destination {
         words.extend(ranges.iter().map(String::as_bytes));
         match self.ask(core, &words).await? {
             Value::Integer(lanes) if (1..=1024).contains(&lanes) => Ok(lanes as usize),
-            _ => Err("The target does not take slots as we send them".to_owned()),
+            _ => Err("The target does not support this slot migration protocol".to_owned()),
         }
     }
 
@@ -214,8 +218,9 @@ impl Destination {
         self.export.check()
     }
 
-    /// One worker's part. Its connection to the target keeps the order. `behind` counts the workers
-    /// that have not caught up. The others keep sending, or their queues would grow meanwhile.
+    /// Sends one worker's queues to the target, in order over its own connection. `behind` counts
+    /// the workers that have not caught up. Those that have keep sending, or their queues would
+    /// grow meanwhile.
     async fn send_queues(&self, core: &CoreHandle, behind: &AtomicUsize) -> Result<(), String> {
         type Answer<'a> = Pin<Box<dyn Future<Output = Result<Value, String>> + 'a>>;
         let mut away: VecDeque<Answer<'_>> = VecDeque::new();
@@ -233,7 +238,7 @@ impl Destination {
                     let lane = lane.to_string();
                     self.ask(core, &[b"RUN", name.as_bytes(), lane.as_bytes(), &commands]).await
                 });
-                // The first poll sends it.
+                // The first poll sends the request.
                 let asked = poll_fn(|context| Poll::Ready(answer.as_mut().poll(context))).await;
                 match asked {
                     Poll::Ready(answered) => drop(answered?),
@@ -242,7 +247,7 @@ impl Destination {
             }
             let is_done = is_close && behind.load(Relaxed) == 0;
             while away.len() >= PARTS_AWAY || (is_idle || is_done) && !away.is_empty() {
-                away.pop_front().expect("there is one").await?;
+                away.pop_front().expect("a request is in flight").await?;
             }
             if is_done {
                 return Ok(());
@@ -287,9 +292,9 @@ impl Core {
         name: NodeId,
         mark: &mut Option<QueueMark>,
     ) -> Result<(Next, bool), String> {
-        // What was changed in this round is told before it is looked at.
+        // Report this iteration's changes to the departure before reading from it.
         self.publish_effects();
-        let leaving = self.leaving(name).ok_or("It was ended")?;
+        let leaving = self.leaving(name).ok_or("The migration was cancelled")?;
         let (export, holds_writes) = (Arc::clone(&leaving.export), leaving.holds_writes);
         let mut departure = lock(&export.departures[self.server.id]);
         if mark.is_none() {
@@ -306,8 +311,8 @@ impl Core {
         Ok((next, is_close))
     }
 
-    /// The control core has ordered a migration, and will order its end, which undoes whatever was done for it. So nothing
-    /// must be done for a migration that is not here any more.
+    /// Registers an export on this worker. The control thread later orders its end, which undoes
+    /// its effects, so nothing may be done for an export that is no longer registered.
     pub fn begin_leaving(&mut self, name: NodeId, export: Arc<Export>) {
         if let Some(cluster) = &mut self.cluster {
             cluster.moves.leaving.push(Leaving { name, export, holds_writes: false });
@@ -321,8 +326,9 @@ impl Core {
         }
     }
 
-    /// The target has everything, and may own the slots from now on. Writes are paused until the cluster says who owns them,
-    /// however long that takes. `false`: the pause had ended before.
+    /// Extends the write pause until the cluster confirms who owns the slots, because the target
+    /// has all data and may own them from now on. Returns false if the pause or the export has
+    /// already ended.
     fn hold_writes_for_grant(&mut self, name: NodeId, until_ms: u64) -> bool {
         if self.server.now.mono_ms() >= until_ms {
             return false;
@@ -332,14 +338,14 @@ impl Core {
         export.map(|export| lock(&export.departures[self.server.id]).end()).is_some()
     }
 
-    /// Nothing more is sent, and writes go on.
+    /// Unregisters an export on this worker: stops sending and resumes the writes that it paused.
     pub fn end_leaving(&mut self, name: NodeId) {
         let Some(cluster) = &mut self.cluster else { return };
         let ended = cluster.moves.leaving.extract_if(.., |leaving| leaving.name == name);
         let Some(ended) = ended.last() else { return };
         // A sender that waits for a stalled target keeps the export alive, so free its queues now.
-        ended.export.fail("It was ended".to_owned());
-        // Others go on.
+        ended.export.fail("The migration was cancelled".to_owned());
+        // End the pause only if this export started it; other exports continue.
         if ended.holds_writes {
             pause::end(self, PauseBy::SlotMove);
         }

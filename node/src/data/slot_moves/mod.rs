@@ -1,27 +1,30 @@
-//! Slot migration (CLUSTER MIGRATESLOTS): copies all keys of some slots to another node, while clients use them. The state
-//! machine of the cluster decides when that happens, and who owns the slots.
+//! Slot migration (CLUSTER MIGRATESLOTS): copies all keys of some slots to another node while
+//! clients use them. The cluster's state machine decides when that happens and who owns the slots.
 //!
-//! - `give`, the source: every core sends the keys that it looks after, and then what changes.
+//! - `give`, the source: every worker sends the keys that it owns, and then the changes to them.
 //! - `export`, `throttle`: how the source bounds the changes that wait to be sent.
-//! - `take`, the target: keys that arrive are kept apart until a slot map gives the slots to this node. So no client sees
-//!   half a slot.
+//! - `take`, the target: imported keys are stored separately until a slot map assigns the slots to
+//!   this node, so no client sees half a slot.
 //!
-//! The source sends commands to the target's port for clients, `CLUSTER SYNCSLOTS` with
+//! The source sends these `CLUSTER SYNCSLOTS` subcommands to the target's client port:
 //!
-//! - `ESTABLISH SOURCE id NAME name SLOTSRANGE first last …`. The reply is the number of the target's cores.
-//! - `RUN name core commands`, again and again.
-//! - `SNAPSHOT-EOF name`: all keys have been sent once. Earlier versions do not send it, and refuse it.
+//! - `ESTABLISH SOURCE id NAME name SLOTSRANGE first last …`. The reply is the target's number of
+//!   workers.
+//! - `RUN name worker commands`, repeatedly.
+//! - `SNAPSHOT-EOF name`: all keys have been sent once. Earlier versions neither send nor accept
+//!   it.
 //! - `READY name`: everything has been sent, and writes are paused.
 //!
-//! Replicas of the target get the arriving keys through its replication stream. So that no key is counted on two nodes,
-//! primaries also tell their replicas there when a migration begins and ends:
+//! The target's replicas get the imported keys through its replication stream. So that no key is
+//! counted on two nodes, primaries also announce the start and end of a migration in that stream:
 //!
-//! | | Begins with | Ends with |
+//! | | Starts with | Ends with |
 //! | --- | --- | --- |
 //! | at the target, as Valkey does | `ESTABLISH …` | `FINISH NAME name` |
 //! | at the source; Valkey's replicas ignore it | `LEAVE NAME name SLOTSRANGE …` | `LEFT NAME name` |
 //!
-//! A replica that takes over in between deletes the keys of those slots that it does not own by then.
+//! A replica that is promoted in between deletes the keys of those slots that it does not own by
+//! then.
 
 mod export;
 mod give;
@@ -45,42 +48,43 @@ pub use export::Export;
 pub use give::give;
 pub use take::{drop_received, sync_slots};
 
-/// Tests stop a move before these steps.
+/// Steps before which tests can halt a slot migration (DEBUG SLOTMIGRATION).
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Halts {
     pub before_pause: bool,
     pub before_grant: bool,
 }
 
-/// Values that occupy so many bytes are sent in parts.
+/// Values of at least this many bytes are sent in parts.
 const HELD_BYTES_MIN: usize = 64 << 10;
 
-/// A move from here, as one core knows it.
+/// One worker's state of an outgoing slot migration.
 struct Leaving {
     name: NodeId,
     export: Arc<Export>,
-    /// Writes are paused for it.
+    /// Writes are paused for this migration.
     holds_writes: bool,
 }
 
-/// One core's part.
+/// One worker's slot migration state.
 #[derive(Default)]
 pub struct SlotMoves {
-    /// On core 0.
+    /// Used only on worker 0.
     pub halts: Halts,
     leaving: Vec<Leaving>,
     /// Connections whose next write waits for an export.
     throttled: Vec<u32>,
     arriving: Vec<take::Arriving>,
-    /// On core 0: migrations from this node whose end replicas have not been told.
+    /// Worker 0 only: outgoing migrations whose end has not been announced to the replicas.
     told: BTreeMap<NodeId, SlotSet>,
-    /// On core 0 of a replica: migrations to and from its primary that have not ended, as far as it was told.
+    /// Worker 0 of a replica only: the migrations to and from its primary that were announced and
+    /// have not ended.
     at_primary: BTreeMap<NodeId, SlotSet>,
 }
 
 impl Core {
-    /// Reports the effects of commands to the migrations from this node. To be called before the effects are moved anywhere
-    /// else, and before other cores get the blocks of their keys.
+    /// Reports the pending propagated commands to the outgoing migrations. Call this before they
+    /// are moved elsewhere and before their stripes are unlocked.
     #[inline]
     pub fn follow_effects(&mut self) {
         self.tell_departures(|departure, shard| departure.follow(shard, &shard.effects));
@@ -102,12 +106,13 @@ impl Core {
         }
     }
 
-    /// Effects on this key were reported, and have been rolled back.
+    /// Tells the outgoing migrations that already reported writes to this key have been rolled
+    /// back.
     pub fn follow_undone(&mut self, database: usize, key: &[u8]) {
         self.tell_departures(|departure, shard| departure.take_back(shard, database, key));
     }
 
-    /// Takes the effects, for a caller that publishes them together with others.
+    /// Takes the pending propagated commands, for a caller that logs them together with others.
     pub fn take_effects(&mut self) -> Effects {
         self.follow_effects();
         self.shard.effects.take()
@@ -118,7 +123,7 @@ impl Core {
         self.cluster.as_ref().is_some_and(|cluster| !cluster.moves.leaving.is_empty())
     }
 
-    /// Slots of a set that this core looks after, in ascending order.
+    /// Returns the members of `slots` that this worker owns, in ascending order.
     fn own_slots(&self, slots: &SlotSet) -> Vec<Slot> {
         slots.iter().filter(|slot| self.shard.own.has(slot.block())).collect()
     }

@@ -1,4 +1,5 @@
-//! The target of a slot migration: keeps arriving keys apart until this node owns their slots.
+//! The target of a slot migration: stores imported keys separately until this node owns their
+//! slots.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -29,22 +30,23 @@ pub struct Arriving {
     name: NodeId,
     slots: SlotSet,
     arrival: Arrival,
-    /// When the control core was last told that something has come.
+    /// When progress was last reported to the control thread.
     told_ms: u64,
-    /// Nothing will come of it.
+    /// The migration has failed, and its keys are being deleted.
     is_over: bool,
 }
 
-/// Replicas have so long to get what has arrived, in milliseconds.
+/// The milliseconds to wait for replicas to acknowledge the imported keys.
 const REPLICAS_MS: u64 = 500;
 
-/// CLUSTER SYNCSLOTS: see the head of the module above.
+/// Handles CLUSTER SYNCSLOTS, from a migration's source or from this node's primary. The parent
+/// module describes the protocol.
 pub async fn sync_slots(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Error> {
     let core = &client.core;
     if client.caller.is_primary {
         let told = if args.is(2, "conf") { parse_task(args) } else { Some(parse_event(args)?) };
         let Some(Told { name, slots, arrives, leaves }) = told else {
-            // Redis's primaries have more to say, which a replica need not know.
+            // Redis primaries send other configuration too, which a replica can ignore.
             return Ok(client.reply(|reply| reply.ok()));
         };
         let known = (arrives || leaves).then(|| slots.clone());
@@ -83,7 +85,8 @@ pub async fn sync_slots(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Err
     Ok(client.reply(|reply| reply.ok()))
 }
 
-/// What a primary tells its replicas of a move: that it is under way, or neither, which is its end.
+/// A primary's announcement of a slot migration to its replicas. If neither `arrives` nor `leaves`
+/// is set, the migration has ended.
 struct Told {
     name: NodeId,
     slots: SlotSet,
@@ -91,15 +94,16 @@ struct Told {
     leaves: bool,
 }
 
-/// In Valkey's words, and ours.
+/// Parses a migration announcement in the format of Valkey and Ringfort.
 fn parse_event(args: &Args<'_>) -> Result<Told, Error> {
     let (name, _, slots) = parse_move(&args.from(3))?;
     let (arrives, leaves) = (args.is(2, "establish"), args.is(2, "leave"));
     Ok(Told { name, slots, arrives, leaves })
 }
 
-/// In those of Redis from 8.4 on: CONF ASM-TASK name:source:target:import|migrate:state:first-last …, whenever the state changes.
-/// Source: redis `src/cluster_asm.c`, `asmTaskSerialize`.
+/// Parses the announcement that Redis 8.4 and later sends at each state change: `CONF ASM-TASK
+/// name:source:target:import|migrate:state:first-last
+/// …`. Source: redis `src/cluster_asm.c`, `asmTaskSerialize`.
 fn parse_task(args: &Args<'_>) -> Option<Told> {
     let task = std::str::from_utf8(args.get(4).filter(|_| args.is(3, "asm-task"))?).ok()?;
     let parts: Vec<&str> = task.split(':').collect();
@@ -116,7 +120,8 @@ fn parse_task(args: &Args<'_>) -> Option<Told> {
     Some(Told { name: NodeId::parse(name.as_bytes())?, slots, arrives, leaves })
 }
 
-/// [SOURCE id] NAME name [SLOTSRANGE first last …], in any order; what else there is does not matter.
+/// Parses `[SOURCE id] NAME name [SLOTSRANGE first last …]`, in any order, ignoring other options.
+/// Returns the name, source and slots.
 fn parse_move(args: &Args<'_>) -> Result<(NodeId, Option<NodeId>, SlotSet), Error> {
     let (mut name, mut source, mut slots) = (None, None, SlotSet::default());
     let id = |at: usize| args.get(at).and_then(NodeId::parse).ok_or(Error::SYNTAX);
@@ -152,8 +157,8 @@ async fn begin(
     let control = core.borrow().cluster.as_ref().ok_or(Error::NO_CLUSTER)?.control;
     let told = slots.clone();
     at_place(core, control, move |control| control.receive_slots(name, source, told)).await?;
-    // Keys of an earlier attempt are still being deleted, here and on replicas, which could not tell them from the keys that
-    // arrive now.
+    // Wait until the keys of an earlier attempt are deleted. Replicas could not distinguish them
+    // from the new keys.
     let wanted = slots.clone();
     let is_tidy = move |core: &mut Core| {
         let mut arriving = core.cluster.iter().flat_map(|cluster| &cluster.moves.arriving);
@@ -182,7 +187,8 @@ async fn begin(
     Err(NO_MOVE)
 }
 
-/// Everything was sent. Replies when the append-only file has it, and the replicas too unless they take more than [`REPLICAS_MS`].
+/// Handles READY, which says that everything was sent. Returns once the AOF has the imported keys,
+/// and the replicas too unless they take more than [`REPLICAS_MS`].
 async fn finish(core: &CoreHandle, name: NodeId) -> Result<(), Error> {
     let is_here = move |core: &mut Core| core.arriving(name).is_some();
     if on_all_cores(core, is_here).await.contains(&false) {
@@ -203,7 +209,7 @@ async fn finish(core: &CoreHandle, name: NodeId) -> Result<(), Error> {
         }
         ack.arrives().await;
     }
-    // The source is about to delete keys that it has long had on its disk.
+    // Sync first, because the source is about to delete keys that are durable there.
     let synced = append_only::sync(core).await;
     synced.map_err(|error| Error::text(format!("ERR Errors writing to the AOF file: {error}")))?;
     core.borrow_mut().tell_control(move |control| control.slots_received(name));
@@ -212,7 +218,7 @@ async fn finish(core: &CoreHandle, name: NodeId) -> Result<(), Error> {
 
 const NO_MOVE: Error = Error::new("ERR No such slot migration");
 
-/// Deletes what has arrived for a migration that has failed.
+/// Deletes the keys imported by a failed migration.
 pub async fn drop_received(core: CoreHandle, name: NodeId) {
     let stop = move |core: &mut Core| {
         if let Some(arriving) = core.arriving(name) {
@@ -220,7 +226,7 @@ pub async fn drop_received(core: CoreHandle, name: NodeId) {
         }
     };
     on_all_cores(&core, stop).await;
-    // Replicas have them among their other keys.
+    // Delete key by key and propagate it, because replicas store these keys with all others.
     let cores = core.borrow().server.cores;
     for shard in 0..cores {
         let drop_some = move |core: &mut Core| core.drop_some_arrived(name);
@@ -237,19 +243,19 @@ impl Core {
         arriving.iter_mut().find(|arriving| arriving.name == name)
     }
 
-    /// What a move brings to this node, if it is under way.
+    /// Returns the slots that migration `name` imports, or an empty set if it is not running.
     pub fn slots_arriving(&mut self, name: NodeId) -> SlotSet {
         self.arriving(name).map(|arriving| arriving.slots.clone()).unwrap_or_default()
     }
 
-    /// Where keys are that are here already of slots that are to be this node's.
+    /// Returns the separate key spaces that hold the keys imported so far, one per migration.
     pub fn arriving_shards(&mut self) -> impl Iterator<Item = &mut Shard> {
         let moves = self.cluster.iter_mut().flat_map(|cluster| &mut cluster.moves.arriving);
         moves.map(|each| each.arrival.shard())
     }
 
     fn make_room_for_import(&mut self) -> Result<(), Error> {
-        let spec = command_table::lookup(b"set").expect("a command of ours");
+        let spec = command_table::lookup(b"set").expect("SET is in the command table");
         let room = self.check_memory(spec);
         room.map_err(|_| Error::new("ERR Ran out of memory (OOM) during slot import"))
     }
@@ -269,14 +275,15 @@ impl Core {
         result
     }
 
-    /// Where the keys go of slots that a new map gives to this node.
+    /// Returns the stripes of the imported slots that `map` assigns to this node.
     pub fn blocks_arrived(&self, map: &SlotMap) -> NumberSet {
         let arriving = self.cluster.iter().flat_map(|cluster| &cluster.moves.arriving);
         let arrived = arriving.filter(|arriving| map.owns(&arriving.slots));
         arrived.flat_map(|arrived| arrived.slots.iter()).map(Slot::block).collect()
     }
 
-    /// Joins the arrived keys with the others, when a new map gives their slots to this node. Their blocks are claimed.
+    /// Merges the imported keys into the key space for the slots that `map` assigns to this node.
+    /// Their stripes must be locked.
     pub fn settle_arrived(&mut self, map: &SlotMap) {
         let Some(cluster) = &mut self.cluster else { return };
         let moves = std::mem::take(&mut cluster.moves.arriving).into_iter();
@@ -288,7 +295,8 @@ impl Core {
         }
     }
 
-    /// Tells replicas that the migrations are over that a new map completes, before any client writes to the slots.
+    /// Announces to the replicas the end of the migrations that `map` completes. Call this before
+    /// any client writes to those slots.
     pub fn tell_replicas_of_arrived(&mut self, map: &SlotMap) {
         let Some(cluster) = &self.cluster else { return };
         let arriving = cluster.moves.arriving.iter();
@@ -297,7 +305,7 @@ impl Core {
         names.into_iter().for_each(|name| self.tell_replicas_of_end(name, true));
     }
 
-    /// Whether there are more.
+    /// Deletes a batch of keys imported by a failed migration. Returns whether more may remain.
     fn drop_some_arrived(&mut self, name: NodeId) -> bool {
         const KEYS_MAX: usize = 500;
         let Some(arriving) = self.arriving(name) else { return false };
@@ -312,7 +320,8 @@ impl Core {
         false
     }
 
-    /// A replica hears of moves to and from its primary, and of their ends. Returns what was known of it.
+    /// Records on a replica the start (`Some`) or end (`None`) of one of its primary's migrations.
+    /// Returns the slots previously recorded for it.
     fn note_at_primary(&mut self, name: NodeId, slots: Option<SlotSet>) -> Option<SlotSet> {
         let at_primary = &mut self.cluster.as_mut()?.moves.at_primary;
         match slots {
@@ -321,14 +330,14 @@ impl Core {
         }
     }
 
-    /// This node has taken its primary's place.
+    /// Forgets the former primary's migrations after this node is promoted.
     pub fn forget_moves_at_primary(&mut self) {
         if let Some(cluster) = &mut self.cluster {
             cluster.moves.at_primary.clear();
         }
     }
 
-    /// Slots are about to leave.
+    /// Announces to the replicas that an export of `slots` is starting.
     pub fn tell_replicas_of_leave(&mut self, name: NodeId, slots: SlotSet) {
         self.tell_replicas_of_move(b"LEAVE", name, &slots);
         if let Some(cluster) = &mut self.cluster {
@@ -336,7 +345,8 @@ impl Core {
         }
     }
 
-    /// The keys of slots that have left are gone.
+    /// Announces to the replicas the end of the exports whose slots are all in `slots`, once their
+    /// keys are deleted.
     pub fn tell_replicas_they_left(&mut self, slots: &SlotSet) {
         let Some(cluster) = &mut self.cluster else { return };
         let told = std::mem::take(&mut cluster.moves.told).into_iter();
@@ -348,7 +358,7 @@ impl Core {
         }
     }
 
-    /// Nothing more is sent, perhaps because the slots do not leave after all.
+    /// Announces to the replicas the end of export `name` if this node keeps its slots after all.
     pub fn tell_replicas_they_stay(&mut self, name: NodeId) {
         let told = self.cluster.as_ref().and_then(|it| it.moves.told.get(&name).cloned());
         if let Some(slots) = told.filter(|slots| self.keeps(slots)) {
@@ -372,10 +382,11 @@ impl Core {
         self.replicate_keyless(&OwnedArgs::new(words).args());
     }
 
-    // --- Snapshots ------------------------------------------------------------------------------------------
+    // --- Snapshots -------------------------------------------------------------------------------
 
-    /// A full sync or a save may begin during a migration. A snapshot for replicas or for an append-only file includes the arriving
-    /// keys, because the log goes on from there. That of a save does not: after a restart the migration never happened.
+    /// Starts a snapshot of the imported keys and adds their counts to `sizes`. A snapshot for
+    /// replicas or the AOF includes them, because the log continues from it. A plain save does not:
+    /// after a restart the migration never happened.
     pub fn begin_arrivals_capture(
         &mut self,
         options: snapshot::Options,
@@ -399,12 +410,14 @@ impl Core {
         }
     }
 
-    /// Whatever arrives and is being captured comes first in a snapshot.
+    /// Returns an import key space whose snapshot is unfinished, if any. Imported keys come first
+    /// in a snapshot.
     pub fn captured_arrival(&mut self) -> Option<&mut Shard> {
         self.arriving_shards().find(|shard| snapshot::is_under_way(shard))
     }
 
-    /// Slots that become this node's in the middle of a snapshot: it gets the rest of their keys now.
+    /// Adds all remaining imported keys to the running snapshot, because their slots are about to
+    /// be merged into the key space.
     fn end_capture(&mut self, arrival: &mut Arrival) {
         let mut freed: Vec<Detached> = Vec::new();
         while let Some(captured) = snapshot::step(arrival.shard(), usize::MAX, &mut freed) {

@@ -32,7 +32,7 @@ impl Core {
         connection: &Connection,
         command: &Command,
     ) -> Option<Flow> {
-        // With one worker, effects would otherwise reach the queues only once per iteration.
+        // With one worker, writes would otherwise reach the queues only once per iteration.
         self.publish_effects();
         let must_wait = match (command.spec.handler, &connection.session.transaction) {
             (Handler::Session(SessionCommand::Exec), Some(transaction)) => {
@@ -55,7 +55,8 @@ impl Core {
         Some(Flow::Wait(Wait::Backlog))
     }
 
-    /// Whether writers wait for `departure`, as long as the target answers.
+    /// Returns whether the backlog of `departure` is large enough to delay writers, provided the
+    /// target is not stalled.
     pub(super) fn is_export_behind(&self, departure: &Departure) -> bool {
         // Writers must slow down well before the export fails.
         let limit = self.server.settings.output_replica;

@@ -1,4 +1,4 @@
-//! What INFO gathers from the cores: one summary of each, added up.
+//! Collects a summary from each worker for INFO and adds them up.
 
 use ringfort_core::keyspace::shard::ShardStats;
 use ringfort_core::store::Database;
@@ -12,14 +12,14 @@ use ringfort_server::upkeep::METERS;
 use crate::data::core::{Connection, Core, CoreHandle, CoreStats};
 use crate::data::pubsub::PubSubFigures;
 
-/// One database of one shard, or of the node.
+/// Key counts of one database, for one worker or for the whole node.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DatabaseSummary {
     pub keys: usize,
     pub expires: usize,
     /// Hashes with fields that expire.
     pub with_field_expiries: usize,
-    /// The time to live of all that expire, in milliseconds, guessed from a sample.
+    /// The sum of the TTLs of all expiring keys, in milliseconds, estimated from a sample.
     pub ttl_sum_ms: f64,
 }
 
@@ -38,7 +38,7 @@ impl DatabaseSummary {
     }
 }
 
-/// The average time to live of some keys around a few places.
+/// Estimates the average TTL in milliseconds by sampling keys at a few positions.
 fn average_ttl_ms(database: &Database, now: i64) -> f64 {
     const PLACES: u64 = 4;
     const KEYS_PER_PLACE: usize = 16;
@@ -55,7 +55,7 @@ fn average_ttl_ms(database: &Database, now: i64) -> f64 {
     sum / f64::from(count.max(1))
 }
 
-/// One core, for the `ringfort` section.
+/// One worker's counters, for the `ringfort` section of INFO.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CoreSummary {
     pub stats: CoreStats,
@@ -65,12 +65,12 @@ pub struct CoreSummary {
     pub keys: usize,
     pub clients: usize,
     pub error_replies: u64,
-    /// The time of all its commands.
+    /// The total execution time of the worker's commands, in nanoseconds.
     pub commands_ns: u64,
     pub log_offset: u64,
 }
 
-/// The node, or one core of it.
+/// The statistics that INFO reports, for one worker or for the whole node.
 #[derive(Clone, Debug, Default)]
 pub struct Summary {
     pub cores: Vec<CoreSummary>,
@@ -83,30 +83,33 @@ pub struct Summary {
     pub clients_bytes: usize,
     pub pubsub: PubSubFigures,
     pub blocked_clients: usize,
-    /// The node's.
+    /// Client tracking statistics for the whole node.
     pub tracking: tracking::Figures,
     pub watching_clients: usize,
     pub watched_keys: usize,
-    /// Keys that clients wait for, and those of them that somebody waits for in XREADGROUP.
+    /// The number of keys that clients are blocked on. The next field counts those with an
+    /// XREADGROUP client.
     pub waited_keys: usize,
     pub waited_keys_of_groups: usize,
-    /// Keys that a replica removes itself.
+    /// The number of keys that a replica expires by itself.
     pub own_expiries: usize,
     pub input_bytes_max: usize,
     pub output_bytes_max: usize,
     pub detached_tables: usize,
-    /// What the cores' machines for scripts hold.
+    /// The memory used by the workers' Lua states.
     pub scripts_bytes: usize,
     /// See [`ringfort_core::keyspace::snapshot::handed_over_bytes`].
     pub handed_over_bytes: usize,
-    /// Of the defragmentation passes in progress: the highest CPU share, and the longest duration.
+    /// The highest CPU share among running defragmentation passes. The next field is their longest
+    /// duration.
     pub defrag_cpu_percent: u32,
     pub defrag_running_ms: u64,
     pub commands: CommandStats,
 }
 
 impl Summary {
-    /// `is_by_command`: with the counters of each command in [`Summary::commands`].
+    /// Collects the summary of the whole node. If `is_by_command` is set, [`Summary::commands`]
+    /// includes per-command counters.
     pub async fn of_node(core: &CoreHandle, is_by_command: bool, steps: fn() -> Steps) -> Summary {
         let parts =
             tasks_on_all_cores(core, move |core| Summary::of_core(core, is_by_command, steps()))
@@ -154,7 +157,7 @@ impl Summary {
             }],
             shard: core.shard.stats,
             rates: core.server.upkeep.rates(),
-            // The node's, told once.
+            // These counts are node-wide, so only the first worker reports them.
             waited_keys: if is_first { core.shard.followers.waited_keys() } else { 0 },
             waited_keys_of_groups: if is_first {
                 core.shared.key_waits.keys_of_groups()
@@ -224,7 +227,7 @@ impl Summary {
         self.commands.merge(&other.commands);
     }
 
-    /// The sum over all cores of one of their counters.
+    /// Returns the sum of one counter over all workers.
     pub fn total(&self, counter: impl Fn(&CoreSummary) -> u64) -> u64 {
         self.cores.iter().map(counter).sum()
     }

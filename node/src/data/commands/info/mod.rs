@@ -1,6 +1,7 @@
-//! INFO: the sections of Redis 7.2 with its field names, and one of our own.
+//! INFO: the sections and field names of Redis 7.2, plus a `ringfort` section.
 //!
-//! Gathers from all cores without stopping any: the figures of two cores may be some microseconds apart.
+//! Statistics are collected without stopping the workers, so two workers' values may be a few
+//! microseconds apart.
 
 mod gather;
 mod used_memory;
@@ -22,7 +23,7 @@ use crate::data::client::Client;
 use crate::data::core::{Core, CoreHandle};
 use crate::data::replication::lock;
 
-/// Sections in the order of a whole INFO; those of `default` first.
+/// The sections of a plain INFO, in output order.
 const DEFAULT: [&str; 12] = [
     "server",
     "tls",
@@ -127,7 +128,7 @@ struct Info<'a> {
 
 mod replication;
 
-/// Bytes as people read them: 1.50M.
+/// Formats a byte count in human-readable form, such as `1.50M`.
 fn human(bytes: u64) -> String {
     let value = bytes as f64;
     let units = [(1u64 << 40, 'T'), (1 << 30, 'G'), (1 << 20, 'M'), (1 << 10, 'K')];
@@ -229,7 +230,8 @@ impl Info<'_> {
         let system = process::system_memory_bytes();
         let container = crate::cgroup::memory_limit().unwrap_or(0);
         let limit = self.config.memory.maxmemory.bytes();
-        // Replicas and backlog share the log's blocks: what is more than the backlog is kept for those that lag.
+        // Replicas and the backlog share the log's memory. Anything beyond the backlog size is
+        // retained for lagging replicas.
         let log = &shared.replication.log;
         let log_bytes = log.memory_bytes();
         let backlog = if shared.replication.replicas().is_empty() {
@@ -240,7 +242,7 @@ impl Info<'_> {
         let ratio = if used > 0 { resident as f64 / used as f64 } else { 0.0 };
         let excess = resident as i64 - used as i64;
         let active = used + ringfort_heap::usage().wasted_bytes() as u64;
-        // Scripts and functions run in the same machines.
+        // Scripts and functions run in the same Lua states.
         let machines = self.summary.scripts_bytes as u64;
         let (scripts, functions) = (shared.scripts.figures(), shared.functions.current());
         fields!(text,
@@ -394,7 +396,7 @@ impl Info<'_> {
 
     fn error_stats(&self, text: &mut String) {
         for (code, count) in &self.summary.commands.errors {
-            // Scripts give errors any code.
+            // Scripts can return arbitrary error codes.
             let code = code.replace(['#', ':'], "_");
             let _ = write!(text, "errorstat_{code}:count={count}\r\n");
         }
@@ -426,7 +428,7 @@ impl Info<'_> {
                     database.expires,
                     database.average_ttl_ms()
                 );
-                // As Valkey 9, but only where there is something that Redis 7 does not have.
+                // This field is from Valkey 9. Omit it when zero, so that the line matches Redis 7.
                 if database.with_field_expiries > 0 {
                     let hashes = database.with_field_expiries;
                     let _ = write!(text, ",keys_with_volatile_items={hashes}");
@@ -436,7 +438,7 @@ impl Info<'_> {
         }
     }
 
-    /// What Redis has no field for: how the cores share the work.
+    /// Writes the `ringfort` section: per-worker statistics that Redis has no fields for.
     fn ringfort(&self, text: &mut String) {
         let summary = self.summary;
         fields!(text,
@@ -484,7 +486,7 @@ mod tests {
     use super::human;
 
     #[test]
-    fn bytes_are_shown_as_people_read_them() {
+    fn byte_counts_are_human_readable() {
         for (bytes, text) in
             [(0, "0B"), (1023, "1023B"), (1536, "1.50K"), (5 << 20, "5.00M"), (3 << 30, "3.00G")]
         {

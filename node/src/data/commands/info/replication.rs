@@ -1,4 +1,4 @@
-//! INFO's sections on replication and persistence.
+//! The replication and persistence sections of INFO.
 
 use std::fmt::Write;
 use std::sync::atomic::Ordering::Relaxed;
@@ -122,7 +122,7 @@ impl Info<'_> {
             "current_save_keys_processed": if report.busy { report.keys_done } else { 0 },
             "current_save_keys_total": if report.busy { report.keys_total } else { 0 },
             "rdb_changes_since_last_save": self.summary.shard.dirty.saturating_sub(report.dirty_saved),
-            // In Redis a child for replicas counts too.
+            // Redis also counts a snapshot for replicas here.
             "rdb_bgsave_in_progress": u8::from(report.saving_since_ms.is_some() || report.busy && !is_rewriting),
             "rdb_last_save_time": if report.last_save_s > 0 { report.last_save_s } else { started_s },
             "rdb_last_bgsave_status": if report.last_save_failed { "err" } else { "ok" },
@@ -173,7 +173,8 @@ impl Info<'_> {
         }
     }
 
-    /// What we add: the streamer, and why the link to the primary last broke.
+    /// Writes Ringfort's own replication fields: snapshot statistics and the last error on the link
+    /// to the primary.
     pub(super) fn replication_of_our_own(&self, text: &mut String) {
         let replication = &self.core.shared.replication;
         let report = lock(&replication.snapshot);

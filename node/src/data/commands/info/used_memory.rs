@@ -11,7 +11,8 @@ use ringfort_server::tasks::on_all_cores;
 
 use crate::data::core::Core;
 
-/// Call this first: it relies on what the worker published just before it allocated the task.
+/// Returns the node's used memory in bytes, excluding the INFO task. Call this first: it relies on
+/// the value that the worker published just before allocating the task.
 pub async fn before_task(client: &Client<Core>) -> u64 {
     let own_bytes = {
         let server = &client.core.borrow().server;

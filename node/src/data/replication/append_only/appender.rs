@@ -1,16 +1,18 @@
-//! Gets one history of the log into files and onto the disk: from `appendonly yes` or a full sync to the next such change. Shared by
-//! the cores and two threads of its own, a **writer** and a **syncer**. No core ever waits for a lock that is held during a sync.
+//! Writes the replication log to the AOF and syncs it. One appender lasts from `appendonly yes` or
+//! a full sync to the next such change. It is shared by the workers and its own two threads, a
+//! **writer** and a **syncer**. No worker ever waits for a lock that is held during a sync.
 //!
-//! | `appendfsync` | writes | syncs |
+//! | `appendfsync` | written by | synced by |
 //! | --- | --- | --- |
-//! | `everysec`, `no` | a core, at the end of its round; the writer while the disk is busy, or another core is | the syncer |
-//! | `always` | the writer | the writer, once for all replies that wait |
+//! | `everysec`, `no` | a worker, at the end of its iteration; the writer while the disk or another worker is busy | the syncer |
+//! | `always` | the writer | the writer, once for all waiting replies |
 //!
-//! A core writes itself because a copy into the page cache costs less than to wake a thread and be woken by it.
+//! A worker writes directly because copying into the page cache is cheaper than a round trip to a
+//! thread.
 //!
-//! **Failures** refuse new writes ([`Step`]). What could not be written stays in the log, and is tried again ten times a second. A
-//! sync is not tried again: the system may have dropped what it could not write, and say nothing the next time. Only a rewrite mends
-//! that.
+//! After a **failure** ([`Step`]) new writes are rejected. Unwritten data stays in the log and is
+//! retried ten times per second. A failed sync is not retried: the kernel may have dropped the
+//! dirty pages and would report success next time. Only a rewrite fixes that.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -30,33 +32,34 @@ use super::gather::Gather;
 use super::output::Output;
 use crate::config::AppendFsync;
 
-/// With `everysec`: from the begin of one sync to that of the next.
+/// The interval between the starts of two syncs with `everysec`.
 const SYNC_EVERY: Duration = Duration::from_secs(1);
 
-/// A sync that takes longer counts as delayed, as in Redis; in microseconds.
+/// A sync that takes more than this many microseconds counts as delayed, as in Redis.
 const DELAYED_US: u64 = 2_000_000;
 
 const RETRY: Duration = Duration::from_millis(100);
 
-/// How long a core waits for another one that is writing, in microseconds, before it lets its replies wait.
+/// How many microseconds a worker spins while another one is writing, before it defers its replies.
 const SPIN_US: u64 = 20;
 
 pub struct Appender {
     log: Arc<Log>,
-    /// Locked while it is written to. `None`: all is over.
+    /// The open incremental file, locked during a write. `None` once the appender has finished.
     output: Mutex<Option<Output>>,
-    /// Increments that rewrites have begun, each of which takes over where it stands in the log.
+    /// Incremental files started by rewrites. Each takes over at its own log offset.
     next: Mutex<VecDeque<Output>>,
     /// Files that were written to since the last sync began, oldest first.
     unsynced: Mutex<Vec<Arc<File>>>,
-    /// Held for a sync.
+    /// Held during a sync.
     syncing: Mutex<()>,
-    /// Offsets of the log up to which the files have it, and the disk.
+    /// The log offset up to which the files are written. `synced` is the offset up to which they
+    /// are synced.
     written: AtomicU64,
     synced: AtomicU64,
-    /// The offset at which it was closed; until then the largest number.
+    /// The log offset at which the appender was closed, or `u64::MAX` while it is open.
     last: AtomicU64,
-    /// A start would find the files: a manifest names them, with a base.
+    /// A manifest lists the files together with a base, so a restart would load them.
     has_base: AtomicBool,
     /// An [`AppendFsync`].
     policy: AtomicU8,
@@ -66,41 +69,42 @@ pub struct Appender {
     syncer: Helper,
     pub(super) gather: Gather,
     cores: Vec<Waker>,
-    /// Those that wait, one bit for each. The last stands for all from there on.
+    /// A bitmap of the waiting workers. The highest bit represents all workers from that index up.
     waiting: AtomicU64,
-    /// The steps that fail, a bit for each. Changed under the lock of what the system said last.
+    /// A bitmap of the failing steps. Changed only while `failure` is locked.
     failing: AtomicU8,
     failure: Mutex<String>,
-    /// Called when that has changed.
+    /// Called when the set of failing steps changes.
     tell: Box<dyn Fn() + Send + Sync>,
     pub figures: Figures,
 }
 
-/// For INFO and LATENCY.
+/// AOF statistics for INFO and LATENCY.
 #[derive(Default)]
 pub struct Figures {
-    /// Of the increment that is open.
+    /// The size of the open incremental file.
     pub open_bytes: AtomicU64,
-    /// Of those before it, and of the base.
+    /// The total size of the base and the earlier incremental files.
     pub closed_bytes: AtomicU64,
     pub is_syncing: AtomicBool,
     pub delayed_syncs: AtomicU64,
     pub failed_syncs: AtomicU64,
-    /// Since somebody looked. Of syncs only those that replies have waited for.
+    /// The slowest write since the value was last read. `slowest_sync_us` counts only syncs that
+    /// replies waited for.
     pub slowest_write_us: AtomicU64,
     pub slowest_sync_us: AtomicU64,
 }
 
-/// What can fail.
+/// An AOF operation that can fail.
 #[derive(Clone, Copy)]
 enum Step {
-    /// Setting room aside. Writes that were taken are still stored.
+    /// Preallocating disk space. Writes that were already accepted are still stored.
     Room = 1,
     Write = 2,
     Sync = 4,
 }
 
-/// A thread that sleeps until it is called.
+/// A helper thread that sleeps until it is signalled.
 #[derive(Default)]
 struct Helper {
     thread: OnceLock<Thread>,
@@ -114,7 +118,7 @@ impl Helper {
         }
     }
 
-    /// On that thread: whether it was called before `deadline`.
+    /// Blocks the helper thread until it is signalled (true) or `deadline` passes (false).
     fn wait(&self, deadline: Option<Instant>) -> bool {
         while !self.is_called.swap(false, SeqCst) {
             match deadline.map(|deadline| deadline.checked_duration_since(Instant::now())) {
@@ -127,9 +131,9 @@ impl Helper {
     }
 }
 
-/// What a core may call.
+/// Methods that workers may call.
 impl Appender {
-    /// Error: there can be no threads.
+    /// Creates the appender and starts its threads. Fails if a thread cannot be spawned.
     pub(super) fn start(
         log: Arc<Log>,
         output: Output,
@@ -169,7 +173,8 @@ impl Appender {
         Ok(appender)
     }
 
-    /// `is_disk_busy`: a snapshot is being written, which may keep a write waiting.
+    /// Updates the settings. `is_disk_busy` means that a snapshot is being written, which may stall
+    /// writes.
     pub(super) fn configure(&self, policy: AppendFsync, is_stamped: bool, is_disk_busy: bool) {
         self.is_stamped.store(is_stamped, Relaxed);
         self.is_disk_busy.store(is_disk_busy, Relaxed);
@@ -179,7 +184,7 @@ impl Appender {
         }
     }
 
-    /// The threads store what the log has by now, and end.
+    /// Tells the threads to store the log up to its current end and then exit.
     pub(super) fn close(&self) {
         self.last.store(self.log.end(), SeqCst);
         self.writer.call();
@@ -187,21 +192,22 @@ impl Appender {
         self.wake_waiting();
     }
 
-    /// At the cut of a rewrite, before any data changes behind it.
+    /// Switches to a new incremental file. Call this at a rewrite's snapshot point, before any
+    /// later write.
     pub(super) fn go_on_in(&self, output: Output) {
         lock(&self.next).push_back(output);
-        // Of all files but the last everything is to be on the disk.
+        // All files except the last must be fully synced.
         self.syncer.call();
     }
 
-    /// Somebody waits for the next sync of `everysec`, which need not wait for its second then.
+    /// With `everysec`, starts the next sync immediately because a client is waiting for it.
     pub fn hurry(&self) {
         if self.is(AppendFsync::EverySecond) {
             self.syncer.call();
         }
     }
 
-    /// Sees to it that [`Appender::stored`] gets to `end`, now or soon.
+    /// Makes [`Appender::stored`] reach `end`, by writing now or by waking the writer thread.
     #[inline]
     pub(super) fn store(&self, end: u64) {
         if self.stored() >= end || self.fails(Step::Write) {
@@ -215,13 +221,14 @@ impl Appender {
         }
     }
 
-    /// The offset of the log up to which replies may tell of it.
+    /// Returns the log offset up to which writes are stored well enough to be acknowledged to
+    /// clients.
     #[inline]
     pub(super) fn stored(&self) -> u64 {
         if self.is(AppendFsync::Always) { &self.synced } else { &self.written }.load(Acquire)
     }
 
-    /// That will not get further for now.
+    /// Returns whether a failure currently keeps [`Appender::stored`] from advancing.
     pub(super) fn is_stuck(&self) -> bool {
         self.fails(Step::Write) || self.is(AppendFsync::Always) && self.fails(Step::Sync)
     }
@@ -234,7 +241,7 @@ impl Appender {
         self.log.end().saturating_sub(self.written.load(Relaxed))
     }
 
-    /// Bytes of all files.
+    /// Returns the total size of all AOF files in bytes.
     pub fn bytes(&self) -> u64 {
         self.figures.closed_bytes.load(Relaxed) + self.figures.open_bytes.load(Relaxed)
     }
@@ -251,13 +258,14 @@ impl Appender {
         self.fails(Step::Sync)
     }
 
-    /// The manifest names its files.
+    /// Records that the manifest now lists this appender's files together with a base.
     pub(super) fn note_base(&self) {
         self.has_base.store(true, Release);
         self.wake_waiting();
     }
 
-    /// `core` is woken when the files have got further, or cannot. It has to look once more before it sleeps.
+    /// Registers worker `core` to be woken when the AOF advances or fails. The worker must check
+    /// once more before it sleeps.
     pub(super) fn wait(&self, core: usize) {
         self.waiting.fetch_or(bit(core), SeqCst);
         fence(SeqCst);
@@ -285,7 +293,8 @@ impl Appender {
         self.last.load(SeqCst) != u64::MAX
     }
 
-    /// `false`: somebody else has to write up to `end`.
+    /// Tries to write the log up to `end` on the calling worker. Returns false if the writer thread
+    /// must do it.
     fn write_at_once(&self, end: u64) -> bool {
         let mut since_us = None;
         while self.written.load(Acquire) < end {
@@ -301,7 +310,8 @@ impl Appender {
         true
     }
 
-    /// Writes what the log has now, and no more: others may append faster than this writes.
+    /// Writes the log up to its current end and no further, because workers may append faster than
+    /// this can write.
     fn write(&self, output: &mut Option<Output>) -> io::Result<()> {
         let Some(output) = output else { return Ok(()) };
         let began_us = monotonic_us();
@@ -319,8 +329,9 @@ impl Appender {
     fn write_increments(&self, output: &mut Output, end: u64) -> io::Result<()> {
         let now_s = self.is_stamped.load(Relaxed).then(|| wall_clock_ms() / 1000);
         loop {
-            // Looked for after `end` was read, so no change of a key behind a cut gets into the file before. Commands without
-            // keys may, as a cut does not hold them up: the next file has them again.
+            // This is read after `end`, so no key change after a snapshot point can reach the
+            // earlier file. Keyless commands can, because a snapshot point does not block them; the
+            // next file repeats them.
             let cut = lock(&self.next).front().map(Output::offset);
             let bytes_before = output.file_bytes;
             let written = output.write(cut.unwrap_or(end), now_s);
@@ -340,7 +351,7 @@ impl Appender {
         }
     }
 
-    /// `false`: there is no next increment.
+    /// Switches `output` to the next incremental file. Returns false if there is none.
     fn take_next(&self, output: &mut Output) -> bool {
         let Some(mut next) = lock(&self.next).pop_front() else { return false };
         (next.checksum_before, next.room_bytes) = (output.checksum(), output.room_bytes);
@@ -349,7 +360,8 @@ impl Appender {
         true
     }
 
-    /// What came of a step.
+    /// Records the outcome of a step. If it has started or stopped failing, logs that and notifies
+    /// the waiters.
     fn note(&self, step: Step, outcome: &io::Result<()>) {
         if outcome.is_err() == self.fails(step) {
             return;
@@ -372,24 +384,25 @@ impl Appender {
     }
 }
 
-/// What waits for the disk: not for a core.
+/// Methods that block on the disk. Workers must not call them.
 impl Appender {
-    /// Writes all that the log has.
+    /// Writes the log up to its current end.
     pub(super) fn write_all(&self) -> io::Result<()> {
         self.write(&mut lock(&self.output))
     }
 
-    /// Writes and syncs all that the log has.
+    /// Writes and syncs the log up to its current end.
     pub(super) fn flush(&self) -> io::Result<()> {
         self.write_all().and(self.sync())
     }
 
-    /// The size of the reserve for a full disk, which the next increment needs too.
+    /// Returns the size of the preallocated reserve, which the next incremental file needs too.
     pub(super) fn room_bytes(&self) -> u64 {
         lock(&self.output).as_ref().map_or(0, |output| output.room_bytes)
     }
 
-    /// Flushes, and appends a last line that is made from the checksum of all files.
+    /// Flushes, then appends and syncs a final line that `line` builds from the checksum of all
+    /// files.
     pub(super) fn flush_with(&self, line: impl FnOnce(u64) -> String) -> io::Result<()> {
         self.flush()?;
         if let Some(output) = &mut *lock(&self.output) {
@@ -398,8 +411,9 @@ impl Appender {
         self.flush()
     }
 
-    /// A base of `bytes` has taken the place of all increments but the last one begun. What went wrong with those matters no more.
-    /// `failed_syncs`: as of its cut.
+    /// Records that a new base of size `bytes` has replaced all incremental files except the
+    /// newest. A sync failure is cleared unless another has occurred since the snapshot point, at
+    /// which the count was `failed_syncs`.
     pub(super) fn rebase(&self, bytes: u64, checksum: u64, failed_syncs: u64) {
         if let Some(output) = &mut *lock(&self.output) {
             while self.take_next(output) {}
@@ -412,7 +426,7 @@ impl Appender {
         self.figures.closed_bytes.store(bytes, Relaxed);
     }
 
-    /// Syncs all that is written.
+    /// Syncs everything that has been written.
     fn sync(&self) -> io::Result<()> {
         let _alone = lock(&self.syncing);
         let written = self.written.load(Acquire);
@@ -437,9 +451,10 @@ impl Appender {
         Ok(())
     }
 
-    /// Both threads drop their errors, of which [`Appender::note`] has told.
+    /// The writer thread's loop. Both threads ignore errors, which [`Appender::note`] has already
+    /// reported.
     fn run_writer(&self) {
-        // Finds out whether there is room.
+        // This first write detects a full disk.
         let _ = self.write_all();
         while !self.is_closed() {
             self.writer.wait(self.is_failing().then(|| Instant::now() + RETRY));

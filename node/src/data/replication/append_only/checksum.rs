@@ -14,7 +14,8 @@ use std::os::unix::fs::FileExt;
 
 use ringfort_core::rdb::crc64;
 
-/// The checksum that the RDB ending at `end` stores. `None`: it was saved with `rdbchecksum no`.
+/// Reads the checksum stored in the RDB that ends at offset `end`. Returns `None` if it was saved
+/// with `rdbchecksum no`.
 pub fn stored_in_rdb(file: &File, end: u64) -> io::Result<Option<u64>> {
     let mut stored = [0; 8];
     file.read_exact_at(&mut stored, end.saturating_sub(8))?;

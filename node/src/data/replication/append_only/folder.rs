@@ -1,4 +1,5 @@
-//! The folder of the append-only files, with its manifest. All of it blocks: not for a core.
+//! The AOF directory and its manifest. File operations here block, so they must not run on a
+//! worker.
 //!
 //! A file is deleted only if it is provably obsolete: a manifest lists it as history, or the
 //! journal of a rewrite names it and no manifest does. New files get names that hold no data.
@@ -41,13 +42,13 @@ impl Folder {
         self.layout.path(name)
     }
 
-    /// What is there to be read, if anything: for who does not.
+    /// Returns the path of an existing manifest or legacy AOF, for callers that will not load it.
     pub fn found(&self) -> Option<PathBuf> {
         let paths = [self.layout.manifest_path(), self.layout.legacy_path.clone()];
         paths.into_iter().find(|path| path.exists())
     }
 
-    /// The manifest; an empty one if the file does not exist.
+    /// Reads the manifest. Returns an empty one if the file does not exist.
     pub fn read(&self) -> Result<Manifest, String> {
         let path = self.layout.manifest_path();
         match fs::read(&path) {
@@ -64,7 +65,8 @@ impl Folder {
         }
     }
 
-    /// The manifest, validated against the directory, of the files that are to be loaded.
+    /// Reads the manifest for a load and validates it against the directory. A legacy single-file
+    /// AOF is migrated first.
     pub fn read_for_loading(&self) -> Result<Manifest, String> {
         let manifest = self.read()?;
         self.layout.require_manifest(&manifest)?;
@@ -74,7 +76,8 @@ impl Folder {
         }
     }
 
-    /// Makes the legacy file the base of a new directory. After a crash, startup repeats this.
+    /// Moves a legacy single-file AOF into a new directory as its base. After a crash, startup
+    /// repeats this.
     fn take_over_single(&self) -> Result<Manifest, String> {
         let Layout { directory, file, legacy_path } = &self.layout;
         let manifest = Manifest::of_single_file(file);
@@ -87,7 +90,7 @@ impl Folder {
         Ok(manifest)
     }
 
-    /// Puts a manifest in the place of the last, at once and for good.
+    /// Replaces the manifest atomically and durably.
     pub fn write(&self, manifest: &Manifest) -> io::Result<()> {
         self.make()?;
         let temporary = self.path(&format!("temp-{}.manifest", self.layout.file));
@@ -115,13 +118,13 @@ impl Folder {
         Ok(())
     }
 
-    /// Makes the next base and the next increment of `manifest` get names that hold no data.
+    /// Advances the sequence numbers of `manifest` past any file names that already hold data.
     pub fn skip_taken_names(&self, manifest: &mut Manifest) {
         manifest.skip_taken_names(&self.layout.file, |name| self.layout.holds_data(name));
     }
 
-    /// Creates an increment. An empty file with its name is unlinked, not reused: the thread of a
-    /// closed appender may still write to it.
+    /// Creates an incremental file. An empty file with that name is unlinked, not reused: the
+    /// thread of a closed appender may still write to it.
     pub fn create(&self, increment: &Entry) -> io::Result<File> {
         self.make()?;
         if !self.layout.holds_data(&increment.name) {
@@ -132,7 +135,7 @@ impl Folder {
         Ok(file)
     }
 
-    /// A file that is not needed, and does no harm if it stays.
+    /// Deletes an obsolete file. Errors are ignored, because a leftover file is harmless.
     fn remove(&self, entry: &Entry) {
         lock(&self.known_files).remove(&self.absolute_path(entry));
         let _ = fs::remove_file(self.path(&entry.name));
@@ -147,7 +150,8 @@ impl Folder {
         lock(&self.known_files).contains(&self.absolute_path(entry))
     }
 
-    /// `CONFIG SET dir` changes the meaning of a relative path.
+    /// Returns the file's absolute path, because `CONFIG SET dir` changes the meaning of a relative
+    /// one.
     fn absolute_path(&self, entry: &Entry) -> PathBuf {
         let path = self.path(&entry.name);
         std::path::absolute(&path).unwrap_or(path)
@@ -175,8 +179,9 @@ impl Folder {
         let _ = fs::remove_file(&path).and_then(|()| disk::sync_directory_of(&path));
     }
 
-    /// Before `manifest` is replaced: if it lists files that this process never loaded, saves a
-    /// copy of it, and returns those files. They must not become history.
+    /// Returns the files in `manifest` that this process never loaded, and saves a copy of the
+    /// manifest if there are any. Call this before replacing the manifest; those files must not
+    /// become history.
     pub fn preserve_unknown(&self, manifest: &Manifest) -> io::Result<Vec<Entry>> {
         let is_unknown = |it: &&Entry| !self.is_known(it) && self.layout.holds_data(&it.name);
         let unknown: Vec<Entry> = manifest.files().filter(is_unknown).cloned().collect();
@@ -194,15 +199,16 @@ impl Folder {
         Ok(unknown)
     }
 
-    /// Opens the last increment to go on behind what it has, which are so many bytes.
+    /// Opens an incremental file for appending. Returns the file and its size in bytes.
     pub fn reopen(&self, increment: &Entry) -> io::Result<(File, u64)> {
         let file = OpenOptions::new().append(true).open(self.path(&increment.name))?;
         let bytes = file.metadata()?.len();
         Ok((file, bytes))
     }
 
-    /// Makes a base of commands from a snapshot, which is read with `builder`. `now_s`: the time, if the file is to have it.
-    /// Error: it could not, or `is_unwanted` has said so.
+    /// Converts an RDB snapshot, parsed with `builder`, into a base file of commands. `now_s` is
+    /// the timestamp to annotate, if any. Fails on an I/O or format error, or once `is_unwanted`
+    /// returns true.
     pub fn write_commands(
         &self,
         base: &Entry,
@@ -211,9 +217,9 @@ impl Folder {
         now_s: Option<i64>,
         is_unwanted: impl Fn() -> bool,
     ) -> io::Result<()> {
-        /// Read at a time.
+        /// The size of the read buffer.
         const READ_BYTES: usize = 256 << 10;
-        /// So much is synced at a time: whoever syncs another file may have to wait for that.
+        /// Sync after this many bytes, because a large sync can stall the syncs of other files.
         const SYNCED_BYTES: u64 = 32 << 20;
         let mut snapshot = BufReader::with_capacity(READ_BYTES, File::open(snapshot.path())?);
         let temporary = Temporary::new();
@@ -227,7 +233,7 @@ impl Folder {
                 break;
             }
             if is_unwanted() {
-                return Err(io::Error::other("given up"));
+                return Err(io::Error::other("cancelled"));
             }
             let pushed = transcript.push(bytes, |commands| {
                 if written.is_ok() {
@@ -254,7 +260,8 @@ impl Folder {
         files.into_iter().map(bytes).sum()
     }
 
-    /// Deletes what rewrites have replaced. After a failure the next rewrite or start tries again.
+    /// Deletes the history files that rewrites have replaced. After a failure, the next rewrite or
+    /// startup retries.
     pub fn delete_history(&self, manifest: &mut Manifest) {
         let history = std::mem::take(&mut manifest.history);
         if history.is_empty() {
@@ -277,7 +284,7 @@ fn write_synced(path: &Path, manifest: &Manifest) -> io::Result<()> {
     file.sync_all()
 }
 
-/// The name of a file that is removed with this value, if it is there and has got no other name.
+/// A temporary file path. The file is removed on drop unless it has been renamed.
 pub struct Temporary(PathBuf);
 
 impl Temporary {

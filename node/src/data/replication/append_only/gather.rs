@@ -1,8 +1,9 @@
-//! Gathers the replies that wait for one sync.
+//! Group commit: batches the replies that wait for one fsync.
 //!
-//! A sync takes as long for one reply as for a hundred. Clients that were answered together come back together, but one after the other:
-//! if the next sync began with the first of them, the others would wait for two. So a sync waits until most of those have come who wait
-//! or have just been answered, for a short time. Where they do not come, it soon stops waiting.
+//! A sync takes as long for one reply as for a hundred. Clients that were answered together send
+//! their next writes at about the same time. If the next sync started with the first of them, the
+//! others would wait for two syncs. So a sync waits briefly for most of the clients that are
+//! waiting or were just answered. If they do not arrive, it backs off from waiting.
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::AtomicU64;
@@ -17,33 +18,34 @@ use super::super::lock;
 
 #[derive(Default)]
 pub struct Gather {
-    /// Replies that have begun to wait, ever.
+    /// The total number of replies that have waited for a sync.
     kept: AtomicU64,
-    /// The thread that syncs is to be woken when that is reached.
+    /// The value of `kept` at which the syncing thread is woken.
     wanted: AtomicU64,
     thread: OnceLock<Thread>,
     past: Mutex<Past>,
 }
 
-/// What the next sync can expect, from the last one.
+/// Measurements of the last sync, used to predict the next batch.
 #[derive(Default)]
 struct Past {
-    /// `kept` when it began to write.
+    /// The value of `kept` when the last sync began to write.
     begun_at: u64,
-    /// The replies that waited for it, and those that began to wait meanwhile.
+    /// The number of replies that waited for the last sync or began to wait during it.
     expected: u64,
     took_us: u64,
-    /// So often in a row have clients not come back in time, and so many syncs do not wait for them now.
+    /// How many consecutive times the expected clients did not arrive in time. The next `rests`
+    /// syncs do not wait for them.
     misses: u32,
     rests: u32,
 }
 
-/// So long a sync waits for clients, in microseconds: as long as the last one took, but not less than many clients need to come back,
-/// nor longer than anybody should notice.
+/// The bounds on how long a sync waits for clients, in microseconds. It waits as long as the last
+/// sync took, but long enough for many clients to return and short enough not to be noticed.
 const WAIT_US: RangeInclusive<u64> = 500..=2000;
 
 impl Gather {
-    /// Another reply waits.
+    /// Counts one more waiting reply, and wakes the syncing thread if the batch is complete.
     #[inline]
     pub fn note_kept(&self) {
         let kept = self.kept.fetch_add(1, SeqCst) + 1;
@@ -54,7 +56,7 @@ impl Gather {
         }
     }
 
-    /// On the thread that syncs: returns when it is time to write.
+    /// Blocks the syncing thread until the batch is complete or the wait times out.
     pub fn gather(&self) {
         let mut past = lock(&self.past);
         if past.rests > 0 {
@@ -92,7 +94,7 @@ impl Gather {
         has_come
     }
 
-    /// What [`Gather::gather`] has waited for was written and synced in so many microseconds.
+    /// Records that the batch from [`Gather::gather`] took `us` microseconds to write and sync.
     pub fn note_took(&self, us: u64) {
         let mut past = lock(&self.past);
         past.took_us = us;

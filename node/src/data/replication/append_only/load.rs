@@ -1,10 +1,10 @@
-//! Reads the append-only files: at the start, and for DEBUG LOADAOF.
+//! Loads the AOF, at startup and for DEBUG LOADAOF.
 //!
-//! A base that is an RDB is loaded as any other. Commands are run as a primary's stream ([`super::super::link`]), one after the other
-//! on one core, while clients are refused.
+//! An RDB base is loaded like any other RDB file. Commands are replayed like a primary's stream
+//! ([`super::super::link`]), sequentially on one worker, while clients get LOADING errors.
 //!
-//! **Damage.** An incomplete write at the end of the last file is saved to a side file and cut off.
-//! Any other damage stops the load and leaves the files unchanged.
+//! **Corruption.** An incomplete write at the end of the last file is saved to a side file and
+//! truncated. Any other damage stops the load and leaves the files unchanged.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -30,8 +30,9 @@ use crate::data::claims::claim_all;
 use crate::data::core::{Core, CoreHandle};
 use crate::data::file_source::FileSource;
 
-/// At the start with `appendonly yes`, while clients are refused: loads what there is, and goes on in the last file. Without any
-/// append-only file the snapshot is the first base. Error: what is wrong; the node must not go on.
+/// Loads the AOF at startup with `appendonly yes`, then continues appending to its last file. If
+/// there is no AOF, the RDB file is loaded and written as the first base. After an error the node
+/// must not start.
 pub async fn begin(core: &CoreHandle, claim: &load::Claim) -> Result<(), String> {
     let replication = Arc::clone(&core.borrow().shared.replication);
     let folder = Folder::of(&core.borrow());
@@ -41,7 +42,7 @@ pub async fn begin(core: &CoreHandle, claim: &load::Claim) -> Result<(), String>
         snapshot::interrupt(core).await;
         let first = Rewrite::begin(&core.borrow());
         let written = first.run(core).await;
-        // Nobody asked for that one.
+        // Do not count the initial rewrite, which no user requested.
         let mut report = lock(&replication.append_only.report);
         (report.rewrites, report.last_took_s) = (0, None);
         return written.map_err(unwritable);
@@ -50,7 +51,7 @@ pub async fn begin(core: &CoreHandle, claim: &load::Claim) -> Result<(), String>
     let loaded = load_all(core, claim, &folder, &manifest).await?;
     let took_s = started.elapsed().as_secs_f64();
     crate::notice!("DB loaded from append only file: {took_s:.3} seconds");
-    // The commands of files are nobody's.
+    // Replayed commands do not count in the statistics.
     on_all_cores(core, Core::reset_statistics).await;
     go_on(core, folder, manifest, loaded).await
 }
@@ -60,14 +61,14 @@ async fn read_manifest(core: &CoreHandle, folder: &Folder) -> Result<Manifest, S
     blocking_io(core, move || Ok(folder.read_for_loading())).await?
 }
 
-/// DEBUG LOADAOF: what the files have takes the place of the data. Nothing is written meanwhile.
+/// DEBUG LOADAOF: replaces the dataset with the contents of the AOF. Writes are blocked meanwhile.
 pub async fn reload(core: &CoreHandle) -> Result<(), String> {
     let folder = Folder::of(&core.borrow());
     let replication = Arc::clone(&core.borrow().shared.replication);
-    let claim = core.borrow().claim_load().ok_or("data is being loaded already")?;
+    let claim = core.borrow().claim_load().ok_or("another load is in progress")?;
     snapshot::interrupt(core).await;
     link::hold(core).await;
-    // Whoever has all blocks has seen the last write; then clients are refused.
+    // Locking all stripes waits for running writes; after that, clients get LOADING errors.
     let claimed = claim_all(core).await;
     let now_s = core.borrow().server.now.wall_ms / 1000;
     replication.loading.begin(Loading::REFUSING, 0, now_s);
@@ -116,7 +117,7 @@ async fn load_all(
         blocking_io(core, move || Ok(layout.listed_files(&manifest))).await?
     };
     let total_bytes = files.iter().map(|file| file.bytes.clone()).sum::<Result<u64, String>>();
-    let total_bytes = total_bytes.map_err(|error| format!("a file of the manifest: {error}"))?;
+    let total_bytes = total_bytes.map_err(|error| format!("cannot read a file listed in the manifest: {error}"))?;
     core.borrow().shared.replication.loading.total_bytes.store(total_bytes, Relaxed);
     let mut loaded = LoadedFiles::default();
     for file in &files {
@@ -131,7 +132,7 @@ async fn load_all(
     Ok(loaded)
 }
 
-/// `checksum_before` covers the files that precede this one.
+/// Loads one AOF file. `checksum_before` is the checksum of the files that precede it.
 async fn load_one(
     core: &CoreHandle,
     claim: &load::Claim,
@@ -150,7 +151,7 @@ async fn load_one(
     if listed.entry.kind == Kind::Base && scan::has_lost_beginning(&head) {
         return Err(match damage::identify(&head) {
             Some(damage) => diagnosed(0, damage),
-            None => damaged(0, "it begins with neither an RDB nor a command"),
+            None => damaged(0, "the file starts with neither an RDB header nor a command"),
         });
     }
     let mut from = 0;
@@ -167,7 +168,7 @@ async fn load_one(
         match blocking_io(core, move || tail::diagnose(&file, range)).await? {
             TailDamage::Torn if listed.is_last => cut_off(core, &listed.path, &run, bytes).await?,
             TailDamage::Torn => {
-                let reason = "it is not the last file, so that is no crash's doing";
+                let reason = "the file is truncated but is not the last one, so a crash cannot be the cause";
                 return Err(damaged(run.whole_bytes, reason));
             }
             damage => return Err(diagnosed(run.whole_bytes, damage)),
@@ -200,20 +201,21 @@ fn verify_place(
     })
 }
 
-/// What the commands of a file came to.
+/// The result of replaying the commands of one file.
 struct Run {
-    /// Up to here all is whole.
+    /// The file offset after the last complete command or transaction.
     whole_bytes: u64,
-    /// Here begins what is no whole command. That may be later, in a transaction.
+    /// The file offset of the first incomplete or invalid command. Inside a transaction it is past
+    /// `whole_bytes`.
     broken_at: u64,
     /// The `#PLACE:` annotation that the file ends with, and its offset in the file.
     place: Option<(Place, u64)>,
     in_transaction: bool,
 }
 
-/// Runs the commands of a file from offset `from` on.
+/// Replays the commands of a file, starting at offset `from`.
 async fn run_commands(core: &CoreHandle, file: &Arc<File>, from: u64) -> Result<Run, String> {
-    /// Bytes run in one round.
+    /// The number of bytes replayed per event loop iteration.
     const FED_BYTES: usize = 128 << 10;
     let waker = core.borrow().server.mailbox.waker().clone();
     let mut source = FileSource::new(Arc::clone(file), from, waker);
@@ -251,7 +253,7 @@ async fn run_commands(core: &CoreHandle, file: &Arc<File>, from: u64) -> Result<
                     annotation_bytes += bytes as u64;
                     bytes
                 }
-                // What it is, is looked at when the file is cut there.
+                // The caller diagnoses the damage before it truncates the file.
                 Err(found) => {
                     fault = Some(found);
                     break 'file Ok(());
@@ -286,7 +288,8 @@ fn bad_format(offset: u64, reason: &str, advice: &str) -> String {
     format!("Bad file format reading the append only file at offset {offset}: {reason}. {advice}")
 }
 
-/// Cuts off the incomplete write that a crash left at the end of the last file.
+/// Truncates the incomplete write that a crash left at the end of the last file, if
+/// `aof-load-truncated` allows it.
 async fn cut_off(core: &CoreHandle, path: &Path, run: &Run, bytes: u64) -> Result<(), String> {
     let whole = run.whole_bytes;
     let name = path.file_name().unwrap_or_default().display();
@@ -296,13 +299,13 @@ async fn cut_off(core: &CoreHandle, path: &Path, run: &Run, bytes: u64) -> Resul
     crate::warning!("!!! Warning: short read while loading the AOF file {name}!!!");
     if !core.borrow().config.persistence.aof_load_truncated {
         return Err(format!(
-            "Unexpected end of file reading the append only file {name}: its last {} bytes are no whole command. Set \
-             'aof-load-truncated' to yes to start without them",
+            "Unexpected end of file reading the append only file {name}: its last {} bytes are an \
+             incomplete command. Set 'aof-load-truncated' to yes to start without them",
             bytes - whole
         ));
     }
     crate::warning!(
-        "!!! Truncating the AOF {name} at offset {whole}: {} bytes go !!!",
+        "!!! Truncating the AOF {name} at offset {whole}: removing {} bytes !!!",
         bytes - whole
     );
     let path = path.to_owned();
@@ -313,7 +316,7 @@ async fn cut_off(core: &CoreHandle, path: &Path, run: &Run, bytes: u64) -> Resul
     Ok(())
 }
 
-/// The data is loaded: the log begins, and what it gets goes to the last file.
+/// Starts the replication log after the load, and appends it to the last incremental file.
 async fn go_on(
     core: &CoreHandle,
     folder: Folder,
@@ -329,7 +332,8 @@ async fn go_on(
         if !keeps_history {
             folder.delete_history(&mut manifest);
         }
-        // A process that was killed has left its last writes to the system. What is confirmed from now on builds on them.
+        // A killed process may have left its last writes unsynced. Sync them, because the writes
+        // acknowledged from now on depend on them.
         for increment in &manifest.increments {
             File::open(folder.path(&increment.name))?.sync_data()?;
         }
@@ -349,13 +353,13 @@ async fn go_on(
         blocking_io(core, open).await.map_err(unwritable)?;
     let replication = Arc::clone(&core.borrow().shared.replication);
     lock(&replication.append_only.report).base_bytes = base_bytes;
-    // A change of role claims them too.
+    // Locking all stripes also excludes a concurrent role change.
     let claimed = claim_all(core).await;
     match loaded.place {
         Some(place) => core.borrow_mut().go_on_from(place.replid, place.offset, place.database),
         None => start_log(&replication),
     }
-    let reader = replication.log.reader_at(replication.log.end()).expect("it has just begun");
+    let reader = replication.log.reader_at(replication.log.end()).expect("the log has just been started");
     let mut output = Output::new(file, open_bytes, reader);
     output.checksum_before = loaded.checksum;
     let opened = core.borrow().open_append_only(output, replication.append_only.generation());

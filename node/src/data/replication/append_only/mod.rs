@@ -1,20 +1,20 @@
-//! The append-only file: one more reader of the replication log, beside the replicas. So no core writes a record twice, and
-//! replicas and the file see one order.
+//! The append-only file (AOF). It is one more reader of the replication log, like a replica, so no
+//! worker writes a record twice, and replicas and the AOF see the same order.
 //!
-//! | module | what it does |
+//! | module | purpose |
 //! | --- | --- |
 //! | `folder` | the files and their manifest |
 //! | `checksum` | binds the replication offset in the last file to the content of all files |
-//! | `output` | from the log to the file that is open |
-//! | `appender` | who writes and syncs, when, and what follows from a failure |
-//! | `gather` | one sync for many replies |
-//! | `replies` | a core's part: replies that wait until what they tell of is stored |
-//! | `rewrite` | BGREWRITEAOF, and the base with which the files begin |
-//! | `upkeep` | changes of the configuration, the clock, the end of the node |
-//! | `load` | the start, and DEBUG LOADAOF |
+//! | `output` | copies the log to the open file |
+//! | `appender` | which thread writes and syncs, when, and how failures are handled |
+//! | `gather` | group commit: one sync for many replies |
+//! | `replies` | holds back a worker's replies until their writes are stored |
+//! | `rewrite` | BGREWRITEAOF and the initial base |
+//! | `upkeep` | configuration changes, periodic work and shutdown |
+//! | `load` | startup and DEBUG LOADAOF |
 //!
-//! Whatever changes the data without the log, such as a full sync, has to call [`AppendOnly::close`]: the files then begin anew, with
-//! a rewrite or with the snapshot that was received.
+//! Any code that changes the data without the log, such as a full sync, must call
+//! [`AppendOnly::close`]. The AOF then starts afresh, from a rewrite or from the received snapshot.
 
 mod appender;
 pub mod checksum;
@@ -46,15 +46,15 @@ use crate::data::admission::restriction;
 use crate::data::core::Core;
 use output::Output;
 
-/// What all cores share of it.
+/// The AOF state that all workers share.
 #[derive(Default)]
 pub struct AppendOnly {
     appender: Mutex<Option<Arc<Appender>>>,
-    /// Counts the changes of that, under its lock. Each core has a copy of both.
+    /// Incremented under the lock of `appender` whenever that changes. Each worker caches both.
     generation: AtomicU64,
     /// The last reason for which writes were refused.
     failure: Mutex<String>,
-    /// Who locks both locks this before [`Replication::snapshot`].
+    /// Lock order: lock this before [`Replication::snapshot`].
     pub report: Mutex<Report>,
     /// The absolute paths of the files that this process has loaded or written. A rewrite makes
     /// only these obsolete: the data of any other file was never in memory.
@@ -62,27 +62,29 @@ pub struct AppendOnly {
 }
 
 impl AppendOnly {
-    /// `None`: no file is written.
+    /// Returns the current appender, or `None` if no AOF is being written.
     pub fn appender(&self) -> Option<Arc<Appender>> {
         lock(&self.appender).clone()
     }
 
-    /// The offset of the log up to which all is on the disk. `None`: there are no files, or they lack their base.
+    /// Returns the log offset up to which the AOF is synced, or `None` if there is no AOF or it has
+    /// no base yet.
     pub fn synced(&self) -> Option<u64> {
         self.appender()?.synced()
     }
 
-    /// Bytes of the log that are not written yet.
+    /// Returns the number of log bytes not yet written to the AOF.
     pub fn unwritten_bytes(&self) -> u64 {
         self.appender().map_or(0, |appender| appender.unwritten_bytes())
     }
 
-    /// Why writes are refused.
+    /// Returns the MISCONF error with which writes are rejected while the AOF is failing.
     pub fn error(&self) -> Error {
         Error::text(format!("MISCONF Errors writing to the AOF file: {}", lock(&self.failure)))
     }
 
-    /// Nobody waits for the file any more. It still gets what the log has by now.
+    /// Detaches and returns the appender. It still writes the log up to its current end, but
+    /// replies no longer wait for it.
     pub fn close(&self, replication: &Replication) -> Option<Arc<Appender>> {
         let mut appender = lock(&self.appender);
         self.generation.fetch_add(1, Release);
@@ -94,7 +96,7 @@ impl AppendOnly {
         self.generation.load(Acquire)
     }
 
-    /// Refuses writes or takes them again, as the appender does that is in force.
+    /// Rejects or allows writes, depending on whether the current appender is failing.
     fn update_restriction(&self, replication: &Replication) {
         let appender = lock(&self.appender);
         let failure = appender.as_ref().and_then(|appender| appender.failure());
@@ -106,13 +108,14 @@ impl AppendOnly {
 }
 
 impl Core {
-    /// From here on `output` gets the log, unless the file was closed since `generation`. With all blocks claimed.
+    /// Starts an appender that writes the log to `output`. Fails if the AOF was closed since
+    /// `generation`. All stripes must be locked.
     fn open_append_only(&self, output: Output, generation: u64) -> Result<Arc<Appender>, String> {
         let replication = Arc::clone(&self.shared.replication);
         let file = &self.shared.replication.append_only;
         let mut current = lock(&file.appender);
         if file.generation() != generation {
-            return Err("given up".to_owned());
+            return Err("cancelled".to_owned());
         }
         let mailbox = &self.server.mailbox;
         let cores = (0..self.server.cores).map(|core| mailbox.waker_of(core).clone()).collect();

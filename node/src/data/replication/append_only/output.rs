@@ -1,4 +1,5 @@
-//! The increment that is open: a position in the replication log, whose data is written to it. One thread at a time.
+//! The open incremental file of the AOF, with its read position in the replication log. Used by one
+//! thread at a time.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -12,11 +13,11 @@ use ringfort_replication::log::Reader;
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 use rustix::io::Errno;
 
-/// Pieces given to one write; each is a block of the log at most.
+/// The maximum number of buffers per vectored write. Each is at most one log block.
 const WRITE_PIECES_MAX: usize = 16;
 
-/// So many bytes behind the end of the file are set aside for it, and up to twice as many. A full disk is then known before it
-/// matters: new writes are refused, and those that were taken still fit.
+/// Between one and two times this many bytes are preallocated past the end of the file. A full disk
+/// is then detected early: new writes are rejected, and those already accepted still fit.
 const ROOM_BYTES: u64 = 1 << 20;
 
 /// An AOF that is opened on a nearly full disk reserves less, but at least this much.
@@ -25,7 +26,7 @@ const ROOM_BYTES_MIN: u64 = 16 << 10;
 pub struct Output {
     pub file: Arc<File>,
     pub file_bytes: u64,
-    /// The file can get so long on a full disk.
+    /// The size that the file can reach even if the disk is full.
     reserved_bytes: u64,
     /// The size of the reserve. It never shrinks, so a disk that fills up is still noticed early.
     pub room_bytes: u64,
@@ -36,16 +37,17 @@ pub struct Output {
     written_bytes: u64,
     reader: Reader,
     sieve: Sieve,
-    /// Read and not written.
+    /// Data read from the log but not yet written.
     rest: VecDeque<Bytes>,
-    /// The second that the file was last told (`aof-timestamp-enabled`).
+    /// The last timestamp annotation written, in Unix seconds (`aof-timestamp-enabled`).
     stamped_s: Option<i64>,
-    /// All that was read ends with a whole command, outside of a transaction.
+    /// The data read so far ends with a complete command, outside a transaction.
     is_whole: bool,
 }
 
 impl Output {
-    /// Goes on in `file`, which has `file_bytes`, with what the log has from `reader` on.
+    /// Creates an output that appends the log, starting at `reader`, to `file`, whose current size
+    /// is `file_bytes`.
     pub fn new(file: File, file_bytes: u64, reader: Reader) -> Output {
         Output {
             file: Arc::new(file),
@@ -63,7 +65,8 @@ impl Output {
         }
     }
 
-    /// How far the log was read. After a [`Output::write`] that went well, it is written so far.
+    /// Returns the log offset read so far. After a successful [`Output::write`] it is also the
+    /// offset written.
     pub fn offset(&self) -> u64 {
         self.reader.offset()
     }
@@ -73,13 +76,13 @@ impl Output {
         crc64::combine(self.checksum_before, self.written_crc, self.written_bytes)
     }
 
-    /// What is not in the log, and comes next in the file.
+    /// Queues bytes that are not part of the log to be written next.
     pub fn add(&mut self, bytes: Vec<u8>) {
         self.rest.push_back(bytes.into());
     }
 
-    /// Writes the log up to `end`, where a piece of it ends. `now_s`: the time, if the file is to have it. After an error what is left
-    /// stays, and the next call goes on with it.
+    /// Writes the log up to `end`, which must be a record boundary. `now_s` is the timestamp to
+    /// annotate, if any. After an error, the next call continues with the unwritten data.
     pub fn write(&mut self, end: u64, now_s: Option<i64>) -> io::Result<()> {
         loop {
             self.read(end, now_s);
@@ -98,7 +101,7 @@ impl Output {
         }
     }
 
-    /// Error: the disk is full.
+    /// Extends the preallocated reserve if necessary. Fails if the disk is full.
     pub fn keep_room(&mut self) -> io::Result<()> {
         if self.reserved_bytes <= self.file_bytes + self.room_bytes {
             self.room_bytes = self.room_bytes.max(affordable_room(&self.file));
@@ -107,9 +110,9 @@ impl Output {
         Ok(())
     }
 
-    /// Nothing more is written: the room goes back to the system.
+    /// Closes the file and releases its preallocated space.
     pub fn end(self) {
-        // If it stays, it goes with the file.
+        // If this fails, the space is released when the file is deleted.
         let _ = self.file.metadata().and_then(|metadata| self.file.set_len(metadata.len()));
     }
 
@@ -131,7 +134,7 @@ impl Output {
         self.file_bytes += bytes as u64;
         self.written_bytes += bytes as u64;
         while bytes > 0 {
-            let piece = self.rest.front_mut().expect("so much was written of it");
+            let piece = self.rest.front_mut().expect("written bytes come from the queue");
             let taken = bytes.min(piece.len());
             self.written_crc = crc64::checksum(self.written_crc, &piece[..taken]);
             piece.advance(taken);
@@ -143,7 +146,8 @@ impl Output {
     }
 }
 
-/// A reserve that leaves most of the free space to the base and to other files.
+/// Returns a reserve size in bytes that leaves most of the free space to the base and to other
+/// files.
 pub fn affordable_room(file: &File) -> u64 {
     // Some file systems report no size.
     let disk = fstatvfs(file).ok().filter(|disk| disk.f_blocks > 0);
@@ -151,11 +155,12 @@ pub fn affordable_room(file: &File) -> u64 {
     (free_bytes / 8).clamp(ROOM_BYTES_MIN, ROOM_BYTES)
 }
 
-/// Sets room aside behind `end`, without making the file longer, and returns where that ends. Error: there is none.
+/// Preallocates twice `room_bytes` after `end` without changing the file's size, and returns the
+/// end of the reserve. Fails only if the disk or quota is full.
 pub fn reserve(file: &File, end: u64, room_bytes: u64) -> io::Result<u64> {
     match fallocate(file, FallocateFlags::KEEP_SIZE, end, 2 * room_bytes) {
         Err(error @ (Errno::NOSPC | Errno::DQUOT)) => Err(error.into()),
-        // Not every file system can. Of other faults the writes tell.
+        // Not every file system supports preallocation. Other errors will show up in the writes.
         _ => Ok(end + 2 * room_bytes),
     }
 }

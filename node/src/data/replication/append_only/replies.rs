@@ -1,10 +1,12 @@
-//! A core's part: replies that wait until what they tell of is stored, and those who wait for a sync.
+//! A worker's side of the AOF: holds back replies until their writes are stored, and notifies
+//! commands that wait for a sync.
 //!
-//! Replies wait as a send that has not begun: what the connection is answered next comes behind them. Connections that have only read
-//! are not held up.
+//! A held reply counts as a pending send, so the connection's later replies queue behind it.
+//! Connections that have only read are not delayed.
 //!
-//! When the file fails, writes that have run and are not stored can be neither confirmed nor taken back. Their connections get an error
-//! that says so in place of all that they are owed, and are closed.
+//! When the AOF fails, writes that have run but are not stored can be neither acknowledged nor
+//! undone. Their connections get an error that says so instead of their pending replies, and are
+//! closed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,27 +19,30 @@ use crate::data::core::{Connection, Core};
 
 #[derive(Default)]
 pub struct Kept {
-    /// The one that the offsets below are of, and its [`AppendOnly::generation`].
+    /// The appender that the offsets below refer to, followed by its [`AppendOnly::generation`].
     appender: Option<Arc<Appender>>,
     generation: u64,
-    /// In the order of their offsets.
+    /// The held replies, ordered by offset.
     replies: VecDeque<Reply>,
-    /// The end of the log when this core last looked, which was behind all that its replies of this round tell of.
+    /// The end of the log when this worker last checked. It covers all writes answered in this
+    /// iteration.
     log_end: u64,
-    /// Somebody waits until the log is on the disk up to here, and knows how far it was.
+    /// The log offset whose sync WAITAOF or the primary is waiting for. `synced_seen` is the last
+    /// synced offset reported to them.
     awaited: Option<u64>,
     synced_seen: Option<u64>,
 }
 
 struct Reply {
-    /// It may leave when the log is stored up to here.
+    /// The reply may be sent once the log is stored up to this offset.
     offset: u64,
     token: Token,
     bytes: Vec<u8>,
 }
 
 impl Kept {
-    /// Whether somebody need not wait any more.
+    /// Returns whether there is work to do: a held reply can be released, an awaited sync has
+    /// advanced, or the appender has changed.
     #[inline]
     pub fn has_news(&self, file: &AppendOnly) -> bool {
         let Some(appender) = &self.appender else { return false };
@@ -47,7 +52,8 @@ impl Kept {
             || self.generation != file.generation()
     }
 
-    /// The same for `core` when others know that it is about to sleep. Later news wakes it.
+    /// Like [`Kept::has_news`], for a worker that has announced it is about to sleep. Also
+    /// registers worker `core` to be woken by later progress.
     pub fn has_news_or_waits(&self, file: &AppendOnly, core: usize) -> bool {
         if let Some(appender) = &self.appender
             && (!self.replies.is_empty() || self.awaited.is_some())
@@ -59,7 +65,8 @@ impl Kept {
 }
 
 impl Core {
-    /// At the end of a round: what the log has more is stored, and those go on who waited for that.
+    /// Stores the new part of the log and releases the replies that waited for it. Runs at the end
+    /// of each event loop iteration.
     #[inline]
     pub fn serve_append_only(&mut self) {
         if self.replication.kept.generation != self.shared.replication.append_only.generation() {
@@ -81,7 +88,8 @@ impl Core {
         }
     }
 
-    /// Keeps the replies of a connection that has written, if they have to wait.
+    /// Holds back the replies of a connection that has written until the AOF has its writes.
+    /// Returns the bytes if they can be sent now.
     #[inline]
     pub fn keep_replies(&mut self, connection: &Connection, bytes: Vec<u8>) -> Option<Vec<u8>> {
         let kept = &mut self.replication.kept;
@@ -93,7 +101,8 @@ impl Core {
         None
     }
 
-    /// WAITAOF and the primary are told of each sync, until all that the log has now is on the disk.
+    /// Arranges for WAITAOF clients and the primary to be notified of each sync, until the current
+    /// end of the log is synced.
     pub fn await_sync(&mut self) {
         self.replication.kept.awaited = Some(self.shared.replication.log.end());
     }
@@ -119,7 +128,7 @@ impl Core {
         let Some(failure) = failure else { return };
         for mut reply in replies.drain(..) {
             let index = self.server.index_of(reply.token);
-            // What a primary is told is true all the same.
+            // Output to the primary remains valid, so only clients get the error.
             if let Some(connection) = index.and_then(|index| self.server.connection(index))
                 && connection.purpose.is_client()
             {

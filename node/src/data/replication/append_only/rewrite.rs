@@ -1,9 +1,11 @@
-//! Rewrites the append-only file: a snapshot is the new base, and the log goes on from its cut in a new increment. The manifest has
-//! the old files until the new base is whole.
+//! Rewrites the AOF: a snapshot becomes the new base, and the log continues from the snapshot point
+//! in a new incremental file. The manifest lists the old files until the new base is complete.
 //!
-//! With `aof-use-rdb-preamble no` the snapshot is a temporary file, of which a thread beside the cores makes a base of commands.
+//! With `aof-use-rdb-preamble no`, the snapshot goes to a temporary file, which a background thread
+//! converts into a base of commands.
 //!
-//! A snapshot that a replica has received as a file is a base as it is ([`begin_with`]).
+//! An RDB file that a replica has received in a full sync is used as the base unchanged
+//! ([`begin_with`]).
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -24,45 +26,45 @@ use super::{Appender, Folder, checksum};
 use crate::data::core::{Core, CoreHandle};
 use crate::disk::rename;
 
-/// What INFO says of rewrites.
+/// The state of AOF rewrites, as reported by INFO.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Report {
-    /// One is under way since then, in milliseconds of the monotonic clock.
+    /// When the running rewrite started, in monotonic milliseconds. `None` if none is running.
     pub since_ms: Option<u64>,
-    /// One is to begin as soon as it can.
+    /// A rewrite is to start as soon as possible.
     pub is_scheduled: bool,
     pub last_took_s: Option<u64>,
-    /// After failures the next one waits until then, in milliseconds of the monotonic clock.
+    /// After a failure, the next rewrite waits until this time, in monotonic milliseconds.
     rests_until_ms: u64,
     pub rewrites: u64,
     pub failures_in_a_row: u64,
-    /// Of all files, when the last rewrite ended or the node started.
+    /// The total size of all files after the last rewrite or at startup.
     pub base_bytes: u64,
 }
 
 impl Report {
-    /// Whether one is to begin as soon as it can, whatever became of the last.
+    /// Schedules or unschedules a rewrite, and clears the backoff from earlier failures.
     pub fn schedule(&mut self, is_scheduled: bool) {
         (self.is_scheduled, self.rests_until_ms) = (is_scheduled, 0);
     }
 }
 
 impl Core {
-    /// Begins a rewrite. `false`: another snapshot is under way.
+    /// Starts a background rewrite. Returns false if another snapshot or a load is in progress.
     pub fn start_rewrite(&mut self) -> bool {
         if self.is_data_partial() || !snapshot::claim(self) {
             return false;
         }
         let (handle, rewrite) = (self.server.handle(), Rewrite::begin(self));
         self.server.spawn(async move {
-            // A failure is in the log and in INFO.
+            // A failure is logged and shown in INFO.
             let _ = rewrite.run(&handle).await;
         });
         true
     }
 
-    /// A rewrite that could not begin at once, one that is due because the files have grown or cannot be trusted, or the one with which
-    /// they begin.
+    /// Starts a rewrite if one was scheduled, the AOF has grown enough, a sync has failed, or the
+    /// AOF is enabled but not yet started.
     pub fn rewrite_if_due(&mut self) {
         let file = &self.shared.replication.append_only;
         let persistence = &self.config.persistence;
@@ -81,8 +83,9 @@ impl Core {
     }
 }
 
-/// The files begin anew with the snapshot of a full sync, which has just been loaded. For the link's core, with the streamer claimed,
-/// before the stream goes on. `false`: they do not, and get a rewrite if there are to be any.
+/// Restarts the AOF with the just-loaded RDB file of a full sync as its base. Call this on the
+/// link's worker, with the streamer claimed, before the stream resumes. Returns false if the file
+/// was not used; an enabled AOF then gets a rewrite.
 pub async fn begin_with(core: &CoreHandle, received: &Path) -> bool {
     let config = Arc::clone(&core.borrow().config);
     if !config.persistence.appendonly || !config.persistence.aof_use_rdb_preamble {
@@ -100,23 +103,23 @@ pub async fn begin_with(core: &CoreHandle, received: &Path) -> bool {
         }
         Err(error) => {
             replication.append_only.close(&replication);
-            crate::warning!("The snapshot of the MASTER cannot be the base of the AOF: {error}");
+            crate::warning!("Cannot use the RDB file from the primary as the AOF base: {error}");
             false
         }
     }
 }
 
-/// One rewrite, of somebody who has claimed the streamer.
+/// One AOF rewrite. Its creator must have claimed the streamer.
 pub(super) struct Rewrite {
     folder: Folder,
-    /// The log is to go on behind the base.
+    /// Whether the log continues in an incremental file after the base.
     is_logged: bool,
-    /// Who sees to that; for the first rewrite from its cut on.
+    /// The appender that writes the log. A first rewrite has one only from its snapshot point on.
     appender: Option<Arc<Appender>>,
     is_first: bool,
-    /// Of the node's appender when it began.
+    /// The generation of the node's appender when the rewrite began.
     generation: u64,
-    /// [`Figures::failed_syncs`](super::appender::Figures) at the cut; `None` before it.
+    /// [`Figures::failed_syncs`](super::appender::Figures) at the snapshot point; `None` before it.
     failed_syncs: Option<u64>,
 }
 
@@ -142,14 +145,14 @@ impl Rewrite {
         }
     }
 
-    /// Gives the streamer back at its end.
+    /// Runs the rewrite, records its outcome, and releases the streamer.
     pub(super) async fn run(mut self, core: &CoreHandle) -> Result<(), String> {
         crate::notice!("Background append only file rewriting started");
         let result = self.write(core, None).await;
         let replication = Arc::clone(&core.borrow().shared.replication);
         let file = &replication.append_only;
         if result.is_err() && self.is_first {
-            // It has no base to go on from.
+            // The new incremental file is useless without a base.
             file.close(&replication);
         }
         let was_given_up = lock(&replication.snapshot).has_made_way();
@@ -161,10 +164,11 @@ impl Rewrite {
                 self.succeed(&mut report, *bytes);
                 crate::notice!("Background AOF rewrite finished successfully");
             }
-            Err(_) if was_given_up => crate::notice!("Background AOF rewrite was given up"),
+            Err(_) if was_given_up => crate::notice!("Background AOF rewrite was cancelled"),
             Err(error) => {
                 report.failures_in_a_row += 1;
-                // One that got as far as its cut has cost a snapshot, and left one more increment.
+                // Back off exponentially if the rewrite reached its snapshot point: it has cost a
+                // snapshot and left an extra incremental file.
                 let doublings = self.failed_syncs.map_or(0, |_| report.failures_in_a_row.min(6));
                 report.rests_until_ms = now_ms + (1000 << doublings);
                 crate::warning!("Background AOF rewrite terminated with error: {error}");
@@ -180,7 +184,8 @@ impl Rewrite {
         self.appender.inspect(|appender| appender.note_base());
     }
 
-    /// Returns the bytes of all files. `received`: the base is there already, under this name.
+    /// Writes the new files and returns their total size. `received` is an existing RDB file to use
+    /// as the base.
     async fn write(&mut self, core: &CoreHandle, received: Option<&Path>) -> Result<u64, String> {
         let result = self.write_files(core, received).await;
         if result.is_err() {
@@ -226,7 +231,8 @@ impl Rewrite {
             let unknown = folder.preserve_unknown(&manifest)?;
             manifest.replace(base, first.map_or(u64::MAX, |first| first.sequence));
             manifest.history.retain(|entry| unknown.iter().all(|it| it.name != entry.name));
-            // If that fails it refuses writes; the new base is the better one all the same.
+            // If the flush fails, the appender rejects writes. The new base is still better than
+            // the old files.
             let _ = appender.as_ref().map(|(appender, _)| appender.flush());
             folder.write(&manifest)?;
             if let Some((appender, failed_syncs)) = appender {
@@ -242,7 +248,7 @@ impl Rewrite {
         blocking_io(core, finish).await
     }
 
-    /// At the cut: what comes behind it goes to `file`.
+    /// Directs the log after the snapshot point to `file`. Called at that point.
     fn go_on(
         &mut self,
         core: &Core,
@@ -252,7 +258,8 @@ impl Rewrite {
     ) -> Result<(), String> {
         let reader = reader.ok_or("the replication log has ended")?;
         let mut output = Output::new(file, 0, reader);
-        // A primary's log says itself which database comes; a replica's stream goes on in its.
+        // A primary's log emits SELECT by itself. A replica's stream continues in its current
+        // database.
         if let Some(database @ 1..) = database {
             let (mut select, database) = (Vec::new(), database.to_string());
             write_command(&mut select, [b"SELECT", database.as_bytes()].into_iter());
@@ -268,7 +275,8 @@ impl Rewrite {
     }
 }
 
-/// Gives the snapshot of a full sync the name of a base. Its cut is the end of the log, as the stream has not gone on yet.
+/// Renames the RDB file of a full sync to the base. Its snapshot point is the end of the log,
+/// because the stream has not resumed yet.
 async fn take_received(
     core: &CoreHandle,
     received: PathBuf,
@@ -281,7 +289,8 @@ async fn take_received(
     at_cut(&core, log.reader_at(log.end()), Some(core.replication.stream_database as u32))
 }
 
-/// Writes a base of commands: from a snapshot, so that clients wait no longer for it than for any other.
+/// Writes a base of commands by converting a snapshot, so that clients are delayed no more than by
+/// any other snapshot.
 async fn write_commands(
     core: &CoreHandle,
     folder: &Folder,
@@ -304,10 +313,10 @@ async fn write_commands(
 }
 
 struct RewriteFiles {
-    /// It has the new increment, but not the new base.
+    /// The manifest with the new incremental file, but without the new base.
     manifest: Manifest,
     base: Entry,
-    /// `None`: the log does not continue in a file.
+    /// `None` if the log does not continue in a file.
     increment: Option<(Entry, File)>,
 }
 

@@ -1,4 +1,4 @@
-//! What becomes of the append-only file when the configuration changes, by the clock, and when the node ends.
+//! AOF maintenance: configuration changes, periodic checks, promotion and shutdown.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -13,15 +13,16 @@ use super::rewrite::Rewrite;
 use crate::config::{AppendFsync, Config};
 use crate::data::core::{Core, CoreHandle};
 
-/// A replica whose file is so many bytes behind takes no more from its primary.
+/// A replica stops applying its primary's stream while its AOF is more than this many bytes behind.
 const UNWRITTEN_BYTES_MAX: u64 = 64 << 20;
 
 impl Core {
-    /// To be called when the configuration has changed, and when a snapshot begins or ends.
+    /// Passes the current fsync settings to the appender. Call this when the configuration changes
+    /// and when a snapshot starts or ends.
     pub fn configure_appender(&self) {
         let replication = &self.shared.replication;
         let Some(appender) = replication.append_only.appender() else { return };
-        // Under the lock, so that of two cores the later one has the last word.
+        // Read the settings under the lock, so that the later of two workers wins.
         let snapshot = lock(&replication.snapshot);
         let persistence = &self.shared.config.current().persistence;
         let rests = snapshot.busy && persistence.no_appendfsync_on_rewrite;
@@ -29,14 +30,15 @@ impl Core {
         appender.configure(policy, persistence.aof_timestamp_enabled, snapshot.busy);
     }
 
-    /// By the clock, on core 0.
+    /// Records AOF latencies, and holds the link to the primary while the AOF fails or lags. Runs
+    /// periodically on worker 0.
     pub fn watch_append_only(&mut self) {
         let appender = self.shared.replication.append_only.appender();
         if let Some(figures) = appender.as_ref().map(|appender| &appender.figures) {
             self.server.note_latency("aof-write", figures.slowest_write_us.swap(0, Relaxed));
             self.server.note_latency("aof-fsync-always", figures.slowest_sync_us.swap(0, Relaxed));
         }
-        // What the primary sends would only gather in memory.
+        // Otherwise the primary's writes would only accumulate in memory.
         let holds = appender.is_some_and(|appender| match appender.is_failing() {
             true => !self.config.replication.replica_ignore_disk_write_errors,
             false => appender.unwritten_bytes() > UNWRITTEN_BYTES_MAX,
@@ -49,7 +51,8 @@ impl Core {
     }
 }
 
-/// `appendonly` has changed. `inside`: of a transaction, for whose end a rewrite waits.
+/// Starts or stops the AOF after `appendonly` has changed. `inside` means that this runs in a
+/// transaction, which a rewrite has to wait for.
 pub async fn reconfigure(core: &CoreHandle, inside: bool, turn: Change<Config>) {
     let replication = Arc::clone(&core.borrow().shared.replication);
     let file = &replication.append_only;
@@ -69,16 +72,17 @@ pub async fn reconfigure(core: &CoreHandle, inside: bool, turn: Change<Config>) 
     let under_way = {
         let report = lock(&file.report);
         report.since_ms.inspect(|_| {
-            crate::notice!("Killing running AOF rewrite child: it is a snapshot, and is given up");
+            crate::notice!("Killing running AOF rewrite child: cancelling its snapshot");
             snapshot::give_up(&mut core.borrow_mut());
         })
     };
     if inside {
         return;
     }
-    // The rewrite needs blocks to end, and a transaction that has them all may be waiting for its turn to change the configuration.
+    // The rewrite needs stripe locks to finish, and a transaction that holds them all may be
+    // waiting to change the configuration.
     drop(turn);
-    // Who is answered may copy the files. A failure is in the log.
+    // Flush before replying, because the client may then copy the files. A failure is logged.
     if let Some(closed) = closed {
         let _ = blocking_io(core, move || closed.flush()).await;
     }
@@ -87,15 +91,15 @@ pub async fn reconfigure(core: &CoreHandle, inside: bool, turn: Change<Config>) 
     }
 }
 
-/// Gets all that the log has onto the disk, if there is a file. Error: why not.
+/// Writes and syncs the whole log to the AOF, if there is one.
 pub async fn sync(core: &CoreHandle) -> Result<(), String> {
     let appender = core.borrow().shared.replication.append_only.appender();
     let Some(appender) = appender else { return Ok(()) };
     blocking_io(core, move || appender.flush()).await
 }
 
-/// At shutdown: whether the first rewrite is still running after a short wait. Exiting now would
-/// leave older files for the next startup to load.
+/// Returns whether the first rewrite is still running after a short wait. Used at shutdown: exiting
+/// now would leave older files for the next startup to load.
 ///
 /// After a failed rewrite this instead awaits one more attempt, unless `is_forced`. If that fails
 /// too, waiting would not help, and the node may exit.
@@ -128,8 +132,8 @@ pub async fn is_awaiting_base(core: &CoreHandle, is_forced: bool) -> bool {
     false
 }
 
-/// Before the promotion of a replica that has evicted keys or accepted writes, with writes
-/// paused. Those changes are not in the log, so only a rewrite can store them.
+/// Rewrites the AOF before the promotion of a replica that has evicted keys or accepted writes.
+/// Those changes are not in the log, so only a rewrite can store them. Writes must be paused.
 pub async fn store_local_writes(core: &CoreHandle) {
     if !core.borrow().config.persistence.appendonly {
         return;
@@ -145,14 +149,15 @@ pub async fn store_local_writes(core: &CoreHandle) {
     }
 }
 
-/// Before a promotion: a write that was answered while the files are still those of older data would be lost in a crash. A disk that
-/// fails holds up no failover.
+/// Waits before a promotion until the AOF has a base with the current data; otherwise a crash would
+/// lose acknowledged writes. Stops waiting if the rewrite fails, so that a bad disk cannot block a
+/// failover.
 pub async fn wait_for_base(core: &CoreHandle) {
     let is_coming = |core: &Core| {
         lacks_base(core) && lock(&core.shared.replication.append_only.report).failures_in_a_row == 0
     };
     if is_coming(&core.borrow()) {
-        crate::notice!("The promotion waits until the append-only file has the data");
+        crate::notice!("The promotion waits until the AOF has the current data");
     }
     while is_coming(&core.borrow()) {
         sleep_ms(core, 1).await;
@@ -165,11 +170,11 @@ fn lacks_base(core: &Core) -> bool {
         && core.shared.replication.append_only.synced().is_none()
 }
 
-/// The node ends, and clients write nothing more: the file gets what is left, and says where it stands in the replication stream.
+/// Flushes the AOF at shutdown and appends the replication offset. Client writes must have stopped.
 pub async fn end(core: &CoreHandle) {
     link::hold(core).await;
     let replication = Arc::clone(&core.borrow().shared.replication);
-    // On the link's core, where no full sync changes one of these without the others.
+    // Read these on the link's worker, so that a full sync cannot change them halfway.
     let last = on_core(core, 0, move |core| {
         let (replid, offset) = (replication.identity().replid(), replication.log.end());
         let database = core.replication.stream_database as u32;

@@ -9,7 +9,7 @@
 //!
 //! The offset never includes a command that broke the link, so the write is never acknowledged.
 //! Commands of a transaction that have options are validated when they are queued. If a transaction
-//! still fails halfway, the data matches no offset, and the replica gives up its replication ID so
+//! still fails halfway, the data matches no offset, and the replica discards its replication ID so
 //! that the next link makes a full sync.
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -30,14 +30,15 @@ pub struct StreamErrors {
     /// A handler cannot reach the connection, so the link picks this up before it runs or logs
     /// anything else.
     pending: Option<FatalError>,
-    /// Created at its first use.
+    /// Validates commands without applying them. Created on first use.
     dry_run: Option<Box<DryRun>>,
 }
 
 /// Why the last command must break its link.
 struct FatalError {
     reason: String,
-    /// During DEBUG LOADAOF a worker can have a link for the AOF and one to the primary.
+    /// Whether the command came from the AOF. During DEBUG LOADAOF a worker can have both a link
+    /// for the AOF and one to the primary.
     is_file: bool,
 }
 
@@ -46,7 +47,8 @@ impl StreamErrors {
         self.dry_run.get_or_insert_default().check(command)
     }
 
-    /// Checks a command that is about to be queued for EXEC. Error: why it cannot be applied.
+    /// Validates a replicated command before it is queued for EXEC. The error says why it cannot be
+    /// applied.
     pub(super) fn validate_queued(&mut self, command: &Command) -> Result<(), String> {
         if !has_options_or_payload(command) {
             return Ok(());
@@ -56,7 +58,7 @@ impl StreamErrors {
 }
 
 impl Core {
-    /// A replicated command on keys has failed with `text`.
+    /// Handles a replicated key command that has failed with the error `text`.
     #[cold]
     pub fn note_primary_key_error(&mut self, command: &Command, context: &Context, text: &[u8]) {
         let is_malformed = self.replication.errors.dry_run(command).is_err();
@@ -68,7 +70,8 @@ impl Core {
         self.handle_primary_error(command.spec, text, is_unsupported);
     }
 
-    /// Any other replicated command has failed with `text`.
+    /// Handles a replicated command, other than a key command, that has failed with the error
+    /// `text`.
     #[cold]
     pub fn note_primary_error(&mut self, spec: &Spec, text: &[u8]) {
         // Redis up to version 6 replicates whole scripts, which may fail on an evicted key too.

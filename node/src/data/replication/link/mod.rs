@@ -1,18 +1,23 @@
-//! This node as a replica: the link to its primary, from connecting to applying the replication stream.
+//! This node as a replica: the link to its primary, from connecting to applying the replication
+//! stream.
 //!
-//! Core 0 keeps the link. It is a connection like a client's, whose commands run one after the other, with two differences:
+//! Worker 0 runs the link. It is a connection like a client's, whose commands run in order, with
+//! two differences:
 //!
 //! - Its replies are dropped.
-//! - The bytes of its commands are appended to this node's log unchanged, once the whole command or transaction has been applied.
+//! - The bytes of its commands are appended to this node's log unchanged, once the whole command or
+//!   transaction has been applied.
 //!
-//! So the log's end is at once the offset that has been applied, the offset that is acknowledged, and the offset from which a cut
-//! link asks for a partial resynchronization. And the log is the primary's byte for byte, PING and GETACK included, which is all
-//! that replicas of this replica need.
+//! So the log's end is the applied offset, the acknowledged offset, and the offset from which a
+//! broken link requests a partial resynchronization. The log is identical to the primary's,
+//! including PING and GETACK, which is all that sub-replicas need.
 //!
-//! An acknowledgement is sent every second, when the primary asks for one (GETACK), and when the stream begins.
+//! An acknowledgement is sent every second, when the primary requests one (GETACK), and when the
+//! stream begins.
 //!
-//! **The end of a link.** A link ends only when everything that it began has been applied. Until then its connection stays,
-//! without its socket. What was received and not begun, half a transaction too, is dropped, and asked for again by the next link.
+//! **Closing.** A link ends only after every command it has started has been applied. Until then
+//! its connection remains, without a socket. Input that was received but not started, including a
+//! partial transaction, is dropped and requested again by the next link.
 
 mod errors;
 mod receive;
@@ -41,49 +46,52 @@ use super::load::Loader;
 use super::{Loading, Replication};
 use crate::data::core::{Connection, Core, CoreHandle};
 
-/// What a primary may be told of our version: the newest released dialect that we read (Valkey looks at it, and so do we:
-/// see [`super::serve::READS_FIELD_TIMES`]). Told of an older one, Valkey would give up in the middle of a snapshot with a
-/// type that only the newer one has, and nobody here would know why.
+/// The version announced to the primary: the newest release whose RDB format this node reads.
+/// Valkey checks it, and so does Ringfort ([`super::serve::READS_FIELD_TIMES`]). Given an older
+/// version, Valkey would abort a snapshot at the first newer type, without telling the replica why.
 const ANNOUNCED_VERSION: &str = "9.2.0";
 
 pub use errors::StreamErrors;
 pub use replay::Replay;
 pub use stream::judge_stored;
 
-/// Between two attempts to link; longer after each that failed for what the primary sent.
+/// Returns the backoff between connection attempts. It grows after each attempt that fails because
+/// of invalid data from the primary.
 pub fn backoff() -> Backoff {
     Backoff::new(1000, 30_000)
 }
 
-/// The primary that core 0 follows.
+/// The primary that this node replicates from. Kept on worker 0.
 #[derive(Clone, Debug)]
 pub struct Following {
     pub host: String,
     pub port: u16,
-    /// Counts the changes of primary: what belongs to an older one gives up.
+    /// Incremented at each change of primary. Tasks that belong to an earlier value stop.
     pub attempt: u64,
-    /// The first PSYNC asks the primary to be promoted: this node was it.
+    /// The first PSYNC carries FAILOVER: this node was the primary and asks the target to take
+    /// over.
     pub failover: bool,
-    /// How long to wait before the next attempt, unless the last link had come up and was not at fault.
+    /// The delay before the next attempt. It is skipped if the last link came up and the primary
+    /// was not at fault.
     pub backoff: Backoff,
     pub linked: bool,
-    /// What the primary sent last was not what it should be.
+    /// The last link ended because the primary sent something that could not be applied.
     pub at_fault: bool,
 }
 
-/// What INFO and ROLE say of the link.
+/// The state of the link to the primary, as reported by INFO and ROLE.
 #[derive(Clone, Debug, Default)]
 pub struct LinkReport {
     pub host: String,
     pub port: u16,
     pub state: LinkState,
-    /// Milliseconds of the monotonic clock.
+    /// When the link went down, in monotonic milliseconds.
     pub down_since_ms: u64,
     pub sync_total_bytes: u64,
     pub sync_read_bytes: u64,
-    /// Why the last link ended, if that was the primary's fault.
+    /// The error that ended the last link, if the primary caused it.
     pub last_fault: String,
-    /// The history whose data cannot be held here: see [`refused`].
+    /// The replication ID of a primary whose data this node cannot load; see [`refused`].
     pub refused: Option<Replid>,
 }
 
@@ -98,7 +106,7 @@ pub enum LinkState {
 }
 
 impl LinkState {
-    /// ROLE's word.
+    /// Returns the state's name in the reply to ROLE.
     pub fn word(self) -> &'static str {
         match self {
             LinkState::Connect => "connect",
@@ -111,7 +119,7 @@ impl LinkState {
 }
 
 impl LinkReport {
-    /// There is a primary to link to.
+    /// Resets the report for a new primary, with the link still down.
     pub fn begin(&mut self, host: String, port: u16) {
         self.host = host;
         self.port = port;
@@ -124,41 +132,42 @@ impl LinkReport {
     }
 }
 
-/// The primary's half of a connection.
+/// The replication state of a connection to the primary.
 pub struct PrimaryLink {
     phase: Phase,
-    /// The call to finish when the connection is gone.
+    /// The call to complete when the connection has closed.
     ended: u64,
-    /// Bytes of commands that have been begun and are not in the log.
+    /// The bytes of commands that have started but are not in the log yet.
     unapplied: Vec<u8>,
-    /// Bytes of the stream that have been begun, and of these, those in the log.
+    /// The number of stream bytes whose commands have started.
     begun_bytes: u64,
-    /// Of these, bytes up to the last place outside of MULTI … EXEC.
+    /// The part of `begun_bytes` up to the last command boundary outside a transaction.
     whole_bytes: u64,
     /// The value of `whole_bytes` before the last command, in case that command fails.
     whole_bytes_before_last: u64,
     logged_bytes: u64,
-    /// The primary asked how far we are, in the input that is being run, or when so many bytes had been begun.
+    /// The input being run contained a GETACK. `ack_asked_at` is the stream position that must be
+    /// applied before it is answered.
     ack_asked: bool,
     ack_asked_at: Option<u64>,
-    /// A command of the stream was not run, which the log says once.
+    /// A command of the stream has been skipped. This is logged only once.
     has_passed_over: bool,
-    /// Nothing more is begun for now.
+    /// No further commands are started for now.
     held: bool,
-    /// The socket is gone; the connection goes when all is applied.
+    /// The socket is closed. The connection is removed once its started commands have been applied.
     closing: bool,
     sent_ms: u64,
     last_io_ms: u64,
-    /// To be sent.
+    /// Bytes waiting to be sent to the primary.
     output: Vec<u8>,
-    /// It has no primary, but runs a file.
+    /// Set if this link replays an AOF instead of a primary's stream.
     file: Option<OfFile>,
 }
 
 enum Phase {
     Handshake(Box<Handshake>),
     Receive(Box<Receive>),
-    /// The snapshot is being put into place; what comes waits.
+    /// The received snapshot is being installed. Further input waits.
     Finishing,
     Stream,
 }
@@ -193,7 +202,7 @@ impl PrimaryLink {
         self.held || !self.is_streaming()
     }
 
-    /// The snapshot comes faster than the shards take it.
+    /// Returns whether the snapshot arrives faster than it can be loaded or written to disk.
     pub fn is_ahead(&self) -> bool {
         match &self.phase {
             Phase::Receive(receive) => receive.is_ahead(),
@@ -212,8 +221,8 @@ impl PrimaryLink {
     }
 }
 
-/// What the primary is told goes out with the next send, in the place of replies, which go nowhere. Until then it stays
-/// with the link.
+/// Discards the replies in a link's output buffer and replaces them with the pending bytes for the
+/// primary. While a send is in flight, those bytes stay with the link.
 pub fn take_output(connection: &mut Connection) {
     let Some(link) = connection.purpose.link_mut() else { return };
     connection.output.clear();
@@ -222,13 +231,13 @@ pub fn take_output(connection: &mut Connection) {
     }
 }
 
-/// Whether all that the link's connection began has been applied.
+/// Returns whether every command that the link has started has been applied.
 fn is_drained(connection: &Connection) -> bool {
     connection.wait != Wait::Task
 }
 
-/// Lets the link finish what it began, and begin nothing more until [`release`]: the data is then that of the log's end. Also
-/// without a link, as one may come.
+/// Suspends the link until [`release`], after its started commands have finished. The data then
+/// matches the end of the log. The hold also applies to a link that is established later.
 pub async fn hold(core: &CoreHandle) {
     on_core(core, 0, |core| core.replication.link_holds += 1).await;
     while !on_core(core, 0, |core| core.link_is_drained()).await {
@@ -240,12 +249,12 @@ pub async fn release(core: &CoreHandle) {
     on_core(core, 0, Core::end_hold).await;
 }
 
-/// Follows the primary that core 0 was told to follow, until it is told otherwise. Runs on core 0. A link that was cut is made
-/// again at once, as the backlog does not last for ever. One that could not be made, or that ended by the primary's fault, is
-/// made after a pause ([`backoff`]).
+/// Keeps a link to the primary until `attempt` is superseded. Runs on worker 0. A lost link is
+/// reconnected immediately, before the backlog is overwritten. After a failed attempt, or an error
+/// caused by the primary, it waits first ([`backoff`]).
 pub async fn follow(core: CoreHandle, attempt: u64) {
     loop {
-        // What the last link brought has to be in place before another one may bring anything.
+        // The previous link's snapshot must be installed before a new link receives anything.
         while core.borrow().replication.finishing_sync {
             sleep_ms(&core, 10).await;
         }
@@ -261,7 +270,7 @@ pub async fn follow(core: CoreHandle, attempt: u64) {
             sleep_ms(&core, following.backoff.pause_ms()).await;
         }
         let following = &mut core.borrow_mut().replication.following;
-        // Another primary may be followed by now.
+        // The primary may have changed meanwhile.
         if let Some(following) = following.as_mut().filter(|now| now.attempt == attempt) {
             following.linked = false;
             if std::mem::take(&mut following.at_fault) {
@@ -286,7 +295,8 @@ fn set_state(replication: &Replication, state: LinkState) {
     replication.update_stale(state == LinkState::Connected);
 }
 
-/// Connects and begins the handshake. `None`: that failed. Otherwise the end of the link.
+/// Connects to the primary and starts the handshake. Returns a future that completes when the link
+/// ends, or `None` if no link was made.
 async fn connect_once(core: &CoreHandle, following: &Following) -> Option<Answer> {
     let config = core.borrow().config.clone();
     set_state(&core.borrow().shared.replication, LinkState::Connecting);
@@ -376,7 +386,8 @@ impl Core {
         }
     }
 
-    /// Bytes of the primary; returns how many are the stream's, at the end of `data`.
+    /// Processes handshake and snapshot bytes from the primary. Returns how many bytes at the end
+    /// of `data` belong to the command stream.
     pub fn receive_from_primary(
         &mut self,
         index: u32,
@@ -409,7 +420,8 @@ impl Core {
         }
     }
 
-    /// `None`: the handshake failed.
+    /// Feeds `data` to the handshake. Returns the number of bytes consumed, or `None` if the
+    /// handshake failed.
     fn advance_handshake(
         &mut self,
         index: u32,
@@ -460,7 +472,7 @@ impl Core {
                 );
                 self.become_streaming(index, connection);
             }
-            // A primary that knows no PSYNC has no name for its history either.
+            // A primary without PSYNC has no replication ID either.
             Some(Outcome::Sync) => {
                 crate::notice!("Master does not support PSYNC. Retrying with SYNC...");
                 self.begin_receive(connection, crate::random::replid(), 0)?;
@@ -491,15 +503,16 @@ impl Core {
             connection.session.database = database;
         } else {
             let fault = format!(
-                "its stream stands in database {database}, and there are {databases} databases here"
+                "its stream has selected database {database}, but this node has {databases} databases"
             );
             self.break_link(index, connection, &fault);
         }
     }
 
-    // --- The stream -----------------------------------------------------------------------------------------
+    // --- The stream ------------------------------------------------------------------------------
 
-    /// A command has run or was started. It ends `end` bytes into the input that is being run.
+    /// Records that a replicated command has run or started. It ends `end` bytes into the current
+    /// input.
     pub fn note_ran(&mut self, connection: &mut Connection, end: usize) {
         let in_transaction = connection.session.in_transaction();
         let Some(link) = connection.purpose.link_mut() else { return };
@@ -509,7 +522,7 @@ impl Core {
         }
     }
 
-    /// Bytes of commands that have been begun.
+    /// Buffers the bytes of started commands until they can be appended to the log.
     pub fn note_begun(&mut self, connection: &mut Connection, bytes: &[u8]) {
         let Some(link) = connection.purpose.link_mut() else { return };
         if link.is_file() {
@@ -522,10 +535,10 @@ impl Core {
         link.begun_bytes += bytes.len() as u64;
     }
 
-    /// At the end of a round: what has been applied goes into the log, and the primary is told if it asked.
-    /// `false`: the connection is done with.
+    /// Appends the applied commands to the log and answers a pending GETACK. Runs at the end of an
+    /// event loop iteration. Returns false if the connection can now be removed.
     pub fn settle_link(&mut self, connection: &mut Connection) -> bool {
-        // What is a task may not have done anything yet.
+        // A command that runs as a task may not have been applied yet.
         let is_settled = is_drained(connection);
         if is_settled {
             self.break_link_after_error(connection);
@@ -549,20 +562,21 @@ impl Core {
             link.ack_asked_at = None;
             link.sent_ms = self.server.now.mono_ms();
             push_ack(&mut link.output, &self.shared.replication);
-            // It may have asked for WAITAOF.
+            // The primary may be asking on behalf of WAITAOF.
             self.await_sync();
         }
         !(link.closing && is_settled)
     }
 
-    /// REPLCONF GETACK, somewhere in the stream.
+    /// Records a REPLCONF GETACK from the primary. It is answered once the preceding commands have
+    /// been applied.
     pub fn acknowledge(&mut self, connection: &mut Connection) {
         if let Some(link) = connection.purpose.link_mut() {
             link.ack_asked = true;
         }
     }
 
-    /// More is on the disk: the primary is told, if this core has a link.
+    /// Reports the newly synced AOF offset to the primary, if this worker has the link.
     pub fn acknowledge_sync(&mut self) {
         let Some(index) = self.replication.link_index else { return };
         let link = self.server.connection(index).and_then(|it| it.purpose.link_mut());
@@ -572,13 +586,13 @@ impl Core {
         }
     }
 
-    /// The stream cannot be followed: the link ends, data and offset stay as they are.
+    /// Ends the link because the stream cannot be applied. The data and the offset stay unchanged.
     pub fn break_link(&mut self, index: u32, connection: &mut Connection, reason: &str) {
         if connection.purpose.link_mut().is_some_and(|link| link.refuse_file(reason)) {
             return;
         }
         crate::warning!(
-            "== CRITICAL == This replica cannot follow its master any further: {reason}"
+            "== CRITICAL == This replica cannot follow its master's replication stream: {reason}"
         );
         let replication = Arc::clone(&self.shared.replication);
         replication.counters.unknown_commands.fetch_add(1, Relaxed);
@@ -593,7 +607,8 @@ impl Core {
         self.server.mark_dirty(index, connection);
     }
 
-    /// The connection of a link is to be closed. `false`: not yet, it still has something under way.
+    /// Returns whether the link's connection can be removed now. If a command is still running,
+    /// closes only the socket and returns false.
     pub fn may_close_link(&mut self, index: u32, connection: &mut Connection) -> bool {
         let drained = is_drained(connection);
         let Some(link) = connection.purpose.link_mut() else { return true };
@@ -610,7 +625,7 @@ impl Core {
         false
     }
 
-    /// The connection of a link is gone.
+    /// Cleans up after the link's connection has closed.
     pub fn forget_link(&mut self, connection: &mut Connection) {
         self.settle_link(connection);
         let Some(link) = connection.purpose.take_link() else { return };
@@ -622,7 +637,7 @@ impl Core {
         if let Phase::Receive(receive) = &link.phase
             && self.shared.replication.loading.mode.load(Relaxed) != Loading::NO
         {
-            let fault = "the link to the primary was lost in the middle of the snapshot";
+            let fault = "the link to the primary was lost during the snapshot transfer";
             self.fail_sync(receive.claim.number, fault);
         }
         crate::warning!("Connection with master lost.");
@@ -650,7 +665,8 @@ impl Core {
         drained
     }
 
-    /// Ends the link, if there is one; it is gone when [`Core::has_link`] says so.
+    /// Starts closing the link, if there is one. It has ended once [`Core::has_link`] returns
+    /// false.
     pub fn close_link(&mut self) {
         if let Some(index) = self.replication.link_index {
             self.close_connection(index);
@@ -661,7 +677,8 @@ impl Core {
         self.replication.link_index.is_some()
     }
 
-    /// By the clock: acknowledgements, signs of life, and the end of a link that is silent.
+    /// Periodically sends acknowledgements or keepalives to the primary, and closes a link that has
+    /// timed out.
     pub fn watch_link(&mut self) {
         const ACK_MS: u64 = 1000;
         const UNAPPLIED_BYTES_KEPT: usize = 64 << 10;
@@ -694,7 +711,7 @@ impl Core {
     }
 }
 
-/// REPLCONF ACK, with what is on the disk if there is an append-only file.
+/// Appends a REPLCONF ACK to `output`, with the synced offset (FACK) if there is an AOF.
 fn push_ack(output: &mut Vec<u8>, replication: &Replication) {
     let applied = replication.log.end().to_string();
     let synced = replication.append_only.synced().map(|synced| synced.to_string());
@@ -707,10 +724,10 @@ fn push_ack(output: &mut Vec<u8>, replication: &Replication) {
 mod tests {
     use super::*;
 
-    /// An acknowledgement went to the connection's output at once. With a send under way it stayed there, and was
-    /// cleared away with the replies of the next round.
+    /// Regression: an acknowledgement queued while a send is in flight must go out with the next
+    /// send, and not be discarded with the replies.
     #[test]
-    fn an_acknowledgement_behind_a_send_goes_out_with_the_next() {
+    fn ack_queued_during_a_send_goes_out_with_the_next_send() {
         let mut connection = Connection::for_test();
         let mut link = PrimaryLink::new(Phase::Stream, 0, 0);
         link.output = b"an ack".to_vec();

@@ -1,16 +1,18 @@
-//! The payload of a full sync on the replica. `repl-diskless-load` says how it is loaded:
+//! Receives the payload of a full sync on the replica. `repl-diskless-load` selects how it is
+//! loaded:
 //!
 //! | value | payload | old data |
 //! | --- | --- | --- |
-//! | `disabled` | goes to a temporary file, is checked as a whole, then loaded | is served until that check, then emptied |
-//! | `swapdb` | is parsed while it arrives | is served until the new data is complete |
-//! | `on-empty-db` | as `swapdb` on a node without keys, as `disabled` on any other | |
+//! | `disabled` | written to a temporary file, verified, then loaded | served until verification ends, then flushed |
+//! | `swapdb` | parsed as it arrives | served until the new data is complete |
+//! | `on-empty-db` | like `swapdb` on a node without keys, otherwise like `disabled` | |
 //!
-//! With `swapdb` memory must hold both, and a payload that is not whole leaves the old data as it was.
+//! With `swapdb`, memory must hold both datasets, and an incomplete payload leaves the old data
+//! intact.
 //!
-//! When the new data is in place, the node takes over the primary's replid, begins its log at the primary's offset, and
-//! disconnects its own replicas ([`take_over`]). A temporary file then becomes the base of the append-only file, or
-//! `dbfilename`.
+//! Once the new data is installed, the node adopts the primary's replid, starts its log at the
+//! primary's offset, and disconnects its own replicas ([`take_over`]). A temporary file then
+//! becomes the AOF base or is renamed to `dbfilename`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -40,21 +42,23 @@ pub(super) struct Receive {
 
 pub(super) enum Sink {
     Shards(Box<Loader>),
-    /// Under a name of its own until its data is in place: a save may take the configured one at any time.
+    /// A file that keeps a temporary name until its data is installed, because a save may overwrite
+    /// `dbfilename` at any time.
     File {
         sink: FileSink,
-        /// The call that is finished with what became of the file.
+        /// The call that is completed with the result of writing the file.
         call: u64,
         done: Answer,
         path: PathBuf,
     },
 }
 
-/// Backpressure: so many bytes may wait to be written to the file of a full sync before the link stops receiving.
+/// Backpressure: the link stops receiving while more than this many bytes wait to be written to the
+/// file.
 const FILE_QUEUE_BYTES_MAX: usize = 8 << 20;
 
 impl Receive {
-    /// The payload comes faster than it is taken.
+    /// Returns whether the payload arrives faster than it can be loaded or written to disk.
     pub(super) fn is_ahead(&self) -> bool {
         match &self.sink {
             Sink::Shards(loader) => loader.is_ahead(),
@@ -64,7 +68,7 @@ impl Receive {
 }
 
 impl Core {
-    /// `None`: not now.
+    /// Prepares to receive a full sync. Returns `None` if another load is in progress.
     pub(super) fn begin_receive(
         &mut self,
         connection: &mut Connection,
@@ -73,8 +77,8 @@ impl Core {
     ) -> Option<()> {
         let replication = Arc::clone(&self.shared.replication);
         let Some(claim) = self.claim_load() else {
-            let fault = "data is being loaded already";
-            crate::warning!("Can't take the MASTER synchronization DB: {fault}");
+            let fault = "another load is in progress";
+            crate::warning!("Cannot accept the MASTER synchronization DB: {fault}");
             replication.link().last_fault = fault.to_owned();
             return None;
         };
@@ -109,7 +113,8 @@ impl Core {
         Some(())
     }
 
-    /// `None`: the snapshot is not what it should be.
+    /// Processes bytes of the snapshot. Returns the number of bytes consumed, or `None` if the
+    /// snapshot is invalid.
     pub(super) fn receive_snapshot(
         &mut self,
         index: u32,
@@ -156,7 +161,7 @@ impl Core {
             Ok(Progress::More) => Some(data.len()),
             Ok(Progress::Done { consumed }) => {
                 let phase = std::mem::replace(&mut link.phase, Phase::Finishing);
-                // From here on, for code that looks before the task below runs.
+                // Set this now, because other code may check it before the task below runs.
                 self.replication.finishing_sync = true;
                 let Phase::Receive(receive) = phase else { unreachable!("matched above") };
                 let handle = self.server.handle();
@@ -167,14 +172,15 @@ impl Core {
         }
     }
 
-    /// A full sync of the history `replid` is not taken. If it never can be, it is not asked for again: each time would cost
-    /// the primary a snapshot.
+    /// Fails a full sync from the primary with ID `replid`. If its data can never be loaded here,
+    /// the sync is not retried, because each attempt costs the primary a snapshot.
     fn refuse_sync(&mut self, load: u64, replid: Replid, fault: &Fault) {
         self.fail_sync(load, &fault.to_string());
         if fault.is_lasting {
             self.shared.replication.link().refused = Some(replid);
             crate::warning!(
-                "This node cannot hold the data of its MASTER. It asks for it again when the MASTER has another replication ID, or after a REPLICAOF"
+                "This node cannot load the data of its MASTER. It will retry when the MASTER's \
+                 replication ID changes, or after a REPLICAOF command"
             );
         }
     }
@@ -191,7 +197,8 @@ impl Core {
         }
     }
 
-    /// A batch that the load sent to another core is in.
+    /// Records that another worker has inserted a batch of `bytes` from load `number`, and resumes
+    /// reading if possible.
     pub fn load_settled(&mut self, number: u64, bytes: usize) {
         if let Some(loader) = &mut self.replication.file_loader {
             loader.settled(number, bytes);
@@ -209,8 +216,8 @@ impl Core {
         self.resume_link_if_taken();
     }
 
-    /// What became of the file of a full sync. One that cannot be written ends its link at once, however much the primary
-    /// has left to send.
+    /// Handles the result of writing a full sync's file. A write error closes the link immediately,
+    /// without waiting for the rest of the payload.
     fn file_ended(&mut self, call: u64, done: Done) {
         if let Err(error) = &done
             && let Some(index) = self.replication.link_index
@@ -226,7 +233,8 @@ impl Core {
         self.server.calls.finish(call, Box::new(done));
     }
 
-    /// `delay`: `key-load-delay`.
+    /// Throttles or resumes a load from the link according to `delay`, the value of
+    /// `key-load-delay`.
     pub fn keep_pace_of_link(&mut self, delay: i32) {
         let Some(index) = self.replication.link_index else { return };
         let Some(connection) = self.server.connection(index) else { return };
@@ -237,7 +245,7 @@ impl Core {
         self.resume_link_if_taken();
     }
 
-    /// Goes on receiving from the primary when enough of what it sent has been taken.
+    /// Resumes receiving from the primary once enough of the payload has been consumed.
     fn resume_link_if_taken(&mut self) {
         let Some(index) = self.replication.link_index else { return };
         let Some(connection) = self.server.connection(index) else { return };
@@ -250,10 +258,10 @@ impl Core {
     }
 }
 
-/// The snapshot has arrived: puts it in the place of the data, and goes on with the stream.
+/// Installs a completely received snapshot as the dataset, then starts applying the stream.
 async fn finish_sync(core: CoreHandle, index: u32, generation: u32, receive: Receive) {
     let Receive { claim, mut sink, replid, offset, .. } = receive;
-    // A small one arrives all at once, and is to take its time all the same.
+    // A small snapshot arrives in one read, but must still honour `key-load-delay`.
     while let Sink::Shards(loader) = &mut sink
         && loader.rests()
         && core.borrow_mut().server.connection_of(index, generation).is_some()
@@ -270,7 +278,7 @@ async fn finish_sync(core: CoreHandle, index: u32, generation: u32, receive: Rec
     core.post_all(|core| pause::end(core, PauseBy::Loading));
     core.rewrite_if_due();
     if core.server.connection_of(index, generation).is_none() {
-        // The link is gone; another one asks from wherever the data stand now.
+        // The link has closed. The next one resumes from the data's current offset.
         if let Err(fault) = result {
             core.refuse_sync(claim.number, replid, &fault);
         }
@@ -313,7 +321,7 @@ async fn put_in_place(
         }
         Sink::File { sink, done, path, .. } => {
             sink.finish();
-            let done: Done = *done.await.downcast().expect("a file's outcome");
+            let done: Done = *done.await.downcast().expect("the file sink's result");
             done?;
             let result = load_received(core, claim, &path, replid, offset).await;
             if result.is_err() {
@@ -324,7 +332,7 @@ async fn put_in_place(
     }
 }
 
-/// Loads the file that was received, and keeps it when its data is in place.
+/// Loads the received RDB file, and keeps the file once its data is installed.
 async fn load_received(
     core: &CoreHandle,
     claim: &load::Claim,
@@ -333,9 +341,10 @@ async fn load_received(
     offset: u64,
 ) -> Result<(), Fault> {
     let file = load::open(core, path).await?;
-    // The old data goes only for data that is whole.
+    // Verify the whole file before flushing the old data.
     load::read_file(core, &file, claim, false, true).await?;
-    // Until the new data is in place a snapshot would be one of nothing, in the name of the old data.
+    // A snapshot taken before the new data is installed would be empty but carry the old
+    // replication offset.
     snapshot::interrupt(core).await;
     let result = replace_data(core, claim, &file, replid, offset).await;
     if result.is_ok() {
@@ -361,7 +370,7 @@ fn tell_of_payload(bulk: &BulkReader, sink: &Sink) {
     }
 }
 
-/// Empties the databases and loads the file, which is whole.
+/// Flushes the databases and loads the verified file.
 async fn replace_data(
     core: &CoreHandle,
     claim: &load::Claim,
@@ -369,7 +378,8 @@ async fn replace_data(
     replid: Replid,
     offset: u64,
 ) -> Result<(), Fault> {
-    /// Clients wait for so long before they are told that data is being loaded. That of a small node is there sooner.
+    /// How long clients wait before they get LOADING errors. A small dataset loads within this
+    /// time.
     const PATIENCE_MS: u64 = 50;
     crate::notice!("MASTER <-> REPLICA sync: Flushing old data");
     crate::notice!("MASTER <-> REPLICA sync: Loading DB in memory");
@@ -390,7 +400,7 @@ async fn replace_data(
             Ok(take_over(core, claim, Duplicates::KeepLast, position, replid, offset).await?)
         }
         Err(error) => {
-            // Nothing is left that a history could go on from.
+            // The old data is gone, so a partial resynchronization must not be attempted.
             replication.identity().replace(crate::random::replid());
             replication.append_only.close(&replication);
             Err(error)
@@ -398,7 +408,7 @@ async fn replace_data(
     }
 }
 
-/// The loaded data, its history and its place in that become this node's.
+/// Installs the loaded data and adopts the primary's replication ID and offset.
 async fn take_over(
     core: &CoreHandle,
     claim: &load::Claim,

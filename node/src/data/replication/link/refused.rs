@@ -1,12 +1,13 @@
-//! Stops full syncs from a primary whose data this node can never load: each would cost the primary a snapshot and change
-//! nothing.
+//! Stops requesting full syncs from a primary whose data this node can never load. Each attempt
+//! would cost the primary a snapshot and fail again.
 //!
-//! Such data has a type of value that this node does not have, an RDB version that is not read, more databases than there are
-//! here, or functions that do not load. The link stays down until the primary has another replid: it was started again, perhaps
-//! as another version, or another node has taken its place. This node asks for its INFO every few seconds, which costs the
-//! primary nothing. Nothing tells when the primary's data has changed; REPLICAOF has this node try again.
+//! Such data has an unsupported value type or RDB version, more databases than this node, or
+//! functions that do not load. The link stays down until the primary has a different replid,
+//! because it was restarted (perhaps as another version) or replaced. This node polls its INFO
+//! every few seconds, which is cheap. A change in the primary's data cannot be detected; REPLICAOF
+//! forces a retry.
 //!
-//! A payload that was cut short or has a wrong checksum is no such case. It is asked for again, after growing pauses.
+//! A truncated payload or a checksum mismatch is not such a case. It is retried with backoff.
 
 use ringfort_core::resp::Value;
 use ringfort_replication::identity::Replid;
@@ -16,10 +17,10 @@ use ringfort_server::tasks::sleep_ms;
 use super::{Following, current};
 use crate::data::core::CoreHandle;
 
-/// Between two questions for the primary's replid.
+/// The interval between requests for the primary's replid.
 const PAUSE_MS: u64 = 5000;
 
-/// Waits while the primary has the history that was refused.
+/// Waits until the primary's replication ID differs from the one whose data could not be loaded.
 pub(super) async fn wait_for_another(core: &CoreHandle, attempt: u64) {
     let refused = || core.borrow().shared.replication.link().refused;
     while let Some(replid) = refused()
@@ -33,7 +34,7 @@ pub(super) async fn wait_for_another(core: &CoreHandle, attempt: u64) {
     }
 }
 
-/// `None`: it does not say.
+/// Fetches the primary's replication ID from its INFO. Returns `None` if that fails.
 async fn replid_of(core: &CoreHandle, following: &Following) -> Option<Replid> {
     let target = {
         let settings = &core.borrow().config.replication;

@@ -1,6 +1,8 @@
-//! An append-only file that is run as if a primary sent it: in order, with its expired keys still there, and with nobody to answer.
+//! Replays an AOF as if a primary had sent it: in order, without expiring keys, and without
+//! replies.
 //!
-//! It has a connection of its own, over which nothing comes: its bytes are handed to the loop.
+//! The replay has its own connection, whose socket is unused: the bytes are fed directly to the
+//! event loop.
 
 use std::os::unix::net::UnixStream;
 use std::rc::Rc;
@@ -16,19 +18,19 @@ pub struct Replay {
     core: CoreHandle,
     index: u32,
     generation: u32,
-    /// The connection's other end.
+    /// The other end of the socket pair, which keeps the connection open.
     _peer: UnixStream,
 }
 
-/// Why a file cannot be run any further.
+/// An error that stops the replay of an AOF.
 #[derive(Debug)]
 pub struct Refused {
     pub reason: String,
-    /// Bytes before the command that was refused, or before its transaction.
+    /// The number of bytes before the rejected command, or before its transaction.
     pub run_bytes: u64,
 }
 
-/// What a link knows of the file that it runs.
+/// The additional state of a link that replays an AOF.
 #[derive(Debug, Default)]
 pub(super) struct OfFile {
     refused: Option<String>,
@@ -50,12 +52,12 @@ impl Replay {
         Ok(Replay { core: Rc::clone(core), index, generation, _peer: peer })
     }
 
-    /// Runs the next bytes. What is not whole yet waits for more.
+    /// Runs the commands in the next bytes of the file. An incomplete command waits for more input.
     pub async fn run(&mut self, bytes: &[u8]) -> Result<(), Refused> {
         self.core.borrow_mut().feed(self.index, bytes);
         loop {
             next_round().await;
-            // What a task has kept waiting runs only after the tasks of a round.
+            // Input that waited for a task runs only after the tasks of an iteration.
             if self.core.borrow().server.resume.contains(&self.index) {
                 continue;
             }
@@ -63,7 +65,7 @@ impl Replay {
                 if connection.wait == Wait::None {
                     core.break_link_after_error(connection);
                 }
-                let link = connection.purpose.link_mut().expect("it was made one");
+                let link = connection.purpose.link_mut().expect("the connection was created as a link");
                 let run_bytes = link.whole_bytes;
                 match link.file.as_mut().and_then(|file| file.refused.take()) {
                     Some(reason) => Err(Refused { reason, run_bytes }),
@@ -80,7 +82,7 @@ impl Replay {
         let mut core = self.core.borrow_mut();
         let is_open = core.server.connection_of(self.index, self.generation).is_some();
         let connection = core.server.take_connection(self.index).filter(|_| is_open);
-        let mut connection = connection.expect("only its end closes it");
+        let mut connection = connection.expect("only Replay::end closes the connection");
         let result = work(&mut core, &mut connection);
         core.server.put_connection(self.index, connection);
         result
@@ -92,18 +94,19 @@ impl Replay {
 }
 
 impl PrimaryLink {
-    /// It is a file that is run.
+    /// Returns whether this link replays an AOF.
     pub fn is_file(&self) -> bool {
         self.file.is_some()
     }
 
-    /// So many bytes of the file have been run. They count neither for the log nor for a primary.
+    /// Records that `bytes` of the AOF have been replayed. They are neither logged nor
+    /// acknowledged.
     pub(super) fn note_run(&mut self, bytes: usize) {
         self.begun_bytes += bytes as u64;
         self.ack_asked = false;
     }
 
-    /// The file cannot be run past a command.
+    /// Stops an AOF replay with `reason`. Returns false if this link is not a replay.
     pub(super) fn refuse_file(&mut self, reason: &str) -> bool {
         let Some(file) = &mut self.file else { return false };
         file.refused = Some(reason.to_owned());

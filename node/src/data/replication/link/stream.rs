@@ -1,21 +1,23 @@
 //! Decides what the link does with each command in its primary's stream.
 //!
-//! | command | what happens |
+//! | command | action |
 //! | --- | --- |
-//! | on data, with what stands around it (SELECT, MULTI, EXEC) | runs |
-//! | SCRIPT LOAD and FLUSH, FUNCTION, PUBLISH | runs |
-//! | TRIMSLOTS | the keys of slots that have left are removed |
-//! | CLUSTER SETSLOT, FAILOVER | goes to the cluster's state machine (`machine/streamed`) |
-//! | CLUSTER SYNCSLOTS | tells which slots arrive or leave (`data/slot_moves`) |
-//! | any other that changes no data | is passed over |
-//! | a write that cannot be run here as on the primary, SELECT of a database that is not here | breaks the link |
-//! | an unknown command, bytes that are no command | breaks the link |
+//! | data commands, and SELECT, MULTI and EXEC | run |
+//! | SCRIPT LOAD and FLUSH, FUNCTION, PUBLISH | run |
+//! | TRIMSLOTS | delete the keys of the slots that have moved away |
+//! | CLUSTER SETSLOT, FAILOVER | pass to the cluster's state machine (`machine/streamed`) |
+//! | CLUSTER SYNCSLOTS | record which slots are being imported or exported (`data/slot_moves`) |
+//! | any other command that changes no data | skip |
+//! | a write that cannot run as it did on the primary, or SELECT of a missing database | break the link |
+//! | an unknown command or invalid RESP | break the link |
 //!
-//! Commands are **passed over**, not refused, because their bytes count in the offset: without what comes behind them this node
-//! would stay behind for ever. They must not run either. SAVE and REPLICAOF would be a deadlock, as they wait until the link has
-//! done all that it began, themselves included. SUBSCRIBE, MONITOR and RESET would change how what follows is run.
+//! Commands are **skipped** rather than rejected because their bytes count in the offset, and the
+//! node could never get past them otherwise. They must not run either. SAVE and REPLICAOF would
+//! deadlock, because they wait for the link to finish its commands, including themselves.
+//! SUBSCRIBE, MONITOR and RESET would change how later commands run.
 //!
-//! A **broken** link leaves data and offset as they are. To go on would make the data differ from the primary's.
+//! **Breaking** the link leaves the data and the offset unchanged. Continuing would make the data
+//! diverge from the primary's.
 //!
 //! For commands that run and fail, see [`errors`](super::errors).
 
@@ -32,20 +34,21 @@ use crate::data::cluster::{drop_keys, parse_slot};
 use crate::data::core::{Connection, Core};
 use crate::data::route::Prepared;
 
-/// Commands of newer versions of Redis on what this node does not keep with its data: which keys are not to be evicted, and what
-/// streams remember of producers.
+/// Commands of newer Redis versions that are skipped, because they set metadata that this node does
+/// not store: eviction exemptions and the producer state of streams.
 const SAYS_NOTHING_HERE: [&str; 3] = ["bless", "xcfgset", "xidmprecord"];
 
 enum Place {
     Data,
-    /// It changes none, and is not to be run here.
+    /// The command changes no data and is skipped.
     Beside,
-    /// Why the stream cannot be followed past it.
+    /// The command breaks the link, for this reason.
     Fault(String),
 }
 
 impl Core {
-    /// How the link goes on without a command of the primary. `None`: the command runs.
+    /// Filters a command from the primary. Returns `None` if it should run normally; otherwise it
+    /// has been handled here, and the result says how the link continues.
     pub fn refuse_streamed(
         &mut self,
         index: u32,
@@ -53,7 +56,7 @@ impl Core {
         args: &Args,
         prepared: &Prepared,
     ) -> Option<Flow> {
-        // Replies to a primary go nowhere.
+        // Replies to the primary are discarded.
         connection.output.clear();
         if self.break_link_after_error(connection) {
             return Some(Flow::Wait(Wait::None));
@@ -93,19 +96,20 @@ impl Core {
         let Handler::Session(SessionCommand::Select) = command.spec.handler else {
             return place_on_any_node(command);
         };
-        // What comes behind it would be written to the database before.
+        // If an invalid SELECT were skipped, later writes would go to the wrong database.
         let Err(error) = self.database_named(command.args.at(1)) else { return Place::Data };
         let name = String::from_utf8_lossy(command.args.at(1));
         let databases = self.settings.databases;
         Place::Fault(format!(
-            "it sent 'SELECT {name}', and there are {databases} databases here: {}",
+            "it sent 'SELECT {name}', but this node has {databases} databases: {}",
             error.0
         ))
     }
 }
 
-/// What a node makes of a command in an append-only file, as far as its configuration has no say: SELECT is the caller's.
-/// `None`: a command of newer servers that is not in the table. Error: why the file is not run past it.
+/// Checks a command from an AOF independently of the configuration; the caller must check SELECT.
+/// Returns its table entry, or `None` for a known command of newer servers that has none. The error
+/// says why the load would stop.
 pub fn judge_stored(args: &Args, in_transaction: bool) -> Result<Option<&'static Spec>, String> {
     let spec = match command_table::resolve(args) {
         Ok(spec) => spec,
@@ -125,24 +129,27 @@ fn place_on_any_node(command: &Command) -> Place {
     let runs = match spec.handler {
         Handler::Session(which) => {
             use SessionCommand::{Quit, Reset, Watch};
-            // A transaction that was one for the primary must not fail here over a key that was watched.
+            // A transaction that succeeded on the primary must not fail here because of a watched
+            // key.
             !matches!(which, Quit | Reset | Watch)
         }
         Handler::Node(Flushdb | Flushall | Swapdb | Publish | Spublish | Function) => true,
-        // SCRIPT LOAD, for one: Redis sent it up to 6.2, so that EVALSHA finds its script.
+        // For example SCRIPT LOAD, which Redis replicated up to 6.2 so that EVALSHA finds its
+        // script.
         Handler::Node(_) => spec.flags.has(Flags::STREAMED),
         Handler::Keys(_) | Handler::Script(_) | Handler::Container => true,
     };
     if runs {
         Place::Data
     } else if spec.flags.has(Flags::WRITE) {
-        Place::Fault(format!("it sent '{}', which does not belong into a stream", spec.name))
+        Place::Fault(format!("it sent '{}', which is not allowed in a replication stream", spec.name))
     } else {
         Place::Beside
     }
 }
 
-/// In a file: what was meant for replicas of that time, not for the data.
+/// Returns whether a command in an AOF was meant only for the replicas at the time (PUBLISH,
+/// CLUSTER) and is skipped on load.
 fn is_for_others(spec: &Spec) -> bool {
     let is_published =
         matches!(spec.handler, Handler::Node(NodeCommand::Publish | NodeCommand::Spublish));
@@ -153,14 +160,16 @@ fn pass_over(connection: &mut Connection, name: &str) -> Flow {
     let link = connection.purpose.link_mut().filter(|link| !link.is_file());
     if link.is_some_and(|link| !std::mem::replace(&mut link.has_passed_over, true)) {
         crate::notice!(
-            "The primary's stream has '{name}', which changes no data: it and its like are passed over"
+            "Skipping '{name}' in the primary's stream because it changes no data. Further skipped \
+             commands are not logged"
         );
     }
     Flow::Next
 }
 
-/// The slots of TRIMSLOTS RANGES count first last …, by which Redis from 8.4 on has its replicas remove the keys of slots that
-/// have left. Clients have no such command here.
+/// Parses `TRIMSLOTS RANGES count first last …`, with which Redis 8.4 and later tells replicas to
+/// delete the keys of migrated slots. Returns `None` for any other command. Clients cannot use this
+/// command here.
 fn trimmed_slots(args: &Args) -> Option<SlotSet> {
     if !args.is(0, "trimslots")
         || !args.is(1, "ranges")

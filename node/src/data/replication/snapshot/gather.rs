@@ -1,10 +1,11 @@
-//! Puts the parts of all cores together: the frame around their chunks, the order where an entry comes in several parts, and the
-//! credit that the cores get back.
+//! Merges the workers' chunks into one RDB: adds the framing, keeps the parts of a split entry
+//! together, and returns credit to the workers.
 //!
-//! One core gathers for all. A chunk costs it a message and at most 1.6 µs for the checksum, because chunks are references and
-//! their cores have computed the checksum of each. The same references go to all takers, be they replicas or a file.
+//! One worker, the streamer, does this for all. A chunk costs it one message and at most 1.6 µs for
+//! the checksum, because chunks are references and the producers have computed their checksums. The
+//! same references go to all sinks, whether replicas or a file.
 //!
-//! Deliberately absent: what makes the cut, and how takers send.
+//! This module neither sets the snapshot point nor sends data.
 
 use std::collections::VecDeque;
 
@@ -19,32 +20,34 @@ use crate::data::core::Core;
 use crate::data::file_sink::FileSink;
 use crate::data::replication::serve::Waiting;
 
-/// Puts the parts of all shards together.
+/// Merges the chunks of all workers into one RDB stream.
 pub(super) struct Gather {
     takers: Vec<Taker>,
     shards_left: usize,
-    /// The core whose last part ended in the middle of an entry, and the chunks that other cores have brought since then.
+    /// The worker whose last chunk ended inside an entry. Meanwhile, other workers' chunks queue in
+    /// `waiting`.
     open: Option<usize>,
     waiting: VecDeque<Chunk>,
-    /// The database that the stream stands in.
+    /// The database currently selected in the RDB stream.
     database: Option<usize>,
     sizes: Vec<DatabaseSize>,
     sized: Vec<bool>,
     checksum: Option<u64>,
-    /// Bytes handed to the takers so far.
+    /// The number of bytes passed to the sinks so far.
     total_bytes: u64,
-    /// (end in `total_bytes`, shard, bytes) of each chunk whose credit was not given back.
+    /// For each chunk whose credit has not been returned: its end in `total_bytes`, its worker, and
+    /// its size.
     owed: VecDeque<(u64, usize, i64)>,
     mark: [u8; 40],
-    /// The call to finish when all shards have brought all.
+    /// The call to complete when all workers have finished.
     done: u64,
 }
 
-/// Part of a shard's part.
+/// A piece of one worker's part of the snapshot.
 pub(super) struct Chunk {
     pub(super) shard: usize,
     pub(super) captured: Captured,
-    /// Of its bytes, if checksums are wanted.
+    /// The CRC of the chunk's bytes, if checksums are enabled.
     pub(super) crc: u64,
 }
 
@@ -60,7 +63,8 @@ pub(super) enum TakerKind {
 }
 
 impl Gather {
-    /// `done`: the call to finish when `shards` shards have brought all. `checksum`: that of nothing, if one is wanted.
+    /// Creates a merger that completes the call `done` when `shards` workers have finished.
+    /// `checksum` is the initial CRC, or `None` to disable checksums.
     pub(super) fn new(
         takers: Vec<TakerKind>,
         shards: usize,
@@ -86,7 +90,7 @@ impl Gather {
         }
     }
 
-    /// Bytes of the frame.
+    /// Writes framing bytes, such as the RDB header, to all sinks.
     pub(super) fn write(&mut self, core: &mut Core, bytes: Vec<u8>) {
         self.checksum = self.checksum.map(|crc| crc64::checksum(crc, &bytes));
         self.hand_over(core, vec![bytes.into()], false);
@@ -121,20 +125,21 @@ impl Gather {
         }
     }
 
-    /// Takes a chunk, for later if an entry of another core is open.
+    /// Writes a chunk, or queues it while another worker's entry is incomplete.
     pub(super) fn chunk(&mut self, core: &mut Core, chunk: Chunk) {
         self.waiting.push_back(chunk);
         self.write_waiting(core);
     }
 
-    /// Writes what may be written: all that came, if no entry is open or no taker is left.
+    /// Writes the queued chunks that would not interrupt an incomplete entry. If no sink is left,
+    /// all are drained.
     fn write_waiting(&mut self, core: &mut Core) {
         let is_wanted = self.is_wanted();
         let can_go = |open: Option<usize>, chunk: &Chunk| {
             !is_wanted || open.is_none_or(|shard| shard == chunk.shard)
         };
         while let Some(at) = self.waiting.iter().position(|chunk| can_go(self.open, chunk)) {
-            let chunk = self.waiting.remove(at).expect("it was found there");
+            let chunk = self.waiting.remove(at).expect("the index was just found");
             self.open = chunk.captured.is_open.then_some(chunk.shard);
             self.write_chunk(core, chunk);
         }
@@ -163,7 +168,7 @@ impl Gather {
         self.owed.push_back((self.total_bytes, shard, length as i64));
     }
 
-    /// Gives credit back for what the slowest taker has sent.
+    /// Returns credit to the workers for the bytes that the slowest sink has sent.
     fn give_back(&mut self, core: &mut Core) {
         let alive = self.takers.iter().filter(|taker| !taker.failed);
         let sent = alive.map(|taker| taker.sent_bytes).min().unwrap_or(u64::MAX);
@@ -179,7 +184,7 @@ impl Gather {
         }
     }
 
-    /// The snapshot is given up: all takers fail.
+    /// Cancels the snapshot by failing all sinks.
     pub(super) fn abandon(&mut self, core: &mut Core) {
         for taker in self.takers.iter_mut().filter(|taker| !taker.failed) {
             taker.failed = true;
@@ -194,7 +199,7 @@ impl Gather {
         self.is_for_nobody(core);
     }
 
-    /// The last taker has failed.
+    /// Tells all workers to discard their output, because the last sink has failed.
     fn is_for_nobody(&mut self, core: &mut Core) {
         core.post_all(|core| {
             snapshot::give_up(&mut core.shard);
@@ -203,7 +208,8 @@ impl Gather {
         self.write_waiting(core);
     }
 
-    /// A taker has sent so many bytes; `usize::MAX`: it is lost.
+    /// Records that the sink matched by `is_it` has sent `bytes`. `usize::MAX` means that it has
+    /// failed.
     pub(super) fn taker_sent(
         &mut self,
         core: &mut Core,
@@ -223,7 +229,7 @@ impl Gather {
         }
     }
 
-    /// A shard has brought all of its part.
+    /// Records that one worker has delivered its whole part, and ends the RDB after the last one.
     pub(super) fn shard_ended(&mut self, core: &mut Core) {
         self.shards_left -= 1;
         if self.shards_left == 0 {

@@ -1,4 +1,4 @@
-//! Snapshots into files that stay: SAVE, BGSAVE, and the base of an append-only file.
+//! Snapshots to permanent files: SAVE, BGSAVE and the AOF base.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,20 +18,22 @@ use super::{
 use crate::data::core::{Core, CoreHandle};
 use crate::data::file_sink::Done;
 
-/// Saves the data set to the configured file. Error: why not.
+/// Saves the dataset to the configured RDB file. Fails if a load or another snapshot is in
+/// progress.
 pub async fn save(core: &CoreHandle) -> Result<(), String> {
     if core.borrow().is_data_partial() {
         return Err("the data is being loaded".to_owned());
     }
     if !claim(&core.borrow()) {
-        return Err("a snapshot is under way".to_owned());
+        return Err("another snapshot is in progress".to_owned());
     }
     let result = save_claimed(core, None).await;
     release(core);
     result
 }
 
-/// Saves at once. A snapshot under way is interrupted, and its replicas have to ask again.
+/// Saves immediately, cancelling any running snapshot. That snapshot's replicas must request a new
+/// sync.
 pub async fn save_before_all(core: &CoreHandle) -> Result<(), String> {
     interrupt(core).await;
     let result = save_claimed(core, None).await;
@@ -39,7 +41,8 @@ pub async fn save_before_all(core: &CoreHandle) -> Result<(), String> {
     result
 }
 
-/// Saves for a caller that has claimed the streamer. `still`: if it has claimed all blocks too.
+/// Saves the RDB file. The caller must have claimed the streamer, and passes `still` if it has also
+/// locked all stripes.
 pub async fn save_claimed(core: &CoreHandle, still: Option<&Still>) -> Result<(), String> {
     let (cut_options, path, started_ms) = {
         let core = core.borrow();
@@ -63,7 +66,7 @@ pub async fn save_claimed(core: &CoreHandle, still: Option<&Still>) -> Result<()
     if let Some(still) = still {
         still.lend(core, false).await;
     }
-    let done: Done = *answer.await.downcast().expect("a file's outcome");
+    let done: Done = *answer.await.downcast().expect("the file sink's result");
     let core = core.borrow();
     let replication = Arc::clone(&core.shared.replication);
     let mut report = lock(&replication.snapshot);
@@ -90,13 +93,14 @@ pub async fn save_claimed(core: &CoreHandle, still: Option<&Still>) -> Result<()
     result
 }
 
-/// Runs at the cut of a base, while no data changes. It gets the log from there on, and the database in which a replica's stream stands.
+/// A callback that runs at the snapshot point of an AOF base, while the data is frozen. It receives
+/// a log reader at that point and the database selected in a replica's stream.
 pub trait AtCut: FnOnce(&Core, Option<Reader>, Option<u32>) -> Result<(), String> {}
 
 impl<F: FnOnce(&Core, Option<Reader>, Option<u32>) -> Result<(), String>> AtCut for F {}
 
-/// Writes a snapshot to `path` as the base of an append-only file, for a caller that has claimed the streamer. `is_logged`: the log is
-/// to go on behind it.
+/// Writes a snapshot to `path` as an AOF base. The caller must have claimed the streamer.
+/// `is_logged` says whether the log continues after it.
 pub async fn write_base(
     core: &CoreHandle,
     path: PathBuf,
@@ -113,13 +117,14 @@ pub async fn write_base(
     still.end(core).await;
     let (sink, answer) = file_taker(&mut core.borrow_mut(), path);
     stream(core, cut, vec![TakerKind::File(Some(sink))], [0; 40]).await;
-    let done: Done = *answer.await.downcast().expect("a file's outcome");
+    let done: Done = *answer.await.downcast().expect("the file sink's result");
     lock(&core.borrow().shared.replication.snapshot).since_cut().end(done.is_ok());
     begun.and(done.map(drop))
 }
 
 impl Core {
-    /// `is_logged`: the log is to go on behind the snapshot.
+    /// Returns the options for a snapshot to a file. `is_logged` says whether the log continues
+    /// after it.
     fn cut_options_for_file(&self, purpose: Purpose, is_logged: bool) -> CutOptions {
         let compress = self.config.persistence.rdbcompression;
         let options = snapshot::Options {
@@ -139,7 +144,7 @@ impl Core {
         }
     }
 
-    /// BGSAVE, once it is its turn. `false`: another snapshot is under way.
+    /// Starts a BGSAVE. Returns false if another snapshot or a load is in progress.
     pub fn start_save(&mut self) -> bool {
         if self.is_data_partial() || !claim(self) {
             return false;
@@ -151,15 +156,16 @@ impl Core {
             let mut report = lock(&self.shared.replication.snapshot);
             report.saving_since_ms = Some(self.server.now.mono_ms());
             report.wanted_by = WantedBy::BackgroundSave;
-            // Until the cut says it exactly.
+            // This is an estimate until the snapshot point gives the exact count.
             (report.keys_done, report.keys_total) = (0, keys.sum());
         }
         self.server.spawn(async move {
-            // Only this way of saving can fail without anybody being told: clients are, by refusing their writes.
+            // Only a background save has no caller to report a failure to, so clients learn of it
+            // through rejected writes.
             if save_claimed(&handle, None).await.is_ok() {
                 crate::notice!("Background saving terminated with success");
             } else if lock(&handle.borrow().shared.replication.snapshot).has_made_way() {
-                crate::notice!("Background saving was given up");
+                crate::notice!("Background saving was cancelled");
             } else {
                 crate::warning!("Background saving error");
                 let core = handle.borrow();
@@ -171,7 +177,7 @@ impl Core {
         true
     }
 
-    /// A BGSAVE that could not begin at once, inside of EXEC or because of a full sync.
+    /// Starts a scheduled BGSAVE, which could not start earlier because of EXEC or a full sync.
     pub fn start_scheduled_save(&mut self) {
         let scheduled = std::mem::take(&mut lock(&self.shared.replication.snapshot).scheduled);
         if scheduled && !self.start_save() {

@@ -1,4 +1,4 @@
-//! When the steps of the last snapshot ended, or how far the one under way is: for INFO, and through that for metrics and the page.
+//! The progress and timing of the latest snapshot, for INFO and thus for metrics and the dashboard.
 
 use ringfort_net::clock::{monotonic_us, wall_clock_ms};
 use ringfort_server::fields;
@@ -11,20 +11,20 @@ pub enum Purpose {
     Rewrite,
 }
 
-/// Times are microseconds of the monotonic clock.
+/// The progress of one snapshot. Times ending in `_us` are monotonic microseconds.
 #[derive(Debug)]
 pub struct Timeline {
     purpose: Purpose,
-    /// Of the replication log at the cut.
+    /// The replication offset at the snapshot point.
     offset: u64,
     began_s: i64,
     began_us: u64,
     sweeps: Vec<Sweep>,
-    /// With whether anybody has got all of it.
+    /// When the snapshot ended, and whether any sink received all of it.
     end: Option<(u64, bool)>,
 }
 
-/// What one core has brought.
+/// The keys and bytes that one worker has contributed to the snapshot.
 #[derive(Clone, Debug, Default)]
 struct Sweep {
     keys: u64,
@@ -51,7 +51,8 @@ impl Timeline {
         self.end = Some((monotonic_us(), is_taken));
     }
 
-    /// Durations count from the beginning of the cut.
+    /// Appends the snapshot's INFO fields. Durations are measured from when locking for the
+    /// snapshot point began.
     pub fn write_info(&self, text: &mut String) {
         let (until_us, state) = match self.end {
             None => (monotonic_us(), "running"),
