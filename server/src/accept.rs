@@ -1,4 +1,5 @@
-//! New connections: accepted on core 0, dealt to the core that has the fewest, greeted or refused there.
+//! New connections. Worker 0 accepts each one and assigns it to the worker with the fewest
+//! connections, which admits or rejects it.
 
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,7 +13,7 @@ use crate::role::Role;
 use crate::server::Server;
 use crate::tls::begin_handshake;
 
-/// The ring has accepted a socket.
+/// Handles a newly accepted socket: starts its TLS handshake, or passes it to the role.
 pub fn came<R: Role>(role: &mut R, listener: usize, socket: OwnedFd) {
     match role.tls_callers(listener) {
         Some(callers) => begin_handshake(role.server_mut(), listener, socket, callers),
@@ -21,13 +22,13 @@ pub fn came<R: Role>(role: &mut R, listener: usize, socket: OwnedFd) {
     role.server_mut().limit_handshakes();
 }
 
-/// A connection came in: the core with the fewest gets it.
+/// Assigns a new connection to the worker with the fewest connections.
 pub fn deal<R: Role>(role: &mut R, stream: Stream) {
     let server = role.server_mut();
     let load = |core: &usize| server.shared.cores[*core].connections.load(Relaxed);
-    // On a tie the next core after the last one served, so that short connections spread too.
+    // Break ties round-robin, so that short-lived connections are spread too.
     let (next, cores) = (server.next_deal, server.cores);
-    let to = (0..cores).map(|step| (next + step) % cores).min_by_key(load).expect("a core");
+    let to = (0..cores).map(|step| (next + step) % cores).min_by_key(load).expect("one worker");
     server.next_deal = (to + 1) % cores;
     server.shared.cores[to].connections.fetch_add(1, Relaxed);
     if to == server.id {
@@ -38,13 +39,14 @@ pub fn deal<R: Role>(role: &mut R, stream: Stream) {
 }
 
 impl<R: Role> Server<R> {
-    /// A connection came in that wants this core.
+    /// Admits a new connection on this worker, without load balancing.
     pub fn keep_connection(&mut self, stream: Stream) {
         self.shared.cores[self.id].connections.fetch_add(1, Relaxed);
         self.admit_connection(stream);
     }
 
-    /// A connection was dealt to this core.
+    /// Registers a client connection assigned to this worker, or rejects it because of `maxclients`
+    /// or protected mode.
     pub fn admit_connection(&mut self, mut stream: Stream) {
         let fd = stream.as_raw_fd();
         let refusal = if !self.shared.admit_client(self.settings.maxclients) {
@@ -71,7 +73,8 @@ impl<R: Role> Server<R> {
         self.insert_connection(index, connection);
     }
 
-    /// Connects this core to another process: the connection counts as a client's.
+    /// Attaches a connection that this process has opened itself. It counts towards the number of
+    /// clients.
     pub fn attach_own(
         &mut self,
         stream: Stream,
@@ -83,7 +86,8 @@ impl<R: Role> Server<R> {
         self.attach(stream, session, purpose)
     }
 
-    /// The stream goes to the ring. The connection is not in its place yet.
+    /// Attaches the stream to the ring and creates its connection. The caller must still insert the
+    /// connection at the returned index.
     fn attach(
         &mut self,
         stream: Stream,
@@ -92,7 +96,7 @@ impl<R: Role> Server<R> {
     ) -> (u32, Box<Connection<R>>) {
         let file = stream.as_raw_fd();
         if let Err(error) = listen::configure_connection(file, self.settings.tcp_keepalive_s) {
-            crate::verbose!("Could not set the options of a socket: {error}");
+            crate::verbose!("Could not set socket options: {error}");
         }
         let (peer, local) = (listen::peer_address(file), listen::local_address(file));
         let id = self.shared.next_client.fetch_add(1, Relaxed);
@@ -104,7 +108,8 @@ impl<R: Role> Server<R> {
         (index, Box::new(connection))
     }
 
-    /// Protected mode: without a password and a `bind` of the operator's own, only this machine may connect.
+    /// Returns whether protected mode rejects this socket: while the default user has no password,
+    /// only local clients may connect.
     fn is_refused_by_protected_mode(&self, fd: i32) -> bool {
         self.settings.protected_mode
             && self.settings.users.default_user().takes_any_password()
@@ -119,6 +124,6 @@ pub fn note_accept_failed(errno: i32) {
 }
 
 const PROTECTED_MODE_REFUSAL: &[u8] = b"-DENIED This node runs in protected mode: no password is set for the \
-default user, so it takes connections from the loopback interface only. To connect from elsewhere: set a password \
-with requirepass, or give the addresses to listen on with bind and switch protected mode off with 'CONFIG SET \
-protected-mode no' from this machine, or start it with '--protected-mode no'.\r\n";
+default user, so it accepts connections only from the loopback interface. To connect from other hosts, either set a \
+password with requirepass, or choose the listening addresses with bind and disable protected mode: run 'CONFIG SET \
+protected-mode no' from this machine, or start the node with '--protected-mode no'.\r\n";

@@ -1,12 +1,14 @@
-//! How many connections sent something lately, in windows of half a millisecond.
+//! Counts the recently active connections, in windows of half a millisecond, to decide whether to
+//! spin.
 //!
-//! With a few, each waits for its reply before it sends more, and a core that sleeps in between makes it wait
-//! longer: then spinning pays. With many, their requests gather while the core sleeps, which costs less than
-//! spinning and hurts nobody.
+//! With only a few, each waits for its reply before sending more, so a worker that sleeps in
+//! between adds latency and spinning pays off. With many, requests accumulate while the worker
+//! sleeps, which is cheaper than spinning and does no harm.
 
 #[derive(Debug, Default)]
 pub struct Activity {
-    /// The current window; a connection that was counted in it knows its number.
+    /// The number of the current window. Each connection remembers the window in which it was last
+    /// counted.
     window: u32,
     started_us: u64,
     counted: u32,
@@ -25,7 +27,8 @@ impl Activity {
         }
     }
 
-    /// A connection that was last counted in `window` sent something.
+    /// Counts a connection as active, once per window. `window` is the one in which it was last
+    /// counted.
     #[inline]
     pub fn note(&mut self, window: &mut u32) {
         if *window != self.window {

@@ -4,7 +4,7 @@
 #[derive(Debug)]
 pub(crate) struct BufferPool {
     spare: Vec<Vec<u8>>,
-    /// The sum of their capacities.
+    /// The total capacity of the spare buffers.
     spare_bytes: usize,
     limit_bytes: usize,
 }

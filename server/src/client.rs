@@ -1,4 +1,5 @@
-//! The client of a task: what a command that several cores take part in needs to know of its connection.
+//! The client handle of a command that runs as a task: a copy of the session state that it needs,
+//! and access to its connection.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -17,20 +18,21 @@ use crate::tasks::Handle;
 
 /// A connection whose command runs as a task.
 pub struct Client<R: Role> {
-    /// The connection's core.
+    /// The worker that owns the connection.
     pub core: Handle<R>,
     pub index: u32,
     pub generation: u32,
-    /// CLIENT ID.
+    /// The client ID.
     pub id: u64,
     pub database: usize,
     pub protocol: Protocol,
     pub caller: Caller,
-    /// Its rights hold for the task also when the connection is gone. `None`: no rules hold.
+    /// The user whose permissions apply to the task, even after a disconnect. `None` if no ACL
+    /// applies.
     pub user: Option<Arc<User>>,
     /// Milliseconds since the Unix epoch, one value for the whole command or transaction.
     pub now: i64,
-    /// It runs inside EXEC.
+    /// The command runs inside a transaction or script.
     pub inside: bool,
 }
 
@@ -46,12 +48,12 @@ impl<R: Role> Client<R> {
         eviction::enforce_client_limit(&self.core).await;
     }
 
-    /// `None`: it may do everything.
+    /// Returns the client's user, or `None` if it is unrestricted.
     pub fn restricted_user(&self) -> Option<&Arc<User>> {
         self.user.as_ref().filter(|user| user.is_restricted())
     }
 
-    /// Takes up the user that it has by now.
+    /// Reloads the client's user, to pick up AUTH and ACL changes.
     pub fn renew_user(&mut self) {
         let of_session = self.with_connection(|_, connection| connection.session.user().cloned());
         let core = self.core.borrow();
@@ -59,7 +61,7 @@ impl<R: Role> Client<R> {
             .unwrap_or_else(|| self.user.as_ref().map(|user| core.server().current_user(user)));
     }
 
-    /// A reply in this client's protocol.
+    /// Encodes a reply in this client's protocol version.
     pub fn reply(&self, write: impl FnOnce(&mut Reply)) -> Vec<u8> {
         let mut bytes = Vec::new();
         write(&mut Reply::new(&mut bytes, self.protocol));
@@ -71,7 +73,7 @@ impl<R: Role> Client<R> {
         self.reply(|reply| reply.error(&error))
     }
 
-    /// Works on the client's connection, if it is still there.
+    /// Runs `work` on the client's connection. Returns `None` if it has been closed.
     pub fn with_connection<T>(
         &self,
         work: impl FnOnce(&mut R, &mut Connection<R>) -> T,
@@ -84,8 +86,8 @@ impl<R: Role> Client<R> {
         Some(result)
     }
 
-    /// To be called when the client begins to wait for what may never come. One that sends nothing more is closed then, as
-    /// by Redis, and nothing of what it sent behind this command runs.
+    /// Closes the connection if the client has shut down its sending side, as Redis does, so its
+    /// later commands never run. Call this before a wait that may never end.
     pub fn close_if_ended(&self) {
         if self.with_connection(|_, connection| connection.ended) == Some(true) {
             self.core.borrow_mut().close_connection(self.index);
@@ -93,7 +95,8 @@ impl<R: Role> Client<R> {
     }
 }
 
-/// Starts a task that answers the command of a connection; its input goes on after the answer.
+/// Starts a task that replies to the connection's current command. Further input is processed after
+/// the reply.
 pub fn start_task<R: Role, F, T>(
     role: &mut R,
     index: u32,
@@ -126,7 +129,7 @@ where
     Flow::Taken(Wait::Task)
 }
 
-/// A task's answer for a connection that waits for it.
+/// Delivers a task's reply to its waiting connection, and resumes that connection's input.
 fn finish<R: Role>(role: &mut R, index: u32, generation: u32, reply: &[u8]) {
     let server = role.server_mut();
     let Some(connection) = server.connection_of(index, generation) else {

@@ -1,12 +1,13 @@
-//! Statistics per command and per error code: INFO commandstats, errorstats, latencystats, LATENCY HISTOGRAM.
+//! Statistics per command and per error code, for INFO commandstats, errorstats and latencystats,
+//! and LATENCY HISTOGRAM.
 //!
-//! One set per core, merged when somebody asks.
+//! Each worker has its own set; they are merged on request.
 
 use std::collections::BTreeMap;
 
 use ringfort_core::command_table::{Spec, rows};
 
-/// Powers of two of nanoseconds, four steps each: a percentile is at most a quarter off.
+/// Histogram buckets per power of two of nanoseconds. With four, a percentile is at most 25% off.
 const STEPS: usize = 4;
 const BUCKETS: usize = 40 * STEPS;
 
@@ -16,15 +17,17 @@ pub struct CommandCounter {
     pub ns: u64,
     pub rejected: u64,
     pub failed: u64,
-    /// Calls by duration; allocated at the first call.
+    /// Call counts by duration, allocated at the first call.
     pub histogram: Vec<u64>,
 }
 
-/// Different error codes counted; more are an attack on memory.
+/// The maximum number of distinct error codes counted, so that clients cannot exhaust memory.
 const ERROR_CODES_MAX: usize = 128;
 
-/// The default value has no counters and only serves as the target of [`CommandStats::merge`]. Every
-/// INFO creates one per worker, and unneeded counters would make a full cache evict keys.
+/// One worker's command and error counters.
+///
+/// The default value has no counters and only serves as the target of [`CommandStats::merge`].
+/// Every INFO creates one per worker, and unneeded counters would make a full cache evict keys.
 #[derive(Clone, Debug, Default)]
 pub struct CommandStats {
     pub commands: Vec<CommandCounter>,
@@ -43,7 +46,7 @@ impl CommandStats {
         }
     }
 
-    /// A command ran for `ns` nanoseconds.
+    /// Records a call that took `ns` nanoseconds.
     #[inline]
     pub fn ran(&mut self, spec: &Spec, ns: u64, failed: bool) {
         let counter = &mut self.commands[spec.id()];
@@ -58,12 +61,12 @@ impl CommandStats {
         }
     }
 
-    /// A command was refused before it ran.
+    /// Records a command that was rejected before it ran.
     pub fn rejected(&mut self, spec: &Spec) {
         self.commands[spec.id()].rejected += 1;
     }
 
-    /// An error reply was given, beginning with its code.
+    /// Records an error reply under its code, the first word of `text`.
     #[cold]
     pub fn error(&mut self, text: &[u8]) {
         self.error_replies += 1;
@@ -76,7 +79,7 @@ impl CommandStats {
         }
     }
 
-    /// Adds the counts of another core.
+    /// Adds the counts of another worker.
     pub fn merge(&mut self, other: &CommandStats) {
         self.commands.resize_with(self.commands.len().max(other.commands.len()), Default::default);
         for (own, other) in self.commands.iter_mut().zip(&other.commands) {
@@ -119,8 +122,8 @@ impl CommandCounter {
         0
     }
 
-    /// Calls that took at most `2^n` microseconds, for each n with calls: cumulative, as LATENCY HISTOGRAM
-    /// gives them.
+    /// Returns the cumulative histogram for LATENCY HISTOGRAM: pairs of a power of two in
+    /// microseconds and the number of calls that took at most that long. Empty buckets are omitted.
     pub fn histogram_us(&self) -> Vec<(u64, u64)> {
         let mut result: Vec<(u64, u64)> = Vec::new();
         let mut seen = 0;
@@ -158,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_duration_falls_into_the_bucket_that_ends_at_most_a_quarter_above() {
+    fn bucket_end_is_at_most_a_quarter_above_the_duration() {
         for ns in (4..100_000).step_by(7) {
             let end = bucket_end_ns(bucket_of(ns));
             assert!(ns <= end && end <= ns + ns / 4 + 2, "{ns} ends at {end}");

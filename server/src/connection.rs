@@ -1,7 +1,7 @@
-//! One connection: its session, input that has not run yet, and output.
+//! One connection: its session, its unprocessed input and its output.
 //!
-//! A connection is a state machine in the loop of its core, not a task. Replies leave in the order of the commands. While a
-//! command runs elsewhere, the replies behind it wait in `owed`.
+//! A connection is a state machine in its worker's event loop, not a task. Replies are sent in
+//! command order. While a command runs remotely, later replies wait in `owed`.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -15,55 +15,55 @@ use crate::outgoing::Peer;
 use crate::role::Role;
 use crate::tracking::Invalidations;
 
-/// Why a connection's input is not being run.
+/// The reason why a connection's input is not being processed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// It is.
+    /// The connection is not waiting.
     None,
-    /// Its commands that run elsewhere must answer first.
+    /// Its remote commands must be answered first.
     Remote,
-    /// Others have what its next command needs.
+    /// Its next command needs a stripe lock that is not available.
     Blocks,
-    /// A task answers its last command.
+    /// A task is running its last command.
     Task,
-    /// CLIENT PAUSE.
+    /// Clients are paused, for example by CLIENT PAUSE.
     Paused,
-    /// The client does not read what it is owed.
+    /// The client is not reading its replies fast enough.
     Output,
-    /// The way to another core is full.
+    /// Backpressure, such as a full channel to another worker.
     Backlog,
 }
 
-/// How a wait is ended before its time, by CLIENT UNBLOCK or the node.
+/// How a blocked client is unblocked early, by CLIENT UNBLOCK or by the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unblock {
-    /// As if its time were up.
+    /// As if it had timed out.
     Timeout,
     Error,
     /// The node became a replica.
     RoleChanged,
 }
 
-/// A reply that is due, in order.
+/// An entry in a connection's ordered queue of pending replies.
 #[derive(Debug)]
 pub enum Owed {
-    /// A command runs elsewhere. `silent`: the client does not want the reply (CLIENT REPLY).
+    /// The command is running remotely. `silent` means that its reply is discarded (CLIENT REPLY).
     Waiting {
         silent: bool,
     },
     Ready(Vec<u8>),
 }
 
-/// What a connection is for.
+/// The kind of a connection, with the state specific to that kind.
 pub enum Purpose<R: Role> {
-    /// A client: its commands are run and answered.
+    /// A client, whose commands are run and answered.
     Client,
     /// A client that has announced itself as a replica (REPLCONF). Its commands are still run and answered.
     Announced(Box<R::Replica>),
-    /// A replica of this node: it is sent the replication stream, not replies.
+    /// A replica of this node. It receives the replication stream instead of replies.
     Replica(Box<R::Replica>),
-    /// A link, whose bytes the role reads and writes itself: to the primary, on the cluster bus, from a sentinel or from a
-    /// proxy.
+    /// A link, whose bytes the role reads and writes itself: to the primary, on the cluster bus, or
+    /// from a sentinel or proxy.
     Link(Box<R::Link>),
     /// An outgoing connection of [`crate::outgoing`].
     Peer(Box<Peer>),
@@ -85,7 +85,7 @@ impl<R: Role> Purpose<R> {
         matches!(self, Purpose::Peer(_))
     }
 
-    /// Whether it takes what it is sent as the replies to its commands.
+    /// Returns whether the peer is a client, which expects replies to its commands.
     #[inline]
     pub fn is_client(&self) -> bool {
         matches!(self, Purpose::Client | Purpose::Announced(_))
@@ -119,7 +119,8 @@ impl<R: Role> Purpose<R> {
         }
     }
 
-    /// It is a replica no more: what was kept for it.
+    /// Turns a replica back into a plain client and returns its replica state. Returns `None` for
+    /// other connections.
     pub fn take_replica(&mut self) -> Option<Box<R::Replica>> {
         match std::mem::replace(self, Purpose::Client) {
             Purpose::Replica(replica) => Some(replica),
@@ -130,7 +131,8 @@ impl<R: Role> Purpose<R> {
         }
     }
 
-    /// The link has ended: what was kept for it.
+    /// Turns a link into a plain client and returns its link state. Returns `None` for other
+    /// connections.
     pub fn take_link(&mut self) -> Option<Box<R::Link>> {
         match std::mem::replace(self, Purpose::Client) {
             Purpose::Link(link) => Some(link),
@@ -141,7 +143,8 @@ impl<R: Role> Purpose<R> {
         }
     }
 
-    /// What a client has announced; it begins to here. `None`: it is no client.
+    /// Returns the replica state that a client builds up with REPLCONF, creating it on first use.
+    /// Returns `None` if the connection is not a client.
     pub fn announced(&mut self) -> Option<&mut R::Replica> {
         if matches!(self, Purpose::Client) {
             *self = Purpose::Announced(Box::default());
@@ -152,7 +155,7 @@ impl<R: Role> Purpose<R> {
         }
     }
 
-    /// The client is a replica from now on, as it announced.
+    /// Turns a client into a replica, keeping what it announced with REPLCONF.
     pub fn become_replica(&mut self) {
         if let Purpose::Client | Purpose::Announced(_) = self {
             *self = match std::mem::replace(self, Purpose::Client) {
@@ -164,11 +167,12 @@ impl<R: Role> Purpose<R> {
 }
 
 thread_local! {
-    /// Empty buffers for [`Owed::Ready`], of which there is one for nearly every command that runs elsewhere.
+    /// A pool of empty buffers for [`Owed::Ready`], which nearly every remote command needs.
     static SPARE_REPLIES: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Such buffers are kept from this capacity to that, in bytes, and so many: a mebibyte for a core at most.
+/// The capacities of the reply buffers that are pooled. With `SPARE_REPLIES_MAX`, a worker keeps at
+/// most 1 MiB.
 const SPARE_REPLY_BYTES: std::ops::RangeInclusive<usize> = 256..=1024;
 const SPARE_REPLIES_MAX: usize = 1024;
 
@@ -188,56 +192,57 @@ fn reuse_reply(mut reply: Vec<u8>) {
     }
 }
 
-/// Output that waits a little for replies from elsewhere.
+/// A short delay of a connection's output, to batch it with pending remote replies.
 #[derive(Clone, Copy, Debug)]
 pub struct Held {
-    /// The sequence number behind the last reply it waits for.
+    /// The sequence number after the last awaited reply.
     end: u64,
-    /// Microseconds of the monotonic clock.
+    /// The deadline, in monotonic microseconds.
     pub until_us: u64,
 }
 
 pub struct Connection<R: Role> {
-    /// CLIENT ID.
+    /// The client ID.
     pub id: u64,
-    /// Names it on its core, and nobody after it.
+    /// Identifies the connection on its worker. Later connections never get the same token.
     pub token: Token,
     pub slot: ConnectionSlot,
     pub session: Session,
     pub parser: Parser,
-    /// Received and not yet run.
+    /// Input that was received but has not run yet.
     pub input: KeptInput,
-    /// To be sent next.
+    /// The bytes for the next send.
     pub output: Vec<u8>,
-    /// Replies behind a command that runs elsewhere.
+    /// Replies queued behind a command that runs remotely.
     pub owed: VecDeque<Owed>,
-    /// Pushes that wait for a reply to come first: a subscription is confirmed before its first message.
+    /// Pushes held back until a reply is written, so that a subscription is confirmed before its
+    /// first message.
     pub held_pushes: Option<Vec<u8>>,
     pub(crate) invalidations: Option<Invalidations>,
-    /// Bytes of replies in `owed`, but for the last of it.
+    /// The size of the replies in `owed`, excluding the last entry.
     pub owed_bytes: usize,
-    /// How long the last reply from elsewhere was.
+    /// The size of the last remote reply.
     pub last_remote_reply_bytes: usize,
-    /// The sequence number of the first of `owed`.
+    /// The sequence number of the first entry in `owed`.
     pub owed_first: u64,
-    /// Commands running elsewhere.
+    /// The number of commands running remotely.
     pub remote: u32,
     pub held: Option<Held>,
     pub wait: Wait,
-    /// Bytes of the send in flight.
+    /// The size of the send in flight.
     pub sending_bytes: usize,
     pub is_sending: bool,
-    /// Listed for the flush at the end of the round.
+    /// The connection is scheduled for the flush at the end of the event loop iteration.
     pub is_dirty: bool,
-    /// Close once everything was sent.
+    /// Close the connection once all output has been sent.
     pub close_after_reply: bool,
-    /// The peer sends nothing more: close when all it asked for was answered.
+    /// The peer has shut down its sending side. Close once all its commands are answered.
     pub ended: bool,
     pub receiving_paused: bool,
     pub peer: String,
     pub local: String,
     pub file: i32,
-    /// Milliseconds of the monotonic clock.
+    /// When the connection was created, in monotonic milliseconds.
     pub created_ms: u64,
     /// When the peer last sent something or, if it is a client, received something.
     pub active_ms: u64,
@@ -245,20 +250,22 @@ pub struct Connection<R: Role> {
     pub(crate) send_progress: u64,
     /// See [`crate::activity`].
     pub(crate) active_window: u32,
-    /// Since when the output is over its soft limit.
+    /// Since when the output has been over its soft limit.
     pub over_soft_limit_since_ms: Option<u64>,
     pub last_command: &'static str,
     pub purpose: Purpose<R>,
-    /// The command by which it has become a replica, if it has.
+    /// The command (`sync` or `psync`) with which the connection became a replica, if it did.
     pub synced_by: &'static str,
-    /// A command of it waits for something that CLIENT UNBLOCK can end: the call to finish, and how it was ended.
+    /// While the client is blocked, the call that CLIENT UNBLOCK completes. `unblocked` records how
+    /// the wait was ended.
     pub blocked_on: Option<u64>,
     pub unblocked: Option<Unblock>,
-    /// It wrote something that WAIT can wait for.
+    /// The client has run a write that WAIT can wait for.
     pub wrote: bool,
-    /// What it is to be sent may tell of something that it wrote. Of transactions and scripts the role says it.
+    /// The pending output may acknowledge a write by this client. For transactions and scripts, the
+    /// role sets this.
     pub tells_of_writes: bool,
-    /// What it held when it was last weighed for `maxmemory-clients`.
+    /// The connection's memory use when it was last measured for `maxmemory-clients`.
     pub weighed_bytes: usize,
     pub commands: u64,
     pub input_bytes: u64,
@@ -266,7 +273,7 @@ pub struct Connection<R: Role> {
 }
 
 impl<R: Role> Connection<R> {
-    #[expect(clippy::too_many_arguments, reason = "one caller, which names each")]
+    #[expect(clippy::too_many_arguments, reason = "there is one caller, which names each argument")]
     pub fn new(
         id: u64,
         token: Token,
@@ -322,7 +329,7 @@ impl<R: Role> Connection<R> {
         }
     }
 
-    /// One without a socket, for tests.
+    /// Creates a connection without a socket, for tests.
     pub fn for_test() -> Self {
         Connection::new(
             1,
@@ -336,12 +343,13 @@ impl<R: Role> Connection<R> {
         )
     }
 
-    /// Its place in the worker's connection table.
+    /// Returns the connection's index in the worker's connection table.
     pub fn index(&self) -> u32 {
         self.token.0 as u32
     }
 
-    /// It waits for something other than the node's work on its command.
+    /// Returns whether the client counts as blocked: it is paused, in a blocking command, or
+    /// waiting for SHUTDOWN.
     pub fn is_blocked(&self) -> bool {
         let shuts_down = self.wait == Wait::Task && self.last_command == "shutdown";
         self.wait == Wait::Paused || self.blocked_on.is_some() || shuts_down
@@ -351,18 +359,19 @@ impl<R: Role> Connection<R> {
         self.peer.starts_with('/')
     }
 
-    /// Connected from this machine: over loopback or a Unix socket.
+    /// Returns whether the peer is on this machine, over loopback or a Unix socket.
     pub fn is_local(&self) -> bool {
         self.peer.starts_with("127.")
             || self.peer.starts_with("[::1]")
             || self.peer.starts_with('/')
     }
 
-    /// If it waited for replies from elsewhere and has them now, ends the wait.
+    /// Ends the connection's wait if its remote replies have arrived or its output has drained.
+    /// Returns whether it did.
     pub fn may_resume(&mut self) -> bool {
         let over = match self.wait {
             Wait::Remote => self.remote == 0,
-            // Otherwise the end of the send goes on with it.
+            // If a send is in flight, its completion resumes the connection.
             Wait::Output => !self.is_sending && self.waiting_output_bytes() == 0,
             _ => false,
         };
@@ -372,7 +381,8 @@ impl<R: Role> Connection<R> {
         over
     }
 
-    /// Whether the client wants the reply of the command that is done now; ends CLIENT REPLY SKIP.
+    /// Returns whether the reply to the command that has just finished should be sent, and ends a
+    /// CLIENT REPLY SKIP.
     pub fn take_reply_wish(&mut self) -> bool {
         match self.session.reply_mode {
             ReplyMode::On | ReplyMode::Skip => true,
@@ -384,7 +394,7 @@ impl<R: Role> Connection<R> {
         }
     }
 
-    /// Bytes that wait to be taken by the client.
+    /// Returns the memory held by output that the client has not yet received, in bytes.
     pub fn output_memory_bytes(&self) -> usize {
         let owed = self.owed.iter().map(|owed| match owed {
             Owed::Waiting { .. } => 0,
@@ -394,13 +404,14 @@ impl<R: Role> Connection<R> {
         self.output.capacity() + self.sending_bytes + held + owed.sum::<usize>()
     }
 
-    /// Bytes that the connection holds in all.
+    /// Returns the total memory held by the connection, in bytes.
     pub fn memory_bytes(&self) -> usize {
         let buffers = self.input.capacity() + self.output_memory_bytes();
         size_of_val(self) + buffers + self.session.memory_bytes()
     }
 
-    /// Where the reply of a command that runs here and now goes.
+    /// Returns the buffer for the reply of a command that runs locally now. It follows any pending
+    /// remote replies.
     #[inline]
     pub fn reply_buffer(&mut self) -> &mut Vec<u8> {
         if self.owed.is_empty() {
@@ -415,7 +426,7 @@ impl<R: Role> Connection<R> {
         }
     }
 
-    /// Where a push goes.
+    /// Returns the buffer for a push message, which is a separate one while pushes are held.
     pub fn push_buffer(&mut self) -> &mut Vec<u8> {
         if self.held_pushes.is_none() {
             return self.reply_buffer();
@@ -423,22 +434,24 @@ impl<R: Role> Connection<R> {
         self.held_pushes.as_mut().expect("checked above")
     }
 
-    /// Pushes wait for the reply of the command that begins now: it may bring its own client some.
+    /// Holds back a subscriber's pushes until the current command has replied, because the command
+    /// may publish to its own client.
     pub fn hold_pushes(&mut self) {
         if self.session.subscriptions + self.session.shard_subscriptions > 0 {
             self.held_pushes.get_or_insert_default();
         }
     }
 
-    /// The reply that pushes waited for has been written.
+    /// Appends the held pushes to the output. Call this after writing the reply that they waited
+    /// for.
     pub fn release_pushes(&mut self) {
         if let Some(held) = self.held_pushes.take() {
             self.reply_buffer().extend_from_slice(&held);
         }
     }
 
-    /// Keeps a place for the reply of a command that runs elsewhere, since replies from several nodes may arrive in any
-    /// order. Returns its sequence number.
+    /// Reserves a position for the reply of a remote command, because replies from several nodes
+    /// may arrive in any order. Returns its sequence number.
     pub fn owe(&mut self, silent: bool) -> u64 {
         if let Some(Owed::Ready(last)) = self.owed.back() {
             self.owed_bytes += last.len();
@@ -447,7 +460,7 @@ impl<R: Role> Connection<R> {
         self.owed_first + self.owed.len() as u64 - 1
     }
 
-    /// Whether the reply for place `sequence` is still to come.
+    /// Returns whether the reply with number `sequence` is still outstanding.
     #[inline]
     pub fn awaits(&self, sequence: u64) -> bool {
         let index = sequence.checked_sub(self.owed_first);
@@ -455,7 +468,8 @@ impl<R: Role> Connection<R> {
         matches!(owed, Some(Owed::Waiting { .. }))
     }
 
-    /// The reply for place `sequence` has come; moves what is due to the output.
+    /// Stores the remote reply with number `sequence`, and moves all replies that are now in order
+    /// to the output.
     pub fn settle(&mut self, sequence: u64, reply: &[u8]) {
         self.last_remote_reply_bytes = reply.len();
         let index = (sequence - self.owed_first) as usize;
@@ -485,15 +499,16 @@ impl<R: Role> Connection<R> {
         }
     }
 
-    /// Whether output waits for a short time, for replies from elsewhere that are due now. So the replies to a pipeline leave
-    /// in one send, not in one for every node that answers.
+    /// Returns whether the output should be delayed briefly for outstanding remote replies. The
+    /// replies to a pipeline then go out in one send, instead of one per answering node.
     pub fn holds_output(&mut self, now_us: u64) -> bool {
-        /// Some times what a node on the same machine takes.
+        /// The longest delay: a few round trips to a node on the same machine.
         const HELD_US_MAX: u64 = 500;
-        /// There is no point in gathering more for one send.
+        /// Output of this size is sent at once, because batching more gains nothing.
         const HELD_BYTES_MAX: usize = 16 << 10;
         let end = self.owed_first + self.owed.len() as u64;
-        // More of the same pipeline comes before anybody reads these replies.
+        // The rest of the pipeline is still waiting to run, so the client is not reading these
+        // replies yet.
         let stalls = self.wait == Wait::Remote;
         let held = self.held.get_or_insert(Held { end, until_us: now_us + HELD_US_MAX });
         let holds = self.remote > 0
@@ -506,7 +521,7 @@ impl<R: Role> Connection<R> {
         holds
     }
 
-    /// Bytes that wait to be sent after the send under way.
+    /// Returns the number of bytes queued behind the send in flight.
     #[inline]
     pub fn waiting_output_bytes(&self) -> usize {
         let last = match self.owed.back() {
@@ -522,9 +537,9 @@ mod tests {
     use super::*;
     use crate::role::tests::Bare;
 
-    /// Replies in the order of commands, however they come in.
+    /// Replies are sent in command order, whatever order they arrive in.
     #[test]
-    fn replies_leave_in_order_and_are_counted() {
+    fn replies_are_sent_in_order_and_counted() {
         let mut connection = Connection::<Bare>::for_test();
         connection.reply_buffer().extend_from_slice(b"a");
         let first = connection.owe(false);
@@ -545,9 +560,9 @@ mod tests {
     }
 
     #[test]
-    fn output_is_held_for_the_replies_that_were_due_when_it_came_and_not_for_long() {
+    fn output_is_delayed_briefly_for_outstanding_replies() {
         let mut connection = Connection::<Bare>::for_test();
-        assert!(!connection.holds_output(0), "nothing is due");
+        assert!(!connection.holds_output(0), "no reply is outstanding");
         let owe = |connection: &mut Connection<Bare>| {
             connection.remote += 1;
             connection.owe(false)
@@ -557,13 +572,13 @@ mod tests {
         let second = owe(&mut connection);
         connection.settle(first, b"a");
         connection.remote -= 1;
-        assert!(!connection.holds_output(1), "the second was not due yet");
+        assert!(!connection.holds_output(1), "the second reply was not outstanding when the delay began");
         assert!(connection.holds_output(2) && connection.holds_output(400));
-        assert!(!connection.holds_output(1000), "the time is up");
-        // More of a pipeline that waits for the second is to be run.
+        assert!(!connection.holds_output(1000), "the delay has expired");
+        // The rest of a pipeline waits for the second reply.
         connection.wait = Wait::Remote;
         assert!(connection.holds_output(2000));
         connection.settle(second, &[b'b'; 20_000]);
-        assert!(!connection.holds_output(2001), "there is enough for a send");
+        assert!(!connection.holds_output(2001), "there is enough output for a send");
     }
 }

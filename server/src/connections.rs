@@ -1,4 +1,4 @@
-//! The connections of one core: their places, how they are found, and how they end.
+//! One worker's connection table: allocating, looking up and closing connections.
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,10 +16,10 @@ use crate::tracking;
 pub(crate) struct Connections<R: Role> {
     places: Vec<Entry<R>>,
     free: Vec<u32>,
-    /// CLIENT ID → connection.
+    /// Maps client IDs to connection indexes.
     clients: HashMap<u64, u32>,
-    /// Messages for the connection whose commands are being run: it is not in its place, so they wait until it
-    /// can take them, between two commands.
+    /// Pushes for the connection whose commands are running. It is out of the table, so they wait
+    /// until it can take them between two commands.
     late: Vec<Late>,
 }
 
@@ -49,7 +49,7 @@ impl<R: Role> Default for Connections<R> {
 const GENERATION_MASK: u32 = 0x00ff_ffff;
 
 impl<R: Role> Server<R> {
-    /// A free place for a connection and the token that names it.
+    /// Reserves a free index for a connection, and returns it with the connection's token.
     pub fn reserve_connection(&mut self) -> (u32, Token) {
         let Connections { places, free, .. } = &mut self.connections;
         let index = free.pop().unwrap_or_else(|| {
@@ -65,7 +65,7 @@ impl<R: Role> Server<R> {
         self.connections.places[index as usize].connection = Some(connection);
     }
 
-    /// The place of the connection that `token` names, if it is still there.
+    /// Returns the index of the connection that `token` identifies, unless it has been closed.
     #[inline]
     pub fn index_of(&self, token: Token) -> Option<u32> {
         let (index, generation) = (token.0 as u32, (token.0 >> 32) as u32);
@@ -81,7 +81,7 @@ impl<R: Role> Server<R> {
         self.connections.places.get_mut(index as usize)?.connection.as_deref_mut()
     }
 
-    /// The connection at `index` if it is the same one as when `generation` was read.
+    /// Returns the connection at `index`, unless it has been closed since `generation` was read.
     #[inline]
     pub fn connection_of(&mut self, index: u32, generation: u32) -> Option<&mut Connection<R>> {
         let place = self.connections.places.get_mut(index as usize)?;
@@ -91,13 +91,14 @@ impl<R: Role> Server<R> {
         place.connection.as_deref_mut()
     }
 
-    /// The connection of client `id`.
+    /// Returns the connection with client ID `id`.
     pub fn client(&mut self, id: u64) -> Option<&mut Connection<R>> {
         let index = self.client_index(id)?;
         self.connection(index)
     }
 
-    /// The same to look at. `None`: also while it is being worked on.
+    /// Returns a shared reference to the connection with client ID `id`. Returns `None` also while
+    /// it is taken out of the table.
     pub(crate) fn client_in_place(&self, id: u64) -> Option<&Connection<R>> {
         self.connections.places[self.client_index(id)? as usize].connection.as_deref()
     }
@@ -106,8 +107,8 @@ impl<R: Role> Server<R> {
         self.connections.clients.get(&id).copied()
     }
 
-    /// Takes the connection out, to work on it and the core at the same time; put back with
-    /// [`Server::put_connection`].
+    /// Takes the connection out of the table, so that it and the worker can be borrowed mutably
+    /// together. Return it with [`Server::put_connection`].
     #[inline]
     pub fn take_connection(&mut self, index: u32) -> Option<Box<Connection<R>>> {
         self.connections.places.get_mut(index as usize)?.connection.take()
@@ -121,7 +122,7 @@ impl<R: Role> Server<R> {
         self.connections.places[index as usize].connection = Some(connection);
     }
 
-    /// Places for connections, used or free.
+    /// Returns the size of the connection table, including free entries.
     pub fn connection_places(&self) -> u32 {
         self.connections.places.len() as u32
     }
@@ -136,7 +137,8 @@ impl<R: Role> Server<R> {
         places.filter_map(|place| place.connection.as_deref_mut())
     }
 
-    /// Gives a connection a published message; later, if it is being worked on.
+    /// Queues a published message for a connection. If the connection is taken out of the table,
+    /// delivery is deferred.
     pub fn push(&mut self, token: Token, push: &mut Push) {
         let Some(index) = self.index_of(token) else { return };
         let Some(connection) = self.connection(index) else {
@@ -155,13 +157,13 @@ impl<R: Role> Server<R> {
         self.list_dirty(index);
     }
 
-    /// Whether pushes wait for a connection that is being worked on.
+    /// Returns whether deferred pushes wait for a connection that is taken out of the table.
     #[inline]
     pub fn has_late(&self) -> bool {
         !self.connections.late.is_empty()
     }
 
-    /// Gives a connection that was being worked on the pushes that came meanwhile.
+    /// Delivers the pushes that were deferred while this connection was out of the table.
     #[cold]
     pub fn take_late(&mut self, index: u32, connection: &mut Connection<R>) {
         let protocol = connection.session.protocol;
@@ -181,11 +183,12 @@ impl<R: Role> Server<R> {
     }
 }
 
-/// Ends a connection on the order of the client with the id `by`, who may rely on that when it is answered.
+/// Closes a connection on behalf of client `by`. The socket is shut down at once, so `by` can rely
+/// on that when it gets its reply.
 pub(crate) fn kill<R: Role>(role: &mut R, index: u32, by: u64) {
     let Some(connection) = role.server_mut().connection(index) else { return };
     if connection.id == by {
-        // It reads its reply first.
+        // A client that kills itself gets its reply first.
         connection.close_after_reply = true;
         return;
     }
@@ -222,7 +225,8 @@ pub(crate) fn close<R: Role>(role: &mut R, index: u32) {
     server.shared.cores[server.id].connections.fetch_sub(1, Relaxed);
 }
 
-/// Undoes what the session holds outside the connection.
+/// Releases the session's state outside the connection: watches, subscriptions, tracking and
+/// MONITOR.
 pub(crate) fn forget_session<R: Role>(role: &mut R, connection: &mut Connection<R>) {
     if role.server().has_late() {
         let index = connection.token.0 as u32;

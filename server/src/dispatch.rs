@@ -1,5 +1,5 @@
-//! What may stand in front of a command, whatever it does: no such command, a missing password or right, subscriptions, MULTI,
-//! CLIENT PAUSE, CLIENT REPLY; and how it is answered that it does not run.
+//! The checks that precede every command: unknown commands, authentication, permissions, subscriber
+//! mode, MULTI, CLIENT PAUSE and CLIENT REPLY. Also writes the error replies of rejected commands.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
@@ -18,20 +18,20 @@ use crate::access;
 use crate::connection::{Connection, Wait};
 use crate::role::Role;
 
-/// How a connection's input goes on after a command.
+/// How a connection's input continues after a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flow {
-    /// With the next command.
+    /// Continue with the next command.
     Next,
-    /// With this command again, after a wait.
+    /// Wait, then retry this command.
     Wait(Wait),
-    /// With the next command, after a wait.
+    /// Wait, then continue with the next command.
     Taken(Wait),
-    /// Not at all: close once the replies were sent.
+    /// Close the connection once its replies have been sent.
     Close,
 }
 
-/// Whether a RESP2 client may send it while it has subscriptions.
+/// Returns whether a RESP2 client may send this command while it has subscriptions.
 fn is_for_subscribers(spec: &Spec) -> bool {
     use NodeCommand::*;
     match spec.handler {
@@ -46,7 +46,8 @@ fn is_for_subscribers(spec: &Spec) -> bool {
     }
 }
 
-/// Runs one command, or says what it waits for. As a call it costs a GET 25 instructions more.
+/// Checks and runs one command, and returns how the connection's input continues. Always inlined,
+/// because a call costs a GET 25 more instructions.
 #[inline(always)]
 pub(crate) fn dispatch<R: Role>(
     role: &mut R,
@@ -68,7 +69,7 @@ pub(crate) fn dispatch<R: Role>(
     {
         let asked = connection.session.caller.asking;
         let flow = dispatch_checked(role, index, connection, command, prepared);
-        // It is for one command or one transaction.
+        // ASKING applies to one command or one transaction.
         connection.session.caller.asking &= !asked
             || matches!(flow, Flow::Wait(_))
             || connection.session.in_transaction()
@@ -81,14 +82,15 @@ pub(crate) fn dispatch<R: Role>(
     route(role, index, connection, command, prepared)
 }
 
-/// CLIENT CACHING is for one command or one transaction; CLIENT's own do not count.
+/// Clears CLIENT CACHING, which applies to one command or one transaction. CLIENT subcommands do
+/// not count.
 fn end_caching_exception(session: &mut Session, command: &str) {
     if !session.in_transaction() && !command.starts_with("client|") {
         session.set_opted(false);
     }
 }
 
-/// Nothing stands in front of the command any more.
+/// Passes a command that has passed all checks to the role.
 #[inline]
 fn route<R: Role>(
     role: &mut R,
@@ -102,7 +104,7 @@ fn route<R: Role>(
     role.route(index, connection, command, prepared)
 }
 
-/// The way of every command that something may stand in front of.
+/// The slow path of [`dispatch`], which runs every check before routing the command.
 #[cold]
 fn dispatch_checked<R: Role>(
     role: &mut R,
@@ -114,7 +116,7 @@ fn dispatch_checked<R: Role>(
     use SessionCommand::*;
     let spec = command.spec;
     if role.server().has_late() {
-        // Messages that the last command brought about come between the two replies.
+        // Pushes caused by the previous command go between the two replies.
         role.server_mut().take_late(index, connection);
     }
     connection.write_invalidations();
@@ -152,9 +154,9 @@ fn dispatch_checked<R: Role>(
     if connection.session.reply_mode == ReplyMode::On {
         return route(role, index, connection, command, prepared);
     }
-    // The client does not want this reply: it is written, then cut off again. A reply that comes later
-    // (from another core, from a task) finds its place marked silent.
-    // (The buffer first: getting it may add a place to what is owed.)
+    // The client does not want this reply, so it is written and then truncated. A reply that
+    // arrives later, from another worker or a task, finds its position marked as silent. Get the
+    // buffer first, because that may add an entry to `owed`.
     let written = connection.reply_buffer().len();
     let owed = connection.owed.len();
     if connection.session.reply_mode == ReplyMode::Skip {
@@ -171,7 +173,7 @@ fn dispatch_checked<R: Role>(
     flow
 }
 
-/// There is no such command, or the number of arguments is wrong.
+/// Rejects a command that is unknown or has the wrong number of arguments.
 #[cold]
 pub(crate) fn answer_unknown<R: Role>(
     role: &mut R,
@@ -181,7 +183,7 @@ pub(crate) fn answer_unknown<R: Role>(
 ) -> Flow {
     let error = match command_table::resolve_for(R::AUDIENCE, args) {
         Err(error) => error,
-        // Another role's.
+        // The command belongs to another role.
         Ok(_) => command_table::lookup::unknown_command(args),
     };
     if connection.purpose.is_link() {
@@ -195,7 +197,7 @@ pub(crate) fn answer_unknown<R: Role>(
     }
     connection.write_invalidations();
     end_caching_exception(&mut connection.session, "");
-    // Also for those who have not logged in: that there is no such command is no secret.
+    // This applies to unauthenticated clients too: whether a command exists is not secret.
     connection.session.fail_transaction();
     let Some(spec) = command_table::lookup::find(R::AUDIENCE, args) else {
         return answer_error(role, connection, error);
@@ -207,7 +209,7 @@ pub(crate) fn answer_unknown<R: Role>(
     answer_error(role, connection, error)
 }
 
-/// An EXEC that cannot run ends its transaction all the same, and says so.
+/// Discards the transaction of an EXEC that cannot run, and replies with EXECABORT.
 pub fn abort_exec<R: Role>(role: &mut R, connection: &mut Connection<R>, error: &Error) -> Flow {
     role.discard(connection);
     connection.session.set_opted(false);
@@ -249,20 +251,21 @@ pub(crate) fn answer_error<R: Role>(
     match connection.session.reply_mode {
         ReplyMode::On => reply_to(connection).error(&error),
         ReplyMode::Off => {}
-        // This was the one command that SKIP is for.
+        // This was the command that CLIENT REPLY SKIP applied to.
         ReplyMode::Skip | ReplyMode::Skipping => connection.session.reply_mode = ReplyMode::On,
     }
     Flow::Next
 }
 
-/// The writer of a connection's next reply.
+/// Returns a writer for the connection's next reply.
 pub fn reply_to<R: Role>(connection: &mut Connection<R>) -> Reply<'_> {
     let protocol = connection.session.protocol;
     Reply::new(connection.reply_buffer(), protocol)
 }
 
-/// A browser that was talked into sending HTTP here: it is not answered, and none of what follows the
-/// request's first line is run. Logged once a minute at most, or it would fill the disk.
+/// Logs a possible cross-protocol attack, in which a browser is tricked into sending HTTP to this
+/// port. The caller closes the connection without replying or running the rest. Logs at most once a
+/// minute, so that it cannot fill the disk.
 #[cold]
 pub(crate) fn note_cross_protocol_request() {
     static LOGGED_AT_S: AtomicI64 = AtomicI64::new(0);

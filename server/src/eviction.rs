@@ -1,6 +1,6 @@
 //! `maxmemory-clients`: when all clients together use more memory, the largest ones are closed.
 //!
-//! Each worker weighs its own clients during maintenance and publishes their sum and the largest.
+//! Each worker measures its own clients during maintenance and publishes their sum and the largest.
 //! Only the worker with the node's largest client evicts, so that two workers never close clients
 //! for the same excess. When the next client is on another worker, it asks that worker to continue.
 //! A client that sends a lot is also checked before its command runs, because afterwards the memory
@@ -14,7 +14,7 @@ use crate::role::Role;
 use crate::server::Server;
 use crate::tasks::{Handle, on_all_cores, on_core};
 
-/// A client with less than this waits for the periodic work to be weighed, in bytes.
+/// A client with fewer buffered bytes than this is measured only during periodic maintenance.
 const LARGE_BYTES: usize = 1 << 16;
 
 /// Starts evicting clients if the node is over its limit. Other workers may finish the job later.
@@ -24,7 +24,7 @@ pub fn evict_clients<R: Role>(role: &mut R) {
     }
 }
 
-/// Returns when the clients of all workers fit the limit.
+/// Evicts clients on all workers, and returns once the rest fit `maxmemory-clients`.
 pub async fn enforce_client_limit<R: Role>(core: &Handle<R>) {
     // Workers publish nothing while there is no limit.
     on_all_cores(core, |role| drop(weigh_and_publish(role.server_mut()))).await;
@@ -66,7 +66,8 @@ fn evict_own_clients<R: Role>(role: &mut R) -> Option<usize> {
     rival.filter(|(bytes, _)| *bytes > 0 && is_over(own_bytes)).map(|(_, worker)| worker)
 }
 
-/// Returns the bytes and the index of each client that counts toward the limit.
+/// Measures this worker's clients and publishes the totals. Returns the size and index of each
+/// client that counts toward the limit.
 fn weigh_and_publish<R: Role>(server: &mut Server<R>) -> Vec<(usize, u32)> {
     let mut clients = Vec::new();
     if server.settings.client_bytes_max > 0 {
@@ -97,8 +98,8 @@ fn evict_client<R: Role>(role: &mut R, index: u32) {
     role.close_connection(index);
 }
 
-/// Whether a client with so many bytes of input or of invalidations seems to be too much for the node, going by what all
-/// held when they were weighed.
+/// Returns whether a client with `bytes` of pending input or invalidations probably puts the node
+/// over `maxmemory-clients`, based on the last measurements.
 pub fn seems_too_much<R: Role>(
     server: &Server<R>,
     connection: &Connection<R>,
@@ -127,7 +128,7 @@ pub fn count_output<R: Role>(server: &Server<R>, connection: &mut Connection<R>)
     connection.weighed_bytes += grown;
     let workers = &server.shared.cores;
     workers[server.id].clients_bytes.fetch_add(grown as u64, Relaxed);
-    // Or another worker would take one of its own clients for the largest.
+    // Otherwise another worker would mistake one of its own clients for the largest.
     workers[server.id].largest_client_bytes.fetch_max(connection.weighed_bytes as u64, Release);
     grown > 0 && workers.iter().map(|it| it.clients_bytes.load(Relaxed)).sum::<u64>() > limit
 }
@@ -141,7 +142,8 @@ impl<R: Role> Server<R> {
     }
 }
 
-/// Replicas, links and clients that asked for it stay, and are not counted.
+/// Returns whether a connection counts toward the limit and can be evicted. Replicas, links and
+/// CLIENT NO-EVICT clients are exempt.
 fn may_be_evicted<R: Role>(connection: &Connection<R>) -> bool {
     !connection.session.no_evict && connection.purpose.is_client()
 }

@@ -1,7 +1,7 @@
-//! Facts that hold for the whole process, such as its configuration. Each has one owner and a version number, and is changed
-//! in one place.
+//! Versioned process-wide values, such as the configuration. Each has one owner, and changes to it
+//! are serialized.
 //!
-//! A command that changes a fact replies when the change is in force on every core that serves clients.
+//! A command that changes such a value replies once the change is in effect on every worker.
 
 use std::sync::{Arc, Mutex};
 
@@ -9,7 +9,7 @@ use crate::role::Role;
 use crate::shared::lock;
 use crate::tasks::{Alone, Handle, Turn, alone, on_all_cores};
 
-/// The value of a fact, and how often it has changed.
+/// One version of a process-wide value. `number` counts the changes so far.
 #[derive(Debug)]
 pub struct Version<T> {
     pub number: u64,
@@ -24,7 +24,8 @@ impl<T> std::ops::Deref for Version<T> {
     }
 }
 
-/// The owner of a fact. Cores keep the version that they have in force, and never look here to run a command.
+/// The owner of a versioned process-wide value. Workers cache the version in effect, and do not
+/// read this to run a command.
 #[derive(Debug)]
 pub struct Fact<T> {
     current: Mutex<Arc<Version<T>>>,
@@ -44,25 +45,26 @@ impl<T> Fact<T> {
     }
 }
 
-/// A change under way. Changes run one after the other, and each starts from the value that the last one has left.
+/// A guard for a change in progress. Changes are serialized, and each starts from the result of the
+/// previous one.
 pub struct Change<T> {
     fact: Arc<Fact<T>>,
     _alone: Alone<Fact<T>>,
 }
 
-/// Begins a change, when no other is under way on whatever core.
+/// Starts a change, after waiting for any other change to this value on any worker.
 pub async fn begin<R: Role, T>(core: &Handle<R>, fact: &Arc<Fact<T>>) -> Change<T> {
     let _alone = alone(core, Arc::clone(fact), |fact| &fact.changes).await;
     Change { fact: Arc::clone(fact), _alone }
 }
 
 impl<T: Send + Sync + 'static> Change<T> {
-    /// The value before the change.
+    /// Returns the value before the change.
     pub fn current(&self) -> Arc<Version<T>> {
         self.fact.current()
     }
 
-    /// Makes `value` the fact. Returns when `put` has put it into force on every core.
+    /// Stores `value` as the new version. Returns once `put` has applied it on every worker.
     pub async fn put<R: Role>(
         &self,
         core: &Handle<R>,

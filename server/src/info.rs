@@ -1,4 +1,4 @@
-//! The parts of INFO that every role has: the process and its processor time.
+//! The parts of INFO that all roles share: process information and CPU time.
 
 use std::fmt::{Display, Write};
 use std::path::Path;
@@ -18,7 +18,8 @@ macro_rules! fields {
     };
 }
 
-/// What others have named (a host, a file) must not begin a field of its own.
+/// Appends a `name:value` line. Control characters are replaced, so that a value such as a host or
+/// file name cannot inject another field.
 pub fn write_field(text: &mut String, name: &str, value: &dyn Display) {
     let _ = write!(text, "{name}:");
     let start = text.len();
@@ -30,14 +31,14 @@ pub fn write_field(text: &mut String, name: &str, value: &dyn Display) {
     text.push_str("\r\n");
 }
 
-/// The refusals by ACL of all cores.
+/// Appends the counters of ACL denials, summed over all workers.
 pub fn write_denied<'s>(text: &mut String, cores: impl Iterator<Item = &'s ServerStats> + Clone) {
     for (at, name) in Denied::FIELDS.into_iter().enumerate() {
         write_field(text, name, &cores.clone().map(|core| core.denied[at]).sum::<u64>());
     }
 }
 
-/// Whether `args` of INFO ask for a section.
+/// Returns whether the arguments of INFO select `section`.
 pub fn is_wanted(section: &str, args: &Args) -> bool {
     let all = ["default", "all", "everything"];
     let mut asked = args.iter().skip(1);
@@ -48,7 +49,8 @@ pub fn is_wanted(section: &str, args: &Args) -> bool {
         })
 }
 
-/// The sections of INFO that `args` ask for, each written by `write`.
+/// Returns the text of the INFO sections in `known` that `args` select. `write` produces the fields
+/// of each.
 pub fn sections(known: &[&str], args: &Args, mut write: impl FnMut(&str, &mut String)) -> String {
     let mut text = String::new();
     for section in known.iter().filter(|section| is_wanted(section, args)) {
@@ -69,19 +71,19 @@ pub fn write_title(text: &mut String, section: &str) {
     let _ = write!(text, "# {title}\r\n");
 }
 
-/// What only the role knows.
+/// The role-specific values in the `server` section of INFO.
 pub struct About<'a> {
     pub shared: &'a Shared,
     pub mode: &'a str,
     pub supervised: &'a str,
     pub port: u16,
     pub hz: i32,
-    /// Of the configuration.
+    /// The path of the configuration file.
     pub file: Option<&'a Path>,
     pub has_several_cores: bool,
 }
 
-/// The beginning of the section `server`, without its title.
+/// Appends the common fields of the `server` section, without its title.
 pub fn write_process(text: &mut String, about: &About) {
     let wall_ms = ringfort_net::clock::wall_clock_ms();
     let uptime_s = (wall_ms - about.shared.started_ms) / 1000;
@@ -115,7 +117,7 @@ pub fn write_process(text: &mut String, about: &About) {
     );
 }
 
-/// The section `cpu`, without its title.
+/// Appends the `cpu` section, without its title.
 pub fn write_cpu(text: &mut String) {
     let own = process::cpu_times(libc::RUSAGE_SELF);
     let children = process::cpu_times(libc::RUSAGE_CHILDREN);

@@ -1,4 +1,5 @@
-//! From received bytes to commands: parses what a connection sent as a batch, has the role look it up, dispatches.
+//! Turns received bytes into commands: parses a connection's input in batches, lets the role
+//! prepare each batch, and dispatches its commands.
 
 use ringfort_core::command_table::Command;
 use ringfort_core::error::Error;
@@ -15,24 +16,27 @@ use crate::renamed;
 use crate::role::Role;
 use crate::tls;
 
-/// Commands parsed and looked up together: as many cache misses as a core can well have under way.
+/// The number of commands parsed and prepared together, enough to overlap as many cache misses as a
+/// CPU core can handle.
 const BATCH_COMMANDS: usize = 64;
 
-/// A connection that is owed more than this many bytes runs nothing until some were sent.
+/// A connection with more than this many bytes of unsent output runs no commands until some are
+/// sent.
 pub const OUTPUT_PAUSE_BYTES: usize = 1 << 20;
 
-/// A connection that waits with more than this many bytes of input is not received from, but where its client is waited for:
-/// many write a whole pipeline before they read the first reply.
+/// Receiving stops for a waiting connection with more than this many bytes of input. It continues
+/// if the connection waits for its client to read, because many clients write a whole pipeline
+/// before reading the first reply.
 const INPUT_PAUSE_BYTES: usize = 1 << 16;
 
-/// Bytes arrived for connection `index`.
+/// Handles bytes received on connection `index`: runs the complete commands and buffers the rest.
 pub fn received<R: Role>(role: &mut R, index: u32, data: &[u8]) {
     let server = role.server_mut();
     let Some(mut connection) = server.take_connection(index) else {
         return;
     };
     if connection.input_bytes == 0 && connection.purpose.is_client() && looks_like_tls(data) {
-        // It would be taken for an inline command, and both sides would wait for more.
+        // A TLS handshake would be parsed as an inline command, and both sides would wait forever.
         server.complain_of_tls(&connection.peer, &tls::AT_PLAIN_PORT);
         connection.close_after_reply = true;
     }
@@ -64,7 +68,8 @@ pub fn received<R: Role>(role: &mut R, index: u32, data: &[u8]) {
             role.link_begun(&mut connection, &data[..used]);
         }
         if used < data.len() {
-            // It goes to the spare buffers when its commands have run, so it comes from there.
+            // Take the buffer from the pool, because it is returned there once its commands have
+            // run.
             if connection.input.capacity() == 0 {
                 connection.input = KeptInput::new(role.server_mut().buffers.take());
             }
@@ -85,7 +90,7 @@ pub fn received<R: Role>(role: &mut R, index: u32, data: &[u8]) {
     settle_input(role, index, connection);
 }
 
-/// Runs the connection's commands again after a wait.
+/// Runs a connection's buffered input after its wait has ended.
 pub fn resumed<R: Role>(role: &mut R, index: u32) {
     let Some(mut connection) = role.server_mut().take_connection(index) else {
         return;
@@ -96,7 +101,7 @@ pub fn resumed<R: Role>(role: &mut R, index: u32) {
 
 fn run_kept_input<R: Role>(role: &mut R, index: u32, connection: &mut Connection<R>) {
     if connection.close_after_reply {
-        // It said good-bye, or nonsense; what follows is not read.
+        // After QUIT or a protocol error, further input is ignored.
         connection.input.clear();
     }
     if connection.wait != Wait::None || connection.input.is_empty() {
@@ -115,11 +120,12 @@ fn run_kept_input<R: Role>(role: &mut R, index: u32, connection: &mut Connection
     }
 }
 
-/// After a run: limits, pausing, and back into its place.
+/// Finishes a run of input: enforces the buffer limits, pauses or resumes receiving, and returns
+/// the connection to the table.
 fn settle_input<R: Role>(role: &mut R, index: u32, mut connection: Box<Connection<R>>) {
     let waiting_bytes = connection.input.len();
     let is_link = connection.purpose.is_link();
-    // What a primary sends has to be taken, or the link would end at the same command for ever.
+    // Links are exempt from the limit, or a replica's link would break at the same command forever.
     let pending_bytes = waiting_bytes + connection.session.queued_bytes();
     if pending_bytes > role.server().settings.query_buffer_bytes_max && !is_link {
         crate::warning!(
@@ -160,7 +166,7 @@ fn settle_input<R: Role>(role: &mut R, index: u32, mut connection: Box<Connectio
     }
 }
 
-/// Runs the commands at the front of `buffer`; returns how many bytes are done with.
+/// Runs the commands at the front of `buffer`. Returns the number of bytes consumed.
 fn run_input<R: Role>(
     role: &mut R,
     index: u32,
@@ -191,18 +197,20 @@ fn run_input<R: Role>(
         }
         batch.clear();
         let rest = &buffer[used..];
-        // A stranger's AUTH changes what the next command may be.
+        // Parse one command at a time before authentication, because AUTH changes the limits for
+        // the next one.
         let max = if authenticated { BATCH_COMMANDS } else { 1 };
         let (span, parsed) = connection.parser.parse(rest, &limits, max, &mut batch);
         prepared.clear();
         role.prepare(&connection.session, &batch, rest, &mut prepared);
-        // A primary and a file may use either name.
+        // A primary's stream and an AOF may use either the original or the new name.
         if let Some(renames) = role.server().settings.renames.as_ref().filter(|_| !is_link) {
             renamed::hide::<R>(renames, &mut prepared);
         }
         role.server_mut().start_timing();
         for (at, prepared) in prepared.iter().enumerate() {
-            // Made anew for each use: a copy of what has just been written takes longer.
+            // Rebuild the arguments for each use, because copying a value that was just written is
+            // slower.
             let args = || batch.args(at, rest);
             let refused = if is_link {
                 role.link_refuses(index, connection, &args(), prepared)

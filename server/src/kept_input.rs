@@ -1,15 +1,16 @@
-//! What a client has sent and the node has not run yet: its front goes while more comes behind it.
+//! A connection's buffer of unprocessed input, consumed from the front while more is appended.
 
 use std::ops::Deref;
 
-/// Room made at once for a long argument whose length was announced, in bytes.
+/// The minimum number of bytes reserved at once for a long argument whose length was announced.
 const RESERVE_BYTES_MAX: usize = 1 << 16;
 
 #[derive(Default)]
 pub struct KeptInput {
     bytes: Vec<u8>,
-    /// So many at the front have run. They go when they are half of all, so that no byte is moved more often than once for
-    /// each that has run: a client that does not take its replies may have a long pipeline here.
+    /// The number of consumed bytes at the front. They are removed once they exceed half the
+    /// buffer, so that moving the rest takes amortized constant time. A client that does not read
+    /// its replies may have a long pipeline here.
     ran: usize,
 }
 
@@ -18,9 +19,10 @@ impl KeptInput {
         KeptInput { bytes: buffer, ran: 0 }
     }
 
-    /// Keeps more behind what is there already. `wanted`: what the argument that has begun needs in all. Not all that
-    /// is announced comes, so the room only doubles until an eighth is there. Then it takes the
-    /// final size: the last doublings would hold one and a half times the argument while they copy.
+    /// Appends `data`. `wanted` is the total size that the incomplete argument needs. An announced
+    /// length may never arrive, so the capacity only doubles until an eighth has been received.
+    /// Then it grows to the final size, because the last doublings would hold 1.5 times the
+    /// argument while copying.
     pub fn keep(&mut self, data: &[u8], wanted: usize) {
         let len = self.len() + data.len();
         if self.ran + len > self.bytes.capacity() && wanted >= len {
@@ -53,7 +55,7 @@ impl KeptInput {
     }
 }
 
-/// What has not run.
+/// Dereferences to the unprocessed bytes.
 impl Deref for KeptInput {
     type Target = [u8];
 
@@ -67,9 +69,10 @@ mod tests {
     use super::*;
     use ringfort_core::resp::{Batch, Limits, Parser};
 
-    /// Twice the room was taken, and counted against `maxmemory-clients`.
+    /// Regression: a long argument must not allocate twice its size, which would count against
+    /// `maxmemory-clients`.
     #[test]
-    fn a_long_argument_takes_the_room_that_it_needs() {
+    fn long_argument_allocates_only_its_size() {
         let (mut input, mut parser) = (KeptInput::default(), Parser::default());
         let command = [&b"*1\r\n$1000000\r\n"[..], &[b'x'; 1_000_000], b"\r\n"].concat();
         for piece in command.chunks(10_000) {
@@ -83,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_run_goes_and_the_rest_stays_in_order() {
+    fn consumed_input_is_dropped_and_the_rest_keeps_its_order() {
         let (mut input, mut next, mut expected) = (KeptInput::default(), 0u8, Vec::new());
         for round in 0..200 {
             for _ in 0..round % 7 {

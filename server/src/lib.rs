@@ -1,11 +1,12 @@
-//! What every role of the process does with its clients, whatever their commands do: the loop of a core, connections,
-//! replies in the order of the commands, limits, messages between cores, tasks, connections to other processes, CLIENT,
-//! the rights of users, MONITOR, the slow log and statistics, and those over HTTP.
+//! Client handling that all roles share: a worker's event loop, connections, reply ordering,
+//! limits, messages between workers, tasks, outgoing connections, CLIENT, ACL enforcement, MONITOR,
+//! the slow log, statistics and HTTP.
 //!
-//! A role ([`Role`]) is a struct of its own that has a [`Server`] as a field. The loop ([`reactor::run`]) serves any role and
-//! asks it what only it knows: what a command does, what else is due.
+//! A role ([`Role`]) is a struct that has a [`Server`] as a field. The event loop
+//! ([`reactor::run`]) serves any role, and calls it to run commands and background work.
 //!
-//! Deliberately absent: keys, shards, replication, clusters, and the configuration's directives.
+//! This crate deliberately knows nothing about keys, replication, clusters or configuration
+//! directives.
 
 mod accept;
 pub mod access;
@@ -62,12 +63,13 @@ pub use settings::{OutputLimit, Settings};
 pub use shared::{CoreCounters, Shared, lock};
 pub use tasks::Handle;
 
-/// The version of Redis whose behaviour we have, for clients that look at it. redis-py refuses to cache below 7.4.
+/// The Redis version that is reported to clients and whose behaviour is implemented. redis-py
+/// refuses client-side caching below 7.4.
 pub const REDIS_VERSION: &str = "7.4.0";
-/// Our own version.
+/// The version of Ringfort.
 pub const RINGFORT_VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// The text of an operating system error, without the number that Rust appends.
+/// Returns the text of an operating system error, without the error number that Rust appends.
 pub fn os_error_text(error: &std::io::Error) -> String {
     let text = error.to_string();
     match text.rfind(" (os error ") {
@@ -81,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn system_errors_lose_their_number() {
+    fn os_error_text_omits_the_error_number() {
         let error = std::io::Error::from_raw_os_error(libc::ENOENT);
         assert_eq!(os_error_text(&error), "No such file or directory");
     }

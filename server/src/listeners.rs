@@ -1,4 +1,5 @@
-//! Where the process listens on TCP, at the start and when that is changed. Core 0 accepts.
+//! Opens the TCP listeners, at startup and when the configuration changes. Worker 0 accepts on
+//! them.
 
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
@@ -7,11 +8,11 @@ use std::time::{Duration, Instant};
 use ringfort_net::Ring;
 use ringfort_net::listen::{self, ListenError};
 
-/// Numbers of listeners, by how clients come to them. A role may have others.
+/// The listener number for plain-text clients. Roles may define numbers other than this and `TLS`.
 pub const PLAIN: usize = 0;
 pub const TLS: usize = 1;
 
-/// Sockets that listen, each with its number, on their way to a ring.
+/// Listening sockets with their listener numbers, to be registered with a ring.
 #[derive(Debug, Default)]
 pub struct Listeners(Vec<(usize, OwnedFd)>);
 
@@ -25,7 +26,7 @@ impl Listeners {
     }
 }
 
-/// Addresses to listen on, all with one port; none with port 0.
+/// The addresses to listen on, all with the same port. Port 0 disables listening.
 #[derive(Clone, Debug, Default)]
 pub struct Listen {
     pub hosts: Vec<Host>,
@@ -36,15 +37,15 @@ pub struct Listen {
 #[derive(Clone, Debug)]
 pub struct Host {
     pub name: String,
-    /// The machine may not have it.
+    /// It is not an error if this address is unavailable on the machine.
     pub optional: bool,
 }
 
-/// Some address cannot be had. The log has told which, and why.
+/// Listening on some address failed. The details have already been logged.
 #[derive(Clone, Copy, Debug)]
 pub struct CannotListen;
 
-/// The sockets to accept on.
+/// Opens a listening socket for each address in `wanted`.
 pub fn open(wanted: &Listen) -> Result<Vec<OwnedFd>, CannotListen> {
     let open = |host: &Host| listen_when_free(&host.name, wanted.port, wanted.backlog);
     let opened = opened(wanted.hosts.iter().filter(|_| wanted.port != 0), open)?;
@@ -70,8 +71,8 @@ fn opened<'a>(
     Ok(sockets)
 }
 
-/// Listens on one address. One that is taken is tried again for a while: the kernel closes the sockets of a node that was
-/// killed only when it has wound up their rings, some milliseconds after the process is gone.
+/// Listens on one address, retrying briefly if it is in use. The kernel closes a killed node's
+/// sockets only after tearing down its rings, a few milliseconds after the process is gone.
 fn listen_when_free(host: &str, port: u16, backlog: i32) -> Result<OwnedFd, ListenError> {
     const PATIENCE: Duration = Duration::from_secs(1);
     const BETWEEN_TRIES: Duration = Duration::from_millis(2);
@@ -86,7 +87,7 @@ fn listen_when_free(host: &str, port: u16, backlog: i32) -> Result<OwnedFd, List
     }
 }
 
-/// A port serves either kind of client.
+/// Fails if `port` and `tls-port` are the same, because a port serves either plain text or TLS.
 pub fn check_apart(plain: &Listen, tls: &Listen) -> Result<(), CannotListen> {
     if tls.port != 0 && tls.port == plain.port {
         crate::warning!("port and tls-port are both {}. For TLS alone, set 'port 0'.", tls.port);
@@ -95,8 +96,8 @@ pub fn check_apart(plain: &Listen, tls: &Listen) -> Result<(), CannotListen> {
     Ok(())
 }
 
-/// Listens where `plain` and `tls` say, and no longer where they do not. A port that changes sides keeps its socket.
-/// Connections that are there stay. After an error it listens where it did.
+/// Changes the TCP listeners to match `plain` and `tls`. A port that switches between the two keeps
+/// its socket, and existing connections stay open. After an error, the listeners are unchanged.
 pub fn listen_anew(ring: &mut Ring, plain: &Listen, tls: &Listen) -> Result<(), CannotListen> {
     check_apart(plain, tls)?;
     let old = ring.listeners().filter(|(number, file)| *number <= TLS && !listen::is_unix(*file));

@@ -1,9 +1,10 @@
-//! The log: lines in Redis's form, `12345:M 21 Nov 2026 12:00:00.123 * text`, to standard output or a file.
+//! The server log: lines in Redis's format, `12345:M 21 Nov 2026 12:00:00.123 * text`, written to
+//! standard output or a file.
 //!
-//! Any thread may log. A line that is not wanted costs one load; one that is is formatted by its thread and
-//! leaves in one write. The file is opened anew for every line, so it may be moved away at any time (log
-//! rotation). State is three globals of this module: threshold, role and destination. Errors of the log itself
-//! are dropped: there is no place left to tell them.
+//! Any thread may log. A filtered line costs one atomic load; any other is formatted by its thread
+//! and written with one call. The file is reopened for every line, so it can be rotated at any
+//! time. The state is three globals: threshold, role and destination. Errors while logging are
+//! ignored, because there is nowhere to report them.
 
 use std::fmt;
 use std::fs::OpenOptions;
@@ -13,7 +14,7 @@ use std::sync::RwLock;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// How much a line matters.
+/// The severity of a log line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
     Debug,
@@ -33,11 +34,11 @@ impl Level {
     }
 }
 
-/// The letter behind the process id.
+/// The role letter after the process ID in a log line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Role {
-    /// Not serving yet, or a child.
+    /// A process that is not serving yet, or a child process.
     Child = b'C',
     Primary = b'M',
     Replica = b'S',
@@ -48,13 +49,13 @@ static THRESHOLD: AtomicU8 = AtomicU8::new(Level::Notice as u8);
 static ROLE: AtomicU8 = AtomicU8::new(Role::Child as u8);
 static FILE: RwLock<Option<PathBuf>> = RwLock::new(None);
 
-/// Lines below `level` are dropped from now on; all of them where there is none.
+/// Sets the lowest level that is logged. `None` disables logging.
 pub fn set_level(level: Option<Level>) {
     let threshold = level.map_or(Level::Warning as u8 + 1, |level| level as u8);
     THRESHOLD.store(threshold, Ordering::Relaxed);
 }
 
-/// Sends lines to this file; `None` to standard output. The path should be absolute.
+/// Sets the log file, or standard output for `None`. The path should be absolute.
 pub fn set_file(path: Option<PathBuf>) {
     *FILE.write().unwrap_or_else(|poisoned| poisoned.into_inner()) = path;
 }
@@ -63,18 +64,18 @@ pub fn set_role(role: Role) {
     ROLE.store(role as u8, Ordering::Relaxed);
 }
 
-/// The letter that lines begin with after the process id.
+/// Returns the role letter that follows the process ID in log lines.
 pub fn role() -> char {
     ROLE.load(Ordering::Relaxed) as char
 }
 
-/// Whether lines of this level are kept at all.
+/// Returns whether lines of this level are logged.
 #[inline]
 pub fn is_on(level: Level) -> bool {
     level as u8 >= THRESHOLD.load(Ordering::Relaxed)
 }
 
-/// Writes one line. The macros [`notice!`](crate::notice) and its kin are shorter.
+/// Writes one line. Prefer [`notice!`](crate::notice) and the related macros.
 pub fn log(level: Level, text: fmt::Arguments<'_>) {
     if !is_on(level) {
         return;
@@ -91,15 +92,15 @@ pub fn log(level: Level, text: fmt::Arguments<'_>) {
     write(line.as_bytes());
 }
 
-/// Writes `text` as it is, as a notice: the banner.
+/// Writes `text` without a prefix at the notice level. Used for the startup banner.
 pub fn raw(text: &str) {
     if is_on(Level::Notice) {
         write(text.as_bytes());
     }
 }
 
-/// For the handler of a crash, which may have come while this thread held a lock: takes no memory and waits for nobody. What
-/// cannot be written so is dropped.
+/// Writes `text` from a crash handler, which may run while this thread holds a lock. It neither
+/// allocates nor waits for a lock; if that is impossible, the text is dropped.
 pub fn raw_in_crash(text: &[u8]) {
     let Ok(file) = FILE.try_read() else { return };
     let opened = match &*file {
@@ -137,7 +138,8 @@ fn format_line(
     text: fmt::Arguments<'_>,
 ) -> String {
     let mut text = text.to_string();
-    // Clients and peers have a say in it: what they send must not look like a line of its own, nor command a terminal.
+    // Clients and peers control parts of the text, so escape control characters to prevent forged
+    // lines and terminal escapes.
     if text.contains(char::is_control) {
         let shown = |letter: char| match letter.is_control() {
             true => letter.escape_default().to_string(),
@@ -179,25 +181,25 @@ impl fmt::Display for LocalTime {
     }
 }
 
-/// Logs for whoever looks for a fault.
+/// Logs at the `debug` level, for troubleshooting.
 #[macro_export]
 macro_rules! debug {
     ($($text:tt)*) => { $crate::log::log($crate::log::Level::Debug, format_args!($($text)*)) };
 }
 
-/// Logs what happens now and then.
+/// Logs at the `verbose` level, for routine events.
 #[macro_export]
 macro_rules! verbose {
     ($($text:tt)*) => { $crate::log::log($crate::log::Level::Verbose, format_args!($($text)*)) };
 }
 
-/// Logs what a user wants to know.
+/// Logs at the `notice` level, for events of interest to an operator.
 #[macro_export]
 macro_rules! notice {
     ($($text:tt)*) => { $crate::log::log($crate::log::Level::Notice, format_args!($($text)*)) };
 }
 
-/// Logs what a user must know.
+/// Logs at the `warning` level, for events that an operator must know about.
 #[macro_export]
 macro_rules! warning {
     ($($text:tt)*) => { $crate::log::log($crate::log::Level::Warning, format_args!($($text)*)) };
@@ -219,13 +221,14 @@ mod tests {
     }
 
     #[test]
-    fn lines_have_redis_form() {
+    fn lines_have_the_redis_format() {
         check("text", "text");
     }
 
-    /// Any client could once write lines into the log: REPLICAOF with a host that had them was enough.
+    /// Regression: client input, such as the host of REPLICAOF, must not be able to inject log
+    /// lines.
     #[test]
-    fn a_text_stays_on_its_line() {
+    fn control_characters_are_escaped() {
         check("küche\r\n12:M ok\x1b[2J", r"küche\r\n12:M ok\u{1b}[2J");
     }
 }

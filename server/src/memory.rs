@@ -1,4 +1,5 @@
-//! Periodic maintenance of the heaps: free memory goes to other workers, and back to the kernel.
+//! Periodic heap maintenance: returns a worker's free memory to the other workers and to the
+//! kernel.
 
 use ringfort_heap as heap;
 
@@ -15,7 +16,8 @@ pub(crate) struct HeapMaintenance {
 }
 
 impl<R: Role> Server<R> {
-    /// Runs with the periodic work.
+    /// Flushes this worker's allocation cache and returns idle pages to the kernel. Called
+    /// periodically.
     pub(crate) fn maintain_heaps(&mut self) {
         heap::flush_cache();
         let now_ms = self.now.mono_ms();

@@ -1,9 +1,10 @@
-//! Messages between the cores of a process. Most are jobs: functions that run on the receiving core. Messages from one core
-//! to another arrive in order.
+//! Messages between the workers of a process. Most are jobs: closures that run on the receiving
+//! worker. Messages from one worker to another arrive in order.
 //!
-//! Cores may have different roles, such as those that hold data and the control core of a cluster node. They share one mesh,
-//! so a [`Message`] does not have the receiver's role in its type. A job finds out when it runs, and panics on a wrong core.
-//! [`CoreId`] has the role in its type, so that the compiler finds such a mistake.
+//! Threads may have different roles, such as the data workers and the control thread of a cluster
+//! node. They share one mesh, so a [`Message`] does not have the receiver's role in its type. A job
+//! checks the role when it runs, and panics on a mismatch. [`CoreId`] has the role in its type, so
+//! that the compiler catches such mistakes.
 
 use std::any::Any;
 use std::marker::PhantomData;
@@ -12,16 +13,16 @@ use ringfort_net::Stream;
 
 pub type Answer = Box<dyn Any + Send>;
 
-/// Runs on a core with its role.
+/// A closure that runs on a worker, with that worker's role as its argument.
 pub type Job<T> = Box<dyn FnOnce(&mut dyn Any) -> T + Send>;
 
 pub enum Message {
-    /// Runs on the receiver; nothing comes back.
+    /// A job that runs on the receiver, without a reply.
     Post(Job<()>),
-    /// Runs on the receiver; what it returns goes back as [`Message::Result`].
+    /// A job that runs on the receiver. Its result is sent back as [`Message::Result`].
     Call(u64, Job<Answer>),
     Result(u64, Answer),
-    /// A new connection, dealt to the receiver.
+    /// A new connection that is assigned to the receiver.
     Connection(Stream),
 }
 
@@ -39,17 +40,17 @@ impl Message {
 }
 
 fn expected<R: 'static>(role: &mut dyn Any) -> &mut R {
-    role.downcast_mut().expect("the core of a place has its role")
+    role.downcast_mut().expect("the receiving worker has the role that the job expects")
 }
 
-/// A core of the process and its role.
+/// The index of a worker, typed with its role.
 pub struct CoreId<R> {
     pub core: usize,
     role: PhantomData<fn(&mut R)>,
 }
 
 impl<R> CoreId<R> {
-    /// Only code that starts the cores, or knows their roles, may call this.
+    /// Creates the ID of worker `core`. The caller must know that this worker has role `R`.
     pub fn new(core: usize) -> Self {
         CoreId { core, role: PhantomData }
     }

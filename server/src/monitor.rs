@@ -1,9 +1,9 @@
-//! MONITOR: every command as a line, to the clients that asked for it.
+//! MONITOR: streams every command, as one line, to the monitoring clients.
 //!
-//! The core that runs a command writes the line while it has the keys, into a queue that all cores share. So a monitor sees the
-//! commands of each client, and those on each key, in their order; lines of one round leave together.
-//! A transaction is told between what all cores told before and what they tell afterwards
-//! ([`feed_alone`]).
+//! The worker that runs a command writes its line to a shared queue while it holds the locks. So a
+//! monitor sees the commands of each client, and those on each key, in order. The lines of one
+//! event loop iteration are sent together. A transaction's lines follow all earlier lines of all
+//! workers and precede all later ones ([`feed_alone`]).
 
 use std::io::Write;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,15 +17,16 @@ use crate::role::Role;
 use crate::server::Server;
 use crate::tasks::Handle;
 
-/// Lines kept for a core that does not take them, in bytes; its monitors are closed when there are more.
+/// The maximum bytes of lines queued for a worker that cannot keep up. Beyond this, its monitors
+/// are disconnected.
 const LINES_BYTES_MAX: usize = 64 << 20;
 
-/// A core's monitors, and for which cores it has written lines.
+/// One worker's MONITOR clients, and the workers for which it has queued lines.
 #[derive(Debug, Default)]
 pub struct Monitors {
-    /// Places of this core's connections in MONITOR.
+    /// The indexes of this worker's connections in MONITOR mode.
     connections: Vec<u32>,
-    /// Per core: it has not been told of the last lines.
+    /// For each worker, whether it has yet to be notified of queued lines.
     untold: Vec<bool>,
     has_lines: bool,
 }
@@ -42,7 +43,7 @@ impl Monitors {
 }
 
 impl<R: Role> Server<R> {
-    /// Tells MONITOR clients of a command that is about to run.
+    /// Sends a command that is about to run to the MONITOR clients.
     #[inline]
     pub fn feed_monitors(&mut self, connection: &Connection<R>, command: &Command) {
         if self.shared.monitors.load(Relaxed) > 0 {
@@ -50,7 +51,7 @@ impl<R: Role> Server<R> {
         }
     }
 
-    /// The same of a command that a script has called.
+    /// Sends a command called by a script to the MONITOR clients.
     #[inline]
     pub fn feed_monitors_of_script(&mut self, database: usize, command: &Command) {
         if self.shared.monitors.load(Relaxed) > 0 {
@@ -68,13 +69,13 @@ impl<R: Role> Server<R> {
         self.tell_monitors(&line);
     }
 
-    /// How lines name the client, if there are monitors.
+    /// Returns the client's label in MONITOR lines, or `None` if there are no monitors.
     #[inline]
     pub fn monitor_label(&self, connection: &Connection<R>) -> Option<Box<str>> {
         (self.shared.monitors.load(Relaxed) > 0).then(|| label(connection))
     }
 
-    /// Keeps lines for the monitors of all cores.
+    /// Queues lines for the monitors of all workers.
     pub fn tell_monitors(&mut self, lines: &[u8]) {
         if lines.is_empty() {
             return;
@@ -88,7 +89,7 @@ impl<R: Role> Server<R> {
         }
     }
 
-    /// The connection is closed or reset.
+    /// Ends MONITOR mode for a connection that is being closed or reset.
     pub(crate) fn end_monitor(&mut self, connection: &mut Connection<R>) {
         connection.session.monitor = false;
         let place = connection.token.0 as u32;
@@ -98,7 +99,8 @@ impl<R: Role> Server<R> {
     }
 }
 
-/// At the end of a round: sends the lines to where monitors are.
+/// Notifies the workers with monitors of their queued lines. Runs at the end of an event loop
+/// iteration.
 #[cold]
 pub(crate) fn send_lines<R: Role>(role: &mut R) {
     let (id, cores) = (role.server().id, role.server().cores);
@@ -135,15 +137,15 @@ fn deliver_lines<R: Role>(role: &mut R) {
 
 fn close_monitors<R: Role>(role: &mut R) {
     let server = role.server();
-    crate::warning!("Closing the clients in MONITOR of core {}: it cannot keep up.", server.id);
+    crate::warning!("Closing the MONITOR clients of worker {}: it cannot keep up.", server.id);
     for index in server.monitors.connections.clone() {
         role.close_connection(index);
     }
 }
 
-/// The connection is a monitor from now on.
+/// Puts a connection into MONITOR mode.
 pub(crate) fn begin<R: Role>(role: &mut R, connection: &mut Connection<R>) {
-    // Lines of this round are of commands before this one.
+    // Deliver the pending lines first, because they belong to commands before this MONITOR.
     deliver_lines(role);
     connection.session.monitor = true;
     let server = role.server_mut();
@@ -152,8 +154,8 @@ pub(crate) fn begin<R: Role>(role: &mut R, connection: &mut Connection<R>) {
     server.shared.monitors.fetch_add(1, Relaxed);
 }
 
-/// Tells the monitors of what ran while `cores` ran nothing else: behind all that these cores have told, and before anything
-/// they will tell.
+/// Sends `lines` to the monitors after all earlier lines of the workers in `cores` and before their
+/// later ones. Those workers must run no commands meanwhile.
 pub async fn feed_alone<R: Role>(
     core: &Handle<R>,
     cores: impl Iterator<Item = usize>,
@@ -168,7 +170,7 @@ pub async fn feed_alone<R: Role>(
     settle(core, std::iter::once(here)).await;
 }
 
-/// Waits until the lines that `cores` have written so far have reached all monitors.
+/// Waits until the lines written so far by the workers in `cores` have reached all monitors.
 async fn settle<R: Role>(core: &Handle<R>, cores: impl Iterator<Item = usize>) {
     let mut arrivals = Vec::new();
     {
@@ -203,10 +205,11 @@ fn label<R: Role>(connection: &Connection<R>) -> Box<str> {
     connection.peer.as_str().into()
 }
 
-/// Appends the line of a command, if monitors may see it: `+<seconds>.<microseconds> [<db> <client>] "<arg>" …`.
+/// Appends a command's MONITOR line, unless the command is hidden from monitors:
+/// `+<seconds>.<microseconds> [<db> <client>] "<arg>" …`.
 pub fn write_line(lines: &mut Vec<u8>, database: usize, label: &str, command: &Command) {
     let spec = command.spec;
-    // Whoever runs a script tells of it before its commands.
+    // Scripts are shown despite the flag: the code that runs one reports it before its commands.
     let is_passed_over =
         spec.flags.has(Flags::SKIP_MONITOR) && !matches!(spec.handler, Handler::Script(_));
     if spec.flags.has(Flags::ADMIN) || is_passed_over {
@@ -214,7 +217,7 @@ pub fn write_line(lines: &mut Vec<u8>, database: usize, label: &str, command: &C
     }
     let us = ringfort_net::clock::wall_clock_us();
     let (seconds, rest) = (us / 1_000_000, us % 1_000_000);
-    write!(lines, "+{seconds}.{rest:06} [{database} {label}]").expect("a Vec takes all");
+    write!(lines, "+{seconds}.{rest:06} [{database} {label}]").expect("writing to a Vec cannot fail");
     for arg in command.shown_args() {
         lines.push(b' ');
         write_quoted(lines, arg);
@@ -222,7 +225,7 @@ pub fn write_line(lines: &mut Vec<u8>, database: usize, label: &str, command: &C
     lines.extend_from_slice(b"\r\n");
 }
 
-/// In quotes, with what is not printable as an escape.
+/// Appends `text` in double quotes, with unprintable bytes escaped.
 fn write_quoted(out: &mut Vec<u8>, text: &[u8]) {
     out.push(b'"');
     for &byte in text {
@@ -234,7 +237,7 @@ fn write_quoted(out: &mut Vec<u8>, text: &[u8]) {
             7 => out.extend_from_slice(b"\\a"),
             8 => out.extend_from_slice(b"\\b"),
             b' '..=b'~' => out.push(byte),
-            _ => write!(out, "\\x{byte:02x}").expect("a Vec takes all"),
+            _ => write!(out, "\\x{byte:02x}").expect("writing to a Vec cannot fail"),
         }
     }
     out.push(b'"');
@@ -248,7 +251,7 @@ mod tests {
     #[track_caller]
     fn check(words: &[&[u8]], expected: &str) {
         let owned = OwnedArgs::new(words.iter().copied());
-        let command = Command::of(owned.args()).expect("a command");
+        let command = Command::of(owned.args()).expect("a known command");
         let mut line = Vec::new();
         write_line(&mut line, 3, "127.0.0.1:5000", &command);
         let line = String::from_utf8(line).unwrap();
@@ -276,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn administration_is_not_shown() {
+    fn admin_commands_are_not_shown() {
         check(&[b"config", b"get", b"requirepass"], "");
         check(&[b"client", b"list"], "");
     }

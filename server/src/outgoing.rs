@@ -1,11 +1,12 @@
 //! Outgoing connections, on which this process sends commands to other servers.
 //!
-//! - Each core has one pipelined connection per [`Target`], shared by all tasks of the core that need it.
-//! - A caller sets a timeout. Within that time it gets a reply, or an error that says whether the command may have run.
-//! - After a failed attempt to connect, the target is not tried again for a while, which grows (backoff). Until then callers
-//!   get an error at once.
-//! - A connection is closed if something arrives on it that is not a reply, or if the server is silent for a caller's whole
-//!   timeout.
+//! - Each worker has one pipelined connection per [`Target`], shared by all its tasks.
+//! - A caller sets a timeout. Within that time it gets a reply, or an error that says whether the
+//!   command may have run.
+//! - After a failed connection attempt, the target is retried with exponential backoff. Until then
+//!   callers get an error immediately.
+//! - A connection is closed if it receives anything but a valid reply, or if the server is silent
+//!   for a caller's whole timeout.
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
@@ -23,34 +24,34 @@ use crate::role::Role;
 use crate::server::Server;
 use crate::tasks::{Handle, blocking};
 
-/// The server to ask, and how to log in there.
+/// A server to send commands to, with the credentials and session options to use.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Target {
     pub host: String,
     pub port: u16,
     pub is_tls: bool,
-    /// The default user where there is none.
+    /// The user to authenticate as, or `None` for the default user.
     pub user: Option<Vec<u8>>,
-    /// `None`: the target asks for none.
+    /// `None` if the target needs no password.
     pub password: Option<Vec<u8>>,
     pub database: u64,
-    /// What clients ask goes over a connection of its own.
+    /// Selects a separate connection for commands that are forwarded for clients.
     pub is_for_clients: bool,
     pub protocol: Protocol,
 }
 
-/// Why there is no reply.
+/// The reason why an outgoing command got no reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AskError {
-    /// There is no connection: the command was not sent.
+    /// No connection could be made. The command was not sent.
     Unreachable(String),
-    /// Too many wait for this target already: the command was not sent.
+    /// Too many commands are already waiting for this target. The command was not sent.
     Busy,
-    /// The target answered AUTH or SELECT with this error: the command has not run.
+    /// The target answered AUTH or SELECT with this error. The command has not run.
     Refused(String),
-    /// The time is up; the command may have run.
+    /// The timeout expired. The command may have run.
     TimedOut,
-    /// The connection ended before the reply came; the command may have run.
+    /// The connection closed before the reply arrived. The command may have run.
     Lost(String),
 }
 
@@ -58,9 +59,9 @@ impl fmt::Display for AskError {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             AskError::Unreachable(reason) => write!(out, "not reachable: {reason}"),
-            AskError::Busy => out.write_str("too many commands wait for its replies"),
+            AskError::Busy => out.write_str("busy: too many commands are waiting for replies"),
             AskError::Refused(error) => out.write_str(error),
-            AskError::TimedOut => out.write_str("no reply in time"),
+            AskError::TimedOut => out.write_str("timed out waiting for a reply"),
             AskError::Lost(reason) => write!(out, "connection lost: {reason}"),
         }
     }
@@ -68,10 +69,10 @@ impl fmt::Display for AskError {
 
 impl std::error::Error for AskError {}
 
-/// Commands that wait for one target at most.
+/// The maximum number of commands that may wait for one target.
 const WAITING_MAX: usize = 10_000;
 
-/// Pauses between failed attempts, which grow.
+/// Exponential backoff between failed attempts.
 #[derive(Clone, Copy, Debug)]
 pub struct Backoff {
     first_ms: u64,
@@ -84,12 +85,12 @@ impl Backoff {
         Backoff { first_ms, max_ms, next_ms: first_ms }
     }
 
-    /// How long to wait before the next attempt.
+    /// Returns the milliseconds to wait before the next attempt.
     pub fn pause_ms(&self) -> u64 {
         self.next_ms
     }
 
-    /// The attempt failed: the pause after the next one is twice as long, up to the limit.
+    /// Records a failed attempt, which doubles the next delay up to the limit.
     pub fn failed(&mut self) {
         self.next_ms = (self.next_ms * 2).min(self.max_ms);
     }
@@ -105,8 +106,9 @@ impl Default for Backoff {
     }
 }
 
-/// Connects to another process, away from the core: a name may have to be looked up, and a handshake made. Connecting and the
-/// handshake have `timeout` each. From `source`, if given.
+/// Connects to another server on a background thread, because name resolution and the TLS handshake
+/// block. Connecting and the handshake may each take `timeout`. `source` is the local address to
+/// bind, if any.
 pub async fn open<R: Role>(
     core: &Handle<R>,
     host: &str,
@@ -125,13 +127,14 @@ pub async fn open<R: Role>(
         })
     });
     opened.await??.map_err(|fault| {
-        // Most callers take a failure for a node that is down, and say nothing of it.
+        // Log TLS errors here, because most callers silently treat a failure as a node that is
+        // down.
         core.borrow_mut().server_mut().complain_of_tls(&format!("{host}:{port}"), &fault);
         io::Error::other(format!("TLS: {fault}"))
     })
 }
 
-/// The outgoing connections of a core, by target.
+/// One worker's outgoing connections, by target.
 #[derive(Debug, Default)]
 pub(crate) struct Outgoing(HashMap<Target, TargetLink>);
 
@@ -139,7 +142,7 @@ pub(crate) struct Outgoing(HashMap<Target, TargetLink>);
 struct TargetLink {
     state: State,
     backoff: Backoff,
-    /// Commands that wait for the connection.
+    /// Commands that wait for the connection to be established.
     unsent: Vec<(Vec<u8>, u64)>,
 }
 
@@ -152,33 +155,33 @@ enum State {
         index: u32,
         generation: u32,
     },
-    /// There is no further attempt before this time of the monotonic clock.
+    /// Backing off: no attempt is made before `until_ms` on the monotonic clock.
     Resting {
         until_ms: u64,
         reason: String,
     },
 }
 
-/// The state of a connection on which others are asked.
+/// The state of an outgoing connection, on which this process is the client.
 #[derive(Debug)]
 pub struct Peer {
     target: Target,
     parser: ReplyParser,
-    /// Replies due to AUTH and SELECT, and commands that wait for these: sent earlier, they might run as another user or in
-    /// another database.
+    /// The number of outstanding replies to AUTH, SELECT and HELLO. Commands wait in `held` until
+    /// then, or they might run as another user or in another database.
     greetings: usize,
     held: Vec<(Vec<u8>, u64)>,
-    /// The calls whose replies are due, in order, and when each was sent, in milliseconds of the monotonic clock.
+    /// The calls that await a reply, in order, each with its send time in monotonic milliseconds.
     waiting: VecDeque<(u64, u64)>,
     heard_ms: u64,
-    /// Why it is being closed.
+    /// The reason why the connection is being closed.
     fault: Option<AskError>,
 }
 
 type Answered = Result<Value, AskError>;
 
-/// Sends a command to `target` and waits for its reply, for `timeout_ms` in all. An error that the target answers with is a
-/// reply like any other.
+/// Sends a command to `target` and waits at most `timeout_ms` for its reply. An error reply from
+/// the target is returned as a normal value.
 pub async fn ask<'a, R: Role>(
     core: &Handle<R>,
     target: &Target,
@@ -206,7 +209,7 @@ pub async fn ask<'a, R: Role>(
     }
     match answer.await.downcast::<Answered>() {
         Ok(answered) => *answered,
-        // The call ended by itself.
+        // The call timed out.
         Err(_) => {
             let mut role = core.borrow_mut();
             let (error, hung) = role.server_mut().gave_up(target, number);
@@ -218,10 +221,10 @@ pub async fn ask<'a, R: Role>(
     }
 }
 
-/// A command as an array of bulk strings.
+/// Encodes a command as a RESP array of bulk strings.
 pub fn encoded<'a>(command: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
     let parts: Vec<&[u8]> = command.into_iter().collect();
-    /// What stands around a part.
+    /// An upper bound on the RESP framing around one argument.
     const FRAME_BYTES: usize = 32;
     let length: usize = parts.iter().map(|part| part.len() + FRAME_BYTES).sum();
     let mut bytes = Vec::with_capacity(length + FRAME_BYTES);
@@ -229,7 +232,7 @@ pub fn encoded<'a>(command: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
     bytes
 }
 
-/// Connects and introduces this process, then sends what waits.
+/// Connects and authenticates to `target`, then sends the queued commands.
 async fn open_way<R: Role>(core: Handle<R>, target: Target, timeout_ms: u64) {
     let timeout = Duration::from_millis(timeout_ms);
     let opened = open(&core, &target.host, target.port, target.is_tls, None, timeout).await;
@@ -242,7 +245,7 @@ async fn open_way<R: Role>(core: Handle<R>, target: Target, timeout_ms: u64) {
 }
 
 impl<R: Role> Server<R> {
-    /// Returns whether the caller has to connect first.
+    /// Sends or queues a command for `target`. Returns true if the caller must start connecting.
     fn send_to_peer(
         &mut self,
         target: &Target,
@@ -276,11 +279,11 @@ impl<R: Role> Server<R> {
                     self.list_dirty(index);
                     return Ok(false);
                 }
-                // It has just ended.
+                // The connection has just closed.
             }
             State::Closed | State::Connecting | State::Resting { .. } => {}
         }
-        let link = self.outgoing.0.get_mut(target).expect("made above");
+        let link = self.outgoing.0.get_mut(target).expect("inserted above");
         if link.unsent.len() >= WAITING_MAX {
             return Err(AskError::Busy);
         }
@@ -296,7 +299,8 @@ impl<R: Role> Server<R> {
         let unsent = std::mem::take(&mut link.unsent);
         let mut waiting = VecDeque::new();
         let mut output = Vec::new();
-        // Replies with number 0 belong to no call. If one is an error, the commands behind it fail.
+        // Call number 0 marks the replies to these setup commands. If one is an error, the queued
+        // commands fail.
         if let Some(password) = &target.password {
             waiting.push_back((0, now_ms));
             let user = target.user.as_deref();
@@ -332,7 +336,8 @@ impl<R: Role> Server<R> {
         self.outgoing.0.entry(target).or_default().state = State::Open { index, generation };
     }
 
-    /// The target cannot be reached. Callers that wait get this error, and so do all others until the next attempt.
+    /// Marks the target as unreachable. Waiting callers get this error, and so do all others until
+    /// the next attempt.
     fn way_closed(&mut self, target: &Target, reason: &str) {
         let Some(link) = self.outgoing.0.get_mut(target) else { return };
         let now_ms = ringfort_net::clock::monotonic_us() / 1000;
@@ -345,18 +350,19 @@ impl<R: Role> Server<R> {
         }
     }
 
-    /// The timeout of call `number` has passed. If the server has sent nothing since it was asked, it counts as hung: its
-    /// connection is to be closed, which ends all other calls on it too. A server that is only slow keeps its connection.
+    /// Handles the timeout of call `number`. Returns its error, and the index of the connection to
+    /// close if the server has sent nothing since the request. Closing fails all other calls on it
+    /// too. A server that is merely slow keeps its connection.
     fn gave_up(&mut self, target: &Target, number: u64) -> (AskError, Option<u32>) {
         let Some(link) = self.outgoing.0.get_mut(target) else { return (AskError::TimedOut, None) };
         if let Some(at) = link.unsent.iter().position(|(_, unsent)| *unsent == number) {
             link.unsent.remove(at);
-            return (AskError::Unreachable("no connection in time".to_owned()), None);
+            return (AskError::Unreachable("connection timed out".to_owned()), None);
         }
         if let State::Open { index, generation } = link.state
             && let Some(connection) = self.connection_of(index, generation)
             && let Purpose::Peer(peer) = &mut connection.purpose
-            // What is held waits for the first reply that is due.
+            // A held command is waiting for the first outstanding reply.
             && let Some((_, asked_ms)) = {
                 let is_held = peer.held.iter().any(|(_, held)| *held == number);
                 peer.held.retain(|(_, held)| *held != number);
@@ -364,14 +370,15 @@ impl<R: Role> Server<R> {
             }
             && peer.heard_ms <= *asked_ms
         {
-            peer.fault = Some(AskError::Lost("it does not answer".to_owned()));
+            peer.fault = Some(AskError::Lost("the server is not responding".to_owned()));
             return (AskError::TimedOut, Some(index));
         }
         (AskError::TimedOut, None)
     }
 }
 
-/// Replies came. `false`: among them was what is none, so the connection is to be closed.
+/// Parses replies received on an outgoing connection and completes their calls. Returns false if
+/// the connection must be closed, for example after an invalid reply.
 pub(crate) fn received<R: Role>(
     server: &mut Server<R>,
     connection: &mut Connection<R>,
@@ -393,7 +400,7 @@ pub(crate) fn received<R: Role>(
         };
         match peer.waiting.pop_front() {
             None => {
-                let reason = "it answered what nobody asked".to_owned();
+                let reason = "the server sent an unsolicited reply".to_owned();
                 peer.fault = Some(AskError::Lost(reason));
             }
             Some((0, _)) => {
@@ -426,7 +433,7 @@ pub(crate) fn received<R: Role>(
     stays
 }
 
-/// Called by the clock.
+/// Closes outgoing connections that have been idle for too long. Called periodically.
 pub(crate) fn close_unused<R: Role>(role: &mut R) {
     let server = role.server_mut();
     let (now_ms, timeout_ms) = (server.now.mono_ms(), server.settings.outgoing_timeout_ms);
@@ -451,11 +458,11 @@ pub(crate) fn close_unused<R: Role>(role: &mut R) {
     }
 }
 
-/// The connection has ended: calls that wait for a reply fail.
+/// Fails the calls that wait on an outgoing connection that has closed.
 pub(crate) fn closed<R: Role>(server: &mut Server<R>, connection: &mut Connection<R>) {
     let Purpose::Peer(peer) = &mut connection.purpose else { return };
     let is_idle = peer.waiting.is_empty() && peer.fault.is_none();
-    let closed = || AskError::Lost("it closed the connection".to_owned());
+    let closed = || AskError::Lost("the server closed the connection".to_owned());
     let fault = peer.fault.take().unwrap_or_else(closed);
     for (number, _) in peer.waiting.drain(..) {
         server.calls.finish(number, Box::new(Answered::Err(fault.clone())));
@@ -468,7 +475,7 @@ pub(crate) fn closed<R: Role>(server: &mut Server<R>, connection: &mut Connectio
         server.calls.finish(number, Box::new(Answered::Err(error)));
     }
     if is_idle {
-        // Servers close idle connections.
+        // Servers close idle connections routinely, so do not back off.
         server.outgoing.0.remove(&peer.target);
     } else {
         server.way_closed(&peer.target, &fault.to_string());
@@ -480,7 +487,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_up_to_a_limit_and_begin_anew_after_a_success() {
+    fn backoff_doubles_up_to_a_limit_and_resets_on_success() {
         let mut backoff = Backoff::new(100, 350);
         let mut pauses = Vec::new();
         for _ in 0..4 {

@@ -1,4 +1,5 @@
-//! The end of a round: what is owed is sent, limits on it are kept, good-byes are said.
+//! The end of an event loop iteration: sends pending output, enforces output limits, and closes
+//! finished connections.
 
 use std::collections::VecDeque;
 
@@ -14,24 +15,25 @@ use crate::server::Server;
 use crate::settings::OutputLimit;
 use crate::tracking;
 
-/// Output that no limit counts, as in Redis, where every client owns such a buffer: limits are for readers that
-/// fall behind, not for one reply.
+/// The bytes of output that do not count against any limit, like the static reply buffer of a Redis
+/// client. The limits are meant for slow readers, not for a single reply.
 pub const OUTPUT_UNLIMITED_BYTES: usize = 16 << 10;
 
-/// Connections that the end of a round has to look at.
+/// The connections that need attention at the end of an event loop iteration.
 #[derive(Debug, Default)]
 pub(crate) struct Output {
-    /// With something to send.
+    /// Connections with output to send.
     dirty: Vec<u32>,
-    /// With output that is held back for a while, by the time when that ends, in microseconds.
+    /// Connections whose output is delayed, ordered by their deadline in monotonic microseconds.
     held: VecDeque<(u64, u32)>,
-    /// Over their soft output limit, whose time there may run out while nothing else happens.
+    /// Connections over their soft output limit. Its time may run out while they are otherwise
+    /// idle.
     over_soft_limit: Vec<u32>,
-    /// Ids of clients that a command had more to say to than they may be owed; see [`close_overfed`].
+    /// The IDs of clients whose reply was truncated at the output limit; see [`close_overfed`].
     overfed: Vec<u64>,
 }
 
-/// Sends the output of every connection that has some and no send under way.
+/// Sends the output of every connection that has some and has no send in flight.
 pub fn flush<R: Role>(role: &mut R) -> std::io::Result<()> {
     if !role.server().output.overfed.is_empty() {
         end_overfed(role);
@@ -53,7 +55,7 @@ pub fn flush<R: Role>(role: &mut R) -> std::io::Result<()> {
         flush_connection(role, index);
     }
     let server = role.server_mut();
-    // Closing a connection may list others; they come in the next round.
+    // Closing a connection may schedule others, which are flushed in the next iteration.
     std::mem::swap(&mut server.output.dirty, &mut dirty);
     server.output.dirty.append(&mut dirty);
     server.mailbox.flush();
@@ -110,7 +112,7 @@ fn begin_send<R: Role>(role: &mut R, connection: &mut Connection<R>) {
         invalidations.note_send(output.capacity());
     }
     if connection.tells_of_writes {
-        // What is still to be answered may tell of more.
+        // Replies that are still outstanding may acknowledge further writes.
         connection.tells_of_writes = connection.wait == Wait::Task || !connection.owed.is_empty();
         match role.keep_output(connection, output) {
             Some(now) => output = now,
@@ -123,7 +125,8 @@ fn begin_send<R: Role>(role: &mut R, connection: &mut Connection<R>) {
     server.ring.send(connection.slot, output);
 }
 
-/// `client-output-buffer-limit`: over the hard limit, or over the soft one for too long.
+/// Returns whether the connection exceeds the hard `client-output-buffer-limit`, or has exceeded
+/// the soft one for too long.
 fn is_over_output_limit<R: Role>(role: &R, connection: &mut Connection<R>) -> bool {
     let is_replica = connection.purpose.is_replica();
     if !is_replica && !connection.purpose.is_client() {
@@ -159,8 +162,9 @@ fn is_over_soft_limit(
     now_ms - *since_ms.get_or_insert(now_ms) > limit.soft_ms
 }
 
-/// A reply to client `id` was cut off at its limit: the client, on whatever core, is closed before it is sent any of it. Not
-/// at once, since the connection may be the one whose commands are being run.
+/// Disconnects client `id`, on any worker, because its reply was truncated at the output limit.
+/// None of that reply is sent. The close is deferred to the flush, because the connection may be
+/// running commands now.
 #[cold]
 pub fn close_overfed<R: Role>(role: &mut R, id: u64) {
     role.post_all(move |role| role.server_mut().output.overfed.push(id));
@@ -188,7 +192,7 @@ impl<R: Role> Server<R> {
         }
     }
 
-    /// The length above which a reply alone exceeds the connection's hard output limit.
+    /// Returns the size above which a single reply exceeds the connection's hard output limit.
     pub fn reply_bytes_max(&self, connection: &Connection<R>) -> usize {
         match self.output_limit(connection).hard_bytes {
             0 => usize::MAX,
@@ -196,12 +200,12 @@ impl<R: Role> Server<R> {
         }
     }
 
-    /// Whether the round's end has something to do.
+    /// Returns whether any connection is scheduled for the flush.
     pub(crate) fn has_dirty(&self) -> bool {
         !self.output.dirty.is_empty()
     }
 
-    /// Lists a connection that was taken out for this round's flush.
+    /// Schedules a connection that is taken out of the table for this iteration's flush.
     #[inline]
     pub fn mark_dirty(&mut self, index: u32, connection: &mut Connection<R>) {
         if !connection.is_dirty {
@@ -210,7 +214,7 @@ impl<R: Role> Server<R> {
         }
     }
 
-    /// Lists the connection for this round's flush.
+    /// Schedules connection `index` for this iteration's flush.
     pub fn list_dirty(&mut self, index: u32) {
         if let Some(connection) = self.connection(index)
             && !connection.is_dirty
@@ -220,7 +224,7 @@ impl<R: Role> Server<R> {
         }
     }
 
-    /// Appends an out-of-band message to what client `index` will be sent.
+    /// Appends an out-of-band message to the output of connection `index`.
     pub fn deliver(&mut self, index: u32, bytes: &[u8]) {
         if let Some(connection) = self.connection(index) {
             connection.reply_buffer().extend_from_slice(bytes);
@@ -240,7 +244,7 @@ impl<R: Role> Server<R> {
         holds
     }
 
-    /// Output that was held back for long enough is sent.
+    /// Schedules the connections whose output delay has expired for the flush.
     fn release_held(&mut self) {
         while let Some(&(until_us, index)) = self.output.held.front()
             && until_us <= self.now.mono_us
@@ -250,7 +254,7 @@ impl<R: Role> Server<R> {
         }
     }
 
-    /// Sends what [`Role::keep_output`] has kept, if its connection is still there.
+    /// Sends output that [`Role::keep_output`] held back, if its connection is still open.
     pub fn send_kept(&mut self, token: Token, output: Vec<u8>) {
         let connection = self.index_of(token).and_then(|index| self.connection(index));
         let Some(connection) = connection else { return self.buffers.reuse(output) };
@@ -261,7 +265,7 @@ impl<R: Role> Server<R> {
         self.ring.send(slot, output);
     }
 
-    /// When output is due that is held back, in microseconds of the monotonic clock.
+    /// Returns when the next delayed output must be sent, in monotonic microseconds.
     pub(crate) fn next_held_us(&mut self) -> Option<u64> {
         while let Some(&(until_us, index)) = self.output.held.front() {
             let held = self.connection(index).and_then(|connection| connection.held);
@@ -273,7 +277,7 @@ impl<R: Role> Server<R> {
         None
     }
 
-    /// Called by the clock: looks at the limits of those who may be over them for too long.
+    /// Rechecks the connections that are over their soft output limit. Called periodically.
     pub(crate) fn watch_soft_limits(&mut self) {
         let mut over = std::mem::take(&mut self.output.over_soft_limit);
         over.retain(|index| {
@@ -288,7 +292,7 @@ impl<R: Role> Server<R> {
         self.output.over_soft_limit = over;
     }
 
-    /// Says why a client is about to be closed.
+    /// Counts and logs that a client is being closed for exceeding its output limit.
     fn note_output_limit(&mut self, index: u32) {
         self.stats.output_limit_disconnections += 1;
         if let Some(connection) = self.connection(index) {
@@ -301,7 +305,7 @@ impl<R: Role> Server<R> {
     }
 }
 
-/// A send is over.
+/// Handles a completed send: recycles the buffer, and resumes or closes the connection.
 pub fn sent<R: Role>(role: &mut R, token: Token, buffer: Vec<u8>, result: std::io::Result<()>) {
     let server = role.server_mut();
     let (now_ms, index) = (server.now.mono_ms(), server.index_of(token));

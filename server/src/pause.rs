@@ -1,29 +1,31 @@
-//! CLIENT PAUSE, and the pauses of a failover and of a shutdown: until when commands wait, and which.
+//! Pauses of clients, by CLIENT PAUSE, a failover, a shutdown and others: which commands wait, and
+//! until when.
 
 use ringfort_core::command_table::{Command, Flags, Handler, NodeCommand, SessionCommand};
 
 use crate::connection::{Connection, Wait};
 use crate::role::Role;
 
-/// From mild to strict.
+/// Which commands a pause delays, ordered from least to most strict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PauseMode {
-    /// Commands that write, and those that may replicate.
+    /// Commands that write or may be propagated.
     Write,
     All,
 }
 
-/// Whose pause it is: each ends only its own, so that CLIENT UNPAUSE lets no write slip in before the last save.
+/// The cause of a pause. Each cause ends only its own pause, so that CLIENT UNPAUSE cannot let a
+/// write through before the final save.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PauseBy {
     Client,
     Failover,
     Shutdown,
-    /// This node may have been replaced in its cluster while it stood still.
+    /// This node was frozen and may have been replaced in its cluster meanwhile.
     Doubt,
     /// Slots are being handed over to another node.
     SlotMove,
-    /// A replica puts other data in the place of its own. Commands wait that would be refused for that.
+    /// A replica is replacing its data. Commands wait that would otherwise get LOADING errors.
     Loading,
     /// A writable replica stores its clients' writes before it becomes a primary.
     Promotion,
@@ -31,11 +33,11 @@ pub enum PauseBy {
 
 #[derive(Debug, Default)]
 pub struct Pause {
-    /// Of each [`PauseBy`]: until which time of the monotonic clock, in milliseconds.
+    /// For each [`PauseBy`], the end of its pause in monotonic milliseconds, and its mode.
     by: [Option<(u64, PauseMode)>; 7],
-    /// Whether there is any, which every command asks.
+    /// Whether any pause is active. Cached, because every command checks it.
     is_active: bool,
-    /// Connections that wait for its end.
+    /// The connections that wait for a pause to end.
     pub(crate) waiters: Vec<u32>,
 }
 
@@ -45,23 +47,25 @@ impl Pause {
         self.is_active
     }
 
-    /// Begins or prolongs a pause; of two by the same the longer and stricter holds.
+    /// Starts or extends a pause. Of two pauses with the same cause, the later end and the stricter
+    /// mode apply.
     fn start(&mut self, by: PauseBy, until_ms: u64, mode: PauseMode, now_ms: u64) {
         let own = &mut self.by[by as usize];
-        // One that is over may still be here: nobody has looked at the clock since.
+        // Ignore an expired pause that has not been cleared yet.
         let (until, strictest) =
             own.filter(|(until, _)| now_ms < *until).unwrap_or((until_ms, mode));
         *own = Some((until.max(until_ms), strictest.max(mode)));
         self.is_active = true;
     }
 
-    /// Whether writes are held back: then nothing else may write either, expiry and eviction included.
+    /// Returns whether writes are paused. This also stops expiry and eviction.
     pub fn holds_writes(&self) -> bool {
         self.is_active
     }
 
-    /// Whether somebody goes by the stream's end while writes are held back: a failover or an operator, who compare offsets, or a
-    /// shutdown, whose file says how much it has. Then not even what writes nothing may be appended.
+    /// Returns whether the replication offset must not advance, so that not even a PING may be
+    /// appended. A failover and an operator compare offsets, and a shutdown stores the offset in
+    /// its file.
     pub fn holds_stream(&self) -> bool {
         [PauseBy::Failover, PauseBy::Client, PauseBy::Shutdown].into_iter().any(|by| self.is_by(by))
     }
@@ -70,12 +74,13 @@ impl Pause {
         self.by[by as usize].is_some()
     }
 
-    /// Whether this command has to wait.
+    /// Returns whether a pause delays this command of this connection.
     pub fn holds<R: Role>(&self, role: &R, command: &Command, connection: &Connection<R>) -> bool {
         let (spec, now_ms) = (command.spec, role.server().now.mono_ms());
         let mut pauses = self.by;
         if matches!(spec.handler, Handler::Node(NodeCommand::Cluster)) {
-            // Two nodes that give each other slots would each hold what the other one sends.
+            // Otherwise two nodes that migrate slots to each other would each delay the other's
+            // commands.
             pauses[PauseBy::SlotMove as usize] = None;
         }
         if connection.session.caller.is_primary || !connection.purpose.is_client() {
@@ -99,7 +104,7 @@ impl Pause {
         match modes.max() {
             None => false,
             Some(PauseMode::Write) => concerns(&|command| role.may_write(command)),
-            // Or nobody could end the pause.
+            // CLIENT UNPAUSE must run, or the pause could not be ended.
             Some(PauseMode::All) => {
                 !matches!(spec.handler, Handler::Node(NodeCommand::ClientUnpause))
             }
@@ -107,14 +112,14 @@ impl Pause {
     }
 }
 
-/// Holds commands back on this core until `until_ms` of the monotonic clock.
+/// Pauses commands on this worker until `until_ms` on the monotonic clock.
 pub fn start<R: Role>(role: &mut R, by: PauseBy, until_ms: u64, mode: PauseMode) {
     let now_ms = ringfort_net::clock::monotonic_us() / 1000;
     role.server_mut().pause.start(by, until_ms, mode, now_ms);
     role.paused(true);
 }
 
-/// Ends one's own pause on this core.
+/// Ends this worker's pause with the cause `by`.
 pub fn end<R: Role>(role: &mut R, by: PauseBy) {
     role.server_mut().pause.by[by as usize] = None;
     ended(role);
@@ -132,7 +137,8 @@ pub(crate) fn end_if_due<R: Role>(role: &mut R) {
     }
 }
 
-/// Those who waited try again: if another pause goes on, it may hold others.
+/// Resumes all paused connections after a pause has ended. If another pause is active, some of them
+/// wait again.
 fn ended<R: Role>(role: &mut R) {
     let server = role.server_mut();
     server.pause.is_active = server.pause.by.iter().any(Option::is_some);
@@ -147,10 +153,10 @@ fn ended<R: Role>(role: &mut R) {
 mod tests {
     use super::*;
 
-    /// A pause that was over, and had not been cleared away, made the next one as strict as itself: with writes paused
-    /// INFO waited too.
+    /// Regression: a new pause must not inherit the mode of an expired pause that has not been
+    /// cleared yet.
     #[test]
-    fn a_pause_has_nothing_of_one_that_is_over() {
+    fn new_pause_does_not_inherit_from_an_expired_one() {
         let mut pause = Pause::default();
         let own = |pause: &Pause| pause.by[PauseBy::Client as usize];
         pause.start(PauseBy::Client, 100, PauseMode::All, 0);

@@ -1,4 +1,4 @@
-//! What the operating system knows of this process: memory and CPU time.
+//! Process statistics from the operating system: memory and CPU time.
 
 /// CPU time in seconds.
 #[derive(Clone, Copy, Debug, Default)]
@@ -8,13 +8,13 @@ pub struct CpuTimes {
 }
 
 impl CpuTimes {
-    /// Both, in microseconds.
+    /// Returns the sum of system and user time, in microseconds.
     pub fn total_us(&self) -> u64 {
         ((self.system + self.user) * 1e6) as u64
     }
 }
 
-/// Resident bytes; 0 where the system does not say.
+/// Returns the resident set size in bytes, or 0 if it is unavailable.
 pub fn resident_bytes() -> u64 {
     // SAFETY: sysconf takes and returns plain numbers.
     let page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as u64;
@@ -32,7 +32,8 @@ pub fn system_memory_bytes() -> u64 {
     (pages.max(0) as u64) * (page_bytes.max(0) as u64)
 }
 
-/// Of the whole process, of its ended children, or of the calling thread.
+/// Returns the CPU time of the process, its terminated children or the calling thread, as selected
+/// by the `RUSAGE_*` constant `who`.
 pub fn cpu_times(who: libc::c_int) -> CpuTimes {
     // SAFETY: rusage is plain numbers, for which zeros are valid.
     let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
@@ -44,13 +45,13 @@ pub fn cpu_times(who: libc::c_int) -> CpuTimes {
     CpuTimes { system: seconds(usage.ru_stime), user: seconds(usage.ru_utime) }
 }
 
-/// Ends a child of this process that has not been waited for, at once.
+/// Sends SIGKILL to a child of this process that has not been reaped yet.
 pub fn kill(pid: u32) {
     // SAFETY: kill takes plain numbers.
     unsafe { libc::kill(pid as libc::pid_t, libc::SIGKILL) };
 }
 
-/// Name, release and machine of the kernel.
+/// Returns the kernel's name, release and architecture.
 pub fn system_name() -> String {
     let read = |name: &str| {
         std::fs::read_to_string(format!("/proc/sys/kernel/{name}"))

@@ -1,4 +1,4 @@
-//! A published message as its receivers get it: encoded once per protocol, when the first of them needs it.
+//! A published message for delivery to subscribers, encoded lazily and once per protocol version.
 
 use ringfort_core::clients::pubsub::Kind;
 use ringfort_core::resp::{Protocol, Reply};
@@ -13,13 +13,13 @@ pub struct Push<'a> {
 }
 
 impl<'a> Push<'a> {
-    /// For those who listen to the channel itself.
+    /// Creates the message for subscribers of the channel itself.
     pub fn by_name(kind: Kind, channel: &'a [u8], message: &'a [u8]) -> Self {
         let word = if kind == Kind::ShardChannel { "smessage" } else { "message" };
         Push { word, pattern: None, channel, message, resp2: None, resp3: None }
     }
 
-    /// For those who listen to a pattern that matches it.
+    /// Creates the message for subscribers of a pattern that matches the channel.
     pub fn by_pattern(pattern: &'a [u8], channel: &'a [u8], message: &'a [u8]) -> Self {
         let pattern = Some(pattern);
         Push { word: "pmessage", pattern, channel, message, resp2: None, resp3: None }
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_protocol_has_its_form() {
+    fn push_is_encoded_for_each_protocol() {
         let mut push = Push::by_name(Kind::Channel, b"c", b"hi");
         let resp2 = b"*3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$2\r\nhi\r\n";
         assert_eq!(push.encoded(Protocol::Resp2), resp2);

@@ -1,9 +1,9 @@
-//! The loop of one core, whatever its role.
+//! The event loop of one worker, for any role.
 //!
-//! A round: one enter submits what the last round queued and reaps what completed; bytes become commands,
-//! messages of other cores are served, tasks go on; then everything to say leaves at once. With nothing to do
-//! the core spins for a bounded time, then sleeps in its ring until a completion, another core or the next thing that it
-//! does by the clock wakes it.
+//! In each iteration, one `io_uring_enter` submits what the previous iteration queued and reaps the
+//! completions. Received commands run, messages from other workers are handled, and tasks are
+//! polled. Then all output is sent together. An idle worker spins for a bounded time, and then
+//! sleeps in its ring until a completion, a message or its next timer.
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,10 +16,10 @@ use crate::role::Role;
 use crate::tasks::{Handle, Tasks};
 use crate::{accept, input, output, tracking, upkeep};
 
-/// Messages served in one round before the sockets have their turn again.
+/// The maximum number of messages handled per iteration, so that sockets are not starved.
 const MESSAGES_PER_ROUND: usize = 256;
 
-/// Runs the core until the process shuts down. Error: its ring is broken.
+/// Runs the worker until the process shuts down. Fails if its ring breaks.
 pub fn run<R: Role>(handle: &Handle<R>) -> std::io::Result<()> {
     let (waker, mut spin_us) = {
         let mut role = handle.borrow_mut();
@@ -50,7 +50,8 @@ pub fn run<R: Role>(handle: &Handle<R>) -> std::io::Result<()> {
         output::flush(role)?;
         let server = role.server();
         server.publish_memory();
-        // The flag too: the message may be far back in the mailbox, and a failed worker sends none.
+        // Check the shared flag too: the stop message may be far back in the mailbox, and a failed
+        // worker sends none.
         if server.stopped || server.shared.shutting_down.load(Relaxed) {
             server.shared.let_go();
             return Ok(());
@@ -63,12 +64,12 @@ pub fn run<R: Role>(handle: &Handle<R>) -> std::io::Result<()> {
     }
 }
 
-/// With nothing to do: looks around for a bounded time, then sleeps until there is something.
+/// If there is no work, spins for a bounded time and then sleeps until there is.
 fn sleep_if_idle<R: Role>(role: &mut R, tasks: &Tasks, spin: &mut Spin) -> std::io::Result<()> {
     if has_work(role) || tasks.are_woken() {
         return Ok(());
     }
-    // A thread that shakes hands may be waiting for this CPU.
+    // Do not spin while a TLS handshake thread may be waiting for this CPU.
     if role.server().activity.is_low() && !role.server().handshakes.are_under_way() {
         let from = ringfort_net::clock::monotonic_us();
         let fruitful = spin.spin(|| has_work(role));
@@ -89,7 +90,8 @@ fn sleep_if_idle<R: Role>(role: &mut R, tasks: &Tasks, spin: &mut Spin) -> std::
     Ok(())
 }
 
-/// Polls tasks, runs the input of connections whose wait is over, and again, until neither has more.
+/// Polls the tasks and runs the input of resumed connections, repeating while that spawns new
+/// tasks.
 fn run_tasks<R: Role>(handle: &Handle<R>, tasks: &mut Tasks) {
     loop {
         let new = std::mem::take(&mut handle.borrow_mut().server_mut().new_tasks);
@@ -105,7 +107,7 @@ fn run_tasks<R: Role>(handle: &Handle<R>, tasks: &mut Tasks) {
     }
 }
 
-/// Whether a round would do something.
+/// Returns whether another iteration would have work to do.
 fn has_work<R: Role>(role: &mut R) -> bool {
     let server = role.server_mut();
     server.has_dirty()
@@ -138,7 +140,8 @@ fn serve_ring<R: Role>(role: &mut R) {
     }
 }
 
-/// Returns whether the mailbox was emptied.
+/// Handles a bounded number of messages from other workers. Returns whether the mailbox was
+/// emptied.
 fn serve_mailbox<R: Role>(role: &mut R) -> bool {
     for _ in 0..MESSAGES_PER_ROUND {
         let Some((from, message)) = role.server_mut().mailbox.receive_one() else {
@@ -157,9 +160,9 @@ fn serve_mailbox<R: Role>(role: &mut R) -> bool {
     false
 }
 
-/// Connections whose wait is over go on with their input.
+/// Runs the input of the connections whose wait has ended.
 fn run_resumed<R: Role>(role: &mut R) {
-    // A connection may be listed again while this runs: it then waits for the next round's turn.
+    // A connection that is resumed again meanwhile waits for the next iteration.
     let mut resumed = std::mem::take(&mut role.server_mut().resume);
     for index in resumed.drain(..) {
         input::resumed(role, index);
@@ -170,8 +173,8 @@ fn run_resumed<R: Role>(role: &mut R) {
     }
 }
 
-/// The peer sends nothing more. What it asked for is still answered, unless it cannot take it or what it waits for
-/// may never come.
+/// Handles the end of a peer's input. After a clean EOF its pending commands are still answered.
+/// After an error, or if the client is blocked, the connection is closed at once.
 fn peer_ended<R: Role>(role: &mut R, index: u32, reason: EndReason) {
     let server = role.server_mut();
     if let EndReason::Tls(fault) = &reason

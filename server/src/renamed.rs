@@ -1,4 +1,5 @@
-//! Commands that `rename-command` has given other names. They take the way of unknown ones, so that the others pay nothing.
+//! Commands renamed by `rename-command`. They take the path of unknown commands, so that other
+//! commands pay nothing.
 
 use ringfort_core::command_table::{Command, Meant, Renames, lookup};
 use ringfort_core::resp::args::Args;
@@ -9,14 +10,15 @@ use crate::dispatch::{Flow, answer_error, answer_unknown, dispatch};
 use crate::outgoing::encoded;
 use crate::role::Role;
 
-/// Makes those of a batch unknown whose names in the table do not count.
+/// Marks the commands in a batch as unknown if their original names have been renamed or disabled.
 pub(crate) fn hide<R: Role>(renames: &Renames, prepared: &mut [R::Prepared]) {
     let hidden =
         prepared.iter_mut().filter(|it| R::spec_of(it).is_some_and(|spec| renames.hides(spec)));
     hidden.for_each(|it| *it = R::Prepared::default());
 }
 
-/// Runs or answers a command that the role has not found.
+/// Handles a command that the role did not find: runs it if it is a renamed command, and rejects it
+/// otherwise.
 #[cold]
 pub(crate) fn dispatch_unknown<R: Role>(
     role: &mut R,
@@ -34,7 +36,7 @@ pub(crate) fn dispatch_unknown<R: Role>(
     }
 }
 
-/// As if the connection had sent `args`.
+/// Dispatches `args` as if the connection had sent them.
 fn dispatch_as<R: Role>(
     role: &mut R,
     index: u32,
@@ -43,7 +45,7 @@ fn dispatch_as<R: Role>(
 ) -> Flow {
     let (frame, mut batch, mut prepared) = (encoded(args.iter()), Batch::default(), Vec::new());
     let limits = Limits { bulk_bytes_max: usize::MAX, authenticated: true };
-    Parser::default().parse(&frame, &limits, 1, &mut batch).1.expect("it was parsed before");
+    Parser::default().parse(&frame, &limits, 1, &mut batch).1.expect("the arguments were just encoded as valid RESP");
     role.prepare(&connection.session, &batch, &frame, &mut prepared);
     let (args, prepared) = (batch.args(0, &frame), &prepared[0]);
     if connection.purpose.is_link()

@@ -1,4 +1,5 @@
-//! What the loop asks of a role, and what it does for it.
+//! The interface between the event loop and a role: the callbacks that a role implements, and the
+//! services that it gets.
 
 use std::io;
 
@@ -19,18 +20,20 @@ use crate::message::Message;
 use crate::server::Server;
 use crate::tasks::Tasks;
 
-/// What one core of the process is for. One thread owns it: the loop borrows it for a round, tasks between two awaits.
+/// The role-specific state and behaviour of one worker. One thread owns it: the event loop borrows
+/// it for an iteration, and tasks borrow it between awaits.
 pub trait Role: Sized + 'static {
-    /// What is found out about a command before its turn. The default is that of an unknown one.
+    /// The result of looking up a command ahead of running it. The default value means an unknown
+    /// command.
     type Prepared: Default + 'static;
     /// The state of a connection that is a replica.
     type Replica: Default + 'static;
     /// The state of a connection whose bytes the role reads and writes itself.
     type Link: 'static;
 
-    /// Which commands its clients are told of.
+    /// The set of commands that this role offers to its clients.
     const AUDIENCE: Audience = Audience::OfData;
-    /// Whether CLIENT LIST and its kin see a link.
+    /// Returns whether CLIENT LIST and CLIENT KILL include this link.
     fn is_listed(_link: &Self::Link) -> bool {
         false
     }
@@ -38,9 +41,10 @@ pub trait Role: Sized + 'static {
     fn server(&self) -> &Server<Self>;
     fn server_mut(&mut self) -> &mut Server<Self>;
 
-    // --- Commands ---------------------------------------------------------------------------------------
+    // --- Commands --------------------------------------------------------------------------------
 
-    /// Looks up the commands of a batch that lies in `buffer`, in their order.
+    /// Looks up the commands of a batch in `buffer`, and stores one result per command in
+    /// `prepared`.
     fn prepare(
         &self,
         session: &Session,
@@ -49,10 +53,12 @@ pub trait Role: Sized + 'static {
         prepared: &mut Vec<Self::Prepared>,
     );
 
-    /// `None`: there is no such command, or the number of arguments is wrong.
+    /// Returns the command's table entry, or `None` if it is unknown or has the wrong number of
+    /// arguments.
     fn spec_of(prepared: &Self::Prepared) -> Option<&'static Spec>;
 
-    /// Runs a command that nothing stands in front of, or says what it waits for.
+    /// Runs a command that has passed the server's checks, and returns how the connection's input
+    /// continues.
     fn route(
         &mut self,
         index: u32,
@@ -61,13 +67,15 @@ pub trait Role: Sized + 'static {
         prepared: &Self::Prepared,
     ) -> Flow;
 
-    /// Whether [`Role::refuse`] has to be asked. Asked for every command.
+    /// Returns whether [`Role::refuse`] must be called. This runs for every command, so it must be
+    /// cheap.
     #[inline]
     fn may_refuse(&self, _spec: &'static Spec) -> bool {
         false
     }
 
-    /// Answers a command that may not run now, or not by this client.
+    /// Replies with an error if the role does not allow the command now. Returns `None` if it may
+    /// proceed.
     fn refuse(&mut self, _connection: &mut Connection<Self>, _command: &Command) -> Option<Flow> {
         None
     }
@@ -78,57 +86,59 @@ pub trait Role: Sized + 'static {
         command.spec.may_write()
     }
 
-    /// Keeps a command for EXEC.
+    /// Queues a command for EXEC.
     fn queue(&mut self, connection: &mut Connection<Self>, command: &Command) -> Flow {
         crate::dispatch::reject(self, connection, command.spec, Error::NESTED_MULTI)
     }
 
-    /// A transaction ends without having run.
+    /// Discards the connection's transaction without running it.
     fn discard(&mut self, connection: &mut Connection<Self>) {
         connection.session.transaction = None;
     }
 
-    /// A command of a primary came to an error here.
+    /// Called when a command from the primary has failed on this node.
     fn failed_for_primary(&mut self, _spec: &Spec, _text: &[u8]) {}
 
-    /// The words for the process and for its part in replication in HELLO.
+    /// Returns the `mode` and `role` fields of the reply to HELLO.
     fn mode(&self) -> (&'static str, Option<&'static str>) {
         ("standalone", Some("master"))
     }
 
-    /// For metrics and the page. It keeps no core from its commands for long: see [`Steps`](crate::tasks::Steps).
+    /// Returns the role's status for metrics and the dashboard. It must not block a worker for
+    /// long; see [`Steps`](crate::tasks::Steps).
     fn describe(_visitor: &Visitor<Self>) -> impl Future<Output = Description> {
         std::future::ready(Description::default())
     }
 
-    // --- A round ----------------------------------------------------------------------------------------
+    // --- An event loop iteration -----------------------------------------------------------------
 
-    /// The commands that a connection has sent have run, as far as they can.
+    /// Called after a connection's input has run as far as it can.
     #[inline]
     fn input_ran(&mut self) {}
 
-    /// Sockets and the mailbox have been served. `drained`: the mailbox was emptied.
+    /// Runs the role's background work, once per iteration after sockets and messages. `drained`
+    /// says whether the mailbox was emptied.
     fn work(&mut self, _drained: bool) {}
 
-    /// Some ten times a second.
+    /// Runs the role's periodic work, about ten times per second.
     fn work_by_the_clock(&mut self) {}
 
     /// Called every few seconds. Frees the spare capacity of the role's reusable buffers, which
     /// would otherwise keep the size of the largest command or burst.
     fn trim_buffers(&mut self) {}
 
-    /// Something is about to leave this core: a reply or a message.
+    /// Called before this worker sends replies or a message to another worker.
     #[inline]
     fn before_leaving(&mut self) {}
 
-    /// The round's output is about to be sent.
+    /// Called before the iteration's output is sent.
     fn before_flush(&mut self) {}
 
-    /// Puts the connections that are about to be sent something into another order.
+    /// Lets the role reorder the connections that are about to be flushed.
     fn order_output(&self, _dirty: &mut [u32]) {}
 
-    /// What a connection is about to be sent may tell of something that it wrote. `None`: that waits, and the role sends it later, by
-    /// [`Server::send_kept`](crate::Server::send_kept).
+    /// Lets the role delay output that may acknowledge a write. Returns the output to send now, or
+    /// `None` if the role keeps it and later calls [`Server::send_kept`](crate::Server::send_kept).
     fn keep_output(
         &mut self,
         _connection: &mut Connection<Self>,
@@ -137,73 +147,78 @@ pub trait Role: Sized + 'static {
         Some(output)
     }
 
-    /// The round's output has been handed to the ring.
+    /// Called after the iteration's output has been handed to the ring.
     fn after_flush(&mut self) -> io::Result<()> {
         Ok(())
     }
 
-    /// Whether a round would do something, for all the role knows.
+    /// Returns whether the role has work for another iteration, so that the worker must not sleep.
     #[inline]
     fn has_work(&self) -> bool {
         false
     }
 
-    /// Sleeps until something comes, or until a time of the monotonic clock. A role that is woken for reasons of its own
-    /// looks for them once more when others know that it is about to sleep.
+    /// Sleeps until an event arrives or until `until_us` on the monotonic clock. A role with its
+    /// own wake-up conditions must recheck them after the worker has announced that it will sleep.
     fn sleep(&mut self, until_us: u64, tasks: &Tasks) -> io::Result<()> {
         self.server_mut().sleep(until_us, tasks, || false)
     }
 
-    /// This core has done nothing for so many milliseconds, though it had to: the process was stopped, or its machine. Called
-    /// before anything that has come meanwhile.
+    /// Called when this worker was frozen for the given milliseconds, because the process or its
+    /// machine was stopped. It runs before any input that arrived meanwhile.
     fn stood_still(&mut self, _ms: u64) {}
 
-    /// Commands are held back, or no longer; see [`crate::PauseMode`].
+    /// Called when a pause starts or ends, with whether any is still active; see
+    /// [`crate::PauseMode`].
     fn paused(&mut self, _is_active: bool) {}
 
-    /// Who comes to a listener with TLS. `None`: it has none.
+    /// Returns the kind of peers that connect to a TLS listener, or `None` if the listener has no
+    /// TLS.
     fn tls_callers(&self, listener: usize) -> Option<Callers> {
         (listener == crate::listeners::TLS).then_some(Callers::Clients)
     }
 
-    /// A connection came in: the core with the fewest gets it.
+    /// Handles a new connection. By default it goes to the worker with the fewest connections.
     fn accepted(&mut self, _listener: usize, stream: Stream) {
         crate::accept::deal(self, stream);
     }
 
-    // --- Connections --------------------------------------------------------------------------------------
+    // --- Connections -----------------------------------------------------------------------------
 
-    /// `false`: the connection cannot be closed yet; it will be when it can.
+    /// Returns whether the connection can be closed now. If not, the role must have it closed
+    /// later.
     fn may_close(&mut self, _index: u32, _connection: &mut Connection<Self>) -> bool {
         true
     }
 
-    /// A connection goes, with what the role keeps for it.
+    /// Releases the role's state for a connection that is closing.
     fn forget_connection(&mut self, _index: u32, _connection: &mut Connection<Self>) {}
 
-    /// A session ends: its connection goes, or it is RESET.
+    /// Releases the role's state for a session that ends, by a disconnect or RESET.
     fn forget_session(&mut self, _connection: &mut Connection<Self>) {}
 
-    /// What this core's clients listen to.
+    /// Returns the subscriptions of this worker's clients, if the role supports pub/sub.
     fn subscribers(&self) -> Option<&Subscribers> {
         None
     }
 
-    /// `None`: it refuses CLIENT TRACKING.
+    /// Returns the client tracking state, or `None` if the role does not support CLIENT TRACKING.
     #[inline]
     fn tracking(&mut self) -> Option<&mut Tracking> {
         None
     }
 
-    /// Users of connections have changed: blocked commands that they may not run any more get their error.
+    /// Called after ACL users change, to unblock with an error the clients that may no longer run
+    /// their commands.
     fn end_forbidden_waits(&mut self) {}
 
-    // --- Replicas and links -------------------------------------------------------------------------------
+    // --- Replicas and links ----------------------------------------------------------------------
 
-    /// Something came over a link, whether or not it is looked at now.
+    /// Called whenever bytes arrive on a link, even if they are not processed yet.
     fn link_heard(&mut self, _connection: &mut Connection<Self>, _bytes: usize) {}
 
-    /// Bytes that came over a link, to be looked at. Returns how many of them, at the end, are commands to be run.
+    /// Processes bytes received on a link. Returns how many bytes at the end of the data are
+    /// commands for the server to run.
     fn link_received(
         &mut self,
         _index: u32,
@@ -213,7 +228,8 @@ pub trait Role: Sized + 'static {
         0
     }
 
-    /// How the input of a link goes on without a command that is not to be run. `None`: it is.
+    /// Lets the role intercept a command on a link. Returns how the input continues, or `None` to
+    /// run the command normally.
     fn link_refuses(
         &mut self,
         _index: u32,
@@ -224,47 +240,50 @@ pub trait Role: Sized + 'static {
         None
     }
 
-    /// Whether the commands that come over a link wait.
+    /// Returns whether the commands on a link must wait.
     fn is_link_held(&self, _connection: &Connection<Self>) -> bool {
         false
     }
 
-    /// A link sends more than is taken.
+    /// Returns whether a link delivers data faster than the role consumes it, so that receiving
+    /// must pause.
     fn is_link_ahead(&self, _connection: &Connection<Self>) -> bool {
         false
     }
 
-    /// A command that came over a link ended `end` bytes into the input that is being run.
+    /// Called after a link's command has run or started. It ends `end` bytes into the current
+    /// input.
     fn link_ran(&mut self, _connection: &mut Connection<Self>, _end: usize) {}
 
-    /// So much of a link's input has been run or begun.
+    /// Called with the bytes of a link's input whose commands have run or started.
     fn link_begun(&mut self, _connection: &mut Connection<Self>, _bytes: &[u8]) {}
 
-    /// What came over a link cannot be run.
+    /// Called when a link delivers an unknown command or invalid RESP.
     fn link_misread(&mut self, _index: u32, _connection: &mut Connection<Self>, _reason: &str) {}
 
-    /// The output of a replica or a link is due. `false`: the connection is done with.
+    /// Flushes the output of a replica or link. Returns false if the connection should be closed.
     fn flush_stream(&mut self, _connection: &mut Connection<Self>) -> bool {
         true
     }
 
-    /// Pieces that the role sent itself have left.
+    /// Called when a vectored send that the role started has completed.
     fn pieces_sent(&mut self, _token: Token, _result: io::Result<()>) {}
 
-    /// Bytes that the process keeps for a replica.
+    /// Returns the bytes retained for a replica, which count against its output limit.
     fn replica_bytes(&self, _connection: &Connection<Self>) -> usize {
         0
     }
 
-    // --- What the server does for a role --------------------------------------------------------------------
+    // --- Services that the server provides -------------------------------------------------------
 
-    /// Sends a message to another core.
+    /// Sends a message to another worker.
     fn send(&mut self, to: usize, message: Message) {
         self.before_leaving();
         self.server_mut().mailbox.send(to, message);
     }
 
-    /// Runs `job` on core `to`; on this core at once.
+    /// Runs `job` on worker `to` without waiting for it. If that is this worker, it runs
+    /// immediately.
     fn post(&mut self, to: usize, job: impl FnOnce(&mut Self) + Send + 'static) {
         if to == self.server().id {
             job(self);
@@ -273,7 +292,7 @@ pub trait Role: Sized + 'static {
         }
     }
 
-    /// Runs `job` on every core that serves clients, this one included.
+    /// Runs `job` on every worker that serves clients, including this one.
     fn post_all(&mut self, job: impl Fn(&mut Self) + Send + Clone + 'static) {
         for to in 0..self.server().cores {
             let job = job.clone();
@@ -281,22 +300,22 @@ pub trait Role: Sized + 'static {
         }
     }
 
-    /// Runs the commands of a connection whose wait is over, before anything else is done.
+    /// Immediately runs the buffered input of a connection whose wait has ended.
     fn run_waiting_input(&mut self, index: u32) {
         crate::input::resumed(self, index);
     }
 
-    /// Runs bytes as if they had come over connection `index`.
+    /// Processes `bytes` as if they had been received on connection `index`.
     fn feed(&mut self, index: u32, bytes: &[u8]) {
         crate::input::received(self, index, bytes);
     }
 
-    /// Closes the connection at once, undoing what its session holds elsewhere.
+    /// Closes a connection immediately and releases its session's state.
     fn close_connection(&mut self, index: u32) {
         crate::connections::close(self, index);
     }
 
-    /// Counts a command that has just run.
+    /// Records a command that has just run in the statistics and, if it was slow, in the slow log.
     #[inline]
     fn count_command(&mut self, command: &Command, client: u64, failed: bool) {
         let ns = self.server_mut().count(command.spec, failed);
@@ -305,7 +324,7 @@ pub trait Role: Sized + 'static {
         }
     }
 
-    /// Answers with an error in place of running the command.
+    /// Replies with an error instead of running the command, and counts it as rejected.
     #[cold]
     fn reject(
         &mut self,
@@ -316,7 +335,7 @@ pub trait Role: Sized + 'static {
         crate::dispatch::reject(self, connection, spec, error)
     }
 
-    /// Answers with the error that running the command came to.
+    /// Replies with the error of a command that ran and failed, and counts it as failed.
     #[cold]
     fn fail(&mut self, connection: &mut Connection<Self>, command: &Command, error: Error) -> Flow {
         self.count_command(command, connection.id, true);
@@ -328,7 +347,7 @@ pub trait Role: Sized + 'static {
 pub mod tests {
     use super::*;
 
-    /// A role for tests of what needs none.
+    /// A role without instances, for tests that need only the type.
     pub enum Bare {}
 
     impl Role for Bare {

@@ -1,7 +1,7 @@
-//! One core's half of serving clients: its ring, its connections, what they are owed, what is under way for them.
+//! The role-independent state of one worker: its ring, its connections, their output and its tasks.
 //!
-//! A field of the core's role, and owned by its thread. What needs the role too, such as running a command or closing a
-//! connection, is a method of [`Role`].
+//! It is a field of the worker's role, and owned by its thread. Operations that also need the role,
+//! such as running a command or closing a connection, are methods of [`Role`].
 
 use std::rc::Weak;
 use std::sync::Arc;
@@ -48,7 +48,7 @@ impl Now {
     }
 }
 
-/// Counters of one core for INFO.
+/// One worker's counters for INFO.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ServerStats {
     pub commands: u64,
@@ -57,9 +57,10 @@ pub struct ServerStats {
     pub input_bytes: u64,
     pub output_bytes: u64,
     pub rounds: u64,
-    /// How often it went to sleep.
+    /// The number of times the worker went to sleep.
     pub sleeps: u64,
-    /// Spins before sleeping, those that brought work, and the time they took.
+    /// The number of spins before sleeping. The next fields count those that found work, and their
+    /// total time.
     pub spins: u64,
     pub spins_fruitful: u64,
     pub spin_us: u64,
@@ -67,16 +68,16 @@ pub struct ServerStats {
     pub output_limit_disconnections: u64,
     pub query_limit_disconnections: u64,
     pub evicted_clients: u64,
-    /// By [`Denied`].
+    /// ACL denials, indexed by [`Denied`].
     pub denied: [u64; Denied::FIELDS.len()],
-    /// Processor time of the core's thread but for its spins, in microseconds; brought up to date by the clock.
+    /// The CPU time of the worker's thread excluding spins, in microseconds. Updated periodically.
     pub busy_us: u64,
 }
 
 pub struct Server<R: Role> {
-    /// Its place among the cores of the process.
+    /// This worker's index.
     pub id: usize,
-    /// The cores that serve clients: they come first.
+    /// The number of workers that serve clients. They have the lowest indexes.
     pub cores: usize,
     pub shared: Arc<Shared>,
     pub settings: Settings,
@@ -92,7 +93,7 @@ pub struct Server<R: Role> {
     pub(crate) outgoing: Outgoing,
     pub(crate) handshakes: Handshakes,
     pub(crate) complaints: Complaints,
-    /// Connections whose input can go on.
+    /// Connections whose input can be resumed.
     pub resume: Vec<u32>,
     pub calls: Calls,
     /// Tasks to be polled for the first time.
@@ -105,20 +106,21 @@ pub struct Server<R: Role> {
     pub latency: LatencyMonitor,
     pub stats: ServerStats,
     pub upkeep: Upkeep,
-    /// The end of the last command timed.
+    /// When the last timed command ended.
     pub timed_until: Ticks,
     pub(crate) activity: Activity,
-    /// The core that gets the next connection on a tie.
+    /// The worker that gets the next connection on a tie.
     pub(crate) next_deal: usize,
-    /// The process is shut down: the loop ends.
+    /// Set at shutdown to stop the event loop.
     pub stopped: bool,
-    // Scratch space of the hot path, kept between rounds.
+    // Scratch space for the hot path, reused across iterations.
     pub(crate) batch: Batch,
     pub(crate) prepared: Vec<R::Prepared>,
 }
 
 impl<R: Role> Server<R> {
-    /// `cores`: those that serve clients; others may follow in the mesh.
+    /// Creates a worker's server. `cores` is the number of workers that serve clients; the mesh may
+    /// have further threads after them.
     pub fn new(
         cores: usize,
         shared: Arc<Shared>,
@@ -162,7 +164,7 @@ impl<R: Role> Server<R> {
         }
     }
 
-    /// Takes changed settings over.
+    /// Applies changed settings.
     pub fn configure(&mut self, settings: Settings) {
         self.command_stats.track_latency = settings.latency_tracking;
         if self.settings.import_mode && !settings.import_mode {
@@ -171,19 +173,19 @@ impl<R: Role> Server<R> {
         self.settings = settings;
     }
 
-    /// CONFIG RESETSTAT on this core.
+    /// Performs CONFIG RESETSTAT on this worker.
     pub fn reset_statistics(&mut self) {
         self.stats = ServerStats::default();
         self.command_stats = CommandStats::new();
         self.command_stats.track_latency = self.settings.latency_tracking;
     }
 
-    /// The core's role, for a task.
+    /// Returns a handle to the worker's role, for use by a task.
     pub fn handle(&self) -> Handle<R> {
-        self.handle.upgrade().expect("the loop holds the core")
+        self.handle.upgrade().expect("the event loop keeps the worker alive")
     }
 
-    /// Starts a task: it is polled before the round ends.
+    /// Starts a task. It is first polled before the current iteration ends.
     pub fn spawn(&mut self, task: impl Future<Output = ()> + 'static) {
         self.new_tasks.push(Box::pin(task));
     }
@@ -216,14 +218,15 @@ impl<R: Role> Server<R> {
         self.wall_clock_due = now.plus_ns(AGE_NS_MAX);
     }
 
-    /// Commands are timed back to back: the end of one is the beginning of the next, one reading each.
+    /// Starts timing a command. Consecutive commands need only one clock reading each, because the
+    /// end of one is the start of the next.
     #[inline]
     pub fn start_timing(&mut self) {
         self.timed_until = Ticks::now();
         self.refresh_wall_clock_at(self.timed_until);
     }
 
-    /// Counts a command that has just run; returns how many nanoseconds it took.
+    /// Records a command that has just run, and returns its duration in nanoseconds.
     #[inline]
     pub(crate) fn count(&mut self, spec: &'static Spec, failed: bool) -> u64 {
         let now = Ticks::now();
@@ -235,18 +238,18 @@ impl<R: Role> Server<R> {
         ns
     }
 
-    /// Ends the calls whose time is up.
+    /// Completes the calls whose deadline has passed.
     pub(crate) fn finish_due_calls(&mut self) {
         self.calls.finish_due(self.now.mono_us);
     }
 
-    /// Bytes allocated in the process, this core's part as of now.
+    /// Returns the bytes allocated by the process. Only this worker's share is exactly current.
     pub fn memory_bytes(&self) -> u64 {
         self.publish_memory();
         self.shared.memory_bytes()
     }
 
-    /// Tells the other cores what this one has allocated.
+    /// Publishes this worker's allocated bytes to the other workers.
     pub fn publish_memory(&self) {
         use std::sync::atomic::Ordering::Relaxed;
         self.shared.cores[self.id]
@@ -254,8 +257,8 @@ impl<R: Role> Server<R> {
             .store(ringfort_heap::thread_bytes() as i64, Relaxed);
     }
 
-    /// See [`Role::sleep`]. `is_woken`: asked after others know that this core is about to sleep; what they do from then on
-    /// wakes it.
+    /// Sleeps in the ring; see [`Role::sleep`]. `is_woken` is checked after the worker has
+    /// announced that it will sleep, so that no wake-up is lost.
     pub fn sleep(
         &mut self,
         until_us: u64,
@@ -266,7 +269,7 @@ impl<R: Role> Server<R> {
         self.ring.wait(until_us, || mailbox.has_work() || tasks.are_woken() || is_woken())
     }
 
-    /// Ends the wait of connection `index` if it is still this one.
+    /// Resumes connection `index` if it is still waiting for the reason `wait`.
     pub fn end_wait(&mut self, index: u32, wait: Wait) {
         if let Some(connection) = self.connection(index)
             && connection.wait == wait

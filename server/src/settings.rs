@@ -1,4 +1,4 @@
-//! What serving clients needs of the configuration, unpacked once per change.
+//! The configuration values needed to serve clients, precomputed at each change.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use ringfort_core::resp::args::Args;
 
 use crate::access::UserField;
 
-/// One class of `client-output-buffer-limit`. Zeros: no limit.
+/// The limits of one class of `client-output-buffer-limit`. Zero means no limit.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OutputLimit {
     pub hard_bytes: usize,
@@ -22,7 +22,7 @@ pub struct Settings {
     pub maxclients: usize,
     pub limits: Limits,
     pub query_buffer_bytes_max: usize,
-    /// What all clients together may hold; 0: no limit.
+    /// `maxmemory-clients` in bytes, or 0 for no limit.
     pub client_bytes_max: u64,
     /// `maxmemory`, which bounds the workers' buffers; 0: no limit.
     pub maxmemory_bytes: u64,
@@ -31,37 +31,39 @@ pub struct Settings {
     pub output_normal: OutputLimit,
     pub output_pubsub: OutputLimit,
     pub output_replica: OutputLimit,
-    /// Who changes them calls [`review`](crate::access::review).
+    /// The ACL users. Call [`review`](crate::access::review) after changing them.
     pub users: Users,
-    /// `None`: certificates log nobody in.
+    /// The certificate field that names a client's user. `None` disables authentication by
+    /// certificate.
     pub user_field: Option<UserField>,
-    /// Entries of ACL LOG.
+    /// The maximum number of entries in ACL LOG.
     pub acl_log_max: usize,
-    /// `None`: all commands have the names of the table.
+    /// The `rename-command` rules. `None` if no command is renamed.
     pub renames: Option<Arc<Renames>>,
-    /// How many there are, for rules about them.
+    /// The number of databases, for ACL rules about them.
     pub databases: usize,
-    /// Idle clients are closed after so many milliseconds; 0: never.
+    /// Idle clients are closed after this many milliseconds. 0 disables the timeout.
     pub timeout_ms: u64,
-    /// The same of connections to other processes that nobody uses any more.
+    /// Idle outgoing connections are closed after this many milliseconds.
     pub outgoing_timeout_ms: u64,
-    /// A peer that connects has so long for the handshake of TLS.
+    /// The milliseconds that a connecting peer has to complete the TLS handshake.
     pub handshake_timeout_ms: u64,
     pub tcp_keepalive_s: u32,
-    /// Without a password only this machine may connect.
+    /// Accept only local connections while no password is set.
     pub protected_mode: bool,
-    /// Commands that take at least so many nanoseconds are logged; `u64::MAX`: none.
+    /// Commands that take at least this many nanoseconds enter the slow log. `u64::MAX` disables
+    /// it.
     pub slow_ns: u64,
     pub slowlog_max: usize,
-    /// Events slower than so many milliseconds are kept; 0: none.
+    /// The threshold of the latency monitor in milliseconds. 0 disables it.
     pub latency_ms: u64,
     pub latency_tracking: bool,
-    /// Those that metrics have, ascending.
+    /// The latency percentiles reported in metrics, in ascending order.
     pub latency_percentiles: Vec<f64>,
     pub http: crate::http::Settings,
-    /// How long a core looks around for work before it sleeps.
+    /// How many microseconds a worker spins for work before it sleeps.
     pub spin_us: u64,
-    /// Turns of the periodic work in a second.
+    /// The number of maintenance ticks per second.
     pub hz: u64,
 }
 
@@ -83,7 +85,7 @@ impl Settings {
 }
 
 impl Default for Settings {
-    /// As Redis without a configuration.
+    /// Returns the defaults of an unconfigured Redis.
     fn default() -> Self {
         Settings {
             maxclients: 10_000,

@@ -1,4 +1,5 @@
-//! The few facts about clients that all cores share, as atomics. Everything else goes by message.
+//! The state about clients that all workers share, mostly as atomics. Everything else is exchanged
+//! by message.
 
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -6,19 +7,20 @@ use std::sync::{Mutex, MutexGuard};
 
 use crate::tls::Certificates;
 
-/// What a core publishes each round. On cache lines of its own: written by one core, read by all.
+/// The counters that one worker publishes and all workers read. Aligned to avoid false sharing.
 #[repr(align(128))]
 #[derive(Debug, Default)]
 pub struct CoreCounters {
-    /// Bytes allocated less bytes freed by the core's thread.
+    /// Bytes allocated minus bytes freed by the worker's thread.
     pub memory_bytes: AtomicI64,
-    /// `memory_bytes` when the core had just started.
+    /// The value of `memory_bytes` just after the worker started.
     pub startup_bytes: AtomicI64,
-    /// Connections dealt to the core and not closed yet.
+    /// The number of open connections assigned to the worker.
     pub connections: AtomicUsize,
-    /// Of its clients those in MONITOR.
+    /// The number of the worker's clients in MONITOR mode.
     pub monitors: AtomicUsize,
-    /// Bytes that its clients hold, and the largest of them, while `maxmemory-clients` is set.
+    /// The total memory of the worker's clients. This and the next field are updated only while
+    /// `maxmemory-clients` is set.
     pub clients_bytes: AtomicU64,
     pub largest_client_bytes: AtomicU64,
 }
@@ -26,35 +28,37 @@ pub struct CoreCounters {
 #[derive(Debug)]
 pub struct Shared {
     pub cores: Vec<CoreCounters>,
-    /// Bytes of threads that are no core, before the cores started.
+    /// The bytes allocated by non-worker threads before the workers started.
     pub base_memory_bytes: AtomicI64,
     pub next_client: AtomicU64,
-    /// Numbers the entries of SLOWLOG: who collects them asks for those above the last it saw.
+    /// The next SLOWLOG entry ID. IDs increase across workers, because collectors fetch entries
+    /// above the last ID they saw.
     pub next_slow_entry: AtomicU64,
-    /// Clients of the process, for `maxclients`.
+    /// The number of clients of the process, for `maxclients`.
     pub clients: AtomicUsize,
-    /// Connections that are in the handshake of TLS, and no clients yet.
+    /// The number of connections in a TLS handshake, which do not count as clients yet.
     pub(crate) handshakes: AtomicUsize,
     pub certificates: Certificates,
-    /// Clients in MONITOR, on all cores.
+    /// The number of MONITOR clients on all workers.
     pub monitors: AtomicUsize,
-    /// Per core, the lines that its monitors have not been given yet.
+    /// For each worker, the lines not yet delivered to its monitors.
     pub(crate) monitor_lines: Vec<Mutex<Vec<u8>>>,
-    /// ACL LOG.
+    /// The entries of ACL LOG.
     pub refusals: Mutex<crate::access::Log>,
     pub(crate) requests: crate::http::Requests,
-    /// No new connections; the cores are going down.
+    /// The workers are stopping, and no new connections are accepted.
     pub shutting_down: AtomicBool,
     /// See [`Shared::keep_while_serving`].
     kept: Mutex<Option<Box<dyn Debug + Send>>>,
-    /// Forty hex digits, new at every start.
+    /// Forty hexadecimal digits, generated at each startup.
     pub run_id: String,
-    /// Wall clock milliseconds at start.
+    /// The startup time, in milliseconds since the Unix epoch.
     pub started_ms: i64,
 }
 
 impl Shared {
-    /// `cores`: all of the process.
+    /// Creates the shared state. `cores` counts all event loop threads, including those without
+    /// clients.
     pub fn new(cores: usize, run_id: String) -> Self {
         Shared {
             cores: (0..cores).map(|_| CoreCounters::default()).collect(),
@@ -75,8 +79,9 @@ impl Shared {
         }
     }
 
-    /// Keeps what another process may have as soon as the cores serve nobody any more, before their connections close: to
-    /// free their memory can take them seconds longer.
+    /// Keeps a resource, such as the reservation of CPUs, until the workers stop serving. It is
+    /// dropped before their connections close, because freeing their memory can take seconds and
+    /// another process may need it.
     pub fn keep_while_serving(&self, thing: impl Debug + Send + 'static) {
         *lock(&self.kept) = Some(Box::new(thing));
     }
@@ -85,7 +90,7 @@ impl Shared {
         *lock(&self.kept) = None;
     }
 
-    /// Counts a client in; `false` if there are `maxclients` already.
+    /// Counts a new client. Returns false, without counting it, if there are already `maxclients`.
     pub fn admit_client(&self, maxclients: usize) -> bool {
         let before = self.clients.fetch_add(1, Relaxed);
         if before >= maxclients {
@@ -94,12 +99,12 @@ impl Shared {
         before < maxclients
     }
 
-    /// Bytes allocated in the process, as of each core's last round.
+    /// Returns the bytes allocated by the process, as of each worker's last iteration.
     pub fn memory_bytes(&self) -> u64 {
         self.sum_of(|core| &core.memory_bytes, ringfort_heap::bytes_of_other_threads() as i64)
     }
 
-    /// Bytes allocated when the cores had just started.
+    /// Returns the bytes that were allocated just after the workers started.
     pub fn startup_bytes(&self) -> u64 {
         self.sum_of(|core| &core.startup_bytes, self.base_memory_bytes.load(Relaxed))
     }
@@ -110,7 +115,7 @@ impl Shared {
     }
 }
 
-/// Locks; the process ends when a thread panics, so none is ever poisoned.
+/// Locks a mutex. A panic ends the process, so no mutex is ever poisoned.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("a panic ends the process")
 }

@@ -1,6 +1,6 @@
-//! The slow log and the latency monitor: what took too long, and when.
+//! The slow log and the latency monitor, which record what took too long and when.
 //!
-//! Kept per core; SLOWLOG and LATENCY gather from all.
+//! Each worker has its own; SLOWLOG and LATENCY merge them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering::Relaxed;
@@ -13,36 +13,40 @@ use crate::server::Server;
 /// One slow command.
 #[derive(Clone, Debug)]
 pub struct SlowEntry {
-    /// Unique in the node, and growing.
+    /// The entry's ID, unique and increasing across the node.
     pub id: u64,
     /// Microseconds since the Unix epoch.
     pub at_us: i64,
     pub took_us: u64,
     pub args: Vec<Vec<u8>>,
-    /// CLIENT ID. Address and name follow the entry: when the round ends, or from the client's core.
+    /// The client ID. Its address and name are filled in later, at the end of the iteration or by
+    /// the client's worker.
     pub client: u64,
     pub peer: String,
     pub name: String,
 }
 
-/// Newest first.
+/// One worker's slow log, newest entry first.
 #[derive(Debug, Default)]
 pub struct SlowLog {
     pub entries: VecDeque<SlowEntry>,
-    /// The core whose batch is being run.
+    /// The worker whose batch of commands is being run.
     pub serving: Option<usize>,
-    /// Entries of this core's clients without address: a client whose commands run is out of its place.
+    /// The entry and client IDs of local entries that lack an address, because a connection is out
+    /// of the table while its commands run.
     unnamed: Vec<(u64, u64)>,
 }
 
-/// Redis keeps at most so many arguments of an entry, and so many bytes of each.
+/// The maximum number of arguments kept per entry, as in Redis. The next constant limits the bytes
+/// of each.
 const ARGUMENTS_MAX: usize = 32;
 const ARGUMENT_BYTES_MAX: usize = 128;
 
 /// Samples kept per event.
 const SAMPLES_MAX: usize = 160;
 
-/// Latency events: per name the last samples (second, milliseconds) and the worst ever.
+/// The latency events by name, each with its latest samples (Unix second, milliseconds) and its
+/// all-time maximum.
 #[derive(Clone, Debug, Default)]
 pub struct LatencyMonitor {
     pub events: BTreeMap<&'static str, LatencyEvent>,
@@ -55,7 +59,7 @@ pub struct LatencyEvent {
 }
 
 impl LatencyMonitor {
-    /// Adds the events of another core.
+    /// Adds the events of another worker.
     pub fn merge(&mut self, other: &LatencyMonitor) {
         for (name, event) in &other.events {
             for (at_s, ms) in &event.samples {
@@ -67,7 +71,8 @@ impl LatencyMonitor {
         }
     }
 
-    /// Notes that `event` took `ms` milliseconds at second `at_s`; of one second the worst is kept.
+    /// Records that `event` took `ms` milliseconds at Unix second `at_s`. Only the worst sample of
+    /// each second is kept.
     pub fn note(&mut self, event: &'static str, at_s: i64, ms: u64) {
         let event = self.events.entry(event).or_default();
         event.worst_ms = event.worst_ms.max(ms);
@@ -91,7 +96,7 @@ impl SlowLog {
     }
 }
 
-/// The arguments as the slow log keeps them: long ones cut, many ones left out, with a word about it.
+/// Copies a command's arguments for the slow log, truncating long and surplus ones with a note.
 fn trimmed<'a>(args: impl ExactSizeIterator<Item = &'a [u8]>) -> Vec<Vec<u8>> {
     let count = args.len();
     let kept = if count > ARGUMENTS_MAX { ARGUMENTS_MAX - 1 } else { count };
@@ -113,7 +118,8 @@ fn trimmed<'a>(args: impl ExactSizeIterator<Item = &'a [u8]>) -> Vec<Vec<u8>> {
     trimmed
 }
 
-/// A command took at least as long as `slowlog-log-slower-than`, or may have as `latency-monitor-threshold`.
+/// Records a slow command in the slow log and the latency monitor, in each if it reaches that
+/// threshold.
 #[cold]
 pub fn note<R: Role>(role: &mut R, command: &Command, client: u64, ns: u64) {
     let spec = command.spec;
@@ -156,8 +162,8 @@ pub fn note<R: Role>(role: &mut R, command: &Command, client: u64, ns: u64) {
     }
 }
 
-/// Asks core `home` who the client of slow log entry `id` is. The question leaves before the command's
-/// reply, so the client is still there to be asked about.
+/// Asks worker `home` for the address and name of the client of slow log entry `id`. The request is
+/// sent before the command's reply, so the client is still connected.
 fn ask_name<R: Role>(role: &mut R, home: usize, client: u64, id: u64) {
     let asker = role.server().id;
     role.post(home, move |home| {
@@ -171,7 +177,8 @@ fn ask_name<R: Role>(role: &mut R, home: usize, client: u64, id: u64) {
 }
 
 impl<R: Role> Server<R> {
-    /// Completes the entries of this core's own clients. Before a connection goes, and when a round ends.
+    /// Fills in the address and name in the slow log entries of this worker's clients. Called
+    /// before a connection closes and at the end of an iteration.
     #[inline]
     pub(crate) fn name_slow_entries(&mut self) {
         if self.slow.unnamed.is_empty() {
@@ -189,7 +196,7 @@ impl<R: Role> Server<R> {
         Some((connection.peer.clone(), connection.session.name.clone()))
     }
 
-    /// Keeps an event of the latency monitor if it took long enough.
+    /// Records an event in the latency monitor if it reaches the threshold.
     pub fn note_latency(&mut self, event: &'static str, took_us: u64) {
         let ms = took_us / 1000;
         if self.settings.latency_ms > 0 && ms >= self.settings.latency_ms {
@@ -204,7 +211,7 @@ mod tests {
     use ringfort_core::resp::args::OwnedArgs;
 
     #[test]
-    fn long_commands_are_cut() {
+    fn long_commands_are_truncated() {
         let long = vec![b'x'; 200];
         let mut args = OwnedArgs::new([&b"mset"[..], &long]);
         assert_eq!(trimmed(args.args().iter())[1].len(), 128 + "... (72 more bytes)".len());
@@ -217,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn of_one_second_the_worst_sample_is_kept() {
+    fn worst_sample_of_each_second_is_kept() {
         let mut monitor = LatencyMonitor::default();
         monitor.note("command", 5, 10);
         monitor.note("command", 5, 30);

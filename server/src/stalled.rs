@@ -1,10 +1,10 @@
-//! More room for a client that has stopped reading its replies.
+//! A larger output allowance for a client that has stopped reading its replies.
 //!
-//! A client with 1 MiB of unsent replies normally runs no commands until some are sent. Redis has no
-//! such pause, so a client may rely on commands taking effect behind replies that it has not read.
-//! If its socket makes no progress for a maintenance tick, it may therefore have 16 MiB. Only one
-//! client per worker gets this room at a time, and none if `maxmemory` is set, where it would cost
-//! keys.
+//! A client with 1 MiB of unsent replies normally runs no commands until some are sent. Redis has
+//! no such pause, so a client may rely on commands taking effect behind replies that it has not
+//! read. If its socket makes no progress for a maintenance tick, it may therefore have 16 MiB. Only
+//! one client per worker gets this allowance at a time, and none if `maxmemory` is set, where it
+//! would cause evictions.
 
 use crate::connection::{Connection, Wait};
 use crate::input::OUTPUT_PAUSE_BYTES;
@@ -17,9 +17,9 @@ const STALLED_PAUSE_BYTES: usize = 16 << 20;
 pub(crate) struct StalledClients {
     /// The connection that paused last.
     last_paused: Option<u32>,
-    /// The same at the last tick, with the progress of its send then.
+    /// The paused connection at the last tick, with its send progress at that time.
     watched: Option<(u32, u64)>,
-    /// The index and CLIENT ID of the connection that has the room.
+    /// The index and client ID of the connection that has the larger allowance.
     favored: Option<(u32, u64)>,
 }
 
@@ -39,7 +39,8 @@ impl<R: Role> Server<R> {
         true
     }
 
-    /// Runs with the periodic work.
+    /// Grants the larger output allowance to a paused client whose send has made no progress.
+    /// Called periodically.
     pub(crate) fn watch_stalled_clients(&mut self) {
         let is_allowed = self.settings.maxmemory_bytes == 0;
         let is_in_use = self.stalled.favored.is_some_and(|(index, id)| {

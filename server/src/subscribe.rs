@@ -1,4 +1,4 @@
-//! Publish and subscribe as far as it is about one core's clients: what they are confirmed, and what they are sent.
+//! The connection side of pub/sub on one worker: confirming subscriptions and delivering messages.
 
 use ringfort_core::clients::pubsub::{Kind, Subscriber, Subscribers};
 use ringfort_core::resp::Reply;
@@ -18,14 +18,14 @@ pub enum Change {
 }
 
 impl<R: Role> Connection<R> {
-    /// The client of the connection, in the registries.
+    /// Returns this connection's key in the subscription registries.
     pub fn subscriber(&self) -> Subscriber {
         Subscriber(self.token.0)
     }
 }
 
-/// Notes the changes on this core; returns the confirmations and the names that changed anything. `homes`: see
-/// [`Subscribers::join`].
+/// Registers subscription changes on this worker. Returns the encoded confirmations and the names
+/// whose subscription actually changed. For `homes`, see [`Subscribers::join`].
 pub fn register<R: Role>(
     subscribers: &mut Subscribers,
     connection: &mut Connection<R>,
@@ -55,7 +55,8 @@ pub fn register<R: Role>(
     }
     let subscriber = connection.subscriber();
     for name in names {
-        // Its user may have changed since the command was let in. One that is closing is sent no messages.
+        // The user's permissions may have changed since the command was admitted. A closing
+        // connection gets no messages.
         connection.close_after_reply |=
             change == Change::Join && !may_listen(&connection.session, kind, name);
         let changes = match change {
@@ -71,7 +72,7 @@ pub fn register<R: Role>(
     (confirmation, changed)
 }
 
-/// The names given or, if there are none, all that the client listens to.
+/// Returns the `given` names or, if there are none, all of the client's subscriptions of this kind.
 pub fn names<'a>(
     subscribers: &Subscribers,
     subscriber: Subscriber,
@@ -97,7 +98,8 @@ pub(crate) fn word(kind: Kind, change: Change) -> &'static str {
 }
 
 fn count<R: Role>(connection: &mut Connection<R>, kind: Kind, change: Change, name: &[u8]) {
-    /// What a subscription takes beside its name: its places in the tables of this core and of the name's home.
+    /// The memory of a subscription in addition to its name: its entries in the tables of this
+    /// worker and the home worker.
     const PLACES_BYTES: usize = 100;
     let session = &mut connection.session;
     match change {
@@ -118,7 +120,7 @@ fn count<R: Role>(connection: &mut Connection<R>, kind: Kind, change: Change, na
     }
 }
 
-/// Hands what `home` published to the clients of this core that listen.
+/// Delivers a message from worker `home` to this worker's matching subscribers.
 pub fn deliver<R: Role>(
     server: &mut Server<R>,
     subscribers: &Subscribers,

@@ -1,7 +1,9 @@
-//! Tasks of a core: commands that need other cores or time, as futures polled by the core's loop.
+//! A worker's tasks: commands that involve other workers or take time, run as futures by the event
+//! loop.
 //!
-//! A task reaches its core through a [`Handle`], which it borrows between awaits, never across one. Calls to
-//! other cores ([`on_core`], [`on_cores`]) are messages; their futures are ready when the answer came.
+//! A task reaches its worker through a [`Handle`], which it borrows between awaits, never across
+//! one. Calls to other workers ([`on_core`], [`on_cores`]) are messages, whose futures complete
+//! when the result arrives.
 
 use std::any::Any;
 use std::cell::RefCell;
@@ -22,22 +24,23 @@ use crate::connection::Connection;
 use crate::message::{CoreId, Message};
 use crate::role::Role;
 
-/// The core a task runs on.
+/// A handle to the worker that a task runs on.
 pub type Handle<R> = Rc<RefCell<R>>;
 
 pub type Task = Pin<Box<dyn Future<Output = ()>>>;
 
-/// The tasks of one core.
+/// The tasks of one worker.
 pub struct Tasks {
     running: FuturesUnordered<Task>,
     waker: Waker,
     woken: Arc<LoopWaker>,
 }
 
-/// Wakes the core's loop, which polls its tasks every round.
+/// Wakes the worker's event loop, which polls its tasks in every iteration.
 struct LoopWaker {
     core: ringfort_net::Waker,
-    /// Since the last poll. The core's waker does nothing for a core that is awake, which must not go to sleep then.
+    /// A task was woken since the last poll. The worker's own waker does nothing while it is awake,
+    /// so this flag keeps it from sleeping.
     woken: AtomicBool,
 }
 
@@ -54,7 +57,7 @@ impl Tasks {
         Tasks { running: FuturesUnordered::new(), waker: Arc::clone(&woken).into(), woken }
     }
 
-    /// Whether a task was woken that was not polled since.
+    /// Returns whether a task has been woken since the last poll.
     #[inline]
     pub fn are_woken(&self) -> bool {
         !self.is_empty() && self.woken.woken.load(Acquire)
@@ -64,7 +67,7 @@ impl Tasks {
         self.running.push(task);
     }
 
-    /// Polls what can go on; returns whether a task ended.
+    /// Polls the woken tasks. Returns whether any task finished.
     pub fn poll(&mut self) -> bool {
         let mut ended = false;
         self.woken.woken.store(false, Relaxed);
@@ -80,12 +83,13 @@ impl Tasks {
     }
 }
 
-/// Calls to other cores that have not been answered, and other waits for a message or for a time.
+/// A worker's pending calls: numbered one-shot waits for another worker's result, an event or a
+/// deadline.
 #[derive(Default)]
 pub struct Calls {
     next: u64,
     waiting: HashMap<u64, Rc<RefCell<Call>>>,
-    /// When calls end by themselves, in microseconds of the monotonic clock, and their numbers.
+    /// The deadlines of calls in monotonic microseconds, with their call numbers.
     limits: BTreeSet<(u64, u64)>,
 }
 
@@ -96,7 +100,7 @@ struct Call {
     limit_us: Option<u64>,
 }
 
-/// The answer to a call; see [`on_core`].
+/// A future for the result of a call; see [`on_core`].
 pub struct Answer(Rc<RefCell<Call>>);
 
 impl Calls {
@@ -107,7 +111,8 @@ impl Calls {
         (self.next, Answer(call))
     }
 
-    /// The result of call `number` arrived.
+    /// Completes call `number` with `result` and wakes its task. Does nothing if the call is no
+    /// longer pending.
     pub fn finish(&mut self, number: u64, result: Box<dyn Any + Send>) {
         if let Some(call) = self.take(number) {
             let mut call = call.borrow_mut();
@@ -118,7 +123,7 @@ impl Calls {
         }
     }
 
-    /// Nobody waits for call `number` any more.
+    /// Cancels call `number`, because no task waits for it any more.
     pub fn forget(&mut self, number: u64) {
         self.take(number);
     }
@@ -131,8 +136,8 @@ impl Calls {
         Some(call)
     }
 
-    /// Finishes call `number` when `limit_us` of the monotonic clock is reached, if nothing else does before. Once per
-    /// call.
+    /// Sets a deadline in monotonic microseconds at which call `number` completes with `()`. Call
+    /// this at most once per call.
     pub fn limit(&mut self, number: u64, limit_us: u64) {
         if let Some(call) = self.waiting.get(&number) {
             call.borrow_mut().limit_us = Some(limit_us);
@@ -140,12 +145,12 @@ impl Calls {
         }
     }
 
-    /// When the next call ends by itself.
+    /// Returns the earliest deadline of any call, in monotonic microseconds.
     pub fn next_limit_us(&self) -> Option<u64> {
         self.limits.first().map(|(limit_us, _)| *limit_us)
     }
 
-    /// Finishes the calls whose time is up.
+    /// Completes the calls whose deadline has passed.
     pub fn finish_due(&mut self, now_us: u64) {
         while let Some(&(limit_us, number)) = self.limits.first()
             && limit_us <= now_us
@@ -154,7 +159,8 @@ impl Calls {
         }
     }
 
-    /// A number that will be finished by somebody's message, and the future that waits for it.
+    /// Creates a pending call. Returns its number, for [`Calls::finish`], and a future for its
+    /// result.
     pub fn expect(&mut self) -> (u64, Answer) {
         self.start()
     }
@@ -175,7 +181,7 @@ impl Future for Answer {
     }
 }
 
-/// Lets the core's loop have a round.
+/// Yields to the event loop for one iteration.
 pub async fn next_round() {
     let mut waited = false;
     poll_fn(|context| {
@@ -188,26 +194,27 @@ pub async fn next_round() {
     .await;
 }
 
-/// Work of a task in small steps, between which the core serves its clients.
+/// Splits a task's work into small steps, between which the worker can serve its clients.
 pub struct Steps {
-    /// When the core last had a round. `None`: it gets none.
+    /// When the task last yielded. `None` if it never yields.
     since: Option<Ticks>,
 }
 
 impl Steps {
-    /// After so long the core has a round. A command waits for twice that: before it is read, and before its reply leaves.
+    /// The task yields after this many nanoseconds. A command can be delayed twice: before it is
+    /// read, and before its reply is sent.
     const TURN_NS: u64 = 50_000;
 
     pub fn begin() -> Steps {
         Steps { since: Some(Ticks::now()) }
     }
 
-    /// For the same work where nothing may happen in between.
+    /// Creates steps that never yield, for work that must not be interleaved with commands.
     pub fn at_once() -> Steps {
         Steps { since: None }
     }
 
-    /// To be awaited between two steps.
+    /// Yields to the event loop if the time slice is used up. Await this between steps.
     pub async fn next(&mut self) {
         if self.since.is_some_and(|since| Ticks::now().since_ns(since) >= Self::TURN_NS) {
             next_round().await;
@@ -215,7 +222,8 @@ impl Steps {
         }
     }
 
-    /// Looks at the connections of a core. One that comes or goes meanwhile may be left out.
+    /// Calls `look` for each of the worker's connections, yielding periodically. Connections that
+    /// open or close meanwhile may be missed.
     pub async fn each_connection<R: Role>(
         &mut self,
         core: &Handle<R>,
@@ -234,7 +242,7 @@ impl Steps {
     }
 }
 
-/// Waits for some milliseconds.
+/// Suspends the task for `ms` milliseconds.
 pub async fn sleep_ms<R: Role>(core: &Handle<R>, ms: u64) {
     let answer = {
         let mut core = core.borrow_mut();
@@ -246,18 +254,17 @@ pub async fn sleep_ms<R: Role>(core: &Handle<R>, ms: u64) {
     answer.await;
 }
 
-/// What one task at a time may have, on whatever core: for what is changed in several steps and must not be changed by two
-/// at once.
+/// An async mutex for tasks on any worker. It serializes changes that span several awaits.
 #[derive(Debug, Default)]
 pub struct Turn(AtomicBool);
 
-/// Whoever else waits for the same turn has it when this value goes.
+/// The guard of a [`Turn`], which releases it on drop.
 pub struct Alone<S> {
     owner: Arc<S>,
     turn: fn(&S) -> &Turn,
 }
 
-/// Waits until nobody else has the turn.
+/// Waits for and locks the async mutex that `turn` selects in `owner`.
 pub async fn alone<R: Role, S>(core: &Handle<R>, owner: Arc<S>, turn: fn(&S) -> &Turn) -> Alone<S> {
     while turn(&owner).0.swap(true, Acquire) {
         sleep_ms(core, 1).await;
@@ -271,7 +278,8 @@ impl<S> Drop for Alone<S> {
     }
 }
 
-/// Runs what blocks, a call to the file system say, on a thread of its own. Error: no thread can be made.
+/// Runs blocking work, such as a file system call, on a separate thread. Fails if no thread can be
+/// spawned.
 pub async fn blocking<R: Role, T: Send + 'static>(
     core: &Handle<R>,
     work: impl FnOnce() -> T + Send + 'static,
@@ -280,7 +288,8 @@ pub async fn blocking<R: Role, T: Send + 'static>(
     Ok(ringfort_net::blocking::run(&waker, "ringfort-blocks", work)?.await)
 }
 
-/// The same for work that can fail. Error: what the system said, in Redis's words.
+/// Runs blocking I/O on a separate thread. An error is returned as the operating system's message,
+/// without its number, as Redis shows it.
 pub async fn blocking_io<R: Role, T: Send + 'static>(
     core: &Handle<R>,
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
@@ -289,7 +298,7 @@ pub async fn blocking_io<R: Role, T: Send + 'static>(
     done.map_err(|error| crate::os_error_text(&error))
 }
 
-/// Runs `job` on core `to` and returns its result. On this core it runs at once.
+/// Runs `job` on worker `to` and returns its result. If that is this worker, it runs immediately.
 pub async fn on_core<R: Role, T: Send + 'static>(
     core: &Handle<R>,
     to: usize,
@@ -301,7 +310,7 @@ pub async fn on_core<R: Role, T: Send + 'static>(
     at_place(core, CoreId::new(to), job).await
 }
 
-/// Runs `job` on another core, whatever its role, and returns its result.
+/// Runs `job` on another worker, which may have a different role, and returns its result.
 pub async fn at_place<R: Role, P: Role, T: Send + 'static>(
     core: &Handle<R>,
     place: CoreId<P>,
@@ -316,7 +325,7 @@ pub async fn at_place<R: Role, P: Role, T: Send + 'static>(
     *answer.await.downcast().expect("a call's result has the type of its job")
 }
 
-/// Runs a task on another core, whatever its role, and returns its result.
+/// Runs a task on another worker, which may have a different role, and returns its result.
 pub async fn task_at<R: Role, P: Role, T: Send + 'static, F>(
     core: &Handle<R>,
     place: CoreId<P>,
@@ -343,7 +352,7 @@ where
     *answer.await.downcast().expect("a call's result has the type of its task")
 }
 
-/// Runs `job` on each of `cores` at the same time; the results are in their order.
+/// Runs `job` concurrently on each worker in `cores`, and returns the results in that order.
 pub async fn on_cores<R: Role, T: Send + 'static>(
     core: &Handle<R>,
     cores: impl IntoIterator<Item = usize>,
@@ -352,7 +361,8 @@ pub async fn on_cores<R: Role, T: Send + 'static>(
     join_all(cores.into_iter().map(|to| on_core(core, to, job.clone()))).await
 }
 
-/// [`on_cores`] for every core that serves clients.
+/// Runs `job` concurrently on every worker that serves clients, and returns the results in worker
+/// order.
 pub async fn on_all_cores<R: Role, T: Send + 'static>(
     core: &Handle<R>,
     job: impl Fn(&mut R) -> T + Send + Clone + 'static,
@@ -361,7 +371,8 @@ pub async fn on_all_cores<R: Role, T: Send + 'static>(
     on_cores(core, 0..cores, job).await
 }
 
-/// The same with a task on each.
+/// Runs `task` concurrently on every worker that serves clients, and returns the results in worker
+/// order.
 pub async fn tasks_on_all_cores<R: Role, T: Send + 'static, F: Future<Output = T> + 'static>(
     core: &Handle<R>,
     task: impl FnOnce(Handle<R>) -> F + Send + Copy + 'static,
@@ -378,10 +389,10 @@ pub async fn tasks_on_all_cores<R: Role, T: Send + 'static, F: Future<Output = T
 mod tests {
     use super::*;
 
-    /// A task that asked for another round slept until something else woke the core: loading a file on an idle node took
-    /// ten times as long as reading it.
+    /// Regression: a worker must not sleep while a task has yielded, or work such as loading a file
+    /// stalls on an idle node.
     #[test]
-    fn a_core_with_a_task_that_asked_for_another_round_does_not_sleep() {
+    fn yielded_task_keeps_the_worker_awake() {
         let mut tasks = Tasks::new(ringfort_net::Waker::new().unwrap());
         assert!(!tasks.are_woken());
         tasks.push(Box::pin(async {
@@ -397,13 +408,13 @@ mod tests {
     }
 
     #[test]
-    fn calls_end_by_themselves_in_the_order_of_their_limits() {
+    fn calls_time_out_in_deadline_order() {
         let mut calls = Calls::default();
         let numbers: Vec<u64> = (0..4).map(|_| calls.expect().0).collect();
         for (number, limit_us) in numbers.iter().zip([30, 10, 20, 10]) {
             calls.limit(*number, limit_us);
         }
-        // Answered before.
+        // This call completes before its deadline.
         calls.finish(numbers[1], Box::new(()));
         assert_eq!(calls.next_limit_us(), Some(10));
         calls.finish_due(25);

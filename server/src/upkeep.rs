@@ -1,4 +1,5 @@
-//! What a core does for its clients by the clock: idle ones, limits, the end of a pause, how busy it was.
+//! A worker's periodic maintenance for its clients: idle timeouts, limits, the end of pauses, and
+//! load statistics.
 
 use crate::connection::Wait;
 use crate::eviction;
@@ -12,23 +13,23 @@ use crate::tracking;
 
 #[derive(Debug, Default)]
 pub struct Upkeep {
-    /// When it is due, in microseconds of the monotonic clock.
+    /// When maintenance is next due, in monotonic microseconds.
     due_us: u64,
-    /// DEBUG PAUSE-CRON.
+    /// Set by DEBUG PAUSE-CRON.
     pub is_paused: bool,
-    /// Where the walk over idle clients goes on.
+    /// The connection index at which the scan for idle clients continues.
     next_client: u32,
     /// When unneeded buffers are freed next, in microseconds of the monotonic clock.
     trim_due_us: u64,
     meter: Meter,
     pub(crate) heaps: HeapMaintenance,
-    /// Processor time and spins of this core's thread when [`ServerStats::busy_us`](crate::ServerStats::busy_us) was
-    /// brought up to date.
+    /// The thread's CPU time when [`ServerStats::busy_us`](crate::ServerStats::busy_us) was last
+    /// updated. `spin_us` is its spin time then.
     cpu_us: u64,
     spin_us: u64,
 }
 
-/// What happens per second, sampled every 100 ms over 16 samples, as Redis does.
+/// Per-second rates, sampled every 100 ms and averaged over 16 samples, as in Redis.
 #[derive(Debug, Default)]
 struct Meter {
     samples: [[f64; METERS]; 16],
@@ -37,7 +38,8 @@ struct Meter {
     last_us: u64,
 }
 
-/// Commands, bytes in, bytes out, rounds, microseconds busy.
+/// The number of metered values: commands, input bytes, output bytes, event loop iterations and
+/// busy microseconds.
 pub const METERS: usize = 5;
 
 impl Meter {
@@ -55,12 +57,12 @@ impl Meter {
 }
 
 impl Upkeep {
-    /// When the core has to be awake for it, in microseconds of the monotonic clock.
+    /// Returns when maintenance is next due, in monotonic microseconds.
     pub fn due_us(&self) -> u64 {
         self.due_us
     }
 
-    /// Each meter's rate per second.
+    /// Returns the recent per-second rate of each metered value.
     pub fn rates(&self) -> [f64; METERS] {
         let samples = &self.meter.samples;
         std::array::from_fn(|meter| {
@@ -69,7 +71,8 @@ impl Upkeep {
     }
 }
 
-/// Called every round, before anything else.
+/// Tells the role if the worker was frozen, which shows as overdue maintenance. Called first in
+/// every iteration.
 pub(crate) fn note_stand_still<R: Role>(role: &mut R) {
     const NOTABLE_US: u64 = 100_000;
     let server = role.server();
@@ -79,7 +82,7 @@ pub(crate) fn note_stand_still<R: Role>(role: &mut R) {
     }
 }
 
-/// Called every round; does nothing unless it is due.
+/// Runs the periodic maintenance if it is due. Called in every iteration.
 pub(crate) fn run_if_due<R: Role>(role: &mut R) {
     let server = role.server_mut();
     if server.now.mono_us < server.upkeep.due_us {
@@ -168,7 +171,8 @@ fn size_buffers<R: Role>(role: &mut R) {
     role.trim_buffers();
 }
 
-/// `timeout`: closes clients that have been idle too long, some at a time.
+/// Closes clients that have been idle for longer than `timeout`, checking a bounded number per
+/// call.
 fn close_idle_clients<R: Role>(role: &mut R) {
     const LOOKED_AT: u32 = 1000;
     let places = role.server().connection_places();

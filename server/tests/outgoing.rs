@@ -1,5 +1,5 @@
-//! A connection to another process outlives whatever that does: it is slow, hangs, cuts, lies, refuses, and comes back. Who
-//! asks is told in time, and nobody else is the worse for it.
+//! Outgoing connections survive a peer that is slow, hangs, disconnects, sends garbage, rejects a
+//! login or restarts. Callers get an error in time, and other work is unaffected.
 
 mod common;
 
@@ -15,10 +15,10 @@ use ringfort_server::{Handle, Role, Settings};
 
 use common::Tiny;
 
-/// Far more than an answer takes on a busy machine.
+/// A timeout far longer than a reply takes on a busy machine.
 const PATIENCE_MS: u64 = 60_000;
 
-/// Runs `test` on a core, and ends the process's loop when it is through.
+/// Runs `test` on a worker, and stops the event loop when it finishes.
 fn on_a_core<T: Future<Output = ()> + 'static>(
     test: impl FnOnce(Handle<Tiny>) -> T + Send + 'static,
 ) {
@@ -40,7 +40,8 @@ fn on_a_core_with<T: Future<Output = ()> + 'static>(
     assert_eq!((running.join(), ended), (Vec::new(), Ok(())));
 }
 
-/// Listens, and gives each connection in turn to one of `answers`, on a thread of its own.
+/// Starts a mock server thread that handles each successive connection with the next function in
+/// `answers`.
 fn peer(answers: Vec<fn(TcpStream)>) -> Target {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -52,7 +53,7 @@ fn peer(answers: Vec<fn(TcpStream)>) -> Target {
     Target { host: "127.0.0.1".to_owned(), port, ..Target::default() }
 }
 
-/// Reads until as many commands of one word have come.
+/// Reads exactly `count` PING commands.
 fn read_pings(socket: &mut TcpStream, count: usize) {
     const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
     let mut commands = vec![0; PING.len() * count];
@@ -64,7 +65,7 @@ async fn ping(core: &Handle<Tiny>, target: &Target, timeout_ms: u64) -> Result<V
     ask(core, target, [&b"PING"[..]], timeout_ms).await
 }
 
-/// Asks until there is an answer: a target that failed is left alone for a while.
+/// Pings until the target replies, retrying while it is in backoff.
 async fn ping_until_answered(core: &Handle<Tiny>, target: &Target) -> Value {
     loop {
         match ping(core, target, PATIENCE_MS).await {
@@ -80,10 +81,10 @@ fn pong() -> Value {
 }
 
 #[test]
-fn commands_share_a_connection_and_have_their_replies_in_order() {
+fn commands_share_a_connection_and_get_replies_in_order() {
     let target = peer(vec![|mut socket| {
         read_pings(&mut socket, 3);
-        // In pieces.
+        // Send the replies in fragments.
         for part in [&b":1\r\n$3\r"[..], b"\ntwo\r\n*1\r\n", b"-ERR three\r\n"] {
             socket.write_all(part).unwrap();
         }
@@ -98,7 +99,7 @@ fn commands_share_a_connection_and_have_their_replies_in_order() {
 }
 
 #[test]
-fn a_peer_that_cuts_or_lies_fails_who_waits_and_is_asked_again_later() {
+fn disconnect_or_invalid_reply_fails_callers_and_is_retried() {
     let target = peer(vec![
         |mut socket| read_pings(&mut socket, 2),
         |mut socket| {
@@ -120,9 +121,9 @@ fn a_peer_that_cuts_or_lies_fails_who_waits_and_is_asked_again_later() {
     on_a_core(|core| async move {
         let asked = || ping(&core, &target, PATIENCE_MS);
         let (one, two) = futures_util::future::join(asked(), asked()).await;
-        let cut = AskError::Lost("it closed the connection".to_owned());
+        let cut = AskError::Lost("the server closed the connection".to_owned());
         assert_eq!((one, two), (Err(cut.clone()), Err(cut)));
-        // Asked again at once it is not tried: whoever asks has an answer all the same.
+        // During the backoff no connection is attempted, and the caller gets an error immediately.
         let mut faults = Vec::new();
         let value = loop {
             match asked().await {
@@ -143,11 +144,11 @@ fn a_peer_that_cuts_or_lies_fails_who_waits_and_is_asked_again_later() {
 }
 
 #[test]
-fn a_peer_that_hangs_costs_who_asks_the_time_agreed_on_and_is_given_up() {
+fn hung_peer_times_out_and_is_reconnected() {
     let target = peer(vec![
         |mut socket| {
             read_pings(&mut socket, 1);
-            // Until the other side gives up.
+            // Hang until the client closes the connection.
             assert_eq!(socket.read(&mut [0]).unwrap_or(0), 0);
         },
         |mut socket| {
@@ -163,7 +164,7 @@ fn a_peer_that_hangs_costs_who_asks_the_time_agreed_on_and_is_given_up() {
 }
 
 #[test]
-fn a_target_that_is_not_there_is_told_at_once_and_found_when_it_comes() {
+fn unreachable_target_fails_fast_and_is_used_once_it_listens() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     drop(listener);
@@ -184,11 +185,11 @@ fn a_target_that_is_not_there_is_told_at_once_and_found_when_it_comes() {
 }
 
 #[test]
-fn a_password_is_given_before_anything_is_asked() {
+fn auth_completes_before_any_command_is_sent() {
     let target = peer(vec![
         |mut socket| {
             let expected = b"*3\r\n$4\r\nAUTH\r\n$3\r\nbob\r\n$2\r\npw\r\n";
-            // Nothing else comes with it: it might run for somebody else.
+            // No command may be sent along with AUTH, because it might run as another user.
             let mut command = [0; 1000];
             let length = socket.read(&mut command).unwrap();
             assert_eq!(command[..length], expected[..]);
@@ -209,7 +210,7 @@ fn a_password_is_given_before_anything_is_asked() {
     on_a_core(|core| async move {
         assert_eq!(ping(&core, &target, PATIENCE_MS).await, Ok(pong()));
         assert_eq!(ping(&core, &target, PATIENCE_MS).await, Ok(pong()));
-        // It has closed by now, or closes when it is asked.
+        // The peer has closed the first connection by now, or does so at the next request.
         let refused = loop {
             match ping(&core, &target, PATIENCE_MS).await {
                 Err(AskError::Refused(reason)) => break reason,
@@ -221,11 +222,11 @@ fn a_password_is_given_before_anything_is_asked() {
 }
 
 #[test]
-fn a_connection_that_nobody_uses_any_more_is_closed() {
+fn idle_connection_is_closed() {
     fn answer_until_closed(mut socket: TcpStream) {
         read_pings(&mut socket, 1);
         socket.write_all(b"+PONG\r\n").unwrap();
-        assert_eq!(socket.read(&mut [0]).unwrap(), 0, "it has been closed");
+        assert_eq!(socket.read(&mut [0]).unwrap(), 0, "the client should close the idle connection");
     }
     let target = peer(vec![answer_until_closed; 2]);
     let settings = Settings { outgoing_timeout_ms: 1, ..Settings::default() };

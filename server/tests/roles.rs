@@ -1,5 +1,5 @@
-//! Roles without data are served by the same loop: one has clients that log in, are listed, and are answered in order; another
-//! has none, and goes on with its own work while a core beside it is busy for long.
+//! Roles without data run on the same event loop. One authenticates, lists and answers clients in
+//! order. Another has no clients, and keeps working while a neighbouring worker is busy.
 
 mod common;
 
@@ -75,7 +75,7 @@ fn a_role_without_data_serves_clients_on_the_same_loop() {
     assert_eq!(first.hear(), Value::Simple(b"PONG".to_vec()));
     let list = first.hear();
     let list = String::from_utf8_lossy(list.bytes().unwrap()).into_owned();
-    // Both cores have some.
+    // The clients are spread over both workers.
     assert_eq!((list.lines().count(), list.matches("name=fort").count()), (3, 1), "{list}");
     let info = first.hear();
     let run_id = format!("run_id:{}", "f".repeat(40));
@@ -89,7 +89,7 @@ fn a_role_without_data_serves_clients_on_the_same_loop() {
     assert_eq!(running.join(), []);
 }
 
-/// Counts, and knows no command.
+/// A role that only increments a counter and has no commands.
 struct Counter {
     server: Server<Counter>,
     count: u32,
@@ -115,12 +115,12 @@ impl Role for Counter {
     }
 
     fn route(&mut self, _: u32, _: &mut Connection<Self>, _: &Command, _: &()) -> Flow {
-        unreachable!("it has no clients")
+        unreachable!("this role has no clients")
     }
 }
 
 #[test]
-fn a_core_without_clients_works_while_another_is_busy() {
+fn worker_without_clients_runs_while_another_is_busy() {
     let shared = Arc::new(Shared::new(2, "f".repeat(40)));
     let counter = CoreId::<Counter>::new(1);
     let (counted, hears) = mpsc::channel();
@@ -132,7 +132,7 @@ fn a_core_without_clients_works_while_another_is_busy() {
         let handle = Rc::clone(&core);
         core.borrow_mut().server.spawn(async move {
             let before = at_place(&handle, counter, |counter| counter.count).await;
-            // A command that takes long: this core does nothing else until the other has counted on.
+            // Simulate a slow command: block this worker until the other one has counted further.
             let during: u32 = hears.iter().find(|count| *count >= before + 3).unwrap();
             let after = at_place(&handle, counter, |counter| counter.count).await;
             told.send((before < during, during <= after)).unwrap();
@@ -148,7 +148,7 @@ fn a_core_without_clients_works_while_another_is_busy() {
             loop {
                 sleep_ms(&handle, 1).await;
                 handle.borrow_mut().count += 1;
-                // Nobody listens any more when the test is through.
+                // The receiver is gone once the test has finished.
                 let _ = counted.send(handle.borrow().count);
             }
         });
@@ -161,10 +161,10 @@ fn a_core_without_clients_works_while_another_is_busy() {
     assert_eq!(running.join(), []);
 }
 
-/// A node that was started as soon as the one before it had closed its connections did not get the CPUs that that one was
-/// pinned to: it still freed its memory.
+/// Regression: resources such as pinned CPUs must be released before connections close, so that a
+/// node started right afterwards can get them.
 #[test]
-fn what_is_kept_while_serving_goes_before_connections_close() {
+fn kept_resource_is_released_before_connections_close() {
     let (kept, gone) = mpsc::channel::<()>();
     let shared = Arc::new(Shared::new(1, "f".repeat(40)));
     let of_core = Arc::clone(&shared);

@@ -1,4 +1,4 @@
-//! `tls-auth-clients-user`: a client is logged in as the user that its certificate names.
+//! `tls-auth-clients-user`: authenticates a client as the user named in its certificate.
 
 use std::sync::Arc;
 
@@ -9,16 +9,17 @@ use crate::connection::Connection;
 use crate::role::Role;
 use crate::server::Server;
 
-/// Where a certificate names its user.
+/// The certificate field that holds the user name.
 #[derive(Clone, Copy, Debug)]
 pub enum UserField {
     CommonName,
-    /// The first of its URIs that is an enabled user's name.
+    /// The first URI in the certificate that is the name of an enabled user.
     Uri,
 }
 
 impl<R: Role> Server<R> {
-    /// Without such a user the client stays what any new one is.
+    /// Authenticates a connection as the enabled user named in its certificate. If there is none,
+    /// the connection keeps the default user.
     pub(crate) fn log_in_by(&mut self, certificate: &Certificate, connection: &mut Connection<R>) {
         let names = match self.settings.user_field {
             None => return,

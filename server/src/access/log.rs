@@ -1,4 +1,4 @@
-//! ACL LOG: the latest refusals of all cores, behind one lock that only a refusal takes.
+//! ACL LOG: the latest denials of all workers, behind one lock that permitted commands never take.
 
 use std::collections::VecDeque;
 
@@ -9,11 +9,13 @@ use crate::role::Role;
 use crate::server::Server;
 use crate::shared::lock;
 
-/// The same refusal again is counted in its entry, if that is among so many latest ones and no older than this.
+/// A repeated denial is counted in its existing entry if that is among this many latest entries and
+/// at most `RECENT_MS` old.
 const RECENT_ENTRIES: usize = 10;
 const RECENT_MS: i64 = 60_000;
 
-/// So much is kept of a name: who is refused shall not choose how much memory that takes.
+/// Logged names are truncated to this length, so that a denied client cannot control the log's
+/// memory use.
 const NAME_BYTES_MAX: usize = 4096;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,12 +25,12 @@ pub enum Denied {
     Key,
     Channel,
     Database,
-    /// It names no user that is enabled.
+    /// The client's certificate names no enabled user.
     Certificate,
 }
 
 impl Denied {
-    /// The fields of INFO that count each.
+    /// The INFO field that counts each kind of denial, in variant order.
     pub const FIELDS: [&str; 6] = [
         "acl_access_denied_auth",
         "acl_access_denied_cmd",
@@ -43,11 +45,11 @@ impl Denied {
     }
 }
 
-/// Where a command stands.
+/// The context in which a command's permissions are checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Context {
     TopLevel,
-    /// Between MULTI and EXEC.
+    /// The command is being queued between MULTI and EXEC.
     Queue,
     Exec,
     Script,
@@ -63,10 +65,11 @@ impl Context {
     }
 }
 
-/// Whose command it is.
+/// Identifies the client whose command is being checked.
 pub enum Sender<'c, R: Role> {
     Here(&'c Connection<R>),
-    /// By CLIENT ID. If its connection is being worked on, who has that calls [`Server::name_refusals`] afterwards.
+    /// A client ID. If that connection is currently taken out of the table, its holder must call
+    /// [`Server::name_refusals`] afterwards.
     Client(u64),
 }
 
@@ -79,7 +82,7 @@ pub(super) struct Refusal<'a> {
 
 #[derive(Debug, Default)]
 pub struct Log {
-    /// The latest first.
+    /// The entries, newest first.
     entries: VecDeque<Entry>,
     next_id: i64,
 }
@@ -93,7 +96,7 @@ struct Entry {
     /// Milliseconds since the Unix epoch.
     created_ms: i64,
     updated_ms: i64,
-    /// Of the last time: CLIENT ID, and the line of CLIENT LIST.
+    /// The client ID and CLIENT LIST line of the latest occurrence.
     client: (u64, String),
 }
 
@@ -102,7 +105,7 @@ impl Log {
         self.entries.clear();
     }
 
-    /// The reply with the latest `count`.
+    /// Writes the reply to ACL LOG, with the latest `count` entries.
     pub fn write(&self, reply: &mut Reply, count: usize, now_ms: i64) {
         reply.array(self.entries.len().min(count));
         for entry in self.entries.iter().take(count) {
@@ -172,7 +175,8 @@ impl<R: Role> Server<R> {
         log.entries.truncate(self.settings.acl_log_max);
     }
 
-    /// See [`Sender::Client`].
+    /// Fills in the client description of ACL LOG entries recorded while this connection was
+    /// unavailable; see [`Sender::Client`].
     #[cold]
     pub fn name_refusals(&self, connection: &Connection<R>) {
         let (unnamed, line) = ((connection.id, String::new()), self.line_for_log(connection));

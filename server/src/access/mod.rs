@@ -1,8 +1,10 @@
-//! The rights of users, as far as they are about connections: logging in, refusing a command, and what a change takes away.
+//! ACL enforcement for connections: authentication, rejecting commands, and applying changed
+//! permissions.
 //!
-//! A session has its user as this core knows it ([`Settings::users`](crate::Settings)), so a check takes no lock. Every command of a
-//! client is checked in `dispatch`, again after each wait. A role that runs commands later, or others than were sent, asks
-//! [`Server::check_rights`] for each: in EXEC, in scripts, for blocked clients.
+//! A session refers to this worker's copy of its user ([`Settings::users`](crate::Settings)), so a
+//! check takes no lock. `dispatch` checks every client command, and again after each wait. A role
+//! that runs commands later or indirectly (in EXEC, in scripts, for blocked clients) calls
+//! [`Server::check_rights`] for each.
 
 mod certificate;
 mod log;
@@ -30,7 +32,8 @@ pub use review::review;
 pub(crate) use review::{may_listen, may_run};
 
 impl<R: Role> Server<R> {
-    /// Not in line, where it would take registers from the commands of users without restrictions.
+    /// Checks whether `user` may run `command` in `database`, without logging a denial. Not
+    /// inlined, to keep registers free on the path of unrestricted users.
     #[inline(never)]
     pub fn check_rights(
         &self,
@@ -45,7 +48,8 @@ impl<R: Role> Server<R> {
         user.check(command, Scope { database, databases: self.settings.databases, checks_scripts })
     }
 
-    /// Checks a command of a connection in its database. A denial is counted and logged; error: the reply.
+    /// Checks a connection's permission to run a command in its current database. A denial is
+    /// counted, logged and returned as the error reply.
     pub fn enforce_rights(
         &mut self,
         connection: &Connection<R>,
@@ -56,7 +60,8 @@ impl<R: Role> Server<R> {
         self.enforce(Sender::Here(connection), user, command, connection.session.database, context)
     }
 
-    /// The same for any user and database.
+    /// Checks whether `user` may run `command` in `database`. A denial is counted, logged for
+    /// `sender` and returned as the error reply.
     pub fn enforce(
         &mut self,
         sender: Sender<R>,
@@ -71,7 +76,7 @@ impl<R: Role> Server<R> {
             Reason::Command | Reason::UncheckedScript => Denied::Command,
             Reason::Key => Denied::Key,
             Reason::Channel => Denied::Channel,
-            // As in Redis it fails when it runs, and is not logged.
+            // As in Redis, this fails only when the command runs, and is not logged.
             Reason::SortPattern if context == Context::Queue => return Ok(()),
             Reason::SortPattern => return Err(denial.error(user, command)),
         };
@@ -86,7 +91,8 @@ impl<R: Role> Server<R> {
         })
     }
 
-    /// The user with this name and password. A failure is counted, and logged as one of `way`.
+    /// Returns the user with this name and password. A failure is counted and logged in ACL LOG
+    /// with `way`, such as the command name, as its object.
     pub(crate) fn authenticate(
         &mut self,
         connection: &Connection<R>,
@@ -105,7 +111,7 @@ impl<R: Role> Server<R> {
     }
 }
 
-/// AUTH, and that of HELLO.
+/// Authenticates a connection, for AUTH and for HELLO's AUTH option.
 pub(crate) fn log_in<R: Role>(
     role: &mut R,
     connection: &mut Connection<R>,
@@ -116,18 +122,19 @@ pub(crate) fn log_in<R: Role>(
     let Some(user) = role.server_mut().authenticate(connection, args.at(0), name, password) else {
         return Err(Error::new("WRONGPASS invalid username-password pair or user is disabled."));
     };
-    // The stream of a primary runs whatever it says.
+    // A primary's link stays unrestricted, even if its stream contains AUTH.
     if connection.session.user().is_some() {
         connection.session.set_user(user);
     }
     connection.session.authenticated = true;
     tracking::user_changed(role, connection);
-    // Nobody could take from it what it has as the former user.
+    // Close the connection if it has subscriptions or streams that the new user may not have.
     connection.close_after_reply |= review::has_too_much(role, connection);
     Ok(())
 }
 
-/// Answers a command that its user may not run, or not queue.
+/// Replies with an error if the connection's user may not run or queue the command. Returns `None`
+/// if it is allowed.
 pub(crate) fn refuse<R: Role>(
     role: &mut R,
     connection: &mut Connection<R>,

@@ -1,4 +1,5 @@
-//! After a change of users: what connections have that lasts, and that their users may not have any more.
+//! Applies ACL changes to existing connections, and ends the subscriptions, streams and waits that
+//! are no longer permitted.
 
 use std::sync::Arc;
 
@@ -15,7 +16,8 @@ use crate::server::Server;
 use crate::subscribe::{Change, word};
 use crate::tracking;
 
-/// Gives the connections of this core their users as the settings have them now. `by`: the CLIENT ID of who has changed those.
+/// Updates this worker's connections to the current definitions of their users, and closes those
+/// that are no longer permitted. `by` is the ID of the client that made the change.
 pub fn review<R: Role>(role: &mut R, by: u64) {
     let (mut has_changed, mut closing) = (false, Vec::new());
     for index in 0..role.server().connection_places() {
@@ -27,7 +29,7 @@ pub fn review<R: Role>(role: &mut R, by: u64) {
         {
             has_changed = true;
             let is_gone = server.settings.users.named(new.name()).is_none();
-            // A new connection would be let in too.
+            // A new connection would not need to authenticate either.
             connection.session.authenticated |= new.is_open();
             connection.session.set_user(new);
             end_wait_for_replicas(server, &mut connection);
@@ -45,14 +47,16 @@ pub fn review<R: Role>(role: &mut R, by: u64) {
 }
 
 impl<R: Role> Server<R> {
-    /// What has become of a user. One that was removed may do nothing.
+    /// Returns the current definition of `user`. A deleted user is returned without any
+    /// permissions.
     pub fn current_user(&self, user: &User) -> Arc<User> {
         let known = self.settings.users.named(user.name()).cloned();
         known.unwrap_or_else(|| Arc::new(User::new(user.name(), Channels::None)))
     }
 }
 
-/// Whether it is being sent something that its user may not ask for. It could not be told that this ends, but by being closed.
+/// Returns whether the connection has a subscription, MONITOR feed or replication stream that its
+/// user may not request. Closing is the only way to tell the client that it has ended.
 pub(super) fn has_too_much<R: Role>(role: &R, connection: &Connection<R>) -> bool {
     let session = &connection.session;
     if session.restricted_user().is_none() {
@@ -81,7 +85,8 @@ pub(crate) fn may_run(session: &Session, name: &str) -> bool {
         .is_none_or(|user| lookup(name.as_bytes()).is_some_and(|spec| user.may_run(spec)))
 }
 
-/// WAIT and WAITAOF end as by CLIENT UNBLOCK. Those who wait for keys are the role's.
+/// Ends a WAIT or WAITAOF that is no longer permitted, as CLIENT UNBLOCK would. The role handles
+/// clients blocked on keys.
 fn end_wait_for_replicas<R: Role>(server: &mut Server<R>, connection: &mut Connection<R>) {
     let name = connection.last_command;
     let is_of_node =

@@ -1,6 +1,7 @@
-//! CLIENT: what a client may know and say of itself, and how CLIENT LIST describes it.
+//! The CLIENT subcommands that concern only the calling client, and the format of a CLIENT LIST
+//! line.
 //!
-//! Source of the line's fields and of the replies: Redis 7.2.
+//! The fields and replies follow Redis 7.2.
 
 use ringfort_core::command_table::SessionCommand;
 use ringfort_core::error::{CommandResult, Error};
@@ -13,20 +14,21 @@ use crate::dispatch::reply_to;
 use crate::role::Role;
 use crate::server::Server;
 
-/// A name as CLIENT SETNAME takes it: printable, without spaces.
+/// Validates a name for CLIENT SETNAME: it must be printable ASCII without spaces.
 pub fn checked_name(name: &[u8]) -> Result<String, Error> {
     printable(name).ok_or(Error::new(
         "ERR Client names cannot contain spaces, newlines or special characters.",
     ))
 }
 
-/// The text, if a line of CLIENT LIST can hold it.
+/// Returns `text` as a string if it is printable ASCII without spaces, and so safe in a CLIENT LIST
+/// line.
 fn printable(text: &[u8]) -> Option<String> {
     let fits = text.iter().all(|byte| (b'!'..=b'~').contains(byte));
     fits.then(|| String::from_utf8_lossy(text).into_owned())
 }
 
-/// The classes of clients that CLIENT LIST TYPE and CLIENT KILL TYPE know.
+/// The client types of CLIENT LIST TYPE and CLIENT KILL TYPE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientType {
     Normal,
@@ -61,7 +63,7 @@ impl ClientType {
     }
 }
 
-/// ON or OFF in argument 2.
+/// Parses argument 2 as ON (true) or OFF (false).
 fn switch(args: &Args) -> Result<bool, Error> {
     if args.is(2, "on") {
         Ok(true)
@@ -72,7 +74,7 @@ fn switch(args: &Args) -> Result<bool, Error> {
     }
 }
 
-/// What a client asks or tells of itself.
+/// Runs a CLIENT subcommand that reads or changes the calling client's own state.
 pub fn run<R: Role>(
     server: &Server<R>,
     connection: &mut Connection<R>,
@@ -131,13 +133,14 @@ pub fn run<R: Role>(
             tracking::write_info(session, &mut Reply::new(&mut info, session.protocol));
             connection.reply_buffer().extend(info);
         }
-        _ => unreachable!("not a command on the client itself"),
+        _ => unreachable!("not a CLIENT subcommand for the calling client"),
     }
     Ok(())
 }
 
 impl<R: Role> Server<R> {
-    /// The client's line in CLIENT LIST, without its end. `argument_bytes`: of the command that it is running.
+    /// Returns the connection's CLIENT LIST line, without the newline. `argument_bytes` is the size
+    /// of the command that it is running.
     pub fn describe(&self, connection: &Connection<R>, argument_bytes: usize) -> String {
         let session = &connection.session;
         let now = self.now.mono_ms();
@@ -149,7 +152,8 @@ impl<R: Role> Server<R> {
         let parsed_bytes = connection.parser.parsed_bytes(&connection.input);
         let input_free = connection.input.capacity() - connection.input.len();
         let output_bytes = connection.output_memory_bytes();
-        /// Redis's reply buffer has so much. What goes beyond waits in its list of replies, by which slow clients are found.
+        /// The size of Redis's static reply buffer. Output beyond it is reported as the reply list,
+        /// which operators use to find slow clients.
         const REPLY_BUFFER_BYTES: usize = 16 << 10;
         let buffer_bytes = connection.output.capacity().min(REPLY_BUFFER_BYTES);
         let is_beyond = connection.output.len() > REPLY_BUFFER_BYTES;
@@ -194,7 +198,7 @@ impl<R: Role> Server<R> {
     }
 }
 
-/// CLIENT SETINFO: the name or the version of the client's library.
+/// CLIENT SETINFO: sets the name or version of the client's library.
 fn set_info<R: Role>(connection: &mut Connection<R>, args: &Args) -> CommandResult {
     let option = String::from_utf8_lossy(&args[2]);
     let session = &mut connection.session;
@@ -209,7 +213,7 @@ fn set_info<R: Role>(connection: &mut Connection<R>, args: &Args) -> CommandResu
     Ok(())
 }
 
-/// One letter for each thing that is special about the client; N for nothing.
+/// Returns the `flags` field of CLIENT LIST: one letter per special state, or N for none.
 fn flags<R: Role>(connection: &Connection<R>) -> String {
     let session = &connection.session;
     let letters = [
@@ -232,7 +236,7 @@ fn flags<R: Role>(connection: &Connection<R>) -> String {
     if set.is_empty() { "N".to_owned() } else { set }
 }
 
-/// What the socket is waited on for: r to read, w to write.
+/// Returns the `events` field of CLIENT LIST: `r` while receiving, `w` while sending.
 fn events<R: Role>(connection: &Connection<R>) -> &'static str {
     match (!connection.receiving_paused, connection.is_sending) {
         (true, false) => "r",

@@ -1,4 +1,4 @@
-//! CLIENT subcommands that look at, or do something to, the clients of all cores.
+//! The CLIENT subcommands that inspect or affect the clients of all workers.
 
 use std::sync::Arc;
 
@@ -30,11 +30,12 @@ pub async fn run<R: Role>(
             Ok(client.reply(|reply| reply.ok()))
         }
         NodeCommand::ClientUnblock => unblock(client, &args.args()).await,
-        _ => unreachable!("not a command on clients"),
+        _ => unreachable!("not a CLIENT subcommand for all clients"),
     }
 }
 
-/// Whether it is somebody's whom this process serves, or a link that counts as such.
+/// Returns whether CLIENT LIST and CLIENT KILL include the connection. They skip outgoing
+/// connections and links that the role hides.
 fn is_listed<R: Role>(connection: &Connection<R>) -> bool {
     let purpose = &connection.purpose;
     !purpose.is_peer() && purpose.link().is_none_or(R::is_listed)
@@ -67,7 +68,7 @@ impl Wanted {
                 let invalid = Error::new("ERR Invalid client ID");
                 let ids = args.from(3);
                 let ids = ids.iter().map(|id| number::parse_integer(id).ok_or(invalid.clone()));
-                // No client has a negative id.
+                // No client has a negative ID.
                 let ids: Vec<i64> = ids.collect::<Result<_, _>>()?;
                 Ok(Wanted::Ids(ids.into_iter().filter_map(|id| id.try_into().ok()).collect()))
             }
@@ -109,7 +110,7 @@ async fn list<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, E
         text.push('\n');
     };
     match &*wanted {
-        // In the order asked for, and as often.
+        // List the clients in the requested order, including repeats.
         Wanted::Ids(ids) => {
             for id in ids {
                 if let Ok(place) = lines.binary_search_by_key(id, |(id, _)| *id) {
@@ -122,7 +123,7 @@ async fn list<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, E
     Ok(client.reply(|reply| reply.verbatim("txt", &text)))
 }
 
-/// What a client must match to be killed.
+/// The conditions that a client must meet to be closed by CLIENT KILL.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Filter {
     id: Option<u64>,
@@ -135,7 +136,7 @@ struct Filter {
 }
 
 impl Filter {
-    /// `CLIENT KILL <addr>`, or any number of filters.
+    /// Parses `CLIENT KILL <addr>`, or CLIENT KILL with any number of filters.
     fn parse(args: &Args, users: &Users) -> Result<Self, Error> {
         let text = |arg: &[u8]| Some(String::from_utf8_lossy(arg).into_owned());
         if args.len() == 3 {
@@ -213,7 +214,7 @@ async fn kill<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, E
     Ok(client.reply(|reply| if is_old_form { reply.ok() } else { reply.int(killed as i64) }))
 }
 
-/// CLIENT PAUSE timeout [WRITE|ALL]: answered when every core holds the commands back.
+/// `CLIENT PAUSE timeout [WRITE|ALL]`. Replies once every worker has started the pause.
 async fn pause<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, Error> {
     let mode = match args.len() {
         3 => PauseMode::All,
@@ -236,7 +237,7 @@ async fn pause<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, 
     Ok(client.reply(|reply| reply.ok()))
 }
 
-/// CLIENT UNBLOCK id [TIMEOUT | ERROR].
+/// `CLIENT UNBLOCK id [TIMEOUT | ERROR]`.
 async fn unblock<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, Error> {
     let how = match args.len() {
         3 => Unblock::Timeout,
@@ -272,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_of_kill_are_parsed_in_any_order() {
+    fn kill_filters_are_parsed_in_any_order() {
         let filter = parse("CLIENT KILL SKIPME no id 7 Type PUBSUB laddr 1.2.3.4:5 user default");
         let expected = Filter {
             id: Some(7),
@@ -287,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_filters_of_kill_are_refused() {
+    fn invalid_kill_filters_are_rejected() {
         #[track_caller]
         fn check(filters: &str, error: &str) {
             assert_eq!(parse(&format!("CLIENT KILL {filters}")), Err(error.to_owned()));

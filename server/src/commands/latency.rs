@@ -1,4 +1,5 @@
-//! LATENCY LATEST, HISTORY, RESET, GRAPH, DOCTOR, HISTOGRAM: the cores' monitors as one.
+//! LATENCY LATEST, HISTORY, RESET, GRAPH, DOCTOR and HISTOGRAM, over the merged data of all
+//! workers.
 
 use std::fmt::Write;
 
@@ -85,7 +86,7 @@ async fn reset<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Vec<u8> {
     client.reply(|reply| reply.int(names.len() as i64))
 }
 
-/// One column per sample, as high as its share of the worst.
+/// LATENCY GRAPH: draws one column per sample, scaled between the lowest and the highest.
 async fn graph<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     const ROWS: usize = 4;
     let monitor = monitor(client).await;
@@ -125,7 +126,7 @@ async fn graph<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Result<Vec<u8>,
     Ok(client.reply(|reply| reply.verbatim("txt", &text)))
 }
 
-/// Seconds as the largest whole unit: 5s, 3m, 2h, 1d.
+/// Formats a number of seconds in the largest whole unit: 5s, 3m, 2h, 1d.
 fn age(seconds: i64) -> String {
     match seconds {
         ..60 => format!("{seconds}s"),
@@ -140,12 +141,12 @@ async fn doctor<R: Role>(client: &Client<R>) -> Vec<u8> {
     let mut text = String::new();
     if client.core.borrow().server().settings.latency_ms == 0 {
         text.push_str(
-            "The latency monitor is off. CONFIG SET latency-monitor-threshold <milliseconds> switches it on.\n",
+            "The latency monitor is disabled. Enable it with CONFIG SET latency-monitor-threshold <milliseconds>.\n",
         );
     } else if monitor.events.is_empty() {
-        text.push_str("No latency spike was seen while the monitor was on.\n");
+        text.push_str("No latency spike was observed while the monitor was enabled.\n");
     } else {
-        text.push_str("Latency spikes were seen:\n\n");
+        text.push_str("Latency spikes were observed:\n\n");
         for (at, (name, event)) in monitor.events.iter().enumerate() {
             let count = event.samples.len() as u64;
             let average = event.samples.iter().map(|(_, ms)| ms).sum::<u64>() / count.max(1);
@@ -157,13 +158,14 @@ async fn doctor<R: Role>(client: &Client<R>) -> Vec<u8> {
             );
         }
         text.push_str(
-            "\nSLOWLOG GET names the commands that took long; INFO ringfort shows how the cores share the work.\n",
+            "\nSLOWLOG GET lists the slow commands. INFO ringfort shows how the load is spread over the workers.\n",
         );
     }
     client.reply(|reply| reply.verbatim("txt", &text))
 }
 
-/// Per command the calls and, cumulatively, how many took at most so many microseconds.
+/// LATENCY HISTOGRAM: for each command, the number of calls and their cumulative distribution in
+/// microseconds.
 async fn histogram<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Vec<u8> {
     let parts =
         on_all_cores(&client.core, |core: &mut R| core.server().command_stats.clone()).await;
@@ -176,7 +178,7 @@ async fn histogram<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Vec<u8> {
     }
     for name in asked.iter() {
         match command_table::lookup::lookup_full(R::AUDIENCE, name) {
-            // A container stands for all its subcommands.
+            // A container command expands to all its subcommands.
             Some(spec) if spec.is_container() => specs.extend(spec.subcommands()),
             Some(spec) => specs.push(spec),
             None => {}

@@ -13,8 +13,8 @@ const FORT: [&str; 5] = [
     "   \\_|_________|_/  ",
 ];
 
-/// LOLWUT [VERSION version [columns [forts a row [rows]]]]: ring forts, and the version. Every version draws the
-/// same.
+/// `LOLWUT [VERSION version [columns [forts-per-row [rows]]]]`: draws ring forts and prints the
+/// server version. The `version` argument does not change the drawing.
 pub fn lolwut(reply: &mut Reply, args: &Args) -> CommandResult {
     let mut numbers = [0, 80, 1, 1];
     if args.is(1, "version") {

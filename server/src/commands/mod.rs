@@ -1,4 +1,4 @@
-//! Commands that every role has, since they are about clients and not about data.
+//! Commands that all roles share, because they concern clients rather than data.
 
 mod client;
 mod clients;
@@ -18,7 +18,8 @@ use crate::{access, monitor, tracking};
 pub use client::ClientType;
 pub use session::{run as run_session_command, write_time};
 
-/// Runs a command that looks at, or does something to, the clients of all cores. `None`: it is none of these.
+/// Runs a command that inspects or affects the clients of all workers. Returns `None` if `which` is
+/// not such a command.
 pub async fn run<R: Role>(
     client: &Client<R>,
     which: NodeCommand,
@@ -46,9 +47,9 @@ fn begin_monitor<R: Role>(client: &Client<R>) -> Result<Vec<u8>, Error> {
         return Err(Error::new("ERR MONITOR isn't allowed for DENY BLOCKING client"));
     }
     let begun = client.with_connection(|role, connection| {
-        // Its user may have changed since the command was let in.
+        // The user's permissions may have changed since the command was admitted.
         connection.close_after_reply |= !access::may_run(&connection.session, "monitor");
-        // A second MONITOR is not answered at all.
+        // A repeated MONITOR gets no reply.
         let begins = !connection.session.monitor && !connection.close_after_reply;
         if begins {
             monitor::begin(role, connection);

@@ -1,4 +1,4 @@
-//! Commands that need only the connection they arrive on.
+//! Commands that need only their own connection.
 
 use ringfort_core::acl::DEFAULT_NAME;
 use ringfort_core::clients::session::{ReplyMode, Session};
@@ -15,7 +15,8 @@ use crate::connections::forget_session;
 use crate::dispatch::{Flow, reply_to};
 use crate::role::Role;
 
-/// Runs one of them that has nothing to do with data. `None`: it has.
+/// Runs a session command that all roles share, such as PING or AUTH. Returns `None` for commands
+/// that the role must handle.
 pub fn run<R: Role>(
     role: &mut R,
     connection: &mut Connection<R>,
@@ -77,7 +78,7 @@ fn reset<R: Role>(role: &mut R, connection: &mut Connection<R>) {
     forget_session(role, connection);
     let new = Session::of_client(role.server().settings.users.default_user());
     let old = std::mem::replace(&mut connection.session, new);
-    // What the client's library is called stays true, and so does how it has come.
+    // RESET keeps the library name and version, and the TLS flag.
     connection.session.caller.is_tls = old.caller.is_tls;
     connection.session.library_name = old.library_name;
     connection.session.library_version = old.library_version;
@@ -122,7 +123,7 @@ fn auth<R: Role>(role: &mut R, connection: &mut Connection<R>, args: &Args) -> C
     Ok(())
 }
 
-/// HELLO [version [AUTH user password] [SETNAME name]].
+/// `HELLO [version [AUTH user password] [SETNAME name]]`.
 fn hello<R: Role>(role: &mut R, connection: &mut Connection<R>, args: &Args) -> CommandResult {
     let mut protocol = connection.session.protocol;
     if let Some(version) = args.get(1) {
@@ -206,7 +207,7 @@ fn ping<R: Role>(connection: &mut Connection<R>, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// TIME's reply.
+/// Writes the reply to TIME: Unix seconds and microseconds.
 pub fn write_time(reply: &mut Reply) {
     let us = ringfort_net::clock::wall_clock_us();
     reply.array(2);

@@ -1,4 +1,4 @@
-//! SLOWLOG GET, LEN, RESET: the cores' logs as one.
+//! SLOWLOG GET, LEN and RESET, over the merged logs of all workers.
 
 use ringfort_core::command_table::NodeCommand;
 use ringfort_core::error::Error;
@@ -10,7 +10,7 @@ use crate::role::Role;
 use crate::slow::SlowEntry;
 use crate::tasks::on_all_cores;
 
-/// Entries given where the client does not say how many.
+/// The number of entries returned if the client gives no count.
 const COUNT_DEFAULT: usize = 10;
 
 pub async fn run<R: Role>(
@@ -61,7 +61,8 @@ async fn get<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Result<Vec<u8>, E
     }))
 }
 
-/// The newest entries of all cores, newest first, with what is known of their clients.
+/// Returns the latest entries of all workers, newest first, with their clients' addresses and names
+/// where known.
 async fn entries<R: Role>(client: &Client<R>) -> Vec<SlowEntry> {
     let max = client.core.borrow().server().settings.slowlog_max;
     let logs =
@@ -69,7 +70,8 @@ async fn entries<R: Role>(client: &Client<R>) -> Vec<SlowEntry> {
     let mut entries: Vec<SlowEntry> = logs.into_iter().flatten().collect();
     entries.sort_by_key(|entry| std::cmp::Reverse(entry.id));
     entries.truncate(max);
-    // The address of another core's client follows its entry by some microseconds: here it did not yet.
+    // The address of a client on another worker is added to its entry a few microseconds later.
+    // Look up those still missing.
     let unknown: Vec<u64> =
         entries.iter().filter(|entry| entry.peer.is_empty()).map(|entry| entry.client).collect();
     if !unknown.is_empty() {

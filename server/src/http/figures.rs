@@ -1,4 +1,5 @@
-//! What metrics and page are made of, gathered from all cores, and without what the visitor may not see.
+//! The statistics behind the metrics and the dashboard, collected from all workers and filtered by
+//! the HTTP client's permissions.
 
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,7 +13,7 @@ use crate::server::{Server, ServerStats};
 use crate::slow::{LatencyMonitor, SlowEntry};
 use crate::tasks::{next_round, on_core};
 
-/// The page shows so many entries of the slow log.
+/// The number of slow log entries shown on the dashboard.
 const SLOW_ENTRIES: usize = 20;
 
 #[derive(Default)]
@@ -26,16 +27,16 @@ pub struct Figures {
     pub percentiles: Vec<f64>,
     pub shows_histograms: bool,
     pub latency: LatencyMonitor,
-    /// The newest, and that one first.
+    /// The latest slow log entries, newest first. `None` if the user may not read them.
     pub slow: Option<Vec<SlowEntry>>,
     pub slow_length: Option<usize>,
 }
 
-/// Of one core. Rates are those of the last 16 turns of its upkeep.
+/// The load of one worker. Rates are averaged over its last 16 maintenance ticks.
 pub struct Load {
     pub stats: ServerStats,
     pub connections: usize,
-    /// 0 to 1.
+    /// The fraction of time spent working, from 0 to 1.
     pub busy: f64,
     pub commands_per_second: f64,
     pub commands_per_round: f64,
@@ -53,7 +54,8 @@ impl Figures {
         let core = &visitor.client.core;
         let cores = figures.add_process(core.borrow().server());
         let slow_entries = if visitor.is_page() { SLOW_ENTRIES } else { 1 };
-        // From core to core, so that each adds its own and none has the work of all.
+        // Visit the workers in sequence, so that each merges its own part and none does all the
+        // work.
         for to in 0..cores {
             next_round().await;
             figures =
@@ -66,7 +68,7 @@ impl Figures {
         figures
     }
 
-    /// Returns how many cores it has.
+    /// Adds the process-wide values. Returns the number of workers.
     fn add_process<R: Role>(&mut self, server: &Server<R>) -> usize {
         self.started_ms = server.shared.started_ms;
         self.percentiles.clone_from(&server.settings.latency_percentiles);
@@ -96,7 +98,7 @@ impl Figures {
         self
     }
 
-    /// Those that have been sent, by name.
+    /// Returns the name and counters of each command that has been called or rejected.
     pub fn used_commands(&self) -> impl Iterator<Item = (&'static str, &CommandCounter)> {
         let all = rows::ALL.iter().map(|spec| spec.name).zip(&self.commands.commands);
         all.filter(|(_, counter)| counter.calls + counter.rejected > 0)

@@ -1,4 +1,5 @@
-//! `/metrics`: the role's INFO, and what the server counts for every role: cores, commands, errors, what was slow.
+//! `/metrics`: the role's INFO, plus the statistics that all roles share: workers, commands, errors
+//! and slow events.
 
 use ringfort_web::metrics::Kind::{Counter, Gauge, Histogram, Summary};
 use ringfort_web::metrics::{Exposition, Info};
@@ -7,7 +8,7 @@ use super::figures::{Figures, Load};
 use crate::command_stats::CommandCounter;
 use crate::tasks::Steps;
 
-/// The text is the strings that are returned, one after the other.
+/// Renders the Prometheus text. The response body is the concatenation of the returned strings.
 pub async fn write(figures: Figures) -> Vec<String> {
     let (mut out, mut info, mut steps) = (Exposition::default(), Info::default(), Steps::begin());
     for line in figures.description.info.lines() {
@@ -15,7 +16,7 @@ pub async fn write(figures: Figures) -> Vec<String> {
         steps.next().await;
     }
     info.finish(figures.databases, &mut out);
-    out.metric("redis_start_time_seconds", Gauge, "When the process began, in Unix time.")
+    out.metric("redis_start_time_seconds", Gauge, "Start time of the process, in Unix seconds.")
         .add(&[], (figures.started_ms / 1000) as f64);
     for (number, load) in figures.cores.iter().enumerate() {
         steps.next().await;
@@ -30,7 +31,7 @@ pub async fn write(figures: Figures) -> Vec<String> {
     }
     for (code, count) in &figures.commands.errors {
         steps.next().await;
-        out.metric("redis_errors_total", Counter, "Error replies by their first word.")
+        out.metric("redis_errors_total", Counter, "Error replies by error code.")
             .add(&[("err", code)], *count as f64);
     }
     add_slow(&mut out, &figures);
@@ -41,14 +42,14 @@ fn add_core(out: &mut Exposition, number: usize, load: &Load) {
     let (number, stats) = (number.to_string(), &load.stats);
     #[rustfmt::skip]
     let samples = [
-        ("busy_ratio", Gauge, "Share of the time that it worked, lately.", load.busy),
-        ("busy_seconds_total", Counter, "CPU time without spinning.", stats.busy_us as f64 / 1e6),
-        ("spin_seconds_total", Counter, "Time that it looked for work before sleeping.", stats.spin_us as f64 / 1e6),
-        ("rounds_total", Counter, "Rounds of its loop.", stats.rounds as f64),
-        ("sleeps_total", Counter, "How often it went to sleep.", stats.sleeps as f64),
-        ("commands_total", Counter, "Commands that it ran.", stats.commands as f64),
-        ("commands_per_round", Gauge, "Commands in a round, lately.", load.commands_per_round),
-        ("connections", Gauge, "Connections that it serves.", load.connections as f64),
+        ("busy_ratio", Gauge, "Recent fraction of time spent working.", load.busy),
+        ("busy_seconds_total", Counter, "CPU time, excluding spinning.", stats.busy_us as f64 / 1e6),
+        ("spin_seconds_total", Counter, "Time spent spinning before sleeping.", stats.spin_us as f64 / 1e6),
+        ("rounds_total", Counter, "Event loop iterations.", stats.rounds as f64),
+        ("sleeps_total", Counter, "Times the worker went to sleep.", stats.sleeps as f64),
+        ("commands_total", Counter, "Commands executed.", stats.commands as f64),
+        ("commands_per_round", Gauge, "Recent commands per event loop iteration.", load.commands_per_round),
+        ("connections", Gauge, "Open connections.", load.connections as f64),
     ];
     for (name, kind, help, value) in samples {
         out.metric(&format!("ringfort_core_{name}"), kind, help).add(&[("core", &number)], value);
@@ -58,8 +59,8 @@ fn add_core(out: &mut Exposition, number: usize, load: &Load) {
 fn add_command(out: &mut Exposition, command: &str, counter: &CommandCounter) {
     for (name, help, value) in [
         ("redis_commands_total", "Calls.", counter.calls as f64),
-        ("redis_commands_duration_seconds_total", "Time in calls.", counter.ns as f64 / 1e9),
-        ("redis_commands_rejected_calls_total", "Calls that did not run.", counter.rejected as f64),
+        ("redis_commands_duration_seconds_total", "Total time spent in calls.", counter.ns as f64 / 1e9),
+        ("redis_commands_rejected_calls_total", "Calls rejected before execution.", counter.rejected as f64),
         ("redis_commands_failed_calls_total", "Calls that failed.", counter.failed as f64),
     ] {
         out.metric(name, Counter, help).add(&[("cmd", command)], value);
@@ -67,7 +68,7 @@ fn add_command(out: &mut Exposition, command: &str, counter: &CommandCounter) {
 }
 
 fn add_latencies(out: &mut Exposition, command: &str, counter: &CommandCounter, figures: &Figures) {
-    const HELP: &str = "How long calls took.";
+    const HELP: &str = "Duration of calls, in microseconds.";
     let (command, sum_us) = (("cmd", command), (counter.ns / 1000) as f64);
     let mut summary = out.metric("redis_latency_percentiles_usec", Summary, HELP);
     for percent in &figures.percentiles {
@@ -93,17 +94,17 @@ fn add_slow(out: &mut Exposition, figures: &Figures) {
     let mut add =
         |name, help, labels: &[_], value| out.metric(name, Gauge, help).add(labels, value);
     if let Some(length) = figures.slow_length {
-        add("redis_slowlog_length", "Entries of the slow log.", &[], length as f64);
+        add("redis_slowlog_length", "Number of entries in the slow log.", &[], length as f64);
     }
     if let Some(slow) = &figures.slow {
         let (id, seconds) = slow.first().map_or((0, 0.0), |it| (it.id, it.took_us as f64 / 1e6));
-        add("redis_slowlog_last_id", "Of the newest slow command.", &[], id as f64);
-        add("redis_last_slow_execution_duration_seconds", "Of the newest.", &[], seconds);
+        add("redis_slowlog_last_id", "ID of the newest slow log entry.", &[], id as f64);
+        add("redis_last_slow_execution_duration_seconds", "Duration of the newest slow command.", &[], seconds);
     }
     for (name, event) in &figures.latency.events {
         let (at_s, ms) = event.samples.back().copied().unwrap_or_default();
         let labels = [("event_name", *name)];
-        add("redis_latency_spike_last", "When it was, in Unix time.", &labels, at_s as f64);
-        add("redis_latency_spike_duration_seconds", "Of the last.", &labels, ms as f64 / 1e3);
+        add("redis_latency_spike_last", "Time of the last spike, in Unix seconds.", &labels, at_s as f64);
+        add("redis_latency_spike_duration_seconds", "Duration of the last spike.", &labels, ms as f64 / 1e3);
     }
 }

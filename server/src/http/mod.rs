@@ -1,8 +1,9 @@
-//! HTTP on the ports of clients: metrics, the page, profiles.
+//! HTTP on the client ports: metrics, the dashboard and profiles.
 //!
-//! A connection whose first line is a request is a visitor: it gets one response from a task, runs no command, and is closed. Nothing
-//! is gathered until somebody asks. Then the work is done on the cores, in steps between their rounds: a thread beside them would
-//! take a busy core's CPU for a whole time slice.
+//! A connection whose first line is an HTTP request gets one response from a task, runs no command,
+//! and is closed. Nothing is collected until it is requested. The workers then do the work in small
+//! steps between event loop iterations, because a separate thread would take a busy worker's CPU
+//! for a whole time slice.
 
 mod figures;
 mod metrics;
@@ -28,9 +29,10 @@ use crate::tls::Complaints;
 use figures::Figures;
 pub use rights::Visitor;
 
-/// Requests that are being answered or wait for that. More are told to come again.
+/// The maximum number of requests in progress or queued. Further ones get a 503 response.
 const REQUESTS_MAX: usize = 32;
-/// So much of a response is sent in a round: the kernel copies it on the core's time.
+/// The bytes of a response sent per event loop iteration, because the kernel copies them on the
+/// worker's CPU time.
 const ROUND_BYTES: usize = 16 << 10;
 
 #[derive(Clone, Debug, Default)]
@@ -42,33 +44,35 @@ pub struct Settings {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Enabled {
-    /// While clients need no password.
+    /// Enabled only while the default user needs no password.
     #[default]
     IfOpen,
     Always,
     Never,
 }
 
-/// What only a role can tell of itself.
+/// The role-specific status for metrics and the dashboard.
 #[derive(Debug, Default)]
 pub struct Description {
-    /// Lines as INFO has them, without those about single commands.
+    /// Text in INFO format, without the per-command sections.
     pub info: String,
-    /// Lines as CLUSTER NODES has them.
+    /// Text in CLUSTER NODES format.
     pub cluster_nodes: Option<String>,
 }
 
-/// The requests of all cores.
+/// The state of HTTP requests that all workers share.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
     under_way: AtomicUsize,
-    /// Figures are gathered for one at a time, or the steps of many would add up in a round.
+    /// Serializes the collection of statistics, or the steps of many requests would add up within
+    /// one iteration.
     turn: Turn,
     /// Limits the warnings about forbidden requests.
     forbidden: Mutex<Complaints>,
 }
 
-/// Looks at the input of a connection that has run no command. Returns how many bytes are done with; `None`: it is no HTTP.
+/// Handles an HTTP request in the input of a connection that has run no command. Returns the number
+/// of bytes consumed, or `None` if the input is not HTTP.
 #[cold]
 pub(crate) fn take_request<R: Role>(
     role: &mut R,
@@ -114,7 +118,7 @@ fn admit<R: Role>(
     request: &Request,
 ) -> Result<Resource, Refusal> {
     let resource = request.resource()?;
-    // Before any password is looked at: another site must not get to guess.
+    // Check the origin before any password, so that another site cannot guess passwords.
     origin::check(request, resource, &server.settings.http.hosts)?;
     rights::log_in(server, connection, request.credentials.as_ref(), resource)?;
     Ok(resource)
@@ -142,13 +146,14 @@ fn log_if_forbidden<R: Role>(
     }
 }
 
-/// Returns what is still to be sent.
+/// Serves one HTTP request. Returns the bytes still to be sent, which are an error response or
+/// nothing.
 async fn serve<R: Role>(visitor: Visitor<R>, method: Method) -> Vec<u8> {
     let shared = Arc::clone(&visitor.client.core.borrow().server().shared);
     let outcome = if shared.requests.under_way.fetch_add(1, Relaxed) < REQUESTS_MAX {
         answer(&visitor, method).await
     } else {
-        Err(Refusal::new(Status::Unavailable, "Too many requests are under way."))
+        Err(Refusal::new(Status::Unavailable, "Too many requests are in progress."))
     };
     shared.requests.under_way.fetch_sub(1, Relaxed);
     outcome.map_or_else(|refusal| refusal.response(method).into_bytes(), |()| Vec::new())
@@ -178,10 +183,11 @@ async fn profile<R: Role>(client: &Client<R>, seconds: u64) -> Result<Vec<String
     let threads = on_all_cores(&client.core, thread).await;
     let take = move || ringfort_profile::take(&threads, Duration::from_secs(seconds));
     let stacks = blocking_io(&client.core, take).await;
-    stacks.map_err(|why| Refusal::new(Status::Unavailable, format!("No profile: {why}.")))
+    stacks.map_err(|why| Refusal::new(Status::Unavailable, format!("Profiling failed: {why}.")))
 }
 
-/// Does not wait for a visitor that reads slowly: its output is kept and limited like any client's.
+/// Queues a response, yielding between chunks. It does not wait for a slow reader, whose output is
+/// buffered and limited like any client's.
 async fn send<R: Role>(client: &Client<R>, method: Method, media: Media, parts: Vec<String>) {
     let head = head(Status::Ok, media, parts.iter().map(String::len).sum());
     let body = if method == Method::Head { Vec::new() } else { parts };

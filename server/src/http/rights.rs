@@ -1,4 +1,5 @@
-//! Who a visitor is, and what it is shown: what the commands would tell that its user may run.
+//! Authentication and permissions of HTTP clients. A client sees only what the commands that its
+//! user may run would reveal.
 
 use ringfort_core::acl::DEFAULT_NAME;
 use ringfort_core::command_table::Command;
@@ -14,14 +15,15 @@ use crate::connection::Connection;
 use crate::role::Role;
 use crate::server::Server;
 
-/// A connection whose request is being answered.
+/// An HTTP client whose request is being answered.
 pub struct Visitor<R: Role> {
     pub client: Client<R>,
     pub(super) resource: Resource,
 }
 
 impl<R: Role> Visitor<R> {
-    /// Whether its user may run this command now, under this name. `command`: its words, with spaces between.
+    /// Returns whether the client's user may currently run `command`, given as space-separated
+    /// words. A renamed command counts as forbidden.
     pub fn may_run(&self, command: &str) -> bool {
         let check = |role: &mut R, connection: &mut Connection<R>| {
             with_command(role.server_mut(), command, |server, command| {
@@ -32,19 +34,21 @@ impl<R: Role> Visitor<R> {
         self.client.with_connection(check) == Some(true)
     }
 
-    /// Whether it asks for what the page shows, and not for metrics.
+    /// Returns whether the request is for the dashboard's data, rather than for metrics.
     pub fn is_page(&self) -> bool {
         self.resource == Resource::State
     }
 
-    /// After a wait, in which its user may have changed.
+    /// Checks the permission for the requested resource again after a wait, during which the user
+    /// may have changed.
     pub(super) fn check_again(&self) -> Result<(), Refusal> {
         let command = command_behind(self.resource);
         if self.may_run(command) { Ok(()) } else { Err(lacks(Status::Forbidden, command)) }
     }
 }
 
-/// Without credentials a visitor is who its connection is: the default user, or that of its certificate.
+/// Authenticates an HTTP client and checks its access to `resource`. Without credentials it keeps
+/// its connection's user: the default user, or the one named in its certificate.
 pub(super) fn log_in<R: Role>(
     server: &mut Server<R>,
     connection: &mut Connection<R>,
@@ -54,7 +58,7 @@ pub(super) fn log_in<R: Role>(
     let settings = &server.settings;
     if settings.http.enabled == Enabled::IfOpen && !settings.users.default_user().is_open() {
         let text =
-            "HTTP is off because a password is set. With 'http-enabled yes' users can log in here.";
+            "HTTP is off because a password is set. Set 'http-enabled yes' to let users log in here.";
         return Err(Refusal::new(Status::Forbidden, text));
     }
     if let Some(Credentials { user, password }) = credentials {
@@ -66,7 +70,7 @@ pub(super) fn log_in<R: Role>(
     if !connection.session.authenticated {
         return Err(Refusal::new(
             Status::Unauthorized,
-            "Log in with the name and the password of a user.",
+            "Log in with a user name and password.",
         ));
     }
     let command = command_behind(resource);
@@ -76,7 +80,7 @@ pub(super) fn log_in<R: Role>(
     if with_command(server, command, enforce) {
         return Ok(());
     }
-    // At a 401 browsers ask for a user.
+    // A 401 response makes browsers prompt for credentials.
     Err(lacks(
         if credentials.is_none() { Status::Unauthorized } else { Status::Forbidden },
         command,
@@ -86,16 +90,18 @@ pub(super) fn log_in<R: Role>(
 fn command_behind(resource: Resource) -> &'static str {
     match resource {
         Resource::Page | Resource::State | Resource::Metrics => "INFO",
-        // No command takes one. This one also shows what all clients do, at their cost.
+        // No command takes a profile. MONITOR is the closest: it also reveals what all clients do,
+        // and slows them down.
         Resource::Profile { .. } => "MONITOR",
     }
 }
 
 fn lacks(status: Status, command: &str) -> Refusal {
-    Refusal::new(status, format!("This is for users who may run {command}."))
+    Refusal::new(status, format!("This requires permission to run {command}."))
 }
 
-/// `false` also where `rename-command` has taken the name away.
+/// Parses `command` and returns the result of `check` for it. Returns false if it is unknown or
+/// hidden by `rename-command`.
 fn with_command<R: Role>(
     server: &mut Server<R>,
     command: &str,

@@ -1,14 +1,14 @@
-//! `/state`: what the page shows, as JSON. Only the page of the same version reads it.
+//! `/state`: the dashboard's data, as JSON. Only the dashboard of the same version reads it.
 
 use serde_json::{Value, json};
 
 use super::figures::Figures;
 use crate::tasks::Steps;
 
-/// Of a client's name, which may be of any length.
+/// Client names are truncated to this many characters.
 const NAME_LETTERS_MAX: usize = 128;
 
-/// The text is the strings that are returned, one after the other.
+/// Renders the JSON. The response body is the concatenation of the returned strings.
 pub async fn write(figures: Figures) -> Vec<String> {
     let mut out = Object { parts: Vec::new(), steps: Steps::begin() };
     out.lines("info", &figures.description.info).await;
@@ -41,12 +41,12 @@ pub async fn write(figures: Figures) -> Vec<String> {
     out.parts
 }
 
-/// Bytes that are no UTF-8 as redis-cli shows them.
+/// Converts bytes to a string, escaping invalid UTF-8 as redis-cli does.
 fn readable(bytes: &[u8]) -> String {
     str::from_utf8(bytes).map_or_else(|_| bytes.escape_ascii().to_string(), str::to_owned)
 }
 
-/// An object of arrays that is being written, one element in a step.
+/// Builds a JSON object of arrays incrementally, one element per step.
 struct Object {
     parts: Vec<String>,
     steps: Steps,

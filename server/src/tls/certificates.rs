@@ -1,7 +1,7 @@
-//! The TLS context of the process, and the thread that loads it anew when its files change.
+//! The TLS context of the process, and the thread that reloads it when its files change.
 //!
-//! All cores share it behind one lock, which a new connection takes for the time of a clone. It is no part of the
-//! configuration: it changes without any command, in a sentinel too.
+//! All workers share it behind one lock, which a new connection holds only to clone it. It is not
+//! part of the configuration, because it can change without any command, even in a sentinel.
 
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -19,7 +19,7 @@ pub struct Certificates(Arc<Mutex<State>>);
 #[derive(Default)]
 struct State {
     context: Option<Arc<Context>>,
-    /// Seconds between two looks at the files; 0: there are none.
+    /// The seconds between checks of the files. 0 disables reloading.
     reload_s: u32,
     is_watched: bool,
 }
@@ -31,8 +31,8 @@ impl fmt::Debug for Certificates {
 }
 
 impl Certificates {
-    /// New connections have `context` from now on; without one, those that need TLS fail. Its files are looked at every
-    /// `reload_s` seconds, unless that is 0.
+    /// Sets the TLS context for new connections; with `None`, those that need TLS fail. Its files
+    /// are checked for changes every `reload_s` seconds, unless that is 0.
     pub fn put(&self, context: Option<Context>, reload_s: u32) {
         context.iter().for_each(warn_of_unusable);
         let mut state = lock(&self.0);
@@ -41,7 +41,7 @@ impl Certificates {
             let watched = Arc::downgrade(&self.0);
             match blocking::spawn("ringfort-certs", move || watch(&watched)) {
                 Ok(_) => state.is_watched = true,
-                Err(error) => crate::warning!("Can't watch the files of TLS: {error}"),
+                Err(error) => crate::warning!("Can't watch the TLS files for changes: {error}"),
             }
         }
     }
@@ -50,7 +50,7 @@ impl Certificates {
         lock(&self.0).context.clone().ok_or_else(|| io::Error::other("TLS is not configured"))
     }
 
-    /// The section `tls` of INFO, without its title. The fields are Valkey's.
+    /// Appends the `tls` section of INFO, without its title. The fields are Valkey's.
     pub fn write_info(&self, text: &mut String) {
         let all = self.current().map(|context| context.expiries.clone()).unwrap_or_default();
         for (name, expiry) in
@@ -68,7 +68,8 @@ fn left_s(expiry: &Expiry) -> u64 {
     expiry.at_s.saturating_sub(clock::wall_clock_ms() as u64 / 1000)
 }
 
-/// It is still used, as in Redis: a node that would not start could not be given a new one by CONFIG SET.
+/// Warns about expired certificates or a missing root CA. They are still used, as in Redis: a node
+/// that refused to start could not be fixed with CONFIG SET.
 fn warn_of_unusable(context: &Context) {
     let own = [&context.expiries.server, &context.expiries.client];
     for expired in own.into_iter().flatten().filter(|it| left_s(it) == 0) {
@@ -96,7 +97,8 @@ fn watch(state: &Weak<Mutex<State>>) {
     }
 }
 
-/// `refused`: the files as they were when the log was told that they are of no use.
+/// Reloads the TLS context if its files have changed. `refused` identifies the file versions that
+/// last failed to load, so that each failure is logged once.
 fn reload(state: &Mutex<State>, refused: &mut Option<Stamps>) {
     let Some(old) = lock(state).context.clone() else { return };
     let stamps = old.options.stamps();
@@ -108,12 +110,12 @@ fn reload(state: &Mutex<State>, refused: &mut Option<Stamps>) {
             warn_of_unusable(&new);
             match &mut lock(state).context {
                 Some(current) if Arc::ptr_eq(current, &old) => *current = Arc::new(new),
-                // CONFIG SET has come between.
+                // CONFIG SET has replaced the context meanwhile.
                 _ => return,
             }
             crate::notice!("TLS materials reloaded successfully");
         }
-        // A certificate and its key are seldom replaced in the same instant.
+        // Keep retrying: a certificate and its key are rarely replaced at the same instant.
         Err(error) if refused.as_ref() != Some(&stamps) => {
             *refused = Some(stamps);
             crate::warning!("{error}. The former TLS certificates stay in use");

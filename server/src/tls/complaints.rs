@@ -1,5 +1,5 @@
-//! Why connections with TLS fail, in the log. Strangers choose how often that happens, so a reason is a warning once a minute,
-//! and is told at the level `verbose` otherwise.
+//! Rate-limited logging of TLS failures. Remote peers control how often these occur, so each reason
+//! is a warning once a minute, and `verbose` otherwise.
 
 use std::fmt::Display;
 
@@ -7,13 +7,13 @@ use crate::role::Role;
 use crate::server::Server;
 
 const PERIOD_MS: u64 = 60_000;
-/// In a period: a peer can vary some reasons.
+/// The maximum number of warnings per period, because a peer can vary some reasons.
 const WARNINGS_MAX: usize = 16;
 
 #[derive(Debug, Default)]
 pub(crate) struct Complaints {
     told: Vec<String>,
-    /// The end of the period, in milliseconds of the monotonic clock.
+    /// The end of the period, in monotonic milliseconds.
     until_ms: u64,
 }
 
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reason_is_news_once_a_period_and_few_are() {
+    fn each_reason_warns_once_per_period_up_to_a_limit() {
         let mut complaints = Complaints::default();
         let news = [("a", 0), ("a", 1), ("b", 2), ("a", PERIOD_MS)];
         assert_eq!(news.map(|(it, ms)| complaints.is_news(it, ms)), [true, false, true, true]);

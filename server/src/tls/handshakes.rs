@@ -1,7 +1,9 @@
-//! The handshakes of connections that this core has accepted: made by threads of its own, bounded here in time and number.
+//! TLS handshakes of the connections that this worker has accepted. They run on helper threads, and
+//! are limited in time and number.
 //!
-//! They may take the descriptors that `maxclients` leaves. Beyond that the oldest is given up, so that peers who say nothing
-//! keep nobody out. The core of a cluster has its own thread: a storm of clients does not delay the bus.
+//! They may use the file descriptors that `maxclients` leaves free. Beyond that the oldest is
+//! aborted, so that silent peers cannot lock others out. The cluster's control thread has its own
+//! helper, so a storm of clients does not delay the bus.
 
 use std::collections::BTreeMap;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -14,28 +16,30 @@ use ringfort_tls::{Callers, Fault};
 use crate::role::Role;
 use crate::server::Server;
 
-/// So many a core may always have: who is one too many for `maxclients` can only be told behind a handshake.
+/// The number of handshakes that a worker may always have. A client over `maxclients` can receive
+/// its error only after a handshake.
 const SPARE: usize = 16;
 
-/// Each takes two of the descriptors that the process reserves.
+/// The maximum number of handshake threads. Each uses two of the reserved file descriptors.
 const THREADS_MAX: usize = 8;
 
-/// On a CPU that it shares with a core, a thread with this value makes way when the core wakes. It still gets a quarter beside
-/// one that never sleeps; with 19 a busy machine would take no new clients.
+/// The nice value of handshake threads, so that they yield a shared CPU when the worker wakes. They
+/// still get a quarter of it next to a worker that never sleeps; with 19, a busy machine would
+/// accept no new clients.
 const NICE: i32 = 5;
 
 #[derive(Default)]
 pub(crate) struct Handshakes {
-    /// Started when the first ones come.
+    /// The handshake threads, started on demand.
     threads: Vec<Handshaker>,
-    /// By their numbers, so the oldest is first.
+    /// The handshakes in progress by sequence number, oldest first.
     under_way: BTreeMap<u64, Begun>,
     next: u64,
 }
 
 struct Begun {
     thread: usize,
-    /// Of the monotonic clock.
+    /// The start time, in monotonic milliseconds.
     at_ms: u64,
 }
 
@@ -45,7 +49,8 @@ impl Handshakes {
     }
 }
 
-/// The role gets the connection when its handshake has succeeded.
+/// Starts the TLS handshake of an accepted socket. On success, the connection is passed to the
+/// role.
 pub(crate) fn begin_handshake<R: Role>(
     server: &mut Server<R>,
     listener: usize,
@@ -66,7 +71,7 @@ pub(crate) fn begin_handshake<R: Role>(
         role.server_mut().forget_handshake(number);
         match outcome {
             Ok(stream) => role.accepted(listener, stream),
-            Err(Fault::Silent) => crate::verbose!("{peer} has left before a TLS handshake"),
+            Err(Fault::Silent) => crate::verbose!("{peer} disconnected before the TLS handshake"),
             Err(fault) => role.server_mut().complain_of_tls(&peer, &fault),
         }
     });
@@ -98,7 +103,8 @@ impl<R: Role> Server<R> {
         Ok(threads[thread].begin(number, socket, handshake))
     }
 
-    /// Gives up those that are too old or too many. Called by the clock, and after every accept.
+    /// Aborts the oldest handshakes while they have timed out or there are too many. Called
+    /// periodically and after every accept.
     pub(crate) fn limit_handshakes(&mut self) {
         while let Some((&number, oldest)) = self.handshakes.under_way.first_key_value() {
             let all = self.shared.clients.load(Relaxed) + self.shared.handshakes.load(Relaxed);

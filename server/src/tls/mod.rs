@@ -1,5 +1,5 @@
-//! TLS as far as a server knows of it: which certificates hold, and how an accepted socket becomes a stream. Behind that a
-//! connection is like any other.
+//! The server's side of TLS: the current certificates, and the handshake that turns an accepted
+//! socket into a stream. After that, a TLS connection is like any other.
 
 mod certificates;
 mod complaints;
@@ -9,5 +9,5 @@ pub use certificates::Certificates;
 pub(crate) use complaints::Complaints;
 pub(crate) use handshakes::{Handshakes, begin_handshake};
 
-/// For the log, of a peer whose first bytes are a handshake.
+/// The log message for a peer that starts a TLS handshake on a plain-text port.
 pub const AT_PLAIN_PORT: &str = "the peer speaks TLS at a port that expects plain text";

@@ -1,4 +1,5 @@
-//! A connection's end of client-side caching: what is in its inbox becomes output, between two replies.
+//! The connection side of client-side caching: writes the invalidations in its inbox to the output,
+//! between replies.
 
 use std::sync::Arc;
 
@@ -10,12 +11,14 @@ use crate::connection::{Connection, Wait};
 use crate::eviction;
 use crate::role::Role;
 
-/// Of a connection that has tracked, or to which another one has redirected.
+/// The invalidation state of a connection that has enabled tracking or is a redirect target.
 pub(crate) struct Invalidations {
     inbox: Arc<Inbox>,
-    /// Where in the output that waits the last flush ends that stands for notices which the client was too slow for.
+    /// The offset in the pending output after the last flush message that replaced invalidations
+    /// for a slow client.
     collapsed_at: Option<usize>,
-    /// The output that waits and that which is being sent, if they have invalidations.
+    /// The size of the pending output if it contains invalidations. `sending` is the same for the
+    /// output in flight.
     waiting: InFlight,
     sending: InFlight,
 }
@@ -26,7 +29,7 @@ impl<R: Role> Connection<R> {
         self.invalidations.as_ref().map(|it| &it.inbox)
     }
 
-    /// Its inbox, a new one if it has none. `core`: the connection's.
+    /// Returns the connection's inbox, creating it if necessary. `core` is the connection's worker.
     pub(super) fn open_inbox(&mut self, core: usize) -> Arc<Inbox> {
         let address = Address { core, client: self.id };
         let new = || Invalidations {
@@ -38,8 +41,9 @@ impl<R: Role> Connection<R> {
         Arc::clone(&self.invalidations.get_or_insert_with(new).inbox)
     }
 
-    /// For the role to call before it runs a command, when it has claimed the keys. Not if the reply is cut off afterwards, with all
-    /// that was written: `dispatch` has looked then.
+    /// Writes pending invalidations ahead of the next reply. The role calls this after locking a
+    /// command's keys and before running it. Does nothing if replies are off, because the output
+    /// would be discarded; `dispatch` has written them then.
     #[inline]
     pub fn invalidate_before_reply(&mut self) {
         if self.has_notices() && self.session.reply_mode == ReplyMode::On {
@@ -69,16 +73,17 @@ impl<R: Role> Connection<R> {
 
     #[cold]
     fn take_notices(&mut self) {
-        // Those of one that is closing stay, so that the trackers which redirect to it hear of their loss.
+        // Leave a closing connection's invalidations in its inbox, so that clients that redirect to
+        // it learn of their loss.
         let Some(inbox) = self.inbox().filter(|_| !self.close_after_reply) else { return };
         let mut notices = if self.wait == Wait::Task { inbox.take_due() } else { inbox.take_all() };
-        // A replica would take them for a part of its stream.
+        // A replica would mistake invalidations for part of its stream.
         if notices.is_empty() || !self.purpose.is_client() {
             return;
         }
         self.session.note_broken_redirect(&notices);
         let waiting_bytes = self.waiting_output_bytes();
-        // A flush that has not left yet, and has no reply behind it, says all that there is to say.
+        // An unsent flush message with no reply after it already covers these invalidations.
         if self.invalidations.as_ref().is_some_and(|it| it.collapsed_at == Some(waiting_bytes)) {
             return;
         }
@@ -89,7 +94,8 @@ impl<R: Role> Connection<R> {
         let mut messages = Vec::new();
         notices.write(&self.session, &mut messages);
         match self.session.protocol {
-            // There they are messages of a channel, which must not come before SUBSCRIBE is confirmed.
+            // In RESP2 they are channel messages, which must not precede the confirmation of
+            // SUBSCRIBE.
             Protocol::Resp2 => self.push_buffer().extend(messages),
             Protocol::Resp3 => self.reply_buffer().extend(messages),
         }
@@ -102,7 +108,7 @@ impl<R: Role> Connection<R> {
 }
 
 impl Invalidations {
-    /// The output that has waited is being sent, in a buffer of this capacity.
+    /// Records that the pending output is now being sent, in a buffer of capacity `buffer_bytes`.
     pub fn note_send(&mut self, buffer_bytes: usize) {
         self.collapsed_at = None;
         if std::mem::take(&mut self.waiting).bytes() > 0 {
@@ -110,7 +116,7 @@ impl Invalidations {
         }
     }
 
-    /// Whether the output that is being sent has invalidations.
+    /// Returns whether the output in flight contains invalidations.
     pub fn is_sending(&self) -> bool {
         self.sending.bytes() > 0
     }
@@ -120,7 +126,7 @@ impl Invalidations {
     }
 }
 
-/// Notices were posted for the client with this id.
+/// Writes the invalidations posted for the client with this ID, and schedules its flush.
 pub(super) fn deliver<R: Role>(role: &mut R, client: u64) {
     let server = role.server_mut();
     let Some(index) = server.client_index(client) else { return };

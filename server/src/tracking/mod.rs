@@ -1,6 +1,7 @@
-//! Client-side caching as far as it is about connections: CLIENT TRACKING, its end, and waking those that have notices.
+//! The connection side of client-side caching: starting and ending CLIENT TRACKING, and waking
+//! connections with invalidations.
 //!
-//! See [`ringfort_core::tracking`] for who posts notices, and for their order.
+//! See [`ringfort_core::tracking`] for how invalidations are posted and ordered.
 
 mod invalidations;
 
@@ -16,7 +17,7 @@ use crate::role::Role;
 use crate::tasks::{Handle, on_all_cores};
 pub(crate) use invalidations::Invalidations;
 
-/// CLIENT TRACKING ON | OFF [REDIRECT id] [PREFIX prefix …] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]
+/// `CLIENT TRACKING ON | OFF [REDIRECT id] [PREFIX prefix …] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]`.
 pub(crate) async fn switch<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, Error> {
     let request = Request::parse(args)?;
     let redirect = match request.redirect {
@@ -65,7 +66,7 @@ fn begin<R: Role>(
     Ok(())
 }
 
-/// Its inbox stays, as others may redirect to it.
+/// Turns tracking off for a connection. Its inbox stays, because other clients may redirect to it.
 pub(crate) fn end<R: Role>(role: &mut R, Connection { session, .. }: &mut Connection<R>) {
     if let Some((tracking, options)) = role.tracking().zip(session.replace_tracking(None)) {
         session.set_opted(false);
@@ -79,7 +80,7 @@ pub(crate) fn closed<R: Role>(role: &mut R, connection: &Connection<R>) {
     }
 }
 
-/// The connection has another user, or its user other rules.
+/// Updates a tracking connection's permissions after its user or that user's rules have changed.
 pub(crate) fn user_changed<R: Role>(role: &mut R, Connection { session, .. }: &Connection<R>) {
     if let (Some(tracking), Some(id), Some(user)) =
         (role.tracking(), session.caller.tracker, session.user())
@@ -88,8 +89,8 @@ pub(crate) fn user_changed<R: Role>(role: &mut R, Connection { session, .. }: &C
     }
 }
 
-/// The table is kept within its limit, and the connections to which this round has posted get their notices: by one message for
-/// each core.
+/// Enforces the tracking table's size limit and delivers this iteration's invalidations, with one
+/// message per worker.
 #[cold]
 pub(crate) fn end_round<R: Role>(role: &mut R) {
     let Some(tracking) = role.tracking() else { return };
@@ -106,7 +107,7 @@ pub(crate) fn has_work<R: Role>(role: &mut R) -> bool {
     role.tracking().is_some_and(|tracking| tracking.has_work())
 }
 
-/// Called by the clock.
+/// Removes stale entries from the tracking table. Called periodically; only worker 0 does the work.
 pub(crate) fn sweep<R: Role>(role: &mut R) {
     if role.server().id == 0
         && let Some(tracking) = role.tracking()

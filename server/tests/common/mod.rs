@@ -1,5 +1,5 @@
-//! A role as small as can be: it owns no data, and has the commands that every role has, and INFO. It runs on the loop as it
-//! is.
+//! A minimal role for tests, which runs on the real event loop. It has no data, and supports only
+//! the shared commands and INFO.
 
 use std::cell::RefCell;
 use std::net::TcpListener;
@@ -69,7 +69,7 @@ impl Role for Tiny {
                 match commands::run_session_command(self, connection, which, command) {
                     Some(Ok(flow)) => flow,
                     Some(Err(error)) => self.fail(connection, command, error),
-                    None => unreachable!("no test sends it"),
+                    None => unreachable!("no test sends this command"),
                 }
             }
             Handler::Node(which) => {
@@ -77,7 +77,7 @@ impl Role for Tiny {
                 start_task(self, index, connection, |client| answer(client, which, args))
             }
             Handler::Keys(_) | Handler::Script(_) | Handler::Container => {
-                unreachable!("not prepared")
+                unreachable!("prepare() filters out these commands")
             }
         }
     }
@@ -94,8 +94,8 @@ async fn answer(client: Client<Tiny>, which: NodeCommand, args: OwnedArgs) -> Ve
     }
 }
 
-/// Starts `cores` of the role, which accept on a free port, and runs `first` on core 0. Who ends it sets
-/// [`Shared::shutting_down`].
+/// Starts `cores` workers of the role on a free port, and runs `first` on worker 0. Set
+/// [`Shared::shutting_down`] to stop them.
 pub fn start<T>(
     cores: usize,
     settings: Settings,
