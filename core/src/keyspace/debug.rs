@@ -1,4 +1,4 @@
-//! One shard's part of DEBUG OBJECT, DEBUG POPULATE and MEMORY STATS.
+//! One worker's part of DEBUG OBJECT, DEBUG POPULATE and MEMORY STATS.
 
 use crate::commands::object::reference_count;
 use crate::keyspace::keys::{Caller, Keys};
@@ -9,8 +9,8 @@ use crate::slot::Slot;
 use crate::store::{EntryRef, Expiry};
 use std::ops::Range;
 
-/// The line that DEBUG OBJECT answers, or `None` where there is no such key. Looks behind expiry, and leaves
-/// the access time alone.
+/// Returns the reply to DEBUG OBJECT, or `None` if the key does not exist. Includes expired keys
+/// that are still stored, and does not update the access time.
 pub fn object_line(shard: &Shard, database: usize, now: i64, key: &[u8]) -> Option<String> {
     let entry = shard.databases[database].get(&shard.hasher.key(key))?;
     Some(format!(
@@ -24,7 +24,7 @@ pub fn object_line(shard: &Shard, database: usize, now: i64, key: &[u8]) -> Opti
     ))
 }
 
-/// Bytes of the value in RDB form, without compression.
+/// Returns the size of the value in RDB encoding, in bytes, without compression.
 fn serialized_bytes(entry: &EntryRef) -> usize {
     let mut written = Vec::new();
     let format = Format { version: dump::VERSION, compress: false };
@@ -32,8 +32,9 @@ fn serialized_bytes(entry: &EntryRef) -> usize {
     written.len()
 }
 
-/// DEBUG POPULATE: of the keys `prefix:n`, n in `numbers`, creates those that are absent and whose slot the
-/// shard `owns`. `value_bytes` 0: as long as `value:n` is; otherwise cut, or filled with zeros. No effects.
+/// DEBUG POPULATE: creates the key `prefix:n` for each `n` in `numbers`, unless the key exists or
+/// `owns` rejects its slot. The value is `value:n`, truncated or zero-padded to `value_bytes`
+/// unless that is 0. Nothing is propagated.
 pub fn populate(
     shard: &mut Shard,
     database: usize,
@@ -65,15 +66,15 @@ pub fn populate(
     }
 }
 
-/// What a database of one shard holds, for MEMORY STATS; the node adds up the shards'.
+/// Memory use of one worker's part of a database, for MEMORY STATS. The node sums all workers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DatabaseMemory {
     pub keys: usize,
-    /// Keys that expire.
+    /// Number of keys with a TTL.
     pub expiring_keys: usize,
-    /// Bytes of entries: keys, values, and what is kept with them.
+    /// Bytes used by entries: keys, values and their metadata.
     pub entry_bytes: usize,
-    /// Bytes of the tables that lead to them.
+    /// Bytes used by the hash tables.
     pub table_bytes: usize,
 }
 
@@ -86,7 +87,7 @@ impl DatabaseMemory {
     }
 }
 
-/// One element per database.
+/// Returns the memory use of this worker's stripes, with one element per database.
 pub fn memory_part(shard: &Shard) -> Vec<DatabaseMemory> {
     let of_database = |database: &crate::store::Database| DatabaseMemory {
         keys: database.len(),
@@ -112,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn populate_creates_what_is_absent_and_owned() {
+    fn populate_creates_only_missing_keys_in_owned_slots() {
         let mut shard = shard();
         populate(&mut shard, 1, 0, 0..3, b"p", 0, |_| true);
         assert_eq!(value(&shard, "p:2").unwrap(), b"value:2");
@@ -129,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_line_has_the_fields_of_redis() {
+    fn debug_object_fields_match_redis() {
         let mut shard = shard();
         for (key, text) in [
             ("7", "refcount:2147483647 encoding:int serializedlength:2 lru:0 lru_seconds_idle:10"),

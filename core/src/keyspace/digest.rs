@@ -1,12 +1,13 @@
-//! DEBUG DIGEST and DEBUG DIGEST-VALUE: digests of data that are equal on two servers if the data are.
+//! DEBUG DIGEST and DEBUG DIGEST-VALUE: digests that are equal on two servers with the same data.
 //!
-//! Computed exactly as Redis computes them (its src/debug.c, version 7.2), so that a node can be compared with
-//! a Redis. The digest of an entry is a chain of [`mix`]es: key, type, value; those of a database's entries are
-//! XORed, so their order, and which core looks after them, does not matter. The numbers of databases, however, are
-//! mixed into what all databases before gave, so a core hands over one XOR per database ([`Partial`]) and the
-//! node makes the chain of their sum ([`Partial::finish`]).
+//! The algorithm matches Redis (src/debug.c, version 7.2), so a node can be compared with a Redis
+//! server. An entry's digest chains its key, type and value with [`mix`]. The digests of a
+//! database's entries are XORed, so neither their order nor their owner matters. Each database
+//! number, however, is mixed into the result of all earlier databases. Each worker therefore
+//! returns one XOR per database ([`Partial`]), and the node chains the combined values
+//! ([`Partial::finish`]).
 //!
-//! Entries whose time has passed but that are still there count, as in Redis.
+//! Expired entries that are still stored are included, as in Redis.
 
 mod hash;
 mod list;
@@ -18,17 +19,17 @@ use crate::keyspace::shard::Shard;
 use crate::store::{EntryRef, Packing, Type, Value};
 use sha1::{Digest as _, Sha1};
 
-/// A SHA-1 value, or several XORed.
+/// A SHA-1 hash, or the XOR of several.
 pub type Digest = [u8; 20];
 
-/// The XOR of the digests of a shard's entries, for each database that holds any.
+/// The XOR of the digests of one worker's entries, for each non-empty database.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Partial {
     databases: Vec<Option<Digest>>,
 }
 
 impl Partial {
-    /// Adds what another shard holds.
+    /// Merges another worker's partial digest into this one.
     pub fn combine(&mut self, other: &Partial) {
         if self.databases.len() < other.databases.len() {
             self.databases.resize(other.databases.len(), None);
@@ -40,7 +41,7 @@ impl Partial {
         }
     }
 
-    /// The digest of the whole data set, once the parts of all cores are combined.
+    /// Returns the digest of the whole dataset. Call it after combining the parts of all workers.
     pub fn finish(&self) -> Digest {
         let mut whole = Digest::default();
         for (number, entries) in self.databases.iter().enumerate() {
@@ -53,7 +54,8 @@ impl Partial {
     }
 }
 
-/// One shard's part of DEBUG DIGEST, of the keys that count. Costs a few SHA-1 per entry, and does not pause.
+/// Computes one worker's part of DEBUG DIGEST, over the keys that `counts` accepts. Costs a few
+/// SHA-1 hashes per entry, and does not yield.
 pub fn partial(shard: &Shard, counts: impl Fn(&[u8]) -> bool) -> Partial {
     let of_database = |database: &crate::store::Database| {
         let mut sum = None;
@@ -71,8 +73,8 @@ pub fn partial(shard: &Shard, counts: impl Fn(&[u8]) -> bool) -> Partial {
     Partial { databases: shard.databases.iter().map(of_database).collect() }
 }
 
-/// DEBUG DIGEST-VALUE of one key: its type, value and whether it expires, without its name. All zeros where
-/// there is no entry.
+/// Computes DEBUG DIGEST-VALUE of one key. It covers the type, the value and whether there is a
+/// TTL, but not the key name. Returns all zeros if there is no entry.
 pub fn of_value(entry: Option<EntryRef>) -> Digest {
     let mut digest = Digest::default();
     if let Some(entry) = entry {
@@ -81,12 +83,12 @@ pub fn of_value(entry: Option<EntryRef>) -> Digest {
     digest
 }
 
-/// Forty lower-case hexadecimal digits.
+/// Formats a digest as 40 lowercase hexadecimal digits.
 pub fn hex(digest: &Digest) -> String {
     digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The number Redis has for the type.
+/// Returns the number that Redis uses for the value type.
 fn type_number(value_type: Type) -> u32 {
     match value_type {
         Type::String => 0,
@@ -118,7 +120,7 @@ fn mix_value(digest: &mut Digest, entry: &EntryRef) {
     }
 }
 
-/// Adds `data` so that its place in the chain matters.
+/// Mixes `data` into the digest. The result depends on the order of the calls.
 fn mix(digest: &mut Digest, data: &[u8]) {
     xor(digest, &sha1(data));
     *digest = sha1(digest);
@@ -161,9 +163,9 @@ mod tests {
         hex(&of_value(shards[key.slot.shard(shards.len())].databases[0].get(&key)))
     }
 
-    /// The digests are what redis-server 7.0.15 answers for the same data.
+    /// The expected digests come from redis-server 7.0.15 with the same data.
     #[test]
-    fn digests_are_those_of_redis_for_any_number_of_shards() {
+    fn digests_match_redis_for_any_number_of_workers() {
         for count in 1..5 {
             let mut shards = shards(count);
             assert_eq!(whole(&shards), "0".repeat(40));
@@ -185,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn many_keys_give_the_digest_of_redis() {
+    fn digest_of_many_keys_matches_redis() {
         let mut shards = shards(3);
         for (number, shard) in shards.iter_mut().enumerate() {
             let owns = |slot: crate::slot::Slot| slot.shard(3) == number;

@@ -1,7 +1,7 @@
-//! One core's part of FLUSHDB, FLUSHALL and SWAPDB, and of a load: on the blocks that it looks after.
+//! One worker's part of FLUSHDB, FLUSHALL, SWAPDB and loading a dataset, on the stripes it owns.
 //!
-//! The node claims all blocks, has every core do its part, and hands over one effect for all; here nothing is
-//! replicated. Neither has keyspace events.
+//! The node locks all stripes, lets every worker do its part, and propagates a single command.
+//! Nothing in this module is propagated or emits keyspace events.
 
 use crate::clients::waiters::WaitedKey;
 use crate::clients::watch::Presence;
@@ -9,8 +9,9 @@ use crate::keyspace::keys::presence;
 use crate::keyspace::shard::Shard;
 use crate::store::{Cursor, Database, Detached};
 
-/// Empties a database. Dropping what it returns frees all at once; [`Detached::drop_some`] does so in steps.
-/// Every removed key counts as a change and spoils its watches.
+/// Empties a database and returns its old contents. Dropping them frees everything at once;
+/// [`Detached::drop_some`] frees incrementally. Every removed key counts as a change and
+/// invalidates any WATCH on it.
 pub fn flush_database(shard: &mut Shard, database: usize, now: i64) -> Detached {
     invalidate_all(shard);
     empty(shard, database, now)
@@ -36,8 +37,8 @@ pub fn flush_all(shard: &mut Shard, now: i64) -> Vec<Detached> {
     filled.into_iter().map(|database| empty(shard, database, now)).collect()
 }
 
-/// Puts databases that were loaded in the place of all that there is, as [`flush_all`] removes it. Spoils the watches of
-/// keys that are in either.
+/// Replaces all data with the loaded `databases`, and returns the old contents like [`flush_all`].
+/// Invalidates any WATCH on a key that exists in the old or the new data.
 pub fn replace_all(shard: &mut Shard, databases: Vec<Database>, now: i64) -> Vec<Detached> {
     let old = flush_all(shard, now);
     for (index, database) in databases.iter().enumerate() {
@@ -52,8 +53,8 @@ pub fn replace_all(shard: &mut Shard, databases: Vec<Database>, now: i64) -> Vec
     old
 }
 
-/// Exchanges two databases. Spoils the watches of keys that are in either. The node counts the change, once
-/// for all shards.
+/// Swaps two databases, and invalidates any WATCH on a key that exists in either. The node counts
+/// the change, once for all workers.
 pub fn swap_databases(shard: &mut Shard, one: usize, other: usize, now: i64) {
     if one == other {
         return;
@@ -69,19 +70,21 @@ pub fn swap_databases(shard: &mut Shard, one: usize, other: usize, now: i64) {
         waited.extend(tell_followers(shard, before, change));
     }
     let pair = shard.databases.get_disjoint_mut([one, other]);
-    let [one_of_them, its_partner] = pair.expect("two databases that there are");
+    let [one_of_them, its_partner] = pair.expect("two distinct, valid database indexes");
     one_of_them.exchange(its_partner);
     touch(shard, waited);
 }
 
-/// Clients drop their caches, of whichever database. One core tells them for all.
+/// Tells tracking clients to flush their caches, for all databases. Only the owner of stripe 0
+/// sends the message, so that it is sent once.
 fn invalidate_all(shard: &mut Shard) {
     if shard.own.has(0) {
         shard.tracking.invalidate_all();
     }
 }
 
-/// Tells those who follow keys of a database. Returns the keys that somebody waits for.
+/// Notifies clients that watch or are blocked on keys of a database. Returns the keys that have
+/// blocked clients.
 fn tell_followers(
     shard: &Shard,
     database: usize,
@@ -133,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flush_counts_what_it_removed_and_leaves_other_databases_alone() {
+    fn flush_counts_removed_keys_and_keeps_other_databases() {
         let mut shard = shard_with(&[(0, "a"), (0, "b"), (1, "a")]);
         assert_eq!(flush_database(&mut shard, 0, 0).len(), 2);
         assert_eq!((shard.databases[0].len(), shard.databases[1].len()), (0, 1));
@@ -143,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flush_spoils_the_watches_of_keys_that_were_there() {
+    fn flush_invalidates_watches_on_existing_keys() {
         let flush = |shard: &mut Shard| drop(flush_database(shard, 0, 0));
         check_spoiled(&mut shard_with(&[(0, "a")]), (0, "a"), flush, true);
         check_spoiled(&mut shard_with(&[(0, "a")]), (0, "absent"), flush, false);
@@ -151,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn loaded_databases_spoil_the_watches_of_keys_that_are_in_either() {
+    fn load_invalidates_watches_on_old_and_new_keys() {
         let load = |shard: &mut Shard| {
             let loaded = shard_with(&[(0, "new"), (1, "b")]).databases;
             assert_eq!(replace_all(shard, loaded, 0).len(), 2);
@@ -166,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_swap_spoils_the_watches_of_keys_that_are_in_either_database() {
+    fn swap_invalidates_watches_on_keys_in_either_database() {
         let swap = |shard: &mut Shard| swap_databases(shard, 0, 1, 0);
         let shard = || shard_with(&[(0, "a"), (1, "b"), (2, "c")]);
         check_spoiled(&mut shard(), (0, "a"), swap, true);

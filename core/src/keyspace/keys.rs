@@ -1,8 +1,9 @@
-//! The key space as commands see it: the databases of a shard with expiry, access times, statistics, WATCH,
-//! invalidations, keyspace events and effects.
+//! The key space as commands see it. Adds expiry, access times, statistics, WATCH, client-side
+//! cache invalidation, keyspace events and propagation to the raw databases.
 //!
-//! A command looks keys up with [`Keys::read`] or [`Keys::write`], changes them, then says so once per key with
-//! [`Keys::changed`], and hands over its effect with [`Keys::effect_verbatim`] or [`Keys::effect`].
+//! A command looks keys up with [`Keys::read`] or [`Keys::write`] and modifies them. It then calls
+//! [`Keys::changed`] once per key, and propagates the write with [`Keys::effect_verbatim`] or
+//! [`Keys::effect`].
 
 use crate::clients::watch::Presence;
 use crate::collections::Growth;
@@ -18,59 +19,60 @@ use crate::store::{
 };
 use crate::tracking::TrackerId;
 
-/// Whose command it is, as far as keys care.
+/// The properties of the calling client that affect key access.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Caller {
-    /// CLIENT NO-TOUCH: commands leave access times alone.
+    /// CLIENT NO-TOUCH: commands do not update access times.
     pub no_touch: bool,
-    /// The link to the primary, or an append-only file: its commands see keys past their time until one of them
-    /// removes these, and are not held to limits that the primary has checked.
+    /// The commands come from the primary's link or from the AOF. They see expired keys until one
+    /// of them deletes the key, and they are exempt from limits that the primary has already
+    /// checked.
     pub is_primary: bool,
-    /// CLIENT IMPORT-SOURCE: a tool that copies another server's writes. It sees expired keys as a
-    /// primary's link does.
+    /// CLIENT IMPORT-SOURCE: the client is a tool that copies another server's writes. Like the
+    /// primary's link, it sees expired keys.
     pub is_import_source: bool,
-    /// READONLY: in a cluster, reads of slots that are copied here run here.
+    /// READONLY: in a cluster, this node serves reads of the slots that it replicates.
     pub reads_copies: bool,
-    /// ASKING: in a cluster, commands on slots that are on their way here run here.
+    /// ASKING: in a cluster, this node serves commands on the slots that it is importing.
     pub asking: bool,
-    /// A script gets the reply, and no client is owed it.
+    /// The reply goes to a script, not to a client.
     pub is_script: bool,
-    /// It has come with TLS: in a cluster it is sent to the ports for that.
+    /// The client is connected with TLS, so cluster redirections name TLS ports.
     pub is_tls: bool,
-    /// CLIENT TRACKING.
+    /// The client's tracker, if CLIENT TRACKING is on.
     pub tracker: Option<TrackerId>,
-    /// The keys that this command reads go into the tracking table.
+    /// Whether the keys that this command reads are added to the tracking table.
     pub caches: bool,
 }
 
 impl Caller {
-    /// Whether keys and fields past their time still exist for this caller.
+    /// Whether expired keys and hash fields are still visible to this caller.
     #[inline]
     pub fn sees_expired(self) -> bool {
         self.is_primary || self.is_import_source
     }
 }
 
-/// What [`Keys::edit`] came to.
+/// The outcome of [`Keys::edit`].
 #[derive(Clone, Copy, Debug)]
 pub struct Edited<R> {
     pub result: R,
-    /// The collection was left empty, and is gone.
+    /// The edit left the collection empty, so the key was removed.
     pub removed: bool,
 }
 
-/// How a collection begins.
+/// The initial representation of a newly created collection.
 #[derive(Clone, Copy, Debug)]
 pub enum New {
     Packed(Packing),
     Stream,
 }
 
-/// A shard, one of its databases, and the time a command runs at.
+/// A command's access to keys: the worker's view, the selected database and the current time.
 pub struct Keys<'a> {
     pub shard: &'a mut Shard,
     pub database: usize,
-    /// Milliseconds since the Unix epoch; one value for a whole command or transaction.
+    /// Milliseconds since the Unix epoch. Constant during a command or transaction.
     pub now: i64,
     pub caller: Caller,
     /// The command's first key, hashed when its batch was prefetched.
@@ -78,7 +80,8 @@ pub struct Keys<'a> {
 }
 
 impl<'a> Keys<'a> {
-    /// `bytes` with slot and hash.
+    /// Computes the slot and hash of a key name, reusing those of the command's first key if
+    /// possible.
     #[inline]
     pub fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
         if let Some(first) = &self.first
@@ -89,13 +92,13 @@ impl<'a> Keys<'a> {
         self.shard.hasher.key(bytes)
     }
 
-    /// The same shard seen from another database.
+    /// Returns the same access with another database selected.
     pub fn in_database(&mut self, database: usize) -> Keys<'_> {
         Keys { shard: self.shard, database, now: self.now, caller: self.caller, first: None }
     }
 
-    /// Looks a key up to read it: hides (and on a primary removes) an expired one, counts hit or miss,
-    /// renews the access time.
+    /// Looks up a key for reading, counts a hit or a miss, and updates the access time. An expired
+    /// key is hidden, and on a primary also deleted.
     #[inline]
     pub fn read(&mut self, key: &Key) -> Option<EntryRef<'_>> {
         let Some(found) = self.find_to_read(key) else {
@@ -107,7 +110,7 @@ impl<'a> Keys<'a> {
         Some(self.use_entry(key, found))
     }
 
-    /// The entry that was found, with its access clock renewed.
+    /// Returns the entry at `found` after updating its access clock.
     #[inline(always)]
     fn use_entry(&mut self, key: &Key, found: Found) -> EntryRef<'_> {
         let Shard { databases, settings, random, counted_uses, .. } = &mut *self.shard;
@@ -120,7 +123,7 @@ impl<'a> Keys<'a> {
         entry
     }
 
-    /// Looks a key up as [`Keys::read`] does, but leaves its access time alone (EXISTS, TTL, TYPE).
+    /// Like [`Keys::read`], but does not update the access time (EXISTS, TTL, TYPE).
     #[inline]
     pub fn inspect(&mut self, key: &Key) -> Option<EntryRef<'_>> {
         let found = self.find_to_read(key);
@@ -130,7 +133,7 @@ impl<'a> Keys<'a> {
         self.count_inspected(found)
     }
 
-    /// Looks a key up as [`Keys::inspect`] does, but a miss is no event (OBJECT).
+    /// Like [`Keys::inspect`], but a miss emits no `keymiss` event (OBJECT).
     #[inline]
     pub fn inspect_quietly(&mut self, key: &Key) -> Option<EntryRef<'_>> {
         let found = self.find_to_read(key);
@@ -147,14 +150,15 @@ impl<'a> Keys<'a> {
         Some(self.shard.databases[self.database].entry(found?))
     }
 
-    /// Looks a key up without counting it or renewing its access time (RANDOMKEY, SCAN).
+    /// Looks up a key without counting a hit or miss or updating its access time (RANDOMKEY, SCAN).
     #[inline]
     pub fn peek(&mut self, key: &Key) -> Option<EntryRef<'_>> {
         let found = self.find_to_read(key)?;
         Some(self.shard.databases[self.database].entry(found))
     }
 
-    /// Looks a key up to change it: as [`Keys::peek`], and renews the access time.
+    /// Looks up a key that is about to be modified. Updates the access time, but counts no hit or
+    /// miss.
     #[inline]
     pub fn write(&mut self, key: &Key) -> Option<EntryRef<'_>> {
         let found = self.find(key, false)?;
@@ -168,13 +172,15 @@ impl<'a> Keys<'a> {
         self.write(key).map_or(first, |entry| entry.access())
     }
 
-    /// On a replica, and while writes are held back, a look at a key does not remove it.
+    /// Finds a key for reading. On a replica, while writes are paused and in import mode, an
+    /// expired key is hidden but not deleted.
     #[inline]
     fn find_to_read(&mut self, key: &Key) -> Option<Found> {
         self.find(key, self.shard.settings.keeps_expired())
     }
 
-    /// Where the entry of a key is that the caller sees. One whose time has passed is removed, unless the caller `keeps` it.
+    /// Finds the entry of a key, if it is visible to the caller. An expired key is deleted unless
+    /// `keeps` is set.
     #[inline]
     fn find(&mut self, key: &Key, keeps: bool) -> Option<Found> {
         let (found, entry) = self.shard.databases[self.database].find(key)?;
@@ -184,8 +190,8 @@ impl<'a> Keys<'a> {
         Some(found)
     }
 
-    /// A client may change keys of a replica too, where that takes writes; what it finds is then no key, and no expiry to be
-    /// kept.
+    /// Handles a lookup that found an expired key. Writes delete the key even on a writable
+    /// replica, so that a client's write does not inherit the old value or TTL.
     #[cold]
     fn find_expired(&mut self, key: &Key, found: Found, keeps: bool) -> Option<Found> {
         if keeps || self.caller.sees_expired() {
@@ -195,19 +201,19 @@ impl<'a> Keys<'a> {
         None
     }
 
-    /// [`Keys::read`] of a string. Error: the key holds another type.
+    /// [`Keys::read`] for a string. Fails with WRONGTYPE if the key holds another type.
     #[inline]
     pub fn read_string(&mut self, key: &Key) -> Result<Option<StringValue<'_>>, Error> {
         string_of(self.read(key))
     }
 
-    /// [`Keys::write`] of a string. Error: the key holds another type.
+    /// [`Keys::write`] for a string. Fails with WRONGTYPE if the key holds another type.
     #[inline]
     pub fn write_string(&mut self, key: &Key) -> Result<Option<StringValue<'_>>, Error> {
         string_of(self.write(key))
     }
 
-    /// [`Keys::read`] of a collection. Error: the key holds another type.
+    /// [`Keys::read`] for a collection. Fails with WRONGTYPE if the key holds another type.
     #[inline]
     pub fn read_collection(
         &mut self,
@@ -217,7 +223,8 @@ impl<'a> Keys<'a> {
         collection_of(self.read(key), value_type)
     }
 
-    /// [`Keys::write`] of a collection, to look at it before it is changed. Error: the key holds another type.
+    /// [`Keys::write`] for a collection, to inspect it before modifying it. Fails with WRONGTYPE if
+    /// the key holds another type.
     #[inline]
     pub fn write_collection(
         &mut self,
@@ -227,8 +234,9 @@ impl<'a> Keys<'a> {
         collection_of(self.write(key), value_type)
     }
 
-    /// Lets `f` change the collection at `key`, `None` where there is none, and removes one that is empty then (but a
-    /// stream). Nothing is said to anybody: see [`Keys::changed`]. Error: the key holds another type.
+    /// Calls `f` to modify the collection at `key`, and removes the key if that leaves it empty
+    /// (except for a stream). Returns `None` if the key does not exist, and fails with WRONGTYPE if
+    /// it holds another type. Sends no notifications: the caller must call [`Keys::changed`].
     #[inline]
     pub fn edit<R>(
         &mut self,
@@ -262,8 +270,9 @@ impl<'a> Keys<'a> {
         Ok(edited)
     }
 
-    /// Lets `f` change the collection at `key`, whatever its type and time, without renewing its access time; removes
-    /// one that is empty then, and says whether it did.
+    /// Calls `f` to modify the collection at `key`, ignoring its type and expiry, and without
+    /// updating its access time. Returns `true` if that left the collection empty and the key was
+    /// removed.
     pub fn edit_untouched(&mut self, key: &Key, f: impl FnOnce(&mut OwnedEntry, &Hasher)) -> bool {
         let database = &mut self.shard.databases[self.database];
         let removed = database.edit(key, |entry, hasher| {
@@ -273,8 +282,8 @@ impl<'a> Keys<'a> {
         removed == Some(true) && database.remove(key).is_some()
     }
 
-    /// As [`Keys::edit`], but an absent collection is created first: empty, and packed, or a stream. Error: also a
-    /// collection that cannot take `growth`.
+    /// Like [`Keys::edit`], but first creates an empty collection of kind `new` if the key does not
+    /// exist. Also fails if `growth` would exceed the collection's size limit.
     #[inline]
     pub fn edit_or_create<R>(
         &mut self,
@@ -287,12 +296,12 @@ impl<'a> Keys<'a> {
             New::Packed(packing) => packing.value_type(),
             New::Stream => Type::Stream,
         };
-        // One look-up where the collection is there, as it mostly is.
+        // The collection usually exists, and then one lookup is enough.
         let mut f = Some(f);
         let limits = self.shard.settings.limits;
         let mut run = |entry: &mut OwnedEntry, hasher: &Hasher| {
             limits.check_room(entry.get().value().arena_bytes(), growth)?;
-            Ok(f.take().expect("it runs once")(entry, hasher))
+            Ok(f.take().expect("the closure runs only once")(entry, hasher))
         };
         if let Some(Edited { result, removed }) = self.edit(key, value_type, &mut run)? {
             return result.map(|result| Edited { result, removed });
@@ -305,21 +314,21 @@ impl<'a> Keys<'a> {
                 New::Stream => Collection::Large(LargeValue::Stream(Box::default())),
             },
         );
-        let created = self.edit(key, value_type, &mut run)?.expect("it is there by now");
+        let created = self.edit(key, value_type, &mut run)?.expect("the collection was just created");
         created.result.map(|result| Edited { result, removed: created.removed })
     }
 
-    /// Puts a new collection where there is none, as [`Keys::edit`] has just found.
+    /// Stores a new collection at `key`, for which [`Keys::edit`] has just returned `None`.
     pub fn create(&mut self, key: &Key, collection: Collection) {
         let access = eviction::first_access(&self.shard.settings, self.now);
         let entry = OwnedEntry::collection(key.bytes, collection, None, access);
         self.shard.counted_uses.insert(key);
-        // Over one that is hidden, because a replica does not remove it, if there is one.
+        // This may overwrite an expired entry that a replica hides instead of deleting.
         self.shard.databases[self.database].insert(key, entry);
         self.notify(key, Classes::NEW, "new");
     }
 
-    /// Writes a string over whatever the key holds, which counts as a use of an existing key.
+    /// Stores a string, replacing any existing value. Overwriting a key counts as an access to it.
     #[inline]
     pub fn set(&mut self, key: &Key, value: &[u8], expiry: Expiry) {
         let previous = if self.shard.settings.maxmemory_policy.is_lfu() || self.caller.no_touch {
@@ -358,8 +367,8 @@ impl<'a> Keys<'a> {
         self.notify(key, Classes::NEW, "new");
     }
 
-    /// Writes a string that stays a text even if it looks like an integer. An existing key keeps
-    /// its access clock: the caller has counted the use with [`Keys::write`].
+    /// Stores a string as bytes, even if it looks like an integer. An existing key keeps its access
+    /// clock, because the caller has already counted the access with [`Keys::write`].
     pub fn set_text(&mut self, key: &Key, value: &[u8], expiry: Expiry) {
         self.drop_if_expired(key);
         let access = eviction::first_access(&self.shard.settings, self.now);
@@ -367,7 +376,7 @@ impl<'a> Keys<'a> {
         self.shard.databases[self.database].set_plain_string(key, value, expiry, access);
     }
 
-    /// Writes an integer after [`Keys::write`]. Keeps the expiry and the access clock.
+    /// Stores an integer, keeping the expiry and the access clock. Call [`Keys::write`] first.
     #[inline]
     pub fn set_integer(&mut self, key: &Key, value: i64) {
         let access = eviction::first_access(&self.shard.settings, self.now);
@@ -383,9 +392,9 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// The bytes of the string at `key` to be changed in place, made `len` bytes long (longer: filled with
-    /// zeros; an absent key is created). Keeps the expiry and the access clock. The key must not
-    /// hold another type.
+    /// Resizes the string at `key` to `len` bytes and returns them for modification in place. Pads
+    /// with zeros, creates a missing key, and keeps the expiry and the access clock. The key must
+    /// not hold another type.
     pub fn string_mut(&mut self, key: &Key, len: usize) -> &mut [u8] {
         let access = eviction::first_access(&self.shard.settings, self.now);
         if self.visible(key).is_none() {
@@ -394,40 +403,41 @@ impl<'a> Keys<'a> {
         self.shard.databases[self.database].resize_string(key, len, access)
     }
 
-    /// The longest string that this caller may make, in bytes.
+    /// Returns the maximum length, in bytes, of a string that this caller may create.
     pub fn string_bytes_max(&self) -> usize {
         if self.caller.is_primary { usize::MAX } else { self.shard.settings.string_bytes_max }
     }
 
-    /// Sets or clears the time at which the key expires. `false`: there is no such key.
+    /// Sets or clears the key's expiry time. Returns `false` if the key does not exist.
     pub fn set_expiry(&mut self, key: &Key, expire_at: Option<i64>) -> bool {
         self.shard.databases[self.database].set_expiry(key, expire_at)
     }
 
-    /// Removes a key. `false`: it was not there, or expired.
+    /// Removes a key. Returns `false` if it did not exist or had expired.
     pub fn remove(&mut self, key: &Key) -> bool {
         self.take(key).is_some()
     }
 
-    /// Removes a key and hands its entry over.
+    /// Removes a key and returns its entry.
     pub fn take(&mut self, key: &Key) -> Option<OwnedEntry> {
         self.drop_if_expired(key);
         self.visible(key)?;
         self.shard.databases[self.database].remove(key)
     }
 
-    /// Puts an entry where `key` is, over what is there.
+    /// Stores an entry at `key`, replacing any existing one.
     pub fn put(&mut self, key: &Key, entry: OwnedEntry) {
         self.shard.databases[self.database].insert(key, entry);
     }
 
-    /// Says that `key` was changed: counts the change, spoils watches, publishes the event.
+    /// Records that `key` was modified: counts the change, invalidates any WATCH and client caches,
+    /// and emits the keyspace event.
     #[inline]
     pub fn changed(&mut self, key: &Key, class: Classes, event: &'static str) {
         self.changed_many(key, class, event, 1);
     }
 
-    /// As [`Keys::changed`], of a key to which `changes` things happened at once.
+    /// Like [`Keys::changed`], but adds `changes` to the count of changes.
     #[inline]
     pub fn changed_many(&mut self, key: &Key, class: Classes, event: &'static str, changes: u64) {
         self.shard.stats.dirty += changes;
@@ -438,14 +448,15 @@ impl<'a> Keys<'a> {
         self.notify(key, class, event);
     }
 
-    /// A replica that takes writes removes the keys whose time its own clients have set. The primary does not know that
-    /// they are here, and would never say so.
+    /// Records whether this replica must expire `key` itself. That is the case if a client of a
+    /// writable replica wrote the key: the primary does not know it, and will never send a DEL.
     #[cold]
     fn note_own_expiry(&mut self, key: &Key) {
         self.shard.databases[self.database].note_own_expiry(key, !self.caller.is_primary);
     }
 
-    /// Invalidates `key`, spoils its watches, and has its blocked clients served when the command is complete.
+    /// Invalidates client caches and any WATCH of `key`, and schedules its blocked clients to be
+    /// served after the command.
     #[inline]
     pub fn touch(&mut self, key: &Key) {
         self.invalidate(key);
@@ -454,12 +465,13 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// [`Keys::touch`] for what has expired. That is not the caller's doing, who hears of it in spite of NOLOOP.
+    /// [`Keys::touch`] for an expired key or field. The caller did not cause the change, so it gets
+    /// an invalidation even with NOLOOP.
     pub fn touch_expired(&mut self, key: &Key) {
         Keys { caller: Caller::default(), ..self.in_database(self.database) }.touch(key);
     }
 
-    /// Tells the clients that may have `key` in their caches.
+    /// Sends an invalidation to the tracking clients that may have cached `key`.
     #[inline]
     pub fn invalidate(&mut self, key: &Key) {
         if self.shard.tracking.is_on() {
@@ -475,7 +487,7 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// Publishes a keyspace event if its class is wanted.
+    /// Emits a keyspace event if its class is enabled.
     #[inline]
     pub fn notify(&mut self, key: &Key, class: Classes, event: &'static str) {
         if self.shard.settings.notify.has(class) {
@@ -487,13 +499,13 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// The command's effect is the command itself.
+    /// Propagates the command exactly as the client sent it.
     #[inline]
     pub fn effect_verbatim(&mut self, args: &Args) {
         self.shard.effects.verbatim(self.database, args);
     }
 
-    /// The command's effect is the command made of `parts`.
+    /// Propagates the command whose name and arguments are `parts`.
     #[inline]
     pub fn effect(&mut self, parts: &[&[u8]]) {
         self.shard.effects.command(self.database, parts);
@@ -518,17 +530,17 @@ impl<'a> Keys<'a> {
         effects.join_from(first);
     }
 
-    /// The effect that removes `key`: UNLINK where the removal is a lazy one.
+    /// Propagates the removal of `key`: as UNLINK if `lazy` is set, otherwise as DEL.
     pub fn effect_removed(&mut self, key: &Key, lazy: bool) {
         self.effect(&[if lazy { b"UNLINK" } else { b"DEL" }, key.bytes]);
     }
 
-    /// What is there at `key`.
+    /// Returns whether `key` is absent, expired or live.
     pub fn presence(&self, key: &Key) -> Presence {
         presence(&self.shard.databases[self.database], key, self.now)
     }
 
-    /// Whether the key is there but past its time.
+    /// Whether the key is still stored but has expired.
     pub fn is_expired(&self, key: &Key) -> bool {
         self.shard.databases[self.database]
             .get(key)
@@ -542,14 +554,14 @@ impl<'a> Keys<'a> {
         found.filter(|entry| !is_hidden(entry, self.now, self.caller))
     }
 
-    /// Whether what is to expire `at` goes at once. Not for commands that ran earlier or elsewhere: a later one may have given it
-    /// more time.
+    /// Whether setting the expiry time `at` should delete the key immediately. Always `false` for
+    /// replicated, imported or replayed commands, because a later command may extend the TTL.
     pub fn is_past(&self, at: i64) -> bool {
         let settings = &self.shard.settings;
         at <= self.now && !settings.is_replica && !settings.import_mode && !self.caller.is_primary
     }
 
-    /// Before a change of the key, whatever is there.
+    /// Deletes the key if it has expired. Called before a write, whatever the key's type.
     #[inline]
     fn drop_if_expired(&mut self, key: &Key) {
         if self.shard.databases[self.database].may_expire(key)
@@ -560,14 +572,15 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// Removes a key whose time has passed, with effect and event.
+    /// Deletes an expired key, propagates the deletion and emits the `expired` event.
     #[cold]
     pub fn expire(&mut self, key: &Key) {
         self.shard.databases[self.database].remove(key);
         self.expired(key);
     }
 
-    /// Says that a key whose time had passed was removed.
+    /// Reports an expired key that has already been removed: counts it, invalidates it, emits the
+    /// event and propagates the deletion.
     pub fn expired(&mut self, key: &Key) {
         self.shard.stats.expired_keys += 1;
         self.touch_expired(key);
@@ -576,14 +589,14 @@ impl<'a> Keys<'a> {
     }
 }
 
-/// Whether the entry's time has passed (it lives up to the end of its last millisecond), except for the primary's
-/// commands.
+/// Whether the entry has expired for this caller. A key lives through the millisecond of its expiry
+/// time. The primary's link and import sources see all entries.
 #[inline]
 fn is_hidden(entry: &EntryRef, now: i64, caller: Caller) -> bool {
     entry.expire_at().is_some_and(|at| now > at && !caller.sees_expired())
 }
 
-/// What is there at `key` of a database.
+/// Returns whether `key` is absent, expired or live in `database` at time `now`.
 pub fn presence(database: &Database, key: &Key, now: i64) -> Presence {
     match database.get(key) {
         None => Presence::Absent,

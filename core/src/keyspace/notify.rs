@@ -1,6 +1,6 @@
-//! Keyspace events: which classes there are, and those that happened on a shard.
+//! Keyspace events: their classes, and the buffer in which a worker collects them.
 //!
-//! Source: redis.io, "Redis keyspace notifications". The node publishes what a shard collected.
+//! Source: redis.io, "Redis keyspace notifications". The node publishes the collected events.
 
 /// A set of event classes, the letters of `notify-keyspace-events`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,7 +43,7 @@ impl Classes {
         (Classes::KEY_MISS, 'm'),
     ];
 
-    /// What the letter A stands for: everything but misses and new keys.
+    /// The classes that the letter `A` enables: all except key misses and new keys.
     pub const ALL: Classes = Classes(
         Classes::GENERIC.0
             | Classes::STRING.0
@@ -61,7 +61,7 @@ impl Classes {
         self.0 & class.0 != 0
     }
 
-    /// `None` where a letter is no class.
+    /// Parses a `notify-keyspace-events` value. Returns `None` if it contains an unknown letter.
     pub fn parse(letters: &str) -> Option<Classes> {
         letters.chars().try_fold(Classes::NONE, |classes, letter| {
             let class = match letter {
@@ -72,7 +72,7 @@ impl Classes {
         })
     }
 
-    /// The letters of the set, `A` in place of those it stands for.
+    /// Formats the set as a `notify-keyspace-events` value, using the alias `A` where possible.
     pub fn letters(self) -> String {
         let all = self.0 & Classes::ALL.0 == Classes::ALL.0;
         let mut text = String::from(if all { "A" } else { "" });
@@ -85,7 +85,7 @@ impl Classes {
     }
 }
 
-/// One event: `name` happened to `key`.
+/// A keyspace event: the operation `name` was applied to `key`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyEvent {
     pub database: usize,
@@ -93,7 +93,7 @@ pub struct KeyEvent {
     pub key: Box<[u8]>,
 }
 
-/// Events since they were last taken, oldest first; only of classes that are published.
+/// Events that have not been published yet, oldest first. Contains only enabled classes.
 #[derive(Debug, Default)]
 pub struct KeyEvents {
     pub list: Vec<KeyEvent>,
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn letters_and_classes_agree() {
+    fn class_letters_parse_and_format_canonically() {
         for (given, canonical) in [
             ("", ""),
             ("KEA", "AKE"),

@@ -1,9 +1,11 @@
-//! One core's part of the commands over the whole key space: SCAN, KEYS, RANDOMKEY, DBSIZE, and the keys of a slot.
+//! One worker's part of SCAN, KEYS, RANDOMKEY, DBSIZE, and listing the keys of a slot.
 //!
-//! For SCAN the node claims block after block of slots, and asks for the keys of each ([`scan_part`]) until the budget is used
-//! up. The cursor and its guarantees are those of [`Database::scan_cells`](crate::store::Database::scan_cells).
+//! For SCAN, the node locks one stripe after another and collects its keys ([`scan_part`]) until
+//! the budget is spent. [`Database::scan_cells`](crate::store::Database::scan_cells) defines the
+//! cursor and its guarantees.
 //!
-//! Expired keys are never shown; SCAN and RANDOMKEY remove those they meet, except on a replica.
+//! SCAN and KEYS never return expired keys. SCAN and RANDOMKEY delete those they find, except on a
+//! replica.
 
 use crate::clients::watch::Presence;
 use crate::error::Error;
@@ -16,34 +18,35 @@ use crate::text::glob::{self, Case};
 use crate::text::number;
 use std::ops::Range;
 
-/// Keys looked at where COUNT does not say.
+/// The default for COUNT: the number of keys to examine.
 pub(crate) const COUNT_DEFAULT: usize = 10;
 
-/// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]
+/// The arguments of `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScanOptions {
     pub cursor: u64,
-    /// Keys to look at, about; at least 1.
+    /// The approximate number of keys to examine. At least 1.
     pub count: usize,
     pub filter: Filter,
 }
 
-/// Which keys SCAN shows.
+/// Selects the keys that SCAN returns.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
-    /// `None`: all.
+    /// The MATCH pattern. `None` matches all keys.
     pub pattern: Option<Vec<u8>>,
-    /// Lower case. An unknown type matches nothing.
+    /// The TYPE argument, in lowercase. An unknown type matches nothing.
     pub type_name: Option<String>,
 }
 
 impl ScanOptions {
-    /// `args` of the whole command.
+    /// Parses a SCAN command. `args` includes the command name.
     pub fn parse(args: &Args) -> Result<ScanOptions, Error> {
         Ok(Self::parse_with(args, None)?.0)
     }
 
-    /// As [`Self::parse`] where a word without a value is an option too; and whether it was there.
+    /// Like [`Self::parse`], but also accepts `lone`, a flag without a value. The returned bool
+    /// says whether the flag was present.
     pub fn parse_with(args: &Args, lone: Option<&str>) -> Result<(ScanOptions, bool), Error> {
         let mut has_lone = false;
         let cursor = parse_cursor(args.at(1))?;
@@ -75,7 +78,8 @@ impl ScanOptions {
     }
 }
 
-/// A cursor as `strtoul` reads it: a sign is allowed, nothing is 0; spaces and what does not fit 64 bits are not.
+/// Parses a cursor like `strtoul`: a sign is allowed, and an empty string is 0. Rejects spaces and
+/// numbers that do not fit in 64 bits.
 pub(crate) fn parse_cursor(text: &[u8]) -> Result<u64, Error> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
@@ -101,18 +105,18 @@ impl Filter {
     }
 }
 
-/// A SCAN on its way over the blocks of slots.
+/// The state of one SCAN call as it moves from stripe to stripe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Progress {
-    /// Where it goes on.
+    /// The position at which the scan continues.
     pub cursor: Cursor,
-    /// Keys it may still look at, about.
+    /// The approximate number of keys that may still be examined.
     pub budget: usize,
     pub found: Vec<Box<[u8]>>,
 }
 
-/// SCAN over a range of slots, from the cursor on, until the budget is used up or all were
-/// seen: then the cursor stands at the end of `slots`.
+/// Scans a range of slots from the cursor until the budget is spent or the range is finished. In
+/// the latter case, the cursor is left at the end of `slots`.
 pub fn scan_part(
     shard: &mut Shard,
     database: usize,
@@ -131,7 +135,7 @@ pub fn scan_part(
         }
     });
     *budget = budget.saturating_sub(looked_at);
-    // Keys are expired after the walk, which must not see its tables change.
+    // Delete expired keys only after the scan, because the tables must not change during it.
     let mut keys = Keys { shard, database, now, caller: Caller::default(), first: None };
     let mut index = first;
     while index < found.len() {
@@ -145,7 +149,8 @@ pub fn scan_part(
     }
 }
 
-/// KEYS pattern. Costs a match per key, and does not pause.
+/// KEYS: calls `found` for each live key of this worker that matches `pattern`. Costs one pattern
+/// match per key, and does not yield.
 pub fn keys_part(
     shard: &Shard,
     database: usize,
@@ -162,10 +167,11 @@ pub fn keys_part(
     });
 }
 
-/// RANDOMKEY: each of the shard's keys has the same chance. The node chooses the shard by [`size_part`] first,
-/// and asks again where expired keys were all there was.
+/// RANDOMKEY: returns a uniformly random key of this worker. The node first picks a worker,
+/// weighted by [`size_part`], and retries if that worker had only expired keys.
 pub fn random_key_part(shard: &mut Shard, database: usize, now: i64) -> Option<Vec<u8>> {
-    /// Where expired keys stay (on a replica), a database that may hold nothing else gives up after this many.
+    /// If expired keys cannot be deleted (on a replica) and all keys have a TTL, return an expired
+    /// key after this many attempts.
     const TRIES_MAX: usize = 100;
     let mut tries = 0;
     loop {
@@ -187,16 +193,17 @@ pub fn random_key_part(shard: &mut Shard, database: usize, now: i64) -> Option<V
     }
 }
 
-/// DBSIZE: counts expired keys that are still there, as Redis does.
+/// DBSIZE: returns this worker's number of keys. As in Redis, it includes expired keys that are
+/// still stored.
 pub fn size_part(shard: &Shard, database: usize) -> usize {
     shard.databases[database].len()
 }
 
-/// Up to `count` keys of a slot, expired ones that are still there among them.
+/// Returns up to `count` keys of a slot, including expired keys that are still stored.
 pub fn keys_in_slot(shard: &Shard, database: usize, slot: Slot, count: usize) -> Vec<Box<[u8]>> {
     let number = usize::from(slot.number());
     let mut found = Vec::with_capacity(count.min(shard.databases[database].slot_len(slot)));
-    // A scan visits whole buckets, so it may pass the limit.
+    // A scan visits whole buckets, so it may exceed the limit.
     shard.databases[database].scan_slots(
         number..number + 1,
         Cursor::at_slot(number),
@@ -248,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn options_are_read_as_redis_reads_them() {
+    fn options_are_parsed_like_redis() {
         let options = parse("SCAN 17 COUNT 5 match a* TYPE String").unwrap();
         assert_eq!((options.cursor, options.count), (17, 5));
         assert_eq!(options.filter.pattern.as_deref(), Some(&b"a*"[..]));
@@ -263,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn cursors_are_read_as_strtoul_reads_them() {
+    fn cursors_are_parsed_like_strtoul() {
         for (text, number) in [
             ("0", Some(0)),
             ("01", Some(1)),
@@ -327,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_shows_what_matches_and_lives() {
+    fn keys_returns_live_matching_keys() {
         let shard = shard_with(20, |number| if number < 5 { Expiry::At(1) } else { Expiry::Clear });
         let count = |pattern: &[u8]| {
             let mut count = 0;
@@ -340,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn a_random_key_lives() {
+    fn randomkey_skips_expired_keys() {
         let mut shard =
             shard_with(50, |number| if number == 7 { Expiry::Clear } else { Expiry::At(1) });
         assert_eq!(random_key_part(&mut shard, 0, 10).as_deref(), Some(&b"key:7"[..]));
@@ -370,7 +377,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
 
         #[test]
-        fn keys_that_stay_are_seen_while_others_come_and_go(
+        fn scan_returns_all_stable_keys_despite_concurrent_writes(
             stay in 1..300usize,
             count in 1..40usize,
             churn in prop::collection::vec((any::<bool>(), 0..2000usize), 0..300),

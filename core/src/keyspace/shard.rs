@@ -1,8 +1,9 @@
-//! A shard: one core's view of the key space, with its settings, counters, effects and events.
+//! One worker's view of the key space, with its settings, counters, propagated commands and events.
 //!
-//! It reaches the blocks of slots that the core has claimed, and knows which ones the core looks after: those that it expires,
-//! sweeps for snapshots and frees. Owned by one thread. Commands reach it through [`crate::keyspace::keys::Keys`], which adds expiry,
-//! access times, statistics, WATCH and keyspace events to the bare databases.
+//! The view gives access to the stripes that the worker has locked. It also knows which stripes the
+//! worker owns, that is, expires, sweeps for snapshots and frees. It belongs to one thread.
+//! Commands use it through [`crate::keyspace::keys::Keys`], which adds expiry, access times,
+//! statistics, WATCH and keyspace events to the raw databases.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -20,32 +21,32 @@ use crate::store::number_set::NumberSet;
 use crate::store::{Before, Cursor, Database, Databases, Hasher, Hold, Own};
 use crate::tracking::{self, Tracking};
 
-/// What a shard needs to know of the node's configuration and role.
+/// The parts of the node's configuration and role that affect the key space.
 #[derive(Clone, Debug)]
 pub struct ShardSettings {
     pub maxmemory_policy: Policy,
-    /// Entries looked at per eviction.
+    /// `maxmemory-samples`: the sample size for each eviction.
     pub maxmemory_samples: usize,
     pub lfu_log_factor: u32,
-    /// Minutes until an idle counter loses one.
+    /// Minutes of idle time after which an LFU counter is decremented by one.
     pub lfu_decay_minutes: u32,
     /// Which keyspace events are published; see [`notify`].
     pub notify: notify::Classes,
-    /// The longest string value, in bytes.
+    /// The maximum length of a string value, in bytes.
     pub string_bytes_max: usize,
-    /// The longest reply of one command, in bytes: see [`crate::resp::Reply::limited`].
+    /// The maximum size of one command's reply, in bytes. See [`crate::resp::Reply::limited`].
     pub reply_bytes_max: usize,
-    /// How large packed collections may get.
+    /// Size limits for packed collections.
     pub limits: Limits,
     /// The RDB version that DUMP writes (`rdb-compat`).
     pub dump_version: u16,
-    /// Whether DUMP compresses what gets smaller by it (`rdbcompression`).
+    /// Whether DUMP compresses strings when that saves space (`rdbcompression`).
     pub dump_compress: bool,
     /// On a replica expired keys are hidden, not deleted: the primary deletes them.
     pub is_replica: bool,
-    /// While writes are paused (CLIENT PAUSE) they are not deleted either.
+    /// Writes are paused (CLIENT PAUSE), so expired keys are hidden but not deleted.
     pub writes_held: bool,
-    /// `import-mode`: nor while a tool imports data, and nothing is evicted.
+    /// `import-mode`: a tool is importing data, so keys are neither evicted nor deleted on expiry.
     pub import_mode: bool,
     pub active_expire: bool,
     pub lazyfree_lazy_expire: bool,
@@ -54,12 +55,12 @@ pub struct ShardSettings {
 }
 
 impl ShardSettings {
-    /// How DUMP writes.
+    /// Returns the RDB version and compression setting for DUMP payloads.
     pub fn dump_format(&self) -> Format {
         Format { version: self.dump_version, compress: self.dump_compress }
     }
 
-    /// Expired keys are hidden, not deleted.
+    /// Whether expired keys are only hidden instead of deleted.
     #[inline]
     pub fn keeps_expired(&self) -> bool {
         self.is_replica || self.writes_held || self.import_mode
@@ -90,7 +91,7 @@ impl Default for ShardSettings {
     }
 }
 
-/// `maxmemory-policy`.
+/// The eviction policy (`maxmemory-policy`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Policy {
     NoEviction,
@@ -108,7 +109,7 @@ impl Policy {
         matches!(self, Policy::AllKeysLfu | Policy::VolatileLfu)
     }
 
-    /// Whether only entries with an expiry may go.
+    /// Whether the policy evicts only keys with a TTL.
     pub fn is_volatile(self) -> bool {
         matches!(
             self,
@@ -120,16 +121,17 @@ impl Policy {
     }
 }
 
-/// Counters of one shard, as INFO names them.
+/// One worker's key space counters, named after the INFO fields.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ShardStats {
     pub expired_keys: u64,
-    /// Fields of hashes.
+    /// Number of expired hash fields.
     pub expired_fields: u64,
     pub evicted_keys: u64,
     pub keyspace_hits: u64,
     pub keyspace_misses: u64,
-    /// Changes since the node started (rdb_changes_since_last_save counts from a save).
+    /// Number of changes since startup. `rdb_changes_since_last_save` is the increase since the
+    /// last save.
     pub dirty: u64,
     pub active_expired_keys: u64,
     pub expire_cycle_cpu_us: u64,
@@ -138,9 +140,9 @@ pub struct ShardStats {
 }
 
 impl ShardStats {
-    /// Adds what was counted elsewhere.
+    /// Adds the counters of `other` to these.
     pub fn add(&mut self, other: &ShardStats) {
-        // Taken apart, so that a new counter cannot be forgotten here.
+        // Destructure, so that forgetting a new counter is a compile error.
         let ShardStats {
             expired_keys,
             expired_fields,
@@ -166,7 +168,8 @@ impl ShardStats {
     }
 }
 
-/// The next number of a generator with this state, which must not be zero (xorshift64*, Vigna 2016).
+/// Advances the generator and returns its next number (`xorshift64*`, Vigna 2016). `state` must not
+/// be zero.
 pub fn next_random(state: &mut u64) -> u64 {
     *state ^= *state >> 12;
     *state ^= *state << 25;
@@ -180,11 +183,12 @@ pub(crate) fn below(random: u64, bound: usize) -> usize {
     ((u128::from(random) * bound as u128) >> u64::BITS) as usize
 }
 
-/// The slots and keys that one core looks after, and its way to those of all others.
+/// One worker's view of the key space: the stripes it owns, and locked access to all others.
 pub struct Shard {
-    /// The blocks of slots that it has claimed. First, so that they are given back after all that leads to them has gone.
+    /// The stripes that this worker has locked. The databases share this handle, so the locks
+    /// outlive everything that can reach the keys.
     hold: Rc<Hold>,
-    /// The blocks that it looks after.
+    /// The stripes that this worker owns.
     pub own: Own,
     pub hasher: Hasher,
     pub databases: Vec<Database>,
@@ -194,11 +198,11 @@ pub struct Shard {
     pub stats: ShardStats,
     pub followers: Arc<Followers>,
     pub tracking: Tracking,
-    /// Keys that somebody waits for and that were changed, in order, each once.
+    /// Modified keys that have blocked clients, in order of modification and without duplicates.
     touched: Vec<WaitedKey>,
-    /// State of a xorshift generator: sampling, random keys, LFU.
+    /// The state of the xorshift generator used for sampling, random keys and LFU.
     pub random: u64,
-    /// Where active expiry goes on.
+    /// The database and cursor at which active expiry continues.
     pub expire_cursor: (usize, Cursor),
     pub evictor: Evictor,
     /// Cleared at the start of each command.
@@ -206,7 +210,8 @@ pub struct Shard {
 }
 
 impl Shard {
-    /// `databases`: how many SELECT can reach. `seed` must not be zero.
+    /// Creates a view with its own `databases` empty databases, not shared with other workers.
+    /// `seed` must not be zero.
     pub fn new(hasher: Hasher, databases: usize, seed: u64) -> Self {
         let hold = Rc::new(Hold::of_all());
         let databases = (0..databases)
@@ -215,7 +220,8 @@ impl Shard {
         Shard::with(hasher, hold, databases, Arc::default(), Arc::default(), Own::ALL, seed)
     }
 
-    /// One core's of several that share databases. To be made on its thread.
+    /// Creates the view of one of several workers that share databases. Call it on that worker's
+    /// thread.
     pub fn of_core(hasher: Hasher, shared: &Databases, own: Own, seed: u64) -> Self {
         let (hold, databases) = shared.reach(&hasher, own);
         let (followers, tracking) = (Arc::clone(&shared.followers), Arc::clone(&shared.tracking));
@@ -231,7 +237,7 @@ impl Shard {
         own: Own,
         seed: u64,
     ) -> Self {
-        assert!(seed != 0, "a xorshift generator at zero stays there");
+        assert!(seed != 0, "the xorshift seed must not be zero");
         Shard {
             hold,
             own,
@@ -251,24 +257,26 @@ impl Shard {
         }
     }
 
-    /// The blocks that it has claimed.
+    /// Returns the set of stripes that this worker has locked.
     #[inline]
     pub fn hold(&self) -> &Hold {
         &self.hold
     }
 
-    /// Gives back all blocks that it has claimed: others may use them.
+    /// Unlocks all stripes that this worker has locked.
     #[inline]
     pub fn let_go(&mut self) {
         self.hold.give_back();
     }
 
-    /// Keeps blocks that it has claimed for a task, which uses them in its turns ([`Shard::enter`]).
+    /// Keeps locked stripes reserved for a task, which accesses them with [`Shard::enter`] whenever
+    /// it runs.
     pub fn park(&mut self, blocks: &NumberSet) {
         self.hold.park(blocks);
     }
 
-    /// Blocks that a task has, here or on a core that waits for this one, may be used until [`Shard::leave`].
+    /// Allows access to a task's parked stripes until [`Shard::leave`]. The task runs either on
+    /// this worker or on one that is waiting for this worker.
     pub fn enter(&mut self, blocks: &NumberSet) -> Before {
         self.hold.enter(blocks)
     }
@@ -277,12 +285,12 @@ impl Shard {
         self.hold.leave(before);
     }
 
-    /// The task that had these blocks has no more use for them.
+    /// Unlocks stripes that a task had parked. Returns whether a worker may be waiting for one.
     pub fn free(&mut self, blocks: &NumberSet) -> bool {
         self.hold.free(blocks)
     }
 
-    /// Somebody waits for a key that was changed.
+    /// Records that a key with blocked clients was modified.
     pub fn note_touched(&mut self, database: usize, key: &[u8]) {
         let is_known = |(of, touched): &WaitedKey| *of == database && **touched == *key;
         if !self.touched.iter().any(is_known) {
@@ -295,22 +303,22 @@ impl Shard {
         !self.touched.is_empty()
     }
 
-    /// Takes the keys that somebody waits for and that were changed, the first first.
+    /// Takes the modified keys that have blocked clients, oldest first.
     pub fn take_touched(&mut self) -> Vec<WaitedKey> {
         std::mem::take(&mut self.touched)
     }
 
-    /// The next number of the shard's generator.
+    /// Returns the next number from this worker's random generator.
     pub fn next_random(&mut self) -> u64 {
         next_random(&mut self.random)
     }
 
-    /// What values from outside are built with.
+    /// Returns a builder for deserialized values, with this worker's hasher and encoding limits.
     pub fn builder(&self) -> Builder {
         Builder { hasher: self.hasher.clone(), limits: self.settings.limits }
     }
 
-    /// Keys in all databases.
+    /// Returns the number of keys in this worker's stripes, over all databases.
     pub fn len(&self) -> usize {
         self.databases.iter().map(Database::len).sum()
     }
@@ -319,7 +327,7 @@ impl Shard {
         self.len() == 0
     }
 
-    /// Keys of a slot in all databases.
+    /// Returns the number of keys in a slot, over all databases.
     pub fn slot_len(&self, slot: Slot) -> usize {
         self.databases.iter().map(|database| database.slot_len(slot)).sum()
     }

@@ -1,30 +1,32 @@
-//! One core's part of a point-in-time snapshot: all databases as they stood at the cut, in the blocks of slots that this core
-//! looks after.
+//! One worker's part of a point-in-time snapshot: the stripes it owns, in all databases, as they
+//! were at the snapshot point.
 //!
-//! The node claims all blocks for the cut, in which every core calls [`begin`]. Then each core calls [`step`] between its
-//! commands until nothing is left. Entries that were overwritten come before the sweep goes on, so that little waits in memory.
+//! The node locks all stripes at the snapshot point, and every worker calls [`begin`]. Each worker
+//! then calls [`step`] between commands until it is done. The old versions of overwritten entries
+//! are returned before the sweep continues, so that little is buffered.
 //!
-//! A large collection comes in several parts. While [`Captured::is_open`] is set, the next part must follow directly.
+//! A large collection spans several parts. While [`Captured::is_open`] is set, the next part must
+//! follow directly.
 //!
-//! Deliberately absent: how an entry's old state is kept (`store::capture`), where the bytes go, the frame around them, and how
-//! often a step is taken.
+//! Not in this module: how old versions are preserved (`store::capture`), where the bytes go, their
+//! framing, and how often to step.
 
 use crate::keyspace::shard::Shard;
 use crate::store::{Captured, Detached};
 
 pub use crate::store::CaptureOptions as Options;
 
-/// What a database held at the cut, on one shard.
+/// The size of one worker's part of a database at the snapshot point.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DatabaseSize {
     pub keys: u64,
     pub expiring: u64,
 }
 
-/// The cut. Returns the sizes of all databases.
+/// Starts a snapshot of the current state. Returns the sizes of all databases.
 ///
 /// # Panics
-/// If the last snapshot is still under way ([`is_under_way`]).
+/// If the previous snapshot is still in progress ([`is_under_way`]).
 pub fn begin(shard: &mut Shard, options: Options) -> Vec<DatabaseSize> {
     let Shard { databases, settings, .. } = shard;
     let databases = databases.iter_mut().enumerate();
@@ -36,18 +38,19 @@ pub fn begin(shard: &mut Shard, options: Options) -> Vec<DatabaseSize> {
         .collect()
 }
 
-/// Whether there is something left to bring, or to sweep after a snapshot was given up.
+/// Whether a snapshot is in progress, including an aborted one whose sweep has not finished.
 pub fn is_under_way(shard: &Shard) -> bool {
     shard.databases.iter().any(|database| database.is_captured())
 }
 
-/// Bytes that writes have handed over and that no step has fetched.
+/// Returns the bytes of old entry versions that writes have buffered and [`step`] has not returned
+/// yet.
 pub fn handed_over_bytes(shard: &Shard) -> usize {
     shard.databases.iter().map(|database| database.handed_over_bytes()).sum()
 }
 
-/// The next part, of one database, after a look at about `entries_max` entries at most. `None`: all was brought. A part
-/// may be empty.
+/// Returns the next part of the snapshot, from one database, after examining at most about
+/// `entries_max` entries. A part may be empty. Returns `None` when the snapshot is complete.
 pub fn step(shard: &mut Shard, entries_max: usize, freed: &mut Vec<Detached>) -> Option<Captured> {
     while let Some(next) = next_database(shard) {
         let captured = shard.databases[next].capture_some(entries_max, freed);
@@ -58,15 +61,17 @@ pub fn step(shard: &mut Shard, entries_max: usize, freed: &mut Vec<Detached>) ->
     None
 }
 
-/// The database whose last part ended in the middle of an entry, or else the one with most to fetch: what was handed over
-/// waits in memory, the rest lies where it lies.
+/// Picks the database for the next step: the one whose last part ended in the middle of an entry,
+/// otherwise the one with the most buffered bytes. Buffered entries cost extra memory; entries that
+/// are not swept yet do not.
 fn next_database(shard: &Shard) -> Option<usize> {
     let databases = shard.databases.iter().enumerate().filter(|(_, each)| each.is_captured());
     let next = databases.max_by_key(|(_, each)| (each.is_capture_open(), each.handed_over_bytes()));
     next.map(|(number, _)| number)
 }
 
-/// The rest is not wanted. [`step`] must still be called to its end before the next [`begin`], and brings nothing.
+/// Aborts the snapshot. The caller must still call [`step`], which then returns no data, until it
+/// returns `None`. Only then may it call [`begin`] again.
 pub fn give_up(shard: &mut Shard) {
     shard.databases.iter_mut().for_each(|database| database.give_up_capture());
 }
@@ -79,10 +84,10 @@ mod tests {
     use crate::rdb::Format;
     use crate::rdb::opcode;
 
-    /// The counter was written as it stood when the key was last used: a key that nobody had asked for since came back
-    /// as one in use. It is now the counter of the cut, as OBJECT FREQ shows it.
+    /// Regression: a snapshot stores each LFU counter decayed to the snapshot point, as OBJECT FREQ
+    /// shows it. Otherwise an idle key would be loaded as a hot one.
     #[test]
-    fn a_snapshot_holds_the_counters_of_its_cut() {
+    fn snapshot_stores_decayed_lfu_counters() {
         let mut test = TestShard::default();
         test.shard.settings.maxmemory_policy = Policy::AllKeysLfu;
         test.run("SET a b");
@@ -103,9 +108,10 @@ mod tests {
         assert_eq!(bytes[..2], [opcode::FREQUENCY, 2], "{bytes:?}");
     }
 
-    /// What was overwritten between two steps came in one part, however much that was.
+    /// Regression: entries overwritten between two steps are split into parts of the requested
+    /// size.
     #[test]
-    fn what_was_overwritten_comes_in_parts_of_the_size_asked_for() {
+    fn overwritten_entries_are_split_into_bounded_parts() {
         let mut test = TestShard::default();
         for number in 0..100 {
             test.run(&format!("SET key:{number} {}", "x".repeat(100)));

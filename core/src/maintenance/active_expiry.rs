@@ -1,31 +1,34 @@
-//! Active expiry: removes expired keys, and expired fields of hashes, that no command asks for.
+//! Active expiry: deletes expired keys and hash fields that no command accesses.
 //!
-//! Each stripe knows when its next key may expire and queues the soonest ones, and it knows in
-//! which hash the next field expires. So the cost is proportional to what is removed, not to what
-//! is stored. The node calls [`step`] in time slices and decides how many; there is no clock here.
+//! Each stripe tracks its earliest expiry time, queues the keys that expire soonest, and indexes
+//! hashes by their next field expiry. The cost is therefore proportional to the number of removals,
+//! not to the size of the dataset. The node calls [`step`] in time slices and decides how often.
+//! This module has no clock.
 
 use crate::commands::hashes::fields_expired;
 use crate::keyspace::keys::{Caller, Keys};
 use crate::keyspace::shard::Shard;
 use crate::store::{Cursor, OwnedEntry, ValueMut};
 
-/// The most fields that one effect (HDEL) removes.
+/// The maximum number of fields in one propagated HDEL.
 const FIELDS_PER_EFFECT: usize = 128;
 
-/// What a step did.
+/// The result of one step of active expiry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Step {
     pub expired: usize,
     pub expired_fields: usize,
-    /// Entries that expire sooner or later and were looked at, and fields that were removed.
+    /// The work done: the number of entries with a TTL that were examined, plus the fields removed.
     pub looked_at: usize,
-    /// The last database was looked through to its end; the next step begins a new round.
+    /// The step reached the end of the last database. The next step starts a new cycle.
     pub finished_round: bool,
 }
 
-/// Removes what expired before `now`, from where the last step stopped, until about `entries_max` entries were
-/// looked at or a round over all databases is finished. While writes are paused, in import mode, and with `active_expire` off, a round
-/// is finished at once. On a replica only those go whose time its own clients have set.
+/// Deletes keys and fields that expired before `now`. Resumes where the last step stopped, and
+/// returns after examining about `entries_max` entries or finishing a cycle over all databases.
+///
+/// Does nothing, and reports a finished cycle, while writes are paused, in import mode, or if
+/// `active_expire` is off. A replica deletes only the keys whose TTL its own clients set.
 pub fn step(shard: &mut Shard, now: i64, entries_max: usize) -> Step {
     let mut step = Step::default();
     if shard.settings.writes_held || shard.settings.import_mode || !shard.settings.active_expire {
@@ -65,7 +68,8 @@ pub fn step(shard: &mut Shard, now: i64, entries_max: usize) -> Step {
     step
 }
 
-/// Removes what clients of a replica gave a time that has passed. `false`: there is more.
+/// On a replica, deletes expired keys whose TTL its own clients set. Returns `false` if the budget
+/// ran out before all were deleted.
 fn expire_own(shard: &mut Shard, now: i64, entries_max: usize, step: &mut Step) -> bool {
     for database in 0..shard.databases.len() {
         while let Some(key) = shard.databases[database].own_expiry_due(now) {
@@ -87,8 +91,9 @@ fn expire_own(shard: &mut Shard, now: i64, entries_max: usize, step: &mut Step) 
     true
 }
 
-/// Removes the fields of a database that expired before `now`, until the step has looked at enough. What is left is
-/// the next round's, which comes at once: the step does not say that it finished this one.
+/// Deletes a database's hash fields that expired before `now`, until the step's budget is spent. If
+/// any remain, the cycle is not reported as finished, so the next step follows immediately and
+/// continues here.
 fn expire_fields(
     shard: &mut Shard,
     database: usize,
@@ -140,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removal_has_effect_event_and_count() {
+    fn expiry_is_propagated_notified_and_counted() {
         let mut shard = shard(16);
         set(&mut shard, 3, "gone", Expiry::At(999));
         set(&mut shard, 3, "last-millisecond", Expiry::At(1000));
@@ -164,10 +169,10 @@ mod tests {
         assert_eq!(shard.databases[0].len(), 1);
     }
 
-    /// On a replica that takes writes, keys which its clients gave a time stayed for ever: the primary, which says what
-    /// goes, does not know them.
+    /// Regression: a writable replica expires the keys whose TTL its own clients set. The primary
+    /// does not know these keys and never deletes them.
     #[test]
-    fn a_replica_removes_what_its_own_clients_gave_a_time() {
+    fn replica_expires_keys_written_by_its_own_clients() {
         let mut test = TestShard { now: 1000, ..TestShard::default() };
         test.shard.settings.is_replica = true;
         test.caller.is_primary = true;
@@ -191,9 +196,9 @@ mod tests {
         test.check(&[("EXISTS own list", "0"), ("EXISTS primarys taken-over kept", "3")]);
     }
 
-    /// INCR kept the time of the key that it could not see, and was never seen itself.
+    /// Regression: INCR of an expired key on a replica creates a visible key without the old TTL.
     #[test]
-    fn a_client_of_a_replica_writes_over_an_expired_key_as_if_there_were_none() {
+    fn write_on_replica_treats_expired_key_as_missing() {
         let mut test = TestShard::default();
         test.shard.settings.is_replica = true;
         test.run("SET n 5 PX 10");
@@ -205,7 +210,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
         #[test]
-        fn removes_all_that_is_due_and_nothing_else(
+        fn removes_exactly_the_expired_keys(
             entries in prop::collection::vec((0..3usize, prop::option::of(900..1100i64)), 0..400),
             one_slot: bool,
             entries_max in 1..50usize,

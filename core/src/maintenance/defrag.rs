@@ -1,11 +1,12 @@
-//! Active defragmentation: moves keys and values out of sparse memory, so that it becomes free.
+//! Active defragmentation: moves keys and values out of sparsely used memory, so that it can be
+//! released.
 //!
-//! A [`Pass`] walks the stripes that a worker owns, in bounded steps. The data heap says which
-//! allocations are worth moving. The node decides when a pass runs and how fast; there is no clock
-//! here.
+//! A [`Pass`] walks the stripes that a worker owns, in bounded steps. The data heap decides which
+//! allocations are worth moving. The node decides when a pass runs and how fast. This module has no
+//! clock.
 //!
-//! Parts that a snapshot or a copy shares stay where they are. So do the indexes of field expiry
-//! times and of consumer groups, whose nodes the standard library hides.
+//! Allocations shared with a snapshot or a copy are not moved. Neither are the indexes of field
+//! expiry times and of consumer groups, because the standard library hides their nodes.
 
 mod mover;
 #[cfg(test)]
@@ -17,7 +18,7 @@ use crate::keyspace::shard::Shard;
 use crate::store::Cursor;
 pub use mover::{Defragment, Mover};
 
-/// Counters for INFO. A hit is an allocation or a key that was moved, a miss one that stayed.
+/// Counters for INFO. A hit is an allocation or key that was moved; a miss is one that was not.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DefragStats {
     pub hits: u64,
@@ -37,13 +38,13 @@ impl DefragStats {
     }
 }
 
-/// One walk through all databases.
+/// One defragmentation pass over all databases.
 pub struct Pass {
     database: usize,
     cursor: Cursor,
     /// Keys that the walk has found and not yet processed. The last one is next.
     pending: Vec<Box<[u8]>>,
-    /// The parts of the next key's value that earlier steps have processed.
+    /// The number of parts of the next key's value that earlier steps have processed.
     parts_done: usize,
 }
 

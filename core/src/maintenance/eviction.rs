@@ -23,7 +23,7 @@ const CLOCK_BITS: u32 = 21;
 const CLOCK_MASK: u32 = (1 << CLOCK_BITS) - 1;
 const MINUTES_MASK: u32 = (1 << (CLOCK_BITS - 8)) - 1;
 
-/// The counter of a new key: not the first to go.
+/// The initial LFU counter of a key. It is above zero so that new keys are not evicted first.
 const LFU_FIRST: u32 = 5;
 
 fn lru_clock(now: i64) -> u32 {
@@ -34,7 +34,7 @@ fn minutes_clock(now: i64) -> u32 {
     (now / 60_000) as u32 & MINUTES_MASK
 }
 
-/// The access clock of an entry that is born now.
+/// Returns the access clock for an entry created at `now`.
 #[inline]
 pub fn first_access(settings: &ShardSettings, now: i64) -> u32 {
     if settings.maxmemory_policy.is_lfu() {
@@ -44,15 +44,15 @@ pub fn first_access(settings: &ShardSettings, now: i64) -> u32 {
     }
 }
 
-/// The access clock of an entry that comes from elsewhere. A hint of the kind that this node's policy does not use
-/// is as good as none.
+/// Returns the access clock for an entry restored with an LRU or LFU hint. A hint that does not
+/// match this node's eviction policy is ignored.
 pub fn restored_access(hint: AccessHint, settings: &ShardSettings, now: i64) -> u32 {
     let first = first_access(settings, now);
     match hint {
         AccessHint::Frequency(frequency) if settings.maxmemory_policy.is_lfu() => {
             first & !0xff | u32::from(frequency)
         }
-        // What is idle for longer than the clock goes round is as idle as can be.
+        // Clamp idle times that exceed the range of the clock.
         AccessHint::IdleSeconds(seconds) if !settings.maxmemory_policy.is_lfu() => {
             let seconds = seconds.min(CLOCK_MASK.into()) as u32;
             first.wrapping_sub(seconds) & CLOCK_MASK
@@ -61,7 +61,8 @@ pub fn restored_access(hint: AccessHint, settings: &ShardSettings, now: i64) -> 
     }
 }
 
-/// What a file or a replica is told of an entry's access clock: what this node's policy uses.
+/// Converts an access clock to the hint stored in an RDB file or sent to a replica: the idle time
+/// under LRU, the frequency under LFU, otherwise none.
 #[inline]
 pub fn access_hint(access: u32, settings: &ShardSettings, now: i64) -> AccessHint {
     match settings.maxmemory_policy {
@@ -75,15 +76,15 @@ pub fn access_hint(access: u32, settings: &ShardSettings, now: i64) -> AccessHin
     }
 }
 
-/// The keys whose use the running command has counted, by hash.
+/// The hashes of the keys whose access the running command has already counted.
 ///
-/// A handler may look a key up several times, but its LFU counter must see one use. Two keys are
-/// enough: a source and a destination.
+/// A handler may look a key up several times, but its LFU counter must count one access. Two keys
+/// are enough: a source and a destination.
 #[derive(Debug, Default)]
 pub struct CountedUses([u64; 2]);
 
 impl CountedUses {
-    /// Returns `false` if the key was counted already.
+    /// Marks the key as counted. Returns `false` if it was counted already.
     #[inline]
     pub fn insert(&mut self, key: &Key) -> bool {
         let is_new = self.0[0] != key.hash && self.0[1] != key.hash;
@@ -94,8 +95,9 @@ impl CountedUses {
     }
 }
 
-/// The access clock of an entry after a use at `now`. `is_first_use` is asked only under LFU, and
-/// says whether the command has yet to count this key. `random` is the state of the generator.
+/// Returns an entry's access clock after an access at `now`. `is_first_use` is called only under
+/// LFU, and returns whether the command has not counted this key yet. `random` is the state of the
+/// random generator.
 #[inline]
 pub fn renewed(
     access: u32,
@@ -114,14 +116,14 @@ pub fn renewed(
     minutes_clock(now) << 8 | increment(counter, settings.lfu_log_factor, next_random(random))
 }
 
-/// One more use: the counter grows with a probability of 1 / ((counter - 5) × factor + 1).
+/// Increments an LFU counter with a probability of 1 / ((counter - 5) × factor + 1).
 #[inline]
 fn increment(counter: u32, log_factor: u32, random: u64) -> u32 {
     let odds = counter.saturating_sub(LFU_FIRST) as usize * log_factor as usize + 1;
     counter + u32::from(counter < 255 && below(random, odds) == 0)
 }
 
-/// The LFU counter after its decay until now (OBJECT FREQ).
+/// Returns the LFU counter, decayed to `now` (OBJECT FREQ).
 #[inline]
 pub fn frequency(access: u32, settings: &ShardSettings, now: i64) -> u32 {
     let counter = access & 0xff;
@@ -132,12 +134,12 @@ pub fn frequency(access: u32, settings: &ShardSettings, now: i64) -> u32 {
     counter.saturating_sub(elapsed / settings.lfu_decay_minutes)
 }
 
-/// Seconds since the last use (OBJECT IDLETIME).
+/// Returns the seconds since the last access (OBJECT IDLETIME).
 pub fn idle_seconds(access: u32, now: i64) -> u64 {
     u64::from(lru_clock(now).wrapping_sub(access) & CLOCK_MASK)
 }
 
-/// How much an entry deserves to go: the largest goes first.
+/// Returns an entry's eviction score. The entry with the highest score is evicted first.
 pub fn score(access: u32, expire_at: Option<i64>, settings: &ShardSettings, now: i64) -> u64 {
     match settings.maxmemory_policy {
         Policy::AllKeysLfu | Policy::VolatileLfu => {
@@ -159,24 +161,25 @@ pub struct Evictor {
     key: Vec<u8>,
 }
 
-/// An eviction looks at this many times `maxmemory-samples` keys. Consecutive keys are cheap to
+/// An eviction samples this many times `maxmemory-samples` keys. Consecutive keys are cheap to
 /// sample, and the second batch gains about 0.4 points of hit rate under LFU with Zipf traffic.
 const SAMPLES_FACTOR: usize = 2;
 
-/// The most consecutive keys that are taken from one stripe. Neighbours may share a hash tag, and
-/// then they are not independent.
+/// The maximum number of consecutive keys sampled from one stripe. Neighbours may share a hash tag,
+/// and then they are not independent.
 const WINDOW_MAX: usize = 8;
 
-/// What an eviction freed.
+/// The number of keys and bytes that an eviction freed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Evicted {
     pub keys: usize,
-    /// Bytes of the entries; their tables may give back some later.
+    /// Bytes of the evicted entries. Their tables may shrink later and free more.
     pub bytes: usize,
 }
 
-/// Evicts entries, the worst first, until `bytes_wanted` are freed or `entries_max` are gone. `None`: there is
-/// nothing to evict, or other workers have locked the stripes that have the victims.
+/// Evicts entries, highest score first, until `bytes_wanted` bytes are freed or `entries_max`
+/// entries are evicted. Returns `None` if there is nothing to evict, or if other workers have
+/// locked the victims' stripes.
 pub fn evict_some(
     shard: &mut Shard,
     now: i64,
@@ -202,14 +205,15 @@ pub fn evict_some(
     (evicted.keys > 0).then_some(evicted)
 }
 
-/// Whether there is something to evict, be it in blocks that others have claimed.
+/// Whether any key is eligible for eviction, including in stripes that other workers have locked.
 pub fn has_victims(shard: &Shard) -> bool {
     let volatile = shard.settings.maxmemory_policy.is_volatile();
     shard.databases.iter().any(|database| database.block_lens(volatile).next().is_some())
 }
 
 impl Evictor {
-    /// Locks the stripe of the next entry to go, puts its key in `self.key`, and returns its database.
+    /// Chooses the next entry to evict, locks its stripe, stores its key in `self.key`, and returns
+    /// its database.
     fn choose_victim(&mut self, shard: &mut Shard, now: i64) -> Option<usize> {
         let policy = shard.settings.maxmemory_policy;
         if self.policy != Some(policy) {
@@ -245,7 +249,7 @@ impl Evictor {
                     continue;
                 }
                 let settings = &shard.settings;
-                // It may have gone, or have been used, since it was seen.
+                // The key may have been deleted or accessed since it was sampled.
                 let is_still_victim = shard.databases[database].get(&key).is_some_and(|entry| {
                     (!settings.maxmemory_policy.is_volatile() || entry.expires())
                         && entry_score(&entry, settings, now) >= score
@@ -317,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn an_eviction_has_effect_event_and_count() {
+    fn eviction_is_propagated_notified_and_counted() {
         let mut shard = shard(Policy::AllKeysLru, 5);
         set(&mut shard, 2, "k", Expiry::Clear, 0);
         let bytes = shard.databases[2].entry_bytes();
@@ -342,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn an_access_hint_comes_back_as_the_same_hint() {
+    fn access_hints_round_trip() {
         let now = 1_700_000_000_000;
         for (policy, hint) in [
             (Policy::AllKeysLru, AccessHint::IdleSeconds(77)),
@@ -356,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volatile_policy_evicts_only_what_expires() {
+    fn volatile_policies_evict_only_keys_with_ttl() {
         for policy in
             [Policy::VolatileLru, Policy::VolatileLfu, Policy::VolatileRandom, Policy::VolatileTtl]
         {
@@ -376,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_over_all_keys_evicts_to_the_last() {
+    fn allkeys_policies_can_evict_every_key() {
         for policy in [Policy::AllKeysLru, Policy::AllKeysLfu, Policy::AllKeysRandom] {
             let mut shard = shard(policy, 5);
             for number in 0..100 {
@@ -429,7 +433,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
         #[test]
-        fn with_enough_samples_the_worst_go_first(
+        fn exhaustive_sampling_evicts_in_score_order(
             entries in prop::collection::hash_set(0..1000u32, 1..80),
             policy in prop::sample::select(vec![
                 Policy::AllKeysLru, Policy::VolatileLru, Policy::VolatileTtl, Policy::AllKeysLfu,
@@ -438,7 +442,7 @@ mod tests {
             let mut shard = shard(policy, 1000);
             let mut expected: Vec<u32> = entries.iter().copied().collect();
             for &rank in &expected {
-                // The lower the rank, the sooner it is to go.
+                // Keys with a lower rank must be evicted first.
                 let (access, at) = match policy {
                     Policy::AllKeysLfu => (rank.min(255), 5000),
                     Policy::VolatileTtl => (1000 - rank, 5000 + i64::from(rank)),

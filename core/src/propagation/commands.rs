@@ -1,34 +1,38 @@
-//! Effects: the commands that a write propagates to replicas, so that they reach the same state.
+//! Propagated commands: the commands that replicas run to reproduce a write.
 //!
-//! A command hands each effect to its shard's [`Effects`]; the node appends them to the replication log. A key that expires or is
-//! evicted has an effect too, a DEL. While no log is active, `enabled` is false and an effect costs one branch.
+//! A handler adds each propagated command to its worker's [`Effects`], and the node appends them to
+//! the replication log. An expired or evicted key is propagated as a DEL. While no log is active,
+//! `enabled` is false and propagation costs one branch.
 //!
 //! Rules:
 //!
-//! - An effect is deterministic: a time to live becomes an absolute time, a random choice its outcome.
-//! - It uses commands and options that Redis 7.0 knows. Only those for TTLs of hash fields are newer.
-//! - A command that changed nothing has none.
+//! - A propagated command is deterministic: a TTL becomes an absolute time, and a random choice is
+//!   replaced by its outcome.
+//! - It uses only commands and options that Redis 7.0 knows, except for TTLs of hash fields.
+//! - A command that changed nothing is not propagated.
 //!
-//! The tests in `commands/replay.rs` run random commands on one shard and their effects on another, and compare the two.
+//! The tests in `commands/replay.rs` run random commands on one key space and their propagated
+//! commands on another, and compare the two.
 
 use std::ops::Range;
 
 use crate::resp::args::Args;
 
-/// The effects of the commands a shard ran since they were last taken, in order, as RESP commands.
+/// A worker's buffer of propagated commands that are not in the replication log yet, in order and
+/// encoded as RESP.
 #[derive(Debug, Default)]
 pub struct Effects {
     pub enabled: bool,
     bytes: Vec<u8>,
-    /// (database, end in `bytes`) of each command.
+    /// The database of each command, and its end offset in `bytes`.
     ends: Vec<(u32, usize)>,
-    /// Ranges of neighbours, by number, that a replica must see atomically. The effects of a transaction are atomic as a whole:
-    /// there the ranges are not needed, and get lost on the way.
+    /// Index ranges of consecutive commands that a replica must apply atomically. A transaction is
+    /// atomic as a whole, so its ranges are not needed and are dropped.
     joined: Vec<Range<usize>>,
 }
 
 impl Effects {
-    /// The command as the client sent it.
+    /// Appends the command exactly as the client sent it, if propagation is enabled.
     #[inline]
     pub fn verbatim(&mut self, db: usize, args: &Args) {
         if self.enabled {
@@ -39,7 +43,7 @@ impl Effects {
         }
     }
 
-    /// A command put together from `parts`.
+    /// Appends the command whose name and arguments are `parts`, if propagation is enabled.
     #[inline]
     pub fn command(&mut self, db: usize, parts: &[&[u8]]) {
         if self.enabled {
@@ -53,33 +57,35 @@ impl Effects {
         self.ends.push((db as u32, self.bytes.len()));
     }
 
-    /// Out of line, so that a command of a node without replicas carries only the branch.
+    /// Not inlined, so that callers contain only the `enabled` check, which is all that a node
+    /// without replicas runs.
     #[inline(never)]
     fn append<'p>(&mut self, db: usize, parts: impl ExactSizeIterator<Item = &'p [u8]> + Clone) {
         write_command(&mut self.bytes, parts);
         self.ends.push((db as u32, self.bytes.len()));
     }
 
-    /// Forgets all but the first `count`.
+    /// Discards all but the first `count` commands.
     pub fn truncate(&mut self, count: usize) {
         self.ends.truncate(count);
         self.bytes.truncate(self.ends.last().map_or(0, |(_, end)| *end));
         self.joined.retain(|joined| joined.end <= count);
     }
 
-    /// All effects from number `first` on belong together: they are of one command.
+    /// Marks the commands from index `first` onward as one atomic group, because a single client
+    /// command produced them.
     pub fn join_from(&mut self, first: usize) {
         if self.len() > first + 1 {
             self.joined.push(first..self.len());
         }
     }
 
-    /// The numbers of the effects that belong together, in order.
+    /// Returns the index ranges of the atomic groups, in order.
     pub fn joined(&self) -> &[Range<usize>] {
         &self.joined
     }
 
-    /// (database, RESP command) of each effect, oldest first.
+    /// Iterates over the database and RESP encoding of each command, oldest first.
     pub fn iter(&self) -> impl Iterator<Item = (usize, &[u8])> {
         let mut start = 0;
         self.ends.iter().map(move |&(db, end)| {
@@ -89,12 +95,12 @@ impl Effects {
         })
     }
 
-    /// The same, neighbours in one database together: (database, RESP commands).
+    /// Like [`Effects::iter`], but yields consecutive commands for the same database as one slice.
     pub fn runs(&self) -> impl Iterator<Item = (usize, &[u8])> {
         self.runs_in(0..self.len())
     }
 
-    /// As [`Effects::runs`], of the effects with these numbers.
+    /// Like [`Effects::runs`], but only for the commands whose indexes are in `numbers`.
     pub fn runs_in(&self, numbers: Range<usize>) -> impl Iterator<Item = (usize, &[u8])> {
         let mut start = numbers.start.checked_sub(1).map_or(0, |before| self.ends[before].1);
         self.ends[numbers].chunk_by(|(one, _), (next, _)| one == next).map(move |run| {
@@ -105,12 +111,12 @@ impl Effects {
         })
     }
 
-    /// How many commands there are.
+    /// Returns the number of buffered commands.
     pub fn len(&self) -> usize {
         self.ends.len()
     }
 
-    /// Moves all effects out; `enabled` stays as it is.
+    /// Takes all commands out of the buffer. Does not change `enabled`.
     pub fn take(&mut self) -> Effects {
         Effects {
             enabled: self.enabled,
@@ -120,7 +126,7 @@ impl Effects {
         }
     }
 
-    /// Appends effects that arose elsewhere.
+    /// Appends the commands of another buffer, and discards the atomic groups of both.
     pub fn append_all(&mut self, later: Effects) {
         self.joined.clear();
         if self.is_empty() {
@@ -156,7 +162,7 @@ pub fn write_command<'p>(
     out: &mut Vec<u8>,
     parts: impl ExactSizeIterator<Item = &'p [u8]> + Clone,
 ) {
-    /// The longest length line, with its `$` and line end, and the line end behind the part.
+    /// The maximum RESP overhead of one argument: the length line with its `$`, and both CRLFs.
     const FRAME_BYTES_MAX: usize = 25;
     let bytes: usize = parts.clone().map(|part| part.len() + FRAME_BYTES_MAX).sum();
     out.reserve(bytes + FRAME_BYTES_MAX);
@@ -168,7 +174,8 @@ pub fn write_command<'p>(
     }
 }
 
-/// A type byte, a number, a line end. Nearly all numbers have one digit or two.
+/// Appends a type byte, a decimal number and CRLF. Has fast paths for one and two digits, which
+/// cover nearly all numbers.
 #[inline]
 fn push_line(out: &mut Vec<u8>, kind: u8, number: usize) {
     match number {
@@ -190,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn effects_are_kept_in_order_only_when_somebody_listens() {
+    fn commands_are_buffered_in_order_only_when_enabled() {
         let mut effects = Effects::default();
         effects.command(0, &[b"DEL", b"a"]);
         assert!(effects.is_empty());

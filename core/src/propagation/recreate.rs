@@ -1,7 +1,7 @@
-//! An entry as the commands that create it: for files of commands, and for nodes that take over slots.
+//! Converts an entry to the commands that create it, for AOFs and slot migration.
 //!
-//! Strings, lists, sets, sorted sets and hashes are made by the commands that clients use. Streams, and hashes with fields that
-//! expire, cannot be expressed so simply: each is one payload for RESTORE.
+//! Strings, lists, sets, sorted sets and hashes use ordinary client commands. Streams and hashes
+//! with field TTLs cannot be expressed that way, so each becomes one RESTORE payload.
 
 use std::borrow::Cow;
 
@@ -15,13 +15,15 @@ use crate::values::list::ListRef;
 use crate::values::set::SetView;
 use crate::values::sorted_set::View;
 
-/// Of payloads: Redis 7.0 reads it, and all since.
+/// The RDB format of RESTORE payloads. Redis 7.0 and later can read it.
 pub const FORMAT: Format = Format { version: dump::VERSION, compress: false };
 
-/// What one command adds at most. A field with its value counts as one, and so does a member with its score.
+/// The maximum number of elements per command. A field with its value counts as one element, and so
+/// does a member with its score.
 const ELEMENTS_MAX: usize = 64;
 
-/// The command that adds elements to a value. `None`: it is not made of elements, or not of them alone.
+/// Returns the name of the command that adds elements to a value of this type. Returns `None` for
+/// strings, streams and hashes with field TTLs.
 pub fn verb_of(value: &Value) -> Option<&'static [u8]> {
     match value.value_type() {
         Type::List => Some(b"RPUSH"),
@@ -36,13 +38,13 @@ fn has_field_times(value: &Value) -> bool {
     matches!(value, Value::Hash(hash) if hash.next_expiry().is_some())
 }
 
-/// The words of the command that puts a payload in the place of whatever has the key. `time`: when it expires, in milliseconds since
-/// the Unix epoch, or 0.
+/// Returns the arguments of a RESTORE that replaces `key` with `payload`. `time` is the expiry time
+/// in milliseconds since the Unix epoch, or 0 for none.
 pub fn restore<'a>(key: &'a [u8], time: &'a [u8], payload: &'a [u8]) -> [&'a [u8]; 6] {
     [b"RESTORE", key, time, payload, b"REPLACE", b"ABSTTL"]
 }
 
-/// What follows in database `to`, and not in `from`.
+/// Appends a SELECT of database `to`, unless that equals the current database `from`.
 pub fn select(commands: &mut Vec<u8>, from: usize, to: usize) {
     if from != to {
         let number = to.to_string();
@@ -50,8 +52,8 @@ pub fn select(commands: &mut Vec<u8>, from: usize, to: usize) {
     }
 }
 
-/// Calls `run` with the words of each command that it takes to create an entry where there is none. `expire_at` in milliseconds since
-/// the Unix epoch.
+/// Calls `run` with the arguments of each command needed to create the entry, assuming that the key
+/// does not exist. `expire_at` is in milliseconds since the Unix epoch.
 pub fn each_command(
     key: &[u8],
     value: &Value,
@@ -106,7 +108,7 @@ fn each_addition<'v>(
             let view = HashView::whole(*value).expect("a hash");
             view.for_each(|name, found| add(text(name), Some(text(found.value))));
         }
-        Type::String | Type::Stream => unreachable!("not made of elements"),
+        Type::String | Type::Stream => unreachable!("strings and streams have no command that adds elements"),
     }
     if words.len() > 2 {
         run(&words);
@@ -127,7 +129,7 @@ mod tests {
     use crate::commands::testing::{TestShard, words_as_text};
     use proptest::prelude::*;
 
-    /// The commands that make up the data of a shard, by database.
+    /// Returns the commands that recreate all of the source's data, each with its database.
     fn commands(source: &TestShard) -> Vec<(usize, Vec<Vec<u8>>)> {
         let mut commands = Vec::new();
         for (number, database) in source.shard.databases.iter().enumerate() {
@@ -140,7 +142,7 @@ mod tests {
         commands
     }
 
-    /// What `lines` have made is made again by `expected`.
+    /// Checks that the data created by `lines` is converted to the commands in `expected`.
     #[track_caller]
     fn check(lines: &[&str], expected: &[&str]) {
         let mut source = TestShard::default();
@@ -151,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_made_by_the_commands_that_clients_use() {
+    fn values_are_recreated_with_client_commands() {
         check(&["SET a b"], &["SET a b"]);
         check(&["SET a 17 PXAT 1700000009999"], &["SET a 17", "PEXPIREAT a 1700000009999"]);
         check(&["RPUSH a 1 x -3"], &["RPUSH a 1 x -3"]);
@@ -189,14 +191,14 @@ mod tests {
             source.now += elapsed_ms;
             source.run(&replay::filled(templates[template.index(templates.len())], draws));
         }
-        // Late, and loading: nothing expires by that.
+        // The target's clock is ahead, but it is loading, so nothing must expire.
         let mut target = TestShard { now: source.now + 10_000, ..TestShard::default() };
         target.caller.is_primary = true;
         target.shard.settings.is_replica = true;
         for (database, words) in commands(&source) {
             target.database = database;
             let reply = target.run_words(&words);
-            assert!(!reply.starts_with('-'), "{reply} to {}", words_as_text(&words));
+            assert!(!reply.starts_with('-'), "{reply} in reply to {}", words_as_text(&words));
         }
         assert_eq!(source.contents(), target.contents());
         assert_eq!(replay::groups(&source), replay::groups(&target));
@@ -210,32 +212,32 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..Default::default() })]
 
         #[test]
-        fn strings_are_made_again(steps in steps()) {
+        fn strings_round_trip(steps in steps()) {
             check_steps(&[replay::STRINGS, replay::BITS, replay::KEYS, replay::DATABASES], &steps);
         }
 
         #[test]
-        fn hashes_are_made_again(steps in steps()) {
+        fn hashes_round_trip(steps in steps()) {
             check_steps(&[replay::HASHES, replay::KEYS], &steps);
         }
 
         #[test]
-        fn lists_are_made_again(steps in steps()) {
+        fn lists_round_trip(steps in steps()) {
             check_steps(&[replay::LISTS, replay::KEYS], &steps);
         }
 
         #[test]
-        fn sorted_sets_are_made_again(steps in steps()) {
+        fn sorted_sets_round_trip(steps in steps()) {
             check_steps(&[replay::SORTED_SETS, replay::PLACES, replay::KEYS], &steps);
         }
 
         #[test]
-        fn sets_are_made_again(steps in steps()) {
+        fn sets_round_trip(steps in steps()) {
             check_steps(&[replay::SETS, replay::KEYS], &steps);
         }
 
         #[test]
-        fn streams_are_made_again(steps in steps()) {
+        fn streams_round_trip(steps in steps()) {
             check_steps(&[replay::STREAMS, replay::KEYS], &steps);
         }
     }

@@ -1,13 +1,14 @@
 //! The hash tables of one stripe in one database, with the indexes for active expiry.
 //!
-//! A block has one of three forms, so that its memory is proportional to its keys:
+//! A stripe's tables take one of three forms, so that memory use is proportional to the number of
+//! keys:
 //!
 //! - **Empty**: no tables.
 //! - **Compact**: one table for all 64 slots. A position there starts with the six bits of the
 //!   slot, so the table has the same order as 64 tables, and scan cursors work for both forms.
 //! - **Per slot**: a table for each slot.
 //!
-//! A change of form moves about [`COMPACT_LEN_MAX`] entries at most.
+//! A change of form moves at most about [`COMPACT_LEN_MAX`] entries.
 
 use std::ops::Range;
 
@@ -19,22 +20,23 @@ use super::sums::Sums;
 use super::table::{SlotTable, part_with};
 use crate::slot::{BLOCK_SLOTS, Slot, slot_of};
 
-/// A compact block with this many entries gets a table per slot.
+/// A compact stripe that reaches this many entries is converted to one table per slot.
 const COMPACT_LEN_MAX: usize = 512;
 
-/// A block with this few entries is compact. They fit one table even if all are of one slot.
+/// A stripe with at most this many entries is always compact. They fit in one table even if they
+/// all have the same slot.
 const COMPACT_LEN_ALWAYS: usize = 32;
 
 #[derive(Default)]
 pub(super) struct Block {
-    /// None, one, or [`BLOCK_SLOTS`].
+    /// Zero, one or [`BLOCK_SLOTS`] tables.
     pub(super) tables: Box<[SlotTable]>,
     pub(super) due_keys: Option<Box<DueKeys>>,
     /// Refers to entries by table and position, so a change of form discards it.
     pub(super) expiry_queue: Option<Box<ExpiryQueue>>,
 }
 
-/// See [`super::due_times`].
+/// A stripe's indexes of keys by expiry time. See [`super::due_times`].
 #[derive(Default)]
 pub(super) struct DueKeys {
     pub(super) field_expiries: DueTimes,
@@ -47,13 +49,14 @@ impl Block {
         self.tables.len() == BLOCK_SLOTS
     }
 
-    /// The index in `tables` for the keys of a slot.
+    /// Returns the index in `tables` of the table that stores a slot's keys.
     #[inline]
     pub(super) fn table_number(&self, slot: Slot) -> usize {
         if self.is_per_slot() { slot.place_in_block() } else { 0 }
     }
 
-    /// The table for the keys of a slot. In a compact block it has those of other slots too.
+    /// Returns the table that stores a slot's keys. In a compact stripe, it also stores those of
+    /// other slots.
     #[inline]
     pub(super) fn table(&self, slot: Slot) -> Option<&SlotTable> {
         if self.is_per_slot() {
@@ -84,7 +87,8 @@ impl Block {
         Positions { hasher, is_compact: !self.is_per_slot() }
     }
 
-    /// Changes a table, and updates the sums except for the entries' bytes and expiry times.
+    /// Calls `f` to modify a table, and updates the stripe's counters. The caller must update those
+    /// for entry bytes and expiry times.
     #[inline]
     pub(super) fn change<R>(
         &mut self,
@@ -102,7 +106,8 @@ impl Block {
         result
     }
 
-    /// The number of tables that the block needs before an insertion, if it has another number.
+    /// Returns the number of tables to rebuild with before an insertion, or `None` if the current
+    /// form is sufficient.
     #[inline]
     pub(super) fn tables_to_grow(&self) -> Option<usize> {
         if self.is_per_slot() {
@@ -117,7 +122,8 @@ impl Block {
         (is_full || is_crowded && counts.len > COMPACT_LEN_ALWAYS).then_some(BLOCK_SLOTS)
     }
 
-    /// The number of tables that are enough for `len` entries, if the block has more.
+    /// Returns the number of tables to rebuild with for `len` entries, or `None` if the stripe
+    /// should not shrink.
     #[inline]
     pub(super) fn tables_to_shrink(&self, len: usize) -> Option<usize> {
         let enough = len.min(1);
@@ -141,7 +147,7 @@ impl Block {
         sums.table_bytes.set(self.memory_bytes());
     }
 
-    /// Bytes of the tables and the expiry queue.
+    /// Returns the bytes used by the tables and the expiry queue.
     pub(super) fn memory_bytes(&self) -> usize {
         let buckets: usize = self.tables.iter().map(|table| table.counts().table_bytes).sum();
         size_of_val(&*self.tables) + buckets + self.expiry_queue_bytes()
@@ -158,9 +164,9 @@ impl Block {
         sums.field_expiries.set(field_expiries.len());
     }
 
-    /// Visits the entries of a range of slots, given by their places in the block, from a position
-    /// in the first slot on, until `visited` reaches `limit`. Returns the place and position to
-    /// continue from, or `None` at the end of the range. The block must not be empty.
+    /// Visits the entries of a range of slots, given as indexes within the stripe, until `visited`
+    /// reaches `limit`. Starts at position `from` in the first slot. Returns the slot index and
+    /// position to continue from, or `None` at the end of the range. The stripe must not be empty.
     pub(super) fn scan<'a>(
         &'a self,
         places: Range<usize>,
@@ -211,7 +217,7 @@ impl Block {
         }
     }
 
-    /// Number of entries of a slot. The block must not be empty.
+    /// Returns the number of entries in a slot. The stripe must not be empty.
     pub(super) fn slot_len(&self, slot: Slot) -> usize {
         let place = slot.place_in_block();
         if self.is_per_slot() {
@@ -222,7 +228,7 @@ impl Block {
         len
     }
 
-    /// Visits `count` consecutive entries, wrapping around at the end of the block. `count` and
+    /// Visits `count` consecutive entries, wrapping around at the end of the stripe. `count` and
     /// `index` must not exceed the number of eligible entries. If `index` is uniform, every entry
     /// is equally likely to be visited: see [`SlotTable::entries_from_random`].
     pub(super) fn sample<'a>(

@@ -1,28 +1,31 @@
-//! The buckets of a segment: an open-addressing hash table of 64-bit words. This file moves words and does not know that they own
-//! entries.
+//! The buckets of a segment: an open-addressing hash table of 64-bit words. This module only moves
+//! words; it does not know that they own entries.
 //!
-//! A bucket is a cache line of eight words, filled from the front; 0 is an empty word. A word holds
+//! A bucket is a cache line of eight words, filled from the front. An empty word is 0. The layout
+//! of a word:
 //!
-//! | bits | what |
+//! | bits | contents |
 //! | --- | --- |
 //! | 49…63 | tag: 15 bits of the entry's position |
-//! | 48 | the entry expires |
+//! | 48 | set if the entry has a TTL |
 //! | 3…47 | pointer to the entry, which is aligned to 8 |
-//! | 0…2 | displacement: how many buckets after its home the word lies |
+//! | 0…2 | displacement: the word's distance from its home bucket |
 //!
-//! A **position** is an entry's place in the order of hashes, a fraction of 2³². The **home bucket** is that fraction of the
-//! bucket count. So home buckets are in the order of the hash whatever the bucket count, on which scans rely.
+//! A **position** is an entry's rank in hash order, as a fraction of 2³². The **home bucket** is
+//! that fraction of the bucket count. Home buckets are therefore in hash order for any bucket
+//! count, which scans rely on.
 //!
-//! A full home bucket overflows into the next ones, round the end to the first, at most seven further. Between a word and its
-//! home all buckets are full, so a search ends at the first that is not. A removal from a full bucket pulls a later word back to
-//! keep that true.
+//! A full home bucket overflows into at most the next seven buckets, wrapping around at the end.
+//! All buckets between a word and its home are full, so a search ends at the first bucket that is
+//! not. To maintain this, a removal from a full bucket shifts a later word back.
 //!
-//! Only the leading bits of a position count ([`position_bits`], more of them the more buckets there are). Home and tag together
-//! give all of them, so growing and shrinking need not read the entries. Only past 16 and past 256 buckets, where more bits begin
-//! to count, are the keys hashed again.
+//! Only the leading bits of a position are significant ([`position_bits`]; larger tables use more).
+//! The home bucket and the tag together determine all of them, so resizing does not read the
+//! entries. Keys are rehashed only when growing past 16 and past 256 buckets, where more bits
+//! become significant.
 //!
-//! Words are atomic because other cores read them to prefetch entries ([`Whereabouts`]). All else is done by one thread, so their
-//! order among each other does not matter.
+//! Words are atomic because other workers read them to prefetch entries ([`Whereabouts`]).
+//! Everything else happens on one thread at a time, so relaxed ordering is enough.
 
 use super::prefetch::prefetch;
 use std::ptr;
@@ -32,19 +35,20 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::lookers;
 use crate::maintenance::defrag::Mover;
 
-/// Words of a bucket.
+/// The number of words in a bucket.
 pub(super) const WORDS: usize = 8;
 
-/// Bucket counts in use: four per doubling.
+/// The allowed bucket counts: four per doubling.
 const BUCKET_COUNTS: [u16; 33] = [
     0, 1, 2, 3, 4, 5, 6, 7, 8, 10, 12, 14, 16, 20, 24, 28, 32, 40, 48, 56, 64, 80, 96, 112, 128,
     160, 192, 224, 256, 320, 384, 448, 512,
 ];
 
-/// The most entries that a segment holds.
+/// The maximum number of entries in a segment.
 pub(super) const ENTRIES_MAX: usize = capacity(BUCKET_COUNTS[BUCKET_COUNTS.len() - 1] as usize);
 
-/// The word's payload: what buckets carry without looking at it.
+/// The mask of a word's payload: the pointer and the TTL flag, which this module does not
+/// interpret.
 pub(super) const PAYLOAD: u64 = POINTER | EXPIRES;
 pub(super) const POINTER: u64 = (1 << 48) - 8;
 pub(super) const EXPIRES: u64 = 1 << 48;
@@ -55,10 +59,10 @@ const TAG_SHIFT: u32 = 49;
 const DISPLACEMENT: u64 = 7;
 const MATCH: u64 = (TAG_MASK as u64) << TAG_SHIFT | DISPLACEMENT;
 
-/// Buckets in which an entry may lie: its home and seven more.
+/// The number of buckets that may contain a given entry: its home bucket and the next seven.
 const REACH: usize = DISPLACEMENT as usize + 1;
 
-/// A word that owns an entry, or 0.
+/// A tagged pointer that owns an entry, or 0 if empty.
 pub(super) struct Word(AtomicU64);
 
 impl Word {
@@ -86,14 +90,14 @@ impl Bucket {
         self.0[WORDS - 1].get() != 0
     }
 
-    /// Those before the first that is empty.
+    /// Iterates over the occupied words, which precede the first empty one.
     #[inline]
     fn filled(&self) -> impl Iterator<Item = &Word> {
         self.0.iter().take_while(|word| word.get() != 0)
     }
 }
 
-/// Where a word lies, until words move.
+/// The location of a word. It is valid until words are moved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Place {
     bucket: u16,
@@ -123,7 +127,7 @@ impl Buckets {
         size_of_val(&*self.buckets)
     }
 
-    /// Home bucket of a position, and what a word there must match.
+    /// Returns a position's home bucket, and the tag bits that a word in that bucket must match.
     #[inline]
     fn home_and_match(&self, position: u32) -> (usize, u64) {
         home_and_match(position, self.count())
@@ -134,7 +138,8 @@ impl Buckets {
         if bucket + 1 == self.count() { 0 } else { bucket + 1 }
     }
 
-    /// The bucket `steps` after another, `steps` being at most the count.
+    /// Returns the index `steps` buckets after `bucket`, wrapping around. `steps` must not exceed
+    /// the bucket count.
     #[inline]
     fn ahead(&self, bucket: usize, steps: usize) -> usize {
         let ahead = bucket + steps;
@@ -146,7 +151,7 @@ impl Buckets {
         self.count().min(REACH)
     }
 
-    /// The first word for this position's tag that `is_it` accepts.
+    /// Finds the first word that matches the position's tag and for which `is_it` returns `true`.
     #[inline]
     pub(super) fn find(
         &self,
@@ -171,25 +176,26 @@ impl Buckets {
         None
     }
 
-    /// The word at a place that holds one.
+    /// Returns the word at `place`.
     ///
     /// # Panics
-    /// If it does not.
+    /// If the word is empty.
     #[inline]
     pub(super) fn word(&self, place: Place) -> &Word {
         let word = &self.buckets[place.bucket as usize].0[place.word as usize];
-        assert_ne!(word.get(), 0, "a place is used after its entry was removed");
+        assert_ne!(word.get(), 0, "a location is used after its entry was removed");
         word
     }
 
-    /// Replaces pointer and expiry flag of the word at a place.
+    /// Replaces the pointer and TTL flag of the word at `place`.
     #[inline]
     pub(super) fn set_payload(&mut self, place: Place, payload: u64) {
         let word = &mut self.buckets[place.bucket as usize].0[place.word as usize];
         word.set(word.get() & MATCH | payload);
     }
 
-    /// Puts a word where a position belongs, or returns `None` when there is no room in reach.
+    /// Inserts a word for `position` and returns its location, or `None` if the home bucket and its
+    /// overflow buckets are full.
     #[inline]
     pub(super) fn place(&mut self, position: u32, payload: u64) -> Option<Place> {
         let (mut bucket, mut word) = self.home_and_match(position);
@@ -207,15 +213,15 @@ impl Buckets {
         None
     }
 
-    /// Removes a word and fills the hole: with the last of its bucket, or, when that was full, with one that had to
-    /// pass it by. Other places are no longer valid.
+    /// Removes a word, and fills the hole with the last word of its bucket. If the bucket was full,
+    /// also shifts back a word that overflowed past it. Invalidates all other locations.
     pub(super) fn remove(&mut self, place: Place) {
         let mut hole = place;
         'pull: loop {
             let bucket = hole.bucket as usize;
             let here = &mut self.buckets[bucket];
             let was_full = here.is_full();
-            let last = here.filled().count().checked_sub(1).expect("the word is still there");
+            let last = here.filled().count().checked_sub(1).expect("the bucket contains the word to remove");
             let moved = here.0[last].get();
             here.0[hole.word as usize].set(moved);
             here.0[last].set(0);
@@ -233,7 +239,7 @@ impl Buckets {
                     continue 'pull;
                 }
                 if !there.is_full() {
-                    // Nothing passed this one by, so nothing beyond passed the hole by.
+                    // No word overflowed past this bucket, so no later word belongs in the hole.
                     return;
                 }
             }
@@ -241,8 +247,8 @@ impl Buckets {
         }
     }
 
-    /// Moves all words to `count` new buckets; `None` if they do not fit there. `position_of` tells the position of a
-    /// word's entry.
+    /// Copies all words into `count` new buckets. Returns `None` if they do not fit. `position_of`
+    /// returns the position of a word's entry, and is called only if rehashing is needed.
     pub(super) fn resized(
         &self,
         count: usize,
@@ -272,7 +278,7 @@ impl Buckets {
         }
     }
 
-    /// The leading bits of the position of a word in this bucket.
+    /// Reconstructs the significant leading bits of a word's position from its bucket and tag.
     #[inline]
     fn position_of_word(&self, bucket: usize, word: u64) -> u32 {
         let displacement = displacement(word);
@@ -281,14 +287,14 @@ impl Buckets {
         } else {
             bucket + self.count() - displacement
         };
-        // Less than one full round of tags lies in a bucket, so the tag says which of its positions it is.
+        // A bucket covers fewer positions than there are tags, so the tag identifies the position.
         let first = self.first_leading(home);
         let tag = (word >> TAG_SHIFT) as u32;
         let leading = first + (tag.wrapping_sub(first) & TAG_MASK);
         leading << (u32::BITS - position_bits(self.count()))
     }
 
-    /// The least leading bits of a position whose home is this bucket.
+    /// Returns the leading bits of the smallest position whose home bucket is `home`.
     #[inline]
     fn first_leading(&self, home: usize) -> u32 {
         (home << position_bits(self.count())).div_ceil(self.count()) as u32
@@ -299,12 +305,12 @@ impl Buckets {
         self.home_and_match(position).0
     }
 
-    /// The least position whose home is this bucket.
+    /// Returns the smallest position whose home bucket is `home`.
     pub(super) fn first_position(&self, home: usize) -> u32 {
         self.first_leading(home) << (u32::BITS - position_bits(self.count()))
     }
 
-    /// The words whose home is this bucket.
+    /// Iterates over the words whose home bucket is `home`, including those that overflowed.
     pub(super) fn words_of_home(&self, home: usize) -> impl Iterator<Item = &Word> {
         let mut passed_by = true;
         (0..self.reach())
@@ -315,13 +321,14 @@ impl Buckets {
             })
     }
 
-    /// The words of one bucket, whatever their home.
+    /// Iterates over the words stored in one bucket, regardless of their home bucket.
     #[inline]
     pub(super) fn words_in(&self, bucket: usize) -> impl Iterator<Item = &Word> {
         self.buckets[bucket].filled()
     }
 
-    /// A place by its numbers, if a word lies there.
+    /// Returns the location for a bucket index and word index, or `None` if no word is stored
+    /// there.
     #[inline]
     pub(super) fn place_at(&self, bucket: usize, word: usize) -> Option<Place> {
         let lies_there = word < WORDS && self.buckets[bucket].0[word].get() != 0;
@@ -333,7 +340,7 @@ impl Buckets {
         self.buckets.iter().flat_map(Bucket::filled)
     }
 
-    /// Where they are, for prefetching.
+    /// Returns the address and number of the buckets, for prefetching.
     #[inline]
     pub(super) fn whereabouts(&self) -> Whereabouts {
         Whereabouts { first: self.buckets.as_ptr(), count: self.buckets.len() }
@@ -348,7 +355,7 @@ impl Buckets {
                 for steps in 1..=displacement(word.get()) {
                     let before = (number + self.count() - steps) % self.count();
                     let was_full = self.buckets[before].is_full();
-                    assert!(was_full, "bucket {before} was passed by, but is not full");
+                    assert!(was_full, "a word overflowed past bucket {before}, which is not full");
                 }
             }
         }
@@ -363,7 +370,7 @@ impl Drop for Buckets {
     }
 }
 
-/// Where a table's buckets are, and how many.
+/// The address and number of a table's buckets.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Whereabouts {
     first: *const Bucket,
@@ -373,8 +380,8 @@ pub(super) struct Whereabouts {
 impl Whereabouts {
     pub(super) const NOWHERE: Whereabouts = Whereabouts { first: ptr::null(), count: 0 };
 
-    /// In one word, which cores share: the address, and in the bits that are 0 in it the place of the number in
-    /// [`BUCKET_COUNTS`].
+    /// Packs the value into one word that workers can share atomically. The low bits of the
+    /// address, which are 0 because of alignment, store the count's index in [`BUCKET_COUNTS`].
     pub(super) fn to_word(self) -> u64 {
         self.first.expose_provenance() as u64 | u64::from(PLACES[self.count])
     }
@@ -387,7 +394,8 @@ impl Whereabouts {
         }
     }
 
-    /// The home bucket of a position, and what a word there must match.
+    /// Returns a position's home bucket and the tag bits to match, or `None` if there are no
+    /// buckets.
     #[inline]
     fn home(self, position: u32) -> Option<(*const Bucket, u64)> {
         if self.count == 0 {
@@ -397,7 +405,7 @@ impl Whereabouts {
         Some((self.first.wrapping_add(home), wanted))
     }
 
-    /// Fetches the line of a position's home bucket.
+    /// Prefetches the cache line of a position's home bucket.
     #[inline]
     pub(super) fn prefetch(self, position: u32) {
         if let Some((bucket, _)) = self.home(position) {
@@ -405,15 +413,17 @@ impl Whereabouts {
         }
     }
 
-    /// The word that seems to be the position's entry, by home bucket and tag alone.
+    /// Returns the word that probably points to the entry at `position`, judging only by the home
+    /// bucket and the tag.
     ///
     /// # Safety
-    /// The buckets have not been freed: they are the caller's own, or the caller has been [looking](super::lookers) since before
-    /// it read where they are.
+    /// The buckets must not have been freed. Either the caller has exclusive access to them, or it
+    /// has held an [epoch guard](super::lookers) since before it read their address.
     #[inline]
     pub(super) unsafe fn likely_word(self, position: u32) -> Option<u64> {
         let (bucket, wanted) = self.home(position)?;
-        // SAFETY: one of the buckets, which are not freed; and its words are atomic, whoever changes them.
+        // SAFETY: the pointer is to one of the buckets, which the caller keeps alive. The words are
+        // atomic, so concurrent writes are allowed.
         let words = unsafe { &(*bucket).0 };
         for word in words {
             let bits = word.get();
@@ -428,7 +438,7 @@ impl Whereabouts {
 const PLACE_MASK: u64 = align_of::<Bucket>() as u64 - 1;
 const _: () = assert!(BUCKET_COUNTS.len() <= align_of::<Bucket>());
 
-/// The place in [`BUCKET_COUNTS`] of each number there.
+/// Maps each bucket count to its index in [`BUCKET_COUNTS`].
 static PLACES: [u8; 513] = {
     let (mut places, mut place) = ([0; 513], 0);
     while place < BUCKET_COUNTS.len() {
@@ -445,20 +455,21 @@ fn home_and_match(position: u32, count: usize) -> (usize, u64) {
     ((leading as usize * count) >> bits, u64::from(leading & TAG_MASK) << TAG_SHIFT)
 }
 
-/// The bucket counts in use, ascending.
+/// Iterates over the allowed bucket counts in ascending order.
 pub(super) fn bucket_counts() -> impl Iterator<Item = usize> {
     BUCKET_COUNTS.iter().map(|&count| count as usize)
 }
 
-/// Entries that so many buckets may hold.
+/// Returns the maximum number of entries for a table with this many buckets.
 #[inline]
 pub(super) const fn capacity(buckets: usize) -> usize {
-    // A single bucket cannot overflow, so it can as well be full.
+    // A single bucket cannot overflow, so it may be filled completely.
     if buckets == 1 { WORDS } else { buckets * (WORDS - 1) }
 }
 
-/// How many leading bits of a position count with so many buckets. A tag has 15 bits; the bucket gives the rest, for
-/// which a bucket's share of the positions must be less than one round of tags.
+/// Returns how many leading bits of a position are significant for this bucket count. The tag
+/// stores 15 bits and the bucket index implies the rest, so a bucket must cover fewer positions
+/// than there are tags.
 #[inline]
 const fn position_bits(buckets: usize) -> u32 {
     TAG_BITS + if buckets > 16 { 4 } else { 0 } + if buckets > 256 { 4 } else { 0 }

@@ -1,27 +1,31 @@
-//! A fork-free snapshot of a database: its state at one moment, the *cut*, written as RDB while commands go on changing it.
+//! A fork-free snapshot of a database: writes its state at the *snapshot point* as RDB while
+//! commands continue to modify it.
 //!
-//! Every entry has a phase bit, and so has each section, the database's part in one block of slots:
+//! Every entry has a phase bit, and so does each stripe of the database:
 //!
-//! 1. At the cut ([`Database::begin_capture`]) the bit of each section flips. All entries that exist are then of the other phase,
-//!    which means that they are still to be taken.
-//! 2. The sweep ([`Database::capture_some`]) goes through the tables in the order of the hash. It writes every such entry and
-//!    moves it to the phase of its section.
-//! 3. A command that is about to change or remove an entry which the sweep has not reached first hands over the old state
-//!    ([`Capture::take`]).
-//! 4. A new entry has the section's phase from the beginning, so the sweep passes it by.
+//! 1. At the snapshot point ([`Database::begin_capture`]), each stripe's bit flips. All existing
+//!    entries now have the opposite phase, which marks them as not yet serialized.
+//! 2. The sweep ([`Database::capture_some`]) walks the tables in hash order. It serializes each
+//!    such entry and sets it to its stripe's phase.
+//! 3. Before a command modifies or removes an entry that the sweep has not reached, it serializes
+//!    the old state ([`Capture::take`]).
+//! 4. A new entry starts in its stripe's phase, so the sweep skips it.
 //!
-//! So each entry is taken exactly once, as it was at the cut. This is copy-on-write by entry: it needs memory for the old state
-//! of entries that were overwritten, until that is fetched. All that is taken comes in parts of one size, so a step is bounded
-//! however much was overwritten.
+//! Each entry is thus serialized exactly once, as it was at the snapshot point. This is
+//! copy-on-write per entry: the old state of overwritten entries is buffered until it is fetched.
+//! All output is split into parts of the same size, so a step is bounded no matter how much was
+//! overwritten.
 //!
-//! A large collection is not written when it is taken. It is shared with the capture ([`slices`]) and written in slices. Its
-//! bytes must stay together: until its last slice is fetched, [`Captured::is_open`] is set, and what else is handed over waits.
+//! A large collection is not serialized immediately. It is shared with the capture ([`slices`]) and
+//! written in slices. Its bytes must be contiguous: until its last slice is fetched,
+//! [`Captured::is_open`] is set and other buffered entries wait.
 //!
-//! FLUSHALL in the middle of a snapshot: the emptied tables are kept until the sweep has been through them. SWAPDB exchanges the
-//! captures together with the databases; a capture knows which number its database had at the cut.
+//! After a FLUSHALL during a snapshot, the removed tables are kept until they have been swept.
+//! SWAPDB swaps the captures along with the databases; each capture remembers its database number
+//! at the snapshot point.
 //!
-//! Source: the versioned snapshots that Dragonfly describes (its docs/rdbsave.md), with a bit per entry in place of a version per
-//! bucket: one snapshot at a time needs no more.
+//! Source: the versioned snapshots that Dragonfly describes (its docs/rdbsave.md). A bit per entry
+//! replaces the version per bucket, which is enough for one snapshot at a time.
 
 use super::block::Block;
 use super::database::Database;
@@ -41,54 +45,60 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
-/// How entries are written.
+/// Settings for serializing a snapshot's entries.
 #[derive(Clone, Copy, Debug)]
 pub struct CaptureOptions {
-    /// How values are written: long strings compressed (files), or sent by reference (sockets), never both.
+    /// The RDB format. Long strings are either compressed (for files) or sent by reference (for
+    /// sockets), never both.
     pub format: Format,
-    /// Strings outside of their entry are sent by reference from this length on, in bytes.
+    /// Strings stored outside their entry are sent by reference if they have at least this many
+    /// bytes.
     pub reference_bytes_min: usize,
-    /// Large collections that occupy at least so many bytes are shared with the capture and written in slices.
+    /// Collections of at least this many bytes are shared with the capture and written in slices.
     pub held_bytes_min: usize,
-    /// What is taken comes in parts of about so many bytes; a single string may be longer.
+    /// The approximate size of an output part, in bytes. A single string may be longer.
     pub part_bytes: usize,
-    /// The time of the cut, in milliseconds since the Unix epoch.
+    /// The time of the snapshot point, in milliseconds since the Unix epoch.
     pub now: i64,
 }
 
-/// A block of slots that is being captured, as the core that sweeps it sees it.
+/// The sweeping worker's record of a stripe whose capture is in progress.
 pub(super) struct CapturedBlock {
     block: usize,
     progress: Arc<Progress>,
-    /// Its last part ended in the middle of an entry.
+    /// The stripe's last part ended in the middle of an entry.
     is_open: bool,
 }
 
-/// Shared by the core that sweeps a block and the cores that write to it. Neither needs to have claimed the block to look at it.
+/// Capture state shared between the worker that sweeps a stripe and the workers that write to it.
+/// It can be accessed without the stripe's lock.
 #[derive(Default)]
 struct Progress {
-    /// Bytes that writes have handed over and the sweeping core has not fetched yet.
+    /// Bytes of serialized entries that the sweeping worker has not fetched yet.
     handed_over_bytes: AtomicUsize,
-    /// The rest is not wanted: entries are only moved to the new phase.
+    /// The snapshot was aborted: entries are moved to the new phase without being serialized.
     is_given_up: AtomicBool,
 }
 
-/// What is still to be taken of a section, and what was handed over and not fetched yet.
+/// The snapshot state of one stripe: the sweep's position, and serialized entries that have not
+/// been fetched yet.
 pub(super) struct Capture {
     number: usize,
     options: CaptureOptions,
-    /// The shard's at the cut: they say what an entry's access clock means.
+    /// The worker's settings at the snapshot point. They determine how to interpret access clocks.
     settings: ShardSettings,
-    /// The table and the position in it where the sweep goes on.
+    /// The table in which the sweep continues, at `position`.
     table: usize,
     position: u32,
-    /// Tables that were taken out since, with the place where the sweep goes on in them.
+    /// Tables flushed since the snapshot point, each with the position at which its sweep
+    /// continues.
     emptied: Vec<EmptiedBlock>,
-    /// Whole entries. The last is being filled, those before it are full.
+    /// Buffers of complete entries. The last one is being filled; the others are full.
     parts: VecDeque<Part>,
     full_bytes: usize,
     progress: Arc<Progress>,
-    /// Entries that are written in slices, to be fetched before `parts` once the first has begun.
+    /// Large entries that are written in slices. Once the first has started, it is fetched before
+    /// `parts`.
     held: VecDeque<Held>,
 }
 
@@ -98,16 +108,16 @@ struct EmptiedBlock {
     position: u32,
 }
 
-/// Entries in RDB form.
+/// A buffer of RDB-encoded entries.
 struct Part {
     bytes: Pieces,
-    /// Those that end in it.
+    /// The number of entries that end in this part.
     entries: u64,
 }
 
 impl Part {
-    /// Empty, with all of its memory. The allocator hands buffers of one size from one part to the next; a buffer that grew would
-    /// take fresh memory of every size in between.
+    /// Creates an empty part with its full capacity. The allocator reuses buffers of a fixed size
+    /// between parts, whereas a growing buffer would need fresh memory at every intermediate size.
     fn new(part_bytes: usize) -> Part {
         const ROOM_MAX: usize = 64 << 10;
         let room = part_bytes.min(ROOM_MAX);
@@ -117,7 +127,7 @@ impl Part {
 
 /// An entry that is written in slices.
 struct Held {
-    /// The entry up to its value; empty once that was fetched.
+    /// The encoded entry up to the start of its value. Empty once it has been fetched.
     front: Vec<u8>,
     slices: Box<dyn Slices>,
 }
@@ -127,27 +137,27 @@ impl Held {
         self.front.is_empty()
     }
 
-    /// Appends the next slice; `true`: it was the last.
+    /// Appends the next slice. Returns `true` if it was the last.
     fn write_some(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> bool {
         out.append(&mut self.front);
         self.slices.write_some(out, bytes_max)
     }
 }
 
-/// Part of a database's state at the cut, in RDB form.
+/// A part of a database's snapshot, encoded as RDB.
 #[derive(Debug, Default)]
 pub struct Captured {
-    /// The number that the database had at the cut.
+    /// The database's number at the snapshot point.
     pub database: usize,
-    /// Entries that end in this part.
+    /// The number of entries that end in this part.
     pub entries: u64,
     pub bytes: Pieces,
-    /// The last entry goes on in the database's next part, right behind this.
+    /// The last entry continues in the database's next part, which must directly follow this one.
     pub is_open: bool,
 }
 
 impl Capture {
-    /// Writes an entry as it is now, and moves it to the phase given.
+    /// Adds the entry's current state to the snapshot, and sets its phase bit to `phase`.
     #[inline]
     pub(super) fn take(&mut self, entry: EntryRef<'_>, phase: bool) {
         entry.set_phase(phase);
@@ -186,7 +196,7 @@ impl Capture {
             self.full_bytes += self.last_part_bytes();
             self.parts.push_back(Part::new(self.options.part_bytes));
         }
-        self.parts.back_mut().expect("one is being filled")
+        self.parts.back_mut().expect("a part is being filled")
     }
 
     fn last_part_bytes(&self) -> usize {
@@ -197,7 +207,7 @@ impl Capture {
         self.parts.len() > 1 || self.last_part_bytes() >= self.options.part_bytes
     }
 
-    /// The oldest part, which may be empty.
+    /// Removes and returns the oldest part, or an empty part if there is none.
     fn pop_part(&mut self) -> Part {
         let Some(part) = self.parts.pop_front() else {
             return Part { bytes: Pieces::default(), entries: 0 };
@@ -222,7 +232,8 @@ impl Capture {
         self.held.front().is_some_and(Held::has_begun)
     }
 
-    /// Whole entries, unless one is open, and the next slices of the collections that are shared with the capture.
+    /// Builds a part from the next slices of the shared large collections. Unless an entry is half
+    /// written, the part starts with buffered complete entries.
     fn write_held(&mut self) -> Part {
         let part_bytes = self.options.part_bytes;
         let mut part = if self.is_open() { Part::new(part_bytes) } else { self.pop_part() };
@@ -249,18 +260,19 @@ impl Capture {
         Captured { database: self.number, entries, bytes, is_open: self.is_open() }
     }
 
-    /// Keeps tables that were taken out until the sweep has been through them.
+    /// Keeps flushed tables until they have been swept.
     pub(super) fn keep(&mut self, block: Block) {
-        // What it has been through has nothing left to take.
+        // Entries before the sweep's position are already serialized.
         self.emptied.push(EmptiedBlock { block, table: self.table, position: self.position });
     }
 
-    /// The entries have moved to other tables. The sweep skips those that it has taken already.
+    /// Restarts the sweep after the entries moved to new tables. It skips those that are already
+    /// serialized.
     pub(super) fn restart_sweep(&mut self) {
         (self.table, self.position) = (0, 0);
     }
 
-    /// What was handed over is not wanted.
+    /// Discards all buffered output, because the snapshot was aborted.
     fn give_up(&mut self) {
         self.parts.clear();
         self.full_bytes = 0;
@@ -272,7 +284,8 @@ impl Capture {
 }
 
 impl Section {
-    /// See [`Database::begin_capture`]. Also without entries: sections that will be put together stay in step.
+    /// See [`Database::begin_capture`]. Flips the phase even if the stripe is empty, so that
+    /// stripes that are merged later have the same phase.
     fn begin_capture(
         &mut self,
         number: usize,
@@ -280,7 +293,7 @@ impl Section {
         settings: &ShardSettings,
         has_entries: bool,
     ) -> Option<Arc<Progress>> {
-        assert!(self.capture.is_none(), "one snapshot at a time");
+        assert!(self.capture.is_none(), "a snapshot is already in progress");
         self.phase = !self.phase;
         if !has_entries {
             return None;
@@ -301,7 +314,7 @@ impl Section {
         Some(progress)
     }
 
-    /// See [`Database::capture_some`]. The capture is over where the section has none any more.
+    /// See [`Database::capture_some`]. Leaves `self.capture` as `None` once the stripe is finished.
     fn capture_some(&mut self, entries_max: usize, freed: &mut Vec<Detached>) -> Option<Captured> {
         let mut capture = self.capture.take()?;
         let phase = self.phase;
@@ -318,7 +331,7 @@ impl Section {
             capture.put_part_first(part);
         }
         let mut looked_at = 0;
-        // Small steps, so that many large values do not come at once.
+        // Sweep in small steps, so that one step cannot collect many large values.
         const STEP_ENTRIES: usize = 16;
         let mut through = false;
         while capture.held.is_empty() && !capture.has_full_part() && looked_at < entries_max {
@@ -362,17 +375,18 @@ impl Section {
 }
 
 impl Database {
-    /// The cut: from now on the database's present state is taken. `number` is the database's.
+    /// Starts capturing the database's current state: this is the snapshot point. `number` is the
+    /// database's index.
     ///
     /// # Panics
-    /// If a capture is under way.
+    /// If a capture is in progress.
     pub fn begin_capture(
         &mut self,
         number: usize,
         options: CaptureOptions,
         settings: &ShardSettings,
     ) {
-        assert!(self.captured.is_empty(), "one snapshot at a time");
+        assert!(self.captured.is_empty(), "a snapshot is already in progress");
         self.sections.phase = !self.sections.phase;
         for block in self.sections.own_used() {
             let (section, sums) = self.sections.get_or_create(block);
@@ -387,12 +401,12 @@ impl Database {
         !self.captured.is_empty()
     }
 
-    /// Bytes that writes have handed over and that are not fetched yet.
+    /// Returns the bytes of serialized entries that have not been fetched yet.
     pub fn handed_over_bytes(&self) -> usize {
         self.captured.iter().map(|captured| captured.progress.handed_over_bytes.load(Relaxed)).sum()
     }
 
-    /// The rest is not wanted any more; the sweep must still go through, without bringing anything.
+    /// Aborts the capture. The sweep must still run to its end, but produces no output.
     pub fn give_up_capture(&mut self) {
         for captured in &mut self.captured {
             captured.is_open = false;
@@ -405,22 +419,23 @@ impl Database {
         self.captured.iter().any(|captured| captured.is_open)
     }
 
-    /// The next part: of what was handed over, or else of the sweep's next entries, of which `entries_max` are looked at. `None`
-    /// once all was taken, or while nothing is captured. The part is empty while other cores have claimed the blocks. Tables that
-    /// were emptied come back in `freed` when the sweep has been through them.
+    /// Returns the next part of the snapshot: buffered old entries first, otherwise the result of
+    /// sweeping up to about `entries_max` entries. The part is empty while other workers have
+    /// locked the remaining stripes. Returns `None` if the capture is complete or none is in
+    /// progress. Flushed tables are added to `freed` once they have been swept.
     pub fn capture_some(
         &mut self,
         entries_max: usize,
         freed: &mut Vec<Detached>,
     ) -> Option<Captured> {
         loop {
-            // What was handed over waits in memory, the rest lies where it lies.
+            // Prefer the stripe with the most buffered bytes, because only those cost extra memory.
             let fullest = |captured: &&mut CapturedBlock| {
                 (captured.is_open, captured.progress.handed_over_bytes.load(Relaxed))
             };
             let sections = &mut self.sections;
             let fullest = self.captured.iter_mut().max_by_key(fullest)?;
-            // Nothing may come between the parts of an entry.
+            // The parts of one entry must be contiguous.
             let next = if sections.try_take(fullest.block) {
                 Some(fullest)
             } else if fullest.is_open {
@@ -443,10 +458,11 @@ impl Database {
     }
 }
 
-/// Goes on through tables from a place on, until about `limit` entries were visited; `true` at the end.
+/// Visits about `limit` entries, starting at `table` and `position` and advancing both. Returns
+/// `true` at the end of the stripe.
 ///
-/// A long string is three cache misses in a row: its entry, where it lies, its bytes. They overlap when each is begun for
-/// several entries before any is waited for.
+/// A long string costs three dependent cache misses: its entry, its `Arc` and its bytes.
+/// Prefetching each level for several entries at once overlaps the misses.
 fn sweep(
     block: &Block,
     table: &mut usize,

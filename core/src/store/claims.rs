@@ -1,17 +1,21 @@
-//! Claims: exclusive use of the blocks of slots, by one core at a time.
+//! Stripe locks: each stripe is used by one worker at a time.
 //!
-//! Any core may use any block. It claims the block, uses it, and releases the claim. A claim is one word, a try-lock: a core that
-//! does not get it spins for about a microsecond and then does something else, but never sleeps. It is held for the time of a
-//! command, or of a piece of upkeep.
+//! Any worker may lock any stripe. A lock is one atomic word, used as a try-lock: a worker that
+//! fails to get it spins for about a microsecond and then does other work, but never sleeps. A lock
+//! is normally held briefly, to run commands or a step of maintenance.
 //!
-//! A task that needs blocks for longer **parks** them between its turns. Other cores then know that spinning is useless, and can
-//! be told when the blocks are free ([`Hold::want`]).
+//! A task that needs stripes for longer **parks** them while it is suspended. Other workers then
+//! know that spinning is useless, and can ask to be woken when the stripes are unlocked
+//! ([`Hold::want`]).
 //!
-//! A [`Hold`] is the set of blocks that one core has claimed at the moment. Every access to keys checks it.
+//! A [`Hold`] is the set of stripes that one worker has currently locked. Every access to keys
+//! checks it.
 //!
-//! Reads claim too. Reads without a claim, checked like a seqlock, would spare them an atomic exchange, but tables would be read while
-//! they change. The upper bound, no claim and no check at all, was measured on two CPUs: a GET of random keys took 1.05 and 1.12 times
-//! the CPU at pipelines 16 and 100, of one key that all clients read 1.11 and 0.88 times. That does not pay.
+//! Reads lock too. Lock-free reads, validated like a seqlock, would save an atomic exchange, but
+//! would read tables while they change. The upper bound of the gain (no lock and no validation) was
+//! measured on two CPUs. At pipeline depths 16 and 100, a GET of random keys took 1.05 and 1.12
+//! times the CPU, and a GET of one key shared by all clients 1.11 and 0.88 times. That is not worth
+//! the complexity.
 
 use std::cell::Cell;
 use std::hint::spin_loop;
@@ -27,12 +31,12 @@ mod sync {
     pub(super) use std::sync::atomic::{AtomicU8, Ordering};
 }
 
-// Takes `claim.rs` a second time, to build it with loom's atomics.
+// Includes `claim.rs` a second time, to build it with loom's atomics.
 #[cfg(test)]
 #[allow(clippy::duplicate_mod)]
 mod model;
 
-/// The claims of a node, one for each block.
+/// A node's stripe locks, one per stripe.
 pub struct Claims(Box<[Claim]>);
 
 impl Claims {
@@ -47,27 +51,29 @@ impl Default for Claims {
     }
 }
 
-/// The blocks that one core has claimed at the moment.
+/// The set of stripes that one worker has currently locked.
 pub struct Hold {
-    /// `None`: there is no other core, and it has all blocks that its tasks have not parked.
+    /// `None` if this is the only worker. It then has access to all stripes that its tasks have not
+    /// parked.
     claims: Option<Arc<Claims>>,
     has: NumberCells,
-    /// It uses blocks of a task, which stay claimed afterwards: see [`Hold::enter`].
+    /// The worker is using a task's parked stripes, which stay locked afterwards. See
+    /// [`Hold::enter`].
     is_inside: Cell<bool>,
 }
 
-/// The state of a hold before [`Hold::enter`], which [`Hold::leave`] restores.
+/// The state of a [`Hold`] before [`Hold::enter`], which [`Hold::leave`] restores.
 pub struct Before {
     has: NumberSet,
     entered: NumberSet,
     was_inside: bool,
 }
 
-/// Attempts at a claim in one go of spinning: about a microsecond.
+/// The number of lock attempts in one burst of spinning, which takes about a microsecond.
 const LOOKS: u32 = 50;
 
 impl Hold {
-    /// The hold of a node's only core, which needs no claims.
+    /// Creates the lock set for a node's only worker, which needs no locks.
     pub fn of_all() -> Hold {
         Hold {
             claims: None,
@@ -76,7 +82,7 @@ impl Hold {
         }
     }
 
-    /// The hold of one of several cores.
+    /// Creates an empty lock set for one of several workers.
     pub fn new(claims: Arc<Claims>) -> Hold {
         Hold { claims: Some(claims), has: NumberCells::default(), is_inside: Cell::new(false) }
     }
@@ -86,7 +92,7 @@ impl Hold {
         self.has.contains(block)
     }
 
-    /// Whether no claim is needed: there is no other core, and no task has parked anything.
+    /// Whether locking can be skipped: this is the only worker, and no task has parked a stripe.
     #[inline]
     pub fn has_everything(&self) -> bool {
         self.claims.is_none() && self.has.get() == NumberSet::FULL
@@ -96,7 +102,8 @@ impl Hold {
         self.has.get().has_all(blocks)
     }
 
-    /// Claims a block if it is free at this moment.
+    /// Tries once to lock a stripe, without spinning. Returns whether this worker now holds the
+    /// lock.
     #[inline]
     pub fn take_if_free(&self, block: usize) -> bool {
         if self.has(block) {
@@ -109,18 +116,19 @@ impl Hold {
         is_taken
     }
 
-    /// Whether a task has parked the block, so that waiting for it is useless.
+    /// Whether a task has parked the stripe, so that spinning on its lock is useless.
     pub fn is_parked(&self, block: usize) -> bool {
         !self.has(block) && self.claims.as_ref().is_none_or(|claims| claims.0[block].is_parked())
     }
 
-    /// Claims a block, unless another core has it for longer than a moment.
+    /// Tries to lock a stripe, spinning briefly if another worker holds it. Returns whether this
+    /// worker now holds the lock.
     #[inline]
     pub fn try_take(&self, block: usize) -> bool {
         if self.has(block) {
             return true;
         }
-        // An only core lacks only the blocks that a task has parked.
+        // With a single worker, a stripe is unavailable only if a task has parked it.
         let Some(claims) = &self.claims else { return false };
         if !claims.0[block].try_take() && !Hold::look_again(claims, block) {
             return false;
@@ -143,13 +151,14 @@ impl Hold {
         if looks() {
             return true;
         }
-        // The thread that has it may be waiting for the CPU that this one runs on.
+        // The lock holder may be waiting for the CPU that this thread runs on.
         std::thread::yield_now();
         looks()
     }
 
-    /// Claims all of these blocks or none. The core must have no others. It claims them in ascending order and gives up after a
-    /// while, so that no two cores block each other.
+    /// Locks all of these stripes or none, and returns whether it succeeded. The worker must hold
+    /// no other locks. To avoid deadlocks, it locks in ascending order and gives up after spinning
+    /// briefly.
     pub fn try_take_all(&self, blocks: &NumberSet) -> bool {
         if self.claims.is_none() {
             return self.has_all(blocks);
@@ -161,8 +170,9 @@ impl Hold {
         has_all
     }
 
-    /// Whether a task has parked one of these blocks. If so, [`Hold::free`] will report that a core waits; else the blocks are
-    /// worth another attempt soon.
+    /// Registers this worker as waiting, if a task has parked one of these stripes: [`Hold::free`]
+    /// will then report a waiter. Returns `false` if none is parked, in which case the caller
+    /// should retry soon.
     pub fn want(&self, blocks: &NumberSet) -> bool {
         match &self.claims {
             Some(claims) => blocks.iter().any(|block| claims.0[block].want()),
@@ -170,7 +180,8 @@ impl Hold {
         }
     }
 
-    /// Releases all claims. The caller must not keep references to anything in these blocks.
+    /// Unlocks all stripes, except between [`Hold::enter`] and [`Hold::leave`]. The caller must not
+    /// keep references into them.
     #[inline]
     pub(crate) fn give_back(&self) {
         if let Some(claims) = &self.claims
@@ -180,7 +191,7 @@ impl Hold {
         }
     }
 
-    /// Parks claimed blocks for a task.
+    /// Parks locked stripes for a task. They stay locked while the task is suspended.
     pub(crate) fn park(&self, blocks: &NumberSet) {
         debug_assert!(self.has_all(blocks) && !self.is_inside.get());
         if let Some(claims) = &self.claims {
@@ -189,8 +200,8 @@ impl Hold {
         self.has.set(self.has.get().without(blocks));
     }
 
-    /// Lets this core use blocks that a task has parked until [`Hold::leave`]: in a turn of the task, or because the task has
-    /// lent them to this core.
+    /// Gives this worker access to a task's parked stripes until [`Hold::leave`]. Used while the
+    /// task runs, or when the task has lent the stripes to this worker.
     pub(crate) fn enter(&self, blocks: &NumberSet) -> Before {
         let has = self.has.get();
         self.has.set(has.union(*blocks));
@@ -198,7 +209,7 @@ impl Hold {
     }
 
     pub(crate) fn leave(&self, before: &Before) {
-        // Blocks that were claimed meanwhile are released.
+        // Unlock the stripes that were locked since `enter`.
         let taken = self.has.get().without(&before.has).without(&before.entered);
         if let Some(claims) = &self.claims {
             taken.iter().for_each(|block| claims.0[block].give_back());
@@ -207,7 +218,7 @@ impl Hold {
         self.is_inside.set(before.was_inside);
     }
 
-    /// Frees blocks that a task has parked. Returns whether a core may be waiting for one.
+    /// Unlocks stripes that a task has parked. Returns whether a worker may be waiting for one.
     pub(crate) fn free(&self, blocks: &NumberSet) -> bool {
         let Some(claims) = &self.claims else {
             self.has.set(self.has.get().union(*blocks));
@@ -216,7 +227,7 @@ impl Hold {
         blocks.iter().fold(false, |is_wanted, block| claims.0[block].free() | is_wanted)
     }
 
-    /// Prefetches the claim of a block that is wanted soon.
+    /// Prefetches the lock word of a stripe that will be locked soon.
     #[inline]
     pub(super) fn prefetch(&self, block: usize) {
         if let Some(claims) = &self.claims {
@@ -246,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_is_one_cores_at_a_time() {
+    fn stripe_lock_is_exclusive() {
         let (one, other) = two();
         assert!(one.try_take(3) && one.try_take(200) && one.try_take(3));
         assert!(!other.try_take(3) && other.try_take(4));
@@ -256,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn several_are_taken_all_or_none() {
+    fn multiple_stripes_are_locked_all_or_none() {
         let (one, other) = two();
         assert!(one.try_take(5));
         assert!(!other.try_take_all(&set([4, 5, 6])));
@@ -266,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn parked_blocks_are_used_in_turns_and_stay_claimed() {
+    fn parked_stripes_stay_locked_between_uses() {
         let ((one, other), alone) = (two(), Hold::of_all());
         let blocks = set([1, 2]);
         for hold in [&one, &alone] {
@@ -289,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn who_frees_parked_blocks_hears_that_somebody_waits() {
+    fn freeing_parked_stripes_reports_waiters() {
         let (one, other) = two();
         let blocks = set([1, 2]);
         for is_wanted in [true, false] {

@@ -1,7 +1,8 @@
-//! A database, as one core reaches it.
+//! One worker's handle to a database.
 //!
-//! - By key: any block of slots that the core has claimed ([`super::claims`]).
-//! - As a whole (counts, captures, random keys): the blocks that the core looks after. On a node with one core these are all.
+//! - Access by key works on any stripe that the worker has locked ([`super::claims`]).
+//! - Operations on the whole database (counts, snapshots, random keys) cover the stripes that the
+//!   worker owns. A single worker owns all stripes.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -22,12 +23,12 @@ use crate::clients::followers::Followers;
 use crate::keyspace::shard::below;
 use crate::slot::Slot;
 
-/// What a write does to the expiry that the key had.
+/// How a write changes the key's expiry time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiry {
     Keep,
     Clear,
-    /// Milliseconds since the Unix epoch.
+    /// Expire at this time, in milliseconds since the Unix epoch.
     At(i64),
 }
 
@@ -42,7 +43,8 @@ impl Expiry {
     }
 }
 
-/// The databases of a node, before its cores reach them.
+/// The databases and related state that all workers of a node share. Each worker creates its own
+/// handles from this.
 pub struct Databases {
     claims: Arc<Claims>,
     all: Vec<Arc<Shared>>,
@@ -61,7 +63,8 @@ impl Databases {
         }
     }
 
-    /// The access of a core that looks after the blocks `own`. To be called on its thread.
+    /// Creates the lock set and database handles for the worker that owns the stripes `own`. Call
+    /// it on that worker's thread.
     pub fn reach(&self, hasher: &Hasher, own: Own) -> (Rc<Hold>, Vec<Database>) {
         let hold = Rc::new(Hold::new(Arc::clone(&self.claims)));
         let reach = |all: &Arc<Shared>| {
@@ -73,16 +76,16 @@ impl Databases {
     }
 }
 
-/// What [`Database::set_string_with`] found at its key.
+/// The state in which [`Database::set_string_with`] found the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Previous {
     Absent,
     Live,
-    /// Nothing was written.
+    /// The key had expired, so nothing was written.
     Expired,
 }
 
-/// The place of an entry.
+/// The location of an entry that a lookup found.
 #[derive(Clone, Copy)]
 pub struct Found {
     slot: Slot,
@@ -97,7 +100,7 @@ pub struct OldAccess<'a> {
 }
 
 impl OldAccess<'_> {
-    /// `None`: the key is new.
+    /// Returns the old entry's access clock, or `None` if the key is new.
     #[inline]
     pub fn get(&self) -> Option<u32> {
         self.place.map(|place| self.section.entry(self.slot, place).access())
@@ -107,21 +110,22 @@ impl OldAccess<'_> {
 pub struct Database {
     pub(super) hasher: Hasher,
     pub(super) sections: Sections,
-    /// Own blocks that a snapshot is still being taken of.
+    /// The owned stripes whose snapshot is still in progress.
     pub(super) captured: Vec<CapturedBlock>,
     prefetch_bytes: usize,
 }
 
-/// Of an entry with a key of 16 bytes and a value of 64.
+/// The initial prefetch length, enough for an entry with a 16-byte key and a 64-byte value.
 const PREFETCH_BYTES: usize = 95;
 
 impl Database {
-    /// A database that no other core reaches.
+    /// Creates a database that is not shared with other workers.
     pub fn new(hasher: Hasher) -> Database {
         Database::of_only_core(hasher, Rc::new(Hold::of_all()))
     }
 
-    /// One of a node's only core. That too has to leave alone the blocks that a task has, such as a script between two time slices.
+    /// Creates a database for a node's only worker. It still needs `hold`, to stay out of stripes
+    /// that a task has parked, such as a script between two time slices.
     pub(crate) fn of_only_core(hasher: Hasher, hold: Rc<Hold>) -> Database {
         Database::with(hasher, Sections::alone(hold))
     }
@@ -130,15 +134,15 @@ impl Database {
         Database { hasher, sections, captured: Vec::new(), prefetch_bytes: PREFETCH_BYTES }
     }
 
-    /// What hashes this database's keys.
+    /// Returns the hasher for this database's keys.
     #[inline]
     pub fn hasher(&self) -> &Hasher {
         &self.hasher
     }
 
-    // --- Counts, which need no claim -------------------------------------------------------------------------
+    // --- Counts, which need no lock ---
 
-    /// Number of entries.
+    /// Returns the number of entries in the owned stripes.
     pub fn len(&self) -> usize {
         self.sections.own_sums().map(|sums| sums.len.get()).sum()
     }
@@ -147,58 +151,61 @@ impl Database {
         self.sections.own_sums().all(|sums| sums.len.get() == 0)
     }
 
-    /// Number of entries that expire.
+    /// Returns the number of entries with a TTL in the owned stripes.
     pub fn expiring_len(&self) -> usize {
         self.sections.own_sums().map(|sums| sums.expiring.get()).sum()
     }
 
-    /// Entries of a block, or those of them that expire.
+    /// Returns the number of entries in a stripe. With `expiring_only`, counts only those with a
+    /// TTL.
     #[inline]
     pub fn block_len(&self, block: usize, expiring_only: bool) -> usize {
         let len = |sums: &Sums| if expiring_only { sums.expiring.get() } else { sums.len.get() };
         self.sections.sums(block).map_or(0, len)
     }
 
-    /// The stripes for which [`Self::block_len`] is not 0, with that number, whoever owns them.
+    /// Iterates over all stripes, owned or not, whose [`Self::block_len`] is not 0. Yields each
+    /// stripe with that length.
     pub fn block_lens(&self, expiring_only: bool) -> impl Iterator<Item = (usize, usize)> {
         let with_len = move |block| (block, self.block_len(block, expiring_only));
         self.sections.used().iter().map(with_len).filter(|(_, len)| *len > 0)
     }
 
-    /// Bytes of all entries with their values.
+    /// Returns the bytes used by the entries of the owned stripes, including their values.
     pub fn entry_bytes(&self) -> usize {
         self.sections.own_sums().map(|sums| sums.entry_bytes.get()).sum()
     }
 
-    /// Bytes of the tables.
+    /// Returns the bytes used by the hash tables of the owned stripes.
     pub fn table_bytes(&self) -> usize {
         self.sections.own_sums().map(|sums| sums.table_bytes.get()).sum()
     }
 
-    /// Bytes of entries and tables.
+    /// Returns the bytes used by the entries and hash tables of the owned stripes.
     pub fn memory_bytes(&self) -> usize {
         self.entry_bytes() + self.table_bytes()
     }
 
-    /// How many hashes have fields that expire.
+    /// Returns the number of hashes that have fields with a TTL.
     pub fn field_expiries(&self) -> usize {
         self.sections.own_sums().map(|sums| sums.field_expiries.get()).sum()
     }
 
-    /// On a replica: keys whose expiry its own clients have set. The primary does not know them, and will not delete them.
+    /// Returns the number of keys that this replica must expire itself, because its own clients set
+    /// their TTL and the primary does not know them.
     pub fn own_expiries(&self) -> usize {
         self.sections.own_sums().map(|sums| sums.own_expiries.get()).sum()
     }
 
-    // --- By key -------------------------------------------------------------------------------------------------
+    // --- Access by key ---
 
-    /// Whether any entry of the key's block may expire.
+    /// Whether any entry in the key's stripe may have a TTL.
     #[inline]
     pub fn may_expire(&self, key: &Key<'_>) -> bool {
         self.sections.get(key.slot.block()).is_some_and(|section| section.may_expire)
     }
 
-    /// Whether any hash of the key's block has fields that expire.
+    /// Whether any hash in the key's stripe has fields with a TTL.
     #[inline]
     pub fn may_expire_fields(&self, key: &Key<'_>) -> bool {
         self.sections.sums(key.slot.block()).is_some_and(|sums| sums.field_expiries.get() > 0)
@@ -209,48 +216,51 @@ impl Database {
         self.sections.filled(slot.block()).map_or(0, |block| block.slot_len(slot))
     }
 
-    /// The entry of a key. It stays where it is until it or its table is changed.
+    /// Looks up a key. The entry does not move until it or its table is modified.
     #[inline]
     pub fn get(&self, key: &Key<'_>) -> Option<EntryRef<'_>> {
         self.find(key).map(|(_, entry)| entry)
     }
 
-    /// The entry of a key, and where it is until it or its table is changed.
+    /// Looks up a key and also returns its location, which is valid until the entry or its table is
+    /// modified.
     #[inline]
     pub fn find(&self, key: &Key<'_>) -> Option<(Found, EntryRef<'_>)> {
         let (place, entry) = self.sections.get(key.slot.block())?.find(key)?;
         Some((Found { slot: key.slot, place }, entry))
     }
 
-    /// The entry that was found there.
+    /// Returns the entry at a location from [`Self::find`].
     #[inline]
     pub fn entry(&self, found: Found) -> EntryRef<'_> {
-        let section = self.sections.get(found.slot.block()).expect("an entry was found there");
+        let section = self.sections.get(found.slot.block()).expect("the stripe of a found entry exists");
         section.entry(found.slot, found.place)
     }
 
-    /// The section to insert into.
+    /// Returns the stripe of a slot for modification, allocating it if necessary.
     #[inline]
     fn section_mut(&mut self, slot: Slot) -> (&mut Section, Beside<'_>) {
         let (section, sums) = self.sections.get_or_create(slot.block());
         (section, Beside { hasher: &self.hasher, sums })
     }
 
-    /// As [`Self::section_mut`], but allocates nothing for a stripe that never had a key.
+    /// Like [`Self::section_mut`], but returns `None` instead of allocating a stripe that never had
+    /// a key.
     #[inline]
     fn used_section_mut(&mut self, slot: Slot) -> Option<(&mut Section, Beside<'_>)> {
         let (section, sums) = self.sections.get_mut(slot.block())?;
         Some((section, Beside { hasher: &self.hasher, sums }))
     }
 
-    /// Sets a string, whatever was there; it is stored as an integer if it is the canonical form of one.
+    /// Stores a string, replacing any existing value. The canonical form of an integer is stored as
+    /// an integer.
     #[inline]
     pub fn set_string(&mut self, key: &Key<'_>, value: &[u8], expiry: Expiry, access: u32) {
         self.set_string_with(key, value, expiry, |_| access, |_| false);
     }
 
-    /// As [`Self::set_string`], with one lookup for all that SET needs. `access` computes the
-    /// access clock; its argument reads that of the old entry. If `is_expired` accepts the old
+    /// Like [`Self::set_string`], but does everything SET needs in one lookup. `access` computes
+    /// the new access clock and can read the old one. If `is_expired` returns `true` for the old
     /// entry's expiry time, nothing is written.
     #[inline(always)]
     pub fn set_string_with(
@@ -272,7 +282,7 @@ impl Database {
         };
         section.hand_over(key.slot, place);
         let sets_expiry = matches!(expiry, Expiry::At(_));
-        let table = section.block.table_mut(key.slot).expect("an entry was found there");
+        let table = section.block.table_mut(key.slot).expect("the table of a found entry exists");
         if sets_expiry || !table.overwrite_same_shape(place, value, access) {
             let old_expiry = table.entry(place).expire_at();
             if old_expiry.is_some_and(is_expired) {
@@ -285,8 +295,8 @@ impl Database {
         Previous::Live
     }
 
-    /// As [`Self::set_string`], but the string stays as it is even if it looks like an integer.
-    /// `access` is for a new key only.
+    /// Like [`Self::set_string`], but stores the string as bytes even if it looks like an integer.
+    /// `access` applies only to a new key.
     #[inline]
     pub fn set_plain_string(&mut self, key: &Key<'_>, value: &[u8], expiry: Expiry, access: u32) {
         self.upsert(
@@ -299,7 +309,7 @@ impl Database {
         );
     }
 
-    /// Sets an integer, whatever was there. `access` is for a new key only.
+    /// Stores an integer, replacing any existing value. `access` applies only to a new key.
     #[inline]
     pub fn set_integer(&mut self, key: &Key<'_>, number: i64, expiry: Expiry, access: u32) {
         self.upsert(
@@ -312,9 +322,9 @@ impl Database {
         );
     }
 
-    /// Makes the value a string of `bytes` bytes, filled up with zeros, and gives it for writing. An integer becomes
-    /// the string it stands for, a key that is not there an empty string that does not expire. Repeated growth costs
-    /// amortised constant time per byte. `access` is for a new key only.
+    /// Resizes a string value to `bytes` bytes, padding with zeros, and returns it for writing. An
+    /// integer is first converted to its decimal string. A missing key is created without a TTL,
+    /// with the access clock `access`. Repeated growth costs amortised constant time per byte.
     pub fn resize_string(&mut self, key: &Key<'_>, bytes: usize, access: u32) -> &mut [u8] {
         let place = self.upsert(
             key,
@@ -326,7 +336,7 @@ impl Database {
             },
         );
         let (section, _) = self.section_mut(key.slot);
-        section.block.table_mut(key.slot).expect("it was just put there").string_mut(place)
+        section.block.table_mut(key.slot).expect("the entry was just inserted").string_mut(place)
     }
 
     #[inline]
@@ -350,8 +360,8 @@ impl Database {
         }
     }
 
-    /// Lets `f` change the entry of a key, its key excepted; `None`: there is none. A snapshot under way first gets its
-    /// present state.
+    /// Calls `f` to modify a key's entry, but not the key itself. Returns `None` if the key does
+    /// not exist. A snapshot in progress first receives the entry's old state.
     #[inline]
     pub fn edit<R>(
         &mut self,
@@ -363,20 +373,20 @@ impl Database {
         Some(section.update(beside, key.slot, place, f))
     }
 
-    /// Replaces or removes the expiry. Returns whether the key is there.
+    /// Sets or clears a key's expiry time. Returns whether the key exists.
     pub fn set_expiry(&mut self, key: &Key<'_>, expire_at: Option<i64>) -> bool {
         self.edit(key, |entry, _| entry.set_expiry(expire_at)).is_some()
     }
 
-    /// Puts in an entry, in place of the key's old one if there is one, which is returned.
+    /// Inserts an entry, and returns the one it replaces, if any.
     ///
     /// # Panics
-    /// If the entry has another key.
+    /// If the entry's key differs from `key`.
     pub fn insert(&mut self, key: &Key<'_>, entry: OwnedEntry) -> Option<OwnedEntry> {
         assert_eq!(
             entry.get().key(),
             key.bytes,
-            "an entry is inserted under another key than its own"
+            "the entry's key differs from the key it is inserted under"
         );
         let (section, beside) = self.section_mut(key.slot);
         let old = section.insert(beside, key, entry);
@@ -384,7 +394,7 @@ impl Database {
         old
     }
 
-    /// Takes an entry out.
+    /// Removes a key's entry and returns it.
     pub fn remove(&mut self, key: &Key<'_>) -> Option<OwnedEntry> {
         let (section, beside) = self.used_section_mut(key.slot)?;
         let removed = section.remove(beside, key);
@@ -392,25 +402,27 @@ impl Database {
         removed
     }
 
-    // --- The blocks that the core looks after -------------------------------------------------------------------
+    // --- Operations on the stripes that the worker owns ---
     //
-    // More precisely, those of them that it has claimed. These are all of them where a task has claimed all blocks and lends each
-    // core its own.
+    // They cover only the owned stripes that the worker has locked. That is all of them when a task
+    // has locked every stripe and lends each worker its own.
 
-    /// Stays in step with the captures of `other`, which is to [`Self::absorb`] it.
+    /// Copies the snapshot phase of `other`, so that `other` can later [`Self::absorb`] this
+    /// database. This database must be empty.
     pub fn begin_in_phase_of(&mut self, other: &Database) {
-        assert!(self.is_empty() && !self.is_captured(), "entries have a phase already");
+        assert!(self.is_empty() && !self.is_captured(), "the database must be empty and without a snapshot");
         self.sections.phase = other.sections.phase;
         for block in self.sections.own_used() {
             self.sections.get_or_create(block).0.phase = other.sections.phase;
         }
     }
 
-    /// Takes all entries of another database, which was told to stay in step with this one, over those that have the same
-    /// keys. The cost per stripe is bounded if this one has no keys in their slots.
+    /// Moves all entries of `other` into this database, replacing those with the same key. `other`
+    /// must have been prepared with [`Self::begin_in_phase_of`]. The cost per stripe is bounded if
+    /// this database has no keys in the affected slots.
     ///
     /// # Panics
-    /// If `other` is being captured.
+    /// If a snapshot of `other` is in progress.
     pub fn absorb(&mut self, mut other: Database) {
         let own = self.sections.own;
         for block in other.sections.used().iter().filter(|block| own.has(*block)) {
@@ -426,13 +438,13 @@ impl Database {
         }
     }
 
-    /// Puts all of another database in the place of what there is.
+    /// Replaces the contents of this database with those of `other`.
     pub fn replace(&mut self, mut other: Database) {
-        assert!(!self.is_captured() && !other.is_captured(), "what is captured would be missed");
+        assert!(!self.is_captured() && !other.is_captured(), "cannot replace a database during a snapshot");
         self.exchange(&mut other);
     }
 
-    /// Exchanges the contents of two databases, with the captures under way.
+    /// Swaps the contents of two databases, including any snapshots in progress.
     pub fn exchange(&mut self, other: &mut Database) {
         std::mem::swap(&mut self.captured, &mut other.captured);
         let (own, used) = (self.sections.own, self.sections.used().union(other.sections.used()));
@@ -447,7 +459,8 @@ impl Database {
         std::mem::swap(&mut self.sections.phase, &mut other.sections.phase);
     }
 
-    /// Empties the database at once; what was in it can be freed later. Returns how many entries that were.
+    /// Empties the database immediately. Returns the number of removed entries, and the old
+    /// contents so that they can be freed later.
     pub fn clear(&mut self) -> (usize, Detached) {
         let (mut all, mut detached) = (0, Detached::default());
         for number in self.sections.own_used() {
@@ -468,12 +481,12 @@ impl Database {
         (all, detached)
     }
 
-    /// A hash with a field that expires before `now`.
+    /// Returns the key of a hash with a field that expired before `now`, if any.
     pub fn field_due(&self, now: i64) -> Option<&[u8]> {
         self.own_due(|sums| sums.field_expiries.get(), |keys| keys.field_expiries.due(now))
     }
 
-    /// A key whose time came before `now`, of those that a replica keeps the time of.
+    /// Returns a key that expired before `now` and that this replica must delete itself, if any.
     pub fn own_expiry_due(&self, now: i64) -> Option<&[u8]> {
         self.own_due(|sums| sums.own_expiries.get(), |keys| keys.own_expiries.due(now))
     }
@@ -491,15 +504,16 @@ impl Database {
         blocks.find_map(|block| due(sections.get(block)?.block.due_keys.as_deref()?))
     }
 
-    /// A random entry, all with the same probability. `random` is uniform over all numbers.
+    /// Returns a uniformly random entry. `random` must be uniform over all `u64` values.
     pub fn random(&self, random: u64) -> Option<EntryRef<'_>> {
         let mut found = None;
         self.sample(random, 1, false, |entry| found = Some(entry));
         found
     }
 
-    /// Visits up to `limit` consecutive entries (of those that expire, if so wanted), from a
-    /// uniformly random one on. Skips stripes that other workers have locked. Returns how many.
+    /// Visits up to `limit` consecutive entries, starting at a uniformly random one, and returns
+    /// their number. With `expiring_only`, visits only entries with a TTL. Skips stripes that other
+    /// workers have locked.
     pub fn sample<'a>(
         &'a self,
         random: u64,
@@ -526,7 +540,8 @@ impl Database {
         visited
     }
 
-    /// The same within one locked stripe, whichever worker owns it. For eviction.
+    /// Like [`Self::sample`], but within one locked stripe, whichever worker owns it. Used for
+    /// eviction.
     pub fn sample_block<'a>(
         &'a self,
         block: usize,
@@ -538,7 +553,7 @@ impl Database {
         self.sample_from(block, |len| below(random, len), random, limit, expiring_only, &mut f)
     }
 
-    /// `start` chooses an index, given the number of eligible entries.
+    /// Samples one stripe. `start` chooses the first index, given the number of eligible entries.
     fn sample_from<'a>(
         &'a self,
         block: usize,
@@ -558,21 +573,23 @@ impl Database {
         count
     }
 
-    /// Visits all entries.
+    /// Visits all entries of the owned stripes.
     pub fn for_each<'a>(&'a self, mut f: impl FnMut(EntryRef<'a>)) {
         for block in self.sections.own_filled() {
             block.tables.iter().for_each(|table| table.for_each(&mut f));
         }
     }
 
-    /// On a replica, after a change of `key`: whether the replica itself has to delete the key when it expires.
+    /// Records, after a write on a replica, whether the replica must delete `key` itself when it
+    /// expires.
     pub fn note_own_expiry(&mut self, key: &Key<'_>, is_own: bool) {
         if let Some((section, beside)) = self.used_section_mut(key.slot) {
             section.note_own_expiry(beside.sums, key, is_own);
         }
     }
 
-    /// The node has become a primary, which deletes all expired keys.
+    /// Clears the index of keys that a replica expires itself. Called on promotion, because a
+    /// primary expires all keys.
     pub fn forget_own_expiries(&mut self) {
         for block in self.sections.own_used() {
             let (section, sums) = self.sections.get_or_create(block);
@@ -583,44 +600,46 @@ impl Database {
         }
     }
 
-    // --- Fetching ahead ---------------------------------------------------------------------------------------
+    // --- Prefetching ---
 
-    /// To be held from before the first key's first stage to behind the last one's last.
+    /// Returns an epoch guard. Hold it during all prefetch stages of a batch.
     #[inline]
     pub fn look(&self) -> Look {
         if self.sections.is_shared { Look::begin() } else { Look::alone() }
     }
 
-    /// First of three stages that fetch, for a batch of keys, what [`Self::get`] will look at: all keys go through
-    /// one stage before the next, so that each finds in the cache what the one before asked for. No block is claimed for it.
+    /// The first of three stages that prefetch the memory that [`Self::get`] will read. Run each
+    /// stage for all keys of a batch before the next, so that it finds the previous stage's data in
+    /// the cache. No stage needs a lock.
     #[inline]
     pub fn prefetch_table(&self, key: &Key<'_>) {
         self.sections.prefetch_table(key.slot);
     }
 
-    /// Second stage.
+    /// The second prefetch stage: the key's home bucket.
     #[inline]
     pub fn prefetch_bucket(&self, key: &Key<'_>) {
         let (buckets, position) = self.sections.whereabouts(key);
         buckets.prefetch(position);
     }
 
-    /// Third stage: `bytes` of the entry. For `_look` see [`Self::look`].
+    /// The third prefetch stage: the first `bytes` bytes of the key's entry. `_look` comes from
+    /// [`Self::look`].
     #[inline]
     pub fn prefetch_entry(&self, key: &Key<'_>, bytes: usize, _look: &Look) {
         let (buckets, position) = self.sections.whereabouts(key);
-        // SAFETY: there is a look, which began before it was read where they are.
+        // SAFETY: the caller took the epoch guard before the buckets' address was read.
         unsafe { prefetch_entry(buckets, position, bytes) };
     }
 
-    /// How much of an entry is worth fetching: up to the last byte of an average one, at most four lines. As of the last call of
-    /// [`Self::measure`].
+    /// Returns how many bytes of an entry to prefetch: up to the last byte of an average entry, but
+    /// at most four cache lines. Updated by [`Self::measure`].
     #[inline]
     pub fn prefetch_bytes(&self) -> usize {
         self.prefetch_bytes
     }
 
-    /// To be called now and then: keeps prefetching effective, by the average size of entries.
+    /// Adjusts the prefetch length to the average entry size. Call it periodically.
     pub fn measure(&mut self) {
         self.sections.refresh();
         let add =

@@ -6,13 +6,13 @@ use super::scan::Cursor;
 use crate::maintenance::defrag::Mover;
 use crate::slot::BLOCK_SLOTS;
 
-/// Entries that one call of [`Database::defragment_table`] looks at.
+/// The number of entries that one call of [`Database::defragment_table`] examines.
 const SCANNED_ENTRIES: usize = 64;
 
 impl Database {
-    /// Looks at the next few entries of the worker's own stripes: moves their buckets, and reports
-    /// the keys for [`Self::defragment_entry`]. Returns where to continue. It skips a stripe that
-    /// another worker has locked.
+    /// Examines the next few entries of the worker's own stripes: moves their buckets, and reports
+    /// the keys to pass to [`Self::defragment_entry`]. Returns the cursor to continue from. Skips
+    /// stripes that another worker has locked.
     pub fn defragment_table(
         &mut self,
         at: Cursor,
@@ -28,7 +28,8 @@ impl Database {
             let next = self.sections.own_used().find(|next| *next > stripe);
             return next.map_or(Cursor::END, |next| Cursor::at_slot(next * BLOCK_SLOTS));
         }
-        // This cursor's slot numbers the stripe's tables. A compact stripe has only the first.
+        // Here the cursor's slot is an index into the stripe's tables. A compact stripe has only
+        // one.
         let (section, _) = self.sections.get_or_create(stripe);
         let Some(table) = section.block.tables.get_mut(slot.place_in_block()) else {
             return Cursor::at_slot((stripe + 1) * BLOCK_SLOTS);

@@ -1,8 +1,9 @@
-//! Tables that were taken out of a database by FLUSHALL and the like, to be freed in steps.
+//! Tables that FLUSHALL or a similar operation removed from a database, to be freed incrementally.
 
 use super::block::Block;
 
-/// The former contents of a database. Dropping it frees all of it at once; [`Detached::drop_some`] does so in steps.
+/// The former contents of a database. Dropping it frees everything at once; [`Detached::drop_some`]
+/// frees incrementally.
 #[derive(Default)]
 pub struct Detached {
     blocks: Vec<Block>,
@@ -17,7 +18,7 @@ impl Detached {
         self.blocks.push(block);
     }
 
-    /// Entries not freed yet.
+    /// Returns the number of entries not freed yet.
     pub fn len(&self) -> usize {
         self.len
     }
@@ -31,7 +32,8 @@ impl Detached {
         self.memory_bytes
     }
 
-    /// Frees about `entries` entries, at most a segment's more. Returns whether anything is left.
+    /// Frees about `entries` entries, exceeding that by at most one segment. Returns whether
+    /// anything is left.
     pub fn drop_some(&mut self, entries: usize) -> bool {
         let mut left = entries;
         while let Some(block) = self.blocks.last_mut() {

@@ -1,16 +1,16 @@
-//! An index by time of keys that active expiry must look at.
+//! An index of keys by expiry time, for active expiry.
 //!
-//! A section has two:
+//! Each stripe has two:
 //!
-//! - The hashes with fields that expire, each with the time of its next one. Every change of an entry keeps it exact, so active
-//!   expiry finds fields that are due without a walk. Where no field expires it costs a look at an empty map. Single fields are
-//!   the hash's own business.
-//! - The keys that a replica must delete itself, see [`super::Database::note_own_expiry`].
+//! - The hashes that have fields with a TTL, each with its earliest field expiry. Every write keeps
+//!   the index exact, so active expiry finds expired fields without scanning. If no field has a
+//!   TTL, the cost is one check of an empty map. Each hash tracks its individual fields itself.
+//! - The keys that a replica must delete itself. See [`super::Database::note_own_expiry`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Bytes of an entry beside its key: its places in the two trees, and the two counts.
+/// Bytes per key in addition to the key itself: its slots in both trees, and the `Arc`'s counts.
 const OVERHEAD_BYTES: usize = 96;
 
 #[derive(Clone, Debug, Default)]
@@ -21,7 +21,7 @@ pub struct DueTimes {
 }
 
 impl DueTimes {
-    /// How many keys there are.
+    /// Returns the number of keys.
     #[inline]
     pub fn len(&self) -> usize {
         self.by_key.len()
@@ -32,30 +32,30 @@ impl DueTimes {
         self.by_key.is_empty()
     }
 
-    /// Memory in bytes; an estimate.
+    /// Returns the estimated memory use in bytes.
     #[inline]
     pub fn memory_bytes(&self) -> usize {
         self.len() * OVERHEAD_BYTES + self.key_bytes
     }
 
-    /// The key that was due first, if that was before `now`.
+    /// Returns the key with the earliest time, if that time is before `now`.
     #[inline]
     pub fn due(&self, now: i64) -> Option<&[u8]> {
         self.first().filter(|(at, _)| *at < now).map(|(_, key)| key)
     }
 
-    /// The key that is due first, and when.
+    /// Returns the earliest time and its key.
     #[inline]
     pub fn first(&self) -> Option<(i64, &[u8])> {
         self.by_time.first().map(|(at, key)| (*at, &**key))
     }
 
-    /// In the order of the keys.
+    /// Iterates over the keys and their times, sorted by key.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], i64)> {
         self.by_key.iter().map(|(key, at)| (&**key, *at))
     }
 
-    /// When something about `key` is due next; `None`: nothing is, or there is no such key.
+    /// Sets the next expiry time for `key`. `None` removes the key from the index.
     pub(super) fn set(&mut self, key: &[u8], next: Option<i64>) {
         match (self.by_key.get_key_value(key), next) {
             (None, None) => {}
@@ -71,7 +71,7 @@ impl DueTimes {
                 self.by_time.remove(&place);
                 match next {
                     Some(next) => {
-                        *self.by_key.get_mut(&place.1).expect("it was found") = next;
+                        *self.by_key.get_mut(&place.1).expect("the key was just found") = next;
                         place.0 = next;
                         self.by_time.insert(place);
                     }
@@ -84,7 +84,7 @@ impl DueTimes {
         }
     }
 
-    /// Frees about so many entries, and returns whether something is left.
+    /// Frees about `entries` entries. Returns whether any are left.
     pub(super) fn drop_some(&mut self, entries: usize) -> bool {
         for _ in 0..entries {
             if let (None, None) = (self.by_key.pop_first(), self.by_time.pop_first()) {
@@ -102,7 +102,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_first_is_that_of_a_map(
+        fn earliest_key_matches_a_reference_map(
             steps in prop::collection::vec((0..20u8, prop::option::of(0..50i64)), 0..200),
         ) {
             let (mut expiries, mut model) = (DueTimes::default(), BTreeMap::new());

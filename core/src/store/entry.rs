@@ -1,7 +1,7 @@
 //! Entries: a key with its value, expiry and access clock, in one allocation.
 //!
-//! This file alone reads and writes through entry pointers. The layout is described in [`super::layout`]. An entry is changed
-//! only through `&mut`, except for its access clock and snapshot phase.
+//! Only this module dereferences entry pointers. [`super::layout`] describes the layout. An entry
+//! is modified only through `&mut`, except for its access clock and snapshot phase.
 
 use super::garbage;
 use super::key::same_bytes;
@@ -27,10 +27,10 @@ use std::sync::Arc;
 
 type Large = Vec<u8>;
 
-/// Bytes of a large value beside its contents: two counts, pointer, length, capacity.
+/// The overhead of a large string in bytes: two reference counts, pointer, length and capacity.
 const LARGE_OVERHEAD_BYTES: usize = 40;
 
-/// Bytes of the value of an entry whose value lies outside.
+/// The size of an entry's value field when the value is stored out of line.
 const POINTER_BYTES: usize = size_of::<*const ()>();
 
 #[inline]
@@ -44,7 +44,7 @@ fn boxed_kind(large: &LargeValue) -> Kind {
     }
 }
 
-/// A value about to be put into an entry.
+/// A value that is about to be stored in an entry.
 enum Content<'a> {
     Inline(&'a [u8]),
     Integer(i64),
@@ -54,7 +54,7 @@ enum Content<'a> {
 }
 
 impl Content<'_> {
-    /// A string of bytes for a key of `key_bytes`, in the entry or outside.
+    /// Chooses inline or out-of-line storage for a string whose key is `key_bytes` long.
     #[inline]
     fn string(key_bytes: usize, bytes: &[u8]) -> Content<'_> {
         if fits_inline(key_bytes, bytes.len()) {
@@ -77,7 +77,7 @@ impl Content<'_> {
     }
 }
 
-/// An entry in a table, for as long as the table is not changed.
+/// A borrowed entry, valid as long as its table is not modified.
 #[derive(Clone, Copy)]
 pub struct EntryRef<'a> {
     start: NonNull<u8>,
@@ -86,8 +86,8 @@ pub struct EntryRef<'a> {
 
 impl<'a> EntryRef<'a> {
     /// # Safety
-    /// `start` came from [`OwnedEntry::into_raw`], and the entry is neither changed nor freed during `'a`, except for its access
-    /// clock and phase.
+    /// `start` must come from [`OwnedEntry::into_raw`]. During `'a`, the entry must not be freed or
+    /// modified, except for its access clock and phase.
     #[inline]
     pub(super) unsafe fn from_raw(start: NonNull<u8>) -> EntryRef<'a> {
         EntryRef { start, owner: PhantomData }
@@ -106,7 +106,7 @@ impl<'a> EntryRef<'a> {
         let mut value_bytes = (header >> VALUE_LENGTH_SHIFT) as usize & VALUE_LENGTH_FOLLOWS;
         let mut offset = HEADER_BYTES;
         if key_bytes == KEY_LENGTH_FOLLOWS {
-            // SAFETY: a header with this field is followed by the length (`write_front`).
+            // SAFETY: this marker in the header means that the length follows it (`write_front`).
             key_bytes = unsafe { self.start.add(offset).cast::<u32>().read_unaligned() } as usize;
             offset += 4;
         }
@@ -131,8 +131,9 @@ impl<'a> EntryRef<'a> {
     #[inline]
     pub fn key(&self) -> &'a [u8] {
         let shape = self.shape();
-        // SAFETY: the shape is that of the allocation, and the caller of `from_raw` promised that the entry stays
-        // as it is during `'a`; a changing access clock lies before the key.
+        // SAFETY: the shape describes the allocation, and the caller of `from_raw` guarantees that
+        // the entry is not modified during `'a`. The access clock, which may change, precedes the
+        // key.
         unsafe {
             std::slice::from_raw_parts(self.start.add(shape.key_offset()).as_ptr(), shape.key_bytes)
         }
@@ -150,8 +151,8 @@ impl<'a> EntryRef<'a> {
             Kind::PackedSet => Value::Packed(Packing::Set, self.inline_value(shape)),
             Kind::PackedHash => Value::Packed(Packing::Hash, self.inline_value(shape)),
             Kind::PackedSortedSet => Value::Packed(Packing::SortedSet, self.inline_value(shape)),
-            // SAFETY: the kind says what the pointer leads to; a large collection lives as long as its entry, which
-            // owns it, and is changed through `&mut` of the entry only.
+            // SAFETY: the kind determines the pointer's type. The entry owns the collection, which
+            // lives as long as the entry and is modified only through a `&mut` to the entry.
             Kind::List => Value::List(unsafe { &*self.pointer::<List>(shape) }),
             // SAFETY: as above.
             Kind::Set => Value::Set(unsafe { &*self.pointer::<Set>(shape) }),
@@ -175,13 +176,13 @@ impl<'a> EntryRef<'a> {
     fn string_of(&self, shape: Shape) -> StringValue<'a> {
         match shape.kind {
             Kind::Integer => StringValue::Integer(read_integer(self.inline_value(shape))),
-            // SAFETY: a large value lives as long as the entry that counts it.
+            // SAFETY: the entry holds a strong reference to the string, which keeps it alive.
             Kind::Large => StringValue::Bytes(unsafe { (*self.large(shape)).as_slice() }),
             _ => StringValue::Bytes(self.inline_value(shape)),
         }
     }
 
-    /// Fetches what says where a string outside of the entry lies.
+    /// Prefetches the `Arc` of an out-of-line string, which contains the pointer to its bytes.
     #[inline]
     pub(super) fn prefetch_large(&self) {
         let shape = self.shape();
@@ -190,7 +191,8 @@ impl<'a> EntryRef<'a> {
         }
     }
 
-    /// Fetches a string or a packed collection, up to where the processor sees by itself that it is being read.
+    /// Prefetches the start of a string or packed collection. The hardware prefetcher handles the
+    /// rest.
     #[inline]
     pub(super) fn prefetch_value(&self) {
         const LINES_MAX: usize = 32;
@@ -199,10 +201,10 @@ impl<'a> EntryRef<'a> {
         }
     }
 
-    /// Another reference to a value that lies outside of its entry and is `bytes_min` bytes long or longer. It keeps the value as
-    /// it is now, whatever happens to the entry.
+    /// Returns a shared reference to the value, if it is an out-of-line string of at least
+    /// `bytes_min` bytes. The returned bytes do not change when the entry is modified or freed.
     pub fn share_large_from(&self, bytes_min: usize) -> Option<Bytes> {
-        /// What `Bytes` keeps for its owner.
+        /// The owner that keeps the string alive for `Bytes`.
         struct Shared(Arc<Large>);
         impl AsRef<[u8]> for Shared {
             fn as_ref(&self) -> &[u8] {
@@ -214,7 +216,8 @@ impl<'a> EntryRef<'a> {
             return None;
         }
         let large = self.large(shape);
-        // SAFETY: the entry holds one count of it, which came from `Arc::into_raw`; it lives as long as the entry.
+        // SAFETY: the pointer came from `Arc::into_raw`, and the entry holds a strong reference for
+        // as long as it lives.
         unsafe {
             if (*large).len() < bytes_min {
                 return None;
@@ -224,7 +227,7 @@ impl<'a> EntryRef<'a> {
         }
     }
 
-    /// When it expires, in milliseconds since the Unix epoch.
+    /// Returns the expiry time, in milliseconds since the Unix epoch.
     #[inline]
     pub fn expire_at(&self) -> Option<i64> {
         if self.header() & EXPIRES_BIT == 0 {
@@ -240,14 +243,14 @@ impl<'a> EntryRef<'a> {
         self.header() & EXPIRES_BIT != 0
     }
 
-    /// The access clock, as it was last set.
+    /// Returns the stored access clock (LRU time or LFU counter).
     #[inline]
     pub fn access(&self) -> u32 {
         self.header() as u32 & ACCESS_MAX
     }
 
-    /// Sets the access clock. Writes nothing when it stands there already, so that reads in the same second leave
-    /// the cache line clean.
+    /// Sets the access clock. Skips the write if the value is unchanged, so that reads within the
+    /// same second do not dirty the cache line.
     #[inline]
     pub fn set_access(&self, access: u32) {
         let low = self.header() as u32;
@@ -259,25 +262,25 @@ impl<'a> EntryRef<'a> {
         }
     }
 
-    /// The side of the last cut that the entry is on; see [`super::capture`].
+    /// Returns the snapshot phase bit. See [`super::capture`].
     #[inline]
     pub(super) fn phase(&self) -> bool {
         self.header() & PHASE_BIT != 0
     }
 
-    /// Moves the entry to a side of the last cut.
+    /// Sets the snapshot phase bit.
     #[inline]
     pub(super) fn set_phase(&self, phase: bool) {
         let low = self.header() as u32;
         let bit = PHASE_BIT as u32;
         let changed = if phase { low | bit } else { low & !bit };
         if changed != low {
-            // SAFETY: as in `set_access`; the bit is one of the first four bytes'.
+            // SAFETY: as in `set_access`; the bit is in the first four bytes.
             unsafe { self.start.cast::<u32>().write(changed) }
         }
     }
 
-    /// When the first field of a large hash expires, if one does.
+    /// Returns the earliest field expiry time, if the value is a large hash with field TTLs.
     #[inline]
     pub(super) fn next_field_expiry(&self) -> Option<i64> {
         if Kind::from_bits(self.header() >> KIND_SHIFT) != Kind::Hash {
@@ -287,7 +290,7 @@ impl<'a> EntryRef<'a> {
         hash.next_expiry()
     }
 
-    /// What OBJECT ENCODING says.
+    /// Returns the encoding that OBJECT ENCODING reports.
     pub fn encoding(&self) -> Encoding {
         let shape = self.shape();
         match shape.kind {
@@ -303,23 +306,24 @@ impl<'a> EntryRef<'a> {
         Kind::from_bits(self.header() >> KIND_SHIFT).value_type()
     }
 
-    /// What TYPE says.
+    /// Returns the name that TYPE reports.
     pub fn type_name(&self) -> &'static str {
         self.value_type().name()
     }
 
-    /// Bytes that the entry and its value occupy, without its place in the table.
+    /// Returns the bytes used by the entry and its value, excluding the hash table.
     #[inline]
     pub fn memory_bytes(&self) -> usize {
         self.footprint().bytes()
     }
 
-    /// What decides [`Self::memory_bytes`], to be compared before and after a change.
+    /// Returns the sizes that determine [`Self::memory_bytes`], for comparison before and after a
+    /// write.
     #[inline]
     pub(super) fn footprint(&self) -> Footprint {
         let shape = self.shape();
         let outside_bytes = match shape.kind {
-            // SAFETY: a large value lives as long as the entry that counts it.
+            // SAFETY: the entry holds a strong reference to the string, which keeps it alive.
             Kind::Large => LARGE_OVERHEAD_BYTES + unsafe { (*self.large(shape)).capacity() },
             kind if kind.is_boxed() => self.value().outside_bytes(),
             _ => 0,
@@ -334,8 +338,9 @@ impl<'a> EntryRef<'a> {
             || ringfort_heap::is_worth_moving(self.start.addr().get(), shape.layout())
     }
 
-    /// A copy under another key, with the same expiry and access clock. Strings are copied. Large collections share their parts,
-    /// copy-on-write, also across cores; both entries count a shared part as their own in [`Self::memory_bytes`].
+    /// Copies the entry under another key, with the same expiry and access clock. Strings are
+    /// copied. Large collections share their parts copy-on-write, even across workers, and both
+    /// entries count a shared part in [`Self::memory_bytes`].
     pub fn copy_as(&self, key: &[u8]) -> OwnedEntry {
         let shape = self.shape();
         let content = match self.value() {
@@ -374,7 +379,7 @@ impl<'a> EntryRef<'a> {
         self.pointer(shape)
     }
 
-    /// The pointer that the value of an entry with a value outside is. For the right type the caller answers.
+    /// Returns the pointer to an out-of-line value. The caller must choose the correct `T`.
     #[inline]
     fn pointer<T>(&self, shape: Shape) -> *mut T {
         debug_assert!(shape.kind.is_outside());
@@ -404,14 +409,14 @@ fn read_integer(bytes: &[u8]) -> i64 {
     }
 }
 
-/// An entry that is in no table. Dropping it frees it.
+/// An entry that is not stored in a table. Dropping it frees it.
 pub struct OwnedEntry {
     start: NonNull<u8>,
 }
 
-// SAFETY: it is the only owner of its allocation; a large string is an `Arc` of bytes, which may be shared between
-// threads, a large collection a box that is `Send` (checked below). It is not `Sync`, because the access clock is
-// written through `&`.
+// SAFETY: the entry is the only owner of its allocation. A large string is an `Arc` of bytes, which
+// may be shared between threads, and a large collection is a box that is `Send` (checked below).
+// The type is not `Sync`, because the access clock is written through `&`.
 unsafe impl Send for OwnedEntry {}
 
 const _: fn() = || {
@@ -420,7 +425,7 @@ const _: fn() = || {
 };
 
 impl OwnedEntry {
-    /// An entry for a string, stored as an integer if it is the canonical form of one.
+    /// Creates a string entry. The canonical form of an integer is stored as an integer.
     #[inline]
     pub fn string(key: &[u8], value: &[u8], expire_at: Option<i64>, access: u32) -> OwnedEntry {
         match parse_integer(value) {
@@ -429,7 +434,7 @@ impl OwnedEntry {
         }
     }
 
-    /// As [`Self::string`], but a value that is stored outside of the entry is not copied.
+    /// Like [`Self::string`], but avoids copying a value that is stored out of line.
     pub fn from_vec(key: &[u8], value: Vec<u8>, expire_at: Option<i64>, access: u32) -> OwnedEntry {
         if fits_inline(key.len(), value.len()) {
             return OwnedEntry::string(key, &value, expire_at, access);
@@ -437,7 +442,7 @@ impl OwnedEntry {
         OwnedEntry::new(key, Content::Large(Arc::new(value)), expire_at, access)
     }
 
-    /// An entry for a string, stored as bytes even if it looks like an integer.
+    /// Creates a string entry, stored as bytes even if it looks like an integer.
     #[inline]
     pub fn plain_string(
         key: &[u8],
@@ -453,7 +458,7 @@ impl OwnedEntry {
         OwnedEntry::new(key, Content::Integer(number), expire_at, access)
     }
 
-    /// An entry for a collection.
+    /// Creates an entry for a collection.
     pub fn collection(
         key: &[u8],
         collection: Collection,
@@ -470,7 +475,7 @@ impl OwnedEntry {
         }
     }
 
-    /// An entry for a packed collection.
+    /// Creates an entry for a packed collection.
     #[inline]
     pub fn packed(
         key: &[u8],
@@ -486,7 +491,7 @@ impl OwnedEntry {
     fn new(key: &[u8], content: Content<'_>, expire_at: Option<i64>, access: u32) -> OwnedEntry {
         let shape = content.shape(key.len(), expire_at.is_some(), false);
         let start = allocate(shape);
-        // SAFETY: the allocation is as long as the shape says, and nobody else knows it.
+        // SAFETY: the allocation has the size that the shape requires, and is not shared yet.
         unsafe {
             write_front(start, shape, expire_at, access);
             ptr::copy_nonoverlapping(
@@ -499,18 +504,19 @@ impl OwnedEntry {
         OwnedEntry { start }
     }
 
-    /// The entry as others see it.
+    /// Borrows the entry for reading.
     #[inline]
     pub fn get(&self) -> EntryRef<'_> {
-        // SAFETY: the entry is ours, and borrowed for as long as the reference lives.
+        // SAFETY: `self` owns the entry, and stays borrowed for the lifetime of the reference.
         unsafe { EntryRef::from_raw(self.start) }
     }
 
-    /// The same entry under another key, with its value, expiry and access clock.
+    /// Renames the entry, keeping its value, expiry and access clock.
     pub fn with_key(mut self, key: &[u8]) -> OwnedEntry {
         let shape = self.get().shape();
         let (expire_at, access) = (self.get().expire_at(), self.get().access());
-        // A value outside moves over as it is; what stays behind is an integer, which owns nothing.
+        // Move an out-of-line value without copying it. The old entry is left as an integer, which
+        // owns nothing.
         let content = match shape.kind {
             Kind::Large => Content::Large(self.take_large()),
             kind if kind.is_boxed() => Content::Boxed(self.take_boxed()),
@@ -519,7 +525,8 @@ impl OwnedEntry {
         OwnedEntry::new(key, content, expire_at, access)
     }
 
-    /// Replaces the value by a string, stored as an integer if it is the canonical form of one, and the expiry.
+    /// Replaces the value with a string, and sets the expiry and access clock. The canonical form
+    /// of an integer is stored as an integer.
     #[inline]
     pub fn set_string(&mut self, value: &[u8], expire_at: Option<i64>, access: u32) {
         match parse_integer(value) {
@@ -528,8 +535,9 @@ impl OwnedEntry {
         }
     }
 
-    /// Overwrites a short string by another of the same length, if that is all there is to do: no expiry, before or
-    /// after, and no integer. The most frequent write by far.
+    /// The fast path for the most frequent write: overwrites a short string in place with another
+    /// of the same length. Returns `false` and changes nothing if the lengths differ, the entry has
+    /// a TTL, or either value is an integer.
     #[inline]
     pub(super) fn overwrite_same_shape(&mut self, value: &[u8], access: u32) -> bool {
         let entry = self.get();
@@ -551,7 +559,7 @@ impl OwnedEntry {
             return false;
         }
         entry.set_access(access);
-        // SAFETY: the header says that a value of this length lies there, right after the key.
+        // SAFETY: according to the header, a value of this length directly follows the key.
         unsafe {
             ptr::copy_nonoverlapping(
                 value.as_ptr(),
@@ -562,14 +570,15 @@ impl OwnedEntry {
         true
     }
 
-    /// Replaces the value by a string, stored as bytes even if it looks like an integer, and the expiry.
+    /// Replaces the value with a string, stored as bytes even if it looks like an integer, and sets
+    /// the expiry and access clock.
     #[inline]
     pub fn set_plain_string(&mut self, value: &[u8], expire_at: Option<i64>, access: u32) {
         let key_bytes = self.get().shape().key_bytes;
         self.set_content(Content::string(key_bytes, value), expire_at, access);
     }
 
-    /// Replaces the value by an integer, and the expiry.
+    /// Replaces the value with an integer, and sets the expiry and access clock.
     #[inline]
     pub fn set_integer(&mut self, number: i64, expire_at: Option<i64>, access: u32) {
         self.set_content(Content::Integer(number), expire_at, access);
@@ -581,11 +590,11 @@ impl OwnedEntry {
         let new = Shape { expires: expire_at.is_some(), ..old };
         let access = self.get().access();
         self.relayout(old, new, old.value_bytes);
-        // SAFETY: `relayout` left room for the new shape's front.
+        // SAFETY: `relayout` made room for the new shape's header fields.
         unsafe { write_front(self.start, new, expire_at, access) };
     }
 
-    /// Puts another collection in the place of the value; expiry and access clock stay.
+    /// Replaces the value with a collection, keeping the expiry and access clock.
     pub fn set_collection(&mut self, collection: Collection) {
         match collection {
             Collection::Packed(packing, packed) => self.set_packed(packing, &packed),
@@ -596,13 +605,13 @@ impl OwnedEntry {
         }
     }
 
-    /// Puts a packed collection in the place of the value; expiry and access clock stay.
+    /// Replaces the value with a packed collection, keeping the expiry and access clock.
     pub fn set_packed(&mut self, packing: Packing, packed: &[u8]) {
         let (expire_at, access) = (self.get().expire_at(), self.get().access());
         self.set_content(Content::Packed(packing, packed), expire_at, access);
     }
 
-    /// The value for changing. A change of packed bytes may move the entry.
+    /// Borrows the value mutably. Modifying a packed collection may reallocate the entry.
     #[inline]
     pub fn value_mut(&mut self) -> ValueMut<'_> {
         let entry = self.get();
@@ -611,7 +620,8 @@ impl OwnedEntry {
             Kind::Inline | Kind::InlineRaw | Kind::Integer | Kind::Large => {
                 return ValueMut::String;
             }
-            // SAFETY: the kind says what the pointer leads to: a box that the entry owns, borrowed mutably with it.
+            // SAFETY: the kind determines the pointer's type. It is a box that the entry owns, and
+            // the entry is borrowed mutably.
             Kind::List => return ValueMut::List(unsafe { &mut *entry.pointer::<List>(shape) }),
             // SAFETY: as above.
             Kind::Set => return ValueMut::Set(unsafe { &mut *entry.pointer::<Set>(shape) }),
@@ -634,8 +644,8 @@ impl OwnedEntry {
         ValueMut::Packed(packing, PackedMut { entry: self })
     }
 
-    /// Makes the value a string of `bytes` bytes: cut at the end, or filled up with zeros. An integer becomes the
-    /// string that it stands for. The encoding is `raw` from now on.
+    /// Resizes a string value to `bytes` bytes, truncating it or padding it with zeros. An integer
+    /// is first converted to its decimal string. The encoding becomes `raw`.
     pub fn resize_string(&mut self, bytes: usize) {
         let entry = self.get();
         let (old, access, expire_at) = (entry.shape(), entry.access(), entry.expire_at());
@@ -662,23 +672,26 @@ impl OwnedEntry {
                 let new = Shape { kind: Kind::InlineRaw, value_bytes: bytes, ..old };
                 let kept = old.value_bytes.min(bytes);
                 self.relayout(old, new, kept);
-                // SAFETY: `relayout` left room for the new shape: its front, and the value's new bytes at the end.
+                // SAFETY: `relayout` made room for the new shape, including its header fields and
+                // the added bytes.
                 unsafe {
                     write_front(self.start, new, expire_at, access);
                     self.start.add(new.value_offset() + kept).write_bytes(0, bytes - kept);
                 }
             }
-            _ => unreachable!("callers have looked at the type"),
+            _ => unreachable!("the caller checked that the value is a string"),
         }
     }
 
-    /// The bytes of a value that [`Self::resize_string`] made; empty for anything else.
+    /// Returns the bytes of a string prepared with [`Self::resize_string`]. Returns an empty slice
+    /// for an integer or a collection.
     pub fn string_mut(&mut self) -> &mut [u8] {
         let shape = self.get().shape();
         match shape.kind {
             Kind::Integer => &mut [],
             Kind::Inline | Kind::InlineRaw => {
-                // SAFETY: the value lies there, and the entry is borrowed mutably for as long as the slice lives.
+                // SAFETY: the value is stored at this offset, and the entry is borrowed mutably for
+                // the lifetime of the slice.
                 unsafe {
                     std::slice::from_raw_parts_mut(
                         self.start.add(shape.value_offset()).as_ptr(),
@@ -692,8 +705,8 @@ impl OwnedEntry {
                 let (start, length) = (bytes.as_mut_ptr(), bytes.len());
                 let (expire_at, access) = (self.get().expire_at(), self.get().access());
                 self.set_content(Content::Large(large), expire_at, access);
-                // SAFETY: the entry holds the only count of the value (`make_mut`), so nobody else reads these
-                // bytes while the entry is borrowed mutably.
+                // SAFETY: after `make_mut` the entry holds the only reference, so nothing else
+                // reads these bytes while the entry is borrowed mutably.
                 unsafe { std::slice::from_raw_parts_mut(start, length) }
             }
             _ => &mut [],
@@ -706,8 +719,8 @@ impl OwnedEntry {
         let (shape, expire_at, access) = (entry.shape(), entry.expire_at(), entry.access());
         if mover.wants(self.start.addr().get(), shape.layout()) {
             let start = allocate(shape);
-            // SAFETY: both allocations have this layout. The copy takes over a value outside, and
-            // the original is freed without dropping it.
+            // SAFETY: both allocations have this layout. The copy takes ownership of an out-of-line
+            // value, and the original is freed without dropping it.
             unsafe {
                 start.copy_from_nonoverlapping(self.start, shape.layout().size());
                 deallocate(self.start.as_ptr(), shape.layout());
@@ -747,33 +760,35 @@ impl OwnedEntry {
         if old != new {
             self.relayout(old, new, 0);
         }
-        // SAFETY: `relayout` left room for the new shape, and the old value owned nothing any more.
+        // SAFETY: `relayout` made room for the new shape, and the old value no longer owns
+        // anything.
         unsafe {
             write_front(self.start, new, expire_at, access);
             write_content(self.start, new, content);
         }
     }
 
-    /// Takes the large value out. The entry holds the integer of its pointer's bytes instead until it gets new
-    /// content: same layout, but nothing to free.
+    /// Takes the out-of-line string out of the entry. Until it gets new content, the entry is
+    /// marked as an integer, which has the same layout but owns nothing.
     fn take_large(&mut self) -> Arc<Large> {
         let entry = self.get();
         let shape = entry.shape();
         let (large, expire_at, access) = (entry.large(shape), entry.expire_at(), entry.access());
-        // SAFETY: the kind changes no offset; the pointer came from `Arc::into_raw`, and its count now is ours.
+        // SAFETY: the kind changes no offset. The pointer came from `Arc::into_raw`, and its
+        // reference passes to the caller.
         unsafe {
             write_front(self.start, Shape { kind: Kind::Integer, ..shape }, expire_at, access);
             Arc::from_raw(large)
         }
     }
 
-    /// As [`Self::take_large`], of a large collection.
+    /// Like [`Self::take_large`], but for a large collection.
     fn take_boxed(&mut self) -> LargeValue {
         let entry = self.get();
         let shape = entry.shape();
         let (expire_at, access) = (entry.expire_at(), entry.access());
-        // SAFETY: the kind changes no offset; it says what box the pointer came from (`write_content`), and that box
-        // now is ours.
+        // SAFETY: the kind changes no offset, and it determines the type of box that
+        // `write_content` stored. Ownership of the box passes to the caller.
         unsafe {
             let large = match shape.kind {
                 Kind::List => LargeValue::List(Box::from_raw(entry.pointer(shape))),
@@ -781,14 +796,14 @@ impl OwnedEntry {
                 Kind::Hash => LargeValue::Hash(Box::from_raw(entry.pointer(shape))),
                 Kind::SortedSet => LargeValue::SortedSet(Box::from_raw(entry.pointer(shape))),
                 Kind::Stream => LargeValue::Stream(Box::from_raw(entry.pointer(shape))),
-                _ => unreachable!("only of entries with a large collection"),
+                _ => unreachable!("the entry must hold a large collection"),
             };
             write_front(self.start, Shape { kind: Kind::Integer, ..shape }, expire_at, access);
             large
         }
     }
 
-    /// Lets go of a value outside.
+    /// Releases an out-of-line value.
     #[cold]
     fn drop_outside(&mut self) {
         if self.get().shape().kind == Kind::Large {
@@ -798,14 +813,14 @@ impl OwnedEntry {
         }
     }
 
-    /// Changes the allocation from one shape to another with the same key, and moves the key and the first `kept`
-    /// bytes of the value to where they then belong. The front is for the caller to write.
+    /// Resizes the allocation for a new shape with the same key. Moves the key and the first `kept`
+    /// bytes of the value to their new offsets. The caller must write the header fields.
     #[inline]
     fn relayout(&mut self, old: Shape, new: Shape, kept: usize) {
         let moved = old.key_bytes + kept;
         if old.allocated_bytes() == new.allocated_bytes() {
             if old.key_offset() != new.key_offset() {
-                // SAFETY: both places lie within the allocation, whose size stays the same.
+                // SAFETY: both ranges are within the allocation, whose size does not change.
                 unsafe {
                     self.start
                         .add(old.key_offset())
@@ -815,8 +830,8 @@ impl OwnedEntry {
             return;
         }
         let start = allocate(new);
-        // SAFETY: source and target lie within the old and the new allocation; the old one is ours to free, with
-        // the layout it was made with (an allocation's size always follows from its entry's shape).
+        // SAFETY: source and target are within the old and the new allocation. `self` owns the old
+        // one, and its layout always follows from the entry's shape.
         unsafe {
             self.start
                 .add(old.key_offset())
@@ -826,13 +841,13 @@ impl OwnedEntry {
         self.start = start;
     }
 
-    /// Gives up the entry for a pointer to it.
+    /// Converts the entry into a raw pointer that owns it.
     #[inline]
     pub(super) fn into_raw(self) -> NonNull<u8> {
         ManuallyDrop::new(self).start
     }
 
-    /// Where the entry lies.
+    /// Returns the entry's address, without giving up ownership.
     #[inline]
     pub(super) fn as_raw(&self) -> NonNull<u8> {
         self.start
@@ -853,12 +868,12 @@ impl Drop for OwnedEntry {
         if shape.kind.is_outside() {
             self.drop_outside();
         }
-        // SAFETY: it is ours, and was allocated with this layout.
+        // SAFETY: `self` owns the allocation, which was made with this layout.
         unsafe { deallocate(self.start.as_ptr(), shape.layout()) }
     }
 }
 
-/// A value for changing. Strings have methods of their own.
+/// A mutable borrow of a value. Strings are modified through the methods of [`OwnedEntry`] instead.
 pub enum ValueMut<'a> {
     String,
     Packed(Packing, PackedMut<'a>),
@@ -869,7 +884,7 @@ pub enum ValueMut<'a> {
     Stream(&'a mut Stream),
 }
 
-/// The bytes of a packed collection, where they lie in their entry.
+/// Mutable access to the bytes of a packed collection inside its entry.
 pub struct PackedMut<'a> {
     entry: &'a mut OwnedEntry,
 }
@@ -884,8 +899,8 @@ impl Buffer for PackedMut<'_> {
     #[inline]
     fn bytes_mut(&mut self) -> &mut [u8] {
         let shape = self.entry.get().shape();
-        // SAFETY: the value lies there (a packed collection always lies in its entry), and the entry is borrowed
-        // mutably for as long as the slice lives.
+        // SAFETY: a packed collection is always stored inline at this offset, and the entry is
+        // borrowed mutably for the lifetime of the slice.
         unsafe {
             std::slice::from_raw_parts_mut(
                 self.entry.start.add(shape.value_offset()).as_ptr(),
@@ -902,9 +917,10 @@ impl Buffer for PackedMut<'_> {
         let new = Shape { value_bytes: old.value_bytes - removed + inserted, ..old };
         let (old_offset, new_offset) = (old.value_offset(), new.value_offset());
         if old.allocated_bytes() == new.allocated_bytes() {
-            // SAFETY: all places lie within the allocation, which has room for both shapes. What moves first is
-            // what lies in the direction of the move, so nothing is overwritten before it has moved; `copy_to` lets
-            // source and target overlap. The gap may never have been written to, so it is filled.
+            // SAFETY: all ranges are within the allocation, which has room for both shapes. The
+            // range that is further in the direction of the move is copied first, so nothing is
+            // overwritten before it has moved, and `copy_to` allows overlap. The gap may be
+            // uninitialised, so it is zeroed.
             unsafe {
                 let tail_from = entry.start.add(old_offset + at + removed);
                 let tail_to = entry.start.add(new_offset + at + inserted);
@@ -924,8 +940,8 @@ impl Buffer for PackedMut<'_> {
             return;
         }
         let start = allocate(new);
-        // SAFETY: source and target lie within the old and the new allocation; the old one is ours to free, with the
-        // layout it was made with.
+        // SAFETY: source and target are within the old and the new allocation. The entry owns the
+        // old one, which was made with this layout.
         unsafe {
             let front = entry.start.add(old.key_offset());
             front.copy_to_nonoverlapping(start.add(new.key_offset()), old.key_bytes + at);
@@ -945,11 +961,11 @@ impl std::fmt::Debug for OwnedEntry {
     }
 }
 
-/// Memory for an entry, its first 8 bytes initialised.
+/// Allocates memory for an entry, and initialises its first 8 bytes.
 #[inline]
 fn allocate(shape: Shape) -> NonNull<u8> {
     let layout = shape.layout();
-    // SAFETY: no layout of an entry is empty, and all have room for 8 bytes.
+    // SAFETY: every entry layout has at least 8 bytes.
     unsafe {
         let Some(start) = NonNull::new(ringfort_heap::allocate(layout)) else {
             handle_alloc_error(layout)
@@ -968,7 +984,7 @@ unsafe fn write_front(start: NonNull<u8>, shape: Shape, expire_at: Option<i64>, 
     debug_assert_eq!(shape.expires, expire_at.is_some());
     let header = shape.header(access) & HEADER_MASK;
     let mut offset = HEADER_BYTES;
-    // SAFETY: the caller promised room for all that the shape calls for.
+    // SAFETY: the caller guarantees room for all fields of the shape.
     unsafe {
         start.cast::<u32>().write(header as u32);
         start.add(4).write((header >> 32) as u8);
@@ -989,10 +1005,10 @@ unsafe fn write_front(start: NonNull<u8>, shape: Shape, expire_at: Option<i64>, 
 /// Writes the value.
 ///
 /// # Safety
-/// `start` has room for the shape, which is that of the content, and the value there owns nothing.
+/// `start` must have room for `shape`, which must match `content`. The old value must own nothing.
 #[inline]
 unsafe fn write_content(start: NonNull<u8>, shape: Shape, content: Content<'_>) {
-    // SAFETY: the caller promised room.
+    // SAFETY: the caller guarantees room for the value.
     unsafe {
         let target = start.add(shape.value_offset());
         match content {

@@ -1,15 +1,16 @@
-//! The keys of a stripe that expire soonest, so that active expiry has a constant amortised cost
-//! per key without an index of all keys that have a TTL.
+//! A queue of the keys of a stripe that expire soonest. It gives active expiry a constant amortised
+//! cost per key, without an index of all keys that have a TTL.
 //!
-//! When a stripe has a key due and no queue, a sample of its expiry times gives a **horizon**
-//! before which about an eighth of them lie. A scan, in bounded steps, then queues the time and
-//! position of every entry that expires before the horizon. Expiry is served from the queue until
-//! the horizon has passed. By then an eighth of the keys have expired or been rewritten, which pays
-//! for the next scan. The queue costs about one byte per key with a TTL.
+//! When a stripe has an expired key and no queue, its expiry times are sampled to choose a
+//! **horizon**: a time before which about an eighth of the keys expire. A scan, in bounded steps,
+//! then queues the time and position of every entry that expires before the horizon. Expiry is
+//! served from the queue until the horizon has passed. By then an eighth of the keys have expired
+//! or been rewritten, which pays for the next scan. The queue costs about one byte per key with a
+//! TTL.
 //!
 //! Invariant: once the scan has passed it, an entry that expires before the horizon has an item
 //! with its position and a time no later than its own. An item is only a hint. Deleting a key or
-//! extending its TTL leaves the item in place; when its time comes, it is dropped or queued again.
+//! extending its TTL leaves the item in place; when it becomes due, it is dropped or queued again.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -20,19 +21,20 @@ use super::key::Hasher;
 use super::sums::Sums;
 use crate::slot::BLOCK_SLOTS;
 
-/// An item holds, from its high bits to its low ones, a time, a table number and a position.
+/// The bit offset of the time in a queue item. From high bits to low, an item holds a time, a table
+/// index and a position.
 const TIME_SHIFT: u32 = u32::BITS + BLOCK_SLOTS.ilog2();
 
-/// The milliseconds before the horizon that an item can express: 18 hours.
+/// How far before the horizon an item's time can be, in milliseconds: about 18 hours.
 const SPAN_MS: i64 = 1 << (u64::BITS - TIME_SHIFT);
 
-/// The sample that the horizon is chosen from.
+/// The horizon is chosen from a sample of this many windows of `WINDOW_ENTRIES` entries each.
 const SAMPLE_WINDOWS: usize = 8;
 const WINDOW_ENTRIES: usize = 8;
 
 pub(super) struct ExpiryQueue {
     items: BinaryHeap<Reverse<u64>>,
-    /// Milliseconds since the Unix epoch.
+    /// Entries that expire before this time are queued. In milliseconds since the Unix epoch.
     horizon: i64,
     /// The table and position at which the scan continues; `None` once it is complete.
     scan: Option<(usize, u32)>,
@@ -42,7 +44,7 @@ pub(super) struct ExpiryQueue {
 pub(super) struct ExpiryStep {
     /// Entries that expire before this time are removed.
     pub(super) now: i64,
-    /// The step ends when it has looked at this many entries, or at most a segment's more.
+    /// The step ends after examining this many entries. It may exceed that by up to one segment.
     pub(super) limit: usize,
     pub(super) looked_at: usize,
     pub(super) removed: Vec<OwnedEntry>,
@@ -54,14 +56,14 @@ impl ExpiryStep {
     }
 }
 
-/// How many items a scan aims for. A scan also reads the buckets of keys without a TTL, so it
-/// queues a larger share where those are the majority.
+/// Returns the number of items that a scan aims to queue. A scan also reads the buckets of keys
+/// without a TTL, so it queues a larger share if those are the majority.
 fn target_len(sums: &Sums) -> usize {
     (sums.expiring.get() / 8).max(sums.len.get() / 64).max(16)
 }
 
-/// Records that an entry expires `at`, which is its first expiry time or earlier than its last.
-/// `position` is called only if the entry has to be queued.
+/// Records that an entry expires at `at`. Call it when the entry gets a TTL or its expiry time
+/// moves earlier. `position` is called only if the entry has to be queued.
 #[inline]
 pub(super) fn schedule(
     block: &mut Block,
@@ -82,14 +84,15 @@ fn enqueue(block: &mut Block, sums: &Sums, table: usize, position: u32, at: i64)
     let bytes = block.expiry_queue_bytes();
     match &mut block.expiry_queue {
         Some(queue) if queue.items.len() < 3 * target_len(sums) => queue.push(table, position, at),
-        // The horizon is too far for these writes. They have paid for another scan.
+        // These writes have overfilled the queue, so drop it. They amortise the cost of another
+        // scan.
         queue => *queue = None,
     }
     sums.table_bytes.change(bytes, block.expiry_queue_bytes());
 }
 
-/// Moves due entries from the block's tables to `step.removed`. Returns `false` if the step was
-/// over before the block was done.
+/// Moves expired entries from the stripe's tables to `step.removed`. Returns `false` if the step's
+/// budget ran out before the stripe was finished.
 pub(super) fn expire(
     block: &mut Block,
     hasher: &Hasher,
@@ -107,7 +110,8 @@ pub(super) fn expire(
     } else {
         let queue = queue.get_or_insert_with(|| ExpiryQueue::new(block, sums, step));
         queue.continue_scan(block, hasher, sums, step);
-        // A horizon that passed during the scan waits for the next pass, so other stripes get a turn.
+        // If the horizon passed during the scan, continue in the next pass, so other stripes get a
+        // turn.
         is_done = queue.scan.is_none() && queue.next_time() >= step.now.min(queue.horizon);
         if queue.scan.is_none() {
             sums.set_next_expiry(queue.next_time());
@@ -119,7 +123,8 @@ pub(super) fn expire(
 }
 
 impl ExpiryQueue {
-    /// An empty queue whose scan has yet to start. The block must have entries that expire.
+    /// Chooses a horizon and creates an empty queue whose scan has not started. The stripe must
+    /// have entries with a TTL.
     fn new(block: &Block, sums: &Sums, step: &mut ExpiryStep) -> Box<ExpiryQueue> {
         let (expiring, target) = (sums.expiring.get(), target_len(sums));
         let mut horizon = i64::MAX;
@@ -147,7 +152,7 @@ impl ExpiryQueue {
         size_of::<ExpiryQueue>() + self.items.capacity() * size_of::<u64>()
     }
 
-    /// An item's time counts from here. Items for this time or an earlier one are always due.
+    /// Returns the base of the items' relative times. Items at or before this time are always due.
     fn origin(&self) -> i64 {
         self.horizon.saturating_sub(SPAN_MS)
     }
@@ -158,20 +163,21 @@ impl ExpiryQueue {
         self.items.push(Reverse(item));
     }
 
-    /// Table, position and time of an item.
+    /// Unpacks an item into its table index, position and time.
     fn decode(&self, item: u64) -> (usize, u32, i64) {
         let time = (item >> TIME_SHIFT) as i64;
         let at = if time == 0 { i64::MIN } else { self.origin() + time };
         ((item >> u32::BITS) as usize % BLOCK_SLOTS, item as u32, at)
     }
 
-    /// After a complete scan: no entry expires earlier.
+    /// Returns a lower bound for the expiry times of all entries. Valid only once the scan is
+    /// complete.
     fn next_time(&self) -> i64 {
         self.items.peek().map_or(self.horizon, |item| self.decode(item.0).2)
     }
 
-    /// Removes the entries of due items. Returns `false` if the clock has gone back beyond the
-    /// times that items can express, which makes the queue useless.
+    /// Pops due items and removes their expired entries. Returns `false` if the clock has moved
+    /// back beyond the range that items can express, which makes the queue useless.
     fn serve(
         &mut self,
         block: &mut Block,
@@ -209,7 +215,8 @@ impl ExpiryQueue {
         true
     }
 
-    /// Removes due entries and queues those before the horizon, a segment at a time.
+    /// Continues the scan, one segment at a time: removes expired entries and queues those that
+    /// expire before the horizon.
     fn continue_scan(
         &mut self,
         block: &mut Block,

@@ -1,4 +1,4 @@
-//! The cost of active expiry, counted in entries looked at, and its completeness over time.
+//! Tests of active expiry: its cost in entries examined, and that it misses no key over time.
 
 use std::collections::HashMap;
 
@@ -8,7 +8,7 @@ use crate::slot::slot_of;
 
 const LIMIT: usize = 400;
 
-/// A database with a clock, and the expiry times that it should have.
+/// A database with a simulated clock and the expected expiry time of each key.
 struct Timed {
     database: Database,
     times: HashMap<String, i64>,
@@ -40,7 +40,8 @@ impl Timed {
         self.times.insert(key, at);
     }
 
-    /// Moves the clock, and checks that a pass removes exactly what is due, in bounded steps.
+    /// Advances the clock, and checks that a pass removes exactly the expired keys, in bounded
+    /// steps.
     fn advance(&mut self, ms: i64) {
         self.now += ms;
         let mut cursor = Cursor::START;
@@ -50,7 +51,7 @@ impl Timed {
                 assert!(self.times.remove(key).unwrap() < self.now);
                 self.expired += 1;
             });
-            assert!(looked_at < LIMIT + 4_000, "a step looked at {looked_at} entries");
+            assert!(looked_at < LIMIT + 4_000, "a step examined {looked_at} entries");
             self.looked_at += looked_at;
         }
         assert!(self.times.values().all(|at| *at >= self.now));
@@ -61,8 +62,7 @@ fn tagged(number: usize) -> String {
     format!("{{tag}}{number}")
 }
 
-/// Regression: the cost per expired key does not grow with the number of keys. Each due key cost a
-/// scan of its table.
+/// Regression: the cost per expired key does not grow with the number of keys.
 #[test]
 fn the_cost_per_expired_key_is_constant() {
     let tags = (0..).map(|tag: u32| tag.to_string());
@@ -81,7 +81,7 @@ fn the_cost_per_expired_key_is_constant() {
         (0..150).for_each(|_| timed.advance(1_000));
         timed.database.check_invariants();
         let Timed { looked_at, expired, .. } = timed;
-        assert!(expired > keys / 3 && looked_at < 16 * expired, "{looked_at} for {expired}");
+        assert!(expired > keys / 3 && looked_at < 16 * expired, "examined {looked_at}, expired {expired}");
     }
 }
 

@@ -1,14 +1,16 @@
-//! Large values that are no longer reachable, freed in steps.
+//! Lazy freeing: large values that are no longer reachable are freed incrementally.
 //!
-//! Whatever ends a value's life (DEL, expiry, eviction, a SET over it, FLUSHALL) drops its entry. A large collection is then left
-//! here instead of being freed at once; so are the elements that LTRIM removes, and the references of a snapshot that has been
-//! written. Each thread, so each core, has its own heap of garbage, of which its loop frees some in each round ([`free_some`]).
+//! Removing a value (DEL, expiry, eviction, an overwriting SET, FLUSHALL) drops its entry. A large
+//! collection is then queued here instead of being freed at once. So are the elements that LTRIM
+//! removes, and a snapshot's references to values it has written. Each worker thread has its own
+//! queue, and frees part of it in every event loop iteration ([`free_some`]).
 
 use std::cell::RefCell;
 
-/// A value that can be freed in steps.
+/// A value that can be freed incrementally.
 pub trait DropSome {
-    /// Frees about `budget` allocations; `false` once nothing is left. After the first call the value must not be read any more.
+    /// Frees about `budget` allocations. Returns `false` once nothing is left. The value must not
+    /// be read after the first call.
     fn drop_some(&mut self, budget: usize) -> bool;
 }
 
@@ -22,18 +24,18 @@ thread_local! {
     static GARBAGE: RefCell<Vec<Box<dyn DropSome>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Allocations of a value that are freed at once. Only what is left becomes garbage.
+/// The number of a value's allocations that are freed immediately. Only the rest is queued.
 const AT_ONCE: usize = 64;
 
-/// Frees a value: a small one at once, a large one in steps.
+/// Frees a small value immediately, and queues a large one for incremental freeing.
 pub fn discard(mut value: impl DropSome + 'static) {
     if value.drop_some(AT_ONCE) {
-        // A thread that is ending frees all of it.
+        // If the thread is exiting, the value is freed immediately.
         let _ = GARBAGE.try_with(|garbage| garbage.borrow_mut().push(Box::new(value)));
     }
 }
 
-/// Values of this thread that are not freed yet.
+/// Returns the number of values that this thread has not finished freeing.
 pub fn pending() -> usize {
     GARBAGE.with_borrow(Vec::len)
 }

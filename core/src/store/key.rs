@@ -1,4 +1,4 @@
-//! A key with its slot and hash, each computed once on the key's way to a table.
+//! A key with its slot and hash, which are computed only once per lookup.
 
 use crate::slot::{BLOCK_SLOTS, Slot, slot_of};
 use std::hash::{BuildHasher, Hasher as _};
@@ -13,14 +13,14 @@ pub struct Key<'a> {
 }
 
 impl Key<'_> {
-    /// Where in its slot's table the key belongs, as a fraction of 2³². Tables keep entries in this order, whatever
-    /// their size, which is what keeps a scan's cursor valid.
+    /// Returns the key's position in its slot's table, as a fraction of 2³². Tables of any size
+    /// keep entries in this order, so scan cursors stay valid across resizes.
     #[inline]
     pub(crate) fn position(&self) -> u32 {
         (self.hash >> 32) as u32
     }
 
-    /// The key's position in the table of a compact block.
+    /// Returns the key's position in the single table of a compact stripe.
     #[inline]
     pub(super) fn compact_position(&self) -> u32 {
         compact_position(self.slot.place_in_block(), self.position())
@@ -29,18 +29,20 @@ impl Key<'_> {
 
 const PLACE_BITS: u32 = BLOCK_SLOTS.ilog2();
 
-/// The position in a compact block's table for a position in the slot at `place` of the block.
+/// Maps a position within a slot to the position in a compact stripe's table. `place` is the slot's
+/// index within the stripe.
 #[inline]
 pub(super) fn compact_position(place: usize, position: u32) -> u32 {
     (place as u32) << (u32::BITS - PLACE_BITS) | position >> PLACE_BITS
 }
 
-/// The place of the slot, and the least position in it, that [`compact_position`] maps to this.
+/// The inverse of [`compact_position`]: returns the slot's index within the stripe, and the
+/// smallest position in that slot that maps to `compact`.
 pub(super) fn split_compact_position(compact: u32) -> (usize, u32) {
     ((compact >> (u32::BITS - PLACE_BITS)) as usize, compact << PLACE_BITS)
 }
 
-/// Computes the positions of keys in the tables of one block.
+/// Computes the positions of keys in the tables of one stripe.
 #[derive(Clone, Copy)]
 pub(super) struct Positions<'a> {
     pub(super) hasher: &'a Hasher,
@@ -63,7 +65,7 @@ impl Positions<'_> {
     }
 }
 
-/// Hashes keys. All cores of a process share the seed, so that a key hashed on one is found on another.
+/// Hashes keys. All workers of a process share the seed, so they compute the same hash for a key.
 #[derive(Clone, Debug)]
 pub struct Hasher {
     state: ahash::RandomState,
@@ -71,12 +73,14 @@ pub struct Hasher {
 
 #[cfg(test)]
 thread_local! {
-    /// While a test wants to know: every [`Key`] that was made, without which no table is asked.
+    /// If a test sets this to `Some`, it records the name of every [`Key`] created. Every table
+    /// lookup needs a `Key`, so this shows which keys were accessed.
     pub(crate) static LOOKED_UP: std::cell::RefCell<Option<Vec<Vec<u8>>>> = const { std::cell::RefCell::new(None) };
 }
 
 impl Hasher {
-    /// The seed must be random per process: a client that knew it could choose keys that collide.
+    /// Creates a hasher. The seed must be random per process: a client that knew it could choose
+    /// colliding keys.
     pub fn new(seed: [u64; 4]) -> Hasher {
         Hasher { state: ahash::RandomState::with_seeds(seed[0], seed[1], seed[2], seed[3]) }
     }
@@ -88,7 +92,8 @@ impl Hasher {
         Key { bytes, slot: slot_of(bytes), hash: self.hash(bytes) }
     }
 
-    /// The hash of any bytes. What is kept by it can be moved between all cores of the process.
+    /// Hashes arbitrary bytes. The result is the same on all workers, so tables built with it can
+    /// move between them.
     #[inline]
     pub fn hash(&self, bytes: &[u8]) -> u64 {
         let mut hasher = self.state.build_hasher();
@@ -102,7 +107,8 @@ impl Hasher {
     }
 }
 
-/// Whether the bytes are the same. Most keys are short: two loads cost less than the call of a general comparison.
+/// Compares two byte slices. Most keys are short, and for them two loads are cheaper than a call to
+/// `memcmp`.
 #[inline]
 pub(crate) fn same_bytes(left: &[u8], right: &[u8]) -> bool {
     if left.len() != right.len() || left.len() > 16 {
@@ -122,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_the_same_only_if_all_are() {
+    fn same_bytes_detects_any_difference() {
         for length in 0..40 {
             let bytes: Vec<u8> = (0..length).collect();
             assert!(same_bytes(&bytes, &bytes.clone()));
@@ -130,7 +136,7 @@ mod tests {
             for index in 0..bytes.len() {
                 let mut other = bytes.clone();
                 other[index] ^= 0x80;
-                assert!(!same_bytes(&bytes, &other), "{index} of {length}");
+                assert!(!same_bytes(&bytes, &other), "byte {index} of {length}");
             }
         }
     }

@@ -1,33 +1,35 @@
-//! The layout of an entry: what each byte of its allocation holds. Only lengths and offsets; the memory is [`super::entry`]'s.
+//! The memory layout of an entry. This module only computes lengths and offsets; [`super::entry`]
+//! accesses the memory.
 //!
-//! All little-endian and packed:
+//! All fields are little-endian and packed:
 //!
-//! | bytes | what |
+//! | bytes | contents |
 //! | --- | --- |
 //! | 5 | header: access clock 21 bits, kind 4, expires 1, snapshot phase 1, key length 6, value length 7 |
-//! | 0 or 4 | key length, if the header's field says 63 |
-//! | 0 or 4 | value length, if the header's field says 127 |
-//! | 0 or 8 | expiry, milliseconds since the Unix epoch |
+//! | 0 or 4 | key length, if the header's field is 63 |
+//! | 0 or 4 | value length, if the header's field is 127 |
+//! | 0 or 8 | expiry, in milliseconds since the Unix epoch |
 //! | … | key |
-//! | … | value, or for a large string or collection the pointer to it |
+//! | … | value, or a pointer to a large string or collection |
 //!
-//! So an 11-byte key with a 32-byte value is 48 bytes. The size of the allocation is not stored: it follows
-//! from the header ([`Shape::allocated_bytes`]), and a value is overwritten in place when it stays the same.
+//! An 11-byte key with a 32-byte value thus takes 48 bytes. The allocation's size is not stored: it
+//! follows from the header ([`Shape::allocated_bytes`]). A value is overwritten in place if that
+//! size does not change.
 
 use super::value::{Packing, Type};
 use std::alloc::Layout;
 
-/// Bits of the access clock: seconds for LRU, or 13 bits of minutes and an 8-bit counter for LFU. The store keeps
-/// it as it is given.
+/// The width of the access clock, which holds seconds for LRU, or 13 bits of minutes and an 8-bit
+/// counter for LFU. The store does not interpret it.
 const ACCESS_BITS: u32 = 21;
 
-/// The largest access clock an entry can hold; larger ones are cut to their low bits.
+/// The largest access clock that an entry can hold. Larger values are truncated to their low bits.
 pub const ACCESS_MAX: u32 = (1 << ACCESS_BITS) - 1;
 
 pub(super) const KIND_SHIFT: u32 = 21;
 const KIND_MASK: u64 = 15;
 pub(super) const EXPIRES_BIT: u64 = 1 << 25;
-/// The side of the last cut that the entry is on; see [`super::capture`].
+/// The snapshot phase bit. See [`super::capture`].
 pub(super) const PHASE_BIT: u64 = 1 << 26;
 pub(super) const KEY_LENGTH_SHIFT: u32 = 27;
 pub(super) const KEY_LENGTH_FOLLOWS: usize = 63;
@@ -36,35 +38,37 @@ pub(super) const VALUE_LENGTH_FOLLOWS: usize = 127;
 pub(super) const HEADER_BYTES: usize = 5;
 pub(super) const HEADER_MASK: u64 = (1 << 40) - 1;
 
-/// Entries larger than this, key included, keep their value in an allocation of its own, unless it is so short
-/// that nothing would be gained.
+/// If key and value together exceed this many bytes, the value gets its own allocation, unless it
+/// is too short for that to help.
 const INLINE_BYTES_MAX: usize = ringfort_heap::SMALL_BYTES_MAX - FRONT_BYTES_MAX;
-/// The header, both long lengths and an expiry time.
+/// The maximum size of the fields before the key: the header, both long lengths and the expiry.
 const FRONT_BYTES_MAX: usize = HEADER_BYTES + 16;
 const SHORT_VALUE_BYTES: usize = 64;
 
-/// Alignment of every entry, so that three bits of a pointer to it are free.
+/// The alignment of every entry. It leaves the low three bits of an entry pointer unused.
 const ENTRY_ALIGN: usize = 8;
 
-/// What the value's bytes are.
+/// How an entry's value is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Kind {
-    /// A string of bytes in the entry.
+    /// A string stored inline.
     Inline = 0,
-    /// An integer in the entry, in 1, 2, 4 or 8 bytes.
+    /// An integer stored inline, in 1, 2, 4 or 8 bytes.
     Integer = 1,
-    /// A string in an allocation of its own, counted so that it can be sent while it is overwritten.
+    /// A string in its own allocation. It is reference-counted, so that it can still be sent after
+    /// the key is overwritten.
     Large = 2,
-    /// As `Inline`, but built by APPEND or its like: reports the encoding `raw` whatever its length.
+    /// Like `Inline`, but modified by APPEND or a similar command. Reports the encoding `raw` at
+    /// any length.
     InlineRaw = 4,
-    // Packed collections, which always lie in the entry, whatever their length.
+    // Packed collections, which are always stored inline, whatever their length.
     PackedList = 5,
     PackedIntset = 6,
     PackedSet = 7,
     PackedHash = 8,
     PackedSortedSet = 9,
-    // Large collections: the value is the pointer to a box.
+    // Large collections: the entry stores a pointer to a box.
     List = 10,
     Set = 11,
     Hash = 12,
@@ -90,7 +94,7 @@ impl Kind {
             12 => Kind::Hash,
             13 => Kind::SortedSet,
             14 => Kind::Stream,
-            _ => unreachable!("entries are written by the store only"),
+            _ => unreachable!("invalid kind in an entry header"),
         }
     }
 
@@ -110,13 +114,13 @@ impl Kind {
         (Kind::PackedList as u8..=Kind::PackedSortedSet as u8).contains(&(self as u8))
     }
 
-    /// Whether the value is the pointer to a large collection.
+    /// Whether the entry stores a pointer to a large collection.
     #[inline]
     pub(super) fn is_boxed(self) -> bool {
         self as u8 >= Kind::List as u8
     }
 
-    /// Whether the value is a pointer, whatever to.
+    /// Whether the value is stored out of line, as a large string or a large collection.
     #[inline]
     pub(super) fn is_outside(self) -> bool {
         self == Kind::Large || self.is_boxed()
@@ -135,8 +139,8 @@ impl Kind {
     }
 }
 
-/// The capacity for a packed collection's entry of `bytes`: four steps per doubling, so that most
-/// insertions find room in place.
+/// Returns the allocation size for a packed collection's entry of `bytes` bytes. There are four
+/// sizes per doubling, so most insertions need no reallocation.
 #[inline]
 const fn with_room_to_grow(bytes: usize) -> usize {
     if bytes <= 128 {
@@ -146,14 +150,15 @@ const fn with_room_to_grow(bytes: usize) -> usize {
     }
 }
 
-/// The lengths that decide an entry's layout.
+/// The kind, flags and lengths that determine an entry's layout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Shape {
     pub(super) kind: Kind,
     pub(super) expires: bool,
     pub(super) phase: bool,
     pub(super) key_bytes: usize,
-    /// Bytes of the value in the entry: for a large one, of its pointer.
+    /// The inline size of the value, in bytes. For an out-of-line value, this is the size of the
+    /// pointer.
     pub(super) value_bytes: usize,
 }
 
@@ -202,11 +207,11 @@ impl Shape {
     }
 }
 
-/// What an entry occupies.
+/// An entry's memory use: its own allocation and any out-of-line value.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Footprint {
     pub(super) shape: Shape,
-    /// Bytes of a value outside of the entry.
+    /// Bytes used by an out-of-line value.
     pub(super) outside_bytes: usize,
 }
 
@@ -227,7 +232,7 @@ pub(super) fn fits_inline(key_bytes: usize, value_bytes: usize) -> bool {
     key_bytes + value_bytes <= INLINE_BYTES_MAX || value_bytes <= SHORT_VALUE_BYTES
 }
 
-/// The least of 1, 2, 4 and 8 bytes that hold the number.
+/// Returns the smallest size, out of 1, 2, 4 and 8 bytes, that can hold the number.
 #[inline]
 pub(super) fn integer_bytes(number: i64) -> usize {
     if i64::from(number as i8) == number {

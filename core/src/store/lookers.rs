@@ -1,15 +1,17 @@
-//! Deferred freeing of memory that other cores may be reading, as in epoch-based reclamation.
+//! Epoch-based reclamation: defers freeing memory that other workers may still be reading.
 //!
-//! A core prefetches the entries of its next commands from blocks that it has not claimed yet. For that it reads buckets which
-//! the core that has the block may replace at any moment. So replaced buckets are *retired*, and freed when every thread that was
-//! looking then has looked away. A [`Look`] lasts for a batch of commands.
+//! A worker prefetches the entries of its next commands from stripes that it has not locked yet. To
+//! do so it reads buckets, which the lock holder may replace at any time. Replaced buckets are
+//! therefore *retired*, and freed only after every epoch guard that existed at that time has been
+//! dropped. A guard ([`Look`]) is held for one batch of commands.
 //!
-//! The order of steps makes this safe:
+//! The order of operations makes this safe:
 //!
-//! - A reader announces its look, then reads where the buckets are.
-//! - A writer publishes where the new buckets are, then reads which threads are looking ([`free_unseen`]).
+//! - A reader publishes its guard, then reads the address of the buckets.
+//! - A writer publishes the address of the new buckets, then reads which threads hold guards
+//!   ([`free_unseen`]).
 //!
-//! Each has a fence between its two steps, so one of them sees the other.
+//! Each has a fence between its two steps, so at least one of them sees the other.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -24,16 +26,18 @@ mod sync {
     pub(super) use std::sync::atomic::{AtomicU64, Ordering, fence};
 }
 
-// Takes `looks.rs` a second time, to build it with loom's atomics.
+// Includes `looks.rs` a second time, to build it with loom's atomics.
 #[cfg(test)]
 #[allow(clippy::duplicate_mod)]
 mod model;
 
 static ALL: Mutex<Vec<Arc<Looks>>> = Mutex::new(Vec::new());
-/// How many there are. Where there are none, no lock is taken.
+/// The length of `ALL`. While it is 0, retired memory is freed immediately, without taking the
+/// mutex.
 static COUNT: AtomicUsize = AtomicUsize::new(0);
 
-/// The looks of one thread, registered from its first look on.
+/// A thread's epoch counter. It is registered in `ALL` from the thread's first guard until the
+/// thread exits.
 struct Own(Arc<Looks>);
 
 impl Own {
@@ -58,7 +62,7 @@ thread_local! {
     static RETIRED: RefCell<Retired> = const { RefCell::new(Retired { now: Vec::new(), waiting: VecDeque::new() }) };
 }
 
-/// While it lives, no memory is freed that was retired since it began.
+/// An epoch guard. Memory retired after its creation is not freed until it is dropped.
 pub struct Look {
     is_told: bool,
 }
@@ -70,7 +74,7 @@ impl Look {
         Look { is_told: true }
     }
 
-    /// A look at memory that no other thread can replace.
+    /// Creates a no-op guard, for memory that no other thread can replace.
     #[inline]
     pub(super) fn alone() -> Look {
         Look { is_told: false }
@@ -88,7 +92,7 @@ impl Drop for Look {
 
 type Memory = Box<dyn Send>;
 
-/// The threads that were looking, each with the number of its look.
+/// The threads that held a guard when some memory was retired, each with its epoch at that time.
 type Seen = Vec<(Arc<Looks>, u64)>;
 
 struct Retired {
@@ -98,25 +102,28 @@ struct Retired {
 
 impl Drop for Retired {
     fn drop(&mut self) {
-        // The thread ends, and with it the process: others may still be looking.
+        // The process is exiting with this thread. Leak the memory, because other threads may still
+        // read it.
         self.now.drain(..).for_each(std::mem::forget);
         self.waiting.drain(..).flat_map(|(_, memory)| memory).for_each(std::mem::forget);
     }
 }
 
-/// Retires memory: frees it when no thread can be looking at it any more, or at once where no thread ever looks.
+/// Frees `memory` once no thread can be reading it, or immediately if no thread has registered for
+/// epoch guards.
 pub(super) fn retire(memory: impl Send + 'static) {
-    // As in `free_unseen`: a thread that begins its first look is counted, or sees the new tables.
+    // As in `free_unseen`: a thread that takes its first guard is either counted or sees the new
+    // tables.
     fence(SeqCst);
     if COUNT.load(SeqCst) == 0 {
         return;
     }
-    // A thread that is ending frees memory whose place no other thread is told of any more.
+    // An exiting thread frees the memory immediately, because its address is no longer published.
     let _ = RETIRED.try_with(|retired| retired.borrow_mut().now.push(Box::new(memory)));
 }
 
-/// Frees retired memory that no thread is looking at any more. To be called between commands, when other threads have been told
-/// of the new tables.
+/// Frees retired memory that no epoch guard protects any more. Call it between commands, after the
+/// addresses of the new tables have been published.
 pub fn free_unseen() {
     let unseen = RETIRED.with_borrow_mut(|retired| {
         if !retired.now.is_empty() {
@@ -156,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_retired_is_freed_when_everybody_has_looked_away() {
+    fn retired_memory_is_freed_after_earlier_guards_are_dropped() {
         let (looking, looked) = (Arc::new(Barrier::new(2)), Arc::new(Barrier::new(2)));
         let theirs = (Arc::clone(&looking), Arc::clone(&looked));
         let other = std::thread::spawn(move || {
@@ -164,7 +171,7 @@ mod tests {
             theirs.0.wait();
             theirs.1.wait();
             drop(look);
-            // Looks that began later see nothing that was retired before.
+            // A guard taken later does not protect memory that was retired earlier.
             let _look = Look::begin();
             theirs.0.wait();
             theirs.1.wait();

@@ -1,19 +1,19 @@
-//! The key space: the keys and values of all databases, which the cores of a node share.
+//! The key space: the keys and values of all databases, shared by the workers of a node.
 //!
 //! ```text
 //! Databases          all databases of a node                            database.rs
-//! └ Database         one core's access to one of them                   database.rs, sections.rs
-//!   └ Section        the part in one block of 64 slots                  section.rs, block.rs
-//!     └ SlotTable    the hash table of one slot, or of a small section  table.rs
+//! └ Database         one worker's handle to one of them                 database.rs, sections.rs
+//!   └ Section        the part in one stripe of 64 slots                 section.rs, block.rs
+//!     └ SlotTable    the hash table of one slot, or of a small stripe   table.rs
 //!       └ Segment    a bounded part of it; most tables have only one    segment.rs, buckets.rs
 //!         └ entry    a key with its value, in one allocation            entry.rs, layout.rs
 //! ```
 //!
-//! A core uses a section only while it has claimed the block ([`claims`]). So what lies within a section needs no locks and next
-//! to no atomics.
+//! A worker accesses a stripe only while it holds the stripe's lock ([`claims`]). The structures
+//! inside a stripe therefore need no further locks and almost no atomics.
 //!
-//! Deliberately absent: a clock (expiry times are compared with a `now` that is passed in), the rules of single commands, and
-//! eviction policy. An expired entry stays visible here until it is removed.
+//! Not in this module: a clock (expiry times are compared with a `now` that is passed in), command
+//! semantics, and eviction policy. An expired entry stays visible here until it is removed.
 
 mod block;
 mod buckets;

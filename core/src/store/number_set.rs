@@ -1,16 +1,17 @@
-//! A set of numbers below 256: cores, or blocks of slots.
+//! Bit sets of numbers below 256, used for workers and stripes.
 
 use std::cell::Cell;
 
-/// Numbers are below this.
+/// The exclusive upper bound of the numbers in a set.
 pub const NUMBERS_MAX: usize = 256;
 
-/// See the file head.
+/// A bit set of numbers below 256, such as worker or stripe indexes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct NumberSet([u64; NUMBERS_MAX / 64]);
 
-/// One that is changed number by number, many million times a second: a word at a time, as a processor waits where it reads more
-/// than it has just written.
+/// A [`NumberSet`] with interior mutability, for millions of single-bit updates per second. It is
+/// accessed one word at a time, because a load that is wider than the preceding store stalls the
+/// CPU.
 #[derive(Debug, Default)]
 pub struct NumberCells([Cell<u64>; NUMBERS_MAX / 64]);
 
@@ -30,7 +31,7 @@ impl NumberCells {
         word.set(word.get() | 1 << (number % 64));
     }
 
-    /// Empties it, and visits what was there.
+    /// Empties the set, calling `visit` for each number in ascending order.
     #[inline]
     pub fn drain(&self, mut visit: impl FnMut(usize)) {
         for (at, cell) in self.0.iter().enumerate() {
@@ -58,13 +59,13 @@ impl NumberCells {
 impl NumberSet {
     pub const FULL: NumberSet = NumberSet([u64::MAX; NUMBERS_MAX / 64]);
 
-    /// Bit `n % 64` of word `n / 64` stands for `n`.
+    /// Creates a set from its bit representation: `n` is bit `n % 64` of word `n / 64`.
     #[inline]
     pub fn from_words(words: [u64; NUMBERS_MAX / 64]) -> Self {
         NumberSet(words)
     }
 
-    /// One number.
+    /// Creates a set that contains only `number`.
     #[inline]
     pub fn of(number: usize) -> Self {
         let mut set = NumberSet::default();
@@ -72,7 +73,7 @@ impl NumberSet {
         set
     }
 
-    /// The first `count` numbers.
+    /// Creates the set `0..count`.
     pub fn all(count: usize) -> Self {
         (0..count).collect()
     }
@@ -87,20 +88,20 @@ impl NumberSet {
         self.0[number / 64] & 1 << (number % 64) != 0
     }
 
-    /// `false`: it was not in the set.
+    /// Removes a number. Returns `false` if it was not in the set.
     pub fn remove(&mut self, number: usize) -> bool {
         let had = self.contains(number);
         self.0[number / 64] &= !(1 << (number % 64));
         had
     }
 
-    /// Whether all numbers of `other` are in it.
+    /// Whether this set is a superset of `other`.
     #[inline]
     pub fn has_all(&self, other: &NumberSet) -> bool {
         self.0.iter().zip(other.0).all(|(own, others)| others & !own == 0)
     }
 
-    /// Whether some number is in both.
+    /// Whether the two sets intersect.
     pub fn meets(&self, other: &NumberSet) -> bool {
         self.0.iter().zip(other.0).any(|(own, others)| own & others != 0)
     }
@@ -153,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_a_set_in_ascending_order() {
+    fn number_set_deduplicates_and_iterates_in_order() {
         let set: NumberSet = [200, 3, 70, 3].into_iter().collect();
         assert_eq!((set.len(), set.is_empty()), (3, false));
         assert_eq!(set.iter().collect::<Vec<_>>(), [3, 70, 200]);
@@ -163,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn cells_have_what_was_put_there_until_they_are_drained() {
+    fn number_cells_keep_members_until_drained() {
         let cells = NumberCells::default();
         [200, 3, 70, 3].into_iter().for_each(|number| cells.insert(number));
         assert!(cells.contains(200) && !cells.contains(199));

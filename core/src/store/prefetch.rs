@@ -1,13 +1,13 @@
-//! Hints to the processor about memory that is about to be used.
+//! CPU prefetch hints.
 
-/// Bytes of a cache line.
+/// The size of a cache line, in bytes.
 pub(super) const LINE_BYTES: usize = 64;
 
-/// As [`prefetch`], of a line that is about to be written.
+/// Like [`prefetch`], for a cache line that is about to be written.
 #[inline]
 pub(crate) fn prefetch_to_write<T>(target: *const T) {
     #[cfg(target_arch = "x86_64")]
-    // SAFETY: a prefetch reads nothing that could be seen, whatever the address.
+    // SAFETY: a prefetch has no observable effect and never faults, whatever the address.
     unsafe {
         use std::arch::x86_64::{_MM_HINT_ET0, _mm_prefetch};
         _mm_prefetch::<_MM_HINT_ET0>(target.cast());
@@ -16,11 +16,11 @@ pub(crate) fn prefetch_to_write<T>(target: *const T) {
     let _ = target;
 }
 
-/// Asks the processor to fetch the line a reference points to.
+/// Asks the CPU to load the cache line at `target`.
 #[inline]
 pub(crate) fn prefetch<T>(target: *const T) {
     #[cfg(target_arch = "x86_64")]
-    // SAFETY: a prefetch reads nothing that could be seen, whatever the address.
+    // SAFETY: a prefetch has no observable effect and never faults, whatever the address.
     unsafe {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
         _mm_prefetch::<_MM_HINT_T0>(target.cast());

@@ -1,12 +1,13 @@
 //! Scans over the key space, and their cursors.
 //!
-//! Slots are visited in ascending order, the entries of a slot in the order of their hashes, whatever the size of the table. A
-//! cursor is a slot and a position in that order. So it means the same for any number of cores, and stays valid while tables grow
-//! and shrink: what lies before it has been visited, what lies behind it will be. An entry that is there from the first call to
-//! the last is visited at least once; when a table has shrunk in between, some are visited twice.
+//! Slots are visited in ascending order, and the entries of a slot in hash order, whatever the size
+//! of the table. A cursor is a slot and a position in that order. It therefore means the same for
+//! any number of workers, and stays valid while tables grow and shrink: everything before it has
+//! been visited, and everything after it will be. An entry that exists for the whole scan is
+//! visited at least once. If a table shrinks during the scan, some entries are visited twice.
 //!
-//! Clients get coarser cursors ([`Database::scan_cells`]). Many keep them as floating-point numbers, and a proxy has to add some
-//! bits that say which node a cursor belongs to.
+//! Clients get coarser cursors ([`Database::scan_cells`]), because many store them as
+//! floating-point numbers, and a proxy has to add bits that identify the node.
 
 use super::database::Database;
 use super::entry::{EntryRef, OwnedEntry};
@@ -15,47 +16,47 @@ use super::section::Beside;
 use crate::slot::{BLOCK_SLOTS, SLOTS, Slot};
 use std::ops::Range;
 
-/// A place in a scan: slot × 2³² + position. It means something only to the process that made it, because positions
-/// depend on its seed.
+/// A scan cursor: slot × 2³² + position. It is valid only in the process that created it, because
+/// positions depend on the hash seed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Cursor(u64);
 
-/// Bits of a position that clients do not see. They see its leading 22 bits, each value of which is a *cell* of the slot. With
-/// the 14 bits of the slot a cursor has 36; a proxy adds 10 for the node. JavaScript's numbers hold 53 bits, and Lua writes out
-/// 46.
+/// The number of low position bits that are hidden from clients. Each value of the remaining 22
+/// bits is a *cell* of the slot. With the slot's 14 bits, a client cursor has 36 bits, and a proxy
+/// adds 10 for the node. JavaScript numbers hold 53 bits, and Lua prints 46 exactly.
 const CELL_BITS: u32 = 10;
 
 impl Cursor {
     pub const START: Cursor = Cursor(0);
 
-    /// After the last slot. SCAN's reply shows it as 0, like [`Cursor::START`].
+    /// The cursor after the last slot. SCAN replies with 0 for it, as for [`Cursor::START`].
     pub const END: Cursor = Cursor((SLOTS as u64) << 32);
 
-    /// The cursor a client sent. One that was never given out counts as the end.
+    /// Converts a client's cursor. A number beyond the last slot is treated as the end.
     pub fn from_number(number: u64) -> Cursor {
         Cursor(number.min(Cursor::END.0 >> CELL_BITS) << CELL_BITS)
     }
 
-    /// The number to show to a client, less than 2³⁶; 0 at the end.
+    /// Returns the cursor as clients see it: a number below 2³⁶, and 0 at the end.
     ///
     /// # Panics
-    /// If it stands within a cell, where [`Database::scan_cells`] never ends.
+    /// If the cursor is not on a cell boundary. [`Database::scan_cells`] always stops on one.
     pub fn number(self) -> u64 {
-        assert_eq!(self, self.cell_end(), "what is left of the cell would be missed or repeated");
+        assert_eq!(self, self.cell_end(), "a client cursor must be on a cell boundary");
         if self == Cursor::END { 0 } else { self.0 >> CELL_BITS }
     }
 
-    /// The end of the cell that it stands in; itself between two cells.
+    /// Rounds the cursor up to a cell boundary.
     fn cell_end(self) -> Cursor {
         Cursor(self.0.next_multiple_of(1 << CELL_BITS))
     }
 
-    /// The beginning of a slot, or the end for [`SLOTS`] and above.
+    /// Returns the cursor at the start of a slot, or [`Cursor::END`] for [`SLOTS`] and above.
     pub fn at_slot(slot: usize) -> Cursor {
         Cursor((slot as u64) << 32).min(Cursor::END)
     }
 
-    /// The slot it stands in, or `None` at the end.
+    /// Returns the cursor's slot, or `None` at the end.
     pub fn slot(self) -> Option<Slot> {
         Slot::new((self.0 >> 32) as u16)
     }
@@ -74,13 +75,15 @@ impl Cursor {
 }
 
 impl Database {
-    /// Of blocks that the core has claimed: visits entries from a cursor on, until `limit` or a few more were visited. Returns
-    /// where to go on, or [`Cursor::END`].
+    /// Visits entries from a cursor onward, until `limit` or slightly more have been visited.
+    /// Returns the cursor to continue from, or [`Cursor::END`]. The worker must have locked the
+    /// scanned stripes.
     pub fn scan<'a>(&'a self, from: Cursor, limit: usize, f: impl FnMut(EntryRef<'a>)) -> Cursor {
         self.scan_slots(0..SLOTS, from, limit, f)
     }
 
-    /// As [`Self::scan`], within a range of slots. At the range's end the cursor returned stands at its end.
+    /// Like [`Self::scan`], but within a range of slots. When the range is finished, returns the
+    /// cursor at its end.
     pub fn scan_slots<'a>(
         &'a self,
         slots: Range<usize>,
@@ -111,8 +114,8 @@ impl Database {
         Cursor::at_slot(slots.end).max(from)
     }
 
-    /// As [`Self::scan_slots`], from one edge of a cell to another, which is where clients' cursors stand. An entry that is
-    /// there from the first call to the last is visited exactly once.
+    /// Like [`Self::scan_slots`], but starts and stops on cell boundaries, as client cursors
+    /// require. An entry that exists for the whole scan is visited exactly once.
     pub fn scan_cells<'a>(
         &'a self,
         slots: Range<usize>,
@@ -124,7 +127,7 @@ impl Database {
         let mut at = from;
         let mut visited = 0;
         if from.position() > 0 {
-            // The bucket may begin before the cell, with entries that have been visited.
+            // The bucket may start before the cell, with entries that were already visited.
             at = self.scan_bucket(at, |place, entry| {
                 if place >= from {
                     visited += 1;
@@ -146,7 +149,8 @@ impl Database {
         end
     }
 
-    /// Visits the next entries of the cursor's slot, those of a bucket or of a few. Returns where to go on.
+    /// Visits the next bucket, or the next few, of the cursor's slot. Returns the cursor to
+    /// continue from.
     fn scan_bucket<'a>(&'a self, at: Cursor, mut f: impl FnMut(Cursor, EntryRef<'a>)) -> Cursor {
         let Some(slot) = at.slot() else { return Cursor::END };
         let number = slot.number().into();
@@ -157,8 +161,9 @@ impl Database {
         }
     }
 
-    /// Visits entries of one slot with their positions in its table, from a position on, until about `limit` were visited.
-    /// Returns the position to go on from, or `None` at the end. Those before it have been visited.
+    /// Visits about `limit` entries of one slot, starting at position `from`, and passes each with
+    /// its position. Returns the position to continue from, or `None` at the end of the slot. All
+    /// entries before that position have been visited.
     pub fn scan_slot<'a>(
         &'a self,
         slot: Slot,
@@ -173,9 +178,10 @@ impl Database {
         block.scan(place..place + 1, from, limit, &mut 0, &mut visit).map(|(_, position)| position)
     }
 
-    /// Active expiry: removes entries that expire before `now` and hands them to `f`, from the
-    /// cursor's stripe on, until about `limit` entries were looked at. At the end the cursor is
-    /// [`Cursor::END`]. Returns how many entries were looked at: see [`super::expiry_queue`].
+    /// One step of active expiry: removes entries that expired before `now` and passes them to `f`.
+    /// Starts at the cursor's stripe, and stops after examining about `limit` entries. Sets the
+    /// cursor to [`Cursor::END`] when all stripes are done. Returns the number of entries examined:
+    /// see [`super::expiry_queue`].
     pub fn expire_step(
         &mut self,
         cursor: &mut Cursor,

@@ -1,8 +1,8 @@
-//! A section: the part of a database in one block of 64 slots, with the tables of these slots and the state of a capture.
+//! The part of a database in one stripe of 64 slots: the slots' tables and the snapshot state.
 //!
-//! The form of the tables follows the number of keys ([`super::block`]). A core that reaches a section
-//! through `&mut` has claimed its block ([`super::claims`]). The sums over the tables lie beside the section, where all cores may
-//! read them ([`super::sums`]).
+//! The form of the tables depends on the number of keys ([`super::block`]). A worker that has
+//! `&mut` access holds the stripe's lock ([`super::claims`]). The stripe's counters are stored
+//! separately, so that all workers can read them ([`super::sums`]).
 
 use super::block::Block;
 use super::capture::Capture;
@@ -19,13 +19,13 @@ use crate::slot::{BLOCK_SLOTS, Slot};
 pub(super) struct Section {
     pub(super) block: Block,
     pub(super) capture: Option<Box<Capture>>,
-    /// That of all entries which a capture under way has taken or passes by.
+    /// The phase bit of the entries that a running snapshot has already serialized or must skip.
     pub(super) phase: bool,
-    /// Some entry expires, or did since the last look through all.
+    /// Some entry has a TTL, or had one since active expiry last visited this stripe.
     pub(super) may_expire: bool,
 }
 
-/// What changes of a section need beside it.
+/// The context needed to modify a stripe: the key hasher and the stripe's counters.
 #[derive(Clone, Copy)]
 pub(super) struct Beside<'a> {
     pub(super) hasher: &'a Hasher,
@@ -46,13 +46,14 @@ impl Section {
         table.find(position, key.bytes)
     }
 
-    /// The entry that was found at a place.
+    /// Returns the entry at a location from [`Self::find`].
     #[inline]
     pub(super) fn entry(&self, slot: Slot, place: TablePlace) -> EntryRef<'_> {
-        self.block.table(slot).expect("an entry was found there").entry(place)
+        self.block.table(slot).expect("the table of a found entry exists").entry(place)
     }
 
-    /// Before an entry is changed or goes: its present state is handed over if a capture still wants it.
+    /// Passes the entry's current state to a running snapshot that has not serialized it yet. Call
+    /// it before modifying or removing the entry.
     #[inline]
     pub(super) fn hand_over(&mut self, slot: Slot, place: TablePlace) {
         if self.capture.is_some() {
@@ -63,13 +64,14 @@ impl Section {
     #[cold]
     fn hand_over_to_capture(&mut self, slot: Slot, place: TablePlace) {
         let Section { block, capture: Some(capture), phase, .. } = self else { return };
-        let entry = block.table(slot).expect("an entry was found there").entry(place);
+        let entry = block.table(slot).expect("the table of a found entry exists").entry(place);
         if entry.phase() != *phase {
             capture.take(entry, *phase);
         }
     }
 
-    /// Changes an entry, and keeps the sums. `f` is also given what hashes the members of collections.
+    /// Calls `f` to modify an entry, and updates the counters and expiry indexes. `f` also receives
+    /// the hasher for collection members.
     #[inline]
     pub(super) fn update<R>(
         &mut self,
@@ -92,7 +94,7 @@ impl Section {
                 field_expiries.set(entry.get().key(), next_field_now);
                 sums.field_expiries.set(field_expiries.len());
             }
-            // It may be another entry, from a database of another phase.
+            // `f` may have swapped in an entry from a database with another phase.
             entry.get().set_phase(phase);
             let is_earlier = |at: &i64| old_expiry.is_none_or(|old| *at < old);
             (result, before, entry.get().footprint(), entry.get().expire_at().filter(is_earlier))
@@ -135,7 +137,7 @@ impl Section {
         block.change(sums, number, |table| table.insert(position, entry, positions))
     }
 
-    /// Changes the form of the block to one of `count` tables.
+    /// Rebuilds the stripe with `count` tables.
     #[cold]
     fn rebuild(&mut self, Beside { hasher, sums }: Beside<'_>, count: usize) {
         self.block.rebuild(hasher, sums, count);
@@ -144,7 +146,7 @@ impl Section {
         }
     }
 
-    /// Takes an entry out.
+    /// Removes a key's entry and returns it.
     pub(super) fn remove(&mut self, beside: Beside<'_>, key: &Key<'_>) -> Option<OwnedEntry> {
         let place = self.place_of(key)?;
         let (number, positions) =
@@ -155,7 +157,8 @@ impl Section {
         Some(entry)
     }
 
-    /// The bookkeeping for an entry that has left its table.
+    /// Updates the snapshot, counters and expiry indexes for an entry that was removed from its
+    /// table.
     #[inline]
     fn note_removed(&mut self, sums: &Sums, entry: EntryRef<'_>) {
         if let Some(capture) = &mut self.capture
@@ -179,14 +182,15 @@ impl Section {
         }
     }
 
-    /// Takes all entries of another section of the same stripe, over those that have the same keys.
-    /// Entries move one by one only if their table is compact or both sections have their slot.
+    /// Moves in all entries of `other`, the same stripe of another database, replacing those with
+    /// the same key. Whole tables are moved where possible. Entries move one by one only if their
+    /// table is compact or both sides have keys in their slot.
     ///
     /// # Panics
-    /// If `other` is being captured, or was not kept in step.
+    /// If a snapshot of `other` is in progress, or if the two snapshot phases differ.
     pub(super) fn absorb(&mut self, beside: Beside<'_>, other: Section, other_sums: &Sums) {
-        assert!(other.capture.is_none(), "what is captured would be missed");
-        assert_eq!(self.phase, other.phase, "a capture took only one of the two");
+        assert!(other.capture.is_none(), "cannot merge a stripe during its snapshot");
+        assert_eq!(self.phase, other.phase, "the snapshot phases of the two stripes differ");
         self.may_expire |= other.may_expire;
         let sums = beside.sums;
         if self.block.tables.is_empty() {
@@ -220,7 +224,7 @@ impl Section {
         }
     }
 
-    /// Puts in an entry, in place of the key's old one if there is one, which is returned.
+    /// Inserts an entry, and returns the one it replaces, if any.
     pub(super) fn insert(
         &mut self,
         beside: Beside<'_>,
@@ -249,8 +253,8 @@ impl Section {
         }
     }
 
-    /// This stripe's part of [`super::Database::expire_step`]; `step.removed` must be empty.
-    /// Returns `false` if the step was over before the stripe was done.
+    /// This stripe's part of [`super::Database::expire_step`]. `step.removed` must be empty.
+    /// Returns `false` if the step's budget ran out before the stripe was finished.
     pub(super) fn expire(&mut self, beside: Beside<'_>, step: &mut ExpiryStep) -> bool {
         let Beside { hasher, sums } = beside;
         let is_done = expiry_queue::expire(&mut self.block, hasher, sums, step);

@@ -1,6 +1,7 @@
-//! One core's access to the sections of a database: to those of any block of slots that the core has claimed.
+//! One worker's access to the stripes of a database, which requires holding their locks.
 //!
-//! Without a claim a core only learns where the buckets of a table are, to prefetch entries ([`Sections::whereabouts`]).
+//! Without the lock, a worker can only read a stripe's counters and the address of a table's
+//! buckets, which it uses to prefetch entries ([`Sections::whereabouts`]).
 //!
 //! Memory is allocated on first use: 6 KB for a database's [`Directory`], and 128 bytes for each
 //! stripe that has had a key. Other workers read both without a lock, so neither is freed.
@@ -42,10 +43,11 @@ struct Directory {
     buckets: [OnceBox<[AtomicU64; BLOCK_SLOTS]>; BLOCKS],
 }
 
-/// A bit that no address has.
+/// Marks a compact stripe in `Directory::tables`. No user-space address has this bit set.
 const COMPACT: u64 = 1 << 63;
 
-/// Stands in for the directory of an unused database, so that a lookup needs no test for that.
+/// A placeholder for the directory of an unused database, so that lookups need no branch for that
+/// case.
 static NO_STRIPES: LazyLock<Arc<Directory>> = LazyLock::new(Directory::new);
 
 impl Directory {
@@ -64,11 +66,12 @@ struct Stripe {
     section: UnsafeCell<Section>,
 }
 
-// SAFETY: a section is looked at by one thread at a time, the one that has its block's claim ([`Sections::get`]). Claims are
-// taken with Acquire and given back with Release, so what one thread has written the next one sees.
+// SAFETY: only the thread that holds a stripe's lock accesses its data ([`Sections::get`]). Locks
+// are taken with Acquire and released with Release, so each holder sees the previous holder's
+// writes.
 unsafe impl Sync for Stripe {}
 
-/// The blocks that a core looks after: each `step`th.
+/// The stripes that a worker owns: every `step`-th one, starting at `first`.
 #[derive(Clone, Copy, Debug)]
 pub struct Own {
     first: usize,
@@ -78,7 +81,7 @@ pub struct Own {
 impl Own {
     pub const ALL: Own = Own { first: 0, step: 1 };
 
-    /// Those of one core of several.
+    /// Returns the stripes owned by worker number `core` out of `cores`.
     pub fn of_core(core: usize, cores: usize) -> Own {
         Own { first: core, step: cores }
     }
@@ -92,7 +95,7 @@ impl Own {
         (BLOCKS - self.first).div_ceil(self.step)
     }
 
-    /// The block number `index` of these, going round the end.
+    /// Returns the `index`-th owned stripe, wrapping around at the end.
     pub fn at(self, index: usize) -> usize {
         self.first + index % self.count() * self.step
     }
@@ -102,27 +105,29 @@ impl Own {
     }
 }
 
-/// One core's access to the sections of a database.
+/// One worker's access to the stripes of a database.
 pub(super) struct Sections {
     all: Arc<Shared>,
-    /// That of `all`, or [`NO_STRIPES`] until the next write or [`Sections::refresh`].
+    /// The cached directory of `all`, or [`NO_STRIPES`] until the next write or
+    /// [`Sections::refresh`].
     directory: Arc<Directory>,
     hold: Rc<Hold>,
     pub(super) own: Own,
-    /// Other cores reach them too.
+    /// Whether other workers access this database too.
     pub(super) is_shared: bool,
-    /// The snapshot phase of new sections. It is the same on all workers, as they change it while
-    /// one task has locked all stripes.
+    /// The snapshot phase of newly allocated stripes. It is the same on all workers, because they
+    /// change it while one task has locked all stripes.
     pub(super) phase: bool,
 }
 
 impl Sections {
-    /// Those of a database that no other core reaches.
+    /// Creates the stripes of a database that is not shared with other workers.
     pub(super) fn alone(hold: Rc<Hold>) -> Sections {
         Sections { is_shared: false, ..Sections::new(Arc::default(), hold, Own::ALL) }
     }
 
-    /// At most one with the same `all` and `hold`.
+    /// Creates a worker's access to a shared database. At most one may exist for each pair of `all`
+    /// and `hold`.
     pub(super) fn new(all: Arc<Shared>, hold: Rc<Hold>, own: Own) -> Sections {
         let directory = Arc::clone(&NO_STRIPES);
         Sections { all, directory, hold, own, is_shared: true, phase: false }
@@ -148,19 +153,21 @@ impl Sections {
         self.all.0.get()?.stripes[block].get()
     }
 
-    /// The section of a stripe that the worker has locked; `None` if it never had a key.
+    /// Returns the data of a stripe that the worker has locked, or `None` if the stripe never had a
+    /// key.
     #[inline]
     pub(super) fn get(&self, block: usize) -> Option<&Section> {
-        assert!(self.hold.has(block), "block {block} is used without a claim");
-        // SAFETY: the block is this hold's, so no other thread looks at its sections; a hold stays on its thread. It gives blocks
-        // back only where the shard with all its databases is borrowed mutably, so when nothing is borrowed from here. On this
-        // thread nobody else leads to this section, and who borrows it mutably borrows `self` so.
+        assert!(self.hold.has(block), "stripe {block} is accessed without its lock");
+        // SAFETY: `hold` has the stripe's lock and never leaves its thread, so no other thread
+        // accesses the stripe. Locks are released only while the `Shard` and all its databases are
+        // borrowed mutably, so no reference returned here is alive then. On this thread `self` is
+        // the only path to the stripe, and mutable access borrows `self` mutably.
         Some(unsafe { &*self.stripe(block)?.section.get() })
     }
 
     #[inline]
     pub(super) fn get_mut(&mut self, block: usize) -> Option<(&mut Section, &Sums)> {
-        assert!(self.hold.has(block), "block {block} is used without a claim");
+        assert!(self.hold.has(block), "stripe {block} is accessed without its lock");
         let stripe = self.stripe(block)?;
         // SAFETY: as in `get`.
         Some((unsafe { &mut *stripe.section.get() }, &stripe.sums))
@@ -168,13 +175,14 @@ impl Sections {
 
     #[inline]
     pub(super) fn get_or_create(&mut self, block: usize) -> (&mut Section, &Sums) {
-        assert!(self.hold.has(block), "block {block} is used without a claim");
+        assert!(self.hold.has(block), "stripe {block} is accessed without its lock");
         // A pointer, as the borrow checker would extend the first borrow over both arms.
         let stripe: *const Stripe = match self.directory.stripes[block].get() {
             Some(stripe) => stripe,
             None => self.create(block),
         };
-        // SAFETY: a stripe lives as long as `self.all`. For the section, as in `get`.
+        // SAFETY: a stripe lives as long as `self.all`. Access to its data is exclusive, as in
+        // `get`.
         unsafe { (&mut *(*stripe).section.get(), &(*stripe).sums) }
     }
 
@@ -196,14 +204,15 @@ impl Sections {
         NumberSet::from_words(directory.used.each_ref().map(|word| word.load(Relaxed)))
     }
 
-    /// Those that this worker owns.
+    /// Iterates over the stripes that this worker owns and that have had a key.
     #[inline]
     pub(super) fn own_used(&self) -> impl Iterator<Item = usize> + use<> {
         let own = self.own;
         self.used().iter().filter(move |block| own.has(*block))
     }
 
-    /// Tells other cores, which prefetch, where the slot's buckets are now. To be called when they may have moved.
+    /// Publishes the current address of a slot's buckets, so that other workers can prefetch from
+    /// them. Call it whenever the buckets may have moved.
     #[inline]
     pub(super) fn tell(&self, slot: Slot) {
         if self.is_shared {
@@ -212,7 +221,7 @@ impl Sections {
         }
     }
 
-    /// The same of all slots of a block.
+    /// Like [`Self::tell`], for all slots of a stripe.
     pub(super) fn tell_of_block(&self, block: usize) {
         if self.is_shared {
             self.tell_others(block, 0..BLOCK_SLOTS);
@@ -224,7 +233,7 @@ impl Sections {
         else {
             return;
         };
-        // They seldom change, and all cores have the line.
+        // Write only on change: addresses rarely change, and all workers have the line cached.
         let tell = |place: &AtomicU64, now: u64| {
             let has_changed = place.load(Relaxed) != now;
             if has_changed {
@@ -255,7 +264,8 @@ impl Sections {
         }
     }
 
-    /// For the only worker. `None`: also while a task has the stripe.
+    /// Returns a stripe's tables for prefetching on a single-worker node. Returns `None` if the
+    /// stripe never had a key or a task has parked it.
     #[inline]
     fn block_at_hand(&self, block: usize) -> Option<&Block> {
         let stripe = self.directory.stripes[block].get().filter(|_| self.hold.has(block))?;
@@ -263,7 +273,7 @@ impl Sections {
         Some(unsafe { &(*stripe.section.get()).block })
     }
 
-    /// Prefetches the slot's table, whichever core has claimed it.
+    /// Prefetches the slot's table. Does not need the stripe's lock.
     #[inline(always)]
     pub(super) fn prefetch_table(&self, slot: Slot) {
         let (block, place) = (slot.block(), slot.place_in_block());
@@ -276,12 +286,14 @@ impl Sections {
         self.hold.prefetch(block);
         let Some(buckets) = self.directory.buckets[block].get() else { return };
         prefetch(&buckets[place]);
-        // Not an address if the stripe has become compact again, which does a prefetch no harm.
+        // This is not an address if the stripe has become compact again, which is harmless for a
+        // prefetch.
         let tables = self.directory.tables[block].load(Relaxed) as usize;
         prefetch(ptr::without_provenance::<SlotTable>(tables).wrapping_add(place));
     }
 
-    /// Where the buckets of a key are, whichever core has claimed them, and the key's position there.
+    /// Returns the address of the buckets for a key, and the key's position in them. Does not need
+    /// the stripe's lock.
     #[inline]
     pub(super) fn whereabouts(&self, key: &Key<'_>) -> (Whereabouts, u32) {
         const NOWHERE: (Whereabouts, u32) = (Whereabouts::NOWHERE, 0);
@@ -302,24 +314,26 @@ impl Sections {
         (Whereabouts::from_word(word & !COMPACT), key.compact_position())
     }
 
-    /// The sums of a stripe, whichever worker has locked it; `None` if it never had a key.
+    /// Returns a stripe's counters, or `None` if it never had a key. Does not need the stripe's
+    /// lock.
     #[inline]
     pub(super) fn sums(&self, block: usize) -> Option<&Sums> {
         self.stripe(block).map(|stripe| &stripe.sums)
     }
 
-    /// Those of the own blocks.
+    /// Iterates over the counters of the owned stripes.
     pub(super) fn own_sums(&self) -> impl Iterator<Item = &Sums> {
         self.own_used().filter_map(|block| self.sums(block))
     }
 
-    /// Claims a block, unless another core has it for longer than a moment.
+    /// Tries to lock a stripe, spinning briefly if another worker holds it. Returns whether it
+    /// succeeded.
     #[inline]
     pub(super) fn try_take(&self, block: usize) -> bool {
         self.hold.try_take(block)
     }
 
-    /// The tables of a block that the core has claimed, if there are entries.
+    /// Returns the tables of a stripe that the worker has locked, or `None` if the stripe is empty.
     pub(super) fn filled(&self, block: usize) -> Option<&Block> {
         if self.sums(block)?.len.get() == 0 {
             return None;
@@ -327,7 +341,7 @@ impl Sections {
         self.get(block).map(|section| &section.block)
     }
 
-    /// Those of the own blocks, all of which are claimed.
+    /// Iterates over the tables of the non-empty owned stripes, all of which must be locked.
     pub(super) fn own_filled(&self) -> impl Iterator<Item = &Block> {
         self.own_used().filter_map(|block| self.filled(block))
     }

@@ -1,4 +1,5 @@
-//! Segments: hash tables of at most 512 buckets, which own their entries. The arrangement of the words is that of [`Buckets`].
+//! Segments: hash tables of at most 512 buckets that own their entries. [`Buckets`] defines the
+//! layout.
 
 use super::buckets::{
     Buckets, EXPIRES, POINTER, Place, WORDS, Whereabouts, Word, bucket_counts, capacity,
@@ -29,19 +30,19 @@ impl Segment {
         self.len as usize
     }
 
-    /// Entries that expire.
+    /// Returns the number of entries with a TTL.
     #[inline]
     pub(super) fn expiring(&self) -> usize {
         self.expiring as usize
     }
 
-    /// Entries that a sample may have.
+    /// Returns the number of entries eligible for sampling: all, or only those with a TTL.
     #[inline]
     pub(super) fn eligible(&self, expiring_only: bool) -> usize {
         if expiring_only { self.expiring() } else { self.len() }
     }
 
-    /// Bytes of the buckets.
+    /// Returns the bytes used by the buckets.
     #[inline]
     pub(super) fn memory_bytes(&self) -> usize {
         self.buckets.memory_bytes()
@@ -52,7 +53,7 @@ impl Segment {
         self.find_by(position, |entry| entry.has_key(key))
     }
 
-    /// The first entry with this position's tag that `is_it` accepts.
+    /// Finds the first entry that matches the position's tag and for which `is_it` returns `true`.
     #[inline(always)]
     pub(super) fn find_by(
         &self,
@@ -65,16 +66,17 @@ impl Segment {
         self.buckets.find(position, |word| is_it(entry(word)))
     }
 
-    /// The entry at a place that [`Self::find`] or [`Self::insert`] gave, nothing having moved since.
+    /// Returns the entry at a location from [`Self::find`] or [`Self::insert`]. No entry may have
+    /// moved since.
     #[inline]
     pub(super) fn entry(&self, place: Place) -> EntryRef<'_> {
         entry(self.buckets.word(place))
     }
 
-    /// Lets `f` change the entry, its key excepted.
+    /// Calls `f` to modify the entry. `f` must not change its key.
     #[inline]
     pub(super) fn update<R>(&mut self, place: Place, f: impl FnOnce(&mut OwnedEntry) -> R) -> R {
-        /// Puts the entry back into its word, also when `f` panics.
+        /// A guard that stores the entry back in its word, even if `f` panics.
         struct Taken<'a> {
             segment: &'a mut Segment,
             place: Place,
@@ -93,31 +95,32 @@ impl Segment {
             }
         }
         let word = self.buckets.word(place).get();
-        // SAFETY: the word owns the entry, and nobody looks at the word before it is written again.
+        // SAFETY: the word owns the entry, and is not read again until the guard has rewritten it.
         let entry = ManuallyDrop::new(unsafe { OwnedEntry::from_raw(pointer(word)) });
         let mut taken = Taken { segment: self, place, expired: word & EXPIRES != 0, entry };
         f(&mut taken.entry)
     }
 
-    /// As [`OwnedEntry::overwrite_same_shape`].
+    /// Calls [`OwnedEntry::overwrite_same_shape`] on the entry at `place`.
     #[inline]
     pub(super) fn overwrite_same_shape(&mut self, place: Place, value: &[u8], access: u32) -> bool {
         let word = self.buckets.word(place).get();
-        // SAFETY: the word stays the owner; the entry stays where it is, whatever the answer.
+        // SAFETY: the word keeps ownership, and `overwrite_same_shape` never moves the entry.
         let mut entry = ManuallyDrop::new(unsafe { OwnedEntry::from_raw(pointer(word)) });
         entry.overwrite_same_shape(value, access)
     }
 
-    /// The bytes of the string at a place; see [`OwnedEntry::string_mut`].
+    /// Returns the bytes of the string at `place` for writing. See [`OwnedEntry::string_mut`].
     pub(super) fn string_mut(&mut self, place: Place) -> &mut [u8] {
         let mut bytes: *mut [u8] = &mut [];
         self.update(place, |entry| bytes = entry.string_mut());
-        // SAFETY: the bytes belong to the entry, which stays as it is while the segment is borrowed mutably.
+        // SAFETY: the bytes belong to the entry, which cannot change or move while the segment is
+        // borrowed mutably.
         unsafe { &mut *bytes }
     }
 
-    /// Puts in an entry whose key is not there yet, or gives it back when there is no room: then the segment must
-    /// grow.
+    /// Inserts an entry whose key is not present yet. If there is no room, returns the entry as the
+    /// error, and the caller must grow the segment.
     #[inline]
     pub(super) fn insert(&mut self, position: u32, entry: OwnedEntry) -> Result<Place, OwnedEntry> {
         if self.len() >= capacity(self.buckets.count()) {
@@ -125,7 +128,7 @@ impl Segment {
         }
         let expires = entry.get().expires();
         let Some(place) = self.buckets.place(position, payload(&entry)) else { return Err(entry) };
-        // The word owns it now.
+        // The word now owns the entry.
         let _ = entry.into_raw();
         self.count(expires);
         Ok(place)
@@ -137,13 +140,13 @@ impl Segment {
         self.expiring += u16::from(expires);
     }
 
-    /// Takes an entry out. Places are no longer valid.
+    /// Removes an entry and returns it. Invalidates all locations.
     pub(super) fn remove(&mut self, place: Place) -> OwnedEntry {
         let word = self.buckets.word(place).get();
         self.buckets.remove(place);
         self.len -= 1;
         self.expiring -= u16::from(word & EXPIRES != 0);
-        // SAFETY: the word owned the entry, and is gone.
+        // SAFETY: the word owned the entry and has been removed.
         unsafe { OwnedEntry::from_raw(pointer(word)) }
     }
 
@@ -154,14 +157,15 @@ impl Segment {
         if self.len == 0 { count > 0 } else { count > 1 && self.len() * 4 <= capacity(count) }
     }
 
-    /// Takes the next larger bucket count that works, or returns false when even the largest does not: then the
-    /// segment must be split. `position_of` tells an entry's position in this segment.
+    /// Grows to the next bucket count that fits all entries. Returns `false` if there is none, in
+    /// which case the segment must be split. `position_of` returns an entry's position in this
+    /// segment.
     pub(super) fn grow(&mut self, position_of: impl Fn(EntryRef<'_>) -> u32) -> bool {
         let now = self.buckets.count();
         bucket_counts().filter(|&count| count > now).any(|count| self.resize(count, &position_of))
     }
 
-    /// Gives back buckets, keeping some room for new entries.
+    /// Reduces the bucket count, leaving some room for new entries.
     pub(super) fn shrink(&mut self, position_of: impl Fn(EntryRef<'_>) -> u32) {
         let now = self.buckets.count();
         let wanted = self.len() + self.len() / 2;
@@ -174,8 +178,9 @@ impl Segment {
         resized.map(|buckets| self.buckets = buckets).is_some()
     }
 
-    /// Takes over the entries of `other`, with some room for more. `false`, and nothing has changed: they crowd so much in
-    /// one place that even the largest bucket count has no room there. `position_of` tells their positions from now on.
+    /// Moves in all entries of `other`, leaving some room for more. `position_of` returns their
+    /// positions in the merged segment. Returns `false` and changes nothing if the positions are so
+    /// clustered that they do not fit even the largest bucket count.
     pub(super) fn absorb(
         &mut self,
         other: &mut Segment,
@@ -192,7 +197,7 @@ impl Segment {
             fits.then_some(buckets)
         });
         let Some(buckets) = joined else { return false };
-        // The old words, which owned the entries till now, go without them.
+        // The new words own the entries now. Dropping the old buckets does not free them.
         self.buckets = buckets;
         other.buckets = Buckets::default();
         self.len = len as u16;
@@ -205,19 +210,19 @@ impl Segment {
         self.buckets.defragment(mover);
     }
 
-    /// Takes all entries out, in no order.
+    /// Removes all entries and returns them in arbitrary order.
     pub(super) fn take_all(&mut self) -> Vec<OwnedEntry> {
         let segment = std::mem::replace(self, Segment::new());
         // Not dropped, so that the entries have one owner; the buckets are freed below.
         let segment = ManuallyDrop::new(segment);
         // SAFETY: the field is read out of a segment that is not used again.
         let buckets = unsafe { ptr::read(&raw const segment.buckets) };
-        // SAFETY: the words owned the entries, and nobody looks at the words again.
+        // SAFETY: the words owned the entries, and are not read again.
         buckets.words().map(|word| unsafe { OwnedEntry::from_raw(pointer(word.get())) }).collect()
     }
 
-    /// A segment of these entries with their positions, with some room for more; or the entries back, if even the
-    /// largest cannot hold them.
+    /// Builds a segment from entries and their positions, leaving some room for more. Returns the
+    /// entries as the error if they do not fit the largest bucket count.
     pub(super) fn from_entries(
         entries: Vec<(u32, OwnedEntry)>,
     ) -> Result<Segment, Vec<(u32, OwnedEntry)>> {
@@ -232,7 +237,7 @@ impl Segment {
                 segment.buckets = buckets;
                 for (_, entry) in entries {
                     segment.count(entry.get().expires());
-                    // The word owns it now.
+                    // The word now owns the entry.
                     let _ = entry.into_raw();
                 }
                 return Ok(segment);
@@ -241,8 +246,8 @@ impl Segment {
         Err(entries)
     }
 
-    /// Visits the entries of whole home buckets, beginning with that of a position, until `visited` reaches `limit`.
-    /// Returns the least position not visited, or `None` at the end.
+    /// Visits entries one home bucket at a time, starting with that of position `from`, until
+    /// `visited` reaches `limit`. Returns the first position not visited, or `None` at the end.
     pub(super) fn scan<'a>(
         &'a self,
         from: u32,
@@ -253,7 +258,7 @@ impl Segment {
         if self.len == 0 {
             return None;
         }
-        /// A scan reads every entry. Its cache lines are prefetched so many buckets ahead.
+        /// A scan reads every entry, so it prefetches entries this many buckets ahead.
         const AHEAD: usize = 2;
         let first = self.buckets.home(from);
         (first..first + AHEAD).for_each(|bucket| self.prefetch_entries(bucket));
@@ -270,7 +275,8 @@ impl Segment {
         None
     }
 
-    /// Fetches the first two lines of each entry in a bucket, if there is such a one.
+    /// Prefetches the first two cache lines of each entry in a bucket. Does nothing if the index is
+    /// out of range.
     #[inline]
     fn prefetch_entries(&self, bucket: usize) {
         if bucket < self.buckets.count() {
@@ -287,7 +293,7 @@ impl Segment {
         self.buckets.words().for_each(|word| f(entry(word)));
     }
 
-    /// The eligible entries from the word at `offset` on, each prefetched.
+    /// Iterates over the eligible entries from word index `offset` onward, prefetching each one.
     #[inline]
     pub(super) fn entries_from(
         &self,
@@ -308,9 +314,9 @@ impl Segment {
         (!expiring_only || word.get() & EXPIRES != 0).then_some(word)
     }
 
-    /// The offset of the word of an eligible entry. All are equally likely if `index` is uniform
-    /// below their number. A large segment first probes random words, which is as uniform and
-    /// faster than counting up to `index`.
+    /// Returns the word index of a random eligible entry. All are equally likely if `index` is
+    /// uniform below their number. A large segment first probes random words, which is just as
+    /// uniform and faster than counting up to `index`.
     pub(super) fn random_offset(
         &self,
         index: usize,
@@ -323,11 +329,11 @@ impl Segment {
         let probes = if self.len() > COUNTED_LEN_MAX { self.buckets.count() } else { 0 };
         let probed = (0..probes).map(|_| below(next_random(random), words)).find(is_eligible);
         let counted = || (0..words).filter(is_eligible).nth(index);
-        probed.or_else(counted).expect("the index is that of an eligible entry")
+        probed.or_else(counted).expect("the index is below the number of eligible entries")
     }
 
-    /// Moves the entries that expire before `now` to `removed`, and shows the others that expire
-    /// to `keep`, with their times. Returns the cost, in entries looked at.
+    /// Moves the entries that expired before `now` to `removed`, and calls `keep` with every other
+    /// entry that has a TTL and its expiry time. Returns the cost, in entries examined.
     pub(super) fn expire(
         &mut self,
         now: i64,
@@ -346,8 +352,8 @@ impl Segment {
             }
         };
         prefetch_bucket(&self.buckets, 0);
-        // A removal fills its hole with words of later buckets, or, round the end, with words looked at before: none
-        // slips through.
+        // A removal fills its hole with a word from a later bucket or, after wrapping around, with
+        // one that was already examined. So no entry is skipped.
         for bucket in 0..self.buckets.count() {
             prefetch_bucket(&self.buckets, bucket + 1);
             let mut index = 0;
@@ -370,7 +376,7 @@ impl Segment {
         looked_at
     }
 
-    /// `check` checks an entry and tells its position.
+    /// Asserts the segment's invariants. `check` validates an entry and returns its position.
     #[cfg(test)]
     pub(super) fn check_invariants(&self, check: impl Fn(EntryRef<'_>) -> u32) {
         self.buckets.check_invariants();
@@ -382,30 +388,31 @@ impl Segment {
             assert_eq!(word.get() & EXPIRES != 0, entry.expires());
             let place =
                 self.find(check(entry), entry.key()).expect("every entry is found by its key");
-            assert!(std::ptr::eq(self.buckets.word(place), word), "a key is there twice");
+            assert!(std::ptr::eq(self.buckets.word(place), word), "duplicate key");
         }
     }
 
-    /// Where its buckets are, for prefetching.
+    /// Returns the address and number of the buckets, for prefetching.
     #[inline]
     pub(super) fn whereabouts(&self) -> Whereabouts {
         self.buckets.whereabouts()
     }
 }
 
-/// Fetches the lines of an entry of `bytes` bytes that a position's home bucket seems to hold.
+/// Prefetches the first `bytes` bytes of the entry that probably has this position, judging by the
+/// tags in its home bucket.
 ///
 /// # Safety
 /// As for [`Whereabouts::likely_word`].
 #[inline(always)]
 pub(super) unsafe fn prefetch_entry(buckets: Whereabouts, position: u32, bytes: usize) {
-    // SAFETY: the caller's promise.
+    // SAFETY: guaranteed by the caller.
     if let Some(word) = unsafe { buckets.likely_word(position) } {
         let start: *const u8 = ptr::with_exposed_provenance((word & POINTER) as usize);
         for line in (0..bytes).step_by(LINE_BYTES) {
             prefetch(start.wrapping_add(line));
         }
-        // An entry of 48 bytes more often than not lies across two lines.
+        // A 48-byte entry usually spans two cache lines.
         prefetch(start.wrapping_add(bytes));
     }
 }
@@ -413,7 +420,7 @@ pub(super) unsafe fn prefetch_entry(buckets: Whereabouts, position: u32, bytes: 
 impl Drop for Segment {
     fn drop(&mut self) {
         for word in self.buckets.words() {
-            // SAFETY: the word owned the entry, which nobody reaches through it any more.
+            // SAFETY: the word owns the entry, and is not used again.
             drop(unsafe { OwnedEntry::from_raw(pointer(word.get())) });
         }
     }
@@ -422,22 +429,23 @@ impl Drop for Segment {
 #[inline]
 fn pointer(word: u64) -> NonNull<u8> {
     let pointer = ptr::with_exposed_provenance_mut((word & POINTER) as usize);
-    NonNull::new(pointer).expect("only words that hold an entry are asked for it")
+    NonNull::new(pointer).expect("the word is not empty")
 }
 
-/// The entry of a word that is not 0.
+/// Returns the entry that a non-empty word points to.
 #[inline]
 fn entry(word: &Word) -> EntryRef<'_> {
-    // SAFETY: such a word owns an entry, which is neither changed nor freed but through `&mut` of the segment; the
-    // words are borrowed from it.
+    // SAFETY: a non-empty word owns an entry, which is modified or freed only through a `&mut` to
+    // the segment. The word is borrowed from the segment.
     unsafe { EntryRef::from_raw(pointer(word.get())) }
 }
 
-/// Pointer and expiry flag of an entry. A caller that puts them into a word must give up the entry.
+/// Returns the pointer and TTL flag of an entry. A caller that stores them in a word must give up
+/// ownership of the entry.
 #[inline]
 fn payload(entry: &OwnedEntry) -> u64 {
     let address = entry.as_raw().as_ptr().expose_provenance() as u64;
-    assert_eq!(address & !POINTER, 0, "an address in user space has 48 bits");
+    assert_eq!(address & !POINTER, 0, "user-space addresses fit in 48 bits");
     address | if entry.get().expires() { EXPIRES } else { 0 }
 }
 

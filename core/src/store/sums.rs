@@ -1,13 +1,14 @@
-//! Sums over the tables of one block: entries, bytes, expiries.
+//! The counters of one stripe: entries, bytes and expiries.
 //!
-//! The core that has claimed the block updates them. Any core may read them at any time, so a node counts its keys without a
-//! claim.
+//! The worker that holds the stripe's lock updates them. Any worker may read them at any time, so a
+//! node can count its keys without locking.
 
 use std::cell::Cell;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
-/// All zeros for an empty block. On a cache line of its own, as other cores may be writing those of neighbouring blocks.
+/// A stripe's counters, all zero if it is empty. They have their own cache line, because other
+/// workers may be writing those of neighbouring stripes.
 #[repr(align(64))]
 #[derive(Debug, Default)]
 pub(super) struct Sums {
@@ -15,11 +16,11 @@ pub(super) struct Sums {
     pub(super) expiring: Sum,
     pub(super) entry_bytes: DatasetBytes,
     pub(super) table_bytes: DatasetBytes,
-    /// Hashes with fields that expire.
+    /// The number of hashes that have fields with a TTL.
     pub(super) field_expiries: Sum,
-    /// Keys whose time a replica keeps itself.
+    /// The number of keys that a replica must expire itself.
     pub(super) own_expiries: Sum,
-    /// How long before the end of time the first entry expires, or earlier.
+    /// `i64::MAX` minus a lower bound of the expiry times, so that the default of 0 means "never".
     earliness: AtomicU64,
 }
 
@@ -37,7 +38,8 @@ impl Sum {
         self.0.store(sum, Relaxed);
     }
 
-    /// What was `before` is `after` now. One thread changes it, so that need not be one step.
+    /// Adds `after - before` to the counter. There is only one writer at a time, so the update need
+    /// not be atomic.
     #[inline]
     pub(super) fn change(&self, before: usize, after: usize) {
         if before != after {
@@ -50,9 +52,9 @@ thread_local! {
     static DATASET_BYTES: Cell<isize> = const { Cell::new(0) };
 }
 
-/// The bytes of entries and tables that this thread added to any database, minus those that it
-/// removed. The sum over all workers is the size of the dataset. A removed value no longer counts
-/// here, even while a snapshot or lazy freeing keeps it in memory.
+/// Returns the bytes of entries and tables that this thread added to any database, minus those that
+/// it removed. The sum over all workers is the size of the dataset. A removed value no longer
+/// counts here, even while a snapshot or lazy freeing keeps it in memory.
 #[inline]
 pub fn thread_dataset_bytes() -> isize {
     DATASET_BYTES.get()
@@ -88,7 +90,7 @@ impl Drop for DatasetBytes {
 }
 
 impl Sums {
-    /// No entry expires earlier.
+    /// Returns a lower bound for the expiry times of the stripe's entries.
     #[inline]
     pub(super) fn next_expiry(&self) -> i64 {
         i64::MAX.wrapping_sub(self.earliness.load(Relaxed) as i64)
@@ -98,7 +100,7 @@ impl Sums {
         self.earliness.store(i64::MAX.wrapping_sub(at) as u64, Relaxed);
     }
 
-    /// Some entry expires then.
+    /// Lowers the bound for the next expiry to `at`, if that is earlier.
     #[inline]
     pub(super) fn expires_at(&self, at: i64) {
         if at < self.next_expiry() {
@@ -106,12 +108,12 @@ impl Sums {
         }
     }
 
-    /// Bytes of entries and tables.
+    /// Returns the bytes used by entries and tables.
     pub(super) fn memory_bytes(&self) -> usize {
         self.entry_bytes.get() + self.table_bytes.get()
     }
 
-    /// The block has nothing any more, or what another one had.
+    /// Overwrites all counters with those of `other`.
     pub(super) fn become_those_of(&self, other: &Sums) {
         // Destructured, so that a new field cannot be forgotten here.
         let Sums {
@@ -145,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bound_of_an_empty_block_is_the_end_of_time() {
+    fn next_expiry_defaults_to_never_and_round_trips() {
         let sums = Sums::default();
         assert_eq!(sums.next_expiry(), i64::MAX);
         for at in [5, i64::MIN, 7, 0] {

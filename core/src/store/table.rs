@@ -1,9 +1,10 @@
-//! The hash table of one slot: one segment, or many by extendible hashing.
+//! The hash table of one slot: a single segment, or many with extendible hashing.
 //!
-//! A slot usually holds a few thousand entries at most, which fit one segment. A single hash tag can put millions of keys into a
-//! slot. Then a directory leads from the leading bits of a position to the segment for that range of positions. A full segment is
-//! split in two, and two nearly empty neighbours are merged. So no step of growth or shrinking moves more than a few thousand
-//! entries, however large the slot is. (Doubling the directory copies four bytes per segment.)
+//! A slot usually holds at most a few thousand entries, which fit in one segment. A single hash
+//! tag, however, can put millions of keys into a slot. A directory then maps the leading bits of a
+//! position to the segment for that range. A full segment is split in two, and two nearly empty
+//! neighbours are merged. No resize therefore moves more than a few thousand entries, however large
+//! the slot is. (Doubling the directory copies four bytes per segment.)
 
 use super::buckets::{ENTRIES_MAX, Place, Whereabouts};
 use super::entry::{EntryRef, OwnedEntry};
@@ -13,29 +14,31 @@ use super::segment::Segment;
 use crate::keyspace::shard::{below, next_random};
 use crate::maintenance::defrag::Mover;
 
-/// Ranges of positions are halved at most this often: further, only entries with nearly the same hash would be split,
-/// which a hash with a secret seed does not bring.
+/// The maximum number of times that a range of positions is halved. Further splits would be needed
+/// only for many nearly identical hashes, which a secretly seeded hash does not produce.
 const DEPTH_MAX: u32 = 24;
 
-/// Two neighbours are merged when they hold no more than this together, well below what makes a segment split.
+/// Two neighbouring segments are merged if together they hold at most this many entries. This is
+/// well below the size at which a segment splits.
 const MERGE_LEN_MAX: usize = 1_024;
 
-/// How many removals there are between two attempts to merge a part with its other half.
+/// The number of removals between two attempts to merge a segment with its buddy.
 const MERGE_EVERY: usize = 32;
 
-/// Half a cache line, aligned, so that a look at one costs one line.
+/// The hash table of one slot. This header fills an aligned half of a cache line, so reading it
+/// costs at most one cache miss.
 #[repr(align(32))]
 pub(super) struct SlotTable(Form);
 
 const _: () = assert!(size_of::<SlotTable>() == 32);
 
 enum Form {
-    /// At most one segment; also the empty table.
+    /// A single segment, which may be empty.
     Single(Segment),
     Split(Box<Directory>),
 }
 
-/// An entry's place in a table, until the table changes.
+/// The location of an entry in a table. It is valid until the table is modified.
 #[derive(Clone, Copy)]
 pub(super) struct TablePlace {
     segment: u32,
@@ -43,7 +46,8 @@ pub(super) struct TablePlace {
 }
 
 struct Directory {
-    /// 2^depth numbers of segments, by the leading bits of the position.
+    /// Maps the leading `depth` bits of a position to an index into `parts`. Has `2^depth`
+    /// elements.
     index: Vec<u32>,
     depth: u32,
     parts: Vec<Part>,
@@ -52,14 +56,15 @@ struct Directory {
     bucket_bytes: usize,
 }
 
-/// A segment with the range of positions that it holds: those whose leading `depth` bits are `prefix`.
+/// A segment and the range of positions that it holds: those whose leading `depth` bits equal
+/// `prefix`.
 struct Part {
     segment: Segment,
     prefix: u32,
     depth: u32,
 }
 
-/// The counts of a table that its database adds up.
+/// A table's contribution to its stripe's counters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Counts {
     pub(super) len: usize,
@@ -96,7 +101,7 @@ impl SlotTable {
         }
     }
 
-    /// Entries that a sample may have.
+    /// Returns the number of entries eligible for sampling: all, or only those with a TTL.
     #[inline]
     pub(super) fn eligible(&self, expiring_only: bool) -> usize {
         match &self.0 {
@@ -120,7 +125,7 @@ impl SlotTable {
         }
     }
 
-    /// As [`Segment::find_by`].
+    /// Calls [`Segment::find_by`] on the segment that holds `position`.
     pub(super) fn find_by(
         &self,
         position: u32,
@@ -146,7 +151,7 @@ impl SlotTable {
         }
     }
 
-    /// Lets `f` change the entry, its key excepted.
+    /// Calls `f` to modify the entry. `f` must not change its key.
     #[inline]
     pub(super) fn update<R>(
         &mut self,
@@ -161,7 +166,7 @@ impl SlotTable {
         }
     }
 
-    /// As [`OwnedEntry::overwrite_same_shape`].
+    /// Calls [`OwnedEntry::overwrite_same_shape`] on the entry at `place`.
     #[inline]
     pub(super) fn overwrite_same_shape(
         &mut self,
@@ -184,7 +189,7 @@ impl SlotTable {
         }
     }
 
-    /// Puts in an entry whose key is not there yet.
+    /// Inserts an entry whose key is not present yet, growing the table if needed.
     #[inline]
     pub(super) fn insert(
         &mut self,
@@ -226,7 +231,7 @@ impl SlotTable {
         }
     }
 
-    /// Takes an entry out. Places are no longer valid.
+    /// Removes an entry and returns it. Invalidates all locations.
     pub(super) fn remove(&mut self, place: TablePlace, positions: Positions<'_>) -> OwnedEntry {
         let entry = match &mut self.0 {
             Form::Single(segment) => segment.remove(place.place),
@@ -238,7 +243,8 @@ impl SlotTable {
         entry
     }
 
-    /// After removals: gives back buckets of a segment, or the segment, or the directory.
+    /// Releases memory after removals from segment `number`: shrinks the segment, merges it, or
+    /// drops the directory.
     fn tidy(&mut self, number: u32, positions: Positions<'_>) {
         match &mut self.0 {
             Form::Single(segment) => {
@@ -255,8 +261,8 @@ impl SlotTable {
         }
     }
 
-    /// Visits entries in the order of their home buckets, from a position on, until `visited` reaches `limit`.
-    /// Returns the least position not visited, or `None` at the end.
+    /// Visits entries in the order of their home buckets, starting at position `from`, until
+    /// `visited` reaches `limit`. Returns the first position not visited, or `None` at the end.
     pub(super) fn scan<'a>(
         &'a self,
         from: u32,
@@ -287,13 +293,14 @@ impl SlotTable {
         self.segments().for_each(|segment| segment.for_each(f));
     }
 
-    /// The eligible entries, in an order that only changes with the table.
+    /// Iterates over the eligible entries. The order is stable while the table is not modified.
     pub(super) fn entries(&self, expiring_only: bool) -> impl Iterator<Item = EntryRef<'_>> {
         self.segments().flat_map(move |segment| segment.entries_from(0, expiring_only))
     }
 
-    /// The rest of [`Self::entries`] from a random one on. All are equally likely to be the first
-    /// if `index` is uniform below their number. `random` is the state of a generator.
+    /// Like [`Self::entries`], but starts at a random entry. Every entry is equally likely to be
+    /// the first if `index` is uniform below their number. `random` is the state of the random
+    /// generator.
     pub(super) fn entries_from_random<'a>(
         &'a self,
         mut index: usize,
@@ -320,7 +327,7 @@ impl SlotTable {
         single.into_iter().chain(parts.iter().map(|part| &part.segment))
     }
 
-    /// All entries, in no order.
+    /// Consumes the table and returns its entries in arbitrary order.
     pub(super) fn into_entries(self) -> Vec<OwnedEntry> {
         match self.0 {
             Form::Single(mut segment) => segment.take_all(),
@@ -341,8 +348,8 @@ impl SlotTable {
         }
     }
 
-    /// [`Segment::expire`] for the segment of a position. Returns the position after that segment,
-    /// or `None` at the end.
+    /// Calls [`Segment::expire`] on the segment that holds position `from`. Returns the first
+    /// position after that segment, or `None` at the end.
     pub(super) fn expire_segment(
         &mut self,
         from: u32,
@@ -360,20 +367,20 @@ impl SlotTable {
             Form::Split(directory) => {
                 let (number, part) = directory.part(from);
                 let next = part.end();
-                // A segment in which nothing expires counts too, as there may be thousands.
+                // A segment without TTLs also counts as work, because there may be thousands.
                 *looked_at +=
                     1 + directory.change(number, |part| part.segment.expire(*now, removed, keep));
                 (number, next)
             }
         };
         if removed.len() > removed_before {
-            // May merge this segment with a neighbour; the positions stay where they are.
+            // This may merge the segment with a neighbour, which does not change any position.
             self.tidy(number, positions);
         }
         next
     }
 
-    /// Frees some entries, at least `limit` or all, and returns how many.
+    /// Frees at least `limit` entries, or all that are left, and returns their number.
     pub(super) fn drop_some(&mut self, limit: usize) -> usize {
         let mut dropped = 0;
         if let Form::Split(directory) = &mut self.0 {
@@ -391,7 +398,8 @@ impl SlotTable {
         dropped
     }
 
-    /// Where the buckets are that hold a position, and what the position is there: for prefetching.
+    /// Returns the address of the buckets that hold `position`, and the position within that
+    /// segment. Used for prefetching.
     #[inline]
     pub(super) fn whereabouts(&self, position: u32) -> (Whereabouts, u32) {
         match &self.0 {
@@ -403,7 +411,8 @@ impl SlotTable {
         }
     }
 
-    /// The same for all positions. Nothing is told of several segments.
+    /// Returns the address of the buckets if the table has a single segment, otherwise
+    /// `Whereabouts::NOWHERE`.
     #[inline]
     pub(super) fn whereabouts_of_all(&self) -> Whereabouts {
         match &self.0 {
@@ -444,8 +453,8 @@ impl SlotTable {
     }
 }
 
-/// The number of the part that has item `index` of a sequence, given the lengths of its parts.
-/// `index` becomes the index within that part.
+/// Given the lengths of the consecutive parts of a sequence, returns which part contains item
+/// `index`. Changes `index` to the item's index within that part.
 ///
 /// # Panics
 /// If the sequence is too short.
@@ -461,19 +470,20 @@ pub(super) fn part_with(index: &mut usize, lengths: impl Iterator<Item = usize>)
 }
 
 impl Part {
-    /// A position of this range, as a fraction of it.
+    /// Converts a table position in this part's range to a position within its segment.
     #[inline]
     fn local(&self, position: u32) -> u32 {
         position << self.depth
     }
 
-    /// The least position of this range that [`Self::local`] maps to `local` or more.
+    /// Returns the smallest table position in this range that [`Self::local`] maps to `local` or
+    /// more.
     fn global(&self, local: u32) -> u32 {
         (u64::from(self.prefix) << (u32::BITS - self.depth)) as u32
             + local.div_ceil(1 << self.depth)
     }
 
-    /// The position after the range's last, or `None` if there is none.
+    /// Returns the first position after this part's range, or `None` for the last range.
     fn end(&self) -> Option<u32> {
         u32::try_from((u64::from(self.prefix) + 1) << (u32::BITS - self.depth)).ok()
     }
@@ -483,7 +493,7 @@ impl Part {
         self.segment.grow(|entry| positions.of(entry.key()) << depth)
     }
 
-    /// A part of these entries.
+    /// Builds the part for the range `prefix` at `depth` from these entries.
     fn of(entries: Vec<OwnedEntry>, prefix: u32, depth: u32, positions: Positions<'_>) -> Part {
         let positioned =
             entries.into_iter().map(|entry| (positions.of(entry.get().key()) << depth, entry));
@@ -519,7 +529,7 @@ impl Directory {
         (number, &self.parts[number as usize])
     }
 
-    /// Lets `f` change a part, and keeps the counts.
+    /// Calls `f` to modify a part, and updates the directory's counters.
     #[inline]
     fn change<R>(&mut self, number: u32, f: impl FnOnce(&mut Part) -> R) -> R {
         let part = &mut self.parts[number as usize];
@@ -539,8 +549,8 @@ impl Directory {
         self.bucket_bytes += segment.memory_bytes();
     }
 
-    /// The number of a part, chosen in proportion to its eligible entries if `index` is uniform
-    /// below their total. `index` becomes a uniform index within that part.
+    /// Returns the index of a part, chosen in proportion to its eligible entries if `index` is
+    /// uniform below their total. `index` becomes a uniform index within that part.
     fn random_part(&self, index: &mut usize, expiring_only: bool, random: &mut u64) -> usize {
         // Rejection sampling takes a few attempts, unless eligible entries are rare.
         for _ in 0..self.parts.len() / 4 {
@@ -576,7 +586,7 @@ impl Directory {
         self.point_to(new);
     }
 
-    /// Enters a part into the index, for the whole of its range.
+    /// Points all index slots in the part's range to that part.
     fn point_to(&mut self, number: u32) {
         let Part { prefix, depth, .. } = self.parts[number as usize];
         let width = 1 << (self.depth - depth);
@@ -584,11 +594,11 @@ impl Directory {
         self.index[first..first + width].fill(number);
     }
 
-    /// Shrinks a part's segment, or merges it with its other half.
+    /// Shrinks a part's segment, or merges it with its buddy.
     fn tidy(&mut self, number: u32, positions: Positions<'_>) {
         let mut number = number;
         let len = |directory: &Directory| directory.parts[number as usize].segment.len();
-        // Now and then only, as it may be in vain.
+        // Try to merge only occasionally, because an attempt may fail.
         if len(self) % MERGE_EVERY != 0 {
             return self.shrink(number, positions);
         }
@@ -608,8 +618,9 @@ impl Directory {
         }
     }
 
-    /// Merges a part with the other half of the range that both came from, if both are small enough and their entries do
-    /// not crowd, as those do that a deletion in the order of SCAN has left. Returns the number of the merged part.
+    /// Merges a part with its buddy, the other half of the range they were split from, and returns
+    /// the merged part's index. Returns `None` if they are too large, or if their entries are too
+    /// clustered, as happens when keys are deleted in SCAN order.
     fn merge(&mut self, number: u32, positions: Positions<'_>) -> Option<u32> {
         let Part { prefix, depth, ref segment } = self.parts[number as usize];
         if depth == 0 {
@@ -632,7 +643,7 @@ impl Directory {
         let part = &mut self.parts[number as usize];
         (part.prefix, part.depth) = (prefix >> 1, depth - 1);
         self.point_to(number);
-        // The last part takes the free number.
+        // The last part moves to the freed index.
         self.parts.swap_remove(other as usize);
         let moved = self.parts.len() as u32;
         let merged = if number == moved { other } else { number };
@@ -643,7 +654,7 @@ impl Directory {
         Some(merged)
     }
 
-    /// Halves the index as long as no part needs its depth.
+    /// Halves the index repeatedly while no part needs its full depth.
     fn narrow(&mut self) {
         while self.depth > 0 && self.index.chunks_exact(2).all(|pair| pair[0] == pair[1]) {
             self.index = self.index.chunks_exact(2).map(|pair| pair[0]).collect();

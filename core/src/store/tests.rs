@@ -11,7 +11,7 @@ fn database() -> Database {
     Database::new(Hasher::new(SEED))
 }
 
-/// A database, and what should be in it.
+/// A database and a model of its expected contents.
 struct Checked {
     database: Database,
     hasher: Hasher,
@@ -90,7 +90,7 @@ impl Checked {
         );
         for (key, (value, expire_at)) in &self.model {
             let entry =
-                self.database.get(&self.hasher.key(key)).expect("every key of the model is there");
+                self.database.get(&self.hasher.key(key)).expect("every key of the model exists");
             assert_eq!(entry.key(), key);
             assert_eq!(entry.string().unwrap().to_vec(), *value);
             assert_eq!(entry.expire_at(), *expire_at);
@@ -264,7 +264,7 @@ fn a_scan_visits_each_key_once_while_its_stripe_changes_form() {
 }
 
 #[test]
-fn a_snapshot_takes_each_key_once_while_its_stripe_changes_form() {
+fn snapshot_writes_each_key_once_while_its_stripe_changes_form() {
     let keys = stripe_keys(600);
     let settings = crate::keyspace::shard::ShardSettings::default();
     let options = CaptureOptions {
@@ -292,7 +292,7 @@ fn a_snapshot_takes_each_key_once_while_its_stripe_changes_form() {
 }
 
 #[test]
-fn stripes_of_any_two_forms_can_be_joined() {
+fn stripes_of_any_two_forms_can_be_merged() {
     let keys = stripe_keys(1200);
     for (own, others) in [0, 100, 600].into_iter().flat_map(|own| [(own, 100), (own, 600)]) {
         let (mut checked, mut other) = (Checked::new(), Checked::new());
@@ -310,8 +310,8 @@ fn stripes_of_any_two_forms_can_be_joined() {
     }
 }
 
-/// Regression: tables cost memory in proportion to their keys. They took 570 bytes per key at 1,000
-/// keys, and 65 at 19,000.
+/// Regression: the memory used by tables is proportional to the number of keys, even in a small
+/// database.
 #[test]
 fn tables_of_a_small_database_are_small() {
     let hasher = Hasher::new(SEED);
@@ -362,8 +362,8 @@ fn one_slot_grows_to_many_segments_and_back() {
     assert!(bytes_left < 4096, "{bytes_left} bytes are left in an empty database");
 }
 
-/// What was left crowded at one end of its table, and the merge of two parts found no room for it: a node whose clients
-/// deleted what SCAN gave them died.
+/// Regression: deleting keys in SCAN order does not panic, although it clusters the remaining keys
+/// at one end of their segment, so that a merge finds no room for them.
 #[test]
 fn keys_of_one_slot_can_be_removed_in_the_order_of_scan() {
     const KEYS: usize = 40_000;
@@ -388,7 +388,7 @@ fn keys_of_one_slot_can_be_removed_in_the_order_of_scan() {
 }
 
 #[test]
-fn scan_visits_all_that_stays_while_others_come_and_go() {
+fn scan_visits_all_stable_keys_during_inserts_and_deletes() {
     for grow in [true, false] {
         let hasher = Hasher::new(SEED);
         let mut database = database();
@@ -418,16 +418,17 @@ fn scan_visits_all_that_stays_while_others_come_and_go() {
     }
 }
 
-/// Cursors had 46 bits, which a proxy made 56: clients that hold them as floating-point numbers missed most keys.
+/// Regression: client cursors have at most 36 bits. Even with a proxy's node bits they are exact as
+/// floating-point numbers, so clients that store them that way miss no keys.
 #[test]
-fn cursors_of_36_bits_show_each_key_of_a_full_slot_once() {
+fn client_cursors_fit_36_bits_and_return_each_key_once() {
     for (keys, limit) in [(3_000, 1), (40_000, 10), (100_000, 100)] {
         let hasher = Hasher::new(SEED);
         let mut database = database();
         for key in (0..keys).map(tagged) {
             database.set_string(&hasher.key(&key), b"v", Expiry::Clear, 0);
         }
-        // Others come until the scan is half way, and then go.
+        // Insert other keys during the first half of the scan, and remove them in the second.
         let (mut number, mut seen, mut others) = (0, HashSet::new(), keys..keys);
         loop {
             let mut visited = 0;
@@ -442,7 +443,7 @@ fn cursors_of_36_bits_show_each_key_of_a_full_slot_once() {
                 break;
             }
             assert!(number < 1 << 36, "{number}");
-            assert!((limit..limit + 100).contains(&visited), "{visited} of {limit}");
+            assert!((limit..limit + 100).contains(&visited), "visited {visited}, limit {limit}");
             for _ in 0..2 * limit {
                 if seen.len() < keys / 2 {
                     let key = tagged(others.end);
@@ -489,7 +490,7 @@ fn scan_of_slots_stays_within_them() {
 }
 
 #[test]
-fn cursors_from_clients_are_taken_as_they_come() {
+fn arbitrary_client_cursors_are_accepted() {
     let mut database = database();
     let hasher = Hasher::new(SEED);
     database.set_string(&hasher.key(b"k"), b"v", Expiry::Clear, 0);
@@ -524,7 +525,7 @@ fn random_entries_are_drawn_evenly() {
 }
 
 #[test]
-fn samples_are_as_many_as_wanted_and_there() {
+fn sample_returns_the_requested_number_of_distinct_entries() {
     let hasher = Hasher::new(SEED);
     let mut database = database();
     for number in 0..5_000 {
@@ -547,7 +548,7 @@ fn samples_are_as_many_as_wanted_and_there() {
 }
 
 #[test]
-fn sample_of_a_small_database_is_all_of_it() {
+fn sample_of_a_small_database_returns_every_entry() {
     let hasher = Hasher::new(SEED);
     let mut database = database();
     assert_eq!(database.sample(5, 5, false, |_| {}), 0);

@@ -1,17 +1,19 @@
-//! The types, encodings and forms of values, with the names that Redis gives them.
+//! Value types and encodings, with the names that Redis uses for them.
 
 use super::garbage::DropSome;
 use crate::collections::{Hash, List, Set, SortedSet, Stream};
 use crate::maintenance::defrag::Mover;
 
-/// Strings up to this length that were set as a whole report the encoding `embstr`, as in Redis.
+/// A string of at most this many bytes reports the encoding `embstr` unless it was modified in
+/// place, as in Redis.
 pub(super) const EMBSTR_BYTES_MAX: usize = 44;
 
-/// What a value is: a string; a small collection, packed in one piece of bytes; or a large one.
+/// A borrowed value: a string, a small collection packed into one byte slice, or a large
+/// collection.
 #[derive(Clone, Copy, Debug)]
 pub enum Value<'a> {
     String(StringValue<'a>),
-    /// Packed collections are never empty, but while they are edited.
+    /// A packed collection. It is never empty, except during an edit.
     Packed(Packing, &'a [u8]),
     List(&'a List),
     Set(&'a Set),
@@ -20,7 +22,7 @@ pub enum Value<'a> {
     Stream(&'a Stream),
 }
 
-/// What a string is.
+/// A borrowed string value, stored as bytes or as an integer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StringValue<'a> {
     Bytes(&'a [u8]),
@@ -28,7 +30,7 @@ pub enum StringValue<'a> {
     Integer(i64),
 }
 
-/// The types of values.
+/// The data type of a value, as TYPE reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Type {
     String,
@@ -39,18 +41,18 @@ pub enum Type {
     Stream,
 }
 
-/// The forms of packed collections, byte for byte those of RDB.
+/// The formats of packed collections. They are byte for byte those used in RDB.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Packing {
     /// A listpack of elements.
     List,
-    /// An intset.
+    /// A set of integers, stored as an intset.
     Intset,
-    /// A listpack of members.
+    /// A listpack of set members.
     Set,
     /// A listpack of fields, each followed by its value.
     Hash,
-    /// A listpack of members, each followed by its score, in the order of the scores.
+    /// A listpack of members, each followed by its score, sorted by score.
     SortedSet,
 }
 
@@ -64,17 +66,18 @@ impl Packing {
         }
     }
 
-    /// The packed form without elements.
+    /// Returns the encoding of an empty collection in this format.
     pub fn empty(self) -> &'static [u8] {
         match self {
-            // An encoding of 2 bytes a number, no numbers.
+            // Header: 2 bytes per element, 0 elements.
             Packing::Intset => &[2, 0, 0, 0, 0, 0, 0, 0],
-            // Seven bytes in all, no elements, the end.
+            // Total length 7, 0 elements, terminator.
             _ => &[7, 0, 0, 0, 0, 0, 0xff],
         }
     }
 
-    /// Whether this is [`Self::empty`], or has no elements in another width.
+    /// Whether `packed` has no elements. Unlike a comparison with [`Self::empty`], this accepts
+    /// intsets of any width.
     pub fn is_empty(self, packed: &[u8]) -> bool {
         packed.len() <= self.empty().len()
     }
@@ -113,7 +116,7 @@ impl LargeValue {
         }
     }
 
-    /// The value as others see it.
+    /// Borrows the collection as a [`Value`].
     pub fn get(&self) -> Value<'_> {
         match self {
             LargeValue::List(list) => Value::List(list),
@@ -125,7 +128,7 @@ impl LargeValue {
     }
 }
 
-/// A collection that is in no entry yet, as loading makes it.
+/// An owned collection that is not stored in an entry yet, such as one that was just loaded.
 #[derive(Clone, Debug)]
 pub enum Collection {
     Packed(Packing, Vec<u8>),
@@ -133,7 +136,7 @@ pub enum Collection {
 }
 
 impl Collection {
-    /// The value as others see it.
+    /// Borrows the collection as a [`Value`].
     pub fn get(&self) -> Value<'_> {
         match self {
             Collection::Packed(packing, packed) => Value::Packed(*packing, packed),
@@ -141,7 +144,7 @@ impl Collection {
         }
     }
 
-    /// Bytes it occupies.
+    /// Returns the collection's memory use in bytes.
     pub fn memory_bytes(&self) -> usize {
         match self {
             Collection::Packed(_, packed) => packed.capacity(),
@@ -163,7 +166,7 @@ impl Value<'_> {
         }
     }
 
-    /// Whether it is a collection without elements, which is not kept. Streams are kept.
+    /// Whether the value is an empty collection, whose key must be removed. Empty streams are kept.
     pub fn is_to_be_removed(&self) -> bool {
         match self {
             Value::String(_) | Value::Stream(_) => false,
@@ -175,7 +178,8 @@ impl Value<'_> {
         }
     }
 
-    /// How much of its arena a large set, hash or sorted set occupies; 0 for all other values.
+    /// Returns the bytes that a large set, hash or sorted set uses in its arena, and 0 for all
+    /// other values.
     #[inline]
     pub fn arena_bytes(&self) -> usize {
         match self {
@@ -186,7 +190,8 @@ impl Value<'_> {
         }
     }
 
-    /// Bytes of a large collection outside of its entry.
+    /// Returns the bytes that a large collection uses outside its entry, and 0 for all other
+    /// values.
     pub fn outside_bytes(&self) -> usize {
         match self {
             Value::String(_) | Value::Packed(..) => 0,
@@ -198,7 +203,8 @@ impl Value<'_> {
         }
     }
 
-    /// What OBJECT ENCODING says of a collection. Strings: see [`super::EntryRef::encoding`].
+    /// Returns the encoding that OBJECT ENCODING reports for a collection. For strings, see
+    /// [`super::EntryRef::encoding`].
     pub(super) fn collection_encoding(&self) -> Encoding {
         match self {
             Value::String(_) => Encoding::Raw,
@@ -214,7 +220,8 @@ impl Value<'_> {
 }
 
 impl StringValue<'_> {
-    /// Length in bytes of the string it stands for.
+    /// Returns the string's length in bytes. For an integer, that is the length of its decimal
+    /// form.
     #[inline]
     pub fn len(&self) -> usize {
         match *self {
@@ -227,7 +234,7 @@ impl StringValue<'_> {
         self.len() == 0
     }
 
-    /// Calls `f` with the string it stands for.
+    /// Calls `f` with the string's bytes, formatting an integer as decimal.
     #[inline]
     pub fn with_bytes<R>(&self, f: impl FnOnce(&[u8]) -> R) -> R {
         match *self {
@@ -236,14 +243,14 @@ impl StringValue<'_> {
         }
     }
 
-    /// The string it stands for.
+    /// Copies the string's bytes, formatting an integer as decimal.
     pub fn to_vec(&self) -> Vec<u8> {
         self.with_bytes(<[u8]>::to_vec)
     }
 }
 
 impl Type {
-    /// What TYPE says.
+    /// Returns the name that TYPE reports.
     pub fn name(self) -> &'static str {
         match self {
             Type::String => "string",
@@ -256,7 +263,7 @@ impl Type {
     }
 }
 
-/// What OBJECT ENCODING calls the way a value is kept.
+/// The representation of a value, as OBJECT ENCODING reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
     Int,

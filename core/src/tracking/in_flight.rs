@@ -1,7 +1,9 @@
-//! The memory of invalidations that have not left yet. It must not count for `maxmemory`: with a few clients the invalidations of an
-//! evicted key take more than the key gave, and each eviction would call for further ones.
+//! Accounts for the memory of invalidations that have not been sent yet. It must not count towards
+//! `maxmemory`: with a few clients, an evicted key's invalidations use more memory than the
+//! eviction freed, so each eviction would trigger further ones.
 //!
-//! Counted by thread, as allocations are, so that a core can publish their difference. Only the sum over all cores means something.
+//! The bytes are counted per thread, like allocations, so that a worker can publish the difference.
+//! Only the sum over all workers is meaningful.
 
 use std::cell::Cell;
 
@@ -9,12 +11,12 @@ thread_local! {
     static BYTES: Cell<isize> = const { Cell::new(0) };
 }
 
-/// So many bytes are in flight for as long as this value lives.
+/// A guard that counts a number of bytes as pending invalidations until it is dropped.
 #[derive(Debug, Default)]
 pub struct InFlight(usize);
 
 impl InFlight {
-    /// What this thread has added, less what it has taken away.
+    /// Returns the bytes that this thread has added to the count, minus those it has removed.
     pub fn thread_bytes() -> isize {
         BYTES.get()
     }

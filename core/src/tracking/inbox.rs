@@ -1,6 +1,7 @@
-//! The notices on their way to one connection. Any core posts; the connection's core takes.
+//! The queue of pending invalidations for one connection. Any worker may post to it; only the
+//! connection's worker drains it.
 //!
-//! Built twice: with std's types for use, and with loom's in `model`.
+//! This file is compiled twice: with std's types for production, and with loom's in `model`.
 
 use std::sync::PoisonError;
 
@@ -10,7 +11,8 @@ use crate::tracking::notices::{Address, Notice, Notices, Round};
 
 pub struct Inbox {
     pub address: Address,
-    /// Written under the lock. A reader has claimed the key's block after the writer, and so sees it set.
+    /// Set while there is something to drain. It is written under the mutex. A reader that locks
+    /// the key's stripe after the writer is guaranteed to see it set.
     has_news: AtomicBool,
     state: Mutex<State>,
 }
@@ -18,7 +20,7 @@ pub struct Inbox {
 #[derive(Default)]
 struct State {
     due: Notices,
-    /// See [`Inbox::hold`].
+    /// Notices that must wait for a pending reply. See [`Inbox::hold`].
     held: Option<Notices>,
     last_round: Option<Round>,
     is_closed: bool,
@@ -26,7 +28,8 @@ struct State {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Posted {
-    /// The sender has to wake the connection when its round ends. Said again if another core has posted in between.
+    /// The sender must wake the connection at the end of its event loop iteration. Returned again
+    /// if another worker has posted in between.
     FirstOfRound,
     OneMore,
     Closed,
@@ -37,13 +40,14 @@ impl Inbox {
         Inbox { address, has_news: AtomicBool::new(false), state: Mutex::default() }
     }
 
-    /// Whether [`Inbox::take_all`] has something to do.
+    /// Whether [`Inbox::take_all`] needs to be called.
     #[inline]
     pub fn has_news(&self) -> bool {
         self.has_news.load(Relaxed)
     }
 
-    /// A command whose reply is written later has claimed its keys. What is posted from now on belongs behind that reply.
+    /// Holds back later notices until a pending reply is written. Call it when a command whose
+    /// reply is deferred has locked its keys.
     pub fn hold(&self) {
         let mut state = self.lock();
         state.release();
@@ -51,12 +55,12 @@ impl Inbox {
         self.has_news.store(true, Relaxed);
     }
 
-    /// While a reply is owed: what may come in front of it.
+    /// Takes the notices that may be sent before the pending reply.
     pub fn take_due(&self) -> Notices {
         std::mem::take(&mut self.lock().due)
     }
 
-    /// When no reply is owed.
+    /// Takes all notices, including those held back. Call it only when no reply is pending.
     pub fn take_all(&self) -> Notices {
         let mut state = self.lock();
         state.release();
@@ -78,7 +82,7 @@ impl Inbox {
         }
     }
 
-    /// Returns whether there were notices for other connections' trackers.
+    /// Closes the inbox. Returns whether it contained notices redirected from other connections.
     pub(super) fn close(&self) -> bool {
         self.lock().is_closed = true;
         self.take_all().iter().any(|notice| notice.is_redirected)

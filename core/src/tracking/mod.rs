@@ -1,14 +1,18 @@
-//! Client-side caching: which clients may have a key in their cache, and the invalidations that they are owed.
+//! Client-side caching: records which clients may have cached a key, and sends them invalidations.
 //!
-//! A client with CLIENT TRACKING is a **tracker**. What it reads is noted in the tracking table, by name, whatever the database.
-//! A change takes the name out and posts a notice to the **inbox** of each reader's connection, as it does for trackers in broadcast
-//! mode whose prefix matches. At the end of its round the writing core has the cores of these connections look.
+//! A client with CLIENT TRACKING is a **tracker**. The keys it reads are recorded in the tracking
+//! table by name, regardless of the database. A write removes the name and posts a notice to the
+//! **inbox** of each reader's connection, and of each broadcast-mode tracker with a matching
+//! prefix. At the end of its event loop iteration, the writing worker wakes the workers of these
+//! connections.
 //!
-//! The order of replies and invalidations comes from the claims, not from that message. A notice is posted before the key's block
-//! is given back, and a connection empties its inbox when it has claimed the block for a read. So the invalidations for all that a
-//! read sees are in front of its reply, and those for later changes behind it.
+//! The order of replies and invalidations comes from the stripe locks, not from that wakeup. A
+//! notice is posted before the key's stripe is unlocked, and a connection drains its inbox after
+//! locking the stripe for a read. Invalidations for all writes that a read sees therefore precede
+//! its reply, and those for later writes follow it.
 //!
-//! Locks are held for a moment, and taken in this order: a part of the table, the trackers, an inbox. A read takes only the first.
+//! Mutexes are held briefly, and taken in this order: a partition of the table, the trackers, an
+//! inbox. A read takes only the first.
 //!
 //! Source: redis.io, "Client-side caching reference".
 
@@ -26,7 +30,7 @@ mod sync {
     pub(super) use std::sync::atomic::{AtomicBool, Ordering};
     pub(super) use std::sync::{Mutex, MutexGuard};
 }
-// Takes `inbox.rs` a second time, to build it with loom's types.
+// Includes `inbox.rs` a second time, to build it with loom's types.
 #[cfg(test)]
 #[allow(clippy::duplicate_mod)]
 mod model;
@@ -47,40 +51,40 @@ use table::{EvictionCursor, PARTS, Table};
 pub use trackers::Tracker;
 use trackers::{Sender, Trackers};
 
-/// What the cores of a node share.
+/// The tracking state that all workers of a node share.
 #[derive(Default)]
 pub struct Shared {
     table: Table,
     trackers: Trackers,
 }
 
-/// One core's access to it.
+/// One worker's handle to the shared tracking state.
 pub struct Tracking {
     shared: Arc<Shared>,
     sender: Sender,
-    /// Names that this core has added to the table, less those that it has removed, since it last counted them in. So reads share
-    /// no counter.
+    /// The net number of names that this worker has added to the table since it last updated the
+    /// shared count. Batching keeps reads from contending on one counter.
     uncounted: isize,
-    /// `tracking-table-max-keys`; 0: no limit.
+    /// `tracking-table-max-keys`. 0 means no limit.
     keys_max: usize,
-    /// The table may have more names than its limit.
+    /// The table may still exceed its limit, so eviction must continue.
     is_over_limit: bool,
     eviction: EvictionCursor,
-    /// Trackers that have ended and are being taken out of the table, and the next part for that.
+    /// The ended trackers that are being removed from the table, and the next partition to sweep.
     sweep: (readers::Retired, usize),
 }
 
-/// For INFO.
+/// Tracking statistics for INFO.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Figures {
     pub clients: usize,
     pub keys: usize,
-    /// Pairs of a key and a reader.
+    /// The number of (key, reader) pairs.
     pub items: usize,
     pub prefixes: usize,
 }
 
-/// Trackers.
+/// Managing trackers.
 impl Tracking {
     pub fn new(shared: Arc<Shared>, core: usize) -> Tracking {
         Tracking {
@@ -94,32 +98,37 @@ impl Tracking {
         }
     }
 
-    /// Whether any client tracks. Costs one load: all that a write pays while none does.
+    /// Whether any client has tracking enabled. This is a single load, and the only cost to writes
+    /// while none has.
     #[inline]
     pub fn is_on(&self) -> bool {
         self.shared.trackers.count() > 0
     }
 
-    /// Adds a tracker, or replaces the one with this id, which keeps its keys and prefixes.
+    /// Adds a tracker and returns its ID. If `id` is given, replaces that tracker but keeps its
+    /// keys and prefixes.
     pub fn register(&self, id: Option<TrackerId>, tracker: Tracker) -> TrackerId {
         self.shared.trackers.register(id, tracker)
     }
 
-    /// The tracker hears of all keys that begin so. Returns the prefix, of which the node has one copy.
+    /// Subscribes a broadcast-mode tracker to all keys that start with `prefix`. Returns the node's
+    /// shared copy of the prefix.
     pub fn add_prefix(&self, id: TrackerId, prefix: &[u8]) -> Arc<[u8]> {
         self.shared.trackers.write().prefixes.add(prefix, id)
     }
 
-    /// The tracker is told nothing more. [`Tracking::sweep`] takes it out of the table.
+    /// Ends a tracker, so that it gets no more notices. [`Tracking::sweep`] later removes it from
+    /// the table.
     pub fn end(&self, options: &Options) {
-        // One at a time, as writers wait for the lock.
+        // Take the lock once per prefix, because writes wait for it.
         for prefix in &options.prefixes {
             self.shared.trackers.write().prefixes.remove(prefix, options.id);
         }
         self.shared.trackers.end(options.id);
     }
 
-    /// The tracker has other rights now. If it may have lost one to a key, it loses its whole cache: it must not hear the name.
+    /// Updates a tracker's ACL user. If it may have lost access to a key, its whole cache is
+    /// flushed, because it must no longer be sent that key's name.
     pub fn set_user(&mut self, id: TrackerId, user: &Arc<crate::acl::User>) {
         let mut registry = self.shared.trackers.write();
         let Some(tracker) = registry.get_mut(id) else { return };
@@ -129,7 +138,8 @@ impl Tracking {
         }
     }
 
-    /// The connection of an inbox is closed. If notices are lost by that, the trackers that redirect there are told.
+    /// Closes a connection's inbox. If that discards redirected notices, the trackers that redirect
+    /// to it are notified.
     pub fn close(&mut self, inbox: &Inbox) {
         if inbox.close() {
             let is_there =
@@ -145,21 +155,22 @@ impl Tracking {
     }
 }
 
-/// Keys. The caller has claimed their blocks, but for a prefetch.
+/// Operations on keys. The caller must have locked their stripes, except when prefetching.
 impl Tracking {
-    /// Asks for the place of a key in the table. Only its slot and hash matter.
+    /// Prefetches a key's position in the tracking table. Uses only the key's slot and hash.
     #[inline]
     pub fn prefetch_entry(&self, key: &Key) {
         self.shared.table.prefetch_entry(key);
     }
 
-    /// The same for what is found there, for all keys of a batch.
+    /// The second prefetch stage: loads the names and readers of the table entries for a batch of
+    /// keys.
     #[inline]
     pub fn prefetch_found<'k>(&self, keys: impl Iterator<Item = Key<'k>> + Clone) {
         self.shared.table.prefetch_found(keys);
     }
 
-    /// The tracker has read a key, or found that there is none.
+    /// Records that a tracker has read `key`, whether or not the key exists.
     #[inline]
     pub fn remember(&mut self, key: &Key, id: TrackerId) {
         match self.shared.table.with_part_of(key, |part| part.insert(key, id)) {
@@ -170,7 +181,8 @@ impl Tracking {
         }
     }
 
-    /// A key has changed. `by`: the tracker whose command has done it, for NOLOOP.
+    /// Sends invalidations for a modified key. `by` is the tracker whose command modified it, which
+    /// is skipped if it has NOLOOP.
     #[inline(never)]
     pub fn invalidate(&mut self, database: usize, key: &Key, by: Option<TrackerId>) {
         let Shared { table, trackers } = &*self.shared;
@@ -185,16 +197,18 @@ impl Tracking {
         self.sender.broadcast(&registry, database, key.bytes, spared);
     }
 
-    /// Any key may have changed.
+    /// Clears the table and tells all trackers to flush their caches.
     pub fn invalidate_all(&mut self) {
         self.uncounted -= self.shared.table.clear() as isize;
         self.shared.trackers.read().all().for_each(|tracker| self.sender.flush(tracker));
     }
 }
 
-/// Upkeep. It needs no claims: notices are posted under the lock of the part, so a write that finds a name gone comes after them.
+/// Maintenance. It needs no stripe locks: notices are posted under the partition's mutex, so a
+/// write that finds a name missing is ordered after them.
 impl Tracking {
-    /// This node does not see changes in some slots any more: invalidates their keys in one part of the table ([`parts_of`]).
+    /// Invalidates the tracked keys of slots that have left this node, in one partition of the
+    /// table (see [`parts_of`]). The node will not see writes to them any more.
     pub fn invalidate_slots(&mut self, part: usize, has_left: impl Fn(Slot) -> bool) {
         let Shared { table, trackers } = &*self.shared;
         let removed = table.with_part(part, |part| {
@@ -209,13 +223,14 @@ impl Tracking {
         self.uncounted -= removed as isize;
     }
 
-    /// The same for trackers in broadcast mode, of which the node does not know what they have.
+    /// Tells all broadcast-mode trackers to flush their caches. Used when slots leave this node,
+    /// because it does not know which keys these clients have cached.
     pub fn flush_broadcast_trackers(&mut self) {
         let registry = self.shared.trackers.read();
         registry.all().filter(|it| it.is_broadcast).for_each(|it| self.sender.flush(it));
     }
 
-    /// Whether [`Tracking::end_round`] has something to do.
+    /// Whether [`Tracking::end_round`] needs to be called.
     #[inline]
     pub fn has_work(&self) -> bool {
         self.sender.has_posted() || self.uncounted != 0 || self.is_over_limit
@@ -226,8 +241,8 @@ impl Tracking {
         self.keep_limit();
     }
 
-    /// Invalidates random keys while the table has more than its limit: as many as this core has added since the
-    /// last call, and a bounded number more.
+    /// Invalidates random keys while the table exceeds its limit. One call removes at most as many
+    /// as this worker added since the last call, plus a fixed number.
     fn keep_limit(&mut self) {
         const EVICTIONS_PER_ROUND: usize = 500;
         let Shared { table, trackers } = &*self.shared;
@@ -240,15 +255,16 @@ impl Tracking {
         self.is_over_limit = evicted == budget;
     }
 
-    /// Keeps the limit. Returns the connections to which this core has posted since the last call, in order: they have to look into
-    /// their inboxes.
+    /// Enforces the table's size limit at the end of an event loop iteration. Returns the
+    /// connections that this worker has posted to since the last call, sorted. The caller must wake
+    /// them.
     pub fn end_round(&mut self) -> Vec<Address> {
         self.keep_limit();
         self.sender.end_round()
     }
 
-    /// Takes trackers that have ended out of some parts of the table. After the last part their ids are free. For one core to call,
-    /// by the clock.
+    /// Removes ended trackers from the next few partitions of the table, and frees their IDs after
+    /// the last partition. Only one worker may call this, periodically.
     pub fn sweep(&mut self) {
         const PARTS_AT_A_TIME: usize = PARTS / 32;
         let (Shared { table, trackers }, (retired, next)) = (&*self.shared, &mut self.sweep);

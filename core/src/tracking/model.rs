@@ -1,4 +1,5 @@
-//! Model-checks the order of replies and notices with loom: one core changes a key twice while another one reads it.
+//! Model-checks the order of replies and notices with loom: one worker modifies a key twice while
+//! another reads it.
 
 mod sync {
     pub(super) use loom::sync::atomic::{AtomicBool, Ordering};
@@ -27,7 +28,8 @@ fn news(inbox: &Inbox) -> Vec<u8> {
     if inbox.has_news() { changes(inbox.take_all()) } else { Vec::new() }
 }
 
-/// `read` returns the value, and the changes that it has told of in front of it. The mutex stands for the claim.
+/// Checks that a reply is preceded by the notices of exactly the writes it has seen. `read` returns
+/// the value and the notices sent before it. The mutex models the stripe lock.
 fn check(read: fn(&Mutex<u8>, &Inbox) -> (u8, Vec<u8>)) {
     loom::model(move || {
         let shared = Arc::new((Mutex::new(0), Inbox::new(ADDRESS)));
@@ -46,7 +48,7 @@ fn check(read: fn(&Mutex<u8>, &Inbox) -> (u8, Vec<u8>)) {
 }
 
 #[test]
-fn a_reply_stands_between_the_changes_that_it_has_seen_and_the_others() {
+fn reply_follows_invalidations_of_exactly_the_writes_it_saw() {
     check(|key, inbox| {
         let mut in_front = news(inbox);
         let claimed = key.lock().unwrap();
@@ -56,7 +58,7 @@ fn a_reply_stands_between_the_changes_that_it_has_seen_and_the_others() {
 }
 
 #[test]
-fn so_does_a_reply_that_is_written_after_the_claim_has_ended() {
+fn deferred_reply_keeps_its_order_with_invalidations() {
     check(|key, inbox| {
         let value = key.lock().inspect(|_| inbox.hold()).map(|claimed| *claimed).unwrap();
         (value, changes(inbox.take_due()))
@@ -64,7 +66,7 @@ fn so_does_a_reply_that_is_written_after_the_claim_has_ended() {
 }
 
 #[test]
-fn a_notice_for_a_connection_that_closes_is_missed_by_its_sender_or_by_the_close() {
+fn notice_lost_on_close_is_reported_to_sender_or_closer() {
     loom::model(|| {
         let inbox = Arc::new(Inbox::new(ADDRESS));
         let there = Arc::clone(&inbox);

@@ -1,7 +1,9 @@
-//! The names of one part of the tracking table, one behind the other in a buffer: a new key costs no allocation.
+//! The key names of one partition of the tracking table. They share one buffer, so a new key needs
+//! no allocation.
 //!
-//! The keys of an application mostly begin alike. So the first name is kept as a model, and what a name shares with its beginning is
-//! left out. A name is stored as the number of those bytes, the length of the rest (one byte, or [`LONG`] and four), and the rest.
+//! An application's keys usually share a prefix. The first name is therefore kept as a model, and
+//! each name omits the prefix it has in common with the model. A name is stored as the length of
+//! that prefix, the length of the rest (one byte, or [`LONG`] followed by four), and the rest.
 
 use crate::store::{prefetch, same_bytes};
 
@@ -9,15 +11,15 @@ use crate::store::{prefetch, same_bytes};
 pub(super) struct Names {
     model: Box<[u8]>,
     bytes: Vec<u8>,
-    /// Those of names that were released.
+    /// The bytes that released names still occupy in the buffer.
     unused_bytes: usize,
 }
 
-/// Where a name is.
+/// The offset of a name in the buffer.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NameAt(u32);
 
-/// There is no room for one more: they take 4 GiB.
+/// The error returned when another name would grow the buffer beyond 4 GiB.
 #[derive(Debug)]
 pub(super) struct Full;
 
@@ -60,19 +62,21 @@ impl Names {
         buffer
     }
 
-    /// `None`: the place of the next name.
+    /// Prefetches the name at `at`, or for `None` the end of the buffer, where the next name will
+    /// go.
     #[inline]
     pub fn prefetch(&self, at: Option<NameAt>) {
         prefetch(self.model.as_ptr());
         prefetch(self.bytes.as_ptr().wrapping_add(at.map_or(self.bytes.len(), |at| at.0 as usize)));
     }
 
-    /// The name can be read until [`Names::compact`].
+    /// Marks a name as unused. It stays readable until [`Names::compact`].
     pub fn release(&mut self, at: NameAt) {
         self.unused_bytes += stored_bytes(self.pieces(at)[1]);
     }
 
-    /// Gives the room of released names back, if that is over a third. `used`: all others.
+    /// Reclaims the space of released names, if they occupy more than a third of the buffer. `used`
+    /// must yield the offsets of all live names, which are updated.
     pub fn compact<'n>(&mut self, used: impl Iterator<Item = &'n mut NameAt>) {
         if self.unused_bytes <= self.bytes.len() / 3 {
             return;
@@ -105,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_takes_room_for_what_is_its_own_and_gives_it_back() {
+    fn names_are_prefix_compressed_and_compacted() {
         let mut names = Names::default();
         let [first, mut second, third] =
             ["shop:cart:1", "shop:cart:27", "other"].map(|it| names.add(it.as_bytes()).unwrap());

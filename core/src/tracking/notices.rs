@@ -1,4 +1,4 @@
-//! What a connection is to be told of keys, and the messages that it becomes.
+//! Pending invalidation notices for a connection, and their encoding as RESP messages.
 
 use std::ops::Range;
 
@@ -7,18 +7,19 @@ use crate::clients::session::Session;
 use crate::resp::{Protocol, Reply};
 use crate::store::same_bytes;
 
-/// Beyond so many bytes that wait, in an inbox or as output, a client is told to drop its whole cache instead of more names.
+/// If more than this many bytes are pending in a client's inbox or output, the client is told to
+/// flush its whole cache instead of being sent more key names.
 pub const BACKLOG_BYTES_MAX: usize = 16 << 20;
 
-/// Where a connection is.
+/// Identifies a connection by its worker and client ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Address {
     pub core: usize,
-    /// CLIENT ID.
+    /// The connection's CLIENT ID.
     pub client: u64,
 }
 
-/// One round of one core.
+/// Identifies one event loop iteration of one worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Round(u64);
 
@@ -41,13 +42,14 @@ pub(super) struct Notice<'a> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Of a key that was read.
+    /// Invalidates a key that the tracker has read.
     Key,
-    /// Of a key that has a prefix. Those of one round and one prefix make one message.
+    /// Invalidates a key that matches a broadcast prefix. Notices with the same event loop
+    /// iteration and prefix are combined into one message.
     Broadcast { round: Round, database: usize, prefix_bytes: usize },
-    /// Of all keys.
+    /// Invalidates all keys.
     Flush,
-    /// The connection to which the tracker redirects is gone.
+    /// The connection to which the tracker redirects has closed.
     RedirectBroken { client: u64 },
 }
 
@@ -70,24 +72,26 @@ impl Notices {
         self.list.is_empty()
     }
 
-    /// About as many as their messages have.
+    /// Returns the approximate size of the messages for these notices, in bytes.
     pub fn bytes(&self) -> usize {
         self.names.len() + size_of_val(&self.list[..])
     }
 
-    /// Puts one flush in the place of all.
+    /// Replaces all notices with a single flush.
     pub fn collapse(&mut self) {
         let is_redirected = self.list.iter().any(|it| it.is_redirected);
         *self = Notices::default();
         self.push(Notice { kind: Kind::Flush, name: b"", is_redirected });
     }
 
-    /// Whether they tell that this client, to which the connection redirects, is gone.
+    /// Whether a notice reports that `client`, the target of this connection's redirect, has
+    /// disconnected.
     pub fn tell_of_end_of(&self, client: u64) -> bool {
         self.list.iter().any(|it| it.kind == Kind::RedirectBroken { client })
     }
 
-    /// Writes the messages for a session. A name that its user may not read becomes a flush.
+    /// Encodes the notices as messages for a session. A key that the session's user may not read is
+    /// sent as a flush.
     pub fn write(&self, session: &Session, out: &mut Vec<u8>) {
         let reply = &mut Reply::new(out, session.protocol);
         let may_read = |name: &[u8], database| {
@@ -154,13 +158,15 @@ impl Kind {
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Changed<'a> {
-    /// The first eight bytes in which the names differ: comparing whole names would take most of the time of a broadcast.
+    /// A sort key: the first eight bytes after the common prefix of all names. Comparing whole
+    /// names would dominate the cost of a broadcast.
     head: u64,
     name: &'a [u8],
     prefix_bytes: usize,
 }
 
-/// Empties `keys`. In order and each once, as Redis has them.
+/// Writes one invalidation message per prefix, and empties `keys`. Names are sorted and
+/// deduplicated, as in Redis.
 fn write_by_prefix(reply: &mut Reply, keys: &mut Vec<Changed>) {
     let Some(first) = keys.first().map(|key| key.name) else { return };
     let alike = keys.iter().fold(first.len(), |alike, key| {

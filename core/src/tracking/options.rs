@@ -1,4 +1,5 @@
-//! How a session tracks: the arguments of CLIENT TRACKING and CLIENT CACHING, and the reply to CLIENT TRACKINGINFO.
+//! A session's tracking options: the arguments of CLIENT TRACKING and CLIENT CACHING, and the reply
+//! to CLIENT TRACKINGINFO.
 
 use std::borrow::Borrow;
 use std::collections::BTreeSet;
@@ -12,40 +13,41 @@ use crate::resp::Reply;
 use crate::resp::args::Args;
 use crate::text::number;
 
-/// Of which keys a tracker hears.
+/// Selects the keys for which a tracker receives invalidations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// Of all that it has read.
+    /// All keys that the client has read.
     Default,
-    /// Of those that it has read after CLIENT CACHING YES.
+    /// Only keys read directly after CLIENT CACHING YES.
     OptIn,
-    /// Of all that it has read, but after CLIENT CACHING NO.
+    /// All keys that the client has read, except directly after CLIENT CACHING NO.
     OptOut,
-    /// Of all that have one of its prefixes.
+    /// All keys that match one of the client's prefixes.
     Broadcast,
 }
 
-/// Of a session that tracks.
+/// The settings of a session that has tracking enabled.
 #[derive(Debug)]
 pub struct Options {
     pub id: TrackerId,
     pub mode: Mode,
     pub no_loop: bool,
-    /// The CLIENT ID of who gets the invalidations instead.
+    /// The CLIENT ID of the connection that receives the invalidations instead (REDIRECT).
     pub redirect: Option<u64>,
     pub is_redirect_broken: bool,
     pub prefixes: BTreeSet<Arc<[u8]>>,
 }
 
 impl Options {
-    /// Without the texts of its prefixes, which belong to all clients that have them.
+    /// Returns the memory use in bytes. Excludes the prefix strings, which are shared between
+    /// clients.
     pub fn memory_bytes(&self) -> usize {
         size_of::<Options>()
             + self.prefixes.len() * (size_of::<Arc<[u8]>>() + size_of::<TrackerId>())
     }
 }
 
-/// What follows ON or OFF in CLIENT TRACKING.
+/// The parsed options that follow ON or OFF in CLIENT TRACKING.
 #[derive(Debug, Default)]
 pub struct Request<'a> {
     pub redirect: Option<u64>,
@@ -74,7 +76,7 @@ impl<'a> Request<'a> {
                             "ERR A client can only redirect to a single other client",
                         ));
                     }
-                    // No client has the id 0, nor a negative one.
+                    // No client has the ID 0 or a negative one.
                     request.redirect = Some(number::integer(client)?.max(0) as u64);
                 }
                 _ => return Err(Error::SYNTAX),
@@ -83,7 +85,8 @@ impl<'a> Request<'a> {
         Ok(request)
     }
 
-    /// Error: the options do not go with each other, or with how the session tracks already.
+    /// Returns the requested mode. Fails if the options conflict with each other or with the
+    /// session's `current` settings.
     pub fn mode(&self, current: Option<&Options>) -> Result<Mode, Error> {
         let cannot_switch = |what| {
             Err(Error::text(format!(
@@ -113,7 +116,8 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Those that it adds. BCAST without any is about all keys.
+    /// Returns the prefixes to add. BCAST without a prefix gives the empty prefix, which matches
+    /// all keys.
     pub fn prefixes(&self) -> &[&'a [u8]] {
         if self.broadcast && self.prefixes.is_empty() { &[b""] } else { &self.prefixes }
     }
@@ -139,7 +143,8 @@ impl<'a> Request<'a> {
     }
 }
 
-/// As they do not overlap each other, only the neighbours can; and the empty one, which comes without a check.
+/// Finds a prefix in `all` that overlaps `prefix`. The prefixes in `all` do not overlap each other,
+/// so only the two neighbours need checking, plus the empty prefix, which is added unchecked.
 fn overlapping<'s, T: Borrow<[u8]> + Ord>(all: &'s BTreeSet<T>, prefix: &[u8]) -> Option<&'s T> {
     let before = all.range::<[u8], _>((Unbounded, Included(prefix))).next_back();
     let after = all.range::<[u8], _>((Included(prefix), Unbounded)).next();
@@ -148,7 +153,7 @@ fn overlapping<'s, T: Borrow<[u8]> + Ord>(all: &'s BTreeSet<T>, prefix: &[u8]) -
     [all.first(), before, after].into_iter().flatten().find(overlaps)
 }
 
-/// CLIENT CACHING YES | NO
+/// Handles `CLIENT CACHING YES | NO`.
 pub fn set_caching(session: &mut Session, args: &Args) -> CommandResult {
     let mode = session.tracking().map(|options| options.mode).ok_or(Error::new(
         "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
@@ -166,7 +171,7 @@ pub fn set_caching(session: &mut Session, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// CLIENT TRACKINGINFO
+/// Writes the reply to CLIENT TRACKINGINFO.
 pub fn write_info(session: &Session, reply: &mut Reply) {
     let options = session.tracking();
     let is = |mode| options.is_some_and(|it| it.mode == mode);

@@ -1,7 +1,7 @@
-//! One part of the tracking table: a hash table from the names of keys to their readers.
+//! One partition of the tracking table: a hash table from key names to their readers.
 //!
-//! Not the standard library's, because a pipeline has to prefetch its entries. Linear probing without tombstones (Knuth, volume 3,
-//! 6.4, algorithm R).
+//! The standard library's table is not used, because pipelines need to prefetch entries. This one
+//! uses linear probing without tombstones (Knuth, volume 3, section 6.4, algorithm R).
 
 use super::names::{Full, NameAt, Names};
 use super::readers::{Readers, Retired, TrackerId};
@@ -10,11 +10,11 @@ use crate::store::{DropSome, Key, prefetch};
 
 #[derive(Debug, Default)]
 pub(super) struct Part {
-    /// At most four fifths are used.
+    /// The table's cells. At most four fifths are occupied.
     places: Vec<Place>,
     names: Names,
     len: usize,
-    /// The readers of all entries.
+    /// The total number of readers over all entries.
     items: usize,
 }
 
@@ -23,19 +23,19 @@ const _: () = assert!(size_of::<Place>() == 24);
 
 #[derive(Debug)]
 pub(super) struct Entry {
-    /// [`Key::position`].
+    /// The key's [`Key::position`].
     position: u32,
     name: NameAt,
     readers: Readers,
 }
 
-/// The first of so many places at which an entry may be.
+/// Returns the index at which probing for `position` starts, in a table of `places` cells.
 #[inline]
 pub(super) fn home(position: u32, places: usize) -> usize {
     ((u64::from(position) * places as u64) >> 32) as usize
 }
 
-/// A run often goes on in the next cache line.
+/// Prefetches two cache lines, because a probe sequence often continues in the next one.
 #[inline]
 pub(super) fn prefetch_run(first: *const Place) {
     prefetch(first);
@@ -56,7 +56,8 @@ impl Part {
         &self.places
     }
 
-    /// Returns whether [`Part::prefetch_readers`] is worth calling afterwards.
+    /// Prefetches the name of the entry at `position`. Returns whether [`Part::prefetch_readers`]
+    /// is worth calling afterwards.
     #[inline]
     pub fn prefetch_name(&self, position: u32) -> bool {
         let entry = self.probe(position, |_| true).map(|(_, entry)| entry);
@@ -68,7 +69,7 @@ impl Part {
         self.probe(position, |_| true).inspect(|(_, entry)| entry.readers.prefetch_words());
     }
 
-    /// Returns whether the key is new.
+    /// Adds `id` to the readers of `key`. Returns whether the key is new to the table.
     #[inline]
     pub fn insert(&mut self, key: &Key, id: TrackerId) -> Result<bool, Full> {
         match self.find(key).and_then(|at| self.places[at].as_mut()) {
@@ -86,8 +87,9 @@ impl Part {
         Some(entry.readers)
     }
 
-    /// Removes a few of the entries, of which there must be so many. All are as likely: taking the one behind a random place would
-    /// leave the others in ever longer runs.
+    /// Removes `count` uniformly random entries and passes each to `evicted`. The table must have
+    /// that many. It retries on an empty cell, because taking the next entry instead would cluster
+    /// the remaining ones into ever longer runs.
     pub fn evict(
         &mut self,
         count: usize,
@@ -96,7 +98,7 @@ impl Part {
     ) {
         let places = self.places.len();
         let draw = move |random: &mut u64| home((next_random(random) >> 32) as u32, places);
-        // The same draws beforehand, so that their cache misses overlap.
+        // Prefetch the same random draws first, so that their cache misses overlap.
         let ahead = (0..count * places / self.len)
             .scan(*random, |random, _| Some(&self.places[draw(random)]));
         ahead.clone().for_each(|place| prefetch_run(place));
@@ -110,13 +112,14 @@ impl Part {
         self.shrink_if_sparse();
     }
 
-    /// Returns how many entries were removed.
+    /// Removes the entries for which `goes` returns `true`, and returns their number.
     pub fn remove_if(&mut self, mut goes: impl FnMut(&[u8], &Readers) -> bool) -> usize {
         let mut buffer = Vec::new();
         self.retain(|names, entry| !goes(names.get(entry.name, &mut buffer), &entry.readers))
     }
 
-    /// Returns how many entries had no others.
+    /// Removes the retired trackers from all entries. Returns the number of entries that were
+    /// removed because no reader was left.
     pub fn remove_readers(&mut self, retired: &Retired) -> usize {
         self.retain(|_, entry| entry.readers.keep_others(retired))
     }
@@ -184,12 +187,14 @@ impl Part {
         self.places[at] = Some(entry);
     }
 
-    /// Its name stays where it is for now.
+    /// Removes the entry in cell `gap`, if any, and shifts later entries back. Its name stays
+    /// readable until the next compaction.
     fn take(&mut self, mut gap: usize) -> Option<Entry> {
         let taken = self.places[gap].take()?;
         let mut at = self.after(gap);
         while let Some(entry) = &self.places[at] {
-            // The difference wraps where the run does, and keeps its order.
+            // Wrapping subtraction keeps distances in order when the run wraps around the table's
+            // end.
             let way = |from: usize| at.wrapping_sub(from);
             if way(home(entry.position, self.places.len())) >= way(gap) {
                 self.places.swap(gap, at);
@@ -235,7 +240,8 @@ mod tests {
 
     use super::*;
 
-    /// Few positions, some at the very end: names collide, and runs wrap.
+    /// Creates a key with one of few positions, some at the very end, so that names collide and
+    /// runs wrap around.
     fn key(bytes: &[u8]) -> Key<'_> {
         let hash = u64::MAX - (bytes.len() as u64 % 7) * (u64::MAX / 9);
         Key { bytes, slot: Default::default(), hash }

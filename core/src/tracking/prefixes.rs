@@ -1,4 +1,5 @@
-//! The prefixes of all trackers in broadcast mode. A key costs one look-up for each length that prefixes have.
+//! The prefixes of all broadcast-mode trackers. Matching a key costs one lookup per distinct prefix
+//! length.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -34,7 +35,8 @@ impl Prefixes {
         self.by_length.values().map(HashMap::len).sum()
     }
 
-    /// The trackers that have a prefix of `name`, each with its length.
+    /// Iterates over the trackers that subscribed to a prefix of `name`, each with that prefix's
+    /// length.
     pub fn matching(&self, name: &[u8]) -> impl Iterator<Item = (TrackerId, usize)> {
         self.by_length.range(..=name.len()).flat_map(move |(&length, all)| {
             all.get(&name[..length]).into_iter().flatten().map(move |id| (*id, length))

@@ -1,12 +1,13 @@
-//! The trackers that have read a key, as a bitmap of their ids.
+//! The trackers that have read a key, as a bitmap of their IDs.
 //!
-//! Ids are small and are used again. So the first 64 readers of a key mostly share a word, and take no memory of their own.
+//! IDs are small and are reused. The first 64 readers of a key therefore usually share one word and
+//! need no allocation.
 
 use std::num::NonZeroU32;
 
 use crate::store::prefetch;
 
-/// The number of a tracker.
+/// The ID of a client that has tracking enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TrackerId(NonZeroU32);
 
@@ -44,9 +45,9 @@ impl Word {
 
 #[derive(Debug)]
 pub(super) enum Readers {
-    /// The fields of a [`Word`], which leave room for the tag.
+    /// The fields of a [`Word`], inlined so that the enum's tag fits in the padding.
     OneWord { number: u32, bits: u64 },
-    /// By number.
+    /// Several words, sorted by `number`.
     #[expect(clippy::box_collection, reason = "one pointer keeps an entry of the table small")]
     Words(Box<Vec<Word>>),
 }
@@ -57,7 +58,7 @@ impl Readers {
         Readers::OneWord { number, bits }
     }
 
-    /// `false`: it was there.
+    /// Adds a reader. Returns `false` if it was already in the set.
     #[inline]
     pub fn insert(&mut self, id: TrackerId) -> bool {
         let new = id.word();
@@ -79,7 +80,7 @@ impl Readers {
         true
     }
 
-    /// Removes the retired ones. `false`: none is left.
+    /// Removes the retired trackers. Returns `false` if no reader is left.
     pub fn keep_others(&mut self, retired: &Retired) -> bool {
         let clear = |number: u32, bits: &mut u64| {
             *bits &= !retired.0.get(number as usize).unwrap_or(&0);
@@ -102,7 +103,8 @@ impl Readers {
         self.words().flat_map(Word::ids)
     }
 
-    /// `true`: there is one more pointer, for [`Readers::prefetch_words`].
+    /// Prefetches the boxed vector, if there is one. Returns `true` if so, in which case
+    /// [`Readers::prefetch_words`] should follow.
     #[inline]
     pub fn prefetch(&self) -> bool {
         let Readers::Words(words) = self else { return false };
@@ -127,7 +129,7 @@ impl Readers {
     }
 }
 
-/// The ids of trackers that have ended, and may still be among the readers of keys.
+/// The IDs of ended trackers that may still be listed as readers in the table.
 #[derive(Debug, Default)]
 pub(super) struct Retired(Vec<u64>);
 

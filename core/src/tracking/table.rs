@@ -1,7 +1,9 @@
-//! The tracking table, which the cores share: [`Part`]s, each behind a mutex, and the limit on their keys.
+//! The tracking table, which all workers share: partitions ([`Part`]), each behind a mutex, and the
+//! limit on the number of keys.
 //!
-//! The keys of a block of slots are spread over a few parts. Over all of them, a slot that leaves would have to be looked for
-//! everywhere; in one, keys with the same hash tag would make a part that takes long to resize.
+//! The keys of a stripe are spread over a few partitions. If they were spread over all, a departing
+//! slot would require searching every partition. If they were all in one, keys with the same hash
+//! tag would create a partition that is slow to resize.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicIsize, AtomicUsize};
@@ -16,13 +18,14 @@ use crate::store::{Key, garbage, prefetch_to_write};
 pub(super) const PARTS: usize = BLOCKS;
 const PARTS_OF_BLOCK: usize = 16;
 
-/// Aligned, as `keys` is written in most rounds.
+/// The tracking table. It is cache-line aligned, because most event loop iterations write `keys`.
 #[repr(align(64))]
 pub(super) struct Table {
-    /// As of the last round of each core.
+    /// The number of keys, as of each worker's last event loop iteration.
     keys: AtomicIsize,
     parts: [Locked; PARTS],
-    /// For prefetching without the lock: the address and the number of each part's places. They seldom change.
+    /// The address and length of each partition's cells, for prefetching without the mutex. They
+    /// rarely change.
     whereabouts: [(AtomicUsize, AtomicUsize); PARTS],
 }
 
@@ -30,10 +33,10 @@ pub(super) struct Table {
 #[repr(align(128))]
 struct Locked(Mutex<Part>);
 
-/// Where a core goes on evicting.
+/// The point at which a worker continues to evict from the tracking table.
 pub(super) struct EvictionCursor {
     part: usize,
-    /// How many keys have gone from it.
+    /// The number of keys evicted from the current partition.
     evicted: usize,
     random: u64,
 }
@@ -44,7 +47,7 @@ impl EvictionCursor {
     }
 }
 
-/// The parts that have the keys of these blocks.
+/// Returns the partitions that hold the keys of these stripes.
 pub fn parts_of(blocks: &NumberSet) -> NumberSet {
     blocks.iter().flat_map(|block| block..block + PARTS_OF_BLOCK).map(|part| part % PARTS).collect()
 }
@@ -101,7 +104,8 @@ impl Table {
         }
     }
 
-    /// Returns how many keys there were. They are freed in steps.
+    /// Empties the table and returns the number of keys it had. Their memory is freed
+    /// incrementally.
     pub fn clear(&self) -> usize {
         let clear = |number| {
             let part = self.with_part(number, std::mem::take);
@@ -124,7 +128,8 @@ impl Table {
         }
     }
 
-    /// Removes up to `budget` of the keys beyond `keys_max`, and returns how many. They are counted out already.
+    /// Evicts up to `budget` of the keys that exceed `keys_max`, and returns their number. The
+    /// shared key count is already reduced by it.
     pub fn evict(
         &self,
         keys_max: usize,
@@ -132,10 +137,11 @@ impl Table {
         cursor: &mut EvictionCursor,
         mut evicted: impl FnMut(&[u8], &Readers),
     ) -> usize {
-        /// A part loses one in so many of its keys before the next one has its turn, so that all keys have the same chance.
+        /// Each partition loses one in this many of its keys before the next one's turn, so that
+        /// all keys are equally likely to be evicted.
         const SHARE: usize = 64;
         let excess = |keys: isize| (keys.max(0) as usize).saturating_sub(keys_max).min(budget);
-        // Counted out first, or two cores would evict for the same excess.
+        // Reduce the count first, or two workers would evict for the same excess.
         let less = |keys| (keys_max > 0 && excess(keys) > 0).then(|| keys - excess(keys) as isize);
         let wanted = self.keys.fetch_update(Relaxed, Relaxed, less).map_or(0, excess);
         let (mut left, mut parts_in_vain) = (wanted, 0);

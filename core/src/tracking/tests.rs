@@ -4,7 +4,7 @@ use crate::acl::{Channels, User};
 use crate::store::Hasher;
 use crate::store::number_set::NumberSet;
 
-/// A client that tracks.
+/// A test client with tracking enabled.
 pub struct Cache {
     pub id: TrackerId,
     inbox: Arc<Inbox>,
@@ -24,7 +24,7 @@ impl Cache {
         Cache { id: tracking.register(None, tracker), inbox }
     }
 
-    /// The names that it was told since the last call; `*` for a flush.
+    /// Returns the key names invalidated since the last call, with `*` for a flush.
     pub fn told(&self) -> Vec<String> {
         let notices = self.inbox.take_all();
         let names = notices.iter().map(|it| if it.kind == Kind::Flush { b"*" } else { it.name });
@@ -54,7 +54,7 @@ fn read(tracking: &mut Tracking, cache: &Cache, prefix: &str, count: usize) {
 }
 
 #[test]
-fn each_of_many_readers_is_told_once() {
+fn each_reader_is_invalidated_once() {
     let [mut one, mut other] = two_cores();
     let caches: Vec<Cache> = (0..200).map(|_| Cache::new(&one)).collect();
     caches.iter().rev().step_by(2).for_each(|cache| one.remember(&key("a"), cache.id));
@@ -68,7 +68,7 @@ fn each_of_many_readers_is_told_once() {
 }
 
 #[test]
-fn an_id_is_used_again_only_when_no_key_has_it() {
+fn tracker_id_is_reused_only_after_the_sweep() {
     let [mut tracking, _] = two_cores();
     let (gone, stays) = (Cache::new(&tracking), Cache::new(&tracking));
     read(&mut tracking, &gone, "k", 2000);
@@ -85,7 +85,7 @@ fn an_id_is_used_again_only_when_no_key_has_it() {
 }
 
 #[test]
-fn cores_evict_down_to_the_limit_and_no_further() {
+fn workers_evict_exactly_down_to_the_limit() {
     for prefix in ["k", "{one slot}"] {
         let mut cores = two_cores();
         let cache = Cache::new(&cores[0]);
@@ -107,10 +107,10 @@ fn cores_evict_down_to_the_limit_and_no_further() {
 }
 
 #[test]
-fn a_slot_that_leaves_takes_its_keys_and_no_others() {
+fn departing_slot_invalidates_only_its_keys() {
     let [mut tracking, _] = two_cores();
     let cache = Cache::new(&tracking);
-    // The parts of the last block go round the end.
+    // The partitions of the last stripe wrap around to the first.
     let mut tags = (0..)
         .map(|number| format!("{{{number}}}"))
         .filter(|tag| key(tag).slot.block() == PARTS - 1);
@@ -125,7 +125,7 @@ fn a_slot_that_leaves_takes_its_keys_and_no_others() {
 }
 
 #[test]
-fn an_inbox_that_nobody_empties_turns_into_a_flush() {
+fn overflowing_inbox_collapses_into_a_flush() {
     let [mut tracking, _] = two_cores();
     let cache = Cache::new(&tracking);
     tracking.add_prefix(cache.id, b"");
@@ -136,7 +136,7 @@ fn an_inbox_that_nobody_empties_turns_into_a_flush() {
 }
 
 #[test]
-fn a_cache_is_flushed_when_its_user_may_read_less() {
+fn cache_is_flushed_when_its_user_loses_read_permissions() {
     for (before, after, is_flushed) in [
         ("~* +@all", "~* +@all >password", false),
         ("~* +@all", "%R~* +@read", false),

@@ -1,6 +1,7 @@
-//! The trackers of a node, and how a core posts notices to them.
+//! The registry of a node's trackers, and the sender with which a worker posts notices to them.
 //!
-//! Writes look trackers up, under a lock of which each thread reads its own part. Reads never do.
+//! Write commands look trackers up under a sharded read-write lock, in which each thread reads its
+//! own part. Read commands do not look trackers up.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicUsize;
@@ -15,12 +16,12 @@ use super::prefixes::Prefixes;
 use super::readers::{Retired, TrackerId};
 use crate::acl::User;
 
-/// A client that tracks, as all cores see it.
+/// The shared record of a client that has tracking enabled.
 pub struct Tracker {
     pub user: Arc<User>,
-    /// That of its own connection.
+    /// The inbox of the client's own connection.
     pub inbox: Arc<Inbox>,
-    /// That of the connection which gets its invalidations instead.
+    /// The inbox of the connection that receives the invalidations instead (REDIRECT).
     pub redirect: Option<Arc<Inbox>>,
     pub no_loop: bool,
     pub is_broadcast: bool,
@@ -35,14 +36,15 @@ pub(super) struct Trackers {
 #[derive(Default)]
 pub(super) struct Registry {
     by_id: Vec<Option<Tracker>>,
-    /// The lowest is used first, which keeps the bitmaps of readers short.
+    /// Unused IDs. The lowest is reused first, which keeps the bitmaps of readers short.
     free: BTreeSet<TrackerId>,
     retired: Retired,
     pub prefixes: Prefixes,
 }
 
 impl Trackers {
-    /// A core that changes a key has claimed its block after the tracker's read did, and so sees the tracker counted.
+    /// Returns the number of trackers. A relaxed load is enough: a writer locks the key's stripe
+    /// after the tracker's read did, so it sees that tracker counted.
     #[inline]
     pub fn count(&self) -> usize {
         self.count.load(Relaxed)
@@ -77,7 +79,7 @@ impl Trackers {
 }
 
 impl Registry {
-    /// `None`: it has ended.
+    /// Returns the tracker with this ID, or `None` if it has ended.
     pub fn get(&self, id: TrackerId) -> Option<&Tracker> {
         self.by_id[id.index()].as_ref()
     }
@@ -98,13 +100,14 @@ impl Registry {
         std::mem::take(&mut self.retired)
     }
 
-    /// The table has none of them any more.
+    /// Makes retired IDs available for reuse. The table must no longer contain them.
     pub fn free(&mut self, retired: Retired) {
         self.free.extend(retired.iter());
     }
 }
 
-/// One core's end of the inboxes. It checks the rights of trackers; those of the receivers are checked when a notice is written.
+/// Posts one worker's notices to inboxes. It checks the tracker's permissions; those of the
+/// receiving connection are checked when the notice is written.
 pub(super) struct Sender {
     round: Round,
     receivers: BTreeSet<Address>,
@@ -115,7 +118,8 @@ impl Sender {
         Sender { round: Round::first_of(core), receivers: BTreeSet::new() }
     }
 
-    /// One that has lost the key since it read it has lost its cache then, and does not hear that the key changes.
+    /// Posts an invalidation of `name` to its readers. Skips a reader that has since lost
+    /// permission for the key, because its cache was flushed at that time.
     pub fn invalidate(
         &mut self,
         registry: &Registry,
@@ -172,7 +176,7 @@ impl Sender {
         self.post(&tracker.inbox, Notice { kind, name, is_redirected: false });
     }
 
-    /// `false`: its connection is closed.
+    /// Posts a notice to an inbox. Returns `false` if the connection is closed.
     fn post(&mut self, inbox: &Inbox, notice: Notice) -> bool {
         let posted = inbox.post(notice, self.round);
         if posted == Posted::FirstOfRound {

@@ -1,10 +1,11 @@
-//! Hashes: the digests of the fields, XORed, for their order does not matter.
+//! The digest of a hash: the XOR of its fields' digests, because field order does not matter.
 
 use super::{Digest, mix, xor};
 use crate::store::Value;
 use crate::values::hash::HashView;
 
-/// Adds the value, which is of this type. A field that expires counts as such, as in Redis since 7.4.
+/// Mixes a hash value into the digest. As in Redis 7.4 and later, the digest reflects whether a
+/// field has a TTL.
 pub(super) fn mix_fields(digest: &mut Digest, value: Value) {
     let Some(hash) = HashView::whole(value) else { return };
     hash.for_each(|name, found| {

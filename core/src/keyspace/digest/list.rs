@@ -4,7 +4,7 @@ use super::{Digest, mix};
 use crate::store::Value;
 use crate::values::list::ListRef;
 
-/// Adds the value, which is of this type.
+/// Mixes the elements of `value`, which must be a list, into the digest.
 pub(super) fn mix_elements(digest: &mut Digest, value: Value) {
     for element in ListRef::of(value).iter() {
         element.with_bytes(|text| mix(digest, text));

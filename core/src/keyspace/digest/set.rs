@@ -1,10 +1,10 @@
-//! The members of a set, in whatever order they come.
+//! The digest of a set: the XOR of its members' hashes, so their order does not matter.
 
 use super::{Digest, sha1, xor};
 use crate::store::Value;
 use crate::values::set::SetView;
 
-/// Adds the value, which is of this type.
+/// Mixes the members of `value`, which must be a set, into the digest.
 pub(super) fn mix_members(digest: &mut Digest, value: Value) {
     SetView::of(value).for_each(|member| member.with_bytes(|member| xor(digest, &sha1(member))));
 }

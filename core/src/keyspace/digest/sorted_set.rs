@@ -1,10 +1,11 @@
-//! A sorted set in a digest: the XOR of its members, each mixed with its score in 17 significant digits.
+//! The digest of a sorted set: the XOR of its members' digests. Each member is mixed with its
+//! score, formatted with 17 significant digits.
 
 use super::{Digest, mix, sha1, xor};
 use crate::store::Value;
 use crate::values::sorted_set::View;
 
-/// Adds the value, which is of this type.
+/// Mixes the members and scores of `value`, which must be a sorted set, into the digest.
 pub(super) fn mix_members(digest: &mut Digest, value: Value) {
     let view = View::of(value);
     view.walk(0..view.len(), false, |member, score| {
@@ -15,7 +16,7 @@ pub(super) fn mix_members(digest: &mut Digest, value: Value) {
     });
 }
 
-/// A score as C's `%.17g` writes it.
+/// Formats a score like C's `%.17g`.
 fn significant_digits(score: f64) -> String {
     const DIGITS: i32 = 17;
     if !score.is_finite() || score == 0.0 {
@@ -23,8 +24,8 @@ fn significant_digits(score: f64) -> String {
         return format!("{}{text}", if score.is_sign_negative() { "-" } else { "" });
     }
     let scientific = format!("{score:.*e}", DIGITS as usize - 1);
-    let (mantissa, exponent) = scientific.split_once('e').expect("an exponent");
-    let exponent: i32 = exponent.parse().expect("an exponent");
+    let (mantissa, exponent) = scientific.split_once('e').expect("scientific notation has an exponent");
+    let exponent: i32 = exponent.parse().expect("the exponent is an integer");
     let trimmed = |text: &str| match text.contains('.') {
         true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
         false => text.to_owned(),
@@ -42,7 +43,7 @@ mod tests {
     use crate::commands::testing::TestShard;
 
     #[test]
-    fn scores_have_the_digits_that_printf_gives() {
+    fn score_formatting_matches_printf() {
         for (score, text) in [
             (0.1, "0.10000000000000001"),
             (-0.0, "-0"),
@@ -61,9 +62,9 @@ mod tests {
         }
     }
 
-    /// What redis-server 7.0.15 answers.
+    /// The expected digests come from redis-server 7.0.15.
     #[test]
-    fn the_digest_is_that_of_redis() {
+    fn sorted_set_digest_matches_redis() {
         let mut test = TestShard::default();
         test.run("ZADD z 1 a 2.5 b 0.1 c -inf d 1e20 7");
         let key = test.shard.hasher.key(b"z");

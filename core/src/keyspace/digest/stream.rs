@@ -1,10 +1,10 @@
-//! A stream in the digest: its entries in order. Groups do not count, as they do not in Redis.
+//! The digest of a stream: its entries in order. Consumer groups are ignored, as in Redis.
 
 use super::{Digest, mix};
 use crate::collections::Stream;
 use crate::collections::stream::StreamId;
 
-/// Adds the value.
+/// Mixes the IDs, fields and values of a stream's entries into the digest.
 pub(super) fn mix_entries(digest: &mut Digest, stream: &Stream) {
     for entry in stream.log.range(StreamId::MIN..=StreamId::MAX) {
         let StreamId { ms, seq } = entry.id;
@@ -21,9 +21,9 @@ mod tests {
     use crate::commands::testing::TestShard;
     use crate::keyspace::digest::{hex, of_value, partial};
 
-    /// What redis-server 7.0.15 answers for the same data.
+    /// The expected digests come from redis-server 7.0.15 with the same data.
     #[test]
-    fn digests_of_streams_are_those_of_redis() {
+    fn stream_digests_match_redis() {
         let mut test = TestShard::default();
         test.run("XADD s 1-1 a 1 b x");
         test.run("XADD s 2-2 c \"\"");
@@ -34,7 +34,7 @@ mod tests {
             hex(&partial(&test.shard, |_| true).finish()),
             "4b9a82b44af19f58f48512c6cdf3903b7c8da931"
         );
-        // Groups do not count.
+        // Consumer groups do not affect the digest.
         test.run("XGROUP CREATE s g 0");
         let digest = of_value(test.shard.databases[0].get(&key));
         assert_eq!(hex(&digest), "509010a5d66f050e494b0a4828ba0a5c7b4a681b");

@@ -4,7 +4,7 @@ use std::alloc::Layout;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Copying this many bytes is one unit of work, as is looking at one allocation.
+/// Copying this many bytes counts as one unit of work. So does examining one allocation.
 const BYTES_PER_UNIT: usize = 256;
 
 /// A structure whose allocations can be moved.
@@ -14,12 +14,14 @@ pub trait Defragment {
     fn defragment(&mut self, mover: &mut Mover);
 }
 
+/// Moves allocations until its budget is spent, and tracks the progress through a value.
+///
 /// A large value takes several steps. Its *parts* (pages, nodes, chunks) are numbered in the order
 /// of [`Mover::parts`], and each step skips those that are done. If the value changes between
 /// steps, a part may be skipped or visited twice, which is harmless.
 pub struct Mover {
     work_left: usize,
-    /// The number of the current value's next part, and of the first one that is not done.
+    /// The index of the current value's next part. `first_part` is the first one not yet processed.
     next_part: usize,
     first_part: usize,
     unfinished_at: Option<usize>,
@@ -47,7 +49,7 @@ impl Mover {
         (self.next_part, self.first_part, self.unfinished_at) = (0, first_part, None);
     }
 
-    /// The part at which the budget ended, if the current value is not finished.
+    /// Returns the part at which the budget ran out, or `None` if the current value is finished.
     pub(super) fn unfinished_at(&self) -> Option<usize> {
         self.unfinished_at
     }
@@ -107,7 +109,7 @@ impl Mover {
         self.wants(Arc::as_ptr(arc).addr() - offset, layout.pad_to_align())
     }
 
-    /// Moves a box, and then what its value owns.
+    /// Moves a box if that is worthwhile, then defragments the allocations that its value owns.
     pub(crate) fn boxed<T: Defragment>(&mut self, mut value: Box<T>) -> Box<T> {
         if self.wants_value(&*value) {
             value = Box::new(*value);
@@ -132,7 +134,8 @@ impl Mover {
         *items = buffer.into();
     }
 
-    /// Moves an `Arc` and returns its value, unless it is shared.
+    /// Moves an `Arc` if that is worthwhile, and returns its value. Returns `None` and does nothing
+    /// if the `Arc` is shared.
     pub(crate) fn arc<'a, T: Default>(&mut self, arc: &'a mut Arc<T>) -> Option<&'a mut T> {
         Arc::get_mut(arc)?;
         if self.wants_arc(arc) {

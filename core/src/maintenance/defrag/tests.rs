@@ -1,4 +1,4 @@
-//! Passes over a shard whose memory has holes, with the real allocator.
+//! Tests of defragmentation passes over fragmented memory, with the real allocator.
 
 use super::*;
 use crate::commands::testing::{NOW, TestShard};
@@ -33,7 +33,7 @@ fn with_holes(command: &str, text_bytes: usize, elements: usize, keys: usize) ->
     test
 }
 
-/// Returns the number of steps.
+/// Runs a complete pass and returns the number of steps it took.
 fn run_pass(shard: &mut Shard, work: usize) -> usize {
     let mut pass = Pass::default();
     Scope::compacting(|| (1..).find(|_| !pass.step(shard, work)).unwrap())
@@ -46,7 +46,7 @@ fn contents(shard: &Shard) -> (digest::Digest, usize) {
 }
 
 #[test]
-fn every_kind_of_value_moves_and_stays_the_same() {
+fn every_value_type_is_moved_without_changes() {
     for (command, text_bytes, elements) in [
         ("SET KEY TEXT EX 100", 900, 1),
         ("APPEND KEY TEXT", 1100, 3),
@@ -68,7 +68,7 @@ fn every_kind_of_value_moves_and_stays_the_same() {
 }
 
 #[test]
-fn a_large_value_takes_many_bounded_steps_and_is_visited_whole() {
+fn large_value_is_fully_visited_in_bounded_steps() {
     for (command, elements) in [
         ("HSET KEY NUMBER TEXT", 5000),
         ("ZADD KEY NUMBER NUMBERTEXT", 5000),
@@ -120,7 +120,7 @@ fn a_pass_during_a_snapshot_neither_copies_nor_loses_entries() {
 }
 
 #[test]
-fn the_threads_dataset_bytes_follow_its_databases() {
+fn thread_dataset_bytes_match_the_databases() {
     let before = thread_dataset_bytes();
     let mut test = with_holes("RPUSH KEY TEXT", 3000, 4, 40);
     let check = |shard: &Shard| {

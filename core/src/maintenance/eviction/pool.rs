@@ -1,17 +1,17 @@
-//! The eviction pool: the best candidates that sampling has found, kept from one eviction to the
-//! next, so that a few samples each time come close to the best of all keys.
+//! The eviction pool: the best candidates that sampling has found. It persists between evictions,
+//! so that a few samples per eviction approximate the best choice among all keys.
 
 use crate::store::same_bytes;
 
-/// As in Redis.
+/// The capacity of the pool, the same as in Redis.
 const POOL_ENTRIES: usize = 16;
 
-/// A key buffer that has grown beyond this is not kept.
+/// Key buffers larger than this many bytes are freed instead of reused.
 const KEPT_KEY_BYTES_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct Pool {
-    /// By rising score.
+    /// Sorted by ascending score.
     candidates: Vec<Candidate>,
     /// Key buffers of former candidates, so that a new one needs no allocation.
     spare_keys: Vec<Vec<u8>>,

@@ -1,8 +1,8 @@
 //! Samples keys for eviction, uniformly over all stripes of all databases.
 //!
-//! A draw picks a stripe of a database by weight, and visits a **window** of consecutive keys from
-//! a uniformly random one on. A stripe's weight is its number of eligible keys, or the window's
-//! length if that is more, so every key has the same chance to be in the window.
+//! A draw picks a stripe of a database by weight, and visits a **window** of consecutive keys that
+//! starts at a uniformly random key. A stripe's weight is its number of eligible keys, or the
+//! window's length if that is more, so every key has the same chance to be in the window.
 //!
 //! Other workers write the counters that the weights come from, so reading them for each eviction
 //! would be slow. Each worker caches the weights, and refreshes them before much can have changed.
@@ -10,21 +10,22 @@
 use crate::keyspace::shard::{Shard, ShardSettings, below};
 use crate::store::EntryRef;
 
-/// Weights are used for this long at most, in milliseconds.
+/// The maximum age of the cached weights, in milliseconds.
 const AGE_MS_MAX: u64 = 100;
 
 /// An eviction gives up after this many stripes that other workers had locked. Evicting from the free
 /// stripes instead would spare a busy stripe, however cold its keys are.
 const BUSY_STRIPES_MAX: usize = 8;
 
-/// The draws between refreshes while a task has parked stripes with keys, which may end any time.
+/// The number of draws between refreshes while a task has parked non-empty stripes. It is low
+/// because the task may release them at any time.
 const DRAWS_WHILE_PARKED: usize = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct Sampler {
     /// The stripes that have eligible keys and are not parked.
     stripes: Vec<WeightedStripe>,
-    /// The eligible keys in them.
+    /// The number of eligible keys in `stripes`.
     keys: usize,
     window: usize,
     /// Milliseconds since the Unix epoch.
@@ -47,7 +48,8 @@ impl Sampler {
         self.busy_stripes = 0;
     }
 
-    /// Tries to lock a stripe. `None`: the eviction must give up.
+    /// Tries to lock a stripe and returns whether it succeeded. Returns `None` if too many stripes
+    /// were busy and the eviction must give up.
     pub(super) fn lock(&mut self, shard: &Shard, stripe: usize) -> Option<bool> {
         if shard.hold().try_take(stripe) {
             return Some(true);
@@ -60,8 +62,9 @@ impl Sampler {
         (self.busy_stripes < BUSY_STRIPES_MAX).then_some(false)
     }
 
-    /// Visits `count` keys that the policy may evict, in windows of `window` keys, or all of them
-    /// if there are no more. Their stripes stay locked. `None`: there are none, or they are busy.
+    /// Calls `f` for `count` keys that the policy may evict, in windows of `window` keys, or for
+    /// all such keys if there are no more than `count`. Their stripes stay locked. Returns `None`
+    /// if there are no eligible keys or their stripes are busy.
     pub(super) fn sample(
         &mut self,
         shard: &mut Shard,

@@ -48,7 +48,7 @@ fn skewed_shard(policy: Policy) -> Shard {
     shard
 }
 
-/// Checks each group's share of the visits, and that their variance over keys is Poisson's.
+/// Checks each group's share of the visits, and that the visits per key have Poisson variance.
 fn check_uniform(visits: &HashMap<Vec<u8>, usize>, groups: &[(&str, usize)], window: usize) {
     let keys: usize = groups.iter().map(|(_, keys)| keys).sum();
     let mean = visits.values().sum::<usize>() as f64 / keys as f64;
@@ -60,14 +60,14 @@ fn check_uniform(visits: &HashMap<Vec<u8>, usize>, groups: &[(&str, usize)], win
         counts.resize(keys, 0.0);
         let (sum, expected) = (counts.iter().sum::<f64>(), mean * keys as f64);
         let deviation = (expected * window as f64).sqrt();
-        assert!((sum - expected).abs() < 4.0 * deviation, "{prefix} {sum} for {expected}");
+        assert!((sum - expected).abs() < 4.0 * deviation, "{prefix}: {sum} visits, expected {expected}");
         let dispersion = counts.iter().map(|count| (count - mean).powi(2)).sum::<f64>() / expected;
         let deviation = (2.0 * window as f64 / keys as f64).sqrt();
         assert!(dispersion < 1.0 + 4.0 * deviation, "{prefix} dispersion {dispersion}");
     }
 }
 
-/// Regression: every key is sampled equally often. Keys that shared a hash tag almost never were.
+/// Regression: every key is sampled equally often, including keys that share a hash tag.
 #[test]
 fn samples_are_uniform_over_eligible_keys() {
     for policy in [Policy::AllKeysLru, Policy::VolatileLru] {
@@ -129,7 +129,7 @@ fn hot_keys(shard: &Shard) -> usize {
 }
 
 #[test]
-fn a_busy_stripe_does_not_cost_the_keys_of_others() {
+fn busy_stripe_does_not_cause_eviction_of_hot_keys() {
     let ([mut writer, mut evictor], cold) = workers_with_a_cold_tag();
     assert!(writer.hold().try_take(cold));
     (0..100).for_each(|_| assert_eq!(evict_some(&mut evictor, 100_000, 1, 1), None));
@@ -140,7 +140,7 @@ fn a_busy_stripe_does_not_cost_the_keys_of_others() {
 }
 
 #[test]
-fn eviction_continues_while_a_task_has_the_largest_stripe() {
+fn eviction_continues_while_the_largest_stripe_is_parked() {
     let ([mut writer, mut evictor], cold) = workers_with_a_cold_tag();
     assert!(evict_some(&mut evictor, 100_000, 1, 1).is_some());
     evictor.let_go();

@@ -1,5 +1,6 @@
-//! The target of a slot migration: arriving keys live in a shard of their own, which behaves as a replica's. Keys do not
-//! expire there, whatever the clocks of the two nodes say. There is no eviction, and there are no keyspace events.
+//! The target side of a slot migration. Imported keys are staged in a separate key space that
+//! behaves like a replica's: keys do not expire, whatever the two nodes' clocks say, and there is
+//! no eviction and no keyspace events.
 
 use crate::command_table::{Command, Handler, SessionCommand};
 use crate::commands::context::Cx;
@@ -12,7 +13,7 @@ use crate::resp::{Batch, Limits, Parser, Protocol, Reply};
 use crate::store::Cursor;
 use crate::text::number;
 
-/// Commands parsed at a time.
+/// The maximum number of commands parsed in one batch.
 const PARSED_MAX: usize = 64;
 
 pub struct Arrival {
@@ -21,7 +22,8 @@ pub struct Arrival {
 }
 
 impl Arrival {
-    /// For keys that may later join those of `home`, the shard of the same core.
+    /// Creates an empty staging area for keys that may later be merged into `home`, the current
+    /// worker's view.
     pub fn new(home: &mut Shard) -> Arrival {
         let seed = home.next_random() | 1;
         let mut shard = Shard::new(home.hasher.clone(), home.databases.len(), seed);
@@ -35,8 +37,9 @@ impl Arrival {
         Arrival { shard, parsed: Batch::default() }
     }
 
-    /// Runs what a [`Departure`](super::Departure) has sent, at `now` in milliseconds since the Unix epoch. Error: something is
-    /// wrong with it, and the keys are of no use.
+    /// Runs the commands that a [`Departure`](super::Departure) sent. `now` is in milliseconds
+    /// since the Unix epoch. Fails if a command is invalid or returns an error; the staged keys
+    /// must then be discarded.
     pub fn run(&mut self, commands: &[u8], now: i64) -> Result<(), Error> {
         let (mut at, mut database, mut out) = (0, 0, Vec::new());
         let caller = Caller { is_primary: true, ..Caller::default() };
@@ -46,7 +49,7 @@ impl Arrival {
             let (parsed, result) =
                 Parser::default().parse(rest, &Limits::default(), PARSED_MAX, &mut self.parsed);
             if result.is_err() || parsed == 0 {
-                return Err(Error::new("ERR What arrives is no command"));
+                return Err(Error::new("ERR Invalid command in the slot migration stream"));
             }
             for number in 0..self.parsed.len() {
                 let Command { spec, args } = Command::of(self.parsed.args(number, rest))?;
@@ -59,7 +62,7 @@ impl Arrival {
                         continue;
                     }
                     _ => {
-                        return Err(Error::text(format!("ERR '{}' does not make keys", spec.name)));
+                        return Err(Error::text(format!("ERR '{}' is not allowed in a slot migration", spec.name)));
                     }
                 };
                 out.clear();
@@ -76,17 +79,18 @@ impl Arrival {
         Ok(())
     }
 
-    /// What replicas of this node are to run.
+    /// Returns the buffer of commands to propagate to this node's replicas.
     pub fn effects(&mut self) -> &mut Effects {
         &mut self.shard.effects
     }
 
-    /// Where the keys are until they are settled.
+    /// Returns the key space in which the imported keys are staged.
     pub fn shard(&mut self) -> &mut Shard {
         &mut self.shard
     }
 
-    /// Removes some of the keys, of which replicas are told. `false`: there were none.
+    /// Deletes about `keys_max` staged keys and propagates the deletions. Returns `false` if no
+    /// keys were left.
     pub fn drop_some(&mut self, keys_max: usize) -> bool {
         let Shard { databases, hasher, effects, .. } = &mut self.shard;
         let filled = databases.iter_mut().enumerate().find(|(_, database)| !database.is_empty());
@@ -100,7 +104,7 @@ impl Arrival {
         true
     }
 
-    /// The keys become those of `home`, which has none in their slots.
+    /// Merges the staged keys into `home`, which must have no keys in their slots.
     pub fn settle(self, home: &mut Shard) {
         home.stats.dirty += self.shard.stats.dirty;
         for (own, arrived) in home.databases.iter_mut().zip(self.shard.databases) {

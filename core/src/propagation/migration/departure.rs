@@ -1,16 +1,16 @@
-//! The source of a slot migration: commands that create the keys of some slots at the target, while clients go on changing
-//! them.
+//! The source side of a slot migration: produces the commands that recreate the slots' keys on the
+//! target, while clients continue to modify them.
 //!
-//! A sweep goes through the slots in the order of the hash, and sends each entry as it is then.
+//! A sweep walks the slots in hash order and sends the current state of each entry.
 //!
-//! - A change behind the sweep is sent too, as the effect that the command leaves for replicas.
-//! - A change ahead of the sweep is not sent: the sweep will find its result.
-//! - A command with keys on both sides (RENAME, SMOVE …) cannot be repeated at the target. So its keys are sent once more, as
-//!   they are after the command. From then on they count as sent.
+//! - A write to a key that was already swept is forwarded as its propagated command.
+//! - A write to a key that is not swept yet is not sent, because the sweep will see its result.
+//! - A command with keys on both sides of the sweep (RENAME, SMOVE …) cannot be replayed on the
+//!   target. Its keys are sent as they are after the command, and count as sent from then on.
 //!
-//! Nothing is copied when a migration begins. Memory is needed only for what was swept or changed, and not fetched yet.
-//! The sweep adds only about as much as is fetched. Bounding the changes is up to the caller
-//! ([`Departure::backlog_bytes`]).
+//! Nothing is copied when a migration starts. Memory is needed only for commands that are queued
+//! but not taken yet. The sweep queues only about as much as is taken. The caller must bound the
+//! forwarded writes ([`Departure::backlog_bytes`]).
 
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 
@@ -25,23 +25,24 @@ use crate::slot::Slot;
 use crate::store::{EntryRef, Key, StringValue, Value};
 
 pub struct Departure {
-    /// In ascending order.
+    /// The slots to migrate, in ascending order.
     slots: Vec<Slot>,
-    /// The slot that the sweep stands in, by its place in `slots`, which of its databases, and how far it is in that.
+    /// The sweep's current slot, as an index into `slots`. `database` and `position` give its
+    /// progress within that slot.
     at: usize,
     database: usize,
     position: u32,
-    /// Keys ahead of the sweep that were sent nevertheless, by database.
+    /// Keys that were sent before the sweep reached them, by database.
     early: BTreeMap<usize, HashSet<Box<[u8]>>>,
-    /// One for each shard of the target.
+    /// One output queue for each worker of the target.
     lanes: Vec<Lane>,
-    /// Large values that occupy so many bytes are held, and sent in parts.
+    /// Values of at least this many bytes are queued by reference and sent in parts.
     held_bytes_min: usize,
-    /// The lane that is served first by the next call of [`Departure::next`].
+    /// The channel that the next call of [`Departure::next`] checks first.
     next_lane: usize,
     /// After this many more bytes have been taken, the sweep continues although changes are waiting.
     sweep_after_bytes: usize,
-    /// Scratch space.
+    /// Scratch space for parsing propagated commands.
     parsed: Batch,
 }
 
@@ -49,22 +50,24 @@ pub struct Departure {
 struct Lane {
     queue: VecDeque<Item>,
     bytes: usize,
-    /// How many items of the queue are held values.
+    /// The number of large values (`Item::Held`) in the queue.
     held_len: usize,
-    /// How many items have left the queue.
+    /// The number of items taken from the queue so far.
     taken_len: usize,
-    /// In the last part, and the database that it stands in.
+    /// The number of commands in the last part. `database` is the one selected at its end.
     commands_len: usize,
     database: usize,
 }
 
-/// Each part begins in database 0.
+/// A queued part: a batch of commands, or a large value with its database. Each part starts in
+/// database 0.
 enum Item {
     Commands(Vec<u8>),
     Held(usize, Held),
 }
 
-/// Commands are gathered in parts of about so many bytes, and so many commands: what the target's shard runs at a time.
+/// Commands are batched into parts of about this many bytes and at most `PART_COMMANDS` commands. A
+/// target worker runs one part at a time.
 const PART_BYTES: usize = 32 << 10;
 const PART_COMMANDS: usize = 200;
 
@@ -73,22 +76,23 @@ const PART_COMMANDS: usize = 200;
 const SWEEP_BYTES_MAX: usize = 4 * PART_BYTES;
 const SWEEP_STRIDE_ENTRIES: usize = 16;
 
-/// The ends of a departure's queues at some moment.
+/// The end position of each of a [`Departure`]'s queues at one point in time.
 pub struct QueueMark(Vec<usize>);
 
-/// What comes next of what leaves.
+/// The result of [`Departure::next`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Next {
-    /// Commands for this shard of the target.
+    /// Commands for the target worker with this index.
     Part(usize, Vec<u8>),
-    /// Some more of it has been looked at. To be asked again.
+    /// Progress was made, but nothing is ready to send. Call again.
     Later,
-    /// The target has all there is for now.
+    /// The sweep is finished and all queues are empty, until the next write.
     Nothing,
 }
 
 impl Departure {
-    /// `slots` in ascending order, all of them this shard's. `lanes`: how many shards the target has.
+    /// Starts migrating `slots`, which must be in ascending order and owned by this worker. `lanes`
+    /// is the target's number of workers.
     pub fn new(slots: Vec<Slot>, lanes: usize, held_bytes_min: usize) -> Departure {
         Departure {
             slots,
@@ -104,27 +108,29 @@ impl Departure {
         }
     }
 
-    /// Nothing more is sent, whatever changes: the target has everything.
+    /// Stops sending, and ignores later writes. Call it once the target has all the data.
     pub fn end(&mut self) {
         *self = Departure::new(Vec::new(), self.lanes.len(), self.held_bytes_min);
     }
 
-    /// Whether all slots have been gone through. Effects may come as long as somebody writes.
+    /// Whether the sweep has covered all slots. Writes may still add commands to the queues.
     pub fn is_swept(&self) -> bool {
         self.at == self.slots.len()
     }
 
-    /// Whether there is something to take. How much a held value will be is not known.
+    /// Whether the queue for a target worker is non-empty. Byte counts cannot answer this, because
+    /// a queued large value has no known size.
     pub fn has_more(&self, lane: usize) -> bool {
         !self.lanes[lane].queue.is_empty()
     }
 
-    /// Commands that wait to be taken, in bytes.
+    /// Returns the total size of the queued commands, in bytes.
     pub fn waiting_bytes(&self) -> usize {
         self.lanes.iter().map(|lane| lane.bytes).sum()
     }
 
-    /// [`Self::waiting_bytes`] without the one part per lane that may wait to be filled.
+    /// Like [`Self::waiting_bytes`], but excludes one part per channel, which may be waiting to
+    /// fill up.
     pub fn backlog_bytes(&self) -> usize {
         self.lanes.iter().map(|lane| lane.bytes.saturating_sub(PART_BYTES)).sum()
     }
@@ -133,7 +139,7 @@ impl Departure {
         self.slots.binary_search(&slot).is_ok()
     }
 
-    /// Marks everything that is queued now. `None`: the sweep has more to add.
+    /// Returns a mark at the current end of the queues, or `None` if the sweep is not finished.
     pub fn mark(&self) -> Option<QueueMark> {
         let ends = self.lanes.iter().map(|lane| lane.taken_len + lane.queue.len());
         self.is_swept().then(|| QueueMark(ends.collect()))
@@ -144,12 +150,13 @@ impl Departure {
         self.lanes.iter().zip(&mark.0).all(|(lane, end)| lane.taken_len >= *end)
     }
 
-    /// Takes in the effects of all commands on the shard, before anything is swept that they have changed.
+    /// Forwards the propagated commands that modify keys already sent. The caller must pass all
+    /// writes to these slots before the sweep can reach the keys they modified.
     pub fn follow(&mut self, shard: &Shard, effects: &Effects) {
         if self.slots.is_empty() {
             return;
         }
-        // Keys that are to be sent as they are now.
+        // Keys whose commands cannot be replayed, so their current state is sent instead.
         let mut torn: BTreeSet<(usize, Box<[u8]>)> = BTreeSet::new();
         let mut parsed = std::mem::take(&mut self.parsed);
         for (database, bytes) in effects.iter() {
@@ -190,7 +197,8 @@ impl Departure {
         }
     }
 
-    /// Effects that [`Departure::follow`] was told of have been rolled back: the key is sent again as it is now.
+    /// Resends the current state of a key, if the target already has it. Call it when writes passed
+    /// to [`Departure::follow`] were rolled back.
     pub fn take_back(&mut self, shard: &Shard, database: usize, key: &[u8]) {
         let key = shard.hasher.key(key);
         if self.has_sent(database, &key) {
@@ -205,12 +213,12 @@ impl Departure {
         }
     }
 
-    /// Continues through the slots, until about `entries_max` entries or [`SWEEP_BYTES_MAX`] were
+    /// Continues the sweep until about `entries_max` entries or [`SWEEP_BYTES_MAX`] bytes are
     /// queued.
     pub fn sweep(&mut self, shard: &Shard, entries_max: usize) {
         let (mut sent, mut queued_bytes) = (0, 0);
         let bytes_before = self.waiting_bytes();
-        // Of a slot that another core has, the next time.
+        // If another worker has locked the slot's stripe, retry in the next call.
         while let Some(&slot) = self.slots.get(self.at)
             && sent < entries_max
             && queued_bytes < SWEEP_BYTES_MAX
@@ -222,7 +230,7 @@ impl Departure {
                 from,
                 (entries_max - sent).min(SWEEP_STRIDE_ENTRIES),
                 |position, entry| {
-                    // A table that has become smaller since begins with some that were seen.
+                    // If the table has shrunk, the scan repeats some entries before `from`.
                     let early = self.early.get_mut(&database);
                     let was_early = early.is_some_and(|early| early.remove(entry.key()));
                     if position >= from && !was_early {
@@ -245,10 +253,11 @@ impl Departure {
         }
     }
 
-    /// What to send next. Goes on through some `entries_max` entries where that is not enough to be worth sending.
+    /// Returns the next part to send. If no part is ready, or the sweep is due, sweeps about
+    /// `entries_max` entries instead.
     pub fn next(&mut self, shard: &Shard, entries_max: usize) -> Next {
         let is_swept = self.is_swept();
-        // A held value has an unknown size, and the sweep's output would pile up behind it.
+        // A queued large value has an unknown size, and the sweep's output would pile up behind it.
         let is_sweep_due = !is_swept
             && self.sweep_after_bytes == 0
             && self.lanes.iter().all(|lane| lane.held_len == 0);
@@ -259,12 +268,12 @@ impl Departure {
             }
             None => false,
         };
-        // Round robin, so that writes to one lane do not starve the others.
+        // Round robin, so that writes to one channel do not starve the others.
         let mut lanes = (self.next_lane..self.lanes.len()).chain(0..self.next_lane);
         match lanes.find(|lane| is_due(&self.lanes[*lane])).filter(|_| !is_sweep_due) {
             Some(lane) => {
                 self.next_lane = (lane + 1) % self.lanes.len();
-                let commands = self.take(lane, PART_BYTES).expect("there is something");
+                let commands = self.take(lane, PART_BYTES).expect("the queue is not empty");
                 self.sweep_after_bytes = self.sweep_after_bytes.saturating_sub(commands.len());
                 if commands.is_empty() { Next::Later } else { Next::Part(lane, commands) }
             }
@@ -276,8 +285,8 @@ impl Departure {
         }
     }
 
-    /// The next commands for a shard of the target, in order; of a large value about `bytes_max` bytes. `None`: there are none
-    /// for now.
+    /// Takes the next commands for the target worker `lane`, in order. A large value yields about
+    /// `bytes_max` bytes per call. Returns `None` if the queue is empty.
     pub fn take(&mut self, lane: usize, bytes_max: usize) -> Option<Vec<u8>> {
         let lane = &mut self.lanes[lane];
         match lane.queue.front_mut()? {
@@ -307,7 +316,7 @@ impl Departure {
         }
     }
 
-    /// Whether the target has the key, or knows that it is not there.
+    /// Whether the key's state, present or absent, has already been queued for the target.
     fn has_sent(&self, database: usize, key: &Key<'_>) -> bool {
         let Ok(place) = self.slots.binary_search(&key.slot) else { return false };
         (place, database, key.position()) < (self.at, self.database, self.position)
@@ -324,7 +333,7 @@ impl Departure {
         lane.add(database, |commands| write_command(commands, parts.iter().copied()));
     }
 
-    /// An entry as it is now, whatever the target has under its key.
+    /// Queues commands that recreate the entry's current state, replacing any value on the target.
     fn send(&mut self, slot: Slot, database: usize, entry: EntryRef<'_>) {
         if let Some(held) = Held::of(&entry, self.held_bytes_min) {
             let lane = self.lane_of(slot);
@@ -356,7 +365,8 @@ impl Departure {
 
 impl Lane {
     fn push(&mut self, item: Item) {
-        /// Parts in a shorter queue are about to be sent, and not worth a copy.
+        /// In a queue shorter than this, parts are about to be sent, so compacting them is not
+        /// worth a copy.
         const SHORT_QUEUE_LEN: usize = 4;
         // The limits count bytes of commands, so a long queue must not occupy much more. A part of
         // short commands uses a tenth of its buffer, which `shrink_to_fit` may leave in place.
@@ -369,12 +379,13 @@ impl Lane {
         self.queue.push_back(item);
     }
 
-    /// Adds a command, which runs in `database`.
+    /// Queues the command that `write` encodes, preceded by a SELECT of `database` if needed.
     fn add(&mut self, database: usize, write: impl FnOnce(&mut Vec<u8>)) {
         let has_room = self.commands_len < PART_COMMANDS
             && matches!(self.queue.back(), Some(Item::Commands(last)) if last.len() < PART_BYTES);
         if !has_room {
-            // The allocator hands buffers of one size from one part to the next; those that grow take fresh memory.
+            // The allocator reuses buffers of a fixed size between parts. Growing buffers would
+            // need fresh memory.
             self.push(Item::Commands(Vec::with_capacity(2 * PART_BYTES)));
             (self.commands_len, self.database) = (0, 0);
         }

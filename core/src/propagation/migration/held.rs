@@ -1,8 +1,8 @@
-//! A large value that leaves for another node. It is held as it is now, and sent in parts, so that neither node blocks for
-//! long.
+//! A large value that is being migrated. It is captured by reference and sent in parts, so that
+//! neither node blocks for long.
 //!
-//! The elements of a list, set, sorted set or hash are sent as the commands that add them. Streams, and hashes with fields
-//! that expire, cannot be expressed so simply: each is sent as one payload.
+//! The elements of a list, set, sorted set or hash are sent as the commands that add them. Streams
+//! and hashes with field TTLs cannot be expressed that way, so each is sent as one RESTORE payload.
 
 use std::borrow::Cow;
 
@@ -16,7 +16,7 @@ use crate::rdb::{Format, Input, dump, length, string};
 use crate::store::{EntryRef, garbage};
 use crate::text::score;
 
-/// Before this version collections were written element by element.
+/// RDB version 9, the last one that writes collections element by element.
 const BY_ELEMENT: Format = Format { version: 9, compress: false };
 
 pub(super) struct Held {
@@ -33,7 +33,8 @@ enum Form {
 }
 
 impl Held {
-    /// `None`: the value occupies less than `bytes_min` bytes outside of its entry.
+    /// Captures the entry's value by reference. Returns `None` if the value uses fewer than
+    /// `bytes_min` bytes outside its entry.
     pub(super) fn of(entry: &EntryRef<'_>, bytes_min: usize) -> Option<Held> {
         let value = entry.value();
         let value = match (entry.share_large_from(bytes_min), verb_of(&value)) {
@@ -52,8 +53,8 @@ impl Held {
         Some(Held { key, expire_at, has_begun: false, value })
     }
 
-    /// Appends commands that make about `bytes_max` more bytes of the value; none while one that comes in one piece is not
-    /// complete. `true`: it is.
+    /// Appends commands that recreate about `bytes_max` more bytes of the value. A RESTORE payload
+    /// appends nothing until it is complete. Returns `true` once the whole value is written.
     pub(super) fn write_some(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> bool {
         let (key, is_first) = (&*self.key, !std::mem::replace(&mut self.has_begun, true));
         let mut digits = itoa::Buffer::new();
@@ -101,9 +102,10 @@ impl Drop for Held {
     }
 }
 
-/// The command that adds the elements of a slice, which we have written ourselves. `is_first`: their number is in front.
+/// Converts a slice of RDB-encoded elements, which this node wrote, to the command that adds them.
+/// If `is_first` is set, the slice starts with the element count.
 fn write_elements(out: &mut Vec<u8>, verb: &[u8], key: &[u8], slice: &[u8], is_first: bool) {
-    const OURS: &str = "written by ourselves";
+    const OURS: &str = "the slice is valid RDB written by this node";
     let mut input = Input::new(slice);
     if is_first {
         length::parse(&mut input).expect(OURS);

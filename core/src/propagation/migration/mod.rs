@@ -1,10 +1,11 @@
-//! Slot migration without IO: all keys of some slots go from one node to another while clients change them.
+//! Slot migration without IO: moves all keys of a set of slots to another node while clients modify
+//! them.
 //!
-//! At the source a [`Departure`] turns the keys and their changes into commands. At the target an [`Arrival`] runs the
-//! commands on a shard of its own, where no client sees the keys until this node owns the slots. Between the two there is
-//! only a stream of bytes for each core of the target.
+//! On the source, a [`Departure`] turns the keys and their changes into commands. On the target, an
+//! [`Arrival`] runs the commands in a staging key space, which clients cannot see until the node
+//! owns the slots. The two are connected only by one byte stream per target worker.
 //!
-//! Absent: connections, and who owns a slot.
+//! Not in this module: connections and slot ownership.
 
 mod arrival;
 mod departure;

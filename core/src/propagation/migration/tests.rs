@@ -1,4 +1,5 @@
-//! Random commands run while their slots leave: the target must end up with the same keys.
+//! Runs random commands during a slot migration. The target must end up with the same keys as the
+//! source.
 
 use proptest::prelude::*;
 
@@ -7,11 +8,11 @@ use crate::commands::replay::{self, Step};
 use crate::commands::testing::TestShard;
 use crate::slot::Slot;
 
-/// What is done to a shard whose slots leave.
+/// An operation on the source during a migration.
 #[derive(Clone, Debug)]
 enum Event {
     Run(Step),
-    /// Go on through so many entries, and take so many bytes of a large value.
+    /// Sweep this many entries, then take this many bytes of a large value.
     Move(usize, usize),
 }
 
@@ -35,7 +36,7 @@ fn check(templates: &[&[&str]], before: &[Step], events: &[Event], lanes: usize)
         run(&mut source, step);
     }
     source.shard.effects.clear();
-    // A target whose clock is ahead: it must remove nothing by that.
+    // The target's clock is ahead, which must not expire any imported key.
     let mut target = TestShard::default();
     let mut arrivals: Vec<Arrival> = (0..lanes).map(|_| Arrival::new(&mut target.shard)).collect();
     let slots = Slot::all().collect();
@@ -43,7 +44,7 @@ fn check(templates: &[&[&str]], before: &[Step], events: &[Event], lanes: usize)
     let mut carry = |departure: &mut Departure, now: i64, bytes: usize, all: bool| {
         for (lane, arrival) in arrivals.iter_mut().enumerate() {
             while let Some(commands) = departure.take(lane, bytes) {
-                arrival.run(&commands, now + 10_000).expect("what was sent runs");
+                arrival.run(&commands, now + 10_000).expect("the target runs the migration stream");
                 if !all {
                     break;
                 }
@@ -84,40 +85,40 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn strings_arrive_as_they_are((before, events) in steps()) {
+    fn strings_migrate_unchanged((before, events) in steps()) {
         let templates = [replay::STRINGS, replay::BITS, replay::KEYS, replay::DATABASES];
         check(&templates, &before, &events, 1);
     }
 
     #[test]
-    fn hashes_arrive_as_they_are((before, events) in steps()) {
+    fn hashes_migrate_unchanged((before, events) in steps()) {
         check(&[replay::HASHES, replay::HASHES, replay::KEYS], &before, &events, 1);
     }
 
     #[test]
-    fn lists_arrive_as_they_are((before, events) in steps()) {
+    fn lists_migrate_unchanged((before, events) in steps()) {
         check(&[replay::LISTS, replay::LISTS, replay::KEYS], &before, &events, 1);
     }
 
     #[test]
-    fn sorted_sets_arrive_as_they_are((before, events) in steps()) {
+    fn sorted_sets_migrate_unchanged((before, events) in steps()) {
         check(&[replay::SORTED_SETS, replay::PLACES], &before, &events, 1);
     }
 
     #[test]
-    fn sets_arrive_as_they_are((before, events) in steps()) {
+    fn sets_migrate_unchanged((before, events) in steps()) {
         check(&[replay::SETS, replay::SETS], &before, &events, 1);
     }
 
     #[test]
-    fn streams_arrive_as_they_are((before, events) in steps()) {
+    fn streams_migrate_unchanged((before, events) in steps()) {
         check(&[replay::STREAMS, replay::STREAMS], &before, &events, 1);
     }
 }
 
-/// Commands of one key each, so that the target may have several shards.
+/// Uses only single-key commands, so that the target can have several workers.
 #[test]
-fn each_shard_of_the_target_has_a_lane() {
+fn each_target_worker_receives_only_its_slots() {
     let mut source = TestShard::default();
     for number in 0..1000 {
         source.run(&format!("SET key:{number} {number}"));
@@ -176,14 +177,14 @@ fn the_sweep_ends_under_continuous_writes() {
 }
 
 #[test]
-fn what_is_no_command_on_keys_does_not_arrive() {
+fn import_rejects_invalid_and_non_key_commands() {
     let mut home = TestShard::default();
     for (bytes, text) in [
-        (&b"*1\r\n$4\r\nPING\r\n"[..], "ERR 'ping' does not make keys"),
-        (b"*2\r\n$3\r\nGET", "ERR What arrives is no command"),
+        (&b"*1\r\n$4\r\nPING\r\n"[..], "ERR 'ping' is not allowed in a slot migration"),
+        (b"*2\r\n$3\r\nGET", "ERR Invalid command in the slot migration stream"),
         (b"*2\r\n$6\r\nSELECT\r\n$1\r\n4\r\n", "ERR DB index is out of range"),
         (b"*1\r\n$3\r\nABC\r\n", "ERR unknown command 'ABC', with args beginning with: "),
-        (b"*-1\r\n$x", "ERR What arrives is no command"),
+        (b"*-1\r\n$x", "ERR Invalid command in the slot migration stream"),
     ] {
         let error = Arrival::new(&mut home.shard).run(bytes, 0).unwrap_err();
         assert_eq!(error.0, text);

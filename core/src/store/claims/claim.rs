@@ -1,6 +1,6 @@
-//! The claim of one block: an atomic word that works as a try-lock.
+//! The lock of one stripe: an atomic word used as a try-lock.
 //!
-//! Built twice: with std's atomics for use, and with loom's in `model`.
+//! This file is compiled twice: with std's atomics for production, and with loom's in `model`.
 
 use super::sync::AtomicU8;
 use super::sync::Ordering::{Acquire, Relaxed, Release};
@@ -8,10 +8,10 @@ use super::sync::Ordering::{Acquire, Relaxed, Release};
 const FREE: u8 = 0;
 const TAKEN: u8 = 1;
 const PARKED: u8 = 2;
-/// Parked, and a core waits until it is free.
+/// The stripe is parked, and a worker is waiting for it.
 const WANTED: u8 = 3;
 
-/// On a cache line of its own: cores pass it to each other.
+/// A stripe lock. It has its own cache line, because workers contend for it.
 #[repr(align(64))]
 pub struct Claim(AtomicU8);
 
@@ -20,21 +20,22 @@ impl Claim {
         Claim(AtomicU8::new(FREE))
     }
 
-    /// `false`: another core has the block.
+    /// Tries once to take the lock. Returns `false` if it is already held.
     #[inline]
     pub fn try_take(&self) -> bool {
-        // An attempt takes the cache line away from the core that has the block; a look does not.
+        // Load first: unlike a failed exchange, a load does not take the cache line away from the
+        // holder.
         self.0.load(Relaxed) == FREE
             && self.0.compare_exchange(FREE, TAKEN, Acquire, Relaxed).is_ok()
     }
 
-    /// Releases a claim of [`Claim::try_take`].
+    /// Releases a lock taken with [`Claim::try_take`].
     #[inline]
     pub fn give_back(&self) {
         self.0.store(FREE, Release);
     }
 
-    /// Parks a claimed block for a task, which may be resumed on another thread.
+    /// Marks the held lock as parked for a task, which may be resumed on another thread.
     pub fn park(&self) {
         self.0.store(PARKED, Release);
     }
@@ -43,7 +44,8 @@ impl Claim {
         self.0.load(Relaxed) >= PARKED
     }
 
-    /// Has [`Claim::free`] report that a core waits. `false`: the block is not parked.
+    /// Registers a waiter, which [`Claim::free`] will report. Returns `false` if the stripe is not
+    /// parked.
     pub fn want(&self) -> bool {
         match self.0.compare_exchange(PARKED, WANTED, Relaxed, Relaxed) {
             Ok(_) => true,
@@ -51,7 +53,7 @@ impl Claim {
         }
     }
 
-    /// Frees a parked block. Returns whether a core waits for it.
+    /// Releases a parked lock. Returns whether a worker is waiting for it.
     pub fn free(&self) -> bool {
         self.0.swap(FREE, Release) == WANTED
     }

@@ -1,4 +1,5 @@
-//! Model-checks claims with loom: all interleavings of cores that claim a block, park it for a task, and wait for it.
+//! Model-checks the stripe lock with loom: all interleavings of workers that lock a stripe, park it
+//! for a task, and wait for it.
 
 mod sync {
     pub(super) use loom::sync::atomic::{AtomicU8, Ordering};
@@ -11,13 +12,14 @@ use loom::cell::UnsafeCell;
 use loom::sync::Arc;
 use loom::thread;
 
-/// What a claim guards: loom fails if two use it at once, or without seeing what the one before did.
+/// A lock and the data it protects. Loom fails if two threads access the data concurrently or
+/// without synchronization.
 struct Block {
     claim: Claim,
     changes: UnsafeCell<usize>,
 }
 
-// SAFETY: loom runs its threads one at a time, and fails where `changes` is accessed without order.
+// SAFETY: loom runs its threads one at a time, and fails on unsynchronized access to `changes`.
 unsafe impl Sync for Block {}
 
 impl Block {
@@ -26,13 +28,13 @@ impl Block {
     }
 
     fn change(&self) {
-        // SAFETY: loom checks that nobody else is there.
+        // SAFETY: loom checks that the access is exclusive.
         self.changes.with_mut(|changes| unsafe { *changes += 1 });
     }
 }
 
 #[test]
-fn a_claimed_block_is_used_by_one_core_at_a_time() {
+fn locked_stripe_is_used_by_one_worker_at_a_time() {
     loom::model(|| {
         let block = Block::new();
         let cores: Vec<_> = (0..2)
@@ -61,14 +63,15 @@ fn a_claimed_block_is_used_by_one_core_at_a_time() {
             .collect();
         let changes: usize = cores.into_iter().map(|core| core.join().unwrap()).sum();
         assert!(block.claim.try_take() && changes > 0);
-        // SAFETY: all others have ended.
+        // SAFETY: all other threads have been joined.
         assert_eq!(block.changes.with(|changes| unsafe { *changes }), changes);
     });
 }
 
-/// A core that finds a block parked goes to sleep, so the one that frees the block must learn of it.
+/// A worker that finds a stripe parked goes to sleep, so the worker that unlocks the stripe must
+/// see the waiter.
 #[test]
-fn who_waits_for_a_parked_block_is_told() {
+fn waiter_on_parked_stripe_is_always_reported() {
     loom::model(|| {
         let block = Block::new();
         assert!(block.claim.try_take());

@@ -15,7 +15,7 @@ fn short_key_with_short_value_is_48_bytes() {
 }
 
 #[test]
-fn integers_of_any_size_come_back() {
+fn integers_of_any_size_round_trip() {
     for number in [0, 1, -1, 9, 10, 127, 128, -129, 40_000, i64::MAX, i64::MIN, i64::MIN + 1] {
         let entry = OwnedEntry::string(b"k", number.to_string().as_bytes(), None, 0);
         check(&entry, b"k", StringValue::Integer(number), None);
@@ -56,7 +56,7 @@ fn every_change_keeps_key_value_and_expiry() {
 }
 
 #[test]
-fn encodings_are_those_of_redis() {
+fn encodings_match_redis() {
     let encoding = |value: &[u8]| OwnedEntry::string(b"k", value, None, 0).get().encoding().name();
     assert_eq!(encoding(b"12345"), "int");
     assert_eq!(encoding(&[b'x'; 44]), "embstr");
@@ -70,7 +70,7 @@ fn encodings_are_those_of_redis() {
 }
 
 #[test]
-fn packed_bytes_are_edited_where_they_lie() {
+fn packed_collections_are_edited_in_place() {
     for (key_bytes, expire_at) in [(0, None), (5, Some(9)), (63, None), (200, Some(9))] {
         let key = vec![b'k'; key_bytes];
         let mut entry = OwnedEntry::packed(&key, Packing::Hash, b"", expire_at, 3);
@@ -83,7 +83,7 @@ fn packed_bytes_are_edited_where_they_lie() {
             let inserted = if model.len() > 600 { 0 } else { below(40) };
             let new: Vec<u8> = (0..inserted).map(|_| below(255) as u8).collect();
             let ValueMut::Packed(Packing::Hash, mut packed) = entry.value_mut() else {
-                panic!("it is a packed hash");
+                panic!("expected a packed hash");
             };
             packed.splice(at, removed, inserted);
             packed.bytes_mut()[at..at + inserted].copy_from_slice(&new);
@@ -98,7 +98,7 @@ fn packed_bytes_are_edited_where_they_lie() {
 }
 
 #[test]
-fn collections_move_copy_and_go() {
+fn collections_can_be_renamed_copied_and_replaced() {
     let new = || LargeValue::Stream(Box::default());
     let entry = OwnedEntry::collection(b"k", Collection::Large(new()), Some(5), 3);
     assert_eq!((entry.get().value_type(), entry.get().type_name()), (Type::Stream, "stream"));
@@ -126,7 +126,7 @@ fn check_value_type(entry: &OwnedEntry, expected: Type) {
 }
 
 #[test]
-fn shared_large_value_stays_as_it_was() {
+fn shared_large_value_is_copy_on_write() {
     let mut entry = OwnedEntry::string(b"k", &[b'x'; 5000], None, 0);
     let shared = entry.get().share_large_from(0).unwrap();
     entry.resize_string(5001);
@@ -138,7 +138,7 @@ fn shared_large_value_stays_as_it_was() {
 }
 
 #[test]
-fn access_clock_is_cut_to_its_bits() {
+fn access_clock_is_truncated_to_its_width() {
     let entry = OwnedEntry::string(b"k", b"v", Some(1), u32::MAX);
     assert_eq!(entry.get().access(), ACCESS_MAX);
     entry.get().set_access(12);

@@ -1,6 +1,7 @@
-//! The looks of one thread at memory that others may replace: a count of how often it has begun or ended one, odd while it looks.
+//! One thread's epoch counter. It is incremented when the thread takes or drops an epoch guard, so
+//! it is odd while a guard is held.
 //!
-//! Built twice: with std's atomics for use, and with loom's in `model`.
+//! This file is compiled twice: with std's atomics for production, and with loom's in `model`.
 
 use super::sync::Ordering::{Acquire, Relaxed, Release, SeqCst};
 use super::sync::{AtomicU64, fence};
@@ -13,10 +14,10 @@ impl Looks {
         Looks(AtomicU64::new(0))
     }
 
-    /// To be called by the thread itself, before it reads where anything is.
+    /// Marks a guard as held. The owning thread must call this before it reads any shared address.
     #[inline]
     pub fn begin(&self) {
-        // Release: a thread that sees this look begun concludes that the one before has ended.
+        // Release: a thread that sees this increment concludes that the previous guard was dropped.
         self.0.store(self.0.load(Relaxed) + 1, Release);
         fence(SeqCst);
     }
@@ -26,12 +27,13 @@ impl Looks {
         self.0.store(self.0.load(Relaxed) + 1, Release);
     }
 
-    /// The look that is under way. To be called behind a fence, after others were told of new memory.
+    /// Returns the current epoch if the thread holds a guard. Call it after publishing the new
+    /// memory and issuing a fence.
     pub fn under_way(&self) -> Option<u64> {
         Some(self.0.load(Acquire)).filter(|looks| looks % 2 == 1)
     }
 
-    /// Whether a look that was under way has ended.
+    /// Whether the guard that was held in epoch `look` has been dropped.
     pub fn has_ended(&self, look: u64) -> bool {
         self.0.load(Acquire) != look
     }

@@ -1,4 +1,5 @@
-//! Model-checks looks with loom: a core reads buckets while another one replaces them, and they must not be freed meanwhile.
+//! Model-checks epoch guards with loom: one worker reads buckets while another replaces them, and
+//! they must not be freed during the read.
 
 mod sync {
     pub(super) use loom::sync::atomic::{AtomicU64, Ordering, fence};
@@ -15,16 +16,16 @@ use loom::thread;
 
 struct Table {
     looks: Looks,
-    /// Which buckets are in use.
+    /// The index of the buckets that are in use.
     at: AtomicUsize,
     buckets: [UnsafeCell<()>; 2],
 }
 
-// SAFETY: loom runs its threads one at a time, and fails where `buckets` are accessed without order.
+// SAFETY: loom runs its threads one at a time, and fails on unsynchronized access to `buckets`.
 unsafe impl Sync for Table {}
 
 #[test]
-fn buckets_are_not_freed_under_the_eyes_of_others() {
+fn buckets_are_not_freed_while_being_read() {
     loom::model(|| {
         let table = Arc::new(Table {
             looks: Looks::new(),
@@ -43,7 +44,7 @@ fn buckets_are_not_freed_under_the_eyes_of_others() {
         fence(SeqCst);
         let look = table.looks.under_way();
         if look.is_none_or(|look| table.looks.has_ended(look)) {
-            // Freed: no thread may be looking any more.
+            // This write stands in for freeing the buckets: no other thread may be reading them.
             table.buckets[0].with_mut(|_| ());
         }
         looker.join().unwrap();
