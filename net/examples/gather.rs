@@ -1,15 +1,17 @@
-//! From which size does it pay to send values from where they lie?
+//! Measures the value size from which vectored sends are cheaper than copying.
 //!
-//! Sends cold values, each behind a small header of its own, over loopback to a thread that only reads: copied into one
-//! buffer of 64 KiB after another ([`Ring::send`]), or as lists of pairs of pieces ([`Ring::send_pieces`]). Prints, for
-//! each value size, the throughput and the sending thread's CPU time per value (median of the repetitions, all ways in
-//! turn), and the share of the copying way's CPU time that pieces take.
+//! Sends uncached values, each preceded by a small header, over loopback to a thread that only
+//! reads. The values are either copied into successive 64 KiB buffers ([`Ring::send`]), or sent as
+//! lists of header and value pairs ([`Ring::send_pieces`]). For each value size, prints the
+//! throughput, the sending thread's CPU time per value (the median of interleaved runs), and the
+//! CPU time of vectored sends as a percentage of that of copying.
 //!
 //! ```text
 //! cargo run --release -p ringfort-net --example gather -- 256 7
 //! ```
 //!
-//! Arguments: MiB of values to walk through (more than the cache holds), repetitions.
+//! Arguments: the total size of the values in MiB (more than the CPU cache holds), and the number
+//! of repetitions.
 
 use std::io::Read;
 use std::net::{TcpListener, TcpStream};
@@ -25,7 +27,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 #[derive(Clone, Copy, Debug)]
 enum Way {
     Copied,
-    /// At most so many pairs, and so many bytes of values, per list.
+    /// Vectored sends, with at most this many pairs and this many value bytes per send.
     Pieces(usize, usize),
 }
 
@@ -87,7 +89,7 @@ fn median(
     what(&runs[runs.len() / 2])
 }
 
-/// Wall-clock and CPU time of sending all values.
+/// Sends all values, and returns the wall-clock time and the CPU time that it took.
 fn run(way: Way, values: &[Bytes]) -> (Duration, Duration) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let stream = TcpStream::connect(listener.local_addr().expect("an address")).expect("connected");
@@ -145,7 +147,7 @@ fn send_copied(ring: &mut Ring, slot: ConnectionSlot, values: &[Bytes]) {
 
 fn send_pieces(ring: &mut Ring, slot: ConnectionSlot, values: &[Bytes], pairs: usize) {
     for values in values.chunks(pairs) {
-        // Headers are made as one and cut, as an encoder would.
+        // Write all headers into one buffer and split it, as an encoder would.
         let mut headers = Vec::with_capacity(HEADER.len() * values.len());
         for _ in values {
             headers.extend_from_slice(HEADER);
@@ -161,7 +163,7 @@ fn send_pieces(ring: &mut Ring, slot: ConnectionSlot, values: &[Bytes], pairs: u
     }
 }
 
-/// Waits for the send; gives its buffer back, if it was of one.
+/// Waits for the send to complete. Returns its buffer, or an empty one after a vectored send.
 fn sent(ring: &mut Ring) -> Vec<u8> {
     loop {
         match ring.next_event() {
@@ -183,7 +185,7 @@ fn sent(ring: &mut Ring) -> Vec<u8> {
 
 fn thread_cpu_time() -> Duration {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: one timespec to write to.
+    // SAFETY: `time` is a valid `timespec` to write to.
     unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &mut time) };
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }

@@ -1,14 +1,17 @@
-//! The floor of a node: answers `+PONG` to every request without looking at it, on one pinned core.
+//! A baseline for a node's cost: replies `+PONG` to every request without parsing it, on one
+//! thread.
 //!
-//! What it costs per request is what sockets and loop cost; a node's commands come on top. Run pinned, load it
-//! with `redis-benchmark -t ping_mbulk`, and divide the process's CPU time by the requests:
+//! Its cost per request is that of the sockets and the event loop; a node's commands add to it. Run
+//! it pinned, load it with `redis-benchmark -t ping_mbulk`, and divide the process's CPU time by
+//! the number of requests:
 //!
 //! ```text
 //! taskset -c 0 target/release/examples/pong 7000 50 &
 //! taskset -c 1 redis-benchmark -p 7000 -t ping_mbulk -c 50 -P 16 -n 10000000
 //! ```
 //!
-//! Arguments: port, microseconds to spin (0: none), receive buffers, bytes of each.
+//! Arguments: the port, microseconds to spin (0 for none), the number of receive buffers, and their
+//! size in bytes.
 
 use std::collections::HashSet;
 
@@ -53,7 +56,7 @@ fn serve(port: u16, spin_us: u64, options: RingOptions) {
     ring.listen(0, listen_tcp("127.0.0.1", port, 511).unwrap_or_else(|error| fail(&error)));
     let mut connections: Vec<Option<Connection>> = Vec::new();
     let mut closed = HashSet::new();
-    // Connections that have something to send.
+    // Connections with pending output.
     let mut speaking: Vec<usize> = Vec::new();
     loop {
         ring.round().expect("a working ring");
@@ -112,7 +115,7 @@ fn serve(port: u16, spin_us: u64, options: RingOptions) {
             let Some(connection) = &mut connections[at] else {
                 continue;
             };
-            // The place may have been taken over by a new connection since.
+            // A new connection may have reused this index in the meantime.
             if !std::mem::take(&mut connection.queued) {
                 continue;
             }

@@ -1,8 +1,9 @@
-//! Work that blocks (resolving a name, connecting, syncing a file), done by a thread of its own and awaited on a core.
+//! Runs blocking work (resolving a name, connecting, syncing a file) on a separate thread, and lets
+//! a worker await the result.
 //!
-//! One thread per piece of work: it is rare, and a pool could be full of work that waits. Work that must not fail because
-//! the system has no thread left gets a [`Worker`] beforehand. The result is handed over under a lock that is held for a
-//! move.
+//! Each job gets its own thread, because jobs are rare and a pool could fill up with blocked ones.
+//! Jobs that must not fail for lack of threads use a [`Worker`] that is started in advance. The
+//! result is handed over under a mutex, which is held only to move it.
 
 use std::future::Future;
 use std::io;
@@ -14,9 +15,11 @@ use std::thread::Thread;
 use crate::cpu;
 use crate::park::Waker;
 
-/// The result to come. Dropping it lets the work go on, for nothing.
+/// The future result of a blocking job. Dropping it discards the result but does not cancel the
+/// job.
 ///
-/// Polling or taking panics if the work panicked, and polling also if the result was taken.
+/// Polling or taking the result panics if the job panicked. Polling also panics if the result was
+/// already taken.
 pub struct Pending<R> {
     slot: Arc<Slot<R>>,
 }
@@ -26,17 +29,18 @@ struct Slot<R> {
 }
 
 enum State<R> {
-    /// With who awaits it.
+    /// The job is running. Holds the waker of the task that awaits it, if any.
     Running(Option<std::task::Waker>),
     Done(R),
     Panicked,
     Taken,
 }
 
-/// Runs `work` on a new thread called `name` (of which the system shows 15 bytes; panics on a zero byte). When it is
-/// done, who awaits the result is woken, and so is the core of `waker`, which may poll instead.
+/// Runs `work` on a new thread called `name`. The system shows 15 bytes of the name, and a NUL byte
+/// in it panics. On completion, wakes the task that awaits the result, and also the worker that
+/// owns `waker`, which may poll instead.
 ///
-/// Errors: no thread can be made.
+/// Fails if the thread cannot be created.
 pub fn run<R: Send + 'static>(
     waker: &Waker,
     name: &str,
@@ -47,7 +51,7 @@ pub fn run<R: Send + 'static>(
     Ok(pending)
 }
 
-/// A thread beside the cores, for which nobody waits. `name` and errors as for [`run`].
+/// Runs `work` on a detached, unpinned thread. `name` and errors are as for [`run`].
 pub fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<Thread> {
     let work = || {
         cpu::unpin();
@@ -56,11 +60,12 @@ pub fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<Thr
     std::thread::Builder::new().name(name.to_owned()).spawn(work).map(|it| it.thread().clone())
 }
 
-/// A thread that is there already. It does one piece of work after the other, and ends when this goes.
+/// A background thread, started in advance, that runs jobs in order. It exits after this handle is
+/// dropped.
 pub struct Worker(mpsc::Sender<Box<dyn FnOnce() + Send>>);
 
 impl Worker {
-    /// `name` and errors as for [`run`].
+    /// Starts the thread. `name` and errors are as for [`run`].
     pub fn start(name: &str) -> io::Result<Worker> {
         let (worker, work) = mpsc::channel::<Box<dyn FnOnce() + Send>>();
         let work = move || work.into_iter().for_each(|work| work());
@@ -68,20 +73,21 @@ impl Worker {
         Ok(Worker(worker))
     }
 
-    /// As [`run`], behind the work that was given before. Once some has panicked, all that follows has too.
+    /// Like [`run`], but queues the job behind earlier ones on this thread. After one job panics,
+    /// all later ones are reported as panicked too.
     pub fn run<R: Send + 'static>(
         &self,
         waker: &Waker,
         work: impl FnOnce() -> R + Send + 'static,
     ) -> Pending<R> {
         let (pending, work) = awaited(waker, work);
-        // Without a receiver it is dropped, which is told like a panic.
+        // If the thread has died, the job is dropped, which is reported as a panic.
         let _ = self.0.send(Box::new(work));
         pending
     }
 }
 
-/// The result to come, and what brings it.
+/// Returns the future result of `work`, and a closure that runs `work` and delivers the result.
 fn awaited<R: Send + 'static>(
     waker: &Waker,
     work: impl FnOnce() -> R + Send + 'static,
@@ -93,12 +99,12 @@ fn awaited<R: Send + 'static>(
 
 impl<R> Slot<R> {
     fn state(&self) -> MutexGuard<'_, State<R>> {
-        // Nothing is left half done under the lock.
+        // Poisoning is harmless: no update under this mutex can be left incomplete.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Hands the outcome over when dropped, so that a panic is an outcome too.
+/// Delivers the outcome when it is dropped, so that a panic is reported too.
 struct Finish<R> {
     slot: Arc<Slot<R>>,
     core: Waker,
@@ -123,7 +129,7 @@ impl<R> Drop for Finish<R> {
 }
 
 impl<R> Pending<R> {
-    /// The result if it is there and was not taken before.
+    /// Returns the result, or `None` if the job is still running or the result was already taken.
     pub fn try_take(&mut self) -> Option<R> {
         let mut state = self.slot.state();
         match &*state {
@@ -149,7 +155,7 @@ impl<R> Future for Pending<R> {
             State::Taken => panic!("polled after the result was taken"),
             State::Done(_) | State::Panicked => {}
         }
-        // Nobody else takes it: `self` is the only one.
+        // Only `self` can take the result, so it is still there.
         Poll::Ready(self.try_take().expect("done"))
     }
 }
@@ -160,7 +166,7 @@ mod tests {
     use std::sync::mpsc::channel;
 
     #[test]
-    fn result_wakes_who_awaits_it() {
+    fn result_wakes_the_awaiting_task() {
         struct Unpark(std::thread::Thread);
         impl std::task::Wake for Unpark {
             fn wake(self: Arc<Self>) {
@@ -189,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn result_is_taken_once_by_a_core_that_was_woken_for_it() {
+    fn result_wakes_the_worker_and_is_taken_once() {
         let waker = Waker::new().unwrap();
         let mut ring = crate::Ring::new(crate::RingOptions::default()).unwrap();
         ring.set_waker(&waker);
@@ -208,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_does_what_it_is_given_in_that_order() {
+    fn background_thread_runs_jobs_in_order() {
         let waker = Waker::new().unwrap();
         let worker = Worker::start("works").unwrap();
         let (done, order) = channel();
@@ -224,9 +230,9 @@ mod tests {
     }
 
     #[test]
-    fn panic_does_not_leave_the_core_waiting() {
+    fn panic_in_job_propagates_to_the_waiter() {
         let waker = Waker::new().unwrap();
-        let mut pending = run(&waker, "panics", || -> u32 { panic!("as the test wants") }).unwrap();
+        let mut pending = run(&waker, "panics", || -> u32 { panic!("intentional test panic") }).unwrap();
         let taken = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             loop {
                 if let Some(result) = pending.try_take() {
@@ -238,9 +244,10 @@ mod tests {
         assert!(taken.is_err());
     }
 
-    /// It was done on the CPU of the core that gave it, however many idled: threads are pinned like those that make them.
+    /// Regression: blocking work may run on any CPU. It must not inherit the CPU affinity of the
+    /// worker that started it.
     #[test]
-    fn work_runs_beside_the_core_that_gives_it() {
+    fn job_does_not_inherit_the_workers_cpu_affinity() {
         let cpus = cpu::allowed_cpus().unwrap();
         let core = || {
             let waker = Waker::new().unwrap();

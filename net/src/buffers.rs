@@ -25,17 +25,17 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use io_uring::Submitter;
 use io_uring::types::BufRingEntry;
 
-/// The buffer group id; a ring has one group.
+/// The buffer group ID. Each ring has only one group.
 pub(crate) const GROUP: u16 = 0;
 
-/// Buffers that a ring starts with and never frees.
+/// The number of buffers that a ring starts with and never frees.
 const BUFFERS_MIN: usize = 4;
 
 /// The memory of the ring and of its buffers.
 pub(crate) struct BufferRing {
     entries: NonNull<BufRingEntry>,
     entries_layout: Layout,
-    /// The number of entries, and so the most buffers that can exist.
+    /// The number of entries, which is also the maximum number of buffers.
     capacity: usize,
     buffer_bytes: u32,
     /// The tail, including buffers that were returned but are not published yet.
@@ -45,20 +45,20 @@ pub(crate) struct BufferRing {
     offered: RefCell<Vec<Option<Vec<u8>>>>,
     /// IDs of buffers that were freed.
     unused_ids: RefCell<Vec<u16>>,
-    /// Buffers that a [`ReceiveBuffer`] holds.
+    /// The number of buffers currently held by a [`ReceiveBuffer`].
     held: Cell<usize>,
     /// The ring does not grow beyond this many buffers.
     limit: Cell<usize>,
     /// A receive has found the ring empty since the last publication.
     ran_out: Cell<bool>,
-    /// Buffers that were held at the last publication or have been taken since.
+    /// The number of buffers that were held at the last publication or have been taken since.
     demand: Cell<usize>,
     /// The highest `demand` since [`BufferRing::take_surplus`].
     peak_demand: Cell<usize>,
 }
 
-/// Whole pages with room for `bytes`. The kernel accepts the ring only at the start of a page, and
-/// pins all of its last page, which should therefore hold nothing else.
+/// Returns a layout of whole pages with room for `bytes`. The kernel requires the ring to be
+/// page-aligned, and pins all of its last page, which should therefore hold nothing else.
 fn pages_for(bytes: usize, page_bytes: usize) -> io::Result<Layout> {
     Layout::from_size_align(bytes.next_multiple_of(page_bytes), page_bytes)
         .map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))
@@ -76,7 +76,7 @@ impl BufferRing {
         assert!(buffer_bytes > 0, "a buffer holds at least one byte");
         let entries_bytes = usize::from(capacity) * size_of::<BufRingEntry>();
         let entries_layout = pages_for(entries_bytes, rustix::param::page_size())?;
-        // SAFETY: the layout's size is above zero, because `capacity` is.
+        // SAFETY: the layout's size is nonzero, because `capacity` is nonzero.
         let Some(entries) = NonNull::new(unsafe { alloc_zeroed(entries_layout) }) else {
             handle_alloc_error(entries_layout)
         };
@@ -122,7 +122,7 @@ impl BufferRing {
         tail.store(self.tail.get(), Ordering::Release);
     }
 
-    /// Buffers that are in the ring or in a completion that has not been handled.
+    /// Returns the number of buffers that are in the ring or in an unhandled completion.
     pub(crate) fn available(&self) -> usize {
         self.allocated() - self.held.get()
     }
@@ -141,7 +141,8 @@ impl BufferRing {
         self.ran_out.get() && self.allocated() >= self.limit.get()
     }
 
-    /// Stops growth at `bytes`, as far as the minimum number of buffers allows.
+    /// Limits the total size of the buffers to `bytes`, but always allows the minimum number of
+    /// buffers.
     pub(crate) fn set_limit(&self, bytes: usize) {
         self.limit.set((bytes / self.buffer_bytes as usize).max(BUFFERS_MIN).min(self.capacity));
     }
@@ -153,9 +154,10 @@ impl BufferRing {
         self.allocated().saturating_sub(needed.min(self.limit.get()))
     }
 
-    /// Takes buffer `id`, of which a completion says that the kernel filled `bytes`.
+    /// Takes buffer `id`, into which the kernel has received `bytes` bytes according to a
+    /// completion.
     ///
-    /// Panics if the kernel names a buffer or length that it was never given.
+    /// Panics if the kernel reports a buffer or length that it was never given.
     pub(crate) fn take(self: &Rc<Self>, id: u16, bytes: usize) -> ReceiveBuffer {
         assert!(bytes <= self.buffer_bytes as usize);
         let mut memory = self.withdraw(id);
@@ -243,7 +245,7 @@ impl ReceiveBuffer {
         ReceiveBuffer { range: 0..memory.len(), memory, origin: None }
     }
 
-    /// Only this part of its bytes.
+    /// Restricts the buffer to a subrange of its current bytes.
     pub(crate) fn narrowed(mut self, part: Range<usize>) -> ReceiveBuffer {
         let start = self.range.start;
         self.range = start + part.start..start + part.end;
@@ -282,9 +284,10 @@ impl std::fmt::Debug for ReceiveBuffer {
 mod tests {
     use super::*;
 
-    /// The ring began at a multiple of 4 KiB, which kernels with larger pages refuse: many for arm64 have 16 or 64 KiB.
+    /// Regression: the ring is aligned to the system's page size. Many arm64 kernels have 16 or 64
+    /// KiB pages, and reject a ring aligned to 4 KiB.
     #[test]
-    fn memory_begins_and_ends_with_pages_of_the_system() {
+    fn ring_memory_is_aligned_to_the_system_page_size() {
         for page_bytes in [4 << 10, 16 << 10, 64 << 10] {
             for bytes in [1, 8 << 10, 64 << 10, (64 << 10) + 1] {
                 let layout = pages_for(bytes, page_bytes).unwrap();

@@ -1,6 +1,8 @@
-//! Time: the wall clock, a monotonic clock, and a tick counter cheap enough to time single commands.
+//! Time: the wall clock, a monotonic clock, and a tick counter cheap enough to time single
+//! commands.
 //!
-//! Absent: policy. Who needs `now` gets it handed in; only `node` asks here.
+//! This module has no policy. Only the IO layer reads these clocks; protocol code receives `now` as
+//! an argument.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,16 +21,17 @@ pub fn wall_clock_us() -> i64 {
     }
 }
 
-/// Microseconds of CLOCK_MONOTONIC, by which the ring's timers run too; never goes back.
+/// Returns `CLOCK_MONOTONIC` in microseconds. It never goes backwards, and the ring's timers use it
+/// too.
 pub fn monotonic_us() -> u64 {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: `time` is ours and valid for writing. (This clock is always there.)
+    // SAFETY: `time` is valid for writing. (This clock always exists.)
     unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC, &mut time) };
     time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1000
 }
 
-/// A reading of the tick counter: the CPU's time stamp counter where it runs at a constant rate in all states,
-/// else the monotonic clock in nanoseconds.
+/// A reading of the tick counter. That is the CPU's time stamp counter if it runs at a constant
+/// rate in all power states, and otherwise the monotonic clock in nanoseconds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Ticks(u64);
 
@@ -36,11 +39,11 @@ impl Ticks {
     /// Reads the counter (about 10 ns).
     #[inline]
     pub fn now() -> Ticks {
-        // One relaxed load decides: this runs once per command.
+        // Choose the source with one relaxed load, because this runs for every command.
         Ticks(if COUNTER.load(Ordering::Relaxed) { counter() } else { Self::read() })
     }
 
-    /// Before calibration, or where there is no counter to rely on.
+    /// The slow path, used before calibration or if the time stamp counter is unreliable.
     #[cold]
     fn read() -> u64 {
         if scale().counter { counter() } else { nanoseconds() }
@@ -63,13 +66,13 @@ impl Ticks {
         self.since_ns(earlier) / 1000
     }
 
-    /// Measures the rate now (some milliseconds) instead of at the first use.
+    /// Calibrates the counter now, which takes a few milliseconds, instead of at first use.
     pub fn calibrate() {
         COUNTER.store(scale().counter, Ordering::Relaxed);
     }
 }
 
-/// Set once it is known that the processor's counter can be used.
+/// Set once calibration has found that the CPU's time stamp counter is usable.
 static COUNTER: AtomicBool = AtomicBool::new(false);
 
 struct Scale {
@@ -116,7 +119,8 @@ fn counter() -> u64 {
     0
 }
 
-/// The kernel's own verdict: it uses the counter as its clock source only after checking it on all CPUs.
+/// Whether the time stamp counter is reliable. The kernel selects it as its clock source only after
+/// checking it on all CPUs.
 fn has_constant_counter() -> bool {
     let source = "/sys/devices/system/clocksource/clocksource0/current_clocksource";
     cfg!(target_arch = "x86_64")
@@ -124,7 +128,8 @@ fn has_constant_counter() -> bool {
         || has_counter_flags()
 }
 
-/// A paravirtual clock (kvm-clock) stands before the counter in virtual machines; the flags tell then.
+/// Whether the CPU flags report a constant, nonstop time stamp counter. This is needed in virtual
+/// machines, where the kernel prefers a paravirtual clock (kvm-clock).
 fn has_counter_flags() -> bool {
     let info = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let flags = info.lines().find(|line| line.starts_with("flags"));
@@ -140,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ticks_never_go_back_and_scale_to_the_monotonic_clock() {
+    fn ticks_are_monotonic_and_match_the_monotonic_clock() {
         Ticks::calibrate();
         let (start, ticks) = (Instant::now(), Ticks::now());
         while start.elapsed() < Duration::from_millis(20) {
@@ -148,7 +153,7 @@ mod tests {
         }
         let elapsed_us = start.elapsed().as_micros() as u64;
         let measured_us = Ticks::now().since_us(ticks);
-        // Not a measurement: only a wrong factor (a thousand, say) fails.
+        // The bounds are loose: they catch only a grossly wrong scale, such as a factor of 1,000.
         assert!(
             measured_us >= 10_000 && measured_us / 10 <= elapsed_us.max(1),
             "{measured_us} {elapsed_us}"

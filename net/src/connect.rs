@@ -1,7 +1,8 @@
-//! Connecting to other nodes, and options of the connection made.
+//! Outgoing connections to other nodes, and their socket options.
 //!
-//! Blocks, because resolving a name does: to be called on a thread for it ([`crate::blocking`]). The socket then goes
-//! to a core's ring. Absent: retries, which are the caller's rules.
+//! Connecting blocks, because name resolution does, so call it on a separate thread
+//! ([`crate::blocking`]). The socket is then attached to a worker's ring. Retries are up to the
+//! caller.
 
 use std::io;
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpStream, ToSocketAddrs};
@@ -15,13 +16,14 @@ use socket2::{Domain, Socket, Type};
 use crate::listen::with_socket;
 use crate::stream::Stream;
 
-/// Connects to the first of the host's addresses that answers, each within `timeout`; from `source` if given, and
-/// then only to addresses of its family.
+/// Connects to the first of the host's addresses that answers within `timeout`. If `source` is
+/// given, binds to it and tries only addresses of the same family.
 ///
-/// Errors: the resolver's; else that of the last address tried, `TimedOut` among them; `AddrNotAvailable` if there was
-/// none to try.
+/// Fails with the resolver's error, or with the error of the last address tried (possibly
+/// `TimedOut`), or with `AddrNotAvailable` if there was no address to try.
 ///
-/// Cost: the name's resolution, for which there is no limit but the resolver's own, and `timeout` per address.
+/// Blocks for the name resolution, which only the resolver's own timeout limits, plus `timeout` per
+/// address.
 pub fn connect(
     host: &str,
     port: u16,
@@ -30,7 +32,7 @@ pub fn connect(
 ) -> io::Result<OwnedFd> {
     let mut failure = io::Error::new(
         io::ErrorKind::AddrNotAvailable,
-        format!("{host} has no address of the wanted family"),
+        format!("{host} has no address in the required address family"),
     );
     for address in (host, port).to_socket_addrs()? {
         if source.is_some_and(|source| source.is_ipv6() != address.is_ipv6()) {
@@ -49,7 +51,7 @@ fn connect_to(
     source: Option<IpAddr>,
     timeout: Duration,
 ) -> io::Result<OwnedFd> {
-    // Closed on exec by default.
+    // The socket is close-on-exec by default.
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     if let Some(source) = source {
         socket.bind(&SocketAddr::new(source, 0).into())?;
@@ -58,7 +60,7 @@ fn connect_to(
     Ok(socket.into())
 }
 
-/// Makes the handshake of TLS on a socket that is connected, within `timeout` in all.
+/// Performs a blocking TLS handshake on a connected socket, taking at most `timeout` in total.
 pub fn shake_hands(
     socket: OwnedFd,
     mut handshake: Handshake,
@@ -73,17 +75,18 @@ pub fn shake_hands(
             Progress::WantsWrite => PollFlags::OUT,
         };
         let left = timeout.checked_sub(began.elapsed()).ok_or(Fault::TimedOut)?;
-        // However it ends, the next turn finds out.
+        // Ignore the result: the next iteration detects readiness, errors and the timeout.
         let _ = poll(&mut [PollFd::new(&socket, awaited)], Timespec::try_from(left).ok().as_ref());
     }
 }
 
-/// Switches Nagle's delay off (`on`) or back on. Errors: not a TCP socket.
+/// Sets `TCP_NODELAY`: `on` disables Nagle's algorithm. Fails if `fd` is not a TCP socket.
 pub fn set_nodelay(fd: RawFd, on: bool) -> io::Result<()> {
     with_socket(fd, |socket| socket.set_nodelay(on))
 }
 
-/// Ends both directions: who waits on the socket, in a ring or blocked, is woken. Errors: not connected (any more).
+/// Shuts down both directions of a socket, which wakes any blocked call or ring operation on it.
+/// Fails if the socket is not connected.
 pub fn shut_down(fd: RawFd) -> io::Result<()> {
     with_socket(fd, |socket| socket.shutdown(Shutdown::Both))
 }
@@ -99,7 +102,7 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(10);
 
     #[test]
-    fn connects_by_name_and_by_number_from_a_source() {
+    fn connects_by_name_by_ip_and_from_a_source_address() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let source = IpAddr::from([127, 0, 0, 9]);
@@ -123,21 +126,22 @@ mod tests {
     }
 
     #[test]
-    fn failure_tells_its_cause() {
+    fn connect_errors_report_their_cause() {
         let refusing = listen_tcp("127.0.0.1", 0, 1).unwrap();
         let port = TcpListener::from(refusing).local_addr().unwrap().port();
         let kind = |host, source| connect(host, port, source, TIMEOUT).unwrap_err().kind();
         assert_eq!(kind("127.0.0.1", None), io::ErrorKind::ConnectionRefused);
         let other_family = Some(IpAddr::from([0u16; 8]));
         assert_eq!(kind("127.0.0.1", other_family), io::ErrorKind::AddrNotAvailable);
-        // TEST-NET-1 is on no machine.
+        // No machine has an address in TEST-NET-1, so binding to it fails.
         let foreign = Some(IpAddr::from([192, 0, 2, 1]));
         assert_eq!(kind("127.0.0.1", foreign), io::ErrorKind::AddrNotAvailable);
     }
 
     #[test]
-    fn silence_ends_with_the_timeout() {
-        // With one connection waiting and a queue of none, further ones get no answer.
+    fn unanswered_connect_times_out() {
+        // With a backlog of 0 and one connection pending, further connection attempts get no
+        // answer.
         let listener = listen_tcp("127.0.0.1", 0, 0).unwrap();
         let listener = TcpListener::from(listener);
         let port = listener.local_addr().unwrap().port();

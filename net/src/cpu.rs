@@ -1,6 +1,6 @@
-//! Pinned cores: which CPUs we may use, and one thread on each.
+//! CPU affinity: finds the usable CPUs and starts one pinned worker thread on each.
 //!
-//! Absent: what a core does.
+//! The caller decides what the workers run.
 
 use std::io;
 use std::thread::JoinHandle;
@@ -8,28 +8,29 @@ use std::thread::JoinHandle;
 use rustix::process::getpid;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
-/// The CPUs this thread may run on, ascending.
+/// Returns the CPUs that this thread may run on, in ascending order.
 pub fn allowed_cpus() -> io::Result<Vec<usize>> {
     let set = sched_getaffinity(None)?;
     Ok((0..CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect())
 }
 
-/// Cores that run.
+/// The join handles of running worker threads.
 pub struct Cores<T> {
     threads: Vec<JoinHandle<T>>,
 }
 
 impl<T> Cores<T> {
-    /// Waits until every core is done; their results in the order of cores. `None`: it panicked.
+    /// Waits for all workers to exit, and returns their results in worker order. A worker that
+    /// panicked gives `None`.
     pub fn join(self) -> Vec<Option<T>> {
         self.threads.into_iter().map(|thread| thread.join().ok()).collect()
     }
 }
 
-/// Runs each of `starts` in a thread of its own, called `name`, a dash and its number. Core n is pinned to the n-th of
-/// `cpus`, if there is one.
+/// Runs each of `starts` on its own thread, named `name`, a dash and its index. Worker `n` is
+/// pinned to `cpus[n]`, if that exists.
 ///
-/// Errors: a thread cannot be made.
+/// Fails if a thread cannot be created.
 pub fn spawn_cores<S, T>(name: &str, cpus: &[usize], starts: Vec<S>) -> io::Result<Cores<T>>
 where
     S: FnOnce() -> T + Send + 'static,
@@ -50,17 +51,19 @@ where
     Ok(Cores { threads })
 }
 
-/// Keeps this thread on one CPU. Where that is refused (the CPU may just have been taken away) it runs on any.
+/// Pins this thread to one CPU. If that fails (the CPU may have just become unavailable), the
+/// thread stays unpinned.
 fn pin(cpu: usize) {
     let mut set = CpuSet::new();
     set.set(cpu);
     let _ = sched_setaffinity(None, &set);
 }
 
-/// Lets this thread run wherever the process's first may, which is never pinned. A new thread is pinned like the one that made it,
-/// and would work on the CPU of a core while others idle.
+/// Gives this thread the CPU affinity of the main thread, which is never pinned. A new thread
+/// inherits its creator's affinity, and would otherwise compete with a worker while other CPUs are
+/// idle.
 pub(crate) fn unpin() {
-    // Where that is refused it stays where it is.
+    // On failure, the thread keeps its current affinity.
     let _ = sched_getaffinity(Some(getpid())).and_then(|set| sched_setaffinity(None, &set));
 }
 
@@ -69,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cores_run_on_their_cpus_and_hand_back_results() {
+    fn workers_are_pinned_and_return_results() {
         let cpus = allowed_cpus().unwrap();
         let starts: Vec<_> =
             (0..cpus.len()).map(|core| move || (core, allowed_cpus().unwrap())).collect();
@@ -80,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn cores_without_a_cpu_run_on_any() {
+    fn workers_without_a_cpu_are_unpinned() {
         let cpus = allowed_cpus().unwrap();
         let starts = vec![|| allowed_cpus().unwrap(); 2];
         for result in spawn_cores("test", &[], starts).unwrap().join() {

@@ -1,6 +1,8 @@
-//! Files, written by a glommio executor of their own: no core waits for a disk, and no disk for a core.
+//! Writes files on a dedicated glommio executor, so that workers and the disk never wait for each
+//! other.
 //!
-//! Whoever has a file to write hands over a job and talks to it by message. Nothing here knows what is written.
+//! A caller submits a job and communicates with it by messages. This module does not know what is
+//! written.
 
 mod writer;
 
@@ -23,27 +25,32 @@ pub use writer::Writer;
 
 type Job = Box<dyn FnOnce() -> Pin<Box<dyn Future<Output = ()>>> + Send>;
 
-/// The executor of files. Clones are the same; it ends when the last is gone and its jobs are done.
+/// A handle to the file executor. Clones share the executor, which exits when the last handle is
+/// dropped and its jobs have finished.
 #[derive(Clone, Debug)]
 pub struct Files {
     jobs: UnboundedSender<Job>,
 }
 
-/// Glommio 0.9 parks an executor that has tasks to run if this timer ran out just before it would have run them; with
-/// nothing else to wake it, it then sleeps for good. So it never runs out.
+/// A preemption timer that never fires in practice. If the timer fires just before glommio 0.9
+/// would run its tasks, it parks the executor although tasks are runnable, and may never wake it
+/// again.
 const NEVER: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// Memory set aside for direct IO, in bytes: the least that glommio takes. It registers this with three rings, so it counts
-/// three times towards the limit on locked memory, and the buffers of our writers are larger than all of it.
+/// The memory reserved for direct IO, in bytes: the minimum that glommio accepts. It is registered
+/// with three rings, so it counts three times towards the locked memory limit. Our writers' buffers
+/// are larger than all of it anyway.
 const IO_MEMORY_BYTES: usize = 64 << 10;
 
-/// Below that limit in bytes glommio does not start.
+/// The minimum locked memory limit, in bytes, with which glommio starts.
 const LOCKED_BYTES_MIN: u64 = 512 << 10;
 
 impl Files {
-    /// To be called before the cores start: for a moment the process gets no huge pages.
+    /// Starts the executor on a thread called `name`. Call it before the workers start, because it
+    /// briefly disables huge pages for the process.
     ///
-    /// Errors: no thread or no ring can be made, as a text.
+    /// Returns an error message if the locked memory limit is too low, or a thread or ring cannot
+    /// be created.
     pub fn start(name: &str) -> Result<Files, String> {
         if let Some(limit) = locked_memory::limit().filter(|limit| *limit < LOCKED_BYTES_MIN) {
             return Err(format!(
@@ -64,15 +71,15 @@ impl Files {
         };
         without_huge_pages(|| {
             thread::Builder::new().name(name.to_owned()).spawn(run).map_err(no_thread)?;
-            outcome.recv().map_err(|_| "its thread ended".to_owned())??;
+            outcome.recv().map_err(|_| "the file IO thread exited during startup".to_owned())??;
             Ok(Files { jobs })
         })
     }
 
-    /// Runs `job` on the executor, where its future need not be `Send`.
+    /// Runs `job` on the executor. The future that it returns need not be `Send`.
     pub fn run<F: Future<Output = ()> + 'static>(&self, job: impl FnOnce() -> F + Send + 'static) {
         let job: Job = Box::new(move || Box::pin(job()));
-        // It ends only after the last handle has gone, and this is one.
+        // This cannot fail: the executor runs as long as any handle exists.
         let _ = self.jobs.unbounded_send(job);
     }
 }
@@ -92,10 +99,11 @@ fn no_thread(error: io::Error) -> String {
     format!("cannot start a thread: {error}")
 }
 
-/// Has memory that is touched meanwhile be in small pages. Of a huge page that is registered in part, the whole counts as
-/// locked: the allocator's are huge, and three rings would have 6 MiB of the 8 that a user usually may lock.
+/// Calls `run` with transparent huge pages disabled. Registering part of a huge page counts the
+/// whole page as locked memory. The allocator uses huge pages, so three rings would take 6 MiB of
+/// the usual 8 MiB limit.
 fn without_huge_pages<T>(run: impl FnOnce() -> T) -> T {
-    // Where the system does not know of this, it stays as it is.
+    // If the kernel does not support this setting, leave it alone.
     let change = transparent_huge_pages_are_disabled().is_ok_and(|disabled| !disabled);
     let _ = change.then(|| disable_transparent_huge_pages(true));
     let result = run();

@@ -1,8 +1,9 @@
-//! A thread that makes the TLS handshakes of accepted connections, any number side by side. A signature takes up to some
-//! milliseconds, in which a core would serve a thousand commands.
+//! A thread that runs the TLS handshakes of accepted connections, any number concurrently. A
+//! signature can take milliseconds, in which a worker could serve a thousand commands.
 //!
-//! It waits in epoll: a socket that a ring has cannot be taken out of it again. Absent: limits on time and number. Who gives it
-//! handshakes keeps those, by [`Handshaker::give_up`].
+//! The thread waits in epoll, because a socket cannot be taken back out of a ring. It does not
+//! limit the duration or number of handshakes. The caller enforces those limits with
+//! [`Handshaker::give_up`].
 
 use std::collections::HashMap;
 use std::io;
@@ -19,10 +20,10 @@ use rustix::event::{EventfdFlags, eventfd};
 use crate::blocking;
 use crate::stream::Stream;
 
-/// The thread ends when this goes.
+/// A handle to the TLS handshake thread. Dropping it stops the thread.
 pub struct Handshaker {
     orders: mpsc::Sender<Order>,
-    /// Wakes the thread for orders.
+    /// An eventfd that wakes the thread when a request is queued.
     bell: Arc<OwnedFd>,
 }
 
@@ -35,33 +36,36 @@ enum Order {
 struct UnderWay {
     socket: TcpStream,
     handshake: Handshake,
-    /// What epoll watches the socket for.
+    /// The events that epoll currently watches the socket for.
     awaited: Option<EventFlags>,
     outcome: oneshot::Sender<Result<Stream, Fault>>,
 }
 
-/// In place of the number of a handshake.
+/// The epoll token of the wakeup eventfd. All other tokens are handshake numbers.
 const BELL: u64 = u64::MAX;
 
 impl Handshaker {
-    /// `nice` is added to the thread's nice value. Errors: the system has no thread or no descriptor left.
+    /// Starts the thread, and adds `nice` to its nice value. Fails if the system is out of threads
+    /// or file descriptors.
     pub fn start(nice: i32) -> io::Result<Handshaker> {
         let bell = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
         let epoll = epoll::create(CreateFlags::CLOEXEC)?;
-        // Every write is an edge, so the bell is never read.
+        // Edge-triggered: every write produces an event, so the eventfd never needs to be read.
         epoll::add(&epoll, &bell, EventData::new_u64(BELL), EventFlags::IN | EventFlags::ET)?;
         let (orders, given) = mpsc::channel();
         let thread =
             Thread { epoll, _bell: Arc::clone(&bell), orders: given, under_way: HashMap::new() };
         blocking::spawn("ringfort-tls", move || {
-            // On Linux that is the thread's own. Where it is refused, handshakes are only less polite.
+            // On Linux the nice value is per thread. On failure, handshakes just run at normal
+            // priority.
             let _ = rustix::process::nice(nice);
             thread.run();
         })?;
         Ok(Handshaker { orders, bell })
     }
 
-    /// `number` names it until its end.
+    /// Starts a handshake on `socket`, and returns a future for the encrypted stream. `number`
+    /// identifies the handshake until it ends.
     pub fn begin(
         &self,
         number: u64,
@@ -74,13 +78,13 @@ impl Handshaker {
         async { awaited.await.unwrap_or(Err(Fault::TimedOut)) }
     }
 
-    /// It ends with [`Fault::TimedOut`], unless it has just ended otherwise.
+    /// Aborts a handshake with [`Fault::TimedOut`], unless it has already ended.
     pub fn give_up(&self, number: u64) {
         self.order(Order::GiveUp(number));
     }
 
     fn order(&self, order: Order) {
-        // Neither fails while the thread runs.
+        // Neither call fails while the thread is running.
         let _ = self.orders.send(order);
         let _ = rustix::io::write(&self.bell, &1u64.to_ne_bytes());
     }
@@ -94,7 +98,7 @@ impl Drop for Handshaker {
 
 struct Thread {
     epoll: OwnedFd,
-    /// Closed, it would take its last ring out of epoll.
+    /// Keeps the eventfd open, because closing it would remove its last wakeup from epoll.
     _bell: Arc<OwnedFd>,
     orders: mpsc::Receiver<Order>,
     under_way: HashMap<u64, Box<UnderWay>>,
@@ -102,7 +106,8 @@ struct Thread {
 
 impl Thread {
     fn run(mut self) {
-        // Few at a time: orders that free descriptors must not wait behind hundreds of signatures.
+        // Take few events at a time: requests that free descriptors must not wait behind hundreds
+        // of signatures.
         let mut events = Vec::with_capacity(8);
         loop {
             while let Ok(order) = self.orders.try_recv() {
@@ -112,7 +117,7 @@ impl Thread {
                     Order::Stop => return,
                 }
             }
-            // Only a signal makes it fail.
+            // This fails only when a signal interrupts it.
             let _ = epoll::wait(&self.epoll, spare_capacity(&mut events), None);
             events.drain(..).for_each(|event| self.advance({ event.data }.u64()));
         }
@@ -147,7 +152,8 @@ impl Thread {
     }
 }
 
-/// For a handshake, whose flights must not wait for acknowledgements.
+/// Prepares a socket for a handshake: makes it non-blocking, and sets `TCP_NODELAY` so that
+/// handshake flights do not wait for ACKs.
 pub(crate) fn prepare(socket: &TcpStream) -> io::Result<()> {
     socket.set_nonblocking(true)?;
     socket.set_nodelay(true)

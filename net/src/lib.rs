@@ -1,12 +1,13 @@
-//! The ring, sockets, buffers and mailboxes of pinned cores; knows no command.
+//! The io_uring, sockets, buffers and mailboxes of pinned worker threads. Knows nothing about
+//! commands.
 //!
-//! One core of the node is one thread pinned to one CPU ([`cpu`]). In it live one socket ring ([`ring`]) and one mailbox
-//! ([`mailbox`]) to which every other core can send. When there is nothing to do it sleeps in its ring, until a
-//! completion, the next timer or another core's [`park::Waker`] wakes it. Nothing here is shared between cores except the
-//! mailboxes and the parked flag. What blocks goes to other threads ([`blocking`], [`files`]), and so do the
-//! handshakes of TLS ([`handshaker`]).
+//! A worker is one thread pinned to one CPU ([`cpu`]). It has one socket ring ([`ring`]) and one
+//! mailbox ([`mailbox`]) that all other workers can send to. When idle, it sleeps in its ring until
+//! a completion, the next timer or another worker's [`park::Waker`] wakes it. Workers share only
+//! the mailboxes and the parked flags. Blocking work runs on other threads ([`blocking`],
+//! [`files`]), and so do TLS handshakes ([`handshaker`]).
 //!
-//! Absent on purpose: commands, slots, roles, and any use of `glommio::net`.
+//! Not in this crate: commands, slots, roles, and any use of `glommio::net`.
 
 pub mod blocking;
 pub mod buffers;

@@ -1,7 +1,7 @@
-//! Listening sockets and the options and names of connections.
+//! Listening sockets, and the options and addresses of connections.
 //!
-//! Error texts and address formats are Redis's, because people and test suites look for them.
-//! Absent: which addresses to listen on, and accepting (that is the ring's).
+//! Error messages and address formats match Redis, because users and test suites search for them.
+//! The caller chooses the addresses to listen on, and the ring accepts the connections.
 
 use std::fmt;
 use std::io;
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 
-/// Why a listening socket could not be made; displays as the line for the log.
+/// A failure to create a listening socket. Its `Display` output is the log line.
 #[derive(Debug)]
 pub struct ListenError {
     text: String,
@@ -21,12 +21,13 @@ pub struct ListenError {
 }
 
 impl ListenError {
-    /// True if somebody listens there.
+    /// Whether the address is already in use.
     pub fn is_taken(&self) -> bool {
         self.source.kind() == io::ErrorKind::AddrInUse
     }
 
-    /// True if the machine lacks this address or protocol: what an optional address (`-::*`) tolerates.
+    /// Whether the machine lacks this address or protocol. An optional bind address (`-::*`)
+    /// ignores such errors.
     pub fn is_unavailable(&self) -> bool {
         matches!(
             self.source.raw_os_error(),
@@ -54,14 +55,16 @@ impl std::error::Error for ListenError {
     }
 }
 
-/// Listens on one address: an IPv4 or IPv6 literal, `*` (all IPv4), `::*` (all IPv6), or a host name. Port 0 lets
-/// the system choose; see [`local_address`]. IPv6 sockets take no IPv4 connections.
+/// Listens on one address: an IPv4 or IPv6 literal, `*` (all IPv4), `::*` (all IPv6), or a host
+/// name. Port 0 lets the system choose; see [`local_address`]. IPv6 sockets do not accept IPv4
+/// connections.
 pub fn listen_tcp(host: &str, port: u16, backlog: i32) -> Result<OwnedFd, ListenError> {
     listen_tcp_beside(&[], host, port, backlog)
 }
 
-/// The same beside sockets of this process that listen on the port already, on addresses that overlap with this one (`*`
-/// and 127.0.0.1). They and the new one share the port for as long as this takes.
+/// Like [`listen_tcp`], but succeeds even if this process's sockets `others` already listen on the
+/// port with overlapping addresses (such as `*` and 127.0.0.1). They all have `SO_REUSEPORT` set
+/// only during this call.
 pub fn listen_tcp_beside(
     others: &[RawFd],
     host: &str,
@@ -98,13 +101,14 @@ pub fn listen_tcp_beside(
         .bind(&address.into())
         .map_err(step("bind: "))
         .and_then(|()| socket.listen(backlog).map_err(step("listen: ")));
-    // Other processes shall find the port taken again.
+    // Other processes must find the port in use again.
     share(false).map_err(step("setsockopt SO_REUSEPORT: "))?;
     socket.set_reuse_port(false).map_err(step("setsockopt SO_REUSEPORT: "))?;
     listens.map(|()| socket.into())
 }
 
-/// The name that a socket listening on `host` and `port` has ([`local_address`]); `None` if there is no such host.
+/// Returns the [`local_address`] that a socket listening on `host` and `port` would have, or `None`
+/// if the host cannot be resolved.
 pub fn listening_address(host: &str, port: u16) -> Option<String> {
     resolve(host, port).ok().map(|address| address.to_string())
 }
@@ -124,7 +128,8 @@ fn is_socket(path: &Path) -> bool {
     path.metadata().is_ok_and(|file| file.file_type().is_socket())
 }
 
-/// Waits briefly for a listener to go away: its process may be exiting, as in a restart.
+/// Removes the socket file at `path` if no process listens on it. Waits briefly for a listener to
+/// go away, because its process may be exiting, as in a restart.
 fn remove_stale_socket(path: &Path) {
     const ATTEMPTS: u32 = 100;
     for _ in (0..ATTEMPTS).take_while(|_| is_socket(path)) {
@@ -161,8 +166,9 @@ pub fn listen_unix(path: &Path, permissions: u32, backlog: i32) -> Result<OwnedF
     Ok(socket.into())
 }
 
-/// Prepares an accepted connection: no Nagle delay, and probes after `keepalive_secs` of silence (0: none), then
-/// every third of that, giving up after three. On a Unix socket nothing is to be done.
+/// Configures an accepted connection: disables Nagle's algorithm and enables TCP keepalive. Probes
+/// start after `keepalive_secs` of silence (0 disables them), repeat every third of that, and give
+/// up after three. Does nothing for a Unix socket.
 pub fn configure_connection(fd: RawFd, keepalive_secs: u32) -> io::Result<()> {
     with_socket(fd, |socket| {
         if socket.local_addr()?.is_unix() {
@@ -181,12 +187,12 @@ pub fn configure_connection(fd: RawFd, keepalive_secs: u32) -> io::Result<()> {
     })
 }
 
-/// The other side's address: `127.0.0.1:5000`, `[::1]:5000`; for a Unix socket its path with `:0`; `?:0` when
-/// the connection is gone.
+/// Returns the peer's address, such as `127.0.0.1:5000` or `[::1]:5000`. Returns the path followed
+/// by `:0` for a Unix socket, and `?:0` if the connection is closed.
 pub fn peer_address(fd: RawFd) -> String {
     with_socket(fd, |socket| {
         let local = socket.local_addr()?;
-        // A client's end of a Unix socket has no name; the path that it connected to stands for it.
+        // The client end of a Unix socket has no name, so use the path it connected to.
         if local.is_unix() {
             Ok(format_address(&local))
         } else {
@@ -196,23 +202,23 @@ pub fn peer_address(fd: RawFd) -> String {
     .unwrap_or_else(|_| "?:0".to_owned())
 }
 
-/// Our side's address, in the format of [`peer_address`].
+/// Returns the socket's local address, in the format of [`peer_address`].
 pub fn local_address(fd: RawFd) -> String {
     with_socket(fd, |socket| Ok(format_address(&socket.local_addr()?)))
         .unwrap_or_else(|_| "?:0".to_owned())
 }
 
-/// The other side's IP address; `None` for a Unix socket or when the connection is gone.
+/// Returns the peer's IP address, or `None` for a Unix socket or a closed connection.
 pub fn peer_ip(fd: RawFd) -> Option<IpAddr> {
     with_socket(fd, |socket| Ok(socket.peer_addr()?.as_socket().map(|a| a.ip()))).ok()?
 }
 
-/// Our side's IP address, as [`peer_ip`].
+/// Returns the local IP address, or `None` for a Unix socket or on error.
 pub fn local_ip(fd: RawFd) -> Option<IpAddr> {
     with_socket(fd, |socket| Ok(socket.local_addr()?.as_socket().map(|a| a.ip()))).ok()?
 }
 
-/// True for a Unix socket.
+/// Whether `fd` is a Unix socket.
 pub fn is_unix(fd: RawFd) -> bool {
     with_socket(fd, |socket| Ok(socket.local_addr()?.is_unix())).unwrap_or(false)
 }
@@ -224,8 +230,8 @@ pub(crate) fn with_socket<T>(
     if fd < 0 {
         return Err(io::Error::from_raw_os_error(libc::EBADF));
     }
-    // SAFETY: not the reserved value (checked); borrowed for this call only. The worst a wrong number does is that
-    // the kernel answers for another file or refuses.
+    // SAFETY: `fd` is not the reserved value -1 (checked above), and is borrowed only for this
+    // call. With a stale descriptor, the call at worst fails or applies to another file.
     let borrowed = unsafe { BorrowedFd::borrow_raw(fd) };
     act(&SockRef::from(&borrowed))
 }
@@ -252,7 +258,7 @@ fn resolve(host: &str, port: u16) -> io::Result<SocketAddr> {
         .ok_or_else(|| io::Error::other("Name or service not known"))
 }
 
-/// The system's text without Rust's number behind it.
+/// Returns the error's message without Rust's "(os error N)" suffix.
 fn plain(error: &io::Error) -> String {
     let text = error.to_string();
     match text.find(" (os error") {
@@ -269,7 +275,7 @@ mod tests {
     use std::os::unix::net::UnixStream;
 
     #[test]
-    fn taken_port_is_reported_in_redis_words() {
+    fn port_in_use_error_matches_redis() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let error = listen_tcp("127.0.0.1", port, 16).unwrap_err();
@@ -283,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_socket_beside_others_shares_their_port_with_nobody_else() {
+    fn overlapping_listener_keeps_the_port_exclusive() {
         let all = listen_tcp("*", 0, 16).unwrap();
         let port: u16 = local_address(all.as_raw_fd()).rsplit_once(':').unwrap().1.parse().unwrap();
         assert!(listen_tcp("127.0.0.1", port, 16).unwrap_err().is_taken());
@@ -296,13 +302,13 @@ mod tests {
 
     #[test]
     fn foreign_address_is_unavailable() {
-        // TEST-NET-1 is on no machine.
+        // No machine has an address in TEST-NET-1.
         let error = listen_tcp("192.0.2.1", 0, 16).unwrap_err();
         assert!(error.is_unavailable(), "{error}");
     }
 
     #[test]
-    fn addresses_read_as_in_redis() {
+    fn addresses_are_formatted_like_redis() {
         for host in ["127.0.0.1", "::1"] {
             let listener = match listen_tcp(host, 0, 16) {
                 Ok(listener) => listener,
@@ -325,7 +331,7 @@ mod tests {
     fn unix_socket_has_its_permissions_and_its_path_as_name() {
         let path = std::env::temp_dir().join(format!("ringfort-listen-{}", std::process::id()));
         for _ in 0..2 {
-            // The second time replaces the first one's file.
+            // The second iteration replaces the first one's socket file.
             let listener = listen_unix(&path, 0o700, 16).unwrap();
             let mode = std::fs::metadata(&path).unwrap().permissions().mode();
             assert_eq!(mode & 0o777, 0o700);

@@ -21,14 +21,14 @@ use crate::park::Waker;
 
 /// The part of a mailbox that other workers use.
 struct Inbox<T> {
-    /// Messages with the numbers of their senders.
+    /// Messages, each with the index of its sender.
     queue: SegQueue<(usize, T)>,
     /// Indexed by sender.
     flows: Box<[FlowControl]>,
     waker: Waker,
 }
 
-/// Shared by one sender and one receiver.
+/// Flow control state, shared by one sender and one receiver.
 #[derive(Default)]
 struct FlowControl {
     /// Messages received so far; wraps. Only the receiver writes it.
@@ -55,7 +55,7 @@ impl Peer {
         self.sent.wrapping_sub(self.acknowledged).saturating_sub(window)
     }
 
-    /// Catches up with the receiver, and tells it whether the window is still exceeded.
+    /// Reads the receiver's progress, and tells it whether the window is still exceeded.
     fn synchronize(&mut self, flow: &FlowControl, window: u32) {
         self.acknowledged = flow.received.load(Relaxed);
         flow.stalled.store(self.overflow_len(window) > 0, Relaxed);
@@ -70,10 +70,10 @@ pub struct Mailbox<T> {
     peers: Box<[Peer]>,
 }
 
-/// Makes the mailboxes of `cores` threads. Each may have `window` unreceived messages at another
-/// before [`Mailbox::overflow_len`] counts them.
+/// Creates connected mailboxes for `cores` workers. Each worker may have `window` unreceived
+/// messages at another before [`Mailbox::overflow_len`] counts them.
 ///
-/// Errors: out of file descriptors (one eventfd per mailbox).
+/// Fails if the process is out of file descriptors: each mailbox needs an eventfd.
 pub fn mesh<T: Send>(cores: usize, window: u32) -> io::Result<Vec<Mailbox<T>>> {
     let inbox = |_| {
         let flows = (0..cores).map(|_| FlowControl::default()).collect();
@@ -90,17 +90,17 @@ pub fn mesh<T: Send>(cores: usize, window: u32) -> io::Result<Vec<Mailbox<T>>> {
 }
 
 impl<T: Send> Mailbox<T> {
-    /// The number of this worker in the mesh.
+    /// Returns this worker's index in the mesh.
     pub fn core(&self) -> usize {
         self.core
     }
 
-    /// Workers in the mesh.
+    /// Returns the number of workers in the mesh.
     pub fn cores(&self) -> usize {
         self.peers.len()
     }
 
-    /// Wakes this worker; for its ring, and for threads outside the mesh.
+    /// Returns this worker's waker, for its ring and for threads outside the mesh.
     pub fn waker(&self) -> &Waker {
         self.waker_of(self.core)
     }
@@ -124,13 +124,14 @@ impl<T: Send> Mailbox<T> {
         }
     }
 
-    /// Unreceived messages to `to` beyond the window. Only [`Mailbox::flush`] lowers the number, so
-    /// a caller that checks after each flush misses no decrease.
+    /// Returns how many unreceived messages to worker `to` exceed the window. Only
+    /// [`Mailbox::flush`] lowers the number, so a caller that checks after each flush misses no
+    /// decrease.
     pub fn overflow_len(&self, to: usize) -> usize {
         self.peers[to].overflow_len(self.window) as usize
     }
 
-    /// The oldest message and its sender.
+    /// Takes the oldest message, and returns it with its sender's index.
     pub fn receive_one(&mut self) -> Option<(usize, T)> {
         let inbox = &self.inboxes[self.core];
         let (from, message) = inbox.queue.pop()?;
@@ -174,7 +175,8 @@ impl<T: Send> Mailbox<T> {
         }
     }
 
-    /// Whether there is a message, or a flush would lower an overflow. Ask before sleeping.
+    /// Whether a message is waiting, or a flush would lower an overflow. Check this before
+    /// sleeping.
     pub fn has_work(&self) -> bool {
         !self.inboxes[self.core].queue.is_empty()
             || self.peers.iter().zip(&*self.inboxes).any(|(peer, inbox)| {

@@ -1,8 +1,8 @@
-//! Waking a core that sleeps in its ring.
+//! Wakes a worker that sleeps in its ring.
 //!
-//! A core with nothing to do blocks its thread in one place, [`Ring::wait`](crate::Ring::wait); a completion, the time
-//! limit or a [`Waker`] ends that. A waker is shared by all threads. It writes an eventfd that the ring reads, and only if
-//! the core sleeps or is about to.
+//! An idle worker blocks in exactly one place, [`Ring::wait`](crate::Ring::wait), until a
+//! completion, the timeout or a [`Waker`] wakes it. Any thread may use a waker. It writes to an
+//! eventfd that the ring reads, but only if the worker is asleep or about to sleep.
 
 mod protocol;
 mod sync {
@@ -20,30 +20,34 @@ struct Shared {
     eventfd: OwnedFd,
 }
 
-/// Wakes one core. Cheap to clone and to call: writes only if the core sleeps.
+/// Wakes one worker. Cheap to clone and to call: it makes a system call only if the worker is
+/// asleep.
 #[derive(Clone)]
 pub struct Waker(Arc<Shared>);
 
 impl Waker {
-    /// Makes the eventfd of a core. Errors: out of descriptors.
+    /// Creates a waker with its own eventfd. Fails if the process is out of file descriptors.
     pub fn new() -> io::Result<Waker> {
-        // Blocking, so that a read in a ring waits.
+        // The eventfd is blocking, so that a read in the ring waits.
+        //
         // SAFETY: no pointers are passed.
         let fd = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC) };
         if fd < 0 {
             return Err(io::Error::last_os_error());
         }
-        // SAFETY: just made, and nobody else's.
+        // SAFETY: the descriptor was just created and has no other owner.
         let eventfd = unsafe { OwnedFd::from_raw_fd(fd) };
         Ok(Waker(Arc::new(Shared { parked: Parked::new(), eventfd })))
     }
 
-    /// Wakes the core if it sleeps or is about to. Call after publishing the work.
+    /// Wakes the worker if it is asleep or about to sleep. Call this after publishing the work.
     pub fn wake(&self) {
         if self.0.parked.take_wake() {
             let one = 1u64.to_ne_bytes();
-            // It fails only when the counter is full, and then the sleeper is awake anyway.
-            // SAFETY: the descriptor is open; eight readable bytes. (Also safe in a signal handler.)
+            // The write fails only if the counter is full, and then the worker is awake anyway.
+            //
+            // SAFETY: the descriptor is open, and `one` has eight readable bytes. (The call is also
+            // async-signal-safe.)
             unsafe {
                 libc::write(self.0.eventfd.as_raw_fd(), one.as_ptr().cast(), one.len());
             }
@@ -54,13 +58,13 @@ impl Waker {
         &self.0.parked
     }
 
-    /// What the ring reads.
+    /// Returns the eventfd that the ring reads.
     pub(crate) fn eventfd(&self) -> RawFd {
         self.0.eventfd.as_raw_fd()
     }
 }
 
-// Takes `protocol.rs` a second time, to build it with loom's atomics.
+// Includes `protocol.rs` a second time, to build it with loom's atomics.
 #[cfg(test)]
 #[allow(clippy::duplicate_mod)]
 mod model;

@@ -1,15 +1,17 @@
-//! One core's socket ring: accepts, receives and sends through an io_uring of its own.
+//! A worker's socket ring: accepts, receives and sends through the worker's own io_uring.
 //!
-//! A round is: the node queues sends and the like, [`Ring::round`] submits them all and reaps every completion
-//! in one system call, then [`Ring::next_event`] hands them out one by one, and the node may call any method in
-//! between. Receives are multishot into the core's provided buffers ([`crate::buffers`]); a connection has at most
-//! one send in flight, whose buffer or pieces the ring owns until it completes.
+//! In each event loop iteration, the caller queues sends and other operations. [`Ring::round`]
+//! submits them all and reaps all completions in one system call. [`Ring::next_event`] then returns
+//! the events one by one, and the caller may call any method in between. Receives are multishot,
+//! into the worker's provided buffers ([`crate::buffers`]). A connection has at most one send in
+//! flight, and the ring owns its memory until it completes.
 //!
-//! Everything belongs to the thread that made the ring (single issuer): reached through `&mut`, no locks. A
-//! completion finds its connection by index and generation, and an index is used again only after the last
-//! operation of the old connection completed, so nothing reaches the wrong connection.
+//! The ring belongs to the thread that created it (single issuer), and is accessed through `&mut`
+//! without locks. A completion identifies its connection by index and generation. An index is
+//! reused only after the old connection's last operation has completed, so no event reaches the
+//! wrong connection.
 //!
-//! Absent: parsing, timeouts, limits, address lookup, and any clock.
+//! Not in this module: parsing, timeouts, limits, name resolution and clocks.
 
 mod accept;
 mod encrypted;
@@ -43,7 +45,8 @@ use wait::{Limit, Wake};
 pub use error::RingError;
 pub use event::{EndReason, Event, RingOptions, Token};
 
-/// The ring's name for a connection. A slot kept beyond [`Ring::close`] names nothing: using it has no effect.
+/// A handle to a connection in the ring. After [`Ring::close`] it is stale, and using it has no
+/// effect.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct ConnectionSlot {
     index: u32,
@@ -51,15 +54,15 @@ pub struct ConnectionSlot {
 }
 
 impl ConnectionSlot {
-    /// Names no connection: using it has no effect.
+    /// A handle that refers to no connection. Using it has no effect.
     pub const NONE: ConnectionSlot = ConnectionSlot { index: u32::MAX, generation: u32::MAX };
 }
 
-/// What a completion is about; the top byte of its user data.
+/// The type of operation that a completion belongs to, stored in the top byte of its user data.
 #[derive(Clone, Copy)]
 #[repr(u8)]
 enum Operation {
-    /// Its completion says nothing that another one does not say.
+    /// A cancellation. Its completion is ignored, because the cancelled operation has its own.
     Cancel = 0,
     Receive = 1,
     Send = 2,
@@ -67,7 +70,7 @@ enum Operation {
     AcceptRetry = 4,
     /// Reads the waker's eventfd.
     Wake = 5,
-    /// The time limit of a wait.
+    /// The timeout of a wait.
     Limit = 6,
     /// Takes a surplus receive buffer out of the ring.
     Trim = 7,
@@ -96,31 +99,31 @@ impl Operation {
 
 struct Connection {
     token: Token,
-    /// `None`: the slot is free.
+    /// The connection's socket, or `None` if this slot is free.
     socket: Option<OwnedFd>,
     generation: u32,
-    /// The node wants to receive.
+    /// The caller wants to receive, that is, the connection is not paused.
     wanted: bool,
     /// A multishot receive is in flight.
     receiving: bool,
-    /// Waits in `rearm`.
+    /// The connection is queued in `Ring::rearm`.
     rearming: bool,
     /// The value of `Ring::receives` when bytes last arrived.
     last_receive: u64,
-    /// `Ended` was handed out.
+    /// The `Ended` event has been delivered.
     ended: bool,
-    /// Closed by the node; goes when nothing is in flight.
+    /// The caller has closed the connection. Its slot is freed once no operation is in flight.
     closing: bool,
     /// The send in flight.
     send: Option<Send>,
     /// Bytes that the socket has accepted.
     sent_bytes: u64,
-    /// Zero copy is of no use on this socket.
+    /// Zero-copy sends are disabled, because they bring no benefit on this socket.
     copies: bool,
     encrypted: Option<Box<Encrypted>>,
 }
 
-/// See the file head.
+/// A worker's io_uring, with its connections, listeners and receive buffers.
 pub struct Ring {
     /// `None` only while dropping.
     uring: Option<IoUring>,
@@ -129,24 +132,25 @@ pub struct Ring {
     connections: Vec<Connection>,
     free: Vec<u32>,
     listeners: Vec<Option<Listener>>,
-    /// Operations for which the submission queue had no room, in order.
+    /// Operations that did not fit in the submission queue, in order.
     backlog: VecDeque<squeue::Entry>,
     /// Connections whose receive must be armed again, least recently served first. The order
     /// keeps a connection that streams from starving the others when buffers are scarce.
     rearm: BinaryHeap<Reverse<(u64, u32)>>,
-    /// Completions that brought bytes, since startup.
+    /// The number of completions that delivered bytes, since startup.
     receives: u64,
     /// The value of `receives` at the last [`Ring::prepare_receives`].
     receives_at_prepare: u64,
-    /// Connections that have received bytes since then.
+    /// The number of connections that have received bytes since the last `prepare_receives`.
     served: usize,
-    /// See [`trim`].
+    /// An eventfd that is always readable, used to free receive buffers. See [`trim`].
     always_readable: OwnedFd,
     completions: VecDeque<cqueue::Entry>,
-    /// Events that come before the next completion's: with a cipher one completion may make several.
+    /// Events to deliver before processing the next completion. With TLS, one completion may
+    /// produce several.
     ready: VecDeque<(ConnectionSlot, Event)>,
     attached: usize,
-    /// Operations in flight that hold memory or a file of ours.
+    /// The number of operations in flight that refer to memory or a file that this ring owns.
     in_flight: usize,
     enters: u64,
     wake: Option<Wake>,
@@ -155,9 +159,9 @@ pub struct Ring {
 }
 
 impl Ring {
-    /// Makes the ring of this thread. It must stay in the thread (and is not `Send`).
+    /// Creates the ring for the current thread. It must stay on that thread, and is not `Send`.
     ///
-    /// Errors: see [`RingError`].
+    /// See [`RingError`] for the possible failures.
     pub fn new(options: RingOptions) -> Result<Ring, RingError> {
         let uring: IoUring = IoUring::builder()
             .setup_single_issuer()
@@ -196,16 +200,17 @@ impl Ring {
         })
     }
 
-    /// From here on every round fails, as on a system that takes io_uring away: for tests of what a node does then.
+    /// Makes every later submission fail, as if the system had revoked io_uring. Used to test how a
+    /// node handles that.
     #[cold]
     pub fn lose(&mut self) {
         self.file.lose();
     }
 
-    /// Takes over a connection and starts receiving. Events name it by `token`.
+    /// Takes ownership of a connection and starts receiving. Its events carry `token`.
     pub fn attach(&mut self, token: Token, stream: Stream) -> ConnectionSlot {
         let Stream { socket, tls } = stream;
-        // A non-blocking file would complete with EAGAIN instead of waiting in the ring.
+        // A non-blocking socket would complete with EAGAIN instead of waiting in the ring.
         make_blocking(&socket);
         let index = match self.free.pop() {
             Some(index) => index,
@@ -244,7 +249,8 @@ impl Ring {
         slot
     }
 
-    /// Stops receiving. What was on its way still arrives. While paused, the peer's closing goes unnoticed.
+    /// Stops receiving on a connection. Data that is already in flight is still delivered. While
+    /// paused, a close by the peer is not detected.
     pub fn pause(&mut self, slot: ConnectionSlot) {
         let Some(connection) = self.connection(slot) else {
             return;
@@ -254,21 +260,21 @@ impl Ring {
         }
     }
 
-    /// Receives again after [`Ring::pause`].
+    /// Resumes receiving after [`Ring::pause`].
     pub fn resume(&mut self, slot: ConnectionSlot) {
         let Some(connection) = self.connection(slot) else {
             return;
         };
         connection.wanted = true;
-        // If the pause's cancellation is still under way, its completion arms again.
+        // If the cancellation from `pause` is still in flight, its completion rearms the receive.
         if !connection.receiving {
             self.rearm_later(slot.index);
         }
     }
 
-    /// Closes the connection: no further event for its token, the slot names nothing any more. A send in flight is
-    /// cut off (to let a last reply through, close after its `Sent`), and its buffer or pieces freed when the kernel let
-    /// go.
+    /// Closes a connection. No further events are delivered for it, and `slot` becomes stale. A
+    /// send in flight is aborted, and its memory is freed once the kernel releases it. To deliver a
+    /// last reply, close only after its `Sent` event.
     pub fn close(&mut self, slot: ConnectionSlot) {
         let Some(connection) = self.connection(slot) else {
             return;
@@ -281,7 +287,7 @@ impl Ring {
         let sending = connection.send.is_some();
         if sending {
             connection.abandon_unacknowledged();
-            // Fails the send at once, wherever it waits.
+            // This makes the send fail immediately, wherever it is waiting.
             if let Some(socket) = &connection.socket {
                 let _ = SockRef::from(socket).shutdown(Shutdown::Both);
             }
@@ -293,8 +299,8 @@ impl Ring {
         self.release_if_done(slot.index);
     }
 
-    /// Tells the peer at once that nothing more comes: a connection that is closed ends for it only when the kernel has let go
-    /// of what was under way.
+    /// Shuts the socket down, so that the peer sees the end immediately. After `close` alone, it
+    /// sees the end only when the kernel has finished the operations in flight.
     pub fn hang_up(&mut self, slot: ConnectionSlot) {
         let Some(connection) = self.connection(slot) else { return };
         connection.say_farewell();
@@ -303,7 +309,8 @@ impl Ring {
         }
     }
 
-    /// The connection's socket, for getpeername and socket options; `None` once closed.
+    /// Returns the connection's socket, for `getpeername` and socket options, or `None` once it is
+    /// closed.
     pub fn fd_of(&self, slot: ConnectionSlot) -> Option<RawFd> {
         let connection = self.connections.get(slot.index as usize)?;
         if connection.generation != slot.generation || connection.closing {
@@ -312,21 +319,22 @@ impl Ring {
         connection.socket.as_ref().map(AsRawFd::as_raw_fd)
     }
 
-    /// Submits everything queued and reaps every completion there is, without waiting. Returns how many events'
-    /// worth of completions are to be taken with [`Ring::next_event`].
+    /// Submits all queued operations and reaps all completions, without waiting. Returns the number
+    /// of completions and events that [`Ring::next_event`] has to process.
     ///
-    /// Errors: only what says that the ring itself is broken.
+    /// Fails only if the ring itself is broken.
     pub fn round(&mut self) -> io::Result<usize> {
         self.prepare_receives();
-        // After a wait the completions are in hand already; a second enter would bring nothing.
+        // A preceding wait has already reaped the completions, so another system call would gain
+        // nothing.
         if self.completions.is_empty() || self.kernel_has_work() {
             self.enter(Wait::No)?;
         }
         Ok(self.events_in_hand())
     }
 
-    /// Like [`Ring::round`], but blocks the thread until there is a completion or other work. For threads without a
-    /// waker (tests, tools); a core waits with [`Ring::wait`].
+    /// Like [`Ring::round`], but blocks until there is a completion or other work. Meant for
+    /// threads without a waker (tests, tools); workers use [`Ring::wait`].
     pub fn round_waiting(&mut self) -> io::Result<usize> {
         let all_armed = self.prepare_receives();
         let wait = if all_armed && self.events_in_hand() == 0 { Wait::One } else { Wait::No };
@@ -334,7 +342,7 @@ impl Ring {
         Ok(self.events_in_hand())
     }
 
-    /// True if [`Ring::round`] would do something; costs no system call.
+    /// Whether [`Ring::round`] would do anything. Makes no system call.
     pub fn has_work(&mut self) -> bool {
         if self.events_in_hand() > 0 || !self.backlog.is_empty() || !self.rearm.is_empty() {
             return true;
@@ -346,7 +354,7 @@ impl Ring {
         self.completions.len() + self.ready.len()
     }
 
-    /// True if an enter would submit or bring something.
+    /// Whether `io_uring_enter` would submit or reap anything.
     fn kernel_has_work(&mut self) -> bool {
         let uring = self.uring_mut();
         let submission = uring.submission();
@@ -355,17 +363,17 @@ impl Ring {
         pending || !uring.completion().is_empty()
     }
 
-    /// Connections attached and not yet gone, those being closed included.
+    /// Returns the number of attached connections, including those that are still closing.
     pub fn attached(&self) -> usize {
         self.attached
     }
 
-    /// System calls made to submit and reap, since the start.
+    /// Returns the number of `io_uring_enter` calls since startup.
     pub fn enters(&self) -> u64 {
         self.enters
     }
 
-    /// The next event of the round, or `None` when all were handed out.
+    /// Returns the next event, or `None` once all reaped completions have been processed.
     pub fn next_event(&mut self) -> Option<Event> {
         loop {
             while let Some((slot, event)) = self.ready.pop_front() {
@@ -395,16 +403,17 @@ impl Ring {
             .filter(|c| c.generation == slot.generation && c.socket.is_some() && !c.closing)
     }
 
-    // --- Queueing -------------------------------------------------------------------------------------------
+    // --- Queueing ---
 
     /// Queues an operation.
     ///
     /// # Safety
     ///
-    /// Memory and files that the entry names must stay valid until its last completion was reaped.
+    /// The memory and files that the entry refers to must stay valid until its last completion is
+    /// reaped.
     unsafe fn push(&mut self, entry: squeue::Entry) {
         if self.backlog.is_empty() {
-            // SAFETY: the caller's promise.
+            // SAFETY: guaranteed by the caller.
             if unsafe { self.uring_mut().submission().push(&entry) }.is_ok() {
                 return;
             }
@@ -413,12 +422,13 @@ impl Ring {
     }
 
     fn cancel(&mut self, user_data: u64) {
-        // Failure (the operation was just over) posts a completion, which is ignored.
+        // If the operation has already finished, the cancellation posts a failure, which is
+        // ignored.
         let entry = opcode::AsyncCancel::new(user_data)
             .build()
             .flags(squeue::Flags::SKIP_SUCCESS)
             .user_data(Operation::Cancel.user_data(0, 0));
-        // SAFETY: the entry names no memory and no file.
+        // SAFETY: the entry refers to no memory and no file.
         unsafe { self.push(entry) };
     }
 
@@ -432,8 +442,8 @@ impl Ring {
             .user_data(Operation::Receive.user_data(index, connection.generation));
         connection.receiving = true;
         self.in_flight += 1;
-        // SAFETY: the socket is closed only when `receiving` is false again (release_if_done); the buffers belong
-        // to the buffer ring, which outlives every operation (Ring::drop).
+        // SAFETY: the socket is closed only once `receiving` is false again (`release_if_done`).
+        // The buffers belong to the buffer ring, which outlives every operation (`Ring::drop`).
         unsafe { self.push(entry) };
     }
 
@@ -476,7 +486,7 @@ impl Ring {
         self.rearm.is_empty()
     }
 
-    // --- Submitting and reaping -----------------------------------------------------------------------------
+    // --- Submitting and reaping ---
 
     /// Submits, waits, and moves all completions to `self.completions`.
     fn enter(&mut self, mut wait: Wait) -> io::Result<()> {
@@ -484,7 +494,7 @@ impl Ring {
             let uring = self.uring.as_mut().expect("present until drop");
             let mut submission = uring.submission();
             while let Some(entry) = self.backlog.front() {
-                // SAFETY: promised when the entry was handed to `push`; only the queueing was put off.
+                // SAFETY: guaranteed by the caller of `push`; only the queueing was deferred.
                 if unsafe { submission.push(entry) }.is_err() {
                     break;
                 }
@@ -493,23 +503,26 @@ impl Ring {
             let count = submission.len() as u32;
             drop(submission);
             let last = self.backlog.is_empty();
-            // The kernel counts only completions that we have not taken yet.
+            // Do not block if work is pending: the kernel does not count completions that are
+            // already reaped.
             if !last || !self.completions.is_empty() {
                 wait = Wait::No;
             }
             self.enters += 1;
             let entered = self.file.enter(count, wait);
-            // A completion queue that overflowed is refilled by the kernel on the next enter with room in it.
+            // After a completion queue overflow, the kernel refills the queue on the next enter
+            // that finds room.
             let overflowed = uring.submission().cq_overflow();
             self.completions.extend(uring.completion());
             match entered {
                 Ok(()) if last && !overflowed => return Ok(()),
                 Ok(()) => {}
                 Err(error) => match error.raw_os_error() {
-                    // A signal: who waits will wait again if nothing else changed.
+                    // Interrupted by a signal. The caller waits again if nothing else has changed.
                     Some(libc::EINTR) if last => return Ok(()),
                     Some(libc::EINTR) => {}
-                    // Short of memory, or completions must be handled first: the queue stays for the next round.
+                    // Out of memory, or completions must be handled first. The submissions stay
+                    // queued for the next iteration.
                     Some(libc::EAGAIN | libc::EBUSY | libc::ENOMEM) => return Ok(()),
                     _ => return Err(error),
                 },
@@ -563,7 +576,7 @@ impl Ring {
         more: bool,
     ) -> Option<Event> {
         let result = completion.result();
-        // Taken before anything else, so that it goes back to the kernel on every path.
+        // Take the buffer first, so that every path returns it to the kernel.
         let buffer = cqueue::buffer_select(completion.flags())
             .map(|id| self.buffers().take(id, result.max(0) as usize));
         if result == -libc::ENOBUFS {
@@ -597,7 +610,8 @@ impl Ring {
         }
         let reason = match -result {
             0 => EndReason::Eof,
-            // Out of buffers, or cancelled by a pause, or interrupted: receive again as soon as it is wanted.
+            // Out of buffers, cancelled by a pause, or interrupted. Rearm unless the connection is
+            // paused.
             libc::ENOBUFS | libc::ECANCELED | libc::EINTR | libc::EAGAIN => {
                 if !more && connection.wanted {
                     self.rearm_later(index);
@@ -612,14 +626,15 @@ impl Ring {
         Some(Event::Ended { token, reason })
     }
 
-    /// Frees the slot of a closed connection once the kernel has nothing of it any more.
+    /// Frees the slot of a closed connection, once it has no operations left in the kernel.
     fn release_if_done(&mut self, index: u32) {
         let connection = &mut self.connections[index as usize];
         if !connection.closing || connection.receiving {
             return;
         }
         if connection.awaits_only_notification() {
-            // Comes at once when the socket's last file is gone.
+            // Close the socket: the zero-copy notification arrives as soon as its last reference is
+            // gone.
             connection.socket = None;
         } else if connection.send.is_none() {
             connection.socket = None;
@@ -632,8 +647,8 @@ impl Ring {
 }
 
 impl Drop for Ring {
-    /// Waits until the kernel has let go of every buffer and socket: closing the ring's file alone would cancel in
-    /// the background, while the memory is already someone else's.
+    /// Waits until the kernel has released every buffer and socket. Closing the ring's file alone
+    /// would cancel operations in the background, after their memory may have been reused.
     fn drop(&mut self) {
         self.unlisten_all();
         for index in 0..self.connections.len() as u32 {
@@ -650,7 +665,7 @@ impl Drop for Ring {
             self.buffers().publish();
             let wait = if self.completions.is_empty() { Wait::One } else { Wait::No };
             if self.enter(wait).is_err() {
-                // The kernel may still write: leak what it could write to rather than free it.
+                // The kernel may still write to this memory, so leak it instead of freeing it.
                 std::mem::forget(self.buffers.take());
                 std::mem::forget(std::mem::take(&mut self.connections));
                 std::mem::forget(self.wake.take());
@@ -658,7 +673,8 @@ impl Drop for Ring {
             }
             while self.next_event().is_some() {}
         }
-        // The ring's file first, then (with the fields) the buffers that it knows.
+        // Close the ring's file first. Its registered buffers are dropped afterwards, with the
+        // other fields.
         self.uring = None;
     }
 }

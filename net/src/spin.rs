@@ -1,11 +1,11 @@
-//! Looking around for some microseconds before going to sleep.
+//! Adaptive spinning: polls for work for a few microseconds before going to sleep.
 
 use crate::clock::Ticks;
 
-/// Looking for work for a bounded time before sleeping: a wake-up costs tens of microseconds.
+/// Polls for work for a bounded time before sleeping, because a wake-up costs tens of microseconds.
 ///
-/// Learns from what happened: after spins that brought nothing, ever more sleeps go without one (up to 63 in a
-/// row), until work again comes within the limit.
+/// After spins that find no work, it skips spinning before exponentially more sleeps (up to 63 in a
+/// row), until work arrives within the limit again.
 pub struct Spin {
     limit_ns: u64,
     fruitless: u32,
@@ -14,13 +14,13 @@ pub struct Spin {
 }
 
 impl Spin {
-    /// A limit of 0 never spins.
+    /// Creates a spinner that polls for up to `limit_us` microseconds. A limit of 0 never spins.
     pub fn new(limit_us: u64) -> Spin {
         Spin { limit_ns: limit_us * 1000, fruitless: 0, skip: 0, started: None }
     }
 
-    /// Asks `has_work` again and again until it says true (then true) or the time is up or not worth it (false:
-    /// sleep now).
+    /// Polls `has_work` and returns `true` as soon as it does. Returns `false` if the time is up or
+    /// this spin is skipped, in which case the caller should sleep.
     pub fn spin(&mut self, mut has_work: impl FnMut() -> bool) -> bool {
         if self.limit_ns == 0 {
             return false;
@@ -47,7 +47,8 @@ impl Spin {
         }
     }
 
-    /// After a sleep: had work come so soon that spinning would have caught it, the next sleep begins with a spin.
+    /// Call this after each sleep. If work arrived so soon that a spin would have caught it,
+    /// spinning is re-enabled.
     pub fn woke(&mut self) {
         if let Some(started) = self.started.take()
             && Ticks::now().since_ns(started) < self.limit_ns

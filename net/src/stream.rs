@@ -1,5 +1,5 @@
-//! The one kind of connection: a stream of bytes, with or without a cipher. Its handshake is behind it, and once a ring has it
-//! nobody can tell which it is.
+//! A connected byte stream, with or without TLS. Any handshake is already complete, and once the
+//! stream is attached to a ring, both kinds behave the same.
 
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
@@ -28,17 +28,19 @@ impl Stream {
         Stream { socket: socket.into(), tls: Some(Box::new(tls)) }
     }
 
-    /// For protocols that name ports, which differ by it.
+    /// Whether the stream uses TLS. Protocols that announce ports need this, because TLS has
+    /// separate ports.
     pub fn is_tls(&self) -> bool {
         self.tls.is_some()
     }
 
-    /// The one that the peer has shown, verified.
+    /// Takes the peer's verified certificate, if it presented one.
     pub fn take_certificate(&mut self) -> Option<Certificate> {
         self.tls.as_mut()?.peer.take()
     }
 
-    /// Closes it with a line of text. A fresh socket's buffer takes that; one that does not is closed without it.
+    /// Sends `line` without blocking and closes the connection. A new socket's buffer has room for
+    /// a line; if not, the line is dropped.
     pub fn refuse(self, line: &[u8]) {
         let Some(mut tls) = self.tls else { return send_at_once(&self.socket, line) };
         let records = [tls.cipher.seal(&[line]).ok(), tls.cipher.close()];
@@ -46,7 +48,7 @@ impl Stream {
     }
 }
 
-/// Last words, for which nobody waits.
+/// Sends final bytes on a best-effort basis: never blocks, and ignores errors.
 pub(crate) fn send_at_once(socket: &OwnedFd, bytes: &[u8]) {
     let _ = SockRef::from(socket).send_with_flags(bytes, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL);
 }

@@ -1,15 +1,14 @@
-//! What the system must have before a core starts, and which kernel it is.
-//!
-//! Absent: what a core does.
+//! Checks the system requirements before workers start, and reports the kernel version.
 
 use crate::locked_memory;
 use crate::ring::RingError;
 
-/// The oldest kernel with everything the ring needs.
+/// The oldest kernel version that has all the io_uring features that the ring needs.
 pub const KERNEL_MIN: (u32, u32) = (6, 1);
 
-/// Checks what must be right before any core starts, and raises the soft limit on locked memory to the hard one.
-/// Also tries a ring, so that a kernel or container that refuses io_uring is told from everything else.
+/// Checks the kernel version, and raises the soft locked memory limit to the hard limit. Also
+/// creates a test ring, so that a kernel or container that refuses io_uring gets a specific error.
+/// Call it before starting workers.
 pub fn check() -> Result<(), RingError> {
     if kernel_version().is_some_and(|version| version < KERNEL_MIN) {
         return Err(RingError::KernelTooOld(kernel_release()));
@@ -23,14 +22,14 @@ pub fn check() -> Result<(), RingError> {
         .map_err(RingError::new)
 }
 
-/// The running kernel's release, as `uname -r` says it.
+/// Returns the running kernel's release, as `uname -r` prints it.
 pub fn kernel_release() -> String {
     std::fs::read_to_string("/proc/sys/kernel/osrelease")
         .map(|release| release.trim().to_owned())
         .unwrap_or_default()
 }
 
-/// The first two numbers of the release; `None` if it does not begin with any.
+/// Returns the kernel's major and minor version, or `None` if the release cannot be parsed.
 pub(crate) fn kernel_version() -> Option<(u32, u32)> {
     parse_release(&kernel_release())
 }

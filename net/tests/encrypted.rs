@@ -1,4 +1,4 @@
-//! A ring's connections with a cipher have the events of those without one.
+//! Tests that TLS connections in a ring produce the same events as plaintext ones.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -27,7 +27,8 @@ fn next(ring: &mut Ring) -> Event {
     }
 }
 
-/// Both ends are in the ring: waits for `bytes` at one, and for the event of the send at the other.
+/// With both ends attached to the ring, waits until the receiver has `bytes` bytes and the send has
+/// completed. Returns the bytes and the send's event.
 fn transfer(ring: &mut Ring, bytes: usize) -> (Vec<u8>, Event) {
     let (mut received, mut sent) = (Vec::new(), None);
     while received.len() < bytes || sent.is_none() {
@@ -75,7 +76,7 @@ fn buffers_and_pieces_of_any_length_arrive_through_buffers_of_any_size() {
     }
 }
 
-/// A command and the end have come with the handshake.
+/// Attaches a connection whose handshake arrived together with a command and a `close_notify`.
 fn attach_with_unread(ring: &mut Ring) -> (ConnectionSlot, UnixStream) {
     let ([mut client, mut server], (near, far)) = (established(), UnixStream::pair().unwrap());
     server.unread =
@@ -84,7 +85,7 @@ fn attach_with_unread(ring: &mut Ring) -> (ConnectionSlot, UnixStream) {
 }
 
 #[test]
-fn what_came_with_the_handshake_is_not_waited_for_and_not_told_after_a_close() {
+fn data_read_with_the_handshake_is_delivered_until_close() {
     let mut ring = Ring::new(RingOptions::default()).unwrap();
     let (slot, _peer) = attach_with_unread(&mut ring);
     assert_eq!(ring.round_waiting().unwrap(), 2);
@@ -97,7 +98,7 @@ fn what_came_with_the_handshake_is_not_waited_for_and_not_told_after_a_close() {
 }
 
 #[test]
-fn a_long_send_fails_with_its_peer_and_gives_its_buffer_back() {
+fn long_send_fails_when_the_peer_closes_and_returns_its_buffer() {
     let mut ring = Ring::new(RingOptions::default()).unwrap();
     let (slot, mut peer) = attach_with_unread(&mut ring);
     while ring.next_event().is_some() {}
@@ -111,7 +112,7 @@ fn a_long_send_fails_with_its_peer_and_gives_its_buffer_back() {
 }
 
 #[test]
-fn an_outgoing_handshake_ends_at_silence_and_at_plain_text() {
+fn outgoing_handshake_fails_on_timeout_and_on_plaintext() {
     let context = Folder::create().context("node");
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let fault_at = |answer: &[u8], timeout| {

@@ -1,4 +1,4 @@
-//! The ring over real sockets on loopback. Everything waits for events, nothing for time.
+//! Tests the ring with real loopback sockets. The tests wait for events and never sleep.
 
 use std::collections::HashMap;
 use std::io::{Read, Write};
@@ -59,7 +59,7 @@ impl Echo {
         token
     }
 
-    /// A connected pair: our end attached, the other end for the test.
+    /// Creates a socket pair, attaches one end, and returns the other for the test.
     fn pair(&mut self) -> (Token, UnixStream) {
         let (ours, theirs) = UnixStream::pair().unwrap();
         (self.attach(ours.into()), theirs)
@@ -132,7 +132,8 @@ fn pattern(bytes: usize) -> Vec<u8> {
     (0..bytes).map(|at| (at * 31 + at / 251) as u8).collect()
 }
 
-/// Sends and checks the echo from a thread of its own; the server runs until its connections are gone.
+/// Sends `bytes` bytes from a new thread and checks the echo. Returns a function that joins the
+/// thread. The caller must run the server in the meantime.
 fn echo_through(mut stream: impl Read + Write + Send + 'static, bytes: usize) -> impl FnOnce() {
     let thread = std::thread::spawn(move || {
         let sent = pattern(bytes);
@@ -172,7 +173,7 @@ fn echoes_over_a_unix_socket() {
     std::fs::remove_file(&path).unwrap();
 }
 
-/// More connections than buffers, submission entries, and completions of one batch.
+/// Uses more connections than the ring has buffers, submission entries or completions per batch.
 #[test]
 fn serves_a_thousand_connections() {
     const CONNECTIONS: usize = 1000;
@@ -227,7 +228,7 @@ fn exhausted_buffers_delay_but_lose_nothing() {
     let (_, mut two) = server.pair();
     one.write_all(&pattern(5000)).unwrap();
     two.write_all(&pattern(3000)).unwrap();
-    // Hold every buffer while more arrives: receiving stops, then goes on.
+    // Hold every buffer while more data arrives. Receiving must stop, and resume afterwards.
     let mut held = Vec::new();
     while held.len() < 2 {
         server.ring.round_waiting().unwrap();
@@ -267,13 +268,13 @@ fn paused_connection_receives_nothing_until_resumed() {
         server.round();
     }
     server.ring.pause(server.slot(token));
-    // Resumed before the cancellation is through, and paused again.
+    // Resume before the cancellation has completed, and pause again.
     server.ring.resume(server.slot(token));
     server.ring.pause(server.slot(token));
     server.ring.round().unwrap();
     while server.ring.next_event().is_some() {}
     peer.write_all(b"two").unwrap();
-    // A full round trip of another connection shows that rounds go on without it.
+    // A round trip on another connection shows that the ring runs on without the paused one.
     other_peer.write_all(b"other").unwrap();
     while server.received_bytes < 8 {
         server.round();
@@ -284,7 +285,7 @@ fn paused_connection_receives_nothing_until_resumed() {
         server.round();
     }
     server.close(other);
-    // Pause and resume without a round between go unnoticed.
+    // A pause and resume within one event loop iteration have no effect.
     server.ring.pause(server.slot(token));
     server.ring.resume(server.slot(token));
     peer.write_all(b"three").unwrap();
@@ -294,7 +295,7 @@ fn paused_connection_receives_nothing_until_resumed() {
 }
 
 #[test]
-fn reader_that_never_reads_holds_up_nobody_and_can_be_closed() {
+fn stalled_reader_blocks_no_other_connection_and_can_be_closed() {
     let mut server = Echo::new(SMALL);
     let (stuck, stuck_peer) = server.pair();
     server.ring.send(server.slot(stuck), pattern(64 << 20));
@@ -313,7 +314,7 @@ fn reader_that_never_reads_holds_up_nobody_and_can_be_closed() {
     while server.ring.attached() > 1 {
         server.round();
     }
-    // Everything after the close is without effect on whoever has the index now.
+    // Using the stale slot must not affect the new connection with the same index.
     let (token, mut heir) = server.pair();
     server.ring.send(slot, b"stale".to_vec());
     server.ring.pause(slot);
@@ -337,7 +338,7 @@ fn closed_connection_gives_no_more_events_even_with_completions_waiting() {
     let mut server = Echo::new(SMALL);
     let (token, mut peer) = server.pair();
     peer.write_all(&pattern(2000)).unwrap();
-    // Several completions of the connection are in hand; the first one closes it.
+    // Several completions of the connection are already reaped. Close it on the first.
     let mut events = 0;
     while events == 0 {
         server.ring.round_waiting().unwrap();
@@ -389,7 +390,7 @@ fn large_send_arrives_whole_while_the_peer_reads_slowly() {
 }
 
 #[test]
-fn send_to_a_closed_peer_fails_and_gives_the_buffer_back() {
+fn send_to_a_closed_peer_fails_and_returns_the_buffer() {
     let mut server = Echo::new(SMALL);
     let (token, peer) = server.pair();
     drop(peer);
@@ -408,7 +409,7 @@ fn send_to_a_closed_peer_fails_and_gives_the_buffer_back() {
 }
 
 #[test]
-fn non_blocking_sockets_are_taken_too() {
+fn non_blocking_sockets_can_be_attached() {
     let mut server = Echo::new(SMALL);
     let (ours, mut peer) = UnixStream::pair().unwrap();
     ours.set_nonblocking(true).unwrap();
@@ -444,17 +445,17 @@ fn dropped_ring_closes_its_connections_at_once() {
     server.ring.send(server.slot(token), pattern(16 << 20));
     server.ring.round().unwrap();
     drop(server);
-    // What the kernel had taken is readable, then the end.
+    // The peer reads the bytes that the kernel had accepted, then EOF.
     let mut rest = Vec::new();
     peer.read_to_end(&mut rest).unwrap();
     assert!(rest.len() < 16 << 20 && rest == pattern(16 << 20)[..rest.len()]);
 }
 
 #[test]
-fn has_work_tells_of_queued_and_of_arrived_work() {
+fn has_work_reports_queued_operations_and_arrived_data() {
     let mut server = Echo::new(SMALL);
     let (_, mut peer) = server.pair();
-    assert!(server.ring.has_work(), "an armed receive is to be submitted");
+    assert!(server.ring.has_work(), "an armed receive is waiting to be submitted");
     server.ring.round().unwrap();
     assert!(server.ring.next_event().is_none());
     assert!(!server.ring.has_work());
@@ -465,17 +466,17 @@ fn has_work_tells_of_queued_and_of_arrived_work() {
 }
 
 #[test]
-fn waiting_ends_with_time_with_bytes_and_with_a_wake() {
+fn wait_ends_on_timeout_data_and_wake() {
     let mut server = Echo::new(SMALL);
     let waker = Waker::new().unwrap();
     server.ring.set_waker(&waker);
     let (_, mut peer) = server.pair();
     let now_us = ringfort_net::clock::monotonic_us();
-    // The timer that is set may be later or earlier than what is wanted next.
+    // The armed timer may be later or earlier than the next deadline.
     for until_us in [now_us + 2000, now_us + 1000, 0, now_us + 3000] {
         while ringfort_net::clock::monotonic_us() < until_us {
             server.ring.wait(until_us, || false).unwrap();
-            assert!(server.ring.next_event().is_none(), "nothing came");
+            assert!(server.ring.next_event().is_none(), "no event is expected");
         }
     }
     server.ring.wait(u64::MAX, || true).unwrap();
@@ -490,7 +491,7 @@ fn waiting_ends_with_time_with_bytes_and_with_a_wake() {
     while server.connections.values().any(|c| c.sending) {
         server.round();
     }
-    // Wakes come from another thread, each after the last one was seen.
+    // Another thread sends each wake-up after the previous one was seen.
     const WAKES: u32 = 1000;
     let asked = Arc::new(AtomicU32::new(0));
     let seen = Arc::new(AtomicU32::new(0));
@@ -514,9 +515,9 @@ fn waiting_ends_with_time_with_bytes_and_with_a_wake() {
     thread.join().unwrap();
 }
 
-/// A core that sleeps at every opportunity, woken in turn by a client and by another thread.
+/// A worker that sleeps whenever it can is woken alternately by a client and by another thread.
 #[test]
-fn sleeping_core_wakes_for_bytes_and_for_wakers() {
+fn sleeping_worker_wakes_for_data_and_for_wakers() {
     const ROUND_TRIPS: u32 = 500;
     let (ours, mut peer) = UnixStream::pair().unwrap();
     let waker = Waker::new().unwrap();
@@ -565,7 +566,7 @@ fn receive_burst(server: &mut Echo, peers: &mut [UnixStream], bytes: usize) {
     }
 }
 
-/// Returns the number of buffers that remain.
+/// Trims the receive buffers and returns how many remain.
 fn trim(server: &mut Echo) -> usize {
     server.ring.trim_receive_buffers();
     server.ring.round().unwrap();

@@ -1,4 +1,4 @@
-//! Sending lists of pieces over real sockets on loopback. Everything waits for events, nothing for time.
+//! Tests vectored sends with real loopback sockets. The tests wait for events and never sleep.
 
 use std::io::Read;
 use std::net::TcpStream;
@@ -16,7 +16,7 @@ const COPYING: RingOptions =
     RingOptions { entries: 64, buffers: 16, buffer_bytes: 512, zero_copy_bytes_min: 0 };
 const ZERO_COPY: RingOptions = RingOptions { zero_copy_bytes_min: 4096, ..COPYING };
 
-/// Memory that counts those of its kind that live.
+/// A buffer that decrements a shared count of live buffers when it is dropped.
 struct Counted {
     bytes: Vec<u8>,
     alive: Arc<AtomicUsize>,
@@ -30,13 +30,13 @@ impl AsRef<[u8]> for Counted {
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        // A piece read after this shows in what the reader compares.
+        // Poison the bytes, so that a use after drop fails the reader's comparison.
         self.bytes.fill(0xee);
         self.alive.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-/// Makes pieces of one endless pattern.
+/// Produces consecutive pieces of one endless byte pattern.
 #[derive(Default)]
 struct Source {
     alive: Arc<AtomicUsize>,
@@ -70,7 +70,8 @@ fn pattern(at: usize) -> u8 {
     (at * 31 + at / 251) as u8
 }
 
-/// Reads to the end in portions of `portion` bytes and compares with the pattern; gives the number of bytes.
+/// Spawns a thread that reads to EOF, `portion` bytes at a time, and compares with the pattern. The
+/// thread returns the number of bytes read.
 fn read_pattern(mut stream: impl Read + Send + 'static, portion: usize) -> JoinHandle<usize> {
     std::thread::spawn(move || {
         let mut buffer = vec![0; portion];
@@ -98,7 +99,7 @@ struct Sender {
 const TOKEN: Token = Token(3);
 
 impl Sender {
-    /// Over TCP.
+    /// Creates a sender and its peer, connected over TCP.
     fn connected(options: RingOptions) -> (Sender, TcpStream) {
         let mut ring = Ring::new(options).unwrap();
         let listener = listen_tcp("127.0.0.1", 0, 16).unwrap();
@@ -183,7 +184,7 @@ fn sends_more_pieces_than_one_operation_takes() {
 fn sends_large_pieces_to_a_slow_reader() {
     for options in [COPYING, ZERO_COPY] {
         let (mut sender, peer) = Sender::connected(options);
-        // Small portions: the socket is full most of the time.
+        // Read in small portions, so that the socket is full most of the time.
         let reader = read_pattern(peer, 1000);
         sender.send([3_000_000, 1, 0, 70_000, 2_000_000]);
         sender.send([1_000_000]);
@@ -211,7 +212,7 @@ fn order_is_kept_between_buffers_and_pieces() {
 }
 
 #[test]
-fn nothing_to_send_completes_too() {
+fn empty_send_completes() {
     for options in [COPYING, ZERO_COPY] {
         let (mut sender, peer) = Sender::connected(options);
         sender.send([]);
@@ -232,7 +233,7 @@ fn second_send_of_the_other_kind_is_refused() {
 }
 
 #[test]
-fn closing_cuts_off_and_frees_the_pieces() {
+fn closing_aborts_the_send_and_frees_the_pieces() {
     let (mut sender, _peer) = Sender::connected(COPYING);
     sender.start((0..2000).map(|_| 10_000));
     sender.ring.round().unwrap();
@@ -240,7 +241,7 @@ fn closing_cuts_off_and_frees_the_pieces() {
     sender.close_and_wait();
     assert_eq!(sender.source.alive(), 0);
 
-    // Before the kernel has heard of it, and by dropping the ring.
+    // Also close before the send is submitted, and then by dropping the ring.
     let (mut sender, _peer) = Sender::connected(COPYING);
     sender.start([1 << 20; 10]);
     sender.close_and_wait();
@@ -253,15 +254,15 @@ fn closing_cuts_off_and_frees_the_pieces() {
     assert_eq!(source.alive(), 0);
 }
 
-/// What the socket has taken without a copy stays ours until the peer acknowledged it, and this one never does:
-/// closing must throw it away rather than wait.
+/// Zero-copy data stays pinned until the peer acknowledges it, which this peer never does. Closing
+/// must discard the data instead of waiting.
 #[test]
-fn closing_frees_zero_copy_pieces_that_nobody_acknowledges() {
+fn closing_frees_unacknowledged_zero_copy_pieces() {
     let (mut sender, peer) = Sender::connected(ZERO_COPY);
-    // The send buffer takes it all, the peer's window does not.
+    // All data fits in the send buffer, but not in the peer's receive window.
     socket2::SockRef::from(&peer).set_recv_buffer_size(4096).unwrap();
     let fd = sender.ring.fd_of(sender.slot).unwrap();
-    // SAFETY: open until the connection is closed, at the end of this test.
+    // SAFETY: the descriptor stays open until the connection is closed at the end of this test.
     let socket = unsafe { std::os::fd::BorrowedFd::borrow_raw(fd) };
     socket2::SockRef::from(&socket).set_send_buffer_size(8 << 20).unwrap();
     sender.start([100_000; 2]);
@@ -274,9 +275,9 @@ fn closing_frees_zero_copy_pieces_that_nobody_acknowledges() {
     drop(peer);
 }
 
-/// Loopback always copies and says so; from then on the connection copies at once, and others do not.
+/// Loopback always copies and reports that. The connection then stops requesting zero copy.
 #[test]
-fn zero_copy_ends_where_the_kernel_copies_all_the_same() {
+fn zero_copy_is_disabled_when_the_kernel_copies_anyway() {
     let (mut sender, peer) = Sender::connected(ZERO_COPY);
     let reader = read_pattern(peer, 1 << 16);
     sender.send([4096, 4096]);

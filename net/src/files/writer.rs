@@ -1,12 +1,13 @@
-//! A new file, written from its beginning to its end.
+//! Writes a new file sequentially.
 //!
-//! Not by glommio's stream writers: in 0.9 they take a write that the system has cut short for a whole one, so a disk that filled up
-//! within the last buffer left a damaged file and no error.
+//! glommio's stream writers are not used: in 0.9 they treat a short write as complete, so a disk
+//! that fills up during the last buffer leaves a damaged file without an error.
 //!
 //! Direct I/O keeps a large file out of the page cache. glommio's `DmaFile` is not used for it: in
 //! 0.9 it reads the geometry of `/sys/dev/block/MAJOR:0`, which may be a different device, and
-//! panics if that is a partition. This module sets `O_DIRECT` on a `BufferedFile` instead, and needs
-//! no geometry: it writes only full buffers directly, and falls back to buffered I/O after `EINVAL`.
+//! panics if that is a partition. This module sets `O_DIRECT` on a `BufferedFile` instead, and
+//! needs no geometry: it writes only full buffers directly, and falls back to buffered I/O after
+//! `EINVAL`.
 
 use std::collections::VecDeque;
 use std::io;
@@ -18,24 +19,25 @@ use glommio::io::BufferedFile;
 use glommio::{GlommioError, Task, spawn_local};
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 
-/// A multiple of every sector size. mimalloc also aligns allocations of this size to a page, which
-/// direct I/O needs; with another allocator the writer falls back to buffered I/O.
+/// The size of a write buffer, which is a multiple of every sector size. mimalloc aligns
+/// allocations of this size to a page, as direct I/O requires. With another allocator, the writer
+/// falls back to buffered I/O.
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// Buffers that are being written while the next is filled.
+/// The maximum number of writes in flight while the next buffer is filled.
 const WRITES_MAX: usize = 4;
 
-/// To be used in the executor of [`Files`](super::Files).
+/// A sequential file writer. It must be used on the executor of [`Files`](super::Files).
 pub struct Writer {
     file: Rc<BufferedFile>,
     buffer: Vec<u8>,
-    /// Of the buffer in the file.
+    /// The file offset at which `buffer` will be written.
     offset: u64,
     writes: VecDeque<Task<io::Result<()>>>,
 }
 
 impl Writer {
-    /// Creates the file, or empties it.
+    /// Creates the file, or truncates an existing one.
     pub async fn create(path: &Path) -> io::Result<Writer> {
         let file = BufferedFile::create(path).await.map_err(os_error)?;
         // A file system without direct I/O rejects the flag, and the file stays buffered.
@@ -57,10 +59,10 @@ impl Writer {
         Ok(())
     }
 
-    /// To the disk, and closed.
+    /// Writes the remaining bytes, syncs the file to disk and closes it.
     pub async fn close(mut self) -> io::Result<()> {
         self.wait_for_all_but(0).await?;
-        let file = Rc::into_inner(self.file).expect("no write is left");
+        let file = Rc::into_inner(self.file).expect("no write is in flight");
         if !self.buffer.is_empty() {
             // The tail does not end on a sector boundary.
             set_direct(&file, false)?;
@@ -79,7 +81,7 @@ impl Writer {
 
     async fn wait_for_all_but(&mut self, writes: usize) -> io::Result<()> {
         while self.writes.len() > writes {
-            self.writes.pop_front().expect("just counted").await?;
+            self.writes.pop_front().expect("the queue is not empty").await?;
         }
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! The parking protocol under loom: all interleavings and reorderings of one sleeper and its wakers.
+//! Model-checks the parking protocol with loom: all interleavings and reorderings of one sleeper
+//! and its wakers.
 
 mod sync {
     pub(super) use loom::sync::atomic::{AtomicBool, Ordering, fence};
@@ -19,7 +20,8 @@ fn sleeper_sees_every_message_or_is_woken() {
 fn check(wakers: usize) {
     loom::model(move || {
         let parked = Arc::new(Parked::new());
-        // Stands for the mailbox: the sleeper may miss what was published unless the protocol orders it.
+        // Models the mailbox. The sleeper may miss a published message unless the protocol orders
+        // it.
         let mail = Arc::new(AtomicUsize::new(0));
         let eventfd = Arc::new(AtomicUsize::new(0));
         let threads: Vec<_> = (0..wakers)
@@ -38,17 +40,19 @@ fn check(wakers: usize) {
         for thread in threads {
             thread.join().unwrap();
         }
-        // Whoever was not seen must have written the eventfd, else we would sleep on it for ever.
+        // A waker whose message was not seen must have written the eventfd, or the sleeper would
+        // sleep forever.
         let woken = eventfd.load(Ordering::Acquire) > 0;
         assert!(seen == wakers || woken, "a wake-up was lost");
         parked.finish();
     });
 }
 
-/// Who wakes many cores may first look at a word in which those have said that they wait for it, and spare the others. A core has to
-/// say so, and look again, between [`Parked::prepare`] and its sleep.
+/// A thread that wakes many workers may first check a word in which workers register as waiting,
+/// and skip the others. A worker must then register, and recheck its condition, between
+/// [`Parked::prepare`] and going to sleep.
 #[test]
-fn a_core_that_has_said_that_it_waits_is_not_forgotten() {
+fn registered_waiter_is_always_woken() {
     loom::model(|| {
         let parked = Arc::new(Parked::new());
         let waiting = Arc::new(AtomicUsize::new(0));

@@ -1,10 +1,12 @@
-//! The parked flag: how a sleeper and its wakers agree that nothing is slept through.
+//! The parked flag, which prevents lost wake-ups between a sleeper and its wakers.
 //!
-//! Sleeper: [`Parked::prepare`], look for work, then sleep (or [`Parked::finish`] at once). Waker: publish the
-//! work, then [`Parked::take_wake`]; if that says so, write the eventfd that ends the sleep. Each side stores, fences,
+//! The sleeper calls [`Parked::prepare`], checks for work, and then sleeps (or calls
+//! [`Parked::finish`] immediately). A waker publishes the work and calls [`Parked::take_wake`]. If
+//! that returns `true`, it writes the eventfd that ends the sleep. Each side stores, fences, and
 //! then loads what the other stored, so at least one of them sees the other.
 //!
-//! Built twice: with std's atomics for use, and with loom's in the model test of `park`.
+//! This file is compiled twice: with std's atomics for production, and with loom's in the model
+//! test of `park`.
 
 use super::sync::{AtomicBool, Ordering, fence};
 
@@ -15,21 +17,23 @@ impl Parked {
         Parked(AtomicBool::new(false))
     }
 
-    /// Says that we are about to sleep. Work published by anyone who does not see this is seen by us hereafter.
+    /// Announces that this thread is about to sleep. Afterwards it sees the work of every waker
+    /// that did not see the announcement.
     pub(crate) fn prepare(&self) {
         self.0.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
     }
 
-    /// Says that we are awake.
+    /// Announces that this thread is awake.
     pub(crate) fn finish(&self) {
         self.0.store(false, Ordering::Relaxed);
     }
 
-    /// After publishing work: whether the sleeper must be woken, by this caller.
+    /// Returns whether the caller must wake the sleeper, and clears the flag. Call it after
+    /// publishing work.
     pub(crate) fn take_wake(&self) -> bool {
         fence(Ordering::SeqCst);
-        // The load keeps the common case (awake) free of a write to the sleeper's cache line.
+        // Load first, so that the common case (awake) does not write to the sleeper's cache line.
         self.0.load(Ordering::Relaxed) && self.0.swap(false, Ordering::Relaxed)
     }
 }

@@ -1,4 +1,5 @@
-//! Accepting: one multishot operation per listening socket, or a timer while it rests after a failure.
+//! Accepts connections. Each listening socket has one multishot accept in flight, or a backoff
+//! timer after a failure.
 
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
@@ -7,7 +8,7 @@ use io_uring::types::{Fd, Timespec};
 
 use super::{Event, Operation, Ring, make_blocking};
 
-/// How long a listener rests after accepting failed.
+/// How long a listener backs off after an accept fails.
 static ACCEPT_RETRY: Timespec = Timespec::new().nsec(100_000_000);
 
 pub(super) struct Listener {
@@ -19,7 +20,8 @@ pub(super) struct Listener {
 }
 
 impl Ring {
-    /// Accepts on `socket`, naming its connections by `listener`, which several may share, until [`Ring::unlisten_all`].
+    /// Accepts connections on `socket` until [`Ring::unlisten_all`]. Their events carry the number
+    /// `listener`, which several sockets may share.
     pub fn listen(&mut self, listener: usize, socket: OwnedFd) {
         make_blocking(&socket);
         self.listeners.push(Some(Listener {
@@ -31,18 +33,20 @@ impl Ring {
         self.arm_accept(self.listeners.len() - 1);
     }
 
-    /// The listening sockets, by their numbers.
+    /// Iterates over the open listening sockets, each with its listener number.
     pub fn listeners(&self) -> impl Iterator<Item = (usize, RawFd)> {
         let open = self.listeners.iter().flatten().filter(|listener| !listener.closing);
         open.map(|listener| (listener.number, listener.socket.as_raw_fd()))
     }
 
-    /// Stops accepting and closes the listening sockets, at the latest when the next rounds are done.
+    /// Stops accepting and closes all listening sockets. That may take the next few event loop
+    /// iterations.
     pub fn unlisten_all(&mut self) {
         self.renumber(|_, _| None);
     }
 
-    /// Asks for the new number of every listener, by its number and its socket. Those that get none are closed.
+    /// Calls `number_of` with each listener's number and socket to get its new number. Closes the
+    /// listeners for which it returns `None`.
     pub fn renumber(&mut self, number_of: impl Fn(usize, RawFd) -> Option<usize>) {
         for at in 0..self.listeners.len() {
             let Some(listener) = &mut self.listeners[at] else { continue };
@@ -85,7 +89,7 @@ impl Ring {
     }
 
     pub(super) fn complete_accept(&mut self, result: i32, at: usize, more: bool) -> Option<Event> {
-        // SAFETY: a successful accept made this descriptor for us; nobody else knows it.
+        // SAFETY: a successful accept created this descriptor, and it has no other owner.
         let socket = (result >= 0).then(|| unsafe { OwnedFd::from_raw_fd(result) });
         if !more {
             self.in_flight -= 1;
@@ -98,7 +102,7 @@ impl Ring {
                     self.accept_stopped(at);
                 }
             }
-            // The connection was gone before it was accepted, or a passing trouble of its network.
+            // The connection was closed before it was accepted, or the error is transient.
             libc::ECONNABORTED | libc::EINTR | libc::EAGAIN | libc::ECANCELED | libc::EPROTO => {
                 if !more {
                     self.accept_stopped(at);
@@ -106,7 +110,8 @@ impl Ring {
                 return None;
             }
             errno => {
-                // Most likely out of descriptors. At once it would fail again, and again.
+                // Most likely out of file descriptors. Back off, because an immediate retry would
+                // fail again.
                 if !more {
                     self.arm_accept_retry(at);
                 }

@@ -1,7 +1,9 @@
-//! Connections with a cipher: what is received is opened before it is an event, what is sent is sealed before it is an
-//! operation. The events are those of a connection without one.
+//! TLS connections in the ring. Received records are decrypted before they become events, and
+//! output is encrypted before it is submitted. The events are the same as for plaintext
+//! connections.
 //!
-//! A long send is sealed and sent in turns, so that it neither holds up the round nor lies in memory twice.
+//! A long send is encrypted and sent in batches, so that it neither stalls the event loop nor needs
+//! twice its memory.
 
 use std::io;
 
@@ -12,7 +14,7 @@ use super::{Connection, ConnectionSlot, EndReason, Event, Ring, Token};
 use crate::buffers::ReceiveBuffer;
 use crate::stream::send_at_once;
 
-/// Records of one turn: a mebibyte, a quarter of a millisecond.
+/// The maximum number of records per batch: 1 MiB, which takes about 0.25 ms to encrypt.
 const TURN_RECORDS_MAX: usize = 64;
 
 pub(super) struct Encrypted {
@@ -22,7 +24,7 @@ pub(super) struct Encrypted {
 
 struct Sending {
     plain: Payload,
-    /// The first piece that is not sealed whole, and how much of it is.
+    /// The index of the first piece that is not fully encrypted. `next_sealed_bytes` of it are.
     next: usize,
     next_sealed_bytes: usize,
 }
@@ -48,7 +50,8 @@ impl Sending {
         self.plain.piece(self.next).is_none()
     }
 
-    /// As full as the pieces allow; no bytes for no text.
+    /// Encrypts the next record, as full as the pieces allow. Returns an empty vector if there is
+    /// no plaintext.
     fn next_record(&mut self, cipher: &mut Cipher) -> Result<Vec<u8>, Fault> {
         let (mut parts, mut count, mut room) = ([&[][..]; 8], 0, PLAIN_BYTES_MAX);
         while count < parts.len()
@@ -67,7 +70,8 @@ impl Sending {
         if room == PLAIN_BYTES_MAX { Ok(Vec::new()) } else { cipher.seal(&parts[..count]) }
     }
 
-    /// The records of a turn, in the form in which they are cheapest to send.
+    /// Encrypts the next batch of records. A single record is returned as a buffer, which is
+    /// cheaper to send than a list.
     fn next_turn(&mut self, cipher: &mut Cipher) -> Result<Payload, Fault> {
         let first = self.next_record(cipher)?;
         if self.is_sealed() {
@@ -85,12 +89,12 @@ impl Ring {
     pub(super) fn begin_encryption(&mut self, index: u32, tls: Established) {
         let connection = &mut self.connections[index as usize];
         connection.encrypted = Some(Box::new(Encrypted { cipher: tls.cipher, sending: None }));
-        // Without a copy each turn would wait for the peer's acknowledgement.
+        // With zero copy, each batch would wait for the peer's ACK.
         connection.copies = true;
         self.open(index, ReceiveBuffer::owning(tls.unread));
     }
 
-    /// Queues the events that received bytes make.
+    /// Decrypts received bytes and queues the resulting events.
     pub(super) fn open(&mut self, index: u32, mut buffer: ReceiveBuffer) {
         let connection = &mut self.connections[index as usize];
         let Some(encrypted) = &mut connection.encrypted else { return };
@@ -134,7 +138,8 @@ impl Ring {
         }
     }
 
-    /// A send is over. If it was one of records the next turn follows, or the event for their plain text.
+    /// Handles a completed send, and returns the event to deliver, if any. On a TLS connection,
+    /// this either starts the next batch or reports the original plaintext as sent.
     #[inline]
     pub(super) fn after_send(&mut self, index: u32, event: Event) -> Option<Event> {
         let Some(encrypted) = &mut self.connections[index as usize].encrypted else {
@@ -142,7 +147,7 @@ impl Ring {
         };
         let (Event::Sent { token, result, .. } | Event::PiecesSent { token, result }) = event
         else {
-            unreachable!("a send ends in one of these")
+            unreachable!("a send completes with Sent or PiecesSent")
         };
         let sending = encrypted.sending.take()?;
         if result.is_err() || sending.is_sealed() {
@@ -154,7 +159,8 @@ impl Ring {
 }
 
 impl Connection {
-    /// OpenSSL takes an end without this for an error. Behind a send that is cut off it is one.
+    /// Sends the final TLS alert (`close_notify`), without which OpenSSL reports an error. Skipped
+    /// if a send is in flight, because the output then really is truncated.
     pub(super) fn say_farewell(&mut self) {
         if let (Some(socket), Some(encrypted), None) =
             (&self.socket, &mut self.encrypted, &self.send)

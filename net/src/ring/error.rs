@@ -1,7 +1,8 @@
-//! Why there is no ring, as a text for the operator: what the call came to, and what the system says besides.
+//! Explains to the operator why an io_uring could not be created, from the error code and the
+//! system's settings.
 //!
-//! The numbers of errors are few, so the same one stands for what only the machine's owner can change, and for what an option
-//! of a container does.
+//! The error code alone is ambiguous: the same code can mean a sysctl that only the machine's owner
+//! can change, or a container option.
 
 use std::fmt;
 use std::io;
@@ -9,43 +10,44 @@ use std::io;
 use crate::locked_memory;
 use crate::system::{KERNEL_MIN, kernel_version};
 
-/// The one obstacle in containers, told where people meet it.
-const PROFILE: &str = "Ringfort comes with a profile that allows io_uring_setup, io_uring_enter and io_uring_register: \
-    containers/seccomp.json of its source, or under /usr/share/doc/ringfort in its image and its package. Give that to \
-    --security-opt seccomp=FILE, or in Kubernetes to seccompProfile with the type Localhost.";
+/// How to allow io_uring in a container, included in the errors that a seccomp profile can cause.
+const PROFILE: &str = "Ringfort ships a seccomp profile that allows io_uring_setup, io_uring_enter and \
+    io_uring_register: containers/seccomp.json in the source tree, or under /usr/share/doc/ringfort \
+    in the image and the package. Pass it with --security-opt seccomp=FILE, or in Kubernetes as a \
+    seccompProfile of type Localhost.";
 
-/// Why a ring could not be made.
+/// The reason why an io_uring could not be created.
 #[derive(Debug)]
 pub enum RingError {
-    /// This kernel, by its own name, is older than [`KERNEL_MIN`].
+    /// The kernel is older than [`KERNEL_MIN`]. Holds its release string.
     KernelTooOld(String),
-    /// The kernel lacks an operation we need, whatever it is called.
+    /// The kernel lacks a required io_uring feature, whatever version it reports.
     Lacking(io::Error),
-    /// There is no such system call.
+    /// The io_uring system calls do not exist (`ENOSYS`).
     Missing(io::Error),
-    /// The value of the sysctl that keeps this process from io_uring.
+    /// The sysctl `kernel.io_uring_disabled` denies io_uring to this process. Holds its value.
     SwitchedOff(u32),
-    /// Something else than that sysctl forbids it.
+    /// Something other than the sysctl forbids io_uring, such as seccomp or SELinux.
     Forbidden(io::Error),
-    /// No memory. With the limit on locked memory, in bytes, if rings count towards one.
+    /// Out of memory. Holds the locked memory limit in bytes, if rings count towards one.
     Memory(io::Error, Option<u64>),
-    /// Anything else.
+    /// Any other error.
     Other(io::Error),
 }
 
-/// What explains an error.
+/// The system settings that help to explain an error.
 struct Surroundings {
-    /// The sysctl kernel.io_uring_disabled.
+    /// The value of the sysctl `kernel.io_uring_disabled`.
     disabled: u32,
     /// See [`locked_memory::limit_of_rings`].
     limit: Option<u64>,
 }
 
 impl RingError {
-    /// `error`: of io_uring_setup or io_uring_register, just now.
+    /// Classifies an error that `io_uring_setup` or `io_uring_register` has just returned.
     #[cold]
     pub(crate) fn new(error: io::Error) -> RingError {
-        // Older kernels have no such file, and no such switch.
+        // Older kernels do not have this sysctl.
         let disabled = std::fs::read_to_string("/proc/sys/kernel/io_uring_disabled");
         let disabled = disabled.ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0);
         let limit = locked_memory::limit_of_rings(kernel_version());
@@ -75,38 +77,42 @@ impl fmt::Display for RingError {
             }
             RingError::Lacking(error) => write!(
                 f,
-                "this kernel's io_uring lacks something that Linux {major}.{minor} has ({error})"
+                "this kernel lacks a required io_uring feature of Linux {major}.{minor} ({error})"
             ),
             RingError::Missing(error) => write!(
                 f,
-                "there is no io_uring here ({error}): the kernel was built without it (CONFIG_IO_URING), or a sandbox or \
-                 seccomp profile hides it, as Podman's own does. {PROFILE}"
+                "io_uring is not available ({error}): the kernel was built without CONFIG_IO_URING, \
+                 or a sandbox or seccomp profile hides it, as Podman's default profile does. \
+                 {PROFILE}"
             ),
             RingError::SwitchedOff(1) => write!(
                 f,
-                "the sysctl kernel.io_uring_disabled is 1, which leaves io_uring to the privileged and to the group that \
-                 kernel.io_uring_group names: add this user to the group, or set the first to 0"
+                "the sysctl kernel.io_uring_disabled is 1, which restricts io_uring to privileged \
+                 processes and the group in kernel.io_uring_group: add this user to that group, or \
+                 set kernel.io_uring_disabled to 0"
             ),
             RingError::SwitchedOff(value) => write!(
                 f,
-                "the sysctl kernel.io_uring_disabled is {value}, which switches io_uring off: set it to 0"
+                "the sysctl kernel.io_uring_disabled is {value}, which disables io_uring: set it to 0"
             ),
             RingError::Forbidden(error) => write!(
                 f,
-                "io_uring is switched on, but forbidden to this process ({error}). In a container that is the seccomp \
-                 profile, Docker's own included. {PROFILE} Elsewhere see SystemCallFilter= of the systemd unit, and SELinux"
+                "io_uring is enabled, but this process is not permitted to use it ({error}). In a \
+                 container the cause is the seccomp profile, such as Docker's default. {PROFILE} \
+                 Otherwise check SystemCallFilter= in the systemd unit, and SELinux"
             ),
             RingError::Memory(error, None) => write!(
                 f,
-                "the kernel has no memory for an io_uring ({error}): the machine's is used up, or what the container or \
-                 systemd unit may have (its memory cgroup)"
+                "not enough memory to create an io_uring ({error}): the machine is out of memory, or \
+                 the container or systemd unit has reached its memory cgroup limit"
             ),
             RingError::Memory(error, Some(limit)) => write!(
                 f,
-                "the kernel has no memory for an io_uring ({error}). Most likely the processes of this user have locked the \
-                 {} KiB that they may lock together, towards which rings count since Linux 6.14: raise that limit with \
-                 ulimit -l, LimitMEMLOCK= of a systemd unit, or --ulimit memlock=-1 of a container, or take fewer shards. \
-                 Else memory itself is used up",
+                "not enough memory to create an io_uring ({error}). Most likely this user's processes \
+                 have reached their locked memory limit of {} KiB, which includes rings since Linux \
+                 6.14. Raise it with ulimit -l, LimitMEMLOCK= in a systemd unit or --ulimit \
+                 memlock=-1 for a container, or use fewer workers. Otherwise the machine is out of \
+                 memory",
                 limit / 1024
             ),
             RingError::Other(error) => write!(f, "io_uring could not be set up: {error}"),
@@ -120,10 +126,10 @@ impl std::error::Error for RingError {}
 mod tests {
     use super::*;
 
-    /// The limit on locked memory was blamed for every lack of memory, also where rings do not count towards it, and a
-    /// sysctl for what a container's profile forbids.
+    /// Regression: each message names only the causes that can apply. It does not blame the locked
+    /// memory limit if rings do not count towards it, nor the sysctl for a seccomp profile.
     #[test]
-    fn texts_name_what_is_at_fault_here() {
+    fn error_messages_name_only_the_applicable_causes() {
         let check = |errno, disabled, limit, words: &[&str], absent: &[&str]| {
             let error = io::Error::from_raw_os_error(errno);
             let text = RingError::explained(error, &Surroundings { disabled, limit }).to_string();
@@ -131,7 +137,7 @@ mod tests {
                 assert!(text.contains(word), "{word:?} is missing: {text}");
             }
             for word in absent {
-                assert!(!text.contains(word), "{word:?} is at no fault: {text}");
+                assert!(!text.contains(word), "{word:?} is blamed wrongly: {text}");
             }
         };
         check(libc::ENOMEM, 0, None, &["cgroup"], &["ulimit", "LimitMEMLOCK"]);

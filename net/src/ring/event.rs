@@ -1,24 +1,26 @@
-//! What goes into a ring and comes out of it: its sizes and its events.
+//! A ring's configuration and the events that it produces.
 
 use std::io;
 use std::os::fd::OwnedFd;
 
 use crate::buffers::ReceiveBuffer;
 
-/// Sizes of a ring.
+/// The queue and buffer sizes of a ring.
 #[derive(Clone, Copy, Debug)]
 pub struct RingOptions {
-    /// Submission queue entries, a power of two. More operations than this in one round cost a further enter.
+    /// The number of submission queue entries, a power of two. Queueing more operations in one
+    /// event loop iteration costs an extra system call.
     pub entries: u32,
-    /// The most receive buffers that the ring grows to, a power of two up to 32,768.
+    /// The maximum number of receive buffers, a power of two up to 32,768.
     pub buffers: u16,
-    /// Bytes of one receive buffer: the most that one [`Event::Received`] carries, but for a longer record of TLS.
+    /// The size of a receive buffer in bytes. One [`Event::Received`] carries at most this much,
+    /// except for a longer TLS record.
     pub buffer_bytes: u32,
-    /// Pieces of [`Ring::send_pieces`](super::Ring::send_pieces) at least so long on average are sent without the
-    /// kernel copying them, where the network can do that. 0 or `usize::MAX`: never.
+    /// [`Ring::send_pieces`](super::Ring::send_pieces) uses zero copy if the pieces average at
+    /// least this many bytes and the network supports it. 0 or `usize::MAX` disables zero copy.
     ///
-    /// Below 8 to 16 KiB, pinning the pages and the second completion cost more than the copy, by what others measured
-    /// (compio's issue 771); over loopback the kernel always copies.
+    /// Below 8 to 16 KiB, pinning the pages and the second completion cost more than the copy,
+    /// according to measurements in compio's issue 771. Over loopback the kernel always copies.
     pub zero_copy_bytes_min: usize,
 }
 
@@ -33,35 +35,38 @@ impl Default for RingOptions {
     }
 }
 
-/// The node's name for a connection; the ring only hands it back.
+/// The caller's identifier for a connection. The ring only passes it back in events.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Token(pub u64);
 
-/// Why nothing more will be received.
+/// The reason why a connection will receive nothing more.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum EndReason {
     /// The peer closed its sending side.
     Eof,
     /// The socket failed with this errno.
     Errno(i32),
-    /// A bad record or an alert, in words.
+    /// A TLS error or alert, with its description.
     Tls(String),
 }
 
-/// What a round brought.
+/// An IO event, returned by `Ring::next_event`.
 #[derive(Debug)]
 pub enum Event {
-    /// A connection on the listener of that number. Not attached yet: it may go to another core.
+    /// The listener with this number accepted a connection. It is not attached yet, so it may be
+    /// handed to another worker.
     Accepted { listener: usize, socket: OwnedFd },
-    /// Accepting failed with this errno (out of descriptors, say); it is tried again after 100 ms.
+    /// Accepting failed with this errno, for example for lack of file descriptors. It is retried
+    /// after 100 ms.
     AcceptFailed { listener: usize, errno: i32 },
-    /// Bytes, in order. Frames may be cut anywhere.
+    /// The connection received bytes. They arrive in order, but may be split anywhere.
     Received { token: Token, buffer: ReceiveBuffer },
-    /// Nothing more will be received. Once per connection; the connection is still to be closed.
+    /// The connection will receive nothing more. Delivered once; the caller must still close the
+    /// connection.
     Ended { token: Token, reason: EndReason },
-    /// The send is over: the whole buffer is with the kernel, or an error (some of it may have been sent, the
-    /// connection is useless). The buffer comes back for reuse.
+    /// A send completed, and the buffer is returned for reuse. On success, the kernel has all of
+    /// it. On error, part of it may have been sent, and the connection is unusable.
     Sent { token: Token, buffer: Vec<u8>, result: io::Result<()> },
-    /// The send of pieces is over, as with `Sent`, and the pieces are dropped.
+    /// Like `Sent`, for a list of pieces. The pieces have been dropped.
     PiecesSent { token: Token, result: io::Result<()> },
 }

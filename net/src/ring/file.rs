@@ -1,28 +1,30 @@
-//! The ring's file and its system call.
+//! The ring's file descriptor, and the `io_uring_enter` system call.
 //!
-//! io_uring_enter(2) is called directly: the crate's submitter forgets the registered index between calls, and
-//! asks for deferred completions only when it sees a flag for them.
+//! The system call is made directly, because the `io-uring` crate's submitter forgets the
+//! registered index between calls, and requests deferred completions only when it sees a flag for
+//! them.
 
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 
 use io_uring::{EnterFlags, IoUring};
 
-/// How long an enter waits.
+/// Whether `io_uring_enter` blocks.
 #[derive(Clone, Copy)]
 pub(super) enum Wait {
     No,
-    /// For one completion.
+    /// Block until there is one completion.
     One,
 }
 
 pub(super) struct RingFile {
-    /// The index of the ring's file in this thread's registered ones if that worked, else its descriptor.
+    /// The ring's index among this thread's registered rings, or its file descriptor if
+    /// registration failed.
     file: RawFd,
     flags: EnterFlags,
 }
 
-/// struct io_uring_rsrc_update
+/// The kernel's `struct io_uring_rsrc_update`.
 #[repr(C)]
 struct RegisterUpdate {
     offset: u32,
@@ -31,12 +33,13 @@ struct RegisterUpdate {
 }
 
 impl RingFile {
-    /// Registers the ring's own file with this thread, which spares a file lookup per enter.
+    /// Registers the ring's file with this thread, which saves a file lookup in each
+    /// `io_uring_enter`.
     pub(super) fn new(uring: &IoUring) -> RingFile {
         // With deferred task work, completions appear only in an enter with GETEVENTS.
         let mut flags = EnterFlags::GETEVENTS;
         if uring.params().is_feature_no_iowait() {
-            // Waiting for clients is not waiting for a disk.
+            // Do not account time spent waiting for clients as iowait.
             flags |= EnterFlags::NO_IOWAIT;
         }
         let file = match register(uring.as_raw_fd()) {
@@ -54,13 +57,15 @@ impl RingFile {
         self.file = -1;
     }
 
-    /// Submits the first `to_submit` queued entries, waits, and lets the kernel post what is complete.
+    /// Submits the first `to_submit` queued entries, lets the kernel post completions, and blocks
+    /// if `wait` says so.
     pub(super) fn enter(&self, to_submit: u32, wait: Wait) -> io::Result<()> {
         let completions = match wait {
             Wait::No => 0u32,
             Wait::One => 1,
         };
-        // SAFETY: no argument structure is passed; what the queued entries name is valid by the contract of `Ring::push`.
+        // SAFETY: no argument structure is passed. The contract of `Ring::push` keeps everything
+        // that the queued entries refer to valid.
         let result = unsafe {
             libc::syscall(
                 libc::SYS_io_uring_enter,

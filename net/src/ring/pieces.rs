@@ -1,11 +1,12 @@
-//! A list of pieces on its way to one socket, sent from where they lie (`IORING_OP_SENDMSG`, `IORING_OP_SENDMSG_ZC`;
-//! sendmsg(2), io_uring_enter(2)).
+//! A vectored send: a list of byte slices (*pieces*) sent to one socket without being copied
+//! together (`IORING_OP_SENDMSG`, `IORING_OP_SENDMSG_ZC`; sendmsg(2), io_uring_enter(2)).
 //!
-//! The kernel reads the message header and the vectors when it takes the operation, and the pieces until its last
-//! completion: for a zero-copy operation that is the notification, when the peer acknowledged the bytes. All of it is
-//! one boxed [`PieceSend`], owned by the connection and left alone meanwhile.
+//! The kernel reads the message header and the iovecs at submission, and the pieces until the last
+//! completion. For zero copy, that is the notification that follows the peer's ACK. All of this
+//! memory is in one boxed [`PieceSend`], which the connection owns and does not touch in the
+//! meantime.
 //!
-//! Absent: the socket, and what is done about an error; see `send.rs`.
+//! The socket and error handling are in `send.rs`.
 
 use std::ptr;
 
@@ -14,42 +15,43 @@ use io_uring::cqueue;
 
 use super::send::SEND_BYTES_MAX;
 
-/// The most vectors that sendmsg(2) takes (UIO_MAXIOV).
+/// The maximum number of iovecs that sendmsg(2) accepts (`UIO_MAXIOV`).
 const VECTORS_MAX: usize = 1024;
 
-/// In a notification: the kernel made a copy after all (IORING_NOTIF_USAGE_ZC_COPIED).
+/// Set in a zero-copy notification if the kernel copied the data after all
+/// (`IORING_NOTIF_USAGE_ZC_COPIED`).
 const NOTIFICATION_COPIED: u32 = 1 << 31;
 
-/// See the file head.
+/// The memory and progress of one vectored send.
 pub(super) struct PieceSend {
     pieces: Vec<Bytes>,
-    /// The first piece that has not been sent whole.
+    /// The index of the first piece that has not been sent completely.
     next: usize,
-    /// How much of that one has been.
+    /// The bytes of the piece at `next` that have been sent.
     next_sent_bytes: usize,
     message: libc::msghdr,
     vectors: Vec<libc::iovec>,
     operation: PieceOperation,
 }
 
-/// The operation in flight.
+/// The state of the sendmsg operation in flight.
 #[derive(Default)]
 struct PieceOperation {
     zero_copy: bool,
     result: Option<i32>,
-    /// No notification is to come any more.
+    /// The zero-copy notification has arrived, or none is expected.
     notified: bool,
     copied: bool,
 }
 
-/// How an operation ended.
+/// The result of one sendmsg operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct PieceOutcome {
-    /// Bytes, or a negative errno.
+    /// The number of bytes sent, or a negative errno.
     pub(super) result: i32,
-    /// The operation was one without a copy.
+    /// The operation requested zero copy.
     pub(super) zero_copy: bool,
-    /// It was, and the kernel made a copy all the same.
+    /// The operation requested zero copy, but the kernel copied the data anyway.
     pub(super) copied: bool,
 }
 
@@ -80,15 +82,17 @@ impl PieceSend {
         self.next_sent_bytes = 0;
     }
 
-    /// Lets go of the pieces; the memory of the vectors stays.
+    /// Drops the pieces, but keeps the iovec buffer for reuse.
     pub(super) fn clear(&mut self) {
         self.start(Vec::new());
     }
 
-    /// Names what one operation can take of the rest, without a copy if its pieces have at least `zero_copy_bytes_min`
-    /// bytes on average. Returns the message for the kernel and whether it is to be sent without a copy.
+    /// Builds the message for the next operation from as many unsent pieces as fit. Returns it, and
+    /// whether to use zero copy, which is the case if the pieces average at least
+    /// `zero_copy_bytes_min` bytes.
     ///
-    /// The message points into `self` and into the pieces: valid until one of them is moved, changed or dropped.
+    /// The message points into `self` and into the pieces. It is valid until either is moved,
+    /// modified or dropped.
     pub(super) fn prepare(&mut self, zero_copy_bytes_min: usize) -> (*const libc::msghdr, bool) {
         self.vectors.clear();
         let mut bytes = 0;
@@ -114,7 +118,7 @@ impl PieceSend {
         (&raw const self.message, zero_copy)
     }
 
-    /// Takes one completion of the operation; the last one gives the outcome.
+    /// Records one completion of the operation. Returns the outcome after the last one.
     pub(super) fn complete(&mut self, result: i32, flags: u32) -> Option<PieceOutcome> {
         let operation = &mut self.operation;
         if cqueue::notif(flags) {
@@ -122,7 +126,7 @@ impl PieceSend {
             operation.copied = result as u32 & NOTIFICATION_COPIED != 0;
         } else {
             operation.result = Some(result);
-            // What failed early has no notification.
+            // An operation that fails early gets no notification.
             operation.notified |= !cqueue::more(flags);
         }
         if !operation.notified {
@@ -135,7 +139,8 @@ impl PieceSend {
         })
     }
 
-    /// The socket has everything and is no longer needed; its peer has not yet acknowledged all.
+    /// Whether only the zero-copy notification is outstanding: the socket has taken the data and is
+    /// no longer needed, but the peer has not acknowledged all of it.
     pub(super) fn awaits_only_notification(&self) -> bool {
         self.operation.result.is_some() && !self.operation.notified
     }
@@ -144,7 +149,7 @@ impl PieceSend {
         self.operation.zero_copy
     }
 
-    /// Goes on behind the next `bytes`. Returns true if nothing is left.
+    /// Marks the next `bytes` bytes as sent. Returns `true` if nothing is left to send.
     pub(super) fn advance(&mut self, mut bytes: usize) -> bool {
         while let Some(piece) = self.pieces.get(self.next) {
             let rest = piece.len() - self.next_sent_bytes;
@@ -156,7 +161,7 @@ impl PieceSend {
             self.next += 1;
             self.next_sent_bytes = 0;
         }
-        debug_assert_eq!(bytes, 0, "more sent than there was");
+        debug_assert_eq!(bytes, 0, "more bytes were sent than were queued");
         true
     }
 }
@@ -168,8 +173,8 @@ mod tests {
     const MORE: u32 = 1 << 1;
     const NOTIFICATION: u32 = 1 << 3;
 
-    /// Sends pieces of these lengths to a kernel that takes `taken_max` bytes per operation; returns the operations'
-    /// vectors' lengths.
+    /// Sends pieces of these lengths to a simulated kernel that accepts `taken_max` bytes per
+    /// operation. Returns the iovec lengths of each operation.
     fn check(lengths: &[usize], taken_max: usize) -> Vec<Vec<usize>> {
         let mut byte = 0u8;
         let pieces: Vec<Bytes> = lengths
@@ -192,7 +197,8 @@ mod tests {
             send.prepare(usize::MAX);
             let mut room = taken_max;
             for vector in &send.vectors {
-                // SAFETY: `prepare` made it of a piece, and the pieces are untouched since.
+                // SAFETY: `prepare` built the iovec from a piece, and the pieces have not changed
+                // since.
                 let bytes = unsafe {
                     std::slice::from_raw_parts(vector.iov_base.cast::<u8>(), vector.iov_len)
                 };
@@ -209,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn goes_on_where_the_kernel_stopped() {
+    fn partial_send_resumes_at_the_right_byte() {
         assert_eq!(check(&[3, 4], 100), [vec![3, 4]]);
         assert_eq!(check(&[3, 4], 3), [vec![3, 4], vec![4], vec![1]]);
         assert_eq!(check(&[3, 4], 2), [vec![3, 4], vec![1, 4], vec![3], vec![1]]);
@@ -224,13 +230,13 @@ mod tests {
     }
 
     #[test]
-    fn more_vectors_than_an_operation_takes_follow_in_the_next() {
+    fn excess_iovecs_go_into_the_next_operation() {
         let operations = check(&[1; VECTORS_MAX * 2 + 1], usize::MAX >> 1);
         assert_eq!(operations.iter().map(Vec::len).collect::<Vec<_>>(), [1024, 1024, 1]);
     }
 
     #[test]
-    fn zero_copy_is_for_long_pieces_on_average() {
+    fn zero_copy_depends_on_the_average_piece_length() {
         let zero_copy = |lengths: &[usize], min| {
             let mut send = PieceSend::new();
             send.start(lengths.iter().map(|&length| vec![0; length].into()).collect());
@@ -264,13 +270,13 @@ mod tests {
         assert_eq!(send.complete(5, MORE), None);
         assert_eq!(send.complete(i32::MIN, NOTIFICATION), outcome(5, true, true));
 
-        // The other way round, which the kernel does not promise to avoid.
+        // The notification arrives first, which the kernel does not rule out.
         let mut send = operation(1);
         assert_eq!(send.complete(0, NOTIFICATION), None);
         assert!(!send.awaits_only_notification());
         assert_eq!(send.complete(5, MORE), outcome(5, true, false));
 
-        // Refused before it began.
+        // The operation is rejected before it starts.
         assert_eq!(operation(1).complete(-libc::EINVAL, 0), outcome(-libc::EINVAL, true, false));
     }
 }

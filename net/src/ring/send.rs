@@ -1,8 +1,9 @@
-//! Sending: one operation per connection at a time, whose memory belongs to the ring until it completes.
+//! Sends data. Each connection has one operation in flight at a time, and the ring owns its memory
+//! until it completes.
 //!
-//! A buffer goes out by send, a list of pieces by sendmsg from where they lie (`pieces.rs`). Long pieces are sent
-//! without the kernel copying them either, until it says that it copies all the same (loopback, a network card that
-//! cannot gather) or refuses: from then on the connection sends like any other.
+//! A buffer is sent with `send`, and a list of pieces with `sendmsg` (`pieces.rs`). Long pieces use
+//! zero copy, until the kernel rejects it or reports that it copied anyway (loopback, or a network
+//! card without scatter-gather). From then on the connection uses ordinary sends.
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -15,22 +16,24 @@ use socket2::SockRef;
 use super::pieces::{PieceOutcome, PieceSend};
 use super::{Connection, ConnectionSlot, Event, Operation, Ring};
 
-/// Bytes given to one send operation; the rest of a longer buffer follows in further ones.
+/// The maximum number of bytes in one send operation. The rest of a longer buffer follows in
+/// further operations.
 pub(super) const SEND_BYTES_MAX: usize = 1 << 30;
 
-/// Piece sends kept for the next one: as many as are in flight on a busy core, a few replicas.
+/// The number of finished [`PieceSend`]s kept for reuse. It matches what a busy worker has in
+/// flight: one for each of a few replicas.
 const SPARE_MAX: usize = 8;
 
 /// Asks for a notification that tells whether the kernel copied (IORING_SEND_ZC_REPORT_USAGE, Linux 6.2).
 const REPORT_USAGE: u16 = 1 << 3;
 
-/// What the ring is given to send.
+/// The data of one send: a single buffer or a list of pieces.
 pub(super) enum Payload {
     Buffer(Vec<u8>),
     Pieces(Vec<Bytes>),
 }
 
-/// What a connection is sending.
+/// A connection's send in flight.
 pub(super) enum Send {
     Buffer(BufferSend),
     Pieces(Box<PieceSend>),
@@ -41,13 +44,13 @@ pub(super) struct BufferSend {
     sent_bytes: usize,
 }
 
-/// The ring's part of sending pieces.
+/// The ring-wide settings, counters and spare objects for vectored sends.
 pub(super) struct PieceSending {
-    /// Shortest average piece sent without a copy.
+    /// The minimum average piece length for zero copy, in bytes.
     zero_copy_bytes_min: usize,
     zero_copied_bytes: u64,
     copied_bytes: u64,
-    /// Boxed as they will be in flight, so that taking one allocates nothing.
+    /// Finished sends for reuse. They stay boxed, so that taking one allocates nothing.
     #[allow(clippy::vec_box)]
     spare: Vec<Box<PieceSend>>,
 }
@@ -71,7 +74,8 @@ impl PieceSending {
         send
     }
 
-    /// Drops the pieces. Nothing of the send may be in flight.
+    /// Drops a send's pieces and keeps the object for reuse. None of its operations may be in
+    /// flight.
     fn finish(&mut self, mut send: Box<PieceSend>) {
         send.clear();
         if self.spare.len() < SPARE_MAX {
@@ -90,21 +94,23 @@ impl PieceSending {
 }
 
 impl Ring {
-    /// Sends the whole buffer; [`Event::Sent`] gives it back. An empty buffer completes like any other.
+    /// Sends the whole buffer, and returns it in [`Event::Sent`]. An empty buffer completes like
+    /// any other.
     ///
-    /// Panics if a send of this connection is in flight, of either kind.
+    /// Panics if the connection already has a send of either kind in flight.
     pub fn send(&mut self, slot: ConnectionSlot, buffer: Vec<u8>) {
         self.send_payload(slot, Payload::Buffer(buffer));
     }
 
-    /// Sends the bytes of all pieces in their order, without copying them together; [`Event::PiecesSent`] follows when
-    /// the kernel has let go of them and they are dropped. An empty list completes like any other.
+    /// Sends all pieces in order, without copying them into one buffer. [`Event::PiecesSent`]
+    /// follows once the kernel has released them and they are dropped. An empty list completes like
+    /// any other.
     ///
-    /// Without zero copy that is when the socket has taken the last byte; with it ([`RingOptions`]), when the peer
-    /// acknowledged it, which a peer may put off for 40 ms: hand over long lists, a megabyte or more. Up to 1024
-    /// pieces cost one operation.
+    /// Without zero copy, that happens when the socket has accepted the last byte. With zero copy
+    /// ([`RingOptions`]), it happens when the peer acknowledges that byte, which it may delay by 40
+    /// ms, so pass a megabyte or more at a time. Up to 1024 pieces cost one operation.
     ///
-    /// Panics if a send of this connection is in flight, of either kind.
+    /// Panics if the connection already has a send of either kind in flight.
     ///
     /// [`RingOptions`]: super::RingOptions
     pub fn send_pieces(&mut self, slot: ConnectionSlot, pieces: Vec<Bytes>) {
@@ -133,15 +139,15 @@ impl Ring {
         self.arm_send(index);
     }
 
-    /// True while a send of the connection is in flight, of either kind.
+    /// Whether the connection has a send of either kind in flight.
     pub fn is_sending(&self, slot: ConnectionSlot) -> bool {
         self.connections
             .get(slot.index as usize)
             .is_some_and(|c| c.generation == slot.generation && c.send.is_some())
     }
 
-    /// A number that changes whenever the peer receives more of the connection's output, also in
-    /// the middle of a send. Costs a system call.
+    /// Returns a number that changes whenever the peer receives more of the connection's output,
+    /// even in the middle of a send. Costs a system call.
     pub fn send_progress(&self, slot: ConnectionSlot) -> u64 {
         let connection = self.connections.get(slot.index as usize);
         let Some(connection) = connection.filter(|it| it.generation == slot.generation) else {
@@ -156,12 +162,12 @@ impl Ring {
         connection.sent_bytes.wrapping_sub(buffered_bytes as u64)
     }
 
-    /// Bytes that [`Ring::send_pieces`] sent without a copy, since the start.
+    /// Returns the bytes that [`Ring::send_pieces`] has sent with zero copy since startup.
     pub fn zero_copied_bytes(&self) -> u64 {
         self.piece_sending.zero_copied_bytes
     }
 
-    /// Bytes that [`Ring::send_pieces`] sent and the kernel copied, since the start.
+    /// Returns the bytes that [`Ring::send_pieces`] has sent with a kernel copy since startup.
     pub fn copied_bytes(&self) -> u64 {
         self.piece_sending.copied_bytes
     }
@@ -197,9 +203,10 @@ impl Ring {
                 }
             }
         };
-        // SAFETY: the buffer, or the boxed message with its vectors and pieces, stays in `connection.send`, untouched,
-        // until the operation's last completion was reaped (heap memory does not move when the table grows), and the
-        // socket is closed only after its result was.
+        // SAFETY: the buffer, or the boxed message with its iovecs and pieces, stays untouched in
+        // `connection.send` until the operation's last completion is reaped. (It is on the heap, so
+        // it does not move when the connection table grows.) The socket is closed only after the
+        // operation's result is reaped.
         unsafe { self.push(entry.user_data(user_data)) };
     }
 
@@ -278,12 +285,13 @@ impl Ring {
         let (again, sent) = match -outcome.result {
             ..=0 => (!send.advance(outcome.result as usize), Ok(())),
             libc::EINTR | libc::EAGAIN => (true, Ok(())),
-            // Linux 6.1 knows the operation but cannot report whether it copied.
+            // Linux 6.1 supports zero-copy sends, but cannot report whether it copied.
             libc::EINVAL if outcome.zero_copy => {
                 self.piece_sending.zero_copy_bytes_min = usize::MAX;
                 (true, Ok(()))
             }
-            // Not on this kind of socket, or the limit on locked memory is reached.
+            // This type of socket does not support zero copy, or the locked memory limit is
+            // reached.
             libc::EOPNOTSUPP | libc::ENOMEM | libc::ENOBUFS if outcome.zero_copy => {
                 connection.copies = true;
                 (true, Ok(()))
@@ -302,8 +310,8 @@ impl Ring {
 }
 
 impl Connection {
-    /// Before a connection that is sending is closed: what the peer has not acknowledged is thrown away with the
-    /// socket. Else a peer that never reads would keep zero-copy pieces pinned for as long as it likes.
+    /// Makes closing the socket discard unacknowledged data, if a zero-copy send is in flight.
+    /// Otherwise a peer that never reads could keep the pieces pinned indefinitely.
     pub(super) fn abandon_unacknowledged(&self) {
         if let (Some(socket), Some(Send::Pieces(send))) = (&self.socket, &self.send)
             && send.is_zero_copy()
@@ -312,7 +320,7 @@ impl Connection {
         }
     }
 
-    /// True if only the kernel's notification about pieces is missing, for which the socket is not needed.
+    /// Whether the send only awaits its zero-copy notification, for which the socket is not needed.
     pub(super) fn awaits_only_notification(&self) -> bool {
         matches!(&self.send, Some(Send::Pieces(send)) if send.awaits_only_notification())
     }

@@ -15,7 +15,8 @@ use rustix::event::{EventfdFlags, eventfd};
 use super::{Operation, Ring};
 use crate::buffers::GROUP;
 
-/// A semaphore that never runs out: each read takes 1 from the largest possible count.
+/// Creates an eventfd that is always readable: a semaphore at the largest possible count, from
+/// which each read takes 1.
 pub(super) fn always_readable() -> io::Result<OwnedFd> {
     let semaphore = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::SEMAPHORE)?;
     rustix::io::write(&semaphore, &(u64::MAX - 1).to_ne_bytes())?;
@@ -23,7 +24,7 @@ pub(super) fn always_readable() -> io::Result<OwnedFd> {
 }
 
 impl Ring {
-    /// The memory of the receive buffers.
+    /// Returns the total size of the receive buffers, in bytes.
     pub fn receive_buffer_bytes(&self) -> usize {
         self.buffers().allocated_bytes()
     }
@@ -53,7 +54,8 @@ impl Ring {
         }
     }
 
-    /// A read that found no buffer frees none: the buffers are in use after all.
+    /// Frees the buffer that a trimming read was given. If the read found none, all buffers are in
+    /// use and nothing is freed.
     pub(super) fn complete_trim(&mut self, completion: &cqueue::Entry) {
         self.in_flight -= 1;
         if let Some(id) = cqueue::buffer_select(completion.flags()) {

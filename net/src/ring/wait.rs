@@ -1,4 +1,4 @@
-//! Sleeping in the ring: until a completion, a [`Waker`], or a point in time.
+//! Sleeps in the ring until a completion arrives, a [`Waker`] is called, or a deadline passes.
 
 use std::io;
 
@@ -12,16 +12,18 @@ use crate::park::Waker;
 /// The read on the waker's eventfd that is always in flight.
 pub(super) struct Wake {
     pub(super) waker: Waker,
-    /// Where the kernel puts the counter; owned by the read while `armed`.
+    /// The buffer into which the kernel reads the eventfd's counter. The read owns it while
+    /// `armed`.
     pub(super) counter: Box<u64>,
     pub(super) armed: bool,
 }
 
 /// The timer that ends [`Ring::wait`].
 pub(super) struct Limit {
-    /// Read by the kernel in an enter of this thread, when it takes an operation that names it.
+    /// The deadline. The kernel reads it during this thread's `io_uring_enter`, when a timeout
+    /// operation is submitted.
     time: Box<Timespec>,
-    /// When the timer in flight runs out, in microseconds of the monotonic clock.
+    /// The deadline of the timer in flight, in microseconds of the monotonic clock.
     pub(super) armed_us: Option<u64>,
 }
 
@@ -32,18 +34,20 @@ impl Limit {
 }
 
 impl Ring {
-    /// Makes [`Waker::wake`] a completion of this ring, so that it ends [`Ring::wait`]. Call once.
+    /// Registers `waker` with this ring, so that [`Waker::wake`] ends [`Ring::wait`]. Call it only
+    /// once.
     pub fn set_waker(&mut self, waker: &Waker) {
         assert!(self.wake.is_none(), "a ring has one waker");
         self.wake = Some(Wake { waker: waker.clone(), counter: Box::new(0), armed: false });
         self.arm_wake();
     }
 
-    /// Blocks the thread until there is a completion, a [`Waker::wake`], or `until_us` of
-    /// [`clock::monotonic_us`](crate::clock::monotonic_us) is reached; the completions are then as after
-    /// [`Ring::round`]. May return without cause.
+    /// Blocks until there is a completion, [`Waker::wake`] is called, or
+    /// [`clock::monotonic_us`](crate::clock::monotonic_us) reaches `until_us`. Completions are
+    /// reaped as by [`Ring::round`]. May return spuriously.
     ///
-    /// `has_work` is asked after wakers see that we sleep, so nothing that they publish before or after is slept through.
+    /// `has_work` is called after wakers can see that this thread sleeps, so no wake-up is lost. If
+    /// it returns `true`, this method does not block.
     pub fn wait(&mut self, until_us: u64, has_work: impl FnOnce() -> bool) -> io::Result<()> {
         let all_armed = self.prepare_receives();
         let waker = self.wake.as_ref().map(|wake| wake.waker.clone());
@@ -62,9 +66,9 @@ impl Ring {
         waited
     }
 
-    /// One timer serves many waits: setting the clock's timer anew for each costs more than the wait itself where the
-    /// clock is virtual (7 us of 33 per request). It is set anew only if it would run out too late; where it runs out
-    /// early, the wait ends early.
+    /// Ensures that a timer fires no later than `until_us`. An earlier timer is kept, and ends the
+    /// wait early. On a virtual machine, reprogramming the timer for each wait costs more than the
+    /// wait itself (7 of 33 microseconds per request).
     fn limit_wait(&mut self, until_us: u64) {
         let armed_us = self.limit.armed_us;
         if armed_us.is_some_and(|armed_us| armed_us <= until_us) {
@@ -76,7 +80,8 @@ impl Ring {
         let limit = Operation::Limit.user_data(0, 0);
         let time = &raw const *self.limit.time;
         let entry = if armed_us.is_some() {
-            // If the timer has just run out this fails, and its completion ends the wait.
+            // If the timer has just fired, the update fails, and the timer's completion ends the
+            // wait.
             opcode::TimeoutUpdate::new(limit, time)
                 .flags(TimeoutFlags::ABS)
                 .build()
@@ -103,8 +108,8 @@ impl Ring {
         .build()
         .user_data(Operation::Wake.user_data(0, 0));
         self.in_flight += 1;
-        // SAFETY: the counter is boxed, touched by nobody, and freed like the waker's eventfd only after the read's
-        // completion was reaped (Ring::drop waits for it).
+        // SAFETY: the counter is boxed and not otherwise accessed. It and the waker's eventfd are
+        // freed only after the read's completion is reaped, which `Ring::drop` waits for.
         unsafe { self.push(entry) };
     }
 }

@@ -33,7 +33,7 @@ pub(crate) const fn constructed(number: u8) -> u8 {
 pub(crate) struct Reader<'a>(pub &'a [u8]);
 
 impl<'a> Reader<'a> {
-    /// The tag and the content of the next value. Consumes nothing if it fails.
+    /// Reads the next value, and returns its tag and content. Consumes nothing if it fails.
     pub fn any(&mut self) -> Option<(u8, &'a [u8])> {
         let [tag, first, rest @ ..] = self.0 else { return None };
         let (length, rest) = match first {
@@ -51,8 +51,8 @@ impl<'a> Reader<'a> {
         Some((*tag, content))
     }
 
-    /// The content of the next value if it has this tag. Consumes nothing otherwise, so it also
-    /// reads optional fields.
+    /// Reads the next value and returns its content, if it has this tag. Consumes nothing
+    /// otherwise, so it also reads optional fields.
     pub fn take(&mut self, tag: u8) -> Option<&'a [u8]> {
         (self.0.first() == Some(&tag)).then(|| self.any())?.map(|(_, content)| content)
     }
@@ -82,7 +82,7 @@ impl<'a> Reader<'a> {
         self.0.is_empty().then_some(())
     }
 
-    /// A BOOLEAN that defaults to false.
+    /// Reads an optional BOOLEAN that defaults to false.
     pub fn flag(&mut self) -> Option<bool> {
         match self.take(BOOLEAN) {
             None => Some(false),
@@ -91,12 +91,13 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// An object identifier in dotted form.
+    /// Reads an object identifier, and returns it in dotted form.
     pub fn oid(&mut self) -> Option<String> {
         dotted(self.take(OID)?)
     }
 
-    /// Seconds since the Unix epoch; 0 for an earlier time. Source: RFC 5280 section 4.1.2.5.
+    /// Reads a time as seconds since the Unix epoch; earlier times give 0. Source: RFC 5280 section
+    /// 4.1.2.5.
     pub fn time_s(&mut self) -> Option<u64> {
         let (tag, [digits @ .., b'Z']) = self.any()? else { return None };
         let pairs = digits.chunks(2).map(|pair| match pair {
@@ -120,7 +121,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The content of an object identifier in dotted form.
+/// Converts the content bytes of an object identifier to dotted form.
 pub(crate) fn dotted(content: &[u8]) -> Option<String> {
     content.last().filter(|last| **last < 0x80)?;
     let mut arcs = content.split_inclusive(|byte| *byte < 0x80).map(|digits| {
@@ -133,7 +134,7 @@ pub(crate) fn dotted(content: &[u8]) -> Option<String> {
     arcs.try_fold(start, |text, arc| Some(text + "." + &arc?.to_string()))
 }
 
-/// The content of an INTEGER that is not negative. Saturates.
+/// Decodes the content of a non-negative INTEGER, saturating at `usize::MAX`.
 pub(crate) fn unsigned(content: &[u8]) -> Option<usize> {
     let add = |sum: usize, byte: &u8| sum.saturating_mul(256).saturating_add(usize::from(*byte));
     (is_minimal_integer(content) && content[0] < 0x80).then(|| content.iter().fold(0, add))
@@ -143,7 +144,7 @@ pub(crate) fn is_minimal_integer(content: &[u8]) -> bool {
     !matches!(content, [] | [0, 0..=0x7f, ..] | [0xff, 0x80..=0xff, ..])
 }
 
-/// One value in DER.
+/// Encodes one value in DER.
 pub(crate) fn encode(tag: u8, content: &[u8]) -> Vec<u8> {
     let length = content.len().to_be_bytes();
     let length = &length[content.len().leading_zeros() as usize / 8..];

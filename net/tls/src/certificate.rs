@@ -1,4 +1,4 @@
-//! The fields of an X.509 certificate that are looked at here. Source: RFC 5280 section 4.
+//! Parses the fields of an X.509 certificate that this crate uses. Source: RFC 5280 section 4.
 
 mod extensions;
 mod general_name;
@@ -23,7 +23,8 @@ pub struct Certificate {
     serial: Vec<u8>,
     issuer: Name,
     pub(crate) subject: Name,
-    /// Both in seconds since the Unix epoch.
+    /// The start of the validity period. This and `not_after_s` are in seconds since the Unix
+    /// epoch.
     pub(crate) not_before_s: u64,
     pub(crate) not_after_s: u64,
     pub(crate) key: PublicKey,
@@ -33,8 +34,8 @@ pub struct Certificate {
     signature_algorithm: Vec<u8>,
 }
 
-/// The purposes, as object identifiers, that `openssl x509 -addtrust` and `-addreject` store behind
-/// a certificate. They come from local files only, never from a peer.
+/// The purposes, as object identifiers, that `openssl x509 -addtrust` and `-addreject` store after
+/// a certificate. They come only from local files, never from a peer.
 #[derive(Debug, Default)]
 pub(crate) struct TrustSettings {
     /// If present, all other purposes are rejected.
@@ -42,18 +43,19 @@ pub(crate) struct TrustSettings {
     pub rejected: Vec<String>,
 }
 
-/// When a certificate ends, and which one it is.
+/// A certificate's expiry time and serial number.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Expiry {
     /// Seconds since the Unix epoch.
     pub at_s: u64,
-    /// In hexadecimal, as `openssl x509 -serial` shows it.
+    /// The serial number in hexadecimal, as `openssl x509 -serial` prints it.
     pub serial: String,
 }
 
 impl Certificate {
-    /// A malformed extension is not an error here (see [`Extensions::defect`]), so that one such
-    /// certificate does not make a whole CA file unusable.
+    /// Parses a DER certificate. A malformed extension is not an error here (see
+    /// [`Extensions::defect`]), so that one such certificate does not make a whole CA file
+    /// unusable.
     pub(crate) fn parse(der: CertificateDer) -> Option<Certificate> {
         let [signed, ..] = signed_parts(&der)?;
         let mut fields = Reader(signed).enter(SEQUENCE)?;
@@ -109,12 +111,12 @@ impl Certificate {
         input.end().map(|()| certificate)
     }
 
-    /// The first one of the subject.
+    /// Returns the subject's first common name.
     pub fn common_name(&self) -> Option<String> {
         self.subject.common_names().next()?.map(str::to_owned)
     }
 
-    /// Those among the subject's alternative names.
+    /// Returns the URIs among the subject's alternative names.
     pub fn uris(&self) -> Vec<String> {
         let uris = self.extensions.alternative_names.iter().filter_map(|name| match name {
             GeneralName::Uri(uri) if uri.is_ascii() => String::from_utf8(uri.clone()).ok(),
@@ -125,7 +127,7 @@ impl Certificate {
 
     pub(crate) fn expiry(&self) -> Expiry {
         let number = match &self.serial[..] {
-            // It only keeps the number positive.
+            // A leading zero byte only keeps the number positive.
             [0, rest @ ..] if !rest.is_empty() => rest,
             number => number,
         };
@@ -138,7 +140,8 @@ impl Certificate {
         self.issuer == self.subject
     }
 
-    /// Like OpenSSL, this does not verify the signature.
+    /// Whether the certificate names itself as its issuer. Like OpenSSL, this does not verify the
+    /// signature.
     pub(crate) fn is_self_signed(&self) -> bool {
         self.names_as_issuer(self)
     }
@@ -172,7 +175,7 @@ impl Certificate {
     }
 }
 
-/// The signed bytes, the signature algorithm and the signature.
+/// Splits a DER certificate into the signed bytes, the signature algorithm and the signature.
 fn signed_parts(der: &[u8]) -> Option<[&[u8]; 3]> {
     let mut input = Reader(der);
     let mut fields = input.enter(SEQUENCE)?;

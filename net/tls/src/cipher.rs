@@ -1,10 +1,12 @@
-//! The records of a connection after its handshake.
+//! The TLS record layer of an established connection.
 //!
-//! A connection of rustls would copy plain text twice in each direction. So it hands its keys over, as it does for TLS in a
-//! kernel, and this file finds the records and answers the few that are no data: alerts, tickets, changes of keys. A record is
-//! decrypted where it was received, unless it came in parts. An idle connection holds no buffer.
+//! A rustls connection would copy plaintext twice in each direction. So rustls hands over its keys,
+//! as it does for kernel TLS, and this module frames the records and handles the few that are not
+//! application data: alerts, tickets and key updates. A record is decrypted in the buffer that
+//! received it, unless it arrived in parts. An idle connection holds no buffer.
 //!
-//! Absent: renegotiation, and certificates after the handshake. A peer that begins either is disconnected.
+//! Renegotiation and post-handshake authentication are not supported. A peer that starts either is
+//! disconnected.
 //!
 //! Source: RFC 8446 sections 4.6, 5 and 6; RFC 5246 section 7.2.
 
@@ -17,45 +19,47 @@ use crate::fault::Fault;
 use crate::record::{PLAIN_BYTES_MAX, wanted_bytes};
 use crate::traffic_keys::{OpeningKey, Schedule, SealingKey};
 
-/// Types of handshake messages.
+/// Handshake message types.
 const NEW_SESSION_TICKET: u8 = 4;
 const KEY_UPDATE: u8 = 24;
 
-/// Levels of alerts.
+/// Alert levels.
 const WARNING: u8 = 1;
 const FATAL: u8 = 2;
 
-/// Records in a row that bring no data, at most: they cost work, and no limit on commands or idle time sees them.
+/// The maximum number of consecutive records without application data. They cost CPU time, and no
+/// command limit or idle timeout would notice them.
 const IDLE_RECORDS_MAX: u8 = 32;
 
 pub struct Cipher {
     sealing: SealingKey,
     opening: OpeningKey,
     schedule: Schedule,
-    /// The beginning of a record whose end has not come.
+    /// The received part of an incomplete record.
     begun_record: Vec<u8>,
-    /// The same of a handshake message, in plain text. [`IDLE_RECORDS_MAX`] bounds it.
+    /// The decrypted part of an incomplete handshake message. [`IDLE_RECORDS_MAX`] bounds its size.
     begun_message: Vec<u8>,
     idle_records: u8,
-    /// Nothing more is read.
+    /// The input has ended or failed, so further bytes are ignored.
     has_ended: bool,
-    /// The alert that is sent last; `None`: it was, or the peer's has made it needless.
+    /// The alert to send on close. `None` if it was already sent, or if the peer's own alert made
+    /// it unnecessary.
     farewell: Option<[u8; 2]>,
 }
 
-/// What some received bytes have brought, in the order of the fields.
+/// The result of decrypting received bytes. The caller must process the fields in order.
 #[derive(Debug, Default)]
 pub struct Opened {
-    /// A record that had begun before them, and where its plain text is.
+    /// A record that started in earlier input and is now complete, with the range of its plaintext.
     pub joined: Option<(Vec<u8>, Range<usize>)>,
-    /// Where they have plain text now.
+    /// The range of the input buffer that now holds plaintext.
     pub in_place: Range<usize>,
     pub end: Option<End>,
 }
 
 #[derive(Debug)]
 pub enum End {
-    /// The peer sends nothing more, and may still read.
+    /// The peer sent `close_notify`. It sends nothing more, but may still read.
     Closed,
     Failed(Fault),
 }
@@ -80,9 +84,11 @@ impl Cipher {
         })
     }
 
-    /// The bytes to send for `parts`, which together have at most [`PLAIN_BYTES_MAX`].
+    /// Encrypts `parts`, at most [`PLAIN_BYTES_MAX`] bytes in total, as one record. Returns the
+    /// bytes to send.
     ///
-    /// Errors: the connection has failed or was closed; the key is used up, and TLS 1.2 has no other.
+    /// Fails if the connection has failed or was closed, or if a TLS 1.2 key has reached its record
+    /// limit, because TLS 1.2 cannot update keys.
     pub fn seal(&mut self, parts: &[&[u8]]) -> Result<Vec<u8>, Fault> {
         let plain = OutboundChunks::new(parts);
         assert!(plain.len() <= PLAIN_BYTES_MAX);
@@ -100,13 +106,15 @@ impl Cipher {
         Ok(records)
     }
 
-    /// The last record, by which the peer tells an end from a cut. Given once.
+    /// Returns the final alert record, which lets the peer tell a clean close from truncation.
+    /// Returns `None` on later calls.
     pub fn close(&mut self) -> Option<Vec<u8>> {
         let alert = self.farewell.take()?;
         self.sealing.seal(ContentType::Alert, OutboundChunks::Single(&alert)).ok()
     }
 
-    /// Decrypts the next bytes of the connection, which may be cut anywhere. After an end they bring nothing.
+    /// Decrypts the connection's next bytes in place. They may be split anywhere. Once the input
+    /// has ended, further bytes are ignored.
     pub fn open(&mut self, received: &mut [u8]) -> Opened {
         let mut opened = Opened::default();
         if !self.has_ended
@@ -141,7 +149,8 @@ impl Cipher {
             if opened.in_place.is_empty() {
                 opened.in_place = plain;
             } else {
-                // Commands that came in a record each are still one batch.
+                // Make the plaintext contiguous, so that commands sent in separate records still
+                // form one batch.
                 received.copy_within(plain.clone(), opened.in_place.end);
                 opened.in_place.end += plain.len();
             }
@@ -150,7 +159,8 @@ impl Cipher {
         Ok(())
     }
 
-    /// `Some`: the record is whole with so many of `bytes`.
+    /// Appends `bytes` to the incomplete record. Once the record is complete, returns how many of
+    /// them it consumed.
     fn add_to_begun(&mut self, bytes: &[u8]) -> Result<Option<usize>, Error> {
         let mut taken = 0;
         loop {
@@ -165,7 +175,7 @@ impl Cipher {
         }
     }
 
-    /// Where the record has application data now.
+    /// Decrypts one record in place, and returns the range of its application data.
     fn open_record(&mut self, record: &mut [u8]) -> Result<Range<usize>, End> {
         let address = record.as_ptr().addr();
         let message = self.opening.open(record)?;
@@ -181,11 +191,11 @@ impl Cipher {
             }
             (ContentType::Alert, [_, alert]) => match AlertDescription::from(*alert) {
                 AlertDescription::CloseNotify => return Err(End::Closed),
-                // Java sends it before it closes.
+                // Java sends this alert before it closes.
                 AlertDescription::UserCanceled => {}
                 alert => return Err(Error::AlertReceived(alert).into()),
             },
-            _ => return Err(unexpected("a record of no known form")),
+            _ => return Err(unexpected("a record of unknown type or form")),
         }
         self.idle_records += 1;
         if self.idle_records > IDLE_RECORDS_MAX {
@@ -205,13 +215,13 @@ impl Cipher {
             let bytes = u32::from_be_bytes([0, *a, *b, *c]) as usize;
             let is_client = matches!(self.schedule, Schedule::Client(_));
             match (*kind, bytes, behind) {
-                // Links between nodes last, and are not resumed.
+                // Ignore tickets: links between nodes are long-lived and never resumed.
                 (NEW_SESSION_TICKET, ..) if is_client => match behind.get(bytes..) {
                     Some(next) => rest = next,
                     None => break,
                 },
                 (KEY_UPDATE, 1, []) => break,
-                // It ends its record, as what follows has the new key.
+                // A key update must end its record, because what follows uses the new key.
                 (KEY_UPDATE, 1, [wants_ours @ (0 | 1)]) => {
                     self.opening = self.schedule.next_opening_key()?;
                     if *wants_ours == 1 {

@@ -1,5 +1,6 @@
-//! Versions and cipher suites, chosen in OpenSSL's words among those that rustls has: ECDHE with AES-GCM or ChaCha20. Words for
-//! other suites choose nothing, as in an OpenSSL that was built without them.
+//! Selects protocol versions and cipher suites from lists in OpenSSL's syntax. Only the suites that
+//! rustls has are available: ECDHE with AES-GCM or ChaCha20. Names of other suites select nothing,
+//! as in an OpenSSL built without them.
 //!
 //! Source: openssl-ciphers(1), "CIPHER LIST FORMAT" and "CIPHER STRINGS".
 
@@ -7,7 +8,7 @@ use rustls::crypto::aws_lc_rs::cipher_suite::*;
 use rustls::version::{TLS12, TLS13};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
 
-/// In OpenSSL's order of preference.
+/// The supported TLS 1.3 suites, in OpenSSL's order of preference.
 static OF_TLS_13: [(&str, &SupportedCipherSuite); 3] = [
     ("TLS_AES_256_GCM_SHA384", &TLS13_AES_256_GCM_SHA384),
     ("TLS_CHACHA20_POLY1305_SHA256", &TLS13_CHACHA20_POLY1305_SHA256),
@@ -22,7 +23,7 @@ static OF_TLS_12: [(&str, &SupportedCipherSuite); 6] = [
     ("ECDHE-RSA-AES128-GCM-SHA256", &TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256),
 ];
 
-/// `tls-protocols`. Versions before 1.2 may be named, and are not spoken.
+/// Parses `tls-protocols`. Versions before 1.2 may be listed, but are ignored.
 pub(crate) fn versions(list: &str) -> Result<Vec<&'static SupportedProtocolVersion>, String> {
     let mut versions = Vec::new();
     for word in list.split_whitespace() {
@@ -44,7 +45,8 @@ pub(crate) fn versions(list: &str) -> Result<Vec<&'static SupportedProtocolVersi
     }
 }
 
-/// The suites of one version that a list chooses, in its order; all for an empty one. Error: it chooses none.
+/// Returns the suites that the configured list selects for `version`, in the list's order. An empty
+/// list selects all. Fails if the list selects none.
 pub(crate) fn suites(
     version: &SupportedProtocolVersion,
     ciphers: &str,
@@ -61,13 +63,13 @@ pub(crate) fn suites(
     let found = names.iter().filter_map(|name| known.iter().find(|(own, _)| own == name));
     let found: Vec<_> = found.map(|(_, suite)| **suite).collect();
     if found.is_empty() {
-        return Err(format!("{directive} '{list}' has none of the supported {}", all.join(", ")));
+        return Err(format!("{directive} '{list}' selects none of the supported {}", all.join(", ")));
     }
     Ok(found)
 }
 
 fn chosen_by(list: &str) -> Vec<&'static str> {
-    // One that is not chosen has a place in the order too, and comes back by it.
+    // Disabled suites keep a position in the order, which applies if they are enabled again.
     let mut suites: Vec<(&str, bool)> = OF_TLS_12.iter().map(|(name, _)| (*name, false)).collect();
     for rule in list.split([':', ',', ';', ' ']) {
         let (rule, commands) = rule.split_once('@').unwrap_or((rule, ""));
@@ -139,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_that_leaves_nothing_is_an_error() {
+    fn list_that_selects_nothing_is_an_error() {
         assert!(suites(&TLS12, "AES128-SHA256", "").unwrap_err().contains("ECDHE-RSA-AES128-GCM"));
         assert!(
             suites(&TLS13, "", "TLS_AES_128_CCM_SHA256").unwrap_err().contains("tls-ciphersuites")

@@ -1,5 +1,5 @@
-//! From options and the files that they name to what begins handshakes. A context does not change: new certificates make a new
-//! one, and connections go on with the keys that they have.
+//! Loads the TLS options and their files into a context, which starts handshakes. A context is
+//! immutable: reloading certificates creates a new one, and existing connections keep their keys.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,21 +20,22 @@ use crate::tickets::Tickets;
 use crate::trust::{OfClients, Store, Trust};
 use crate::{cipher_list, private_key, sni};
 
-/// Redis's `tls-` directives.
+/// The TLS settings, which correspond to Redis's `tls-` directives.
 #[derive(Clone, Default)]
 pub struct Options {
     pub identity: Identity,
-    /// Shown on outgoing connections, if another.
+    /// The identity for outgoing connections, if it differs from `identity`.
     pub client_identity: Option<Identity>,
     pub authorities_file: Option<PathBuf>,
     pub authorities_folder: Option<PathBuf>,
     pub client_auth: ClientAuth,
-    /// These three in OpenSSL's words; empty: all.
+    /// The allowed protocol versions. This list, `ciphers` and `ciphersuites` use OpenSSL's syntax,
+    /// and an empty list allows all.
     pub protocols: String,
     pub ciphers: String,
     pub ciphersuites: String,
     pub prefers_own_ciphers: bool,
-    /// For so many seconds a client may resume its session; 0: not at all.
+    /// For how many seconds a client may resume its session. 0 disables resumption.
     pub session_lifetime_s: u32,
 }
 
@@ -47,7 +48,7 @@ pub struct Identity {
     pub pass_phrase: Option<Vec<u8>>,
 }
 
-/// Whether clients show certificates. One that is shown must be valid.
+/// Whether clients must present a certificate. A certificate that is presented must be valid.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ClientAuth {
     #[default]
@@ -56,17 +57,18 @@ pub enum ClientAuth {
     NotAsked,
 }
 
-/// Who connects to a port.
+/// The kind of peer that connects to a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Callers {
     Clients,
-    /// On the cluster bus, which has no passwords: they always show certificates.
+    /// Nodes on the cluster bus. The bus has no passwords, so they must always present a
+    /// certificate.
     Nodes,
 }
 
 pub struct Context {
     pub options: Options,
-    /// Of the files, before they were read.
+    /// The files' metadata from just before they were read, for detecting changes.
     pub stamps: Stamps,
     pub expiries: Expiries,
     /// There are CA certificates, but no chain can end at any of them.
@@ -80,12 +82,12 @@ pub struct Context {
 pub struct Expiries {
     pub server: Option<Expiry>,
     pub client: Option<Expiry>,
-    /// The earliest.
+    /// The CA certificate that expires first.
     pub authority: Option<Expiry>,
 }
 
 impl Options {
-    /// Of all files that are named. Blocks.
+    /// Reads the current metadata of all configured files. Blocks on the file system.
     pub fn stamps(&self) -> Stamps {
         let identities = std::iter::once(&self.identity).chain(&self.client_identity);
         let files = identities.flat_map(|it| [&it.certificate_file, &it.key_file]);
@@ -105,7 +107,7 @@ impl Options {
             more.retain(|it| found.iter().all(|in_file| in_file.subject != it.subject));
             found.extend(more);
             if found.is_empty() {
-                let why = "it has no certificate under a hashed name; run 'openssl rehash' on it";
+                let why = "the directory has no certificate with a hashed name; run 'openssl rehash' on it";
                 return Err(failed(folder, why.to_owned()));
             }
         }
@@ -114,7 +116,7 @@ impl Options {
 }
 
 impl Context {
-    /// Reads the files. Blocks.
+    /// Reads the certificates and keys, and builds a context. Blocks on the file system.
     pub fn load(options: Options) -> Result<Context, LoadError> {
         let stamps = options.stamps();
         let authorities = options.authorities()?;
@@ -143,7 +145,7 @@ impl Context {
         })
     }
 
-    /// For a connection that has come in.
+    /// Starts the server side of a handshake, for an accepted connection.
     pub fn accept(&self, callers: Callers) -> Result<Handshake, Fault> {
         let config = match callers {
             Callers::Clients => &self.for_clients,
@@ -152,7 +154,8 @@ impl Context {
         Ok(Handshake::new(Side::Server(UnbufferedServerConnection::new(Arc::clone(config))?)))
     }
 
-    /// For a connection to `host`. If that is a name the peer is told it (SNI), as load balancers need.
+    /// Starts the client side of a handshake with `host`. A DNS name is sent as SNI, which load
+    /// balancers need.
     pub fn connect(&self, host: &str) -> Result<Handshake, Fault> {
         let nameless = ServerName::from(std::net::Ipv4Addr::UNSPECIFIED);
         let name = ServerName::try_from(host.to_owned()).unwrap_or(nameless);
@@ -169,11 +172,11 @@ impl Identity {
         let text = files::read(&self.key_file).map_err(|why| failed(&why))?;
         let key = private_key::parse(&text, self.pass_phrase.as_deref()).map_err(failed)?;
         let key = aws_lc_rs::sign::any_supported_type(&key).map_err(|_| {
-            failed("it is none of RSA with 2048 to 8192 bits, ECDSA with P-256, P-384 or P-521, and Ed25519")
+            failed("unsupported key type; use RSA with 2048 to 8192 bits, ECDSA with P-256, P-384 or P-521, or Ed25519")
         })?;
         if key.public_key().is_some_and(|public| public != chain[0].key.info) {
             let certificate = self.certificate_file.display();
-            return Err(failed(&format!("it is not the key of the certificate {certificate}")));
+            return Err(failed(&format!("the key does not match the certificate {certificate}")));
         }
         let expiry = chain[0].expiry();
         let chain = match &chain[..] {
@@ -185,7 +188,7 @@ impl Identity {
     }
 }
 
-/// What holds on both sides of a connection.
+/// The settings shared by the server and client configurations.
 struct Common {
     provider: Arc<CryptoProvider>,
     versions: Vec<&'static SupportedProtocolVersion>,
@@ -204,7 +207,8 @@ impl Common {
                 &options.ciphersuites,
             )?);
         }
-        // In OpenSSL's order. rustls has P-384 second, for which a Redis on OpenSSL 3.0 stands still for milliseconds.
+        // Use OpenSSL's order. rustls puts P-384 second, which stalls a Redis on OpenSSL 3.0 for
+        // milliseconds.
         let kx_groups = vec![X25519MLKEM768, X25519, SECP256R1, SECP384R1];
         let provider =
             Arc::new(CryptoProvider { cipher_suites, kx_groups, ..aws_lc_rs::default_provider() });
@@ -212,12 +216,12 @@ impl Common {
         Ok(Common { provider, versions, trust, prefers_own_ciphers: options.prefers_own_ciphers })
     }
 
-    /// Without sessions.
+    /// Builds a server configuration with session resumption disabled.
     fn server(&self, identity: &Arc<SingleCertAndKey>, auth: ClientAuth) -> ServerConfig {
         let mut provider = CryptoProvider::clone(&self.provider);
         provider.cipher_suites.iter_mut().for_each(|suite| *suite = sni::unmasking(*suite));
         let builder = ServerConfig::builder_with_provider(Arc::new(provider));
-        let builder = builder.with_protocol_versions(&self.versions).expect("each has a suite");
+        let builder = builder.with_protocol_versions(&self.versions).expect("every version has a cipher suite");
         let builder = if auth == ClientAuth::NotAsked {
             builder.with_no_client_auth()
         } else {
@@ -234,7 +238,7 @@ impl Common {
 
     fn client(&self, identity: Arc<SingleCertAndKey>) -> ClientConfig {
         let builder = ClientConfig::builder_with_provider(Arc::clone(&self.provider));
-        let builder = builder.with_protocol_versions(&self.versions).expect("each has a suite");
+        let builder = builder.with_protocol_versions(&self.versions).expect("every version has a cipher suite");
         let builder = builder.dangerous().with_custom_certificate_verifier(self.trust.clone());
         let mut config = builder.with_client_cert_resolver(identity);
         config.resumption = Resumption::disabled();

@@ -1,20 +1,20 @@
-//! Why a handshake or an encrypted connection has failed, in words for a log.
+//! Errors of a handshake or an encrypted connection, and their log messages.
 
 use std::{fmt, io};
 
 use rustls::{AlertDescription, CertificateError, Error};
 
 pub(crate) const UNTRUSTED: &str =
-    "the peer's certificate is from no authority that is trusted here";
+    "the peer's certificate is not issued by a trusted CA";
 
 #[derive(Debug)]
 pub enum Fault {
-    /// The peer has gone before its first byte, as a health check does.
+    /// The peer closed the connection before sending any byte, as a health check does.
     Silent,
-    /// It has gone in the middle of the handshake.
+    /// The peer closed the connection during the handshake.
     Closed,
     PlainText,
-    /// Its part of the handshake is longer than any chain of certificates needs.
+    /// The peer sent more handshake data than any certificate chain needs.
     TooLong,
     TimedOut,
     Io(io::Error),
@@ -30,7 +30,7 @@ impl From<Error> for Fault {
 impl fmt::Display for Fault {
     fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
         out.write_str(match self {
-            Fault::Silent => "the peer closed the connection without a word of TLS",
+            Fault::Silent => "the peer closed the connection before starting the TLS handshake",
             Fault::Closed => "the peer closed the connection during the handshake",
             Fault::PlainText => "the peer sends plain text where TLS is expected",
             Fault::TooLong => "the peer's handshake is too long",
@@ -43,11 +43,11 @@ impl fmt::Display for Fault {
 
 impl std::error::Error for Fault {}
 
-/// What operators meet, with the side that has to be mended.
+/// Describes the errors that operators commonly see, and says which side must be fixed.
 fn describe(error: &Error, out: &mut fmt::Formatter) -> fmt::Result {
     use AlertDescription::*;
     out.write_str(match error {
-        Error::NoCertificatesPresented => "the peer has shown no certificate",
+        Error::NoCertificatesPresented => "the peer did not present a certificate",
         Error::InvalidCertificate(why) => match why {
             CertificateError::Expired => "the peer's certificate has expired",
             CertificateError::NotValidYet => "the peer's certificate is not valid yet",
@@ -57,7 +57,7 @@ fn describe(error: &Error, out: &mut fmt::Formatter) -> fmt::Result {
             }
             CertificateError::BadEncoding => "the peer sent a malformed certificate",
             CertificateError::Other(rejection) => return write!(out, "{rejection}"),
-            _ => return write!(out, "the peer's certificate is refused: {why}"),
+            _ => return write!(out, "the peer's certificate is rejected: {why}"),
         },
         Error::AlertReceived(alert @ (UnknownCA | BadCertificate | CertificateUnknown)) => {
             return write!(out, "the peer does not trust our certificate ({alert:?})");

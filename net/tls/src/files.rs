@@ -1,4 +1,4 @@
-//! Certificates from files and folders, and whether those have changed. All of it blocks.
+//! Loads certificates from files and directories, and detects changes to them. All functions block.
 
 use std::fmt::{self, Display};
 use std::fs;
@@ -13,12 +13,12 @@ use crate::certificate::Certificate;
 /// OpenSSL's PEM label for a certificate followed by trust settings.
 const TRUSTED_LABEL: &str = "TRUSTED CERTIFICATE";
 
-/// Why options cannot be followed; displays as a sentence for the operator.
+/// A failure to load the TLS configuration. Holds the message for the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoadError(pub String);
 
 impl LoadError {
-    /// `what` was expected at `path`.
+    /// Creates the error "Failed to load `what`" for the file at `path`.
     pub(crate) fn at(what: &str, path: &Path, why: impl Display) -> LoadError {
         LoadError(format!("Failed to load {what}: {}: {why}", path.display()))
     }
@@ -33,29 +33,29 @@ impl Display for LoadError {
 impl std::error::Error for LoadError {}
 
 pub(crate) fn read(path: &Path) -> Result<String, String> {
-    /// Fifty times the authorities of a system.
+    /// The maximum file size: about fifty times that of a system's CA bundle.
     const BYTES_MAX: u64 = 16 << 20;
     let found = fs::metadata(path).map_err(|error| error.to_string())?;
     // A pipe or a device may never end.
     if !found.is_file() || found.len() > BYTES_MAX {
-        return Err("it is not a regular file, or too long".to_owned());
+        return Err("not a regular file, or larger than 16 MiB".to_owned());
     }
     let bytes = fs::read(path).map_err(|error| error.to_string())?;
     Ok(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').to_owned())
 }
 
-/// At least one.
+/// Reads all certificates from a PEM file. Fails if there is none or one is damaged.
 pub(crate) fn certificates_in_file(path: &Path) -> Result<Vec<Certificate>, String> {
     let text = read(path)?;
     let found = certificate_sections(&text).enumerate().map(|(at, (label, section))| {
-        let damaged = || format!("its certificate number {} is damaged or cut off", at + 1);
+        let damaged = || format!("certificate number {} is damaged or truncated", at + 1);
         parse_section(label, section).ok_or_else(damaged)
     });
     let found: Vec<_> = found.collect::<Result<_, _>>()?;
-    if found.is_empty() { Err("it has no certificate in PEM form".to_owned()) } else { Ok(found) }
+    if found.is_empty() { Err("the file has no certificate in PEM format".to_owned()) } else { Ok(found) }
 }
 
-/// The label and the text of each PEM section that holds a certificate.
+/// Iterates over the label and text of each PEM section that holds a certificate.
 fn certificate_sections(text: &str) -> impl Iterator<Item = (&str, &str)> {
     const BEGIN: &str = "-----BEGIN ";
     let starts = text.match_indices(BEGIN).map(|(at, _)| at);
@@ -77,8 +77,9 @@ fn parse_section(label: &str, section: &str) -> Option<Certificate> {
     }
 }
 
-/// The certificates that OpenSSL would find. It opens `HASH.0`, `HASH.1` and so on until one is
-/// missing, where `HASH` is the hash of the subject that it wants (see openssl-rehash(1)).
+/// Reads the certificates that OpenSSL would find in a CA directory. OpenSSL opens `HASH.0`,
+/// `HASH.1` and so on until one is missing, where `HASH` is the hash of the wanted subject (see
+/// openssl-rehash(1)).
 pub(crate) fn certificates_in_folder(folder: &Path) -> Result<Vec<Certificate>, String> {
     let files = hashed_files(folder).map_err(|error| error.to_string())?;
     let hashes = files.iter().filter_map(|file| file.file_name()?.to_str()?.strip_suffix(".0"));
@@ -111,7 +112,8 @@ fn hashed_files(folder: &Path) -> std::io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// What the file system says of some files. It differs when one was written, replaced or removed, or a link leads elsewhere.
+/// The inode, size and change time of a set of files. The value changes when a file is written,
+/// replaced or removed, or a symlink is retargeted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stamps(Vec<Option<(u64, u64, i64, i64)>>);
 

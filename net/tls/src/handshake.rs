@@ -1,8 +1,10 @@
-//! The handshake of either side, over something that may have to be waited for.
+//! The TLS handshake, client or server side, over a non-blocking transport.
 //!
-//! rustls is shown one record after the other and none behind the handshake's last: those are the [`Cipher`]'s.
+//! rustls is given one record at a time, and none after the handshake's last. Those belong to the
+//! [`Cipher`].
 //!
-//! A step may take a millisecond of signing, so no core makes one. Absent: waiting, and its limit.
+//! A step may spend a millisecond on signing, so workers never run one. Waiting and timeouts are up
+//! to the caller.
 
 use std::io::{ErrorKind, Read, Write};
 
@@ -20,13 +22,13 @@ use crate::sni;
 use crate::traffic_keys::Schedule;
 use crate::trust::check_time;
 
-/// What a peer may send until the handshake is over, in bytes.
+/// The maximum number of bytes that a peer may send before the handshake is complete.
 const RECEIVED_BYTES_MAX: usize = 64 << 10;
 
 pub struct Handshake {
     side: Side,
     input: Vec<u8>,
-    /// So much of `input` rustls has been shown, and still needs.
+    /// The length of the prefix of `input` that rustls has been given and still needs.
     shown_bytes: usize,
     received_bytes: usize,
     output: Vec<u8>,
@@ -41,16 +43,16 @@ pub(crate) enum Side {
 pub enum Progress {
     WantsRead,
     WantsWrite,
-    /// See [`Handshake::finish`].
+    /// The handshake is complete. Call [`Handshake::finish`].
     Done,
 }
 
-/// What a handshake leaves.
+/// The result of a completed handshake.
 pub struct Established {
     pub cipher: Cipher,
-    /// What came right behind it, for [`Cipher::open`].
+    /// Bytes received directly after the handshake. Pass them to [`Cipher::open`].
     pub unread: Vec<u8>,
-    /// Verified.
+    /// The peer's verified certificate, if it presented one.
     pub peer: Option<Certificate>,
 }
 
@@ -59,7 +61,8 @@ impl Handshake {
         Handshake { side, input: Vec::new(), shown_bytes: 0, received_bytes: 0, output: Vec::new() }
     }
 
-    /// Goes on until `wire` would block. A peer that is refused is told why.
+    /// Continues the handshake until it is complete or `wire` would block. A rejected peer is sent
+    /// an alert.
     pub fn advance(&mut self, wire: &mut (impl Read + Write)) -> Result<Progress, Fault> {
         loop {
             let taken = self.take_records();
@@ -77,12 +80,14 @@ impl Handshake {
         }
     }
 
-    /// Errors: it is not [`Progress::Done`]; the peer's certificate has expired.
+    /// Converts a completed handshake into a cipher. Fails if the handshake is not
+    /// [`Progress::Done`], or if the peer's certificate has expired.
     pub fn finish(mut self) -> Result<Established, Fault> {
         let peer = self.side.state().peer_certificates().and_then(<[_]>::first);
         let peer = peer.and_then(|der| Certificate::parse(der.clone()));
         if let Some(peer) = &peer {
-            // A resumed session is not verified again, and brings the next ticket: it would outlive its certificate for ever.
+            // A resumed session is not verified again and gets a new ticket, so it could outlive
+            // its certificate forever.
             check_time(peer, UnixTime::now()).map_err(Error::from)?;
         }
         let cipher = match self.side {
@@ -108,7 +113,7 @@ impl Handshake {
                 }
                 self.shown_bytes = end;
             }
-            // Without a record too: a client begins.
+            // Step even without a record, because a client sends first.
             while self.step().inspect_err(|_| self.take_alert())? {}
             if !is_whole {
                 break;
@@ -121,7 +126,7 @@ impl Handshake {
         while self.side.state().wants_write() && self.step().is_ok() {}
     }
 
-    /// Returns whether rustls has more to do with what it was shown.
+    /// Lets rustls process its input once. Returns whether it has more to do with the same input.
     fn step(&mut self) -> Result<bool, Fault> {
         let shown = &mut self.input[..self.shown_bytes];
         let (done_bytes, more) = match &mut self.side {
@@ -133,7 +138,7 @@ impl Handshake {
         more
     }
 
-    /// `false`: the wire would block.
+    /// Writes all pending output. Returns `false` if `wire` would block.
     fn send(&mut self, wire: &mut impl Write) -> Result<bool, Fault> {
         while !self.output.is_empty() {
             let Some(bytes) = self.moved(|| wire.write(&self.output))? else { return Ok(false) };
@@ -142,7 +147,7 @@ impl Handshake {
         Ok(true)
     }
 
-    /// `false`: the wire would block.
+    /// Reads more input. Returns `false` if `wire` would block.
     fn receive(&mut self, wire: &mut impl Read) -> Result<bool, Fault> {
         if self.received_bytes >= RECEIVED_BYTES_MAX {
             return Err(Fault::TooLong);
@@ -157,7 +162,8 @@ impl Handshake {
         Ok(true)
     }
 
-    /// The bytes that a read or a write has moved. `None`: it would block.
+    /// Runs a read or write, retrying on `EINTR`. Returns the number of bytes transferred, or
+    /// `None` if it would block.
     fn moved(
         &self,
         mut io: impl FnMut() -> std::io::Result<usize>,
@@ -187,7 +193,8 @@ impl Side {
     }
 }
 
-/// Does what rustls asks for. Returns the bytes of input that it is done with, and whether it is to be asked again.
+/// Performs the action that rustls requests. Returns the number of input bytes to discard, and
+/// whether to call rustls again.
 fn follow<Data>(
     status: UnbufferedStatus<Data>,
     output: &mut Vec<u8>,
@@ -197,7 +204,7 @@ fn follow<Data>(
             if let Err(EncodeError::InsufficientSize(room)) = record.encode(&mut []) {
                 let at = output.len();
                 output.resize(at + room.required_size, 0);
-                record.encode(&mut output[at..]).expect("it has the room that it asked for");
+                record.encode(&mut output[at..]).expect("the buffer has the requested size");
             }
             Ok(true)
         }

@@ -1,9 +1,11 @@
-//! TLS 1.2 and 1.3 on rustls, configured as Redis is.
+//! TLS 1.2 and 1.3 on rustls, configured like Redis.
 //!
-//! [`Options`] name files, from which a [`Context`] is loaded. A context begins a [`Handshake`] for each connection, and that
-//! ends in a [`Cipher`], which turns records into plain text and back. All cryptography is rustls's.
+//! [`Options`] name the files from which a [`Context`] is loaded. A context starts a [`Handshake`]
+//! for each connection. That results in a [`Cipher`], which encrypts and decrypts records. rustls
+//! provides all cryptography.
 //!
-//! Absent: sockets and threads. A handshake is given something to read and write, a cipher is given bytes.
+//! This crate has no sockets or threads. A handshake is given a reader and writer, and a cipher is
+//! given bytes.
 #![forbid(unsafe_code)]
 
 mod asn1;

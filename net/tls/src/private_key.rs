@@ -1,7 +1,8 @@
-//! A private key in PEM form, as OpenSSL writes them: open, or with a pass phrase in either of two ways.
+//! Parses a PEM private key as OpenSSL writes it: unencrypted, or encrypted with a pass phrase in
+//! either of two formats.
 //!
-//! Source: RFC 7468 section 11 for PKCS #8; PEM_read_PrivateKey(3), "PEM ENCRYPTION FORMAT", for the traditional way, which
-//! OpenSSL 1.1 takes by default and `openssl ec` still does.
+//! Source: RFC 7468 section 11 for PKCS #8; PEM_read_PrivateKey(3), "PEM ENCRYPTION FORMAT", for
+//! the traditional format, which is the default in OpenSSL 1.1 and still in `openssl ec`.
 
 use cbc::cipher::block_padding::Pkcs7;
 use cbc::cipher::{BlockCipherDecrypt, BlockModeDecrypt, KeyInit, KeyIvInit};
@@ -10,18 +11,19 @@ use pkcs8::EncryptedPrivateKeyInfoRef;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
 
-const NO_KEY: &str = "it has no private key in PEM form";
+const NO_KEY: &str = "the file has no private key in PEM format";
 const NO_PASS_PHRASE: &str = "the key is encrypted, and no pass phrase is configured";
 const WRONG_PASS_PHRASE: &str = "the pass phrase is wrong";
 const UNKNOWN_ENCRYPTION: &str =
-    "the key is encrypted in a way that is not supported; convert it with 'openssl pkey -aes256'";
+    "the key's encryption is not supported; convert it with 'openssl pkey -aes256'";
 
-/// Error: what is wrong with the file.
+/// Parses a PEM private key, decrypting it if necessary. The error says what is wrong with the
+/// file.
 pub(crate) fn parse(
     text: &str,
     pass_phrase: Option<&[u8]>,
 ) -> Result<PrivateKeyDer<'static>, &'static str> {
-    // The reader of PEM knows neither headers nor this label.
+    // The PEM reader supports neither headers nor this label.
     let lines: Vec<&str> = text.lines().filter(|line| !line.contains(':')).collect();
     let bare = lines.join("\n").replace("ENCRYPTED PRIVATE KEY", "PRIVATE KEY");
     let key = PrivateKeyDer::from_pem_slice(bare.as_bytes()).map_err(|_| NO_KEY)?;
@@ -38,7 +40,8 @@ pub(crate) fn parse(
     PrivateKeyDer::try_from(open).map_err(|_| WRONG_PASS_PHRASE)
 }
 
-/// `how`: a cipher, a comma, and its initialisation vector in hexadecimal.
+/// Decrypts a key in the traditional format. `how` is the `DEK-Info` value: a cipher name, a comma,
+/// and the initialisation vector in hexadecimal.
 fn decrypt_traditional(bytes: &[u8], how: &str, phrase: &[u8]) -> Result<Vec<u8>, &'static str> {
     let (cipher, vector) = how.split_once(',').ok_or(NO_KEY)?;
     let vector = u128::from_str_radix(vector, 16).map_err(|_| NO_KEY)?.to_be_bytes();
@@ -105,7 +108,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn nonsense_is_no_key(how in "(AES-256-CBC|DES-EDE3-CBC|.{0,3}),?[0-9A-G]{0,34}", body in "[a-z+=]{0,64}") {
+        fn garbage_is_rejected_as_a_key(how in "(AES-256-CBC|DES-EDE3-CBC|.{0,3}),?[0-9A-G]{0,34}", body in "[a-z+=]{0,64}") {
             for (label, header) in [("RSA", format!("DEK-Info: {how}\n\n")), ("ENCRYPTED", String::new())] {
                 let text = format!("-----BEGIN {label} PRIVATE KEY-----\n{header}{body}\n-----END {label} PRIVATE KEY-----\n");
                 prop_assert!(parse(&text, Some(b"secret")).is_err());

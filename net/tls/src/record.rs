@@ -1,25 +1,26 @@
-//! The frame of a record: a type, a version, a length. Source: RFC 8446 section 5, RFC 5246 section 6.2.
+//! The TLS record header: type, version and length. Source: RFC 8446 section 5, RFC 5246 section
+//! 6.2.
 
 use rustls::{ContentType, Error};
 
 pub(crate) const HEADER_BYTES: usize = 5;
 
-/// Plain text in one record.
+/// The maximum number of plaintext bytes in one record.
 pub const PLAIN_BYTES_MAX: usize = 1 << 14;
 
-/// With all that encryption may add.
+/// The maximum payload of a record, including the largest encryption overhead.
 const PAYLOAD_BYTES_MAX: usize = PLAIN_BYTES_MAX + 2048;
 
-/// Whether the first bytes of a connection are those of a handshake, or of the alert that refuses one. No command begins so,
-/// no reply, and no message of the cluster bus.
+/// Whether a connection's first bytes look like a TLS handshake, or like an alert that refuses one.
+/// No command, reply or cluster bus message starts that way.
 pub fn looks_like_tls(first: &[u8]) -> bool {
     let [kind, rest @ ..] = first else { return false };
     matches!(ContentType::from(*kind), ContentType::Handshake | ContentType::Alert)
         && matches!(rest, [] | [3, ..])
 }
 
-/// The length of the record that `bytes` begin with, or that of a header while they are too few to tell. So the record is
-/// whole when there are as many bytes as this says.
+/// Returns the length of the record at the start of `bytes`, or the header length if the header is
+/// incomplete. The record is complete once `bytes` is at least that long.
 pub(crate) fn wanted_bytes(bytes: &[u8]) -> Result<usize, Error> {
     let [_, _, _, high, low, ..] = *bytes else { return Ok(HEADER_BYTES) };
     match usize::from(u16::from_be_bytes([high, low])) {

@@ -22,10 +22,10 @@ use crate::record::HEADER_BYTES;
 
 const CLIENT_HELLO: u8 = 1;
 const SERVER_NAME: [u8; 2] = [0, 0];
-/// From the range for private use (RFC 8446 section 11).
+/// The substitute extension type, from the range for private use (RFC 8446 section 11).
 const MASKED: [u8; 2] = [0xff, 0x53];
 
-/// `record` is a whole record from a client.
+/// Hides an invalid server name from rustls. `record` must be a complete record from a client.
 pub(crate) fn mask_in_record(record: &mut [u8]) {
     if ContentType::from(record[0]) == ContentType::Handshake {
         let message = &mut record[HEADER_BYTES..];
@@ -35,7 +35,7 @@ pub(crate) fn mask_in_record(record: &mut [u8]) {
     }
 }
 
-/// `transcript` as the client sent it.
+/// Returns `transcript` as the client sent it, with any masking undone.
 pub(crate) fn unmasked(transcript: &[u8]) -> Cow<'_, [u8]> {
     let mut bytes = Cow::Borrowed(transcript);
     if let Some(at) = find_invalid_name(transcript) {
@@ -81,7 +81,8 @@ fn find_invalid_name(message: &[u8]) -> Option<usize> {
     }
 }
 
-/// Source: RFC 6066 section 3.
+/// Returns the host name if it is the only entry of a server name extension. Source: RFC 6066
+/// section 3.
 fn only_host_name(mut extension: &[u8]) -> Option<&[u8]> {
     let mut entry = take_vector(&mut extension, 2)?.strip_prefix(&[0])?;
     take_vector(&mut entry, 2).filter(|_| entry.is_empty() && extension.is_empty())
@@ -144,7 +145,8 @@ impl Context for UnmaskingContext {
         self.0.finish()
     }
 
-    /// rustls starts a new call for each message from the peer.
+    /// rustls makes a separate call for each message from the peer, so a ClientHello starts at
+    /// `data[0]`.
     fn update(&mut self, data: &[u8]) {
         self.0.update(&unmasked(data));
     }

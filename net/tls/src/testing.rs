@@ -1,4 +1,5 @@
-//! Certificates for tests, made by the `openssl` command as users make theirs. Everything here panics when it fails.
+//! Test certificates, created with the `openssl` command as users create theirs. All functions
+//! panic on failure.
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
@@ -9,25 +10,26 @@ use std::{env, fs, process};
 
 use crate::{Callers, Context, Established, Fault, Identity, Options, Progress};
 
-/// A folder for `NAME.crt` and `NAME.key`, which goes with this value.
+/// A temporary directory of `NAME.crt` and `NAME.key` files. It is deleted on drop.
 pub struct Folder(PathBuf);
 
-/// What is to be special about a certificate.
+/// The properties of a test certificate to issue.
 #[derive(Clone, Copy)]
 pub struct Wish<'a> {
-    /// `None`: itself.
+    /// The name of the issuing certificate, or `None` for a self-signed one.
     pub issuer: Option<&'a str>,
-    /// `None`: that of its file.
+    /// The subject's common name. `None` uses the file's name.
     pub common_name: Option<&'a str>,
-    /// Lines of x509v3_config(5). Without any, OpenSSL up to 3.1 makes a certificate of version 1.
+    /// Extensions in the syntax of x509v3_config(5). Without any, OpenSSL up to 3.1 creates a
+    /// version 1 certificate.
     pub extensions: &'a str,
-    /// From the beginning of one year to that of another.
+    /// The validity period, from the start of the first year to the start of the second.
     pub years: (u32, u32),
-    /// For `-newkey`.
+    /// The key type, as the argument of `-newkey`.
     pub key: &'a str,
 }
 
-/// For either side of a connection on this machine.
+/// A certificate issued by `ca` that is valid for either side of a localhost connection.
 pub const USUAL: Wish = Wish {
     issuer: Some("ca"),
     common_name: None,
@@ -42,12 +44,14 @@ pub const AUTHORITY: Wish = Wish {
 };
 pub const EXPIRED: Wish = Wish { years: (2020, 2021), ..USUAL };
 
-/// `openssl ca` is the one command that takes dates in all versions.
+/// The configuration for `openssl ca`, the only command that accepts explicit dates in all
+/// versions.
 const CONFIGURATION: &str = "[ca]\ndefault_ca = own\n[own]\ndatabase = index\nnew_certs_dir = .\nrand_serial = yes\n\
     unique_subject = no\ndefault_md = default\npolicy = names\n[names]\ncommonName = supplied\n";
 
 impl Folder {
-    /// With the authority `ca`, and `node` and `client` from it.
+    /// Creates the directory with a CA named `ca`, and the certificates `node` and `client` issued
+    /// by it.
     pub fn create() -> Folder {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let name = format!("ringfort-tls-{}-{}", process::id(), NEXT.fetch_add(1, Relaxed));
@@ -79,7 +83,8 @@ impl Folder {
         ));
     }
 
-    /// Runs it in this folder; returns what it has printed.
+    /// Runs `openssl` with these space-separated arguments in this directory, and returns its
+    /// output.
     pub fn openssl(&self, words: &str) -> String {
         self.openssl_with(words.split_whitespace())
     }
@@ -108,7 +113,7 @@ impl Folder {
         fs::write(self.0.join(file), text).unwrap();
     }
 
-    /// Of who shows the certificate `name` and trusts `ca`.
+    /// Returns options that present the certificate `name` and trust `ca`.
     pub fn options(&self, name: &str) -> Options {
         let [certificate_file, key_file] =
             ["crt", "key"].map(|it| self.0.join(format!("{name}.{it}")));
@@ -131,7 +136,8 @@ impl Drop for Folder {
     }
 }
 
-/// rustls's own client on `socket`, which shares no code for records with ours. It shakes hands at its first use.
+/// Creates a stock rustls client on `socket`, which shares no record layer code with this crate. It
+/// performs the handshake on first use.
 pub fn client<S: Read + Write>(context: &Context, socket: S) -> ClientStream<S> {
     let name = "localhost".try_into().unwrap();
     ClientStream::new(
@@ -142,7 +148,7 @@ pub fn client<S: Read + Write>(context: &Context, socket: S) -> ClientStream<S> 
 
 pub type ClientStream<S> = rustls::StreamOwned<rustls::ClientConnection, S>;
 
-/// One end of a connection in memory.
+/// One end of an in-memory connection.
 #[derive(Default)]
 pub struct Wire {
     pub input: VecDeque<u8>,
@@ -176,7 +182,8 @@ impl Write for Wire {
     }
 }
 
-/// A handshake in memory: the client's end and the server's, or the fault of who has noticed one first.
+/// Performs a handshake in memory. Returns the client's and the server's result, or the first error
+/// that either side reports.
 pub fn shake_hands(
     client: &Context,
     server: &Context,

@@ -1,6 +1,8 @@
-//! Tickets, with which a client resumes a session without certificates. The client keeps them, so they cost no memory here.
+//! Session tickets, with which a client resumes a session without certificates. The client stores
+//! them, so they cost the server no memory.
 //!
-//! rustls encrypts them, and would take one for as long as it has the key: twelve hours. So each carries its own end.
+//! rustls encrypts them, and would accept a ticket for as long as it has the key, which is twelve
+//! hours. Each ticket therefore carries its own expiry time.
 
 use std::sync::Arc;
 
@@ -16,7 +18,8 @@ pub(crate) struct Tickets {
 }
 
 impl Tickets {
-    /// With new keys: no ticket of another context is taken, whose authorities may have been others.
+    /// Creates an issuer with fresh keys. Tickets from another context are rejected, because it may
+    /// have trusted other CAs.
     pub fn new(lifetime_s: u32) -> Result<Tickets, Error> {
         let keys = Ticketer::new()?;
         Ok(Tickets { lifetime_s: lifetime_s.min(keys.lifetime()), keys })
@@ -57,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ticket_holds_for_its_time_and_where_it_was_issued() {
+    fn ticket_is_valid_only_for_its_lifetime_and_issuer() {
         let tickets = Tickets::new(300).unwrap();
         let ticket = tickets.issue(b"session", 1000).unwrap();
         assert_eq!(tickets.redeem(&ticket, 1299).unwrap(), b"session");

@@ -1,5 +1,5 @@
-//! The keys of a connection after its handshake: rustls's encrypter and decrypter for single records, the records' numbers, and
-//! the way to the next keys (`rustls::kernel`).
+//! The traffic keys of an established connection: rustls's per-record encrypter and decrypter, the
+//! sequence numbers, and key updates (`rustls::kernel`).
 
 use rustls::client::ClientConnectionData;
 use rustls::crypto::cipher::{
@@ -10,13 +10,13 @@ use rustls::kernel::KernelConnection;
 use rustls::server::ServerConnectionData;
 use rustls::{ConnectionTrafficSecrets, ContentType, Error, ProtocolVersion, SupportedCipherSuite};
 
-/// What records say of themselves, in TLS 1.3 too.
+/// The version in record headers, which TLS 1.3 uses too.
 const RECORD_VERSION: ProtocolVersion = ProtocolVersion::TLSv1_2;
 
-/// The number of the next record, and the key.
+/// The sequence number of the next record, and the key.
 type Secret = (u64, ConnectionTrafficSecrets);
 
-/// What rustls keeps of a connection, to derive its next keys.
+/// The state that rustls keeps for a connection to derive its next keys.
 pub(crate) enum Schedule {
     Server(Box<KernelConnection<ServerConnectionData>>),
     Client(Box<KernelConnection<ClientConnectionData>>),
@@ -30,7 +30,7 @@ impl Schedule {
         }
     }
 
-    /// Error: TLS 1.2 has none.
+    /// Derives the next key for sending. Fails for TLS 1.2, which has no key updates.
     pub fn next_sealing_key(&mut self) -> Result<SealingKey, Error> {
         let secret = match self {
             Schedule::Server(side) => side.update_tx_secret(),
@@ -51,14 +51,15 @@ impl Schedule {
 pub(crate) struct SealingKey {
     encrypter: Box<dyn MessageEncrypter>,
     number: u64,
-    /// From this number on the key is used up.
+    /// The sequence number from which the key must no longer be used.
     pub number_max: u64,
 }
 
 impl SealingKey {
     pub fn new(suite: SupportedCipherSuite, (number, secret): Secret) -> Result<SealingKey, Error> {
-        /// TLS 1.2 cannot change keys, so its connection ends there. With the limit of TLS 1.3 a busy one would last for
-        /// minutes; with this one for a month, and AES-GCM keeps a margin of 2^-32 even if all records are full.
+        /// TLS 1.2 cannot update keys, so a connection ends after this many records. With the TLS
+        /// 1.3 limit, a busy connection would last only minutes. With this one it lasts a month,
+        /// and AES-GCM keeps a margin of 2^-32 even if all records are full.
         const TLS_12_RECORDS_MAX: u64 = 1 << 38;
         let (key, iv) = parts(secret)?;
         let (encrypter, number_max) = match suite {
@@ -73,8 +74,9 @@ impl SealingKey {
         };
         let mut key = SealingKey { encrypter, number: 0, number_max };
         if number > 0 {
-            // AWS-LC guards against a nonce that comes twice, and for that takes the first one that it sees for that of record
-            // 0. What is sealed here is thrown away: the handshake has sent the real one.
+            // AWS-LC guards against nonce reuse, and assumes that the first nonce it sees belongs
+            // to record 0. Encrypt and discard a dummy record 0: the handshake has sent the real
+            // one.
             key.seal(ContentType::ApplicationData, OutboundChunks::new_empty())?;
             key.number = number;
         }
@@ -85,7 +87,7 @@ impl SealingKey {
         self.number >= self.number_max
     }
 
-    /// A whole record: `payload` is gathered behind its header and encrypted there.
+    /// Builds a complete record: copies `payload` after the header and encrypts it in place.
     pub fn seal(&mut self, typ: ContentType, payload: OutboundChunks) -> Result<Vec<u8>, Error> {
         let message = OutboundPlainMessage { typ, version: RECORD_VERSION, payload };
         self.number += 1;
@@ -96,7 +98,7 @@ impl SealingKey {
 pub(crate) struct OpeningKey {
     decrypter: Box<dyn MessageDecrypter>,
     number: u64,
-    /// TLS 1.3: outside, all records pass for application data.
+    /// Set for TLS 1.3, where the outer type of every record is application data.
     hides_types: bool,
 }
 
@@ -113,7 +115,7 @@ impl OpeningKey {
         Ok(OpeningKey { decrypter, number, hides_types: suite.tls13().is_some() })
     }
 
-    /// Decrypts a whole record where it is.
+    /// Decrypts a complete record in place.
     pub fn open<'r>(&mut self, record: &'r mut [u8]) -> Result<InboundPlainMessage<'r>, Error> {
         let [typ, 3, 3, _, _, payload @ ..] = record else { return Err(Error::DecryptError) };
         let typ = ContentType::from(*typ);
@@ -132,6 +134,6 @@ fn parts(secret: ConnectionTrafficSecrets) -> Result<(AeadKey, Iv), Error> {
         Aes128Gcm { key, iv } | Aes256Gcm { key, iv } | Chacha20Poly1305 { key, iv } => {
             Ok((key, iv))
         }
-        _ => Err(Error::General("keys of an unknown kind".to_owned())),
+        _ => Err(Error::General("unsupported type of traffic key".to_owned())),
     }
 }

@@ -36,7 +36,7 @@ pub(crate) struct Trust {
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-/// Asks clients for certificates.
+/// The verifier for client certificates. It requests one, and may require it.
 #[derive(Debug)]
 pub(crate) struct OfClients {
     pub trust: Arc<Trust>,
@@ -67,7 +67,7 @@ impl Trust {
         peer: &Certificate,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        // A scheme of TLS 1.2 does not name its curve, so it stands for several algorithms.
+        // A TLS 1.2 signature scheme does not name its curve, so it maps to several algorithms.
         let named = self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
         named
             .flat_map(|(_, algorithms)| *algorithms)
@@ -81,7 +81,8 @@ fn parse(der: &CertificateDer) -> Result<Certificate, CertificateError> {
     Certificate::parse(der.clone()).ok_or(CertificateError::BadEncoding)
 }
 
-/// As in OpenSSL 3.0, a certificate expires at the start of its last second.
+/// Checks a certificate's validity period. As in OpenSSL 3.0, a certificate expires at the start of
+/// its last second.
 pub(crate) fn check_time(certificate: &Certificate, now: UnixTime) -> Result<(), CertificateError> {
     match now.as_secs() {
         now_s if now_s >= certificate.not_after_s => Err(CertificateError::Expired),
@@ -139,7 +140,7 @@ impl ClientCertVerifier for OfClients {
         self.is_required
     }
 
-    /// None, as in Redis: a client shows the certificate that it has.
+    /// Sends no CA names, like Redis, so that a client presents whichever certificate it has.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

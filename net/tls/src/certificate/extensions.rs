@@ -22,13 +22,13 @@ pub(crate) mod netscape_type {
     pub const ANY_CA: u16 = 0x0700;
 }
 
-/// A field is `None` or empty if its extension is absent.
+/// A certificate's parsed extensions. A field is `None` or empty if its extension is absent.
 #[derive(Debug, Default)]
 pub(crate) struct Extensions {
     pub is_ca: Option<bool>,
     pub path_length_max: Option<usize>,
     pub key_usage: Option<u16>,
-    /// Object identifiers.
+    /// The allowed purposes, as object identifiers.
     pub extended_key_usage: Option<Vec<String>>,
     pub netscape_type: Option<u16>,
     pub key_id: Option<Vec<u8>>,
@@ -37,9 +37,10 @@ pub(crate) struct Extensions {
     pub name_constraints: Option<NameConstraints>,
     /// Whether it lists IP address blocks or AS numbers (RFC 3779).
     pub has_resources: bool,
-    /// An extension that is malformed or repeated. The other fields may then be incomplete.
+    /// The OID of an extension that is malformed or repeated. The other fields may then be
+    /// incomplete.
     pub defect: Option<String>,
-    /// An extension that must be understood, and is not.
+    /// The OID of an extension that a verifier must understand, but that is not supported.
     pub unsupported: Option<String>,
 }
 
@@ -77,7 +78,7 @@ const IP_ADDRESS_BLOCKS: &str = "1.3.6.1.5.5.7.1.7";
 const AS_NUMBERS: &str = "1.3.6.1.5.5.7.1.8";
 const PROXY_CERTIFICATE: &str = "1.3.6.1.5.5.7.1.14";
 
-/// These may be critical although nothing reads them: Redis checks neither policies nor OCSP.
+/// Extensions that are ignored even if critical, because Redis checks neither policies nor OCSP.
 const IGNORED: [&str; 5] = [
     "2.5.29.32",            // certificatePolicies
     "2.5.29.33",            // policyMappings
@@ -118,7 +119,8 @@ impl Extensions {
         self.key_usage.is_none_or(|bits| bits & any_of != 0)
     }
 
-    /// Returns whether the extension is one that is read, or `None` if its value is malformed.
+    /// Parses an extension's value. Returns whether the extension is known, or `None` if its value
+    /// is malformed.
     fn read_value(&mut self, oid: &str, mut value: Reader) -> Option<bool> {
         match oid {
             BASIC_CONSTRAINTS => {
@@ -183,7 +185,7 @@ impl Subtree {
     }
 }
 
-/// The members of the field `[number]`; none if it is absent.
+/// Reads the members of the optional field `[number]`. Returns an empty list if it is absent.
 fn optional_list<T>(
     fields: &mut Reader,
     number: u8,
@@ -192,7 +194,7 @@ fn optional_list<T>(
     fields.enter(constructed(number)).map_or(Some(Vec::new()), |list| list.all(read))
 }
 
-/// The first 16 bits of a BIT STRING, from the most significant one.
+/// Reads the first 16 bits of a BIT STRING, with the first bit as the most significant.
 fn read_bits(input: &mut Reader) -> Option<u16> {
     match *input.take(BIT_STRING)? {
         [] | [8..=u8::MAX, ..] => None,
@@ -203,7 +205,8 @@ fn read_bits(input: &mut Reader) -> Option<u16> {
     }
 }
 
-/// No CRL is read, but OpenSSL rejects a certificate with a malformed distribution point.
+/// Validates and skips a CRL distribution point. No CRL is read, but OpenSSL rejects a certificate
+/// in which one is malformed.
 fn skip_distribution_point(input: &mut Reader) -> Option<()> {
     let mut fields = input.enter(SEQUENCE)?;
     let name = fields.enter(constructed(0));

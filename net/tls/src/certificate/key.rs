@@ -35,7 +35,8 @@ impl PublicKey {
         KeyType::of_algorithm(&self.algorithm)
     }
 
-    /// Signatures of any other key fail to verify. This check lets the log give the real reason.
+    /// Whether the key's algorithm and size are supported. An unsupported key would fail signature
+    /// verification anyway, but this check lets the log give the real reason.
     pub fn is_supported(&self, algorithms: Algorithms) -> bool {
         algorithms.iter().any(|it| *it.public_key_alg_id() == *self.algorithm)
             && (self.key_type() != Some(KeyType::Rsa)
@@ -59,7 +60,8 @@ impl PublicKey {
 }
 
 impl KeyType {
-    /// `identifier` is the content of the AlgorithmIdentifier of a key or of a signature.
+    /// Returns the key type for `identifier`, the content of the AlgorithmIdentifier of a key or a
+    /// signature.
     pub fn of_algorithm(identifier: &[u8]) -> Option<KeyType> {
         let oid = Reader(identifier).oid()?;
         Some(match oid.rsplit_once('.')? {

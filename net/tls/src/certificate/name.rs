@@ -52,18 +52,18 @@ impl Name {
         self.canonical.starts_with(&base.canonical)
     }
 
-    /// Yields `None` for a value that is not text.
+    /// Iterates over the common names. Yields `None` for a value that is not text.
     pub fn common_names(&self) -> impl Iterator<Item = Option<&str>> {
         self.attributes.iter().filter(|it| it.oid == COMMON_NAME).map(|it| it.text.as_deref())
     }
 
-    /// Yields `None` for a value that is not an IA5String.
+    /// Iterates over the email addresses. Yields `None` for a value that is not an IA5String.
     pub fn email_addresses(&self) -> impl Iterator<Item = Option<&str>> {
         let addresses = self.attributes.iter().filter(|it| it.oid == EMAIL_ADDRESS);
         addresses.map(|it| it.text.as_deref().filter(|_| it.tag == IA5_STRING))
     }
 
-    /// The value that `openssl x509 -hash` prints.
+    /// Returns the name's hash as `openssl x509 -hash` prints it.
     pub fn file_hash(&self) -> String {
         Sha1::digest(&self.canonical)[..4].iter().rev().map(|byte| format!("{byte:02x}")).collect()
     }
@@ -88,7 +88,7 @@ impl fmt::Display for Name {
 }
 
 impl Attribute {
-    /// Also returns the canonical encoding.
+    /// Reads an attribute, and returns it with its canonical encoding.
     fn read(input: &mut Reader) -> Option<(Attribute, Vec<u8>)> {
         let mut fields = input.enter(SEQUENCE)?;
         let oid = fields.take_encoded(OID)?;

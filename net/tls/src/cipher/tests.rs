@@ -1,4 +1,4 @@
-//! Our records beside those of rustls's own connection, with every cipher of both versions.
+//! Tests this record layer against rustls's own connection, with every cipher of TLS 1.2 and 1.3.
 
 use std::io::{ErrorKind, Read, Write};
 use std::sync::LazyLock;
@@ -9,7 +9,7 @@ use super::*;
 use crate::testing::{self, ClientStream, Folder, Wire, shake_hands};
 use crate::{Callers, Context, Options, Progress};
 
-/// Three of TLS 1.3, then three of TLS 1.2.
+/// One context per cipher: three for TLS 1.3, then three for TLS 1.2.
 static CONTEXTS: LazyLock<Vec<Context>> = LazyLock::new(|| {
     let folder = Folder::create();
     let suites = [
@@ -29,7 +29,7 @@ static CONTEXTS: LazyLock<Vec<Context>> = LazyLock::new(|| {
 const TLS_13: usize = 0;
 const TLS_12: usize = 3;
 
-/// Our server, which gets the handshake byte by byte, and their client.
+/// Connects a rustls client to this crate's server, which receives the handshake byte by byte.
 fn beside_rustls(context: usize) -> (Cipher, ClientStream<Wire>) {
     let mut theirs = testing::client(&CONTEXTS[context], Wire::default());
     theirs.conn.set_buffer_limit(None);
@@ -51,7 +51,7 @@ fn sent_by(theirs: &mut ClientStream<Wire>) -> Vec<u8> {
     std::mem::take(&mut theirs.sock.output)
 }
 
-/// A client and a server of ours.
+/// Returns a connected client and server that both use this crate.
 fn pair(context: usize) -> (Cipher, Cipher) {
     let context = &CONTEXTS[context];
     let [mut client, server] = shake_hands(context, context, Callers::Clients).unwrap();
@@ -59,7 +59,8 @@ fn pair(context: usize) -> (Cipher, Cipher) {
     (client.cipher, server.cipher)
 }
 
-/// The plain text of bytes that arrive `cut` at a time, and the end among them.
+/// Decrypts `bytes` in chunks of `cut` bytes. Returns the plaintext, and the end of the input if it
+/// was reached.
 fn open(cipher: &mut Cipher, mut bytes: Vec<u8>, cut: usize) -> (Vec<u8>, Option<End>) {
     let (mut plain, mut end) = (Vec::new(), None);
     for received in bytes.chunks_mut(cut) {
@@ -81,7 +82,7 @@ fn lengths() -> impl Strategy<Value = usize> {
 
 proptest! {
     #[test]
-    fn text_arrives_both_ways_however_it_is_cut_and_whoever_changes_keys(
+    fn data_round_trips_with_any_fragmentation_and_key_updates(
         context in 0..6usize,
         turns in prop::collection::vec((prop::collection::vec(lengths(), 1..5), 0..4u8, lengths()), 1..5),
     ) {
@@ -113,7 +114,7 @@ proptest! {
     }
 
     #[test]
-    fn nothing_is_read_from_a_changed_record_on(
+    fn modified_record_ends_the_input(
         context in 0..6usize,
         at in any::<prop::sample::Index>(),
         change in 1..=255u8,
@@ -127,9 +128,9 @@ proptest! {
         prop_assert!(plain == texts[0] && matches!(end, Some(End::Failed(_))));
     }
 
-    /// From a peer that has the keys.
+    /// The peer has valid keys, and sends records of arbitrary types.
     #[test]
-    fn only_application_data_is_ever_handed_out(
+    fn only_application_data_is_returned(
         context in 0..6usize,
         to_client: bool,
         records in prop::collection::vec((19..26u8, prop::collection::vec(prop::sample::select(&[0, 0, 0, 1, 4, 24, 90][..]), 0..8)), 1..6),
@@ -152,7 +153,7 @@ proptest! {
             let Ok(progress) = sides[0].advance(&mut near) else { break };
             prop_assert!(progress != Progress::Done || !is_damaged);
             let Ok(_) = sides[1].advance(&mut far) else { break };
-            // Nothing protects the version in a record's header, whose bytes are 3.
+            // The version in a record header, whose bytes are 3, is not authenticated.
             if let Some(byte) = at.checked_sub(passed).and_then(|at| far.output.get_mut(at)) {
                 is_damaged = *byte != 3;
                 *byte ^= change;
@@ -164,7 +165,7 @@ proptest! {
 }
 
 #[test]
-fn records_cannot_be_repeated_left_out_or_sent_back() {
+fn replayed_dropped_and_reflected_records_are_rejected() {
     for context in 0..6 {
         for order in [[0, 0], [0, 2], [0, 3]] {
             let (mut client, mut server) = pair(context);
@@ -177,7 +178,7 @@ fn records_cannot_be_repeated_left_out_or_sent_back() {
 }
 
 #[test]
-fn the_peer_is_told_of_a_bad_record_and_sent_nothing_else() {
+fn bad_record_is_answered_only_with_an_alert() {
     let (mut ours, mut theirs) = beside_rustls(TLS_13);
     open(&mut ours, [&[23, 3, 3, 0, 20][..], &[0; 20]].concat(), 100);
     assert!(ours.seal(&[b"reply"]).is_err());
@@ -188,7 +189,7 @@ fn the_peer_is_told_of_a_bad_record_and_sent_nothing_else() {
 }
 
 #[test]
-fn tickets_and_changes_of_keys_may_span_records() {
+fn tickets_and_key_updates_may_span_records() {
     let (mut client, mut server) = pair(TLS_13);
     let messages = [NEW_SESSION_TICKET, 0, 0, 2, 7, 7, KEY_UPDATE, 0, 0, 1, 0];
     for cut in 1..=messages.len() {
@@ -209,7 +210,7 @@ fn records_without_data_are_bounded() {
 }
 
 #[test]
-fn a_key_of_tls_12_is_not_used_beyond_its_limit() {
+fn tls_12_key_is_not_used_beyond_its_limit() {
     let (mut client, _) = pair(TLS_12);
     client.sealing.number_max = 2;
     assert!(client.seal(&[b"last"]).is_ok() && client.seal(&[b"more"]).is_err());

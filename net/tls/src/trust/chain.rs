@@ -10,7 +10,8 @@ use crate::certificate::{Algorithms, Certificate, key_usage, netscape_type};
 const SERVER_AUTH: &str = "1.3.6.1.5.5.7.3.1";
 const CLIENT_AUTH: &str = "1.3.6.1.5.5.7.3.2";
 const ANY_PURPOSE: &str = "2.5.29.37.0";
-/// Netscape's and Microsoft's "server gated cryptography", which old CAs have for `serverAuth`.
+/// Netscape's and Microsoft's "server gated cryptography", which old CAs use in place of
+/// `serverAuth`.
 const GATED_SERVER: [&str; 2] = ["2.16.840.1.113730.4.1", "1.3.6.1.4.1.311.10.3.3"];
 
 /// The peer's side of the connection.
@@ -23,14 +24,14 @@ pub(crate) enum Purpose {
 pub(crate) struct Chain<'a> {
     /// The leaf, then the issuer of each certificate.
     pub certificates: Vec<&'a Certificate>,
-    /// How many of them came from the peer. The rest are from the store.
+    /// How many of `certificates` came from the peer. The rest are from the store.
     pub sent_count: usize,
     /// The chain ends in a self-signed certificate, and the store has another with its name.
     pub is_shadowed: bool,
 }
 
 impl Chain<'_> {
-    /// The caller checks the validity period of the leaf.
+    /// Verifies the chain for `purpose`. The caller checks the validity period of the leaf.
     pub fn verify(
         &self,
         purpose: Purpose,
@@ -54,8 +55,8 @@ impl Chain<'_> {
         Ok(())
     }
 
-    /// The depth of the first certificate from the store that is a root or explicitly trusted. An
-    /// intermediate CA in the store is not trusted by itself.
+    /// Returns the depth of the first certificate from the store that is a root or explicitly
+    /// trusted. An intermediate CA in the store is not trusted by itself.
     fn find_anchor(&self, purpose: Purpose) -> Result<usize, CertificateError> {
         for (depth, certificate) in self.certificates.iter().enumerate().skip(self.sent_count) {
             match purpose.trust_setting(certificate) {
@@ -72,7 +73,8 @@ impl Chain<'_> {
     }
 }
 
-/// The anchor has no `issuer`: its signature proves nothing, so it may be of any algorithm.
+/// Checks a certificate's signature and key type. For the trust anchor, `issuer` is `None`: its
+/// signature proves nothing, so it may use any algorithm.
 fn check_signature(
     certificate: &Certificate,
     issuer: Option<&Certificate>,
@@ -97,7 +99,8 @@ fn check_extensions(path: &[&Certificate], depth: usize) -> Result<(), Reason> {
         return Err(Reason::UnsupportedExtension(oid.clone()));
     }
     if depth == 0 {
-        // OpenSSL requires them to be a subset of each issuer's, which is not implemented here.
+        // OpenSSL requires RFC 3779 resources to be a subset of each issuer's, which is not
+        // implemented here.
         return if extensions.has_resources { Err(Reason::Resources) } else { Ok(()) };
     }
     // Old roots have no basic constraints.
@@ -122,7 +125,8 @@ fn check_extensions(path: &[&Certificate], depth: usize) -> Result<(), Reason> {
 impl Purpose {
     pub const BOTH: [Purpose; 2] = [Purpose::Client, Purpose::Server];
 
-    /// Whether the certificate's file explicitly trusts or rejects it for this purpose.
+    /// Returns whether the certificate's file explicitly trusts (`true`) or rejects (`false`) it
+    /// for this purpose, or `None` if it does neither.
     pub fn trust_setting(self, certificate: &Certificate) -> Option<bool> {
         let covers =
             |list: &Vec<String>| list.iter().any(|it| it == self.oid() || it == ANY_PURPOSE);

@@ -29,7 +29,8 @@ pub(super) fn check(path: &[&Certificate], depth: usize) -> Result<(), Reason> {
     Ok(())
 }
 
-/// `None` if a name is malformed.
+/// Collects the names of a certificate that constraints apply to. Returns `None` if one is
+/// malformed.
 fn names_of(certificate: &Certificate, is_leaf: bool) -> Option<Vec<GeneralName>> {
     let subject = &certificate.subject;
     let mut names = certificate.extensions.alternative_names.clone();
@@ -47,7 +48,7 @@ fn names_of(certificate: &Certificate, is_leaf: bool) -> Option<Vec<GeneralName>
     Some(names)
 }
 
-/// A single label, such as a user name, does not count.
+/// Whether `name` looks like a DNS name. A single label, such as a user name, does not.
 fn looks_like_dns_name(name: &str) -> bool {
     let is_label = |label: &str| {
         !label.is_empty()
@@ -57,7 +58,8 @@ fn looks_like_dns_name(name: &str) -> bool {
     name.contains('.') && name.split('.').all(is_label)
 }
 
-/// `None` if a name cannot be compared with a constraint of its type.
+/// Returns whether the constraints allow all names, or `None` if a name cannot be compared with a
+/// constraint of its type.
 fn allows_all(constraints: &NameConstraints, names: &[GeneralName]) -> Option<bool> {
     let lists = [&constraints.permitted, &constraints.excluded];
     if names.len() * (lists[0].len() + lists[1].len()) > COMPARISONS_MAX {
@@ -117,7 +119,7 @@ fn contains_host(base: &[u8], host: &[u8]) -> bool {
     strip_suffix(host, base).is_some_and(|labels| labels.is_empty() != base.starts_with(b"."))
 }
 
-/// Ignores ASCII case.
+/// Removes `suffix` from `name`, ignoring ASCII case.
 fn strip_suffix<'a>(name: &'a [u8], suffix: &[u8]) -> Option<&'a [u8]> {
     let (start, end) = name.split_at(name.len().checked_sub(suffix.len())?);
     end.eq_ignore_ascii_case(suffix).then_some(start)
@@ -128,8 +130,9 @@ fn split_address(address: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((&address[..at], &address[at + 1..]))
 }
 
-/// Accepts only `scheme://host[:port][/path]`. OpenSSL's versions disagree about the host of a URI
-/// with user information, an IPv6 address, or a colon in the path but no port.
+/// Returns the host of a URI of the form `scheme://host[:port][/path]`, and rejects all others.
+/// OpenSSL's versions disagree about the host of a URI with user information, an IPv6 address, or a
+/// colon in the path but no port.
 fn host_of(uri: &[u8]) -> Option<&str> {
     let rest = str::from_utf8(uri).ok()?.split_once(':')?.1.strip_prefix("//")?;
     let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));

@@ -22,14 +22,14 @@ pub(super) enum Reason {
     NotValidYet,
     UnsupportedSignature,
     UnsupportedKey,
-    /// These two hold the extension's object identifier.
+    /// This variant and the next hold the extension's object identifier.
     MalformedExtension(String),
     UnsupportedExtension(String),
     Resources,
     ExtendedKeyUsage(Purpose),
     KeyUsage(Purpose),
     NetscapeType(Purpose),
-    /// These two hold the name of the CA that has the constraints.
+    /// This variant and the next hold the name of the CA that has the constraints.
     OutsideNameConstraints(String),
     UncheckableName(String),
 }

@@ -67,7 +67,8 @@ impl Store {
     }
 }
 
-/// The first match that is valid now, or else any match, so that the error can name it.
+/// Finds the issuer of `subject` among `candidates`: the first match that is currently valid, or
+/// else any match, so that the error can name it.
 fn best_issuer<'a>(
     subject: &Certificate,
     candidates: impl Iterator<Item = &'a Certificate>,

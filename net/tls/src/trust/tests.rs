@@ -1,4 +1,5 @@
-//! Every kind of certificate on both sides of whole handshakes, in both versions.
+//! Tests each kind of certificate in complete handshakes, as client and server, with TLS 1.2 and
+//! 1.3.
 
 use rustls::crypto::aws_lc_rs::{self, sign::any_supported_type};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -8,10 +9,11 @@ use crate::testing::{AUTHORITY, EXPIRED, Folder, USUAL, Wish, shake_hands};
 use crate::{Callers, ClientAuth, Context, Options, files, private_key};
 
 const ACCEPTED: &str = "accepted";
-const UNKNOWN: &str = "no authority that is trusted";
+const UNKNOWN: &str = "not issued by a trusted CA";
 const WITHOUT_EXTENSIONS: Wish = Wish { extensions: "", ..USUAL };
 
-/// What one who trusts `ca` and `also_trusted` says to `peer` as a client, and as a server.
+/// Returns the verdicts of a node that trusts `ca` and `also_trusted` on `peer`, first as a client
+/// and then as a server.
 fn verdicts(folder: &Folder, peer: &Context, also_trusted: &str) -> [String; 2] {
     folder
         .write("trusted", &(folder.text("ca.crt") + &folder.text(&format!("{also_trusted}.crt"))));
@@ -37,7 +39,7 @@ fn check(folder: &Folder, wish: Wish, also_trusted: &str, expected: &str) {
 }
 
 #[test]
-fn certificates_of_either_version_need_a_trusted_issuer_and_their_time() {
+fn v1_and_v3_certificates_need_a_trusted_issuer_and_valid_dates() {
     let folder = Folder::create();
     folder.issue("other", Wish { key: "rsa:2048", ..AUTHORITY });
     folder.issue("namesake", Wish { common_name: Some("ca"), ..AUTHORITY });
@@ -50,7 +52,7 @@ fn certificates_of_either_version_need_a_trusted_issuer_and_their_time() {
         check(&folder, Wish { issuer: Some("other"), ..wish }, "ca", UNKNOWN);
         check(&folder, Wish { issuer: Some("namesake"), ..wish }, "ca", UNKNOWN);
         check(&folder, Wish { issuer: Some("former"), ..wish }, "former", "expired");
-        // It is trusted, and no authority.
+        // The issuer is trusted, but is not a CA.
         check(&folder, Wish { issuer: Some("client"), ..wish }, "client", UNKNOWN);
     }
 }
@@ -69,7 +71,7 @@ fn all_usual_kinds_of_keys_work() {
 }
 
 #[test]
-fn a_self_signed_certificate_counts_if_it_is_itself_trusted() {
+fn self_signed_certificate_is_accepted_only_if_trusted() {
     let folder = Folder::create();
     for wish in [AUTHORITY, USUAL, WITHOUT_EXTENSIONS].map(|it| Wish { issuer: None, ..it }) {
         check(&folder, wish, "peer", ACCEPTED);
@@ -78,9 +80,10 @@ fn a_self_signed_certificate_counts_if_it_is_itself_trusted() {
     }
 }
 
-/// Any that lacked basic constraints passed for an old root: a client that was trusted by itself could name other users.
+/// Regression: a self-signed certificate without basic constraints is not treated as an old root
+/// CA. Otherwise a directly trusted client could issue certificates for other users.
 #[test]
-fn a_self_signed_certificate_issues_others_only_if_it_says_so() {
+fn self_signed_issuer_must_be_marked_as_a_ca() {
     let folder = Folder::create();
     for (extensions, expected) in [
         (USUAL.extensions, UNKNOWN),
@@ -95,7 +98,7 @@ fn a_self_signed_certificate_issues_others_only_if_it_says_so() {
 }
 
 #[test]
-fn a_chain_leads_through_authorities_only() {
+fn intermediates_must_be_cas() {
     let folder = Folder::create();
     folder.issue("between", Wish { issuer: Some("ca"), ..AUTHORITY });
     for (issuer, is_accepted) in [("between", true), ("client", false)] {
@@ -108,7 +111,7 @@ fn a_chain_leads_through_authorities_only() {
 }
 
 #[test]
-fn a_certificate_for_one_side_does_not_serve_the_other() {
+fn extended_key_usage_restricts_the_side() {
     let folder = Folder::create();
     for (side, usage) in ["clientAuth", "serverAuth"].into_iter().enumerate() {
         folder.issue("peer", Wish { extensions: &format!("extendedKeyUsage = {usage}"), ..USUAL });
@@ -121,7 +124,7 @@ fn a_certificate_for_one_side_does_not_serve_the_other() {
 }
 
 #[test]
-fn a_certificate_is_of_no_use_without_its_key() {
+fn certificate_without_its_private_key_is_rejected() {
     let folder = Folder::create();
     let key = private_key::parse(&folder.text("client.key"), None).unwrap();
     for borrowed in ["node.crt", "ca.crt"] {
@@ -138,7 +141,7 @@ fn a_certificate_is_of_no_use_without_its_key() {
 }
 
 #[test]
-fn nodes_show_certificates_even_where_clients_need_not() {
+fn nodes_need_certificates_even_if_clients_do_not() {
     let folder = Folder::create();
     folder.issue("stranger", Wish { issuer: None, ..USUAL });
     let node = Options { client_auth: ClientAuth::NotAsked, ..folder.options("node") };
