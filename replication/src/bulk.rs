@@ -1,16 +1,20 @@
-//! The frame of a full sync on the replica: where the RDB payload begins and ends in the bytes of the link.
+//! The framing of a full sync, on the replica: finds where the RDB payload starts and ends in the
+//! link's bytes.
 //!
-//! Two forms exist:
+//! There are two forms:
 //!
-//! - `$<length>\r\n`, then so many bytes;
-//! - `$EOF:<40 bytes>\r\n`, then the payload, then the same 40 bytes as a mark: from a primary that does not know the length yet.
+//! - `$<length>\r\n`, followed by that many bytes.
+//! - `$EOF:<40 bytes>\r\n`, followed by the payload and the same 40 bytes as an end marker. A
+//!   primary uses this if it does not know the length in advance.
 //!
-//! Newlines before either are keep-alives. A line that begins with `-` says that there will be no payload. Neither form has a
-//! line end behind the payload: what follows is the replication stream.
+//! Newlines before either form are keep-alives. A line that starts with `-` is an error, and no
+//! payload follows. Neither form has a CRLF after the payload: the replication stream follows
+//! directly.
 //!
-//! The reader cuts and never looks inside. The parser of the RDB knows where that ends, and its owner says so
-//! ([`BulkReader::payload_ended`]): that is how a wrong length and a missing mark are found. Whole pushes are passed on in one or
-//! two pieces, searched for the mark by memchr's substring search.
+//! The reader does not parse the payload. The caller reports where the RDB parser found the end
+//! ([`BulkReader::payload_ended`]), which detects a wrong length or a missing marker. Each pushed
+//! chunk is passed on in one or two slices, and searched for the marker with memchr's substring
+//! search.
 //!
 //! Source: captures of Redis 7.0 and Valkey 9.1 primaries, with and without `capa eof`.
 
@@ -20,32 +24,32 @@ use memchr::memmem::Finder;
 
 const MARK_BYTES: usize = 40;
 
-/// Longest first line: an error text fits.
+/// The maximum length of the first line, which is enough for an error message.
 const HEADER_BYTES_MAX: usize = 1024;
 
-/// How far a payload has come.
+/// Whether a full sync's payload has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// Everything that was pushed belongs to it, more is to come.
+    /// All pushed bytes belong to the payload, and more are expected.
     More,
-    /// It ended in this push, which went up to here; the rest is the stream.
+    /// The payload ended after `consumed` bytes of this push. The rest is the replication stream.
     Done { consumed: usize },
 }
 
-/// What is wrong with a full sync: the primary's doing in every case.
+/// An error in the framing of a full sync. The cause is always the primary or the link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BulkError {
-    /// It sent this error instead.
+    /// The primary sent this error instead of a payload.
     Refused(String),
-    /// The payload was announced by this, which is neither a length nor a mark.
+    /// The header line contains neither a length nor an end marker.
     WrongHeader(String),
-    /// The announcement has no end.
+    /// The header line exceeds the maximum length.
     HeaderTooLong,
-    /// The RDB ended after so many bytes, although so many were announced.
+    /// The RDB ended after `ended` bytes, but the header announced `announced`.
     WrongLength { announced: u64, ended: u64 },
-    /// The RDB ended, but what follows is not the mark announced.
+    /// The RDB is not followed by the announced end marker.
     WrongMark,
-    /// The link was lost after so many bytes of the payload.
+    /// The link was lost after `received` bytes of the payload.
     Cut { received: u64 },
 }
 
@@ -54,16 +58,16 @@ impl fmt::Display for BulkError {
         match self {
             BulkError::Refused(text) => write!(f, "the primary refused the full sync: {text}"),
             BulkError::WrongHeader(line) => {
-                write!(f, "the payload of the full sync begins with '{line}' instead of its length")
+                write!(f, "invalid full sync header '{line}': expected a length or an EOF marker")
             }
             BulkError::HeaderTooLong => {
                 write!(f, "the first line of the full sync is longer than {HEADER_BYTES_MAX} bytes")
             }
             BulkError::WrongLength { announced, ended } => write!(
                 f,
-                "the RDB ended after {ended} bytes, but the full sync is of {announced} bytes"
+                "full sync length mismatch: announced {announced} bytes, but the RDB ended after {ended}"
             ),
-            BulkError::WrongMark => f.write_str("the RDB is not followed by its end mark"),
+            BulkError::WrongMark => f.write_str("the RDB is not followed by the announced EOF marker"),
             BulkError::Cut { received } => {
                 write!(f, "the link was lost after {received} bytes of the full sync")
             }
@@ -74,7 +78,7 @@ impl fmt::Display for BulkError {
 impl std::error::Error for BulkError {}
 
 enum State {
-    /// What there is of the first line, without its end.
+    /// Reading the header line. Holds the bytes received so far.
     Header(Vec<u8>),
     Length {
         announced: u64,
@@ -84,13 +88,13 @@ enum State {
     Done,
 }
 
-/// Reads one payload.
+/// Extracts the RDB payload of one full sync from the bytes of the link.
 pub struct BulkReader {
     state: State,
     announced: Option<u64>,
-    /// Bytes of the payload that were passed on.
+    /// The number of payload bytes passed on.
     passed: u64,
-    /// Where the RDB in it ended.
+    /// The payload offset at which the RDB ended, once the caller has reported it.
     ended: Option<u64>,
 }
 
@@ -99,24 +103,25 @@ impl BulkReader {
         BulkReader { state: State::Header(Vec::new()), announced: None, passed: 0, ended: None }
     }
 
-    /// Whether its first line is there.
+    /// Whether the header line has been received.
     pub fn has_begun(&self) -> bool {
         !matches!(self.state, State::Header(_))
     }
 
-    /// The length announced, in bytes; `None` while unknown and where a mark tells the end.
+    /// Returns the announced length in bytes. Returns `None` before the header, and if an end
+    /// marker is used.
     pub fn announced_bytes(&self) -> Option<u64> {
         self.announced
     }
 
-    /// Bytes of the payload passed on so far.
+    /// Returns the number of payload bytes passed on so far.
     pub fn passed_bytes(&self) -> u64 {
         self.passed
     }
 
-    /// Takes the next bytes from the primary and gives those of the payload to `out`, in order, in few pieces. Up to 39 bytes are
-    /// kept until the next push, as they may be the beginning of the mark. After `Done` nothing more is consumed. After an error
-    /// the link is of no use.
+    /// Consumes the next bytes from the primary, and passes the payload among them to `out`, in
+    /// order. Up to 39 bytes are held until the next push, because they may be the start of the end
+    /// marker. After `Done`, nothing more is consumed. After an error, the link is unusable.
     pub fn push(
         &mut self,
         bytes: &[u8],
@@ -155,7 +160,7 @@ impl BulkReader {
         if let (State::Mark(mark), Some(ended)) = (&self.state, self.ended) {
             let wrong = match consumed {
                 Some(_) => self.passed > ended,
-                // Were the mark to come, it would be whole by now.
+                // A valid end marker would be complete by now.
                 None => self.passed + mark.held.len() as u64 >= ended + MARK_BYTES as u64,
             };
             if wrong {
@@ -171,14 +176,14 @@ impl BulkReader {
         }
     }
 
-    /// Says that the RDB inside ended with the payload's byte `ended` (the number of bytes up to and with its
-    /// checksum), which may be told before the frame is done. Errors: not where the frame says.
+    /// Reports that the RDB ended after `ended` bytes of the payload, including its checksum. May
+    /// be called before the framing is complete. Fails if the framing disagrees.
     pub fn payload_ended(&mut self, ended: u64) -> Result<(), BulkError> {
         match &self.state {
             State::Length { announced, .. } if *announced != ended => {
                 return Err(BulkError::WrongLength { announced: *announced, ended });
             }
-            // All of it has been passed on.
+            // The whole payload has already been passed on.
             State::Done if ended < self.passed => {
                 return Err(BulkError::WrongLength { announced: self.passed, ended });
             }
@@ -189,7 +194,7 @@ impl BulkReader {
         Ok(())
     }
 
-    /// The link was lost. Errors: before the payload was whole.
+    /// Call this when the link is lost. Fails if the payload is incomplete.
     pub fn link_lost(&self) -> Result<(), BulkError> {
         match self.state {
             State::Done => Ok(()),
@@ -204,7 +209,8 @@ impl Default for BulkReader {
     }
 }
 
-/// The first line that is not empty, without its end, once it is whole.
+/// Accumulates the first non-empty line in `line`, and returns it without its line ending once it
+/// is complete.
 fn take_line(line: &mut Vec<u8>, rest: &mut &[u8]) -> Result<Option<Vec<u8>>, BulkError> {
     loop {
         let end = memchr::memchr(b'\n', rest);
@@ -246,10 +252,10 @@ fn parse_header(line: &[u8]) -> Result<State, BulkError> {
     }
 }
 
-/// Looks for the mark, over the cuts between pushes.
+/// Searches for the end marker, even if it is split between pushes.
 struct Mark {
     finder: Finder<'static>,
-    /// The last bytes pushed, fewer than the mark has: it may begin in them.
+    /// The last bytes pushed, fewer than the marker's length. The marker may start in them.
     held: Vec<u8>,
 }
 
@@ -259,11 +265,12 @@ impl Mark {
         Mark { finder, held: Vec::with_capacity(2 * MARK_BYTES) }
     }
 
-    /// Gives `out` what is certainly payload. Where in `bytes` the mark ends, if it does.
+    /// Passes the bytes that are certainly payload to `out`. If the marker ends in `bytes`, returns
+    /// the index after it.
     fn push(&mut self, bytes: &[u8], out: &mut impl FnMut(&[u8])) -> Option<usize> {
         const HELD_MAX: usize = MARK_BYTES - 1;
         let held = self.held.len();
-        // A mark that begins in what was held ends among the first bytes of these.
+        // A marker that starts in the held bytes ends within the first new bytes.
         self.held.extend_from_slice(&bytes[..bytes.len().min(HELD_MAX)]);
         if let Some(at) = self.finder.find(&self.held) {
             out(&self.held[..at]);
@@ -296,7 +303,7 @@ mod tests {
 
     const MARK: &[u8; MARK_BYTES] = b"0123456789abcdef0123456789abcdef01234567";
 
-    /// Pushes `wire` cut at `cuts`: the payload, and what follows it if it ended.
+    /// Pushes `wire`, split at `cuts`. Returns the payload, and the bytes after it if it ended.
     fn read(wire: &[u8], cuts: &[usize]) -> Result<(Vec<u8>, Option<Vec<u8>>), BulkError> {
         let mut cuts: Vec<_> = cuts.iter().map(|cut| cut % (wire.len() + 1)).collect();
         cuts.extend([0, wire.len()]);
@@ -320,14 +327,14 @@ mod tests {
         assert_eq!(read(wire, &[]), expected);
         let every: Vec<_> = (0..wire.len()).collect();
         match (read(wire, &every), expected) {
-            // What is held back when the wire ends depends on the cuts.
+            // For an incomplete payload, the bytes held back depend on the split points.
             (Ok((_, None)), Ok((_, None))) => {}
             (read, expected) => assert_eq!(read, expected),
         }
     }
 
     #[test]
-    fn payload_of_a_length_ends_after_it() {
+    fn length_prefixed_payload_ends_at_its_length() {
         check(b"$5\r\nREDIS*1\r\n", Ok((b"REDIS", Some(b"*1\r\n"))));
         check(b"\n\n\n$5\r\nREDIS", Ok((b"REDIS", Some(b""))));
         check(b"$0\r\nx", Ok((b"", Some(b"x"))));
@@ -336,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn payload_with_a_mark_ends_before_it() {
+    fn eof_delimited_payload_ends_at_its_marker() {
         let wire = [b"$EOF:", &MARK[..], b"\r\nREDIS", MARK, b"*1\r\n"].concat();
         check(&wire, Ok((b"REDIS", Some(b"*1\r\n"))));
         let wire = [b"$EOF:", &MARK[..], b"\r\n", &MARK[..39], MARK].concat();
@@ -346,14 +353,14 @@ mod tests {
     }
 
     #[test]
-    fn error_instead_of_a_payload_is_told() {
+    fn error_instead_of_a_payload_is_reported() {
         let text = "-ERR BGSAVE failed, replication can't continue";
         let escaped = text.escape_debug().to_string();
         check(format!("\n{text}\r\n").as_bytes(), Err(BulkError::Refused(escaped)));
     }
 
     #[test]
-    fn announcement_that_is_neither_is_refused() {
+    fn invalid_header_is_rejected() {
         for line in ["$", "$-1", "$x", "$EOF:abc", "+OK", "$99999999999999999999", "$01"] {
             let wire = format!("{line}\r\n");
             check(wire.as_bytes(), Err(BulkError::WrongHeader(line.into())));
@@ -362,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn rdb_that_ends_elsewhere_than_announced_is_refused() {
+    fn rdb_length_mismatch_is_rejected() {
         let wrong = |ended| Err(BulkError::WrongLength { announced: 5, ended });
         let mut reader = BulkReader::new();
         reader.push(b"$5\r\nRED", &mut |_| {}).unwrap();
@@ -375,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn rdb_that_is_not_followed_by_its_mark_is_refused() {
+    fn rdb_without_its_end_marker_is_rejected() {
         let mut reader = BulkReader::new();
         let wire = [b"$EOF:", &MARK[..], b"\r\nREDIS", &MARK[..39]].concat();
         assert_eq!(reader.push(&wire, &mut |_| {}), Ok(Progress::More));
@@ -385,7 +392,7 @@ mod tests {
         assert_eq!(reader.push(b"x", &mut |_| {}), Err(BulkError::WrongMark));
     }
 
-    /// Payloads that are full of beginnings of the mark, and some that hold bytes of any kind.
+    /// Generates payloads that mix prefixes of the end marker with arbitrary bytes.
     fn payloads() -> impl Strategy<Value = Vec<u8>> {
         let piece = prop_oneof![
             (0..MARK_BYTES).prop_map(|length| MARK[..length].to_vec()),
@@ -396,7 +403,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn frames_are_found_wherever_they_are_cut(
+        fn payload_is_extracted_for_any_split(
             payload in payloads(),
             keep_alives in 0usize..3,
             by_length in any::<bool>(),
@@ -412,7 +419,8 @@ mod tests {
                 wire.extend_from_slice(&[b"$EOF:", &MARK[..], b"\r\n", &payload, MARK].concat());
             }
             wire.extend_from_slice(&stream);
-            // The payload may end with what the mark begins with, and then the first of two ends counts.
+            // If the payload ends with a prefix of the marker, the marker may match early. The
+            // first match counts.
             let plain = find(&[&payload[..], MARK].concat(), MARK).unwrap();
             let expected = if by_length { payload.len() } else { plain };
             let (read, rest) = read(&wire, &cuts).unwrap();
@@ -421,7 +429,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_cause_a_panic(
+        fn no_input_panics(
             head in prop_oneof![Just("$"), Just("$EOF:"), Just("-"), Just("")],
             bytes in prop::collection::vec(any::<u8>(), 0..300),
             cuts in prop::collection::vec(any::<usize>(), 0..12),

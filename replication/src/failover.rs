@@ -1,18 +1,21 @@
 //! FAILOVER: a primary hands its role to one of its replicas without losing a write.
 //!
-//! 1. The primary pauses writes on all cores, so that the replication offset stands still.
-//! 2. It waits until a replica (the one named, or any) has acknowledged that offset.
-//! 3. It becomes that replica's replica, and asks it by `PSYNC … FAILOVER` to take over.
+//! 1. The primary pauses writes on all workers, so that the replication offset stops advancing.
+//! 2. It waits until a replica (the requested one, or any) has acknowledged that offset.
+//! 3. It becomes a replica of that node, and asks it to take over with `PSYNC … FAILOVER`.
 //!
-//! Until that is granted the primary can go back, by FAILOVER ABORT or because the replica refused.
+//! Until the target accepts, the primary can revert, either on FAILOVER ABORT or because the target
+//! refused.
 //!
-//! [`Failover`] is the primary's state machine; [`may_take_over`] is all that the replica has to decide. Commands,
-//! acknowledgements, the clock and the outcome of the handshake go in; [`Failover::poll_action`] gives what to do.
+//! [`Failover`] is the primary's state machine, and [`may_take_over`] is the replica's only
+//! decision. The inputs are commands, acknowledgements, the clock and the handshake's outcome.
+//! [`Failover::poll_action`] returns the actions.
 //!
-//! Owned by the node, one thread at a time. Deliberately absent: pausing, linking and promoting, which the node does in the order
-//! of the actions.
+//! The node owns the state machine, and uses it from one thread at a time. The node also does the
+//! pausing, connecting and promoting, in the order of the actions.
 //!
-//! Source: replies of Redis 7.0.15; Valkey and Redis `src/replication.c` for the order of checks and for what a timeout does.
+//! Source: replies of Redis 7.0.15; Valkey and Redis `src/replication.c` for the order of checks
+//! and the effect of a timeout.
 
 use std::collections::VecDeque;
 
@@ -22,9 +25,10 @@ use ringfort_core::text::number;
 
 use crate::identity::{PsyncRequest, Replid};
 
-/// Reply to REPLICAOF while a failover goes on: it would take the link from under it.
+/// The reply to REPLICAOF during a failover, because it would replace the link that the failover
+/// uses.
 pub const REPLICAOF_REFUSED: Error = Error::new("ERR REPLICAOF not allowed while failing over.");
-/// Reply to PSYNC and SYNC of others while a failover goes on. They try again later.
+/// The reply to PSYNC and SYNC from other nodes during a failover. They retry later.
 pub const PSYNC_REFUSED: Error = Error::new("NOMASTERLINK Can't SYNC while failing over");
 
 const NONE_IN_PROGRESS: Error = Error::new("ERR No failover in progress.");
@@ -37,32 +41,33 @@ const NOT_A_REPLICA: Error = Error::new("ERR FAILOVER target HOST and PORT is no
 const NOT_ONLINE: Error = Error::new("ERR FAILOVER target replica is not online.");
 const TIMEOUT_TOO_SMALL: Error = Error::new("ERR FAILOVER timeout must be greater than 0");
 
-/// A FAILOVER as written.
+/// A parsed FAILOVER command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     Abort,
     Start(Request),
 }
 
-/// What a FAILOVER asks for.
+/// The options of a FAILOVER command that starts a failover.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Request {
     pub target: Option<Target>,
-    /// After the timeout fail over to the target even if it has not caught up.
+    /// After the timeout, fail over to the target even if it has not caught up.
     pub force: bool,
     pub timeout_ms: Option<u64>,
 }
 
-/// A replica as INFO and ROLE name it.
+/// The address of the target replica, as INFO and ROLE show it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
     pub host: String,
-    /// As written; a number that is no port matches no replica.
+    /// The port as given in the command. An out-of-range number matches no replica.
     pub port: i64,
 }
 
 impl Command {
-    /// `args` begins with FAILOVER. Each option may stand once, in any order.
+    /// Parses a FAILOVER command. `args` includes the command name. Each option may appear once, in
+    /// any order.
     pub fn parse(args: &Args<'_>) -> Result<Command, Error> {
         if args.len() == 2 && args.is(1, "abort") {
             return Ok(Command::Abort);
@@ -97,12 +102,12 @@ impl Command {
 /// A connected replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replica {
-    /// Its announced address, or the one that its connection comes from.
+    /// The replica's announced address, or else its connection's source address.
     pub host: String,
     pub port: u16,
-    /// It has had its full sync and reads the stream.
+    /// The replica has completed its sync and is receiving the replication stream.
     pub online: bool,
-    /// Bytes of the stream that it has acknowledged.
+    /// The replication offset that the replica has acknowledged.
     pub acked: u64,
 }
 
@@ -112,18 +117,18 @@ impl Replica {
     }
 }
 
-/// How far a failover is.
+/// The stage of a failover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     NoFailover,
-    /// Writes are paused, or about to be; no replica is known to have all of the stream.
+    /// Writes are paused or being paused, and no replica is known to have caught up.
     WaitingForSync,
-    /// We are the target's replica and wait for it to take over.
+    /// This node has become the target's replica, and waits for the target to take over.
     InProgress,
 }
 
 impl Stage {
-    /// As INFO's `master_failover_state`.
+    /// Returns the value of `master_failover_state` in INFO.
     pub fn name(self) -> &'static str {
         match self {
             Stage::NoFailover => "no-failover",
@@ -133,31 +138,33 @@ impl Stage {
     }
 }
 
-/// What to do, in this order.
+/// An action for the node to perform. Actions must be performed in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// No core adds to the stream any more, by writes, expiry or eviction, and nobody else's pause ends this one.
-    /// Then [`Failover::handle_writes_paused`], and only then the reply to FAILOVER.
+    /// Stop all workers from adding to the replication stream, whether by writes, expiry or
+    /// eviction. The end of another pause must not lift this one. Then call
+    /// [`Failover::handle_writes_paused`], and only then reply to FAILOVER.
     PauseWrites,
     ResumeWrites,
-    /// REPLICAOF to there, the data and the history kept, and say FAILOVER in the handshake.
+    /// Become a replica of this address, keeping the data and replication history, and send
+    /// FAILOVER in the handshake.
     BecomeReplica {
         host: String,
         port: u16,
     },
-    /// Back again: the target has not taken over. As REPLICAOF NO ONE.
+    /// Become a primary again, as with REPLICAOF NO ONE, because the target did not take over.
     BecomePrimary,
-    /// For the log.
+    /// Write this line to the log.
     Log(String),
 }
 
-/// The failover of a primary.
+/// The primary's state machine for the FAILOVER command.
 #[derive(Debug)]
 pub struct Failover {
     stage: Stage,
     request: Request,
     deadline_ms: Option<u64>,
-    /// The stream has ended: an ACK of its end is one of all of it.
+    /// Writes are paused, so a replica that acknowledges the current offset has caught up.
     paused: bool,
     actions: VecDeque<Action>,
 }
@@ -177,17 +184,17 @@ impl Failover {
         self.stage
     }
 
-    /// When to call [`Failover::tick`] at the latest.
+    /// Returns the time by which [`Failover::tick`] must be called, if any.
     pub fn next_timeout_ms(&self) -> Option<u64> {
         self.deadline_ms.filter(|_| self.stage == Stage::WaitingForSync)
     }
 
-    /// The next thing to do.
+    /// Returns the next action to perform.
     pub fn poll_action(&mut self) -> Option<Action> {
         self.actions.pop_front()
     }
 
-    /// FAILOVER was called. `Ok` is the reply +OK, due once the actions of now are done.
+    /// Handles a FAILOVER command. On `Ok`, reply +OK after performing the pending actions.
     pub fn handle_command(
         &mut self,
         command: Command,
@@ -206,7 +213,7 @@ impl Failover {
         Ok(())
     }
 
-    /// All cores have taken the pause: `end`, now and later, is the end of the stream.
+    /// Reports that all workers have paused writes, so `end` is the final replication offset.
     pub fn handle_writes_paused(&mut self, replicas: &[Replica], end: u64) {
         if self.stage == Stage::WaitingForSync {
             self.paused = true;
@@ -214,7 +221,8 @@ impl Failover {
         }
     }
 
-    /// Replicas may have acknowledged more. `end` is the log's.
+    /// Checks whether a replica has caught up, after new acknowledgements. `end` is the replication
+    /// log's end offset.
     pub fn handle_acks(&mut self, replicas: &[Replica], end: u64) {
         if self.stage != Stage::WaitingForSync || !self.paused {
             return;
@@ -230,7 +238,7 @@ impl Failover {
         }
     }
 
-    /// Time passes.
+    /// Checks the timeout. Once it has passed, forces or aborts the failover.
     pub fn tick(&mut self, now_ms: u64) {
         if self.next_timeout_ms().is_none_or(|deadline_ms| now_ms < deadline_ms) {
             return;
@@ -238,22 +246,23 @@ impl Failover {
         match (self.request.force, self.request.target.clone()) {
             (true, Some(Target { host, port })) => {
                 self.log(format!("FAILOVER to {host}:{port} time out exceeded, failing over."));
-                let port = u16::try_from(port).expect("the port of a replica");
+                let port = u16::try_from(port).expect("the port matched a replica's");
                 self.become_replica(host, port);
             }
             _ => self.abort("Replica never caught up before timeout"),
         }
     }
 
-    /// The target answered our PSYNC FAILOVER by +CONTINUE or +FULLRESYNC: it is the primary.
+    /// Reports that the target answered PSYNC FAILOVER with +CONTINUE or +FULLRESYNC, so it is now
+    /// the primary.
     pub fn handle_granted(&mut self) {
         if self.stage == Stage::InProgress {
             self.end();
         }
     }
 
-    /// It answered by an error, or the PSYNC could not be sent. (A link that fails before that is tried again, as
-    /// any replica does, until FAILOVER ABORT.)
+    /// Reports that the target answered with an error, or that PSYNC could not be sent. Aborts the
+    /// failover. (A link that fails earlier is retried like any replica's, until FAILOVER ABORT.)
     pub fn handle_refused(&mut self) {
         if self.stage == Stage::InProgress {
             self.abort("Failover target rejected psync request");
@@ -298,7 +307,7 @@ impl Failover {
 
     fn become_replica(&mut self, host: String, port: u16) {
         self.stage = Stage::InProgress;
-        // An abort names whom we had chosen.
+        // Record the chosen replica, so that an abort message can name it.
         self.request.target = Some(Target { host: host.clone(), port: port.into() });
         self.actions.push_back(Action::BecomeReplica { host, port });
     }
@@ -337,8 +346,9 @@ fn name(request: &Request) -> String {
     }
 }
 
-/// Whether the sender of a PSYNC FAILOVER may be promoted over: we are its replica, of the history it names. If so
-/// become primary, then answer the PSYNC as any other.
+/// Checks whether this node may take over from the sender of a PSYNC FAILOVER: it must be a replica
+/// with the replication ID in the request. If so, the caller promotes it and then answers the PSYNC
+/// normally.
 pub fn may_take_over(
     request: &PsyncRequest,
     is_replica: bool,
@@ -367,7 +377,7 @@ mod tests {
         Replica { host: "10.0.0.1".into(), port, online: true, acked }
     }
 
-    /// A primary at time 1000 whose log ends at 100.
+    /// A test primary at time 1000, whose replication log ends at offset 100.
     struct Primary {
         failover: Failover,
         replicas: Vec<Replica>,
@@ -380,7 +390,7 @@ mod tests {
             Primary { failover: Failover::new(), replicas, is_replica: false }
         }
 
-        /// The reply, and what is to be done.
+        /// Runs a command, and returns the reply and the resulting actions, one per line.
         fn command(&mut self, command: &str) -> String {
             let reply = parse(command).and_then(|command| {
                 self.failover.handle_command(command, self.is_replica, &self.replicas, 1000)
@@ -435,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_those_of_redis() {
+    fn errors_match_redis() {
         for command in [
             "failover to",
             "failover to a",
@@ -467,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_come_in_the_order_of_redis() {
+    fn errors_are_checked_in_the_same_order_as_redis() {
         let mut primary = Primary::new(&[]);
         let none = "-ERR FAILOVER requires connected replicas.";
         assert_eq!(primary.command("failover force"), none);
@@ -478,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn failover_waits_for_a_replica_that_has_everything() {
+    fn failover_waits_for_a_replica_to_catch_up() {
         let mut primary = Primary::new(&[replica(1, 98), replica(2, 0)]);
         assert_eq!(primary.command("FAILOVER"), ANY);
         assert_eq!(primary.stage(), "waiting-for-sync");
@@ -494,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_has_everything_before_writes_are_paused() {
+    fn acks_do_not_count_before_writes_are_paused() {
         let mut primary = Primary::new(&[replica(1, 100)]);
         assert_eq!(primary.command("failover"), ANY);
         assert_eq!(primary.ack(0, 100), "");
@@ -502,7 +512,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_replica_named_is_waited_for() {
+    fn failover_waits_only_for_the_requested_replica() {
         let mut primary = Primary::new(&[replica(2, 100), replica(1, 0)]);
         let reply = primary.command("failover timeout 50 to 10.0.0.1 1");
         assert_eq!(reply, "+OK\nFAILOVER requested to 10.0.0.1:1.\nPauseWrites");
@@ -521,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn timeout_gives_up() {
+    fn timeout_aborts_the_failover() {
         let mut primary = Primary::new(&[replica(1, 0)]);
         primary.command("failover timeout 50");
         primary.paused();
@@ -545,14 +555,14 @@ mod tests {
     }
 
     #[test]
-    fn abort_goes_back_to_where_it_was() {
+    fn abort_restores_the_previous_role() {
         let mut primary = Primary::new(&[replica(1, 0)]);
         primary.command("failover");
         let aborted =
             "+OK\nFAILOVER to any replica aborted: Failover manually aborted\nResumeWrites";
         assert_eq!(primary.command("failover abort"), aborted);
         assert_eq!(primary.command("failover abort"), "-ERR No failover in progress.");
-        // The pause of the failover that was aborted is not one of the next.
+        // The aborted failover's pause does not count for the next failover.
         primary.replicas[0].acked = 100;
         primary.command("failover");
         assert_eq!(primary.ack(0, 100), "");
@@ -563,7 +573,7 @@ mod tests {
     }
 
     #[test]
-    fn target_that_refuses_makes_us_primary_again() {
+    fn refusal_by_the_target_restores_the_primary() {
         let mut primary = Primary::new(&[replica(1, 100)]);
         primary.command("failover");
         primary.paused();

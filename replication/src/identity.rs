@@ -1,18 +1,22 @@
-//! Replication ids and offsets: which history a node's data belongs to, and which replica gets a partial resynchronization
-//! (PSYNC2).
+//! Replication IDs and offsets: which history a node's data belongs to, and whether a replica gets
+//! a partial resynchronization (PSYNC2).
 //!
-//! A history is named by a replid, and a place in it by an offset: the number of bytes of the stream up to there. A node that is
-//! promoted goes on under a new replid. The old one stays as replid2, valid for replicas that have not read past the offset where
-//! the histories part.
+//! A replication ID (replid) names a history. An offset is a position in it: the number of stream
+//! bytes up to there. A promoted node continues under a new replid. It keeps the old one as
+//! replid2, which is valid for replicas that have not read past the offset where the histories
+//! diverge.
 //!
-//! Two ways of counting meet here:
+//! Offsets are counted in two ways:
 //!
-//! - Our offsets (the log's, `master_repl_offset` of INFO) count the bytes that a node *has*: at offset 10 it has read ten bytes.
-//! - PSYNC names the *next byte wanted*, from one: that replica sends 11. The second offset is of this kind, as in INFO.
+//! - The log's offsets (`master_repl_offset` in INFO) count the bytes that a node *has*: at offset
+//!   10 it has read ten bytes.
+//! - PSYNC names the *next byte wanted*, counting from one: that replica sends 11. The second
+//!   offset is of this kind too, as in INFO.
 //!
-//! [`Identity::decide`] takes the latter and gives the former.
+//! [`Identity::decide`] takes the latter and returns the former.
 //!
-//! Owned by the node, one thread at a time. Deliberately absent: randomness (new replids are passed in) and the log itself.
+//! The node owns this state, and uses it from one thread at a time. This module has no randomness
+//! (new replids are passed in) and no log.
 //!
 //! Source: replies and INFO of Redis 7.0.15; Valkey `src/replication.c`.
 
@@ -23,17 +27,17 @@ use ringfort_core::error::Error;
 use ringfort_core::resp::args::Args;
 use ringfort_core::text::number;
 
-/// The name of a history: 40 characters, hexadecimal as everybody makes them.
+/// A replication ID, which names a history. It has 40 characters, hexadecimal in all known servers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Replid([u8; Replid::LEN]);
 
 impl Replid {
     pub const LEN: usize = 40;
 
-    /// What INFO shows for a replid that there is not.
+    /// The all-zero ID that INFO shows when there is none.
     pub const NONE: Replid = Replid([b'0'; Replid::LEN]);
 
-    /// A new one, of random bytes.
+    /// Creates a replication ID from random bytes.
     pub fn from_random(random: [u8; Replid::LEN / 2]) -> Replid {
         let digit = |nibble: u8| b"0123456789abcdef"[usize::from(nibble)];
         let mut text = [0; Replid::LEN];
@@ -43,14 +47,15 @@ impl Replid {
         Replid(text)
     }
 
-    /// `None` if it is not 40 letters and digits.
+    /// Parses a replication ID. Returns `None` unless `text` is exactly 40 ASCII letters and
+    /// digits.
     pub fn parse(text: &[u8]) -> Option<Replid> {
         let text: [u8; Replid::LEN] = text.try_into().ok()?;
         text.iter().all(u8::is_ascii_alphanumeric).then_some(Replid(text))
     }
 
     pub fn as_str(&self) -> &str {
-        std::str::from_utf8(&self.0).expect("letters and digits")
+        std::str::from_utf8(&self.0).expect("a replid is ASCII")
     }
 }
 
@@ -66,20 +71,20 @@ impl fmt::Debug for Replid {
     }
 }
 
-/// `PSYNC <replid> <next byte wanted> [FAILOVER]` as it came in.
+/// A parsed `PSYNC <replid> <next byte wanted> [FAILOVER]` command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PsyncRequest {
-    /// As sent: `?` for none, and nothing says that it is a replid.
+    /// The replication ID as sent, without validation. `?` means none.
     pub replid: String,
-    /// The first byte that the replica lacks, counted from one; -1 with `?`.
+    /// The first byte that the replica lacks, counting from one. It is -1 if the ID is `?`.
     pub next: i64,
-    /// The sender was our primary and asks us to take its place first.
+    /// The sender was this node's primary, and asks this node to take over first.
     pub failover: bool,
 }
 
 impl PsyncRequest {
-    /// `args` begins with PSYNC. Errors: an offset that is none; fewer arguments than the command table lets
-    /// through.
+    /// Parses a PSYNC command. `args` includes the command name. Fails if the offset is not an
+    /// integer or an argument is missing.
     pub fn parse(args: &Args<'_>) -> Result<PsyncRequest, Error> {
         let (Some(replid), Some(next)) = (args.get(1), args.get(2)) else {
             return Err(Error::arity("psync"));
@@ -91,7 +96,7 @@ impl PsyncRequest {
         })
     }
 
-    /// Whether the sender knows that it has nothing to go on from.
+    /// Whether the replica explicitly requests a full sync, with the ID `?`.
     pub fn is_fresh(&self) -> bool {
         self.replid.starts_with('?')
     }
@@ -101,34 +106,37 @@ impl PsyncRequest {
     }
 }
 
-/// What a PSYNC is answered with.
+/// The primary's decision on a PSYNC request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// `+CONTINUE`: read the log from this offset on, which is the number of bytes that the replica has.
+    /// Reply `+CONTINUE`, and send the log from offset `from`, the number of bytes that the replica
+    /// has.
     Continue { from: u64 },
-    /// `+FULLRESYNC`.
+    /// Reply `+FULLRESYNC`, for this reason.
     Full(Reason),
 }
 
-/// Why a replica cannot go on from where it stands.
+/// The reason why a replica needs a full sync.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// It asked for it.
+    /// The replica requested a full sync.
     Requested,
-    /// It follows a history that is not ours.
+    /// The replica's replication ID matches neither of this node's.
     OtherHistory { asked: String, replid: Replid, replid2: Option<Replid> },
-    /// It follows our previous history past the place where ours left it.
+    /// The replica follows this node's previous history, but beyond the offset where the two
+    /// diverged.
     PastSecondOffset { asked: i64, second_offset: u64 },
-    /// We keep no backlog.
+    /// This node has no replication backlog.
     NoBacklog { asked: i64 },
-    /// What it needs next is gone.
+    /// The bytes that the replica needs are no longer in the backlog.
     TooOld { asked: i64, first: u64 },
-    /// It wants what we do not have yet.
+    /// The replica's offset is ahead of this node's.
     Ahead { asked: i64, end: u64 },
 }
 
 impl Reason {
-    /// What Redis's log says of it, which people and tests look for.
+    /// Returns the log message for this reason. It follows Redis's wording, which users and tests
+    /// search for.
     pub fn in_words(&self, replica: &str) -> String {
         let refusal = "Partial resynchronization not accepted:";
         let lack = format!("Unable to partial resync with replica {replica} for lack of backlog");
@@ -155,11 +163,12 @@ impl Reason {
     }
 }
 
-/// The histories that this node's data belongs to.
+/// A node's current and previous replication ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     replid: Replid,
-    /// The history before, and the first byte (from one) that we do not share with it.
+    /// The previous replication ID, and the first byte (counting from one) that the current history
+    /// does not share with it.
     replid2: Option<(Replid, u64)>,
 }
 
@@ -168,7 +177,7 @@ impl Identity {
         Identity { replid, replid2: None }
     }
 
-    /// As saved in an RDB file or on another node.
+    /// Creates an identity with a given previous ID, as saved in an RDB file or on another node.
     pub fn with_second(replid: Replid, replid2: Option<(Replid, u64)>) -> Identity {
         Identity { replid, replid2 }
     }
@@ -177,14 +186,14 @@ impl Identity {
         self.replid
     }
 
-    /// The previous history and its second offset, as INFO counts it: a replica of it may ask for at most this
-    /// byte.
+    /// Returns the previous replication ID and the second offset, counted as in INFO: the highest
+    /// byte that a replica of that history may request.
     pub fn replid2(&self) -> Option<(Replid, u64)> {
         self.replid2
     }
 
-    /// Whether the replica that sends `asked` may go on from the log, which can be read from any offset in `log`
-    /// (its first..=end; `None` if it is not active).
+    /// Decides between a partial and a full resync for the request `asked`. `log` is the range of
+    /// offsets from which the log can be read, or `None` if it is not active.
     pub fn decide(&self, asked: &PsyncRequest, log: Option<RangeInclusive<u64>>) -> Decision {
         match self.place(asked, log) {
             Ok(from) => Decision::Continue { from },
@@ -215,7 +224,7 @@ impl Identity {
         }
         let log = log.ok_or(Reason::NoBacklog { asked: next })?;
         let (first, end) = log.into_inner();
-        // The bytes it has are those before the one it wants.
+        // The replica has all bytes before the one it requests.
         match u64::try_from(next).ok().and_then(|next| next.checked_sub(1)) {
             Some(from) if from > end => Err(Reason::Ahead { asked: next, end }),
             Some(from) if from >= first => Ok(from),
@@ -223,15 +232,16 @@ impl Identity {
         }
     }
 
-    /// Promotion: this node goes on by itself after `end` bytes, under the name `new`. Replicas of the primary that
-    /// it followed can go on here if they have no more than that.
+    /// Switches to the replication ID `new` at offset `end`, on promotion. Replicas of the old
+    /// primary can still resync partially if they are not beyond `end`.
     pub fn shift(&mut self, new: Replid, end: u64) {
         self.replid2 = Some((self.replid, end + 1));
         self.replid = new;
     }
 
-    /// Our primary answered `+CONTINUE <new>` when we had `offset` bytes. `true`: its history has another name now
-    /// (it was promoted), and our own replicas must be disconnected to learn it.
+    /// Handles `+CONTINUE <new>` from the primary, received at `offset`. Returns `true` if the
+    /// replication ID changed because the primary was promoted. This node's own replicas must then
+    /// be disconnected, so that they learn the new ID.
     pub fn adopt(&mut self, new: Replid, offset: u64) -> bool {
         let changed = new != self.replid;
         if changed {
@@ -240,12 +250,14 @@ impl Identity {
         changed
     }
 
-    /// From now on no replica can go on by the previous name: its bytes are gone, or were of data that we dropped.
+    /// Forgets the previous replication ID, so that no replica can resync with it. Call it when
+    /// that history's bytes or data were dropped.
     pub fn forget_second(&mut self) {
         self.replid2 = None;
     }
 
-    /// A full sync replaced our data, or our data differs from every other node's from now on: one history, of this name.
+    /// Starts a new history with the ID `new` and no previous one. Call it after a full sync, or
+    /// when this node's data diverges from all other nodes'.
     pub fn replace(&mut self, new: Replid) {
         *self = Identity::new(new);
     }
@@ -267,7 +279,8 @@ mod tests {
         PsyncRequest { replid, next, failover: false }
     }
 
-    /// History `b` that left `a` after 100 bytes, its log readable from 50 to 200.
+    /// Checks the decision of a node whose history `b` diverged from `a` after 100 bytes, and whose
+    /// log covers offsets 50 to 200.
     fn check(request: PsyncRequest, expected: Result<u64, &str>) {
         let mut identity = Identity::new(replid(b'a'));
         identity.shift(replid(b'b'), 100);
@@ -282,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn replica_goes_on_behind_the_bytes_it_has() {
+    fn partial_resync_continues_at_the_replicas_offset() {
         check(request(b'b', 51), Ok(50));
         check(request(b'b', 52), Ok(51));
         check(request(b'b', 200), Ok(199));
@@ -308,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn replica_of_the_previous_history_goes_on_if_it_is_not_past_the_parting() {
+    fn previous_replid_is_accepted_up_to_the_second_offset() {
         check(request(b'a', 51), Ok(50));
         check(request(b'a', 101), Ok(100));
         let past = "Partial resynchronization not accepted: Requested offset for second ID was 102, but I can reply up \
@@ -334,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_log_nobody_goes_on() {
+    fn partial_resync_needs_a_backlog() {
         let identity = Identity::new(replid(b'a'));
         let decided = identity.decide(&request(b'a', 1), None);
         assert_eq!(decided, Decision::Full(Reason::NoBacklog { asked: 1 }));
@@ -343,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn adopting_a_new_name_keeps_the_old_one_up_to_here() {
+    fn adopting_a_new_replid_keeps_the_old_one_as_second() {
         let mut identity = Identity::new(replid(b'a'));
         assert!(!identity.adopt(replid(b'a'), 10));
         assert_eq!(identity.replid2(), None);
@@ -375,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn psync_is_parsed_as_it_comes() {
+    fn psync_is_parsed_without_validating_the_replid() {
         use ringfort_core::resp::args::OwnedArgs;
         let parse = |parts: &[&str]| {
             let args = OwnedArgs::new(parts.iter().map(|part| part.as_bytes()));

@@ -1,8 +1,8 @@
-//! Redis replication without IO: the log that all cores write and replicas read, the handshakes of both ends,
-//! the frames of full syncs, and RDB files.
+//! Redis replication without IO: the log that all workers write and replicas read, both sides of
+//! the handshake, the framing of full syncs, and the RDB and AOF formats.
 //!
-//! Deliberately absent: sockets and clocks. Time and randomness come in as arguments. [`log`] is the one module
-//! that knows threads.
+//! This crate has no sockets or clocks. Time and randomness are passed in as arguments. Only
+//! [`log`] deals with threads.
 
 #![deny(unsafe_code)]
 

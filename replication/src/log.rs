@@ -1,21 +1,24 @@
-//! The replication log: the backlog and the output buffers of all replicas in one. One per node, written by all cores.
+//! The replication log, which is both the backlog and the output buffer of all replicas. A node has
+//! one, and all workers write to it.
 //!
-//! A log is a chain of reference-counted blocks and a committed end.
+//! The log is a chain of reference-counted blocks and a committed end offset.
 //!
-//! - **Writing.** A core appends effects as one piece, under a short lock. The end moves only when all of the piece is written,
-//!   so no reader ever sees half of one.
-//! - **Reading** takes no lock. A replica is a position in the chain, a [`Reader`], that keeps the blocks from there on. The
-//!   backlog is the blocks that the log itself keeps. So ten replicas cost no more memory than the slowest of them.
-//! - **Offsets** count the bytes of the stream, so [`Log::end`] is `master_repl_offset`. A replica that has the byte with the
-//!   number `end`, counted from one, asks for `end + 1`.
+//! - **Writing.** A worker appends a batch of propagated commands under a short lock. The end
+//!   advances only after the whole batch is written, so no reader sees a partial batch.
+//! - **Reading** takes no lock. Each replica has a position in the chain, a [`Reader`], which keeps
+//!   the blocks from there on alive. The backlog is the blocks that the log itself keeps. Ten
+//!   replicas therefore cost no more memory than the slowest of them.
+//! - **Offsets** count the bytes of the stream, so [`Log::end`] is `master_repl_offset`. A replica
+//!   that has all bytes up to `end` requests `end + 1`.
 //!
-//! The log is shared by all threads. It is the one place of the crate that knows threads, and the only one with `unsafe`: `chain`
-//! and `page`, whose publishing of bytes `model` checks with loom. `bench/benches/log.rs` measures the lock against an atomic
-//! add.
+//! All threads share the log. It is the only part of this crate that deals with threads, and the
+//! only one with `unsafe` code: `chain` and `page`, whose publication of bytes `model` checks with
+//! loom. `bench/benches/log.rs` compares the lock with an atomic add.
 //!
-//! Deliberately absent: waking the cores that read (the appending core does it), and any knowledge of commands beyond the SELECT,
-//! MULTI and EXEC that Redis 7.0 puts around effects (seen in its stream: the SELECT of a transaction's first command stands
-//! before MULTI, those of later ones inside).
+//! The log does not wake readers; the appending worker does. It knows no commands except the
+//! SELECT, MULTI and EXEC that Redis 7.0 puts around propagated commands. As in Redis's stream, the
+//! SELECT for a transaction's first command precedes MULTI, and later ones are inside the
+//! transaction.
 
 #[allow(unsafe_code)]
 mod chain;
@@ -34,26 +37,28 @@ use bytes::Bytes;
 use chain::Chain;
 use ringfort_core::store::garbage::DropSome;
 
-/// Bytes of a block: what the log grows and shrinks by.
+/// The size of a log block in bytes. The log grows and shrinks by whole blocks.
 pub const BLOCK_BYTES: u64 = page::PAGE_BYTES as u64;
 
 const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 
-/// The log of a node. Not active at first: appending to a log that is not active does nothing.
+/// A node's replication log. It starts inactive, and appending to an inactive log does nothing.
 pub struct Log {
     state: Mutex<State>,
-    /// Copies of what the state says, readable without the lock.
+    /// The committed end. This field, `first` and `active` mirror `state`, so that they can be read
+    /// without the lock.
     end: AtomicU64,
     first: AtomicU64,
     active: AtomicBool,
-    /// Bytes of all blocks alive.
+    /// The total size of all live blocks, in bytes.
     memory: Arc<AtomicU64>,
 }
 
 struct State {
     chain: Option<Chain>,
-    /// Where the stream stands; `None` if its reader may stand anywhere.
+    /// The database that the stream has selected, or `None` if a reader may have any database
+    /// selected.
     database: Option<u32>,
 }
 
@@ -68,8 +73,9 @@ impl Log {
         }
     }
 
-    /// Begins at `offset`, or begins there again and drops what was there. The next effect is preceded by SELECT.
-    /// Readers of what was there before can still read it to its end, and never see anything of the new log.
+    /// Activates the log at `offset`, and drops any previous contents. The next propagated command
+    /// is preceded by SELECT. Existing readers can read the old log to its end, and never see the
+    /// new one.
     pub fn start(&self, offset: u64) {
         let mut state = self.lock();
         state.chain = Some(Chain::new(offset, self.memory.clone()));
@@ -79,7 +85,8 @@ impl Log {
         self.active.store(true, Ordering::Release);
     }
 
-    /// Drops everything. The end stays readable, as what the node has reached.
+    /// Deactivates the log and drops its contents. The end offset stays readable, as the offset
+    /// that the node has reached.
     pub fn stop(&self) {
         let mut state = self.lock();
         state.chain = None;
@@ -88,12 +95,12 @@ impl Log {
         self.active.store(false, Ordering::Release);
     }
 
-    /// Whether effects are kept.
+    /// Whether the log is active, that is, stores appended commands.
     pub fn is_active(&self) -> bool {
         self.active.load(Ordering::Acquire)
     }
 
-    /// The committed end: the offset of the last byte, and the number of bytes of the stream so far.
+    /// Returns the committed end offset, which is the number of bytes in the stream so far.
     pub fn end(&self) -> u64 {
         self.end.load(Ordering::Acquire)
     }
@@ -103,31 +110,35 @@ impl Log {
         self.first.load(Ordering::Acquire)
     }
 
-    /// Bytes that can still be read. Whole blocks, so up to a block more than was asked of [`Log::trim`].
+    /// Returns the number of bytes that can still be read. Only whole blocks are trimmed, so this
+    /// may exceed the size passed to [`Log::trim`] by up to a block.
     pub fn backlog_bytes(&self) -> u64 {
         let first = self.first();
         self.end().saturating_sub(first)
     }
 
-    /// Bytes of all blocks alive, those included that only a slow reader still holds.
+    /// Returns the total size of all live blocks, including those that only a slow reader still
+    /// holds.
     pub fn memory_bytes(&self) -> u64 {
         self.memory.load(Ordering::Relaxed)
     }
 
-    /// What the log takes from the allocator for its blocks' headers and their index.
+    /// Returns the estimated bytes that the log takes from the allocator for its blocks' headers
+    /// and their index.
     pub fn header_bytes(&self) -> u64 {
         const PER_BLOCK: u64 = 72;
         self.memory_bytes() / BLOCK_BYTES * PER_BLOCK
     }
 
-    /// Appends effects, each with the database it belongs to, as one piece; SELECT wherever the database changes.
-    /// Returns the new end. `runs` is consumed under the lock, so it had better be ready bytes.
+    /// Atomically appends encoded commands, each run with its database, and inserts SELECT wherever
+    /// the database changes. Returns the new end offset. `runs` is consumed under the lock, so it
+    /// must be cheap to iterate.
     pub fn append_effects<'b>(&self, runs: impl Iterator<Item = (usize, &'b [u8])>) -> u64 {
         self.append(|piece| runs.for_each(|(database, bytes)| piece.effect(database, bytes)))
     }
 
-    /// The effects of a transaction of `commands` commands: as [`Log::append_effects`], and inside MULTI and EXEC
-    /// if there is more than one.
+    /// Like [`Log::append_effects`], for a transaction of `commands` commands. Wraps them in MULTI
+    /// and EXEC if there is more than one.
     pub fn append_transaction<'b>(
         &self,
         commands: usize,
@@ -146,65 +157,69 @@ impl Log {
         })
     }
 
-    /// Appends a primary's bytes as they are. The database is the caller's to tell ([`Log::set_database`]), at
-    /// the latest before the node appends effects of its own.
+    /// Appends bytes from the primary unchanged. The caller must report the selected database with
+    /// [`Log::set_database`] before this node appends commands of its own.
     pub fn append_raw(&self, bytes: &[u8]) -> u64 {
         self.append(|piece| piece.chain.write(bytes))
     }
 
-    /// Appends a command that belongs to no database (PING, REPLCONF GETACK): no SELECT before it.
+    /// Appends a command that needs no database (PING, REPLCONF GETACK), without a SELECT.
     pub fn append_keyless(&self, command: &[u8]) -> u64 {
         self.append_raw(command)
     }
 
-    /// A reader joins that may stand in any database: the next effect is preceded by SELECT.
+    /// Forces a SELECT before the next propagated command. Call it when a reader joins whose
+    /// selected database is unknown.
     pub fn forget_database(&self) {
         self.lock().database = None;
     }
 
-    /// Every reader of the stream stands in `database` now.
+    /// Records that every reader of the stream has `database` selected.
     pub fn set_database(&self, database: u32) {
         self.lock().database = Some(database);
     }
 
-    /// Where every reader of the stream stands; `None` if unknown, which forces a SELECT.
+    /// Returns the database that every reader has selected, or `None` if it is unknown, which
+    /// forces a SELECT.
     pub fn database(&self) -> Option<u32> {
         self.lock().database
     }
 
-    /// Lets go of whole blocks, but keeps at least `backlog_bytes` before the end (or all there is). Readers keep
-    /// for themselves what they have not read. Some blocks at a time: to be called again as the log grows.
+    /// Releases old blocks, but keeps at least the last `backlog_bytes` bytes, if there are that
+    /// many. Readers keep the blocks they have not read. One call releases a bounded number of
+    /// blocks, so call it regularly.
     pub fn trim(&self, backlog_bytes: u64) {
         self.trim_before(u64::MAX, backlog_bytes);
     }
 
-    /// The same, but all from `offset` on stays, whatever other cores append meanwhile.
+    /// Like [`Log::trim`], but also keeps everything from `offset` on, even if other workers append
+    /// concurrently.
     pub fn trim_before(&self, offset: u64, backlog_bytes: u64) {
         let mut state = self.lock();
         if let Some(chain) = &mut state.chain {
             let dropped = chain.trim(backlog_bytes.max(self.end().saturating_sub(offset)));
             self.first.store(chain.first(), Ordering::Release);
-            // Freeing them needs no lock, and the cores should not wait for it.
+            // Free the blocks after unlocking, so that workers do not wait for it.
             drop(state);
             drop(dropped);
         }
     }
 
-    /// A reader whose next byte is the one behind `offset`. `None` if that is not within first..=end, or if the log
-    /// is not active.
+    /// Returns a reader that starts after the first `offset` bytes of the stream. Returns `None` if
+    /// `offset` is outside `first..=end`, or if the log is not active.
     pub fn reader_at(&self, offset: u64) -> Option<Reader> {
         Some(Reader { inner: self.lock().chain.as_ref()?.reader_at(offset)? })
     }
 
     fn append(&self, write: impl FnOnce(&mut Piece<'_>)) -> u64 {
-        // Before the lock: a node without replicas pays one load.
+        // Check before locking, so that a node without replicas pays only one load.
         if !self.is_active() {
             return self.end();
         }
         let mut state = self.lock();
         let State { chain, database } = &mut *state;
         let Some(chain) = chain else { return self.end() };
-        // What an append left behind that panicked halfway.
+        // Discard any partial write from an append that panicked.
         chain.abandon();
         let mut piece = Piece { chain, database: *database };
         write(&mut piece);
@@ -215,7 +230,7 @@ impl Log {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // A panic inside leaves nothing that counts: a piece exists only once it is committed.
+        // Poisoning is harmless: an append has no visible effect until it is committed.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -237,7 +252,7 @@ impl fmt::Debug for Log {
     }
 }
 
-/// What one append writes: no reader sees it before it is whole.
+/// The writer for one atomic append. Readers see none of its bytes until it is committed.
 struct Piece<'c> {
     chain: &'c mut Chain,
     database: Option<u32>,
@@ -250,7 +265,7 @@ impl Piece<'_> {
     }
 
     fn select(&mut self, database: usize) {
-        let number = u32::try_from(database).expect("databases are few");
+        let number = u32::try_from(database).expect("the database index fits in 32 bits");
         if self.database == Some(number) {
             return;
         }
@@ -265,38 +280,40 @@ impl Piece<'_> {
     }
 }
 
-/// A position in the log. Keeps the blocks from there on alive, nothing before them.
+/// A read position in the log. It keeps the blocks from that position on alive, but no earlier
+/// ones.
 ///
-/// Owned by one thread at a time; takes no lock. It belongs to the log as it was when the reader was made: after
-/// [`Log::start`] or [`Log::stop`] it ends where that log ended.
+/// One thread owns it at a time, and it takes no lock. It is tied to the log contents it was
+/// created for: after [`Log::start`] or [`Log::stop`], it ends where the old log ended.
 #[derive(Clone)]
 pub struct Reader {
     inner: chain::Reader,
 }
 
 impl Reader {
-    /// Bytes of the stream read so far: the offset of the last byte that was read.
+    /// Returns the reader's offset: the number of stream bytes before its position.
     pub fn offset(&self) -> u64 {
         self.inner.offset()
     }
 
-    /// Bytes between here and `end`, which is [`Log::end`] of the log that this reader belongs to.
+    /// Returns the number of unread bytes up to `end`, which must be [`Log::end`] of this reader's
+    /// log.
     pub fn available(&self, end: u64) -> u64 {
         end.saturating_sub(self.offset())
     }
 
-    /// The next committed bytes, at most `max` and at most to the end of the block, and goes on behind them.
-    /// `None` if there are none (or `max` is 0). Nothing is copied: the bytes keep their block alive, so they may
-    /// outlive reader and log.
+    /// Reads up to `max` committed bytes, but not beyond the current block, and advances past them.
+    /// Returns `None` if there are none or `max` is 0. Nothing is copied: the bytes keep their
+    /// block alive, so they may outlive the reader and the log.
     pub fn read(&mut self, max: usize) -> Option<Bytes> {
         self.inner.read(max).map(Bytes::from_owner)
     }
 }
 
-/// What a reader alone has kept of the log goes block by block.
+/// Incrementally frees the blocks that only this reader keeps alive.
 impl DropSome for Reader {
     fn drop_some(&mut self, budget: usize) -> bool {
-        /// Giving a block back to the system costs as much as so many allocations.
+        /// Returning a block to the system costs as much as freeing this many allocations.
         const BLOCK_COST: usize = 50;
         (0..(budget / BLOCK_COST).max(1)).all(|_| self.read(usize::MAX).is_some())
     }
@@ -308,7 +325,7 @@ impl fmt::Debug for Reader {
     }
 }
 
-// Takes `chain.rs` a second time, to build it with loom's atomics.
+// Includes `chain.rs` a second time, to build it with loom's atomics.
 #[cfg(test)]
 #[allow(clippy::duplicate_mod, unsafe_code)]
 mod model;

@@ -1,6 +1,7 @@
-//! A snapshot is the state at its cut, whatever happens while it is taken: random commands run on random cores
-//! between random steps of the snapshot; what a reader makes of the stream must be what was there at the cut, and with
-//! the effects since then replayed on top, what is there at the end.
+//! Tests that a snapshot equals the state at its snapshot point, whatever happens while it is
+//! taken. Random commands run on random workers between random snapshot steps. Loading the snapshot
+//! must give the state at the snapshot point, and replaying the commands propagated since then must
+//! give the final state.
 
 use std::collections::BTreeMap;
 
@@ -24,22 +25,24 @@ use ringfort_replication::rdb::{Item, Reader, writer};
 const DATABASES: usize = 3;
 const START_MS: i64 = 1_700_000_000_000;
 
-/// The version that has all there is to tell of collections.
+/// The RDB version that can represent every collection, including hash field TTLs.
 const FORMAT: Format = Format { version: writer::FIELD_TIMES_VERSION, compress: false };
 
-/// (database, key) → (value's digest, expiry).
+/// Maps (database, key) to the value's digest and expiry time.
 type Contents = BTreeMap<(usize, Vec<u8>), (digest::Digest, Option<i64>)>;
 
-/// (database, key) → a stream as it is written, with its groups, of which the digest knows nothing.
+/// Maps (database, key) to a stream's RDB encoding. This includes consumer groups, which the digest
+/// ignores.
 type Streams = BTreeMap<(usize, Vec<u8>), Vec<u8>>;
 
 struct Node {
-    /// What each core has, which is named as it is there.
+    /// Each worker's view of the key space.
     shards: Vec<Shard>,
     now: i64,
-    /// Effects of all cores since the cut, in order; the node's own (FLUSHALL) among them.
+    /// The commands propagated by all workers since the snapshot point, in order, including
+    /// node-wide ones such as FLUSHALL.
     log: Vec<(usize, Vec<u8>)>,
-    /// Who runs the next command.
+    /// A counter that selects the worker for the next command.
     next: usize,
 }
 
@@ -51,7 +54,8 @@ impl Node {
             let mut shard = Shard::of_core(hasher, &databases, own, core as u64 + 1);
             shard.effects.enabled = true;
             shard.settings.maxmemory_policy = Policy::AllKeysRandom;
-            // A few elements make a large collection, and a few dozen one of several nodes.
+            // Use low limits, so that a few elements make a large collection, and a few dozen need
+            // several nodes.
             let limits = &mut shard.settings.limits;
             limits.list_max_listpack_size = 4;
             limits.hash_max_listpack_entries = 4;
@@ -65,7 +69,7 @@ impl Node {
         Node { shards, now: START_MS, log: Vec::new(), next: 0 }
     }
 
-    /// Has every core work on the blocks that it looks after, while nobody else does anything.
+    /// Runs `work` on each worker in turn, with all the stripes that it owns locked.
     fn on_all(&mut self, mut work: impl FnMut(&mut Shard)) {
         for shard in &mut self.shards {
             assert!(shard.hold().try_take_all(&shard.own.iter().collect()));
@@ -103,7 +107,7 @@ impl Node {
         streams
     }
 
-    /// Runs a command on the next core, whoever looks after its keys.
+    /// Runs a command on the next worker, whichever worker owns its keys.
     fn run(&mut self, database: usize, args: &Args, caller: Caller) {
         let command = Command::of(*args).expect("a command that exists");
         let spec = command.spec;
@@ -137,7 +141,7 @@ impl Node {
     }
 }
 
-/// The words of one RESP command.
+/// Splits one RESP command into its arguments.
 fn words(bytes: &[u8]) -> Vec<Vec<u8>> {
     fn number(rest: &mut &[u8]) -> usize {
         let end = rest.iter().position(|&byte| byte == b'\r').expect("a line");
@@ -156,14 +160,14 @@ fn words(bytes: &[u8]) -> Vec<Vec<u8>> {
     (0..count).map(|_| word()).collect()
 }
 
-/// One thing that happens.
+/// One operation of a test scenario.
 #[derive(Clone, Debug)]
 enum Step {
     Command {
         database: usize,
         line: String,
     },
-    /// One command with many elements from a number on.
+    /// One command that adds `count` elements, numbered from `first`.
     Fill {
         database: usize,
         key: String,
@@ -179,7 +183,7 @@ enum Step {
     Evict {
         shard: usize,
     },
-    /// Many keys come at once: tables grow, and shrink when they go.
+    /// Adds many keys at once, so that tables grow. `Depopulate` makes them shrink.
     Populate {
         database: usize,
         first: u32,
@@ -227,7 +231,7 @@ fn step() -> impl Strategy<Value = Step> {
             Step::Command { database, line }
         },
     );
-    // Few, so that there are many elements in each.
+    // Use few keys, so that each has many elements.
     let key = || (0u32..4).prop_map(|number| format!("k:{number}"));
     let collection =
         (database(), key(), any::<u32>(), 0usize..20).prop_map(|(database, key, random, kind)| {
@@ -286,13 +290,14 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Puts the parts together as the streamer does.
+/// Assembles snapshot parts into an RDB, as the node's streamer does.
 #[derive(Default)]
 struct Stream {
     bytes: Vec<u8>,
     crc: u64,
     database: Option<usize>,
-    /// The shard whose entry goes on, and what others brought meanwhile.
+    /// The worker whose last part ended in the middle of an entry. Other workers' parts stay in
+    /// `waiting` until it is complete.
     open: Option<usize>,
     waiting: Vec<(usize, Captured)>,
 }
@@ -436,14 +441,14 @@ fn finish(node: &mut Node, mut stream: Stream) -> Vec<u8> {
     stream.bytes
 }
 
-/// A node of what a reader makes of the stream.
+/// Loads an RDB into a new node.
 fn load(bytes: &[u8], shards: usize, now: i64) -> Node {
     let mut node = Node::new(shards);
     node.now = now;
     let mut reader = Reader::new(node.shards[0].builder());
     let mut database = 0;
     reader.push(bytes);
-    while let Some(item) = reader.next().expect("a stream as it should be") {
+    while let Some(item) = reader.next().expect("the RDB is valid") {
         match item {
             Item::Select { database: selected } => database = selected as usize,
             Item::Entry(entry) => {
@@ -459,7 +464,7 @@ fn load(bytes: &[u8], shards: usize, now: i64) -> Node {
                 assert!(shard.hold().try_take(slot_of(&entry.key).block()));
                 let target = &mut shard.databases[database];
                 let key = target.hasher().key(&entry.key);
-                assert!(target.insert(&key, new).is_none(), "{:?} is there twice", entry.key);
+                assert!(target.insert(&key, new).is_none(), "duplicate key {:?}", entry.key);
                 shard.let_go();
             }
             _ => {}
@@ -501,23 +506,23 @@ fn check(
     let mut node = Node::new(shards);
     let mut stream = None;
     before.iter().for_each(|step| take_step(&mut node, step, &mut stream));
-    // Twice, so that the second snapshot begins with entries of the other phase.
+    // Run twice, so that the second snapshot starts with entries of the other phase.
     for _ in 0..2 {
         let (at_cut, streams_at_cut) = (node.contents(), node.streams());
         let mut stream = Some(cut(&mut node, reference, part_bytes, compress));
         during.iter().for_each(|step| take_step(&mut node, step, &mut stream));
         let log = node.log.clone();
-        let bytes = finish(&mut node, stream.expect("put there above"));
+        let bytes = finish(&mut node, stream.expect("the snapshot was started above"));
         let mut loaded = load(&bytes, 3, node.now);
-        assert_eq!(loaded.contents(), at_cut, "the snapshot is not the state at the cut");
-        assert_eq!(loaded.streams(), streams_at_cut, "the snapshot has other streams");
+        assert_eq!(loaded.contents(), at_cut, "the snapshot differs from the state at the snapshot point");
+        assert_eq!(loaded.streams(), streams_at_cut, "the snapshot's streams differ");
         replay(&mut loaded, &log);
-        assert_eq!(loaded.contents(), node.contents(), "the log does not lead to the end");
+        assert_eq!(loaded.contents(), node.contents(), "replaying the log gives a different final state");
     }
 }
 
 #[test]
-fn a_snapshot_that_is_given_up_leaves_the_next_one_whole() {
+fn aborted_snapshot_does_not_affect_the_next_one() {
     let mut node = Node::new(2);
     let populate = Step::Populate { database: 1, first: 0, count: 500 };
     take_step(&mut node, &populate, &mut None);
@@ -527,7 +532,7 @@ fn a_snapshot_that_is_given_up_leaves_the_next_one_whole() {
     node.shards.iter_mut().for_each(snapshot::give_up);
     for shard in &mut node.shards {
         while let Some(rest) = snapshot::step(shard, 50, &mut Vec::new()) {
-            assert!(rest.bytes.is_empty(), "nobody wants it");
+            assert!(rest.bytes.is_empty(), "an aborted snapshot returns no data");
         }
         shard.let_go();
     }
@@ -538,14 +543,14 @@ fn a_snapshot_that_is_given_up_leaves_the_next_one_whole() {
 }
 
 #[test]
-fn a_value_that_is_sent_by_reference_stays_as_it_was() {
+fn value_sent_by_reference_is_unaffected_by_later_writes() {
     let mut node = Node::new(1);
     let set = OwnedArgs::new([b"SET".as_slice(), b"big", &[b'a'; 10_000]]);
     node.run(0, &set.args(), Caller::default());
     let at_cut = node.contents();
     let mut stream = cut(&mut node, 100, 1, false);
     let captured = snapshot::step(&mut node.shards[0], 1, &mut Vec::new()).unwrap();
-    // Its bytes are still where they were when the value is overwritten in place.
+    // The part still refers to the value's bytes when SETRANGE modifies the value.
     let append = OwnedArgs::new([b"SETRANGE".as_slice(), b"big", b"0", b"zzzz"]);
     node.run(0, &append.args(), Caller::default());
     stream.part(0, captured);
@@ -558,7 +563,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 150, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn a_snapshot_is_the_state_at_its_cut(
+    fn snapshot_equals_the_state_at_the_snapshot_point(
         shards in 1usize..5,
         before in prop::collection::vec(step(), 0..60),
         during in prop::collection::vec(step(), 0..120),

@@ -1,14 +1,15 @@
-//! Tells the incomplete tail that a crash leaves in an AOF from other damage, and names the likely
-//! cause of the latter.
+//! Distinguishes the incomplete tail that a crash leaves in an AOF from other damage, and names the
+//! likely cause of the latter.
 //!
 //! A crash leaves a prefix of a valid command or annotation, possibly followed by zeros where the
-//! file system extended the file but lost its contents. Only such a tail may be cut automatically.
+//! file system extended the file but lost its contents. Only such a tail may be truncated
+//! automatically.
 
 use std::fmt;
 
 use super::scan::{self, Scanner, Tail};
 
-/// Twice the default limit on a value. A crash leaves no longer tail.
+/// The longest tail that a crash can leave: twice the default limit on a value.
 const TAIL_BYTES_MAX: u64 = 1 << 30;
 
 /// The first bytes of files that are restored in place of an AOF by mistake.
@@ -40,7 +41,8 @@ pub enum TailDamage {
 }
 
 impl TailDamage {
-    /// How to recover all the data, if that is possible. Cutting the file would lose it.
+    /// Returns advice on recovering all the data, if that is possible. Truncating the file would
+    /// lose it.
     pub fn remedy(self) -> Option<&'static str> {
         match self {
             TailDamage::ConvertedLineEndings => {
@@ -75,8 +77,9 @@ impl fmt::Display for TailDamage {
     }
 }
 
-/// `tail` begins with the first command or annotation that is incomplete or invalid. It is empty
-/// if the file ends between two commands of a transaction.
+/// Classifies the damage at the end of an AOF. `tail` starts with the first command or annotation
+/// that is incomplete or invalid. It is empty if the file ends between two commands of a
+/// transaction.
 pub fn diagnose(mut tail: impl Tail) -> TailDamage {
     if tail.bytes() == 0 {
         return TailDamage::Torn;

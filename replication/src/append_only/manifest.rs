@@ -1,7 +1,8 @@
-//! The manifest of a folder of append-only files: which files have the data, in which order.
+//! The manifest of an AOF directory: which files hold the data, and in which order.
 //!
-//! The data is that of the **base**, with the commands of the **increments** behind it. What a rewrite has replaced is
-//! **history** until it is deleted. One line for each file, as Redis writes and reads them since 7.0:
+//! The data is the **base** file followed by the commands of the **incremental** files. Files that
+//! a rewrite has replaced are **history** until they are deleted. The manifest has one line per
+//! file, in the format that Redis has used since 7.0:
 //!
 //! ```text
 //! file appendonly.aof.2.base.rdb seq 2 type b
@@ -29,9 +30,11 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Whether a crash may have left its end unfinished. `bytes_behind`: the sizes of the files that follow it.
+    /// Whether this is the last file that was written to, so that a crash may have left its end
+    /// incomplete. `bytes_behind` has the sizes of the files that follow it.
     pub fn is_last(&self, bytes_behind: &[u64]) -> bool {
-        // A crash while the next increment was begun has left that without a byte. A base was whole before one followed it.
+        // A crash while creating the next incremental file leaves that file empty. A base is always
+        // complete before another file follows it.
         bytes_behind.iter().all(|bytes| *bytes == 0 && self.kind != Kind::Base)
     }
 }
@@ -39,18 +42,19 @@ impl Entry {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Manifest {
     pub base: Option<Entry>,
-    /// With rising numbers, oldest first.
+    /// The incremental files, oldest first, with increasing sequence numbers.
     pub increments: Vec<Entry>,
     pub history: Vec<Entry>,
-    /// The highest numbers given so far.
+    /// The highest sequence number used for a base so far. `last_increment` is the same for
+    /// incremental files.
     last_base: u64,
     last_increment: u64,
 }
 
-/// What is wrong with a manifest, in Redis's words.
+/// A manifest parse error. The reasons match Redis's messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ManifestError {
-    /// From one; 0: the fault is that of the whole.
+    /// The line number, starting at 1. 0 means that the error concerns the whole file.
     pub line: usize,
     pub text: String,
     pub reason: &'static str,
@@ -65,7 +69,7 @@ impl fmt::Display for ManifestError {
     }
 }
 
-/// Bytes of a line, its end included.
+/// The maximum length of a line in bytes, including the newline.
 const LINE_BYTES_MAX: usize = 1024;
 
 impl Manifest {
@@ -96,7 +100,7 @@ impl Manifest {
         const INVALID: &str = "Invalid AOF manifest file format";
         let words = split_words(line).ok_or(INVALID)?.into_iter().map(String::from_utf8);
         let words: Vec<String> = words.collect::<Result<_, _>>().map_err(|_| INVALID)?;
-        // More pairs than three are those of newer versions.
+        // Newer versions may write more than three key-value pairs.
         if words.len() < 6 || !words.len().is_multiple_of(2) {
             return Err(INVALID);
         }
@@ -109,7 +113,7 @@ impl Manifest {
                 }
                 name = Some(value.clone()).filter(|name| !matches!(&name[..], "" | "." | ".."));
             } else if key.eq_ignore_ascii_case("seq") {
-                // With room for all that follow.
+                // The limit leaves room for later sequence numbers.
                 sequence = value.parse().ok().filter(|it| *it <= i64::MAX as u64).ok_or(INVALID)?;
             } else if key.eq_ignore_ascii_case("type") {
                 kind = Some(match value.as_bytes().first() {
@@ -146,7 +150,7 @@ impl Manifest {
         self.base.is_none() && self.increments.is_empty()
     }
 
-    /// The files that have the data, in the order in which they are read.
+    /// Iterates over the files that hold the data, in loading order.
     pub fn files(&self) -> impl Iterator<Item = &Entry> {
         self.base.iter().chain(&self.increments)
     }
@@ -170,13 +174,13 @@ impl Manifest {
         }
     }
 
-    /// The one file of a server before Redis 7.0.
+    /// Creates the manifest for a single AOF, as written before Redis 7.0.
     pub fn of_single_file(name: &str) -> Manifest {
         let base = Entry { name: name.to_owned(), sequence: 1, kind: Kind::Base };
         Manifest { base: Some(base), last_base: 1, ..Manifest::default() }
     }
 
-    /// Adds an increment behind the others. `file`: `appendfilename`.
+    /// Appends a new incremental file and returns its entry. `file` is `appendfilename`.
     pub fn add_increment(&mut self, file: &str) -> Entry {
         let entry = self.next_increment(file);
         self.last_increment = entry.sequence;
@@ -189,14 +193,16 @@ impl Manifest {
         Entry { name: format!("{file}.{sequence}.incr.aof"), sequence, kind: Kind::Increment }
     }
 
-    /// The next base, which is not in the manifest yet. `is_rdb`: it is written as an RDB, not as commands.
+    /// Returns the entry for the next base file, without adding it to the manifest. `is_rdb` says
+    /// whether it is written as RDB instead of as commands.
     pub fn next_base(&self, file: &str, is_rdb: bool) -> Entry {
         let sequence = self.last_base + 1;
         let name = format!("{file}.{sequence}.base.{}", if is_rdb { "rdb" } else { "aof" });
         Entry { name, sequence, kind: Kind::Base }
     }
 
-    /// `base` has the data of all that comes before increment `first`, which becomes history.
+    /// Installs a new base after a rewrite. The old base and the incremental files before sequence
+    /// number `first` become history.
     pub fn replace(&mut self, base: Entry, first: u64) {
         self.last_base = base.sequence;
         let behind = self.increments.iter().position(|entry| entry.sequence >= first);
@@ -222,7 +228,7 @@ impl fmt::Display for Manifest {
     }
 }
 
-/// A word that has spaces, quotes or line ends stands between quotes.
+/// Writes a word, quoted and escaped if it contains spaces, quotes or other special bytes.
 fn write_word(out: &mut fmt::Formatter<'_>, word: &str) -> fmt::Result {
     match word.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"'\\".contains(&byte)) {
         true => out.write_str(word),
@@ -237,7 +243,7 @@ mod tests {
     const FILE: &str = "appendonly.aof";
 
     #[test]
-    fn a_rewrite_replaces_what_lies_before_its_cut() {
+    fn rewrite_turns_earlier_files_into_history() {
         let mut manifest = Manifest::default();
         manifest.replace(manifest.next_base(FILE, true), 1);
         manifest.add_increment(FILE);
@@ -256,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_writes_is_read() {
+    fn redis_manifests_are_parsed() {
         let text = b"# made by hand\nfile \"my file.1.base.rdb\" seq 1 type b startoffset 12\nFILE x seq 3 type i\r\n";
         let manifest = Manifest::parse(text).unwrap();
         assert_eq!(manifest.base.as_ref().unwrap().name, "my file.1.base.rdb");
@@ -266,14 +272,14 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn any_name_is_read_as_it_was_written(file in "[a \n\t\"'\\\\é#\x01]{1,20}") {
+        fn any_file_name_round_trips(file in "[a \n\t\"'\\\\é#\x01]{1,20}") {
             let mut manifest = Manifest::default();
             manifest.add_increment(&file);
             assert_eq!(Manifest::parse(manifest.to_string().as_bytes()), Ok(manifest));
         }
 
         #[test]
-        fn whatever_is_read_can_be_written_and_read_again(
+        fn any_parsed_manifest_round_trips(
             text in "(file [a\"'\\\\ x0.]{1,5} seq [0-9]{1,20} type [bihx].?\n){0,4}"
         ) {
             if let Ok(manifest) = Manifest::parse(text.as_bytes()) {
@@ -283,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_named_in_rediss_words() {
+    fn error_messages_match_redis() {
         let long = format!("file {} seq 1 type b\n", "x".repeat(LINE_BYTES_MAX));
         for (text, reason) in [
             ("", "Found an empty AOF manifest"),

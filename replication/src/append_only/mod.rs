@@ -1,6 +1,6 @@
-//! The append-only file, without files: which ones there are ([`manifest`]), what of the log goes into them ([`sieve`]), what stands in
-//! them ([`scan`]), and a snapshot as the commands of a base ([`transcript`]).
-//! [`damage`] diagnoses a file that cannot be parsed to its end.
+//! The append-only file (AOF) format, without IO: the list of files ([`manifest`]), filtering the
+//! replication log for them ([`sieve`]), parsing them ([`scan`]), and converting a snapshot to
+//! commands ([`transcript`]). [`damage`] diagnoses a file that cannot be parsed to its end.
 
 pub mod damage;
 pub mod manifest;

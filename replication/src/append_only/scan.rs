@@ -1,8 +1,9 @@
-//! Finds where commands begin and end in an append-only file, while its bytes come in pieces of any length.
+//! Finds the command boundaries in an AOF, whose bytes arrive in chunks of any length.
 //!
-//! What a crash leaves at the end of a file is no command, or only part of one, or part of a transaction: the file counts up to
-//! [`Scanner::whole`]. Between commands there may be annotations, lines that begin with `#`: Redis writes `#TS:` and the time,
-//! and we write where in a replication stream the file stands ([`Place`]).
+//! A crash may leave garbage, a partial command or a partial transaction at the end of a file. The
+//! file is valid up to [`Scanner::whole`]. Lines that start with `#` between commands are
+//! annotations: Redis writes `#TS:` with the time, and Ringfort also writes the file's position in
+//! the replication stream ([`Place`]).
 
 use ringfort_core::text::number::parse_integer;
 
@@ -13,10 +14,10 @@ use crate::identity::Replid;
 pub struct Place {
     pub replid: Replid,
     pub offset: u64,
-    /// The database that the stream stands in.
+    /// The database that the replication stream has selected at this offset.
     pub database: u32,
-    /// Covers all files up to this annotation. If they no longer match it, they were edited or
-    /// replaced, and their data is not that of the stream at `offset`.
+    /// A checksum of all files up to this annotation. If they no longer match it, they were edited
+    /// or replaced, and their data does not correspond to the stream at `offset`.
     pub checksum: u64,
 }
 
@@ -26,7 +27,8 @@ impl Place {
         format!("#PLACE:{replid}:{offset}:{database}:{checksum:016x}\r\n")
     }
 
-    /// `None`: it is another annotation, or one of an earlier release, which has no checksum.
+    /// Parses a `#PLACE` annotation. Returns `None` for other annotations, and for those of earlier
+    /// releases, which have no checksum.
     pub fn parse(line: &[u8]) -> Option<Place> {
         let text = std::str::from_utf8(line).ok()?.trim_end().strip_prefix("#PLACE:")?;
         let mut parts = text.split(':');
@@ -40,21 +42,21 @@ impl Place {
     }
 }
 
-/// The annotation that says when the commands behind it ran (`aof-timestamp-enabled`).
+/// Returns the annotation that records when the following commands ran (`aof-timestamp-enabled`).
 pub fn stamp(now_s: i64) -> String {
     format!("#TS:{now_s}\r\n")
 }
 
-/// The time in an annotation of [`stamp`]. `None`: it is another one.
+/// Parses the time of a [`stamp`] annotation, in seconds. Returns `None` for other annotations.
 pub fn parse_stamp(line: &[u8]) -> Option<i64> {
     parse_integer(line.strip_prefix(b"#TS:")?.trim_ascii_end())
 }
 
-/// As many as [`begins_with_rdb`] looks at.
+/// The number of leading bytes that [`begins_with_rdb`] examines.
 pub const HEAD_BYTES: usize = 21;
 
-/// Whether a file with these first bytes has an RDB in front of its commands.
-/// One whose magic is damaged is known by what follows, its writer's version.
+/// Whether a file with these first bytes has an RDB preamble. If the magic is damaged, the preamble
+/// is recognized by the version field that follows it.
 pub fn begins_with_rdb(head: &[u8]) -> bool {
     let behind_magic = head.get(9..).unwrap_or_default();
     head.starts_with(b"REDIS0")
@@ -63,34 +65,36 @@ pub fn begins_with_rdb(head: &[u8]) -> bool {
         || behind_magic.starts_with(b"\xfa\x0avalkey-ver")
 }
 
-/// Whether these first bytes are those of no RDB, command or annotation. A crash may leave an increment so, but no base: that may be
-/// a whole RDB behind a damaged block, and must not be cut off like an unfinished end.
+/// Whether these first bytes are not the start of an RDB, a command or an annotation. A crash may
+/// leave an incremental file like that, but not a base. A base may be a complete RDB after a
+/// damaged disk block, and must not be truncated like an incomplete tail.
 pub fn has_lost_beginning(head: &[u8]) -> bool {
     !begins_with_rdb(head) && head.first().is_some_and(|first| !b"*#".contains(first))
 }
 
-/// What is no command, and where it begins in the file.
+/// A parse error: the file offset at which the invalid data starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fault {
     pub offset: u64,
 }
 
-/// What a piece of the file begins with.
+/// What the scanner found at the start of a chunk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Found {
-    /// So many bytes that are commands, or parts of some.
+    /// This many bytes of commands, of which the first and last may be partial.
     Commands(usize),
-    /// So many bytes of an annotation. With its end: the whole line, which may have begun in an earlier piece.
+    /// This many bytes of an annotation. If they end it, also holds the whole line, which may have
+    /// started in an earlier chunk.
     Annotation(usize, Option<Vec<u8>>),
 }
 
-/// Digits of a number, with the sign before and the line's end behind them.
+/// The maximum length of a count or length line: the type byte, the digits and CRLF.
 const HEADER_BYTES_MAX: usize = 24;
 
-/// Redis reads no longer ones.
+/// The maximum length of an annotation. Redis does not read longer ones.
 const ANNOTATION_BYTES_MAX: usize = 1024;
 
-/// More arguments than any server takes.
+/// An upper bound on the argument count, beyond what any server accepts.
 const ARGUMENTS_MAX: i64 = i32::MAX as i64;
 
 #[derive(Debug)]
@@ -98,33 +102,35 @@ enum State {
     /// Between two commands.
     Between,
     Annotation(Vec<u8>),
-    /// In the line that says how many arguments follow (`*`), or how long the next one is (`$`). Its beginning, if that was in an
-    /// earlier piece, is in `begun`.
+    /// In a line with the argument count (`*`) or the next argument's length (`$`). If it started
+    /// in an earlier chunk, that part is in `begun`.
     Header(u8),
-    /// In an argument, whose end is so many bytes away.
+    /// In an argument, with this many bytes left, including its CRLF.
     Argument(u64),
 }
 
 #[derive(Debug)]
 pub struct Scanner {
     state: State,
-    /// Of the next byte.
+    /// The file offset of the next byte.
     offset: u64,
-    /// Of the command that has begun, or of the next one.
+    /// The file offset at which the current command starts, or the next one.
     begin: u64,
-    /// Up to here all is whole, transactions too.
+    /// The file offset up to which all commands and transactions are complete.
     whole: u64,
     begun: Vec<u8>,
     arguments_left: u64,
-    /// The command has one argument only, whose first bytes these are: enough to know MULTI and EXEC.
+    /// For a command that consists of one word, its first bytes: enough to recognize MULTI and
+    /// EXEC.
     only: Option<Vec<u8>>,
     in_transaction: bool,
-    /// The end of the last command that was whole, if only as part of a transaction; 0: there was none.
+    /// The end offset of the last complete command, even inside an unfinished transaction. 0 if
+    /// there was none.
     seen: u64,
 }
 
 impl Scanner {
-    /// `offset`: of the first byte in its file.
+    /// Creates a scanner whose first byte is at `offset` in the file.
     pub fn new(offset: u64) -> Scanner {
         Scanner {
             state: State::Between,
@@ -139,12 +145,13 @@ impl Scanner {
         }
     }
 
-    /// Up to where the file can be used if it ends here.
+    /// Returns the offset up to which the file is valid if it ends here.
     pub fn whole(&self) -> u64 {
         self.whole
     }
 
-    /// Where that begins which is no whole command, if the file ends here.
+    /// Returns the offset at which the incomplete command starts if the file ends here, or the
+    /// current offset if there is none.
     pub fn rest(&self) -> u64 {
         match self.state {
             State::Between => self.offset,
@@ -183,17 +190,18 @@ impl Scanner {
         self.whole == self.offset
     }
 
-    /// The file ended within MULTI ... EXEC.
+    /// Whether the scanner is between a MULTI and its EXEC.
     pub fn in_transaction(&self) -> bool {
         self.in_transaction
     }
 
-    /// Looks at the next bytes, which must not be none, and says what they begin with. To be called again with what is behind that.
-    /// Commands in front of a fault are found first.
+    /// Scans the start of `bytes`, which must not be empty, and returns what it found. Call it
+    /// again with the remaining bytes. Valid commands that precede an error are returned before the
+    /// error.
     pub fn next(&mut self, bytes: &[u8]) -> Result<Found, Fault> {
         self.look(bytes).or_else(|fault| match self.whole.saturating_sub(self.offset) {
             0 => Err(fault),
-            // The next call comes upon the fault again.
+            // Return the valid commands first. The next call finds the error again.
             whole => {
                 *self = Scanner { seen: self.seen, ..Scanner::new(self.whole) };
                 Ok(Found::Commands(whole as usize))
@@ -247,7 +255,8 @@ impl Scanner {
                 }
                 State::Argument(left) => {
                     let taken = (*left).min(rest.len() as u64);
-                    // Where the end of a file was lost, zeros may stand in its place.
+                    // Check the CRLF, because a crash may leave zeros in place of the end of the
+                    // file.
                     let line_end = &b"\r\n"[2 - (*left).min(2) as usize..];
                     let found = &rest[left.saturating_sub(2).min(taken) as usize..taken as usize];
                     if !line_end.starts_with(found) {
@@ -273,7 +282,7 @@ impl Scanner {
     }
 
     fn annotation(&mut self, rest: &[u8]) -> Result<Found, Fault> {
-        let State::Annotation(line) = &mut self.state else { unreachable!("asked by the caller") };
+        let State::Annotation(line) = &mut self.state else { unreachable!("the caller checked the state") };
         let before = line.len();
         let end = rest.iter().position(|byte| *byte == b'\n');
         let taken = end.map_or(rest.len(), |end| end + 1);
@@ -292,7 +301,8 @@ impl Scanner {
         Ok(Found::Annotation(taken, whole))
     }
 
-    /// `None`: that is no number, or none that may stand there.
+    /// Handles a complete count or length line. Returns `None` if it is not a number in the valid
+    /// range.
     fn header_ended(&mut self, sign: u8, line: &[u8]) -> Option<()> {
         let digits = line.strip_suffix(b"\r\n")?.strip_prefix(&[sign])?;
         if sign == b'*' {
@@ -308,7 +318,8 @@ impl Scanner {
         Some(())
     }
 
-    /// `at`: its end in the bytes that are looked at. `false`: it begins a transaction in the middle of another, whose end is missing.
+    /// Handles an argument that ends at index `at` of the current chunk. Returns `false` for a
+    /// MULTI inside a transaction, which means that an EXEC is missing.
     fn argument_ended(&mut self, at: usize) -> bool {
         self.arguments_left -= 1;
         if self.arguments_left > 0 {
@@ -338,7 +349,8 @@ impl Scanner {
     }
 }
 
-/// The usual case in one step: the length of a command with arguments that `bytes` have whole, and without a fault.
+/// The fast path: returns the length of the command at the start of `bytes`, if it is complete,
+/// valid and has more than one word.
 #[inline]
 fn whole_command(bytes: &[u8]) -> Option<usize> {
     let (arguments, mut at) = header(b'*', bytes).filter(|(arguments, _)| *arguments > 1)?;
@@ -350,11 +362,13 @@ fn whole_command(bytes: &[u8]) -> Option<usize> {
     Some(at)
 }
 
-/// The end of a file, from what is no whole command on. It need not be in memory as a whole.
+/// The end of a file, starting at the first incomplete or invalid command. It need not be in memory
+/// all at once.
 pub trait Tail {
     fn bytes(&self) -> u64;
 
-    /// What stands from `offset` on, which is before the end: [`TAIL_PIECE_BYTES_MIN`] or more, or all that is left.
+    /// Returns bytes starting at `offset`, which must be before the end: at least
+    /// [`TAIL_PIECE_BYTES_MIN`], or all that remain.
     fn piece(&mut self, offset: u64) -> &[u8];
 }
 
@@ -368,13 +382,15 @@ impl Tail for &[u8] {
     }
 }
 
-/// So that no line with a number is split.
+/// The minimum size of a tail chunk, so that a count or length line is never split.
 pub const TAIL_PIECE_BYTES_MIN: usize = HEADER_BYTES_MAX;
 
-/// Whether `tail` is damage with commands behind it, and not what a crash left.
+/// Whether valid commands follow the damage in `tail`, which means that it is not the result of a
+/// crash.
 ///
-/// A value that was cut may have commands in it, and a length that was damaged makes a value of the commands that follow. The two
-/// are told apart by the end of the file, which is that of a command in the second case, and only by chance in the first.
+/// A truncated value may contain commands, and a corrupted length makes the following commands look
+/// like a value. The end of the file distinguishes the two: in the second case it is the end of a
+/// command, and in the first only by chance.
 pub fn has_commands_behind(mut tail: impl Tail) -> bool {
     let (claimed, end) = (claimed_bytes(&mut tail), tail.bytes());
     let mut at = 1;
@@ -398,7 +414,8 @@ pub fn has_commands_behind(mut tail: impl Tail) -> bool {
     false
 }
 
-/// How far the command at the begin of `tail` says that it reaches, as far as it can be read.
+/// Returns the length that the command at the start of `tail` declares, as far as its headers can
+/// be parsed.
 fn claimed_bytes(tail: &mut impl Tail) -> u64 {
     let mut header_at = |sign, at| {
         let found = (at < tail.bytes()).then(|| header(sign, tail.piece(at))).flatten();
@@ -412,10 +429,11 @@ fn claimed_bytes(tail: &mut impl Tail) -> u64 {
     at
 }
 
-/// The number in the line that `bytes` begin with, behind `sign`, and the bytes of that line. `None`: there is no such line.
+/// Parses the line at the start of `bytes` as `sign` followed by a number. Returns the number and
+/// the line's length, or `None` if the line is incomplete or invalid.
 #[inline(always)]
 pub(super) fn header(sign: u8, bytes: &[u8]) -> Option<(usize, usize)> {
-    /// No sum of such numbers overflows.
+    /// The maximum number of digits, low enough that sums of these numbers cannot overflow.
     const DIGITS_MAX: usize = 12;
     let (_, digits) = bytes.split_first().filter(|(first, _)| **first == sign)?;
     let value = |digit: u8| usize::from(digit - b'0');
@@ -438,7 +456,7 @@ mod tests {
 
     use super::*;
 
-    /// What the scanner finds when the bytes come in pieces: the commands, the annotations, and a fault.
+    /// Scans `bytes` in chunks. Returns the scanner, the commands, the annotations and any error.
     fn scan(bytes: &[u8], piece_bytes: usize) -> (Scanner, Vec<u8>, Vec<Vec<u8>>, Option<Fault>) {
         let mut scanner = Scanner::new(0);
         let (mut commands, mut annotations) = (Vec::new(), Vec::new());
@@ -467,7 +485,8 @@ mod tests {
     const TRANSACTION: &[u8] =
         b"*1\r\n$5\r\nMULTI\r\n*2\r\n$4\r\nincr\r\n$1\r\na\r\n*1\r\n$4\r\nexec\r\n";
 
-    /// A file of whole pieces, and where each of them ends.
+    /// Builds a file of commands, transactions and annotations. Returns it with the end offset of
+    /// each.
     fn file(kinds: &[u8]) -> (Vec<u8>, Vec<usize>) {
         let (mut bytes, mut ends) = (Vec::new(), vec![0]);
         for kind in kinds {
@@ -478,9 +497,10 @@ mod tests {
     }
 
     proptest! {
-        /// Wherever a file is cut, it counts up to the last whole command, transaction or annotation.
+        /// Wherever a file is truncated, it is valid up to the last complete command, transaction
+        /// or annotation.
         #[test]
-        fn a_cut_file_is_whole_up_to_its_last_whole_piece(
+        fn truncated_file_is_valid_up_to_its_last_complete_item(
             kinds in proptest::collection::vec(0u8..3, 0..6), cut in 0.0..1.0f64, piece_bytes in 1usize..40
         ) {
             let (bytes, ends) = file(&kinds);
@@ -492,9 +512,9 @@ mod tests {
             prop_assert_eq!(scanner.is_whole(), whole == cut);
         }
 
-        /// Rubbish is found where it begins, and all before it is commands.
+        /// Garbage is reported at its first byte, and everything before it is returned.
         #[test]
-        fn rubbish_is_found_where_it_begins(
+        fn garbage_is_reported_at_its_start(
             kinds in proptest::collection::vec(0u8..3, 0..6), rubbish in "[^*#].{0,40}", piece_bytes in 1usize..40
         ) {
             let (mut bytes, _) = file(&kinds);
@@ -508,14 +528,14 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200), piece_bytes in 1usize..40) {
+        fn no_input_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200), piece_bytes in 1usize..40) {
             scan(&bytes, piece_bytes);
             has_commands_behind(&bytes[..]);
         }
     }
 
     #[test]
-    fn headers_that_lie_are_faults_at_the_begin_of_their_command() {
+    fn invalid_headers_are_reported_at_the_start_of_their_command() {
         for wrong in [
             "*0\r\n",
             "*-1\r\n",
@@ -540,7 +560,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_value_with_commands_in_it_is_no_damage_but_a_length_that_swallows_commands_is() {
+    fn truncated_value_is_distinguished_from_corrupted_length() {
         let long: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$900\r\n";
         let check = |parts: &[&[u8]]| has_commands_behind(&parts.concat()[..]);
         assert!(!check(&[long, SET, SET, &SET[..9]]));
@@ -551,7 +571,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_is_read_as_it_was_written() {
+    fn place_annotation_round_trips() {
         let replid = Replid::parse(&[b'a'; 40]).unwrap();
         let place = Place { replid, offset: 17, database: 3, checksum: 0xab };
         assert_eq!(Place::parse(place.line().as_bytes()), Some(place));

@@ -1,8 +1,9 @@
-//! Takes out of a replication stream what is meant for replicas only: signs of life, requests for acknowledgements, published
-//! messages, news of the cluster. They are no data, so they should cost no disk, and some would stop another server that reads the
-//! file.
+//! Filters a replication stream for the AOF. It removes the commands meant only for replicas:
+//! pings, ACK requests, published messages and cluster updates. They are not data, so they should
+//! use no disk space, and some would stop another server that loads the file.
 //!
-//! The stream comes in pieces of any length. What stays is handed on as parts of these pieces; only a line that is cut in two is copied.
+//! The stream arrives in chunks of any length. Kept commands are passed on as slices of these
+//! chunks. Only a line that spans two chunks is copied.
 
 use bytes::Bytes;
 use ringfort_core::propagation::commands::write_command;
@@ -12,20 +13,22 @@ use super::scan::header;
 
 const NO_DATA: [&[u8]; 5] = [b"ping", b"replconf", b"publish", b"spublish", b"cluster"];
 
-/// Begins between two commands.
+/// A filter that removes non-data commands from a replication stream. It must start at a command
+/// boundary.
 #[derive(Debug, Default)]
 pub struct Sieve {
-    /// The command that has begun stays.
+    /// Whether the current command is kept.
     keeps: bool,
-    /// Of that command: arguments that have not begun, and bytes up to the next.
+    /// The current command's arguments that have not started yet. `bytes_left` is the distance to
+    /// the next one.
     arguments_left: usize,
     bytes_left: usize,
-    /// The end of earlier pieces that was too short to be understood.
+    /// Leftover bytes from earlier chunks that were too few to parse.
     cut: Vec<u8>,
 }
 
 impl Sieve {
-    /// Calls `keep` with all that stays of the next piece, in order.
+    /// Filters the next chunk of the stream, and calls `keep` with the parts to keep, in order.
     pub fn sift(&mut self, mut piece: Bytes, keep: &mut impl FnMut(Bytes)) {
         while !self.cut.is_empty() && !piece.is_empty() {
             let line = memchr::memchr(b'\n', &piece).map_or(piece.len(), |end| end + 1);
@@ -62,7 +65,8 @@ impl Sieve {
         keep_some(piece.slice(from..));
     }
 
-    /// `bytes` begin with an argument, or with a command and its name. `None`: they do not, or not yet.
+    /// Parses the start of an argument, or of a command and its name, and updates the state.
+    /// Returns `None` if `bytes` start with neither, or are incomplete.
     #[inline]
     fn begin_argument(&mut self, bytes: &[u8]) -> Option<()> {
         if self.arguments_left > 0 {
@@ -78,7 +82,8 @@ impl Sieve {
         Some(())
     }
 
-    /// The line that `bytes` begin with, unless more bytes may make an argument of them.
+    /// Returns the first line of `bytes` if it is not the start of a RESP command. Returns `None`
+    /// if more bytes are needed to decide.
     #[cold]
     fn other_line<'b>(&self, bytes: &'b [u8]) -> Option<&'b [u8]> {
         let mut ends = memchr::memchr_iter(b'\n', bytes);
@@ -93,7 +98,8 @@ fn is_data(name: &[u8]) -> bool {
     !NO_DATA.iter().any(|other| name.eq_ignore_ascii_case(other))
 }
 
-/// A primary may send empty lines, and commands as people type them. A file has arrays only.
+/// Converts an inline command to a RESP array, because an AOF may contain only arrays. Returns
+/// nothing for an empty line or a non-data command.
 #[cold]
 fn inline_command(line: &[u8]) -> Vec<u8> {
     let (words, mut command) = (split_words(line).unwrap_or_default(), Vec::new());
@@ -131,7 +137,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_data_stays_wherever_the_stream_is_cut(
+        fn data_commands_are_kept_for_any_chunk_size(
             commands in vec((select(NAMES), vec(select(VALUES), 0..12)), 0..12), piece_bytes in 1usize..200
         ) {
             let (mut stream, mut data) = (Vec::new(), Vec::new());
@@ -146,13 +152,13 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_make_it_panic(stream in "([*$]?[0-9]{0,2}\r?\n?a?){0,30}", piece_bytes in 1usize..40) {
+        fn no_input_panics(stream in "([*$]?[0-9]{0,2}\r?\n?a?){0,30}", piece_bytes in 1usize..40) {
             sifted(stream.as_bytes(), piece_bytes);
         }
     }
 
     #[test]
-    fn what_is_no_array_becomes_one_or_goes() {
+    fn inline_commands_are_converted_or_dropped() {
         for piece_bytes in 1..40 {
             let kept = sifted(b"\nPING\r\n*0\r\n*-1\r\ndel k\r\n*1\r\n$4\r\nEXEC\r\n", piece_bytes);
             assert_eq!(kept, b"*2\r\n$3\r\ndel\r\n$1\r\nk\r\n*1\r\n$4\r\nEXEC\r\n");

@@ -1,6 +1,7 @@
-//! An RDB as commands that make the same data: the base of an append-only file with `aof-use-rdb-preamble no`.
+//! Converts an RDB to commands that create the same data. This produces the AOF base with
+//! `aof-use-rdb-preamble no`.
 //!
-//! It is made while the RDB is read, and needs memory for one entry at a time.
+//! The conversion is streaming, and needs memory for only one entry at a time.
 //!
 //! Source: the files that redis-server 7.0 writes.
 
@@ -10,7 +11,7 @@ use ringfort_core::rdb::Builder;
 
 use crate::rdb::{Entry, Item, RdbError, Reader};
 
-/// Commands are handed on in pieces of about so many bytes.
+/// Commands are emitted in chunks of about this many bytes.
 const PIECE_BYTES: usize = 64 << 10;
 
 pub struct Transcript {
@@ -20,12 +21,12 @@ pub struct Transcript {
 }
 
 impl Transcript {
-    /// `builder`: for the collections, each of which is built for a moment.
+    /// Creates a converter. `builder` is used to build each collection temporarily.
     pub fn new(builder: Builder) -> Transcript {
         Transcript { reader: Reader::new(builder), database: 0, commands: Vec::new() }
     }
 
-    /// Takes the next bytes of the RDB, and calls `write` with what they come to.
+    /// Consumes the next bytes of the RDB, and calls `write` with the resulting commands.
     pub fn push(&mut self, bytes: &[u8], mut write: impl FnMut(&[u8])) -> Result<(), RdbError> {
         let Transcript { reader, database, commands } = self;
         reader.push(bytes);
@@ -61,7 +62,8 @@ impl Transcript {
         Ok(())
     }
 
-    /// When no more bytes will come. Error: the RDB has no end, and what was written is not all.
+    /// Call this at the end of the input. Fails if the RDB is incomplete, in which case the output
+    /// is too.
     pub fn finish(&self) -> Result<(), RdbError> {
         self.reader.finish()
     }
@@ -99,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn an_rdb_becomes_commands_however_it_comes() {
+    fn rdb_is_converted_for_any_chunk_size() {
         let rdb = rdb();
         for piece in [1, 7, rdb.len()] {
             let (mut transcript, mut written) = (transcript(), Vec::new());
@@ -117,15 +119,15 @@ mod tests {
     }
 
     #[test]
-    fn an_rdb_without_an_end_is_no_base() {
+    fn truncated_rdb_is_an_error() {
         let (rdb, mut transcript) = (rdb(), transcript());
         transcript.push(&rdb[..rdb.len() - 9], |_| ()).unwrap();
         assert!(transcript.finish().is_err());
     }
 
-    /// However many entries there are, what is written of them does not wait in memory.
+    /// Output is emitted in bounded chunks, however many entries there are.
     #[test]
-    fn commands_come_in_pieces() {
+    fn commands_are_emitted_in_bounded_chunks() {
         let mut rdb = Vec::new();
         writer::write_header(&mut rdb, 10);
         (0..1000).for_each(|key| add(&mut rdb, &key.to_string(), &[b'x'; 1000], None));

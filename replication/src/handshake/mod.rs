@@ -1,7 +1,8 @@
-//! The handshake between a replica and its primary, from "connected" to the answer to PSYNC.
+//! The handshake between a replica and its primary, from the established connection to the reply to
+//! PSYNC.
 //!
-//! [`Handshake`] is the replica's end, a state machine. The primary's end is ordinary commands of a client, so all there is here
-//! is what REPLCONF says ([`parse_replconf`]).
+//! [`Handshake`] is the replica's state machine. On the primary, the handshake consists of ordinary
+//! client commands, so this module only parses REPLCONF ([`parse_replconf`]).
 
 mod replconf;
 mod replica;

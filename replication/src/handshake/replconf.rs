@@ -1,7 +1,8 @@
-//! REPLCONF: what a replica tells its primary about itself, and the acknowledgements.
+//! Parses REPLCONF, with which a replica describes itself to its primary and sends
+//! acknowledgements.
 //!
-//! Deliberately absent: whether the sender is a replica at all, whether there is a client with the id that it names, and whether
-//! this node takes part in what a capability offers. The node knows, and applies the options in order.
+//! This module does not check whether the sender is a replica, whether a client ID exists, or
+//! whether this node supports a capability. The node does that, and applies the options in order.
 //!
 //! Source: replies of Redis 7.0.15; Valkey `src/replication.c` for `version`, `rdb-channel` and
 //! `set-rdb-client-id`, and Redis 8.8's for `rdb-no-compress` and `rdb-no-checksum`.
@@ -11,24 +12,25 @@ use ringfort_core::resp::args::Args;
 use ringfort_core::text::number;
 use ringfort_core::text::plain::is_plain;
 
-/// Longest ip-address, one more than Redis takes.
+/// An `ip-address` must be shorter than this many bytes, as in Redis.
 const ADDRESS_BYTES_LIMIT: usize = 256;
 
-/// What a replica can take. Sent as `capa <name>` in any number; names that we do not know are ignored.
+/// The features that a replica supports, each sent as `capa <name>`. Unknown names are ignored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaCapabilities {
-    /// A payload that ends with a mark instead of beginning with its length.
+    /// The replica accepts a full sync payload with an end marker instead of a length.
     pub eof: bool,
-    /// A new replid in the answer `+CONTINUE`.
+    /// The replica accepts a new replication ID in the `+CONTINUE` reply.
     pub psync2: bool,
-    /// A full sync over a second connection as Valkey does it.
+    /// The replica supports Valkey's full sync over a second connection.
     pub dual_channel: bool,
-    /// The same as Redis 8 does it; also says that it reads what Redis 8 writes.
+    /// The replica supports Redis 8's full sync over a second connection. This also implies that it
+    /// reads Redis 8's RDB format.
     pub rdb_channel_repl: bool,
 }
 
 impl ReplicaCapabilities {
-    /// Both together.
+    /// Returns the union of both sets of capabilities.
     pub fn with(self, other: ReplicaCapabilities) -> ReplicaCapabilities {
         ReplicaCapabilities {
             eof: self.eof || other.eof,
@@ -49,45 +51,46 @@ impl ReplicaCapabilities {
     }
 }
 
-/// One option of a REPLCONF.
+/// One option of a REPLCONF command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplconfOption {
-    /// 0 if what was sent is no port: Redis takes any number, and so do we.
+    /// The replica's listening port, or 0 if the number is out of range. Like Redis, this accepts
+    /// any number.
     ListeningPort(u16),
-    /// To be shown and told to others instead of the address that the connection comes from.
+    /// The address to report for the replica, instead of its connection's source address.
     IpAddress(String),
-    /// To be added to those that it named before.
+    /// Capabilities to add to those announced earlier.
     Capabilities(ReplicaCapabilities),
-    /// Of the replica's software: major, minor, patch.
+    /// The replica's server version: major, minor, patch.
     Version([u8; 3]),
-    /// Which node of the cluster it is.
+    /// The replica's cluster node ID.
     ClusterNodeId(Vec<u8>),
     /// The replica has applied `offset` bytes of the stream, and has `fsynced` of them on disk.
     Ack { offset: u64, fsynced: Option<u64> },
-    /// Our primary wants an ACK now.
+    /// The primary requests an immediate ACK.
     GetAck,
-    /// Wants the snapshot and not the stream after it.
+    /// The client wants only the snapshot, not the replication stream after it.
     RdbOnly(bool),
-    /// Wants a snapshot without data, and without functions unless `functions`.
+    /// The client wants a snapshot without keys. It includes functions only if `functions` is set.
     RdbFilter { functions: bool },
-    /// This connection is the second one, for a snapshot only.
+    /// This is the replica's second connection, used only for the snapshot.
     RdbChannel(bool),
-    /// Main connection of a Valkey replica: that client is its snapshot connection.
+    /// Sent on a Valkey replica's main connection: the client ID of its snapshot connection.
     SetRdbClientId(i64),
-    /// Snapshot connection of a Redis 8 replica: that client is its main connection.
+    /// Sent on a Redis 8 replica's snapshot connection: the client ID of its main connection.
     MainChannelClientId(i64),
 }
 
-/// A REPLCONF as a whole.
+/// A parsed REPLCONF command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplconfRequest {
     pub options: Vec<ReplconfOption>,
-    /// Whether it is answered: `+OK`, or nothing at all.
+    /// Whether to reply `+OK`. If not set, no reply is sent at all.
     pub answered: bool,
 }
 
-/// Reads a REPLCONF; `args` begins with the command's name. Errors are the replies of Redis; ACK and GETACK are
-/// never answered, not even when they make no sense (`options` then lacks them).
+/// Parses a REPLCONF command. `args` includes the command name. Errors match Redis's replies. ACK
+/// and GETACK never get a reply; an invalid ACK is just omitted from `options`.
 pub fn parse_replconf(args: &Args<'_>) -> Result<ReplconfRequest, Error> {
     if args.len().is_multiple_of(2) {
         return Err(Error::SYNTAX);
@@ -151,7 +154,8 @@ fn address(value: &[u8]) -> Result<String, Error> {
         )));
     }
     let address = std::str::from_utf8(value).ok().filter(|address| is_plain(address));
-    // INFO names the replica by it, and sentinels go by that. Replicas go on without.
+    // The address appears in INFO, which sentinels parse. A replica continues its handshake after
+    // this error.
     address.map(str::to_owned).ok_or(Error::new(
         "ERR REPLCONF ip-address provided by replica instance contains invalid characters",
     ))
@@ -174,7 +178,8 @@ fn version(value: &[u8]) -> Result<[u8; 3], Error> {
     parse().ok_or_else(|| Error::text(format!("ERR Unrecognized version format: {}", shown(value))))
 }
 
-/// Words with spaces between them, in quotes or not, of which there is only one so far.
+/// Parses the value of `rdb-filter-only`: space-separated words, optionally quoted. Returns whether
+/// it includes `functions`, the only valid word.
 fn filter(value: &[u8]) -> Result<bool, Error> {
     let mut functions = false;
     for word in value.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()) {
@@ -195,7 +200,7 @@ fn filter(value: &[u8]) -> Result<bool, Error> {
     Ok(functions)
 }
 
-/// As part of an error reply, which is one line.
+/// Converts bytes to a single line of text, for use in an error reply.
 fn shown(text: &[u8]) -> String {
     String::from_utf8_lossy(text).replace(['\r', '\n'], " ")
 }
@@ -218,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn replica_tells_about_itself() {
+    fn replica_options_are_parsed() {
         check(&["replconf"], Ok(&[]));
         check(&["replconf", "LISTENING-port", "6380"], Ok(&[ListeningPort(6380)]));
         check(&["replconf", "listening-port", "70000"], Ok(&[ListeningPort(0)]));
@@ -234,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn capabilities_that_we_do_not_know_are_ignored() {
+    fn unknown_capabilities_are_ignored() {
         let none = ReplicaCapabilities::default();
         let (eof, psync2) = (
             ReplicaCapabilities { eof: true, ..none },
@@ -259,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_are_words() {
+    fn rdb_filters_are_parsed_as_words() {
         check(&["replconf", "rdb-filter-only", ""], Ok(&[RdbFilter { functions: false }]));
         check(&["replconf", "rdb-filter-only", "functions"], Ok(&[RdbFilter { functions: true }]));
         check(
@@ -277,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_those_of_redis() {
+    fn errors_match_redis() {
         let integer = Err("ERR value is not an integer or out of range");
         check(&["replconf", "listening-port"], Err("ERR syntax error"));
         check(&["replconf", "listening-port", "abc"], integer);

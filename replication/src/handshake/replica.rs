@@ -1,16 +1,17 @@
-//! The replica's end of the handshake.
+//! The replica's side of the replication handshake.
 //!
-//! PING, and when that is answered AUTH and everything that REPLCONF has to say in one go, and when all of it is
-//! answered PSYNC. [`Handshake::poll_send`] gives what to send, [`Handshake::receive`] takes what comes and stops
-//! right behind the answer to PSYNC: what follows is the payload (`bulk`) or the stream.
+//! The replica sends PING. After the reply, it pipelines AUTH and all REPLCONF commands, and after
+//! their replies it sends PSYNC. [`Handshake::poll_send`] returns the bytes to send.
+//! [`Handshake::receive`] consumes replies, and stops directly after the one to PSYNC: what follows
+//! is the payload (`bulk`) or the replication stream.
 //!
-//! A primary that does not know PSYNC is sent SYNC, as Redis does it, and one that cannot answer now is to be
-//! asked again later ([`HandshakeError::TryLater`]).
+//! Like Redis, the replica falls back to SYNC if the primary does not know PSYNC. If the primary is
+//! temporarily unable to sync, the caller should retry later ([`HandshakeError::TryLater`]).
 //!
-//! Absent: the socket and its timeouts, and what to do with the outcome.
+//! The socket, timeouts and acting on the outcome are up to the caller.
 //!
-//! Source: handshakes of Redis 7.0, 8.0 and Valkey 9.1 replicas as captured; their `src/replication.c` for which
-//! answers are errors.
+//! Source: captured handshakes of Redis 7.0, 8.0 and Valkey 9.1 replicas; their `src/replication.c`
+//! for which replies are errors.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -19,63 +20,67 @@ use ringfort_core::text::number::parse_integer;
 
 use crate::identity::Replid;
 
-/// Longest line that an answer may be.
+/// The maximum length of a reply line, in bytes.
 const LINE_BYTES_MAX: usize = 1024;
 
-/// What the replica has to say about itself. (No `Debug`: it holds a password.)
+/// The replica's credentials and the details it announces in the handshake. Not `Debug`, because it
+/// holds a password.
 #[derive(Clone)]
 pub struct Config {
     pub user: Option<String>,
-    /// AUTH is sent if there is one.
+    /// The password for AUTH, which is sent only if this is set.
     pub password: Option<Vec<u8>>,
     pub listening_port: u16,
-    /// Told instead of the address that the connection comes from.
+    /// The address to announce instead of the connection's source address.
     pub announce_ip: Option<String>,
-    /// Decides which dialect of RDB a Valkey primary sends.
+    /// The server version to announce. It determines which RDB format a Valkey primary sends.
     pub version: &'static str,
-    /// By which Valkey's primaries in a cluster, from 9.1 on, name the replica that is to take over when they shut down.
+    /// This node's cluster ID. A Valkey 9.1 or later primary uses it to name the replica that takes
+    /// over when it shuts down.
     pub cluster_node_id: Option<String>,
     pub ask: Ask,
-    /// The other end is a replica that is to take our place as primary.
+    /// Send PSYNC FAILOVER: the peer is a replica that should replace this node as primary.
     pub failover: bool,
 }
 
-/// Where the replica wants to go on.
+/// The kind of resynchronization that the replica requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ask {
-    /// Nowhere: it has nothing.
+    /// A full sync, because the replica has no replication history.
     Fresh,
-    /// Behind the `offset` bytes that it has of the history `replid`.
+    /// A partial resync, after the first `offset` bytes of the history `replid`.
     Continue { replid: Replid, offset: u64 },
 }
 
-/// What the handshake led to.
+/// The result of a successful handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// A payload follows: the data of the history `replid` at `offset` bytes.
+    /// A full sync follows, with the data of the history `replid` at `offset`.
     FullResync { replid: Replid, offset: u64 },
-    /// The stream goes on behind what we have, under this name of its history if one is told.
+    /// The replication stream continues from the replica's offset. `replid` is the primary's
+    /// current replication ID, if it sent one.
     Continue { replid: Option<Replid> },
-    /// A payload follows to SYNC, of a primary that tells neither replid nor offset: nothing to go on from later.
+    /// A full sync follows in reply to SYNC. The primary sends no replication ID or offset, so a
+    /// later partial resync is impossible.
     Sync,
 }
 
-/// Why there is no outcome. The link is of no use any more.
+/// The reason why a handshake failed. The link is unusable afterwards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HandshakeError {
-    /// The other end does not take commands: its answer to PING.
+    /// The primary does not accept commands. Holds its reply to PING.
     Ping(String),
-    /// Ours to repair: user and password.
+    /// The primary rejected the user or password, so this node's configuration must be fixed.
     Auth(String),
-    /// It has no data to give now, but will have: its answer to PSYNC.
+    /// The primary is temporarily unable to sync. Holds its reply to PSYNC.
     TryLater(String),
-    /// It will not have us: its answer to PSYNC, for lack of permission.
+    /// The primary denied PSYNC for lack of permissions. Holds its reply.
     Refused(String),
-    /// It will not take our place: its answer to PSYNC FAILOVER.
+    /// The target refused to take over. Holds its reply to PSYNC FAILOVER.
     FailoverRefused(String),
-    /// No answer that we know, to the command named.
+    /// The reply to the command `to` was not understood.
     Unexpected { to: &'static str, answer: String },
-    /// No end of a line for too long: the answer to the command named.
+    /// The reply to the command `to` exceeded the maximum line length.
     LineTooLong { to: &'static str },
 }
 
@@ -106,20 +111,20 @@ impl fmt::Display for HandshakeError {
 
 impl std::error::Error for HandshakeError {}
 
-/// An error that a primary may answer without harm, for the log.
+/// A harmless error reply from the primary, which is only logged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IgnoredAnswer {
-    /// The command, with the option it could not make sense of.
+    /// The command, with the option that the primary rejected.
     pub to: &'static str,
     pub answer: String,
 }
 
-/// A command whose answer is awaited.
+/// A command whose reply is pending.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Command {
     Ping,
     Auth,
-    /// With the option.
+    /// A REPLCONF, with its name and option for messages.
     Replconf(&'static str),
     Psync,
 }
@@ -135,10 +140,11 @@ impl Command {
     }
 }
 
-/// One attempt, on one connection.
+/// The replica's state machine for one handshake attempt on one connection.
 pub struct Handshake {
     config: Config,
-    /// Sent or about to be, oldest first. Empty once there is an outcome.
+    /// The commands that await a reply, whether sent or only queued, oldest first. Empty once there
+    /// is an outcome.
     awaited: VecDeque<Command>,
     send: Vec<u8>,
     ignored: VecDeque<IgnoredAnswer>,
@@ -146,7 +152,7 @@ pub struct Handshake {
 }
 
 impl Handshake {
-    /// The connection has been made.
+    /// Starts a handshake on a new connection, and queues the PING.
     pub fn new(config: Config) -> Handshake {
         let mut handshake = Handshake {
             config,
@@ -159,28 +165,29 @@ impl Handshake {
         handshake
     }
 
-    /// What to send next, if anything. To be asked after `new` and after every `receive`, before the outcome.
+    /// Takes the bytes to send, if any. Call it after `new` and after every `receive`, before
+    /// polling the outcome.
     pub fn poll_send(&mut self) -> Option<Vec<u8>> {
         (!self.send.is_empty()).then(|| std::mem::take(&mut self.send))
     }
 
-    /// An answer that was ignored, for the log.
+    /// Takes the next ignored error reply, for logging.
     pub fn poll_ignored(&mut self) -> Option<IgnoredAnswer> {
         self.ignored.pop_front()
     }
 
-    /// The outcome, once.
+    /// Takes the outcome once the handshake is complete. Returns it only once.
     pub fn poll_outcome(&mut self) -> Option<Outcome> {
         self.outcome.take()
     }
 
-    /// The command whose answer is awaited, if there is no outcome yet.
+    /// Returns the name of the command whose reply is pending, or `None` once there is an outcome.
     pub fn awaits(&self) -> Option<&'static str> {
         self.awaited.front().map(|command| command.name())
     }
 
-    /// Takes whole lines from `bytes` and says how many bytes they were; the rest is to be brought again with more
-    /// behind it. Takes nothing behind the answer to PSYNC.
+    /// Consumes complete reply lines from `bytes`, and returns their total length. The caller must
+    /// pass the rest again when more has arrived. Consumes nothing after the reply to PSYNC.
     pub fn receive(&mut self, bytes: &[u8]) -> Result<usize, HandshakeError> {
         let mut taken = 0;
         while let Some(&awaited) = self.awaited.front() {
@@ -194,7 +201,7 @@ impl Handshake {
             };
             taken += end + 1;
             let line = rest[..end].strip_suffix(b"\r").unwrap_or(&rest[..end]);
-            // While the primary prepares what it will answer it keeps the link alive by newlines.
+            // The primary sends newlines as keep-alives while it prepares its reply.
             if line.is_empty() && awaited == Command::Psync {
                 continue;
             }
@@ -214,7 +221,8 @@ impl Handshake {
         };
         match to {
             Command::Ping => {
-                // It wants AUTH first, which comes next, or does not let this user ping.
+                // These errors are fine: the primary wants AUTH, which comes next, or this user may
+                // not PING.
                 let passes = [&b"-NOAUTH"[..], b"-NOPERM", b"-ERR operation not permitted"];
                 if is_error && !passes.iter().any(|pass| line.starts_with(pass)) {
                     return Err(HandshakeError::Ping(text()));
@@ -234,7 +242,7 @@ impl Handshake {
             Command::Psync if is_error => self.handle_refusal(line, text())?,
             Command::Psync => {
                 let outcome = parse_outcome(line).ok_or_else(unexpected)?;
-                // There is nothing that a replica without data could go on from.
+                // A replica without data has nothing to continue from.
                 if self.config.ask == Ask::Fresh && matches!(outcome, Outcome::Continue { .. }) {
                     return Err(unexpected());
                 }
@@ -244,7 +252,7 @@ impl Handshake {
         Ok(())
     }
 
-    /// All that can be said before anything of it is answered.
+    /// Queues AUTH and all REPLCONF commands as one pipeline.
     fn introduce(&mut self) {
         let Config {
             user, password, listening_port, announce_ip, version, cluster_node_id, ..
@@ -271,7 +279,7 @@ impl Handshake {
     fn ask(&mut self) {
         let (replid, next) = match self.config.ask {
             Ask::Fresh => ("?".to_string(), "-1".to_string()),
-            // PSYNC counts the byte wanted, we those that we have.
+            // PSYNC names the next byte wanted, whereas `offset` counts the bytes received.
             Ask::Continue { replid, offset } => (replid.to_string(), (offset + 1).to_string()),
         };
         let words = ["PSYNC", &replid, &next, "FAILOVER"];
@@ -290,7 +298,7 @@ impl Handshake {
         if says(&["NOMASTERLINK", "LOADING", "MASTERDOWN", "BUSY", "TRYAGAIN"]) {
             return Err(HandshakeError::TryLater(text));
         }
-        // SYNC would be answered no better.
+        // SYNC would be denied as well.
         if says(&["NOAUTH", "NOPERM"]) {
             return Err(HandshakeError::Refused(text));
         }
@@ -314,7 +322,7 @@ impl Handshake {
     }
 }
 
-/// `+FULLRESYNC <replid> <offset>` or `+CONTINUE[ <replid>]`.
+/// Parses `+FULLRESYNC <replid> <offset>` or `+CONTINUE[ <replid>]`.
 fn parse_outcome(line: &[u8]) -> Option<Outcome> {
     let mut words = line.split(|byte| *byte == b' ').filter(|word| !word.is_empty());
     let outcome = match words.next()? {
@@ -361,7 +369,7 @@ mod tests {
         Replid::parse(ID.as_bytes()).unwrap()
     }
 
-    /// What was sent, one command a line.
+    /// Returns the commands that the handshake has queued, one per line.
     fn sent(handshake: &mut Handshake) -> String {
         let bytes = handshake.poll_send().unwrap_or_default();
         let mut text = String::new();
@@ -377,7 +385,8 @@ mod tests {
         text
     }
 
-    /// Answers PING and so many REPLCONFs, and tells what PSYNC was asked.
+    /// Replies to PING, and to the REPLCONFs with `answers`. Returns the handshake and the PSYNC
+    /// that it sent.
     fn introduced(config: Config, answers: &str) -> (Handshake, String) {
         let mut handshake = Handshake::new(config);
         assert_eq!(sent(&mut handshake), "PING");
@@ -388,7 +397,7 @@ mod tests {
         (handshake, psync)
     }
 
-    /// The outcome of `answer` to PSYNC, and what is left of it.
+    /// Replies to PSYNC with `answer`, and checks the outcome and the unconsumed bytes.
     fn check(answer: &str, expected: Result<(Outcome, &str), HandshakeError>) {
         let ask = Ask::Continue { replid: replid(), offset: 1 };
         let (mut handshake, _) = introduced(Config { ask, ..config() }, "+OK\r\n+OK\r\n+OK\r\n");
@@ -400,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn handshake_goes_in_the_order_of_redis() {
+    fn handshake_order_matches_redis() {
         let mut handshake = Handshake::new(Config {
             user: Some("u".into()),
             password: Some("p".into()),
@@ -434,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn replica_asks_for_the_byte_behind_those_it_has() {
+    fn psync_requests_the_byte_after_the_offset() {
         let answers = "+OK\r\n-ERR no\r\n+OK\r\n";
         let ask = Ask::Continue { replid: replid(), offset: 41 };
         let failover = Config { ask, failover: true, ..config() };
@@ -444,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn answer_to_psync_ends_the_handshake_right_behind_it() {
+    fn handshake_consumes_nothing_after_the_psync_reply() {
         let full = Outcome::FullResync { replid: replid(), offset: 12 };
         check(&format!("+FULLRESYNC {ID} 12\r\n$5\r\n"), Ok((full, "$5\r\n")));
         check(&format!("\n\r\n+FULLRESYNC {ID} 12\n\n"), Ok((full, "\n")));
@@ -464,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn primary_that_cannot_serve_now_is_asked_later() {
+    fn temporary_psync_errors_mean_retry_later() {
         for answer in [
             "-NOMASTERLINK Can't SYNC while not connected with my master",
             "-LOADING Redis is loading the dataset in memory",
@@ -476,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_that_make_no_sense_are_errors() {
+    fn invalid_psync_replies_are_errors() {
         let unexpected = |answer: &str| HandshakeError::Unexpected {
             to: "PSYNC",
             answer: answer.escape_debug().to_string(),
@@ -502,7 +511,7 @@ mod tests {
     }
 
     #[test]
-    fn replica_without_data_cannot_be_told_to_go_on() {
+    fn fresh_replica_rejects_continue() {
         let (mut handshake, _) = introduced(config(), "+OK\r\n+OK\r\n+OK\r\n");
         let unexpected = HandshakeError::Unexpected { to: "PSYNC", answer: "+CONTINUE".into() };
         assert_eq!(handshake.receive(b"+CONTINUE\r\n"), Err(unexpected));
@@ -525,7 +534,7 @@ mod tests {
     }
 
     #[test]
-    fn replica_that_will_not_take_over_refuses_the_failover() {
+    fn psync_failover_error_is_reported_as_refusal() {
         let (mut handshake, _) =
             introduced(Config { failover: true, ..config() }, "+OK\r\n+OK\r\n+OK\r\n");
         let answer = "-ERR PSYNC FAILOVER replid must match my replid.";
@@ -534,7 +543,7 @@ mod tests {
         assert_eq!((handshake.poll_send(), handshake.poll_outcome()), (None, None));
     }
 
-    /// Brings `wire` in pieces cut at `cuts`, as a socket would.
+    /// Feeds `wire` to a handshake in chunks split at `cuts`, as a socket would.
     fn drive(
         wire: &[u8],
         cuts: &[usize],
@@ -567,13 +576,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn cuts_change_nothing(
+        fn outcome_is_independent_of_chunk_boundaries(
             wire in lines(),
             cuts in prop::collection::vec(any::<usize>(), 0..12),
         ) {
             let (mut whole, mut cut) = (drive(&wire, &[]), drive(&wire, &cuts));
             if whole.0.is_err() {
-                // What had been sent before the error depends on the cuts.
+                // The output before an error depends on the split points.
                 whole.2.clear();
                 cut.2.clear();
             }

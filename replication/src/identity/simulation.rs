@@ -1,13 +1,13 @@
-//! Nodes that write, follow one another, lose links and are promoted at random. A replica that goes on by a partial
-//! resynchronization must have the bytes that its primary had there.
+//! Simulates nodes that randomly write, replicate from each other, lose links and get promoted.
+//! After a partial resynchronization, a replica's data must be a prefix of its primary's.
 
 use super::*;
 
-/// One node; its data is the stream that led to it.
+/// A simulated node. Its data is the replication stream that produced it.
 struct Node {
     identity: Identity,
     stream: Vec<u8>,
-    /// From where its log can be read.
+    /// The oldest offset that is still in the node's backlog.
     first: u64,
     role: Role,
 }
@@ -15,7 +15,7 @@ struct Node {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Role {
     Primary,
-    /// Of that node, with a link that is up or down.
+    /// A replica of node `of`. `linked` says whether its link is up.
     Replica {
         of: usize,
         linked: bool,
@@ -91,7 +91,7 @@ impl Simulation {
         }
     }
 
-    /// Whether `node` has its data, directly or not, from `from`.
+    /// Whether `node` replicates from `from`, directly or indirectly.
     fn follows(&self, mut node: usize, from: usize) -> bool {
         while let Role::Replica { of, .. } = self.nodes[node].role {
             if of == from {
@@ -141,7 +141,7 @@ impl Simulation {
                 assert_eq!(from, offset, "seed {}", self.seed);
                 assert!(
                     stream[..from as usize] == replica.stream[..],
-                    "seed {}: a replica goes on from data that its primary never had",
+                    "seed {}: a replica continues from data that its primary never had",
                     self.seed
                 );
                 self.continued += 1;
@@ -174,7 +174,7 @@ impl Simulation {
 }
 
 #[test]
-fn replica_goes_on_only_from_what_its_primary_had() {
+fn partial_resync_never_continues_from_diverged_data() {
     let (mut continued, mut by_second) = (0, 0);
     for seed in 0..300 {
         let mut simulation = Simulation::new(seed, 2 + seed as usize % 4);
@@ -188,6 +188,6 @@ fn replica_goes_on_only_from_what_its_primary_had() {
         continued += simulation.continued;
         by_second += simulation.by_second;
     }
-    // Else the test has shown nothing.
+    // Otherwise the simulation did not exercise partial resyncs enough to prove anything.
     assert!(continued > 1000 && by_second > 100, "{continued} and {by_second}");
 }

@@ -1,12 +1,15 @@
-//! The chain of blocks: one writer, any number of readers, and the committed end between them.
+//! The log's chain of blocks: one writer, any number of readers, and the committed end that
+//! separates them.
 //!
-//! The rule that everything here keeps: **a byte is written only at or past the committed end, and read only before
-//! it; the end never goes back.** There is one [`Chain`] and it writes through `&mut`, so writes have an order. It
-//! stores the end with Release after the bytes (and the links to their blocks) are in place, and a [`Reader`] loads
-//! it with Acquire before it looks at any. Bytes once committed are never written again.
+//! Invariant: **a byte is written only at or past the committed end, and read only before it; the
+//! end never decreases.** There is one [`Chain`], and it writes through `&mut`, so writes are
+//! ordered. It stores the end with Release after the bytes and the links to their blocks are in
+//! place. A [`Reader`] loads the end with Acquire before it reads any. Committed bytes are never
+//! written again.
 //!
-//! Built twice: with std's atomics and real pages for use, and with loom's atomics and tracked bytes in `model`.
-//! (`Arc` and `OnceLock` are std's in both: what they promise needs no model.)
+//! This file is compiled twice: with std's atomics and real pages for production, and with loom's
+//! atomics and tracked bytes in `model`. (Both use std's `Arc` and `OnceLock`, whose guarantees
+//! need no model.)
 
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicU64 as Counter;
@@ -16,16 +19,17 @@ use super::sync::{AtomicU64, Ordering, PAGE_BYTES, Page};
 
 const BLOCK_BYTES: u64 = PAGE_BYTES as u64;
 
-/// Freeing a block costs some microseconds.
+/// The maximum number of blocks that one trim releases, because freeing a block takes a few
+/// microseconds.
 const TRIM_BLOCKS_MAX: usize = 64;
 
 struct Block {
-    /// Offset of the stream before the first byte.
+    /// The stream offset at which this block starts.
     start: u64,
     page: Page,
-    /// Set before the committed end passes this block's.
+    /// The next block. It is set before the committed end passes the end of this one.
     next: OnceLock<Arc<Block>>,
-    /// Bytes of all blocks alive.
+    /// The total size of all live blocks, in bytes.
     memory: Arc<Counter>,
 }
 
@@ -44,8 +48,8 @@ impl Block {
 impl Drop for Block {
     fn drop(&mut self) {
         self.memory.fetch_sub(BLOCK_BYTES, Ordering::Relaxed);
-        // A slow reader may hold thousands of blocks by their first: one after the other here, where each drop
-        // inside the next would overflow the stack.
+        // A slow reader may keep thousands of blocks alive through the first. Drop them
+        // iteratively, because recursive drops would overflow the stack.
         let mut next = self.next.take();
         while let Some(mut block) = next.and_then(Arc::into_inner) {
             next = block.next.take();
@@ -53,13 +57,14 @@ impl Drop for Block {
     }
 }
 
-/// The writer's end.
+/// The writer's side of the chain.
 pub(super) struct Chain {
     committed: Arc<AtomicU64>,
-    /// At or past the committed end; what lies between is the piece being written.
+    /// The end offset of the written bytes. Those past the committed end belong to the append in
+    /// progress.
     written: u64,
-    /// Never empty; each starts where the one before ends, and is its `next`. The last may be past the committed
-    /// end.
+    /// The blocks that the log keeps. Never empty. Each starts where the previous one ends, and is
+    /// its `next`. The last may start past the committed end.
     blocks: VecDeque<Arc<Block>>,
     memory: Arc<Counter>,
 }
@@ -75,7 +80,7 @@ impl Chain {
     }
 
     fn end(&self) -> u64 {
-        // Only we store it.
+        // Relaxed is enough, because only this chain stores the value.
         self.committed.load(Ordering::Relaxed)
     }
 
@@ -83,7 +88,7 @@ impl Chain {
         self.blocks[0].start
     }
 
-    /// Writes behind what was written. No reader sees it before [`Chain::commit`].
+    /// Appends bytes. Readers do not see them until [`Chain::commit`].
     pub(super) fn write(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let at = self.written - self.first();
@@ -92,8 +97,9 @@ impl Chain {
                 self.grow();
             }
             let (now, later) = bytes.split_at(bytes.len().min(PAGE_BYTES - at));
-            // SAFETY: `written` is at or past the committed end, which only this chain moves, and we have it
-            // exclusively: readers stay before it, no other writer exists.
+            // SAFETY: `written` is at or past the committed end, which only this chain moves, and
+            // the chain is borrowed exclusively. Readers stay before that end, and there is no
+            // other writer.
             unsafe { self.blocks[number].page.write(at, now) };
             self.written += now.len() as u64;
             bytes = later;
@@ -109,23 +115,23 @@ impl Chain {
         self.blocks.push_back(block);
     }
 
-    /// Shows readers what was written, all at once. Returns the new end.
+    /// Atomically publishes all written bytes to readers. Returns the new end offset.
     pub(super) fn commit(&mut self) -> u64 {
         self.committed.store(self.written, Ordering::Release);
         self.written
     }
 
-    /// Forgets what was written since the last commit.
+    /// Discards the bytes written since the last commit.
     pub(super) fn abandon(&mut self) {
         self.written = self.end();
     }
 
-    /// Lets go of blocks that end more than `keep` bytes before the committed end, and returns them: at most [`TRIM_BLOCKS_MAX`],
-    /// so that a call takes little time.
+    /// Removes the blocks that end at least `keep` bytes before the committed end, and returns them
+    /// for the caller to drop. Removes at most [`TRIM_BLOCKS_MAX`], so that a call is short.
     pub(super) fn trim(&mut self, keep: u64) -> impl Sized + use<> {
         let from = self.end().saturating_sub(keep);
         let mut gone = 0;
-        // The last stays even when it is full and nothing is to be kept: it leads to the next.
+        // Always keep the last block, even if it is full, because it will link to the next.
         while gone + 1 < self.blocks.len().min(TRIM_BLOCKS_MAX + 1)
             && self.blocks[gone + 1].start <= from
         {
@@ -134,23 +140,24 @@ impl Chain {
         self.blocks.drain(..gone).collect::<Vec<_>>()
     }
 
-    /// `None` if `offset` is outside first..=committed end.
+    /// Returns a reader at `offset`, or `None` if that is before the first block or past the
+    /// committed end.
     pub(super) fn reader_at(&self, offset: u64) -> Option<Reader> {
         if offset < self.first() || offset > self.end() {
             return None;
         }
-        // At the end of a full last block the next does not exist yet.
+        // If `offset` is at the end of a full last block, the next block does not exist yet.
         let number = ((offset - self.first()) / BLOCK_BYTES) as usize;
         let block = self.blocks[number.min(self.blocks.len() - 1)].clone();
         Some(Reader { committed: self.committed.clone(), block, offset })
     }
 }
 
-/// A reader's end.
+/// A reader's position in the chain.
 #[derive(Clone)]
 pub(super) struct Reader {
     committed: Arc<AtomicU64>,
-    /// Holds `offset`, or ends there.
+    /// The block that contains `offset`, or ends at it.
     block: Arc<Block>,
     offset: u64,
 }
@@ -160,14 +167,14 @@ impl Reader {
         self.offset
     }
 
-    /// The next committed bytes, at most `max`, and at most to the end of the block.
+    /// Reads up to `max` committed bytes, but not beyond the current block.
     pub(super) fn read(&mut self, max: usize) -> Option<Slice> {
         let committed = self.committed.load(Ordering::Acquire);
         if committed <= self.offset || max == 0 {
             return None;
         }
         if self.offset == self.block.end() {
-            let next = self.block.next.get().expect("linked before it was committed");
+            let next = self.block.next.get().expect("a block is linked before it is committed");
             self.block = next.clone();
         }
         let from = (self.offset - self.block.start) as usize;
@@ -175,7 +182,7 @@ impl Reader {
         let to = (to as usize).min(from.saturating_add(max));
         self.offset += (to - from) as u64;
         let slice = Slice { block: self.block.clone(), from, to };
-        // Done with the block, so let go of it, if there is another to wait in.
+        // Release a finished block early, if the next one exists.
         if self.offset == self.block.end()
             && let Some(next) = self.block.next.get()
         {
@@ -185,7 +192,7 @@ impl Reader {
     }
 }
 
-/// Committed bytes of one block, which they keep alive.
+/// A range of committed bytes in one block. It keeps the block alive.
 pub(super) struct Slice {
     block: Arc<Block>,
     from: usize,
@@ -194,8 +201,8 @@ pub(super) struct Slice {
 
 impl AsRef<[u8]> for Slice {
     fn as_ref(&self) -> &[u8] {
-        // SAFETY: a reader, the only one to make slices, saw the committed end at or past `to` with Acquire: the
-        // bytes are in place and never written again.
+        // SAFETY: only readers create slices, and the reader loaded a committed end of at least
+        // `to` with Acquire. The bytes are therefore initialised and never written again.
         unsafe { self.block.page.slice(self.from, self.to) }
     }
 }

@@ -1,7 +1,8 @@
-//! The chain under loom: all interleavings of a writer that commits pieces across blocks and readers that follow.
+//! Model-checks the chain with loom: all interleavings of a writer that commits appends across
+//! blocks, and readers that follow it.
 //!
-//! Every byte is tracked: reading one that is not yet, or not visibly, written fails the model, and so does writing
-//! one that somebody may read.
+//! Every byte is tracked. The model fails if a byte is read before its write is visible, or written
+//! while another thread may read it.
 
 mod sync {
     use loom::cell::UnsafeCell;
@@ -9,16 +10,16 @@ mod sync {
 
     pub(super) use loom::sync::atomic::{AtomicU64, Ordering};
 
-    /// Blocks are small, so that few bytes cross them.
+    /// Blocks are tiny, so that a few bytes cross a block boundary.
     pub(super) const PAGE_BYTES: usize = 2;
 
-    /// As the real one, but says of every access to loom what it is.
+    /// Like the real page, but reports every access to loom.
     pub(super) struct Page {
         tracked: [UnsafeCell<()>; PAGE_BYTES],
         bytes: [Cell<u8>; PAGE_BYTES],
     }
 
-    // SAFETY: loom runs its threads one at a time, and fails where `tracked` is accessed without order.
+    // SAFETY: loom runs its threads one at a time, and fails on unsynchronized access to `tracked`.
     unsafe impl Send for Page {}
     // SAFETY: as above.
     unsafe impl Sync for Page {}
@@ -37,7 +38,8 @@ mod sync {
         pub(super) unsafe fn slice(&self, from: usize, to: usize) -> &[u8] {
             self.tracked[from..to].iter().for_each(|byte| byte.with(|_| ()));
             let start = self.bytes[from..to].as_ptr();
-            // SAFETY: cells of bytes lie as the bytes do; written before and not again, as loom has just checked.
+            // SAFETY: `Cell<u8>` has the layout of `u8`. Loom has just checked that the bytes were
+            // written earlier, and they are not written again.
             unsafe { std::slice::from_raw_parts(start.cast(), to - from) }
         }
     }
@@ -49,7 +51,8 @@ use chain::Chain;
 use loom::sync::{Arc, Mutex};
 use loom::thread;
 
-/// Reads what there is now. Returns the number of bytes, after checking that they count up from where it stood.
+/// Reads all available bytes, checks that each equals its position in the stream, and returns their
+/// number.
 fn follow(reader: &mut chain::Reader) -> usize {
     let mut count = 0;
     loop {
@@ -63,23 +66,24 @@ fn follow(reader: &mut chain::Reader) -> usize {
 }
 
 #[test]
-fn readers_see_whole_pieces_in_order() {
+fn readers_see_complete_appends_in_order() {
     loom::model(|| {
         let mut chain = Chain::new(0, Default::default());
-        // How often each looks: more looks make the model slow, and show nothing new.
+        // The number of reads per reader. More would slow the model down without finding anything
+        // new.
         let readers = [2, 1].map(|looks| {
             let mut reader = chain.reader_at(0).unwrap();
             thread::spawn(move || {
                 for _ in 0..looks {
                     follow(&mut reader);
                     let seen = reader.offset();
-                    assert!([0, 1, 5].contains(&seen), "half a piece was seen: {seen}");
+                    assert!([0, 1, 5].contains(&seen), "a partial append was visible: {seen}");
                 }
             })
         });
         chain.write(&[1]);
         chain.commit();
-        // Over three blocks, in two goes, and forgotten once.
+        // Abandon one append, then write one that spans three blocks, in two calls.
         chain.write(&[9, 9, 9]);
         chain.abandon();
         chain.write(&[2, 3]);
@@ -92,7 +96,7 @@ fn readers_see_whole_pieces_in_order() {
 }
 
 #[test]
-fn writers_behind_a_lock_and_a_reader_agree() {
+fn appends_of_locked_writers_are_atomic_for_a_reader() {
     loom::model(|| {
         let chain = Chain::new(0, Default::default());
         let mut reader = chain.reader_at(0).unwrap();
@@ -109,7 +113,7 @@ fn writers_behind_a_lock_and_a_reader_agree() {
             })
             .collect();
         let seen = follow(&mut reader);
-        assert!(seen.is_multiple_of(3), "half a piece was seen: {seen}");
+        assert!(seen.is_multiple_of(3), "a partial append was visible: {seen}");
         writers.into_iter().for_each(|writer| writer.join().unwrap());
         follow(&mut reader);
         assert_eq!(reader.offset(), 6);

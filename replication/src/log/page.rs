@@ -1,16 +1,20 @@
-//! The memory of a block of the log: 64 KiB on a page boundary, written and read at the same time, but never the same byte.
+//! The memory of a log block: 64 KiB, page-aligned. It is written and read concurrently, but never
+//! at the same byte.
 //!
-//! It is page-aligned so that a registered or zero-copy send pins whole pages of the log and nothing else.
-//! [`chain`](super::chain) decides which byte may be touched when.
+//! The alignment lets a registered or zero-copy send pin whole pages of the log and nothing else.
+//! [`chain`](super::chain) decides which bytes may be accessed when.
 //!
-//! **Small pages.** The memory does not come from the allocator, whose memory is in huge pages. A log grows while clients wait,
-//! above all during a full sync, and the first touch of a huge page clears 2 MiB at once. That takes 0.2 ms, and 4 to 5 ms on a
-//! virtual machine whose host has to find the memory then. Small pages cost the same bit by bit.
+//! **Small pages.** The memory does not come from the allocator, which uses huge pages. A log grows
+//! while clients wait, especially during a full sync, and the first touch of a huge page clears 2
+//! MiB at once. That takes 0.2 ms, or 4 to 5 ms on a virtual machine whose host must first find the
+//! memory. Small pages spread the same cost out.
 //!
-//! **Large regions.** A mapping waits for any process that reads this one's memory map, for tens of milliseconds where the map is
-//! large. So large regions are mapped, and what pages give back is their memory, not their place.
+//! **Large regions.** `mmap` waits for any process that is reading this process's memory map, which
+//! takes tens of milliseconds if the map is large. So memory is mapped in large regions, and a
+//! freed page releases its memory but stays mapped.
 //!
-//! The allocator does not count this memory. The log counts its blocks, and `used_memory` of INFO includes them.
+//! The allocator does not count this memory. The log counts its blocks, and `used_memory` in INFO
+//! includes them.
 
 use std::ptr::NonNull;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -19,26 +23,27 @@ use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
 
 pub(in crate::log) const PAGE_BYTES: usize = 64 * 1024;
 
-/// What is mapped at once, and never unmapped: address space, no memory before it is touched.
+/// The size of one mapping, which is never unmapped. It uses only address space until it is
+/// touched.
 const REGION_BYTES: usize = 64 << 20;
 
-/// Unused pages that keep their memory, 8 MiB: a log that gets shorter and longer by so much, as replicas fall behind and
-/// catch up, asks the system for nothing.
+/// The maximum number of free pages that keep their memory (8 MiB). A log whose size varies by this
+/// much, as replicas fall behind and catch up, makes no system calls.
 const WARM_MAX: usize = 128;
 
-/// Where a page lies.
+/// The location of a page in a mapped region.
 #[derive(Clone, Copy)]
 struct Place {
     region: &'static MmapRaw,
     offset: usize,
 }
 
-/// Pages without a user, of all logs of the process.
+/// The free pages, shared by all logs of the process.
 struct Unused {
     warm: Vec<Place>,
-    /// Their memory was given back.
+    /// Free pages whose memory was returned to the system.
     cold: Vec<Place>,
-    /// Where the last region's pages begin that nobody had yet.
+    /// The first page of the last region that has never been used.
     fresh: Option<Place>,
 }
 
@@ -62,10 +67,10 @@ impl Unused {
     }
 }
 
-/// Panics if the system has none left.
+/// Maps a new region. Panics if the system is out of memory.
 fn map_region() -> &'static MmapRaw {
-    let region = MmapOptions::new().len(REGION_BYTES).map_anon().expect("memory for the log");
-    // A kernel that knows no huge pages refuses, which is as well.
+    let region = MmapOptions::new().len(REGION_BYTES).map_anon().expect("cannot map memory for the replication log");
+    // This fails on a kernel without huge pages, which is fine.
     let _ = region.advise(Advice::NoHugePage);
     Box::leak(Box::new(region.into()))
 }
@@ -78,32 +83,35 @@ impl Page {
     }
 
     fn start(&self) -> NonNull<u8> {
-        let region = NonNull::new(self.0.region.as_mut_ptr()).expect("no mapping lies at zero");
+        let region = NonNull::new(self.0.region.as_mut_ptr()).expect("a mapping is never at address zero");
         // SAFETY: a page lies within its region.
         unsafe { region.add(self.0.offset) }
     }
 
-    /// Writes `bytes` from `at` on. Panics if they do not fit.
+    /// Writes `bytes` at offset `at`. Panics if they do not fit.
     ///
     /// # Safety
     ///
-    /// Nobody else reads or writes these bytes meanwhile.
+    /// No other thread may read or write this range during the call.
     pub(in crate::log) unsafe fn write(&self, at: usize, bytes: &[u8]) {
-        assert!(at <= PAGE_BYTES && bytes.len() <= PAGE_BYTES - at, "writing behind the page");
+        assert!(at <= PAGE_BYTES && bytes.len() <= PAGE_BYTES - at, "write past the end of the page");
         let from = NonNull::from(bytes).cast();
-        // SAFETY: within the page, as just checked, which is ours alone; that no reference to this part exists is the
-        // caller's word, hence `bytes` does not overlap it either.
+        // SAFETY: the range is within the page, as just checked, and `self` owns the page. The
+        // caller guarantees that no reference to the range exists, so `bytes` does not overlap it
+        // either.
         unsafe { self.start().add(at).copy_from_nonoverlapping(from, bytes.len()) }
     }
 
-    /// The bytes from `from` to `to`. Panics if that is no range of the page.
+    /// Returns the bytes in `from..to`. Panics if that range is not within the page.
     ///
     /// # Safety
     ///
-    /// They have been written, in the caller's view, and are not written again while the page lives.
+    /// The writes to these bytes must be visible to the caller, and the bytes must not be written
+    /// again while the page lives.
     pub(in crate::log) unsafe fn slice(&self, from: usize, to: usize) -> &[u8] {
-        assert!(from <= to && to <= PAGE_BYTES, "reading behind the page");
-        // SAFETY: within the page, as just checked; initialised and not written again by the caller's word.
+        assert!(from <= to && to <= PAGE_BYTES, "read past the end of the page");
+        // SAFETY: the range is within the page, as just checked. The caller guarantees that it is
+        // initialised and not written again.
         unsafe { std::slice::from_raw_parts(self.start().add(from).as_ptr(), to - from) }
     }
 }
@@ -118,8 +126,8 @@ impl Drop for Page {
         }
         drop(unused);
         let Place { region, offset } = place;
-        // SAFETY: nobody holds a part of the page longer than a borrow of us, and its next user writes before reading.
-        // If it fails, the memory stays, for the next user.
+        // SAFETY: no slice of the page outlives a borrow of `self`, and the next user writes before
+        // reading. If the call fails, the memory just stays resident for that user.
         let _ =
             unsafe { region.unchecked_advise_range(UncheckedAdvice::DontNeed, offset, PAGE_BYTES) };
         self::unused().cold.push(place);

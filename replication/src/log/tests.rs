@@ -20,7 +20,7 @@ fn read_all(reader: &mut Reader) -> Vec<u8> {
     bytes
 }
 
-/// The log's content after `append` on a fresh log at offset 100.
+/// Runs `append` on a new log that starts at offset 100, and checks the log's contents.
 fn check(append: impl FnOnce(&Log), expected: &[&[u8]]) {
     let log = Log::new();
     log.start(100);
@@ -34,7 +34,7 @@ fn check(append: impl FnOnce(&Log), expected: &[&[u8]]) {
 }
 
 #[test]
-fn select_stands_where_the_database_changes() {
+fn select_is_inserted_when_the_database_changes() {
     check(
         |log| {
             log.append_effects([(0, SET), (0, SET), (12, SET)].into_iter());
@@ -60,7 +60,7 @@ fn select_is_forced_once_the_database_is_forgotten() {
 }
 
 #[test]
-fn transaction_of_several_commands_is_wrapped_behind_its_first_select() {
+fn multi_follows_the_first_select_of_a_transaction() {
     check(
         |log| {
             log.append_transaction(2, [(0, SET), (3, SET)].into_iter());
@@ -85,7 +85,7 @@ fn keyless_commands_and_a_primarys_bytes_need_no_select() {
 }
 
 #[test]
-fn log_that_is_not_active_takes_nothing_and_keeps_its_end() {
+fn inactive_log_ignores_appends_and_keeps_its_end() {
     let log = Log::new();
     assert_eq!(log.append_effects([(0, SET)].into_iter()), 0);
     assert!(log.reader_at(0).is_none());
@@ -112,7 +112,7 @@ fn readers_start_anywhere_from_first_to_end_and_nowhere_else() {
 }
 
 #[test]
-fn reader_at_the_end_of_a_full_block_goes_on_in_the_next() {
+fn reader_at_the_end_of_a_full_block_continues_in_the_next() {
     let log = Log::new();
     log.start(0);
     log.append_raw(&vec![1; BLOCK_BYTES as usize]);
@@ -129,7 +129,7 @@ fn reader_at_the_end_of_a_full_block_goes_on_in_the_next() {
 }
 
 #[test]
-fn trim_keeps_at_least_what_it_is_told() {
+fn trim_keeps_at_least_the_requested_backlog() {
     let log = Log::new();
     log.start(5);
     log.append_raw(&vec![0; 3 * BLOCK_BYTES as usize]);
@@ -145,7 +145,7 @@ fn trim_keeps_at_least_what_it_is_told() {
 }
 
 #[test]
-fn slow_reader_alone_keeps_what_it_has_not_read() {
+fn slow_reader_keeps_its_unread_blocks_alive() {
     let log = Log::new();
     log.start(0);
     let mut reader = log.reader_at(0).unwrap();
@@ -163,9 +163,10 @@ fn slow_reader_alone_keeps_what_it_has_not_read() {
     assert_eq!(log.memory_bytes(), BLOCK_BYTES);
 }
 
-/// A replica that is far behind went with all that it had kept in one go, and so did a backlog that was made smaller.
+/// Regression: a lagging reader's blocks, and those of a reduced backlog, are freed in bounded
+/// steps instead of all at once.
 #[test]
-fn much_of_the_log_goes_bit_by_bit() {
+fn large_log_is_freed_incrementally() {
     const BLOCKS: u64 = 300;
     let log = Log::new();
     log.start(0);
@@ -205,7 +206,7 @@ fn bytes_outlive_the_log_they_came_from() {
 }
 
 #[test]
-fn reader_of_a_restarted_log_ends_where_its_own_ended() {
+fn reader_stays_on_the_old_log_after_a_restart() {
     let log = Log::new();
     log.start(0);
     let mut reader = log.reader_at(0).unwrap();
@@ -222,7 +223,7 @@ fn long_chain_is_dropped_without_recursion() {
     log.start(0);
     let reader = log.reader_at(0).unwrap();
     let piece = vec![0; BLOCK_BYTES as usize];
-    // A thread's stack of 64 KiB holds a few hundred nested drops; the pages are never touched again.
+    // A 64 KiB stack holds only a few hundred nested drops. The pages are never touched again.
     for _ in 0..2_000 {
         log.append_raw(&piece);
         log.trim(0);
@@ -233,13 +234,13 @@ fn long_chain_is_dropped_without_recursion() {
 }
 
 #[test]
-fn piece_that_panicked_halfway_was_never_there() {
+fn append_that_panics_has_no_effect() {
     let log = Log::new();
     log.start(0);
     log.set_database(1);
     let halfway = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         log.append_effects((0..4).map(|number| {
-            assert!(number < 3, "expected by this test");
+            assert!(number < 3, "intentional test panic");
             (number, &[b'x'; 40_000][..])
         }))
     }));
@@ -250,7 +251,7 @@ fn piece_that_panicked_halfway_was_never_there() {
 }
 
 #[test]
-fn pieces_of_several_threads_stay_whole() {
+fn concurrent_appends_are_not_interleaved() {
     const PIECES: u64 = 3_000;
     let log = Arc::new(Log::new());
     log.start(0);
@@ -260,7 +261,8 @@ fn pieces_of_several_threads_stay_whole() {
             let log = log.clone();
             thread::spawn(move || {
                 for number in 0..PIECES {
-                    // Head, then as many bytes as it says, all the writer's.
+                    // A header with the writer and a length, then that many bytes with the writer's
+                    // number.
                     let length = (number % 300) as u16;
                     let mut piece = vec![writer];
                     piece.extend_from_slice(&length.to_le_bytes());
@@ -301,7 +303,8 @@ enum Step {
     Raw(usize),
     Forget,
     Trim(u64),
-    /// A reader at this many thousandths of what is there, or a little outside.
+    /// Adds a reader at this many thousandths of the backlog, shifted so that it may be just
+    /// outside.
     Join(u64, i64),
     Read(usize, usize),
     Leave(usize),
@@ -328,10 +331,10 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..60)
 }
 
-/// The plain version: every byte of every log there was.
+/// The reference model: every byte of every log that was started.
 #[derive(Default)]
 struct Plain {
-    /// Offset of the first byte and the bytes, of each log started.
+    /// The start offset and the bytes of each log.
     logs: Vec<(u64, Vec<u8>)>,
     active: bool,
     database: Option<usize>,
@@ -364,9 +367,9 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn log_is_a_window_on_one_stream(steps in steps()) {
+    fn log_matches_a_reference_stream(steps in steps()) {
         let (log, mut plain) = (Log::new(), Plain::default());
-        // By number: the reader, and which log it reads.
+        // Each reader and the index of the log it reads, keyed by step number.
         let mut readers = BTreeMap::<usize, (Reader, usize)>::new();
         for (number, step) in steps.into_iter().enumerate() {
             let pick = |pick: usize| readers.keys().nth(pick % readers.len().max(1)).copied();

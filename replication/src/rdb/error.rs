@@ -1,18 +1,20 @@
-//! What may be wrong with an RDB file or stream, and at which byte.
+//! Errors in an RDB file or stream, with the offset at which they occur.
 
 use ringfort_core::rdb::DecodeError;
 use std::fmt;
 
-/// An RDB that was not read to its end. The fault is the sender's, the disk's or the link's.
+/// The reason why an RDB could not be read to its end. The cause is the sender, the disk or the
+/// link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RdbError {
-    /// Bytes from the start of the RDB.
+    /// The byte offset of the error from the start of the RDB.
     pub offset: u64,
     pub reason: Reason,
 }
 
 impl RdbError {
-    /// Whether the fault lies in the data of the sender, so that another attempt would fail too, and not in the transfer.
+    /// Whether the error is in the sender's data and not in the transfer, so that a retry would
+    /// fail too.
     pub fn is_lasting(&self) -> bool {
         !matches!(self.reason, Reason::Checksum { .. } | Reason::CutShort)
     }
@@ -20,19 +22,19 @@ impl RdbError {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// It does not start as an RDB does. The bytes it starts with.
+    /// The magic is wrong. Holds the first bytes of the input.
     Magic([u8; 9]),
-    /// An RDB of a version that is not read.
+    /// The RDB version is not supported.
     Version(String),
-    /// Something that older versions wrote and that none reads any more.
+    /// The RDB uses an unsupported feature or an obsolete format. Holds the message.
     Unsupported(&'static str),
-    /// Neither an opcode nor a type of value.
+    /// This byte is neither an opcode nor a value type.
     Opcode(u8),
-    /// A part does not have its form.
+    /// A part of the RDB could not be decoded.
     Decode(DecodeError),
-    /// What was counted over the bytes, and what stands at their end.
+    /// The computed checksum (`counted`) differs from the one stored at the end of the RDB.
     Checksum { counted: u64, stored: u64 },
-    /// The stream ended here, before the RDB did.
+    /// The input ended before the end of the RDB.
     CutShort,
 }
 
@@ -40,25 +42,25 @@ impl fmt::Display for RdbError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let offset = self.offset;
         match &self.reason {
-            Reason::CutShort => return write!(f, "RDB cut short at offset {offset}"),
-            _ => write!(f, "RDB wrong at offset {offset}: ")?,
+            Reason::CutShort => return write!(f, "RDB truncated at offset {offset}"),
+            _ => write!(f, "invalid RDB at offset {offset}: ")?,
         }
         match &self.reason {
             Reason::Magic(bytes) => {
                 write!(
                     f,
-                    "it starts with \"{}\", not with REDIS or VALKEY and a version",
+                    "it starts with \"{}\", expected REDIS or VALKEY and a version",
                     bytes.escape_ascii()
                 )
             }
             Reason::Version(version) => write!(f, "version {version} is not supported"),
             Reason::Unsupported(what) => f.write_str(what),
             Reason::Opcode(byte) => {
-                write!(f, "{byte} is neither an opcode nor a type of value")
+                write!(f, "unknown opcode or value type {byte}")
             }
             Reason::Decode(error) => error.fmt(f),
             Reason::Checksum { counted, stored } => {
-                write!(f, "the checksum is {counted:016x} but {stored:016x} stands there")
+                write!(f, "checksum mismatch: computed {counted:016x}, stored {stored:016x}")
             }
             Reason::CutShort => Ok(()),
         }

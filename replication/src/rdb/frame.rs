@@ -1,13 +1,14 @@
-//! The grammar of an RDB: what may come next, one step at a time.
+//! The RDB grammar, as an incremental parser.
 //!
-//! A step takes something whole from the front of what has arrived, or says how much is missing and changes nothing. Whatever a
-//! peer can make long without limit (module data, slot ranges, opcodes before a key) is cut into steps, so that none is looked at
-//! over and over while it arrives.
+//! A step either consumes one complete item from the front of the input, or reports how many bytes
+//! it needs and changes nothing. Anything that a peer can make arbitrarily long (module data, slot
+//! ranges, opcodes before a key) is split into several steps, so that it is not parsed repeatedly
+//! while it arrives.
 //!
-//! A collection or a long string is the exception: its decoder consumes the elements that have
+//! Collections and long strings are the exception: their decoder consumes the elements that have
 //! arrived, and the next step continues at the input's checkpoint.
 //!
-//! What has no counterpart here and changes no data is passed over.
+//! Items that Ringfort has no use for, and that do not affect the data, are skipped.
 
 use super::error::Reason;
 use super::item::{Entry, Item};
@@ -20,17 +21,17 @@ use ringfort_core::rdb::{
 };
 use std::borrow::Cow;
 
-/// From this version on there is a checksum at the end.
+/// The first RDB version that ends with a checksum.
 const CHECKSUM_VERSION: u16 = 5;
 
-/// Where in the grammar an RDB is.
+/// The state of the RDB parser.
 #[derive(Debug, Default)]
 pub(super) struct Frame {
     place: Place,
     family: Family,
     has_checksum: bool,
     templates: Templates,
-    /// Of the next entry.
+    /// The expiry time for the next entry.
     expire_at: Option<i64>,
     access: AccessHint,
     /// Set in [`Place::Value`] only.
@@ -39,16 +40,16 @@ pub(super) struct Frame {
     validates_only: bool,
 }
 
-/// An entry whose value has arrived in part.
+/// An entry whose value has only partly arrived.
 #[derive(Debug)]
 struct ArrivingEntry {
     key: Vec<u8>,
     decoder: ValueDecoder,
-    /// The position from which the decoder holds all elements.
+    /// The input position from which the decoder has kept all elements.
     kept_from: usize,
 }
 
-/// A frame that only validates discards a value's elements after this much input.
+/// When only validating, the parser discards a value's elements after this many bytes of input.
 const VALIDATED_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -58,35 +59,36 @@ enum Place {
     Items,
     /// In the value of an entry.
     Value,
-    /// In module data, up to its end mark. Behind it, that of so many modules with the next key.
+    /// In module data, up to its end marker. Data of `more` further modules for the next key
+    /// follows.
     ModuleData {
         more: u64,
     },
-    /// In front of what a module has with the next key, and so many more.
+    /// Before a module's data for the next key. Data of `more` further modules follows.
     KeyModuleData {
         more: u64,
     },
-    /// In a slot migration, of which so many ranges follow.
+    /// In a slot migration record, with this many slot ranges left.
     SlotRanges(u64),
-    /// In a template, of which so many names follow.
+    /// In a hash template, with `left` field names left.
     TemplateNames {
         template: u64,
         left: u64,
     },
 }
 
-/// What a step took.
+/// The result of one parser step.
 pub(super) enum Step<'a> {
     Item(Item<'a>),
-    /// Something of no interest, or that belongs to the next entry.
+    /// The step skipped something, or stored an attribute of the next entry.
     Passed,
-    /// The end. The checksum is of all before it and the opcode itself.
+    /// The end of the RDB. The checksum covers all preceding bytes, including the end opcode.
     End {
         checksum: Option<u64>,
     },
 }
 
-/// Why a step did not finish. Positions are those of its input.
+/// The reason why a step did not finish. Positions refer to the step's input.
 pub(super) enum Stop {
     CutShort { needs: usize },
     Wrong { at: usize, reason: Reason },
@@ -106,11 +108,11 @@ impl From<DecodeError> for Stop {
     }
 }
 
-/// A string under a key, both written as they are.
+/// A string entry whose key and value are both stored verbatim, neither compressed nor as integers.
 pub(super) struct PlainEntry<'a> {
     pub(super) key: &'a [u8],
     pub(super) value: &'a [u8],
-    /// Bytes of the entry.
+    /// The entry's encoded length in bytes.
     pub(super) bytes: usize,
 }
 
@@ -124,8 +126,9 @@ impl Frame {
         self.arriving.as_ref().map_or(0, |entry| entry.decoder.announced_bytes())
     }
 
-    /// What nearly every step of a full sync comes upon, apart from the rest, because a [`Step`] that is handed on and
-    /// on costs more than all else (64 ns an entry of 47 bytes, and 34 so). `None`: something else, or not all of it.
+    /// The fast path for a verbatim string entry, which is nearly every item of a full sync. It
+    /// avoids passing a [`Step`] up the calls, which dominates the cost (64 ns instead of 34 for a
+    /// 47-byte entry). Returns `None` if the next item is something else or incomplete.
     #[inline(always)]
     pub(super) fn plain_entry<'a>(&self, unread: &'a [u8]) -> Option<PlainEntry<'a>> {
         if unread.first() != Some(&value::STRING) || !matches!(self.place, Place::Items) {
@@ -136,7 +139,7 @@ impl Frame {
         Some(PlainEntry { key, value, bytes: unread.len() - rest.len() })
     }
 
-    /// Expiry and access of the entry that was taken.
+    /// Takes the expiry time and access hint that belong to the entry just parsed.
     #[inline]
     pub(super) fn take_attributes(&mut self) -> (Option<i64>, AccessHint) {
         (self.expire_at.take(), std::mem::take(&mut self.access))
@@ -191,7 +194,7 @@ impl Frame {
             }
             [b'V', b'C', b'S', ..] => {
                 let reason = Reason::Unsupported(
-                    "it is compressed as a whole, as Valkey from 9.2 on does if rdbcompression says so, which is not supported",
+                    "whole-file compression (rdbcompression in Valkey 9.2 and later) is not supported",
                 );
                 return Err(Stop::Wrong { at: 0, reason });
             }
@@ -264,7 +267,7 @@ impl Frame {
         input: &mut Input<'a>,
         builder: &Builder,
     ) -> Result<Step<'a>, Stop> {
-        let mut entry = self.arriving.take().expect("it is set in this place");
+        let mut entry = self.arriving.take().expect("`arriving` is set while a value is being parsed");
         let value = entry.decoder.resume(input, builder, &self.templates);
         if let Err(DecodeError::CutShort { needs }) = value {
             return Err(self.suspend_value(entry, input, needs));
@@ -321,7 +324,7 @@ impl Frame {
             opcode::SELECT_DATABASE => {
                 let database = length::parse_plain(input)?;
                 let database = u32::try_from(database).map_err(|_| {
-                    Input::malformed(at + 1, "a database has a number of more than 32 bits")
+                    Input::malformed(at + 1, "the database number exceeds 32 bits")
                 })?;
                 return Ok(Step::Item(Item::Select { database }));
             }
@@ -354,14 +357,14 @@ impl Frame {
                 self.place = Place::ModuleData { more: 0 };
             }
             opcode::SLOT_INFO => pass_lengths::<3>(input)?,
-            // That the next key is not to be evicted: there is no such thing here.
+            // Marks the next key as exempt from eviction, which Ringfort does not support.
             opcode::KEY_STAYS if self.family == Family::Redis => {}
             opcode::HASH_TEMPLATE if self.family == Family::Redis => {
                 let (template, left) = self.templates.begin(input)?;
                 self.place = Place::TemplateNames { template, left };
             }
             opcode::COMMAND if self.family == Family::Valkey => {
-                let name = "command that ran while the data was saved";
+                let name = "command recorded during the save";
                 return Err(DecodeError::NotSupported { at, type_byte: first, name }.into());
             }
             opcode::KEY_MODULE_DATA if self.family == Family::Redis => {
@@ -374,9 +377,10 @@ impl Frame {
                     ranges => Place::SlotRanges(ranges),
                 };
             }
-            // These are decoded in one piece only, which is enough for a payload.
+            // These types cannot be decoded incrementally, so they are accepted only in DUMP
+            // payloads.
             type_byte::HASH_TEMPLATE_LISTPACK | type_byte::HASH_TEMPLATE_ARRAY => {
-                let reason = Reason::Unsupported("a hash is in the form of a DUMP payload");
+                let reason = Reason::Unsupported("a hash uses an encoding that is supported only in DUMP payloads");
                 return Err(Stop::Wrong { at, reason });
             }
             type_byte if value::type_name(self.family, type_byte).is_some() => {
@@ -391,7 +395,7 @@ impl Frame {
     }
 }
 
-/// A string of less than 16 KiB that is written as it is, and what follows it.
+/// Parses a verbatim string shorter than 16 KiB. Returns it and the remaining bytes.
 #[inline(always)]
 fn plain_string(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = match *bytes {

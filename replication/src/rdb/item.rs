@@ -1,48 +1,49 @@
-//! The parts that an RDB is made of, as a reader gives them.
+//! The items that an RDB reader returns.
 
 use ringfort_core::rdb::{AccessHint, Family, StoredValue};
 use std::borrow::Cow;
 
-/// A part of an RDB.
+/// One item of an RDB.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Item<'a> {
     Header {
         family: Family,
         version: u16,
     },
-    /// A fact about the file. One with an unknown name means nothing.
+    /// An auxiliary field with metadata about the file. Unknown names can be ignored.
     Aux {
         name: Cow<'a, [u8]>,
         value: Cow<'a, [u8]>,
     },
-    /// The source of a library of functions.
+    /// The source code of a function library.
     Function {
         source: Cow<'a, [u8]>,
     },
-    /// The database of the entries that follow.
+    /// Selects the database for the entries that follow.
     Select {
         database: u32,
     },
-    /// How many entries of this database follow, and how many of them expire. A hint, and not to be trusted.
+    /// The number of entries in this database, and how many of them have a TTL. This is only a
+    /// hint, and must not be trusted.
     Resize {
         keys: u64,
         expiring: u64,
     },
     Entry(Entry<'a>),
-    /// A key with a collection without members, as some old servers left behind. There is no such key.
+    /// A key with an empty collection, which some old servers wrote. The key must not be created.
     Empty {
         key: Cow<'a, [u8]>,
     },
-    /// The end, with the right checksum or none.
+    /// The end of the RDB. The checksum was correct or absent.
     End,
 }
 
-/// A key with what belongs to it.
+/// A key with its value, expiry time and access hint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry<'a> {
     pub key: Cow<'a, [u8]>,
     pub value: StoredValue<'a>,
-    /// Milliseconds since the Unix epoch. May have passed.
+    /// The expiry time in milliseconds since the Unix epoch. It may be in the past.
     pub expire_at: Option<i64>,
     pub access: AccessHint,
 }

@@ -1,7 +1,8 @@
-//! RDB files and streams: the frame around the entries that `core::rdb` encodes.
+//! RDB files and streams: the framing around the entries that `core::rdb` encodes.
 //!
-//! The magic and version, facts about the file, then for each database its number, its size and its entries, the end
-//! and a checksum. Deliberately absent: IO, and what a snapshot walks over.
+//! An RDB consists of the magic and version, auxiliary fields, each database's number, size and
+//! entries, an end marker and a checksum. This module has no IO, and does not iterate over the key
+//! space.
 //!
 //! Source: files that redis-server 7.0 and Valkey 9.1 write, and their `src/rdb.c`.
 

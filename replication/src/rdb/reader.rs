@@ -1,12 +1,12 @@
-//! Reads an RDB as it arrives.
+//! A streaming RDB reader.
 //!
-//! Bytes go in with [`Reader::push`], in pieces of any size; [`Reader::next`] gives what they hold,
-//! one item at a time, borrowed from the reader's buffer. A large value is built while it arrives,
-//! so the buffer holds only the last piece and one incomplete element, or up to 8 MB of a string.
-//! `push` allocates only that buffer, and `next` allocates the values.
+//! [`Reader::push`] accepts bytes in chunks of any size. [`Reader::next`] returns one item at a
+//! time, borrowed from the reader's buffer. A large value is built while it arrives, so the buffer
+//! holds only the last chunk and one incomplete element, or up to 8 MB of a string. `push`
+//! allocates only that buffer, and `next` allocates the values.
 //!
-//! The buffer is one piece with a position in it. What was read stays in front of the position until it is at least
-//! half of the buffer. The checksum is counted over what was read, in pieces that are still in the cache.
+//! The buffer is contiguous. Consumed bytes stay at its front until they are at least half of it.
+//! The checksum is computed over consumed bytes, in chunks that are still in the CPU cache.
 
 use super::error::{RdbError, Reason};
 use super::frame::{Frame, Step, Stop};
@@ -14,38 +14,39 @@ use super::item::{Entry, Item};
 use ringfort_core::rdb::{Builder, Input, StoredValue, crc64};
 use std::borrow::Cow;
 
-/// How much is read before it is counted into the checksum: less than a core's first cache.
+/// The number of bytes consumed between checksum updates. It is less than the L1 cache holds.
 const CHECKSUM_STRIDE_BYTES: usize = 16 << 10;
 
-/// A buffer that grew beyond this for a long value shrinks again.
+/// A buffer that grew beyond this many bytes for a long value is shrunk again.
 const BUFFER_BYTES_KEPT: usize = 1 << 20;
 
-/// Reads one RDB. It ends by itself: what follows it is left [unread](Reader::unread).
+/// Reads one RDB. It detects the RDB's end, and leaves any following bytes
+/// [unread](Reader::unread).
 #[derive(Debug)]
 pub struct Reader {
     builder: Builder,
     buffer: Vec<u8>,
-    /// What was read, in `buffer`.
+    /// The number of bytes of `buffer` that have been consumed.
     at: usize,
-    /// Bytes of the RDB before `buffer`.
+    /// The number of RDB bytes that precede `buffer`.
     dropped: usize,
-    /// With fewer unread bytes there is nothing new to see.
+    /// The parser cannot make progress with fewer unread bytes than this.
     needs: usize,
     sum: Sum,
     frame: Frame,
     outcome: Option<Result<(), RdbError>>,
 }
 
-/// The checksum of what was read.
+/// The running checksum of the consumed bytes.
 #[derive(Debug, Default)]
 struct Sum {
     checksum: u64,
-    /// What is in it, in the buffer.
+    /// The index in the buffer up to which bytes are included in the checksum.
     counted: usize,
 }
 
 impl Sum {
-    /// Counts what is before `end` in `buffer`.
+    /// Extends the checksum up to index `end` of `buffer`.
     fn count(&mut self, buffer: &[u8], end: usize) {
         self.checksum = crc64::checksum(self.checksum, &buffer[self.counted..end]);
         self.counted = end;
@@ -53,7 +54,7 @@ impl Sum {
 }
 
 impl Reader {
-    /// A reader whose collections are built with `builder`.
+    /// Creates a reader that builds collections with `builder`.
     pub fn new(builder: Builder) -> Self {
         Reader {
             builder,
@@ -67,14 +68,14 @@ impl Reader {
         }
     }
 
-    /// A reader for a caller that only wants to know whether the RDB is valid. It needs no memory
-    /// for large values, and its entries do not have them. In a collection of more than 1 MB it may
-    /// miss a duplicate element.
+    /// Creates a reader that only checks whether the RDB is valid. It needs no memory for large
+    /// values, and returns them incomplete. In a collection of more than 1 MB, it may miss a
+    /// duplicate element.
     pub fn validating(builder: Builder) -> Self {
         Reader { frame: Frame::validating(), ..Reader::new(builder) }
     }
 
-    /// Takes the next bytes. Costs their copy, and now and then that of what is unread.
+    /// Appends input. Copies `bytes`, and occasionally also moves the unread part of the buffer.
     pub fn push(&mut self, bytes: &[u8]) {
         let unread_bytes = self.buffer.len() - self.at;
         if self.at >= unread_bytes {
@@ -90,8 +91,9 @@ impl Reader {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next item; `None` until more bytes are pushed, and after the end. An error is final: it comes again.
-    #[allow(clippy::should_implement_trait)] // An item borrows from the reader, which no iterator can say.
+    /// Returns the next item, or `None` if more bytes are needed or the RDB has ended. After an
+    /// error, every call returns that error.
+    #[allow(clippy::should_implement_trait)] // Items borrow from the reader, which `Iterator` cannot express.
     pub fn next(&mut self) -> Result<Option<Item<'_>>, RdbError> {
         loop {
             if self.outcome.is_some() || self.buffer.len() - self.at < self.needs {
@@ -145,29 +147,31 @@ impl Reader {
         }
     }
 
-    /// Bytes of the RDB that were read.
+    /// Returns the number of RDB bytes consumed so far.
     pub fn offset(&self) -> u64 {
         (self.dropped + self.at) as u64
     }
 
-    /// Bytes that the RDB has at least, by the lengths that were read. Who knows that there are fewer can spare itself the rest.
+    /// Returns a lower bound for the RDB's size, from the lengths read so far. A caller that knows
+    /// the input is shorter can stop early.
     pub fn claimed_bytes(&self) -> u64 {
         self.offset().saturating_add(self.needs.max(self.frame.announced_bytes()) as u64)
     }
 
-    /// Bytes that were pushed but not read; after the end, what follows the RDB.
+    /// Returns the bytes that were pushed but not consumed. After the end, these are the bytes that
+    /// follow the RDB.
     pub fn unread(&self) -> &[u8] {
         &self.buffer[self.at..]
     }
 
-    /// What the RDB came to, when no more bytes will come. Error: it is wrong, or has no end.
+    /// Call this at the end of the input. Fails if the RDB is invalid or incomplete.
     pub fn finish(&self) -> Result<(), RdbError> {
         let offset = (self.dropped + self.buffer.len()) as u64;
         let cut = Err(RdbError { offset, reason: Reason::CutShort });
         self.outcome.clone().unwrap_or(cut)
     }
 
-    /// Bytes that the reader has reserved for its input.
+    /// Returns the capacity of the input buffer, in bytes.
     pub fn memory_bytes(&self) -> usize {
         self.buffer.capacity()
     }

@@ -1,4 +1,5 @@
-//! What is written is read, what is not an RDB is refused, and how it is cut into pieces makes no difference.
+//! Tests that RDBs round-trip, that invalid input is rejected, and that chunk boundaries make no
+//! difference.
 
 use super::error::RdbError;
 use super::item::{Entry, Item};
@@ -20,10 +21,10 @@ fn reader() -> Reader {
     Reader::new(builder())
 }
 
-/// An item that does not borrow, the value as text.
+/// An owned, textual representation of an item.
 type Found = String;
 
-/// The bytes of a collection, with those of its type.
+/// Returns a collection's RDB encoding, preceded by its type byte.
 fn as_written(collection: &Collection) -> Vec<u8> {
     let (value, format) = (collection.get(), Format { version: 10, compress: false });
     let mut out = vec![value::type_byte_of(&value, format)];
@@ -47,7 +48,7 @@ fn owned(item: &Item) -> Found {
     }
 }
 
-/// Everything in `bytes`, pushed in pieces of `piece` bytes.
+/// Reads all of `bytes`, pushed in chunks of `piece` bytes. Returns the items and the final result.
 fn read(bytes: &[u8], piece: usize) -> (Vec<Found>, Result<(), RdbError>) {
     let mut reader = reader();
     let mut found = Vec::new();
@@ -69,7 +70,7 @@ fn read(bytes: &[u8], piece: usize) -> (Vec<Found>, Result<(), RdbError>) {
     (found, reader.finish())
 }
 
-/// An RDB with a right checksum.
+/// Builds an RDB with a correct checksum.
 fn file(version: &str, body: &[u8]) -> Vec<u8> {
     let mut bytes = [version.as_bytes(), body].concat();
     let checksum = crc64::checksum(0, &bytes);
@@ -112,7 +113,7 @@ fn versions_of_both_families_are_read() {
         assert_eq!((&found[0], outcome), (&owned(&item), Ok(())));
         assert_eq!(found[1..], ["k=v None None", "End"]);
     }
-    // Before version 5 nothing follows the end.
+    // Before version 5 there is no checksum after the end opcode.
     let (found, outcome) = read(b"REDIS0004\x00\x01k\x01v\xff", 100);
     assert_eq!((found.len(), outcome), (3, Ok(())));
 }
@@ -124,12 +125,12 @@ fn other_versions_and_files_are_refused() {
         let version = &header[at..];
         check_refusal(
             header.as_bytes(),
-            &format!("RDB wrong at offset {at}: version {version} is not supported"),
+            &format!("invalid RDB at offset {at}: version {version} is not supported"),
         );
     }
     check_refusal(
         b"*1\r\n$4\r\nPING",
-        "RDB wrong at offset 0: it starts with \"*1\\r\\n$4\\r\\nP\", not with REDIS or VALKEY and a version",
+        "invalid RDB at offset 0: it starts with \"*1\\r\\n$4\\r\\nP\", expected REDIS or VALKEY and a version",
     );
 }
 
@@ -151,19 +152,19 @@ fn keys_may_be_integers_or_compressed() {
 }
 
 #[test]
-fn a_collection_without_members_is_no_entry() {
-    // Its expiry goes with it.
+fn empty_collection_is_not_an_entry() {
+    // The empty key's expiry must not apply to the next key.
     let empty = b"\xfc\x01\0\0\0\0\0\0\0\x02\x03set\x00";
     check(&[&empty[..], b"\x00\x01k\x01v"].concat(), &["set is empty", "k=v None None"]);
 }
 
 #[test]
-fn what_is_of_no_interest_is_passed_over() {
+fn irrelevant_records_are_skipped() {
     let entry = b"\x00\x01k\x01v";
     for passed in [
         // Module data: signed, unsigned, float, double, string, end.
         &b"\xf7\x81\x01\x02\x03\x04\x05\x06\x07\x08\x02\x01\x01\x05\x02\x06\x03abcd\x04abcdefgh\x05\x02hi\x00"[..],
-        // What slot 300 holds.
+        // The size information for slot 300.
         b"\xf4\x41\x2c\x05\x01",
     ] {
         check(&[passed, entry].concat(), &["k=v None None"]);
@@ -174,17 +175,18 @@ fn what_is_of_no_interest_is_passed_over() {
     }
 }
 
-/// Redis has other things under the numbers of Valkey's opcodes.
+/// Redis uses the numbers of Valkey's opcodes for other purposes.
 #[test]
-fn what_newer_versions_of_redis_say_of_a_key_is_passed_over() {
-    // It is not to be evicted; two modules have a number and a string with it; it expires all the same.
+fn key_metadata_of_newer_redis_versions_is_skipped() {
+    // An expiry, which must still apply; the no-eviction flag; and data of two modules, a number
+    // and a string.
     let front = b"\xfc\x01\0\0\0\0\0\0\0\xf1\xf3\x02\x01abc\x02\x07\x00\x09abc\x05\x02xy\x00";
     check_in("REDIS0017", &[front, &b"\x00\x01k\x01v"[..]].concat(), &["k=v Some(1) None"]);
     check_in("REDIS0013", b"\xf3\x00\x00\x01k\x01v", &["k=v None None"]);
 }
 
 #[test]
-fn hashes_have_the_names_of_their_fields_from_templates() {
+fn hash_field_names_come_from_templates() {
     // Two templates, and a hash of each form.
     let packed = b"\x1e\x01h\x0d\x0d\0\0\0\x03\0\x07\x01\x01\x01\x02\x01\xff";
     let listed = b"\x20\x01i\x08\x01v";
@@ -200,33 +202,33 @@ fn hashes_have_the_names_of_their_fields_from_templates() {
 }
 
 #[test]
-fn a_library_of_functions_is_read_compressed_or_not() {
+fn function_library_is_read_compressed_or_not() {
     check(b"\xf5\x05#!lua", &["Function { source: [35, 33, 108, 117, 97] }"]);
     let long = format!("Function {{ source: {:?} }}", [b'x'; 30]);
     check(b"\xf5\xc3\x05\x1e\x00x\xe0\x14\x00", &[&long]);
 }
 
 #[test]
-fn what_is_not_there_yet_is_refused_by_name() {
+fn unsupported_features_are_rejected_by_name() {
     for (body, reason) in [
         (
             &b"\x07\x01k\x81\xbd\xe7\x2d\xa2\xbb\x1e\xb4\x00"[..],
             "value of the module type 'vectorset' (RDB type 7) is not supported yet",
         ),
         (b"\x1c", "array (RDB type 28) is not supported yet"),
-        (b"\x1f", "a hash is in the form of a DUMP payload"),
+        (b"\x1f", "a hash uses an encoding that is supported only in DUMP payloads"),
         (
             b"\xf3\x01\x00abc",
             "data that a module has with a key (RDB type 243) is not supported yet",
         ),
         (b"\x20\x01k\x01", "a hash is of a template that the file does not have"),
         (b"\xf2\x01\x00", "a template has no fields"),
-        (b"\x08", "8 is neither an opcode nor a type of value"),
-        (b"\xc8", "200 is neither an opcode nor a type of value"),
+        (b"\x08", "unknown opcode or value type 8"),
+        (b"\xc8", "unknown opcode or value type 200"),
         (b"\xf6", "functions in the format of a release candidate of Redis 7.0 are not supported"),
         (b"\xf7\x01\x01", "module data does not say when it was written"),
         (b"\xf7\x01\x02\x01\x06", "module data has an unknown part"),
-        (b"\xfe\x81\x00\x00\x00\x01\0\0\0\0", "a database has a number of more than 32 bits"),
+        (b"\xfe\x81\x00\x00\x00\x01\0\0\0\0", "the database number exceeds 32 bits"),
     ] {
         let bytes = [b"\xfe\x00", body].concat();
         let bytes = file("REDIS0011", &bytes);
@@ -237,11 +239,11 @@ fn what_is_not_there_yet_is_refused_by_name() {
 }
 
 #[test]
-fn what_only_valkey_writes_is_refused_by_name() {
+fn unsupported_valkey_features_are_rejected_by_name() {
     for (start, reason) in [
         ("VALKEY081\u{17}", "path hash (RDB type 23) is not supported yet"),
         ("VALKEY082\u{18}", "set with member TTLs (RDB type 24) is not supported yet"),
-        ("VCS\u{1}\u{1}\u{0}\u{1}lz4", "it is compressed as a whole, as Valkey from 9.2 on does"),
+        ("VCS\u{1}\u{1}\u{0}\u{1}lz4", "whole-file compression (rdbcompression in Valkey 9.2"),
     ] {
         let error = read(start.as_bytes(), 1).1.unwrap_err().to_string();
         assert!(error.contains(&format!(": {reason}")), "{error}");
@@ -249,12 +251,12 @@ fn what_only_valkey_writes_is_refused_by_name() {
     let command = b"VALKEY081\xf2*1\r\n";
     let error = read(command, 1).1.unwrap_err().to_string();
     assert!(error.ends_with(
-        "command that ran while the data was saved (RDB type 242) is not supported yet"
+        "command recorded during the save (RDB type 242) is not supported yet"
     ));
 }
 
 #[test]
-fn a_wrong_checksum_is_named_with_the_right_one() {
+fn checksum_mismatch_reports_both_values() {
     let mut bytes = file("REDIS0011", b"\x00\x01k\x01v");
     let counted = crc64::checksum(0, &bytes[..bytes.len() - 8]);
     let end = bytes.len();
@@ -262,7 +264,7 @@ fn a_wrong_checksum_is_named_with_the_right_one() {
     check_refusal(
         &bytes,
         &format!(
-            "RDB wrong at offset {}: the checksum is {counted:016x} but 0000000000000001 stands there",
+            "invalid RDB at offset {}: checksum mismatch: computed {counted:016x}, stored 0000000000000001",
             end - 8
         ),
     );
@@ -271,16 +273,16 @@ fn a_wrong_checksum_is_named_with_the_right_one() {
 }
 
 #[test]
-fn an_rdb_without_its_end_is_cut_short_where_it_stops() {
+fn truncated_rdb_reports_its_length() {
     let bytes = file("REDIS0011", b"\xfa\x01a\x01b\x00\x01k\x01v");
     for end in 0..bytes.len() {
         let error = read(&bytes[..end], 3).1.unwrap_err();
-        assert_eq!(error.to_string(), format!("RDB cut short at offset {end}"));
+        assert_eq!(error.to_string(), format!("RDB truncated at offset {end}"));
     }
 }
 
 #[test]
-fn what_follows_the_end_stays_unread() {
+fn bytes_after_the_end_stay_unread() {
     let mut reader = reader();
     let bytes = file("REDIS0011", b"\x00\x01k\x01v");
     reader.push(&[&bytes, &b"*1\r\n"[..]].concat());
@@ -292,7 +294,7 @@ fn what_follows_the_end_stays_unread() {
 }
 
 #[test]
-fn a_length_that_lies_reserves_nothing() {
+fn bogus_length_allocates_nothing() {
     for body in [
         &b"\x00\x01k\x80\x20\x00\x00\x00"[..],
         b"\x00\x80\x1f\x00\x00\x00",
@@ -309,14 +311,14 @@ fn a_length_that_lies_reserves_nothing() {
 }
 
 #[test]
-fn a_long_value_costs_time_and_memory_in_proportion() {
+fn long_value_costs_linear_time_and_memory() {
     let value = vec![b'v'; 64 << 20];
     let mut bytes = Vec::new();
     writer::write_header(&mut bytes, 10);
     write_entry_front(&mut bytes, b"k", value.len(), None, AccessHint::None);
     let mut reader = reader();
     reader.push(&bytes);
-    // A kilobyte at a time: work that grows with the square of the length would take minutes.
+    // Push a kilobyte at a time: a quadratic algorithm would take minutes.
     for piece in value.chunks(1 << 10) {
         while reader.next().unwrap().is_some() {}
         reader.push(piece);
@@ -326,7 +328,8 @@ fn a_long_value_costs_time_and_memory_in_proportion() {
     assert!(entry.value == StoredValue::String((&value[..]).into()));
 }
 
-/// Entries with a collection of `count` elements of each type that lists them one by one.
+/// Encodes one entry with `count` elements for each collection type that is stored element by
+/// element.
 fn collections(count: usize, compress: bool) -> Vec<u8> {
     let mut out = Vec::new();
     for type_byte in [1, 2, 3, 4, 5, 24] {
@@ -381,7 +384,7 @@ fn the_length_of_a_long_string_is_known_before_it_arrives() {
     assert_eq!(reader.claimed_bytes(), 17 + (256 << 20));
 }
 
-/// What an entry is made of.
+/// The inputs for one test entry.
 #[derive(Clone, Debug)]
 struct Given {
     key: Vec<u8>,
@@ -440,7 +443,7 @@ fn written(entries: &[Given], compress: bool) -> Vec<u8> {
     out
 }
 
-/// Whatever pieces the bytes come in, the items and the error are the same.
+/// Checks that the items and the error are the same for each chunk size in `pieces`.
 fn check_pieces(bytes: &[u8], pieces: &[usize]) -> Result<(), TestCaseError> {
     let whole = read(bytes, bytes.len());
     for piece in pieces {
@@ -453,7 +456,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn what_is_written_is_read_however_it_arrives(
+    fn rdb_round_trips_for_any_chunk_size(
         entries in prop::collection::vec(given(), 0..20), compress: bool, piece in 1usize..300,
     ) {
         let bytes = written(&entries, compress);
@@ -483,7 +486,7 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_rdb_is_refused_or_read_the_same_however_it_arrives(
+    fn damaged_rdb_gives_the_same_result_for_any_chunk_size(
         entries in prop::collection::vec(given(), 0..6),
         damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
         end in any::<prop::sample::Index>(),
@@ -502,7 +505,7 @@ proptest! {
     }
 
     #[test]
-    fn collections_are_read_or_refused_the_same_however_they_arrive(
+    fn collections_give_the_same_result_for_any_chunk_size(
         count in prop_oneof![4 => 0usize..8, 1 => 120usize..140],
         compress: bool,
         damage in prop::option::of((any::<prop::sample::Index>(), any::<u8>())),
@@ -517,7 +520,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_make_reading_panic(
+    fn no_input_panics(
         bytes in prop::collection::vec(prop_oneof![any::<u8>(), 240u8..=255, 0u8..6, 24u8..33], 0..200),
     ) {
         for version in ["REDIS0011", "REDIS0017", "VALKEY082"] {
@@ -527,7 +530,7 @@ proptest! {
 
     #[test]
     fn skipped_strings_are_as_long_as_read_ones(bytes in prop::collection::vec(0u8..3, 0..300)) {
-        // The name of a slot migration without a range.
+        // Use the string as the name of a slot migration without ranges, which the reader skips.
         let mut passed = vec![0xf3];
         string::write(&mut passed, &bytes, true);
         passed.push(0);
