@@ -1,25 +1,30 @@
-//! Which texts a node may announce as its host name, its human-readable name and its availability zone. The characters that
-//! separate fields in nodes.conf and in CLUSTER NODES are refused, whichever node sends them.
+//! Validates the host name, human-readable name and availability zone that a node announces.
+//! Characters that separate fields in nodes.conf and in CLUSTER NODES are rejected, whichever node
+//! sends them.
 //!
-//! Source: what Valkey 9.1 allows in `cluster-announce-hostname`, `cluster-announce-human-nodename` and the fields of
-//! nodes.conf.
+//! Source: what Valkey 9.1 allows in `cluster-announce-hostname`, `cluster-announce-human-nodename`
+//! and the fields of nodes.conf.
 
-/// Longest host name, in bytes.
+/// The maximum length of a host name, in bytes.
 pub const HOST_NAME_BYTES_MAX: usize = 255;
 
-/// Longest address, or host name in the place of one, in bytes: what the bus's messages have room for, with a zero behind it.
+/// The maximum length in bytes of an IP address, or of a host name used in its place. The field in
+/// bus messages holds this many bytes and a terminating NUL.
 pub const IP_BYTES_MAX: usize = 45;
 
-/// Longest human name or availability zone that is taken from a peer or from nodes.conf, in bytes.
+/// The maximum length in bytes of a human-readable name or availability zone accepted from a peer
+/// or from nodes.conf.
 pub const NAME_BYTES_MAX: usize = 1024;
 
-/// Letters, digits, hyphens and dots.
+/// Whether `text` is a valid host name: only letters, digits, hyphens and dots, within the length
+/// limit.
 pub fn is_host_name(text: &str) -> bool {
     text.len() <= HOST_NAME_BYTES_MAX
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.'))
 }
 
-/// For human names, availability zones and addresses: no spaces or control characters, and little punctuation.
+/// Whether `text` is valid as a human-readable name, availability zone or address: no spaces, no
+/// control characters, and only limited punctuation.
 pub fn is_name(text: &str) -> bool {
     text.len() <= NAME_BYTES_MAX
         && text

@@ -1,5 +1,5 @@
-//! The ID of a node: forty letters and digits, chosen once and kept for ever. All nodes generate hexadecimal IDs, but Redis
-//! and Valkey accept any letters and digits, and so does this node.
+//! Node IDs: forty letters and digits, chosen once and never changed. All implementations generate
+//! hexadecimal IDs, but Redis and Valkey accept any letters and digits, and so does this one.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -7,7 +7,8 @@ use std::fmt;
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct NodeId([u8; 40]);
 
-/// The order of the bytes. The first eight nearly always decide, and spare tables of nodes the call that compares forty.
+/// Orders IDs bytewise. The first eight bytes are compared as an integer, which nearly always
+/// decides and avoids a 40-byte `memcmp` in node lookups.
 impl Ord for NodeId {
     fn cmp(&self, other: &Self) -> Ordering {
         self.head().cmp(&other.head()).then_with(|| self.0.cmp(&other.0))
@@ -21,10 +22,10 @@ impl PartialOrd for NodeId {
 }
 
 impl NodeId {
-    /// In bytes.
+    /// The length of an ID, in bytes.
     pub const LENGTH: usize = 40;
 
-    /// `None`: `text` is not forty digits and lower-case letters.
+    /// Parses an ID. Returns `None` unless `text` is exactly forty digits and lower-case letters.
     pub fn parse(text: &[u8]) -> Option<NodeId> {
         let id: [u8; 40] = text.try_into().ok()?;
         id.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'z')).then_some(NodeId(id))
@@ -69,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_are_in_the_order_of_their_bytes() {
+    fn ids_are_ordered_bytewise() {
         let mut random = crate::random::Random::new(1);
         for _ in 0..100 {
             let (one, mut other) = (random.id(), random.id());

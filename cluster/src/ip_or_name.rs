@@ -1,5 +1,6 @@
-//! Where a node can be reached: an IP address, or a host name if `cluster-announce-ip` is one. Redis and Valkey treat both as
-//! text. They tell clients and each other the name, and look it up whenever they connect.
+//! A node's address: an IP address, or a host name if `cluster-announce-ip` is set to one. Redis
+//! and Valkey treat both as text. They pass the name to clients and to each other, and resolve it
+//! on every connection.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -12,12 +13,12 @@ pub enum IpOrName {
     Name(Name),
 }
 
-/// As many bytes as the bus has room for, with zeroes behind the name.
+/// A host name, zero-padded to the size of the address field in bus messages.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Name([u8; IP_BYTES_MAX]);
 
 impl IpOrName {
-    /// `None`: it is neither.
+    /// Parses an IP address or a host name. Returns `None` if `text` is neither.
     pub fn parse(text: &str) -> Option<IpOrName> {
         if let Ok(ip) = text.parse() {
             return Some(IpOrName::Ip(ip));
@@ -47,7 +48,7 @@ impl fmt::Display for IpOrName {
             IpOrName::Ip(ip) => ip.fmt(out),
             IpOrName::Name(Name(name)) => {
                 let end = name.iter().position(|byte| *byte == 0).unwrap_or(name.len());
-                out.write_str(std::str::from_utf8(&name[..end]).expect("it was text"))
+                out.write_str(std::str::from_utf8(&name[..end]).expect("names are valid UTF-8"))
             }
         }
     }
@@ -64,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_one_however_it_is_spelled_and_a_name_fits_the_bus() {
+    fn addresses_are_normalized_and_names_fit_the_bus_field() {
         let parse = |text: &str| IpOrName::parse(text).map(|it| (it.is_name(), it.to_string()));
         assert_eq!(parse("2001:DB8:0::1"), Some((false, "2001:db8::1".to_owned())));
         for name in ["db_1.example", &"a".repeat(45)] {

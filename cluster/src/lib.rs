@@ -1,16 +1,17 @@
-//! Redis Cluster and Sentinel without IO: membership, slot ownership, failure detection, failover and slot migration.
+//! Redis Cluster and Sentinel without IO: membership, slot ownership, failure detection, failover
+//! and slot migration.
 //!
-//! | Module | What it has |
+//! | Module | Contents |
 //! | --- | --- |
 //! | `machine` | the state machine of one cluster node |
-//! | `state` | what a node knows of its cluster |
+//! | `state` | a node's view of its cluster |
 //! | `message`, `wire` | the messages of the cluster bus, and their binary encoding |
-//! | `nodes_conf` | the text of nodes.conf |
-//! | `view` | the replies of CLUSTER subcommands that only read |
+//! | `nodes_conf` | the nodes.conf file format |
+//! | `view` | the replies to read-only CLUSTER subcommands |
 //! | `sentinel` | the state machine of one sentinel |
 //!
-//! Absent: sockets, files, clocks and randomness. Time and seeds come in as arguments, so that tests run many nodes in one
-//! thread under a simulated network.
+//! This crate has no sockets, files, clocks or randomness. Time and seeds are arguments, so tests
+//! can run many nodes in one thread on a simulated network.
 
 #![forbid(unsafe_code)]
 

@@ -10,7 +10,7 @@ use crate::id::NodeId;
 use crate::ip_or_name::IpOrName;
 use crate::slots::SlotSet;
 
-/// A message and what every one of them says of its sender.
+/// A cluster bus message: a header that describes the sender, and a body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
     pub header: Header,
@@ -18,7 +18,7 @@ pub struct Message {
 }
 
 impl Message {
-    /// Between a message as it is meant and as it stands on a link with TLS, either way.
+    /// Swaps the plain and TLS client ports, converting to or from the order used on a TLS link.
     pub fn swap_ports_for_tls(&mut self) {
         self.header.ports.swap_for_tls();
         if let Body::Ping(gossip) | Body::Pong(gossip) | Body::Meet(gossip) = &mut self.body {
@@ -27,47 +27,50 @@ impl Message {
     }
 }
 
-/// The sender as it sees itself.
+/// The header of every bus message, in which the sender describes itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Header {
     pub sender: NodeId,
     pub current_epoch: u64,
-    /// A replica tells its primary's.
+    /// The sender's config epoch, or its primary's if it is a replica.
     pub config_epoch: u64,
-    /// Bytes of the replication stream that it has.
+    /// The sender's replication offset.
     pub offset: u64,
-    /// Its own slots; a replica tells its primary's.
+    /// The sender's slots, or its primary's if it is a replica.
     pub slots: SlotSet,
-    /// The primary that it follows.
+    /// The sender's primary, if it is a replica.
     pub primary: Option<NodeId>,
-    /// Where it wants to be reached, if that is not where it connects from.
+    /// The sender's announced address, if it is not to be taken from the connection.
     pub ip: Option<IpOrName>,
     pub ports: Ports,
     pub flags: NodeFlags,
-    /// It sees the cluster as able to serve.
+    /// Whether the sender sees the cluster state as `ok`.
     pub is_ok: bool,
-    /// A manual failover has paused its writes.
+    /// Whether the sender has paused writes for a manual failover.
     pub is_paused: bool,
-    /// Voters must not refuse a vote because the primary is well.
+    /// Asks voters to grant their vote even though the primary has not failed.
     pub force_ack: bool,
-    /// It reads extensions of heartbeats. Redis says so only here, Valkey in its node flags too.
+    /// Whether the sender supports heartbeat extensions. Redis signals this only here, Valkey also
+    /// in its node flags.
     pub reads_extensions: bool,
-    /// A Ringfort node: bit 7 of the third byte of message flags. Redis and Valkey leave that byte at 0 and do not read it.
+    /// Whether the sender is a Ringfort node: bit 7 of the third byte of the message flags. Redis
+    /// and Valkey leave that byte 0 and ignore it.
     pub is_ringfort: bool,
-    /// Bit 0 of that byte. A primary has restarted, and serves nothing until a majority has confirmed it. A replica with a
-    /// greater offset than this one shall take over.
+    /// Whether the sender is a restarted primary that serves nothing until a majority confirms it.
+    /// A replica with a higher offset should take over. Bit 0 of the third flags byte.
     pub is_returning: bool,
-    /// Bit 1 of that byte. A primary has claimed slots, and does not know yet whether a majority has heard of it: it may lose
-    /// them again.
+    /// Whether the sender has a slot claim that a majority has not yet confirmed, so that it may
+    /// lose the slots again. Bit 1 of the third flags byte.
     pub is_unconfirmed: bool,
-    /// Bit 2 of that byte, in the answer to an unconfirmed claim. The sender has voted in an election whose epoch is not
-    /// older than the claim: the winner may own the same slots.
+    /// Set in the answer to an unconfirmed claim if the sender has voted in an election whose epoch
+    /// is at least the claim's, so that the winner may own the same slots. Bit 2 of the third flags
+    /// byte.
     pub outvotes: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Ports {
-    /// For clients without TLS, and with it; 0: there is none.
+    /// The client port without TLS. For this and `client_tls`, 0 means none.
     pub client: u16,
     pub client_tls: u16,
     pub bus: u16,
@@ -78,14 +81,15 @@ impl Ports {
         if is_tls { self.client_tls } else { self.client }
     }
 
-    /// Where one port for clients is named, or two in a row, a cluster with TLS on its bus has that for TLS first.
+    /// Swaps the plain and TLS client ports. In formats with one client port, or two in a row, a
+    /// cluster with TLS on its bus puts the TLS port first.
     pub fn swap_for_tls(&mut self) {
         std::mem::swap(&mut self.client, &mut self.client_tls);
     }
 }
 
-/// `cluster-shard-ports`: each core of a node has a port of its own, where clients find the slots that the core looks after.
-/// The ports follow each other.
+/// The consecutive ports of `cluster-shard-ports`. Each worker of a node has its own port, to which
+/// clients are directed for the slots that the worker owns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardPorts {
     first: u16,
@@ -93,7 +97,7 @@ pub struct ShardPorts {
 }
 
 impl ShardPorts {
-    /// `None`: no shards, or more than there are ports.
+    /// Returns `None` if `first` or `shards` is 0, or if the range extends past port 65535.
     pub fn new(first: u16, shards: u16) -> Option<ShardPorts> {
         (first > 0 && first.checked_add(shards.checked_sub(1)?).is_some())
             .then_some(ShardPorts { first, shards })
@@ -112,44 +116,45 @@ impl ShardPorts {
     }
 }
 
-/// Bits as on the wire.
+/// A node's flags, with the bit values of the wire format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeFlags(pub u16);
 
 impl NodeFlags {
     pub const PRIMARY: NodeFlags = NodeFlags(1 << 0);
     pub const REPLICA: NodeFlags = NodeFlags(1 << 1);
-    /// It does not answer the node that says so (`fail?`).
+    /// The node does not answer the reporting node (`PFAIL`, shown as `fail?`).
     pub const MAYBE_FAILED: NodeFlags = NodeFlags(1 << 2);
-    /// A majority of primaries says that it does not answer.
+    /// A majority of primaries reports that the node does not answer.
     pub const FAILED: NodeFlags = NodeFlags(1 << 3);
     pub const MYSELF: NodeFlags = NodeFlags(1 << 4);
-    /// Its name is not known yet.
+    /// The handshake is in progress, so the node's real ID is not known yet.
     pub const HANDSHAKE: NodeFlags = NodeFlags(1 << 5);
     pub const NO_ADDRESS: NodeFlags = NodeFlags(1 << 6);
-    /// It is to be sent a MEET.
+    /// The node must be sent a MEET.
     pub const MEET: NodeFlags = NodeFlags(1 << 7);
-    /// A primary that has had replicas, so that it may be given one of another's.
+    /// A primary that has had replicas, which makes it eligible for replica migration.
     pub const MIGRATE_TO: NodeFlags = NodeFlags(1 << 8);
-    /// A replica that does not stand in elections.
+    /// A replica that does not take part in automatic failover.
     pub const NO_FAILOVER: NodeFlags = NodeFlags(1 << 9);
-    /// It reads extensions of heartbeats.
+    /// The node supports heartbeat extensions.
     pub const EXTENSIONS: NodeFlags = NodeFlags(1 << 10);
-    /// It reads PUBLISH with a light header.
+    /// The node supports PUBLISH with a light header.
     pub const LIGHT_PUBLISH: NodeFlags = NodeFlags(1 << 11);
-    /// It reads module messages with a light header, and takes a MEET from a node that it knows.
+    /// The node supports module messages with a light header, and accepts a MEET from a node that
+    /// it already knows.
     pub const LIGHT_MODULE: NodeFlags = NodeFlags(1 << 12);
     /// A replica that sees its primary as failed.
     pub const MY_PRIMARY_FAILED: NodeFlags = NodeFlags(1 << 13);
-    /// It wants to hear why it gets no vote.
+    /// The node wants to be told when a vote is refused.
     pub const AUTH_NACK: NodeFlags = NodeFlags(1 << 14);
 
-    /// All of them are set.
+    /// Whether all of `flags` are set.
     pub const fn has(self, flags: NodeFlags) -> bool {
         self.0 & flags.0 == flags.0
     }
 
-    /// At least one of them is set.
+    /// Whether at least one of `flags` is set.
     pub const fn has_any(self, flags: NodeFlags) -> bool {
         self.0 & flags.0 != 0
     }
@@ -171,7 +176,7 @@ impl NodeFlags {
 pub enum Body {
     Ping(Gossip),
     Pong(Gossip),
-    /// A PING that asks to be taken into the cluster.
+    /// A PING that asks the receiver to add the sender to its cluster.
     Meet(Gossip),
     /// A majority agrees that this node has failed.
     Fail(NodeId),
@@ -183,48 +188,50 @@ pub enum Body {
         channel: Vec<u8>,
         message: Vec<u8>,
     },
-    /// The receiver has claimed slots that another node owns by a newer config epoch.
+    /// Tells the receiver that slots it has claimed are owned by node `id` under a newer config
+    /// epoch.
     Update {
         config_epoch: u64,
         id: NodeId,
         slots: SlotSet,
     },
-    /// A replica asks for a vote; its epoch is the header's.
+    /// A replica requests a vote for the election in the header's current epoch.
     AuthRequest,
     AuthAck,
-    /// Why there is no vote (only to who announced that it understands).
+    /// Refuses a vote. Sent only to nodes that are known to understand it.
     AuthNack {
         epoch: u64,
         reason: u8,
     },
     /// A replica asks its primary to pause writes for a manual failover.
     ManualFailoverStart,
-    /// The source of a slot migration allows the receiver to claim the slots, with this config epoch. Only Ringfort nodes
-    /// send this message and the next one.
+    /// The source of a slot migration allows the receiver to claim the slots under this config
+    /// epoch. Only Ringfort nodes send this message and `EndMove`.
     GrantSlots {
         name: NodeId,
         epoch: u64,
     },
-    /// The sender has given up the migration, and the slots stay where they were. Also the answer to a grant that is refused.
+    /// The sender has abandoned the migration, and the slots stay where they were. Also sent to
+    /// refuse a grant.
     EndMove {
         name: NodeId,
-        /// Of that grant; 0: there was none.
+        /// The epoch of the refused grant, or 0 if there was none.
         epoch: u64,
     },
 }
 
-/// What a heartbeat carries.
+/// The payload of a heartbeat: entries about other nodes, and extensions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Gossip {
     pub nodes: Vec<GossipNode>,
     pub extensions: Vec<Extension>,
 }
 
-/// Another node, as the sender sees it.
+/// A gossip entry: another node as the sender sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GossipNode {
     pub id: NodeId,
-    /// Seconds since the Unix epoch; 0: no ping waits for an answer.
+    /// When the pending ping was sent, in Unix seconds, or 0 if none is pending.
     pub ping_sent_s: u32,
     pub pong_received_s: u32,
     pub ip: Option<IpOrName>,
@@ -236,19 +243,21 @@ pub struct GossipNode {
 pub enum Extension {
     HostName(String),
     HumanName(String),
-    /// CLUSTER FORGET: the node must not become a member again for so many seconds. The highest bit, which only Ringfort
-    /// nodes send and only to each other, says the opposite: the node was met again, and is a member.
+    /// Propagates CLUSTER FORGET: the node must not be readmitted for `ttl_s` seconds. The highest
+    /// bit, used only between Ringfort nodes, means the opposite: the node was met again and is a
+    /// member.
     Forgotten {
         id: NodeId,
         ttl_s: u64,
     },
     ShardId(NodeId),
-    /// Where clients in that network find it.
+    /// The IPv4 or IPv6 address that the node announces to clients.
     ClientIp(IpAddr),
     ClientPort(u16),
     ClientTlsPort(u16),
     AvailabilityZone(String),
-    /// Only Ringfort nodes send it, and only to each other: the others would not read it.
+    /// The node's per-worker ports. Sent only between Ringfort nodes, because others would not
+    /// understand it.
     ShardPorts(ShardPorts),
     /// An extension that this version does not know. It is ignored.
     Unknown {

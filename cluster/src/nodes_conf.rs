@@ -1,11 +1,14 @@
-//! The text of nodes.conf: what a node remembers of its cluster across a restart.
+//! The nodes.conf format, in which a node persists its view of the cluster across restarts.
 //!
-//! Redis 7.2 and Valkey can read this file, and their files can be read here. One exception: if a node announces client names
-//! or addresses that only Valkey knows, then only Valkey reads the file. The same holds for files that Valkey writes.
+//! Redis 7.2 and Valkey can read files written here, and their files can be read here. The
+//! exception is a node that announces client names or addresses that only Valkey supports: Redis
+//! then cannot read the file, as with files that Valkey writes.
 //!
-//! Absent: the file itself. It has to be replaced as a whole. The last line shows whether a file was truncated.
+//! This module does no file IO. The caller must replace the file atomically. The last line shows
+//! whether a file was truncated.
 //!
-//! Source: Valkey 9.1 `src/cluster_legacy.c` (`clusterLoadConfig`), and files written by Redis 7.0, Redis 8.0 and Valkey 9.1.
+//! Source: Valkey 9.1 `src/cluster_legacy.c` (`clusterLoadConfig`), and files written by Redis 7.0,
+//! Redis 8.0 and Valkey 9.1.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display, Formatter, Write};
@@ -22,10 +25,10 @@ use crate::slots::SlotSet;
 use crate::state::{Announced, Node, State};
 use crate::view::node_line::{FLAG_WORDS, NodeLine};
 
-/// What is wrong with a file.
+/// An error in a nodes.conf file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {
-    /// The first is 1.
+    /// The line number, starting at 1.
     pub line: usize,
     pub wrong: String,
 }
@@ -38,17 +41,17 @@ impl Display for Error {
 
 impl std::error::Error for Error {}
 
-/// The whole file. Nodes that are still being met are left out.
+/// Returns the contents of nodes.conf for `state`. Nodes still in their handshake are omitted.
 pub fn write(state: &State) -> String {
     let mut text = String::new();
     for node in state.nodes().filter(|node| !node.is_in_handshake()) {
         let line =
             NodeLine { state, node, ip: node.ip, port: node.ports.client, names: Names(node) };
-        writeln!(text, "{line}").expect("a string takes all");
+        writeln!(text, "{line}").expect("writing to a String cannot fail");
     }
     let epochs = (state.current_epoch, state.last_vote_epoch);
     write!(text, "vars currentEpoch {} lastVoteEpoch {}", epochs.0, epochs.1)
-        .expect("a string takes all");
+        .expect("writing to a String cannot fail");
     let forgotten: Vec<&str> = state.forgotten.iter().map(NodeId::as_str).collect();
     if !forgotten.is_empty() {
         text.push_str(" forgotten ");
@@ -64,13 +67,13 @@ pub fn write(state: &State) -> String {
         let ranges = slots.ranges();
         let ranges = ranges.map(|(first, last)| format!("{}-{}", first.number(), last.number()));
         let ranges = ranges.collect::<Vec<_>>().join(",");
-        write!(text, " takenFrom {from}:{ranges}").expect("a string takes all");
+        write!(text, " takenFrom {from}:{ranges}").expect("writing to a String cannot fail");
     }
     text.push('\n');
     text
 }
 
-/// The host name, and named fields in the order in which Valkey writes them.
+/// Formats a node's host name and auxiliary fields, in the order that Valkey writes them.
 struct Names<'a>(&'a Node);
 
 impl Display for Names<'_> {
@@ -100,8 +103,9 @@ impl Display for Names<'_> {
     }
 }
 
-/// What a file says; `None` if it is empty, as it is between its making and its first writing. The state's clock is Unix
-/// time until [`State::unix_zero_ms`] is set. `tls_bus`: files of Redis 7.0 name one port, and then it is that for TLS.
+/// Parses nodes.conf. Returns `None` if the file is empty, as it is between its creation and the
+/// first write. The state's clock is Unix time until [`State::unix_zero_ms`] is set. Redis 7.0
+/// files have a single client port, which is taken as the TLS port if `tls_bus` is set.
 pub fn parse(file: &[u8], tls_bus: bool) -> Result<Option<State>, Error> {
     if file.iter().all(|byte| *byte == b'\n') {
         return Ok(None);
@@ -112,15 +116,15 @@ pub fn parse(file: &[u8], tls_bus: bool) -> Result<Option<State>, Error> {
         line += 1;
         let error = |wrong: String| Error { line, wrong };
         let Some(bytes) = bytes.strip_suffix(b"\n") else {
-            return Err(error("it is cut off: it has no end of line".into()));
+            return Err(error("truncated line: missing newline".into()));
         };
-        let text = std::str::from_utf8(bytes).map_err(|_| error("it is not text".into()))?;
+        let text = std::str::from_utf8(bytes).map_err(|_| error("invalid UTF-8".into()))?;
         found.take_line(text, tls_bus).map_err(error)?;
     }
     found.finish().map(Some).map_err(|wrong| Error { line, wrong })
 }
 
-/// Or the text that says what is wrong.
+/// A parsed value, or an error message.
 type Parsed<T> = Result<T, String>;
 
 #[derive(Default)]
@@ -130,7 +134,7 @@ struct Found {
     migrating: BTreeMap<Slot, NodeId>,
     importing: BTreeMap<Slot, NodeId>,
     assigned: SlotSet,
-    /// Replicas and primaries whose shard nobody has named: files of Redis 7.0.
+    /// Nodes without a shard ID, as in files written by Redis 7.0.
     without_shard: Vec<NodeId>,
     vars: Option<Vars>,
 }
@@ -166,18 +170,18 @@ impl Found {
                 (node.ping_sent_ms, node.pong_received_ms) = (time(ping)?, time(pong)?);
                 node.is_connected = link == "connected" && !node.flags.has(NodeFlags::MYSELF);
                 let config_epoch = number(config_epoch, "config epoch")?;
-                // What stands there for a replica is its primary's.
+                // A replica's line shows its primary's config epoch.
                 node.config_epoch = if node.primary.is_some() { 0 } else { config_epoch };
                 self.take_node(node, slots)
             }
-            _ => Err(format!("it has {} fields, and a node has eight or more", words.len())),
+            _ => Err(format!("expected at least 8 fields, found {}", words.len())),
         }
     }
 
     fn take_node(&mut self, node: Node, slots: &[&str]) -> Parsed<()> {
         let id = node.id;
         if node.flags.has(NodeFlags::MYSELF) && self.myself.replace(id).is_some() {
-            return Err("a second node says that it is this one (myself)".into());
+            return Err("more than one node has the 'myself' flag".into());
         }
         let mut own = SlotSet::default();
         for text in slots {
@@ -188,7 +192,7 @@ impl Found {
                 None => {
                     take_range(text, |slot| {
                         if self.assigned.contains(slot) {
-                            return Err(format!("slot {} has an owner already", slot.number()));
+                            return Err(format!("slot {} already has an owner", slot.number()));
                         }
                         self.assigned.insert(slot);
                         own.insert(slot);
@@ -198,17 +202,17 @@ impl Found {
             }
         }
         match self.nodes.insert(id, (node, own)) {
-            Some(_) => Err(format!("node {id} is there twice")),
+            Some(_) => Err(format!("duplicate node {id}")),
             None => Ok(()),
         }
     }
 
-    /// `<slot>->-<id>` or `<slot>-<-<id>`.
+    /// Parses a migrating slot, `<slot>->-<id>`, or an importing slot, `<slot>-<-<id>`.
     fn take_open_slot(&mut self, text: &str) -> Parsed<()> {
         let (set, (number, id)) = match (text.split_once("->-"), text.split_once("-<-")) {
             (Some(parts), _) => (&mut self.migrating, parts),
             (_, Some(parts)) => (&mut self.importing, parts),
-            _ => return Err(wrong(text, "slot on the move")),
+            _ => return Err(wrong(text, "migrating or importing slot")),
         };
         set.insert(slot(number)?, node_id(id)?);
         Ok(())
@@ -216,8 +220,8 @@ impl Found {
 
     fn finish(mut self) -> Parsed<State> {
         let vars =
-            self.vars.ok_or("the end is missing: there is no line that begins with 'vars'")?;
-        let myself = self.myself.ok_or("no node says that it is this one (myself)")?;
+            self.vars.ok_or("truncated file: missing the final 'vars' line")?;
+        let myself = self.myself.ok_or("no node has the 'myself' flag")?;
         for id in self.without_shard {
             let primary = self.nodes[&id].0.primary.and_then(|id| self.nodes.get(&id));
             let shard_id = primary.map_or(id, |(primary, _)| primary.shard_id);
@@ -225,7 +229,7 @@ impl Found {
         }
         let mut state = State::new(self.nodes[&myself].0.clone());
         let greatest = self.nodes.values().map(|(node, _)| node.config_epoch).max();
-        // Somebody may have edited the file.
+        // The file may have been edited by hand.
         state.current_epoch = vars.current_epoch.max(greatest.unwrap_or(0));
         state.last_vote_epoch = vars.last_vote_epoch;
         state.forgotten = vars.forgotten;
@@ -272,7 +276,8 @@ fn vars(pairs: &[&str]) -> Parsed<Vars> {
     Ok(vars)
 }
 
-/// `<ip>:<port>[@<bus port>][,<host name>[,<name>=<value>…]]`. Whether it names a shard.
+/// Parses `<ip>:<port>[@<bus port>][,<host name>[,<name>=<value>…]]` into `node`. Returns whether
+/// it includes a shard ID.
 fn take_address(node: &mut Node, text: &str, tls_bus: bool) -> Parsed<bool> {
     let mut parts = text.split(',');
     let address = parts.next().unwrap_or_default();
@@ -292,7 +297,8 @@ fn take_address(node: &mut Node, text: &str, tls_bus: bool) -> Parsed<bool> {
     announced.host_name = host_name.to_owned();
     let (mut client, mut client_tls, mut shard_id) = (None, None, None);
     for field in parts {
-        // Earlier versions, and Redis, let human names have commas and whatnot. The name will be told again.
+        // Redis and earlier releases allow commas and other punctuation in human-readable names.
+        // Skip such fragments; the node will announce its name again.
         let Some((name, value)) = field.split_once('=') else { continue };
         let text = || if is_name(value) { value.to_owned() } else { String::new() };
         match name {
@@ -305,12 +311,12 @@ fn take_address(node: &mut Node, text: &str, tls_bus: bool) -> Parsed<bool> {
             "client-ipv6" => announced.client_ipv6 = Some(number(value, name)?),
             "client-tcp-port" => announced.client_port = Some(number(value, name)?),
             "client-tls-port" => announced.client_tls_port = Some(number(value, name)?),
-            // Of a later version.
+            // Ignore fields added by later versions.
             _ => {}
         }
     }
     node.announced = Arc::new(announced);
-    // The port in front is the one that its field is not there for. In a cluster on TLS that is the TLS port.
+    // The leading port is whichever one has no named field. In a TLS cluster that is the TLS port.
     node.ports = match (client, client_tls) {
         (Some(client), None) => Ports { client, client_tls: port, bus: 0 },
         (None, None) if tls_bus => Ports { client: 0, client_tls: port, bus: 0 },
@@ -342,13 +348,12 @@ fn slot(text: &str) -> Parsed<Slot> {
     Slot::new(number(text, "slot")?).ok_or_else(|| wrong(text, "slot"))
 }
 
-/// Anything that has a form in text.
-/// `<first>[-<last>]`.
+/// Parses a slot range, `<first>[-<last>]`, and calls `take` for each slot in it.
 fn take_range(text: &str, take: impl FnMut(Slot) -> Parsed<()>) -> Parsed<()> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let (first, last) = (slot(first)?, slot(last)?);
     if first > last {
-        return Err(wrong(text, "range of slots"));
+        return Err(wrong(text, "slot range"));
     }
     (first.number()..=last.number()).filter_map(Slot::new).try_for_each(take)
 }
@@ -359,7 +364,7 @@ fn number<T: FromStr>(text: &str, what: &str) -> Parsed<T> {
 
 fn wrong(text: &str, what: &str) -> String {
     let text: String = text.chars().take(60).collect();
-    format!("'{text}' is no {what}")
+    format!("invalid {what} '{text}'")
 }
 
 #[cfg(test)]

@@ -1,6 +1,8 @@
-//! Pseudorandom numbers from a seed, so that a test can replay them. That is good enough for gossip, delays and new node IDs.
+//! A seeded pseudorandom number generator, so that tests can replay runs. It is good enough for
+//! gossip, delays and new node IDs.
 //!
-//! Source: splitmix64, as in Steele, Lea and Flood, "Fast Splittable Pseudorandom Number Generators", 2014.
+//! Source: splitmix64, as in Steele, Lea and Flood, "Fast Splittable Pseudorandom Number
+//! Generators", 2014.
 
 use crate::id::NodeId;
 
@@ -19,7 +21,7 @@ impl Random {
         mixed ^ mixed >> 31
     }
 
-    /// Below `bound`, or 0 if that is 0.
+    /// Returns a random number below `bound`, or 0 if `bound` is 0.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.next().checked_rem(bound).unwrap_or(0)
     }

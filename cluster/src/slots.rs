@@ -1,13 +1,14 @@
-//! Sets of slots, as the cluster bus carries them: a bitmap of 16,384 bits.
+//! Sets of slots, in the form used on the cluster bus: a bitmap of 16,384 bits.
 
 use std::sync::{Arc, LazyLock};
 
 use ringfort_core::slot::{SLOTS, Slot};
 
-/// Bytes of a set on the bus.
+/// The size of a slot bitmap, in bytes.
 pub const SET_BYTES: usize = SLOTS / 8;
 
-/// A clone shares the bits until one of the two changes: messages and tables of nodes are full of equal sets.
+/// A copy-on-write set of slots. Clones share their bitmap, because messages and node tables
+/// contain many equal sets.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SlotSet(Arc<[u8; SET_BYTES]>);
 
@@ -20,7 +21,7 @@ impl Default for SlotSet {
 }
 
 impl SlotSet {
-    /// Slot *n* is bit *n mod 8* of byte *n / 8*.
+    /// Creates a set from a bitmap in which slot *n* is bit *n mod 8* of byte *n / 8*.
     pub fn from_bytes(bytes: &[u8; SET_BYTES]) -> SlotSet {
         SlotSet(Arc::new(*bytes))
     }
@@ -49,7 +50,7 @@ impl SlotSet {
         self.0.iter().all(|byte| *byte == 0)
     }
 
-    /// Those that are not in `others` too.
+    /// Returns the slots of this set that are not in `others`.
     pub fn without(&self, others: &SlotSet) -> SlotSet {
         if Arc::ptr_eq(&self.0, &others.0) {
             return SlotSet::default();
@@ -57,7 +58,7 @@ impl SlotSet {
         SlotSet(Arc::new(std::array::from_fn(|at| self.0[at] & !others.0[at])))
     }
 
-    /// Those of both sets.
+    /// Returns the union of both sets.
     pub fn with(&self, others: &SlotSet) -> SlotSet {
         if others.is_empty() {
             return self.clone();
@@ -65,7 +66,7 @@ impl SlotSet {
         SlotSet(Arc::new(std::array::from_fn(|at| self.0[at] | others.0[at])))
     }
 
-    /// In ascending order.
+    /// Iterates over the slots in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = Slot> {
         let bytes = self.0.iter().enumerate().filter(|(_, byte)| **byte != 0);
         bytes.flat_map(|(at, byte)| {
@@ -74,7 +75,7 @@ impl SlotSet {
         })
     }
 
-    /// The first and the last slot of each stretch without a gap.
+    /// Returns the first and last slot of each contiguous range.
     pub fn ranges(&self) -> impl Iterator<Item = (Slot, Slot)> {
         let mut end = 0;
         std::iter::from_fn(move || {
@@ -84,7 +85,8 @@ impl SlotSet {
         })
     }
 
-    /// The first position at or behind `from` whose slot is in the set, or is not; behind all slots if there is none.
+    /// Returns the first slot number at or after `from` whose membership equals `is_in`, or `SLOTS`
+    /// if there is none.
     fn next(&self, from: usize, is_in: bool) -> usize {
         let unwanted = if is_in { 0 } else { 0xff };
         let mut mask = 0xff << (from % 8);
@@ -119,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stretches_are_told_by_their_ends() {
+    fn ranges_have_inclusive_bounds() {
         let slots = [0, 1, 2, 7, 8, 100, 16_382, 16_383];
         let mut set: SlotSet = slots.into_iter().filter_map(Slot::new).collect();
         let ends = |set: &SlotSet| -> Vec<(u16, u16)> {

@@ -1,7 +1,9 @@
-//! What a node knows of its cluster: the members, the owner of each slot, and the epochs. This is plain data. The state
-//! machine changes it, nodes.conf stores it, and replies to CLUSTER are written from it.
+//! A node's view of its cluster: the members, the owner of each slot, and the epochs. This is plain
+//! data. The state machine changes it, nodes.conf stores it, and CLUSTER replies are generated from
+//! it.
 //!
-//! Times are in milliseconds of the node's own clock, which starts at zero. [`State::unix_ms`] converts them to Unix time.
+//! Times are in milliseconds on the node's own clock, which starts at zero. [`State::unix_ms`]
+//! converts them to Unix time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -18,80 +20,85 @@ use crate::slots::SlotSet;
 pub struct State {
     myself: NodeId,
     pub current_epoch: u64,
-    /// The last election that this node voted in.
+    /// The epoch of the last election in which this node voted.
     pub last_vote_epoch: u64,
-    /// Nodes that CLUSTER FORGET removed: gossip does not bring them back, CLUSTER MEET does. Kept in nodes.conf as one
-    /// more variable, `forgotten <id>[,<id>…]`, left out when there is none; the peers skip variables they do not know.
+    /// Nodes removed by CLUSTER FORGET. Gossip does not readmit them, but CLUSTER MEET does. Stored
+    /// in nodes.conf as the extra variable `forgotten <id>[,<id>…]` if not empty. Redis and Valkey
+    /// skip variables that they do not know.
     pub forgotten: BTreeSet<NodeId>,
-    /// A slot migration from this node is under way. Stored as a variable of its own, `givesSlots 1`, because a node that
-    /// restarts in the middle has forgotten which slots it has granted.
+    /// Whether a slot migration from this node is in progress. Stored in nodes.conf as
+    /// `givesSlots 1`, because a node that restarts during one has forgotten which slots it
+    /// granted.
     pub gives_slots: bool,
-    /// Slots that this node has claimed in a slot migration, before a majority has confirmed the claim, and their source.
-    /// Stored as a variable of its own, `takenFrom <id>:<first>-<last>[,…]`: a node that restarts now has lost the keys, and
-    /// has accepted no write to them.
+    /// The source and slots of a migration that this node has claimed but a majority has not yet
+    /// confirmed. Stored in nodes.conf as `takenFrom <id>:<first>-<last>[,…]`: a node that restarts
+    /// in this state has lost the keys, and has accepted no writes to them.
     pub taken: Option<(NodeId, SlotSet)>,
-    /// This replica has not finished its first sync with its group. Stored as a variable of its own, `awaitsSync 1`: the data
-    /// in its file may belong to another group.
+    /// Whether this replica has yet to finish its first sync with its shard. Stored in nodes.conf
+    /// as `awaitsSync 1`, because the data on its disk may belong to another shard.
     pub awaits_sync: bool,
-    /// Slots that this node is giving to another by SETSLOT … MIGRATING.
+    /// Slots marked with SETSLOT … MIGRATING, each with its target node.
     pub migrating: BTreeMap<Slot, NodeId>,
-    /// Slots that this node is taking from another by SETSLOT … IMPORTING.
+    /// Slots marked with SETSLOT … IMPORTING, each with its source node.
     pub importing: BTreeMap<Slot, NodeId>,
     pub health: Health,
-    /// Why this replica does not take its failed primary's place, in words for CLUSTER INFO; empty when there is nothing
-    /// to say.
+    /// The reason why this replica cannot replace its failed primary, as shown in CLUSTER INFO.
+    /// Empty if there is none.
     pub why_no_failover: String,
     pub traffic: Traffic,
-    /// Unix time, in milliseconds, at the zero of this node's clock.
+    /// The Unix time, in milliseconds, at which this node's clock was zero.
     pub unix_zero_ms: u64,
     nodes: BTreeMap<NodeId, Node>,
     owners: Owners,
 }
 
-/// A member, or a node that is about to become one (its flags say HANDSHAKE, and its id is made up).
+/// A cluster member, or a node in its handshake, which has the HANDSHAKE flag and a placeholder ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
     pub id: NodeId,
-    /// `None`: not known, or no longer (the flag NO_ADDRESS).
+    /// The node's address, or `None` if it is unknown or has been lost (the `NO_ADDRESS` flag).
     pub ip: Option<IpOrName>,
     pub ports: Ports,
     pub announced: Arc<Announced>,
-    /// The same for a primary and its replicas.
+    /// The ID that a primary shares with its replicas.
     pub shard_id: NodeId,
     pub flags: NodeFlags,
-    /// The primary that it follows.
+    /// The node's primary, if it is a replica.
     pub primary: Option<NodeId>,
-    /// Its own, for a replica too; CLUSTER NODES shows a replica with its primary's.
+    /// The node's own config epoch, even for a replica. CLUSTER NODES shows a replica with its
+    /// primary's.
     pub config_epoch: u64,
-    /// Bytes of the replication stream that it has, as it last told.
+    /// The replication offset that the node last reported.
     pub offset: u64,
-    /// Our connection to it is up.
+    /// Whether the outbound link to the node is up.
     pub is_connected: bool,
-    /// When the ping was sent that it has not answered.
+    /// When the pending ping was sent, if one is unanswered.
     pub ping_sent_ms: Option<u64>,
     pub pong_received_ms: Option<u64>,
-    /// When it was marked as FAILED.
+    /// When the node was marked as failed.
     pub failed_ms: Option<u64>,
     slots: SlotSet,
     slots_len: u16,
 }
 
-/// What a node announces of itself beside its address; empty or `None` where it says nothing.
+/// The optional names and client addresses that a node announces. Fields that it does not announce
+/// are empty or `None`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Announced {
     pub host_name: String,
     pub human_name: String,
     pub availability_zone: String,
-    /// Where clients find it, if not at the address of the bus.
+    /// The IPv4 address for clients, if it differs from the bus address.
     pub client_ipv4: Option<Ipv4Addr>,
     pub client_ipv6: Option<Ipv6Addr>,
     pub client_port: Option<u16>,
     pub client_tls_port: Option<u16>,
-    /// Not kept in nodes.conf: Valkey would not read it with a field that it does not know.
+    /// The node's per-worker ports. Not stored in nodes.conf, because Valkey rejects unknown fields
+    /// there.
     pub shard_ports: Option<ShardPorts>,
 }
 
-/// Whether this node sees the cluster as able to serve.
+/// Whether this node sees the cluster as able to serve clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
     Ok,
@@ -100,22 +107,23 @@ pub enum Health {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailReason {
-    /// A node that has just started waits until it has heard from the others.
+    /// The node has just started or returned, and is waiting for confirmation from the others.
     Starting,
-    /// Some slots have no owner, or one that has failed, and full coverage is required.
+    /// Full coverage is required, and some slots have no owner or a failed one.
     SlotsUncovered,
-    /// Most of the primaries are out of reach: this node is on the smaller side of a partition.
+    /// A majority of the primaries is unreachable: this node is on the minority side of a
+    /// partition.
     NoMajority,
 }
 
-/// Messages on the bus by type, in the order of their numbers on the wire.
+/// Counts of bus messages, indexed by their type number in the wire format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
     pub sent: [u64; MESSAGE_TYPES],
     pub received: [u64; MESSAGE_TYPES],
 }
 
-/// PING to FAILOVER_AUTH_NACK.
+/// The number of counted message types, from PING to FAILOVER_AUTH_NACK.
 pub const MESSAGE_TYPES: usize = 12;
 
 impl Node {
@@ -163,19 +171,20 @@ impl Node {
         self.flags.has(NodeFlags::FAILED)
     }
 
-    /// It has failed, or this node alone suspects so.
+    /// Whether the node is marked as `FAIL` or `PFAIL`.
     pub fn is_suspect(&self) -> bool {
         self.flags.has_any(NodeFlags::FAILED.with(NodeFlags::MAYBE_FAILED))
     }
 
-    /// Only primaries with slots decide on failures and elections.
+    /// Whether the node votes on failures and in elections, which only primaries with slots do.
     pub fn may_vote(&self) -> bool {
         self.is_primary() && self.slots_len > 0
     }
 }
 
 impl State {
-    /// A cluster of one. `node` is this node itself. Slots come by [`State::assign`] only.
+    /// Creates a single-node cluster in which `node` is this node. Its slots are ignored; add them
+    /// with [`State::assign`].
     pub fn new(mut node: Node) -> State {
         node.flags = node.flags.with(NodeFlags::MYSELF);
         (node.slots, node.slots_len) = (SlotSet::default(), 0);
@@ -206,17 +215,17 @@ impl State {
         self.nodes.get(id)
     }
 
-    /// One that is not just being met.
+    /// Returns the node with this ID, unless it is still in its handshake.
     pub fn member(&self, id: &NodeId) -> Option<&Node> {
         self.node(id).filter(|node| !node.is_in_handshake())
     }
 
-    /// In the order of their ids.
+    /// Iterates over all nodes in ID order.
     pub fn nodes(&self) -> impl Iterator<Item = &Node> {
         self.nodes.values()
     }
 
-    /// All of them in the order of their ids, beginning at `first` or behind it.
+    /// Iterates over all nodes in ID order, starting at or after `first` and wrapping around.
     pub fn nodes_from(&self, first: &NodeId) -> impl Iterator<Item = &Node> {
         self.nodes.range(first..).chain(self.nodes.range(..first)).map(|(_, node)| node)
     }
@@ -229,7 +238,7 @@ impl State {
         self.nodes.get(self.owners.of(slot)?)
     }
 
-    /// In the order of their ids. Cost: all nodes are looked at.
+    /// Iterates over the replicas of `primary` in ID order. Cost: linear in the number of nodes.
     pub fn replicas_of(&self, primary: NodeId) -> impl Iterator<Item = &Node> {
         self.nodes().filter(move |node| node.primary == Some(primary))
     }
@@ -250,7 +259,7 @@ impl State {
         self.nodes.get_mut(&self.myself).expect("a node knows itself")
     }
 
-    /// Takes a node in. Slots come by [`State::assign`] only.
+    /// Adds or replaces a node. Its slots are ignored; change them with [`State::assign`].
     pub fn insert(&mut self, mut node: Node) {
         let known = self.nodes.get(&node.id);
         node.slots = known.map(|known| known.slots.clone()).unwrap_or_default();
@@ -258,10 +267,11 @@ impl State {
         self.nodes.insert(node.id, node);
     }
 
-    /// Forgets a node, and that it owned slots.
+    /// Removes a node and unassigns its slots.
     ///
     /// # Panics
-    /// If it is this node itself.
+    ///
+    /// Panics if `id` is this node's own ID.
     pub fn remove(&mut self, id: &NodeId) -> Option<Node> {
         assert_ne!(*id, self.myself, "a node does not forget itself");
         let node = self.nodes.remove(id)?;
@@ -269,8 +279,8 @@ impl State {
         Some(node)
     }
 
-    /// Whether a node owns these slots and no others. If so, it shares their bits from now on, so that the next comparison
-    /// with them costs nothing.
+    /// Whether node `id` owns exactly `slots`. If so, the node shares their bitmap from now on, so
+    /// that the next comparison is free.
     pub fn owns_just(&mut self, id: NodeId, slots: &SlotSet) -> bool {
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.slots == *slots) else {
             return false;
@@ -279,10 +289,11 @@ impl State {
         true
     }
 
-    /// Gives slots to a node that is known, or to nobody, and takes them from their owners.
+    /// Assigns slots to `owner`, or unassigns them, removing them from their previous owners.
     ///
     /// # Panics
-    /// If the new owner is not known.
+    ///
+    /// Panics if the new owner is unknown.
     pub fn assign_all(&mut self, slots: &SlotSet, owner: Option<NodeId>) {
         let mut taken: BTreeMap<NodeId, SlotSet> = BTreeMap::new();
         for slot in slots.iter() {
@@ -303,10 +314,11 @@ impl State {
         self.owners.set_all(slots, owner);
     }
 
-    /// Gives a slot to a node that is known, or to nobody, and takes it from its owner.
+    /// Assigns a slot to `owner`, or unassigns it, removing it from its previous owner.
     ///
     /// # Panics
-    /// If the new owner is not known.
+    ///
+    /// Panics if the new owner is unknown.
     pub fn assign(&mut self, slot: Slot, owner: Option<NodeId>) {
         let before = self.owners.of(slot).copied();
         if before == owner {
@@ -325,7 +337,7 @@ impl State {
     }
 }
 
-/// The owner of each slot. Names are 40 bytes, so slots hold the number of one.
+/// The owner of each slot. Node IDs are 40 bytes, so each slot stores an index into `names`.
 #[derive(Clone, Debug)]
 struct Owners {
     of_slot: Box<[u16; SLOTS]>,
@@ -335,7 +347,8 @@ struct Owners {
 
 const NOBODY: u16 = u16::MAX;
 
-/// More than there are slots, so that some are unused when there are so many.
+/// The size at which the owner list is compacted. It exceeds the slot count, so some entries are
+/// always unused by then.
 const NAMES_MAX: usize = SLOTS + 1024;
 
 impl Default for Owners {
@@ -366,7 +379,7 @@ impl Owners {
     }
 
     fn number_of(&mut self, id: NodeId) -> u16 {
-        // The last one first: slots come in long runs of one owner.
+        // Search from the end, because slots are assigned in long runs to one owner.
         if let Some(at) = self.names.iter().rposition(|name| *name == id) {
             return at as u16;
         }
@@ -377,7 +390,7 @@ impl Owners {
         (self.names.len() - 1) as u16
     }
 
-    /// At most as many names are in use as there are slots.
+    /// Compacts `names` to the IDs that own a slot, of which there are at most as many as slots.
     fn drop_unused_names(&mut self) {
         let mut kept: Vec<NodeId> = Vec::new();
         let mut numbers = vec![NOBODY; self.names.len()];
@@ -408,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_has_one_owner_and_goes_with_it() {
+    fn slot_has_one_owner_and_is_unassigned_when_it_is_removed() {
         let mut state = State::new(Node::new(id(1), NodeFlags::PRIMARY));
         state.insert(Node::new(id(2), NodeFlags::PRIMARY));
         state.assign(slot(7), Some(id(1)));
@@ -421,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn more_owners_come_and_go_than_numbers_fit() {
+    fn owner_table_is_compacted_when_full() {
         let mut owners = Owners::default();
         owners.set(slot(0), Some(id(0)));
         for number in 1..18_000 {

@@ -4,14 +4,16 @@ use ringfort_core::command_table::{Command, WaitsFor};
 use ringfort_core::propagation::commands::write_command;
 use ringfort_core::text::number;
 
-/// How long the command blocks at most. `None`: forever, or the timeout is invalid.
+/// Returns the blocking command's timeout in milliseconds, or `None` if it blocks forever or its
+/// timeout is invalid.
 pub fn timeout_ms(command: &Command) -> Option<u64> {
     let value = number::parse_double(command.args.at(timeout_position(command)?))?;
     let ms = if reads_streams(command) { value } else { value * 1000.0 };
     (ms > 0.0).then(|| ms.ceil() as u64)
 }
 
-/// Encodes the command with a timeout of at least `ms`. `None`: it has no timeout argument.
+/// Encodes the command with its timeout replaced by at least `ms` milliseconds. Returns `None` if
+/// it has no timeout argument.
 pub fn with_timeout(command: &Command, ms: u64) -> Option<Vec<u8>> {
     let position = timeout_position(command)?;
     // A node that rounds the timeout down to 0 would block forever.
@@ -19,7 +21,7 @@ pub fn with_timeout(command: &Command, ms: u64) -> Option<Vec<u8>> {
     let timeout = if reads_streams(command) {
         ms.to_string()
     } else if number::parse_integer(command.args.at(position)).is_some() {
-        // Redis 5 takes whole seconds only.
+        // Redis 5 accepts only whole seconds.
         ms.div_ceil(1000).to_string()
     } else {
         format!("{}.{:03}", ms / 1000, ms % 1000)

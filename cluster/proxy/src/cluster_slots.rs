@@ -1,10 +1,11 @@
-//! The slot map of a Redis Cluster as clients learn it: from the reply to CLUSTER SLOTS, and from MOVED and ASK.
+//! Parses the slot map of a Redis Cluster from CLUSTER SLOTS replies and from MOVED and ASK
+//! redirections.
 
 use ringfort_core::resp::Value;
 use ringfort_core::slot::SLOTS;
 use ringfort_core::text::plain::is_plain;
 
-/// Where a node takes clients.
+/// The host and port on which a node accepts client connections.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Address {
     pub host: String,
@@ -21,7 +22,7 @@ impl std::fmt::Display for Address {
 }
 
 impl Address {
-    /// From `host:port`, an IPv6 address with or without brackets.
+    /// Parses `host:port`. An IPv6 address may be written with or without brackets.
     pub fn parse(text: &str) -> Option<Address> {
         let (host, port) = text.rsplit_once(':')?;
         let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
@@ -30,7 +31,7 @@ impl Address {
     }
 }
 
-/// A range of slots with the nodes that have them.
+/// A range of slots, with the primary and the replicas that serve it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotRange {
     pub first: u16,
@@ -39,8 +40,8 @@ pub struct SlotRange {
     pub replicas: Vec<Address>,
 }
 
-/// Reads the reply to CLUSTER SLOTS. `asked`: the node that gave it, which does not always know its own host. `None`: it is
-/// not such a reply.
+/// Parses a CLUSTER SLOTS reply into sorted slot ranges, or returns `None` if it is malformed.
+/// `asked` is the node that replied; its host is used for entries that have none.
 pub fn read(reply: &Value, asked: &Address) -> Option<Vec<SlotRange>> {
     let Value::Array(ranges) = reply else { return None };
     let mut read: Vec<SlotRange> =
@@ -69,7 +70,7 @@ fn address(node: &Value, asked: &Address) -> Option<Address> {
     let [host, Value::Integer(port), ..] = node.members() else { return None };
     let host = match host {
         Value::Null => &asked.host,
-        // So say nodes that do not know where they are.
+        // Nodes that do not know their own address report an empty host or `?`.
         host => match std::str::from_utf8(host.bytes()?).ok()? {
             "" | "?" => &asked.host,
             host => return named(host, *port),
@@ -80,11 +81,12 @@ fn address(node: &Value, asked: &Address) -> Option<Address> {
 
 fn named(host: &str, port: i64) -> Option<Address> {
     let port = u16::try_from(port).ok().filter(|port| *port > 0)?;
-    // The log and INFO name nodes by their addresses.
+    // Reject special characters, because addresses are written to the log and to INFO.
     is_plain(host).then(|| Address { host: host.to_owned(), port })
 }
 
-/// Reads a redirection: `MOVED` or `ASK`, the slot, and the address of the node that has it. `None`: another error.
+/// Parses a redirection error into its slot and target address. `word` is `MOVED` or `ASK`. Returns
+/// `None` for any other error.
 pub fn redirection(error: &[u8], word: &str, asked: &Address) -> Option<(u16, Address)> {
     let mut words = std::str::from_utf8(error).ok()?.trim_end().split(' ');
     if words.next()?.strip_prefix('-')? != word {
@@ -92,7 +94,7 @@ pub fn redirection(error: &[u8], word: &str, asked: &Address) -> Option<(u16, Ad
     }
     let slot = words.next()?.parse().ok().filter(|slot| usize::from(*slot) < SLOTS)?;
     let place = words.next()?;
-    // A node without a host of its own means the one that was asked.
+    // A missing host means the host of the node that sent the redirection.
     let port = place.strip_prefix("?:").or(place.strip_prefix(':'));
     let address = match port.and_then(|port| port.parse().ok()) {
         Some(port) => named(&asked.host, port)?,
@@ -148,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn redirections_say_where_to_go() {
+    fn redirections_are_parsed() {
         let to = |error: &str, word| redirection(error.as_bytes(), word, &asked());
         assert_eq!(
             to("-MOVED 3999 127.0.0.1:6381\r\n", "MOVED"),
@@ -164,7 +166,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_error_is_misread_with_a_panic(error: Vec<u8>) {
+        fn parsing_a_redirection_never_panics(error: Vec<u8>) {
             redirection(&error, "MOVED", &asked());
         }
     }

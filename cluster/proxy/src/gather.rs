@@ -1,4 +1,4 @@
-//! Commands with keys on several nodes: one command for each node, and their replies merged into one.
+//! Splits a multi-key command into one command per node, and merges the replies into one.
 
 use std::collections::HashMap;
 
@@ -8,35 +8,36 @@ use ringfort_core::propagation::commands::write_command;
 use ringfort_core::resp::frame::members;
 use ringfort_core::text::number;
 
-/// What stands for OK.
+/// The RESP encoding of the OK reply.
 const OK: &[u8] = b"+OK\r\n";
 
-/// The part of a command whose keys live in one place.
+/// The part of a split command that covers the keys of one destination.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Part<P> {
     pub place: P,
-    /// As it is to be sent.
+    /// The RESP-encoded command, ready to send.
     pub command: Vec<u8>,
 }
 
-/// Replies that become one.
+/// Collects the replies to the parts of a split command and merges them.
 #[derive(Debug)]
 pub struct Gather {
     split: Split,
-    /// To which part each of the keys went, in their order.
+    /// For each key, in command order, the index of the part that contains it.
     order: Vec<u32>,
     replies: Vec<Vec<u8>>,
     missing: usize,
 }
 
-/// Takes a command apart that is the sum of its parts. `None`: it is not, or its arguments make no sense. `place_of`: where a
-/// key lives.
+/// Splits a multi-key command such as MGET into one part per destination. `place_of` maps a key to
+/// its destination. Returns `None` if the command cannot be split or has the wrong number of
+/// arguments.
 pub fn take_apart<P: Copy + Eq + std::hash::Hash>(
     command: &Command,
     place_of: impl Fn(&[u8]) -> P,
 ) -> Option<(Vec<Part<P>>, Gather)> {
     let Command { spec, args } = command;
-    // Each key with what belongs to it, up to the next.
+    // The number of arguments per key, including the key itself.
     let step = match spec.split {
         Split::Never | Split::Same | Split::Any | Split::All => return None,
         Split::Sum | Split::Elements => 1,
@@ -75,7 +76,8 @@ pub fn take_apart<P: Copy + Eq + std::hash::Hash>(
 }
 
 impl Gather {
-    /// The reply to a part has come. Returns the whole one when it was the last: the first error if there is one.
+    /// Records the reply to one part. Once all parts have replied, returns the merged reply, or the
+    /// first error among them.
     pub fn put(&mut self, part: usize, reply: &[u8]) -> Option<Vec<u8>> {
         self.replies[part] = reply.to_vec();
         self.missing -= 1;
@@ -88,7 +90,7 @@ impl Gather {
         }
         let is_array = |reply: &Vec<u8>| reply.starts_with(b"*");
         if self.split == Split::Elements && !self.replies.iter().all(is_array) {
-            return b"-ERR a node did not answer with an array\r\n".to_vec();
+            return b"-ERR a node did not reply with an array\r\n".to_vec();
         }
         match self.split {
             Split::Sum => {
@@ -103,7 +105,7 @@ impl Gather {
                 whole.extend_from_slice(format!("*{}\r\n", self.order.len()).as_bytes());
                 let mut members: Vec<_> = self.replies.iter().map(|reply| members(reply)).collect();
                 for part in &self.order {
-                    // A node that answers with fewer has nothing for the others.
+                    // If a node returned too few elements, the missing ones are nil.
                     let member = members[*part as usize].next();
                     whole.extend_from_slice(member.unwrap_or(b"$-1\r\n"));
                 }
@@ -122,13 +124,13 @@ mod tests {
     fn apart(line: &str) -> Option<(Vec<Part<u8>>, Gather)> {
         let owned = OwnedArgs::new(line.split(' ').map(str::as_bytes));
         let command = Command::of(owned.args()).expect("a command");
-        // A key lives where its first letter says.
+        // A key's first byte is its destination.
         take_apart(&command, |key| key[0])
     }
 
     #[track_caller]
     fn check(line: &str, parts: &[&str], replies: &[&str], whole: &str) {
-        let (found, mut gather) = apart(line).expect("it can be taken apart");
+        let (found, mut gather) = apart(line).expect("the command can be split");
         let expected: Vec<Part<u8>> = parts
             .iter()
             .map(|part| {
@@ -144,11 +146,11 @@ mod tests {
             assert_eq!(last, None);
             last = gather.put(part, reply.as_bytes());
         }
-        assert_eq!(String::from_utf8(last.expect("all have come")).unwrap(), whole, "{line}");
+        assert_eq!(String::from_utf8(last.expect("all replies have arrived")).unwrap(), whole, "{line}");
     }
 
     #[test]
-    fn each_place_gets_its_keys_and_the_replies_become_one() {
+    fn commands_are_split_by_destination_and_replies_are_merged() {
         check(
             "mget a1 b1 a2 a1",
             &["mget a1 a2 a1", "mget b1"],
@@ -166,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_the_sum_of_its_parts_stays_whole() {
+    fn atomic_and_malformed_commands_are_not_split() {
         assert!(apart("rename a b").is_none());
         assert!(apart("msetnx a 1 b 2").is_none());
         assert!(apart("mset a 1 b").is_none());

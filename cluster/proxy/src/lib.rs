@@ -1,14 +1,14 @@
 //! The parts of a proxy that need no IO.
 //!
-//! | Module | What it has |
+//! | Module | Contents |
 //! | --- | --- |
-//! | `cluster_slots` | the slot map of a Redis Cluster, as nodes tell it to clients |
-//! | `ring` | consistent hashing over independent servers, as nutcracker (twemproxy) does it |
-//! | `groups` | slots that groups of nodes share, and resharding between the groups |
-//! | `gather` | commands split for several nodes, and their merged replies |
+//! | `cluster_slots` | the slot map of a Redis Cluster, as nodes report it to clients |
+//! | `ring` | consistent hashing over independent servers, compatible with nutcracker (twemproxy) |
+//! | `groups` | slots shared by groups of nodes, and resharding between the groups |
+//! | `gather` | splitting commands across nodes and merging their replies |
 //! | `blocking` | the timeouts of blocking commands |
 //!
-//! Absent: sockets, clocks, randomness, connections.
+//! This crate has no sockets, clocks, randomness or connections.
 
 #![forbid(unsafe_code)]
 

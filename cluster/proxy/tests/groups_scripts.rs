@@ -1,7 +1,8 @@
-//! The scripts that groups run for the proxies do on a real node what the simulation takes them to do.
+//! Checks that the groups' Lua scripts behave on a real node as the simulation's model of them
+//! does.
 //!
-//! Random commands go to a `redis-server` and to the simulation's `tables`, and what both answer is compared. Leases here end at
-//! once or not at all, so that the clocks do not matter.
+//! Random commands are sent to both a `redis-server` and the simulation's `tables`, and the replies
+//! are compared. Leases expire either immediately or never, so clocks do not matter.
 
 #[path = "../src/groups/simulation/tables.rs"]
 mod tables;
@@ -19,7 +20,7 @@ use ringfort_proxy::groups::{Epoch, Group, Location, Record, Slot, Stage};
 
 use tables::Tables;
 
-/// Ends with the test, however that ends.
+/// A `redis-server` process that is killed on drop.
 struct Redis {
     process: Child,
     stream: TcpStream,
@@ -62,21 +63,21 @@ impl Redis {
         self.ask_in_time(command).1
     }
 
-    /// With the node's time in milliseconds, of right before.
+    /// Sends a command. Returns the node's time in milliseconds just before it ran, and the reply.
     fn ask_in_time(&mut self, command: &[Vec<u8>]) -> (u64, Value) {
         let mut bytes = b"TIME\r\n".to_vec();
         write_command(&mut bytes, command.iter().map(Vec::as_slice));
-        self.stream.write_all(&bytes).expect("it takes commands");
+        self.stream.write_all(&bytes).expect("redis-server accepts commands");
         let (mut buffer, mut replies) = ([0; 1 << 16], Vec::new());
         loop {
             let length = self.stream.read(&mut buffer).expect("it answers");
-            assert!(length > 0, "redis-server has ended");
+            assert!(length > 0, "redis-server has exited");
             let mut data = &buffer[..length];
             while let Some(reply) = self.parser.next(&mut data).expect("a reply") {
                 replies.push(reply);
             }
             if replies.len() == 2 {
-                let reply = replies.pop().expect("there are two");
+                let reply = replies.pop().expect("there are two replies");
                 let part = |at: usize| -> u64 {
                     let part = replies[0].members()[at].bytes().expect("a time has two parts");
                     std::str::from_utf8(part).expect("digits").parse().expect("a number")
@@ -104,7 +105,7 @@ impl Random {
     }
 
     fn slot(&mut self) -> Slot {
-        Slot::new(self.below(4) as u16).expect("a small one")
+        Slot::new(self.below(4) as u16).expect("a valid slot number")
     }
 
     fn epoch(&mut self) -> Epoch {
@@ -112,7 +113,7 @@ impl Random {
     }
 
     fn record(&mut self) -> Record {
-        let mut group = || Group::new(self.below(3) as u16).expect("a small one");
+        let mut group = || Group::new(self.below(3) as u16).expect("a valid group number");
         let (from, to) = (group(), group());
         let place = match self.below(5) {
             0 => Location::At(from),
@@ -127,7 +128,8 @@ impl Random {
 
 const FOREVER_MS: u64 = 3_600_000;
 
-/// Both sides, with what each calls its table's life: only there do they differ.
+/// The real node and the model. They should differ only in the names of their table incarnations
+/// (`lives`).
 struct Pair {
     redis: Redis,
     tables: Tables,
@@ -137,7 +139,8 @@ struct Pair {
 }
 
 impl Pair {
-    /// The same command for both, each with its own name for the life. Gives what they answer.
+    /// Sends the same command to the node and the model, each with its own incarnation name, and
+    /// returns both replies.
     fn ask(&mut self, command: impl Fn(&str) -> Vec<Vec<u8>>) -> [Value; 2] {
         let (now_ms, theirs) = self.redis.ask_in_time(&command(&self.lives[0]));
         let keys = &mut self.keys;
@@ -146,12 +149,13 @@ impl Pair {
         [theirs, ours]
     }
 
-    /// That both mean the same life, and the version without it.
+    /// Asserts that both sides agree on the version number and on whether a new incarnation began.
+    /// Returns the number.
     fn note(&mut self, versions: [Version; 2]) -> u64 {
         let numbers = versions.each_ref().map(|version| version.number);
         assert_eq!(numbers[0], numbers[1], "versions");
         let is_new = [0, 1].map(|side| versions[side].life != self.lives[side]);
-        assert_eq!(is_new[0], is_new[1], "one has begun a new life: {versions:?}");
+        assert_eq!(is_new[0], is_new[1], "only one side began a new incarnation: {versions:?}");
         self.lives = versions.map(|version| version.life);
         self.number = numbers[0];
         self.number
@@ -223,7 +227,7 @@ impl Pair {
             self.redis.ask(&[b"SET".to_vec(), key.clone(), b"1".to_vec()]);
             self.keys.insert(key.clone());
         }
-        // Their slots have records now and then.
+        // Give the keys' slots records, some of which will have a matching epoch.
         let records: Vec<_> =
             keys.iter().map(|(key, _)| (Slot::of(key), Expected::Older, random.record())).collect();
         self.ask(|_| scripts::change(lease_ms, &records));
@@ -233,7 +237,7 @@ impl Pair {
 }
 
 #[test]
-fn scripts_do_what_the_simulation_takes_them_to_do() {
+fn scripts_match_the_simulation() {
     let mut pair = Pair {
         redis: Redis::start(),
         tables: Tables::default(),
@@ -243,13 +247,13 @@ fn scripts_do_what_the_simulation_takes_them_to_do() {
     };
     for seed in 1..=60 {
         let mut random = Random(seed);
-        // Everything is lost, and with it the leases that others trust in.
+        // Delete all state, including leases that proxies rely on.
         pair.redis.ask_words("FLUSHALL");
         pair.tables = Tables::default();
         pair.tables.run = seed;
         pair.keys.clear();
         (pair.lives, pair.number) = Default::default();
-        // Whether the leases are all there at once, or never.
+        // The grace period for unknown leases ends either immediately or never.
         let first_ms = [0, FOREVER_MS][random.below(2) as usize];
         pair.lease(&mut random, first_ms);
         for _ in 0..60 {
@@ -265,9 +269,10 @@ fn scripts_do_what_the_simulation_takes_them_to_do() {
     }
 }
 
-/// Clients may still read and delete then, and cannot without a lease.
+/// Clients may still read and delete when memory is full, but only through a proxy that has a
+/// lease.
 #[test]
-fn a_node_whose_memory_is_full_grants_leases() {
+fn out_of_memory_node_grants_leases() {
     let mut redis = Redis::start();
     redis.ask_words("CONFIG SET maxmemory 1");
     assert!(redis.ask_words("SET key value").is_error());
@@ -276,9 +281,9 @@ fn a_node_whose_memory_is_full_grants_leases() {
     assert!(Lease::read(&reply).is_some(), "{reply:?}");
 }
 
-/// It keeps its table as it is then, and reads go on.
+/// The node's table cannot change while it rejects writes, so reads can safely continue.
 #[test]
-fn a_node_that_takes_no_writes_grants_leases_after_a_while() {
+fn node_that_rejects_writes_grants_leases_after_a_delay() {
     let mut redis = Redis::start();
     let lease = |redis: &mut Redis| {
         let command = scripts::lease(0, "p", 0, &Version::default(), Part::Guest);
@@ -294,7 +299,7 @@ fn a_node_that_takes_no_writes_grants_leases_after_a_while() {
     };
     assert!(is_settled(&mut redis));
     redis.ask_words("CONFIG SET min-replicas-to-write 1");
-    assert!(lease(&mut redis).is_error(), "the lease that was noted still holds");
+    assert!(lease(&mut redis).is_error(), "the recorded lease is still valid");
     let start = Instant::now();
     while lease(&mut redis).is_error() {
         assert!(start.elapsed() < Duration::from_secs(10), "{:?}", lease(&mut redis));
@@ -302,5 +307,5 @@ fn a_node_that_takes_no_writes_grants_leases_after_a_while() {
     }
     assert!(!is_settled(&mut redis));
     redis.ask_words("CONFIG SET min-replicas-to-write 0");
-    assert!(!is_settled(&mut redis), "leases were granted without a note");
+    assert!(!is_settled(&mut redis), "leases were granted without being recorded");
 }

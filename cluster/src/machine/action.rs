@@ -1,4 +1,4 @@
-//! What the state machine of a cluster node wants done.
+//! The actions that a cluster node's state machine asks its caller to carry out.
 
 use crate::id::NodeId;
 use crate::ip_or_name::IpOrName;
@@ -7,73 +7,78 @@ use crate::slots::SlotSet;
 
 use super::LinkId;
 
-/// Actions are carried out one after the other, in order. That matters most for [`Action::Persist`]: if a vote is sent before
-/// it is on disk, a node that crashes can vote twice in one epoch.
+/// An action for the caller of the state machine. Actions must be carried out one at a time, in
+/// order. This matters most for [`Action::Persist`]: if a vote is sent before it is on disk, a node
+/// that crashes can vote twice in one epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Write nodes.conf from the machine's state as it is when this is carried out.
+    /// Write nodes.conf from the machine's state at the time this action is carried out.
     Persist {
-        /// `true`: the file must be synced before the next action is carried out. `false`: it is synced soon after, and the
-        /// next actions need not wait.
+        /// If `true`, the file must be fsynced before the next action. If `false`, it is fsynced
+        /// soon afterwards and later actions need not wait.
         synced: bool,
     },
-    /// Connect to a node's bus port and say how it went: `link_up` or `link_down`.
+    /// Connect to a node's bus port, and report the result with `link_up` or `link_down`.
     Connect {
         link: LinkId,
         node: NodeId,
         ip: IpOrName,
         bus_port: u16,
     },
-    /// Close a link. Nothing needs to be said of it any more.
+    /// Close a link. The caller need not report `link_down` for it.
     Disconnect(LinkId),
     Send {
         link: LinkId,
         message: Message,
     },
-    /// Owners of slots, addresses, roles or the health have changed: clients are to be answered by the new state.
+    /// Slot owners, addresses, roles or the cluster's health have changed. Route clients by the new
+    /// state.
     SlotsChanged,
-    /// The data becomes a replica of this primary, or follows it to a new address.
+    /// Start replicating from this primary, or follow it to a new address.
     Follow {
         primary: NodeId,
         ip: IpOrName,
         ports: Ports,
-        /// They were in one replica group before, so a partial sync may do. Otherwise the histories have nothing in
-        /// common, and equal offsets mean nothing.
+        /// Whether both nodes were already in the same shard, so that a partial sync may work.
+        /// Otherwise their histories are unrelated, and equal offsets mean nothing.
         keeps_history: bool,
     },
-    /// The data takes writes from now on.
+    /// Stop replicating and start accepting writes.
     BecomePrimary,
-    /// Pause all writes, then call `writes_paused` with the offset at which the replication stream stands.
+    /// Pause all writes, then call `writes_paused` with the final replication offset.
     PauseWrites {
         until_ms: u64,
     },
     ResumeWrites,
-    /// Send the keys of these slots to a node, and then what changes. Call `copy_goes_on` meanwhile. Then call `slots_copied`
-    /// when the target has everything and writes are paused, or `copy_failed`.
+    /// Send the keys of these slots to a node, followed by later changes to them. Report progress
+    /// with `copy_goes_on`. Call `slots_copied` once the target has everything and writes are
+    /// paused, or `copy_failed` on failure.
     CopySlots {
         name: NodeId,
         slots: SlotSet,
         ip: IpOrName,
         ports: Ports,
     },
-    /// Send nothing more, and end the pause of writes that belongs to this copy.
+    /// Stop sending data for this slot migration, and end its write pause.
     EndCopy {
         name: NodeId,
     },
-    /// Delete what has been received for this slot migration.
+    /// Delete the keys received for this slot migration.
     DropReceived {
         name: NodeId,
     },
-    /// Delete the keys of these slots: another node owns them.
+    /// Delete the keys of these slots, which another node owns.
     DropKeys(SlotSet),
-    /// Stop following and delete all keys: a replica is about to be an empty primary. As one with keys it would take their slots.
+    /// Stop replicating and delete all keys, because this replica is about to become an empty
+    /// primary. If it kept the keys, it would claim their slots.
     DropAllKeys,
-    /// Look the name up, and call `handle_resolved` with what it says: the node does not answer where it was.
+    /// Resolve the host name of a node that no longer answers at its address, and pass the result
+    /// to `handle_resolved`.
     Resolve {
         node: NodeId,
         host_name: String,
     },
-    /// A message for those who have subscribed here.
+    /// Deliver a Pub/Sub message to this node's subscribers.
     Deliver {
         channel: Vec<u8>,
         message: Vec<u8>,

@@ -1,6 +1,6 @@
-//! CLUSTER subcommands that change what a node knows or does. The ones that only read are answered by `view`.
+//! CLUSTER subcommands that change a node's state. Read-only subcommands are answered by `view`.
 //!
-//! Error texts and the order of checks are Redis's.
+//! Error messages and the order of checks match Redis.
 
 use std::net::IpAddr;
 
@@ -17,7 +17,7 @@ use crate::state::State;
 use super::election::NO_COPY;
 use super::{Action, Level, Machine};
 
-/// What commands need to know of the data.
+/// The facts about the key space that CLUSTER subcommands need.
 pub struct Data<'a> {
     pub is_empty: bool,
     pub has_keys_in: &'a dyn Fn(Slot) -> bool,
@@ -31,7 +31,7 @@ pub enum Reply {
     Integer(u64),
 }
 
-/// A bus port is this much above the clients', unless it is told.
+/// The default offset of the bus port from the client port.
 const BUS_PORT_ABOVE: i64 = 10_000;
 
 pub(super) fn error<T>(text: impl AsRef<str>) -> Result<T, Error> {
@@ -49,7 +49,8 @@ pub(super) fn parse_slot(text: &[u8]) -> Result<Slot, Error> {
 }
 
 impl Machine {
-    /// `args` begins with CLUSTER. `None`: the subcommand is not handled here, or has the wrong number of arguments.
+    /// Runs a state-changing CLUSTER subcommand. `args` starts with CLUSTER. Returns `None` if the
+    /// subcommand is not handled here or has the wrong number of arguments.
     pub fn command(
         &mut self,
         now_ms: u64,
@@ -131,7 +132,7 @@ impl Machine {
 
     fn forget(&mut self, name: &[u8]) -> Result<Reply, Error> {
         if NodeId::parse(name).is_some_and(|id| self.state.forgotten.contains(&id)) {
-            // Another node has passed it on before the command came here.
+            // Gossip has already delivered this FORGET from another node.
             return Ok(Reply::Ok);
         }
         let id = self.member(name)?;
@@ -142,7 +143,7 @@ impl Machine {
             return error("Can't forget my master!");
         }
         self.forget_node(id);
-        // Everybody is told, so that none brings it back.
+        // Tell all nodes, so that none gossips the node back in.
         self.todo.tell_all = true;
         Ok(Reply::Ok)
     }
@@ -213,7 +214,7 @@ impl Machine {
         (self.disclaimed, self.strays) = Default::default();
         self.news_of_members.clear();
         (self.doubt, self.primary_lost_data) = (None, false);
-        // Inbound links belong to nobody until their nodes are known again.
+        // Inbound links have no node until their senders are members again.
         self.links.values_mut().for_each(|link| link.node = None);
         self.end_manual_failover();
         self.todo.persist = true;
@@ -224,7 +225,8 @@ impl Machine {
         Ok(Reply::Ok)
     }
 
-    /// All are given to this node, or taken from whoever owns them, or none is.
+    /// Assigns the slots to this node, or unassigns them if `is_removal` is set. On an error, no
+    /// slot changes.
     fn change_slots(
         &mut self,
         ranges: Result<Vec<(Slot, Slot)>, Error>,
@@ -285,7 +287,7 @@ impl Machine {
             None => {}
         }
         if self.has_granted() {
-            return error("Slots are being handed over in this very moment, try again");
+            return error("Slot ownership is being transferred, try again");
         }
         let is_mine = self.state.owner(slot).is_some_and(|owner| owner.id == self.my_id());
         let action = args.at(3).to_ascii_lowercase();
@@ -346,7 +348,7 @@ impl Machine {
             self.follow(owner);
         }
         if owner == self.my_id() && self.state.importing.remove(&slot).is_some() {
-            // The others believe the new owner by its epoch only.
+            // Other nodes accept the new owner only if it has a higher config epoch.
             self.raise_epoch();
             self.todo.tell_all = true;
         }
@@ -376,7 +378,8 @@ impl Machine {
         Reply::Status(format!("{word} {}", self.myself().config_epoch))
     }
 
-    /// Unless ours is the greatest already.
+    /// Takes a new config epoch unless this node's is already the highest or a slot grant is
+    /// pending. Returns whether it did.
     fn raise_epoch(&mut self) -> bool {
         if self.has_granted() {
             return false;
@@ -467,9 +470,9 @@ mod tests {
         }
     }
 
-    /// What valkey-server 9.1 answers to the same.
+    /// The expected replies are those of valkey-server 9.1.
     #[test]
-    fn replies_are_those_of_the_peers() {
+    fn replies_match_valkey() {
         let mut node = Node::new(NodeId::from_random([1; 20]), NodeFlags::PRIMARY);
         node.shard_id = node.id;
         let myself = node.id;

@@ -1,8 +1,8 @@
-//! Roles and slot ownership: which node is a primary, which slots it owns, and which primary a replica follows. If two nodes
-//! claim a slot, all nodes believe the claim with the greater config epoch.
+//! Roles and slot ownership: which nodes are primaries, which slots they own, and which primary
+//! each replica follows. If two nodes claim a slot, the claim with the higher config epoch wins.
 //!
-//! Each heartbeat carries its sender's role, epochs and slots. A sender that claims a slot with an older config epoch than
-//! the owner's gets an UPDATE message about the owner.
+//! Each heartbeat carries its sender's role, epochs and slots. A sender that claims a slot with a
+//! lower config epoch than the owner's is sent an UPDATE message about the owner.
 
 use ringfort_core::slot::Slot;
 
@@ -15,7 +15,7 @@ use super::strays::Strays;
 use super::{Action, Level, LinkId, Machine};
 
 impl Machine {
-    /// Slots are this node's from now on, by an epoch that it has already.
+    /// Assigns the slots to this node under its current config epoch.
     pub(super) fn take_slots(&mut self, slots: &SlotSet) {
         let myself = self.my_id();
         self.state.assign_all(slots, Some(myself));
@@ -26,7 +26,7 @@ impl Machine {
         self.todo.slots_changed = true;
     }
 
-    /// Takes in what every message says of its sender, a member.
+    /// Updates the epochs, flags and offset of the member `sender` from a message header.
     pub(super) fn hear_of_itself(&mut self, sender: NodeId, header: &Header) {
         let now_ms = self.now_ms;
         let peer = self.peer_mut(sender);
@@ -44,7 +44,7 @@ impl Machine {
             .with(NodeFlags::MY_PRIMARY_FAILED)
             .with(NodeFlags::AUTH_NACK);
         node.flags = NodeFlags(node.flags.without(told).0 | header.flags.0 & told.0);
-        // Redis says so with heartbeats only.
+        // Redis sets this flag only in heartbeats, so its absence means nothing.
         if header.reads_extensions {
             node.flags.set(NodeFlags::EXTENSIONS, true);
         }
@@ -52,15 +52,16 @@ impl Machine {
         let has_changed = node.flags != before;
         if header.primary.is_none() && header.config_epoch > node.config_epoch {
             node.config_epoch = header.config_epoch;
-            // The new epoch holds for these slots only. The node may have owned others when we last heard from it. Nodes that
-            // hear of it from us before its next heartbeat must not take it for the owner of those.
+            // The new epoch applies only to these slots. The node may have owned others when it was
+            // last heard from. Nodes that learn its new epoch from us before its next heartbeat
+            // must not treat it as the owner of those.
             let given_up = node.slots().without(&header.slots);
             given_up.iter().for_each(|slot| self.disclaimed.insert(slot));
             self.todo.persist = true;
             self.give_up_election_won_by(header.config_epoch);
         }
         let is_my_primary = self.myself().primary == Some(sender);
-        // Ranks and readiness of the other replicas decide when we stand.
+        // The rank and readiness of the other replicas determine when our election starts.
         self.todo.election |= has_changed && self.stands();
         if is_my_primary {
             self.hear_of_lost_data(header);
@@ -68,14 +69,14 @@ impl Machine {
         }
     }
 
-    /// The message was written before its sender had the config epoch that we know of it. Such ones come when a way that
-    /// was cut opens again, and on one link behind newer ones on another.
+    /// Whether the message predates the sender's known config epoch. Such stale messages arrive
+    /// when a partition heals, or when a message on one link is overtaken by newer ones on another.
     pub(super) fn is_old_news(&self, sender: NodeId, header: &Header) -> bool {
         self.state.node(&sender).is_some_and(|node| header.current_epoch < node.config_epoch)
     }
 
-    /// Role and slots, as a heartbeat has them. `false`: the message is older than what we know, so that nothing in it is
-    /// to be believed.
+    /// Applies the role and slots from a heartbeat. Returns `false` if the message is stale and
+    /// must be ignored entirely.
     pub(super) fn hear_claims(&mut self, link: LinkId, sender: NodeId, header: &Header) -> bool {
         let node = self.state.node(&sender).expect("a member");
         let was_replica = node.is_replica();
@@ -98,17 +99,20 @@ impl Machine {
         true
     }
 
-    /// Whether the message is to be believed.
+    /// Records that `sender` is a replica of `primary`. Returns `false` if the message is stale and
+    /// must be ignored.
     fn hear_of_replica(&mut self, sender: NodeId, primary: NodeId, header: &Header) -> bool {
         let node = self.state.node(&sender).expect("a member");
         let followed = self.state.member(&primary);
         if node.is_primary() {
             let slots = node.slots().clone();
             match followed.filter(|followed| followed.shard_id == node.shard_id) {
-                // It lost an election in its own group. Perhaps we have not heard from the winner yet.
+                // The sender was failed over within its shard. We may not have heard from the
+                // winner yet.
                 Some(followed) => {
                     let known_epoch = self.epoch_of(sender).max(self.epoch_of(primary));
-                    // An empty primary may have had a greater epoch than the one that it follows now.
+                    // A primary without slots may have had a higher epoch than the node it now
+                    // follows.
                     if !slots.is_empty() && known_epoch > header.config_epoch {
                         return false;
                     }
@@ -146,7 +150,7 @@ impl Machine {
         true
     }
 
-    /// A replica whose primary has become another's replica follows that one.
+    /// If this node's primary has itself become a replica, follows that node's primary instead.
     fn leave_replica(&mut self) {
         let mine = self.myself().primary.and_then(|id| self.state.node(&id));
         if let Some(next) =
@@ -169,18 +173,21 @@ impl Machine {
         self.todo.save = true;
     }
 
-    /// The epoch by which a node's group owns its slots.
+    /// Returns the config epoch of the node's shard: its primary's if it is a replica, otherwise
+    /// its own.
     pub(super) fn epoch_of(&self, id: NodeId) -> u64 {
         let node = self.state.node(&id).expect("a member");
         node.primary.and_then(|primary| self.state.node(&primary)).unwrap_or(node).config_epoch
     }
 
-    /// A primary claims `slots` by this epoch: it gets those whose owner has an older one, or none.
+    /// Applies a primary's claim to `slots`. It gets each slot that is unowned, disclaimed, or
+    /// owned under a lower config epoch.
     fn take_claims(&mut self, claimant: NodeId, config_epoch: u64, slots: &SlotSet) {
         let myself = self.my_id();
         let my_primary = self.myself().primary.unwrap_or(myself);
         let owned = self.state.node(&claimant).expect("a member").slots().clone();
-        // It stays the owner until another node claims the slot: a redirect too many is better than an error.
+        // The claimant remains the owner until another node claims the slot, because an extra
+        // redirect is better than an error.
         owned.without(slots).iter().for_each(|slot| self.disclaimed.insert(slot));
         let (mut gained, mut refused, mut lost) =
             (SlotSet::default(), SlotSet::default(), SlotSet::default());
@@ -200,7 +207,7 @@ impl Machine {
         if !gained.is_empty() {
             self.end_moves(&gained, claimant);
             self.state.assign_all(&gained, Some(claimant));
-            // The claimant will say it again.
+            // No need to wait for the fsync: the claimant will repeat its claim.
             self.todo.write = true;
             self.todo.slots_changed = true;
             self.todo.health = true;
@@ -208,7 +215,8 @@ impl Machine {
         self.find_place_after(claimant, config_epoch, slots.is_empty(), lost);
     }
 
-    /// Slots have gone to `claimant`. If our group has none left, we follow it.
+    /// Reacts to slots going to `claimant`. If this node's shard has none left, this node becomes a
+    /// replica of the new owner, now or once the claim is confirmed.
     fn find_place_after(
         &mut self,
         claimant: NodeId,
@@ -231,7 +239,8 @@ impl Machine {
             && my_primary != claimant
             && self.epoch_of(myself.id) < config_epoch;
         let lost_the_last = !lost.is_empty() && group_is_empty;
-        // Most slots may have gone to a replica of ours before, and the last ones to another group.
+        // A former replica of ours may have taken most slots earlier, and another shard the last
+        // ones.
         let successor = self.state.nodes().find(|node| {
             node.shard_id == myself.shard_id && node.slots_len() > 0 && node.is_primary()
         });
@@ -245,8 +254,8 @@ impl Machine {
         }
     }
 
-    /// The last slots of our group have gone to another node. We follow it as soon as its claim is confirmed. It may take a
-    /// while until we know whether it is of our group.
+    /// Becomes a replica of the node that took this shard's last slots, once its claim is
+    /// confirmed. It may take a while to learn whether that node belongs to this shard.
     fn follow_heir(&mut self, sender: NodeId, header: &Header) {
         if self.heir != Some(sender) || header.is_unconfirmed || header.primary.is_some() {
             return;
@@ -261,7 +270,9 @@ impl Machine {
         }
     }
 
-    /// Slots that were being moved by hand have found their owner. A failover inside a group moves the other end.
+    /// Updates manual migrations (SETSLOT MIGRATING and IMPORTING) after `owner` has claimed
+    /// `slots`. They end, unless this was a failover within a shard, which only changes the node at
+    /// the other end.
     fn end_moves(&mut self, slots: &SlotSet, owner: NodeId) {
         let group_of = |state: &State, id: &NodeId| state.node(id).map(|node| node.shard_id);
         let new_group = group_of(&self.state, &owner);
@@ -286,15 +297,17 @@ impl Machine {
         }
     }
 
-    /// It claims slots from their owners, and the others will believe it.
+    /// Whether the sender claims a slot with a higher config epoch than its owner's, so that other
+    /// nodes will accept the claim.
     pub(super) fn owns_by_newer_epoch(&self, header: &Header) -> bool {
         let is_older = |owner: &Node| owner.config_epoch < header.config_epoch;
         header.primary.is_none()
             && header.slots.iter().filter_map(|slot| self.state.owner(slot)).any(is_older)
     }
 
-    /// Tells the sender whose its slots are by now, if it does not know. On the link that its message came on, in front
-    /// of our answer, so that no answer of ours confirms a claim that is out of date.
+    /// Sends an UPDATE for each newer owner of slots that the sender still claims. It goes on the
+    /// link that the message came on, ahead of our reply, so that the reply cannot confirm an
+    /// outdated claim.
     fn correct_claims(&mut self, link: LinkId, sender: NodeId, header: &Header) {
         let owned = self.state.node(&sender).expect("a member").slots();
         let owners = header.slots.without(owned).iter().collect::<Vec<Slot>>();
@@ -323,7 +336,7 @@ impl Machine {
     pub(super) fn handle_update(&mut self, id: NodeId, config_epoch: u64, slots: &SlotSet) {
         let Some(node) = self.state.member(&id) else { return };
         if node.config_epoch == config_epoch && node.is_primary() && id != self.my_id() {
-            // The epoch may be known by a message that said nothing of slots, or from the time before a restart.
+            // The epoch may be known from a message without slots, or from before a restart.
             let slots = slots.with(node.slots());
             return self.take_claims(id, config_epoch, &slots);
         }
@@ -343,7 +356,8 @@ impl Machine {
         self.take_claims(id, config_epoch, slots);
     }
 
-    /// Two primaries with one epoch: the one with the smaller name takes a new one.
+    /// Resolves a config epoch collision between two primaries: the one with the smaller ID takes a
+    /// new epoch.
     fn resolve_collision(&mut self, sender: NodeId, header: &Header) {
         #[cfg(test)]
         if self.has_fault(super::Fault::CollisionsStay) {
@@ -353,7 +367,7 @@ impl Machine {
         let collides = myself.is_primary()
             && header.primary.is_none()
             && header.config_epoch == myself.config_epoch;
-        // They will meet again.
+        // While a grant is pending, a later heartbeat resolves the collision.
         if collides && myself.id < sender && !self.has_granted() {
             self.take_new_epoch();
             self.log(
@@ -371,7 +385,8 @@ impl Machine {
         self.state.nodes().map(|node| node.config_epoch).max().unwrap_or(0)
     }
 
-    /// Without asking anybody. If another node does the same, the collision is resolved when they meet.
+    /// Takes a new config epoch without consensus. If another node takes the same one, the
+    /// collision is resolved when they exchange heartbeats.
     pub(super) fn take_new_epoch(&mut self) {
         self.state.current_epoch += 1;
         self.state.myself_mut().config_epoch = self.state.current_epoch;
@@ -381,7 +396,8 @@ impl Machine {
 
     pub(super) fn hear_shard_id(&mut self, sender: NodeId, told: Option<NodeId>) {
         let node = self.state.node(&sender).expect("a member");
-        // A replica's is its primary's: it may say its old one until it has heard from that.
+        // A replica has its primary's shard ID. It may announce its old one until it has heard from
+        // the primary.
         let of_primary =
             node.primary.and_then(|id| self.state.node(&id)).map(|primary| primary.shard_id);
         let Some(shard_id) = of_primary.or(told) else { return };
@@ -395,7 +411,7 @@ impl Machine {
         }
     }
 
-    /// Becomes a replica of that node, or changes to it.
+    /// Makes this node a replica of `primary`.
     pub(super) fn follow(&mut self, primary: NodeId) {
         let shard_id = self.state.node(&primary).expect("a member").shard_id;
         let keeps_history = shard_id == self.myself().shard_id;
@@ -426,7 +442,7 @@ impl Machine {
             format!("Configuration change detected. Reconfiguring myself as a replica of {named}"),
         );
         self.follow_at_its_address(primary, keeps_history);
-        // Paused writes must find a replica when they go on, not the primary that this node was.
+        // When paused writes resume, they must already see this node as a replica.
         self.push(Action::SlotsChanged);
         self.end_manual_failover();
     }

@@ -1,12 +1,12 @@
-//! Whether a replica has a complete copy of its primary's data, and how old the copy is.
+//! Tracks whether a replica has a complete copy of its primary's data, and how old the copy is.
 //!
-//! A replica that has not finished a sync must not take over. Its shard would lose all keys, since the nodes that still have
-//! them would then sync from the new, empty primary.
+//! A replica that has not finished a sync must not take over. Its shard would lose all keys,
+//! because the nodes that still have them would then sync from the new, empty primary.
 
 use super::Machine;
 
 impl Machine {
-    /// The data side has told how it stands.
+    /// Updates the replica's sync status after the data side has reported new facts.
     pub(super) fn note_copy(&mut self) {
         if self.myself().is_primary() || self.facts.in_step_ms.is_none() {
             return;
@@ -17,13 +17,13 @@ impl Machine {
         }
     }
 
-    /// The data belongs to another group, or to none: the first sync is still to come.
+    /// Marks the local data as not belonging to this shard until the first sync completes.
     pub(super) fn begin_copy(&mut self) {
         self.state.awaits_sync = true;
         self.in_step_ms = None;
     }
 
-    /// A whole copy of what a primary of this group had at some time.
+    /// Whether this node has a complete, possibly outdated, copy of its shard's data.
     pub(super) fn has_copy(&self) -> bool {
         #[cfg(test)]
         if self.has_fault(super::Fault::EmptyReplicaStands) {
@@ -32,15 +32,17 @@ impl Machine {
         self.facts.is_whole && !self.state.awaits_sync
     }
 
-    /// Bytes of the group's replication stream that this node has.
+    /// Returns this node's replication offset, or 0 for a replica without a complete copy.
     pub(super) fn offset(&self) -> u64 {
         if self.myself().is_primary() || self.has_copy() { self.facts.offset } else { 0 }
     }
 
-    /// By `cluster-replica-validity-factor`. A link that is up but brings no data keeps them no younger.
+    /// Whether the data is too old for an automatic failover under
+    /// `cluster-replica-validity-factor`. A link that is up but delivers no data does not count as
+    /// fresh.
     pub(super) fn data_is_too_old(&self) -> bool {
         let timeout_ms = self.config.node_timeout_ms;
-        // It takes a node timeout to find out that the primary has failed.
+        // Add one node timeout, the time it takes to detect the primary's failure.
         let allowed_ms = timeout_ms * (self.config.replica_validity_factor + 1)
             + self.config.ping_replica_period_ms;
         self.config.replica_validity_factor > 0
@@ -55,9 +57,10 @@ mod tests {
     use crate::message::{Body, NodeFlags};
     use crate::state::{Node, State};
 
-    /// CLUSTER SLOTS had no word of a new replica until its next heartbeats had come round.
+    /// Regression: a replica announces its first data immediately, so that CLUSTER SLOTS lists it
+    /// without waiting for the next heartbeats.
     #[test]
-    fn the_others_hear_at_once_that_a_replica_has_data() {
+    fn replica_announces_its_first_data_immediately() {
         let mut primary = Node::new(NodeId::from_random([2; 20]), NodeFlags::PRIMARY);
         primary.ip = Some([127, 0, 0, 1].into());
         let mut myself = Node::new(NodeId::from_random([1; 20]), NodeFlags::REPLICA);
@@ -71,7 +74,7 @@ mod tests {
             Action::Connect { link, .. } => Some(*link),
             _ => None,
         });
-        machine.link_up(1, link.expect("it connects"), [127, 0, 0, 1].into());
+        machine.link_up(1, link.expect("the node connects"), [127, 0, 0, 1].into());
         let mut is_told = |offset: u64| {
             while machine.poll_action().is_some() {}
             machine.set_facts(2, Facts { offset, in_step_ms: Some(2), is_whole: true });

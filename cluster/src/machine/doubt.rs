@@ -1,19 +1,21 @@
-//! A primary that returns after an absence takes no writes until a majority confirms that it still is a primary. This
-//! prevents a split brain.
+//! Prevents split brain: a primary that returns after an absence accepts no writes until a majority
+//! confirms that it is still the primary.
 //!
-//! The primary may have been down, frozen, or on the minority side of a partition. A replica may have been elected in its
-//! place. So it pings the voters, and waits until a majority has answered a ping that was sent since its return. If a replica
-//! has taken over, the primary hears of the newer claim and follows that node (see `claims`).
+//! The primary may have been down, frozen, or on the minority side of a partition, and a replica
+//! may have been elected in its place. So it pings the voters and waits until a majority has
+//! answered a ping sent since its return. If a replica has taken over, the primary learns of the
+//! newer claim and follows that node (see `claims`).
 //!
-//! - Ringfort nodes send news of slot owners before such an answer, on the same link.
-//! - Redis and Valkey nodes send the news on another link. Their answers count only after a delay, as they do among
-//!   themselves.
+//! - Ringfort nodes send slot ownership updates before such an answer, on the same link.
+//! - Redis and Valkey nodes send the updates on another link. Their answers count only after a
+//!   delay, as they do among themselves.
 //!
-//! If a primary crashes and is back within the node timeout, no other node notices. But it may have lost writes that were not
-//! on disk. So it announces its restart and its offset. A replica with a greater offset stands for election (see `election`).
-//! Until it has won, or all replicas have answered and none has more data, no replica may sync from the restarted primary.
-//! The primary does not wait for a replica that cannot win: one with `cluster-replica-no-failover`,
-//! or one that has failed since it answered.
+//! If a primary crashes and returns within the node timeout, no other node notices, but it may have
+//! lost writes that were not on disk. So it announces its restart and its offset, and a replica
+//! with a higher offset starts an election (see `election`). No replica may sync from the restarted
+//! primary until that election is won, or all replicas have answered and none has more data. The
+//! primary does not wait for a replica that cannot win: one with `cluster-replica-no-failover`, or
+//! one that has failed since it answered.
 
 use crate::id::NodeId;
 use crate::message::NodeFlags;
@@ -24,29 +26,31 @@ use super::{Level, Machine, Peer};
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Doubt {
     since_ms: u64,
-    /// Its data may be older than its replicas'.
+    /// Whether the primary has restarted, so that its data may be older than its replicas'.
     has_restarted: bool,
-    /// Since when a majority has confirmed it, after a restart: others could have answered by then, too.
+    /// When a majority confirmed the primary after a restart. The timeouts for its replicas start
+    /// then.
     confirmed_ms: Option<u64>,
 }
 
-/// Peers' answers count after so long.
+/// The delay after which answers from Redis and Valkey nodes count as confirmation.
 const PEERS_DELAY_MS: u64 = 2000;
 
-/// A replica that has not answered after so long is not there.
+/// A replica that has not answered within this time is considered absent.
 const SILENCE_MS: u64 = 2000;
 
-/// After so many node timeouts a replica with more data has had its chance.
+/// How many node timeouts a restarted primary waits for a replica with more data to take over.
 const TIMEOUTS_FOR_REPLICAS: u64 = 10;
 
-/// A primary that was frozen for so long may have been replaced: the other nodes last heard of it up to half of the timeout
-/// before. Shorter pauses are normal on a busy machine.
+/// Returns how long a primary must have been frozen to suspect that it was replaced. The other
+/// nodes may have last heard from it up to half a node timeout earlier. Shorter pauses are normal
+/// on a busy machine.
 pub fn missed_after_ms(node_timeout_ms: u64) -> u64 {
     (node_timeout_ms / 2).max(250)
 }
 
 impl Doubt {
-    /// About what the others know, from now on.
+    /// Starts waiting for a majority to answer pings sent from `now_ms` on.
     pub(super) fn begin(now_ms: u64) -> Doubt {
         Doubt { since_ms: now_ms, has_restarted: false, confirmed_ms: None }
     }
@@ -58,19 +62,21 @@ impl Doubt {
 }
 
 impl Machine {
-    /// Whether replicas may sync from this node. A primary that has just restarted may have less than they.
+    /// Whether replicas may sync from this node. They may not while it is a restarted primary that
+    /// could have less data than they do.
     pub fn feeds_replicas(&self) -> bool {
         !self.doubt.is_some_and(|doubt| doubt.has_restarted)
     }
 
-    /// A primary that may have been replaced does not vote. Once a majority has confirmed it, it
-    /// votes even while it waits for a successor: otherwise primaries that restart together would
-    /// leave each other's replicas without a majority.
+    /// Whether this primary must abstain because it may have been replaced. Once a majority has
+    /// confirmed it, it votes even while it waits for a successor: otherwise primaries that restart
+    /// together would leave each other's replicas without a majority.
     pub(super) fn is_too_doubtful_to_vote(&self) -> bool {
         self.doubt.is_some_and(|doubt| !self.is_confirmed(doubt))
     }
 
-    /// The machine was not called for so long: the process or its host was stopped.
+    /// Requires confirmation by a majority if the machine was not called for `still_ms`, long
+    /// enough to suggest that the process or its host was frozen.
     pub(super) fn note_stand_still(&mut self, still_ms: u64) {
         if still_ms >= missed_after_ms(self.config.node_timeout_ms)
             && self.myself().may_vote()
@@ -98,7 +104,7 @@ impl Machine {
         }
     }
 
-    /// Whether a node is pinged because its confirmation is needed, not because a ping is due.
+    /// Whether `node` must be pinged ahead of schedule because its confirmation is needed.
     pub(super) fn asks_whether_still_primary(&self, node: &Node, peer: &Peer) -> bool {
         if let Some(claimed_ms) = self.claimed_ms.filter(|_| node.may_vote()) {
             return peer.answered_ms.is_none_or(|asked_ms| asked_ms < claimed_ms);
@@ -115,7 +121,7 @@ impl Machine {
         peer.answered_ms.is_some_and(|asked_ms| asked_ms >= Self::counts_from_ms(peer, doubt))
     }
 
-    /// Answers to pings that were sent before do not count.
+    /// Returns the earliest send time of a ping whose answer from this peer counts as confirmation.
     fn counts_from_ms(peer: &Peer, doubt: Doubt) -> u64 {
         if peer.is_ringfort { doubt.since_ms } else { doubt.since_ms + PEERS_DELAY_MS }
     }
@@ -129,7 +135,8 @@ impl Machine {
         confirmed.count() >= self.quorum()
     }
 
-    /// `age_ms`: for how long it has been confirmed.
+    /// Whether a restarted primary may resume with its own data instead of waiting for a replica
+    /// that has more. `age_ms` is the time since a majority confirmed it.
     fn has_enough_data(&mut self, doubt: Doubt, age_ms: u64) -> bool {
         let myself = self.my_id();
         let replicas = self
@@ -156,7 +163,7 @@ impl Machine {
         }
         self.log(
             Level::Warning,
-            format!("{ahead} has more data than we, but did not take over: we go on without it"),
+            format!("Replica {ahead} has more data than this node but did not take over; continuing without that data"),
         );
         true
     }

@@ -1,16 +1,18 @@
-//! Automatic failover: a replica takes over from its failed primary when a majority of the primaries with slots votes for it.
+//! Automatic failover: a replica takes over from its failed primary when a majority of the
+//! primaries with slots votes for it.
 //!
 //! 1. The primary is marked as failed (see `failure`).
-//! 2. Its replicas stand for election, the one with the most data first. Each election has an epoch of its own. A replica
-//!    without a complete copy of the data does not stand (see `copy`).
+//! 2. Its replicas start elections, the one with the most data first. Each election has its own
+//!    epoch. A replica without a complete copy of the data does not take part (see `copy`).
 //! 3. Each voter votes once per epoch. The vote is on disk before it is sent.
-//! 4. The winner owns its primary's slots. Its config epoch is the epoch of the election, which is greater than any other.
-//!    Its data side becomes a primary, and all nodes are told.
+//! 4. The winner owns its primary's slots. Its config epoch is the election's epoch, which is
+//!    higher than any other. Its data side becomes a primary, and all nodes are notified.
 //!
-//! Once all replicas of a failed primary have said that they see it as failed, their offsets are final. Then the replica with
-//! the greatest offset stands without a delay. Otherwise each replica waits according to its rank. Valkey 9 does so too, but
-//! it spreads the elections of several failed primaries over half seconds, and waits for four node timeouts after a lost
-//! election. Here the next election follows within the time that a vote takes.
+//! Once all replicas of a failed primary have reported it as failed, their offsets are final, and
+//! the replica with the highest offset starts its election without delay. Otherwise each replica
+//! waits according to its rank. Valkey 9 does the same, but it staggers the elections for several
+//! failed primaries by half seconds, and waits four node timeouts after a lost election. Here the
+//! next election follows within the time that a vote takes.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +30,7 @@ pub(super) enum Candidacy {
     None,
     Waiting {
         since_ms: u64,
-        /// Drawn once, so that two equals do not stand together again and again.
+        /// A random delay, chosen once, so that two equal candidates do not keep colliding.
         random_ms: u64,
     },
     Asking {
@@ -38,8 +40,9 @@ pub(super) enum Candidacy {
     },
 }
 
-/// The votes of one election. Late votes count for twice the node timeout: a voter may have to write its vote to a slow disk
-/// first, and a Redis node votes for a replica group only once in that time.
+/// The votes received in one election. Late votes count for twice the node timeout, because a voter
+/// may have to write its vote to a slow disk first, and a Redis node votes only once per shard in
+/// that time.
 #[derive(Clone, Debug)]
 pub(super) struct Ballot {
     asked_ms: u64,
@@ -49,24 +52,27 @@ pub(super) struct Ballot {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cause {
     PrimaryFailed,
-    /// It restarted with less data than we have, and asks for a successor.
+    /// The primary restarted with less data than this replica has, and asks for a successor.
     PrimaryLostData,
     ByHand,
 }
 
-/// Between the elections of replicas whose primaries failed together: the time to send a vote and to write it to disk.
+/// The spacing between the elections for primaries that failed together: enough time to write a
+/// vote to disk and send it.
 const SPACING_MS: u64 = 10;
-/// A replica that has no data may not know yet who else there is.
+/// An extra election delay for a replica without data, which may not know the other replicas yet.
 const EMPTY_REPLICA_MS: u64 = 500;
-/// An election is usually over by then. A replica that wins later first asks whether another node has won a newer election.
+/// An election normally finishes within this time. A replica that wins later first checks that no
+/// other node has won a newer election.
 const VOTES_MS: u64 = 500;
-/// The minimum for the time in which votes count: see [`Ballot`].
+/// The minimum time for which an election accepts votes. See [`Ballot`].
 const OPEN_MS_MIN: u64 = 2000;
 
-/// Why a replica does not stand.
+/// The reason reported when a replica cannot fail over because it has no complete copy of the data.
 pub(super) const NO_COPY: &str = "this replica has not finished a sync with its primary yet";
 
-/// Why a vote is refused, as Valkey numbers it from 9.2 on; all that we do with it is count.
+/// The reason code sent with a refused vote, as numbered by Valkey 9.2 and later. Ringfort only
+/// counts refusals and ignores the code.
 const REFUSED: u8 = 0;
 
 impl Machine {
@@ -81,7 +87,7 @@ impl Machine {
 
     pub(super) fn pursue_election(&mut self) {
         let cause = match self.cause() {
-            // An election that goes on may have something to say itself.
+            // Keep the reason while an election is running, because the election may set its own.
             Ok(cause) => {
                 if cause.is_none() {
                     self.explain(String::new());
@@ -128,8 +134,8 @@ impl Machine {
                 if is_over
                     || votes + self.votes_to_come(*epoch, *since_ms, refusals) < self.quorum()
                 {
-                    self.explain(format!("{votes} of {} needed votes came", self.quorum()));
-                    // Two candidates that have split the votes should not stand at the same time again.
+                    self.explain(format!("received {votes} of the {} votes needed", self.quorum()));
+                    // Add jitter, so that two candidates that split the votes do not collide again.
                     let random_ms = self.random.below(VOTES_MS / 2);
                     self.candidacy =
                         Candidacy::Waiting { since_ms: self.now_ms + random_ms, random_ms: 0 };
@@ -138,7 +144,8 @@ impl Machine {
         }
     }
 
-    /// Why this node stands in an election now, or in words why it does not although its primary does not answer.
+    /// Returns why this node should run an election now, or `None` if none is needed. Returns `Err`
+    /// with an explanation if one is needed but not possible.
     fn cause(&self) -> Result<Option<Cause>, String> {
         let primary = self.myself().primary.and_then(|id| self.state.node(&id));
         let Some(primary) = primary.filter(|_| self.myself().is_replica()) else { return Ok(None) };
@@ -165,13 +172,13 @@ impl Machine {
             self.state.nodes().filter(|node| node.may_vote() && !node.is_suspect()).count();
         if voters < self.quorum() {
             return Err(format!(
-                "{voters} of {} primaries with slots are in reach, and {} have to agree",
+                "only {voters} of {} primaries with slots are reachable, and {} must agree",
                 self.voters_len,
                 self.quorum()
             ));
         }
         if !primary.has_failed() {
-            return Err("most primaries have not said yet that the primary has failed".to_owned());
+            return Err("a majority of primaries has not yet reported the primary as failed".to_owned());
         }
         if self.data_is_too_old() {
             return Err("the data is older than cluster-replica-validity-factor allows".to_owned());
@@ -183,7 +190,7 @@ impl Machine {
         (2 * self.config.node_timeout_ms).max(OPEN_MS_MIN)
     }
 
-    /// Voters that have been asked, and may answer yet.
+    /// Counts the voters that were asked in this election and may still grant their vote.
     fn votes_to_come(&self, epoch: u64, since_ms: u64, refusals: &BTreeSet<NodeId>) -> usize {
         let voters = self.state.nodes().zip(self.peers.values());
         let asked = voters.filter(|(node, peer)| {
@@ -220,7 +227,7 @@ impl Machine {
         self.step_ms() * (1 + 2 * self.rank()) + random_ms + for_newcomers_ms + queue_ms
     }
 
-    /// Other replicas of our primary that may stand.
+    /// Returns the other replicas of this node's primary that are eligible for failover.
     fn siblings(&self) -> impl Iterator<Item = &Node> {
         let myself = self.myself();
         let siblings = self
@@ -232,20 +239,23 @@ impl Machine {
         })
     }
 
-    /// How many of them have more data, or as much and a smaller name.
+    /// Returns this replica's rank: the number of sibling replicas with more data, or with as much
+    /// data and a smaller ID.
     fn rank(&self) -> u64 {
         let mine = (std::cmp::Reverse(self.offset()), self.my_id());
         self.siblings().filter(|node| (std::cmp::Reverse(node.offset), node.id) < mine).count()
             as u64
     }
 
-    /// The others see the primary as gone too, so their offsets are final, and none is greater than ours.
+    /// Whether this replica is certain to be the best candidate: all siblings see the primary as
+    /// failed, so their offsets are final, and none ranks ahead of it.
     fn is_best(&self) -> bool {
         let agree = self.siblings().all(|node| node.flags.has(NodeFlags::MY_PRIMARY_FAILED));
         agree && self.offset() > 0 && self.rank() == 0
     }
 
-    /// Elections for primaries that failed together would share the votes of an epoch, so they queue by shard id.
+    /// Counts the failed shards whose elections go before ours. Simultaneous elections would split
+    /// the votes of an epoch, so they are ordered by shard ID.
     fn failed_groups_before_ours(&self) -> u64 {
         let ours = self.myself().shard_id;
         let failed = self.state.nodes().filter(|node| node.has_failed() && node.may_vote());
@@ -258,7 +268,9 @@ impl Machine {
         failed.filter(|node| node.shard_id < ours).filter(has_chance).count() as u64
     }
 
-    /// Said whether or not this replica stands: the others stand without a delay once all have said it.
+    /// Tells the sibling replicas that this node sees its primary as failed. This is sent even if
+    /// this replica is not a candidate, because the others skip their delay only once all have
+    /// reported it.
     pub(super) fn say_that_primary_failed(&mut self) {
         let flags = &mut self.state.myself_mut().flags;
         if !flags.has(NodeFlags::MY_PRIMARY_FAILED) {
@@ -281,10 +293,10 @@ impl Machine {
         let why = match cause {
             Cause::PrimaryFailed => "Our master has failed.",
             Cause::PrimaryLostData => "Our master has lost data that we have.",
-            Cause::ByHand => "An operator wants it.",
+            Cause::ByHand => "Requested by an operator.",
         };
         self.log(Level::Notice, format!("Starting a failover election for epoch {epoch}. {why}"));
-        // A voter that has not heard of the failure yet may take the best replica's word for it.
+        // Let a voter that has not yet heard of the failure trust the best replica.
         let force_ack = cause != Cause::PrimaryFailed || self.is_best();
         let ballot = Ballot { asked_ms: self.now_ms, votes: BTreeSet::new() };
         self.ballots.insert(epoch, ballot);
@@ -298,7 +310,7 @@ impl Machine {
         }
     }
 
-    /// Another replica asks for this node's vote.
+    /// Handles a replica's request for this node's vote.
     pub(super) fn handle_auth_request(&mut self, link: LinkId, candidate: NodeId, header: &Header) {
         if !self.myself().may_vote() {
             return;
@@ -311,7 +323,7 @@ impl Machine {
                     Level::Notice,
                     format!("Failover auth denied to {}: {reason}", self.named(candidate)),
                 );
-                // Without this news the candidate would ask in vain for ever, if the owner is gone too.
+                // Without this update, the candidate would retry forever if the owner is down too.
                 let behind = self.outdated_primary(candidate, header);
                 if let Some(owner) = self.newer_owner(header).or(behind) {
                     self.send_update(link, owner);
@@ -328,13 +340,13 @@ impl Machine {
         let primary = node.primary.and_then(|id| self.state.node(&id));
         let (asked, current) = (header.current_epoch, self.state.current_epoch);
         let reason = if self.is_too_doubtful_to_vote() {
-            Some("we do not know yet whether we are still a master")
+            Some("this node is not yet confirmed as a master")
         } else if asked < current {
             return Some(format!("reqEpoch ({asked}) < curEpoch({current})"));
         } else if self.state.last_vote_epoch >= asked {
             return Some(format!("already voted for epoch {}", self.state.last_vote_epoch));
         } else if self.greatest_config_epoch() >= asked {
-            Some("slots were claimed by this epoch")
+            Some("this epoch is already in use as a config epoch")
         } else if !node.is_replica() {
             Some("it is a master node")
         } else if primary.is_none() {
@@ -351,9 +363,10 @@ impl Machine {
         reason.map(str::to_owned)
     }
 
-    /// The primary has a newer config epoch than the candidate knows: it may have claimed more slots in a slot migration. If
-    /// the candidate won now, it would not own these slots, and the writes to them would be lost. The refusal therefore comes
-    /// with an UPDATE about the primary, and the candidate tries again.
+    /// Returns the candidate's primary if it has a newer config epoch than the candidate knows. The
+    /// primary may have claimed more slots in a slot migration. If the candidate won now, it would
+    /// not own those slots, and the writes to them would be lost. The refusal therefore includes an
+    /// UPDATE about the primary, and the candidate retries.
     fn outdated_primary(&self, candidate: NodeId, header: &Header) -> Option<NodeId> {
         let primary = self.state.node(&self.state.node(&candidate)?.primary?)?;
         (primary.config_epoch > header.config_epoch).then_some(primary.id)
@@ -386,7 +399,8 @@ impl Machine {
         self.send(link, Body::AuthAck);
     }
 
-    /// A replica of this node has its vote, and may win with it yet.
+    /// Whether this node recently voted for one of its own replicas, which may still win that
+    /// election.
     pub(super) fn may_have_successor(&self) -> bool {
         self.gave_way_ms.is_some_and(|gave_way_ms| self.now_ms < gave_way_ms + self.open_ms())
     }
@@ -410,7 +424,8 @@ impl Machine {
         }
     }
 
-    /// Another node owns slots by this epoch, so an older election cannot be won any more.
+    /// Abandons elections up to `config_epoch`. Another node owns slots under that epoch, so they
+    /// can no longer be won.
     pub(super) fn give_up_election_won_by(&mut self, config_epoch: u64) {
         self.ballots.retain(|epoch, _| *epoch > config_epoch);
         if matches!(&self.candidacy, Candidacy::Asking { epoch, .. } if *epoch <= config_epoch) {
@@ -427,7 +442,8 @@ impl Machine {
         self.state.myself_mut().flags.set(NodeFlags::MY_PRIMARY_FAILED, has_failed);
     }
 
-    /// The primary has restarted with less data than we have, or has found that it has enough.
+    /// Records, from the primary's message header, whether it has restarted with less data than
+    /// this replica has.
     pub(super) fn hear_of_lost_data(&mut self, header: &Header) {
         let has_lost_data = header.is_returning && header.offset < self.offset();
         if self.primary_lost_data != has_lost_data {
@@ -443,12 +459,14 @@ impl Machine {
         self.log(Level::Notice, format!("configEpoch set to {epoch} after successful failover"));
         self.replace_primary();
         if self.now_ms >= asked_ms + VOTES_MS {
-            // The votes may have come in time, and found this node standing still or cut off. Much may have happened since.
+            // The votes may have been delayed while this node was frozen or partitioned, so the
+            // result may be outdated.
             self.doubt = Some(Doubt::begin(self.now_ms));
         }
     }
 
-    /// Owns what the primary owned, by an epoch that is ours already.
+    /// Takes over the primary's slots under this node's current config epoch, and becomes a
+    /// primary.
     pub(super) fn replace_primary(&mut self) {
         let Some(primary) = self.myself().primary else { return };
         let slots = self.state.node(&primary).map(|node| node.slots().clone()).unwrap_or_default();

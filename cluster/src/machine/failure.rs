@@ -1,16 +1,17 @@
-//! Failure detection. A node that has not answered for the node timeout is suspected (`PFAIL`, `fail?`). When a majority of
-//! the primaries with slots suspects it, it has failed (`FAIL`), and all nodes are told.
+//! Failure detection. A node that has not answered for the node timeout is suspected (`PFAIL`,
+//! `fail?`). When a majority of the primaries with slots suspects it, it is marked as failed
+//! (`FAIL`), and all nodes are notified.
 //!
-//! Redis and Valkey report a suspicion with their next heartbeats, so the majority is found up to a second late. Here a
-//! suspicion is reported at once. In a small cluster all nodes are told, in a large one only the replicas of the suspect,
-//! which have to act.
+//! Redis and Valkey report a suspicion in their next heartbeats, so the majority is reached up to a
+//! second late. Here a suspicion is reported immediately: to all nodes in a small cluster, and in a
+//! large one only to the suspect's replicas, which have to act.
 
 use crate::id::NodeId;
 use crate::message::{Body, Gossip, NodeFlags};
 
 use super::{Level, Machine};
 
-/// Up to so many nodes everybody is told at once of every suspicion.
+/// The largest cluster in which every suspicion is immediately sent to all nodes.
 const SMALL_CLUSTER: usize = 100;
 
 impl Machine {
@@ -18,7 +19,7 @@ impl Machine {
         self.suspects_len > 0
     }
 
-    /// They have not answered for the node timeout.
+    /// Marks nodes that have not answered for the node timeout as `PFAIL`, and reports them.
     pub(super) fn suspect(&mut self, suspects: Vec<NodeId>) {
         for id in &suspects {
             self.set_suspicion(*id, true);
@@ -42,7 +43,7 @@ impl Machine {
             of_primary.filter(is_suspect).map(|(id, primary)| (id, vec![entry(&primary)])).collect()
         };
         for (id, nodes) in told {
-            // Without extensions a receiver would think that we announce nothing any more.
+            // Without extensions, the receiver would think that we no longer announce anything.
             let extensions = self.peers[&id]
                 .link
                 .map(|link| self.gossip_for(link).extensions)
@@ -51,7 +52,7 @@ impl Machine {
         }
     }
 
-    /// A member says that another one has failed.
+    /// Records the member `sender`'s report that node `id` is failing.
     pub(super) fn hear_report(&mut self, sender: NodeId, id: NodeId) {
         let may_vote = self.state.node(&sender).is_some_and(|node| node.may_vote());
         let is_settled = self.state.node(&id).is_none_or(|node| node.has_failed());
@@ -62,7 +63,7 @@ impl Machine {
         }
     }
 
-    /// A member says that another one is well.
+    /// Removes `sender`'s failure report about node `id`, which it now reports as healthy.
     pub(super) fn withdraw_report(&mut self, sender: NodeId, id: NodeId) {
         let voter = self.peers[&sender].number;
         if let Some(reports) = self.reports.get_mut(&id) {
@@ -73,13 +74,14 @@ impl Machine {
         }
     }
 
-    /// How many voting primaries other than this node say that it has failed.
+    /// Returns the number of other voting primaries that report node `id` as failing.
     pub(super) fn reports_len(&mut self, id: NodeId) -> usize {
         let (now_ms, stretch_ms) = (self.now_ms, self.config.node_timeout_ms);
         self.reports.get_mut(&id).map_or(0, |reports| reports.len(now_ms, stretch_ms))
     }
 
-    /// Marks a suspect as failed if a majority agrees. The reports of others are not enough while the node answers this one.
+    /// Marks a suspected node as failed if a majority agrees. Reports from others are not enough
+    /// while the node still answers this one.
     fn judge(&mut self, id: NodeId) {
         if !self.state.node(&id).is_some_and(|node| node.flags.has(NodeFlags::MAYBE_FAILED)) {
             return;
@@ -119,14 +121,14 @@ impl Machine {
         self.todo.save = true;
     }
 
-    /// It has answered.
+    /// Clears the suspicion of a node that has answered, and its `FAIL` flag where that is safe.
     pub(super) fn clear_failure(&mut self, id: NodeId) {
         self.set_suspicion(id, false);
         let now_ms = self.now_ms;
         let node = self.state.node_mut(&id).expect("a member");
         let Some(failed_ms) = node.failed_ms.filter(|_| node.has_failed()) else { return };
-        // A primary that has failed may be about to lose its slots to a replica. If nobody has taken them after a while,
-        // nobody will, and it is better served by the one that is back.
+        // A failed primary may be about to lose its slots to a replica. If no replica has taken
+        // them after a while, none will, and the returning primary should serve them again.
         if node.may_vote() && now_ms - failed_ms <= 2 * self.config.node_timeout_ms {
             return;
         }
@@ -167,9 +169,10 @@ mod tests {
         Node::new(NodeId::from_random([number; 20]), NodeFlags::PRIMARY)
     }
 
-    /// Valkey's replicas wait with an election until all of them have said so, and one that did not stand never did.
+    /// Regression: a replica reports its primary's failure even if it is not a candidate, because
+    /// Valkey replicas delay their election until all siblings have reported it.
     #[test]
-    fn a_replica_says_that_its_primary_failed_whether_or_not_it_stands() {
+    fn ineligible_replica_still_reports_its_primary_as_failed() {
         let (primary, other) = (node(2).id, node(3).id);
         let mut myself = Node::new(node(1).id, NodeFlags::REPLICA);
         myself.primary = Some(primary);

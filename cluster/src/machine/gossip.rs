@@ -1,8 +1,10 @@
-//! Gossip: what heartbeats say about third nodes, and what a node announces of itself beside its address.
+//! Gossip: the information about other nodes in heartbeats, and the extensions in which a node
+//! announces its own names and ports.
 //!
-//! A heartbeat carries some members picked at random, and all members that its sender suspects. A node need not ping a member
-//! that has just answered another node. In a large cluster this saves most of the pings. Ringfort nodes tell each other only
-//! of new answers, so half as many entries as Redis sends have a greater effect.
+//! A heartbeat describes some randomly chosen members, and all members that its sender suspects. A
+//! node need not ping a member that has just answered another node, which saves most pings in a
+//! large cluster. Ringfort nodes gossip only recent answers to each other, so half as many entries
+//! as Redis sends have more effect.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -14,18 +16,21 @@ use crate::state::{Announced, Node};
 use super::{LinkId, Machine};
 
 const ENTRIES_MIN: usize = 3;
-/// The part of the cluster that a heartbeat tells a peer of, and one of ours.
+/// A heartbeat to a Redis or Valkey node describes one in this many nodes. `OUR_PART` is the same
+/// for Ringfort nodes.
 const PEERS_PART: usize = 10;
 const OUR_PART: usize = 20;
 
-/// Added to the seconds of a [`Extension::Forgotten`], among our nodes only: it was met again.
+/// A flag in the TTL of an [`Extension::Forgotten`], meaning that the node was met again. Used only
+/// between Ringfort nodes.
 const MET_AGAIN: u64 = 1 << 63;
 
-/// For so long heartbeats say that a node was forgotten, or was met again.
+/// How long heartbeats announce that a node was forgotten or met again.
 const NEWS_MS: i64 = 60_000;
 
-/// So says Redis 7.0, which writes a warning into its log for each other extension that it gets. All others tell their shard
-/// too, or do not know yet whether extensions are read.
+/// Whether the gossip's extensions are all host names, which identifies Redis 7.0. That version
+/// logs a warning for every other extension it receives. All other versions also send their shard
+/// ID, or send no extensions yet.
 pub(super) fn has_names_only(gossip: &Gossip) -> bool {
     let is_name = |extension: &Extension| matches!(extension, Extension::HostName(_));
     !gossip.extensions.is_empty() && gossip.extensions.iter().all(is_name)
@@ -50,8 +55,8 @@ impl Machine {
                 && Some(node.id) != receiver
                 && (node.is_connected || node.slots_len() > 0)
         };
-        // An answer that is not new spares the receiver no ping. The first few are told of in any case, for who is not
-        // known yet.
+        // An old answer saves the receiver no ping. The first few nodes are always included, so
+        // that unknown nodes are discovered.
         let fresh_ms = self.now_ms.saturating_sub(self.config.node_timeout_ms / 4);
         let is_news = |node: &Node| {
             !is_ringfort || node.pong_received_ms.is_some_and(|pong_ms| pong_ms > fresh_ms)
@@ -96,7 +101,7 @@ impl Machine {
             (!text.is_empty()).then(|| make(text.clone()))
         };
         let news = self.news_of_members.iter().filter_map(|(id, (is_forgotten, since_ms))| {
-            // Rounded down: news that grew younger on its way from node to node would overtake what was done since.
+            // Round down: an event that appeared newer with each hop would override later events.
             let left_s = (since_ms + NEWS_MS - now_ms) as u64 / 1000;
             let ttl_s = if *is_forgotten { left_s } else { MET_AGAIN | left_s };
             (*is_forgotten || is_ringfort).then_some(Extension::Forgotten { id: *id, ttl_s })
@@ -115,8 +120,8 @@ impl Machine {
         of_itself.into_iter().flatten().chain(news).collect()
     }
 
-    /// Takes in what a member says about other nodes. Gossip from a sender that is not a member is ignored: it could name a
-    /// thousand nodes that do not exist, and this node would try to connect to all of them.
+    /// Applies a member's gossip about other nodes. Gossip from non-members is ignored: it could
+    /// name a thousand nodes that do not exist, and this node would try to connect to all of them.
     pub(super) fn hear_gossip(&mut self, sender: NodeId, gossip: Gossip) {
         for entry in gossip.nodes {
             if entry.id == self.my_id() {
@@ -134,7 +139,7 @@ impl Machine {
     }
 
     fn hear_of_well_member(&mut self, sender: NodeId, entry: &GossipNode) {
-        // Hardly ever is there any, and this is done a million times.
+        // This is a hot path, and there are hardly ever any reports.
         if !self.reports.is_empty() {
             self.withdraw_report(sender, entry.id);
         }
@@ -145,7 +150,7 @@ impl Machine {
         let now_ms = self.now_ms;
         let node = self.state.node_mut(&entry.id).expect("a member");
         if !node.is_suspect() {
-            // Somebody else has had an answer, which spares us a ping. Clocks may differ by a little.
+            // Another node's recent pong saves us a ping. Allow for a little clock skew.
             let is_newer = pong_ms.is_some_and(|pong_ms| pong_ms <= now_ms + 500)
                 && pong_ms > node.pong_received_ms;
             if is_newer && node.ping_sent_ms.is_none() && !has_reports {
@@ -153,7 +158,7 @@ impl Machine {
             }
             return;
         }
-        // We do not reach it and the sender does. Perhaps it has moved.
+        // The sender can reach the node and we cannot, so its address may have changed.
         if let Some(ip) = entry.ip.filter(|_| !entry.flags.has(NodeFlags::NO_ADDRESS)) {
             self.move_node(entry.id, ip, entry.ports);
         }
@@ -167,7 +172,7 @@ impl Machine {
         {
             return;
         }
-        // What it is it says itself, when we have connected.
+        // The node reports its other details itself once we have connected.
         let role = NodeFlags(entry.flags.0 & NodeFlags::PRIMARY.with(NodeFlags::REPLICA).0);
         let mut node = Node::new(entry.id, role);
         (node.ip, node.ports) = (entry.ip, entry.ports);
@@ -177,7 +182,7 @@ impl Machine {
 
     fn hear_announcements(&mut self, sender: NodeId, extensions: Vec<Extension>) {
         if extensions.is_empty() {
-            // It does not know yet that we read them.
+            // The sender does not know yet that we support extensions.
             return;
         }
         let mut announced = Announced::default();
@@ -197,7 +202,7 @@ impl Machine {
                 Extension::Unknown { .. } => {}
             }
         }
-        // The news may have been that the sender itself is forgotten.
+        // An extension may have said that the sender itself is forgotten.
         let Some(node) = self.state.node_mut(&sender) else { return };
         if *node.announced != announced {
             node.announced = Arc::new(announced);
@@ -207,7 +212,8 @@ impl Machine {
         self.hear_shard_id(sender, shard_id);
     }
 
-    /// What was done last counts, wherever that was: the seconds left say when.
+    /// Applies gossip that node `id` was forgotten or met again. The most recent event wins,
+    /// wherever it happened; its time is derived from the remaining TTL.
     fn hear_news_of_member(&mut self, sender: NodeId, id: NodeId, ttl_s: u64) {
         let is_forgotten = ttl_s & MET_AGAIN == 0;
         let left_ms = ((ttl_s & !MET_AGAIN) as i64).saturating_mul(1000).min(NEWS_MS);
@@ -226,8 +232,8 @@ impl Machine {
         self.news_of_members.insert(id, (is_forgotten, since_ms));
     }
 
-    /// CLUSTER FORGET: the node stays out until it is met again. Redis and Valkey make it a member again after a minute, if
-    /// one of them still knows it.
+    /// Implements CLUSTER FORGET: the node stays out of the cluster until it is met again. Redis
+    /// and Valkey readmit it after a minute if any node still knows it.
     pub(super) fn forget_node(&mut self, id: NodeId) {
         if self.state.node(&id).is_some() {
             self.remove_node(id);
@@ -257,7 +263,8 @@ mod tests {
         Node::new(NodeId::from_random([number; 20]), NodeFlags::PRIMARY)
     }
 
-    /// Whether a machine that has forgotten a node `since_ms` ago still does, when a member says this of it.
+    /// Whether a node that was forgotten `since_ms` ago stays forgotten after a member gossips a
+    /// `Forgotten` extension with `ttl_s` about it.
     fn stays_forgotten(since_ms: i64, ttl_s: u64, is_ringfort: bool) -> bool {
         let forgotten = node(3).id;
         let mut state = State::new(node(1));
@@ -276,9 +283,10 @@ mod tests {
         machine.state.forgotten.contains(&forgotten)
     }
 
-    /// Its log had a warning for each heartbeat of ours, once it had a host name of its own.
+    /// Regression: Redis 7.0 is sent only host name extensions, because it logs a warning for each
+    /// other one.
     #[test]
-    fn redis_7_0_is_told_of_host_names_only() {
+    fn redis_7_0_receives_only_host_name_extensions() {
         let announced = Announced { host_name: "here".to_owned(), ..Announced::default() };
         let config = Config { announced, ..Config::default() };
         let mut machine = Machine::new(State::new(node(1)), config, Facts::default(), 1, 0);
@@ -298,9 +306,9 @@ mod tests {
         }
     }
 
-    /// The look at the members once began at a random hexadecimal id, and found the same few each time where ids are others.
+    /// Regression: gossip covers all members even if their IDs are not hexadecimal.
     #[test]
-    fn all_members_are_told_of_whatever_their_ids_are() {
+    fn gossip_covers_members_with_any_id() {
         let id = |number: usize| NodeId::parse(format!("{number:z>40}").as_bytes()).unwrap();
         let mut state = State::new(node(1));
         (0..50).for_each(|number| state.insert(Node::new(id(number), NodeFlags::PRIMARY)));
@@ -314,11 +322,10 @@ mod tests {
         assert_eq!(told.len(), 50);
     }
 
-    /// A Valkey node counts the seconds down to 0 in its heartbeats, and we once took that for a way to say that a node
-    /// was met again: a minute after CLUSTER FORGET it was back. Then a node that was forgotten soon after it was met
-    /// came back by those who still told of the meeting.
+    /// Regression: only a newer "met again" event from a Ringfort node readmits a forgotten node.
+    /// Neither a Valkey TTL that has counted down to 0 nor gossip about an earlier meeting does.
     #[test]
-    fn a_node_is_a_member_again_only_by_our_own_nodes_later_word() {
+    fn only_newer_ringfort_gossip_readmits_a_forgotten_node() {
         assert!(stays_forgotten(50_000, 0, false));
         assert!(stays_forgotten(50_000, MET_AGAIN | 60, false));
         assert!(stays_forgotten(10_000, MET_AGAIN | 30, true));

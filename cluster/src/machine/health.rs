@@ -1,4 +1,4 @@
-//! Whether the cluster can serve, as this node sees it: `cluster_state` in CLUSTER INFO.
+//! Whether the cluster can serve clients, as seen by this node: `cluster_state` in CLUSTER INFO.
 
 use ringfort_core::slot::SLOTS;
 
@@ -6,11 +6,11 @@ use crate::state::{FailReason, Health};
 
 use super::{Level, Machine};
 
-/// What clients of this node get.
+/// Which client commands this node currently serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Service {
     Everything,
-    /// The cluster is down, and `cluster-allow-reads-when-down` is set.
+    /// Only reads: the cluster is down, and `cluster-allow-reads-when-down` is set.
     Reads,
     Nothing,
 }
@@ -60,10 +60,10 @@ impl Machine {
     fn in_words(&self, reason: FailReason) -> String {
         match reason {
             FailReason::Starting => {
-                "waiting until a majority confirms that we still own our slots".to_owned()
+                "waiting for a majority to confirm that this node still owns its slots".to_owned()
             }
             FailReason::NoMajority => format!(
-                "fewer than {} of {} primaries are in reach",
+                "fewer than {} of {} primaries are reachable",
                 self.quorum(),
                 self.voters_len
             ),
@@ -75,7 +75,7 @@ impl Machine {
                     .map(|node| node.slots_len())
                     .sum();
                 format!(
-                    "{} slots have no owner that works",
+                    "{} slots have no working owner",
                     SLOTS - self.state.slots_assigned() + failed
                 )
             }

@@ -1,20 +1,24 @@
-//! Heartbeats: pings and their answers. They find out which nodes are alive, introduce new nodes, and carry what each node
-//! says of itself.
+//! Heartbeats: pings and pongs. They detect which nodes are alive, introduce new nodes, and carry
+//! each node's own state.
 //!
-//! **Pings.** A node is pinged when no member has had an answer from it for half the node timeout, as far as gossip tells.
-//! One more node is pinged at random each second. Redis nodes all notice the same silence at the same moment, and ping
-//! together. Ringfort nodes ping each other up to a quarter of the timeout earlier, by a random amount for each pair. So the
-//! first answer saves the others most of their pings.
+//! **Pings.** A node is pinged when, according to gossip, no member has had a pong from it for half
+//! the node timeout. One more node is pinged at random each second. Redis nodes all notice the same
+//! silence at the same moment and ping together. Ringfort nodes ping each other up to a quarter of
+//! the timeout earlier, by a random amount for each pair, so the first pong saves the others most
+//! of their pings.
 //!
-//! **Handshakes.** CLUSTER MEET names an address. The node there has a made-up ID until it has answered with its own.
+//! **Handshakes.** CLUSTER MEET gives an address. The node there has a random placeholder ID until
+//! it answers with its own.
 //!
-//! **Unknown senders.** The cluster bus has no authentication, so anybody who can reach the port can send messages. Until a
-//! sender is a member, this node does little for it:
+//! **Unknown senders.** The cluster bus has no authentication, so any host that can reach the port
+//! can send messages. This node does little for a sender that is not a member:
 //!
-//! - It becomes a member only if it answers at the address that it names.
-//! - What it says about other nodes is ignored. Its heartbeats say it again once it is a member.
-//! - There are limits on its links (`links`), on handshakes under way (below), and in `node/src/cluster` on buffered bytes
-//!   (`bus`) and on connections being opened (`connecting`). The log lines about such senders are limited too.
+//! - The sender becomes a member only if it answers at the address that it announces.
+//! - Its gossip about other nodes is ignored. Its heartbeats repeat that gossip once it is a
+//!   member.
+//! - There are limits on its links (`links`), on handshakes in progress (below), and, in
+//!   `node/src/cluster`, on buffered bytes (`bus`) and on connections being opened (`connecting`).
+//!   Log lines about such senders are rate-limited too.
 
 use std::net::IpAddr;
 
@@ -32,28 +36,30 @@ pub(super) enum Kind {
     Meet,
 }
 
-/// What a node needs from us now.
+/// An action that is due for another node during the periodic check.
 enum Care {
-    /// It was to be met, and did not answer in time.
+    /// Remove the node: its handshake has timed out.
     GiveUp,
     Connect,
-    /// It may live elsewhere by now: its host name tells.
+    /// Resolve the node's host name, because its address may have changed.
     LookUp,
-    /// The link may be broken even if the node is well.
+    /// Reopen the link, which may be broken even though the node is healthy.
     Reconnect,
     Ping,
-    /// It has not answered for the node timeout.
+    /// Mark the node as `PFAIL`: it has not answered for the node timeout.
     Suspect,
 }
 
-/// Of so many nodes picked at random, the one that has been silent for longest is pinged.
+/// The sample size for the random ping. The sampled node that has been silent longest is pinged.
 const RANDOM_PICKS: usize = 5;
 const RANDOM_PING_TICKS: u64 = 10;
 
-/// Handshakes under way at a time; further senders of MEET have to wait. As many as the largest clusters have nodes.
+/// The maximum number of handshakes in progress; further MEET senders must retry. It equals the
+/// size of the largest clusters.
 const MET_MAX: usize = 1000;
 
-/// A node that cannot be reached for so long is looked up by its host name, and again after each node timeout.
+/// A node that has been unreachable for this long has its host name resolved, and again after each
+/// node timeout.
 const LOST_MS: u64 = 1000;
 
 impl Machine {
@@ -109,7 +115,7 @@ impl Machine {
         let is_lost = !node.is_connected
             && node.ping_sent_ms.is_some_and(|since_ms| age_ms(since_ms) > LOST_MS);
         let may_look_up = peer.looked_up_ms.is_none_or(|last_ms| age_ms(last_ms) > timeout_ms);
-        // Where a name stands for the address, it is looked up with each connection.
+        // A host name that is used as the address is already resolved on every connection.
         let has_name = node.ip.is_some_and(|ip| ip.is_name());
         if is_lost && may_look_up && !has_name && !node.announced.host_name.is_empty() {
             needs(Care::LookUp);
@@ -124,7 +130,7 @@ impl Machine {
             return;
         };
         let waits_ms = node.ping_sent_ms.map(age_ms);
-        // A node that is busy with published messages may be slow to answer, but not for so long.
+        // A node that is busy with Pub/Sub messages may answer slowly, but not this slowly.
         let is_stuck = waits_ms.is_some_and(|waits_ms| {
             (waits_ms > timeout_ms / 2 && age_ms(peer.heard_ms) > timeout_ms / 2)
                 || waits_ms > 2 * timeout_ms
@@ -132,7 +138,7 @@ impl Machine {
         if is_stuck && age_ms(self.links[&link].since_ms) > timeout_ms / 2 {
             return needs(Care::Reconnect);
         }
-        // A node that was to be met has answered, but has not pinged us: it may not know us yet.
+        // The node answered our MEET but has not pinged us, so it may not know us yet.
         if node.flags.has(NodeFlags::MEET)
             && node.is_connected
             && node.ping_sent_ms.is_none()
@@ -154,7 +160,8 @@ impl Machine {
         }
     }
 
-    /// When it will have been silent for the node timeout. Whatever it says proves that it is alive.
+    /// Returns when the node will have been silent for the node timeout, if a ping is pending. Any
+    /// message from it proves that it is alive.
     fn fails_ms(&self, node: &Node, peer: &Peer) -> Option<u64> {
         let silent_since_ms = node.ping_sent_ms?.max(peer.heard_ms);
         (!node.is_in_handshake()).then_some(silent_since_ms + self.config.node_timeout_ms + 1)
@@ -178,14 +185,14 @@ impl Machine {
         }
     }
 
-    /// On the link that we opened to it.
+    /// Sends a heartbeat to the node on the outbound link, if there is one.
     pub(super) fn send_heartbeat_to(&mut self, id: NodeId, kind: Kind) {
         let now_ms = self.now_ms;
         let Some(peer) = self.peers.get_mut(&id) else { return };
         let Some(link) = peer.link else { return };
         let node = self.state.node_mut(&id).expect("each peer is a node");
         let is_to_be_met = node.flags.has(NodeFlags::MEET) && kind != Kind::Pong;
-        let known = self.links.get_mut(&link).expect("a peer's links are there");
+        let known = self.links.get_mut(&link).expect("a peer's links exist");
         let is_first = is_to_be_met && !std::mem::replace(&mut known.has_met, true);
         let kind = match kind {
             Kind::Pong => Kind::Pong,
@@ -194,7 +201,7 @@ impl Machine {
         };
         if kind != Kind::Pong {
             peer.pinged_ms = now_ms;
-            // The next answer may be to one that is on its way already.
+            // The next pong may answer a ping that is already in flight.
             if node.ping_sent_ms.is_none() {
                 peer.asked_ms = now_ms;
             }
@@ -203,7 +210,7 @@ impl Machine {
         self.send_heartbeat(link, kind);
     }
 
-    /// Unless what was just heard has ended the link.
+    /// Sends a heartbeat on `link`, unless the link has been closed in the meantime.
     pub(super) fn send_heartbeat(&mut self, link: LinkId, kind: Kind) {
         if !self.links.contains_key(&link) {
             return;
@@ -224,12 +231,12 @@ impl Machine {
         header: &Header,
         gossip: Gossip,
     ) {
-        let known = self.links.get_mut(&link).expect("the message came on it");
+        let known = self.links.get_mut(&link).expect("the message arrived on this link");
         known.reads_names_only = gossip::has_names_only(&gossip);
         let reads_names_only = known.reads_names_only;
         let (is_inbound, peer_ip, local_ip) = (known.is_inbound, known.peer_ip, known.local_ip);
-        // Only a node that was told our address sends MEET, so where it arrives is where we are. After a restart we may be
-        // elsewhere, and the first ping tells.
+        // Only a node that was given our address sends MEET, so the link's local address is ours.
+        // After a restart the address may have changed, and the first ping reveals it.
         if kind == Kind::Meet || (kind == Kind::Ping && !self.has_learnt_ip) {
             self.learn_own_ip(local_ip);
         }
@@ -263,11 +270,12 @@ impl Machine {
                 }
             }
         } else if kind == Kind::Meet && self.is_welcome(header, &gossip) || self.is_back(header) {
-            // It becomes a member if it answers where it says that it lives.
+            // The sender becomes a member if it answers at the address it announces.
             self.take_back(header.sender);
             self.start_handshake(header.ip.unwrap_or(peer_ip), header.ports, NodeFlags::default());
         }
-        // Behind what the sender has to know before it may think that all is well: see `doubt`.
+        // The pong must follow any UPDATE, because the sender treats it as confirmation: see
+        // `doubt`.
         if kind != Kind::Pong && self.links.contains_key(&link) {
             let outvotes =
                 header.is_unconfirmed && self.state.last_vote_epoch >= header.config_epoch;
@@ -281,7 +289,7 @@ impl Machine {
 
     fn handle_answer(&mut self, id: NodeId) {
         let now_ms = self.now_ms;
-        let peer = self.peers.get_mut(&id).expect("each node has one");
+        let peer = self.peers.get_mut(&id).expect("each node has a peer entry");
         peer.answered_ms = Some(peer.asked_ms);
         let is_recognised = peer.greeted_ms.is_some_and(|greeted_ms| peer.asked_ms > greeted_ms);
         if let Some(link) = peer.link.and_then(|link| self.links.get_mut(&link)) {
@@ -292,19 +300,20 @@ impl Machine {
         self.clear_failure(id);
     }
 
-    /// The node that answers on a link that we opened. `None`: it is not the one that we looked for, and the link is gone.
+    /// Identifies the node that answered on an outbound link. Returns `None`, and closes the link,
+    /// if it is not the expected node.
     fn recognise(&mut self, link: LinkId, header: &Header) -> Option<NodeId> {
-        let expected = self.links[&link].node.expect("we connect to nodes only");
+        let expected = self.links[&link].node.expect("an outbound link has a node");
         if expected == header.sender {
             return Some(expected);
         }
         let answering = header.sender;
         let (peer_ip, is_search) = (self.links[&link].peer_ip, self.peers[&expected].is_search);
-        let node = self.state.node(&expected).expect("a node's links end with it");
+        let node = self.state.node(&expected).expect("a node's links are removed with it");
         if !node.is_in_handshake() {
             self.log(
                 Level::Notice,
-                format!("{answering} answers where {expected} was: its address is unknown now"),
+                format!("Node {answering} answered at the address of {expected}, whose address is now unknown"),
             );
             self.lose_address(expected);
             if answering != self.my_id() && self.state.member(&answering).is_some() {
@@ -318,7 +327,7 @@ impl Machine {
             self.remove_node(expected);
             if is_known && answering != self.my_id() {
                 self.move_node(answering, header.ip.unwrap_or(peer_ip), header.ports);
-                // We may be unknown to it: it was to be met.
+                // The node was to be met, so it may not know us yet.
                 self.state
                     .node_mut(&answering)
                     .expect("known")
@@ -335,17 +344,17 @@ impl Machine {
         Some(answering)
     }
 
-    /// The handshake is over: the made-up name gives way to the node's own.
+    /// Completes a handshake by replacing the placeholder ID with the node's real ID.
     fn name_node(&mut self, made_up: NodeId, header: &Header) {
-        let mut peer = self.peers.remove(&made_up).expect("each node has one");
-        let mut node = self.state.remove(&made_up).expect("it was there");
+        let mut peer = self.peers.remove(&made_up).expect("each node has a peer entry");
+        let mut node = self.state.remove(&made_up).expect("the node exists");
         let role = NodeFlags::PRIMARY.with(NodeFlags::REPLICA);
         node.id = header.sender;
         node.shard_id = header.sender;
         node.flags =
             NodeFlags(node.flags.without(NodeFlags::HANDSHAKE).0 | header.flags.0 & role.0);
         for link in [peer.link, peer.inbound].into_iter().flatten() {
-            self.links.get_mut(&link).expect("a peer's links are there").node = Some(node.id);
+            self.links.get_mut(&link).expect("a peer's links exist").node = Some(node.id);
         }
         peer.heard_ms = self.now_ms;
         self.log(Level::Notice, format!("Handshake with node {} completed.", node.id));
@@ -356,10 +365,10 @@ impl Machine {
         self.todo.save = true;
     }
 
-    /// Whether a node that we do not know, and that has sent MEET, may come in.
+    /// Whether to accept a MEET from an unknown node.
     fn is_welcome(&self, header: &Header, gossip: &Gossip) -> bool {
-        // A Valkey node sends MEET of its own accord when it finds that it was forgotten, and tells of the others. One that
-        // was reset and is to be met again knows nobody.
+        // A Valkey node that finds itself forgotten sends an unsolicited MEET, with gossip about
+        // other nodes. A node that was reset in order to be met again knows no other nodes.
         let is_unasked = self.state.forgotten.contains(&header.sender)
             && !header.is_ringfort
             && !gossip.nodes.is_empty();
@@ -367,12 +376,15 @@ impl Machine {
         !is_unasked && met.count() < MET_MAX
     }
 
-    /// Whether peers have met a node again that was forgotten, and given it slots.
+    /// Whether the sender is a forgotten node that Redis or Valkey nodes have readmitted and given
+    /// slots.
     fn is_back(&self, header: &Header) -> bool {
         self.state.forgotten.contains(&header.sender) && self.owns_by_newer_epoch(header)
     }
 
-    /// `flags` beside HANDSHAKE. Nothing happens if one with this address is under way.
+    /// Starts a handshake with the node at this address and returns its placeholder ID. `flags` are
+    /// set in addition to HANDSHAKE. If a handshake with the address is already in progress, only
+    /// adds the flags and returns `None`.
     pub(super) fn start_handshake(
         &mut self,
         ip: IpOrName,
@@ -396,8 +408,8 @@ impl Machine {
         Some(id)
     }
 
-    /// Looks whether a member can be reached at an address, as after a restart in which all nodes got new ones. An unknown
-    /// node that answers there does not become a member.
+    /// Probes an address for an existing member, for example after a restart in which all nodes got
+    /// new addresses. An unknown node that answers there does not become a member.
     pub fn search(&mut self, now_ms: u64, ip: IpOrName, ports: Ports) {
         self.advance_to(now_ms);
         if let Some(id) = self.start_handshake(ip, ports, NodeFlags::default()) {
@@ -406,7 +418,7 @@ impl Machine {
         self.settle();
     }
 
-    /// What the host name of a node that does not answer stands for by now.
+    /// Reports the address that an unreachable node's host name now resolves to.
     pub fn handle_resolved(&mut self, now_ms: u64, id: NodeId, ip: IpAddr) {
         self.advance_to(now_ms);
         if let Some(ports) =
@@ -417,7 +429,7 @@ impl Machine {
         self.settle();
     }
 
-    /// A node lives at this address, whatever was known before.
+    /// Updates a node's address, and reconnects if its bus address has changed.
     pub(super) fn move_node(&mut self, id: NodeId, ip: IpOrName, ports: Ports) {
         let node = self.state.node_mut(&id).expect("a member");
         if (node.ip, node.ports) == (Some(ip), ports) {
@@ -466,7 +478,8 @@ impl Machine {
         }
     }
 
-    /// Makes the data follow a primary where it is, if that is known; once it is, this happens again.
+    /// Tells the data side to replicate from `primary` if its address is known. Called again once
+    /// the address becomes known.
     pub(super) fn follow_at_its_address(&mut self, primary: NodeId, keeps_history: bool) {
         if let Some((ip, ports)) =
             self.state.node(&primary).and_then(|node| Some((node.ip?, node.ports)))
@@ -483,7 +496,8 @@ mod tests {
     use crate::message::{GossipNode, Message};
     use crate::state::State;
 
-    /// An unknown sender names other nodes, and its own address.
+    /// Delivers a heartbeat from an unknown sender with bus port `bus` and gossip about many
+    /// invented nodes.
     fn tell(machine: &mut Machine, link: LinkId, is_meet: bool, bus: u16) {
         let node = |number: u16| {
             let mut id = [9; 20];
@@ -513,9 +527,10 @@ mod tests {
         ports.collect()
     }
 
-    /// We once took all nodes that a stranger's MEET named for members, and connected to each.
+    /// Regression: a MEET from an unknown node starts a handshake with that node only, not with the
+    /// nodes in its gossip.
     #[test]
-    fn a_stranger_is_met_himself_and_brings_nobody() {
+    fn gossip_from_an_unknown_node_is_ignored() {
         let myself = Node::new(NodeId::from_random([1; 20]), NodeFlags::PRIMARY);
         let mut machine =
             Machine::new(State::new(myself), Config::default(), Facts::default(), 1, 0);

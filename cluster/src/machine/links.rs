@@ -1,7 +1,7 @@
-//! Connections to other nodes (links), and what is sent on them.
+//! Connections to other nodes (links), and sending messages on them.
 //!
-//! Each node opens a link to every other node and pings it there. Answers come back on the link that the ping came on. So two
-//! nodes have two links between them.
+//! Each node opens a link to every other node and sends its pings there. Pongs return on the same
+//! link. So each pair of nodes has two links.
 
 use std::net::IpAddr;
 
@@ -12,37 +12,40 @@ use crate::message::{Body, Header, Message, NodeFlags};
 use super::heartbeat::Kind;
 use super::{Action, Level, Machine};
 
-/// Inbound links from senders that are not members, as far as is known. All nodes of a cluster may connect at once to one
-/// that has just started, but they soon say who they are.
+/// The maximum number of inbound links whose sender is not known to be a member. All nodes of a
+/// cluster may connect at once to one that has just started, but they soon identify themselves.
 const STRANGERS_MAX: usize = 200;
 
-/// Between two log lines that there are too many.
+/// The minimum interval between warnings about too many unidentified links.
 const TELL_MS: u64 = 60_000;
 
-/// A connection, for as long as it lasts.
+/// Identifies one connection of the cluster bus. IDs are not reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkId(u64);
 
 #[derive(Debug)]
 pub(super) struct Link {
-    /// The node at the other end, as far as it is known.
+    /// The node at the other end, if known.
     pub(super) node: Option<NodeId>,
     pub(super) is_inbound: bool,
     pub(super) is_up: bool,
     pub(super) since_ms: u64,
     pub(super) peer_ip: IpOrName,
-    /// Where the other end finds us.
+    /// The local address of the connection, at which the other end reaches this node.
     pub(super) local_ip: Option<IpAddr>,
     pub(super) reads_extensions: bool,
-    /// But no others than host names: see [`super::gossip::has_names_only`].
+    /// Whether the other end supports only the host name extension. See
+    /// [`super::gossip::has_names_only`].
     pub(super) reads_names_only: bool,
-    /// The node has answered a ping of ours after it had come to know us, so it knows whose link this is.
+    /// Whether the other end is known to associate this link with us: it has answered a ping sent
+    /// after it learned our ID.
     pub(super) is_recognised: bool,
-    /// A MEET has gone out on it. Valkey 8.0 ends when another one follows while it still gets to know this node.
+    /// Whether a MEET has been sent on this link. Valkey 8.0 crashes if a second one arrives during
+    /// its handshake.
     pub(super) has_met: bool,
 }
 
-/// A message's type as on the wire.
+/// Returns the type number of a message in the wire format.
 pub fn number_of(body: &Body) -> usize {
     match body {
         Body::Ping(_) => 0,
@@ -54,7 +57,7 @@ pub fn number_of(body: &Body) -> usize {
         Body::AuthAck => 6,
         Body::Update { .. } => 7,
         Body::ManualFailoverStart => 8,
-        // What others would send as a module's message.
+        // These use the type that Redis and Valkey use for module messages.
         Body::GrantSlots { .. } | Body::EndMove { .. } => 9,
         Body::PublishShard { .. } => 10,
         Body::AuthNack { .. } => 11,
@@ -62,7 +65,7 @@ pub fn number_of(body: &Body) -> usize {
 }
 
 impl Machine {
-    /// Another node has connected: the name by which its messages come in.
+    /// Registers an inbound connection, and returns the link ID to pass with its messages.
     pub fn accept(&mut self, now_ms: u64, peer_ip: IpAddr, local_ip: IpAddr) -> LinkId {
         self.advance_to(now_ms);
         self.make_room_for_stranger();
@@ -75,7 +78,7 @@ impl Machine {
         self.insert_link(link)
     }
 
-    /// Closes the oldest link whose sender is still unknown, if there are too many.
+    /// Closes the oldest link whose sender is still unknown, if there are too many such links.
     fn make_room_for_stranger(&mut self) {
         let strangers = self.links.iter().filter(|(_, it)| it.is_inbound && it.node.is_none());
         let strangers: Vec<_> = strangers.map(|(id, link)| (*id, link.peer_ip)).collect();
@@ -89,40 +92,42 @@ impl Machine {
             self.log(
                 Level::Warning,
                 format!(
-                    "More than {STRANGERS_MAX} connections to the cluster bus are from no node that we know, one of them from \
-                     {peer_ip}: the oldest are being closed"
+                    "More than {STRANGERS_MAX} cluster bus connections are from unknown nodes, including one from \
+                     {peer_ip}; closing the oldest"
                 ),
             );
         }
     }
 
-    /// A connection that was asked for is there. `local_ip` is its own end's address.
+    /// Reports that an outbound connection has been established. `local_ip` is the address of its
+    /// local end.
     pub fn link_up(&mut self, now_ms: u64, link: LinkId, local_ip: IpAddr) {
         self.advance_to(now_ms);
         let Some(known) = self.links.get_mut(&link).filter(|link| !link.is_inbound) else { return };
         (known.is_up, known.since_ms, known.local_ip) = (true, now_ms, Some(local_ip));
-        let id = known.node.expect("we connect to nodes only");
-        let node = self.state.node_mut(&id).expect("a node's links end with it");
+        let id = known.node.expect("an outbound link has a node");
+        let node = self.state.node_mut(&id).expect("a node's links are removed with it");
         node.is_connected = true;
         let waiting_since = node.ping_sent_ms;
         let kind = if node.flags.has(NodeFlags::MEET) { Kind::Meet } else { Kind::Ping };
         self.send_heartbeat_to(id, kind);
-        // No answer to an earlier one can come on this link.
+        // A pong on this new link cannot answer an earlier ping.
         self.peer_mut(id).asked_ms = now_ms;
-        // It has been silent since the last link broke, if not longer.
-        let node = self.state.node_mut(&id).expect("it was there");
+        // Keep the earlier time: the node has been silent at least since the last link broke.
+        let node = self.state.node_mut(&id).expect("the node exists");
         node.ping_sent_ms = waiting_since.or(node.ping_sent_ms);
         self.settle();
     }
 
-    /// A link has ended, or could not be opened.
+    /// Reports that a link was closed or could not be opened.
     pub fn link_down(&mut self, now_ms: u64, link: LinkId) {
         self.advance_to(now_ms);
         self.forget_link(link);
         self.settle();
     }
 
-    /// Passes a client's message on. One for a sharded channel concerns its own replica group only.
+    /// Forwards a client's Pub/Sub message to the other nodes. A sharded message goes only to this
+    /// node's shard.
     pub fn publish(&mut self, now_ms: u64, channel: &[u8], message: &[u8], is_sharded: bool) {
         self.advance_to(now_ms);
         let group = self.myself().shard_id;
@@ -142,14 +147,14 @@ impl Machine {
         }
     }
 
-    /// Whether the light header, which does not name the sender, may be used on a link. Valkey closes a link on which it gets
-    /// such a message before it knows the sender.
+    /// Whether the light header, which does not name the sender, may be used on a link. Valkey
+    /// closes a link that delivers such a message before it knows the sender.
     pub fn is_recognised(&self, link: LinkId) -> bool {
         self.links.get(&link).is_some_and(|link| link.is_recognised)
     }
 
-    /// A published message whose light header does not name its sender: it is from the member at the other end. If that is
-    /// not known yet, the link is closed.
+    /// Handles a Pub/Sub message with a light header, attributing it to the member at the other end
+    /// of the link. Closes the link if that member is not known yet.
     pub fn handle_published(&mut self, now_ms: u64, link: LinkId, body: Body) {
         self.advance_to(now_ms);
         let sender = self.links.get(&link).and_then(|link| link.node);
@@ -160,12 +165,12 @@ impl Machine {
         self.deliver(body);
     }
 
-    /// For tests: a message is lost on its last way.
+    /// For tests: counts a message as received, but drops it.
     pub fn lose(&mut self, body: &Body) {
         self.state.traffic.received[number_of(body)] += 1;
     }
 
-    /// `body` is a published message.
+    /// Delivers the Pub/Sub message in `body` to local subscribers.
     pub(super) fn deliver(&mut self, body: Body) {
         let (channel, message, is_sharded) = match body {
             Body::Publish { channel, message } => (channel, message, false),
@@ -175,12 +180,12 @@ impl Machine {
         self.push(Action::Deliver { channel, message, is_sharded });
     }
 
-    /// The links to and from members: the name of each, the member, and whether that has opened it.
+    /// Returns each link to or from a known node: its ID, the node, and whether it is inbound.
     pub fn links(&self) -> impl Iterator<Item = (LinkId, NodeId, bool)> {
         self.links.iter().filter_map(|(id, link)| Some((*id, link.node?, link.is_inbound)))
     }
 
-    /// Members that we have a link to, itself not among them.
+    /// Returns the other members to which an outbound link is up.
     pub(super) fn connected_members(&self) -> Vec<NodeId> {
         let members =
             self.state.nodes().filter(|node| node.is_connected && !node.is_in_handshake());
@@ -190,7 +195,8 @@ impl Machine {
     pub(super) fn connect(&mut self, id: NodeId) {
         let node = self.state.node_mut(&id).expect("a node");
         let Some(ip) = node.ip else { return };
-        // It counts as asked from now on: a host that is gone answers no connection either.
+        // Start the failure timer now, because a dead host does not answer connection attempts
+        // either.
         node.ping_sent_ms.get_or_insert(self.now_ms);
         let bus_port = node.ports.bus;
         let link = Link { node: Some(id), ..self.new_link(ip) };
@@ -251,7 +257,8 @@ impl Machine {
         }
     }
 
-    /// The member that a message is from; an inbound link belongs to it from now on.
+    /// Returns the member that sent a message, if any, and associates an inbound link with that
+    /// member.
     pub(super) fn sender_of(&mut self, link: LinkId, header: &Header) -> Option<NodeId> {
         let id = self.state.member(&header.sender)?.id;
         if id == self.my_id() {
@@ -263,7 +270,7 @@ impl Machine {
             {
                 owner.inbound = None;
             }
-            // The one before is most likely dead, and has not noticed yet.
+            // The previous inbound link is most likely dead without our having noticed.
             if let Some(before) = self.peer_mut(id).inbound.replace(link) {
                 self.disconnect(before);
             }
@@ -292,7 +299,7 @@ impl Machine {
         LinkId(self.last_link)
     }
 
-    /// Whether it was there.
+    /// Removes a link from the state, and returns whether it existed.
     fn forget_link(&mut self, link: LinkId) -> bool {
         let Some(ended) = self.links.remove(&link) else { return false };
         let Some((id, peer)) = ended.node.and_then(|id| Some((id, self.peers.get_mut(&id)?)))
@@ -306,8 +313,8 @@ impl Machine {
             peer.link = None;
             let node = self.state.node_mut(&id).expect("each peer is a node");
             node.is_connected = false;
-            // A process that dies closes its links, so the time until it counts as failed begins here and not with the
-            // next ping. All who knew it begin at the same moment, and come to the same end together.
+            // A dying process closes its links, so start the failure timer now instead of at the
+            // next ping. All its peers then start at the same moment and time out together.
             node.ping_sent_ms.get_or_insert(self.now_ms);
         }
         true
@@ -329,7 +336,8 @@ mod tests {
 
     const IP: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
-    /// A machine, and the link of its cluster's other member, which has said who it is.
+    /// Returns a machine and the inbound link of the cluster's other member, which has identified
+    /// itself.
     fn linked() -> (Machine, LinkId) {
         let machine = |nodes: [Node; 2]| {
             let [myself, other] = nodes;
@@ -346,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_keep_only_so_many_links_and_push_out_no_member() {
+    fn unidentified_links_are_limited_and_evict_no_member() {
         let (mut ours, _) = linked();
         let strangers: Vec<LinkId> =
             (0..STRANGERS_MAX as u64 + 50).map(|ms| ours.accept(ms, IP, IP)).collect();
@@ -361,9 +369,10 @@ mod tests {
         assert_eq!((&closed[..], lines), (&strangers[..50], 1));
     }
 
-    /// Valkey closed the link when a message was published while it was being met, and missed those that followed.
+    /// Regression: full headers are used until the peer knows this node, because Valkey otherwise
+    /// closes the link and misses later Pub/Sub messages.
     #[test]
-    fn a_node_that_may_not_know_us_yet_gets_whole_headers() {
+    fn node_that_may_not_know_us_gets_full_headers() {
         let mut peer = node(2);
         peer.ip = Some(IP.into());
         let id = peer.id;
@@ -376,13 +385,13 @@ mod tests {
             ours.handle_message(now_ms, link, Message { header, body });
         };
         ours.tick(0);
-        let link = ours.peers[&id].link.expect("it connects");
+        let link = ours.peers[&id].link.expect("the node connects");
         ours.link_up(1, link, IP);
         say(&mut ours, 2, link, Body::Pong);
-        assert!(!ours.is_recognised(link), "it answers strangers too");
+        assert!(!ours.is_recognised(link), "the peer also answers unknown nodes");
         let inbound = ours.accept(3, IP, IP);
         say(&mut ours, 3, inbound, Body::Ping);
-        assert!(!ours.is_recognised(link), "our answer is on its way");
+        assert!(!ours.is_recognised(link), "our pong may still be in flight");
         ours.advance_to(4);
         ours.send_heartbeat_to(id, Kind::Ping);
         say(&mut ours, 5, link, Body::Pong);
@@ -390,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn a_light_message_is_its_links_members_and_strangers_send_none() {
+    fn light_messages_are_accepted_only_from_members() {
         let (mut ours, link) = linked();
         let body = Body::Publish { channel: b"news".into(), message: b"hello".into() };
 

@@ -1,8 +1,9 @@
-//! CLUSTER FAILOVER: a replica takes over from a primary that works, without losing a write.
+//! CLUSTER FAILOVER: a replica takes over from a healthy primary without losing writes.
 //!
 //! 1. The replica asks the primary to pause its writes.
-//! 2. The primary does so, and says at which offset its replication stream stands.
-//! 3. When the replica has applied all of it, it stands for election. Voters do not refuse because the primary is well.
+//! 2. The primary does so, and reports its final replication offset.
+//! 3. When the replica has reached that offset, it starts an election. Voters grant their vote even
+//!    though the primary has not failed.
 
 use crate::id::NodeId;
 use crate::message::{Body, Header};
@@ -12,13 +13,13 @@ use super::{Action, Level, Machine};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ManualFailover {
     None,
-    /// As a primary, to this replica.
+    /// This node is the primary, and is handing over to `replica`.
     Giving {
         replica: NodeId,
         end_ms: u64,
         is_paused: bool,
     },
-    /// As a replica.
+    /// This node is the replica that is taking over.
     Taking {
         end_ms: u64,
         stage: Stage,
@@ -27,23 +28,26 @@ pub(super) enum ManualFailover {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// The replica has not finished a sync yet. The primary need not pause its writes for that.
+    /// The replica has not finished a sync yet. The primary need not pause writes during that sync.
     Syncing,
-    /// The primary has not said yet where its writes stand.
+    /// Waiting for the primary to report its offset after pausing writes.
     Asked,
-    /// The data has to come to this offset.
+    /// Waiting for replication to reach this offset.
     Behind(u64),
     Standing,
 }
 
-/// The primary pauses its writes for longer than the replica may still win, so that no write gets lost in between.
+/// How much longer the primary pauses writes than the replica has to win, so that no write is lost
+/// in between.
 const MARGIN_MS: u64 = 1000;
 
-/// A replica that is to take over has so long to finish its first sync. Clients do not wait meanwhile.
+/// How long a replica that is to take over has to finish its first sync. Clients are not paused
+/// meanwhile.
 const SYNC_MS: u64 = 60_000;
 
 impl Machine {
-    /// The data side has paused all writes, and the stream ends at `offset`.
+    /// Reports that the data side has paused all writes, and that the replication stream ends at
+    /// `offset`.
     pub fn writes_paused(&mut self, now_ms: u64, offset: u64) {
         self.advance_to(now_ms);
         self.facts.offset = offset;
@@ -59,14 +63,15 @@ impl Machine {
         matches!(self.manual_failover, ManualFailover::Giving { is_paused: true, .. })
     }
 
-    /// The replica is pinged all the time, in case it has missed where our writes stand.
+    /// Whether writes are paused for a manual failover to replica `id`. It is then pinged
+    /// continually, in case it missed the paused offset.
     pub(super) fn gives_way_to(&self, id: NodeId) -> bool {
         matches!(self.manual_failover, ManualFailover::Giving { replica, is_paused: true, .. } if replica == id)
     }
 
     pub(super) fn is_taking_over(&self) -> bool {
-        // After that the primary takes writes again. A replica that was frozen since then must not win with the votes that it
-        // finds.
+        // After `end_ms` the primary accepts writes again. A replica that was frozen until then
+        // must not win with votes that it finds queued.
         matches!(self.manual_failover, ManualFailover::Taking { stage: Stage::Standing, end_ms }
             if self.now_ms <= end_ms)
     }
@@ -94,8 +99,8 @@ impl Machine {
         let timeout_ms = self.config.manual_failover_timeout_ms;
         let end_ms = self.now_ms + timeout_ms + MARGIN_MS;
         self.manual_failover = ManualFailover::Giving { replica, end_ms, is_paused: false };
-        // The pause ends by itself at that time. It is longer than the failover may take, in case this core is frozen then,
-        // or does not know yet which node has won.
+        // The pause expires by itself at this time. It outlasts the failover timeout, in case this
+        // worker is frozen then or does not yet know which node has won.
         self.push(Action::PauseWrites { until_ms: end_ms.max(self.now_ms + 2 * timeout_ms) });
     }
 
@@ -109,7 +114,7 @@ impl Machine {
         }
     }
 
-    /// Whether there is something to settle.
+    /// Advances this replica's manual failover. Returns whether its stage changed.
     pub(super) fn pursue_manual_failover(&mut self) -> bool {
         let (has_copy, offset) = (self.has_copy(), self.offset());
         let is_linked = has_copy && self.facts.in_step_ms.is_some();
@@ -171,7 +176,7 @@ mod tests {
         Node::new(NodeId::from_random([2; 20]), NodeFlags::PRIMARY)
     }
 
-    /// The replica of the only primary.
+    /// Returns the machine of a replica whose primary is the only one in the cluster.
     fn replica() -> Machine {
         let mut myself = Node::new(NodeId::from_random([1; 20]), NodeFlags::REPLICA);
         myself.primary = Some(primary().id);
@@ -184,7 +189,7 @@ mod tests {
         machine
     }
 
-    /// Whether a vote that the replica reads at this time makes it a primary.
+    /// Whether a vote that the replica receives at `now_ms` makes it a primary.
     fn is_won_at(now_ms: u64) -> bool {
         let mut machine = replica();
         machine.start_taking_over(true);
@@ -197,17 +202,18 @@ mod tests {
         machine.myself().is_primary()
     }
 
-    /// The vote had come in time, but the replica's machine had been paused. The primary had long taken writes again, and
-    /// they were lost.
+    /// Regression: a replica that was frozen past the failover timeout does not win with queued
+    /// votes, because the primary has resumed writes that would be lost.
     #[test]
-    fn a_replica_that_stood_still_does_not_win_by_old_votes() {
+    fn frozen_replica_does_not_win_with_old_votes() {
         assert!(is_won_at(10));
         assert!(!is_won_at(END_MS + 2000));
     }
 
-    /// As with Redis, writes are paused for twice the time that the failover has, unless the pause is ended before.
+    /// As in Redis, writes are paused for twice the failover timeout, unless the pause is ended
+    /// earlier.
     #[test]
-    fn writes_are_held_for_longer_than_the_failover_may_take() {
+    fn write_pause_outlasts_the_failover_timeout() {
         for (timeout_ms, paused_ms) in [(5000, 10_000), (100, 100 + MARGIN_MS)] {
             let mut state = State::new(primary());
             let mut replica = Node::new(NodeId::from_random([1; 20]), NodeFlags::REPLICA);
@@ -226,12 +232,12 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_has_caught_up_too_late_does_not_stand() {
+    fn replica_that_catches_up_too_late_starts_no_election() {
         for (now_ms, stands) in [(10, true), (END_MS + 2000, false)] {
             let mut machine = replica();
             machine.start_taking_over(false);
             let ManualFailover::Taking { stage, .. } = &mut machine.manual_failover else {
-                panic!("it has just begun");
+                panic!("the manual failover has just started");
             };
             *stage = Stage::Behind(7);
             machine.set_facts(now_ms, Facts { offset: 7, in_step_ms: Some(1), is_whole: true });

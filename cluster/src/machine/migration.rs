@@ -1,4 +1,5 @@
-//! Replica migration: a primary that has lost all its replicas gets one from a primary that has enough.
+//! Replica migration: a primary that has lost all its replicas gets one from a primary that has
+//! spare ones.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +9,11 @@ use crate::state::Health;
 
 use super::{Level, Machine};
 
-/// Primaries are looked through so often.
+/// The number of ticks between checks for orphaned primaries.
 const TICKS: u64 = 10;
 
-/// After a failover the other replicas need a moment to announce their new primary.
+/// How long a primary must be without replicas before it gets one. After a failover, the other
+/// replicas need a moment to announce their new primary.
 const ORPHANED_MS: u64 = 5000;
 
 impl Machine {
@@ -20,7 +22,7 @@ impl Machine {
         if !self.ticks.is_multiple_of(TICKS) || !is_concerned || self.state.health != Health::Ok {
             return;
         }
-        // How many replicas that work each primary has, and the first of them by name.
+        // For each primary, the number of healthy replicas and the lowest ID among them.
         let mut replicas: BTreeMap<NodeId, (usize, NodeId)> = BTreeMap::new();
         for node in self.state.nodes().filter(|node| !node.is_suspect()) {
             if let Some(primary) = node.primary {
@@ -42,7 +44,8 @@ impl Machine {
         }
     }
 
-    /// A primary with slots that had replicas and has been without for a while.
+    /// Returns a primary with slots that once had replicas and has had no healthy one for
+    /// `ORPHANED_MS`.
     fn orphan(&mut self, replicas: &BTreeMap<NodeId, (usize, NodeId)>) -> Option<NodeId> {
         let mut found = None;
         for (node, peer) in self.state.nodes().zip(self.peers.values_mut()) {

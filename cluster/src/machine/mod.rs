@@ -1,29 +1,33 @@
-//! The state machine of one cluster node: membership, slot ownership, failure detection and failover.
+//! The state machine of one cluster node: membership, slot ownership, failure detection and
+//! failover.
 //!
-//! Inputs are messages, links that open and close, the clock, facts about the data, and CLUSTER commands. Outputs are
-//! [`Action`]s. The caller takes them from [`Machine::poll_action`] and carries them out in order.
+//! Inputs are messages, links that open and close, the time, facts about the data, and CLUSTER
+//! commands. Outputs are [`Action`]s, which the caller takes from [`Machine::poll_action`] and
+//! carries out in order. The "data side" is the rest of the node, which stores and replicates keys.
 //!
 //! Each module below implements one part of the protocol, as methods of [`Machine`]:
 //!
 //! | Module | Part |
 //! | --- | --- |
-//! | `links`, `heartbeat`, `gossip` | connections, pings and handshakes, news of third nodes |
+//! | `links`, `heartbeat`, `gossip` | connections, pings and handshakes, gossip about other nodes |
 //! | `failure`, `voters` | failure detection |
-//! | `health` | whether the cluster can serve (`cluster_state`) |
+//! | `health` | whether the cluster can serve clients (`cluster_state`) |
 //! | `claims` | roles, slot ownership and config epochs |
 //! | `copy` | whether a replica has a complete copy of its primary's data |
 //! | `election`, `manual_failover` | automatic failover, CLUSTER FAILOVER |
-//! | `doubt` | a primary that returns takes no writes until a majority confirms it |
+//! | `doubt` | a returning primary accepts no writes until a majority confirms it |
 //! | `migration` | replica migration |
 //! | `slot_moves`, `slot_claims` | CLUSTER MIGRATESLOTS, at the source and at the target |
 //! | `strays` | keys on this node whose slots another node owns |
-//! | `streamed` | what a replica learns of the cluster from its primary's stream |
-//! | `admin` | CLUSTER subcommands that change something |
+//! | `streamed` | cluster commands in the primary's replication stream |
+//! | `admin` | CLUSTER subcommands that change state |
 //!
-//! One thread owns the machine. Absent: sockets, files, clocks, and randomness other than from the seed.
+//! One thread owns the machine. It has no sockets, files or clocks, and no randomness other than
+//! from the seed.
 //!
-//! Source: the cluster specification on redis.io, and Valkey 9.1 `src/cluster_legacy.c`. Redis, Valkey and Ringfort nodes can
-//! be members of one cluster. Where this code differs from theirs, the module says so and why.
+//! Source: the cluster specification on redis.io, and Valkey 9.1 `src/cluster_legacy.c`. Redis,
+//! Valkey and Ringfort nodes can be members of one cluster. Where this code differs from theirs,
+//! the module says so and why.
 
 mod action;
 mod admin;
@@ -68,59 +72,64 @@ use manual_failover::ManualFailover;
 use strays::Strays;
 use voters::Voters;
 
-/// How often a node looks after the others, unless something falls due before.
+/// The interval between periodic checks of the other nodes, unless something is due earlier.
 const TICK_MS: u64 = 100;
 
 pub struct Machine {
     state: State,
     config: Config,
     facts: Facts,
-    /// When the data were last those of this replica's primary, or of the one before in its group.
+    /// When this replica was last in sync with its primary, or with an earlier primary of its
+    /// shard.
     in_step_ms: Option<u64>,
     now_ms: u64,
     random: Random,
     links: BTreeMap<LinkId, Link>,
-    /// One for each node of the state, itself included.
+    /// One entry for each node in `state`, including this node.
     peers: BTreeMap<NodeId, Peer>,
-    /// Of nodes that were removed.
+    /// Peer numbers of removed nodes, available for reuse.
     spare_numbers: Vec<u16>,
-    /// The node that has each number, or had it last.
+    /// For each peer number, the node that has it or last had it.
     numbered: Vec<NodeId>,
-    /// Primaries with slots, as last counted: a majority of them decides.
+    /// The number of primaries with slots at the last count. Decisions need a majority of them.
     voters_len: usize,
-    /// Failure reports about each node. A node that is marked as failed needs none.
+    /// The failure reports about each node. Reports are dropped once a node is marked as failed.
     reports: BTreeMap<NodeId, Voters>,
-    /// Nodes with the flag MAYBE_FAILED.
+    /// The number of nodes with the `MAYBE_FAILED` flag.
     suspects_len: usize,
-    /// Slots that their owner no longer claims. It stays their owner until another node claims them, but other nodes are not
-    /// told so.
+    /// Slots that their owner no longer claims. It remains their owner until another node claims
+    /// them, but this is not passed on to other nodes.
     disclaimed: SlotSet,
     strays: Strays,
-    /// The node that took the last slots of this node's group.
+    /// The node that took the last slots of this node's shard.
     heir: Option<NodeId>,
     candidacy: Candidacy,
     /// When this node last voted for one of its own replicas.
     gave_way_ms: Option<u64>,
-    /// Elections in which this node has asked for votes, by epoch.
+    /// The elections in which this node has requested votes, by epoch.
     ballots: BTreeMap<u64, Ballot>,
     manual_failover: ManualFailover,
     doubt: Option<Doubt>,
-    /// Of whole slots, the newest first.
+    /// Atomic slot migrations, newest first.
     slot_moves: Vec<SlotMove>,
-    /// When this node claimed slots that it was granted, until a majority has heard of it.
+    /// When this node made a slot claim that a majority has not yet confirmed.
     claimed_ms: Option<u64>,
-    /// In this life; nodes.conf may have an address of an earlier one.
+    /// Whether this node has learned its own IP address since it started. The address in nodes.conf
+    /// may be outdated.
     has_learnt_ip: bool,
-    /// Our primary has restarted with less data than we have, and announces that.
+    /// Whether this node's primary has announced that it restarted with less data than this node
+    /// has.
     primary_lost_data: bool,
-    /// Nodes that were lately forgotten (`true`) or met again, and when: heartbeats pass it on for a while.
+    /// Nodes that were recently forgotten (`true`) or met again (`false`), and when. Heartbeats
+    /// gossip these events for a while.
     news_of_members: BTreeMap<NodeId, (bool, i64)>,
     last_link: u64,
-    /// When the log last heard of too many strangers.
+    /// When the warning about too many unidentified links was last logged.
     crowd_told_ms: Option<u64>,
     next_tick_ms: u64,
     ticks: u64,
-    /// Else nodes are pinged only when they have been silent for long. For tests.
+    /// Whether a random node is pinged each second. Tests clear it, so that only silent nodes are
+    /// pinged.
     pub pings_at_random: bool,
     todo: Todo,
     actions: VecDeque<Action>,
@@ -128,26 +137,28 @@ pub struct Machine {
     fault: Option<Fault>,
 }
 
-/// The settings, by the names that `cluster-…` has for them.
+/// The cluster settings, named after their `cluster-…` directives.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     pub node_timeout_ms: u64,
     pub require_full_coverage: bool,
     pub allow_reads_when_down: bool,
-    /// 0: a replica stands however old its data is.
+    /// Limits how stale a replica's data may be for an automatic failover, in node timeouts. 0
+    /// means no limit.
     pub replica_validity_factor: u64,
     pub replica_no_failover: bool,
     pub allow_replica_migration: bool,
     pub migration_barrier: usize,
-    /// Moves of slots that have ended are forgotten when there are so many newer ones.
+    /// A finished slot migration is dropped from the history once there are this many newer ones.
     pub moves_remembered: usize,
     pub manual_failover_timeout_ms: u64,
-    /// `repl-ping-replica-period`, by which a replica's data may be older.
+    /// `repl-ping-replica-period`, which is added to the allowed age of a replica's data.
     pub ping_replica_period_ms: u64,
-    /// `cluster-announce-ip`; else it is learnt from the links of others.
+    /// `cluster-announce-ip`. If unset, the address is learned from inbound links.
     pub ip: Option<IpOrName>,
     pub ports: Ports,
-    /// `tls-cluster` and `tls-replication`: which port of a node MEET names, and at which it is followed.
+    /// `tls-cluster`: whether the port in CLUSTER MEET is a TLS port. `tls_replication` likewise
+    /// selects the port used for replication.
     pub tls_bus: bool,
     pub tls_replication: bool,
     pub announced: Announced,
@@ -175,72 +186,76 @@ impl Default for Config {
     }
 }
 
-/// What the data side knows of itself.
+/// The replication state that the data side reports to the state machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
-    /// Bytes of the replication stream that the data holds: written as a primary, applied as a replica, loaded from a
-    /// file after a restart.
+    /// The replication offset of the data: bytes written as a primary, applied as a replica, or
+    /// loaded from a file after a restart.
     pub offset: u64,
-    /// When a replica last received something of its primary's stream. `None`: not since it started, or since it follows.
+    /// When this replica last received data from its primary's stream. `None` if it has received
+    /// none since startup or since it began following that primary.
     pub in_step_ms: Option<u64>,
-    /// The data are a whole copy of what a primary had at some time: from a sync that is over, or from a file. Not while they
-    /// make way for others.
+    /// Whether the data is a complete copy of a primary's at some point in time, from a finished
+    /// sync or from a file. It is false while the data is being replaced.
     pub is_whole: bool,
 }
 
-/// What only this node needs to know of another.
+/// State about another node that is local to this one and is not gossiped or persisted.
 #[derive(Debug, Default)]
 struct Peer {
-    /// The link that we opened, on which we ping it.
+    /// The outbound link, on which we ping the node.
     link: Option<LinkId>,
-    /// The link that it opened.
+    /// The link that the node opened to us.
     inbound: Option<LinkId>,
-    /// When we came to know it.
+    /// When the node was added to our state.
     since_ms: u64,
     connect_tried_ms: Option<u64>,
     looked_up_ms: Option<u64>,
-    /// When it last said anything at all.
+    /// When any message from the node last arrived.
     heard_ms: u64,
     pinged_ms: u64,
-    /// When the oldest ping was sent that it had not answered.
+    /// When the oldest unanswered ping was sent.
     asked_ms: u64,
-    /// The answers that have come are to pings that were sent by then, if not later.
+    /// The node has answered a ping that was sent at or after this time.
     answered_ms: Option<u64>,
-    /// When it first had an answer of ours: from then on it knows our name.
+    /// When we first sent the node a pong. From then on it knows our ID.
     greeted_ms: Option<u64>,
-    /// Since when it is a primary that had replicas and has none that works.
+    /// Since when the node has been a primary that had replicas and has no healthy one.
     orphaned_ms: Option<u64>,
-    /// Its place in sets of voters.
+    /// The node's bit index in sets of voters.
     number: u16,
-    /// How much earlier than we must do we ping it, if it is one of ours: 256 would be a quarter of the timeout.
+    /// How much earlier than necessary we ping this node if it runs Ringfort, in 256ths of a
+    /// quarter of the node timeout.
     eagerness: u8,
     is_ringfort: bool,
-    /// Of all extensions it knows host names only.
+    /// Whether the node supports only the host name extension.
     reads_names_only: bool,
-    /// A handshake that ends if the node turns out to be a stranger.
+    /// Whether this is a probe for an existing member: the handshake is dropped if the node turns
+    /// out to be unknown.
     is_search: bool,
 }
 
-/// What follows from the input that is being handled. It is done once, at the end.
+/// Work that is deferred while an input is handled, and done once at the end.
 #[derive(Default)]
 struct Todo {
-    /// Must be on disk before anything else is said or done.
+    /// nodes.conf must be written and fsynced before any further action.
     persist: bool,
-    /// To be written, but the next actions need not wait for the disk: a loss of power may undo it. (During resharding, tools
-    /// open and close thousands of slots one after the other. Waiting for the disk would take most of the time.)
+    /// nodes.conf must be written, but later actions need not wait for the fsync, so a power loss
+    /// may undo the change. During resharding, tools open and close thousands of slots in a row,
+    /// and fsyncs would take most of the time.
     write: bool,
-    /// Ought to be on disk soon.
+    /// nodes.conf should be persisted at the next tick.
     save: bool,
     health: bool,
     election: bool,
     slots_changed: bool,
-    /// Moves of slots may have come to their end.
+    /// Slot migrations may have finished and need a review.
     moves: bool,
-    /// Everybody is to hear of it now.
+    /// A heartbeat must be broadcast to all members now.
     tell_all: bool,
 }
 
-/// Mistakes that the simulation must find.
+/// Deliberately injected bugs that the simulation must detect.
 #[cfg(test)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
@@ -254,12 +269,13 @@ pub(crate) enum Fault {
 }
 
 impl Machine {
-    /// `state` is new, or as nodes.conf had it; its [`State::unix_zero_ms`] says which time zero is. `now_ms` may be 0.
-    /// Equal seeds and inputs give equal actions; two nodes must not share a seed.
+    /// Creates a machine from a new `state` or one read from nodes.conf. [`State::unix_zero_ms`]
+    /// defines time zero, and `now_ms` may be 0. Equal seeds and inputs produce equal actions. Two
+    /// nodes must not share a seed.
     pub fn new(mut state: State, config: Config, facts: Facts, seed: u64, now_ms: u64) -> Machine {
         let ids: Vec<NodeId> = state.nodes().map(|node| node.id).collect();
         for id in &ids {
-            // What was true of the others when this node stopped is found out anew.
+            // Discard the liveness information from before the restart.
             let node = state.node_mut(id).expect("listed");
             let stale =
                 NodeFlags::MAYBE_FAILED.with(NodeFlags::FAILED).with(NodeFlags::MY_PRIMARY_FAILED);
@@ -271,9 +287,10 @@ impl Machine {
         let is_known = state.taken.as_ref().is_some_and(|(from, _)| state.node(from).is_some());
         state.taken.take_if(|_| !is_known);
         if let Some((from, slots)) = state.taken.clone() {
-            // No majority has heard of it: they go back, and their owner still has the keys.
+            // No majority confirmed this claim, so return the slots to their previous owner, which
+            // still has the keys.
             state.assign_all(&slots, Some(from));
-            // What this node has said of them may still be on its way: a newer epoch makes it old.
+            // The claim may still be in flight. A newer config epoch will supersede it.
             state.gives_slots = true;
         }
         let mut random = Random::new(seed);
@@ -328,7 +345,7 @@ impl Machine {
         machine
     }
 
-    /// What CLUSTER's answers and nodes.conf are written from.
+    /// Returns the state from which CLUSTER replies and nodes.conf are generated.
     pub fn state(&self) -> &State {
         &self.state
     }
@@ -337,7 +354,7 @@ impl Machine {
         &self.config
     }
 
-    /// Settings may change at any time.
+    /// Applies new settings. May be called at any time.
     pub fn set_config(&mut self, config: Config) {
         let is_to_be_learnt = config.ip.is_none() && self.config.ip.is_some();
         let myself = self.state.myself_mut();
@@ -363,14 +380,14 @@ impl Machine {
         self.forget_old_moves();
     }
 
-    /// To be told before every other input, as far as it has changed, and when a replica has applied what a manual
-    /// failover waits for.
+    /// Updates the replication facts. Call it before any other input if they have changed, and when
+    /// a replica reaches the offset that a manual failover is waiting for.
     pub fn set_facts(&mut self, now_ms: u64, facts: Facts) {
         self.advance_to(now_ms);
         let had_data = self.offset() > 0;
         self.facts = facts;
         self.note_copy();
-        // Nodes do not tell clients of a replica without data, so they have to hear when it has some.
+        // Nodes hide a replica without data from clients, so tell them as soon as it has some.
         let has_come_by_data = !had_data && self.myself().is_replica() && self.offset() > 0;
         self.todo.tell_all |= has_come_by_data;
         if self.pursue_manual_failover() || has_come_by_data {
@@ -378,7 +395,7 @@ impl Machine {
         }
     }
 
-    /// A message has arrived on a link. One for a link that has ended is passed over.
+    /// Handles a message received on `link`. Messages on closed links are ignored.
     pub fn handle_message(&mut self, now_ms: u64, link: LinkId, message: Message) {
         self.advance_to(now_ms);
         let Some(known) = self.links.get_mut(&link) else { return };
@@ -416,7 +433,7 @@ impl Machine {
         self.settle();
     }
 
-    /// To be called when [`Machine::next_timeout_ms`] has come; earlier does no harm.
+    /// Runs timers. Call it at [`Machine::next_timeout_ms`]; calling it earlier is harmless.
     pub fn tick(&mut self, now_ms: u64) {
         self.advance_to(now_ms);
         if self.now_ms >= self.next_tick_ms {
@@ -437,22 +454,23 @@ impl Machine {
         self.next_tick_ms.min(self.election_due_ms().unwrap_or(u64::MAX))
     }
 
-    /// What to do next. Each is carried out before the one behind it.
+    /// Returns the next action. Each action must be carried out before the next.
     pub fn poll_action(&mut self) -> Option<Action> {
         self.actions.pop_front()
     }
 
-    /// The clock may come from several threads, and must not go back here.
+    /// Advances the machine's clock. Timestamps may come from several threads, so earlier ones are
+    /// ignored.
     fn advance_to(&mut self, now_ms: u64) {
         let still_ms = now_ms.saturating_sub(self.now_ms);
         self.now_ms = self.now_ms.max(now_ms);
         self.note_stand_still(still_ms);
     }
 
-    /// Does what the input has brought up, once.
+    /// Performs the work that was deferred in `todo` while handling an input.
     fn settle(&mut self) {
         self.review_claim();
-        // Health first: elections count the voters that it finds.
+        // Health comes first, because elections use the voter count that it computes.
         if std::mem::take(&mut self.todo.health) {
             self.review_health();
         }
@@ -470,7 +488,7 @@ impl Machine {
             self.review_slot_moves();
         }
         if std::mem::take(&mut self.todo.tell_all) {
-            // Where it matters who has heard, they are to answer.
+            // An unconfirmed claim needs answers, so send pings instead of pongs.
             let kind = if self.is_unconfirmed() { Kind::Ping } else { Kind::Pong };
             let members = self.connected_members();
             members.into_iter().for_each(|id| self.send_heartbeat_to(id, kind));
@@ -485,7 +503,8 @@ impl Machine {
         }
     }
 
-    /// Whatever has been decided is on disk before anybody can see it.
+    /// Queues an action after any pending `Persist`, so that decisions are on disk before they are
+    /// visible.
     fn push(&mut self, action: Action) {
         self.persist_if_due();
         self.actions.push_back(action);
@@ -495,7 +514,7 @@ impl Machine {
         self.actions.push_back(Action::Log { level, text });
     }
 
-    /// A node as Redis's log names it.
+    /// Formats a node's ID and human-readable name as Redis does in its log.
     fn named(&self, id: NodeId) -> String {
         let name = self.state.node(&id).map_or("", |node| &node.announced.human_name);
         format!("{id} ({name})")
@@ -510,16 +529,16 @@ impl Machine {
     }
 
     fn peer_mut(&mut self, id: NodeId) -> &mut Peer {
-        self.peers.get_mut(&id).expect("each node has one")
+        self.peers.get_mut(&id).expect("each node has a peer entry")
     }
 
-    /// How many voters are more than half of them.
+    /// Returns the number of voters that make a majority.
     fn quorum(&self) -> usize {
         self.voters_len / 2 + 1
     }
 
     fn insert_node(&mut self, node: Node) {
-        // Numbers stay small, because they are places in sets of bits.
+        // Reuse numbers to keep them small, because they index bit sets.
         let number = self.spare_numbers.pop().unwrap_or(self.peers.len() as u16);
         let eagerness = self.random.next() as u8;
         let peer = Peer {
@@ -541,7 +560,8 @@ impl Machine {
         }
     }
 
-    /// Where a look at some nodes begins, so that all have their turn whatever their ids are.
+    /// Picks a random node at which to start iterating, so that all nodes are covered however their
+    /// IDs are distributed.
     fn random_start(&mut self) -> NodeId {
         self.numbered[self.random.below(self.numbered.len() as u64) as usize]
     }
@@ -571,7 +591,7 @@ impl Machine {
         self.fault = fault;
     }
 
-    /// See `disclaimed`.
+    /// Whether the slot's owner no longer claims it. See `disclaimed`.
     #[cfg(test)]
     pub(crate) fn is_disclaimed(&self, slot: ringfort_core::slot::Slot) -> bool {
         self.disclaimed.contains(slot)

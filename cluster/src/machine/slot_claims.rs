@@ -1,9 +1,10 @@
-//! The target's end of a slot migration: it claims the slots that the source has granted. A majority confirms the claim, or
-//! the slots go back to the source.
+//! The target's side of a slot migration: it claims the slots that the source has granted. Either a
+//! majority confirms the claim, or the slots go back to the source.
 //!
-//! A claim can be lost until a majority has heard of it: the target may fail, or an election may be won by a node that does
-//! not know of the claim. If the source then took its grant back, two nodes would own the slots. So this node pauses its
-//! writes until the claim is confirmed. If it restarts before, it gives the slots back.
+//! A claim can be lost until a majority has heard of it: the target may fail, or a node that does
+//! not know of the claim may win an election. If the source then revoked its grant, two nodes would
+//! own the slots. So the target pauses its writes until the claim is confirmed. If it restarts
+//! before that, it returns the slots.
 
 use crate::id::NodeId;
 use crate::message::Body;
@@ -14,19 +15,21 @@ use super::slot_moves::Stage;
 use super::{Level, LinkId, Machine, Peer};
 
 impl Machine {
-    /// At the target. What cannot be claimed is refused, so that the source goes on with it.
+    /// Handles a slot grant at the target. A grant that cannot be claimed is refused, so that the
+    /// source resumes serving the slots.
     pub(super) fn handle_grant(&mut self, link: LinkId, sender: NodeId, name: NodeId, epoch: u64) {
         let known = self.slot_moves.iter().find(|each| each.name == name && each.source == sender);
         let known = known.map(|each| (each.stage, each.updated_ms, each.slots.clone()));
         let patience_ms = self.config.node_timeout_ms / 2;
         match known {
-            // Two nodes have granted each other slots, and each waits for the other's claim: one of them gives way.
+            // Two nodes have granted each other slots and each waits for the other's claim. The one
+            // with the smaller ID yields.
             Some((Stage::Ready, ..)) if self.my_id() < sender && self.has_granted_to(sender) => {
                 self.end_move(name, Stage::Failed, "Slots were granted to the source as well");
                 self.send(link, Body::EndMove { name, epoch });
             }
-            // The claim's newer epoch would undo a grant of this node, or another claim has to be confirmed first. The source
-            // will ask again.
+            // The claim's newer epoch would undo this node's own grant, or another claim must be
+            // confirmed first. The source will retry.
             Some((Stage::Ready, ..)) if self.has_granted() || self.state.taken.is_some() => {}
             // The source has not heard of our claim.
             Some((Stage::Done, ..)) => self.send_heartbeat(link, Kind::Pong),
@@ -40,7 +43,7 @@ impl Machine {
                 if is_new {
                     self.claim_granted(name, epoch, &slots);
                 } else {
-                    // By our header the source learns which one would do.
+                    // The source learns a usable epoch from our message header.
                     self.state.current_epoch = self.state.current_epoch.max(epoch + 1);
                     self.todo.persist = true;
                     self.send(link, Body::EndMove { name, epoch });
@@ -53,7 +56,8 @@ impl Machine {
         }
     }
 
-    /// A mistake that the simulation must find.
+    /// Whether the injected bug of claiming slots without their keys is active. Always false
+    /// outside tests.
     fn takes_too_much(&self) -> bool {
         #[cfg(test)]
         return self.has_fault(super::Fault::SlotsTakenWithoutKeys);
@@ -67,17 +71,18 @@ impl Machine {
         self.take_slots(slots);
         self.todo.tell_all = true;
         self.claimed_ms = Some(self.now_ms);
-        let source = self.move_mut(name).expect("the caller has seen it").source;
+        let source = self.move_mut(name).expect("the migration exists").source;
         self.state.taken = Some((source, slots.clone()));
         self.end_move(name, Stage::Done, "");
     }
 
-    /// Whether a claim waits for confirmation. Writes are paused meanwhile.
+    /// Whether a slot claim is waiting for confirmation by a majority. Writes are paused meanwhile.
     pub fn is_unconfirmed(&self) -> bool {
         self.claimed_ms.is_some()
     }
 
-    /// The claim has been outvoted (see `Header::outvotes`). The slots go back to the source, which still has all their keys.
+    /// Withdraws an unconfirmed claim that has been outvoted (see `Header::outvotes`). The slots go
+    /// back to the source, which still has all their keys.
     pub(super) fn withdraw_claim(&mut self) {
         if !self.is_unconfirmed() {
             return;
@@ -90,7 +95,7 @@ impl Machine {
             (claimed.stage, claimed.message) =
                 (Stage::Failed, "Outvoted by an election".to_owned());
         }
-        self.log(Level::Warning, format!("{} claimed slots go back to {source}", ours.len()));
+        self.log(Level::Warning, format!("Returning {} claimed slots to {source}", ours.len()));
         if self.state.node(&source).is_some() {
             self.state.assign_all(&ours, Some(source));
         }
@@ -101,9 +106,9 @@ impl Machine {
         self.todo.tell_all = true;
     }
 
-    /// A voter that has answered a ping sent after the claim has heard of the claim.
+    /// Confirms the pending claim once a majority of voters has answered a ping sent after it.
     pub(super) fn review_claim(&mut self) {
-        // Its place may be another's by now.
+        // Wait while this node may have been replaced as the primary.
         let Some(claimed_ms) = self.claimed_ms.filter(|_| self.doubt.is_none()) else { return };
         let has_heard =
             |peer: &Peer| peer.answered_ms.is_some_and(|asked_ms| asked_ms >= claimed_ms);
@@ -115,9 +120,10 @@ impl Machine {
             self.todo.persist = true;
             self.todo.slots_changed = true;
             match self.state.taken.take() {
-                // It keeps the keys until it hears so.
+                // The source keeps the keys until it learns of the confirmation.
                 Some((source, _)) => self.send_heartbeat_to(source, Kind::Pong),
-                // See `strays`. What former owners have said may still be on its way.
+                // The slots were reclaimed (see `strays`). Supersede any claims of former owners
+                // that are still in flight.
                 None if !self.has_granted() => self.take_new_epoch(),
                 None => {}
             }

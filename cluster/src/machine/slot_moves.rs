@@ -1,26 +1,31 @@
-//! Slot migration (CLUSTER MIGRATESLOTS): whole slots go to another primary, atomically. This is the state machine of both
-//! ends. The keys are copied by the data side, `node/src/data/slot_moves`.
+//! Slot migration (CLUSTER MIGRATESLOTS): whole slots move atomically to another primary. This is
+//! the state machine for both ends. The data side, `node/src/data/slot_moves`, copies the keys.
 //!
-//! 1. The source sends the keys, and then what changes. Several migrations from one node take turns.
-//! 2. When little is left to send, the source pauses writes. The target confirms that it has everything.
-//! 3. The source *grants* the slots, with a new config epoch that it has reserved for that.
-//! 4. The target claims the slots with this config epoch, as the winner of an election does. All nodes believe it for the
-//!    same reason. The claim then has to be confirmed (see `slot_claims`).
-//! 5. The source hears the claim as all nodes do, and redirects clients to the target. It keeps the keys until the claim is
-//!    confirmed (see `strays`).
+//! 1. The source sends the keys, and then the changes to them. Several migrations from one node run
+//!    in sequence.
+//! 2. When little is left to send, the source pauses writes. The target confirms that it has
+//!    everything.
+//! 3. The source *grants* the slots, with a new config epoch that it has reserved for this.
+//! 4. The target claims the slots under this config epoch, like the winner of an election, and all
+//!    nodes accept the claim for the same reason. The claim must then be confirmed (see
+//!    `slot_claims`).
+//! 5. The source learns of the claim like any other node, and redirects clients to the target. It
+//!    keeps the keys until the claim is confirmed (see `strays`).
 //!
-//! After the grant the source does not know who owns the slots. It keeps writes paused for a moment, and then answers
-//! TRYAGAIN, until one of these happens:
+//! After the grant, the source does not know who owns the slots. It keeps writes paused briefly,
+//! and then replies TRYAGAIN until one of the following happens:
 //!
-//! - It hears the claim.
-//! - The target answers that it no longer wants the slots. The source keeps them.
-//! - The target has failed, and a majority has heard of no claim. The source takes a newer config epoch and keeps the slots.
+//! - It learns of the claim.
+//! - The target declines the slots. The source keeps them.
+//! - The target has failed, and a majority has seen no claim. The source takes a newer config epoch
+//!   and keeps the slots.
 //!
-//! The target accepts a grant only while it waits for one, which is for less time than it takes to be marked as failed. So
-//! the slots always have one owner with all their keys, or the migration never happened.
+//! The target accepts a grant only while it is waiting for one, and waits for less time than it
+//! takes to be marked as failed. So the slots always have one owner with all their keys, or the
+//! migration never happened.
 //!
-//! Only Ringfort nodes know these messages. Source of the commands, their texts and the names of the stages: Valkey 9.1
-//! `src/cluster_migrateslots.c`.
+//! Only Ringfort nodes understand these messages. Source of the commands, their messages and the
+//! stage names: Valkey 9.1 `src/cluster_migrateslots.c`.
 
 use ringfort_core::error::Error;
 use ringfort_core::resp::args::Args;
@@ -36,7 +41,7 @@ use super::admin::{Reply, error, parse_slot, text};
 use super::doubt::Doubt;
 use super::{Action, Level, Machine};
 
-/// What one end knows of a slot migration.
+/// The state of a slot migration, as seen by its source or its target.
 #[derive(Clone, Debug)]
 pub struct SlotMove {
     pub name: NodeId,
@@ -44,40 +49,42 @@ pub struct SlotMove {
     pub source: NodeId,
     pub target: NodeId,
     pub stage: Stage,
-    /// Why it has ended, where that was not to be expected.
+    /// The reason for the failure, if the migration has failed.
     pub message: String,
     pub created_ms: u64,
     pub updated_ms: u64,
-    /// When the other end last gave a sign.
+    /// When the other end last showed activity.
     pub heard_ms: u64,
-    /// What waits to be sent, in bytes.
+    /// The number of bytes waiting to be sent.
     pub waiting_bytes: u64,
     /// The config epoch with which the slots were granted.
     epoch: u64,
-    /// The target has failed: what the others know of its claim.
+    /// Set if the target has failed after the grant, while a majority is asked whether it has seen
+    /// a claim.
     doubt: Option<Doubt>,
-    /// The answer to the grant is late: clients get TRYAGAIN.
+    /// Whether the answer to the grant is overdue, so that clients get TRYAGAIN.
     is_withheld: bool,
 }
 
-/// In the order in which either end goes through them.
+/// The stage of a slot migration. The source's and the target's stages are each listed in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
-    /// At the source: behind another move.
+    /// At the source: queued behind another migration.
     Waiting,
     Copying,
-    /// All was sent once, and changes are.
+    /// At the source: the snapshot has been sent, and changes are being streamed.
     Following,
-    /// Writes are paused.
+    /// At the source: writes are paused.
     Holding,
     Granted,
-    /// The target has claimed the slots. Their keys stay until it says that a majority knows: see `strays`.
+    /// At the source: the target has claimed the slots. Their keys are kept until it reports that a
+    /// majority has confirmed the claim (see `strays`).
     Claimed,
-    /// At the target.
+    /// At the target: receiving the snapshot.
     Receiving,
-    /// What there was has come, and changes do.
+    /// At the target: the snapshot has arrived, and changes are being applied.
     Keeping,
-    /// It has everything.
+    /// At the target: all data has arrived, and the grant is awaited.
     Ready,
     Done,
     Cancelled,
@@ -85,7 +92,7 @@ pub enum Stage {
 }
 
 impl Stage {
-    /// As Valkey's tools know it.
+    /// Returns the stage's name as Valkey reports it.
     pub fn name(self) -> &'static str {
         match self {
             Stage::Waiting => "waiting-to-snapshot",
@@ -102,7 +109,7 @@ impl Stage {
         }
     }
 
-    /// The slots may be the target's already, or are.
+    /// Whether the slots have been granted, so that the target may already own them.
     fn is_given(self) -> bool {
         matches!(self, Stage::Granted | Stage::Claimed)
     }
@@ -112,23 +119,25 @@ impl Stage {
     }
 }
 
-/// So often a node looks whether it is another's predecessor.
+/// The number of ticks between checks whether this node has been replaced but still owns slots. See
+/// `move_home`.
 const HOME_TICKS: u64 = 10;
 
-/// A migration that has sent everything normally ends within milliseconds. If it has waited for so long, the next one starts
-/// beside it.
+/// A migration that has sent its snapshot normally finishes within milliseconds. If it takes this
+/// long, the next one starts concurrently.
 const LINGER_MS: u64 = 100;
 
-/// Writes stay paused for so long after a grant. Then clients get TRYAGAIN.
+/// How long writes stay paused after a grant. After that, clients get TRYAGAIN.
 const WITHHOLD_MS: u64 = 200;
 
 impl Machine {
-    /// The newest first.
+    /// Returns the current and recent slot migrations, newest first.
     pub fn slot_moves(&self) -> &[SlotMove] {
         &self.slot_moves
     }
 
-    /// Slots of this node that another one may have claimed already.
+    /// Returns this node's slots whose grant is overdue, and which the target may already have
+    /// claimed.
     pub fn withheld(&self) -> SlotSet {
         let mut slots = SlotSet::default();
         let withheld = self.slot_moves.iter().filter(|each| each.is_withheld);
@@ -136,12 +145,13 @@ impl Machine {
         slots
     }
 
-    /// Until that is settled this node must take no newer epoch: with that it would claim the slots again.
+    /// Whether a grant is unanswered. Meanwhile this node must not take a newer config epoch, which
+    /// would reclaim the granted slots.
     pub(super) fn has_granted(&self) -> bool {
         self.slot_moves.iter().any(|each| each.stage == Stage::Granted)
     }
 
-    /// It has claimed slots of this node, or may have.
+    /// Whether this node has granted slots to `target` in a migration that is still in progress.
     pub(super) fn has_given_to(&self, target: NodeId) -> bool {
         let mut given = self.slot_moves.iter().filter(|each| each.stage.is_given());
         given.any(|each| self.is_source(each) && each.target == target)
@@ -155,7 +165,8 @@ impl Machine {
         each.source == self.my_id()
     }
 
-    /// CLUSTER MIGRATESLOTS SLOTSRANGE start end [start end ...] NODE node-id [SLOTSRANGE ... NODE ...]
+    /// Queues a slot migration for each target in
+    /// `CLUSTER MIGRATESLOTS SLOTSRANGE start end [start end ...] NODE id [SLOTSRANGE ...]`.
     pub(super) fn move_slots(&mut self, args: &Args<'_>) -> Result<Reply, Error> {
         self.check_slots_can_move()?;
         let mut moves: Vec<(SlotSet, NodeId)> = Vec::new();
@@ -195,7 +206,7 @@ impl Machine {
             }
             if !self.peers[&target.id].is_ringfort {
                 return error(
-                    "The target is no Ringfort node: its slots go key by key, as redis-cli --cluster reshard moves them",
+                    "The target is not a Ringfort node; move the slots key by key, for example with redis-cli --cluster reshard",
                 );
             }
             moves.push((slots, target.id));
@@ -203,7 +214,7 @@ impl Machine {
         }
         for (slots, target) in moves {
             let name = self.random.id();
-            self.log(Level::Notice, format!("Move {name}: {} slots to {target}", slots.len()));
+            self.log(Level::Notice, format!("Slot migration {name}: {} slots to {target}", slots.len()));
             self.remember(name, slots, self.my_id(), target, Stage::Waiting);
         }
         self.start_next_move();
@@ -212,7 +223,8 @@ impl Machine {
 
     pub(super) fn cancel_moves(&mut self) -> Result<Reply, Error> {
         let myself = self.my_id();
-        // One that was granted may be over already.
+        // A migration cannot be cancelled after the grant, because the target may have claimed the
+        // slots.
         let can_end = |each: &SlotMove| {
             each.source == myself && !each.stage.has_ended() && !each.stage.is_given()
         };
@@ -238,7 +250,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Pairs of slots from argument `at` on, and where they end. All belong to one node.
+    /// Parses slot ranges starting at argument `at`. Returns the slots and the index of the next
+    /// argument. All slots must belong to one node.
     fn ranges_of_one_owner(
         &self,
         args: &Args<'_>,
@@ -327,7 +340,7 @@ impl Machine {
         if self.moves_given().any(|each| !lingers(each)) {
             return;
         }
-        // The one that was asked for first.
+        // Start the oldest waiting migration.
         let next = self.slot_moves.iter_mut().rev().find(|each| each.stage == Stage::Waiting);
         let Some(next) = next else {
             if !self.is_giving() {
@@ -335,7 +348,7 @@ impl Machine {
             }
             return;
         };
-        // Reserved now, so that it is on disk before writes are paused for the grant.
+        // Reserve the epoch now, so that it is on disk before writes are paused for the grant.
         self.state.current_epoch += 1;
         self.state.gives_slots = true;
         self.todo.persist = true;
@@ -353,14 +366,15 @@ impl Machine {
         self.moves_given().next().is_some()
     }
 
-    /// Those under way from this node.
+    /// Returns the running migrations whose source is this node.
     fn moves_given(&self) -> impl Iterator<Item = &SlotMove> {
         let is_under_way = |stage: Stage| !stage.has_ended() && stage != Stage::Waiting;
         self.slot_moves.iter().filter(move |each| self.is_source(each) && is_under_way(each.stage))
     }
 
-    /// At the source: whether writes may be paused for a migration. Only one migration at a time may have reached this stage,
-    /// since nobody has worked out what two grants at a time would mean.
+    /// At the source: asks to pause writes for migration `name`, and returns whether that is
+    /// allowed now. Only one migration at a time may reach this stage, because concurrent grants
+    /// have not been shown to be safe.
     pub fn may_hold_writes(&mut self, now_ms: u64, name: NodeId) -> bool {
         self.advance_to(now_ms);
         let is_free = self.moves_given().all(|each| {
@@ -372,8 +386,8 @@ impl Machine {
         is_free
     }
 
-    /// A majority has confirmed this node's slots since its restart. It may have granted some of them before that, and has
-    /// heard of no claim: with a newer config epoch such a claim comes too late.
+    /// Revokes any grants from before a restart, once a majority has confirmed this node's slots
+    /// and no claim has been seen. Taking a newer config epoch makes any such claim lose.
     pub(super) fn take_back_granted(&mut self) {
         if self.state.gives_slots && !self.is_giving() {
             self.state.gives_slots = false;
@@ -381,19 +395,19 @@ impl Machine {
         }
     }
 
-    /// At the source: how far the copy is, how much waits to be sent, and that the target has answered since the last time. At
-    /// the target: that something has come.
+    /// Reports the progress of a migration. At the source: its stage, the bytes waiting to be sent,
+    /// and that the target has answered since the last call. At the target: that data has arrived.
     pub fn copy_goes_on(&mut self, now_ms: u64, name: NodeId, stage: Stage, waiting_bytes: u64) {
         self.advance_to(now_ms);
         let Some(each) = self.move_mut(name).filter(|each| !each.stage.has_ended()) else { return };
-        // Cores tell it each for itself, and one may be late.
+        // Each worker reports separately, so a report may be late.
         if each.stage < stage {
             (each.stage, each.updated_ms) = (stage, now_ms);
         }
         (each.heard_ms, each.waiting_bytes) = (now_ms, waiting_bytes);
     }
 
-    /// At either end: nothing will come of it.
+    /// Reports, at either end, that copying has failed. Ignored once the slots have been granted.
     pub fn copy_failed(&mut self, now_ms: u64, name: NodeId, why: &str) {
         self.advance_to(now_ms);
         if self.move_mut(name).is_some_and(|each| !each.stage.is_given()) {
@@ -402,15 +416,16 @@ impl Machine {
         self.settle();
     }
 
-    /// At the source: the target has everything, and writes are paused.
+    /// At the source: reports that the target has all data and writes are paused, so the slots can
+    /// be granted.
     pub fn slots_copied(&mut self, now_ms: u64, name: NodeId) {
         self.advance_to(now_ms);
         if let Some(each) = self.move_mut(name).filter(|each| !each.stage.has_ended()) {
             (each.stage, each.updated_ms) = (Stage::Granted, now_ms);
             let target = each.target;
-            // A failure from now on must be noticed.
+            // Only a failure that happens after the grant would be noticed later.
             if self.state.node(&target).is_none_or(|node| node.has_failed()) {
-                self.end_move(name, Stage::Failed, "The target counts as failed");
+                self.end_move(name, Stage::Failed, "The target is marked as failed");
             } else {
                 self.grant(name);
             }
@@ -418,11 +433,12 @@ impl Machine {
         }
     }
 
-    /// With a config epoch that no node has heard of, as far as we know.
+    /// Grants the migration's slots to the target, under a config epoch that no node is known to
+    /// have used.
     fn grant(&mut self, name: NodeId) {
         let (current_epoch, own_epoch) = (self.state.current_epoch, self.myself().config_epoch);
         let vote_epoch = self.state.last_vote_epoch;
-        let each = self.move_mut(name).expect("the caller has seen it");
+        let each = self.move_mut(name).expect("the migration exists");
         let is_out_of_date =
             each.epoch < current_epoch || each.epoch == own_epoch || each.epoch <= vote_epoch;
         if is_out_of_date {
@@ -434,14 +450,15 @@ impl Machine {
         self.send_grant(target, name, epoch);
     }
 
-    /// Not while a replica of this node may have won an election: then it owns the slots.
+    /// Sends the grant, unless a replica of this node may have won an election and so own the
+    /// slots.
     fn send_grant(&mut self, target: NodeId, name: NodeId, epoch: u64) {
         if !self.may_have_successor() {
             self.send_to(target, Body::GrantSlots { name, epoch });
         }
     }
 
-    /// At the target: a source wants to send slots.
+    /// At the target: registers an incoming slot migration, or returns why it is refused.
     pub fn receive_slots(
         &mut self,
         now_ms: u64,
@@ -458,11 +475,11 @@ impl Machine {
             return error("Source node is target node itself");
         }
         if !self.peers[&source].is_ringfort {
-            return error("The source is no Ringfort node: its slots come key by key");
+            return error("The source is not a Ringfort node; its slots must be moved key by key");
         }
-        // The source would take it for one that has lost what it had received.
+        // The source would mistake this node for a target that has lost the data it received.
         if !self.feeds_replicas() {
-            return error("The target has just started, and is not confirmed yet");
+            return error("The target has just started and has not been confirmed yet");
         }
         let is_owned = |slot: Slot| self.state.owner(slot).is_some_and(|node| node.id == source);
         if slots.is_empty() || !slots.iter().all(is_owned) {
@@ -476,16 +493,17 @@ impl Machine {
         if in_the_way.iter().any(|(earlier, from)| *earlier == name || *from != source) {
             return error("Slot is already being imported on the target by a different migration");
         }
-        // A source moves each slot once at a time: its word that it has given the earlier move up is still to come.
+        // A source runs only one migration per slot, so it has abandoned the earlier ones, and that
+        // message is still in flight.
         for (earlier, _) in in_the_way {
-            self.end_move(earlier, Stage::Failed, "The source has given up");
+            self.end_move(earlier, Stage::Failed, "The source abandoned the migration");
         }
-        self.log(Level::Notice, format!("Move {name}: {} slots from {source}", slots.len()));
+        self.log(Level::Notice, format!("Slot migration {name}: {} slots from {source}", slots.len()));
         self.remember(name, slots, source, self.my_id(), Stage::Receiving);
         Ok(())
     }
 
-    /// At the target: all keys are here, and with the replicas.
+    /// At the target: reports that all keys have arrived here and at this node's replicas.
     pub fn slots_received(&mut self, now_ms: u64, name: NodeId) {
         self.advance_to(now_ms);
         if let Some(each) = self
@@ -496,27 +514,27 @@ impl Machine {
         }
     }
 
-    /// The other end knows nothing of the move any more, or refuses a grant.
+    /// Handles an `EndMove` message: the other end has abandoned the migration or refuses a grant.
     pub(super) fn handle_end_of_move(&mut self, sender: NodeId, name: NodeId, epoch: u64) {
         if self.move_mut(name).is_some_and(|each| each.source == sender) {
-            return self.end_move(name, Stage::Failed, "The source has given up");
+            return self.end_move(name, Stage::Failed, "The source abandoned the migration");
         }
         let current_epoch = self.state.current_epoch;
         let granted = self
             .move_mut(name)
             .filter(|each| each.stage == Stage::Granted && each.target == sender);
-        // An answer to an earlier grant says nothing of the last one.
+        // Ignore answers to earlier grants.
         let Some(each) = granted.filter(|each| each.epoch == epoch) else { return };
         if each.epoch < current_epoch {
             self.grant(name);
         } else {
-            self.end_move(name, Stage::Failed, "The target no longer wants the slots");
+            self.end_move(name, Stage::Failed, "The target declined the slots");
         }
     }
 
-    /// The slots were granted, and are not the target's after all.
+    /// Revokes a grant and fails the migration, keeping the slots on this node.
     fn keep_granted(&mut self, name: NodeId, why: &str) {
-        // Whatever the target has claimed, this is newer.
+        // The new epoch supersedes any claim that the target has made.
         self.take_new_epoch();
         self.end_move(name, Stage::Failed, why);
     }
@@ -533,7 +551,7 @@ impl Machine {
         if let Some(name) = self.slot_moves.iter().find(has_gone_quiet).map(|each| each.name) {
             self.end_move(name, Stage::Failed, "Timed out after too long with no interaction");
         }
-        // Not without one: a node that has restarted is to remember that it was giving slots.
+        // Call it only if one is waiting: a restarted node must keep its `gives_slots` flag.
         if self.slot_moves.iter().any(|each| each.stage == Stage::Waiting) {
             self.start_next_move();
         }
@@ -546,14 +564,15 @@ impl Machine {
                 self.end_move(name, Stage::Failed, "");
                 continue;
             }
-            // It may have been lost on its way.
+            // Resend the grant in case it was lost.
             self.send_grant(target, name, epoch);
             if !each.is_withheld && now_ms - each.updated_ms >= WITHHOLD_MS {
                 self.move_mut(name).expect("just seen").is_withheld = true;
                 self.push(Action::SlotsChanged);
                 self.push(Action::EndCopy { name });
             }
-            // One that is only cut off notices that a node timeout later at most, and serves until then.
+            // A target that is merely partitioned keeps serving until it notices, which takes at
+            // most one more node timeout.
             let patience_ms = self.config.node_timeout_ms;
             let is_gone = self.state.node(&target).is_none_or(|node| {
                 node.has_failed() && node.failed_ms.is_some_and(|ms| now_ms > ms + patience_ms)
@@ -570,8 +589,9 @@ impl Machine {
         }
     }
 
-    /// A replica has taken over from this node while slots were arriving here, and does not know of these. They follow it by
-    /// another migration, with their keys, and then this node becomes its replica.
+    /// Migrates this node's remaining slots to the replica that has replaced it. This happens if
+    /// the failover occurred while slots were arriving here, so that the new primary does not know
+    /// of them. Afterwards this node becomes its replica.
     fn move_home(&mut self) {
         let myself = self.myself();
         let is_successor = |node: &&Node| {
@@ -595,7 +615,7 @@ impl Machine {
         self.log(
             Level::Notice,
             format!(
-                "{successor} has taken our place: {} slots follow, as move {name}",
+                "{successor} has replaced this node; moving the remaining {} slots to it in migration {name}",
                 slots.len()
             ),
         );
@@ -603,12 +623,12 @@ impl Machine {
         self.start_next_move();
     }
 
-    /// What others are to be asked about because of a move.
+    /// Returns the confirmation that a migration with a failed target is waiting for, if any.
     pub(super) fn doubt_of_moves(&self) -> Option<Doubt> {
         self.slot_moves.iter().find_map(|each| each.doubt)
     }
 
-    /// After a change of owners or roles: moves that go on by that, have come to their end, or can no longer.
+    /// Advances, completes or fails slot migrations after slot owners or roles have changed.
     pub(super) fn review_slot_moves(&mut self) {
         let under_way = self.slot_moves.iter().filter(|each| !each.stage.has_ended());
         let next = under_way.filter_map(|each| {
@@ -617,7 +637,7 @@ impl Machine {
                 owners.all(|owner| owner.is_some_and(|owner| owner.id == id))
             };
             let (stage, message) = match self.is_source(each) {
-                // One that has given all of its slots follows who has them.
+                // A source that has given away all its slots becomes a replica of their new owner.
                 true if each.stage.is_given()
                     && owns(each.target)
                     && self.myself().is_replica() =>
@@ -625,10 +645,10 @@ impl Machine {
                     (Stage::Done, "")
                 }
                 _ if !self.myself().is_primary() => {
-                    (Stage::Failed, "This node is no primary any more")
+                    (Stage::Failed, "This node is no longer a primary")
                 }
                 true if each.stage == Stage::Claimed && owns(each.source) => {
-                    (Stage::Failed, "The target has failed before others had heard of its claim")
+                    (Stage::Failed, "The target failed before its claim was confirmed")
                 }
                 _ if owns(each.source) => return None,
                 true if each.stage == Stage::Granted => (Stage::Claimed, ""),
@@ -649,10 +669,10 @@ impl Machine {
         }
     }
 
-    /// Clients are sent to the target from now on.
+    /// Handles the target's claim at the source. Clients are redirected to the target from now on.
     fn hear_of_claim(&mut self, name: NodeId) {
         let now_ms = self.now_ms;
-        let each = self.move_mut(name).expect("the caller has seen it");
+        let each = self.move_mut(name).expect("the migration exists");
         (each.stage, each.updated_ms, each.doubt) = (Stage::Claimed, now_ms, None);
         if std::mem::take(&mut each.is_withheld) {
             self.push(Action::SlotsChanged);
@@ -661,9 +681,10 @@ impl Machine {
         self.todo.moves = true;
     }
 
-    /// This node leaves the cluster that it knows: nothing comes of them, and no majority has to hear of a claim.
+    /// Fails all migrations and drops any unconfirmed claim, because this node is leaving its
+    /// cluster.
     pub(super) fn abandon_slot_moves(&mut self) {
-        // The newest first, so that none that waits begins in the place of one that ends.
+        // End the newest first, so that no waiting migration starts when a running one ends.
         let under_way = self.slot_moves.iter().filter(|each| !each.stage.has_ended());
         let names: Vec<NodeId> = under_way.map(|each| each.name).collect();
         names
@@ -681,7 +702,7 @@ impl Machine {
         let (target, is_source) = (each.target, each.source == myself);
         let level = if stage == Stage::Failed { Level::Warning } else { Level::Notice };
         let colon = if message.is_empty() { "" } else { ": " };
-        self.log(level, format!("Move {name}: {}{colon}{message}", stage.name()));
+        self.log(level, format!("Slot migration {name}: {}{colon}{message}", stage.name()));
         if was_withheld {
             self.push(Action::SlotsChanged);
         }

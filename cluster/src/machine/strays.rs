@@ -1,17 +1,21 @@
-//! Keys on this node whose slots another node owns, and when they are deleted. There are three causes:
+//! Decides when to delete stray keys: keys on this node whose slots another node owns. They have
+//! three causes:
 //!
 //! - Another node has just claimed the slots.
 //! - The keys were loaded from a file.
-//! - A slot migration was under way when this node took over from its primary.
+//! - A slot migration was in progress when this node took over from its primary.
 //!
-//! The keys are deleted when the owner says itself that it owns the slots, and that a majority has confirmed it. Until then
-//! the owner may fail or be replaced, and this node may have the only copy.
+//! The keys are deleted when the owner itself reports that it owns the slots and that a majority
+//! has confirmed this. Until then the owner may fail or be replaced, and this node may have the
+//! only copy.
 //!
-//! If no node claims the slots, this node claims them with the config epoch that it already has, so that a node that knows a
-//! newer owner can object. It takes no writes until a majority has answered without an objection. The group that owned the
-//! slots last claims them first, because it has all their keys.
+//! If no node claims the slots, this node claims them under its existing config epoch, so that a
+//! node that knows a newer owner can object. It accepts no writes until a majority has answered
+//! without objecting. The shard that last owned the slots claims them first, because it has all
+//! their keys.
 //!
-//! Source for keys that were loaded from a file: Valkey 9.1 `src/cluster_legacy.c` (`verifyClusterConfigWithData`).
+//! Source for keys that were loaded from a file: Valkey 9.1 `src/cluster_legacy.c`
+//! (`verifyClusterConfigWithData`).
 
 use std::collections::BTreeMap;
 
@@ -26,15 +30,15 @@ use super::{Action, Level, Machine};
 
 #[derive(Debug, Default)]
 pub(super) struct Strays {
-    /// Slots that this node's group owned until another node claimed them. This node has all their keys, so it reclaims them
-    /// without a delay. A replica keeps this list for the case that it takes over.
+    /// Slots that this node's shard owned until another node claimed them. This node has all their
+    /// keys, so it reclaims them without delay. A replica keeps this set in case it takes over.
     given: SlotSet,
-    /// Other slots, and since when no node has claimed them, as far as is known.
+    /// Other slots with stray keys, each with the time since which it is known to be unclaimed.
     found: BTreeMap<Slot, Option<u64>>,
 }
 
-/// How long this node waits before it claims a slot of which it may have only some keys. A node with all keys claims it
-/// earlier.
+/// How long this node waits before claiming a slot for which it may have only some of the keys, so
+/// that a node with all of them claims it first.
 const UNCLAIMED_MS: u64 = 5000;
 
 impl Strays {
@@ -47,32 +51,34 @@ impl Strays {
         self.found.retain(|slot, _| !slots.contains(*slot));
     }
 
-    /// Slots of this node's group have been claimed.
+    /// Records that another node has claimed these slots from this node's shard.
     pub(super) fn give(&mut self, slots: &SlotSet) {
         self.given = self.given.with(slots);
     }
 
-    /// What a replica has, its primary decides.
+    /// Forgets the found slots when this node becomes a replica, whose keys are determined by its
+    /// primary.
     pub(super) fn forget_found(&mut self) {
         self.found.clear();
     }
 
-    /// This node has keys of slots that other nodes own.
+    /// Records that this node has keys in these slots, which other nodes own.
     pub(super) fn find(&mut self, slots: &SlotSet) {
         for slot in slots.without(&self.given).iter() {
             self.found.entry(slot).or_default();
         }
     }
 
-    /// Whether keys of slots that this node has given away may be here.
+    /// Whether any of `slots` was given away and may still have keys here.
     pub(super) fn has_any_of(&self, slots: &SlotSet) -> bool {
         slots.without(&self.given) != *slots
     }
 }
 
 impl Machine {
-    /// To be called once the data has been loaded at the start, and when this node has taken its primary's place: `slots` have
-    /// keys. What a replica has, its primary decides.
+    /// Reports which slots have keys on this node. Call it after loading the data at startup, and
+    /// after this node takes over from its primary. A replica ignores it, because its primary
+    /// determines its keys.
     pub fn keys_found(&mut self, now_ms: u64, slots: &SlotSet) {
         self.advance_to(now_ms);
         if self.state.taken.take_if(|_| self.claimed_ms.is_none()).is_some() {
@@ -90,17 +96,17 @@ impl Machine {
         if !unowned.is_empty() {
             self.log(
                 Level::Notice,
-                format!("There are keys of {} slots that nobody owns: we take them", unowned.len()),
+                format!("Found keys in {} unassigned slots; claiming these slots", unowned.len()),
             );
             self.take_slots(&unowned.into_iter().collect());
-            // Somebody may have taken them while this node was away.
+            // Another node may have claimed the slots while this node was down.
             self.doubt = self.doubt.or(Doubt::at_start(&self.state, self.now_ms));
         }
         if !others.is_empty() {
             self.log(
                 Level::Warning,
                 format!(
-                    "There are keys of {} slots that are other nodes': they are deleted when these confirm it",
+                    "Found keys in {} slots owned by other nodes; they will be deleted once the owners confirm",
                     others.len()
                 ),
             );
@@ -109,13 +115,14 @@ impl Machine {
         self.settle();
     }
 
-    /// A member has said what it owns.
+    /// Deletes stray keys or reclaims their slots, based on the slots that a member claims in
+    /// `header`.
     pub(super) fn settle_strays(&mut self, sender: NodeId, header: &Header) {
         if self.strays.is_empty() {
             return;
         }
         let myself = self.my_id();
-        // It may have been sent before what the sender has claimed since.
+        // The message may predate the sender's later claims.
         let known_epoch = self.state.node(&sender).map_or(0, |node| node.config_epoch);
         let is_latest = header.primary.is_some() || header.config_epoch >= known_epoch;
         let may_be_lost = header.is_unconfirmed;
@@ -126,7 +133,7 @@ impl Machine {
         for slot in self.strays.given.iter().chain(found) {
             let owner = self.state.owner(slot);
             let claims = header.primary.is_none() && header.slots.contains(slot);
-            // A replica owns nothing: its primary does, if it says so.
+            // A replica owns no slots, so only its primary's claim counts.
             let head = owner.map(|owner| owner.primary.unwrap_or(owner.id));
             if claims && head == Some(sender) {
                 if !may_be_lost {
@@ -145,7 +152,8 @@ impl Machine {
             self.todo.moves = true;
         }
         let now_ms = self.now_ms;
-        // A replica repeats what its primary has had, for as long as nobody else claims it.
+        // Ignore replicas, which repeat their primary's former slots until another node claims
+        // them.
         let is_claim = |slot: Slot| header.primary.is_none() && header.slots.contains(slot);
         let early = self.strays.found.iter_mut().filter_map(|(slot, since_ms)| {
             if !unclaimed.contains(*slot) {
@@ -164,7 +172,7 @@ impl Machine {
     fn reclaim(&mut self, slots: &SlotSet) {
         self.log(
             Level::Warning,
-            format!("Nobody claims {} slots whose keys are here: we take them", slots.len()),
+            format!("No node claims {} slots that have keys here; claiming these slots", slots.len()),
         );
         self.take_slots(slots);
         self.claimed_ms = Some(self.now_ms);
@@ -184,8 +192,8 @@ mod tests {
         numbers.iter().filter_map(|number| Slot::new(*number)).collect()
     }
 
-    /// A primary that owns slot 1 and takes 3 from the owner of 2 and 3 has loaded keys of slots 1 to 4: what it drops, and
-    /// what it owns then.
+    /// Sets up a node that owns slot 1, imports slot 3 from the owner of 2 and 3, and has loaded
+    /// keys in slots 1 to 4. Returns the slots whose keys it drops and the slots it then owns.
     fn outcome(role: NodeFlags) -> (Option<SlotSet>, SlotSet) {
         let node = |number: u8, role| Node::new(NodeId::from_random([number; 20]), role);
         let other = node(2, NodeFlags::PRIMARY);
@@ -219,14 +227,15 @@ mod tests {
     }
 
     #[test]
-    fn a_primary_drops_keys_of_others_slots_and_takes_slots_that_nobody_owns() {
+    fn primary_drops_stray_keys_and_claims_unassigned_slots() {
         assert_eq!(outcome(NodeFlags::PRIMARY), (Some(slots(&[2])), slots(&[1, 4])));
         assert_eq!(outcome(NodeFlags::REPLICA), (None, slots(&[1])));
     }
 
-    /// A claim was withdrawn, and the slot stayed nobody's while replicas of the claimant went on telling of it.
+    /// Regression: after a claim is withdrawn, the slot is reclaimed even though the claimant's
+    /// replicas still advertise it.
     #[test]
-    fn slots_that_only_replicas_tell_of_are_taken_back() {
+    fn slots_advertised_only_by_replicas_are_reclaimed() {
         let node = |number: u8, role| Node::new(NodeId::from_random([number; 20]), role);
         let (claimant, mut replica) = (node(2, NodeFlags::PRIMARY), node(3, NodeFlags::REPLICA));
         replica.primary = Some(claimant.id);

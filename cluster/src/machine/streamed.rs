@@ -1,10 +1,12 @@
-//! What a replica learns of the cluster from its primary's replication stream, beside the cluster bus.
+//! Cluster commands that a replica receives through its primary's replication stream instead of the
+//! cluster bus.
 //!
 //! Valkey primaries write two commands into the stream:
 //!
-//! - CLUSTER SETSLOT, from 8.0 on, before they carry it out themselves. A replica that takes over then knows which slots are
-//!   open for resharding, and who owns them.
-//! - CLUSTER FAILOVER FORCE REPLICAID, from 9.0 on, when they shut down. It names the replica that is to take over.
+//! - CLUSTER SETSLOT, since 8.0, before they run it themselves. A replica that takes over then
+//!   knows which slots are open for resharding, and who owns them.
+//! - CLUSTER FAILOVER FORCE REPLICAID, since 9.0, when they shut down. It names the replica that
+//!   should take over.
 //!
 //! Source: Valkey `src/cluster_legacy.c`, `clusterCommandSetSlot`.
 
@@ -17,11 +19,12 @@ use super::admin::{error, parse_slot, text};
 use super::{Level, Machine};
 
 impl Machine {
-    /// `args` begins with CLUSTER, and came from this node's primary.
+    /// Applies a CLUSTER command received in the primary's replication stream. `args` starts with
+    /// CLUSTER.
     pub fn hear_streamed(&mut self, now_ms: u64, args: &Args<'_>) -> Result<(), Error> {
         self.advance_to(now_ms);
         let heard = match self.myself().primary {
-            // It has taken over meanwhile.
+            // This node has become a primary in the meantime.
             None => Ok(()),
             Some(_) if args.is(1, "failover") => {
                 self.hear_successor(args);
@@ -33,7 +36,7 @@ impl Machine {
         heard
     }
 
-    /// The checks are the primary's, which has made them.
+    /// Applies a replicated CLUSTER SETSLOT without repeating the checks that the primary has made.
     fn hear_set_slot(&mut self, primary: NodeId, args: &Args<'_>) -> Result<(), Error> {
         let slot = parse_slot(args.at(2))?;
         if args.is(3, "stable") {
@@ -62,15 +65,16 @@ impl Machine {
         Ok(())
     }
 
-    /// The primary shuts down, and has chosen who is to take its place.
+    /// Starts a forced failover if the primary, which is shutting down, has named this node as its
+    /// successor.
     fn hear_successor(&mut self, args: &Args<'_>) {
         let named = (2..args.len()).find(|at| args.is(*at, "replicaid"));
         let named = named.and_then(|at| NodeId::parse(args.get(at + 1)?));
         if named != Some(self.my_id()) {
             return;
         }
-        // Like any failover that is asked for, also with cluster-replica-no-failover.
-        let text = "Forced failover primary request accepted: our primary shuts down";
+        // Like any requested failover, this ignores `cluster-replica-no-failover`.
+        let text = "Forced failover primary request accepted: the primary is shutting down";
         self.log(Level::Notice, text.to_owned());
         self.start_taking_over(true);
     }
@@ -90,7 +94,7 @@ mod tests {
         NodeId::from_random([number; 20])
     }
 
-    /// Node 1, a replica of node 2, which has slots 0 and 1; node 3 has slot 2.
+    /// Returns node 1, a replica of node 2. Node 2 owns slots 0 and 1, and node 3 owns slot 2.
     fn replica(config: Config) -> Machine {
         let mut myself = Node::new(id(1), NodeFlags::REPLICA);
         myself.primary = Some(id(2));
@@ -112,7 +116,8 @@ mod tests {
         machine.hear_streamed(1, &words.args())
     }
 
-    /// Open slots as (slot, leaves, other end), and the owner of slots 0 to 2.
+    /// Applies `lines`, then checks the open slots, given as (slot, is migrating, other node), and
+    /// the owners of slots 0 to 2.
     fn check(lines: &[String], open: &[(u16, bool, u8)], owners: [u8; 3]) {
         let mut machine = replica(Config::default());
         for line in lines {
@@ -131,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_knows_the_slots_that_its_primary_opens_and_closes() {
+    fn replica_applies_replicated_setslot() {
         let migrating = format!("CLUSTER SETSLOT 0 MIGRATING {} TIMEOUT 100", id(3));
         let importing = format!("CLUSTER SETSLOT 2 IMPORTING {}", id(3));
         let given = format!("CLUSTER SETSLOT 0 NODE {}", id(3));
@@ -150,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_nobody_knows_change_nothing() {
+    fn setslot_with_an_unknown_node_changes_nothing() {
         let mut machine = replica(Config::default());
         for line in ["MIGRATING", "IMPORTING", "NODE"] {
             let line = format!("CLUSTER SETSLOT 0 {line} {}", id(9));

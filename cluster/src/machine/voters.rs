@@ -1,9 +1,10 @@
 //! Counts the recent failure reports about one node.
 //!
-//! There is one bit for each voter and period of time. If a cluster of a thousand primaries loses a third of them, every node
-//! has a third of a million reports to keep.
+//! It stores one bit per voter and time period, to stay compact: if a cluster of a thousand
+//! primaries loses a third of them, every node has to keep a third of a million reports.
 
-/// Reports are forgotten one to two stretches after they were last heard.
+/// The set of voters that report a node as failing. A report expires one to two periods of
+/// `stretch_ms` after it was last received.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Voters {
     now: Vec<u64>,
@@ -54,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reports_count_once_each_and_grow_old() {
+    fn reports_count_once_and_expire() {
         let mut voters = Voters::default();
         voters.insert(3, 0, 100);
         voters.insert(3, 10, 100);

@@ -14,7 +14,7 @@ fn parse(file: &[u8]) -> Result<Option<State>, Error> {
     super::parse(file, false)
 }
 
-/// Whatever a release has written is read by all later ones, and means the same.
+/// Files written by any release must be read, with the same meaning, by all later ones.
 #[test]
 fn files_of_released_versions_are_read() {
     let importing = include_str!("fixtures/ringfort_35cfc23_importing.conf");
@@ -33,9 +33,10 @@ fn files_of_released_versions_are_read() {
     assert!(state.awaits_sync && state.myself().is_replica());
 }
 
-/// Human names were once taken with commas, quotes and equals signs, as by Redis 7.2, and stand in files.
+/// Regression: files may contain human-readable names with commas, quotes and equals signs, which
+/// Redis 7.2 and earlier releases accept. Such a name is dropped and the file still loads.
 #[test]
-fn a_human_name_that_is_none_is_left_out() {
+fn invalid_human_name_is_dropped() {
     let text = VALKEY9.replace("nodename=second", "nodename=my=\"2nd\",a\\b");
     assert_ne!(text, VALKEY9);
     let state = read(&text);
@@ -51,7 +52,7 @@ fn id(text: &str) -> NodeId {
     NodeId::parse(text.as_bytes()).unwrap()
 }
 
-/// The peers list nodes in no order.
+/// Returns the lines sorted, because Redis and Valkey list nodes in arbitrary order.
 fn sorted(text: &str) -> Vec<&str> {
     let mut lines: Vec<&str> = text.lines().collect();
     lines.sort_unstable();
@@ -59,14 +60,14 @@ fn sorted(text: &str) -> Vec<&str> {
 }
 
 #[test]
-fn files_of_valkey_and_redis_8_are_written_as_they_were_read() {
+fn valkey_and_redis_8_files_round_trip() {
     for file in [VALKEY9, REDIS8] {
         assert_eq!(sorted(&write(&read(file))), sorted(file));
     }
 }
 
 #[test]
-fn a_file_of_valkey_says_all_that_it_knows() {
+fn valkey_file_is_parsed_completely() {
     let state = read(VALKEY9);
     let myself = state.myself();
     assert_eq!(myself.id, id("9685ee48a7a20197727168513ed4ea2e469c4de6"));
@@ -80,9 +81,9 @@ fn a_file_of_valkey_says_all_that_it_knows() {
     assert_eq!((state.current_epoch, state.slots_assigned()), (2, 16_384));
 }
 
-/// Redis 7.0 knows no shards yet.
+/// Redis 7.0 has no shard IDs.
 #[test]
-fn a_replica_without_a_shard_has_its_primarys() {
+fn replica_without_a_shard_id_inherits_its_primarys() {
     let state = read(REDIS7);
     let replica = state.node(&id("8b3ca02ab41328110f4a9f20a065008595cf09c5")).unwrap();
     assert_eq!(replica.primary, Some(id("e2746d2b076003d3fa710688ca96f16733ef85e9")));
@@ -91,7 +92,7 @@ fn a_replica_without_a_shard_has_its_primarys() {
 }
 
 #[test]
-fn comments_empty_lines_and_unknown_things_are_passed_over() {
+fn comments_empty_lines_and_unknown_fields_are_skipped() {
     let text = format!("# by hand\n\n{VALKEY9}\n\n")
         .replace("lastVoteEpoch", "news 1 lastVoteEpoch")
         .replace(",tls-port=0", ",next=x,tls-port=0");
@@ -107,35 +108,35 @@ fn check_error(from: &str, to: &str, expected: &str) {
 }
 
 #[test]
-fn an_error_says_the_line_and_what_is_wrong() {
+fn errors_report_the_line_and_the_cause() {
     check_error(
         "f14115eb",
         "F14115eb",
-        "line 1: 'F14115eb5d594e5bd48c68677aa487e8ef1033bd' is no node id",
+        "line 1: invalid node id 'F14115eb5d594e5bd48c68677aa487e8ef1033bd'",
     );
-    check_error(":21111@", ":71111@", "line 1: '71111' is no port");
-    check_error(" 0-7999", " 0-17999", "line 1: '17999' is no slot");
-    check_error(" 0-7999", " 9-0", "line 1: '9-0' is no range of slots");
-    check_error(" 0-7999", " 0-8002", "line 2: slot 8002 has an owner already");
-    check_error("myself,", "mine,", "line 3: 'mine' is no flag");
-    check_error("myself,", "", "line 4: no node says that it is this one (myself)");
+    check_error(":21111@", ":71111@", "line 1: invalid port '71111'");
+    check_error(" 0-7999", " 0-17999", "line 1: invalid slot '17999'");
+    check_error(" 0-7999", " 9-0", "line 1: invalid slot range '9-0'");
+    check_error(" 0-7999", " 0-8002", "line 2: slot 8002 already has an owner");
+    check_error("myself,", "mine,", "line 3: invalid flag 'mine'");
+    check_error("myself,", "", "line 4: no node has the 'myself' flag");
     check_error(
         "[5-<-",
         "[5-",
-        "line 3: '5-f14115eb5d594e5bd48c68677aa487e8ef1033bd' is no slot on the move",
+        "line 3: invalid migrating or importing slot '5-f14115eb5d594e5bd48c68677aa487e8ef1033bd'",
     );
-    check_error("two.example", "two_example", "line 3: 'two_example' is no host name");
+    check_error("two.example", "two_example", "line 3: invalid host name 'two_example'");
     check_error("lastVoteEpoch 0", "lastVoteEpoch", "line 4: 'lastVoteEpoch' has no value");
-    check_error("0 connected 0-7999", "", "line 1: it has 6 fields, and a node has eight or more");
+    check_error("0 connected 0-7999", "", "line 1: expected at least 8 fields, found 6");
     let twice = VALKEY9.lines().next().unwrap();
     let twice = format!("{}\n{VALKEY9}", twice.trim_end_matches(" 0-7999"));
     let error = parse(twice.as_bytes()).expect_err("an error").to_string();
-    assert_eq!(error, "line 2: node f14115eb5d594e5bd48c68677aa487e8ef1033bd is there twice");
+    assert_eq!(error, "line 2: duplicate node f14115eb5d594e5bd48c68677aa487e8ef1033bd");
 }
 
-/// A node that believed half a file would give its slots away, or vote twice in an epoch.
+/// A node that accepted a truncated file could lose its slots, or vote twice in an epoch.
 #[test]
-fn a_file_that_was_cut_is_refused_wherever_it_was_cut() {
+fn file_truncated_at_any_byte_is_rejected() {
     for end in 1..VALKEY9.len() {
         assert!(parse(&VALKEY9.as_bytes()[..end]).is_err(), "{end}");
     }
@@ -226,7 +227,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn what_is_written_is_read_back(state in state()) {
+    fn state_round_trips(state in state()) {
         let again = read(&write(&state));
         prop_assert_eq!(again.nodes().collect::<Vec<_>>(), state.nodes().collect::<Vec<_>>());
         prop_assert_eq!(&again.forgotten, &state.forgotten);
@@ -241,7 +242,7 @@ proptest! {
     }
 
     #[test]
-    fn a_changed_file_does_no_harm(
+    fn corrupt_file_never_panics(
         state in state(),
         changes in vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
     ) {
@@ -254,7 +255,7 @@ proptest! {
 }
 
 #[test]
-fn a_port_without_a_name_is_that_for_tls_where_the_bus_has_it() {
+fn unnamed_port_is_the_tls_port_in_a_tls_cluster() {
     for (names, expected) in [("", (0, 7)), (",,tcp-port=8", (8, 7)), (",,tls-port=8", (7, 8))] {
         let id = "a".repeat(40);
         let text = format!(

@@ -1,37 +1,41 @@
-//! What the state machine of a sentinel wants done.
+//! The actions that a sentinel's state machine asks its caller to carry out.
 
-/// A connection that the machine asked for. Each attempt has a new one, so what is said of an earlier one means nothing.
+/// Identifies a connection requested by the machine. Each attempt gets a new ID, so late reports
+/// about an earlier attempt are ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConnectionId(pub u64);
 
-/// Actions are carried out in order. Events, scripts and replies to commands wait until the [`Action::Persist`] before them
-/// is done: if a vote is sent before it is on disk, a sentinel that crashes can vote twice in one epoch.
+/// An action for the caller of the state machine. Actions are carried out in order. Events, scripts
+/// and command replies wait for the preceding [`Action::Persist`] to finish: if a vote is sent
+/// before it is on disk, a sentinel that crashes can vote twice in one epoch.
 ///
-/// What concerns connections does not wait. Otherwise every monitored process would look dead while a disk hangs. The machine
-/// sends nothing on them that promises other sentinels something, until `saved` has been called.
+/// Connection actions do not wait, because otherwise every monitored process would look dead while
+/// the disk hangs. The machine sends no epochs or votes to other sentinels until `saved` has been
+/// called.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Write the configuration file from `lines` as they are when this is carried out, so that it outlasts a loss of power.
-    /// Then call `saved`, unless there is another by then.
+    /// Durably write the configuration file from the current `lines`. Then call `saved`, unless
+    /// another `Persist` is pending by then.
     Persist,
-    /// Connect and say how it went: `connected` or `disconnected`.
+    /// Open a connection, and report the result with `connected` or `disconnected`.
     Connect {
         connection: ConnectionId,
         ip: String,
         port: u16,
     },
-    /// Close a connection, at once: what was sent on it last may be lost. Nothing needs to be said of it any more.
+    /// Close a connection immediately, possibly losing unsent data. The caller need not report
+    /// `disconnected` for it.
     Disconnect(ConnectionId),
-    /// Send a command; its reply goes to `handle_reply`.
+    /// Send a command, and pass its reply to `handle_reply`.
     Send {
         connection: ConnectionId,
         command: Vec<Vec<u8>>,
     },
-    /// Look the name up, and call `looked_up` with what it says.
+    /// Resolve a host name, and pass the result to `looked_up`.
     LookUp {
         host: String,
     },
-    /// Tell the log and, unless it is for debugging, those who have subscribed to the channel `kind`.
+    /// Log an event and, unless its level is `Debug`, publish it on the channel `kind`.
     Event {
         level: Level,
         kind: &'static str,
@@ -41,9 +45,9 @@ pub enum Action {
         level: Level,
         text: String,
     },
-    /// As `loglevel` spells it.
+    /// Change the log level to this value of the `loglevel` directive.
     SetLogLevel(String),
-    /// Start a program, and call `script_started` and `script_ended`.
+    /// Start a script, and report its progress with `script_started` and `script_ended`.
     RunScript {
         job: u64,
         command: Vec<String>,
@@ -51,7 +55,7 @@ pub enum Action {
     KillScript {
         pid: u32,
     },
-    /// End the process at once: SENTINEL SIMULATE-FAILURE asked for it.
+    /// Exit the process immediately, as requested by SENTINEL SIMULATE-FAILURE.
     Crash,
 }
 

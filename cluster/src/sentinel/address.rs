@@ -1,11 +1,11 @@
-//! Addresses of processes: an IP address, or a host name, which the caller looks up.
+//! Addresses of monitored processes, and a cache of host names that the caller has resolved.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
-    /// An address, or a name as it was given.
+    /// An IP address in canonical form, or a host name as given.
     pub host: String,
     pub port: u16,
 }
@@ -13,39 +13,39 @@ pub struct Address {
 impl Address {
     pub fn new(host: impl Into<String>, port: u16) -> Address {
         let host = host.into();
-        // One address has several spellings.
+        // Normalize IP addresses, which have several spellings.
         let ip = host.parse::<IpAddr>().ok();
         Address { host: ip.map_or(host, |ip| ip.to_canonical().to_string()), port }
     }
 }
 
-/// The name of a process that is not reached is looked up again after so long.
+/// How often the host name of an unreachable process is resolved again.
 pub(super) const LOST_AGE_MS: u64 = 1000;
 
-/// What is known of a name.
+/// The resolution state of a host name.
 #[derive(Debug, Default)]
 struct Name {
-    /// The address that was found last. It stays when a look-up fails.
+    /// The last resolved address. It is kept if a later lookup fails.
     ip: Option<String>,
     is_being_looked_up: bool,
     looked_up_ms: Option<u64>,
 }
 
-/// The names that were looked up, and whether others are told them.
+/// The cache of resolved host names, and whether names or IP addresses are announced.
 #[derive(Debug, Default)]
 pub struct Names {
     known: BTreeMap<String, Name>,
-    /// `announce-hostnames`.
+    /// `announce-hostnames`: whether host names are announced instead of IP addresses.
     pub are_shown: bool,
 }
 
-/// Whether it needs no looking up.
+/// Whether `host` is an IP address, and so needs no resolving.
 pub fn is_ip(host: &str) -> bool {
     host.parse::<IpAddr>().is_ok()
 }
 
 impl Names {
-    /// `None`: it is a name that was never found.
+    /// Returns the IP address of `host`, or `None` if it is a name that has never been resolved.
     pub fn ip<'a>(&'a self, host: &'a str) -> Option<&'a str> {
         if is_ip(host) {
             return Some(host);
@@ -53,18 +53,18 @@ impl Names {
         self.known.get(host)?.ip.as_deref()
     }
 
-    /// As clients and other sentinels are told it.
+    /// Returns the host as announced to clients and other sentinels: its name or its IP address.
     pub fn shown<'a>(&'a self, address: &'a Address) -> &'a str {
         if self.are_shown { &address.host } else { self.ip(&address.host).unwrap_or_default() }
     }
 
-    /// `10.0.0.1:6379`, `[::1]:6379`.
+    /// Returns the announced host and port, such as `10.0.0.1:6379` or `[::1]:6379`.
     pub fn shown_with_port(&self, address: &Address) -> String {
         let (host, port) = (self.shown(address), address.port);
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
     }
 
-    /// Whether both lead to the same process, as far as that is known.
+    /// Whether both addresses are known to refer to the same process.
     pub fn are_same(&self, one: &Address, other: &Address) -> bool {
         let have_same_ip = || match (self.ip(&one.host), self.ip(&other.host)) {
             (Some(one), Some(other)) => one == other,
@@ -73,12 +73,13 @@ impl Names {
         one.port == other.port && (one.host.eq_ignore_ascii_case(&other.host) || have_same_ip())
     }
 
-    /// Whether the name was ever looked up, as far as it has to be.
+    /// Whether `host` is an IP address, or a name for which a lookup has completed.
     pub fn was_looked_up(&self, host: &str) -> bool {
         is_ip(host) || self.known.get(host).is_some_and(|name| name.looked_up_ms.is_some())
     }
 
-    /// Whether a name ought to be looked up now: what is known of it is older than `age_ms`, and nobody does.
+    /// Marks a lookup of `host` as started and returns `true`, unless it is an IP address, is
+    /// already being looked up, or was looked up less than `age_ms` ago.
     pub fn begin_look_up(&mut self, host: &str, now_ms: u64, age_ms: u64) -> bool {
         if is_ip(host) {
             return false;
@@ -107,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_good_address_of_a_name_stays() {
+    fn failed_lookup_keeps_the_last_address() {
         let mut names = Names::default();
         let (by_name, by_ip) = (Address::new("db", 1), Address::new("10.0.0.1", 1));
         assert!(!names.are_same(&by_name, &by_ip));

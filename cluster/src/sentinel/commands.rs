@@ -1,6 +1,6 @@
 //! SENTINEL and its subcommands.
 //!
-//! Source: the replies and error texts are those of Valkey 9.1, which are Redis's but for the newer subcommands.
+//! Replies and error messages match Valkey 9.1, which matches Redis except for newer subcommands.
 
 use ringfort_core::error::{CommandResult, Error};
 use ringfort_core::resp::Reply;
@@ -17,7 +17,7 @@ use super::own::{Own, Periods};
 use super::primary::Primary;
 use super::{Machine, act};
 
-/// What a command needs to know of the world.
+/// The file system queries that SENTINEL subcommands need from the caller.
 pub struct World<'a> {
     pub is_executable: &'a dyn Fn(&str) -> bool,
 }
@@ -28,7 +28,8 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// What is written to the configuration file must not begin a line of its own.
+/// Rejects control characters in the arguments from index `first` on, which could otherwise inject
+/// lines into the configuration file.
 fn check_plain(args: &Args, first: usize, name: &str) -> CommandResult {
     let has_control = |arg: &[u8]| arg.iter().any(|byte| *byte <= 0x1f || *byte == 0x7f);
     match args.iter().skip(first).position(has_control) {
@@ -40,22 +41,23 @@ fn check_plain(args: &Args, first: usize, name: &str) -> CommandResult {
     }
 }
 
-/// A number of at least `min`.
+/// Parses `value` as an integer. Returns `None` if it is invalid or less than `min`.
 fn at_least(min: i64, value: &str) -> Option<u64> {
     let value = number::parse_integer(value.as_bytes())?;
     (value >= min).then(|| value.try_into().ok())?
 }
 
 impl Machine {
-    /// The primary's host, if it is a name that has to be looked up before SENTINEL MONITOR can be answered.
+    /// Returns the host name that must be resolved before this command can run, if it is SENTINEL
+    /// MONITOR with a host name.
     pub fn host_to_look_up<'a>(&self, args: &Args<'a>) -> Option<&'a str> {
         let host = std::str::from_utf8(args.get(3)?).ok()?;
         let monitors = args.is(1, "monitor") && self.own.options.resolve_hostnames;
         (monitors && !is_ip(host)).then_some(host)
     }
 
-    /// Answers a command that the table has. What it changed is on the disk when the actions that are there afterwards have
-    /// been carried out.
+    /// Runs a SENTINEL subcommand that is in the command table. Its changes are on disk once the
+    /// resulting actions have been carried out.
     pub fn command(
         &mut self,
         now_ms: u64,
@@ -123,7 +125,8 @@ impl Machine {
         Ok((primary, &mut self.own))
     }
 
-    /// Another sentinel asks whether a primary is down here too and, if it names a candidate, for a vote.
+    /// Handles SENTINEL IS-MASTER-DOWN-BY-ADDR: another sentinel asks whether this one sees a
+    /// primary as down and, if it names a candidate, requests a vote.
     fn is_down(&mut self, args: &Args, reply: &mut Reply) -> CommandResult {
         let own = &mut self.own;
         let port = number::integer(args.at(3))?;
@@ -173,7 +176,7 @@ impl Machine {
         Ok(())
     }
 
-    /// SENTINEL FAILOVER name [COORDINATED]
+    /// Handles `SENTINEL FAILOVER name [COORDINATED]`.
     fn fail_over(&mut self, args: &Args, reply: &mut Reply) -> CommandResult {
         let (primary, own) = self.find_mut(args)?;
         let kind = match args.len() {
@@ -211,7 +214,7 @@ impl Machine {
         reply.int(count);
     }
 
-    /// SENTINEL MONITOR name ip port quorum
+    /// Handles `SENTINEL MONITOR name ip port quorum`.
     fn monitor(&mut self, args: &Args, reply: &mut Reply) -> CommandResult {
         check_plain(args, 2, "SENTINEL MONITOR")?;
         let integer = |at: usize, what: &str| {
@@ -237,7 +240,7 @@ impl Machine {
         Ok(())
     }
 
-    /// SENTINEL SET name option value …
+    /// Handles `SENTINEL SET name option value …`.
     fn set(&mut self, args: &Args, reply: &mut Reply, world: &World) -> CommandResult {
         self.find(args)?;
         check_plain(args, 3, "SENTINEL SET")?;
@@ -262,7 +265,7 @@ impl Machine {
         Ok(())
     }
 
-    /// SENTINEL CONFIG GET pattern …, SENTINEL CONFIG SET option value …
+    /// Handles `SENTINEL CONFIG GET pattern …` and `SENTINEL CONFIG SET option value …`.
     fn config(&mut self, args: &Args, reply: &mut Reply) -> CommandResult {
         if args.is(2, "set") && args.len() >= 5 {
             return self.set_config(args, reply);
@@ -297,7 +300,7 @@ impl Machine {
         Ok(())
     }
 
-    /// All of them, or none.
+    /// Handles SENTINEL CONFIG SET atomically: either all options are applied or none.
     fn set_config(&mut self, args: &Args, reply: &mut Reply) -> CommandResult {
         const NAMES: [&str; 7] = [
             "announce-ip",
@@ -344,7 +347,7 @@ impl Machine {
         Ok(())
     }
 
-    /// SENTINEL INFO-CACHE name …
+    /// Handles `SENTINEL INFO-CACHE name …`.
     fn info_cache(&self, args: &Args, reply: &mut Reply) {
         let now_ms = self.own.now_ms();
         let is_asked = |name: &str| args.iter().skip(2).any(|asked| asked == name.as_bytes());
@@ -410,7 +413,7 @@ impl Machine {
         Ok(())
     }
 
-    /// SENTINEL DEBUG [name milliseconds …]
+    /// Handles `SENTINEL DEBUG [name milliseconds …]`.
     fn debug(&mut self, args: &Args, reply: &mut Reply) -> CommandResult {
         if args.len() == 2 {
             let all = self.own.periods.all();
@@ -443,7 +446,7 @@ fn unknown_option(command: &str, option: &str) -> Error {
 }
 
 impl Periods {
-    /// Each with its name, in the order in which SENTINEL DEBUG lists them.
+    /// Returns all periods with their names, in the order that SENTINEL DEBUG lists them.
     fn all(&mut self) -> [(&'static str, &mut u64); 13] {
         [
             ("info-period", &mut self.info),
@@ -464,7 +467,7 @@ impl Periods {
 }
 
 impl Own {
-    /// One of SENTINEL CONFIG SET's options, whose value was looked at.
+    /// Applies one SENTINEL CONFIG SET option whose value has been validated.
     fn set(&mut self, name: &str, value: String) {
         let is_on = yes_or_no(&value) == Some(true);
         let options = &mut self.options;
@@ -483,7 +486,7 @@ impl Own {
                     _ => &mut options.sentinel_pass,
                 };
                 *user_or_password = value;
-                // They are introduced to anew.
+                // Reconnect to the other sentinels with the new credentials.
                 self.fellows.values_mut().for_each(|fellow| fellow.link.close(&mut self.out));
             }
         }

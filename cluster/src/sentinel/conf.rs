@@ -1,5 +1,5 @@
-//! The lines of the configuration file that begin with `sentinel`: an operator's settings, and the state that the sentinel
-//! must remember.
+//! The `sentinel` lines of the configuration file, which hold both the operator's settings and the
+//! sentinel's persistent state.
 //!
 //! The order of the lines does not matter: lines that others depend on are read first.
 
@@ -16,21 +16,21 @@ use super::own::{Options, Out, Own, Periods, Tilt};
 use super::primary::{Opinion, Primary};
 use super::scripts::Scripts;
 
-/// A line that cannot be: its place among those given, and why.
+/// An invalid configuration line: its index among the lines given, and the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BadLine {
     pub at: usize,
     pub reason: String,
 }
 
-/// A line of the file: what it is about, and the words behind that.
+/// A `sentinel` line of the configuration file: the directive's name and its arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line {
     pub name: &'static str,
     pub words: Vec<String>,
 }
 
-/// What lines can be about, in the order in which new ones are written.
+/// The names of all `sentinel` directives, in the order in which new lines are written.
 pub const NAMES: [&str; 23] = [
     "myid",
     "deny-scripts-reconfig",
@@ -57,7 +57,8 @@ pub const NAMES: [&str; 23] = [
     "sentinel-pass",
 ];
 
-/// The name by which a line is written, if it has another: the one that sentinels of all versions read.
+/// Maps a directive's alias to the name that is written to the file, which sentinels of all
+/// versions can read.
 pub fn current_name(name: &str) -> &str {
     match name {
         "known-slave" => "known-replica",
@@ -66,7 +67,7 @@ pub fn current_name(name: &str) -> &str {
     }
 }
 
-/// Which lines are read first.
+/// Returns the order in which a directive is read. Lower ranks are read first.
 fn rank(name: &str) -> u8 {
     const FIRST: [&str; 9] = [
         "announce-ip",
@@ -98,7 +99,7 @@ fn word_of(value: bool) -> String {
     if value { "yes" } else { "no" }.to_owned()
 }
 
-/// A number as C reads it: 0 where there is none.
+/// Parses the leading integer of `word` like C's `atoi`, returning 0 if there is none.
 fn number(word: &str) -> i64 {
     let digits = word.strip_prefix('-').unwrap_or(word);
     let end = digits.bytes().position(|byte| !byte.is_ascii_digit()).unwrap_or(digits.len());
@@ -114,8 +115,9 @@ fn positive(word: &str) -> Result<u64, String> {
 }
 
 impl Machine {
-    /// `lines`: the words behind `sentinel`. `options` has the port and the password, which other lines set. Equal seeds,
-    /// lines and inputs give equal actions; two sentinels must not share a seed.
+    /// Creates a sentinel from its configuration. `lines` holds the words after `sentinel` on each
+    /// line. `options` supplies the port and password, which other directives set. Equal seeds,
+    /// lines and inputs produce equal actions. Two sentinels must not share a seed.
     pub fn new(
         lines: &[Vec<String>],
         options: Options,
@@ -216,7 +218,7 @@ impl Machine {
                     return Err("Duplicate hostname and port for replica.".to_owned());
                 }
             }
-            // The old form, without an id.
+            // Ignore the old form, which has no ID.
             ("known-sentinel", [_, _]) => {}
             ("known-sentinel", [host, port, id]) => {
                 check_host(own, host)?;
@@ -261,7 +263,7 @@ impl Machine {
             "deny-scripts-reconfig" => own.options.deny_scripts_reconfig = choice()?,
             "resolve-hostnames" => own.options.resolve_hostnames = choice()?,
             "announce-hostnames" => own.names.are_shown = choice()?,
-            _ => unreachable!("ranked among these"),
+            _ => unreachable!("all directives of rank 0 are handled"),
         }
         Ok(())
     }
@@ -278,7 +280,7 @@ impl Machine {
         if self.primaries.contains_key(name) {
             return Err("Duplicate master name.".to_owned());
         }
-        // The log, INFO and the messages of all sentinels have the name in their lines.
+        // The name appears in line-based output: the log, INFO and hello messages.
         if name.contains(char::is_control) {
             return Err("Control characters are not allowed in a master's name.".to_owned());
         }
@@ -287,7 +289,7 @@ impl Machine {
         Ok(self.primaries.entry(name.to_owned()).or_insert(primary))
     }
 
-    /// What the configuration file is to say.
+    /// Returns the `sentinel` lines to write to the configuration file.
     pub fn lines(&self) -> Vec<Line> {
         let mut lines = Vec::new();
         let mut add = |name: &'static str, words: &[&str]| {
@@ -307,7 +309,7 @@ impl Machine {
         for (name, primary) in &self.primaries {
             let settings = &primary.settings;
             let current = primary.current_address();
-            // A name that was never found is kept as it is.
+            // A host name that has never been resolved is written unchanged.
             let host = |address: &Address| match names.shown(address) {
                 "" => address.host.clone(),
                 host => host.to_owned(),
@@ -341,7 +343,7 @@ impl Machine {
             add("config-epoch", &[name, &primary.config_epoch.to_string()]);
             add("leader-epoch", &[name, &primary.voted_epoch.to_string()]);
             for replica in &primary.replicas {
-                // The promoted one has changed places with the primary.
+                // The promoted replica has swapped places with the old primary.
                 let address = match &replica.process.address {
                     address if address == current => &primary.process.address,
                     address => address,
@@ -399,7 +401,7 @@ mod tests {
     const ID: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
 
     #[test]
-    fn lines_in_any_order_are_remembered() {
+    fn lines_are_accepted_in_any_order() {
         let text = format!(
             "down-after-milliseconds m 1000\nknown-slave m 10.0.0.2 2\nknown-sentinel m 10.0.0.3 3 b\n\
              leader-epoch m 4\nconfig-epoch m 3\nrename-command m CONFIG secret\nauth-pass m x\n\
@@ -416,7 +418,7 @@ mod tests {
         assert_eq!(written(&read(&expected).map_err(|bad| bad.reason).unwrap()), expected);
     }
 
-    /// Whatever a release has written is read by all later ones, and means the same.
+    /// Files written by any release must be read, with the same meaning, by all later ones.
     #[test]
     fn files_of_released_versions_are_read() {
         let file = include_str!("fixtures/ringfort_35cfc23.conf");
@@ -431,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_that_cannot_be_are_named() {
+    fn invalid_lines_are_reported() {
         for (line, reason) in [
             ("monitor m 10.0.0.1 1 0", "Quorum must be 1 or greater."),
             ("monitor m db 1 2", "Can't resolve instance hostname."),

@@ -1,7 +1,8 @@
-//! Failure detection: a process is down for this sentinel alone (`+sdown`), or a primary is down by quorum (`+odown`).
+//! Failure detection: a process is subjectively down for this sentinel (`+sdown`), or a primary is
+//! objectively down by quorum (`+odown`).
 //!
-//! Where `down-after-milliseconds` is short, pings are more frequent. The other sentinels are asked at once, and their
-//! answers count as soon as they arrive.
+//! Pings are more frequent when `down-after-milliseconds` is short. The other sentinels are asked
+//! immediately, and their answers count as soon as they arrive.
 
 use super::action::Level;
 use super::info::Role;
@@ -9,14 +10,14 @@ use super::link::{NO_CANDIDATE, Renames, Request};
 use super::own::{Fellow, Own, Periods};
 use super::primary::Primary;
 
-/// How often a process is pinged that is to be noticed after `down_after_ms`.
+/// Returns the ping interval for a process whose failure must be detected after `down_after_ms`.
 pub(super) fn ping_period_ms(periods: &Periods, down_after_ms: u64) -> u64 {
     const PERIOD_MS_MIN: u64 = 20;
     (down_after_ms / 10).max(PERIOD_MS_MIN).min(periods.ping)
 }
 
 impl Primary {
-    /// Looks at everybody who belongs to this primary, and at itself.
+    /// Updates the subjectively-down state of this primary, its replicas and its other sentinels.
     pub fn check_all(&mut self, own: &mut Own) {
         self.check_primary(own);
         for at in 0..self.replicas.len() {
@@ -25,7 +26,8 @@ impl Primary {
         self.check_fellows(own);
     }
 
-    /// Whether a process has been silent for too long. If not, the machine is woken when it will have been.
+    /// Whether `silent_ms` exceeds `down-after-milliseconds`. If not, schedules a wakeup for when
+    /// it will.
     fn is_silent(&self, own: &mut Own, silent_ms: u64) -> bool {
         let down_after_ms = self.settings.down_after_ms;
         if silent_ms > 0 && silent_ms <= down_after_ms {
@@ -39,7 +41,7 @@ impl Primary {
         let (now_ms, down_after_ms) = (own.now_ms(), self.settings.down_after_ms);
         self.process.link.close_hung(&mut own.out, &own.periods, down_after_ms);
         let silent_ms = self.process.link.silent_ms(now_ms);
-        // It had time to be asked twice.
+        // Allow time for two INFO requests.
         let patience_ms = down_after_ms + own.periods.info * 2;
         let is_replica =
             self.process.role == Role::Replica && now_ms > self.process.role_ms + patience_ms;
@@ -50,7 +52,8 @@ impl Primary {
             (true, None) => {
                 self.process.down_ms = Some(now_ms);
                 self.event(own, Level::Warning, "+sdown", "");
-                // Asks the replicas for their offsets now, so that the best one is known when it has to be chosen.
+                // Ask the replicas for their offsets now, so that the best one is known when it
+                // must be chosen.
                 for replica in &mut self.replicas {
                     replica.process.ask_info(&mut own.out, &self.settings.renames);
                 }
@@ -102,7 +105,8 @@ impl Primary {
         }
     }
 
-    /// Whether a quorum of the sentinels agrees that the primary is down.
+    /// Updates the objectively-down state, which requires a quorum of sentinels to see the primary
+    /// as down.
     pub fn check_agreement(&mut self, own: &mut Own) {
         let quorum = self.settings.quorum as usize;
         let others = self.opinions.values().filter(|opinion| opinion.says_down).count();
@@ -124,10 +128,10 @@ impl Primary {
         }
     }
 
-    /// Asks the other sentinels whether the primary is down for them too and, in an election, for their votes. `now`: even
-    /// those that were asked a moment ago.
+    /// Asks the other sentinels whether they see the primary as down and, in an election, for their
+    /// votes. If `now` is set, also asks those that were asked recently.
     pub fn ask_fellows(&mut self, own: &mut Own, now: bool) {
-        /// While it matters, and for how long that may be.
+        /// The request interval while an answer is urgent. Urgency lasts at most `HURRIES_MS`.
         const HURRY_MS: u64 = 100;
         const HURRIES_MS: u64 = 10_000;
         let is_candidate = self.failover.is_election();

@@ -1,10 +1,11 @@
-//! Leader election: which sentinel replaces a failed primary. It needs the votes of a majority, and at least of the quorum.
-//! Each sentinel votes once per epoch.
+//! Leader election, which chooses the sentinel that fails over a primary. The leader needs the
+//! votes of a majority, and at least of the quorum. Each sentinel votes once per epoch.
 //!
-//! - Redis's sentinels wait for a random time before they stand. Here they wait by rank, the smallest ID first, so that votes
-//!   are rarely split.
-//! - Redis's sentinels try again after twice the failover timeout. Here another epoch is tried soon if votes were split, if
-//!   the leader dies, if it finds no replica to promote, or if it loses the one that it has chosen.
+//! - Redis sentinels wait a random time before starting an election. Here they wait by rank,
+//!   smallest ID first, so that votes are rarely split.
+//! - Redis sentinels retry after twice the failover timeout. Here a new epoch is tried soon if the
+//!   votes were split, or if the leader dies, finds no replica to promote, or loses the one it
+//!   chose.
 
 use std::collections::BTreeMap;
 
@@ -23,20 +24,22 @@ pub(super) struct Vote {
 pub(super) enum Outcome {
     Open,
     Won,
-    /// Another has won, or will.
+    /// This sentinel cannot win, but another one has won or still can.
     Lost,
     /// No sentinel can win in this epoch.
     Split,
 }
 
 impl Primary {
-    /// More than half of the sentinels that are known for this primary, whether or not they answer.
+    /// Returns the size of a majority of the sentinels known for this primary, whether or not they
+    /// are reachable.
     pub fn majority(&self) -> usize {
         let sentinels = self.opinions.len() + 1;
         sentinels / 2 + 1
     }
 
-    /// Votes for `candidate` if there was no vote in this epoch yet. Returns the last vote, as far as it is known.
+    /// Votes for `candidate` unless this sentinel has already voted in `epoch` or knows a later
+    /// one. Returns the latest vote, if its candidate is known.
     pub fn vote(&mut self, own: &mut Own, epoch: u64, candidate: &str) -> Option<Vote> {
         if epoch > own.current_epoch {
             own.current_epoch = epoch;
@@ -52,7 +55,7 @@ impl Primary {
             own.out.persist();
             self.say(own, Level::Warning, "+vote-for-leader", format!("{candidate} {epoch}"));
             if candidate != own.id {
-                // It is given time to do it.
+                // Give the candidate time to complete its failover.
                 self.failover.attempted_ms = Some(own.now_ms());
                 self.failover.retry_ms = None;
             }
@@ -61,17 +64,17 @@ impl Primary {
         Some(Vote { leader, epoch: self.voted_epoch })
     }
 
-    /// So many have to vote for one.
+    /// Returns the number of votes needed to win an election.
     fn votes_needed(&self) -> usize {
         self.majority().max(self.settings.quorum as usize)
     }
 
-    /// This sentinel and those that answer it.
+    /// Counts this sentinel and the others that are not down.
     pub fn usable_sentinels(&self) -> usize {
         self.opinions.values().filter(|opinion| opinion.down_ms.is_none()).count() + 1
     }
 
-    /// How the election stands in which this sentinel is a candidate.
+    /// Returns the current outcome of the election in which this sentinel is a candidate.
     pub fn outcome(&self, own: &Own) -> Outcome {
         let epoch = self.failover.epoch;
         let needed = self.votes_needed();
@@ -91,7 +94,7 @@ impl Primary {
                 _ => undecided += usize::from(opinion.down_ms.is_none()),
             }
         }
-        // One that has just started has yet to meet the others.
+        // A sentinel that has just started may not have discovered the others yet.
         let is_early = self.opinions.len() + 1 < needed;
         let own_votes = votes.remove(own.id.as_str()).unwrap_or(0);
         let others = votes.into_values().max().unwrap_or(0);
@@ -106,7 +109,7 @@ impl Primary {
         }
     }
 
-    /// Sentinels that may go before this one.
+    /// Counts the connected sentinels with a smaller ID, which start their elections first.
     fn rank(&self, own: &Own) -> u64 {
         let goes_first = |id: &String| {
             *id < own.id && own.fellows.get(id).is_some_and(|fellow| fellow.link.is_connected())
@@ -114,9 +117,10 @@ impl Primary {
         self.opinions.keys().filter(|id| goes_first(id)).count() as u64
     }
 
-    /// When this sentinel may stand, as things are. `None`: not before something changes.
+    /// Returns the earliest time at which this sentinel may start an election, or `None` if it may
+    /// not in the current state.
     fn stands_ms(&self, own: &Own) -> Option<u64> {
-        /// Between two ranks: longer than a vote takes.
+        /// The delay per rank, which is longer than a vote takes.
         const RANK_MS: u64 = 100;
         let mut from_ms = self.agreed_down_ms?;
         if self.failover.step != Step::None {
@@ -128,12 +132,13 @@ impl Primary {
             let leader = self.voted_for.as_ref().and_then(|leader| self.opinions.get(leader));
             let leader_lost_ms = leader.and_then(|leader| leader.down_ms);
             let earlier_ms = self.failover.retry_ms.or(leader_lost_ms);
-            // Else the next attempt would end as the last, again and again.
+            // Retry early only if the attempt can succeed, or it would fail the same way
+            // repeatedly.
             let may_succeed = self.usable_sentinels() >= self.votes_needed() && has_replica;
             let earlier_ms = earlier_ms.filter(|_| may_succeed);
             from_ms = from_ms.max(earlier_ms.unwrap_or(next_ms).min(next_ms));
         }
-        // A sentinel without a replica to promote stands after all others. Otherwise it could win
+        // A sentinel without a replica to promote goes after all others. Otherwise it could win
         // every election against a sentinel that has one.
         let behind = if has_replica { 0 } else { self.opinions.len() as u64 + 1 };
         Some(from_ms + (self.rank(own) + behind) * RANK_MS)
@@ -159,7 +164,7 @@ impl Primary {
         self.start_failover(own, Kind::Elected);
     }
 
-    /// Opens a new epoch and stands in it.
+    /// Starts a failover in a new epoch, with this sentinel as the candidate.
     pub fn start_failover(&mut self, own: &mut Own, kind: Kind) {
         own.current_epoch += 1;
         let epoch = own.current_epoch;

@@ -1,17 +1,19 @@
-//! The steps of a failover: win the election, choose a replica, promote it, and let the other replicas follow it.
+//! The steps of a failover: win the election, choose a replica, promote it, and reconfigure the
+//! other replicas to follow it.
 //!
-//! Each step ends as soon as its condition is met. A data node shows in its INFO that it has carried out an order. So INFO is
-//! requested right behind the order, and then often until it shows that.
+//! Each step ends as soon as its condition is met. A data node's INFO shows whether it has carried
+//! out a command, so INFO is requested right after the command, and then frequently until it shows
+//! the change.
 //!
-//! In a coordinated failover (SENTINEL FAILOVER … COORDINATED) the old primary pauses its clients' writes. To keep that
-//! short:
+//! In a coordinated failover (SENTINEL FAILOVER … COORDINATED) the old primary pauses its clients'
+//! writes. To keep that pause short:
 //!
-//! - When the new primary is there, the old one is told to release its clients. The failover waits for the answer, because
-//!   its end closes the connection.
-//! - A handover that fails is rolled back at once. That is the case if the replica is lost, or if the primary refuses or
-//!   gives up.
+//! - Once the new primary is in place, the old one is told to release its clients. The failover
+//!   waits for the reply, because ending the failover closes the connection.
+//! - A failed handover is rolled back immediately. It fails if the replica is lost, or if the
+//!   primary refuses or gives up.
 //!
-//! Source: the steps, their limits and their events are those of Valkey 9.1 `src/sentinel.c`.
+//! Source: the steps, their timeouts and their events match Valkey 9.1 `src/sentinel.c`.
 
 use std::cmp::Reverse;
 
@@ -31,17 +33,17 @@ pub(super) enum Step {
     None,
     Election,
     Selection,
-    /// The chosen replica is to be told.
+    /// The promotion command must be sent for the chosen replica.
     Order,
-    /// It was told, and has to say that it is a primary.
+    /// Waiting for the chosen replica to report that it is a primary.
     Promotion,
     Reconfiguration,
-    /// The promoted replica takes the primary's place here too.
+    /// This sentinel's own state switches to the promoted replica as the primary.
     Switch,
 }
 
 impl Step {
-    /// What SENTINEL MASTER calls it.
+    /// Returns the step's name as shown by SENTINEL MASTER.
     pub fn word(self) -> &'static str {
         match self {
             Step::None => "none",
@@ -59,26 +61,26 @@ impl Step {
 pub(super) enum Kind {
     #[default]
     Elected,
-    /// SENTINEL FAILOVER: the other sentinels are not asked.
+    /// SENTINEL FAILOVER: no agreement from other sentinels is needed.
     Forced,
-    /// SENTINEL FAILOVER … COORDINATED: the primary hands over itself, so that no write is lost.
+    /// SENTINEL FAILOVER … COORDINATED: the primary itself hands over, so that no write is lost.
     Coordinated,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Failover {
     pub step: Step,
-    /// Since when it has been at this step.
+    /// When the current step began.
     pub since_ms: u64,
     pub epoch: u64,
     pub kind: Kind,
-    /// The number of the chosen replica.
+    /// The process number of the replica chosen for promotion.
     promoted: Option<u64>,
-    /// When a sentinel that we voted for last started a failover.
+    /// When this sentinel, or one that it voted for, last started a failover.
     pub attempted_ms: Option<u64>,
-    /// The last attempt came to nothing: when there may be another.
+    /// When to retry after a failed attempt.
     pub retry_ms: Option<u64>,
-    /// The attempt for which the log was told how long we wait for another.
+    /// The `attempted_ms` for which the "Next failover delay" message was already logged.
     pub delay_told_ms: Option<u64>,
 }
 
@@ -110,24 +112,25 @@ impl Failover {
         self.promoted == Some(number)
     }
 
-    /// The replica that is the primary by now.
+    /// Returns the process number of the promoted replica, once it has become the primary.
     pub fn promoted_in_force(&self) -> Option<u64> {
         self.promoted.filter(|_| self.step >= Step::Reconfiguration)
     }
 
-    /// The primary has paused its writes, and a PUBLISH would wait too.
+    /// Whether a coordinated failover has paused the primary's writes, which would also block a
+    /// PUBLISH.
     pub fn holds_writes(&self) -> bool {
         self.kind == Kind::Coordinated && (Step::Order..=Step::Promotion).contains(&self.step)
     }
 
-    /// The primary was told to hand over.
+    /// Whether the primary has been sent FAILOVER, and the promotion is pending.
     fn is_handing_over(&self) -> bool {
         self.kind == Kind::Coordinated && self.step == Step::Promotion
     }
 }
 
 impl Primary {
-    /// Takes as many steps as can be taken now.
+    /// Advances the failover by as many steps as currently possible.
     pub fn go_on_with_failover(&mut self, own: &mut Own) {
         loop {
             let step = self.failover.step;
@@ -156,15 +159,16 @@ impl Primary {
         self.failover.enter(own.now_ms(), Step::None);
     }
 
-    /// The other sentinels wait for a long time before they try.
+    /// Schedules an early retry, because the other sentinels wait a long time before they try.
     fn retry_soon(&mut self, own: &mut Own) {
-        // Long enough for others to notice, and not the same for all.
+        // Wait long enough for the others to notice, with jitter.
         let retry_ms = own.now_ms() + 200 + own.random.below(500);
         self.failover.retry_ms = Some(retry_ms);
         own.out.wake_at(retry_ms);
     }
 
-    /// Others have agreed on the primary in a later epoch than that in which this sentinel would replace it.
+    /// Aborts this sentinel's failover if the primary's config epoch has reached the failover's
+    /// epoch, unless a replica has already been promoted.
     pub fn give_up_if_outdated(&mut self, own: &mut Own) {
         let is_decided = self.failover.promoted_in_force().is_some();
         if self.failover.is_under_way() && !is_decided && self.failover.epoch <= self.config_epoch {
@@ -201,7 +205,7 @@ impl Primary {
     }
 
     fn select_replica(&mut self, own: &mut Own) {
-        /// For what replicas say of themselves since the primary went.
+        /// How long to wait for the replicas' INFO from after the primary went down.
         const PATIENCE_MS: u64 = 500;
         let down_ms = self.process.down_ms.unwrap_or(0);
         let is_waited_for = |at: usize| {
@@ -225,17 +229,18 @@ impl Primary {
         self.event_of_replica(own, Level::Notice, "+failover-state-send-slaveof-noone", at);
     }
 
-    /// Whether there is a replica that could take over.
+    /// Whether any replica is eligible for promotion.
     pub fn has_good_replica(&self, own: &Own, kind: Kind) -> bool {
         !self.good_replicas(own, kind).is_empty()
     }
 
-    /// Those that answer, may become primaries, and were cut off from the primary not much longer than we were. One to which
-    /// the primary hands over has to be with it.
+    /// Returns the indexes of the replicas eligible for promotion: they are reachable, have a
+    /// nonzero priority, and lost the primary not much earlier than this sentinel did. A
+    /// coordinated failover also requires a live replication link.
     fn good_replicas(&self, own: &Own, kind: Kind) -> Vec<usize> {
         let (now_ms, periods) = (own.now_ms(), &own.periods);
         // SDOWN is not set in TILT mode, so it can be much later than the last valid reply. It is
-        // the earlier one if the primary still replies, but reports that it is a replica.
+        // the earlier of the two if the primary still replies but reports that it is a replica.
         let valid_ping_ms = self.process.link.valid_ping_ms;
         let down_for_ms = self.process.down_ms.map_or(0, |ms| now_ms - ms.min(valid_ping_ms));
         let cut_off_ms_max = down_for_ms + self.settings.down_after_ms * 10;
@@ -256,7 +261,7 @@ impl Primary {
         (0..self.replicas.len()).filter(is_good).collect()
     }
 
-    /// By priority, then by how much of the primary's data they have.
+    /// Picks the best replica by priority, then replication offset, then run ID.
     fn best_of(&self, replicas: Vec<usize>) -> Option<usize> {
         const PRIORITY: i64 = 100;
         replicas.into_iter().min_by_key(|at| {
@@ -286,9 +291,10 @@ impl Primary {
         }
     }
 
-    /// The primary is there: it waits for the replica to have everything, and changes roles with it.
+    /// Sends FAILOVER to the live primary, which waits for the replica to catch up and then swaps
+    /// roles with it.
     fn order_hand_over(&mut self, own: &mut Own) {
-        /// What FAILOVER needs at least.
+        /// The minimum timeout to give the FAILOVER command.
         const TIMEOUT_MS_MIN: u64 = 1000;
         let passed_ms = own.now_ms() - self.failover.since_ms;
         let left_ms = self.settings.failover_timeout_ms.saturating_sub(passed_ms);
@@ -300,7 +306,7 @@ impl Primary {
         let is_it = |(host, port): &&(String, u16)| {
             own.names.are_same(&Address::new(host.as_str(), *port), address)
         };
-        // It wants to hear the host that it names itself.
+        // FAILOVER TO needs the host exactly as the primary itself reports it.
         let named = self.process.info.replicas.iter().find(is_it);
         let host = named.map_or(own.names.shown(address), |(host, _)| host).to_owned();
         let (renames, to) = (&self.settings.renames, (host.as_str(), address.port));
@@ -310,7 +316,7 @@ impl Primary {
         }
     }
 
-    /// The primary has begun to hand over, or refused to.
+    /// Handles the primary's reply to FAILOVER, and aborts the failover if it refused.
     pub fn handle_hand_over(&mut self, own: &mut Own, reply: &Value) {
         let all = std::iter::once(reply).chain(reply.members());
         let Some(refusal) = all.into_iter().find(|reply| reply.is_error()) else { return };
@@ -318,22 +324,23 @@ impl Primary {
             return;
         }
         let text = String::from_utf8_lossy(refusal.bytes().unwrap_or_default());
-        let text = format!("The primary {} does not hand over: {text}", self.name);
+        let text = format!("The primary {} refused the coordinated failover: {text}", self.name);
         own.out.log(Level::Warning, text);
         self.abort_failover(own, "-failover-abort-slave-timeout");
     }
 
-    /// The primary has said how it stands. If it has begun to hand over and does so no more, the replica has refused, or did
-    /// not catch up.
+    /// Checks the primary's latest INFO for a failed handover. If the primary accepted FAILOVER but
+    /// is no longer running it, the replica has refused or did not catch up.
     pub fn check_hand_over(&mut self, own: &mut Own) {
         let info = &self.process.info;
         let stays = info.role == Some(Role::Primary) && info.fails_over == Some(false);
-        // What it said before it was told means nothing.
+        // Ignore INFO from before the FAILOVER command was answered.
         let is_told = !self.process.link.awaits(&Request::HandOver);
         if stays && is_told && self.failover.is_handing_over() {
             self.abort_failover(own, "-failover-abort-slave-timeout");
         }
-        // It waits without end for a replica that was to take over. The sentinel that ordered this may have died.
+        // The primary is waiting indefinitely for a replica to take over. The sentinel that ordered
+        // this may have died.
         let hangs = self.process.info.role == Some(Role::Replica)
             && self.process.info.fails_over == Some(true)
             && own.now_ms() > self.process.fails_over_ms + self.settings.failover_timeout_ms;
@@ -344,7 +351,8 @@ impl Primary {
 
     fn await_promotion(&mut self, own: &mut Own) {
         let is_late = own.now_ms() > self.failover.since_ms + self.settings.failover_timeout_ms;
-        // Another replica may do, and a primary that hands over would wait for this one with all its clients.
+        // Another replica may work, and a primary that is handing over keeps its clients paused
+        // while it waits for this one.
         let is_lost = self.chosen().is_none_or(|at| self.replicas[at].process.down_ms.is_some());
         if is_late || is_lost {
             self.abort_failover(own, "-failover-abort-slave-timeout");
@@ -352,7 +360,8 @@ impl Primary {
         }
     }
 
-    /// The chosen replica says that it is a primary: from now on clients are sent to it, whatever else happens.
+    /// Handles the chosen replica reporting that it is a primary. From now on clients are directed
+    /// to it, whatever else happens.
     pub fn promoted(&mut self, own: &mut Own, at: usize) {
         self.config_epoch = self.failover.epoch;
         self.failover.enter(own.now_ms(), Step::Reconfiguration);
@@ -373,7 +382,7 @@ impl Primary {
         self.publish_if_due(own);
     }
 
-    /// Lets the other replicas follow the new primary, so many at a time as may be without data meanwhile.
+    /// Points the other replicas at the new primary, at most `parallel-syncs` at a time.
     fn reconfigure_replicas(&mut self, own: &mut Own) {
         let Some(promoted) = self.chosen() else {
             self.failover.enter(own.now_ms(), Step::Switch);
@@ -387,7 +396,8 @@ impl Primary {
             if let Progress::Told(ms) = self.replicas[at].progress
                 && own.now_ms() > ms + timeout_ms
             {
-                // It is told again when a later INFO shows that it follows the wrong node.
+                // The command is repeated when a later INFO shows that the replica follows the
+                // wrong node.
                 self.event_of_replica(own, Level::Notice, "-slave-reconf-sent-timeout", at);
                 self.replicas[at].progress = Progress::Done;
                 busy -= 1;
@@ -420,10 +430,12 @@ impl Primary {
                 && replica.process.down_ms.is_none()
         };
         let is_late = own.now_ms() > self.failover.since_ms + self.settings.failover_timeout_ms;
-        // Then the promoted replica has to be replaced next, which cannot begin before this failover has ended.
+        // If the promoted replica is down, it must be replaced in turn, which cannot begin until
+        // this failover has ended.
         let is_lost = self.replicas[promoted].process.down_ms.is_some();
         let is_cut_short = is_late || is_lost;
-        // The end closes the connection, with what the old primary has not read.
+        // Ending the failover closes the connection, losing commands that the old primary has not
+        // read.
         let holds_clients =
             self.process.link.awaits(&Request::Release) && self.process.down_ms.is_none();
         if (holds_clients || (0..self.replicas.len()).any(is_left)) && !is_cut_short {
@@ -444,7 +456,7 @@ impl Primary {
         self.failover.enter(own.now_ms(), Step::Switch);
     }
 
-    /// The failover is over: the promoted replica is the primary here too.
+    /// Completes a finished failover by making the promoted replica the monitored primary.
     pub fn finish_failover(&mut self, own: &mut Own) {
         if self.failover.step != Step::Switch {
             return;
@@ -456,7 +468,8 @@ impl Primary {
         self.switch_to(own, to);
     }
 
-    /// `+switch-master mymaster 127.0.0.1 6379 127.0.0.1 6380`, by which clients know where to go.
+    /// Emits the event that tells clients the new primary's address: `+switch-master mymaster
+    /// 127.0.0.1 6379 127.0.0.1 6380`.
     pub fn announce_switch(&self, own: &mut Own, from: &Address, to: &Address) {
         let names = &own.names;
         let text = format!(

@@ -1,18 +1,18 @@
-//! Hello messages, by which sentinels find each other. Each sentinel publishes its own address and the primary's address
-//! every two seconds, on the data nodes that it monitors.
+//! Hello messages, through which sentinels discover each other. Every two seconds, each sentinel
+//! publishes its own address and the primary's address on the data nodes that it monitors.
 //!
-//! Source: Redis 7.2 and Valkey 9.1, whose messages are the same.
+//! Source: Redis 7.2 and Valkey 9.1, which use the same format.
 
 use std::fmt;
 
 use ringfort_core::text::plain::is_plain;
 
-/// Where it is published, on data nodes and to other sentinels.
+/// The Pub/Sub channel for hello messages, on data nodes and on other sentinels.
 pub const CHANNEL: &str = "__sentinel__:hello";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// An address or, among sentinels that look names up, a name.
+    /// The sender's IP address, or its host name if the sentinels resolve names.
     pub host: String,
     pub port: u16,
     pub id: String,
@@ -24,7 +24,7 @@ pub struct Hello {
 }
 
 impl Hello {
-    /// `None`: it is none, or it says what cannot be.
+    /// Parses a hello message. Returns `None` if it is malformed or has invalid values.
     pub fn read(message: &[u8]) -> Option<Hello> {
         let message = std::str::from_utf8(message).ok()?;
         let words: Vec<&str> = message.split(',').collect();
@@ -33,7 +33,7 @@ impl Hello {
             return None;
         };
         let port_of = |word: &str| word.parse::<u16>().ok().filter(|port| *port > 0);
-        // Integers in replies have 63 bits.
+        // Epochs must fit in a signed 64-bit RESP integer.
         let epoch_of = |word: &str| word.parse::<i64>().ok()?.try_into().ok();
         if ![host, id, primary_host].into_iter().all(is_plain) {
             return None;
@@ -77,7 +77,7 @@ mod tests {
         "127.0.0.1,7340,64986498649864986498649864986498649e8f2d,3,mym,127.0.0.1,7330,2";
 
     #[test]
-    fn a_hello_is_read_and_written_as_it_is_on_the_wire() {
+    fn hello_round_trips() {
         let hello = Hello::read(REAL.as_bytes()).unwrap();
         assert_eq!((hello.port, hello.primary_port), (7340, 7330));
         assert_eq!((hello.current_epoch, hello.config_epoch), (3, 2));
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_no_hello() {
+    fn invalid_hellos_are_rejected() {
         for (from, to) in [
             (",2", ""),
             (",2", ",2,3"),

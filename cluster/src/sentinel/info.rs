@@ -1,6 +1,6 @@
-//! Reads a data node's reply to INFO, as far as a sentinel needs it.
+//! Parses the fields that a sentinel needs from a data node's INFO reply.
 //!
-//! Source: the fields of Redis 7.2 and Valkey 9.1. A field that is missing is unknown.
+//! Source: the fields of Redis 7.2 and Valkey 9.1. A missing field is treated as unknown.
 
 use ringfort_core::text::plain::is_plain;
 
@@ -14,18 +14,18 @@ pub enum Role {
 pub struct Info {
     pub run_id: Option<String>,
     pub role: Option<Role>,
-    /// Those that follow it: hosts and ports.
+    /// The hosts and ports of the node's replicas.
     pub replicas: Vec<(String, u16)>,
-    /// The primary that it follows.
+    /// The host and port of the node's primary.
     pub primary: Option<(String, u16)>,
     pub is_linked: bool,
-    /// How long its link to its primary has been down, in milliseconds; 0: it is not.
+    /// How long the node's link to its primary has been down, in milliseconds, or 0 if it is up.
     pub link_down_ms: u64,
-    /// The lowest goes first, 0 never does.
+    /// The replica priority. The lowest is promoted first, and 0 is never promoted.
     pub priority: Option<i64>,
     pub offset: Option<u64>,
     pub is_announced: Option<bool>,
-    /// It is in the middle of FAILOVER; `None`: it does not know that command.
+    /// Whether the node is running FAILOVER. `None` if it does not support that command.
     pub fails_over: Option<bool>,
 }
 
@@ -49,7 +49,8 @@ impl Info {
                 "master_port" => port = value.parse().ok(),
                 "master_link_status" => info.is_linked = value == "up",
                 "master_link_down_since_seconds" => {
-                    // -1: it never was up. As good as up for Redis, which reads the number as it is.
+                    // -1 means that the link was never up. Redis compares the number as is, which
+                    // treats the link as up.
                     info.link_down_ms = value.parse::<u64>().unwrap_or(0).saturating_mul(1000);
                 }
                 "slave_priority" => info.priority = value.parse().ok(),
@@ -65,13 +66,13 @@ impl Info {
     }
 }
 
-/// `slave0` and its like.
+/// Whether `name` is an INFO field that lists a replica, such as `slave0`.
 fn is_replica_field(name: &str) -> bool {
     let number = name.strip_prefix("slave").unwrap_or_default();
     !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// `ip=127.0.0.1,port=6380,state=online,…`
+/// Parses a replica's host and port from `ip=127.0.0.1,port=6380,state=online,…`.
 fn replica(value: &str) -> Option<(String, u16)> {
     let field =
         |name: &str| value.split(',').find_map(|field| field.strip_prefix(name)?.strip_prefix('='));
@@ -93,7 +94,7 @@ mod tests {
         replica_announced:1\r\nconnected_slaves:0\r\nmaster_failover_state:no-failover\r\n";
 
     #[test]
-    fn a_primary_names_its_replicas() {
+    fn primary_info_lists_replicas() {
         let info = Info::read(PRIMARY);
         assert_eq!((info.run_id.as_deref(), info.role), (Some("aaaa"), Some(Role::Primary)));
         assert_eq!(info.replicas, [("10.0.0.2".to_owned(), 6380), ("::1".to_owned(), 6381)]);
@@ -101,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_tells_whom_it_follows_and_how_far_it_is() {
+    fn replica_info_has_its_primary_and_offset() {
         let info = Info::read(REPLICA);
         assert_eq!(info.role, Some(Role::Replica));
         assert_eq!(info.primary, Some(("10.0.0.1".to_owned(), 6379)));
@@ -111,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn lies_are_left_out() {
+    fn invalid_values_are_ignored() {
         let info = Info::read(
             "role:king\r\nslave0:ip=,port=1\r\nslave1:ip=a\tb,port=1\r\nslave2:ip=a,port=0\r\nslave3:ip=a\r\n\
              slaves:ip=a,port=1\r\nmaster_host:\r\nmaster_port:70000\r\nslave_repl_offset:-1\r\nrun_id:a b\r\n",

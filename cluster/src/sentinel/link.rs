@@ -1,7 +1,8 @@
-//! The connections to one process: one for commands and, to a data node, another one that listens to hello messages.
+//! The connections to one process: one for commands and, for a data node, a second one that
+//! subscribes to hello messages.
 //!
-//! Replies arrive in the order of the commands, so the link remembers what each command was for. It also keeps the times that
-//! failure detection needs: of the last ping, and of the last answer.
+//! Replies arrive in command order, so the link queues the purpose of each command. It also records
+//! the ping and reply times that failure detection needs.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,23 +12,24 @@ use super::action::{Action, ConnectionId};
 use super::hello;
 use super::own::{Out, Owner, Periods};
 
-/// What a reply will be to.
+/// The purpose of a command that is waiting for its reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Request {
-    /// What comes of it shows in INFO.
+    /// A command whose reply is ignored, because its result shows in INFO.
     Order,
-    /// The end of a transaction with FAILOVER.
+    /// The EXEC of a transaction that contains FAILOVER.
     HandOver,
-    /// The end of one that lets clients go.
+    /// The EXEC of a transaction that unpauses clients.
     Release,
     Auth,
     Ping {
         sent_ms: u64,
     },
     Info,
-    /// For the primary of this name.
+    /// A hello message about the primary with this name.
     Publish(String),
-    /// Its number is that of the process that was the primary then.
+    /// SENTINEL IS-MASTER-DOWN-BY-ADDR. `number` identifies the process that was the primary when
+    /// it was sent.
     IsDown {
         primary: String,
         number: u64,
@@ -35,13 +37,14 @@ pub(super) enum Request {
     WhereIs(String),
 }
 
-/// Commands that a data node has under other names.
+/// Maps lower-case command names to the names that a data node uses for them (`rename-command`).
 pub(super) type Renames = BTreeMap<String, String>;
 
-/// Where a question names the sentinel that wants a vote: it only wants to know.
+/// The candidate argument of IS-MASTER-DOWN-BY-ADDR that asks for the down state without requesting
+/// a vote.
 pub(super) const NO_CANDIDATE: &str = "*";
 
-/// How a connection begins.
+/// The client name, credentials and command renames used to set up a connection.
 #[derive(Clone, Debug)]
 pub(super) struct Login {
     name: String,
@@ -51,7 +54,7 @@ pub(super) struct Login {
 }
 
 impl Login {
-    /// `id`: the sentinel's.
+    /// Creates a login whose client name is derived from the sentinel's `id`.
     pub fn new(id: &str, user: &str, password: &str, renames: Renames) -> Login {
         let name = format!("sentinel-{}", id.get(..8).unwrap_or(id));
         let (user, password) = (user.to_owned(), password.to_owned());
@@ -59,14 +62,15 @@ impl Login {
     }
 }
 
-/// A command as it is to be sent: its name may be another there.
+/// Converts a command to its arguments for sending, applying any rename of the command's name.
 pub(super) fn words(renames: &Renames, command: &[&str]) -> Vec<Vec<u8>> {
     let name = renames.get(&command[0].to_ascii_lowercase());
     let name = name.map_or(command[0], String::as_str);
     std::iter::once(name).chain(command[1..].iter().copied()).map(Into::into).collect()
 }
 
-/// Whether a command promises other sentinels something that this one must not forget: its epochs, or its vote for itself.
+/// Whether a command tells other sentinels state that must be persisted first: this sentinel's
+/// epochs, or its vote for itself.
 fn is_promise(command: &[&str], request: &Request) -> bool {
     match request {
         Request::Publish(_) => true,
@@ -77,7 +81,7 @@ fn is_promise(command: &[&str], request: &Request) -> bool {
 
 #[derive(Debug)]
 enum LinkState {
-    /// There is no attempt to connect before this time.
+    /// Disconnected. The next connection attempt is not before `until_ms`.
     Closed {
         until_ms: u64,
     },
@@ -107,28 +111,29 @@ impl LinkState {
     }
 }
 
-/// Commands that wait for their replies, at most: a process that does not answer is not sent more.
+/// The maximum number of commands awaiting replies. No more are sent to a process that does not
+/// answer.
 const WAITING_MAX: usize = 100;
 
 #[derive(Debug)]
 pub(super) struct Link {
     owner: Owner,
     commands: LinkState,
-    /// Other sentinels publish nothing.
+    /// The connection subscribed to hello messages. `None` for a link to another sentinel.
     hellos: Option<LinkState>,
     waiting: VecDeque<Request>,
-    /// Attempts to connect that have failed since the process last answered.
+    /// The number of connection failures since the process last answered a ping.
     failures: u32,
-    /// Since when it owes an answer to a ping.
+    /// Since when a ping has been unanswered.
     pub unanswered_ms: Option<u64>,
     pub pinged_ms: Option<u64>,
-    /// When it last said that it is there, and when it last said anything.
+    /// When the process last gave a valid ping reply. `replied_ms` is when it last gave any reply.
     pub alive_ms: u64,
     pub replied_ms: u64,
     /// When the last ping that got a valid reply was sent. Unlike `alive_ms`, this is not moved
     /// forward by a reply that waited in the socket while this sentinel was frozen.
     pub valid_ping_ms: u64,
-    /// Our end's address.
+    /// The local IP address of the command connection.
     pub local_ip: Option<String>,
 }
 
@@ -141,7 +146,7 @@ impl Link {
             commands: closed(),
             waiting: VecDeque::new(),
             failures: 0,
-            // It has to answer in time from now on, even if there will never be a connection.
+            // Start the timeout now, even if a connection is never established.
             unanswered_ms: Some(now_ms),
             pinged_ms: None,
             alive_ms: now_ms,
@@ -164,7 +169,7 @@ impl Link {
         matches!(self.commands, LinkState::Open { .. })
     }
 
-    /// Whether there may still be an answer to such a request.
+    /// Whether such a request is still waiting for its reply.
     pub fn awaits(&self, request: &Request) -> bool {
         self.waiting.contains(request)
     }
@@ -173,7 +178,7 @@ impl Link {
         self.waiting.len()
     }
 
-    /// Opens what is closed.
+    /// Opens any closed connections whose retry delay has passed. Does nothing if `ip` is unknown.
     pub fn connect(&mut self, out: &mut Out, ip: Option<&str>, port: u16) {
         let Some(ip) = ip else { return };
         let owner = self.owner.clone();
@@ -188,7 +193,8 @@ impl Link {
         }
     }
 
-    /// A connection is there: introduces this sentinel.
+    /// Handles a newly established connection: authenticates, sets the client name, and then
+    /// subscribes or pings.
     pub fn connected(
         &mut self,
         out: &mut Out,
@@ -227,9 +233,9 @@ impl Link {
         self.ping(out, renames);
     }
 
-    /// A connection has ended, or could not be made.
+    /// Handles a connection that was closed or could not be opened, and schedules a retry.
     pub fn disconnected(&mut self, out: &mut Out, connection: ConnectionId) {
-        /// After the first failure; then always twice as long.
+        /// The retry delay after the first failure. It doubles with each further failure.
         const PAUSE_MS: u64 = 50;
         const PAUSE_MS_MAX: u64 = 1000;
         let pause_ms = (PAUSE_MS << self.failures.min(8)).min(PAUSE_MS_MAX);
@@ -246,11 +252,12 @@ impl Link {
 
     fn lose_replies(&mut self) {
         self.waiting.clear();
-        // What it said last is from before the connection went.
+        // Count the silence from the last valid reply before the disconnect.
         self.unanswered_ms.get_or_insert(self.alive_ms);
     }
 
-    /// The process does not let this sentinel listen: there is no use in asking often.
+    /// Closes a connection on which SUBSCRIBE was denied, and delays the next attempt because
+    /// frequent retries are pointless.
     pub fn refused(&mut self, out: &mut Out, connection: ConnectionId) {
         const PAUSE_MS: u64 = 1000;
         if let Some(link) = self.links().find(|link| link.connection() == Some(connection)) {
@@ -259,13 +266,13 @@ impl Link {
         }
     }
 
-    /// Ends both connections; new ones are made at the next occasion.
+    /// Closes both connections. They are reopened at the next opportunity.
     pub fn close(&mut self, out: &mut Out) {
         self.links().for_each(|link| link.close(out));
         self.lose_replies();
     }
 
-    /// Gives up connections on which nothing comes though it should.
+    /// Closes connections that have been silent for longer than expected.
     pub fn close_hung(&mut self, out: &mut Out, periods: &Periods, down_after_ms: u64) {
         let now_ms = out.now_ms;
         let is_old = |since_ms: u64| now_ms > since_ms + periods.min_link_reconnect;
@@ -279,14 +286,15 @@ impl Link {
         }
         if let Some(link @ &mut LinkState::Open { since_ms, heard_ms, .. }) = self.hellos.as_mut()
             && is_old(since_ms)
-            // It hears at least what this sentinel publishes.
+            // The connection should receive at least this sentinel's own hellos.
             && now_ms > heard_ms + periods.publish * 3
         {
             link.close(out);
         }
     }
 
-    /// `false`: there is no connection, it is full, or the disk has to be waited for.
+    /// Sends a command and records `request` as its purpose. Returns `false`, without sending, if
+    /// there is no connection, too many replies are pending, or state must be persisted first.
     pub fn ask(
         &mut self,
         out: &mut Out,
@@ -310,14 +318,15 @@ impl Link {
         }
     }
 
-    /// Pings once in `period_ms`.
+    /// Sends a ping if none was sent in the last `period_ms`.
     pub fn ping_if_due(&mut self, out: &mut Out, renames: &Renames, period_ms: u64) {
         if self.pinged_ms.is_none_or(|ms| out.now_ms >= ms + period_ms) {
             self.ping(out, renames);
         }
     }
 
-    /// What the reply is to that has just come. `None`: it came on the connection for hellos.
+    /// Returns the request that a newly arrived reply answers, or `None` if it arrived on the hello
+    /// connection.
     pub fn take_reply(&mut self, now_ms: u64, connection: ConnectionId) -> Option<Request> {
         for link in self.links() {
             if let LinkState::Open { connection: own, heard_ms, .. } = link
@@ -330,11 +339,12 @@ impl Link {
             return None;
         }
         self.replied_ms = now_ms;
-        // More replies than commands: they mean nothing.
+        // Surplus replies are ignored.
         Some(self.waiting.pop_front().unwrap_or(Request::Order))
     }
 
-    /// It has answered a ping. `false`: not as one that works.
+    /// Handles the reply to a ping sent at `sent_ms`. Returns whether the reply counts as valid:
+    /// PONG, LOADING or MASTERDOWN.
     pub fn handle_pong(&mut self, now_ms: u64, sent_ms: u64, reply: &Value) -> bool {
         let words = [&b"PONG"[..], b"LOADING", b"MASTERDOWN"];
         let text = reply.bytes().unwrap_or_default();
@@ -348,13 +358,13 @@ impl Link {
         true
     }
 
-    /// Whatever it has owed until now, it has its time from now on.
+    /// Restarts the failure timeout from `now_ms`, discarding any silence so far.
     pub fn forgive(&mut self, now_ms: u64) {
         self.unanswered_ms = self.unanswered_ms.map(|_| now_ms);
         (self.alive_ms, self.replied_ms) = (now_ms, now_ms);
     }
 
-    /// For how long it has owed an answer.
+    /// Returns how long a ping has been unanswered, or 0 if none is.
     pub fn silent_ms(&self, now_ms: u64) -> u64 {
         self.unanswered_ms.map_or(0, |ms| now_ms - ms)
     }

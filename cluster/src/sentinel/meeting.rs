@@ -1,4 +1,4 @@
-//! How a sentinel finds other sentinels, and what it learns from them.
+//! Discovers other sentinels, and handles their hello messages and replies.
 
 use std::cmp::Ordering;
 
@@ -13,11 +13,11 @@ use super::own::{Fellow, Own, Owner};
 use super::primary::{Opinion, Primary};
 use super::{Machine, act};
 
-/// A name that others give a primary is looked up again after so long.
+/// How often a primary's host name from hello messages is resolved again.
 const HEARD_AGE_MS: u64 = 10_000;
 
 impl Own {
-    /// Remembers where a sentinel is.
+    /// Adds another sentinel, or updates its address.
     pub(super) fn add_fellow(&mut self, id: &str, address: Address) {
         let Own { fellows, out, .. } = self;
         let now_ms = out.now_ms;
@@ -34,13 +34,13 @@ impl Own {
 }
 
 impl Machine {
-    /// Another sentinel has sent its hello to this one directly.
+    /// Handles a hello message that another sentinel published directly to this one.
     pub fn handle_hello(&mut self, now_ms: u64, message: &[u8]) {
         self.begin(now_ms);
         self.meet(message);
     }
 
-    /// A hello has come, by way of a data node or directly.
+    /// Processes a hello message, received through a data node or directly.
     pub(super) fn meet(&mut self, message: &[u8]) {
         let Some(hello) = Hello::read(message) else { return };
         let can_be_used = |host: &str| self.own.options.resolve_hostnames || is_ip(host);
@@ -53,14 +53,14 @@ impl Machine {
         self.note_sender(&hello);
         let own = &mut self.own;
         own.look_up(&hello.primary_host, HEARD_AGE_MS);
-        let primary = self.primaries.get_mut(&hello.primary).expect("just looked");
+        let primary = self.primaries.get_mut(&hello.primary).expect("checked above");
         if hello.current_epoch > own.current_epoch {
             own.current_epoch = hello.current_epoch;
             own.out.persist();
             primary.say(own, Level::Warning, "+new-epoch", hello.current_epoch.to_string());
         }
-        // Whether a name and an address are the same process is known only when the names were looked up. The next hello
-        // comes soon.
+        // A name and an IP address can be compared only after the name has been resolved. The next
+        // hello will arrive soon.
         let is_known = own.names.ip(&hello.primary_host).is_some()
             && own.names.was_looked_up(&primary.current_address().host);
         if is_known {
@@ -70,7 +70,7 @@ impl Machine {
         opinion.hello_ms = own.out.now_ms;
     }
 
-    /// The sender is known afterwards, by where it is now.
+    /// Registers the sender of a hello for its primary, and updates the sender's address.
     fn note_sender(&mut self, hello: &Hello) {
         let own = &mut self.own;
         let address = Address::new(hello.host.as_str(), hello.port);
@@ -79,7 +79,7 @@ impl Machine {
         if !has_moved && self.primaries[&hello.primary].opinions.contains_key(&hello.id) {
             return;
         }
-        // Another that was there before is gone: its place is taken.
+        // Drop any other sentinel known at this address, because it has been replaced.
         let is_there = |(id, fellow): &(&String, &Fellow)| {
             **id != hello.id && own.names.are_same(&fellow.address, &address)
         };
@@ -95,7 +95,7 @@ impl Machine {
             });
         }
         own.add_fellow(&hello.id, address);
-        let primary = self.primaries.get_mut(&hello.primary).expect("the caller looked");
+        let primary = self.primaries.get_mut(&hello.primary).expect("checked by the caller");
         if has_moved {
             let more = format!(" ip {} port {} for {}", hello.host, hello.port, hello.id);
             primary.event(own, Level::Notice, "+sentinel-address-switch", &more);
@@ -103,14 +103,14 @@ impl Machine {
         if !primary.opinions.contains_key(&hello.id) {
             primary.opinions.insert(hello.id.clone(), Opinion::default());
             primary.event_of_fellow(own, Level::Notice, "+sentinel", &hello.id);
-            // It does not know us yet either.
+            // The sender does not know this sentinel yet either.
             primary.publish_soon();
         }
         own.out.persist();
         self.drop_strangers();
     }
 
-    /// Forgets the sentinels that no longer watch anything with us.
+    /// Forgets other sentinels that no longer share a monitored primary with this one.
     pub(super) fn drop_strangers(&mut self) {
         let Own { fellows, out, .. } = &mut self.own;
         let primaries = &self.primaries;
@@ -123,7 +123,7 @@ impl Machine {
         });
     }
 
-    /// Another sentinel has answered.
+    /// Handles another sentinel's reply to `request`.
     pub(super) fn handle_fellow(&mut self, id: &str, request: Request, reply: &Value) {
         let now_ms = self.own.out.now_ms;
         match request {
@@ -139,7 +139,7 @@ impl Machine {
                 else {
                     return;
                 };
-                // Another may have taken the primary's place since: nothing was said of that one.
+                // Ignore the down state if the primary has been replaced since the request.
                 if number == primary.process.number {
                     opinion.answered_ms = Some(now_ms);
                     opinion.says_down = *is_down == 1;
@@ -176,7 +176,7 @@ impl Machine {
 }
 
 impl Primary {
-    /// Another sentinel has said where the primary is since which epoch.
+    /// Reconciles the primary's address and config epoch with those in another sentinel's hello.
     fn handle_config(&mut self, own: &mut Own, hello: &Hello) {
         let to = Address::new(hello.primary_host.as_str(), hello.primary_port);
         let is_same = own.names.are_same(&to, self.current_address());
@@ -200,9 +200,10 @@ impl Primary {
         }
     }
 
-    /// Two sentinels were told to fail over without asking the others, and have made two primaries in one epoch. Neither side
-    /// would ever believe the other. So the sentinels that know the primary with the greater address announce it again in a
-    /// new epoch. Redis's sentinels do not do that. If the dispute goes on, the other side does it.
+    /// Resolves a conflict in which two forced failovers created two primaries in the same epoch,
+    /// so that neither side would ever accept the other's. The sentinels whose primary has the
+    /// greater address re-announce it in a new epoch. Redis sentinels do not do this, so if the
+    /// conflict persists, the other side does it instead.
     fn settle(&mut self, own: &mut Own, other: &Address) {
         let (now_ms, current) = (own.now_ms(), self.current_address());
         let is_greater = (own.names.shown(current), current.port) > (&other.host, other.port);
@@ -225,7 +226,7 @@ mod tests {
 
     const OTHER: &str = "bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb";
 
-    /// What it wants at the start has been done.
+    /// Creates a machine from configuration lines, with its startup actions discarded.
     fn machine(lines: &str) -> Machine {
         let words = |line: &str| line.split(' ').map(str::to_owned).collect();
         let lines: Vec<Vec<String>> = lines.lines().map(words).collect();
@@ -236,7 +237,7 @@ mod tests {
         machine
     }
 
-    /// The names that it wants to be looked up.
+    /// Drains the machine's actions and returns the host names that it asks to resolve.
     fn look_ups(machine: &mut Machine) -> Vec<String> {
         let actions = std::iter::from_fn(|| machine.poll_action());
         let names = actions.filter_map(|action| match action {
@@ -246,7 +247,7 @@ mod tests {
         names.collect()
     }
 
-    /// Another sentinel says that this is the primary since that epoch.
+    /// Delivers a hello from another sentinel that announces `primary` with config epoch `epoch`.
     fn hear(machine: &mut Machine, now_ms: u64, primary: &str, epoch: u64) {
         let hello = format!("10.0.0.9,26379,{OTHER},{epoch},m,{primary},1,{epoch}");
         machine.handle_hello(now_ms, hello.as_bytes());
@@ -257,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_looked_up_again_when_its_process_is_lost() {
+    fn host_name_is_resolved_again_after_a_disconnect() {
         let mut machine = machine("resolve-hostnames yes\nmonitor m db 1 1");
         machine.tick(100);
         assert_eq!(look_ups(&mut machine), ["db"]);
@@ -289,9 +290,10 @@ mod tests {
         assert_eq!(look_ups(&mut machine), ["watcher"]);
     }
 
-    /// It was made a replica of itself.
+    /// Regression: a host name for a known process does not create a duplicate, which would be made
+    /// a replica of itself.
     #[test]
-    fn a_name_for_a_known_process_makes_no_second_one() {
+    fn host_name_of_a_known_process_creates_no_duplicate() {
         let lines = "resolve-hostnames yes\nmonitor m 10.0.0.2 1 1\nknown-replica m 10.0.0.1 1";
         let mut machine = machine(lines);
         hear(&mut machine, 100, "db", 1);
@@ -304,15 +306,15 @@ mod tests {
     }
 
     #[test]
-    fn two_spellings_of_an_address_are_one() {
+    fn ip_addresses_are_normalized() {
         let mut machine = machine("monitor m 2001:0db8::1 1 1");
         hear(&mut machine, 100, "2001:db8::1", 1);
         assert!(machine.primaries["m"].replicas.is_empty());
     }
 
-    /// Redis's sentinels leave it at that.
+    /// Redis sentinels never resolve such a conflict.
     #[test]
-    fn a_dispute_that_the_other_side_does_not_settle_is_settled_here() {
+    fn persistent_epoch_conflict_is_resolved_locally() {
         let mut machine = machine("monitor m 10.0.0.1 1 1\nconfig-epoch m 3");
         for round in 0..10 {
             hear(&mut machine, 1000 + 1000 * round, "10.0.0.2", 3);

@@ -1,27 +1,30 @@
-//! The state machine of a sentinel. It monitors primaries, finds their replicas and the other sentinels, agrees with these on
-//! failures by quorum, and replaces a failed primary by one of its replicas.
+//! The state machine of a sentinel. It monitors primaries, discovers their replicas and the other
+//! sentinels, agrees with those on failures by quorum, and replaces a failed primary with one of
+//! its replicas.
 //!
-//! Inputs are connections that open and close, replies, the clock, and SENTINEL commands. Outputs are [`Action`]s. The caller
-//! takes them from [`Machine::poll_action`] and carries them out in order.
+//! Inputs are connections that open and close, replies, the time, and SENTINEL commands. Outputs
+//! are [`Action`]s, which the caller takes from [`Machine::poll_action`] and carries out in order.
 //!
-//! A reply takes effect at once, not at the next tick. For example, the vote that decides an election starts the failover,
-//! and an INFO that shows the new role ends a step. The clock is only for timeouts: [`Machine::next_timeout_ms`] says when
-//! one is due.
+//! A reply takes effect immediately, not at the next tick. For example, the vote that decides an
+//! election starts the failover, and an INFO that shows the new role ends a step. The clock is only
+//! for timeouts, and [`Machine::next_timeout_ms`] returns when the next one is due.
 //!
 //! | Module | Part |
 //! | --- | --- |
-//! | `link`, `watch` | connections to other processes, and what is sent on them regularly |
-//! | `reports` | what follows from a data node's INFO |
-//! | `hello`, `meeting` | how sentinels find each other, and what they say |
+//! | `link`, `watch` | connections to other processes, and the periodic commands sent on them |
+//! | `reports` | handling of a data node's INFO |
+//! | `hello`, `meeting` | discovery of other sentinels, and their messages |
 //! | `down` | failure detection |
-//! | `election`, `failover` | which sentinel acts, and what it does |
+//! | `election`, `failover` | leader election and the failover steps |
 //! | `commands`, `view` | replies to clients |
 //! | `conf` | the configuration file |
 //!
-//! One thread owns the machine. Absent: sockets, files, clocks, and randomness other than from the seed.
+//! One thread owns the machine. It has no sockets, files or clocks, and no randomness other than
+//! from the seed.
 //!
-//! Source: the documentation of Sentinel on redis.io, and Redis 7.2 and Valkey 9.1 `src/sentinel.c`. Sentinels of Redis,
-//! Valkey and Ringfort can form one quorum. Where this code differs from theirs, the module says so and why.
+//! Source: the Sentinel documentation on redis.io, and `src/sentinel.c` of Redis 7.2 and Valkey
+//! 9.1. Redis, Valkey and Ringfort sentinels can form one quorum. Where this code differs from
+//! theirs, the module says so and why.
 
 mod action;
 mod address;
@@ -63,7 +66,7 @@ use own::{Own, Owner};
 use primary::Primary;
 use process::Process;
 
-/// Between two ticks, unless a timeout is due earlier.
+/// The interval between ticks, unless a timeout is due earlier.
 const TICK_MS: u64 = 100;
 
 pub struct Machine {
@@ -71,7 +74,7 @@ pub struct Machine {
     primaries: BTreeMap<String, Primary>,
 }
 
-/// Mistakes that the simulation must find.
+/// Deliberately injected bugs that the simulation must detect.
 #[cfg(test)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
@@ -82,7 +85,7 @@ pub(crate) enum Fault {
 }
 
 impl Machine {
-    /// Its own id, forty letters and digits.
+    /// Returns this sentinel's ID, which is forty letters and digits.
     pub fn id(&self) -> &str {
         &self.own.id
     }
@@ -91,13 +94,13 @@ impl Machine {
         self.own.out.actions.pop_front()
     }
 
-    /// When [`Machine::tick`] is due.
+    /// Returns the time at which [`Machine::tick`] should next be called.
     pub fn next_timeout_ms(&self) -> u64 {
         self.own.out.wake_ms
     }
 
-    /// Notes the time. If the sentinel was frozen for long, all processes seem silent: it enters tilt mode, and trusts
-    /// nothing of that for a while.
+    /// Advances the clock. After a long freeze all processes would seem silent, so the sentinel
+    /// enters TILT mode and takes no action for a while.
     fn begin(&mut self, now_ms: u64) {
         let stood_ms = now_ms.saturating_sub(self.own.out.now_ms);
         self.own.out.now_ms = now_ms;
@@ -108,7 +111,7 @@ impl Machine {
         }
     }
 
-    /// Does what is due by the clock. Has to be called when [`Machine::next_timeout_ms`] says, or sooner.
+    /// Runs timers. Must be called no later than [`Machine::next_timeout_ms`].
     pub fn tick(&mut self, now_ms: u64) {
         self.begin(now_ms);
         let own = &mut self.own;
@@ -129,7 +132,7 @@ impl Machine {
         own.scripts.tick(&mut own.out, &own.periods);
     }
 
-    /// `local_ip`: our end's.
+    /// Reports that a connection has been established. `local_ip` is the address of its local end.
     pub fn connected(&mut self, now_ms: u64, connection: ConnectionId, local_ip: IpAddr) {
         self.begin(now_ms);
         let local_ip = local_ip.to_canonical().to_string();
@@ -150,7 +153,8 @@ impl Machine {
                 let login = Login::new(&self.own.id, user, password, renames);
                 if let Some((_, process)) = primary.process_of(number) {
                     process.link.connected(&mut self.own.out, connection, local_ip, &login);
-                    // The last one may have hung behind a hello, because the node is in the middle of FAILOVER.
+                    // The last INFO may have been blocked behind a hello's PUBLISH, because the
+                    // node is running FAILOVER.
                     process.ask_info(&mut self.own.out, &login.renames);
                 }
                 if primary.process.link.is_connected() {
@@ -160,7 +164,7 @@ impl Machine {
         }
     }
 
-    /// A connection has ended, or could not be made.
+    /// Reports that a connection was closed or could not be opened.
     pub fn disconnected(&mut self, now_ms: u64, connection: ConnectionId) {
         self.begin(now_ms);
         match self.own.out.owners.remove(&connection) {
@@ -218,7 +222,7 @@ impl Machine {
             Some(Request::Ping { sent_ms }) => {
                 let is_back = process.handle_pong(&mut own.out, &renames, sent_ms, reply);
                 if replica.is_none() && reply.bytes() == Some(b"PONG") {
-                    // It has loaded its data.
+                    // The primary has finished loading its data.
                     primary.rebooted_ms = None;
                 }
                 if is_back {
@@ -234,7 +238,7 @@ impl Machine {
             }
             Some(Request::Publish(_)) => {
                 if reply.is_error() {
-                    // Soon again.
+                    // Retry the hello soon.
                     process.published_ms = None;
                 }
             }
@@ -243,20 +247,20 @@ impl Machine {
                     let error = String::from_utf8_lossy(error);
                     let names = &own.names;
                     let text = format!(
-                        "{} refuses the password of sentinel auth-pass: {error}",
+                        "Authentication to {} failed, check sentinel auth-pass: {error}",
                         names.shown_with_port(&process.address)
                     );
                     own.out.log(Level::Warning, text);
                 }
             }
             Some(Request::HandOver) => primary.handle_hand_over(own, reply),
-            // The failover may have waited for it.
+            // The failover may have been waiting for this reply.
             Some(Request::Release) => act(primary, own),
             Some(Request::Order | Request::IsDown { .. } | Request::WhereIs(_)) => {}
         }
     }
 
-    /// The last [`Action::Persist`] has been carried out, or could not be.
+    /// Reports that the latest [`Action::Persist`] has finished, successfully or not.
     pub fn saved(&mut self, now_ms: u64) {
         self.begin(now_ms);
         let own = &mut self.own;
@@ -267,7 +271,7 @@ impl Machine {
         }
     }
 
-    /// What looking up a name has found; `None`: nothing.
+    /// Reports the result of resolving `host`. `ip` is `None` if the lookup failed.
     pub fn looked_up(&mut self, now_ms: u64, host: &str, ip: Option<IpAddr>) {
         self.begin(now_ms);
         self.own.names.looked_up(host, ip, now_ms);
@@ -288,7 +292,7 @@ impl Machine {
     }
 }
 
-/// Does what follows from what is known about a primary.
+/// Runs failure detection, election and failover for one primary. Does nothing in TILT mode.
 fn act(primary: &mut Primary, own: &mut Own) {
     if own.tilt.since_ms.is_some() {
         return;
@@ -304,7 +308,8 @@ fn act(primary: &mut Primary, own: &mut Own) {
 }
 
 impl Primary {
-    /// One of the data nodes here, by its number; with its place if it is a replica.
+    /// Finds the primary or one of its replicas by process number. Also returns the index if it is
+    /// a replica.
     fn process_of(&mut self, number: u64) -> Option<(Option<usize>, &mut Process)> {
         if self.process.number == number {
             return Some((None, &mut self.process));

@@ -1,5 +1,5 @@
-//! What a sentinel has independently of the primaries that it monitors: its identity, its settings, its connections to other
-//! sentinels, and its pending actions.
+//! The sentinel state that is independent of the monitored primaries: its identity, its settings,
+//! its connections to other sentinels, and its pending actions.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,20 +10,21 @@ use super::address::{Address, Names};
 use super::link::{Link, Login, Renames};
 use super::scripts::Scripts;
 
-/// Settings of the whole sentinel, by the names that `sentinel …` has for them.
+/// The sentinel's global settings, named after their `sentinel …` directives.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// Empty: each is told the address from which it is asked.
+    /// The address to announce. If empty, the local address of each connection is announced.
     pub announce_ip: String,
-    /// 0: the port on which it listens.
+    /// The port to announce. If 0, the listening port is announced.
     pub announce_port: u16,
     pub resolve_hostnames: bool,
     pub deny_scripts_reconfig: bool,
     pub sentinel_user: String,
     pub sentinel_pass: String,
-    /// Where it listens.
+    /// The port on which this sentinel listens.
     pub port: u16,
-    /// `requirepass`: other sentinels have the same, where `sentinel_pass` says nothing.
+    /// `requirepass`, which is also used to authenticate to other sentinels if `sentinel_pass` is
+    /// empty.
     pub own_password: String,
     pub log_level: String,
 }
@@ -44,19 +45,19 @@ impl Default for Options {
     }
 }
 
-/// All in milliseconds. SENTINEL DEBUG changes them.
+/// Intervals and timeouts in milliseconds, which SENTINEL DEBUG can change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Periods {
     pub info: u64,
-    /// At most: where `down-after-milliseconds` is short, pings are more frequent.
+    /// The maximum ping interval. Pings are more frequent when `down-after-milliseconds` is short.
     pub ping: u64,
     pub ask: u64,
     pub publish: u64,
     pub default_down_after: u64,
     pub default_failover_timeout: u64,
-    /// A sentinel that has stood still for so long does not trust what it sees ...
+    /// A sentinel that was frozen for longer than this enters TILT mode.
     pub tilt_trigger: u64,
-    /// ... for so long.
+    /// How long TILT mode lasts.
     pub tilt: u64,
     pub replica_reconf_timeout: u64,
     pub min_link_reconnect: u64,
@@ -88,20 +89,20 @@ impl Default for Periods {
 /// The process at the other end of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Owner {
-    /// A data node, by the name of the primary that it belongs to and by its number.
+    /// A data node, identified by the name of its monitored primary and its process number.
     Data { primary: String, number: u64 },
-    /// Another sentinel, by its id.
+    /// Another sentinel, identified by its ID.
     Fellow(String),
 }
 
-/// What is to be done, and when it is time to look again.
+/// The machine's output: its queued actions and its next wakeup time.
 #[derive(Debug, Default)]
 pub(super) struct Out {
     pub now_ms: u64,
     pub actions: VecDeque<Action>,
-    /// The state has changed and is not on the disk yet.
+    /// Whether the state has changes that are not on disk yet.
     pub is_unsaved: bool,
-    /// The machine has to be looked after by then.
+    /// The time by which `tick` must next be called.
     pub wake_ms: u64,
     pub owners: BTreeMap<ConnectionId, Owner>,
     last_number: u64,
@@ -120,7 +121,8 @@ impl Out {
         self.push(Action::Log { level, text });
     }
 
-    /// The state has to be on disk before other sentinels hear of it, and before clients see what follows from it.
+    /// Requests that the state be written to disk before other sentinels hear of it or clients see
+    /// its consequences.
     pub fn persist(&mut self) {
         self.is_unsaved = true;
         if self.actions.back() != Some(&Action::Persist) {
@@ -132,7 +134,7 @@ impl Out {
         self.wake_ms = self.wake_ms.min(ms.max(self.now_ms + 1));
     }
 
-    /// One that nothing else has.
+    /// Returns a new unique number, for use as a process, connection or job ID.
     pub fn number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
@@ -158,7 +160,7 @@ pub(super) struct Fellow {
     pub link: Link,
 }
 
-/// Since when a sentinel has been in tilt mode, and how often it was.
+/// When the current TILT mode began, if any, and how many times it has been entered.
 #[derive(Debug, Default)]
 pub(super) struct Tilt {
     pub since_ms: Option<u64>,
@@ -188,14 +190,14 @@ impl Own {
         self.out.now_ms
     }
 
-    /// Has a name looked up unless that was done less than `age_ms` ago.
+    /// Requests a lookup of `host`, unless one was done less than `age_ms` ago.
     pub fn look_up(&mut self, host: &str, age_ms: u64) {
         if self.names.begin_look_up(host, self.out.now_ms, age_ms) {
             self.out.push(Action::LookUp { host: host.to_owned() });
         }
     }
 
-    /// `script`: the program that is told of warnings.
+    /// Emits an event. For a warning, also queues the notification `script`, if one is given.
     pub fn event(&mut self, level: Level, kind: &'static str, script: Option<&str>, text: String) {
         if let (Level::Warning, Some(script)) = (level, script) {
             let command = vec![script.to_owned(), kind.to_owned(), text.clone()];
@@ -204,7 +206,7 @@ impl Own {
         self.out.push(Action::Event { level, kind, text });
     }
 
-    /// How it introduces itself to other sentinels.
+    /// Returns the login that this sentinel uses for connections to other sentinels.
     pub fn login_for_fellows(&self) -> Login {
         let Options { sentinel_user, sentinel_pass, own_password, .. } = &self.options;
         let (user, password) = match sentinel_pass.is_empty() {

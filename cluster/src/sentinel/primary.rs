@@ -11,20 +11,21 @@ use super::link::Renames;
 use super::own::{Own, Periods};
 use super::process::Process;
 
-/// Settings of one primary, by the names that `sentinel …` has for them.
+/// The settings of one monitored primary, named after their `sentinel …` directives.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// So many sentinels have to agree that the primary is down before one of them may replace it.
+    /// The number of sentinels that must see the primary as down before a failover may start.
     pub quorum: u32,
     pub down_after_ms: u64,
     pub failover_timeout_ms: u64,
     pub parallel_syncs: u32,
-    /// Empty: none.
+    /// The path of the notification script, or empty if there is none.
     pub notification_script: String,
     pub client_reconfig_script: String,
     pub auth_user: String,
     pub auth_pass: String,
-    /// One that restarted may load for so long; 0: for as long as it likes.
+    /// How long a restarted primary may take to load its data before it counts as down. 0 means no
+    /// limit.
     pub reboot_down_after_ms: u64,
     pub renames: Renames,
 }
@@ -46,12 +47,12 @@ impl Settings {
     }
 }
 
-/// How far a replica is on its way to the new primary.
+/// A replica's progress in switching to the new primary during a failover.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Progress {
     #[default]
     None,
-    /// It was told, then.
+    /// The replica was sent SLAVEOF at this time.
     Told(u64),
     Syncing,
     Done,
@@ -61,7 +62,8 @@ pub(super) enum Progress {
 pub(super) struct Replica {
     pub process: Process,
     pub progress: Progress,
-    /// It was the primary until another took its place, and may not know. Then those who say that the other still is it.
+    /// Set if this node is a replaced primary that may not know it yet. Holds the IDs of the
+    /// sentinels that confirm the current primary.
     pub succeeded: Option<BTreeSet<String>>,
 }
 
@@ -75,15 +77,15 @@ impl Replica {
     }
 }
 
-/// What another sentinel says of a primary. The way to it is in [`Own`].
+/// Another sentinel's view of one primary. The link to that sentinel is in [`Own`].
 #[derive(Debug, Default)]
 pub(super) struct Opinion {
-    /// Since when the sentinel itself has not answered.
+    /// Since when the other sentinel itself has been down.
     pub down_ms: Option<u64>,
     pub says_down: bool,
     pub asked_ms: Option<u64>,
     pub answered_ms: Option<u64>,
-    /// Its last vote, and in which epoch.
+    /// The other sentinel's latest vote, with its epoch.
     pub vote: Option<Vote>,
     pub hello_ms: u64,
     pub published_ms: Option<u64>,
@@ -95,16 +97,16 @@ pub(super) struct Primary {
     pub settings: Settings,
     pub process: Process,
     pub replicas: Vec<Replica>,
-    /// By the ids of the sentinels.
+    /// The views of the other sentinels that monitor this primary, by sentinel ID.
     pub opinions: BTreeMap<String, Opinion>,
     pub config_epoch: u64,
-    /// Our last vote; of one given before a restart only the epoch is known.
+    /// The epoch of this sentinel's latest vote. After a restart, `voted_for` is unknown.
     pub voted_epoch: u64,
     pub voted_for: Option<String>,
-    /// Since when a quorum agrees that it is down.
+    /// Since when the primary has been objectively down (ODOWN).
     pub agreed_down_ms: Option<u64>,
     pub rebooted_ms: Option<u64>,
-    /// Since when another sentinel has named another primary of the same epoch.
+    /// Since when another sentinel has announced a different primary for the same config epoch.
     pub disputed_ms: Option<u64>,
     pub failover: Failover,
 }
@@ -128,13 +130,14 @@ impl Primary {
         }
     }
 
-    /// `master mymaster 127.0.0.1 6379`
+    /// Formats the primary for events: `master mymaster 127.0.0.1 6379`.
     pub fn label(&self, names: &Names) -> String {
         let address = &self.process.address;
         format!("master {} {} {}", self.name, names.shown(address), address.port)
     }
 
-    /// `slave 127.0.0.1:6380 127.0.0.1 6380 @ mymaster 127.0.0.1 6379`
+    /// Formats a replica or sentinel for events: `slave 127.0.0.1:6380 127.0.0.1 6380 @ mymaster
+    /// 127.0.0.1 6379`.
     pub fn label_of(&self, names: &Names, kind: &str, name: &str, address: &Address) -> String {
         let primary = &self.process.address;
         format!(
@@ -151,7 +154,7 @@ impl Primary {
         self.label_of(names, "slave", &names.shown_with_port(address), address)
     }
 
-    /// Tells of something that has come to the primary, with `more` behind its label.
+    /// Emits an event about the primary, with `more` appended to its label.
     pub fn event(&self, own: &mut Own, level: Level, kind: &'static str, more: &str) {
         let text = self.label(&own.names) + more;
         self.say(own, level, kind, text);
@@ -173,7 +176,8 @@ impl Primary {
         own.event(level, kind, (!script.is_empty()).then_some(script), text);
     }
 
-    /// Runs the program that tells clients where the primary is.
+    /// Queues the `client-reconfig-script`, if any, to announce that the primary has moved from
+    /// `from` to `to`.
     pub fn run_reconfig_script(&self, own: &mut Own, as_whom: &str, from: &Address, to: &Address) {
         let script = &self.settings.client_reconfig_script;
         if script.is_empty() {
@@ -203,13 +207,15 @@ impl Primary {
         self.replicas.iter().position(is_there)
     }
 
-    /// The node that clients are sent to: the promoted replica as soon as it is a primary.
+    /// Returns the node that clients are directed to: the primary, or the promoted replica once it
+    /// has become one.
     pub fn current(&self) -> &Process {
         let promoted = self.failover.promoted_in_force().and_then(|number| self.replica(number));
         promoted.map_or(&self.process, |at| &self.replicas[at].process)
     }
 
-    /// Since when a quorum agrees that the node is down that clients are sent to.
+    /// Returns since when the node that clients are directed to has been objectively down, if it
+    /// is.
     pub fn current_agreed_down_ms(&self) -> Option<u64> {
         self.agreed_down_ms.filter(|_| self.failover.promoted_in_force().is_none())
     }
@@ -218,7 +224,7 @@ impl Primary {
         &self.current().address
     }
 
-    /// It answers, says that it is a primary, and has lately done so.
+    /// Whether the primary is not down and has recently reported in INFO that it is a primary.
     pub fn looks_sane(&self, own: &Own) -> bool {
         let informed_ms = self.process.informed_ms.unwrap_or(0);
         self.process.role == Role::Primary
@@ -228,7 +234,7 @@ impl Primary {
             && own.now_ms() < informed_ms + own.periods.info * 2
     }
 
-    /// `false`: it is known already.
+    /// Adds a replica. Returns `false` if it is already known.
     pub fn add_replica(&mut self, own: &mut Own, address: Address) -> bool {
         if self.replica_at(&own.names, &address).is_some() {
             return false;
@@ -238,7 +244,7 @@ impl Primary {
         true
     }
 
-    /// The same with one of which others are to hear.
+    /// Adds a replica and emits `+slave`. Returns `false` if it is already known.
     pub fn find_replica(&mut self, own: &mut Own, address: Address) -> bool {
         let is_new = self.add_replica(own, address);
         if is_new {
@@ -247,11 +253,13 @@ impl Primary {
         is_new
     }
 
-    /// Whether another address is the primary's from now on. What is known of the replicas stays.
+    /// Makes the node at `address` the monitored primary, and the old primary a replica. The known
+    /// replicas are kept.
     pub fn switch_to(&mut self, own: &mut Own, address: Address) {
         let is_same = own.names.are_same(&self.process.address, &address);
         let old = self.process.address.clone();
-        // We have made it the primary, and others have agreed on another since.
+        // This sentinel promoted that replica, but the others have since agreed on a different
+        // primary.
         if let Some(at) = self.failover.promoted_in_force().and_then(|number| self.replica(number))
         {
             self.replicas[at].succeeded = Some(BTreeSet::new());
@@ -265,7 +273,7 @@ impl Primary {
         self.reset_failover(own);
         for replica in &mut self.replicas {
             replica.progress = Progress::None;
-            // The sentinel that leads the failover tells it to follow the new primary.
+            // The leader of the failover will point this replica at the new primary.
             replica.process.follows_ms = own.now_ms();
         }
         for at in 0..self.replicas.len() {
@@ -279,8 +287,9 @@ impl Primary {
         own.out.persist();
     }
 
-    /// Forgets replicas that have turned out to be the primary, or another replica, by the address of a name. Two names may
-    /// have one address for a while when processes move.
+    /// Drops replicas that turn out to duplicate the primary or another replica once a host name is
+    /// resolved. Two names are never merged, because they may share an address for a while when
+    /// processes move.
     pub fn drop_doubles(&mut self, own: &mut Own) {
         if self.failover.is_under_way() {
             return;
@@ -299,27 +308,29 @@ impl Primary {
         }
     }
 
-    /// Nothing is known of the primary but where it is.
+    /// Resets all failover and failure detection state of the primary, keeping only its address.
     fn reset_failover(&mut self, own: &Own) {
         self.failover = Failover::default();
         self.agreed_down_ms = None;
         (self.rebooted_ms, self.disputed_ms) = (None, None);
         self.voted_for = None;
         self.process.down_ms = None;
-        // A replica that was silent for us when others chose it would be replaced at once, and so would the next one.
+        // Otherwise a replica that was unreachable from here when others promoted it would be
+        // replaced immediately, and so would the next one.
         self.process.link.forgive(own.now_ms());
         self.process.role = Role::Primary;
         self.process.role_ms = own.now_ms();
-        // It is to name its replicas.
+        // Request INFO again to discover its replicas.
         self.process.info_asked_ms = None;
         self.process.informed_ms = None;
-        // What others have said of its predecessor does not count.
+        // Reports about the previous primary do not apply to this one.
         for opinion in self.opinions.values_mut() {
             (opinion.says_down, opinion.asked_ms, opinion.answered_ms) = (false, None, None);
         }
     }
 
-    /// SENTINEL RESET: replicas and other sentinels are to be found anew.
+    /// Implements SENTINEL RESET: forgets the replicas and other sentinels, so that they are
+    /// rediscovered.
     pub fn reset(&mut self, own: &mut Own) {
         for replica in &mut self.replicas {
             replica.process.link.close(&mut own.out);

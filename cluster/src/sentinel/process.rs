@@ -14,27 +14,29 @@ pub(super) struct Process {
     pub address: Address,
     pub link: Link,
     pub run_id: Option<String>,
-    /// Since when this sentinel takes it for down.
+    /// Since when the node has been subjectively down (SDOWN).
     pub down_ms: Option<u64>,
-    /// What INFO said last, as it was and as it was understood.
+    /// The text of the latest INFO reply. `info` is its parsed form.
     pub info_text: Option<String>,
     pub info: Info,
     pub informed_ms: Option<u64>,
     pub info_asked_ms: Option<u64>,
-    /// What it says that it is, and since when. Before it says anything, what we take it for.
+    /// The role that the node reports, or the expected role before its first INFO. `role_ms` is
+    /// when it last changed.
     pub role: Role,
     pub role_ms: u64,
-    /// Since when it has followed whom it follows.
+    /// When the node last changed its primary.
     pub follows_ms: u64,
-    /// Since when it has been in the middle of FAILOVER, or not.
+    /// When the node last started or finished running FAILOVER.
     pub fails_over_ms: u64,
     pub published_ms: Option<u64>,
-    /// It hung in a script, and was told to end it.
+    /// Whether SCRIPT KILL has been sent because the node is stuck in a script.
     pub was_told_to_kill: bool,
 }
 
 impl Process {
-    /// `primary`: the name of the one that it belongs to, or is.
+    /// Creates the state for a data node that is, or belongs to, the monitored primary named
+    /// `primary`.
     pub fn new(out: &mut Out, primary: &str, address: Address, role: Role) -> Process {
         let (number, now_ms) = (out.number(), out.now_ms);
         let owner = Owner::Data { primary: primary.to_owned(), number };
@@ -58,7 +60,7 @@ impl Process {
         }
     }
 
-    /// Keeps up the connections to it.
+    /// Reopens any closed connections to the node, resolving its host name again if necessary.
     pub fn connect(&mut self, own: &mut Own) {
         if !self.link.is_connected() {
             own.look_up(&self.address.host, address::LOST_AGE_MS);
@@ -67,7 +69,7 @@ impl Process {
         self.link.connect(&mut own.out, ip, self.address.port);
     }
 
-    /// Asks for INFO if the last answer is older than `period_ms`.
+    /// Requests INFO if both the last request and the last reply are older than `period_ms`.
     pub fn ask_info_if_due(&mut self, out: &mut Out, renames: &Renames, period_ms: u64) {
         let is_old = |ms: Option<u64>| ms.is_none_or(|ms| out.now_ms >= ms + period_ms);
         if is_old(self.informed_ms) && is_old(self.info_asked_ms) {
@@ -81,7 +83,7 @@ impl Process {
         }
     }
 
-    /// It has answered a ping. Returns whether it was taken for down, and answers as one that works.
+    /// Handles a ping reply. Returns `true` if the reply is valid and the node was marked as down.
     pub fn handle_pong(
         &mut self,
         out: &mut Out,
@@ -102,7 +104,7 @@ impl Process {
         false
     }
 
-    /// Publishes what this sentinel knows, for the others that listen there.
+    /// Publishes a hello message on the node, for the other sentinels that subscribe there.
     pub fn publish(&mut self, out: &mut Out, renames: &Renames, hello: &Hello) {
         let request = Request::Publish(hello.primary.clone());
         let command = ["PUBLISH", hello::CHANNEL, &hello.to_string()];
@@ -111,8 +113,8 @@ impl Process {
         }
     }
 
-    /// Makes it follow `primary`, or makes it a primary. Its clients are disconnected, so that they look for the new primary.
-    /// `false`: there is no connection.
+    /// Makes the node a replica of `primary`, or a primary if that is `None`. Disconnects its
+    /// clients, so that they look up the new primary. Returns `false` if there is no connection.
     pub fn replicate(
         &mut self,
         out: &mut Out,
@@ -126,7 +128,7 @@ impl Process {
         };
         let mut commands = vec![vec!["SLAVEOF", host, port]];
         if self.info.fails_over == Some(true) {
-            // It would refuse to follow anybody.
+            // SLAVEOF is refused while FAILOVER is running.
             commands.insert(0, vec!["FAILOVER", "ABORT"]);
         }
         commands.extend([
@@ -137,9 +139,12 @@ impl Process {
         self.transaction(out, renames, &commands)
     }
 
-    /// Starts a coordinated failover: makes the primary hand over to this replica, which it knows by this host. FAILOVER
-    /// itself pauses writes until it is over. CLIENT PAUSE is for the moment after that, in which clients would be told that
-    /// they write to a replica: they wait until this sentinel has seen the new primary, and closes their connections.
+    /// Starts a coordinated failover: tells this primary to hand over to the replica at `to`.
+    /// Returns `false` if there is no connection.
+    ///
+    /// FAILOVER itself pauses writes until it is over. CLIENT PAUSE covers the moment after that,
+    /// when clients would get READONLY errors. They wait until this sentinel has seen the new
+    /// primary and closes their connections.
     pub fn hand_over(
         &mut self,
         out: &mut Out,
@@ -147,7 +152,7 @@ impl Process {
         to: (&str, u16),
         timeout_ms: u64,
     ) -> bool {
-        /// The pause must end by itself, in case this sentinel dies in the middle.
+        /// The pause must expire by itself, in case this sentinel dies during the failover.
         const PAUSE_MS_MAX: u64 = 3000;
         let (port, timeout) = (to.1.to_string(), timeout_ms.to_string());
         let pause = timeout_ms.min(PAUSE_MS_MAX).to_string();
@@ -158,14 +163,15 @@ impl Process {
         self.transaction_for(out, renames, &commands, Request::HandOver)
     }
 
-    /// Rolls a handover back, however far it is: the primary stays the primary, and clients may write.
+    /// Rolls back a handover at any stage: the node stays the primary, and its clients are
+    /// unpaused.
     pub fn take_back_hand_over(&mut self, out: &mut Out, renames: &Renames) {
         let commands = [vec!["FAILOVER", "ABORT"], vec!["CLIENT", "UNPAUSE"]];
         self.transaction_for(out, renames, &commands, Request::Release);
     }
 
-    /// Releases clients that wait for the end of a failover. Their connections are closed, so that they look for the new
-    /// primary.
+    /// Releases clients that were paused for a failover. Their connections are closed, so that they
+    /// look up the new primary.
     pub fn release_clients(&mut self, out: &mut Out, renames: &Renames) {
         let commands = [
             vec!["CONFIG", "REWRITE"],
@@ -180,7 +186,8 @@ impl Process {
         self.transaction_for(out, renames, commands, Request::Order)
     }
 
-    /// What comes of it shows in INFO, which is asked for right behind it. `end`: what EXEC is for.
+    /// Sends `commands` in MULTI/EXEC, followed by INFO, which shows the result. `end` is the
+    /// request recorded for EXEC. Returns `false` if there is no connection.
     fn transaction_for(
         &mut self,
         out: &mut Out,

@@ -1,5 +1,5 @@
-//! What follows from a data node's INFO: new replicas, changed roles, progress of a failover, and nodes that follow the wrong
-//! primary.
+//! Handles a data node's INFO: new replicas, role changes, failover progress, and nodes that follow
+//! the wrong primary.
 
 use super::action::Level;
 use super::address::Address;
@@ -10,7 +10,8 @@ use super::own::{Fellow, Own};
 use super::primary::{Primary, Progress};
 
 impl Primary {
-    /// The primary or, if `replica` says which, a replica has answered.
+    /// Handles an INFO reply from the replica at index `replica`, or from the primary if that is
+    /// `None`.
     pub fn handle_info(&mut self, own: &mut Own, replica: Option<usize>, text: &str) {
         let info = Info::read(text);
         let now_ms = own.now_ms();
@@ -77,7 +78,7 @@ impl Primary {
     fn find_replicas(&mut self, own: &mut Own) {
         let mut has_new = false;
         for (host, port) in self.process.info.replicas.clone() {
-            // Names are for those who look them up.
+            // Host names are usable only with `resolve-hostnames`.
             if own.options.resolve_hostnames || super::address::is_ip(&host) {
                 has_new |= self.find_replica(own, Address::new(host, port));
             }
@@ -104,9 +105,10 @@ impl Primary {
         }
     }
 
-    /// A replica says that it is a primary. Another sentinel may have promoted it, of which we are yet to hear, so it is
-    /// given time. But a node that we saw replaced is told at once to follow the new primary, if most sentinels agree on that
-    /// one: writes to the old one are lost.
+    /// Handles a replica that reports being a primary. Another sentinel may have promoted it
+    /// without our having heard yet, so it is converted back only after a delay. But a primary that
+    /// we saw replaced is converted as soon as a majority of sentinels confirms its successor,
+    /// because writes to it are lost.
     fn doubt_primary(&mut self, own: &mut Own, at: usize) {
         let wait_ms = own.periods.publish * 4;
         let now_ms = own.now_ms();
@@ -137,7 +139,8 @@ impl Primary {
         }
     }
 
-    /// Another sentinel has said where it takes the primary to be.
+    /// Records whether sentinel `id`, which reported `address` as the primary, agrees with this
+    /// one.
     pub fn handle_whereabouts(&mut self, own: &Own, id: &str, address: &Address) {
         let agrees = own.names.are_same(address, &self.process.address);
         let succeeded = self.replicas.iter_mut().filter_map(|replica| replica.succeeded.as_mut());
@@ -154,7 +157,8 @@ impl Primary {
         self.order_to_follow(own, at, &address)
     }
 
-    /// `false`: it cannot be told, or it would follow itself.
+    /// Tells the replica at index `at` to replicate from `to`. Returns `false` if it is not
+    /// connected or would follow itself.
     pub fn order_to_follow(&mut self, own: &mut Own, at: usize, to: &Address) -> bool {
         let host = own.names.shown(to).to_owned();
         let process = &mut self.replicas[at].process;
@@ -162,7 +166,7 @@ impl Primary {
             && process.replicate(&mut own.out, &self.settings.renames, Some((&host, to.port)))
     }
 
-    /// Whether a replica that was told to follow the new primary does so by now.
+    /// Updates the reconfiguration progress of the replica at index `at` from its latest INFO.
     fn follow_progress(&mut self, own: &mut Own, at: usize) {
         let promoted = self.failover.promoted_in_force().and_then(|number| self.replica(number));
         let Some(promoted) = promoted else { return };
@@ -181,7 +185,8 @@ impl Primary {
         }
     }
 
-    /// Repairs a replica that has followed the wrong node for long, or hangs in a failover.
+    /// Reconfigures a replica that has followed the wrong node, or been stuck in FAILOVER, for
+    /// longer than the failover timeout.
     fn mend_replica(&mut self, own: &mut Own, at: usize) {
         if self.failover.is_under_way() || !self.looks_sane(own) {
             return;

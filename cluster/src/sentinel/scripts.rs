@@ -1,5 +1,6 @@
-//! Runs `notification-script` and `client-reconfig-script`. The scripts wait in a queue, and a few run at a time. A script
-//! runs again if its exit status asks for it, and is killed if it takes too long.
+//! Schedules `notification-script` and `client-reconfig-script`. Scripts wait in a queue, and a few
+//! run at a time. A script is retried if its exit status asks for it, and is killed if it takes too
+//! long.
 //!
 //! Source: the rules in Redis 7.2's `sentinel.conf`.
 
@@ -11,15 +12,15 @@ use super::own::{Out, Periods};
 const WAITING_MAX: usize = 256;
 const RUNNING_MAX: usize = 16;
 const TRIES_MAX: u32 = 10;
-/// The status by which a script asks to be run again.
+/// The exit status with which a script asks to be retried.
 const TRY_AGAIN: i32 = 1;
 
-/// How a script has ended.
+/// How a script's process ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
     Exited(i32),
     Killed(i32),
-    /// It never began.
+    /// The script could not be started.
     NotStarted,
 }
 
@@ -27,10 +28,10 @@ pub enum Ending {
 pub struct Script {
     number: u64,
     pub command: Vec<String>,
-    /// 0 until that is known.
+    /// The script's process ID, or 0 until it is known.
     pub pid: u32,
     pub is_running: bool,
-    /// When it began or, if it waits, when it may.
+    /// When the script started or, if it is queued, the earliest time at which it may start.
     pub since_ms: u64,
     pub tries: u32,
 }
@@ -94,7 +95,7 @@ impl Scripts {
         let (status, signal) = match ending {
             Ending::Exited(status) => (status, 0),
             Ending::Killed(signal) => (0, signal),
-            // As Redis tells of it.
+            // Redis reports this case as signal 99.
             Ending::NotStarted => (0, 99),
         };
         let script = &mut self.0[at];
@@ -129,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_script_that_asks_for_it_runs_again_later_and_later() {
+    fn script_is_retried_with_exponential_backoff() {
         let (mut scripts, mut out, periods) =
             (Scripts::default(), Out::default(), Periods::default());
         scripts.add(vec!["a".to_owned()], &mut out);
@@ -147,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn few_run_at_a_time_and_the_oldest_that_wait_are_dropped() {
+    fn concurrency_is_limited_and_the_oldest_queued_scripts_are_dropped() {
         let (mut scripts, mut out, periods) =
             (Scripts::default(), Out::default(), Periods::default());
         for _ in 0..300 {
@@ -165,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_takes_too_long_is_killed() {
+    fn script_is_killed_after_its_timeout() {
         let (mut scripts, mut out, periods) =
             (Scripts::default(), Out::default(), Periods::default());
         scripts.add(vec!["a".to_owned()], &mut out);

@@ -1,6 +1,6 @@
-//! What SENTINEL and INFO tell clients about monitored processes.
+//! Formats the state of monitored processes for SENTINEL and INFO replies.
 //!
-//! Source: the fields and their order are those of Valkey 9.1, which are Redis's.
+//! The fields and their order match Valkey 9.1 and Redis.
 
 use std::fmt::Write;
 
@@ -14,7 +14,7 @@ use super::own::{Fellow, Own};
 use super::primary::{Opinion, Primary, Progress, Replica};
 use super::process::Process;
 
-/// A map whose names and values are all strings.
+/// Writes a map reply whose keys and values are all strings.
 struct Fields<'a, 'b> {
     reply: &'a mut Reply<'b>,
     place: Deferred,
@@ -40,7 +40,7 @@ impl<'a, 'b> Fields<'a, 'b> {
         self.pairs += 1;
     }
 
-    /// How long ago it was; 0: never.
+    /// Writes a field with the milliseconds elapsed since `ms`, or 0 if that is `None`.
     fn since(&mut self, name: &str, ms: Option<u64>) {
         self.number(name, ms.map_or(0, |ms| self.now_ms - ms));
     }
@@ -70,7 +70,7 @@ impl<'a, 'b> Fields<'a, 'b> {
     }
 }
 
-/// The flags of a process: those that hold, with commas between.
+/// Joins the names of the flags that are set with commas.
 fn flags(all: &[(bool, &str)]) -> String {
     let set: Vec<&str> = all.iter().filter(|(is_set, _)| *is_set).map(|(_, word)| *word).collect();
     set.join(",")
@@ -159,7 +159,7 @@ impl Machine {
     pub(super) fn write_fellows(&self, reply: &mut Reply, primary: &Primary) {
         reply.array(primary.opinions.len());
         for (id, opinion) in &primary.opinions {
-            let fellow = self.own.fellows.get(id).expect("a sentinel that is met is known");
+            let fellow = self.own.fellows.get(id).expect("every sentinel with an opinion is known");
             self.write_fellow(reply, primary, id, opinion, fellow);
         }
     }
@@ -195,7 +195,7 @@ impl Machine {
         fields.finish();
     }
 
-    /// The section `sentinel` of INFO, without its title.
+    /// Returns the `sentinel` section of INFO, without its heading.
     pub fn info(&self) -> String {
         let (own, mut text) = (&self.own, String::new());
         let tilt_s = own.tilt.since_ms.map_or(-1, |ms| ((own.now_ms() - ms) / 1000) as i64);
@@ -232,7 +232,8 @@ impl Machine {
         text
     }
 
-    /// For metrics: what SENTINEL MASTERS and CKQUORUM tell beyond INFO, in lines as INFO's.
+    /// Returns per-primary values for metrics, as INFO-style lines. They are the values of SENTINEL
+    /// MASTERS and CKQUORUM that INFO lacks.
     pub fn watches(&self) -> String {
         let mut text = String::new();
         for (at, primary) in self.primaries.values().enumerate() {
@@ -260,7 +261,7 @@ impl Machine {
         text
     }
 
-    /// The names of the primaries, for ROLE.
+    /// Returns the names of the monitored primaries, for ROLE.
     pub fn primaries(&self) -> impl ExactSizeIterator<Item = &str> {
         self.primaries.keys().map(String::as_str)
     }

@@ -1,4 +1,5 @@
-//! What is sent regularly to every monitored process and to the other sentinels: PING, INFO and hello messages.
+//! The periodic commands sent to every monitored process and to the other sentinels: PING, INFO and
+//! hello messages.
 
 use super::address;
 use super::down::ping_period_ms;
@@ -9,9 +10,9 @@ use super::own::{Fellow, Own};
 use super::primary::{Primary, Progress, Settings};
 use super::process::Process;
 
-/// A replica whose INFO something waits for is asked again so soon.
+/// The INFO interval for a replica whose state change is being waited for.
 const INFO_HURRY_MS: u64 = 100;
-/// One that may be needed soon.
+/// The INFO interval for a node whose state may be needed soon.
 const INFO_CARE_MS: u64 = 1000;
 
 impl Primary {
@@ -24,7 +25,7 @@ impl Primary {
             process.ask_info_if_due(&mut own.out, renames, info_ms);
             process.link.ping_if_due(&mut own.out, renames, period_ms);
         };
-        // It is to hand over, and would say so.
+        // During a handover, poll the primary more often, because its INFO shows the progress.
         let hands_over = self.failover.holds_writes();
         watch(own, &mut self.process, if hands_over { INFO_CARE_MS } else { info_ms });
         let is_needed = self.agreed_down_ms.is_some() || self.failover.is_under_way();
@@ -57,7 +58,7 @@ impl Primary {
         self.publish_if_due(own);
     }
 
-    /// Everybody is to hear of the primary now.
+    /// Makes a hello about this primary due immediately on all data nodes and other sentinels.
     pub fn publish_soon(&mut self) {
         self.process.published_ms = None;
         self.replicas.iter_mut().for_each(|replica| replica.process.published_ms = None);
@@ -81,7 +82,7 @@ impl Primary {
         };
         let Own { out, fellows, periods, .. } = own;
         let is_due = |ms: Option<u64>| ms.is_none_or(|ms| out.now_ms > ms + periods.publish);
-        // Where nothing else is said, it is told the address from which it is asked.
+        // Without `announce-ip`, announce the local address of each connection.
         let for_link = |local_ip: &Option<String>| {
             let host = if hello.host.is_empty() { local_ip.as_ref()? } else { &hello.host };
             Some(Hello { host: host.clone(), ..hello.clone() })

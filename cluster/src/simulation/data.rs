@@ -1,8 +1,9 @@
-//! The data side of a simulated node: clients that write, replicas that sync and follow the stream, files that are saved and
-//! loaded.
+//! The data side of a simulated node: client writes, replica syncs and streaming, and saving and
+//! loading files.
 //!
-//! An [`Image`] is all that a process has. A full sync or a file carries it whole. A full sync takes time, and mostly the old
-//! data has to go before the new data is loaded. For keys of slots that are migrating, see `slot_moves`.
+//! An [`Image`] is all the data of a process. A full sync or a file carries a whole image. A full
+//! sync takes time, and usually drops the old data before the new data is loaded. For keys in
+//! migrating slots, see `slot_moves`.
 
 use std::collections::BTreeMap;
 
@@ -20,50 +21,53 @@ use super::{Event, Host, Process, World};
 #[derive(Debug, Default)]
 pub(super) struct Data {
     pub(super) now: Image,
-    /// What a restart would find.
+    /// The saved image, which a restart would load.
     pub(super) file: Image,
     pub(super) follows: Option<IpOrName>,
     pub(super) link: Link,
-    /// When this replica last received something of its primary's stream, since it follows that.
+    /// When this replica last received stream data from its current primary.
     pub(super) in_step_ms: Option<u64>,
     pub(super) paused_until_ms: u64,
     pub(super) giving: Giving,
-    /// It has had a replica, or comes from a file: until then a primary counts nothing.
+    /// Whether the node keeps a replication log. A primary's offset advances only once it has had a
+    /// replica or has loaded a file with an offset.
     has_log: bool,
-    /// Slots that clients may write to by the last map.
+    /// The slots that accept writes according to the latest slot map.
     pub(super) served: SlotSet,
-    /// Slots that clients have written to, as of the last look.
+    /// The slots that clients wrote to in the latest step.
     written: Vec<Slot>,
-    /// The data come from a sync or a file, or were a primary's.
+    /// Whether the data is complete: it came from a sync or a file, or the node was a primary.
     is_whole: bool,
-    /// It has just taken its primary's place, with whatever was on its way from and to that.
+    /// Whether the node has just taken over from its primary, inheriting that primary's slot
+    /// migrations.
     pub(super) has_taken_over: bool,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Image {
     pub(super) keys: Keys,
-    /// By moves: keys that are not this node's yet. Replicas have them too.
+    /// For each incoming migration, the keys that this node does not own yet. They are replicated
+    /// too.
     pub(super) arriving: BTreeMap<NodeId, Arriving>,
-    /// By moves: slots that may leave. Replicas know them too.
+    /// For each outgoing migration, its slots. They are replicated too.
     pub(super) leaving: BTreeMap<NodeId, SlotSet>,
     history: u64,
     pub(super) offset: u64,
-    /// The history that this one goes on from, and where.
+    /// The previous replication history, and the offset at which this one branched from it.
     before: (u64, u64),
 }
 
-/// To the primary; or, at a start, to the file.
+/// The state of replication from the primary or, at startup, of loading the file.
 #[derive(Debug, Default)]
 pub(super) enum Link {
     #[default]
     Down,
-    /// The image is on its way. What was there before is there still.
+    /// A full sync is transferring the image. The old data is still present.
     Receiving {
         until_ms: u64,
         image: Image,
     },
-    /// Nothing else is there.
+    /// The image is being loaded. The old data is gone.
     Loading {
         until_ms: u64,
         image: Image,
@@ -78,7 +82,7 @@ impl Image {
         self.before = (std::mem::replace(&mut self.history, name), self.offset);
     }
 
-    /// Whether who has this can go on with the stream of who has `primary`.
+    /// Whether a node with this image can partially sync from a node with the image `primary`.
     fn leads_to(&self, primary: &Image) -> bool {
         let reaches = |(history, offset): (u64, u64)| {
             self.history != 0 && self.history == history && self.offset <= offset
@@ -86,7 +90,8 @@ impl Image {
         reaches((primary.history, primary.offset)) || reaches(primary.before)
     }
 
-    /// Whatever of a slot is here, be it the slot's owner's or on its way to that.
+    /// Returns the last write of each copy of `slot` in this image, whether owned or arriving by
+    /// migration.
     fn copies(&self, slot: Slot) -> impl Iterator<Item = Write> {
         let arriving = self.arriving.values().map(move |each| each.keys.last(slot));
         std::iter::once(self.keys.last(slot)).chain(arriving)
@@ -96,11 +101,11 @@ impl Image {
 impl Data {
     pub(super) fn save(&mut self) {
         self.file = self.now.clone();
-        // After a restart the moves never happened.
+        // A restart forgets migrations in progress.
         (self.file.arriving, self.file.leaving) = Default::default();
     }
 
-    /// The process has died, and starts.
+    /// Resets the data after a crash, and loads the saved file until `until_ms`.
     pub(super) fn load_file(&mut self, until_ms: u64) {
         let image = self.file.clone();
         *self = Data { file: std::mem::take(&mut self.file), ..Data::default() };
@@ -141,7 +146,7 @@ impl Data {
         matches!(self.link, Link::Up)
     }
 
-    /// What is in memory, or being loaded into it.
+    /// Returns the image that is in memory or is being loaded.
     fn image(&self) -> &Image {
         match &self.link {
             Link::Loading { image, .. } => image,
@@ -172,7 +177,8 @@ impl World {
         self.after(WORK_MS, Event::Work);
     }
 
-    /// At the start, or at the end of a full sync. Whether it goes on.
+    /// Finishes loading a file or a full sync if it is due. Returns whether the host is still
+    /// loading.
     pub(super) fn finish_loading(&mut self, host: Host) -> bool {
         let now_ms = self.now_ms;
         let data = &mut self.hosts[host].data;
@@ -188,7 +194,7 @@ impl World {
         false
     }
 
-    /// Clients write to each slot that the process serves.
+    /// Simulates one client write to each slot that the process serves.
     fn write(&mut self, host: Host) {
         let now_ms = self.now_ms;
         let data = &mut self.hosts[host].data;
@@ -233,7 +239,7 @@ impl World {
             }
             Link::Receiving { until_ms, image } if now_ms >= *until_ms => {
                 let image = std::mem::take(image);
-                // It is served to nobody until it is loaded, but it is here.
+                // The image is not served until it is loaded, but it still counts as a copy.
                 (data.now, data.is_whole) = (Image::default(), false);
                 data.link = Link::Loading { until_ms: now_ms + sync_ms / 2, image };
                 self.check_copies(&format!("{host} has dropped its data for a full sync"));
@@ -242,7 +248,7 @@ impl World {
         }
     }
 
-    /// Those that follow the stream have what its primary has.
+    /// Copies the host's data to all replicas that are streaming from it.
     pub(super) fn feed_replicas(&mut self, host: Host) {
         let (ip, image) = (self.hosts[host].announced_ip(), self.hosts[host].data.now.clone());
         let is_fed =
@@ -250,7 +256,7 @@ impl World {
         self.hosts.iter_mut().filter(is_fed).for_each(|it| it.data.now = image.clone());
     }
 
-    /// WAIT is answered when all who follow a primary have what it has.
+    /// Marks the latest writes as confirmed if all replicas of the shard have them, as WAIT would.
     fn confirm(&mut self) {
         for (host, process) in self.hosts.iter().enumerate() {
             let written = &process.data.written;
@@ -278,7 +284,7 @@ impl World {
                 let before = self.writes.confirmed.last(slot);
                 assert!(
                     !self.is_strict || self.writes.has(last, before),
-                    "{host} goes on with slot {} without {} confirmed writes",
+                    "{host} serves slot {} without {} confirmed writes",
                     slot.number(),
                     self.writes.len(before) - self.writes.len(self.writes.common(last, before))
                 );
@@ -287,7 +293,8 @@ impl World {
         }
     }
 
-    /// The last confirmed write of a slot that somebody still has: in memory, or in the file of a process that is dead.
+    /// Returns the slot's last confirmed write that survives on any host, in memory or in the file
+    /// of a dead process.
     fn still_there(&self, slot: Slot) -> Write {
         self.still_with(slot, self.hosts.iter())
     }
@@ -305,13 +312,13 @@ impl World {
         common.max_by_key(|last| self.writes.len(*last)).unwrap_or_default()
     }
 
-    /// As if it had never had any.
+    /// Erases the host's data, and excuses the loss of any writes that only it had.
     pub(super) fn lose_data(&mut self, host: Host) {
         self.hosts[host].data.now = Image::default();
         self.forgive_lost();
     }
 
-    /// Processes have died, and with them what they alone had.
+    /// Excuses the loss of confirmed writes that only dead processes had.
     pub(super) fn forgive_lost(&mut self) {
         let slots: Vec<Slot> = self.writes.confirmed.slots().collect();
         for slot in slots {
@@ -320,8 +327,8 @@ impl World {
         }
     }
 
-    /// This one has died, with slots that it owned for good. So the nodes that had them before may have deleted their keys,
-    /// or be about to.
+    /// Excuses the loss of writes that are missing from a dying host's shard, in slots that it
+    /// firmly owned. The previous owners may have deleted their copies, or be about to.
     pub(super) fn forgive_owned(&mut self, host: Host) {
         let disk = &self.hosts[host].disk;
         if disk.taken.is_some() {
@@ -335,7 +342,8 @@ impl World {
         }
     }
 
-    /// Nobody has died: what was confirmed is still there.
+    /// Asserts that every confirmed write still has a copy after the event `what`, in which no
+    /// process died.
     pub(super) fn check_copies(&self, what: &str) {
         for slot in self.writes.confirmed.slots().filter(|_| self.is_strict) {
             let (confirmed, left) = (self.writes.confirmed.last(slot), self.still_there(slot));
@@ -348,13 +356,14 @@ impl World {
         }
     }
 
-    /// All agree on the owners of slots: they have what was confirmed, and nobody else has any of it.
+    /// Asserts, after convergence, that each slot's owner has all confirmed writes and that no
+    /// other primary has keys in the slot.
     pub(super) fn check_data(&self) {
         for slot in self.writes.confirmed.slots() {
             let owner = self
                 .machines()
                 .find(|(_, machine)| machine.state().myself().slots().contains(slot));
-            let (owner, _) = owner.expect("all agree on one");
+            let (owner, _) = owner.expect("the slot has an owner");
             let (found, confirmed) =
                 (self.hosts[owner].data.now.keys.last(slot), self.writes.confirmed.last(slot));
             assert!(
@@ -374,7 +383,7 @@ impl World {
                 .keys
                 .slots()
                 .find(|slot| !machine.state().myself().slots().contains(*slot));
-            assert_eq!(others, None, "{host} has keys of others' slots");
+            assert_eq!(others, None, "{host} has keys in slots that it does not own");
         }
     }
 }

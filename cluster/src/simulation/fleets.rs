@@ -1,9 +1,9 @@
-//! Clusters with data, in which one node after the other dies, is frozen or loses its links, mostly while slots migrate or a
-//! new replica joins. At the end every confirmed write is there, each slot has one primary, and each primary has its
-//! replicas.
+//! Simulates clusters with data in which one node at a time dies, freezes or is partitioned, mostly
+//! while slots migrate or a new replica joins. At the end every confirmed write must exist, each
+//! slot must have one primary, and each primary must have its replicas.
 //!
-//! `make sim-fleets SEED=…` shows the faults of one seed. They come one at a time: two at once may hit the only nodes that
-//! have some write.
+//! `make sim-fleets SEED=n` shows the faults of one seed. Faults come one at a time, because two at
+//! once may hit the only nodes that have some write.
 
 use super::seeds::{check_found, seeds};
 use super::*;
@@ -14,7 +14,7 @@ struct Fleet {
     world: World,
     random: Random,
     primaries: usize,
-    /// Knows nobody yet.
+    /// A node that has not joined the cluster yet.
     spare: Option<Host>,
     node_timeout_ms: u64,
 }
@@ -71,7 +71,7 @@ impl Fleet {
         self.members().into_iter().filter(owns).collect()
     }
 
-    /// All agree, no slot is on its way, and all replicas follow.
+    /// Runs until all nodes agree, no migration is in progress, and all replicas are in sync.
     fn settle(&mut self) {
         let spare = self.spare;
         let is_settled = |world: &mut World| {
@@ -84,9 +84,9 @@ impl Fleet {
                 && world.hosts.iter().all(follows)
         };
         self.world.run_until("all agree, and replicas follow", is_settled);
-        // Whoever has to go goes.
+        // Allow time for any pending role changes.
         self.world.run_ms(2000);
-        self.world.run_until("all agree still", is_settled);
+        self.world.run_until("all still agree", is_settled);
         let owners = self.owners();
         assert_eq!(owners.len(), self.primaries, "{owners:?} own slots");
         for owner in owners {
@@ -102,7 +102,7 @@ impl Fleet {
         let victims = self.victims();
         let host = self.choose(&victims);
         if self.world.is_loud {
-            println!("{:>6} trouble for {host}", self.world.now_ms);
+            println!("{:>6} fault at {host}", self.world.now_ms);
         }
         let for_ms = 50 + self.random.below(4 * self.node_timeout_ms);
         match self.random.below(8) {
@@ -117,7 +117,7 @@ impl Fleet {
                 self.world.network.cuts.clear();
             }
             4 | 5 => {
-                // Its network goes first, and what it has said arrives when it is back.
+                // Partition the node before killing it, so that its last messages arrive late.
                 self.world.cut_off(host);
                 let dies_ms = self.random.below(1000);
                 self.world.run_ms(dies_ms);
@@ -135,7 +135,8 @@ impl Fleet {
         }
     }
 
-    /// Any node; or the two between which slots are just about to change hands, and their replicas.
+    /// Returns the candidates for the next fault: either all nodes, or the two ends of a newly
+    /// started slot migration and their replicas.
     fn victims(&mut self) -> Vec<Host> {
         let (members, owners) = (self.members(), self.owners());
         let (source, target) = (self.choose(&owners), self.choose(&owners));
@@ -145,7 +146,7 @@ impl Fleet {
         self.world.move_a_slot(&mut self.random, source, target);
         let ids = [source, target].map(|host| self.world.id(host));
         if self.random.below(2) == 0 {
-            // The last steps take few milliseconds.
+            // The last steps take only a few milliseconds, so advance one event at a time.
             let is_granted = |world: &mut World| {
                 let mut moves = world.machine(source).slot_moves().iter();
                 moves.all(|it| it.stage.has_ended() || it.stage == crate::machine::Stage::Granted)
@@ -165,14 +166,14 @@ impl Fleet {
         members.into_iter().filter(is_concerned).collect()
     }
 
-    /// kill -9. It comes back at once, or when another has taken its place.
+    /// Kills the host as with `kill -9`, and restarts it either soon or after it has been replaced.
     fn kill(&mut self, host: Host) {
         let (id, had_slots) =
             (self.world.id(host), self.world.machine(host).state().myself().may_vote());
         self.world.kill(host);
         let witness = self.members().into_iter().find(|other| *other != host).expect("others");
         if had_slots && self.random.below(3) > 0 {
-            self.world.run_until("another takes its place", |world| {
+            self.world.run_until("the primary is replaced", |world| {
                 world.machine(witness).state().node(&id).is_none_or(|node| !node.may_vote())
             });
         } else {
@@ -182,15 +183,16 @@ impl Fleet {
         self.world.start(host);
     }
 
-    /// A node without data becomes somebody's replica, and is to take over at once, or its primary dies.
+    /// Adds the spare node as an empty replica, then may request a failover to it or kill its
+    /// primary.
     fn join(&mut self) {
-        let spare = self.spare.take().expect("asked before");
+        let spare = self.spare.take().expect("checked by the caller");
         let owners = self.owners();
         let primary = self.choose(&owners);
         let (id, ip) = (self.world.id(primary), self.world.hosts[primary].ip);
         self.world.command(spare, &format!("CLUSTER MEET {ip} 6379 {BUS_PORT}")).unwrap();
         let hosts = self.world.hosts.len();
-        self.world.run_until("all know it", |world| {
+        self.world.run_until("all know the new node", |world| {
             world.machines().all(|(_, machine)| machine.state().nodes_len() == hosts)
         });
         self.world.run_until("it replicates", |world| {
@@ -208,16 +210,16 @@ impl Fleet {
 }
 
 #[test]
-fn what_was_confirmed_is_there_when_the_dust_settles() {
+fn confirmed_writes_survive_faults() {
     seeds(SEEDS, |seed, is_loud| run(seed, None, is_loud));
 }
 
 #[test]
-fn a_replica_that_takes_over_without_data_is_found() {
+fn failover_to_an_empty_replica_is_detected() {
     check_found(Fault::EmptyReplicaStands, run);
 }
 
 #[test]
-fn keys_that_are_removed_when_their_slots_are_claimed_are_found() {
+fn deleting_keys_on_an_unconfirmed_claim_is_detected() {
     check_found(Fault::KeysRemovedAtClaim, run);
 }

@@ -1,6 +1,7 @@
-//! A large cluster that loses a third of its primaries: how long it takes until all slots take writes again, and how many
-//! bytes the bus carries. A thousand nodes need 6 GB and some ten minutes, and both grow with the square. The nodes know each
-//! other from the start, because meeting would take hours.
+//! Simulates a large cluster that loses a third of its primaries, and measures the time until all
+//! slots accept writes again and the bus traffic. A thousand nodes need 6 GB and about ten minutes,
+//! and both grow quadratically. The nodes know each other from the start, because handshakes would
+//! take hours.
 
 use std::time::Instant;
 
@@ -9,7 +10,7 @@ use crate::slots::SlotSet;
 use super::*;
 
 impl World {
-    /// Each primary has one replica, `primaries` places behind it.
+    /// Builds an already formed cluster in which primary `i` has one replica, host `i + primaries`.
     fn ready(seed: u64, primaries: usize, config: &Config) -> World {
         let mut random = Random::new(seed);
         let mut nodes: Vec<Node> =
@@ -60,12 +61,12 @@ fn lose_a_third(primaries: usize) -> u64 {
     let mut world = World::ready(1, primaries, &Config::default());
     world.run_ms(15_000);
     let quiet = world.bytes_per_node_and_second(15);
-    println!("{} nodes, quiet: {quiet} bytes a node and second", 2 * primaries);
+    println!("{} nodes, idle: {quiet} bytes per node per second", 2 * primaries);
     let lost = primaries / 3;
     (0..lost).for_each(|host| world.kill(host));
     let before = world.network.bytes;
     let successors = primaries..primaries + lost;
-    let took_ms = world.run_until("all slots take writes", |world| {
+    let took_ms = world.run_until("all slots accept writes", |world| {
         successors.clone().all(|host| world.machine(host).state().myself().may_vote())
             && world
                 .machines()
@@ -73,14 +74,14 @@ fn lose_a_third(primaries: usize) -> u64 {
     });
     let bytes = (world.network.bytes - before) * 1000 / took_ms / (2 * primaries - lost) as u64;
     println!(
-        "{lost} of {primaries} primaries lost: {took_ms} ms until all are replaced, {bytes} bytes a node and second"
+        "{lost} of {primaries} primaries lost: {took_ms} ms until all are replaced, {bytes} bytes per node per second"
     );
     println!("this took {:?}", started.elapsed());
     took_ms
 }
 
 #[test]
-fn a_cluster_too_large_to_tell_everybody_everything_recovers_as_fast() {
+fn large_cluster_recovers_as_fast_without_broadcasting_suspicions() {
     let took_ms = lose_a_third(60);
     assert!((15_000..16_000).contains(&took_ms), "{took_ms} ms");
 }
@@ -93,15 +94,15 @@ fn a_thousand_nodes_lose_a_third_of_the_primaries() {
     lose_a_third(primaries);
 }
 
-/// The peers' schedule: ten times as many nodes told of in each heartbeat.
+/// Measures idle bus traffic with the gossip and ping schedule used towards Redis and Valkey nodes.
 #[test]
 #[ignore = "takes minutes and gigabytes: make sim-large"]
-fn a_thousand_nodes_as_the_peers_would() {
+fn a_thousand_nodes_with_redis_gossip() {
     let primaries =
         std::env::var("PRIMARIES").ok().and_then(|count| count.parse().ok()).unwrap_or(500);
     let mut world = World::ready(1, primaries, &Config::default());
     world.network.hides_family = true;
     world.run_ms(15_000);
     let quiet = world.bytes_per_node_and_second(15);
-    println!("{} nodes, quiet, as Redis's: {quiet} bytes a node and second", 2 * primaries);
+    println!("{} nodes, idle, with Redis's gossip schedule: {quiet} bytes per node per second", 2 * primaries);
 }

@@ -1,12 +1,12 @@
-//! Clusters of many nodes, simulated in one thread. The state machines are real, the time is virtual. The network delays,
-//! loses, repeats and partitions, and processes are killed between two actions and restarted with what was on disk.
-//! Everything follows from one seed.
+//! Simulates clusters of many nodes in one thread, with real state machines and virtual time. The
+//! network delays, drops and duplicates messages, and partitions. Processes are killed between two
+//! actions and restarted from what was on disk. A run is determined by its seed.
 //!
-//! - `rules`: what must hold after every step and at the end
-//! - `scenarios`: single behaviours
+//! - `rules`: invariants that are checked after every step and at the end
+//! - `scenarios`: tests of individual behaviours
 //! - `seeds`: a thousand small clusters with random faults
 //! - `slot_moves`: the same, while slots migrate with their keys
-//! - `fleets`: clusters with data that lose one node after the other
+//! - `fleets`: clusters with data that lose one node at a time
 //! - `large`: a large cluster that loses a third of its primaries
 //! - `nonsense`: random messages
 
@@ -38,7 +38,7 @@ use crate::state::{Node, State};
 use network::{Network, Wire};
 use rules::{GROUP_SLOTS, Rules};
 
-/// Which of the processes, in the order of their making.
+/// The index of a process, in order of creation.
 type Host = usize;
 
 const BUS_PORT: u16 = 16_379;
@@ -51,41 +51,44 @@ struct World {
     events: BTreeMap<(u64, u64), Event>,
     events_len: u64,
     rules: Rules,
-    /// Of a thousand actions, so many are a process's last.
+    /// The chance, per thousand actions, that a process is killed after an action.
     kills_per_mille: u64,
-    /// How long it takes at least until such a one runs again.
+    /// The minimum time before a randomly killed process restarts.
     restart_ms_min: u64,
-    /// Now and then the way to the source is cut when a target is about to claim slots.
+    /// Whether to occasionally partition a migration's target from its source just before it claims
+    /// the slots.
     cuts_claims: bool,
     fault: Option<Fault>,
     writes: writes::Writes,
-    /// Of a thousand looks at a process, so often it saves its data.
+    /// The chance, per thousand data steps, that a process saves its data.
     saves_per_mille: u64,
-    /// How long a full sync or the loading of a file takes at most.
+    /// The maximum duration of a full sync or of loading a file.
     sync_ms_max: u64,
-    /// What processes log, for a seed that is looked at.
+    /// Whether to print the processes' actions, for debugging a seed.
     is_loud: bool,
-    /// What is confirmed may not be lost: the nodes are given the time that they need for that.
+    /// Whether losing a confirmed write fails the test. It requires faults that leave the nodes
+    /// time to recover.
     is_strict: bool,
-    /// Disks are kept and rules are checked, which costs too much where thousands of nodes know each other.
+    /// Whether disks are modelled and invariants are checked. That is too expensive with thousands
+    /// of nodes.
     is_watched: bool,
 }
 
 struct Process {
     machine: Option<Machine>,
-    /// What was last persisted.
+    /// The state that was last persisted.
     disk: State,
     config: Config,
     ip: IpAddr,
-    /// How long it takes until something is on the disk.
+    /// The duration of a synced write to disk.
     sync_disk_ms: u64,
-    /// What is on its way there. Nothing else is done before.
+    /// The state that is being written to disk. No other action runs until that finishes.
     writing: Option<State>,
-    /// Counts its lives, so that what was meant for an earlier one does not reach it.
+    /// The number of times the process has started, used to drop events for an earlier incarnation.
     life: u32,
     links: BTreeMap<LinkId, (Wire, usize)>,
     tick_ms: u64,
-    /// It stands still until then.
+    /// The process is frozen until this time.
     frozen_until_ms: u64,
     data: data::Data,
 }
@@ -99,25 +102,25 @@ impl Process {
 #[derive(Debug)]
 enum Event {
     Tick(Host),
-    /// A caller's wish to connect arrives.
+    /// A connection request reaches its destination.
     Dial(Wire),
-    /// The caller learns whether it is connected.
+    /// The connecting node learns whether the connection succeeded.
     Dialled(Wire, bool),
-    /// At this end of the wire.
+    /// A message arrives at this end of the connection.
     Arrive(Wire, usize, Box<Message>),
     HangUp(Wire, usize),
-    /// The first has asked where the second lives.
+    /// The first host's lookup of the second host's name completes.
     LookedUp(Host, Host),
     Start(Host),
     Thawed(Host),
-    /// What was written in this life is on the disk.
+    /// A synced write by this incarnation of the host completes.
     Written(Host, u32),
     Copy(slot_moves::Copy),
-    /// Data is written and replicated.
+    /// All nodes write and replicate data.
     Work,
 }
 
-/// Where a process lives if nothing else is said.
+/// Returns the default IP address of a host.
 fn address(host: Host) -> IpAddr {
     IpAddr::V4(Ipv4Addr::new(10, 0, (host / 250) as u8, (host % 250) as u8 + 1))
 }
@@ -130,7 +133,7 @@ fn new_node(host: Host, id: NodeId) -> Node {
 }
 
 impl World {
-    /// Processes that know nobody.
+    /// Starts `hosts` processes that do not know each other.
     fn new(seed: u64, hosts: usize, config: &Config) -> World {
         let mut random = Random::new(seed);
         let nodes = (0..hosts).map(|host| new_node(host, random.id()));
@@ -139,7 +142,7 @@ impl World {
         world
     }
 
-    /// Processes that are yet to be started, and will find this.
+    /// Creates one process for each saved state in `disks`, without starting them.
     fn with_disks(seed: u64, disks: Vec<State>, config: &Config) -> World {
         let make = |(host, disk): (Host, State)| Process {
             machine: None,
@@ -180,8 +183,8 @@ impl World {
         self.after(0, Event::Work);
     }
 
-    /// Primaries with `replicas` replicas each, made as redis-cli makes a cluster. Slots are few, because what happens to
-    /// one happens to all of its owner's.
+    /// Forms a cluster of `primaries` with `replicas` replicas each, as redis-cli does. It uses few
+    /// slots, because all slots of one owner behave alike.
     fn cluster(seed: u64, primaries: usize, replicas: usize, config: &Config) -> World {
         let config = Config { require_full_coverage: false, ..config.clone() };
         let mut world = World::new(seed, primaries * (replicas + 1), &config);
@@ -189,7 +192,7 @@ impl World {
         world
     }
 
-    /// All of them have this mistake, from now on.
+    /// Injects this bug into all current and future machines.
     fn plant(&mut self, fault: Option<Fault>) {
         self.fault = fault;
         self.hosts
@@ -202,7 +205,7 @@ impl World {
         self.form_with(self.hosts.len(), primaries);
     }
 
-    /// Of the first `hosts`. The others stay alone.
+    /// Forms a cluster from the first `hosts` processes. The others stay standalone.
     fn form_with(&mut self, hosts: usize, primaries: usize) {
         for host in 0..primaries {
             let first = host * usize::from(GROUP_SLOTS);
@@ -218,7 +221,7 @@ impl World {
         });
         for host in primaries..hosts {
             let primary = self.id(host % primaries);
-            self.run_until("the primary is known as one", |world| {
+            self.run_until("the primary is known as a primary", |world| {
                 world.command(host, &format!("CLUSTER REPLICATE {primary}")).is_ok()
             });
         }
@@ -263,13 +266,13 @@ impl World {
         self.now_ms = end_ms;
     }
 
-    /// Returns how long it took.
+    /// Runs until `is_so` returns true, and returns the simulated milliseconds that took.
     fn run_until(&mut self, what: &str, mut is_so: impl FnMut(&mut World) -> bool) -> u64 {
         let start_ms = self.now_ms;
         while !is_so(self) {
             assert!(
                 self.now_ms < start_ms + 120_000,
-                "never happened: {what}. {:?}",
+                "timed out waiting until {what}. {:?}",
                 self.disagreement()
             );
             self.run_ms(10);
@@ -317,7 +320,7 @@ impl World {
         }
     }
 
-    /// Who is to take it in.
+    /// Returns the host that must be unfrozen to handle `event`, if any.
     fn concerned(&self, event: &Event) -> Option<Host> {
         match event {
             Event::Tick(host) | Event::LookedUp(host, _) | Event::Thawed(host) => Some(*host),
@@ -334,24 +337,26 @@ impl World {
         self.hosts[host].frozen_until_ms > self.now_ms
     }
 
-    /// The process is stopped, and goes on with what has come meanwhile.
+    /// Freezes the process for `for_ms`. It then handles the events that arrived meanwhile.
     fn freeze(&mut self, host: Host, for_ms: u64) {
         if self.is_loud {
-            println!("{:>6} {host} stands still for {for_ms} ms", self.now_ms);
+            println!("{:>6} {host} is frozen for {for_ms} ms", self.now_ms);
         }
         self.hosts[host].frozen_until_ms = self.now_ms + for_ms;
         if for_ms >= missed_after_ms(self.hosts[host].config.node_timeout_ms) {
-            // The data notice that they have missed their time, and ask for a map before anything else.
+            // The data side notices the long pause, and serves nothing until it gets a new slot
+            // map.
             self.hosts[host].data.served = SlotSet::default();
             self.after(for_ms, Event::Thawed(host));
         }
     }
 
-    /// Gives a machine an input, if it runs, and does what it wants.
+    /// Applies `input` to a host's machine and carries out its actions. Returns `None` if the host
+    /// is not running.
     fn with<T>(&mut self, host: Host, input: impl FnOnce(&mut Machine) -> T) -> Option<T> {
         let process = &mut self.hosts[host];
         let machine = process.machine.as_mut()?;
-        // The machine looks at the data when something else wakes it, and may miss what was true in between.
+        // The machine samples the facts only when it is woken, and may miss intermediate values.
         machine.set_facts(self.now_ms, process.data.facts());
         let output = input(machine);
         self.carry_out(host);
@@ -388,12 +393,12 @@ impl World {
         self.with(host, |machine| machine.tick(now_ms));
     }
 
-    /// What it has is in its file.
+    /// Saves the host's data to its file.
     fn save(&mut self, host: Host) {
         self.hosts[host].data.save();
     }
 
-    /// It dies, and its host says so to those it was connected with.
+    /// Kills the process and closes its connections.
     fn kill(&mut self, host: Host) {
         if self.is_loud {
             println!("{:>6} {host} dies", self.now_ms);
@@ -432,7 +437,7 @@ impl World {
 
     fn perform(&mut self, host: Host, action: Action) {
         let process = &mut self.hosts[host];
-        let machine = process.machine.as_ref().expect("it has just spoken");
+        let machine = process.machine.as_ref().expect("the machine is running");
         match action {
             Action::Persist { synced: true } if process.sync_disk_ms > 0 => {
                 process.writing = Some(machine.state().clone());
@@ -459,7 +464,7 @@ impl World {
                         host,
                         &self.hosts[host].disk,
                         &message,
-                        self.network.host_at(wire, 1 - side).expect("it is there"),
+                        self.network.host_at(wire, 1 - side).expect("the connection exists"),
                     );
                 }
                 self.transmit(wire, 1 - side, message);
@@ -489,12 +494,13 @@ impl World {
         }
     }
 
-    /// The first thing that keeps the running nodes from seeing one and the same cluster, in words.
+    /// Describes the first way in which the running nodes disagree about the cluster, or returns
+    /// `None` if they agree.
     fn disagreement(&self) -> Option<String> {
         self.disagreement_but(None)
     }
 
-    /// One host is none of the cluster's.
+    /// Like `disagreement`, but ignores the host `alone`, which is not in the cluster.
     fn disagreement_but(&self, alone: Option<Host>) -> Option<String> {
         rules::disagreement(self, alone)
     }

@@ -1,4 +1,4 @@
-//! Connections between nodes, and their faults.
+//! Simulated connections between nodes, and their faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -10,7 +10,7 @@ use crate::message::{Body, Message};
 
 use super::{Event, Host, World};
 
-/// Names a connection. Its ends are 0, who called, and 1.
+/// Identifies a connection. End 0 is the client and end 1 is the server.
 pub(super) type Wire = u64;
 
 const RETRY_MS: u64 = 100;
@@ -19,17 +19,18 @@ const RETRY_MS: u64 = 100;
 pub(super) struct Network {
     wires: BTreeMap<Wire, [End; 2]>,
     last: Wire,
-    /// Nothing gets from the first to the second.
+    /// One-way partitions: no messages get from the first host to the second.
     pub(super) cuts: BTreeSet<(Host, Host)>,
-    /// Messages overtake each other, and some are lost or come twice. TCP allows none of that on one connection, but
-    /// between two nodes there are two, and they break.
+    /// Whether messages are reordered, lost and duplicated. TCP prevents that on one connection,
+    /// but two nodes share two connections, which can break.
     pub(super) is_rough: bool,
     pub(super) delay_max_ms: u64,
-    /// Nodes take each other for Redis's, and tell each other as much as those tell.
+    /// Whether nodes appear to each other as Redis nodes, and so use the Redis gossip and voting
+    /// rules.
     pub(super) hides_family: bool,
-    /// When each last voted for a replica group.
+    /// When each host last voted for a replica of each shard.
     voted_ms: BTreeMap<(Host, NodeId), u64>,
-    /// Sent so far.
+    /// The total number of bytes sent.
     pub(super) bytes: u64,
 }
 
@@ -38,13 +39,13 @@ struct End {
     host: Host,
     life: u32,
     link: Option<LinkId>,
-    /// When the last message to it arrives.
+    /// When the last message sent to this end arrives.
     last_ms: u64,
-    /// What comes waits until then, behind what was held up by a cut.
+    /// Arriving messages wait until this time, behind those that a partition has delayed.
     held_until_ms: u64,
 }
 
-/// How long a message is on the wire.
+/// Estimates the encoded size of a message, in bytes.
 fn wire_bytes(message: &Message) -> u64 {
     let body = match &message.body {
         Body::Ping(gossip) | Body::Pong(gossip) | Body::Meet(gossip) => {
@@ -58,7 +59,7 @@ fn wire_bytes(message: &Message) -> u64 {
 }
 
 impl Network {
-    /// `None`: the connection has ended.
+    /// Returns the host at end `side` of a connection, or `None` if the connection is closed.
     pub(super) fn host_at(&self, wire: Wire, side: usize) -> Option<Host> {
         Some(self.wires.get(&wire)?[side].host)
     }
@@ -69,7 +70,8 @@ impl Network {
 }
 
 impl World {
-    /// Redis's nodes do not say that they refuse a vote, and vote for a group once in two node timeouts.
+    /// Whether a Redis node would send this message. Redis nodes send no vote refusals, and vote
+    /// for a shard only once in two node timeouts.
     pub(super) fn is_sent_by_peers(
         &mut self,
         host: Host,
@@ -80,7 +82,7 @@ impl World {
         match message.body {
             Body::AuthNack { .. } => false,
             Body::AuthAck => {
-                let candidate = self.network.host_at(wire, 1 - side).expect("it is there");
+                let candidate = self.network.host_at(wire, 1 - side).expect("the connection exists");
                 let group = self.hosts[candidate].disk.myself().shard_id;
                 let last_ms = self.network.voted_ms.get(&(host, group)).copied();
                 let pause_ms = 2 * self.hosts[host].config.node_timeout_ms;
@@ -94,13 +96,14 @@ impl World {
         }
     }
 
-    /// Nothing gets to or from it.
+    /// Partitions the host from all others, in both directions.
     pub(super) fn cut_off(&mut self, host: Host) {
         let others = 0..self.hosts.len();
         self.network.cuts.extend(others.flat_map(|other| [(host, other), (other, host)]));
     }
 
-    /// Nobody answers a call to an address where nobody lives, or from behind a cut.
+    /// Starts a connection attempt. An attempt to an unused address, or across a partition, gets no
+    /// answer.
     pub(super) fn dial(&mut self, host: Host, link: LinkId, ip: IpOrName) {
         let Some(called) = self.host_of(ip) else { return };
         let end = |host: Host, life: u32, link: Option<LinkId>| End {
@@ -148,7 +151,8 @@ impl World {
         self.travel(wire, 1 - side, Event::HangUp(wire, 1 - side));
     }
 
-    /// To this end of the wire, unless the way is cut.
+    /// Schedules `event` for end `side` of the connection, after a random delay. A partition drops
+    /// events other than messages.
     fn travel(&mut self, wire: Wire, side: usize, event: Event) {
         let Some(ends) = self.network.wires.get(&wire) else { return };
         let is_message = matches!(event, Event::Arrive(..));
@@ -192,7 +196,7 @@ impl World {
                 let Some(ends) = self.network.wires.get(&wire) else { return };
                 let held_until_ms = ends[side].held_until_ms;
                 if self.network.is_cut(ends[1 - side].host, ends[side].host) {
-                    // TCP sends it again and again: when the way is open it comes after all, as old news.
+                    // TCP retransmits the message, so it arrives late once the partition heals.
                     self.network.wires.get_mut(&wire).expect("there")[side].held_until_ms =
                         now_ms + RETRY_MS;
                     return self.after(RETRY_MS, Event::Arrive(wire, side, message));
@@ -209,7 +213,7 @@ impl World {
                     self.drop_end(wire, host, link);
                 }
             }
-            _ => unreachable!("not the network's"),
+            _ => unreachable!("not a network event"),
         }
     }
 
@@ -220,7 +224,8 @@ impl World {
         self.with(host, |machine| machine.link_down(now_ms, link));
     }
 
-    /// The process at this end still lives the life in which it was connected, and has not hung up.
+    /// Returns the host and link at this end of the connection, unless that process has since
+    /// restarted or closed it.
     fn end_alive(&self, wire: Wire, side: usize) -> Option<(Host, LinkId)> {
         let end = self.network.wires.get(&wire)?[side];
         let process = &self.hosts[end.host];

@@ -7,7 +7,8 @@ use super::*;
 
 struct Babble {
     random: Random,
-    /// Few, so that messages concern each other; the first is the machine's own.
+    /// The node IDs to use, few enough that messages refer to the same nodes. The first is the
+    /// machine's own.
     ids: Vec<NodeId>,
 }
 
@@ -120,7 +121,7 @@ impl Babble {
 }
 
 #[test]
-fn a_machine_survives_whatever_it_is_told() {
+fn random_inputs_never_panic() {
     for seed in 0..200 {
         let mut random = Random::new(seed);
         let ids: Vec<NodeId> = (0..5).map(|_| random.id()).collect();

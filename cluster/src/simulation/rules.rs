@@ -1,4 +1,5 @@
-//! Invariants that hold after every step, and what all nodes must agree on when the faults are over.
+//! Invariants that are checked after every step, and the state on which all nodes must converge
+//! once the faults have ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,28 +16,28 @@ use super::{Host, World};
 
 #[derive(Default)]
 pub(super) struct Rules {
-    /// What each has let others see, or has come to in this life.
+    /// For each host, the highest current epoch that it has sent to others or started with.
     epochs: BTreeMap<Host, u64>,
     votes: BTreeMap<(NodeId, u64), Host>,
-    /// Ends of connections on which a MEET has gone out. Valkey 8.0 dies of a second one.
+    /// The connection ends from which a MEET has been sent. Valkey 8.0 crashes on a second one.
     pub(super) met: BTreeSet<(Wire, usize)>,
     pub(super) elected: BTreeMap<u64, NodeId>,
-    /// Slots that an elected primary came to own, by its epoch.
+    /// The epoch of each won election, with the slots that its winner took.
     won: Vec<(u64, SlotSet)>,
-    /// The config epochs that each knows, by node.
+    /// For each host, the config epoch that it knows for each node.
     config_epochs: BTreeMap<Host, BTreeMap<NodeId, u64>>,
-    /// Have claimed slots of which they did not know yet whether a majority has heard it.
+    /// The hosts with a slot claim that a majority has not confirmed.
     unconfirmed: BTreeSet<Host>,
-    /// Whose the first slot of each group is, as each sees it.
+    /// For each host, its view of the owner of each shard's first slot.
     owners: BTreeMap<Host, Vec<Option<Owner>>>,
 }
 
-/// A node, its config epoch, and whether it no longer claims the slot.
+/// A slot's owner, its config epoch, and whether it no longer claims the slot.
 type Owner = (NodeId, u64, bool);
 
-/// Each group has so many slots, next to each other.
+/// The number of consecutive slots that each shard starts with.
 pub(super) const GROUP_SLOTS: u16 = 4;
-/// So many groups are watched at each step.
+/// The number of shards whose ownership is checked at each step.
 const GROUPS_MAX: u16 = 5;
 
 impl Rules {
@@ -48,7 +49,7 @@ impl Rules {
         self.epochs.insert(host, epoch);
     }
 
-    /// It has been told to begin anew.
+    /// Forgets the host's history after a restart or CLUSTER RESET.
     pub(super) fn reset(&mut self, host: Host) {
         self.epochs.remove(&host);
         self.config_epochs.remove(&host);
@@ -91,8 +92,8 @@ impl Rules {
             }
             let before = std::mem::replace(&mut owners[usize::from(group)], now);
             if let (Some((before, old, false)), Some((now, new, _))) = (before, now) {
-                // What nobody claims a node takes back by an older epoch, and waits whether anybody objects. And it may give back
-                // what no majority has confirmed.
+                // A node may reclaim unclaimed slots under an older epoch while it waits for
+                // objections. It may also return slots that no majority has confirmed.
                 assert!(
                     before == now || new > old || is_unconfirmed || was_unconfirmed,
                     "{host} gave {before:?}'s slots of epoch {old} to {now:?} of {new}"
@@ -101,7 +102,8 @@ impl Rules {
         }
     }
 
-    /// `disk` is the sender's.
+    /// Records a message that `host` sends. If it is a vote, checks that it is the only one in its
+    /// epoch and is on the sender's `disk`.
     pub(super) fn sent(&mut self, host: Host, disk: &State, message: &Message, receiver: Host) {
         let epoch = message.header.current_epoch;
         let shown = self.epochs.entry(host).or_default();
@@ -126,14 +128,14 @@ impl Rules {
             let first = *self.elected.entry(myself.config_epoch).or_insert(myself.id);
             assert_eq!(
                 first, myself.id,
-                "{host} is the second elected in epoch {}",
+                "{host} is the second winner of epoch {}",
                 myself.config_epoch
             );
             self.won.push((myself.config_epoch, myself.slots().clone()));
         }
     }
 
-    /// All have agreed on this: nothing that an election has decided may be lost.
+    /// Asserts that the final, agreed `state` has not undone the result of any election.
     pub(super) fn check_outcome(&self, state: &State) {
         for (epoch, slots) in &self.won {
             for slot in slots.iter() {
@@ -164,7 +166,7 @@ pub(super) fn disagreement(world: &World, alone: Option<Host>) -> Option<String>
     for (host, machine) in machines() {
         let state = machine.state();
         if state.health != Health::Ok {
-            return Some(format!("{host} is not well: {:?}", state.health));
+            return Some(format!("{host} is not healthy: {:?}", state.health));
         }
         if let Some(suspect) =
             state.nodes().find(|node| node.is_suspect() || node.is_in_handshake())
@@ -173,13 +175,13 @@ pub(super) fn disagreement(world: &World, alone: Option<Host>) -> Option<String>
         }
         if owners(machine) != expected_owners {
             return Some(format!(
-                "{first} and {host} see other owners: {expected_owners:?} {:?}",
+                "{first} and {host} see different owners: {expected_owners:?} {:?}",
                 owners(machine)
             ));
         }
         if followed(machine) != expected_roles {
             return Some(format!(
-                "{first} and {host} see other roles: {expected_roles:?} {:?}",
+                "{first} and {host} see different roles: {expected_roles:?} {:?}",
                 followed(machine)
             ));
         }

@@ -1,4 +1,5 @@
-//! Single behaviours, each from a quiet cluster: nodes 0 to 2 are primaries, and 3 to 5 their first replicas.
+//! Tests of individual behaviours, each starting from a stable cluster. Nodes 0 to 2 are primaries,
+//! and 3 to 5 are their first replicas.
 
 use ringfort_core::slot::Slot;
 
@@ -25,7 +26,7 @@ impl World {
         self.machine(host).state().owner(Slot::new(slot)?).map(|node| node.id)
     }
 
-    /// All running nodes see it as the owner of the first slot.
+    /// Whether all running nodes see `host` as the owner of slot 0.
     fn all_see_owner(&self, host: Host) -> bool {
         self.machines().all(|(other, _)| self.owner(other, 0) == Some(self.id(host)))
     }
@@ -41,17 +42,18 @@ impl World {
 }
 
 #[test]
-fn a_replica_takes_the_place_of_a_primary_that_died() {
+fn replica_replaces_a_dead_primary() {
     let mut world = cluster(1);
     world.kill(0);
     let took_ms = world.run_until("the replica owns the slots", |world| world.all_see_owner(3));
-    // The node timeout, and what a few messages and a vote take.
+    // The node timeout, plus a few messages and a vote.
     assert!((NODE_TIMEOUT_MS..NODE_TIMEOUT_MS + 100).contains(&took_ms), "{took_ms} ms");
 }
 
-/// Their votes came when the replica had given them up, and Redis's nodes vote for a group once in two node timeouts.
+/// Regression: late votes still count, because Redis nodes vote for a shard only once in two node
+/// timeouts.
 #[test]
-fn votes_count_however_slow_the_voters_disks_are() {
+fn votes_delayed_by_slow_disks_count() {
     for hides_family in [false, true] {
         let mut world = cluster(1);
         world.network.hides_family = hides_family;
@@ -65,7 +67,7 @@ fn votes_count_however_slow_the_voters_disks_are() {
 #[test]
 fn the_replica_with_the_most_data_wins() {
     let mut world = cluster(3);
-    // The first two have not had the stream for a while.
+    // Let the first two replicas fall behind.
     world.network.cuts.extend([(0, 3), (0, 6)]);
     world.run_ms(500);
     world.kill(0);
@@ -83,7 +85,7 @@ fn primaries_that_die_together_are_all_replaced_soon() {
 }
 
 #[test]
-fn a_failover_by_hand_loses_no_write() {
+fn manual_failover_loses_no_write() {
     let mut world = cluster(1);
     world.command(3, "CLUSTER FAILOVER").unwrap();
     world.run_until("the replica takes writes", |world| {
@@ -113,7 +115,7 @@ fn a_takeover_needs_no_majority() {
 }
 
 #[test]
-fn a_primary_that_was_replaced_takes_no_write_when_it_returns() {
+fn replaced_primary_accepts_no_write_when_it_returns() {
     let mut world = cluster(1);
     world.kill(0);
     world.run_until("the replica owns the slots", |world| world.all_see_owner(3));
@@ -124,10 +126,10 @@ fn a_primary_that_was_replaced_takes_no_write_when_it_returns() {
     });
 }
 
-/// It died before it had written down whom its replica was, and stayed a primary without slots: only later did it hear that the
-/// owner of these was of its group.
+/// Regression: a primary that died before persisting its replica still becomes a replica of its
+/// successor, even though it learns only later that the new owner is in its shard.
 #[test]
-fn a_primary_that_does_not_know_its_successor_follows_it_all_the_same() {
+fn primary_follows_a_successor_that_it_did_not_know() {
     let config = Config { allow_replica_migration: false, ..config() };
     let mut world = World::cluster(1, 3, 1, &config);
     world.run_ms(5000);
@@ -141,9 +143,10 @@ fn a_primary_that_does_not_know_its_successor_follows_it_all_the_same() {
     });
 }
 
-/// Redis's replicas copy the empty data of a primary that was restarted before anybody missed it.
+/// In Redis, replicas would instead copy the empty data of a primary that restarted before its
+/// failure was detected.
 #[test]
-fn a_primary_that_lost_its_data_in_a_restart_gives_way_to_a_replica() {
+fn primary_that_lost_data_in_a_restart_is_replaced() {
     let mut world = cluster(2);
     let offset = world.hosts[0].data.now.offset;
     world.kill(0);
@@ -158,8 +161,8 @@ fn a_primary_that_lost_its_data_in_a_restart_gives_way_to_a_replica() {
     assert!(world.hosts.iter().step_by(3).all(|process| process.data.now.offset >= offset));
 }
 
-/// Three primaries with a replica each, and host 6, which has just become one of host 0 and has no data yet. What is confirmed
-/// may not be lost.
+/// Returns three primaries with one replica each, plus host 6, which has just become a replica of
+/// host 0 and has no data yet. Confirmed writes must not be lost.
 fn joined() -> World {
     let config = Config { require_full_coverage: false, ..config() };
     let mut world = World::new(1, 7, &config);
@@ -169,30 +172,32 @@ fn joined() -> World {
     world.is_strict = true;
     let (ip, id) = (world.hosts[0].ip, world.id(0));
     world.command(6, &format!("CLUSTER MEET {ip} 6379 {BUS_PORT}")).unwrap();
-    world.run_until("all know it", |world| {
+    world.run_until("all know the new node", |world| {
         world.machines().all(|(_, machine)| machine.state().nodes_len() == 7)
     });
     world.command(6, &format!("CLUSTER REPLICATE {id}")).unwrap();
     world
 }
 
-/// It was elected with nothing, and its primary copied that: add-node and CLUSTER FAILOVER behind each other wiped a shard.
+/// Regression: CLUSTER FAILOVER right after adding a replica waits for its first sync. An empty
+/// replica that was elected would wipe the shard.
 #[test]
-fn a_new_replica_takes_over_when_it_has_the_data_and_not_before() {
+fn new_replica_takes_over_only_after_its_first_sync() {
     let mut world = joined();
     for how in ["FORCE", "TAKEOVER"] {
         let refused = world.command(6, &format!("CLUSTER FAILOVER {how}")).unwrap_err();
         assert!(refused.0.contains("has not finished a sync"), "{}", refused.0);
     }
     world.command(6, "CLUSTER FAILOVER").unwrap();
-    // Nobody waits for the sync.
+    // Clients are not paused during the sync.
     assert_eq!(world.hosts[0].data.paused_until_ms, 0);
     world.run_until("it owns the slots", |world| world.all_see_owner(6));
     world.run_until("all agree", |world| world.disagreement().is_none());
     world.check_data();
 }
 
-/// The primary died before the first sync was over. It came back to find itself replaced, and dropped what it had loaded.
+/// Regression: if the primary dies before the first sync ends, the empty replica is not elected, so
+/// the returning primary keeps its data.
 #[test]
 fn a_primary_is_not_replaced_by_a_replica_without_its_data() {
     let mut world = joined();
@@ -222,7 +227,7 @@ fn the_only_primary_votes_for_its_successor_when_it_lost_its_data() {
 }
 
 #[test]
-fn a_primary_that_kept_its_data_goes_on_soon_after_a_restart() {
+fn primary_that_kept_its_data_resumes_soon_after_a_restart() {
     let mut world = cluster(1);
     world.save(0);
     world.kill(0);
@@ -234,7 +239,7 @@ fn a_primary_that_kept_its_data_goes_on_soon_after_a_restart() {
 }
 
 #[test]
-fn a_dead_replica_does_not_hold_a_primary_up_for_long() {
+fn dead_replica_delays_a_restarted_primary_only_briefly() {
     let mut world = cluster(1);
     world.save(0);
     world.kill(3);
@@ -250,7 +255,7 @@ fn forbid_failover(world: &mut World, host: Host) {
     world.with(host, |machine| machine.set_config(config));
 }
 
-/// Regression: a restarted primary does not wait for a replica that never stands for election.
+/// Regression: a restarted primary does not wait for a replica that never starts an election.
 #[test]
 fn a_no_failover_replica_does_not_delay_a_restarted_primary() {
     let mut world = cluster(1);
@@ -296,7 +301,7 @@ fn a_replica_that_dies_before_its_election_does_not_delay_a_restarted_primary() 
 /// Regression: primaries that restart together vote for each other's replicas. Each replica needs
 /// more votes than that of its own primary.
 #[test]
-fn primaries_that_all_lost_their_data_give_way_to_their_replicas() {
+fn primaries_that_all_lost_their_data_are_replaced() {
     let mut world = cluster(1);
     (0..3).for_each(|host| world.kill(host));
     (0..3).for_each(|host| world.start(host));
@@ -308,7 +313,7 @@ fn primaries_that_all_lost_their_data_give_way_to_their_replicas() {
 }
 
 #[test]
-fn the_smaller_side_of_a_partition_stops_and_returns() {
+fn minority_partition_stops_serving_and_recovers() {
     let mut world = cluster(0);
     world.network.cuts.extend([(0, 1), (1, 0), (0, 2), (2, 0)]);
     world.run_until("it stops", |world| !world.takes_writes(0));
@@ -331,9 +336,10 @@ fn a_node_with_a_new_address_is_found() {
     assert!(ips.into_iter().all(|ip| ip == Some(world.hosts[1].ip.into())));
 }
 
-/// Peers announce it to clients and look it up with each connection. We once passed it over, and told no clients of it.
+/// Regression: a host name in `cluster-announce-ip` is propagated and used. Redis and Valkey
+/// announce it to clients and resolve it on each connection.
 #[test]
-fn a_host_name_may_stand_for_an_address() {
+fn host_name_can_be_announced_as_the_address() {
     let mut world = cluster(1);
     let name = IpOrName::parse("db_1.example");
     for ip in ["10.9.9.1", "10.9.9.2"] {
@@ -348,17 +354,17 @@ fn a_host_name_may_stand_for_an_address() {
         });
     }
     world.kill(1);
-    world.run_until("its replica takes its place", |world| {
+    world.run_until("its replica takes over", |world| {
         world.machines().all(|(other, _)| world.owner(other, 4) == Some(world.id(4)))
     });
 }
 
 #[test]
-fn nodes_that_all_have_new_addresses_find_each_other_through_one() {
+fn nodes_with_new_addresses_reconnect_through_a_seed() {
     let mut world = cluster(1);
     (0..6).for_each(|host| world.kill(host));
     for host in 0..6 {
-        // Some live where others did.
+        // Some nodes get addresses that other nodes had before.
         world.hosts[host].ip = format!("10.0.0.{}", host + 3).parse().unwrap();
     }
     (0..6).for_each(|host| world.start(host));
@@ -393,21 +399,22 @@ fn nodes_that_all_have_new_addresses_find_each_other_by_name() {
 fn a_forgotten_node_stays_forgotten_until_it_is_met() {
     let mut world = cluster(1);
     let forgotten = world.id(5);
-    // One does not hear of it at first.
+    // One node is down and misses the FORGET.
     world.kill(1);
     world.command(0, &format!("CLUSTER FORGET {forgotten}")).unwrap();
     world.run_ms(90_000);
     world.start(1);
     world.run_ms(90_000);
     for host in [0, 2, 3, 4] {
-        assert!(world.machine(host).state().node(&forgotten).is_none(), "{host} has taken it back");
+        assert!(world.machine(host).state().node(&forgotten).is_none(), "{host} has readmitted the node");
     }
     let ip = world.hosts[5].ip;
     world.command(0, &format!("CLUSTER MEET {ip} 6379 {BUS_PORT}")).unwrap();
     world.run_until("all know it again", |world| world.is_known_everywhere(forgotten));
 }
 
-/// Whoever passed the meeting on made it up to a second younger, until it had overtaken what was done since.
+/// Regression: gossip about a MEET does not appear newer with each hop, so it cannot override a
+/// later FORGET.
 #[test]
 fn a_node_that_is_forgotten_soon_after_it_was_met_stays_forgotten() {
     for seed in 1..6 {
@@ -423,38 +430,39 @@ fn a_node_that_is_forgotten_soon_after_it_was_met_stays_forgotten() {
         world.run_ms(90_000);
         for host in [0, 1, 3, 4] {
             let is_back = world.machine(host).state().node(&id).is_some();
-            assert!(!is_back, "seed {seed}: {host} has taken it back");
+            assert!(!is_back, "seed {seed}: {host} has readmitted the node");
         }
     }
 }
 
 #[test]
-fn a_primary_without_replicas_gets_one_that_another_can_spare() {
+fn orphaned_primary_gets_a_spare_replica() {
     let mut world = cluster(2);
     world.kill(3);
     world.kill(6);
-    world.run_until("one of another's follows it", |world| {
+    world.run_until("a spare replica follows it", |world| {
         let state = world.machine(0).state();
         state.replicas_of(world.id(0)).any(|node| !node.is_suspect())
     });
 }
 
 #[test]
-fn a_reset_node_starts_anew() {
+fn hard_reset_clears_all_state() {
     let mut world = cluster(1);
     let before = world.id(5);
     world.command(5, "CLUSTER RESET HARD").unwrap();
     let state = world.machine(5).state();
     assert!(state.nodes_len() == 1 && state.myself().id != before && state.myself().is_primary());
     assert_eq!((state.current_epoch, state.slots_assigned()), (0, 0));
-    world.run_until("the others do not find the old one", |world| {
+    world.run_until("the others suspect the old ID", |world| {
         world.machine(0).state().node(&before).is_some_and(|node| node.is_suspect())
     });
 }
 
-/// It went on claiming them: where its epoch was the greater one, their new owners lost them, and the keys.
+/// Regression: a reset primary stops claiming its slots. With a higher epoch it would take them
+/// from their new owners, which would delete the keys.
 #[test]
-fn a_primary_that_is_reset_leaves_its_slots_behind() {
+fn reset_primary_stops_claiming_its_slots() {
     let mut world = World::new(1, 2, &Config { require_full_coverage: false, ..config() });
     world.command(0, "CLUSTER SET-CONFIG-EPOCH 9").unwrap();
     for host in 0..2 {

@@ -1,6 +1,7 @@
-//! A thousand small clusters with random faults. The faults are here, the invariants in `rules`.
+//! Simulates a thousand small clusters with random faults. The faults are defined here, and the
+//! invariants in `rules`.
 //!
-//! `make sim SEED=…` runs one seed and prints what its nodes do, `make sim SEEDS=…` runs the first so many.
+//! `make sim SEED=n` runs one seed and prints a trace. `make sim SEEDS=n` runs the first `n` seeds.
 
 use std::fmt::Debug;
 use std::num::NonZero;
@@ -30,7 +31,7 @@ fn run(seed: u64, fault: Option<Fault>, is_loud: bool) {
     world.form(primaries);
     world.network.is_rough = random.below(2) == 0;
     world.kills_per_mille = random.below(3);
-    // A group that fails over again and again leaves the most old news behind.
+    // Repeated failovers in one shard produce the most stale messages.
     let hosts: Vec<Host> = (0..world.hosts.len()).collect();
     let group: Vec<Host> = hosts.iter().copied().filter(|host| host % primaries == 0).collect();
     let victims = if random.below(2) == 0 { hosts } else { group };
@@ -49,7 +50,7 @@ fn run(seed: u64, fault: Option<Fault>, is_loud: bool) {
     world.network.cuts.clear();
     world.network.is_rough = false;
     (0..world.hosts.len()).for_each(|host| world.start(host));
-    world.run_until("all agree after the trouble", |world| world.disagreement().is_none());
+    world.run_until("all agree after the faults", |world| world.disagreement().is_none());
     world.rules.check_outcome(world.machine(0).state());
 }
 
@@ -58,11 +59,11 @@ impl World {
         let hosts = self.hosts.len();
         let host = victims[random.below(victims.len() as u64) as usize];
         if self.is_loud {
-            println!("{:>6} trouble for {host}", self.now_ms);
+            println!("{:>6} fault at {host}", self.now_ms);
         }
         match random.below(11) {
             0 | 1 | 8 | 9 => {
-                // Most often who owns the slots, so that its successors are replaced in their turn.
+                // Prefer the slot owner, so that its successors are replaced in turn.
                 let mut owners = victims
                     .iter()
                     .copied()
@@ -81,7 +82,8 @@ impl World {
                 self.network.cuts.insert((host, other));
             }
             10 => {
-                // It does not hear who owns the victims' slots by now, and goes on telling others what it knows.
+                // Isolate a witness from the victims, so that it keeps spreading stale slot
+                // ownership.
                 self.network.cuts.extend(victims.iter().flat_map(|victim| {
                     let witness = (victims[0] + 1) % hosts;
                     [(witness, *victim), (*victim, witness)]
@@ -89,7 +91,7 @@ impl World {
                 self.network.cuts.retain(|(from, to)| *from != host && *to != host);
             }
             7 => {
-                // It sees some and not others, who see each other.
+                // Partition the host from some nodes, which can still reach each other.
                 let others: Vec<Host> = (0..hosts).filter(|_| random.below(3) == 0).collect();
                 self.network
                     .cuts
@@ -114,8 +116,8 @@ impl World {
     }
 }
 
-/// Each of the seeds that were asked for, else the first `usual`; one alone is loud. All of them run, on all CPUs if they were
-/// asked for, and then it is said which have failed.
+/// Calls `run` for each seed and reports all that fail. `SEED` runs one seed with a trace, and
+/// `SEEDS` runs that many on all CPUs. Otherwise the first `usual` seeds run on one thread.
 pub(crate) fn seeds(usual: u64, run: impl Fn(u64, bool) + Sync) {
     let told = |name: &str| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
     if let Some(seed) = told("SEED") {
@@ -130,7 +132,7 @@ pub(crate) fn seeds(usual: u64, run: impl Fn(u64, bool) + Sync) {
         {
             if catch_unwind(AssertUnwindSafe(|| run(seed, false))).is_err() {
                 eprintln!("seed {seed} fails");
-                failed.lock().expect("held for a line").insert(seed);
+                failed.lock().expect("the mutex is not poisoned").insert(seed);
             }
         }
     };
@@ -139,17 +141,17 @@ pub(crate) fn seeds(usual: u64, run: impl Fn(u64, bool) + Sync) {
         (1..threads).for_each(|_| drop(scope.spawn(work)));
         work();
     });
-    let failed = failed.into_inner().expect("all are done");
+    let failed = failed.into_inner().expect("the mutex is not poisoned");
     let first = failed.first().copied().unwrap_or_default();
     assert!(
         failed.is_empty(),
-        "{} of {seeds} seeds fail; with SEED={first} one runs alone and shows how: {failed:?}",
+        "{} of {seeds} seeds failed; rerun with SEED={first} for a trace: {failed:?}",
         failed.len()
     );
 }
 
 #[test]
-fn a_thousand_clusters_keep_their_word() {
+fn a_thousand_clusters_keep_their_invariants() {
     seeds(SEEDS, |seed, is_loud| run(seed, None, is_loud));
 }
 
@@ -161,16 +163,16 @@ pub(crate) fn check_found<F: Copy + Debug>(fault: F, run: fn(u64, Option<F>, boo
 }
 
 #[test]
-fn a_vote_that_is_sent_before_it_is_on_disk_is_found() {
+fn vote_sent_before_it_is_persisted_is_detected() {
     check_found(Fault::VoteSentBeforePersisted, run);
 }
 
 #[test]
-fn primaries_that_keep_one_epoch_are_found() {
+fn unresolved_epoch_collision_is_detected() {
     check_found(Fault::CollisionsStay, run);
 }
 
 #[test]
-fn belief_in_a_stale_update_is_found() {
+fn accepting_a_stale_update_is_detected() {
     check_found(Fault::StaleUpdateBelieved, run);
 }

@@ -1,5 +1,5 @@
-//! Slots that migrate with their keys while processes die and messages are lost. A write survives as long as any process had
-//! it, and is found where its slot is.
+//! Simulates slots that migrate with their keys while processes die and messages are lost. A write
+//! must survive as long as any process has it, and must end up at its slot's owner.
 
 use super::data::Image;
 use super::seeds::{SEEDS, check_found, seeds};
@@ -9,18 +9,18 @@ use crate::machine::{Service, Stage};
 use crate::slots::SlotSet;
 use ringfort_core::slot::Slot;
 
-/// Keys that come by a move, and are not this node's yet.
+/// Keys received in a slot migration, which this node does not own yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Arriving {
     slots: SlotSet,
     pub(super) keys: Keys,
 }
 
-/// What a process has to do with moves from it.
+/// The data side's state for outgoing slot migrations.
 #[derive(Debug, Default)]
 pub(super) struct Giving {
     sent: BTreeSet<NodeId>,
-    /// Writes are paused for this one.
+    /// The migration for which writes are paused.
     held_for: Option<NodeId>,
 }
 
@@ -30,14 +30,14 @@ impl Giving {
     }
 }
 
-/// A copy on its way: from which process, in which of its lives, to which.
+/// A slot copy in progress, from one incarnation of `host` to `target`.
 #[derive(Clone, Debug)]
 pub(super) struct Copy {
     host: Host,
     life: u32,
     name: NodeId,
     slots: SlotSet,
-    /// `None`: nobody lives there.
+    /// The target host, or `None` if no host has the target's address.
     target: Option<Host>,
     step: Step,
 }
@@ -50,7 +50,7 @@ enum Step {
 }
 
 impl World {
-    /// Whatever a machine wants done with keys.
+    /// Carries out a machine action that affects keys.
     pub(super) fn move_keys(&mut self, host: Host, action: Action) {
         let data = &mut self.hosts[host].data;
         match action {
@@ -68,22 +68,23 @@ impl World {
             Action::DropReceived { name } => {
                 data.now.arriving.remove(&name);
             }
-            // What a replica has, its primary decides.
+            // A replica's keys are determined by its primary.
             Action::DropKeys(slots) if data.follows.is_none() => {
                 slots.iter().for_each(|slot| data.now.keys.set(slot, Write::default()));
                 data.now.leaving.retain(|_, leaving| !leaving.without(&slots).is_empty());
-                self.check_copies(&format!("{host} has removed what is another's"));
+                self.check_copies(&format!("{host} has deleted keys of another node's slots"));
             }
             Action::DropKeys(_) => {}
             Action::SlotsChanged => self.take_map(host),
-            _ => unreachable!("it is not about keys"),
+            _ => unreachable!("not an action on keys"),
         }
     }
 
-    /// Clients are held to what the machine knows by now, and slots that are this node's get their keys.
+    /// Applies the machine's current slot map to clients, and adopts the received keys of slots
+    /// that this node now owns.
     pub(super) fn take_map(&mut self, host: Host) {
         let process = &mut self.hosts[host];
-        let machine = process.machine.as_ref().expect("it has just spoken");
+        let machine = process.machine.as_ref().expect("the machine is running");
         let owned = machine.state().myself().slots();
         let may_write = machine.service() == Service::Everything && !machine.is_unconfirmed();
         let served = owned.without(&machine.withheld());
@@ -155,7 +156,7 @@ impl World {
                 self.feed_replicas(target);
                 self.with(target, |machine| machine.slots_received(now_ms, name));
                 if self.cuts_claims && self.random.below(10) == 0 {
-                    // The source hears nothing of the claim.
+                    // Keep the source from hearing the claim.
                     self.network.cuts.insert((target, host));
                 }
                 self.with(host, |machine| machine.slots_copied(now_ms, name));
@@ -166,11 +167,11 @@ impl World {
         self.after(pause_ms, Event::Copy(Copy { step: next, ..copy }));
     }
 
-    /// If the first owns some and may give one away.
+    /// Starts migrating a random slot from `host` to `target`, if `host` owns more than one.
     pub(super) fn move_a_slot(&mut self, random: &mut Random, host: Host, target: Host) {
         let Some(machine) = &self.hosts[host].machine else { return };
         let slots: Vec<Slot> = machine.state().myself().slots().iter().collect();
-        // With its last one this node would become a replica.
+        // Giving away its last slot would make this node a replica.
         if slots.len() > 1 {
             let slot = slots[random.below(slots.len() as u64) as usize].number();
             let target = self.id(target);
@@ -191,10 +192,11 @@ fn run(seed: u64, fault: Option<Fault>, is_loud: bool) {
     world.run_ms(3000);
     let is_rough = random.below(4) == 0;
     world.network.is_rough = is_rough;
-    // What a node knows better it says in front of its answer, on the same connection: without an order that says nothing.
+    // Corrections precede the pong on the same connection, so the guarantee holds only if messages
+    // stay in order.
     (world.is_strict, world.saves_per_mille) = (!is_rough, 100);
     let calm = random.below(4) + 1;
-    // No process starts before what its last life has sent has arrived.
+    // No process restarts before the messages of its previous incarnation have arrived.
     (world.restart_ms_min, world.kills_per_mille) = (200, random.below(8));
     world.cuts_claims = true;
     for _ in 0..5 + random.below(20) {
@@ -218,21 +220,22 @@ fn run(seed: u64, fault: Option<Fault>, is_loud: bool) {
     world.cuts_claims = false;
     (world.network.is_rough, world.kills_per_mille) = (false, 0);
     (0..world.hosts.len()).for_each(|host| world.start(host));
-    world.run_until("all agree after the trouble", |world| world.disagreement().is_none());
+    world.run_until("all agree after the faults", |world| world.disagreement().is_none());
     world.run_until("all moves have ended", |world| {
         let mut moves = world.machines().flat_map(|(_, machine)| machine.slot_moves());
         moves.all(|each| each.stage.has_ended())
     });
-    // Whoever has keys of others' slots hears from these that he may remove them.
+    // Allow time for the owners' heartbeats that let nodes delete stray keys.
     world.run_ms(2 * config.node_timeout_ms);
     if !is_rough {
         world.check_data();
     }
 }
 
-/// The source alone still has the keys: it must not believe the claim that the target finds in its nodes.conf.
+/// Only the source still has the keys, so the claim in the restarted target's nodes.conf must not
+/// take effect.
 #[test]
-fn a_target_that_restarts_once_it_has_claimed_leaves_the_slots_to_the_source() {
+fn target_that_restarts_after_claiming_returns_the_slots() {
     let config = Config { node_timeout_ms: 1000, ..Config::default() };
     let mut world = World::cluster(1, 3, 0, &config);
     world.run_ms(3000);
@@ -242,7 +245,7 @@ fn a_target_that_restarts_once_it_has_claimed_leaves_the_slots_to_the_source() {
     while world.machine(0).slot_moves()[0].stage != Stage::Granted {
         world.step();
     }
-    // Nobody hears of the claim.
+    // Keep all other nodes from hearing the claim.
     world.network.cuts.extend([(1, 0), (1, 2)]);
     while !world.machine(1).state().myself().slots().contains(slot) {
         world.step();
@@ -256,8 +259,8 @@ fn a_target_that_restarts_once_it_has_claimed_leaves_the_slots_to_the_source() {
     world.check_data();
 }
 
-/// Host 0 has granted a slot to host 1, which has claimed it, and is cut off before anybody hears of that. Each has a replica,
-/// three places behind it.
+/// Returns a cluster in which host 1 has claimed a slot granted by host 0, and is partitioned
+/// before any node hears of it. Host `i` has host `i + 3` as its replica.
 fn claimed_unheard() -> World {
     let config =
         Config { node_timeout_ms: 1000, allow_replica_migration: false, ..Config::default() };
@@ -274,7 +277,8 @@ fn claimed_unheard() -> World {
     world
 }
 
-/// All agree, the slot is somebody's who has its keys, and each of three primaries has its replica.
+/// Asserts that all nodes agree, that the slot's owner has its keys, and that each of the three
+/// primaries has a replica.
 fn check_settled(mut world: World) {
     world.run_until("all agree", |world| world.disagreement().is_none());
     world.run_ms(3000);
@@ -288,10 +292,10 @@ fn check_settled(mut world: World) {
     );
 }
 
-/// The source believed what the target had said before it died, and removed the keys. Its successor did not know of the slot,
-/// and nobody had it.
+/// Regression: the source keeps the keys despite a late claim from a dead target, whose successor
+/// does not know of the slot.
 #[test]
-fn the_last_words_of_a_target_that_was_replaced_cost_no_keys() {
+fn late_claim_from_a_replaced_target_loses_no_keys() {
     let mut world = claimed_unheard();
     world.run_ms(600);
     world.kill(1);
@@ -305,9 +309,10 @@ fn the_last_words_of_a_target_that_was_replaced_cost_no_keys() {
     check_settled(world);
 }
 
-/// It went on as a primary of that one slot, which nobody replicated.
+/// Regression: the replaced target does not remain an unreplicated primary of the one migrated
+/// slot.
 #[test]
-fn a_target_that_was_replaced_while_it_stood_still_is_a_replica_again() {
+fn target_replaced_while_frozen_becomes_a_replica() {
     let mut world = claimed_unheard();
     world.freeze(1, 4000);
     world.network.cuts.clear();
@@ -315,10 +320,10 @@ fn a_target_that_was_replaced_while_it_stood_still_is_a_replica_again() {
     check_settled(world);
 }
 
-/// Another core of the source said how far it was when the slots had been granted already. Nobody asked the target for its answer
-/// any more, and the slots stayed held back; at the target such a word undid that it had everything, and it refused the grant.
+/// Regression: a late progress report from another worker does not move a migration back a stage.
+/// That would leave the source's slots withheld, or make the target refuse the grant.
 #[test]
-fn a_late_word_of_progress_undoes_nothing() {
+fn late_progress_report_does_not_revert_the_stage() {
     let config = Config { node_timeout_ms: 1000, ..Config::default() };
     let mut world = World::cluster(1, 3, 0, &config);
     world.run_ms(3000);
@@ -338,15 +343,16 @@ fn a_late_word_of_progress_undoes_nothing() {
     world.run_until("the move ends", |world| world.machine(0).slot_moves()[0].stage == Stage::Done);
 }
 
-/// Each waited for the claim of the other one, and nobody served the slots for a node timeout.
+/// Regression: the two nodes do not wait for each other's claim, which would leave the slots
+/// unserved for a node timeout.
 #[test]
-fn nodes_that_grant_each_other_slots_at_once_do_not_wait_for_each_other() {
+fn mutual_slot_grants_do_not_deadlock() {
     let config = Config { node_timeout_ms: 10_000, ..Config::default() };
     let mut crossed = 0;
     for seed in 0..30 {
         let mut world = World::cluster(seed, 3, 0, &config);
         world.run_ms(3000);
-        // Grants take long, compared with copies.
+        // Make grants slow compared with copies.
         world.network.delay_max_ms = 300;
         for (from, to) in [(0, 1), (1, 0)] {
             let (slot, target) = (from as u16 * GROUP_SLOTS, world.id(to));
@@ -370,9 +376,10 @@ fn nodes_that_grant_each_other_slots_at_once_do_not_wait_for_each_other() {
     assert!(crossed > 0);
 }
 
-/// It held its writes until a majority had heard the claim, and had left those who could.
+/// Regression: a reset target does not keep writes paused for a confirmation from the cluster that
+/// it has left.
 #[test]
-fn a_target_that_is_reset_waits_for_nobody_to_hear_its_claim() {
+fn reset_target_drops_its_unconfirmed_claim() {
     let config = Config { node_timeout_ms: 1000, ..Config::default() };
     let mut world = World::cluster(1, 3, 0, &config);
     world.run_ms(3000);
@@ -395,16 +402,16 @@ fn a_target_that_is_reset_waits_for_nobody_to_hear_its_claim() {
 }
 
 #[test]
-fn slots_that_move_keep_their_keys_whoever_dies() {
+fn migrating_slots_keep_their_keys_when_nodes_die() {
     seeds(SEEDS / 3, |seed, is_loud| run(seed, None, is_loud));
 }
 
 #[test]
-fn slots_that_are_taken_without_their_keys_are_found() {
+fn claiming_slots_without_their_keys_is_detected() {
     check_found(Fault::SlotsTakenWithoutKeys, run);
 }
 
 #[test]
-fn a_source_that_forgets_what_it_has_granted_is_found() {
+fn forgotten_grant_is_detected() {
     check_found(Fault::GrantForgotten, run);
 }

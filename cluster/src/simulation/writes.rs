@@ -1,18 +1,19 @@
-//! What clients have written, and which writes must never be lost.
+//! Models client writes, and tracks which of them must never be lost.
 //!
-//! Each write names the write before it in the same slot. So a node with the last write of a slot has all others, and a fork
-//! in the history can be told from a continuation.
+//! Each write refers to the previous write in the same slot. So a node with a slot's last write has
+//! all earlier ones, and a fork in the history can be distinguished from a continuation.
 //!
-//! A write is *confirmed* when the primary and all its replicas have it, as WAIT reports it. From then on it may be lost only
-//! with the processes that have it: no node may drop the last copy because another node told it to.
+//! A write is *confirmed* when the primary and all its replicas have it, as WAIT reports. From then
+//! on it may be lost only together with the processes that have it: no node may drop the last copy
+//! because another node told it to.
 
 use ringfort_core::slot::Slot;
 
-/// The default is none at all.
+/// Identifies a write. The default value means no write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Write(u32);
 
-/// The last write to each slot, as somebody has it.
+/// One copy of the data, represented as the last write to each slot.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Keys(Vec<Write>);
 
@@ -29,7 +30,7 @@ impl Keys {
         self.0[at] = last;
     }
 
-    /// Slots that have some.
+    /// Returns the slots that have at least one write.
     pub(super) fn slots(&self) -> impl Iterator<Item = Slot> {
         let written = self.0.iter().enumerate().filter(|(_, last)| **last != Write::default());
         written.filter_map(|(at, _)| Slot::new(at as u16))
@@ -42,7 +43,7 @@ impl Keys {
 
 #[derive(Debug)]
 pub(super) struct Writes {
-    /// The write before each, and how many there are up to it.
+    /// For each write, its predecessor and the length of its history.
     before: Vec<(Write, u32)>,
     pub(super) confirmed: Keys,
 }
@@ -59,12 +60,12 @@ impl Writes {
         Write(self.before.len() as u32 - 1)
     }
 
-    /// How many there are up to this one.
+    /// Returns the number of writes in the history that ends with `last`.
     pub(super) fn len(&self, last: Write) -> u32 {
         self.before[last.0 as usize].1
     }
 
-    /// The last write that both histories have.
+    /// Returns the last write that both histories share.
     pub(super) fn common(&self, mut one: Write, mut other: Write) -> Write {
         while one != other {
             let longer = if self.len(one) >= self.len(other) { &mut one } else { &mut other };

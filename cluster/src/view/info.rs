@@ -1,5 +1,5 @@
-//! CLUSTER INFO: the cluster's health in numbers. The fields are Valkey's, which include Redis's. If something is wrong,
-//! additional `ringfort_…` fields explain it in words.
+//! CLUSTER INFO. The fields are Valkey's, which include Redis's. If something is wrong, additional
+//! `ringfort_…` fields explain it in words.
 
 use std::fmt::Write;
 
@@ -12,19 +12,19 @@ use crate::message::NodeFlags;
 use crate::slots::SlotSet;
 use crate::state::{FailReason, Health, Node, State, Traffic};
 
-/// What has gone over the bus, in bytes. The state counts messages.
+/// Byte counters for the cluster bus. Message counts are in the state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bus {
     pub bytes_sent: u64,
     pub bytes_received: u64,
-    /// Of them, for published messages.
+    /// The part of `bytes_sent` that carried Pub/Sub messages.
     pub published_bytes_sent: u64,
     pub published_bytes_received: u64,
-    /// Links that were closed because too much waited to be sent.
+    /// The number of links closed because their send buffer exceeded its limit.
     pub links_over_limit: u64,
 }
 
-/// By number on the wire, with the names that the peers give them.
+/// The names that Redis and Valkey use for message types, indexed by type number.
 const MESSAGE_NAMES: [&str; crate::state::MESSAGE_TYPES] = [
     "ping",
     "pong",
@@ -46,7 +46,7 @@ impl View<'_> {
     }
 }
 
-/// Lines of `name:value`, as INFO has them too.
+/// Returns the text of CLUSTER INFO, as `name:value` lines like those of INFO.
 pub fn info(state: &State, bus: &Bus) -> String {
     let nodes = |counts: &dyn Fn(&Node) -> bool| state.nodes().filter(|node| counts(node)).count();
     let slots = |counts: &dyn Fn(&Node) -> bool| -> usize {
@@ -55,7 +55,7 @@ pub fn info(state: &State, bus: &Bus) -> String {
     let is_maybe_failed = |node: &Node| node.flags.has(NodeFlags::MAYBE_FAILED);
     let mut text = String::new();
     let mut field = |name: &str, value: &dyn std::fmt::Display| {
-        write!(text, "{name}:{value}\r\n").expect("a string takes all");
+        write!(text, "{name}:{value}\r\n").expect("writing to a String cannot fail");
     };
     field("cluster_state", &if state.health == Health::Ok { "ok" } else { "fail" });
     field("cluster_slots_assigned", &state.slots_assigned());
@@ -101,20 +101,20 @@ pub fn info(state: &State, bus: &Bus) -> String {
 
 fn reason_in_words(reason: FailReason) -> &'static str {
     match reason {
-        FailReason::Starting => "this node has just started and waits to hear from the others",
-        FailReason::SlotsUncovered => "some slots have no owner that works",
-        FailReason::NoMajority => "most of the primaries are out of reach",
+        FailReason::Starting => "this node has just started and is waiting to hear from the others",
+        FailReason::SlotsUncovered => "some slots have no working owner",
+        FailReason::NoMajority => "a majority of the primaries is unreachable",
     }
 }
 
-/// Those without an owner, or with one that has failed.
+/// Returns the slots that have no owner or a failed one.
 fn uncovered_slots(state: &State) -> SlotSet {
     let all: SlotSet = Slot::all().collect();
     let owners = state.nodes().filter(|node| node.slots_len() > 0 && !node.has_failed());
     owners.fold(all, |uncovered, node| uncovered.without(node.slots()))
 }
 
-/// Stretches that are named; of more only the number is told.
+/// The maximum number of slot ranges to list. Further ones are only counted.
 const STRETCHES_MAX: usize = 16;
 
 fn in_words(slots: &SlotSet) -> String {

@@ -1,4 +1,4 @@
-//! CLUSTER LINKS: the bus's connections to and from known nodes.
+//! CLUSTER LINKS: the bus connections to and from known nodes.
 
 use ringfort_core::resp::Reply;
 
@@ -7,11 +7,11 @@ use crate::id::NodeId;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Link {
     pub node: NodeId,
-    /// The other node has opened it.
+    /// Whether the other node opened the link.
     pub is_inbound: bool,
-    /// In milliseconds since the Unix epoch.
+    /// When the link was created, in milliseconds since the Unix epoch.
     pub created_unix_ms: u64,
-    /// Bytes that wait to be sent.
+    /// The number of bytes waiting to be sent.
     pub waiting_bytes: u64,
 }
 

@@ -1,10 +1,10 @@
-//! Replies of the CLUSTER subcommands that only read. Nodes with equal knowledge give equal replies, with the nodes in the
-//! same order.
+//! Replies to the read-only CLUSTER subcommands. Nodes with the same state give the same replies,
+//! with nodes in the same order.
 //!
-//! Absent: changes. The state machine makes them.
+//! This module changes no state; the state machine does.
 //!
-//! Source: replies of Valkey 9.1 and Redis 7.0 to the same commands, byte for byte except for the order of nodes, which is
-//! random there.
+//! The replies match those of Valkey 9.1 and Redis 7.0 byte for byte, except for the order of
+//! nodes, which is random there.
 
 mod info;
 mod links;
@@ -29,27 +29,28 @@ use crate::ip_or_name::IpOrName;
 use crate::message::ShardPorts;
 use crate::state::{Node, State};
 
-/// What a reply depends on.
+/// The inputs for a read-only CLUSTER reply.
 #[derive(Clone, Copy, Debug)]
 pub struct View<'a> {
     pub state: &'a State,
-    /// Bytes of the replication stream that this node has. The state knows the others'.
+    /// This node's replication offset. Those of other nodes are in `state`.
     pub offset: u64,
     pub endpoint: Endpoint,
     pub client: Client,
 }
 
-/// What `cluster-preferred-endpoint-type` says clients are to connect to.
+/// The kind of address that clients are told to connect to: `cluster-preferred-endpoint-type`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Endpoint {
     #[default]
     Ip,
     HostName,
-    /// Whatever they have connected to already.
+    /// No address: clients reuse the host that they are already connected to.
     Unknown,
 }
 
-/// How the client has reached this node: the others are told to it by addresses that it can reach in the same way.
+/// How a client is connected to this node. It is given addresses of other nodes that it can reach
+/// in the same way.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Client {
     pub is_ipv6: bool,
@@ -57,7 +58,7 @@ pub struct Client {
 }
 
 impl View<'_> {
-    /// Where MOVED and ASK send clients for this node's keys.
+    /// Returns the address of `node` for MOVED and ASK redirections.
     pub fn address(&self, node: &Node) -> Address {
         Address {
             endpoint: self.endpoint(node),
@@ -76,7 +77,8 @@ impl View<'_> {
         }
     }
 
-    /// Empty: not known. That is so of a node itself until another has told it.
+    /// Returns the node's IP address for this client, or an empty string if it is unknown. A node
+    /// does not know its own until another node has connected to it.
     fn ip(&self, node: &Node) -> String {
         self.client_ip(node).map(|ip| ip.to_string()).unwrap_or_default()
     }
@@ -94,15 +96,17 @@ impl View<'_> {
         if self.client.is_tls { tls_port(node) } else { plain_port(node) }
     }
 
-    /// Where clients find `slot` of `owner` at this node, which is that owner or a replica.
+    /// Returns the port on `node` at which clients reach `slot`. `node` is the slot's `owner` or
+    /// one of its replicas.
     fn port_of(&self, slot: Slot, owner: &Node, node: &Node) -> u16 {
-        // Cores of a replica do not have the same slots if there are more or fewer of them.
+        // A replica with a different number of workers divides the slots differently.
         let shards = owner.announced.shard_ports.map(ShardPorts::shards);
         let ports = node.announced.shard_ports.filter(|it| Some(it.shards()) == shards);
         ports.filter(|_| !self.client.is_tls).map_or_else(|| self.port(node), |it| it.of(slot))
     }
 
-    /// The slots of a node, as ranges that have one port each. With `cluster-shard-ports` that is a range per block of slots.
+    /// Returns a node's slots as ranges that each map to one port. With `cluster-shard-ports`,
+    /// ranges are split at stripe boundaries.
     fn stretches(&self, node: &Node) -> Vec<(Slot, Slot)> {
         let ranges = node.slots().ranges();
         let shards = node.announced.shard_ports.map_or(1, ShardPorts::shards);
@@ -120,12 +124,12 @@ impl View<'_> {
         in_blocks.collect()
     }
 
-    /// Bytes of the replication stream that the node has.
+    /// Returns the node's replication offset.
     fn offset(&self, node: &Node) -> u64 {
         if node.id == self.state.myself().id { self.offset } else { node.offset }
     }
 
-    /// Those of each primary, in the order of their ids.
+    /// Returns the replicas of each primary, in ID order.
     fn replicas(&self) -> BTreeMap<NodeId, Vec<&Node>> {
         let mut replicas: BTreeMap<NodeId, Vec<&Node>> = BTreeMap::new();
         for node in self.state.nodes() {
@@ -137,7 +141,7 @@ impl View<'_> {
     }
 }
 
-/// The address of a node for MOVED and ASK, with the ports of its cores if they have their own.
+/// A node's address for MOVED and ASK, including its per-worker ports if it has them.
 #[derive(Clone, Debug)]
 pub struct Address {
     endpoint: String,
@@ -147,7 +151,7 @@ pub struct Address {
 }
 
 impl Address {
-    /// `<endpoint>:<port>`.
+    /// Formats the redirection target for `slot` as `<endpoint>:<port>`.
     pub fn of(&self, slot: Slot, is_tls: bool) -> String {
         let plain = self.shard_ports.map_or(self.port, |ports| ports.of(slot));
         let port = if is_tls { self.tls_port } else { plain };

@@ -1,6 +1,8 @@
-//! A node in one line, as CLUSTER NODES, CLUSTER REPLICAS and nodes.conf have it:
+//! The one-line description of a node that is used by CLUSTER NODES, CLUSTER REPLICAS and
+//! nodes.conf:
 //!
-//! `<id> <ip>:<port>@<bus port>[,<names>] <flags> <primary or -> <ping sent> <pong received> <config epoch> <link> <slots>`
+//! `<id> <ip>:<port>@<bus port>[,<names>] <flags> <primary or -> <ping sent> <pong received>
+//! <config epoch> <link> <slots>`
 
 use std::fmt::{self, Display, Formatter};
 
@@ -13,11 +15,11 @@ pub struct NodeLine<'a, Names> {
     pub node: &'a Node,
     pub ip: Option<IpOrName>,
     pub port: u16,
-    /// What follows the address, with its commas.
+    /// The text that follows the address, including its commas.
     pub names: Names,
 }
 
-/// In the order in which they are listed.
+/// The names of node flags, in the order in which they are listed.
 pub const FLAG_WORDS: [(NodeFlags, &str); 8] = [
     (NodeFlags::MYSELF, "myself"),
     (NodeFlags::PRIMARY, "master"),
@@ -29,7 +31,7 @@ pub const FLAG_WORDS: [(NodeFlags, &str); 8] = [
     (NodeFlags::NO_FAILOVER, "nofailover"),
 ];
 
-/// A replica's is its primary's.
+/// Returns the config epoch to show for a node, which for a replica is its primary's.
 pub fn config_epoch(state: &State, node: &Node) -> u64 {
     node.primary.and_then(|id| state.node(&id)).unwrap_or(node).config_epoch
 }
@@ -79,7 +81,8 @@ fn write_flags(out: &mut Formatter, flags: NodeFlags) -> fmt::Result {
     if is_first { out.write_str("noflags") } else { Ok(()) }
 }
 
-/// Slots that come or go by SETSLOT. One that does both is shown as going.
+/// Writes the slots that SETSLOT has marked as migrating or importing. A slot that is both is shown
+/// as migrating.
 fn write_open_slots(out: &mut Formatter, state: &State) -> fmt::Result {
     let going = state.migrating.iter().map(|(slot, id)| (slot, '>', id));
     let coming = state.importing.iter().map(|(slot, id)| (slot, '<', id));

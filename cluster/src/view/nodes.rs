@@ -17,7 +17,7 @@ impl View<'_> {
         self.state.nodes().map(|node| self.line(node) + "\n").collect()
     }
 
-    /// `primary`: the name that the client gave.
+    /// Writes the reply to CLUSTER REPLICAS. `primary` is the node ID that the client gave.
     pub fn write_replicas(&self, reply: &mut Reply, primary: &[u8]) -> Result<(), Error> {
         let known = NodeId::parse(primary).and_then(|id| self.state.node(&id));
         let Some(node) = known else {

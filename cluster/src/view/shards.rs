@@ -1,5 +1,5 @@
-//! CLUSTER SHARDS: each replica group with its slots and all its nodes. If the primary's cores have ports of their own, there
-//! is an entry per core.
+//! CLUSTER SHARDS: each shard with its slots and all its nodes. If the primary has per-worker
+//! ports, there is one entry per worker.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::id::NodeId;
 use crate::state::Node;
 
 impl View<'_> {
-    /// In the order of the groups' ids; the primary comes first.
+    /// Writes the reply to CLUSTER SHARDS, ordered by shard ID, with each shard's primary first.
     pub fn write_shards(&self, reply: &mut Reply) {
         let mut groups: BTreeMap<NodeId, Vec<&Node>> = BTreeMap::new();
         for node in self.state.nodes().filter(|node| !node.is_in_handshake()) {
@@ -49,7 +49,7 @@ impl View<'_> {
         }
     }
 
-    /// The slots of a node, apart for each port where clients find them.
+    /// Returns a node's slot ranges, grouped by the port at which clients reach them.
     fn by_port(&self, owner: &Node) -> Vec<Vec<(Slot, Slot)>> {
         let mut ports: BTreeMap<u16, Vec<(Slot, Slot)>> = BTreeMap::new();
         for (first, last) in self.stretches(owner) {

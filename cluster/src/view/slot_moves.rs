@@ -38,7 +38,7 @@ impl View<'_> {
             reply.text(each.stage.name());
             reply.text("message");
             reply.text(&each.message);
-            // Nothing is copied on writes.
+            // There is no fork, so there is no copy-on-write memory.
             reply.text("cow_size");
             reply.int(0);
             reply.text("remaining_repl_size");

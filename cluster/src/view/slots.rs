@@ -19,7 +19,7 @@ impl View<'_> {
         reply.array(stretches.len());
         for (first, last, primary) in stretches {
             let replicas = replicas.get(&primary.id).map_or(&[][..], Vec::as_slice);
-            // One that has no data yet would answer clients with nothing.
+            // Omit replicas that have no data yet, because they would return empty results.
             let serving =
                 || replicas.iter().filter(|node| !node.has_failed() && self.offset(node) > 0);
             reply.array(3 + serving().count());
@@ -40,7 +40,7 @@ impl View<'_> {
         reply.int(port.into());
         reply.text(node.id.as_str());
 
-        // What the endpoint does not say already.
+        // The metadata omits whatever the endpoint already gives.
         let ip = (self.endpoint != Endpoint::Ip).then(|| self.ip(node));
         let host_name =
             Some(&node.announced.host_name).filter(|_| self.endpoint != Endpoint::HostName);

@@ -1,4 +1,5 @@
-//! Replies of Valkey 9.1.2 and Redis 8.0.6 on loopback, beside the nodes.conf of the same node at that time.
+//! Compares replies with those captured from Valkey 9.1.2 and Redis 8.0.6 on loopback, using the
+//! same node's nodes.conf from that moment.
 
 use ringfort_core::resp::{Protocol, Reply};
 
@@ -12,7 +13,7 @@ macro_rules! captured {
     };
 }
 
-/// What the node knew, but for times and offsets, which nodes.conf does not have.
+/// Builds the captured node's state from its nodes.conf, filling in the link states and offsets.
 fn state(conf: &str) -> State {
     let mut state = nodes_conf::parse(conf.as_bytes(), false).unwrap().unwrap();
     let ids: Vec<NodeId> = state.nodes().map(|node| node.id).collect();
@@ -35,7 +36,7 @@ fn answer(protocol: Protocol, write: impl FnOnce(&mut Reply)) -> String {
     String::from_utf8(out).unwrap()
 }
 
-/// The peers list nodes and groups in no order.
+/// Splits and sorts `text`, because Redis and Valkey list nodes and shards in arbitrary order.
 fn sorted<'a>(text: &'a str, separator: &str) -> Vec<&'a str> {
     let mut parts: Vec<&str> = text.split(separator).collect();
     parts.sort_unstable();
@@ -49,7 +50,7 @@ fn check_both(write: impl Fn(&mut Reply), resp2: &str, resp3: &str) {
 }
 
 #[test]
-fn nodes_are_listed_as_by_valkey() {
+fn nodes_match_valkey() {
     let mut state = state(captured!("valkey9.conf"));
     let (resp2, resp3) = (captured!("valkey9_nodes.resp2"), captured!("valkey9_nodes.resp3"));
     for line in resp2.lines().filter(|line| line.len() > 40) {
@@ -61,7 +62,7 @@ fn nodes_are_listed_as_by_valkey() {
 }
 
 #[test]
-fn slots_and_shards_are_told_as_by_valkey() {
+fn slots_and_shards_match_valkey() {
     let state = state(captured!("valkey9.conf"));
     let view = view(&state, Endpoint::Ip);
     check_both(
@@ -77,7 +78,7 @@ fn slots_and_shards_are_told_as_by_valkey() {
 }
 
 #[test]
-fn slots_are_told_as_by_redis() {
+fn slots_match_redis() {
     let state = state(captured!("redis8.conf"));
     check_both(
         |reply| view(&state, Endpoint::Ip).write_slots(reply),
@@ -87,7 +88,7 @@ fn slots_are_told_as_by_redis() {
 }
 
 #[test]
-fn a_failed_node_is_told_as_by_valkey() {
+fn replies_with_a_failed_node_match_valkey() {
     let state = state(captured!("valkey9_failed.conf"));
     let view = View { offset: 0, ..view(&state, Endpoint::Ip) };
     let nodes = answer(Protocol::Resp2, |reply| view.write_nodes(reply));
@@ -98,13 +99,13 @@ fn a_failed_node_is_told_as_by_valkey() {
     assert_eq!(groups(&shards), groups(captured!("valkey9_failed_shards.resp2")));
 }
 
-/// The groups of CLUSTER SHARDS in an order of their own.
+/// Splits a CLUSTER SHARDS reply into its shards, sorted.
 fn groups(shards: &str) -> Vec<&str> {
     sorted(shards, if shards.contains('%') { "%3\r\n$5\r\nslots" } else { "*6\r\n$5\r\nslots" })
 }
 
 #[test]
-fn info_has_the_fields_of_valkey_and_says_in_words_what_is_wrong() {
+fn info_has_valkey_fields_and_failure_reasons() {
     let mut state = state(captured!("valkey9_failed.conf"));
     state.traffic = Traffic {
         sent: [25, 12, 2, 1, 0, 0, 0, 0, 0, 0, 0, 0],
@@ -114,14 +115,14 @@ fn info_has_the_fields_of_valkey_and_says_in_words_what_is_wrong() {
     state.why_no_failover = "its data is too old".into();
     let bus = Bus { bytes_sent: 96_008, bytes_received: 48_672, ..Bus::default() };
     let (_, captured) = captured!("valkey9_failed_info.resp2").split_once("\r\n").unwrap();
-    let ours = "ringfort_cluster_fail_reason:some slots have no owner that works\r\n\
+    let ours = "ringfort_cluster_fail_reason:some slots have no working owner\r\n\
                 ringfort_uncovered_slots:8002\r\n\
                 ringfort_no_failover_reason:its data is too old\r\n";
     assert_eq!(info(&state, &bus), captured.trim_end().to_owned() + "\r\n" + ours);
 }
 
 #[test]
-fn endpoints_are_what_is_preferred() {
+fn endpoints_follow_the_preferred_type() {
     let state = state(captured!("valkey9_endpoints.conf"));
     let by_name = View { offset: 0, ..view(&state, Endpoint::HostName) };
     let unknown = View { endpoint: Endpoint::Unknown, ..by_name };
@@ -183,7 +184,7 @@ fn replicas_are_listed_by_their_primary_only() {
 }
 
 #[test]
-fn links_are_told_with_what_waits_on_them() {
+fn links_report_their_send_buffers() {
     let node = state(captured!("valkey9.conf")).myself().id;
     let link =
         Link { node, is_inbound: false, created_unix_ms: 1_797_533_118_537, waiting_bytes: 48 };

@@ -1,19 +1,19 @@
-//! A reader and a writer for the fields of a message, in the order in which they lie on the wire.
+//! A sequential reader and writer for the fields of a bus message.
 
 use super::layout::{ID_BYTES, IP_BYTES};
 use crate::id::NodeId;
 use crate::ip_or_name::IpOrName;
 
-/// Why something cannot be read.
+/// The reason why a field cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// There are fewer bytes than it takes, or more.
+    /// The input has too few or too many bytes.
     Length,
-    /// A node's name is none.
+    /// A node ID is invalid.
     Name,
 }
 
-/// Reads from the front.
+/// Reads big-endian fields from the front of a byte slice.
 pub struct Reader<'a>(pub &'a [u8]);
 
 impl<'a> Reader<'a> {
@@ -45,23 +45,24 @@ impl<'a> Reader<'a> {
         NodeId::parse(self.array::<ID_BYTES>()?).ok_or(Fault::Name)
     }
 
-    /// `None`: nothing, or what can be neither an address nor a host name.
+    /// Reads an address field. Returns `Ok(None)` if it is empty, or is neither an IP address nor a
+    /// host name.
     pub fn ip(&mut self) -> Result<Option<IpOrName>, Fault> {
         self.bytes(IP_BYTES).map(|bytes| IpOrName::parse(text(bytes)?))
     }
 
-    /// Everything must have been read.
+    /// Fails unless all input has been read.
     pub fn end(&self) -> Result<(), Fault> {
         if self.0.is_empty() { Ok(()) } else { Err(Fault::Length) }
     }
 }
 
-/// What stands before the first zero.
+/// Returns the text before the first NUL, or `None` if it is not UTF-8.
 pub fn text(bytes: &[u8]) -> Option<&str> {
     std::str::from_utf8(bytes.split(|byte| *byte == 0).next()?).ok()
 }
 
-/// Appends to the end.
+/// Appends big-endian fields to a buffer.
 pub struct Writer(pub Vec<u8>);
 
 impl Writer {
@@ -95,7 +96,7 @@ impl Writer {
         self.zeroes(IP_BYTES - text.len());
     }
 
-    /// Zeroes up to a length that is a multiple of `alignment`.
+    /// Pads with zeros until the length from offset `from` is a multiple of `alignment`.
     pub fn align(&mut self, from: usize, alignment: usize) {
         self.zeroes((self.0.len() - from).next_multiple_of(alignment) - (self.0.len() - from));
     }

@@ -1,4 +1,4 @@
-//! Decodes one message at a time, which [`super::Frames`] has cut out of the stream.
+//! Decodes a single message that [`super::Frames`] has extracted from the stream.
 
 use super::bytes::{Fault, Reader};
 use super::extension;
@@ -12,12 +12,12 @@ use crate::id::NodeId;
 use crate::message::{Body, Gossip, GossipNode, Header, Message, NodeFlags, Ports};
 use crate::slots::SlotSet;
 
-/// What the first [`LIGHT_HEADER_BYTES`] of every message say.
+/// The first [`LIGHT_HEADER_BYTES`] bytes of a message, which all types share.
 #[derive(Clone, Copy, Debug)]
 pub struct Start {
-    /// Of the whole message, in bytes.
+    /// The length of the whole message, in bytes.
     pub length: usize,
-    /// With its [`kind::LIGHT`].
+    /// The message type, including the [`kind::LIGHT`] bit.
     pub kind: u16,
     count: u16,
     port: u16,
@@ -25,7 +25,7 @@ pub struct Start {
 }
 
 impl Start {
-    /// `None`: more bytes are needed.
+    /// Parses the start of a message. Returns `Ok(None)` if more bytes are needed.
     pub fn read(bytes: &[u8]) -> Result<Option<Start>, Error> {
         let seen = bytes.len().min(SIGNATURE.len());
         if bytes[..seen] != SIGNATURE[..seen] {
@@ -42,7 +42,8 @@ impl Start {
         }))
     }
 
-    /// The shortest and the longest that such a message may be. `None`: not a type, or not a version, that we read.
+    /// Returns the minimum and maximum length of such a message, or `None` if its type or version
+    /// is unsupported.
     fn bounds(&self) -> Option<(usize, usize)> {
         let exactly = |body: usize| Some((HEADER_BYTES + body, HEADER_BYTES + body));
         if self.version != VERSION {
@@ -66,7 +67,8 @@ impl Start {
         }
     }
 
-    /// Whether it is one that we read. If not, it is to be passed over.
+    /// Validates the announced length. Returns `Ok(false)` if the message is unsupported and should
+    /// be skipped.
     pub fn check(&self, bytes_max: usize) -> Result<bool, Error> {
         let wrong = Error::Length { kind: self.kind, announced: self.length };
         let Some((least, most)) = self.bounds() else {
@@ -86,7 +88,7 @@ fn is_light_publish(kind: u16) -> bool {
     kind == kind::PUBLISH | kind::LIGHT || kind == kind::PUBLISH_SHARD | kind::LIGHT
 }
 
-/// `input` has what follows `start`, to the message's end.
+/// Decodes a message. `input` holds the bytes from after `start` to the end of the message.
 pub fn decode(start: Start, input: Reader) -> Result<Received, Error> {
     read(start, input).map_err(|fault| match fault {
         Fault::Length => Error::Length { kind: start.kind, announced: start.length },
@@ -126,7 +128,7 @@ fn read(start: Start, mut input: Reader) -> Result<Received, Fault> {
     Ok(Received::Message(Box::new(Message { header, body })))
 }
 
-/// With the number of extensions.
+/// Reads the rest of the full header. Also returns the number of extensions.
 fn header(start: Start, input: &mut Reader) -> Result<(Header, u16), Fault> {
     let (current_epoch, config_epoch, offset) = (input.u64()?, input.u64()?, input.u64()?);
     let sender = input.id()?;
@@ -157,7 +159,8 @@ fn header(start: Start, input: &mut Reader) -> Result<(Header, u16), Fault> {
         is_unconfirmed: flags_2 & (RINGFORT | UNCONFIRMED) == RINGFORT | UNCONFIRMED,
         outvotes: flags_2 & (RINGFORT | OUTVOTES) == RINGFORT | OUTVOTES,
     };
-    // Who does not read extensions sends none, whatever stands in their place.
+    // Ignore the count from a sender without extension support, because the field may hold
+    // anything.
     let extensions = if header.reads_extensions { extensions } else { 0 };
     Ok((header, extensions))
 }
@@ -168,7 +171,7 @@ fn gossip(
     extensions: u16,
     sender: NodeFlags,
 ) -> Result<Gossip, Fault> {
-    // Room is made for what is there, not for what is counted.
+    // Check that the bytes are present before allocating for the announced count.
     let mut parts = Reader(input.bytes(usize::from(nodes) * GOSSIP_BYTES)?);
     let nodes = (0..nodes).map(|_| gossip_node(&mut parts)).collect::<Result<_, _>>()?;
     let extensions = (0..extensions).map(|_| extension::read(input, sender));

@@ -8,14 +8,16 @@ use super::layout::{
 };
 use crate::message::{Body, Extension, Gossip, Header, Message, NodeFlags};
 
-/// A message for a peer that has announced `peer` of itself: extensions only if it reads them as they are meant, published
-/// messages with the light header if it takes that. Flags that say nothing are right for a peer that has not spoken yet.
-/// The bytes are the same for all peers that agree in [`NodeFlags::EXTENSIONS`] and [`NodeFlags::LIGHT_PUBLISH`].
+/// Encodes a message for a peer that has announced the flags `peer`. Extensions are included only
+/// if the peer interprets them correctly, and Pub/Sub messages use the light header if it supports
+/// that. Empty flags are safe for a peer that has sent nothing yet. The output depends only on
+/// [`NodeFlags::EXTENSIONS`] and [`NodeFlags::LIGHT_PUBLISH`].
 ///
-/// The light header does not name the sender, so it is for links on which that is known (`Machine::is_recognised`).
+/// The light header does not name the sender, so use it only on links where the peer knows the
+/// sender (`Machine::is_recognised`).
 ///
-/// Gossip beyond 65,535 nodes or extensions is left out. `None`: a published message is too long for the bus, which counts
-/// 32 bits of bytes.
+/// Gossip beyond 65,535 nodes or extensions is dropped. Returns `None` if a Pub/Sub message is too
+/// long for the 32-bit length field.
 pub fn encode(message: &Message, peer: NodeFlags) -> Option<Vec<u8>> {
     let Message { header, body } = message;
     let (number, gossip) = match body {
@@ -97,7 +99,7 @@ fn extensions_for(peer: NodeFlags, gossip: &Gossip) -> Vec<&Extension> {
     gossip.extensions.iter().filter(|each| extension::is_for(peer, each)).take(COUNT_MAX).collect()
 }
 
-/// What follows the part that the light header has too.
+/// Writes the part of the full header that follows the light header.
 fn write_header(out: &mut Writer, header: &Header, extensions: u16) {
     out.u64(header.current_epoch);
     out.u64(header.config_epoch);

@@ -1,8 +1,9 @@
-//! Extensions of a heartbeat: typed records that follow the gossip.
+//! Heartbeat extensions: typed records that follow the gossip.
 //!
-//! Types 0 to 3 mean the same for Redis and Valkey. Higher types do not: type 4 is an address for clients in Valkey, and a
-//! secret in Redis 8. (Valkey takes Redis's secret for an address, and sends its clients there.) So types 4 to 8 are read in
-//! Valkey's sense only from a node whose flags show that it is a Valkey node, and written only to such nodes.
+//! Types 0 to 3 mean the same in Redis and Valkey, but higher types do not: type 4 is a client
+//! address in Valkey and a secret in Redis 8. (Valkey mistakes Redis's secret for an address, and
+//! sends its clients there.) So types 4 to 8 are read with Valkey's meaning only from nodes whose
+//! flags identify them as Valkey, and are sent only to such nodes.
 
 use std::net::IpAddr;
 
@@ -11,12 +12,13 @@ use super::layout::{EXTENSION_ALIGNMENT, EXTENSION_HEADER_BYTES, extension_kind 
 use crate::announce::{is_host_name, is_name};
 use crate::message::{Extension, NodeFlags, ShardPorts};
 
-/// Whether a node with these flags means by types 4 to 8 what Valkey means. Redis sets no such bit for itself.
+/// Whether a node with these flags uses Valkey's meaning of types 4 to 8. Redis does not set this
+/// flag for itself.
 fn is_valkey(peer: NodeFlags) -> bool {
     peer.has(NodeFlags::LIGHT_PUBLISH)
 }
 
-/// Whether the peer reads it as it is meant.
+/// Whether a peer with these flags will interpret the extension correctly.
 pub fn is_for(peer: NodeFlags, extension: &Extension) -> bool {
     peer.has(NodeFlags::EXTENSIONS)
         && match extension {
@@ -89,7 +91,7 @@ pub fn read(input: &mut Reader, sender: NodeFlags) -> Result<Extension, Fault> {
         .unwrap_or_else(|| Extension::Unknown { kind, body: body.to_vec() }))
 }
 
-/// `None`: not known, or its body is not what its type says.
+/// Decodes an extension's body. Returns `None` if the type is unknown or the body is invalid.
 fn meaning(number: u16, body: &[u8], sender: NodeFlags) -> Option<Extension> {
     let mut input = Reader(body);
     let name = || text(body).filter(|text| is_name(text)).map(str::to_owned);

@@ -1,4 +1,4 @@
-//! Cuts the bytes of a link into messages.
+//! Splits the byte stream of a link into messages.
 
 use super::bytes::Reader;
 use super::decode::{Start, decode};
@@ -7,27 +7,28 @@ use super::{Error, Received};
 use crate::id::NodeId;
 use crate::message::{Header, NodeFlags};
 
-/// The receiving end of a link: bytes go in as they come, whole messages come out.
+/// The incremental decoder for a link: push bytes as they arrive, and take complete messages.
 ///
-/// It holds what was pushed and not taken: part of one message, if [`Frames::take`] is called until it gives nothing. Of
-/// messages of a type that we do not know (those of modules, or of later versions) it holds nothing: they are passed over.
+/// It buffers at most one partial message, provided that [`Frames::take`] is called until it
+/// returns `None`. Messages of unknown types, from modules or later versions, are skipped without
+/// being buffered.
 #[derive(Debug)]
 pub struct Frames {
     bytes: Vec<u8>,
-    /// How many of them were taken.
+    /// The number of bytes at the front of `bytes` that have been consumed.
     taken: usize,
-    /// How many of those to come belong to a message that is passed over.
+    /// The number of future bytes that belong to a message being skipped.
     passing: usize,
     message_bytes_max: usize,
     announced: NodeFlags,
 }
 
-/// More room than this is given back when it is empty.
+/// An empty buffer with more capacity than this is freed.
 const KEPT_BYTES_MAX: usize = 64 * 1024;
 
 impl Frames {
-    /// `message_bytes_max`: what is longer is an error. Published messages alone may need more than some hundred KiB; the
-    /// longest heartbeat that anybody can send has some 10 MiB.
+    /// Creates a decoder that rejects messages longer than `message_bytes_max`. Normally only
+    /// Pub/Sub messages exceed a few hundred KiB. The longest possible heartbeat is about 10 MiB.
     pub fn new(message_bytes_max: usize) -> Frames {
         Frames {
             bytes: Vec::new(),
@@ -38,8 +39,9 @@ impl Frames {
         }
     }
 
-    /// What the peer has said on this link that it reads, for [`super::encode`]: [`NodeFlags::EXTENSIONS`] and
-    /// [`NodeFlags::LIGHT_PUBLISH`]. On a new link to a node that is known, its flags in the state say so before it does.
+    /// Returns the capabilities that the peer has announced on this link, for [`super::encode`]:
+    /// [`NodeFlags::EXTENSIONS`] and [`NodeFlags::LIGHT_PUBLISH`]. On a new link to a known node,
+    /// its flags in the state provide them earlier.
     pub fn announced(&self) -> NodeFlags {
         self.announced
     }
@@ -51,7 +53,8 @@ impl Frames {
         self.bytes.extend_from_slice(&bytes[passed..]);
     }
 
-    /// The next message; `None`: its end has not come. After an error the link is to be closed.
+    /// Returns the next message, or `None` if it is incomplete. The link must be closed after an
+    /// error.
     pub fn take(&mut self) -> Result<Option<Received>, Error> {
         loop {
             let rest = &self.bytes[self.taken..];
@@ -79,7 +82,8 @@ impl Frames {
         self.bytes.len() - self.taken
     }
 
-    /// The sender of a message that has arrived in part, as soon as it is known.
+    /// Returns the sender of a partially received message, once that part of the header has
+    /// arrived.
     pub fn sender(&self) -> Option<NodeId> {
         let rest = &self.bytes[self.taken..];
         let start = Start::read(rest).ok()??;
@@ -94,7 +98,8 @@ impl Frames {
     }
 }
 
-/// Redis says that it reads extensions with heartbeats only.
+/// Updates a peer's capabilities from a header. Extension support is never cleared, because Redis
+/// signals it only in heartbeats.
 fn announced(before: NodeFlags, header: &Header) -> NodeFlags {
     let mut announced = before;
     announced.set(NodeFlags::LIGHT_PUBLISH, header.flags.has(NodeFlags::LIGHT_PUBLISH));

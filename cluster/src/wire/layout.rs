@@ -5,7 +5,7 @@ use crate::slots::SET_BYTES;
 pub const SIGNATURE: &[u8; 4] = b"RCmb";
 pub const VERSION: u16 = 1;
 
-/// Types of messages.
+/// Message type numbers.
 pub mod kind {
     pub const PING: u16 = 0;
     pub const PONG: u16 = 1;
@@ -17,9 +17,9 @@ pub mod kind {
     pub const UPDATE: u16 = 7;
     pub const MANUAL_FAILOVER_START: u16 = 8;
     pub const PUBLISH_SHARD: u16 = 10;
-    /// Since Valkey 9.2.
+    /// A refused vote, supported since Valkey 9.2.
     pub const AUTH_NACK: u16 = 11;
-    /// Among our nodes only.
+    /// This type and `END_MOVE` are used only between Ringfort nodes.
     pub const GRANT_SLOTS: u16 = 0x100;
     pub const END_MOVE: u16 = 0x101;
 
@@ -27,41 +27,44 @@ pub mod kind {
     pub const LIGHT: u16 = 0x8000;
 }
 
-/// Types of a heartbeat's extensions.
+/// Type numbers of heartbeat extensions.
 pub mod extension_kind {
     pub const HOST_NAME: u16 = 0;
     pub const HUMAN_NAME: u16 = 1;
     pub const FORGOTTEN: u16 = 2;
     pub const SHARD_ID: u16 = 3;
-    /// To Valkey. Redis 8 sends a secret of its own under this number.
+    /// Valkey's meaning of this type. Redis 8 uses the same number for a secret.
     pub const CLIENT_IPV4: u16 = 4;
     pub const CLIENT_IPV6: u16 = 5;
     pub const CLIENT_PORT: u16 = 6;
     pub const CLIENT_TLS_PORT: u16 = 7;
     pub const AVAILABILITY_ZONE: u16 = 8;
-    /// Ours.
+    /// A Ringfort extension for per-worker ports.
     pub const SHARD_PORTS: u16 = 0x100;
 }
 
-/// Bits of the first byte of message flags.
+/// This and the next two constants are bits of the first byte of the message flags.
 pub const PAUSED: u8 = 1 << 0;
 pub const FORCE_ACK: u8 = 1 << 1;
 pub const READS_EXTENSIONS: u8 = 1 << 2;
 
-/// Bits of the third, which only our nodes use.
+/// This and the next three constants are bits of the third byte of the message flags, which only
+/// Ringfort uses.
 pub const RETURNING: u8 = 1 << 0;
 pub const UNCONFIRMED: u8 = 1 << 1;
 pub const OUTVOTES: u8 = 1 << 2;
 pub const RINGFORT: u8 = 1 << 7;
 
 pub const ID_BYTES: usize = 40;
-/// An address is text, zeroes behind it.
+/// The size of an address field, which holds zero-padded text.
 pub const IP_BYTES: usize = 46;
 pub const RESERVED_BYTES: usize = 30;
 
-/// Signature, length, version, a port, type, a count.
+/// The size of the light header: signature, length, version, port, type and count.
 pub const LIGHT_HEADER_BYTES: usize = 4 + 4 + 2 + 2 + 2 + 2;
-/// Behind that: two epochs and the offset, sender, slots, primary, address, extensions, two ports, flags, state, flags.
+/// The size of the full header. After the light header come two epochs, offset, sender, slots,
+/// primary, address, extension count, reserved bytes, two ports, node flags, state and message
+/// flags.
 pub const HEADER_BYTES: usize = LIGHT_HEADER_BYTES
     + 3 * 8
     + ID_BYTES
@@ -72,25 +75,26 @@ pub const HEADER_BYTES: usize = LIGHT_HEADER_BYTES
     + RESERVED_BYTES
     + 3 * 2
     + 4;
-/// Behind the two epochs and the offset.
+/// The byte offset of the sender's ID, which follows the two epochs and the replication offset.
 pub const SENDER_AT: usize = LIGHT_HEADER_BYTES + 3 * 8;
-/// Id, two times, address, two ports, flags, a port, two bytes that nobody uses.
+/// The size of a gossip entry: ID, two timestamps, address, two ports, flags, TLS port and two
+/// unused bytes.
 pub const GOSSIP_BYTES: usize = ID_BYTES + 2 * 4 + IP_BYTES + 5 * 2;
-/// Length, type, two bytes that nobody uses.
+/// The size of an extension's header: length, type and two unused bytes.
 pub const EXTENSION_HEADER_BYTES: usize = 8;
-/// The length of an extension is a multiple of it.
+/// The length of every extension is a multiple of this.
 pub const EXTENSION_ALIGNMENT: usize = 8;
-/// Two lengths.
+/// The size of the channel length and message length fields in a Pub/Sub message.
 pub const PUBLISH_BYTES: usize = 2 * 4;
 pub const UPDATE_BYTES: usize = 8 + ID_BYTES + SET_BYTES;
-/// The name of a move, an epoch.
+/// The size of a slot migration message's body: the migration's name and an epoch.
 pub const MOVE_BYTES: usize = ID_BYTES + 8;
-/// Epoch, reason, seven zeroes.
+/// The size of a vote refusal's body: epoch, reason and seven zero bytes.
 pub const AUTH_NACK_BYTES: usize = 16;
 
 const _: () = assert!(HEADER_BYTES == 2256 && LIGHT_HEADER_BYTES == 16);
 const _: () = assert!(IP_BYTES == crate::announce::IP_BYTES_MAX + 1);
 const _: () = assert!(GOSSIP_BYTES == 104 && UPDATE_BYTES == 2096);
 
-/// What the extensions of one heartbeat may take: as much as 65,535 forgotten nodes.
+/// The maximum total size of one heartbeat's extensions: enough for 65,535 forgotten nodes.
 pub const EXTENSIONS_BYTES_MAX: usize = u16::MAX as usize * (EXTENSION_HEADER_BYTES + ID_BYTES + 8);

@@ -1,13 +1,16 @@
-//! The binary encoding of the cluster bus: between bytes and [`Message`], for a stream of messages.
+//! The binary encoding of the cluster bus, which converts between a byte stream and [`Message`]s.
 //!
-//! A message starts with its own length. The decoder believes it only if it is the sum of the message's parts. It allocates
-//! memory for bytes that have arrived, never for bytes that were announced.
+//! A message starts with its length. The decoder accepts it only if it equals the sum of the
+//! message's parts, and allocates memory only for bytes that have arrived, never for announced
+//! ones.
 //!
-//! Absent: sockets, and who may send what. The state machine decides that.
+//! This module has no sockets, and leaves it to the state machine to decide which senders are
+//! allowed.
 //!
-//! Source: Valkey 9.1 `src/cluster_legacy.h` (`clusterMsg`, `clusterMsgLight`, `clusterMsgPingExt`), and bytes captured from
-//! Redis 7.0, Redis 8.0 and Valkey 9.1 (`fixtures/`). All numbers are big endian. The bus is assumed to run without TLS: with
-//! TLS the two client ports change places ([`Message::swap_ports_for_tls`]).
+//! Source: Valkey 9.1 `src/cluster_legacy.h` (`clusterMsg`, `clusterMsgLight`,
+//! `clusterMsgPingExt`), and bytes captured from Redis 7.0, Redis 8.0 and Valkey 9.1 (`fixtures/`).
+//! All numbers are big-endian. The bus is assumed to run without TLS; with TLS the two client ports
+//! are swapped ([`Message::swap_ports_for_tls`]).
 
 mod bytes;
 mod decode;
@@ -23,41 +26,43 @@ pub use frames::Frames;
 
 use crate::message::{Body, Message};
 
-/// What a peer has sent.
+/// A decoded message from a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Received {
     Message(Box<Message>),
-    /// PUBLISH or PUBLISHSHARD with the light header, which does not say who sent it: the link's peer did.
+    /// PUBLISH or PUBLISHSHARD with the light header, which names no sender. The sender is the
+    /// link's peer.
     Light(Body),
 }
 
-/// What was wrong with a peer's bytes. What follows them cannot be trusted, so its link is to be closed.
+/// A protocol error in a peer's input. The rest of the stream cannot be trusted, so the link must
+/// be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Error {
-    /// This is not the cluster bus.
+    /// The input does not start with the cluster bus signature.
     Signature,
-    /// The message is longer than this node takes.
+    /// The message exceeds this node's size limit.
     TooLong { announced: usize, bytes_max: usize },
-    /// The announced length is not what a message of this type and its parts add up to.
+    /// The announced length does not match the message's type and contents.
     Length { kind: u16, announced: usize },
-    /// A node is named by something that is no node's name.
+    /// The message contains an invalid node ID.
     Name { kind: u16 },
 }
 
 impl std::fmt::Display for Error {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Error::Signature => out.write_str("not a message of the cluster bus"),
+            Error::Signature => out.write_str("not a cluster bus message"),
             Error::TooLong { announced, bytes_max } => {
-                write!(out, "a message of {announced} bytes, and at most {bytes_max} are taken")
+                write!(out, "message of {announced} bytes exceeds the limit of {bytes_max}")
             }
             Error::Length { kind, announced } => {
                 write!(
                     out,
-                    "a message of type {kind} cannot be {announced} bytes long with these parts"
+                    "invalid length {announced} for a message of type {kind} with these contents"
                 )
             }
-            Error::Name { kind } => write!(out, "a message of type {kind} names a node wrongly"),
+            Error::Name { kind } => write!(out, "invalid node ID in a message of type {kind}"),
         }
     }
 }

@@ -15,7 +15,7 @@ mod captured;
 const VALKEY: NodeFlags = NodeFlags::EXTENSIONS.with(NodeFlags::LIGHT_PUBLISH);
 const BYTES_MAX: usize = 1 << 24;
 
-/// All messages in `bytes`, pushed in pieces of `piece` bytes.
+/// Decodes all messages in `bytes`, pushing `piece` bytes at a time.
 fn receive(bytes: &[u8], piece: usize) -> Result<Vec<Received>, Error> {
     let mut frames = Frames::new(BYTES_MAX);
     let mut received = Vec::new();
@@ -145,7 +145,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn messages_come_out_as_they_went_in(messages in vec(message(), 1..4), piece in 1..5000_usize) {
+    fn messages_round_trip(messages in vec(message(), 1..4), piece in 1..5000_usize) {
         let bytes: Vec<u8> = messages.iter().flat_map(|each| encode(each, VALKEY).unwrap()).collect();
         let expected: Vec<Received> = messages
             .into_iter()
@@ -167,14 +167,14 @@ proptest! {
     }
 
     #[test]
-    fn random_bytes_are_refused_or_waited_with(bytes in vec(any::<u8>(), 0..400), piece in 1..400_usize) {
+    fn random_bytes_never_panic(bytes in vec(any::<u8>(), 0..400), piece in 1..400_usize) {
         let _ = receive(&bytes, piece);
         let _ = receive(&[b"RCmb\0\0\0".as_slice(), &bytes].concat(), piece);
     }
 
-    /// What is read is never more than what was sent, whatever it says of itself.
+    /// A decoded message is never larger than its input, whatever lengths the input announces.
     #[test]
-    fn a_changed_or_cut_message_does_no_harm(
+    fn corrupt_or_truncated_message_is_handled_safely(
         message in message(),
         changes in vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
         in_start in vec((4..16_usize, any::<u8>()), 0..2),
@@ -195,14 +195,14 @@ proptest! {
         for received in receive(&bytes, bytes.len()).unwrap_or_default() {
             if let Received::Message(message) = received {
                 let again = encode(&message, VALKEY).map_or(0, |bytes| bytes.len());
-                // Its addresses are as long as before, its texts not longer.
+                // Addresses keep their size when re-encoded, and strings do not grow.
                 prop_assert!(again <= bytes.len());
             }
         }
     }
 }
 
-/// A valid PING without gossip.
+/// Returns a valid encoded PING without gossip.
 fn ping() -> Vec<u8> {
     let header = Header {
         sender: NodeId::from_random([7; 20]),
@@ -234,7 +234,7 @@ fn check_refused(change: impl FnOnce(&mut Vec<u8>), error: Error) {
 }
 
 #[test]
-fn lengths_that_do_not_add_up_are_refused_before_the_rest_has_come() {
+fn invalid_lengths_are_rejected_early() {
     let length =
         |bytes: &mut Vec<u8>, length: u32| bytes[4..8].copy_from_slice(&length.to_be_bytes());
     check_refused(|bytes| bytes[0] = b'X', Error::Signature);
@@ -255,7 +255,7 @@ fn lengths_that_do_not_add_up_are_refused_before_the_rest_has_come() {
 }
 
 #[test]
-fn messages_of_modules_and_of_later_versions_are_passed_over() {
+fn module_and_unknown_messages_are_skipped() {
     let mut stream = Vec::new();
     for (at, byte) in [(13, 9), (13, 77), (9, 2)] {
         let mut strange = ping();

@@ -10,7 +10,7 @@ use ringfort_server::tasks::{Handle, blocking, sleep_ms};
 use super::connecting::Attempt;
 use super::{Control, Data, Order, SlotMap};
 
-/// Brings to the disk what was written without waiting for that; for all that is written meanwhile, once.
+/// Fsyncs nodes.conf after a delay, covering all unsynced writes made in the meantime.
 async fn sync_later<D: Data>(control: &Handle<Control<D>>) {
     const DELAY_MS: u64 = 1_000;
     sleep_ms(control, DELAY_MS).await;
@@ -20,12 +20,13 @@ async fn sync_later<D: Data>(control: &Handle<Control<D>>) {
         control.file.syncer()
     };
     if let Err(error) = blocking(control, sync).await.and_then(|synced| synced) {
-        crate::warning!("The cluster's configuration may not outlast a loss of power: {error}");
+        crate::warning!("Failed to fsync the cluster config file, so it may not survive a power loss: {error}");
     }
 }
 
 impl<D: Data> Control<D> {
-    /// Carries out actions, up to one that has to wait until nodes.conf is synced.
+    /// Carries out the machine's actions, stopping at one that must wait until nodes.conf is
+    /// synced.
     pub(super) fn carry_out(&mut self) {
         while let Some(action) = self.machine.poll_action() {
             self.actions.push_back(action);
@@ -46,7 +47,7 @@ impl<D: Data> Control<D> {
             Action::Disconnect(link) => self.close_link(link),
             Action::Send { link, message } => self.send_on(link, message),
             Action::SlotsChanged => self.order_map(),
-            // Whether the histories have anything in common, the two nodes find out by their names.
+            // The two nodes find out from their replication IDs whether they share a history.
             Action::Follow { ip, ports, .. } => {
                 self.follows_ordered += 1;
                 let port = ports.for_clients(self.machine.config().tls_replication);
@@ -98,13 +99,13 @@ impl<D: Data> Control<D> {
         D::order(self, Order::Map(Arc::new(map)));
     }
 
-    /// The data side wants to know whether its slot map is still right.
+    /// Sends the data workers a fresh slot map, when they ask whether theirs is still valid.
     pub fn confirm_map(&mut self) {
         self.advance();
         self.order_map();
     }
 
-    /// Writes nodes.conf. If the write is to be `synced`, the actions behind it wait until it is.
+    /// Writes nodes.conf. If `synced` is set, later actions wait until the file is fsynced.
     pub(super) fn write_state(&mut self, synced: bool) {
         self.writing.holds_actions |= synced;
         self.writing.next = Some(synced || self.writing.next == Some(true));
@@ -122,7 +123,8 @@ impl<D: Data> Control<D> {
         let control = self.server.handle();
         self.server.spawn(async move {
             if let Err(error) = written.await {
-                // As the peers: a vote that is not on the disk may be given twice.
+                // Exit as Redis and Valkey do, because a vote that is not on disk could be cast
+                // twice.
                 crate::warning!("Fatal: can't update cluster config file: {error}. Exiting.");
                 crate::startup::temporary_files::exit(1);
             }

@@ -1,8 +1,8 @@
-//! Links of the cluster bus: connections that carry the bus's messages in both directions.
+//! Cluster bus links: connections that carry bus messages in both directions.
 //!
-//! Messages that clients publish have a low priority: heartbeats and votes are sent first. The queue of published messages is
-//! limited. A node that does not keep up misses some of them, as a slow subscriber does, but it does not miss that its
-//! primary has failed.
+//! Pub/Sub messages have low priority, so heartbeats and votes are sent first. Their queue is
+//! bounded. A node that cannot keep up misses some Pub/Sub messages, like a slow subscriber, but
+//! still learns that its primary has failed.
 
 use std::collections::VecDeque;
 use std::os::fd::AsRawFd;
@@ -19,14 +19,15 @@ use ringfort_tls::looks_like_tls;
 
 use super::{Control, Data};
 
-/// The longest message that is taken: what a client may publish, and what a heartbeat of a thousand nodes needs.
+/// The maximum size of a received message. It covers the largest Pub/Sub message and a heartbeat in
+/// a cluster of a thousand nodes.
 const MESSAGE_BYTES_MAX: usize = 512 << 20;
 
-/// Limit for a sender that is not a member, each way: for the part of a message that has arrived, and for output that it has
-/// not read. A heartbeat that names two thousand nodes is as long.
+/// The buffer limit for a non-member, applied separately to a partially received message and to
+/// unread output. It is about the size of a heartbeat that describes two thousand nodes.
 const STRANGER_BYTES_MAX: usize = 256 << 10;
 
-/// What clients publish and has not been sent on a link, at most.
+/// The maximum number of bytes of Pub/Sub messages queued on one link.
 const PUBLISHED_BYTES_MAX: usize = 64 << 20;
 
 pub struct BusLink {
@@ -44,14 +45,14 @@ impl BusLink {
     }
 }
 
-/// Whether it is a client's message, which may wait, and be lost.
+/// Whether `body` is a Pub/Sub message, which may be delayed or dropped.
 fn is_published(body: &Body) -> bool {
     matches!(body, Body::Publish { .. } | Body::PublishShard { .. })
 }
 
-/// With nothing more urgent to send, what clients have published goes on its way.
+/// Moves queued Pub/Sub messages to a link's output, if it has nothing more urgent to send.
 pub fn send_published<D: Data>(connection: &mut Connection<Control<D>>) {
-    /// Few at a time: what comes behind them may be urgent.
+    /// The batch size. It is small because an urgent message may have to queue behind it.
     const BYTES_MAX: usize = 64 << 10;
     if connection.is_sending || !connection.output.is_empty() {
         return;
@@ -67,9 +68,9 @@ pub fn send_published<D: Data>(connection: &mut Connection<Control<D>>) {
 }
 
 impl<D: Data> Control<D> {
-    /// Another node has connected.
+    /// Accepts an inbound bus connection from another node.
     pub(super) fn accept_link(&mut self, socket: Stream) {
-        // `tls-cluster` may have changed during its handshake.
+        // `tls-cluster` may have changed during the connection's handshake.
         if socket.is_tls() != self.machine.config().tls_bus {
             return;
         }
@@ -81,10 +82,10 @@ impl<D: Data> Control<D> {
         self.attach_link(id, None, socket);
     }
 
-    /// A link that the machine asked for is there.
+    /// Attaches an outbound connection that the machine requested.
     pub(super) fn link_opened(&mut self, id: LinkId, node: NodeId, socket: Stream) {
         let local = listen::local_ip(socket.as_raw_fd());
-        // The machine may have given it up meanwhile.
+        // The machine may have closed the link in the meantime.
         let (true, Some(local)) = (self.links.contains_key(&id), local) else { return };
         self.attach_link(id, Some(node), socket);
         self.machine.link_up(self.now_ms(), id, local.to_canonical());
@@ -105,14 +106,15 @@ impl<D: Data> Control<D> {
         self.links.insert(id, Some(index));
     }
 
-    /// A connection has ended, or could not be made.
+    /// Tells the machine that a link was closed or could not be opened.
     pub(super) fn link_ended(&mut self, id: LinkId) {
         if self.links.remove(&id).is_some() {
             self.machine.link_down(self.now_ms(), id);
         }
     }
 
-    /// The machine opens them again. After `tls-cluster yes` they would stay in plain text for as long as they last.
+    /// Closes all links, which the machine then reopens. Otherwise existing links would stay in
+    /// plain text after `tls-cluster yes`.
     pub(super) fn end_all_links(&mut self) {
         for (id, index) in self.links.clone() {
             match index {
@@ -128,7 +130,8 @@ impl<D: Data> Control<D> {
         }
     }
 
-    /// Bytes from another node. The machine looks at them when the sockets have been served.
+    /// Decodes bytes received on a link and queues the messages. The machine handles them after all
+    /// sockets have been served.
     pub(super) fn receive(
         &mut self,
         index: u32,
@@ -152,12 +155,12 @@ impl<D: Data> Control<D> {
                 }
                 Ok(None) if link.frames.held_bytes() <= STRANGER_BYTES_MAX => return,
                 Ok(None) if self.is_member(link.frames.sender().or(link.node)) => return,
-                Ok(None) => break "it is from no node that we know, and sends too much".to_owned(),
+                Ok(None) => break "an unknown node sent too much data".to_owned(),
                 Err(_) if is_first && looks_like_tls(data) => break tls::AT_PLAIN_PORT.to_owned(),
                 Err(error) => break error.to_string(),
             }
         };
-        // What has come is of no use any more.
+        // Discard the buffered input.
         link.frames = Frames::new(MESSAGE_BYTES_MAX);
         self.complain(&connection.peer, &fault);
         connection.close_after_reply = true;
@@ -168,7 +171,8 @@ impl<D: Data> Control<D> {
         node.is_some_and(|node| self.machine.state().member(&node).is_some())
     }
 
-    /// Logs why a link is being closed. That happens once a minute at most: unknown senders could fill the disk otherwise.
+    /// Logs why a link is being closed, at most once a minute so that unknown senders cannot fill
+    /// the disk.
     fn complain(&mut self, peer: &str, fault: &str) {
         let now_ms = self.now_ms();
         if self.complained_ms.is_none_or(|told_ms| now_ms >= told_ms + 60_000) {
@@ -177,7 +181,7 @@ impl<D: Data> Control<D> {
         }
     }
 
-    /// Sends a message in the form that the link's other end reads.
+    /// Encodes a message in the format that the link's peer supports, and queues it for sending.
     pub(super) fn send_on(&mut self, id: LinkId, mut message: Message) {
         let Some(Some(index)) = self.links.get(&id).copied() else { return };
         let Some(connection) = self.server.connection(index) else { return };
@@ -187,7 +191,7 @@ impl<D: Data> Control<D> {
             && node.is_none_or(|node| node.is_in_handshake())
         {
             let peer = connection.peer.clone();
-            self.complain(&peer, "it is from no node that we know, and reads no answers");
+            self.complain(&peer, "an unknown node is not reading its replies");
             return self.close_connection(index);
         }
         let flags = node.map_or(NodeFlags::default(), |node| node.flags);
@@ -210,7 +214,7 @@ impl<D: Data> Control<D> {
         self.server.list_dirty(index);
     }
 
-    /// For CLUSTER LINKS.
+    /// Returns the description of each link, for CLUSTER LINKS.
     pub(super) fn link_reports(&mut self) -> Vec<Link> {
         let links: Vec<_> = self.machine.links().collect();
         let started_ms = self.machine.state().unix_zero_ms;
@@ -226,7 +230,7 @@ impl<D: Data> Control<D> {
             })
         });
         let mut reports: Vec<Link> = reports.collect();
-        // The two of a node together.
+        // List the two links of each node together.
         reports.sort_by_key(|link| (link.node, link.is_inbound));
         reports
     }

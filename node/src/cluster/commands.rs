@@ -1,4 +1,4 @@
-//! CLUSTER subcommands that the control core answers.
+//! CLUSTER subcommands that the control worker answers.
 
 use ringfort_cluster::machine::{self, Reply as Answer};
 use ringfort_cluster::slots::SlotSet;
@@ -11,20 +11,22 @@ use ringfort_server::Handle;
 
 use super::{Control, Data};
 
-/// How many keys there are, which some commands want to know.
+/// The key counts that some CLUSTER subcommands need.
 #[derive(Clone, Copy, Debug)]
 pub struct Keys {
     pub in_all: usize,
-    /// In the slot that the command names.
+    /// The number of keys in the slot that the command names.
     pub in_slot: usize,
 }
 
-/// A reply to a subcommand that only reads waits until the cores use the map that it describes, but no longer than this, in
-/// milliseconds: a long command may keep a core busy.
+/// The longest time, in milliseconds, that a read-only subcommand waits for all workers to use the
+/// slot map that its reply describes. The limit is needed because a long command may keep a worker
+/// busy.
 const LOOK_MS: u64 = 1_000;
 
-/// Replies when a change is in force on every core, and written to nodes.conf. The file is synced about a second later,
-/// unless the state machine needs that at once.
+/// Runs a CLUSTER subcommand, and returns its reply once any change is in effect on every worker
+/// and written to nodes.conf. The file is fsynced about a second later, unless the state machine
+/// needs that immediately.
 pub async fn answer<D: Data>(
     control: Handle<Control<D>>,
     args: OwnedArgs,
@@ -53,7 +55,7 @@ pub async fn answer<D: Data>(
 }
 
 impl<D: Data> Control<D> {
-    /// Returns the reply, and whether the command has only looked.
+    /// Runs a CLUSTER subcommand. Returns the reply, and whether the subcommand was read-only.
     fn answer(
         &mut self,
         args: &OwnedArgs,
@@ -79,7 +81,7 @@ impl<D: Data> Control<D> {
         Ok((bytes, only_looks))
     }
 
-    /// The commands that only look.
+    /// Answers the read-only subcommands and CLUSTER SAVECONFIG.
     fn tell(&mut self, args: &Args, client: Client, reply: &mut Reply) -> Result<(), Error> {
         let view = View { client, ..self.view() };
         let name = String::from_utf8_lossy(args.at(1)).to_ascii_lowercase();
@@ -97,23 +99,24 @@ impl<D: Data> Control<D> {
                 self.write_state(true);
                 reply.ok();
             }
-            // The machine did not know what to do with so many arguments.
+            // The machine rejected the number of arguments.
             _ => return Err(Error::arity(command_table::resolve(args)?.name)),
         }
         Ok(())
     }
 
-    /// The text of CLUSTER INFO.
+    /// Returns the text of CLUSTER INFO.
     pub fn info(&self) -> String {
         view::info(self.machine.state(), &self.traffic)
     }
 
-    /// The text of CLUSTER NODES.
+    /// Returns the text of CLUSTER NODES.
     pub fn nodes(&self, is_tls: bool) -> String {
         View { client: Client { is_tls, ..Client::default() }, ..self.view() }.nodes()
     }
 
-    /// See [`machine::Machine::hear_streamed`].
+    /// Applies a CLUSTER command from the primary's replication stream. See
+    /// [`machine::Machine::hear_streamed`].
     pub fn hear_streamed(&mut self, args: &Args) -> Result<(), Error> {
         let now_ms = self.now_ms();
         let heard = self.machine.hear_streamed(now_ms, args);
@@ -121,21 +124,22 @@ impl<D: Data> Control<D> {
         heard
     }
 
-    /// A client of this node has published a message.
+    /// Forwards a message published by a local client to the other nodes.
     pub fn publish(&mut self, channel: &[u8], message: &[u8], is_sharded: bool) {
         let now_ms = self.now_ms();
         self.machine.publish(now_ms, channel, message, is_sharded);
         self.carry_out();
     }
 
-    /// See [`machine::Machine::keys_found`].
+    /// Reports which slots have keys on this node. See [`machine::Machine::keys_found`].
     pub fn keys_found(&mut self, slots: &SlotSet) {
         let now_ms = self.now_ms();
         self.machine.keys_found(now_ms, slots);
         self.carry_out();
     }
 
-    /// CLUSTER SETSLOT for each slot that is open for resharding, for replicas that have not heard of it.
+    /// Returns a CLUSTER SETSLOT command for each migrating or importing slot, to send to replicas
+    /// that do not know of it.
     pub fn open_slots(&self) -> Vec<[String; 5]> {
         let state = self.machine.state();
         let migrating = state.migrating.iter().map(|(slot, to)| (slot, "MIGRATING", to));
@@ -147,23 +151,23 @@ impl<D: Data> Control<D> {
         open.collect()
     }
 
-    /// Whether the cluster counts this node's vote.
+    /// Whether this node is a primary with slots, and so has a vote.
     pub fn is_voter(&self) -> bool {
         self.machine.state().myself().may_vote()
     }
 
-    /// The data follow the primary that they were told to.
+    /// Reports that the data side has carried out an order to follow a primary.
     pub fn follows(&mut self) {
         self.follows_ordered -= 1;
     }
 
-    /// Every core that holds data has this map.
+    /// Reports that every data worker uses the slot map with this number.
     pub fn map_in_force(&mut self, number: u64) {
         self.maps.1 = number;
         self.wake_settled_waiters();
     }
 
-    /// Writes stand still at this offset.
+    /// Reports that writes are paused at this replication offset.
     pub fn writes_paused(&mut self, offset: u64) {
         let now_ms = self.now_ms();
         self.machine.writes_paused(now_ms, offset);

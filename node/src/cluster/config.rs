@@ -1,4 +1,4 @@
-//! Turns the configuration's directives for the cluster into settings of its state machine.
+//! Converts the cluster directives of the configuration into settings for the state machine.
 
 use std::net::IpAddr;
 
@@ -10,11 +10,12 @@ use ringfort_cluster::view::Endpoint;
 
 use crate::config::{Config, EndpointType};
 
-/// Above the port for clients, unless `cluster-port` is set.
+/// The offset of the bus port from the client port, unless `cluster-port` is set.
 const BUS_PORT_ABOVE: u16 = 10_000;
 
-/// The port of the cluster bus, for a node with this many workers. Startup and `ringfort check` both
-/// call this. Error: there is no such port, or two of the node's listeners need the same port.
+/// Returns the cluster bus port for a node with this many workers. Both startup and
+/// `ringfort check` call this. Fails if the port is out of range, or if two of the node's listeners
+/// need the same port.
 pub fn validate_ports(config: &Config, workers: usize) -> Result<u16, String> {
     let bus = match config.cluster.cluster_port {
         0 => config.port_or_other(config.tls.tls_cluster).checked_add(BUS_PORT_ABOVE),
@@ -34,21 +35,22 @@ pub fn validate_ports(config: &Config, workers: usize) -> Result<u16, String> {
     };
     match [bus, tls].into_iter().find(is_shard_port) {
         Some(port) => {
-            Err(format!("'cluster-shard-ports' needs port {port}, which has another use"))
+            Err(format!("'cluster-shard-ports' needs port {port}, which is already the bus or TLS port"))
         }
         None => Ok(bus),
     }
 }
 
-/// Where each of so many cores is found by cluster clients: right behind the node's port. `None`: they are not asked for, or
-/// there are no such ports.
+/// Returns the per-worker client ports for `cores` workers, which directly follow the port `node`.
+/// Returns `None` if they are not enabled or are out of range.
 pub fn shard_ports(config: &Config, node: u16, cores: usize) -> Option<ShardPorts> {
     let are_wanted = config.cluster.cluster_shard_ports && config.network.port > 0;
     let first = node.checked_add(1).filter(|_| are_wanted)?;
     ShardPorts::new(first, u16::try_from(cores).ok()?)
 }
 
-/// `cores`: those that hold data. `bus_port`: where the node has listened since its start.
+/// Builds the state machine's settings. `cores` is the number of data workers, and `bus_port` is
+/// the bus port bound at startup.
 pub fn machine_config(config: &Config, cores: usize, bus_port: u16) -> machine::Config {
     let (cluster, valkey) = (&config.cluster, &config.valkey);
     let announced = |port: u16, own: u16| if port == 0 { own } else { port };
@@ -84,7 +86,7 @@ pub fn machine_config(config: &Config, cores: usize, bus_port: u16) -> machine::
     }
 }
 
-/// The address from which this node connects to others, if that is set.
+/// Returns the source address for connections to other nodes, if `bind-source-addr` is set.
 pub fn source_ip(config: &Config) -> Option<IpAddr> {
     config.network.bind_source_addr.to_string().parse().ok()
 }

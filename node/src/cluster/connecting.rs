@@ -1,5 +1,5 @@
-//! Opens connections to other nodes. Each attempt needs a thread until it succeeds or times out, so their number is limited,
-//! and further attempts wait in a queue.
+//! Opens connections to other nodes. Each attempt occupies a thread until it succeeds or times out,
+//! so their number is limited and further attempts are queued.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,12 +12,12 @@ use ringfort_server::outgoing;
 
 use super::{Control, Data};
 
-/// Attempts at a time to reach members, and nodes that this one was told to MEET. Only if a large cluster is down are there
-/// more that cannot be reached.
+/// The maximum number of concurrent connection attempts to members and to nodes named in CLUSTER
+/// MEET. It is reached only if a large cluster is down.
 const MEMBERS_MAX: usize = 500;
 
-/// Attempts at a time to reach unknown senders of MEET. They have a limit of their own, so that members are reached whatever
-/// addresses such senders name.
+/// The maximum number of concurrent connection attempts to unknown senders of MEET. The limit is
+/// separate, so that the addresses they announce cannot starve attempts to members.
 const STRANGERS_MAX: usize = 30;
 
 pub(super) struct Attempt {
@@ -27,7 +27,7 @@ pub(super) struct Attempt {
     pub bus_port: u16,
 }
 
-/// Of one kind.
+/// The running and queued connection attempts to either members or unknown nodes.
 #[derive(Default)]
 pub(super) struct Attempts {
     under_way: usize,
@@ -58,7 +58,7 @@ impl<D: Data> Control<D> {
             && self.attempts(is_stranger).under_way < most
             && let Some(attempt) = self.attempts(is_stranger).waiting.pop_front()
         {
-            // The machine may have given it up meanwhile.
+            // The machine may have closed the link in the meantime.
             if self.links.contains_key(&attempt.link) {
                 self.attempts(is_stranger).under_way += 1;
                 self.attempt(attempt, is_stranger);

@@ -1,6 +1,6 @@
-//! Faults on the cluster bus that tests switch on by DEBUG, with the names that Valkey has for them.
+//! Cluster bus fault injection, which tests enable with Valkey's DEBUG subcommands.
 //!
-//! Source: valkey `src/debug.c` and `src/cluster_legacy.c`, version 9.1.
+//! Source: Valkey 9.1 `src/debug.c` and `src/cluster_legacy.c`.
 
 use ringfort_cluster::id::NodeId;
 use ringfort_cluster::machine::{LinkId, number_of};
@@ -13,14 +13,14 @@ use super::{Control, Data};
 
 #[derive(Default)]
 pub(super) struct Faults {
-    /// Messages of this type, by its number on the wire, come to nothing: -2 for all.
+    /// The wire type number of received messages to drop, or -2 to drop all.
     lost: Option<i64>,
-    /// A link that has brought one is closed.
+    /// Whether a link is closed when one of its messages is dropped.
     closes_links: bool,
     pub(super) opens_no_links: bool,
 }
 
-/// DEBUG's subcommands that [`Control::take_fault`] knows.
+/// The DEBUG subcommands that [`Control::take_fault`] handles.
 pub const FAULTS: [&str; 5] = [
     "drop-cluster-packet-filter",
     "close-cluster-link-on-packet-drop",
@@ -49,7 +49,7 @@ impl<D: Data> Control<D> {
         Ok(())
     }
 
-    /// DEBUG CLUSTERLINK KILL to|from|all node-id
+    /// Handles `DEBUG CLUSTERLINK KILL to|from|all node-id`.
     fn break_links(&mut self, args: &Args) -> Result<(), Error> {
         if args.len() != 5 || !args.is(2, "kill") {
             return Err(Error::SYNTAX);
@@ -79,7 +79,7 @@ impl<D: Data> Control<D> {
         self.machine.link_down(self.now_ms(), link);
     }
 
-    /// Whether what has come over a link is to be lost.
+    /// Applies the packet filter to a received message, and returns whether it was dropped.
     pub(super) fn loses(&mut self, link: LinkId, received: &Received) -> bool {
         let body = match received {
             Received::Message(message) => &message.body,

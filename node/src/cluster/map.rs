@@ -1,8 +1,9 @@
-//! The slot map: which node serves which slot. Cores that hold data check every command against it, and find redirections in
-//! it.
+//! The slot map, which says which node serves each slot. Data workers check every command against
+//! it, and use it to build redirections.
 //!
-//! The control core makes a new map whenever slot owners, addresses, roles or the cluster's health change. Between two maps a
-//! core changes its own copy only by [`SlotMap::withhold`].
+//! The control worker builds a new map whenever slot owners, addresses, roles or the cluster's
+//! health change. Between two maps, a worker changes its own copy only through
+//! [`SlotMap::withhold`].
 
 use std::collections::BTreeMap;
 
@@ -16,29 +17,32 @@ use ringfort_core::slot::{SLOTS, Slot};
 
 #[derive(Clone, Debug)]
 pub struct SlotMap {
-    /// Counts the maps of this node.
+    /// The sequence number of this map on this node.
     pub number: u64,
-    /// Slots whose commands run here without a further check: this node owns them, they are not migrating, and the cluster
-    /// serves.
+    /// The slots whose commands run here without further checks: this node owns them, they are not
+    /// migrating, and the cluster is up.
     served: SlotSet,
     own: SlotSet,
-    /// Slots of this node's primary: reads of clients that said READONLY run here.
+    /// The slots of this node's primary, which READONLY clients may read here.
     copied: SlotSet,
-    /// Slots on their way to another node, with the address that clients are told.
+    /// The slots that are migrating away, each with the address for ASK redirections.
     leaving: BTreeMap<Slot, Address>,
-    /// Slots on their way here.
+    /// The slots that are being imported.
     coming: SlotSet,
-    /// Own slots that are closed for clients: another node may have claimed them already, or is about to get them.
+    /// Owned slots that are closed to clients, because another node may have claimed them or is
+    /// about to get them.
     withheld: SlotSet,
-    /// Writes wait for the next map, because a majority has not confirmed the slots of this node yet. `false` if writes are
-    /// refused anyway: clients that wait must hear that.
+    /// Whether writes must wait for the next map, because a majority has not yet confirmed this
+    /// node's slots. It is `false` if writes are refused anyway, so that waiting clients get the
+    /// error.
     pub holds_writes: bool,
-    /// Whether replicas may sync from this node. A primary that has restarted may have less data than they.
+    /// Whether replicas may sync from this node. A restarted primary may have less data than they
+    /// do.
     pub feeds_replicas: bool,
     service: Service,
-    /// By slot, a place in `nodes`.
+    /// For each slot, the index of its owner in `nodes`.
     owners: Box<[u16; SLOTS]>,
-    /// Where clients are sent.
+    /// The redirection addresses of the nodes that own slots.
     nodes: Vec<Address>,
 }
 
@@ -85,63 +89,65 @@ impl SlotMap {
         map
     }
 
-    /// Whether commands on keys of this slot run here without a further check.
+    /// Whether commands on keys in this slot run here without further checks.
     #[inline]
     pub fn serves(&self, slot: Slot) -> bool {
         self.served.contains(slot)
     }
 
-    /// Closes the slot for clients until the next map.
+    /// Closes the slot to clients until the next map.
     pub fn withhold(&mut self, slot: Slot) {
         self.served.remove(slot);
         self.withheld.insert(slot);
     }
 
-    /// Whether this node has no longer to do with the slot, neither as its owner nor as a replica of that.
+    /// Whether neither this node nor its primary owns the slot.
     pub fn has_left(&self, slot: Slot) -> bool {
         !self.own.contains(slot) && !self.copied.contains(slot)
     }
 
-    /// Whether all of these are this node's own.
+    /// Whether this node owns all of `slots`.
     pub fn owns(&self, slots: &SlotSet) -> bool {
         slots.without(&self.own).is_empty()
     }
 
-    /// Whether they are, and no other node may have claimed one.
+    /// Whether this node owns all of `slots`, and no other node may have claimed any of them.
     pub fn keeps(&self, slots: &SlotSet) -> bool {
         slots.without(&self.own.without(&self.withheld)).is_empty()
     }
 
-    /// Own slots that are no longer so in the `next` map.
+    /// Returns the slots that this node owns in this map but not in `next`.
     pub fn lost_to(&self, next: &SlotMap) -> SlotSet {
         self.own.without(&next.own)
     }
 
-    /// Slots that clients may have read here, and whose changes this node may not see with the `next` map: it has no more to do
-    /// with them, or they begin to migrate, so that new keys are made elsewhere.
+    /// Returns the slots that clients may have read here, but whose changes this node may miss
+    /// under the `next` map. Either the node no longer holds them, or they start migrating, so that
+    /// new keys are created elsewhere.
     pub fn unseen_in(&self, next: &SlotMap) -> SlotSet {
         let readable = self.own.with(&self.copied).with(&self.coming);
         let opened = next.leaving.keys().filter(|slot| !self.leaving.contains_key(slot));
         next.without_held(&readable).without(&next.coming).with(&opened.copied().collect())
     }
 
-    /// Those of a set that neither this node owns nor its primary.
+    /// Returns those of `slots` that neither this node nor its primary owns.
     pub fn without_held(&self, slots: &SlotSet) -> SlotSet {
         slots.without(&self.own).without(&self.copied)
     }
 
-    /// Whether keys of any of these have to do with this node: the slot is its own, its primary's, or on its way here.
+    /// Whether any of `slots` is owned by this node or its primary, or is being imported.
     pub fn has_any(&self, slots: &SlotSet) -> bool {
         self.without_held(slots).without(&self.coming) != *slots
     }
 
-    /// Whether keys of the slot may be elsewhere: it is on its way from here, or to here.
+    /// Whether the slot is migrating or importing, so that some of its keys may be on another node.
     pub fn is_open(&self, slot: Slot) -> bool {
         self.leaving.contains_key(&slot) || self.coming.contains(slot)
     }
 
-    /// What to answer a client whose command has keys in an open slot of which some are not `here`. `several`: it has
-    /// more than one.
+    /// Returns the ASK or TRYAGAIN error for a command on a migrating or importing slot whose keys
+    /// are not all present, or `None` if it may run. `here` says whether any of its keys are
+    /// present, and `several` whether it has more than one.
     pub fn redirection(
         &self,
         slot: Slot,
@@ -160,7 +166,8 @@ impl SlotMap {
         }
     }
 
-    /// Why a command on keys of `slot` does not run here.
+    /// Returns the error, such as MOVED or CLUSTERDOWN, for a command on `slot`, or `None` if it
+    /// may run on this node.
     #[cold]
     pub fn refusal(&self, slot: Slot, writes: bool, caller: Caller) -> Option<Error> {
         if self.serves(slot) {

@@ -1,4 +1,5 @@
-//! Loads this node's part in the cluster at the start, before there are any cores: from nodes.conf, or as a new node.
+//! Loads this node's cluster state at startup, before any worker exists: from nodes.conf, or as a
+//! new node.
 
 use std::net::IpAddr;
 use std::os::fd::OwnedFd;
@@ -21,14 +22,15 @@ pub struct Member {
     pub file: StateFile,
     pub endpoint: Endpoint,
     pub source_ip: Option<IpAddr>,
-    /// Where other nodes connect.
+    /// The listening sockets of the cluster bus.
     pub listeners: Vec<OwnedFd>,
     pub bus_port: u16,
 }
 
 impl Member {
-    /// `None`: the node is in no cluster. Error: a text for the log. `cores`: those that hold data. `random`: for a new node's
-    /// name, and the machine's seed.
+    /// Loads the cluster state and opens the bus port. Returns `Ok(None)` if cluster mode is
+    /// disabled, and a log message on error. `cores` is the number of data workers. `random`
+    /// supplies a new node's ID and the machine's seed.
     pub fn load(config: &Config, cores: usize, random: [u8; 20]) -> Result<Option<Member>, String> {
         if !config.cluster.cluster_enabled {
             return Ok(None);
@@ -40,8 +42,8 @@ impl Member {
         let unix_zero_ms = clock::wall_clock_ms() as u64 - now_ms;
         let saved = nodes_conf::parse(text.as_bytes(), config.tls.tls_cluster).map_err(|error| {
             format!(
-                "Unrecoverable error: corrupted cluster config file '{}': {error}. Put back a copy of it, or remove it and \
-                 have the node join its cluster anew. 'ringfort check' tells whether a copy is sound.",
+                "Unrecoverable error: corrupted cluster config file '{}': {error}. Restore it from a backup, or remove it and \
+                 add the node to its cluster again. Use 'ringfort check' to validate a backup.",
                 path.display()
             )
         })?;
@@ -79,7 +81,8 @@ impl Member {
         }))
     }
 
-    /// What cores begin with: nothing is served until the cluster is heard from.
+    /// Returns the workers' initial slot map, which serves nothing until the cluster's state is
+    /// known.
     pub fn map(&self) -> Arc<SlotMap> {
         let (state, endpoint) = (self.machine.state(), self.endpoint);
         let view = View { state, offset: 0, endpoint, client: Client::default() };
@@ -87,13 +90,14 @@ impl Member {
     }
 }
 
-/// Anybody who can reach the cluster bus can join the cluster, and read and write everything in it.
+/// Warns if the cluster bus listens on a non-loopback address. Any host that can reach it can join
+/// the cluster, and read and write all data.
 fn warn_if_open(listen: &Listen) {
     let is_loopback = |name: &str| name.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     if !listen.hosts.iter().all(|host| is_loopback(&host.name)) {
         crate::warning!(
-            "The cluster bus listens on port {} for everybody who can reach this machine, and asks for no password. Keep \
-             strangers out with 'tls-cluster', a firewall, or 'bind'.",
+            "The cluster bus on port {} accepts connections from any host that can reach this machine, without \
+             authentication. Restrict access with 'tls-cluster', a firewall, or 'bind'.",
             listen.port
         );
     }

@@ -1,8 +1,10 @@
-//! The control core of a cluster node. It runs the state machine of the cluster ([`ringfort_cluster::machine`]) and has the
-//! links of the cluster bus. It holds no data, so that no slow command can delay heartbeats and votes.
+//! The control worker of a cluster node. It runs the cluster state machine
+//! ([`ringfort_cluster::machine`]) and owns the cluster bus links. It holds no data, so that no
+//! slow command can delay heartbeats and votes.
 //!
-//! An action of the state machine is either carried out here, or becomes an [`Order`] to the data. The trait [`Data`] hides
-//! which cores hold the data. Absent: the rules of the protocol.
+//! Each action of the state machine is either carried out here or becomes an [`Order`] to the data
+//! workers, which the trait [`Data`] abstracts. The rules of the protocol are in the state machine,
+//! not here.
 
 mod actions;
 mod bus;
@@ -46,25 +48,26 @@ pub use map::SlotMap;
 pub use member::Member;
 pub use state_file::StateFile;
 
-/// What the cluster wants the data side to do. Orders are carried out one after the other.
+/// A request from the control worker to the data workers. Orders are carried out one at a time.
 #[derive(Debug)]
 pub enum Order {
-    /// Every core that holds data must check commands against this map. The answer is [`Control::map_in_force`].
+    /// Make every data worker check commands against this map, then call [`Control::map_in_force`].
     Map(Arc<SlotMap>),
-    /// The answer is [`Control::follows`].
+    /// Start replicating from this primary, then call [`Control::follows`].
     Follow {
         host: String,
         port: u16,
     },
     BecomePrimary,
-    /// The answer is [`Control::writes_paused`], with the offset of the replication stream.
+    /// Pause writes, then call [`Control::writes_paused`] with the replication offset.
     PauseWrites {
         for_ms: u64,
     },
     ResumeWrites,
     DropKeys(SlotSet),
     DropAllKeys,
-    /// See [`Control::copy_goes_on`], [`Control::slots_copied`] and [`Control::copy_failed`].
+    /// Send the keys of these slots to a node. Report with [`Control::copy_goes_on`],
+    /// [`Control::slots_copied`] and [`Control::copy_failed`].
     CopySlots {
         name: NodeId,
         slots: SlotSet,
@@ -75,23 +78,24 @@ pub enum Order {
     DropReceived(NodeId),
 }
 
-/// The data of this node, on other cores.
+/// The control worker's interface to the data workers of this node.
 pub trait Data: Sized + 'static {
     fn facts(&self) -> Facts;
 
     fn order(control: &mut Control<Self>, order: Order);
 
-    /// A message for those who have subscribed at this node.
+    /// Delivers a Pub/Sub message from another node to this node's subscribers.
     fn deliver(control: &mut Control<Self>, channel: Vec<u8>, message: Vec<u8>, is_sharded: bool);
 }
 
-/// The writes of nodes.conf: one at a time.
+/// The state of nodes.conf writes, which run one at a time.
 #[derive(Default)]
 struct Writing {
     is_under_way: bool,
-    /// What has changed since has to be written too, and synced or not.
+    /// Set if another write is needed after the current one. The value says whether it must be
+    /// fsynced.
     next: Option<bool>,
-    /// Actions wait until something is on the disk.
+    /// Whether actions are blocked until an fsynced write completes.
     holds_actions: bool,
 }
 
@@ -106,38 +110,41 @@ pub struct Control<D: Data> {
     pub data: D,
     machine: Machine,
     file: StateFile,
-    /// What the machine wants, from the first that has not been done.
+    /// The machine's actions that have not been carried out yet.
     actions: VecDeque<Action>,
     writing: Writing,
-    /// What was written will be brought to the disk.
+    /// Whether a delayed fsync of nodes.conf is scheduled.
     will_sync: bool,
-    /// Connections by the machine's names for them; `None`: it is being opened.
+    /// The connection index of each link, or `None` while it is being opened.
     links: BTreeMap<LinkId, Option<u32>>,
-    /// Those that are being opened: to members, and to strangers.
+    /// The connection attempts to members (0) and to unknown nodes (1).
     connecting: [Attempts; 2],
-    /// What has come over links in this round.
+    /// The messages received in this event loop iteration.
     received: Vec<(LinkId, Received)>,
-    /// When the log was last told why a link is being closed.
+    /// When the reason for closing a link was last logged.
     complained_ms: Option<u64>,
-    /// How clients are told where nodes are.
+    /// The kind of node address that clients are given.
     endpoint: Endpoint,
-    /// Other nodes see links come from here. `None`: from wherever the way to them begins.
+    /// The source address for outbound links, or `None` to let the kernel choose.
     source_ip: Option<IpAddr>,
-    /// Where it listens. That does not move with the ports for clients.
+    /// The port on which the bus listens. It does not change with the client ports.
     bus_port: u16,
-    /// What has gone over the links.
+    /// The byte counters of the bus.
     traffic: Bus,
-    /// Maps ordered, and those in force on all cores.
+    /// The number of the latest slot map that was ordered, and of the latest in effect on all
+    /// workers.
     maps: (u64, u64),
-    /// Orders to follow another primary that have not been carried out: until then the data are in step with the one before.
+    /// The number of pending orders to follow another primary. Until they are done, the reported
+    /// sync state refers to the previous one.
     follows_ordered: usize,
-    /// Calls that wait until a change is written to nodes.conf and in force.
+    /// Calls that are waiting for a change to be written to nodes.conf and to take effect.
     settled_waiters: Vec<u64>,
     faults: Faults,
 }
 
 impl<D: Data> Control<D> {
-    /// The member's machine keeps Unix time by the monotonic clock: its zero is the machine's.
+    /// Creates the control worker's role. The member's state machine runs on the system's monotonic
+    /// clock, from which it derives Unix time.
     pub fn new(mut server: Server<Control<D>>, data: D, member: Member) -> Control<D> {
         let Member { machine, file, endpoint, source_ip, listeners, bus_port } = member;
         listeners.into_iter().for_each(|socket| server.ring.listen(0, socket));
@@ -164,7 +171,7 @@ impl<D: Data> Control<D> {
         }
     }
 
-    /// What the machine knows, as clients are told it.
+    /// Returns the view from which read-only CLUSTER replies are built.
     fn view(&self) -> View<'_> {
         View {
             state: self.machine.state(),
@@ -186,7 +193,7 @@ impl<D: Data> Control<D> {
         }
         self.advance();
         if self.endpoint != was_told {
-            // Redirections are in the map.
+            // The slot map contains the redirection addresses.
             self.order_map();
         }
     }
@@ -195,7 +202,7 @@ impl<D: Data> Control<D> {
         self.server.now.mono_ms()
     }
 
-    /// Passes on to the state machine what has arrived, and carries out its actions.
+    /// Feeds received messages and timers to the state machine, and carries out its actions.
     fn advance(&mut self) {
         let now_ms = self.now_ms();
         let mut facts = self.data.facts();
@@ -237,7 +244,7 @@ impl<D: Data> Role for Control<D> {
     }
 
     fn route(&mut self, _: u32, _: &mut Connection<Self>, _: &Command, _: &()) -> Flow {
-        unreachable!("it has no clients")
+        unreachable!("the control worker has no clients")
     }
 
     fn work(&mut self, _drained: bool) {

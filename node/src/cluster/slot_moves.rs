@@ -1,4 +1,4 @@
-//! What the data side reports about slot migrations to the state machine, and what it asks it.
+//! Passes the data workers' slot migration reports and queries to the state machine.
 
 use ringfort_cluster::id::NodeId;
 use ringfort_cluster::machine::Stage;
@@ -8,13 +8,15 @@ use ringfort_core::error::Error;
 use super::{Control, Data};
 
 impl<D: Data> Control<D> {
-    /// See [`ringfort_cluster::machine::Machine::copy_goes_on`].
+    /// Reports the progress of a migration. See
+    /// [`ringfort_cluster::machine::Machine::copy_goes_on`].
     pub fn copy_goes_on(&mut self, name: NodeId, stage: Stage, waiting_bytes: u64) {
         let now_ms = self.now_ms();
         self.machine.copy_goes_on(now_ms, name, stage, waiting_bytes);
     }
 
-    /// See [`ringfort_cluster::machine::Machine::may_hold_writes`].
+    /// Asks whether writes may be paused for a migration. See
+    /// [`ringfort_cluster::machine::Machine::may_hold_writes`].
     pub fn may_hold_writes(&mut self, name: NodeId) -> bool {
         let now_ms = self.now_ms();
         self.machine.may_hold_writes(now_ms, name)
@@ -26,7 +28,7 @@ impl<D: Data> Control<D> {
         self.carry_out();
     }
 
-    /// The target has everything, and this node writes nothing.
+    /// Reports that the migration's target has all data, and that writes are paused on this node.
     pub fn slots_copied(&mut self, name: NodeId) {
         let now_ms = self.now_ms();
         self.machine.slots_copied(now_ms, name);
@@ -45,26 +47,28 @@ impl<D: Data> Control<D> {
         received
     }
 
-    /// Whether a move is still under way.
+    /// Whether the slot migration `name` is still in progress.
     pub fn is_moving(&self, name: NodeId) -> bool {
         let mut moves = self.machine.slot_moves().iter();
         moves.any(|each| each.name == name && !each.stage.has_ended())
     }
 
-    /// All keys are here, and with the replicas.
+    /// Reports that all keys of an incoming migration have arrived here and at this node's
+    /// replicas.
     pub fn slots_received(&mut self, name: NodeId) {
         let now_ms = self.now_ms();
         self.machine.slots_received(now_ms, name);
     }
 
-    /// All data of this node goes.
+    /// Fails the slot migrations in progress with the reason `why`, because this node is dropping
+    /// all its data.
     pub fn end_moves(&mut self, why: &str) {
         let moves = self.machine.slot_moves().iter().filter(|each| !each.stage.has_ended());
         let names: Vec<NodeId> = moves.map(|each| each.name).collect();
         names.into_iter().for_each(|name| self.copy_failed(name, why));
     }
 
-    /// The name of this node.
+    /// Returns this node's ID.
     pub fn my_id(&self) -> NodeId {
         self.machine.state().myself().id
     }

@@ -1,7 +1,9 @@
-//! The file nodes.conf. The process that uses it holds a lock on it. Each write replaces the whole file.
+//! The nodes.conf file. The process that uses it holds a file lock on it, and each write replaces
+//! the whole file.
 //!
-//! Writing blocks, so a thread does it. The thread is started with the node: if a write failed because the system has no
-//! thread left, the node would have to exit. The caller starts one write at a time.
+//! Writing blocks, so it runs on a dedicated thread. That thread is started with the node, because
+//! a write that failed for lack of a thread would force the node to exit. The caller starts one
+//! write at a time.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -17,15 +19,17 @@ use crate::disk::{sync_directory_of, with_suffix};
 
 pub struct StateFile {
     path: PathBuf,
-    /// The file as it is now, locked for as long as this lives.
+    /// The current file, which stays locked for as long as this value exists.
     locked: Arc<Mutex<File>>,
     writer: Worker,
-    /// Closes files that were replaced: to free them takes longer than to replace them, and nobody has to wait for that.
+    /// Sends replaced files to a thread that closes them. Freeing a file takes longer than
+    /// replacing it, and nothing needs to wait for that.
     replaced: mpsc::Sender<File>,
 }
 
 impl StateFile {
-    /// Opens the file, or makes an empty one, and reads it. Error: a text for the log.
+    /// Opens and locks the file, creating it if necessary, and also returns its contents. The error
+    /// is a message for the log.
     pub fn open(path: &Path) -> Result<(StateFile, String), String> {
         let name = path.display();
         let failed = |error: io::Error| {
@@ -52,7 +56,8 @@ impl StateFile {
         Ok((StateFile { path, locked: Arc::new(Mutex::new(file)), writer, replaced }, text))
     }
 
-    /// Writes `text` in the place of the file's. `synced`: it is to outlast a loss of power. The core of `waker` is woken.
+    /// Atomically replaces the file's contents with `text` on the writer thread, with an fsync if
+    /// `synced` is set. Wakes `waker` when done.
     pub fn write(&self, waker: &Waker, text: String, synced: bool) -> Pending<io::Result<()>> {
         let (path, locked) = (self.path.clone(), Arc::clone(&self.locked));
         let replaced = self.replaced.clone();
@@ -66,7 +71,7 @@ impl StateFile {
         })
     }
 
-    /// What brings to the disk all that was written, when it is called.
+    /// Returns a blocking closure that fsyncs the current file and its directory.
     pub fn syncer(&self) -> impl FnOnce() -> io::Result<()> + Send + 'static {
         let (path, locked) = (self.path.clone(), Arc::clone(&self.locked));
         move || {
@@ -79,7 +84,7 @@ impl StateFile {
 
 fn replace(path: &Path, temporary: &Path, text: &str, synced: bool) -> io::Result<File> {
     let mut file = File::create(temporary)?;
-    // Whoever opens the new file finds it locked, too.
+    // Lock the new file before it becomes visible to other processes.
     try_lock(&file)?;
     file.write_all(text.as_bytes())?;
     if synced {
@@ -92,7 +97,7 @@ fn replace(path: &Path, temporary: &Path, text: &str, synced: bool) -> io::Resul
     Ok(file)
 }
 
-/// `false`: another process has it.
+/// Tries to take an exclusive `flock` on the file. Returns `Ok(false)` if another process holds it.
 fn try_lock(file: &File) -> io::Result<bool> {
     // SAFETY: flock takes a descriptor, which is open, and flags.
     if unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } == 0 {
@@ -107,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_belongs_to_one_node_and_is_replaced_as_a_whole() {
+    fn file_is_locked_and_replaced_atomically() {
         let directory = std::env::temp_dir().join(format!("ringfort-state-{}", std::process::id()));
         std::fs::create_dir_all(&directory).unwrap();
         let path = directory.join("nodes.conf");
@@ -118,11 +123,11 @@ mod tests {
         while written.try_take().is_none() {
             std::thread::yield_now();
         }
-        // The new file is locked as the old one was.
+        // The new file is locked like the old one.
         assert!(StateFile::open(&path).is_err());
         drop(file);
         assert_eq!(StateFile::open(&path).unwrap().1, "one\n");
-        assert_eq!(std::fs::read_dir(&directory).unwrap().count(), 1, "nothing else is left");
+        assert_eq!(std::fs::read_dir(&directory).unwrap().count(), 1, "no temporary file remains");
         std::fs::remove_dir_all(&directory).unwrap();
     }
 }

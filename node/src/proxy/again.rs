@@ -1,8 +1,8 @@
-//! Retries: a command is sent again if its keys have moved (MOVED, ASK), after a failover, or if its node could not be
-//! reached.
+//! Retries: a command is resent if its keys have moved (MOVED, ASK), after a failover, or if its
+//! node could not be reached.
 //!
-//! - A command that a node may have run is sent again only if it reads, or if it blocks and
-//!   another node has taken over its keys (see `blocked`).
+//! - A command that a node may already have run is resent only if it is read-only, or if it blocks
+//!   and another node has taken over its keys (see `blocked`).
 //! - All attempts together take no longer than `backend timeout`.
 
 use ringfort_core::command_table::{Handler, NodeCommand};
@@ -16,10 +16,11 @@ use super::backends::Kind;
 use super::lane::{Alone, Lane, LaneKind, Origin, Waiting};
 use super::places::{NodeNumber, Places};
 
-/// Between two attempts, in microseconds.
+/// The delay between two attempts, in microseconds.
 pub const PAUSE_US: u64 = 10_000;
 
-/// What follows the error code if a node has not run a command. A script can return any error, but then it has run.
+/// Error texts which show that a node did not run the command. They are needed for scripts, which
+/// can return any error code after having run.
 const REFUSALS: [&str; 7] = [
     "Multiple keys request during rehashing",
     "The slot is being handed over",
@@ -36,37 +37,39 @@ pub struct Again {
     pub command: Vec<u8>,
     pub waiting: Waiting,
     pub to: To,
-    /// Why the last attempt has failed.
+    /// Why the last attempt failed.
     pub reason: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum To {
-    /// Wherever its keys are now.
+    /// Route the command to whichever node now has its keys.
     ItsPlace,
-    /// Here and now, though the keys are on their way.
+    /// Send the command to this node, preceded by ASKING, after an ASK redirection.
     Asked(NodeNumber),
-    /// Its keys have just been moved from the one group to the other.
+    /// The command's keys have just been migrated from the first group to the second.
     Moved(Group, Group),
-    /// Like `ItsPlace`, but if its slot is moving, only the key at this position is moved next.
+    /// Like `ItsPlace`, but if the slot is moving, only the key at this position is migrated next.
     MoveKey(usize),
-    /// Like `ItsPlace`, but if its slot is moving, it reads at the source (see `source_reads`).
+    /// Like `ItsPlace`, but if the slot is moving, the command reads at the source (see
+    /// `source_reads`).
     Source,
 }
 
-/// What becomes of a command that is due.
+/// The routing decision for a command that is due for a retry.
 #[derive(PartialEq, Eq)]
 pub enum Turn {
     Send(NodeNumber),
-    /// Its keys have to be moved first, from the one group to the other.
+    /// The command's keys must first be migrated from the first group to the second.
     Move(Group, Group),
-    /// Its slot is moving between these groups, and the target is unreachable.
+    /// The command's slot is moving between these groups, and the target is unreachable.
     SourceOnly(Group, Group),
     Wait,
 }
 
 impl Proxy {
-    /// Whether the error means that the command did not run and will run elsewhere or later; it is seen to then.
+    /// Schedules a retry if a node's `error` means that the command did not run and can run
+    /// elsewhere or later. Returns whether it did so.
     #[cold]
     pub(super) fn is_sent_again(&mut self, lane: &Lane, waiting: &Waiting, error: &[u8]) -> bool {
         if matches!(waiting.origin, Origin::Nobody | Origin::Mover(_)) {
@@ -74,7 +77,7 @@ impl Proxy {
         }
         let refuses: &[&str] = match self.places {
             Places::Cluster { .. } => &["-TRYAGAIN", "-CLUSTERDOWN", "-LOADING", "-MASTERDOWN"],
-            // The group's primary is another one now.
+            // READONLY means that the group has a new primary.
             Places::Groups(..) => &["-READONLY", "-LOADING", "-MASTERDOWN"],
             Places::Unknown | Places::Ring(..) => return false,
         };
@@ -85,7 +88,7 @@ impl Proxy {
         let is_refusal = || refuses.iter().any(|word| error.starts_with(word.as_bytes()));
         let is_script = is_script(lane.answered_command(waiting));
         let (to, wait_us) = match (moved, ask) {
-            // Else a script could have the proxy give its password to anybody.
+            // Otherwise a script could make the proxy send its password to any address.
             (Some((_, address)), _) | (_, Some((_, address)))
                 if is_script && !self.nodes.iter().any(|node| node.address == address) =>
             {
@@ -95,7 +98,7 @@ impl Proxy {
             (Some((slot, address)), _) => {
                 let node = self.node_at(&address);
                 if self.places.learn(slot, node) {
-                    // The slot's other commands are on their way back too.
+                    // The slot's other in-flight commands will be redirected too.
                     self.hold_all();
                 }
                 self.look_again();
@@ -112,7 +115,7 @@ impl Proxy {
         };
         let waiting = waiting.once_more(self.server.now.mono_us);
         if self.is_over(&waiting) {
-            // The client is told what the node said.
+            // The client gets the node's error.
             return false;
         }
         let command = lane.answered_command(&waiting).to_vec();
@@ -124,7 +127,7 @@ impl Proxy {
         self.server.now.mono_us >= waiting.began_us + self.shared.backends.timeout_ms * 1000
     }
 
-    /// Keeps a command for another attempt.
+    /// Queues a command to be retried after `wait_us`.
     pub(super) fn keep(
         &mut self,
         wait_us: u64,
@@ -140,7 +143,7 @@ impl Proxy {
         self.again.push(Again { due_us, kind, command, waiting, to, reason });
     }
 
-    /// The client's next command waits until this one is answered.
+    /// Makes the client's next command wait until its outstanding commands have been answered.
     pub(super) fn hold_client(&mut self, origin: Origin) {
         let whole = match origin {
             Origin::Part { gather, .. } => self.gathers.origin(gather),
@@ -151,7 +154,8 @@ impl Proxy {
         }
     }
 
-    /// A command whose connection has ended, or that there is none for. `was_sent`: the node may have run it.
+    /// Retries or fails a command whose connection was lost or could not be opened. `was_sent` says
+    /// whether the node may have run it.
     #[cold]
     pub(super) fn lose(
         &mut self,
@@ -171,7 +175,7 @@ impl Proxy {
         let waiting = waiting.once_more(self.server.now.mono_us);
         let may_have_run = was_sent && !waiting.is_read;
         if may_have_run {
-            let text = format!("{reason}; whether the command has run is not known");
+            let text = format!("{reason}; the command may or may not have run");
             return self.fail_waiting(&waiting, &text);
         }
         let another_may_come =
@@ -182,7 +186,7 @@ impl Proxy {
         self.keep(PAUSE_US, kind, command, waiting, To::ItsPlace, reason);
     }
 
-    /// A command for which there is no node now.
+    /// Queues a command that currently has no node, and requests a topology refresh.
     #[cold]
     pub(super) fn put_off(
         &mut self,
@@ -192,11 +196,11 @@ impl Proxy {
         error: Error,
     ) {
         self.look_again();
-        // Keys that are moving can be fetched at once.
+        // Retry without delay, because keys in a moving slot can be migrated right away.
         self.keep(0, kind, command, waiting, To::ItsPlace, error.0.into_owned());
     }
 
-    /// Sends what is due.
+    /// Resends the queued commands that are due, and fails those that have timed out.
     pub(super) fn send_again(&mut self) {
         let now_us = self.server.now.mono_us;
         let all = std::mem::take(&mut self.again).into_iter();
@@ -261,7 +265,8 @@ impl Proxy {
         self.submit(lane, &command, waiting);
     }
 
-    /// Where a command goes, or the first of several that has keys.
+    /// Decides where to send encoded `commands`, based on their channel or their first key. `moved`
+    /// gives the groups between which the keys were just migrated.
     pub(super) fn turn_of(&self, commands: &[u8], moved: Option<(Group, Group)>) -> Turn {
         if let Some(channel) = channel_in(commands) {
             return self.channel_node(&channel).map_or(Turn::Wait, Turn::Send);
@@ -271,7 +276,7 @@ impl Proxy {
         self.turn(place, moved)
     }
 
-    /// Whether the client that waited for the reply is gone.
+    /// Whether the client has disconnected or no longer waits for this reply.
     fn has_gone(&mut self, origin: Origin) -> bool {
         match origin {
             Origin::Client { index, generation, sequence } => {
@@ -289,7 +294,8 @@ impl Proxy {
         self.answer_error(waiting.origin, text);
     }
 
-    /// Keys may have moved, so any command under way may be sent again: holds all clients that have one.
+    /// Holds the next command of every client that has one in flight. Called when keys may have
+    /// moved, so that retries are not overtaken.
     pub(super) fn hold_all(&mut self) {
         let connections = self.server.connections();
         let busy = connections.filter(|(_, connection)| connection.remote > 0);
@@ -305,14 +311,15 @@ fn is_script(commands: &[u8]) -> bool {
     is_script
 }
 
-/// All keys of these commands.
+/// Returns all keys of the encoded `commands`.
 pub fn keys_in(commands: &[u8]) -> Vec<Vec<u8>> {
     let mut keys = Vec::new();
     each_command(commands, |command| keys.extend(command.keys().map(<[u8]>::to_vec)));
     keys
 }
 
-/// The channel that something is published to.
+/// Returns the channel of a PUBLISH or SPUBLISH in the encoded `commands`, unless they are a
+/// transaction.
 fn channel_in(commands: &[u8]) -> Option<Vec<u8>> {
     use NodeCommand::{Publish, Spublish};
     let mut channel = None;
@@ -321,6 +328,6 @@ fn channel_in(commands: &[u8]) -> Option<Vec<u8>> {
             channel = Some(command.args.at(1).to_vec());
         }
     });
-    // Inside of a transaction it goes where the keys are.
+    // A transaction is routed by its keys.
     channel.filter(|_| !commands.starts_with(b"*1\r\n$5\r\nMULTI"))
 }

@@ -1,4 +1,4 @@
-//! Passes the replies of nodes on to the clients that wait for them.
+//! Passes the nodes' replies to the clients that are waiting for them.
 
 use ringfort_core::command_table::Command;
 use ringfort_core::resp::{Batch, Limits, Parser};
@@ -9,7 +9,7 @@ use super::Proxy;
 use super::again::To;
 use super::lane::{Alone, Lane, Origin, Waiting};
 
-/// Commands of this core that were taken apart, by number.
+/// This worker's split commands that are waiting for replies, by number.
 #[derive(Default)]
 pub struct Gathers {
     places: Vec<Option<(Gather, Origin)>>,
@@ -17,7 +17,7 @@ pub struct Gathers {
 }
 
 impl Gathers {
-    /// `origin`: the receiver of the whole reply.
+    /// Registers a split command and returns its number. `origin` receives the merged reply.
     pub fn add(&mut self, gather: Gather, origin: Origin) -> u32 {
         match self.free.pop() {
             Some(number) => {
@@ -31,12 +31,13 @@ impl Gathers {
         }
     }
 
-    /// The receiver of the whole reply.
+    /// Returns the receiver of a split command's merged reply.
     pub fn origin(&self, number: u32) -> Option<Origin> {
         self.places[number as usize].as_ref().map(|(_, origin)| *origin)
     }
 
-    /// Returns the whole reply and its receiver, if this was the last part.
+    /// Records the reply to one part. If it was the last, returns the merged reply and its
+    /// receiver.
     fn put(&mut self, number: u32, part: u32, reply: &[u8]) -> Option<(Vec<u8>, Origin)> {
         let place = &mut self.places[number as usize];
         let (gather, origin) = place.as_mut()?;
@@ -48,7 +49,7 @@ impl Gathers {
     }
 }
 
-/// Has `work` look at each of the commands in `bytes`, which this process wrote.
+/// Parses `bytes`, which this process encoded, and calls `work` for each command.
 pub fn each_command(bytes: &[u8], mut work: impl FnMut(Command)) {
     let limits = Limits { bulk_bytes_max: usize::MAX, authenticated: true };
     let (mut parser, mut batch, mut at) = (Parser::default(), Batch::default(), 0);
@@ -65,7 +66,8 @@ pub fn each_command(bytes: &[u8], mut work: impl FnMut(Command)) {
 }
 
 impl Proxy {
-    /// One reply of a node.
+    /// Handles one reply from a node: either retries its command or passes the reply on. An error
+    /// means that the connection must be closed.
     #[inline]
     pub(super) fn replied(&mut self, lane: &mut Lane, reply: &[u8]) -> Result<(), String> {
         let Some(answered) = lane.answered(reply)? else { return Ok(()) };
@@ -79,7 +81,7 @@ impl Proxy {
             let command = lane.answered_command(&waiting).to_vec();
             lane.forget_answered(&waiting);
             let waiting = waiting.once_more(self.server.now.mono_us);
-            let reason = "ERR the keys did not arrive where they move to".to_owned();
+            let reason = "ERR timed out waiting for the keys to move to their new group".to_owned();
             self.keep(0, lane.kind, command, waiting, To::ItsPlace, reason);
             return Ok(());
         }
@@ -97,13 +99,13 @@ impl Proxy {
         Ok(())
     }
 
-    /// Passes a reply on to its receiver.
+    /// Delivers a reply to its receiver.
     #[inline]
     pub(super) fn answer(&mut self, origin: Origin, reply: &[u8]) {
         match origin {
             Origin::Client { index, generation, sequence } => {
                 let client = self.server.connection_of(index, generation);
-                // It may have been answered before its time, by CLIENT UNBLOCK.
+                // CLIENT UNBLOCK may already have answered the client.
                 let Some(client) = client.filter(|client| client.awaits(sequence)) else { return };
                 client.remote -= 1;
                 client.settle(sequence, reply);
@@ -132,7 +134,7 @@ impl Proxy {
         self.answer(origin, format!("-{text}\r\n").as_bytes());
     }
 
-    /// The slow log has what took long to be answered, wherever it was held up.
+    /// Adds commands to the slow log with their total latency, wherever the time was spent.
     #[cold]
     fn note_slow(&mut self, commands: &[u8], waiting: &Waiting, took_us: u64) {
         let Origin::Client { index, generation, .. } = waiting.origin else { return };

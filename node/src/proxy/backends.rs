@@ -1,4 +1,4 @@
-//! The nodes behind a proxy, from the configuration lines that begin with `backend`.
+//! Parses the `backend` lines of the configuration, which describe the nodes behind a proxy.
 
 use std::ops::RangeInclusive;
 
@@ -8,38 +8,39 @@ use ringfort_proxy::ring::{Distribution, HashFunction, RingOptions, Server};
 
 use crate::config::OwnLine;
 
-/// What a proxy stands in front of.
+/// The nodes behind a proxy, and how to connect to them.
 #[derive(Clone, Debug)]
 pub struct Backends {
     pub kind: Kind,
-    /// The default user where there is none.
+    /// The user name for the nodes, or `None` for the default user.
     pub user: Option<Vec<u8>>,
     pub password: Option<Vec<u8>>,
-    /// The same two for sentinels.
+    /// The user name and password for sentinels.
     pub sentinel_login: (Option<Vec<u8>>, Option<Vec<u8>>),
-    /// How long a command may take, with all attempts, and how long a node may be silent that was asked.
+    /// The time limit for a command including all retries, and for a node's silence while replies
+    /// are pending.
     pub timeout_ms: u64,
-    /// How many connections each core has to each node, for each protocol and database. Connections that one client needs for
-    /// itself are not counted.
+    /// The number of shared connections from each worker to each node, per protocol and database.
+    /// Exclusive connections of single clients are extra.
     pub connections: usize,
     pub reads: Reads,
 }
 
 #[derive(Clone, Debug)]
 pub enum Kind {
-    /// A Redis Cluster, with some of its nodes.
+    /// A Redis Cluster, given by its seed nodes.
     Cluster(Vec<Address>),
-    /// Nodes that know nothing of each other, each with its part of the keys.
+    /// Independent nodes, over which keys are distributed by consistent hashing.
     Ring {
         options: RingOptions,
         servers: Vec<Server>,
-        /// A node that does not answer is put out until it does again.
+        /// Whether an unresponsive node is ejected from the ring until it answers again.
         ejects: bool,
     },
-    /// Groups of a primary and its replicas, which share slots that can be moved.
+    /// Groups, each a primary with its replicas, that share slots which can be moved between them.
     Groups {
         groups: Vec<GroupLine>,
-        /// They know the primaries of groups that have a name in place of an address.
+        /// The sentinels that resolve the primaries of groups configured by name.
         sentinels: Vec<Address>,
     },
 }
@@ -48,29 +49,30 @@ pub enum Kind {
 pub struct GroupLine {
     pub group: Group,
     pub primary: Primary,
-    /// What it has while nothing is stored about that.
+    /// The group's initial slots, used while the groups store no slot table.
     pub slots: Vec<RangeInclusive<u16>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Primary {
     At(Address),
-    /// As sentinels call it.
+    /// The name under which sentinels monitor the primary.
     Named(String),
 }
 
-/// Which nodes of a cluster serve commands that only read.
+/// Which nodes of a cluster serve read-only commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Reads {
     #[default]
     Primary,
-    /// The nearest replica, else the primary.
+    /// The replica with the lowest latency, or the primary if there is no replica.
     Replica,
-    /// Whichever is nearest.
+    /// Whichever of the primary and its replicas has the lowest latency.
     Nearest,
 }
 
-/// A line that cannot be followed; `None`: what is missing.
+/// An error in the `backend` lines. `at` is the index of the invalid line, or `None` if no single
+/// line is at fault.
 #[derive(Debug, PartialEq, Eq)]
 pub struct BadLine {
     pub at: Option<usize>,
@@ -79,7 +81,7 @@ pub struct BadLine {
 
 pub fn read(lines: &[OwnLine]) -> Result<Backends, BadLine> {
     let mut seeds = Vec::new();
-    // Nutcracker's own default would put most keys of a common form on one server.
+    // Nutcracker's default hash would put most keys of a common pattern on one server.
     let mut options = RingOptions { hash: HashFunction::Murmur, ..RingOptions::default() };
     let (mut servers, mut ejects) = (Vec::new(), false);
     let (mut groups, mut sentinels) = (Vec::<GroupLine>::new(), Vec::new());
@@ -105,7 +107,7 @@ pub fn read(lines: &[OwnLine]) -> Result<Backends, BadLine> {
             ["group", number, primary, ref slots @ ..] => {
                 let group = group(number, primary, slots).map_err(bad)?;
                 if groups.iter().any(|other| other.group == group.group) {
-                    return Err(bad(format!("there is a group {number} already")));
+                    return Err(bad(format!("duplicate group {number}")));
                 }
                 groups.push(group);
             }
@@ -137,12 +139,12 @@ pub fn read(lines: &[OwnLine]) -> Result<Backends, BadLine> {
                     "primary" => Reads::Primary,
                     "replica" => Reads::Replica,
                     "nearest" => Reads::Nearest,
-                    _ => return Err(bad("'reads' is primary, replica or nearest".into())),
+                    _ => return Err(bad("'reads' must be primary, replica or nearest".into())),
                 }
             }
             _ => {
                 let known = "cluster, server, group, sentinels, ring, eject, auth, sentinel-auth, timeout, connections or reads";
-                return Err(bad(format!("After 'backend' comes {known}, with what belongs to it")));
+                return Err(bad(format!("'backend' must be followed by {known}, and its arguments")));
             }
         }
     }
@@ -154,13 +156,13 @@ pub fn read(lines: &[OwnLine]) -> Result<Backends, BadLine> {
             Kind::Groups { groups, sentinels }
         }
         (true, true, true) => {
-            let reason = "A proxy needs nodes: 'backend cluster host:port' for a cluster, or a line 'backend \
-                          server host:port' or 'backend group number host:port' for each of several";
+            let reason = "No backends configured: add 'backend cluster host:port' for a cluster, or one line 'backend \
+                          server host:port' or 'backend group number host:port' per server or group";
             return Err(BadLine { at: None, reason: reason.to_owned() });
         }
         _ => {
             let reason =
-                "A proxy stands in front of one thing: a cluster, single servers or groups";
+                "'backend cluster', 'backend server' and 'backend group' cannot be combined";
             return Err(BadLine { at: None, reason: reason.to_owned() });
         }
     };
@@ -169,7 +171,7 @@ pub fn read(lines: &[OwnLine]) -> Result<Backends, BadLine> {
         names.sort();
         if let Some(twice) = names.windows(2).find(|pair| pair[0] == pair[1]) {
             let reason =
-                format!("Two servers are called '{}', by which their keys are found", twice[0]);
+                format!("Duplicate server name '{}': names determine key placement and must be unique", twice[0]);
             return Err(BadLine { at: None, reason });
         }
     }
@@ -182,11 +184,12 @@ fn addresses(nodes: &[&str]) -> Result<Vec<Address>, String> {
     nodes.iter().map(address).collect()
 }
 
-/// The group's number, where its primary is or what sentinels call it, and ranges of slots.
+/// Parses a `backend group` line: the group's number, its primary's address or Sentinel name, and
+/// its slot ranges.
 fn group(number: &str, primary: &str, slots: &[&str]) -> Result<GroupLine, String> {
     let group = number.parse().ok().and_then(Group::new);
     let group = group
-        .ok_or_else(|| format!("'{number}' is not a group's number, which is below {SLOTS}"))?;
+        .ok_or_else(|| format!("invalid group number '{number}': must be below {SLOTS}"))?;
     let primary = match primary.contains(':') {
         true => Primary::At(addresses(&[primary])?.remove(0)),
         false => Primary::Named(primary.to_owned()),
@@ -203,7 +206,7 @@ fn group(number: &str, primary: &str, slots: &[&str]) -> Result<GroupLine, Strin
     Ok(GroupLine { group, primary, slots: slots.collect::<Result<_, _>>()? })
 }
 
-/// Where no group says what it has, each has as much as the others.
+/// Divides the slots evenly among the groups, unless any group has slots configured.
 fn share_slots(groups: &mut [GroupLine]) {
     if groups.iter().any(|group| !group.slots.is_empty()) {
         return;
@@ -215,11 +218,12 @@ fn share_slots(groups: &mut [GroupLine]) {
     }
 }
 
-/// `host:port`, or `host:port:weight` as in nutcracker's configuration.
+/// Parses a server given as `host:port`, or as `host:port:weight` like in nutcracker's
+/// configuration.
 fn server(place: &str, name: Option<&str>) -> Result<Server, String> {
     let wrong = || format!("'{place}' is not host:port or host:port:weight");
     let weighted = place.rsplit_once(':').and_then(|(node, weight)| {
-        // An IPv6 address stands in brackets if there is a weight behind it.
+        // An IPv6 address must be in brackets if a weight follows.
         let is_whole = node.ends_with(']') || !node.contains(':');
         let weight = weight.parse().ok().filter(|_| !is_whole)?;
         Some((Address::parse(node)?, weight))
@@ -235,7 +239,8 @@ fn server(place: &str, name: Option<&str>) -> Result<Server, String> {
     Ok(Server { host: address.host, port: address.port, name, weight })
 }
 
-/// The distribution, the hash function and the hash tag, each if it is given.
+/// Applies the words of `backend ring` to `options`. Each is a distribution, a hash function or a
+/// hash tag.
 fn ring(mut options: RingOptions, words: &[&str]) -> Result<RingOptions, String> {
     for word in words {
         if let Some(distribution) = Distribution::named(word) {
@@ -245,7 +250,7 @@ fn ring(mut options: RingOptions, words: &[&str]) -> Result<RingOptions, String>
         } else if let [open, close] = *word.as_bytes() {
             options.hash_tag = Some([open, close]);
         } else {
-            return Err(format!("'{word}' is no distribution, no hash function and no hash tag"));
+            return Err(format!("'{word}' is not a distribution, hash function or hash tag"));
         }
     }
     Ok(options)
@@ -265,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_known_by_some_of_its_nodes() {
+    fn cluster_is_configured_by_seed_nodes() {
         let backends = read_text("cluster a:1 [::1]:2\nauth me secret\nreads nearest").unwrap();
         let Kind::Cluster(seeds) = backends.kind else { panic!("{backends:?}") };
         assert_eq!(seeds.iter().map(Address::to_string).collect::<Vec<_>>(), ["a:1", "[::1]:2"]);
@@ -291,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_share_the_slots_where_they_do_not_say_what_they_have() {
+    fn groups_without_slots_share_them_evenly() {
         let slots = |text| match read_text(text).unwrap().kind {
             Kind::Groups { groups, .. } => {
                 groups.iter().map(|group| group.slots.clone()).collect::<Vec<_>>()
@@ -305,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_with_its_line() {
+    fn invalid_lines_are_rejected_with_their_position() {
         let refused = |text| read_text(text).unwrap_err();
         assert_eq!(refused("cluster a:1\ncluster a").at, Some(1));
         assert_eq!(refused("cluster a:1\nserver b:1").at, None);

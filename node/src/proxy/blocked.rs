@@ -2,7 +2,7 @@
 //! nodes (`lanes`) does not notice when their node hangs or its host dies.
 //!
 //! - If another node has taken over the keys, the command is sent there with its remaining timeout.
-//! - If the reply is `backend timeout` later than the command's own timeout, the command fails.
+//! - If no reply has arrived `backend timeout` after the command's own timeout, the command fails.
 
 use ringfort_core::command_table::OwnedCommand;
 use ringfort_proxy::blocking;
@@ -12,18 +12,20 @@ use super::again::To;
 use super::lane::{Origin, State, Waiting};
 use super::places::NodeNumber;
 
-/// A command is sent to the new owner of its keys at the second check that finds one. In between,
-/// an old node that is alive redirects the command itself, or delivers an element it has popped.
+/// The interval between checks. A command is resent to the new owner of its keys at the second
+/// check that finds one. Until then, a live old node can redirect the command itself, or deliver an
+/// element that it has popped.
 const CHECK_PERIOD_MS: u64 = 500;
 
 /// A blocking command that has no reply yet.
 pub struct Blocked {
     pub command: OwnedCommand,
-    /// As of the first attempt.
+    /// The command's state at its first attempt.
     pub waiting: Waiting,
-    /// The node that owned its keys when it was last sent. After ASK it waits at another node.
+    /// The node that owned the command's keys when it was last sent. After ASK, the command waits
+    /// at another node.
     owner: Option<NodeNumber>,
-    /// The last check found a new owner.
+    /// Whether the last check found a new owner.
     is_displaced: bool,
 }
 
@@ -32,7 +34,8 @@ impl Blocked {
         Blocked { command, waiting, owner, is_displaced: false }
     }
 
-    /// When its own timeout ends, on the monotonic clock.
+    /// Returns when the command's own timeout expires, on the monotonic clock, or `None` if it
+    /// blocks forever.
     fn deadline_ms(&self) -> Option<u64> {
         let timeout_ms = blocking::timeout_ms(&self.command.get())?;
         Some((self.waiting.began_us / 1000).saturating_add(timeout_ms))
@@ -40,7 +43,8 @@ impl Blocked {
 }
 
 impl Proxy {
-    /// Called by the clock.
+    /// Checks all blocked commands for a new owner or an overdue reply, at most once per
+    /// `CHECK_PERIOD_MS`.
     pub(super) fn check_blocked(&mut self) {
         let now_ms = self.server.now.mono_ms();
         if now_ms < self.own_lanes.checked_ms + CHECK_PERIOD_MS {
@@ -89,8 +93,8 @@ impl Proxy {
         self.node_of(self.places.place_of(key), false)
     }
 
-    /// Notes that a blocking command is sent again. If it has a timeout, returns the command with
-    /// the time that remains.
+    /// Records that a client's blocking command is being resent. If it has a timeout, returns the
+    /// command re-encoded with the remaining time.
     pub(super) fn resend_blocked(&mut self, origin: Origin) -> Option<Vec<u8>> {
         let Origin::Client { index, generation, .. } = origin else { return None };
         let call = self.server.connection_of(index, generation)?.blocked_on?;

@@ -39,7 +39,8 @@ impl Proxy {
         match which {
             Exec => return self.exec(index, connection, command),
             Watch => return self.watch(index, connection, command),
-            // What comes behind it may go another way to the same node.
+            // Later commands may use a different connection to the same node, and could overtake
+            // earlier ones.
             Select | Hello | Reset if connection.remote > 0 => {
                 return Flow::Wait(ringfort_server::Wait::Remote);
             }
@@ -92,12 +93,12 @@ impl Proxy {
         Ok(Flow::Next)
     }
 
-    /// SELECT's argument.
+    /// Parses and validates the database number given to SELECT.
     fn database_named(&self, name: &[u8]) -> Result<usize, Error> {
         let database = usize::try_from(number::int32(name)?).ok();
         if self.places.has_slots() && database != Some(0) {
             return Err(Error::new(
-                "ERR the nodes behind this proxy are a cluster, which has database 0",
+                "ERR this proxy's backend is a cluster, which has only database 0",
             ));
         }
         let databases = self.server.settings.databases;
@@ -116,7 +117,7 @@ impl Proxy {
         if matches!(which, Publish | Spublish) {
             return self.publish(index, connection, command);
         }
-        // What it would look at or change may still be on its way.
+        // Wait for earlier commands, whose effects this one may read or change.
         if connection.remote > 0 {
             return Flow::Wait(ringfort_server::Wait::Remote);
         }
@@ -184,8 +185,8 @@ async fn run_as_task(
     }
 }
 
-/// The refusal of a command that only a node itself can run.
+/// Returns the error for a command that is not available through a proxy.
 pub fn not_offered(what: &str) -> Error {
     let name = what.replace('|', " ");
-    Error::text(format!("ERR '{name}' is not available through a proxy: ask the node itself"))
+    Error::text(format!("ERR '{name}' is not available through a proxy: send it to the node directly"))
 }

@@ -1,4 +1,5 @@
-//! Scatter-gather: commands about all keys, scripts or channels go to every node, and the replies are merged into one.
+//! Scatter-gather: commands about all keys, scripts or channels are sent to every node, and the
+//! replies are merged.
 
 use std::collections::BTreeMap;
 
@@ -13,8 +14,8 @@ use ringfort_server::outgoing::{Target, ask};
 
 use super::Client;
 
-/// SCAN's cursor is one of a node times this, plus the node's number in the order of their addresses. With the 36 bits of
-/// our nodes' cursors that makes 46, which any client can carry.
+/// A proxy's SCAN cursor is the node's cursor times this, plus the node's index in address order.
+/// With Ringfort's 36-bit cursors that makes 46 bits, which any client can represent.
 const NODES_MAX: u64 = 1024;
 
 pub async fn run(
@@ -59,7 +60,7 @@ pub async fn run(
             Value::Array(names)
         }
         PubsubNumsub | PubsubShardnumsub => sum_by_name(&values),
-        // Only what all have can be run wherever its keys are.
+        // A script counts as existing only if all nodes have it, because it may run on any of them.
         _ if split == Split::All => {
             let count = args.args().len() - 2;
             let has = |at| {
@@ -74,12 +75,12 @@ pub async fn run(
     Ok(client.reply(|reply| write(reply, &whole)))
 }
 
-/// Not one of the keys in which proxies keep what they agree on.
+/// Whether `key` is a client's key, not one in which the proxies store their shared state.
 fn is_clients(key: &Value) -> bool {
     !key.bytes().is_some_and(|key| key.starts_with(groups::scripts::PREFIX))
 }
 
-/// How many of the proxies' own keys there are.
+/// Counts the proxies' own keys on `nodes`, so that DBSIZE can exclude them.
 async fn own_keys(client: &Client, nodes: &[Address]) -> i64 {
     if client.core.borrow().shared.connection_name.is_none() || client.database > 0 {
         return 0;
@@ -90,7 +91,8 @@ async fn own_keys(client: &Client, nodes: &[Address]) -> i64 {
     counts.iter().flatten().map(integer).sum()
 }
 
-/// The nodes that have keys, in the order of their addresses, which is the same for every proxy.
+/// Returns the nodes that hold keys, sorted by address so that all proxies use the same order.
+/// Fails if there are none.
 pub fn nodes(client: &Client) -> Result<Vec<Address>, Error> {
     let proxy = client.core.borrow();
     let numbers = proxy.places.nodes().into_iter();
@@ -103,7 +105,8 @@ pub fn nodes(client: &Client) -> Result<Vec<Address>, Error> {
     Ok(nodes)
 }
 
-/// Error: the node's, or why it does not answer.
+/// Sends a command to one node within `backend timeout`. Fails with the node's error reply or with
+/// the connection error.
 async fn ask_node(client: &Client, node: &Address, args: &OwnedArgs) -> Result<Value, Error> {
     let timeout_ms = client.core.borrow().shared.backends.timeout_ms;
     ask_within(client, node, args, timeout_ms).await
@@ -116,7 +119,7 @@ pub async fn ask_within(
     timeout_ms: u64,
 ) -> Result<Value, Error> {
     let target = client.core.borrow().shared.target(node, client.database as u64);
-    // A long answer must not hold up what the proxy itself wants to know.
+    // Use a separate connection, so that a large reply does not delay the proxy's own requests.
     let target = Target { is_for_clients: true, protocol: client.protocol, ..target };
     match ask(&client.core, &target, args.args().iter(), timeout_ms).await {
         Ok(Value::Error(text)) => Err(Error::text(String::from_utf8_lossy(&text).into_owned())),
@@ -125,14 +128,14 @@ pub async fn ask_within(
     }
 }
 
-/// One node after the other.
+/// Implements SCAN by iterating over the nodes one after another.
 async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let nodes = nodes(client)?;
     let cursor =
         std::str::from_utf8(args.args().at(1)).ok().and_then(|text| text.parse::<u64>().ok());
     let cursor = cursor.ok_or(Error::INVALID_CURSOR)?;
     let (at, of_node) = ((cursor % NODES_MAX) as usize, (cursor / NODES_MAX).to_string());
-    // A node has left since.
+    // A node has been removed since the previous call.
     let Some(node) = nodes.get(at) else {
         return Ok(client.reply(|reply| {
             reply.array(2);
@@ -145,7 +148,7 @@ async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         OwnedArgs::new(words.map(|(at, word)| if at == 1 { of_node.as_bytes() } else { word }));
     let answer = ask_node(client, node, &own).await?;
     let [next, keys] = answer.members() else {
-        return Err(Error::text(format!("ERR the node {node} does not answer SCAN as it should")));
+        return Err(Error::text(format!("ERR the node {node} sent an invalid SCAN reply")));
     };
     let next = next.bytes().and_then(|text| std::str::from_utf8(text).ok()?.parse::<u64>().ok());
     let next = match next.ok_or(Error::INVALID_CURSOR)? {
@@ -165,9 +168,9 @@ async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     }))
 }
 
-/// From each node as often as it has keys.
+/// Implements RANDOMKEY, choosing each node with a probability proportional to its key count.
 async fn random_key(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
-    /// Where there are only keys of the proxies, there is none.
+    /// The number of draws before returning nil, in case only the proxies' own keys exist.
     const ATTEMPTS: usize = 20;
     let nodes = nodes(client)?;
     let size = OwnedArgs::new([&b"DBSIZE"[..]]);
@@ -206,7 +209,7 @@ fn into_members(value: Value) -> Vec<Value> {
     }
 }
 
-/// Names and numbers by turns.
+/// Sums the counts per name across replies that consist of alternating names and counts.
 fn sum_by_name(values: &[Value]) -> Value {
     let mut sums: BTreeMap<&[u8], i64> = BTreeMap::new();
     for pair in values.iter().flat_map(|value| value.members().chunks_exact(2)) {

@@ -1,4 +1,4 @@
-//! Forwards commands on keys: to the node that has the keys, or split into parts for several nodes.
+//! Forwards commands on keys to the node that has the keys, or splits them across several nodes.
 
 use ringfort_core::clients::session::ReplyMode;
 use ringfort_core::command_table::Command;
@@ -12,27 +12,28 @@ use super::lane::{Alone, LaneKind, Origin, Waiting};
 use super::places::{NOBODY, NodeNumber, Place, Places};
 use super::{Connection, Proxy};
 
-/// Commands of one client that wait for replies of nodes.
+/// The maximum number of one client's commands that may be waiting for replies from nodes.
 const REMOTE_MAX: u32 = 1024;
 
-/// The limit for commands whose replies may be large. A shared lane must be read even if a client
-/// does not read, and the size of a reply is unknown until it arrives. So this is the number of
-/// large replies that a slow client can make the proxy buffer.
+/// The in-flight limit for commands whose replies may be large. A shared upstream must be read even
+/// if a client does not read, and a reply's size is unknown until it arrives. So this bounds the
+/// number of large replies that a slow client can make the proxy buffer.
 const REMOTE_LARGE_MAX: u32 = 32;
 
-/// The same until the client's first reply has shown what size to expect.
+/// The in-flight limit for such commands until the client's first reply has shown what size to
+/// expect.
 const REMOTE_LARGE_FIRST_MAX: u32 = 4;
 
-/// Where the keys of a command live.
+/// Whether a command's keys map to one slot or server, or to several.
 pub enum Spread {
     One(Place),
-    /// The first two that are apart.
+    /// The argument positions of the first two keys that map to different slots or servers.
     Several(usize, usize),
     NoKeys,
 }
 
 impl Proxy {
-    /// A command on keys.
+    /// Routes a client's command by its keys and forwards it.
     #[inline]
     pub(super) fn forward(
         &mut self,
@@ -59,7 +60,8 @@ impl Proxy {
         self.forward_to(index, connection, command, place)
     }
 
-    /// A command for the one node that has this place.
+    /// Forwards a command to the node that serves `place`, or queues it for a retry if there is
+    /// none.
     #[inline]
     fn forward_to(
         &mut self,
@@ -102,7 +104,7 @@ impl Proxy {
         Flow::Next
     }
 
-    /// PUBLISH and SPUBLISH go to the node at which this proxy subscribes to the channel.
+    /// Forwards PUBLISH or SPUBLISH to the node at which this proxy subscribes to the channel.
     pub(super) fn publish(
         &mut self,
         index: u32,
@@ -120,10 +122,10 @@ impl Proxy {
         self.forward_to_node(index, connection, command, node)
     }
 
-    /// The node at which this proxy subscribes to a channel.
+    /// Returns the node at which this proxy subscribes to a channel.
     pub(super) fn channel_node(&self, channel: &[u8]) -> Option<NodeNumber> {
         match &self.places {
-            // It does not move with slots, and needs no lease.
+            // With groups, a channel does not move with its slot, and needs no lease.
             Places::Groups(_, nodes) if !nodes.is_empty() => {
                 let slot = self.places.place_of(channel) as usize;
                 Some(nodes[slot % nodes.len()]).filter(|node| *node != NOBODY)
@@ -137,7 +139,8 @@ impl Proxy {
         self.places.node_of(place, is_read, self.server.now.mono_ms())
     }
 
-    /// Whether the client's next command has to wait for those before it.
+    /// Whether the client's next command must wait for earlier ones, because too many are in flight
+    /// or one may be retried.
     #[inline]
     pub(super) fn must_wait(&self, index: u32, connection: &Connection, command: &Command) -> bool {
         let large_max = match connection.last_remote_reply_bytes {
@@ -152,7 +155,8 @@ impl Proxy {
                 || !self.held.is_empty() && self.held.contains(&index))
     }
 
-    /// Keeps a place for a reply.
+    /// Reserves the next position in the client's reply order for a forwarded command, and returns
+    /// its tracking state.
     #[inline]
     pub(super) fn owe(&mut self, index: u32, connection: &mut Connection) -> Waiting {
         connection.remote += 1;
@@ -193,7 +197,8 @@ impl Proxy {
         }
     }
 
-    /// Sends a command as the client wrote it, if that is how nodes want it.
+    /// Queues a command on an upstream, reusing the client's original bytes if they are a valid
+    /// RESP frame.
     #[inline]
     pub(super) fn submit_args(&mut self, lane: usize, args: &Args, waiting: Waiting) {
         match args.frame() {
@@ -225,12 +230,14 @@ impl Proxy {
         }
     }
 
-    /// Where a pattern of SORT stands that may name keys of other places than this one. (Nodes of a cluster refuse them all.)
+    /// Returns the position of a SORT BY or GET pattern that may name keys outside `place`. Cluster
+    /// backends are skipped, because their nodes reject such patterns themselves.
     fn pattern_apart(&self, command: &Command, place: Place) -> Option<usize> {
         if !command.has_keys_beside_args() || self.places.has_slots() {
             return None;
         }
-        /// If so many keys have one place, it is for what they have in common.
+        /// The number of sample keys to test. If all map to one server, the pattern's fixed part
+        /// determines it.
         const SAMPLES: usize = 64;
         let args = &command.args;
         let option = |at: &usize| args.is(*at, "by") || args.is(*at, "get");
@@ -242,7 +249,7 @@ impl Proxy {
         })
     }
 
-    /// The refusal of a command whose keys live apart, with two of them.
+    /// Builds the CROSSSLOT error for a command, naming the two keys at the positions `apart`.
     pub(super) fn cross_slot(&self, args: &Args, apart: [usize; 2]) -> Error {
         let [one, other] = apart.map(|position| {
             let key = args.at(position);
@@ -251,17 +258,18 @@ impl Proxy {
         });
         let advice = match &self.places {
             Places::Ring(ring, _) if !ring.has_tags() => {
-                "This ring knows no braces, with which keys could be kept together: name them in 'backend ring', as in \
+                "This ring has no hash tag to keep keys together. Configure one in 'backend ring', as in \
                  'backend ring {}'"
             }
-            _ => "Put what belongs together into braces: {user1}:a, {user1}:b",
+            _ => "Use a hash tag to keep related keys together: {user1}:a, {user1}:b",
         };
         Error::text(format!(
-            "CROSSSLOT Keys in request don't hash to the same slot: '{one}' and '{other}' live apart. {advice}"
+            "CROSSSLOT Keys in request don't hash to the same slot: '{one}' and '{other}'. {advice}"
         ))
     }
 
-    /// Keys of several places: each node gets its own, if the command is the sum of such parts.
+    /// Splits a command whose keys span several slots or servers, and forwards each part. Rejects
+    /// it with CROSSSLOT if it cannot be split.
     fn forward_parts(
         &mut self,
         index: u32,
@@ -295,7 +303,7 @@ impl Proxy {
         Flow::Next
     }
 
-    /// Why there is no node for a place.
+    /// Returns the error that explains why no node serves `place`.
     #[cold]
     pub(super) fn nobody_has(&self, place: Place) -> Error {
         if self.places.has_slots() {
@@ -308,8 +316,8 @@ impl Proxy {
     }
 }
 
-/// Whether the reply is a status or a number, whatever the keys hold. Lists the commands that are
-/// common in deep pipelines, such as bulk loads.
+/// Whether the reply is always a status or a number, whatever the keys hold. Only commands that are
+/// common in deep pipelines, such as bulk loads, are listed.
 #[rustfmt::skip]
 fn has_short_reply(command: &Command) -> bool {
     let args = &command.args;

@@ -1,8 +1,9 @@
-//! Groups of nodes with slots that can be moved. Carries out the actions of the state machine ([`ringfort_proxy::groups`]),
-//! whose head says what it requires of its caller. Also fetches the keys of commands whose slots are moving.
+//! Drives the state machine for groups with movable slots ([`ringfort_proxy::groups`]), whose
+//! documentation lists the requirements on its caller. Also migrates the keys of commands whose
+//! slots are moving.
 //!
-//! Core 0 owns the state machine. Every core routes by its last map, and reports when no command is under way for the slots
-//! that the map closes.
+//! Worker 0 owns the state machine. Every worker routes by its latest map, and reports when it has
+//! no command in flight for the slots that the map closes.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -25,46 +26,50 @@ use super::places::{NOBODY, NodeNumber, Place, Places, group_slot};
 use super::source_reads::SourceRead;
 use super::{Client, Handle, Proxy};
 
-/// For a node to answer the machine.
+/// The timeout for a node's reply to the state machine.
 const PATIENCE_MS: u64 = 1000;
 
-/// What core 0 has.
+/// The groups' state machine and drain tracking, which only worker 0 has.
 pub struct Groups {
     machine: Machine,
-    /// The map of which each core has said that nothing is under way against it.
+    /// For each worker, the serial of the latest map for which it has drained its in-flight
+    /// commands.
     drained: Vec<u64>,
     told: u64,
 }
 
-/// What every core has.
+/// Each worker's state for groups and moving slots.
 #[derive(Default)]
 pub struct Moves {
-    /// Where the primaries are, by the groups' numbers.
+    /// The primary of each group, indexed by group number.
     nodes: Vec<NodeNumber>,
-    /// Keys on their way, by number.
+    /// The key migrations and source reads in flight, by number.
     movers: HashMap<u64, Mover>,
     last: u64,
-    /// What nodes have answered to MIGRATE in this round. What follows may need the lane that it came on.
+    /// The replies to MIGRATE from this event loop iteration. They are handled later, because that
+    /// may need the upstream they arrived on.
     answers: Vec<(u64, Vec<u8>)>,
     draining: Option<Draining>,
 }
 
-/// What a MIGRATE, or another command that the proxy sends for a moving slot, is for.
+/// The purpose of a MIGRATE, or of another command that the proxy sends for a moving slot.
 pub enum Mover {
-    /// A command, and between which groups.
+    /// A client's command whose keys are being migrated from the first group to the second.
     Command(Again, Group, Group),
     Machine(Call),
     SourceRead(SourceRead),
 }
 
-/// A map against which something may still be under way: of each lane how many commands have to be answered first.
+/// A map that is still draining: for each busy upstream, the count of commands that must have been
+/// answered first.
 struct Draining {
     serial: u64,
     lanes: Vec<(usize, u64)>,
 }
 
 impl Groups {
-    /// `id`: of letters and digits, and never used before.
+    /// Creates the state machine for the configured groups. `id` must be alphanumeric and never
+    /// reused.
     pub fn new(groups: &[GroupLine], id: String, cores: usize, now_ms: u64) -> Groups {
         let mut home = BTreeMap::new();
         for line in groups {
@@ -85,7 +90,7 @@ impl Groups {
     }
 }
 
-/// `None`: there is no answer.
+/// Sends a command to a group's primary. Returns `None` if there is no reply in time.
 async fn ask_group(core: &Handle, group: Group, command: &[Vec<u8>]) -> Option<Value> {
     let target = {
         let proxy = core.borrow();
@@ -94,7 +99,7 @@ async fn ask_group(core: &Handle, group: Group, command: &[Vec<u8>]) -> Option<V
     ask(core, &target, command.iter().map(Vec::as_slice), PATIENCE_MS).await.ok()
 }
 
-/// Gives the leases back. No command may be under way.
+/// Releases the proxy's leases at shutdown. No command may be in flight.
 pub async fn leave(core: &Handle) {
     let last_words = core.borrow_mut().with_machine(|machine, now_ms| {
         machine.leave(now_ms);
@@ -110,7 +115,8 @@ pub async fn leave(core: &Handle) {
 }
 
 impl Proxy {
-    /// Gives the machine something, if it is this core's, and does what it wants.
+    /// Applies `input` to the groups' state machine and carries out its actions. Returns `None` if
+    /// this worker does not own the machine.
     fn with_machine<T>(&mut self, input: impl FnOnce(&mut Machine, u64) -> T) -> Option<T> {
         let now_ms = ringfort_net::clock::monotonic_us() / 1000;
         let output = input(&mut self.groups.as_mut()?.machine, now_ms);
@@ -161,7 +167,7 @@ impl Proxy {
         }
     }
 
-    /// Whether no group has said yet which slots it has.
+    /// Whether this worker owns the groups' state machine and knows no slot's location yet.
     pub(super) fn waits_for_groups(&self) -> bool {
         let is_known = |map: &Map| {
             let now_ms = self.server.now.mono_ms();
@@ -171,7 +177,7 @@ impl Proxy {
         self.groups.is_some() && waits
     }
 
-    /// The primaries may be elsewhere.
+    /// Updates the address of each group's primary on this worker.
     pub(super) fn place_groups(&mut self, primaries: &[Option<Address>]) {
         let nodes = primaries.iter().map(|primary| match primary {
             Some(address) => self.node_at(address),
@@ -185,7 +191,7 @@ impl Proxy {
         self.move_subscriptions();
     }
 
-    /// Goes by this map from now on.
+    /// Starts routing by `map`, and begins draining the slots that it closes.
     fn take_map(&mut self, map: Map) {
         let is_new = !matches!(&self.places, Places::Groups(old, _) if old.serial == map.serial);
         let serial = map.serial;
@@ -197,7 +203,7 @@ impl Proxy {
         }
         self.hold_all();
         self.move_subscriptions();
-        // Commands that waited for the next map are routed now.
+        // Retry the commands that were waiting for a new map.
         self.again.iter_mut().for_each(|again| again.due_us = 0);
         let mut lanes = Vec::new();
         if has_closed {
@@ -212,7 +218,8 @@ impl Proxy {
         self.note_drained();
     }
 
-    /// Ends commands that wait for keys (BLPOP) of a slot that closes. They are sent again, to the node that gets the slot.
+    /// Unblocks commands such as BLPOP that wait on a closing slot. They are then resent to the
+    /// node that gets the slot.
     fn end_waits_for_keys(&mut self) {
         for number in 0..self.lanes.len() {
             let Some(lane) = self.lanes[number].as_deref_mut() else { continue };
@@ -229,7 +236,7 @@ impl Proxy {
             self.server.spawn(async move {
                 let (target, id) = (shared.target(&address, 0), id.to_string());
                 let words = [&b"CLIENT"[..], b"UNBLOCK", id.as_bytes()];
-                // If it does not come there, the slot opens again.
+                // If this command is lost, closing times out and the slot reopens.
                 let _ = ask(&handle, &target, words, PATIENCE_MS).await;
             });
         }
@@ -259,7 +266,8 @@ impl Proxy {
         }
     }
 
-    /// A connection to a node was ended here, and something is unanswered.
+    /// Tells the state machine that a connection to `node`, with CLIENT ID `client`, ended with
+    /// commands unanswered.
     pub(super) fn give_up(&mut self, node: NodeNumber, client: i64) {
         let Some(at) = self.moves.nodes.iter().position(|own| *own == node) else { return };
         let Some(group) = Group::new(at as u16) else { return };
@@ -268,7 +276,8 @@ impl Proxy {
         });
     }
 
-    /// Whether clients' commands may be sent to the node at this moment.
+    /// Whether client commands may be sent to the node right now. Always true unless the backends
+    /// are groups.
     pub(super) fn holds_lease(&self, node: NodeNumber) -> bool {
         let Places::Groups(map, nodes) = &self.places else { return true };
         let group = nodes.iter().position(|own| *own == node);
@@ -276,7 +285,8 @@ impl Proxy {
         group.and_then(|at| Group::new(at as u16)).is_some_and(|group| map.holds(group, now_ms))
     }
 
-    /// Where a command goes whose keys live in this place. `moved`: they have just been moved between these groups.
+    /// Decides how to route a command for `place`. `moved` gives the groups between which its keys
+    /// were just migrated.
     pub(super) fn turn(&self, place: Place, moved: Option<(Group, Group)>) -> Turn {
         let Places::Groups(map, nodes) = &self.places else {
             return self.node_of(place, false).map_or(Turn::Wait, Turn::Send);
@@ -296,12 +306,13 @@ impl Proxy {
         node.map_or(Turn::Wait, Turn::Send)
     }
 
-    /// Why a slot's commands go nowhere, if that is so.
+    /// Returns the reason to report when a slot cannot be routed, or `None` if the backends are not
+    /// groups.
     pub(super) fn why_no_group(&self, place: Place) -> Option<&'static str> {
         let Places::Groups(map, _) = &self.places else { return None };
         match map.route(group_slot(place)?, self.server.now.mono_ms()) {
             Route::Nowhere(reason) => Some(reason.text()),
-            _ => Some("its group does not answer"),
+            _ => Some("its group is not responding"),
         }
     }
 
@@ -325,7 +336,7 @@ impl Proxy {
         };
         let may_move = self.primary_of(to).is_some_and(|to| self.holds_lease(to));
         if !may_move || !self.holds_lease(node) {
-            return self.mover_failed(number, "ERR a group does not answer".to_owned());
+            return self.mover_failed(number, "ERR a group is not responding".to_owned());
         }
         let backends = &self.shared.backends;
         let (port, timeout) = (target.port.to_string(), backends.timeout_ms.to_string());
@@ -375,7 +386,7 @@ impl Proxy {
         self.submit(lane, command, waiting);
     }
 
-    /// What a node has answered to MIGRATE.
+    /// Queues a node's reply to a MIGRATE or source read, to be handled by `tick_groups`.
     pub(super) fn mover_answered(&mut self, number: u64, reply: &[u8]) {
         self.moves.answers.push((number, reply.to_vec()));
     }
@@ -422,7 +433,7 @@ impl Proxy {
     pub(super) fn mover_failed(&mut self, number: u64, reason: String) {
         match self.moves.movers.remove(&number) {
             Some(Mover::Machine(call)) => {
-                // The machine may be in the middle of saying what it wants.
+                // Defer the call, because the machine's actions may currently be being carried out.
                 let handle = self.server.handle();
                 self.server.spawn(async move {
                     handle.borrow_mut().with_machine(|machine, now_ms| {
@@ -438,9 +449,9 @@ impl Proxy {
         }
     }
 
-    /// The target already has one of the command's keys: removes the source's stale copy, then
-    /// starts over. BUSYKEY does not name the key, and the others may have failed for another
-    /// reason, so several keys are first moved one at a time.
+    /// Handles BUSYKEY, which means that the target already has one of the command's keys: removes
+    /// the source's stale copy, then starts over. BUSYKEY does not name the key, and the others may
+    /// have failed for another reason, so several keys are first migrated one at a time.
     fn remove_left(&mut self, again: Again, from: Group, to: Group) {
         let mut keys = keys_in(&again.command);
         let key = match again.to {
@@ -466,7 +477,8 @@ impl Proxy {
     }
 }
 
-/// PROXY: sees and changes which group has which slots.
+/// Runs PROXY SLOTS, PROXY MOVE or PROXY KEEP, which show and change the assignment of slots to
+/// groups.
 pub async fn run(client: &Client, which: NodeCommand, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let args = args.clone();
     let done = on_core(&client.core, 0, move |proxy| {
@@ -484,7 +496,7 @@ pub async fn run(client: &Client, which: NodeCommand, args: &OwnedArgs) -> Resul
             }
             _ => Ok(Some(machine.describe(now_ms).join("\n") + "\n")),
         });
-        done.unwrap_or(Err(Error::new("ERR the nodes behind this proxy are no groups with slots")))
+        done.unwrap_or(Err(Error::new("ERR this proxy is not configured with 'backend group'")))
     });
     let text = done.await?;
     Ok(client.reply(|reply| match &text {

@@ -1,4 +1,4 @@
-//! INFO of a proxy, with the numbers of all cores together.
+//! A proxy's INFO reply, aggregated over all workers.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -14,10 +14,11 @@ use super::{Client, Connection, Proxy, Stats, everywhere};
 const SECTIONS: [&str; 9] =
     ["server", "tls", "clients", "memory", "stats", "replication", "cpu", "keyspace", "proxy"];
 
-/// For a node to say how many keys it has: clients ask for INFO when they connect.
+/// The timeout for a node to report its key counts. It is short because clients send INFO when they
+/// connect.
 const PATIENCE_MS: u64 = 300;
 
-/// What one core knows.
+/// One worker's contribution to INFO.
 struct Part {
     clients: usize,
     blocked_clients: usize,
@@ -26,7 +27,7 @@ struct Part {
     server: ServerStats,
     error_replies: u64,
     stats: Stats,
-    /// By address.
+    /// The connection state of each node, by address.
     nodes: BTreeMap<String, NodeState>,
 }
 
@@ -34,7 +35,7 @@ struct Part {
 struct NodeState {
     connections: usize,
     waiting: usize,
-    /// Why there is none, though there was to be one.
+    /// Why the last connection to the node failed, if it did.
     trouble: Option<String>,
 }
 
@@ -70,7 +71,8 @@ impl Part {
     }
 }
 
-/// See [`Role::describe`]. Without the keys: the nodes have metrics of their own, and sums would count them twice.
+/// Returns the INFO text for an HTTP client (see [`Role::describe`]). It omits the keyspace
+/// section, because the nodes export their own metrics and sums would count keys twice.
 pub async fn for_visitor(client: &Client) -> String {
     let words = ["INFO"].into_iter().chain(SECTIONS).filter(|word| *word != "keyspace");
     text(client, &OwnedArgs::new(words.map(str::as_bytes))).await
@@ -111,7 +113,8 @@ pub async fn text(client: &Client, args: &OwnedArgs) -> String {
     })
 }
 
-/// The keys in each database of the nodes that answer, and those of them with a time to live.
+/// Returns the number of keys and of keys with a TTL in each database, summed over the nodes that
+/// answer.
 async fn keyspace(client: &Client) -> BTreeMap<String, [u64; 2]> {
     let nodes = everywhere::nodes(client).unwrap_or_default();
     let ask = OwnedArgs::new([&b"INFO"[..], b"keyspace"]);

@@ -1,11 +1,13 @@
-//! A lane: one connection to a node, shared by many clients.
+//! An upstream: one connection to a node, shared by many clients.
 //!
-//! - Pipelining: the commands of all clients go out together, once a round. Replies come back in the same order.
-//! - A reply is cut out of the stream at its end (`ringfort_core::resp::frame`), and passed on without being parsed.
-//! - A command is kept until it is answered, so that it can be sent again (see `again`).
+//! - Pipelining: the commands of all clients are sent together, once per event loop iteration.
+//!   Replies return in the same order.
+//! - Replies are only framed (`ringfort_core::resp::frame`), and are passed on without being
+//!   parsed.
+//! - A command is kept until it is answered, so that it can be retried (see `again`).
 //! - Backpressure: if too many commands are unanswered, clients wait.
 //!
-//! Absent: which node has which keys, and sockets.
+//! This module does no routing and has no sockets.
 
 use std::collections::VecDeque;
 
@@ -14,16 +16,16 @@ use ringfort_core::text::number;
 
 use super::places::NodeNumber;
 
-/// What a lane is for. Clients that agree on all of this share a lane, because protocol, database and READONLY belong to a
-/// connection at the node.
+/// The properties of an upstream. Clients share one only if all of these match, because the
+/// protocol, the database and READONLY are per-connection state at the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LaneKind {
     pub node: NodeNumber,
     pub protocol: Protocol,
     pub database: u16,
-    /// The node is a replica that is to answer all the same.
+    /// Whether the connection uses READONLY, so that a replica serves its reads.
     pub reads_copies: bool,
-    /// Among several of the same kind.
+    /// Distinguishes parallel upstreams that are otherwise the same.
     pub number: u8,
 }
 
@@ -33,47 +35,49 @@ pub enum Origin {
     Client {
         index: u32,
         generation: u32,
-        /// The place among the replies that it is owed.
+        /// The position of this reply in the client's reply order.
         sequence: u64,
     },
-    /// A command that was taken apart, and which part it is.
+    /// One part of a split command.
     Part {
         gather: u32,
         part: u32,
     },
-    /// A MIGRATE, by the number of its mover.
+    /// A MIGRATE or source read, identified by its mover's number.
     Mover(u64),
     Nobody,
 }
 
-/// Whether a command needs the lane for itself.
+/// Whether, and why, a command needs an exclusive upstream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Alone {
     No,
-    /// While it waits for keys.
+    /// The command blocks while it waits for keys.
     Blocked,
-    /// From this WATCH on.
+    /// The command is a WATCH, after which the upstream stays exclusive.
     Watch,
-    /// Until this EXEC has ended what the client watches.
+    /// The command is the EXEC that ends the client's watch.
     Exec,
 }
 
-/// A command that was sent, or is about to be.
+/// The tracking state of a command that has been queued or sent and is awaiting its reply.
 #[derive(Clone, Copy, Debug)]
 pub struct Waiting {
     pub origin: Origin,
-    /// Its length.
+    /// The length of the encoded command.
     pub bytes: usize,
-    /// Replies that come before the one that counts: those of a transaction's commands, which are repeated by EXEC.
+    /// The number of replies to skip before the one for the client: those to MULTI and the queued
+    /// commands of a transaction.
     pub before: u32,
-    /// It can be sent twice.
+    /// Whether the command is read-only, and so safe to send twice.
     pub is_read: bool,
     pub alone: Alone,
-    /// It waits for keys, and has been told to end that because they are about to move.
+    /// Whether this blocking command has been unblocked by the proxy because its keys are about to
+    /// move.
     pub is_called_back: bool,
     /// When the client sent it, in microseconds of the monotonic clock.
     pub began_us: u64,
-    /// When it was given to the lane.
+    /// When the command was queued on the upstream.
     pub sent_us: u64,
 }
 
@@ -86,7 +90,8 @@ pub enum State {
         index: u32,
         generation: u32,
     },
-    /// The node could not be reached. There is no further attempt before this time of the monotonic clock.
+    /// The node could not be reached. No new attempt is made before `until_ms` on the monotonic
+    /// clock.
     Resting {
         until_ms: u64,
         reason: String,
@@ -96,39 +101,43 @@ pub enum State {
 pub struct Lane {
     pub kind: LaneKind,
     pub state: State,
-    /// Attempts to connect, so that one that was given up is told from the next.
+    /// The number of connection attempts, used to recognize the result of an abandoned one.
     pub attempts: u32,
-    /// Commands without a reply, from `head` on; those up to `sent` have been handed to the socket.
+    /// The encoded commands. Those from `head` on are unanswered, and those before `sent` have been
+    /// handed to the socket.
     bytes: Vec<u8>,
     head: usize,
     sent: usize,
     waiting: VecDeque<Waiting>,
-    /// All commands that there ever were.
+    /// The total number of commands ever queued.
     pushed: u64,
-    /// What the node calls this connection, where it is asked that.
+    /// The connection's CLIENT ID at the node, if it was requested.
     pub client_id: Option<i64>,
-    /// Replies due to what this process has said of itself.
+    /// The number of replies still expected for the connection's setup commands.
     pub greetings: usize,
     frame: ReplyFrame,
-    /// The beginning of a reply.
+    /// The received part of an incomplete reply.
     partial: Vec<u8>,
-    /// Replies that have come for the first in `waiting` and do not count, and the first error among them.
+    /// The number of replies skipped so far for the first command in `waiting`. `first_error` is
+    /// the first error among them.
     passed_over: u32,
     first_error: Option<Vec<u8>>,
-    /// Listed for the end of the round.
+    /// Whether the upstream is listed for flushing at the end of the event loop iteration.
     pub is_listed: bool,
-    /// Clients whose next command waits for room.
+    /// The clients whose next command is waiting for room on this upstream.
     pub held_up: Vec<u32>,
-    /// Since when the node has said nothing though it was asked, in milliseconds of the monotonic clock.
+    /// Since when the node has been silent with replies pending, in milliseconds on the monotonic
+    /// clock.
     pub quiet_since_ms: u64,
-    /// Why it is being closed.
+    /// The error for which the connection is being closed.
     pub fault: Option<String>,
-    /// It is closed because no client uses it.
+    /// Whether the connection is being closed because no client uses it.
     pub is_dropped: bool,
 }
 
 impl Waiting {
-    /// The same for another try: the time for which a node let it wait for keys does not count.
+    /// Returns this command's state for a retry. Time spent blocked at a node does not count
+    /// against its timeout.
     pub fn once_more(self, now_us: u64) -> Waiting {
         let waited_us =
             if self.alone == Alone::Blocked { now_us.saturating_sub(self.sent_us) } else { 0 };
@@ -136,14 +145,15 @@ impl Waiting {
     }
 }
 
-/// A reply that belongs to a command.
+/// The command that a reply has been matched to.
 pub struct Answered {
     pub waiting: Waiting,
-    /// The first error among the replies before it that do not count.
+    /// The first error among the skipped replies that preceded this one.
     pub error: Option<Vec<u8>>,
 }
 
-/// Backpressure: with so many commands without a reply, or so many bytes of them, further ones wait.
+/// The number of unanswered commands at which backpressure starts. `BYTES_MAX` is the same limit in
+/// bytes.
 const WAITING_MAX: usize = 20_000;
 const BYTES_MAX: usize = 64 << 20;
 
@@ -177,7 +187,7 @@ impl Lane {
         self.waiting.len() >= WAITING_MAX || self.bytes.len() - self.head >= BYTES_MAX
     }
 
-    /// Whether clients that waited for room may go on.
+    /// Whether the backlog has dropped enough for waiting clients to resume.
     pub fn has_room(&self) -> bool {
         self.waiting.len() <= WAITING_MAX / 2 && self.bytes.len() - self.head <= BYTES_MAX / 2
     }
@@ -190,7 +200,8 @@ impl Lane {
         matches!(self.state, State::Open { .. })
     }
 
-    /// Whether commands may be written to it at once.
+    /// Whether the connection is open and its setup has finished, so that commands can be written
+    /// immediately.
     pub fn is_ready(&self) -> bool {
         self.is_open() && self.greetings == 0
     }
@@ -199,13 +210,13 @@ impl Lane {
         self.pushed
     }
 
-    /// The command that waits for keys at the node, if there is one.
+    /// Returns the blocking command that is waiting at the node, if there is one.
     pub fn blocked_command(&self) -> Option<(&[u8], Waiting)> {
         let front = self.waiting.front()?;
         (front.alone == Alone::Blocked).then(|| (self.answered_command(front), *front))
     }
 
-    /// See [`Waiting::is_called_back`].
+    /// Marks the oldest command as unblocked by the proxy. See [`Waiting::is_called_back`].
     pub fn call_back(&mut self) {
         if let Some(front) = self.waiting.front_mut() {
             front.is_called_back = true;
@@ -225,7 +236,7 @@ impl Lane {
         unsent
     }
 
-    /// Why there is no connection, though there was to be one.
+    /// Returns why the last connection failed, if the upstream is backing off.
     pub fn trouble(&self) -> Option<&str> {
         match &self.state {
             State::Resting { reason, .. } => Some(reason),
@@ -233,7 +244,8 @@ impl Lane {
         }
     }
 
-    /// Its command waits for keys, and the node has accepted the connection.
+    /// Whether silence is expected, because setup has finished and a blocking command is waiting at
+    /// the node.
     pub fn may_wait_for_long(&self) -> bool {
         self.greetings == 0 && self.blocked_command().is_some()
     }
@@ -252,19 +264,20 @@ impl Lane {
         self.waiting.push_back(Waiting { bytes: command.len(), sent_us: now_us, ..waiting });
     }
 
-    /// What has not been handed to the socket; it has then.
+    /// Returns the bytes that have not been handed to the socket yet, and marks them as sent.
     pub fn take_unsent(&mut self) -> &[u8] {
         let from = std::mem::replace(&mut self.sent, self.bytes.len());
         &self.bytes[from..]
     }
 
-    /// Looks at bytes that came, and has `answer` deal with every reply among them.
+    /// Splits received bytes into replies and calls `answer` for each. An incomplete reply is
+    /// buffered.
     pub fn receive(
         &mut self,
         data: &[u8],
         mut answer: impl FnMut(&mut Lane, &[u8]) -> Result<(), String>,
     ) -> Result<(), String> {
-        let text = |error: ReplyError| format!("sent what is no reply ({error})");
+        let text = |error: ReplyError| format!("sent an invalid RESP reply ({error})");
         if self.partial.is_empty() {
             let mut rest = data;
             while !rest.is_empty() {
@@ -286,7 +299,7 @@ impl Lane {
             at += length;
         }
         partial.drain(..at);
-        // The room for a long reply is not kept.
+        // Free the buffer after a large reply.
         const KEPT_BYTES: usize = 1 << 18;
         if !partial.is_empty() || partial.capacity() <= KEPT_BYTES {
             self.partial = partial;
@@ -294,7 +307,8 @@ impl Lane {
         Ok(())
     }
 
-    /// The command that a reply belongs to. `None`: the reply does not count, or the node has sent a push message.
+    /// Matches a reply to its command. Returns `Ok(None)` for push messages, setup replies and
+    /// skipped transaction replies. Fails if setup was rejected or no command was sent.
     #[inline]
     pub fn answered(&mut self, reply: &[u8]) -> Result<Option<Answered>, String> {
         if reply[0] == b'>' {
@@ -305,7 +319,7 @@ impl Lane {
             self.greetings -= 1;
             if is_error {
                 let error = String::from_utf8_lossy(&reply[1..]).trim_end().to_owned();
-                return Err(format!("does not take this proxy: {error}"));
+                return Err(format!("rejected the proxy's connection: {error}"));
             }
             if let Some(number) = reply.strip_prefix(b":") {
                 self.client_id = number::parse_integer(number.trim_ascii_end());
@@ -313,10 +327,10 @@ impl Lane {
             return Ok(None);
         }
         let Some(front) = self.waiting.front() else {
-            return Err("answered what nobody asked".to_owned());
+            return Err("sent an unexpected reply".to_owned());
         };
         if self.head + front.bytes > self.sent {
-            return Err("answered what it has not been asked yet".to_owned());
+            return Err("replied before the command was sent".to_owned());
         }
         if self.passed_over < front.before {
             self.passed_over += 1;
@@ -326,23 +340,24 @@ impl Lane {
             return Ok(None);
         }
         self.passed_over = 0;
-        let waiting = self.waiting.pop_front().expect("looked at above");
+        let waiting = self.waiting.pop_front().expect("checked above");
         let error = self.first_error.take();
         Ok(Some(Answered { waiting, error }))
     }
 
-    /// The command whose reply has just come; until [`Lane::forget_answered`].
+    /// Returns the bytes of the command that was just answered. Valid until
+    /// [`Lane::forget_answered`].
     pub fn answered_command(&self, waiting: &Waiting) -> &[u8] {
         &self.bytes[self.head..self.head + waiting.bytes]
     }
 
     #[inline]
     pub fn forget_answered(&mut self, waiting: &Waiting) {
-        /// Bytes of answered commands that are kept until it pays to move the rest.
+        /// The number of bytes of answered commands to tolerate before compacting the buffer.
         const SLACK_BYTES: usize = 1 << 16;
         self.head += waiting.bytes;
         if self.head == self.bytes.len() {
-            // A long value is not kept for the short ones behind it.
+            // Free the buffer after a large command.
             if self.bytes.capacity() > 4 * SLACK_BYTES {
                 self.bytes = Vec::new();
             }
@@ -356,12 +371,13 @@ impl Lane {
         self.head = 0;
     }
 
-    /// The client does not wait for the replies any more.
+    /// Discards the replies to all pending commands when they arrive.
     pub fn forget_waiting(&mut self) {
         self.waiting.iter_mut().for_each(|waiting| waiting.origin = Origin::Nobody);
     }
 
-    /// The connection has ended. Returns what was not answered, and whether the node may have seen it.
+    /// Resets the upstream after its connection has ended. Returns the unanswered commands, each
+    /// with whether the node may have received it.
     pub fn end(&mut self) -> Vec<(Vec<u8>, Waiting, bool)> {
         let mut at = self.head;
         let waiting = std::mem::take(&mut self.waiting).into_iter();
@@ -412,7 +428,8 @@ mod tests {
         }
     }
 
-    /// What comes of `data` in pieces of `step` bytes: whose replies, and which.
+    /// Feeds `data` to the upstream in pieces of `step` bytes, and returns each matched command's
+    /// part number with its text and reply.
     fn answers(lane: &mut Lane, data: &[u8], step: usize) -> Result<Vec<(u32, String)>, String> {
         let mut found = Vec::new();
         for piece in data.chunks(step) {
@@ -431,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_go_to_those_who_asked_in_their_order() {
+    fn replies_are_matched_to_commands_in_order() {
         for step in 1..40 {
             let mut lane = lane();
             lane.greetings = 1;
@@ -449,12 +466,12 @@ mod tests {
             ];
             assert_eq!(answers(&mut lane, data, step).unwrap(), expected);
             assert!(lane.is_idle());
-            assert!(answers(&mut lane, b":1\r\n", step).is_err(), "nobody asked");
+            assert!(answers(&mut lane, b":1\r\n", step).is_err(), "no command is pending");
         }
     }
 
     #[test]
-    fn what_was_not_answered_is_given_back() {
+    fn unanswered_commands_are_returned_on_disconnect() {
         let mut lane = lane();
         lane.push(b"SET a 1", waiting(1, 0), 0);
         lane.push(b"SET b 1", waiting(2, 0), 0);

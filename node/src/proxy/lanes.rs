@@ -1,4 +1,4 @@
-//! The lanes of a core: which one a command takes, how they connect, and how they are closed.
+//! A worker's upstreams: choosing one for a command, connecting them, and closing them.
 
 use ringfort_core::clients::session::Session;
 use ringfort_core::resp::Protocol;
@@ -13,11 +13,11 @@ use super::lane::{Lane, LaneKind, Origin, State, Waiting};
 use super::places::NodeNumber;
 use super::subscriptions::Publisher;
 
-/// What comes over a connection to a node.
+/// The purpose of a connection to a node.
 pub enum Link {
-    /// Replies to a lane of this number.
+    /// The connection carries replies for the upstream with this number.
     Lane(usize),
-    /// Published messages.
+    /// The connection carries Pub/Sub messages.
     Publisher(Box<Publisher>),
 }
 
@@ -29,10 +29,10 @@ pub struct Lost {
     pub reason: String,
 }
 
-/// A node, as far as this core uses it.
+/// A worker's state for one backend node.
 pub struct Node {
     pub address: Address,
-    /// Those that clients share.
+    /// The shared upstreams to this node, each with its number.
     lanes: Vec<(LaneKind, usize)>,
     backoff: Backoff,
 }
@@ -53,10 +53,10 @@ impl Proxy {
 
     #[inline]
     pub(super) fn lane(&mut self, number: usize) -> &mut Lane {
-        self.lanes[number].as_deref_mut().expect("its replies are not being looked at")
+        self.lanes[number].as_deref_mut().expect("the upstream is not being received from")
     }
 
-    /// The lane that clients share for this.
+    /// Returns the number of the shared upstream of this kind, creating it if necessary.
     #[inline]
     pub(super) fn shared_lane(&mut self, kind: LaneKind) -> usize {
         let node = &self.nodes[usize::from(kind.node)];
@@ -75,7 +75,7 @@ impl Proxy {
         self.lanes.len() - 1
     }
 
-    /// Sends a command at the end of the round.
+    /// Queues a command on an upstream, to be sent at the end of the event loop iteration.
     #[inline]
     pub(super) fn submit(&mut self, number: usize, command: &[u8], waiting: Waiting) {
         let now_us = self.server.now.mono_us;
@@ -86,7 +86,8 @@ impl Proxy {
         {
             let (kind, reason) = (lane.kind, reason.clone());
             self.hold_client(waiting.origin);
-            // The client's connection may be the one whose commands are being run.
+            // Defer the failure, because the client's connection may be the one whose commands are
+            // running.
             return self.lost.push(Lost { kind, command: command.to_vec(), waiting, reason });
         }
         if is_grouped && !lane.is_ready() {
@@ -98,8 +99,8 @@ impl Proxy {
         }
     }
 
-    /// If nodes are in groups, a command without a connection is not queued on the lane: its slot may move meanwhile. It is
-    /// routed again when there is a connection.
+    /// Connects the upstream and schedules the command to be routed again. With groups, a command
+    /// must not be queued without a connection, because its slot may move meanwhile.
     #[cold]
     fn submit_later(&mut self, number: usize, command: &[u8], waiting: Waiting) {
         let lane = self.lane(number);
@@ -107,7 +108,7 @@ impl Proxy {
         if !matches!(lane.state, State::Connecting | State::Open { .. }) {
             self.connect(number);
         }
-        let reason = "ERR the node did not take a connection in time".to_owned();
+        let reason = "ERR timed out connecting to the node".to_owned();
         match waiting.origin {
             Origin::Nobody => {}
             Origin::Mover(number) => self.mover_failed(number, reason),
@@ -115,22 +116,22 @@ impl Proxy {
         }
     }
 
-    /// Hands the commands of the round to the connections, and connects lanes that have none. If nodes are in groups, the
-    /// lease is checked once more right before commands are written.
+    /// Writes this iteration's queued commands to their connections, and connects upstreams that
+    /// have none. With groups, the lease is checked again just before writing.
     pub(super) fn flush_lanes(&mut self) {
         for number in std::mem::take(&mut self.listed) {
             let node = self.lane(number).kind.node;
             let may_send = self.holds_lease(node);
-            let lane = self.lanes[number].as_deref_mut().expect("nothing is being received");
+            let lane = self.lanes[number].as_deref_mut().expect("no upstream is being received from");
             lane.is_listed = false;
             match lane.state {
                 State::Open { .. } if !may_send => self.take_back(number),
-                // It may not take this proxy, or be in another database than it should.
+                // Wait for the setup replies: the node may reject the login or the SELECT.
                 State::Open { .. } if lane.greetings > 0 => {}
                 State::Open { index, generation } => {
                     if let Some(connection) = self.server.connection(index) {
                         if connection.ended {
-                            // It would never answer.
+                            // The connection has ended, so no reply would arrive.
                             self.faulty.push((index, generation));
                             continue;
                         }
@@ -145,7 +146,8 @@ impl Proxy {
         }
     }
 
-    /// There is no lease, so the node must not be sent anything. The commands are routed again.
+    /// Takes an upstream's unsent commands back and routes them again, because nothing may be sent
+    /// to its node without a lease.
     #[cold]
     fn take_back(&mut self, number: usize) {
         let lane = self.lane(number);
@@ -153,7 +155,7 @@ impl Proxy {
         let held_up = std::mem::take(&mut lane.held_up);
         held_up.into_iter().for_each(|client| self.server.end_wait(client, Wait::Backlog));
         for (command, waiting) in unsent {
-            self.lose(kind, command, waiting, false, "has not answered this proxy for a while");
+            self.lose(kind, command, waiting, false, "has not renewed this proxy's lease");
         }
     }
 
@@ -168,7 +170,7 @@ impl Proxy {
             let opened = super::reach::open(&handle, &address).await;
             let mut proxy = handle.borrow_mut();
             let lane = proxy.lane(number);
-            // It may have been given up meanwhile.
+            // This attempt may have been abandoned in the meantime.
             if lane.attempts != attempt || lane.state != State::Connecting {
                 return;
             }
@@ -202,7 +204,8 @@ impl Proxy {
         }
     }
 
-    /// What a new connection begins with, and how many replies that has.
+    /// Returns the number of setup commands (AUTH, HELLO, SELECT and so on) for a new connection,
+    /// and their encoding.
     pub(super) fn greeting(&self, kind: LaneKind) -> (usize, Vec<u8>) {
         let backends = &self.shared.backends;
         let database = kind.database.to_string();
@@ -228,11 +231,11 @@ impl Proxy {
         (commands.len(), commands.into_iter().flat_map(outgoing::encoded).collect())
     }
 
-    /// Replies of a node.
+    /// Handles bytes received from a node on the upstream `number`.
     pub(super) fn lane_received(&mut self, number: usize, data: &[u8]) {
-        let mut lane = self.lanes[number].take().expect("one piece is looked at at a time");
+        let mut lane = self.lanes[number].take().expect("receiving is not reentrant");
         if lane.fault.is_some() {
-            // It is not known which commands these replies belong to.
+            // After a fault, replies can no longer be matched to commands.
             self.lanes[number] = Some(lane);
             return;
         }
@@ -255,7 +258,7 @@ impl Proxy {
         self.lanes[number] = Some(lane);
     }
 
-    /// Ends connections whose nodes cannot be understood, or say nothing.
+    /// Closes the connections marked as faulty, such as those with protocol errors or timeouts.
     pub(super) fn close_faulty(&mut self) {
         for (index, generation) in std::mem::take(&mut self.faulty) {
             if self.server.connection_of(index, generation).is_some() {
@@ -264,7 +267,8 @@ impl Proxy {
         }
     }
 
-    /// A lane's connection has ended, or could not be made. What was under way is sent elsewhere, or fails.
+    /// Handles an upstream connection that was closed or could not be opened. Its unanswered
+    /// commands are retried or fail.
     pub(super) fn lane_ended(&mut self, number: usize, reason: Option<String>) {
         let now_ms = self.server.now.mono_ms();
         let lane = self.lane(number);
@@ -298,7 +302,8 @@ impl Proxy {
         }
     }
 
-    /// By the clock: a node that was asked and has said nothing for too long is taken for lost.
+    /// Periodically marks connections as faulty if their node has been silent for `backend timeout`
+    /// with replies pending.
     pub(super) fn give_up_on_silent_nodes(&mut self) {
         let (now_ms, timeout_ms) = (self.server.now.mono_ms(), self.shared.backends.timeout_ms);
         for lane in self.lanes.iter_mut().flatten() {

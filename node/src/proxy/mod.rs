@@ -1,11 +1,11 @@
-//! The proxy role: many Redis nodes behind one address, for clients that know nothing of clusters.
+//! The proxy role: many Redis nodes behind one address, for clients without cluster support.
 //!
-//! - Connection pooling: each core sends the commands of all its clients over a few connections to each node, called *lanes*
-//!   (`lane`).
-//! - Routing: core 0 finds out where keys live, and tells the other cores (`watch`).
+//! - Connection pooling: each worker sends the commands of all its clients over a few connections
+//!   to each node, called *upstreams* (`lane`).
+//! - Routing: worker 0 discovers the topology and passes it to the other workers (`watch`).
 //!
-//! A proxy keeps no data, so there may be any number of proxies in front of the same nodes. Absent: keys, shards,
-//! replication. What needs no sockets is in the crate `ringfort-proxy`.
+//! A proxy stores no data and does not replicate, so any number of proxies can serve the same
+//! nodes. The logic that needs no sockets is in the crate `ringfort-proxy`.
 
 mod again;
 mod answer;
@@ -55,13 +55,14 @@ type Connection = ringfort_server::Connection<Proxy>;
 type Client = ringfort_server::Client<Proxy>;
 type Handle = ringfort_server::Handle<Proxy>;
 
-/// What all cores share.
+/// The state that all workers share.
 struct Shared {
     backends: Backends,
     config: Arc<Fact<Config>>,
     view: Arc<Fact<View>>,
     signals: Signals,
-    /// Of connections to nodes that are in groups, which know a proxy by it.
+    /// The client name by which groups recognize this proxy's connections. `None` unless the
+    /// backends are groups.
     connection_name: Option<String>,
 }
 
@@ -70,26 +71,26 @@ struct Proxy {
     shared: Arc<Shared>,
     config: Arc<Version<Config>>,
     places: Places,
-    /// All nodes that this core has ever heard of.
+    /// All nodes that this worker has ever known, indexed by node number.
     nodes: Vec<lanes::Node>,
-    /// `None`: its replies are being looked at.
+    /// The upstreams by number. An entry is `None` while its replies are being processed.
     lanes: Vec<Option<Box<Lane>>>,
-    /// Lanes with something to send.
+    /// The upstreams that have commands to flush.
     listed: Vec<usize>,
-    /// Connections of lanes whose node misbehaves, and their generations.
+    /// The index and generation of each node connection that must be closed.
     faulty: Vec<(u32, u32)>,
     lost: Vec<lanes::Lost>,
-    /// Commands that were taken apart.
+    /// The split commands that are waiting for replies.
     gathers: answer::Gathers,
-    /// Commands to be sent once more.
+    /// The commands that are waiting for a retry.
     again: Vec<again::Again>,
-    /// Clients with a command that is being sent again. Their next command waits until all earlier ones are answered, so that
-    /// it cannot overtake them.
+    /// Clients with a command that may be retried. Their next command waits until all earlier ones
+    /// are answered, so that it cannot overtake them.
     held: HashSet<u32>,
     own_lanes: own_lanes::OwnLanes,
     subscriptions: subscriptions::Subscriptions,
     look: watch::Look,
-    /// Of core 0, where nodes are in groups.
+    /// The groups' state machine. Set only on worker 0, and only if the backends are groups.
     groups: Option<groups::Groups>,
     moves: groups::Moves,
     stats: Stats,
@@ -97,7 +98,8 @@ struct Proxy {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Stats {
-    /// Commands that were sent to nodes, those of them that were sent again, and those whose node could not be reached.
+    /// The number of commands forwarded to nodes. `sent_again` counts retries, and `failed` counts
+    /// commands that could not be delivered.
     forwarded: u64,
     sent_again: u64,
     failed: u64,
@@ -106,7 +108,7 @@ struct Stats {
 impl Role for Proxy {
     type Prepared = Option<&'static Spec>;
     type Replica = ();
-    /// The number of its lane, or the node whose published messages come.
+    /// The purpose of a connection to a node: an upstream, or Pub/Sub messages.
     type Link = lanes::Link;
 
     const AUDIENCE: Audience = Audience::OfProxy;
@@ -128,7 +130,8 @@ impl Role for Proxy {
     ) {
         let resolve = |at| {
             let args = batch.args(at, buffer);
-            // Nearly all commands are those of nodes, which are found faster.
+            // Try the ordinary command table first, because it is faster and has nearly all
+            // commands.
             command_table::resolve(&args)
                 .or_else(|_| command_table::resolve_for(Self::AUDIENCE, &args))
                 .ok()
@@ -239,7 +242,8 @@ impl Role for Proxy {
     }
 }
 
-/// `cluster-enabled` means nothing to a proxy, and must not hide databases from the rules of its users.
+/// Returns the server settings for a proxy. They ignore `cluster-enabled`, which must not hide
+/// databases from ACL rules here.
 fn settings(config: &Config) -> ringfort_server::Settings {
     ringfort_server::Settings { databases: config.process.databases as usize, ..config.of_server() }
 }
@@ -261,7 +265,7 @@ impl Reconfigure for Proxy {
 }
 
 impl Proxy {
-    /// It may be run twice without harm.
+    /// Whether the command is read-only, and so safe to run twice.
     fn only_reads(spec: &Spec) -> bool {
         spec.flags.has(Flags::READONLY)
     }

@@ -1,9 +1,10 @@
-//! Exclusive lanes: connections to nodes that one client has for itself. It needs one in two cases:
+//! Exclusive upstreams: node connections that belong to a single client. A client needs one in two
+//! cases:
 //!
-//! - A command that waits for keys (BLPOP) would hold up every command behind it.
-//! - From WATCH to EXEC, the watched keys belong to the connection at the node.
+//! - A blocking command such as BLPOP would delay every command behind it.
+//! - From WATCH to EXEC, the watched keys are state of the connection at the node.
 //!
-//! An exclusive lane that is not needed any more is given to the next client.
+//! An exclusive upstream that is no longer needed is reused for the next client.
 
 use std::collections::HashMap;
 
@@ -19,36 +20,39 @@ use super::lane::{Alone, LaneKind, Origin, State, Waiting};
 use super::places::Place;
 use super::{Connection, Proxy};
 
-/// Unused ones are kept for so long.
+/// How long an unused exclusive upstream stays connected.
 const UNUSED_MS: u64 = 30_000;
 
 #[derive(Default)]
 pub struct OwnLanes {
-    /// By the places of the clients' connections.
+    /// Each client's exclusive upstream, by the client's connection index.
     clients: HashMap<u32, OwnLane>,
-    /// Lanes that no client uses now, and since when, in milliseconds of the monotonic clock.
+    /// Unused upstreams, each with the time since which it has been unused, in milliseconds on the
+    /// monotonic clock.
     spare: Vec<(usize, u64)>,
-    /// Without a connection.
+    /// Unused upstreams without a connection.
     closed: Vec<usize>,
-    /// The commands that wait for keys, by the calls that end their waits.
+    /// The blocking commands in progress, keyed by the call that ends their wait.
     pub blocked: HashMap<u64, Blocked>,
-    /// When they were last checked, in milliseconds of the monotonic clock.
+    /// When the blocking commands were last checked, in milliseconds on the monotonic clock.
     pub checked_ms: u64,
 }
 
 #[derive(Clone, Copy)]
 struct OwnLane {
     number: usize,
-    /// Where the keys live that the client watches, from its first WATCH on.
+    /// The slot or server of the client's watched keys, set by its first WATCH.
     watched: Option<Place>,
-    /// The node knows of that.
+    /// Whether the node has acknowledged a WATCH on this connection.
     holds: bool,
-    /// It did, and may not any more: for EXEC it is as if the keys had changed.
+    /// Whether an acknowledged WATCH may have been lost. EXEC then behaves as if the keys had
+    /// changed.
     is_broken: bool,
 }
 
 impl Proxy {
-    /// The client's own lane, which is of this kind from now on. What was watched on another one is lost.
+    /// Returns the client's exclusive upstream of this kind, assigning one if necessary. Any WATCH
+    /// on its previous upstream is lost.
     pub(super) fn own_lane(&mut self, client: u32, kind: LaneKind) -> usize {
         let old = self.own_lanes.clients.get(&client).copied();
         if let Some(own) = old {
@@ -82,7 +86,8 @@ impl Proxy {
         number
     }
 
-    /// The client's own lane for a command that is sent once more. `None`: it has been answered.
+    /// Returns the client's exclusive upstream for a command that is being retried. An EXEC is
+    /// instead answered with nil, and `None` is returned.
     pub(super) fn own_lane_again(
         &mut self,
         client: u32,
@@ -90,7 +95,7 @@ impl Proxy {
         waiting: &Waiting,
     ) -> Option<usize> {
         if waiting.alone == Alone::Exec {
-            // What it watched was watched elsewhere.
+            // The WATCH was made on another connection, so the transaction must abort.
             self.own_lane_answered(waiting, false);
             self.answer(waiting.origin, null_array(kind.protocol));
             return None;
@@ -98,7 +103,8 @@ impl Proxy {
         Some(self.own_lane(client, kind))
     }
 
-    /// A command that had the lane for itself has been answered.
+    /// Updates the client's blocking and WATCH state after a command on its exclusive upstream was
+    /// answered, and releases the upstream if possible.
     pub(super) fn own_lane_answered(&mut self, waiting: &Waiting, is_error: bool) {
         let Origin::Client { index, generation, .. } = waiting.origin else { return };
         if let Some(client) = self.server.connection_of(index, generation)
@@ -110,7 +116,7 @@ impl Proxy {
         match waiting.alone {
             Alone::Watch if !is_error => own.holds = true,
             Alone::Watch if !own.holds && !own.is_broken => own.watched = None,
-            // The node has ended what was watched.
+            // EXEC has cleared the watched keys at the node.
             Alone::Exec => (own.watched, own.holds) = (None, false),
             _ => {}
         }
@@ -119,7 +125,7 @@ impl Proxy {
         }
     }
 
-    /// The lane is free for others.
+    /// Returns the client's exclusive upstream to the pool, sending UNWATCH if necessary.
     fn release(&mut self, client: u32) {
         let Some(own) = self.own_lanes.clients.remove(&client) else { return };
         if own.holds {
@@ -128,14 +134,14 @@ impl Proxy {
         self.own_lanes.spare.push((own.number, self.server.now.mono_ms()));
     }
 
-    /// A lane's connection has ended, and with it what its client watched.
+    /// Marks any WATCH on this upstream as lost, because its connection has ended.
     pub(super) fn break_watches(&mut self, number: usize) {
         for own in self.own_lanes.clients.values_mut().filter(|own| own.number == number) {
             own.is_broken |= std::mem::take(&mut own.holds);
         }
     }
 
-    /// A command that may wait for keys.
+    /// Forwards a blocking command on an exclusive upstream.
     pub(super) fn forward_blocking(
         &mut self,
         index: u32,
@@ -169,19 +175,20 @@ impl Proxy {
         Flow::Taken(Wait::Remote)
     }
 
-    /// The exclusive lane of the client that sent a command.
+    /// Returns the exclusive upstream of the client that sent a command.
     pub(super) fn lane_of_client(&self, origin: Origin) -> Option<usize> {
         let Origin::Client { index, .. } = origin else { return None };
         Some(self.own_lanes.clients.get(&index)?.number)
     }
 
-    /// The client of a command, if it still waits for the reply.
+    /// Returns the client that sent a command, if it is still waiting for the reply.
     fn waiting_client(&mut self, waiting: &Waiting) -> Option<&mut Connection> {
         let Origin::Client { index, generation, sequence } = waiting.origin else { return None };
         self.server.connection_of(index, generation).filter(|client| client.awaits(sequence))
     }
 
-    /// CLIENT UNBLOCK, or the reply has come.
+    /// Ends the tracking of a blocking command, after its reply or CLIENT UNBLOCK. In the latter
+    /// case, answers the client.
     fn unblock(&mut self, call: u64) {
         let Some(Blocked { command, waiting, .. }) = self.own_lanes.blocked.remove(&call) else {
             return;
@@ -198,7 +205,7 @@ impl Proxy {
         }
     }
 
-    /// After a change of users.
+    /// Fails the blocking commands that their users may no longer run, after an ACL change.
     pub(super) fn unblock_forbidden(&mut self) {
         let blocked = std::mem::take(&mut self.own_lanes.blocked);
         for Blocked { command, waiting, .. } in blocked.values() {
@@ -212,7 +219,8 @@ impl Proxy {
             }
         }
         self.own_lanes.blocked.extend(blocked);
-        // Before the change is answered: a node would give what is pushed next to a lane that nobody reads.
+        // Close before the ACL change is acknowledged. Otherwise a node could pop the next element
+        // for an upstream that no client reads.
         self.close_faulty();
     }
 
@@ -222,7 +230,7 @@ impl Proxy {
         self.end_wait(waiting, &reply);
     }
 
-    /// Answers in the node's place, whose lane is given up.
+    /// Answers a blocked client with `reply` instead of the node's, and closes its upstream.
     fn end_wait(&mut self, waiting: &Waiting, reply: &[u8]) {
         let Some(client) = self.waiting_client(waiting) else { return };
         let index = client.token.0 as u32;
@@ -234,7 +242,7 @@ impl Proxy {
         if let Some(own) = own.filter(|own| own.watched.is_some()) {
             let kind = self.lane(own.number).kind;
             self.own_lanes.clients.insert(index, OwnLane { holds: false, is_broken: true, ..own });
-            // Not the one that is about to be closed.
+            // Use a new upstream, because the old one is about to be closed.
             let number = self.add_lane(kind);
             if let Some(own) = self.own_lanes.clients.get_mut(&index) {
                 own.number = number;
@@ -243,7 +251,7 @@ impl Proxy {
         self.answer(waiting.origin, reply);
     }
 
-    /// The client waits no longer for what the lane would bring.
+    /// Closes the client's exclusive upstream and discards its pending replies.
     fn drop_own_lane(&mut self, client: u32) {
         if let Some(own) = self.own_lanes.clients.remove(&client) {
             self.lane(own.number).forget_waiting();
@@ -251,7 +259,7 @@ impl Proxy {
         }
     }
 
-    /// Ends the connection of a lane that no client uses, after which another client may get the lane.
+    /// Closes the connection of an unused upstream, after which the upstream can be reused.
     fn close_lane(&mut self, number: usize) {
         let lane = self.lane(number);
         if let State::Open { index, generation } = lane.state {
@@ -263,12 +271,13 @@ impl Proxy {
         }
     }
 
-    /// The connection has ended of a lane that no client used.
+    /// Makes an unused upstream available for reuse once its connection has closed.
     pub(super) fn lane_closed(&mut self, number: usize) {
         self.own_lanes.closed.push(number);
     }
 
-    /// The client goes to another database, and its lane with it, for what it watches stays watched.
+    /// Forwards a SELECT to the client's exclusive upstream if it is watching keys, so that they
+    /// stay watched.
     pub(super) fn select_while_watching(&mut self, connection: &Connection) {
         let database = connection.session.database;
         if let Some((number, ..)) = self.watching_lane(connection.token.0 as u32) {
@@ -278,7 +287,7 @@ impl Proxy {
         }
     }
 
-    /// A command whose reply does not matter.
+    /// Returns the tracking state for a command whose reply is discarded.
     fn for_nobody(&self) -> Waiting {
         Waiting {
             origin: Origin::Nobody,
@@ -292,7 +301,7 @@ impl Proxy {
         }
     }
 
-    /// The client watches nothing any more.
+    /// Ends the client's WATCH, if any, and releases its exclusive upstream.
     pub(super) fn end_watching(&mut self, connection: &mut Connection) {
         let client = connection.token.0 as u32;
         if self.watching_lane(client).is_some() {
@@ -300,7 +309,8 @@ impl Proxy {
         }
     }
 
-    /// The client's lane if it watches keys: its number, whether the node still knows of that, and where the keys live.
+    /// If the client is watching keys, returns its upstream's number, whether the WATCH is still
+    /// intact, and the keys' slot or server.
     pub(super) fn watching_lane(&self, client: u32) -> Option<(usize, bool, Place)> {
         let own = self.own_lanes.clients.get(&client)?;
         Some((own.number, !own.is_broken, own.watched?))
@@ -312,7 +322,7 @@ impl Proxy {
         }
     }
 
-    /// A client has gone, in the middle of whatever it waited for.
+    /// Releases or closes the exclusive upstream of a client that has disconnected.
     pub(super) fn forget_client(&mut self, client: u32) {
         self.held.remove(&client);
         let Some(own) = self.own_lanes.clients.get(&client).copied() else { return };
@@ -323,7 +333,7 @@ impl Proxy {
         }
     }
 
-    /// By the clock.
+    /// Periodically closes exclusive upstreams that have been unused for `UNUSED_MS`.
     pub(super) fn close_unused_lanes(&mut self) {
         let now_ms = self.server.now.mono_ms();
         let is_old = |(_, since_ms): &(usize, u64)| now_ms >= since_ms + UNUSED_MS;
@@ -341,7 +351,7 @@ pub fn null_array(protocol: Protocol) -> &'static [u8] {
     }
 }
 
-/// What a command answers whose time is up.
+/// Returns the nil reply that this blocking command gives on a timeout.
 fn null_of(spec: &Spec, protocol: Protocol) -> &'static [u8] {
     match (spec.waits_for, protocol) {
         (WaitsFor::ListToMove, Protocol::Resp2) => b"$-1\r\n",

@@ -1,4 +1,4 @@
-//! The routing table of one core: which node has a key.
+//! A worker's routing table, which maps keys to nodes.
 
 use std::collections::HashMap;
 
@@ -9,24 +9,25 @@ use ringfort_proxy::ring::Ring;
 
 use super::backends::Reads;
 
-/// A node, by its number among those that this core knows.
+/// The index of a node among those that this worker knows.
 pub type NodeNumber = u16;
 
 pub const NOBODY: NodeNumber = NodeNumber::MAX;
 
-/// Where one key lives, and all keys that a command may use together with it: a slot of a cluster, or a server.
+/// The routing unit of a key: a slot, or a server of a ring. Keys with the same value can be used
+/// in one command.
 pub type Place = u32;
 
-/// What all cores are told.
+/// The backend topology, which worker 0 distributes to all workers.
 #[derive(Clone, Debug, PartialEq)]
 pub enum View {
     /// No node has answered yet.
     Unknown,
-    /// Of each range the replicas nearest first, and the time that an answer takes.
+    /// A cluster's slot ranges, and the measured round-trip time of each node.
     Cluster { ranges: Vec<SlotRange>, round_trips_us: Vec<(Address, u64)> },
-    /// Which of the servers answer.
+    /// Whether each server of the ring is alive.
     Ring(Vec<bool>),
-    /// Where the primaries are, in the order of the configuration's groups.
+    /// The address of each group's primary, indexed by group number.
     Groups(Vec<Option<Address>>),
 }
 
@@ -34,17 +35,17 @@ pub enum Places {
     Unknown,
     Cluster {
         primaries: Box<[NodeNumber; SLOTS]>,
-        /// The nodes for commands that only read.
+        /// The node that serves read-only commands for each slot.
         readers: Box<[NodeNumber; SLOTS]>,
     },
-    /// Servers have the numbers of nodes; and which of them answer.
+    /// The hash ring, whose server indexes are node numbers, and the live nodes.
     Ring(Ring, Vec<NodeNumber>),
-    /// And the primary of each group, by its number.
+    /// The groups' slot map, and the primary of each group by group number.
     Groups(Map, Vec<NodeNumber>),
 }
 
 impl Places {
-    /// `number`: the node at an address.
+    /// Builds the routing table for a cluster. `number` maps an address to its node number.
     pub fn of_cluster(
         ranges: &[SlotRange],
         round_trips_us: &[(Address, u64)],
@@ -84,7 +85,7 @@ impl Places {
         }
     }
 
-    /// The place for a command without keys that any node can run.
+    /// Returns a slot or server for a keyless command that any node can run.
     pub fn any(&self) -> Place {
         match self {
             Places::Groups(map, _) => {
@@ -98,7 +99,7 @@ impl Places {
         }
     }
 
-    /// `None`: no node has it now.
+    /// Returns the node that serves `place`, or `None` if there currently is none.
     #[inline]
     pub fn node_of(&self, place: Place, is_read: bool, now_ms: u64) -> Option<NodeNumber> {
         let node = match self {
@@ -118,7 +119,7 @@ impl Places {
         (node != NOBODY).then_some(node)
     }
 
-    /// One of each node that has keys.
+    /// Returns the distinct nodes that hold keys.
     pub fn nodes(&self) -> Vec<NodeNumber> {
         let mut nodes = match self {
             Places::Unknown => Vec::new(),
@@ -132,14 +133,15 @@ impl Places {
         nodes
     }
 
-    /// A node said who has a slot. Returns whether that is news.
+    /// Records a slot's owner from a MOVED redirection. Returns whether the owner changed.
     pub fn learn(&mut self, slot: u16, node: NodeNumber) -> bool {
         let Places::Cluster { primaries, readers } = self else { return false };
         readers[usize::from(slot)] = node;
         std::mem::replace(&mut primaries[usize::from(slot)], node) != node
     }
 
-    /// Whether keys of different places may live on one node, which nevertheless takes no command with both.
+    /// Whether the backend is a Redis Cluster, which rejects commands across slots even if one node
+    /// has them all.
     pub fn has_slots(&self) -> bool {
         matches!(self, Places::Cluster { .. })
     }

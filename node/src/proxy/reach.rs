@@ -1,4 +1,4 @@
-//! How a proxy reaches the nodes behind it: with which login, and whether with TLS.
+//! The credentials and TLS settings with which a proxy connects to its nodes.
 
 use std::io;
 use std::sync::Arc;
@@ -11,7 +11,8 @@ use ringfort_server::outgoing::{self, Target};
 use super::{Handle, Shared};
 
 impl Shared {
-    /// Whether nodes and sentinels are reached with TLS. By either directive, so that the lines of a fleet serve its proxies too.
+    /// Whether connections to nodes and sentinels use TLS. Either directive enables it, so that the
+    /// nodes' configuration also works for their proxies.
     fn uses_tls(&self) -> bool {
         let tls = &self.config.current().tls;
         tls.tls_replication || tls.tls_cluster
@@ -30,7 +31,7 @@ impl Shared {
     }
 }
 
-/// A connection of its own to a node.
+/// Opens a new connection to a node.
 pub(super) async fn open(core: &Handle, node: &Address) -> io::Result<Stream> {
     let shared = Arc::clone(&core.borrow().shared);
     let timeout = Duration::from_millis(shared.backends.timeout_ms);

@@ -24,7 +24,8 @@ pub struct SourceRead {
     awaited: Awaited,
 }
 
-/// The next reply of a [`SourceRead`]. The later steps carry the source's reply to the read.
+/// The reply that a [`SourceRead`] expects next. The later steps hold the source's reply to the
+/// read.
 enum Awaited {
     Read,
     ExistsAtSource(Vec<u8>),
@@ -32,7 +33,8 @@ enum Awaited {
 }
 
 impl Again {
-    /// Only keys of database 0 move.
+    /// Whether the command can be served by the source of a move: it must be a read of keys in
+    /// database 0, the only database that moves.
     pub fn may_read_at_source(&self) -> bool {
         self.waiting.is_read && self.kind.database == 0 && !keys_in(&self.command).is_empty()
     }
@@ -83,12 +85,13 @@ impl Proxy {
         }
     }
 
-    /// Whether the command's slot still moves between these groups, and both have a lease.
+    /// Whether the command's slot is still moving between these groups, and the proxy has leases at
+    /// both.
     fn is_moving(&self, again: &Again, from: Group, to: Group) -> bool {
         self.turn_of(&again.command, None) == Turn::Move(from, to)
     }
 
-    /// Splits a command such as MGET into one command per key. `false`: it cannot be split.
+    /// Splits a command such as MGET into one retry per key. Returns `false` if it cannot be split.
     fn retry_each_key(&mut self, again: &Again) -> bool {
         let (mut split, position) = (None, Cell::new(0));
         each_command(&again.command, |command| {
@@ -103,7 +106,8 @@ impl Proxy {
         true
     }
 
-    /// The source lacks some of the keys. Its reply is still valid if the target has none of them.
+    /// Asks the target whether it has any of the keys, after the source lacked some. If it has
+    /// none, the source's reply is still valid.
     fn check_target(&mut self, again: Again, from: Group, to: Group, result: Vec<u8>) {
         let node = self.primary_of(to).filter(|_| self.is_moving(&again, from, to));
         let Some(node) = node else { return self.retry_later(again) };

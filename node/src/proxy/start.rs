@@ -1,4 +1,4 @@
-//! Starts a proxy from its configuration, and waits for its end.
+//! Starts a proxy from its configuration, and waits for it to shut down.
 
 use std::cell::RefCell;
 use std::collections::HashSet;
@@ -21,7 +21,7 @@ use crate::config::{ConfigError, Loaded};
 use crate::random;
 use crate::startup::{self, layout};
 
-/// Descriptors for connections to nodes.
+/// The number of file descriptors reserved for connections to nodes.
 const FILES_FOR_NODES: u64 = 4096;
 
 /// Runs the proxy until it is shut down.
@@ -41,7 +41,7 @@ pub fn serve(mut loaded: Loaded) -> ExitCode {
     };
     let layout = match layout::choose(loaded.config.sharding.shards as usize) {
         Ok(layout) => layout,
-        Err(error) => return fail(format_args!("Can't ask for the allowed CPUs: {error}")),
+        Err(error) => return fail(format_args!("Can't get the CPU affinity: {error}")),
     };
     let cores = layout.shards;
     let reserved = startup::FILES_RESERVED + FILES_FOR_NODES;
@@ -75,7 +75,7 @@ pub fn serve(mut loaded: Loaded) -> ExitCode {
         signals: process.signals.clone(),
     });
     let (looked, began) = mpsc::channel();
-    // Core 0 accepts and deals.
+    // Worker 0 accepts connections and distributes them.
     let mut first = Some((listeners, groups));
     let starts = (0..cores)
         .map(|_| start(Arc::clone(&server), Arc::clone(&shared), first.take(), looked.clone()));
@@ -87,23 +87,24 @@ pub fn serve(mut loaded: Loaded) -> ExitCode {
     let wake = running.waker();
     process.signals.on_shutdown(move |_| wake());
     drop(looked);
-    // Clients that come before are served a little later.
+    // Wait for the first topology refresh. Clients that connect earlier are served slightly later.
     let _ = began.recv();
     if **shared.view.current() == View::Unknown {
-        crate::warning!("None of the nodes behind this proxy answers yet");
+        crate::warning!("None of the nodes behind this proxy has answered yet");
     }
     process.ready(listening);
     let failures = running.join();
     process.stopping();
     let mut code = ExitCode::SUCCESS;
     for (core, error) in failures {
-        code = fail(format_args!("Core {core} stopped: {error}"));
+        code = fail(format_args!("Worker {core} stopped: {error}"));
     }
     process.end();
     code
 }
 
-/// The start of one core; the first one looks where keys live, and tells `looked`.
+/// Returns the entry point of one worker. The first worker also discovers the topology, and signals
+/// `looked` after its first attempt.
 fn start(
     server: Arc<ringfort_server::Shared>,
     shared: Arc<Shared>,
@@ -138,7 +139,7 @@ fn start(
             shared,
         };
         if let Kind::Ring { servers, .. } = &proxy.shared.clone().backends.kind {
-            // Their numbers are those that the ring has for them.
+            // Add the servers in order, so that their node numbers equal their ring indexes.
             for server in servers {
                 proxy.add_node(Address { host: server.host.clone(), port: server.port });
             }
@@ -146,7 +147,7 @@ fn start(
         let proxy = Rc::new(RefCell::new(proxy));
         if is_first {
             let watch = watch::watch(Rc::clone(&proxy), move || {
-                // The main thread waits unless the process goes down.
+                // The main thread is waiting for this, unless the process is exiting.
                 let _ = looked.send(());
             });
             proxy.borrow_mut().server.spawn(watch);

@@ -1,7 +1,7 @@
-//! The end of a proxy.
+//! Shutdown of a proxy.
 //!
-//! If nodes are in groups, the proxy first closes its clients' connections, waits for the last replies, and gives its leases
-//! back. Otherwise moves of slots would have to wait until the leases expire.
+//! With groups, the proxy first closes its client connections, waits for the last replies, and
+//! releases its leases. Otherwise slot moves would have to wait for the leases to expire.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -11,7 +11,7 @@ use ringfort_server::tasks::{on_all_cores, sleep_ms};
 use super::lane::Lane;
 use super::{Handle, Proxy, groups};
 
-/// For the answers to what is under way.
+/// How long to wait for the replies to in-flight commands.
 const PATIENCE_MS: u64 = 500;
 
 impl Proxy {
@@ -33,7 +33,7 @@ impl Proxy {
 }
 
 async fn end(core: Handle) {
-    /// Between two looks.
+    /// The interval between checks whether all workers are idle.
     const PAUSE_MS: u64 = 5;
     if core.borrow().groups.is_some() {
         on_all_cores(&core, Proxy::close_clients).await;

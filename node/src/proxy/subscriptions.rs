@@ -1,4 +1,4 @@
-//! Publish and subscribe: a core subscribes at the nodes once for all of its clients that want the same channel.
+//! Pub/Sub: each worker subscribes at the nodes once per channel, on behalf of all its clients.
 
 use std::collections::HashMap;
 
@@ -20,10 +20,11 @@ use super::lanes::Link;
 use super::places::NodeNumber;
 use super::{Client, Connection, Proxy};
 
-/// For the registry of listeners: every channel is at home on the core of its clients.
+/// The home index used in the subscriber registry. Each worker has its own registry, so every
+/// channel is local.
 const HOME: usize = 0;
 
-/// Before a node that could not be reached is tried again.
+/// The delay before reconnecting to a node.
 const PAUSE_MS: u64 = 100;
 
 type Name = (u8, Box<[u8]>);
@@ -31,20 +32,20 @@ type Name = (u8, Box<[u8]>);
 #[derive(Default)]
 pub struct Subscriptions {
     pub listeners: Subscribers,
-    /// What this core listens to, by kind and name.
+    /// The channels and patterns that this worker subscribes to, by kind and name.
     names: HashMap<Name, Source>,
     publishers: HashMap<NodeNumber, State>,
 }
 
-/// Where something is listened to.
+/// A worker's subscription to one channel or pattern at the nodes.
 #[derive(Default)]
 struct Source {
-    /// Clients, those among them that are not confirmed yet.
+    /// The number of subscribed clients, including those still awaiting confirmation.
     users: usize,
     nodes: Vec<NodeNumber>,
-    /// Nodes that have not confirmed it.
+    /// The nodes that have not confirmed the subscription yet.
     missing: Vec<NodeNumber>,
-    /// Calls that wait until all have.
+    /// The calls that are waiting for all nodes to confirm.
     waiters: Vec<u64>,
 }
 
@@ -53,7 +54,7 @@ enum State {
     Open { index: u32 },
 }
 
-/// The state of a connection on which a node's messages come.
+/// The state of a connection that receives a node's Pub/Sub messages.
 pub struct Publisher {
     pub node: NodeNumber,
     greetings: usize,
@@ -62,7 +63,7 @@ pub struct Publisher {
 
 const KINDS: [Kind; 3] = [Kind::Channel, Kind::Pattern, Kind::ShardChannel];
 
-/// The words of a kind for joining and for leaving.
+/// Returns the subscribe and unsubscribe command names for a kind of subscription.
 fn words(kind: Kind) -> [&'static [u8]; 2] {
     match kind {
         Kind::Channel => [b"SUBSCRIBE", b"UNSUBSCRIBE"],
@@ -78,7 +79,7 @@ fn homes() -> NumberSet {
 }
 
 impl Proxy {
-    /// SUBSCRIBE and its siblings.
+    /// Runs SUBSCRIBE, UNSUBSCRIBE, or one of their pattern and shard variants.
     pub(super) fn change_subscriptions(
         &mut self,
         index: u32,
@@ -115,9 +116,10 @@ impl Proxy {
         Flow::Next
     }
 
-    /// The nodes to listen at for a name.
+    /// Returns the nodes at which to subscribe to a channel or pattern.
     fn publishers_of(&self, kind: Kind, name: &[u8]) -> Vec<NodeNumber> {
-        // The nodes of a cluster pass on what is published to channels.
+        // A pattern needs every node, except in a cluster, whose nodes forward messages to each
+        // other.
         if kind == Kind::Pattern && !self.places.has_slots() {
             return self.places.nodes();
         }
@@ -128,7 +130,8 @@ impl Proxy {
         node.into_iter().collect()
     }
 
-    /// One more client wants to listen. Returns a call that ends when the nodes have confirmed it; `None`: they have.
+    /// Adds a client to a subscription, subscribing at the nodes if it is the first. Returns a
+    /// future for the nodes' confirmation, or `None` if they have already confirmed.
     fn use_name(&mut self, kind: Kind, name: &[u8]) -> Option<ringfort_server::tasks::Answer> {
         let key: Name = (kind as u8, name.into());
         if !self.subscriptions.names.contains_key(&key) {
@@ -150,7 +153,7 @@ impl Proxy {
         Some(answer)
     }
 
-    /// One client fewer listens.
+    /// Removes a client from a subscription, unsubscribing at the nodes if it was the last.
     fn release_name(&mut self, kind: Kind, name: &[u8]) {
         let key: Name = (kind as u8, name.into());
         let Some(source) = self.subscriptions.names.get_mut(&key) else { return };
@@ -162,7 +165,8 @@ impl Proxy {
         }
     }
 
-    /// Sends a word about a name on the connection on which a node's messages come; one that is new asks for all names.
+    /// Sends the command `word` for `name` on a node's Pub/Sub connection. If there is none, opens
+    /// one, which then subscribes to all current names.
     fn ask_publisher(&mut self, node: NodeNumber, word: &[u8], name: &[u8]) {
         match self.subscriptions.publishers.get(&node) {
             Some(State::Connecting) => {}
@@ -225,7 +229,8 @@ impl Proxy {
         self.subscriptions.publishers.insert(node, State::Open { index });
     }
 
-    /// The connection has ended. What it brought is asked for anew, wherever it comes from now.
+    /// Handles the loss of a node's Pub/Sub connection: refreshes the topology, and reconnects if
+    /// any subscription still needs the node.
     pub(super) fn publisher_ended(&mut self, node: NodeNumber) {
         self.subscriptions.publishers.remove(&node);
         let mut is_wanted = false;
@@ -243,14 +248,15 @@ impl Proxy {
         }
     }
 
-    /// Keys, and with them channels, may have changed places.
+    /// Moves subscriptions to their current nodes after a topology change.
     pub(super) fn move_subscriptions(&mut self) {
         let names: Vec<Name> = self.subscriptions.names.keys().cloned().collect();
         for key in names {
             let (kind, name) = (KINDS[usize::from(key.0)], &*key.1);
             let nodes = self.publishers_of(kind, name);
             let source = self.subscriptions.names.get_mut(&key).expect("listed above");
-            // A cluster passes published messages on to all its nodes, so a subscription to a channel need not move.
+            // A cluster forwards messages to all its nodes, so only shard channel subscriptions
+            // need to move.
             let stays = kind != Kind::ShardChannel
                 && self.places.has_slots()
                 && source.nodes.iter().all(|node| self.places.nodes().contains(node))
@@ -269,7 +275,7 @@ impl Proxy {
         }
     }
 
-    /// A node has said something on the connection for its messages.
+    /// Handles bytes received on a node's Pub/Sub connection.
     pub(super) fn publisher_received(&mut self, connection: &mut Connection, mut data: &[u8]) {
         let generation = self.server.generation(connection.token.0 as u32);
         let faulty = (connection.token.0 as u32, generation);
@@ -308,7 +314,7 @@ impl Proxy {
             b"subscribe" => return self.confirmed(node, Kind::Channel, &parts),
             b"psubscribe" => return self.confirmed(node, Kind::Pattern, &parts),
             b"ssubscribe" => return self.confirmed(node, Kind::ShardChannel, &parts),
-            // The slot has left, or the node refuses: the map is not what it was.
+            // If the slot has moved or the node returned an error, the topology is outdated.
             _ => {
                 if value.is_error() || parts.first() == Some(&&b"sunsubscribe"[..]) {
                     self.look_again();
@@ -334,7 +340,7 @@ impl Proxy {
         }
     }
 
-    /// A session ends.
+    /// Removes all subscriptions of a client whose session ends.
     pub(super) fn end_subscriptions(&mut self, connection: &mut Connection) {
         let session = &mut connection.session;
         (session.subscriptions, session.shard_subscriptions) = (0, 0);
@@ -349,7 +355,8 @@ impl Proxy {
     }
 }
 
-/// Listens at the nodes first, so that nothing is missed that is published behind the confirmation.
+/// Subscribes a client, replying only after the nodes have confirmed, so that no message published
+/// after the reply is missed.
 async fn join(client: &Client, kind: Kind, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let names: Vec<Box<[u8]>> = args.args().from(1).iter().map(Into::into).collect();
     let mut is_confirmed = true;
@@ -372,7 +379,7 @@ async fn join(client: &Client, kind: Kind, args: &OwnedArgs) -> Result<Vec<u8>, 
         Some((confirmation, joined))
     });
     let (confirmation, joined) = joined.flatten().unzip();
-    // Those that the client listened to before count once.
+    // Count only once the names to which the client was already subscribed.
     let mut joined: Vec<Box<[u8]>> = joined.unwrap_or_default();
     for name in &names {
         match joined.iter().position(|own| own == name) {

@@ -1,7 +1,8 @@
 //! MULTI, EXEC and WATCH.
 //!
-//! The proxy queues a transaction's commands. At EXEC it writes MULTI, the commands and EXEC together to a shared lane, so
-//! that no other client's command can come between them. Only WATCH needs a lane of its own (see `own_lanes`).
+//! The proxy queues a transaction's commands. At EXEC it writes MULTI, the commands and EXEC
+//! together to a shared upstream, so that no other client's command can come between them. Only
+//! WATCH needs an exclusive upstream (see `own_lanes`).
 
 use ringfort_core::clients::session::{ReplyMode, Transaction};
 use ringfort_core::command_table::{
@@ -20,7 +21,8 @@ use super::own_lanes::null_array;
 use super::places::Place;
 use super::{Connection, Proxy};
 
-/// Whether a node runs it inside of a transaction as it would for the client itself. `is_alone`: there are no others.
+/// Whether a command is allowed in a proxied transaction, because running it on one node gives the
+/// right result. `is_alone` says whether there is only one node.
 fn is_queued(spec: &Spec, is_alone: bool) -> bool {
     use NodeCommand::*;
     use SessionCommand::{Echo, Ping, Time, Unwatch};
@@ -37,7 +39,7 @@ fn is_queued(spec: &Spec, is_alone: bool) -> bool {
 }
 
 impl Proxy {
-    /// Keeps a command for EXEC.
+    /// Queues a command for EXEC, or rejects it if it cannot be part of a proxied transaction.
     pub(super) fn queue_command(&mut self, connection: &mut Connection, command: &Command) -> Flow {
         let spec = command.spec;
         if !is_queued(spec, self.places.nodes().len() == 1) {
@@ -53,7 +55,8 @@ impl Proxy {
         Flow::Next
     }
 
-    /// Where all keys of a transaction live. Error: they live apart.
+    /// Returns the slot or server of all keys in a transaction, or `None` if it has no keys. Fails
+    /// with CROSSSLOT if they differ.
     fn place_of_all(&self, transaction: &Transaction) -> Result<Option<Place>, Error> {
         let mut common: Option<(Place, Args)> = None;
         for command in transaction.queued.iter().map(OwnedCommand::get) {
@@ -66,7 +69,7 @@ impl Proxy {
                 (Spread::One(place), Some((known, first))) if place != known => {
                     let name = |args: Args| String::from_utf8_lossy(args.at(0)).into_owned();
                     return Err(Error::text(format!(
-                        "CROSSSLOT The keys of '{}' and of '{}' in this transaction live apart",
+                        "CROSSSLOT The keys of '{}' and of '{}' in this transaction don't hash to the same slot",
                         name(first),
                         name(args)
                     )));
@@ -92,12 +95,13 @@ impl Proxy {
         {
             return Flow::Wait(Wait::Remote);
         }
-        let transaction = connection.session.transaction.take().expect("looked at above");
+        let transaction = connection.session.transaction.take().expect("checked above");
         if transaction.failed {
             self.end_watching(connection);
             return self.reject(connection, spec, Error::EXEC_ABORT);
         }
-        // Rights may have changed since the commands were queued. The node's reply has no place for an error of the proxy's.
+        // Permissions may have changed since the commands were queued. The proxy cannot insert its
+        // own error into the node's reply, so it aborts the whole transaction.
         let allowed = transaction
             .queued
             .iter()
@@ -115,11 +119,11 @@ impl Proxy {
                 let is_there = place.is_none() || node == Some(self.lane(lane).kind.node);
                 if holds && place.is_some_and(|place| place != watched) && !is_there {
                     self.end_watching(connection);
-                    let text = "CROSSSLOT The watched keys and those of the transaction live apart";
+                    let text = "CROSSSLOT The watched keys and the transaction's keys don't hash to the same slot";
                     return self.abort(connection, spec, Error::new(text));
                 }
                 if !holds || !is_there {
-                    // The node that has the keys now was not asked to watch them.
+                    // The node that now has the keys was not watching them.
                     self.end_watching(connection);
                     let null = null_array(connection.session.protocol);
                     connection.reply_buffer().extend_from_slice(null);
@@ -161,7 +165,7 @@ impl Proxy {
         self.reject(connection, spec, Error::text(text))
     }
 
-    /// WATCH: on a lane that is the client's own until it watches nothing any more.
+    /// Forwards WATCH on an upstream that stays exclusive to the client until it stops watching.
     pub(super) fn watch(
         &mut self,
         index: u32,
@@ -172,7 +176,7 @@ impl Proxy {
         if connection.session.in_transaction() {
             return self.fail(connection, command, Error::WATCH_INSIDE_MULTI);
         }
-        // What the client reads behind this command must be read behind it at the node too.
+        // Keep WATCH in order at the node with the client's commands on shared upstreams.
         if connection.remote > 0 {
             return Flow::Wait(Wait::Remote);
         }
@@ -184,7 +188,7 @@ impl Proxy {
             }
         };
         if self.watching_lane(index).is_some_and(|(.., watched)| watched != place) {
-            let text = "CROSSSLOT The client watches keys that live elsewhere already";
+            let text = "CROSSSLOT The client already watches keys in a different slot";
             return self.reject(connection, spec, Error::new(text));
         }
         let node = self.node_of(place, false);

@@ -1,5 +1,6 @@
-//! Finds out where keys live. Core 0 asks the nodes every few seconds, and at once when a command did not find its keys.
-//! Every core takes the result over, which is a fact of the process ([`ringfort_server::facts`]).
+//! Topology discovery. Worker 0 queries the nodes every few seconds, and immediately when a command
+//! was misrouted. The result is distributed to every worker as a process-wide fact
+//! ([`ringfort_server::facts`]).
 
 use std::sync::Arc;
 
@@ -16,31 +17,31 @@ use super::backends::{Backends, Kind, Primary, Reads};
 use super::places::{NodeNumber, Places, View};
 use super::{Handle, Proxy};
 
-/// Between two looks while all is well.
+/// The normal interval between topology refreshes.
 const PERIOD_MS: u64 = 5000;
 
-/// The least time between two looks that were asked for.
+/// The minimum interval between requested refreshes.
 const PAUSE_MS: u64 = 50;
 
-/// For a node to answer.
+/// The timeout for a node's reply.
 const PATIENCE_MS: u64 = 1000;
 
-/// Looks that a server of a ring has to miss before it is put out.
+/// The number of consecutive failed probes after which a server is ejected from a ring.
 const MISSED_MAX: u32 = 2;
 
-/// What a core keeps of it.
+/// A worker's state for requesting topology refreshes.
 #[derive(Default)]
 pub struct Look {
-    /// Ends the pause between two looks; only on core 0.
+    /// The call that ends the wait between two refreshes. Used only on worker 0.
     call: Option<u64>,
-    /// Another look was asked for during the last one.
+    /// Whether another refresh was requested during the last one.
     is_wanted: bool,
-    /// When this core last asked for one, in milliseconds of the monotonic clock.
+    /// When this worker last requested a refresh, in milliseconds on the monotonic clock.
     asked_ms: u64,
 }
 
 impl Proxy {
-    /// Something is not where it was thought to be.
+    /// Asks worker 0 to refresh the topology, at most once per `PAUSE_MS`.
     #[cold]
     pub(super) fn look_again(&mut self) {
         let now_ms = self.server.now.mono_ms();
@@ -56,7 +57,7 @@ impl Proxy {
         });
     }
 
-    /// Puts what core 0 has found into force.
+    /// Rebuilds this worker's routing table from the topology that worker 0 has found.
     fn place(&mut self, view: &View) {
         let shared = Arc::clone(&self.shared);
         self.places = match (view, &shared.backends.kind) {
@@ -81,7 +82,8 @@ impl Proxy {
     }
 }
 
-/// Runs on core 0 as long as the process does. `began` is called after the first look.
+/// Refreshes the topology on worker 0 for the life of the process. Calls `began` after the first
+/// refresh.
 pub async fn watch(core: Handle, began: impl FnOnce()) {
     let mut began = Some(began);
     let shared = Arc::clone(&core.borrow().shared);
@@ -96,7 +98,7 @@ pub async fn watch(core: Handle, began: impl FnOnce()) {
             change.put(&core, view, put).await;
         }
         if let Some(began) = began.take() {
-            // The groups say which slots they have within milliseconds, if they are there.
+            // Reachable groups report their slots within milliseconds.
             for _ in 0..PATIENCE_MS / 10 {
                 if !core.borrow().waits_for_groups() {
                     break;
@@ -120,14 +122,14 @@ pub async fn watch(core: Handle, began: impl FnOnce()) {
 }
 
 struct Watcher {
-    /// Which node of a cluster to ask next.
+    /// The round-robin counter for choosing which cluster node to query.
     turn: usize,
-    /// How many looks each server of a ring has missed.
+    /// The number of consecutive failed probes of each server in a ring.
     missed: Vec<u32>,
 }
 
 impl Watcher {
-    /// `None`: no node answers.
+    /// Queries the backends for their topology. Returns `None` if no node of a cluster answers.
     async fn look(&mut self, core: &Handle, backends: &Backends) -> Option<View> {
         match &backends.kind {
             Kind::Cluster(seeds) => self.look_at_cluster(core, backends, seeds).await,
@@ -141,7 +143,7 @@ impl Watcher {
                     };
                 }
                 if let View::Groups(known) = &**core.borrow().shared.view.current() {
-                    // The primary that was found before is better than none.
+                    // Keep the last known primary if no sentinel answered.
                     for (primary, known) in primaries.iter_mut().zip(known) {
                         *primary = primary.take().or_else(|| known.clone());
                     }
@@ -161,10 +163,10 @@ impl Watcher {
                         *missed = if time.is_some() { 0 } else { *missed + 1 };
                         match (was_out, *missed >= MISSED_MAX) {
                             (false, true) => {
-                                crate::warning!("{node} does not answer: its keys go to the others")
+                                crate::warning!("{node} is not responding; ejecting it from the ring")
                             }
                             (true, false) => {
-                                crate::notice!("{node} answers again, and gets its keys back")
+                                crate::notice!("{node} is responding again; returning it to the ring")
                             }
                             _ => {}
                         }
@@ -199,7 +201,7 @@ impl Watcher {
             let ranges = match &reply {
                 Ok(Value::Error(error)) => {
                     let error = String::from_utf8_lossy(error);
-                    crate::warning!("{node} does not say who has which slots: {error}");
+                    crate::warning!("CLUSTER SLOTS failed on {node}: {error}");
                     None
                 }
                 Ok(reply) => cluster_slots::read(reply, node).filter(|ranges| !ranges.is_empty()),
@@ -222,7 +224,7 @@ impl Watcher {
     }
 }
 
-/// Where the primary is that sentinels call `name`.
+/// Asks the sentinels, in order, for the address of the primary that they monitor as `name`.
 async fn ask_sentinels(core: &Handle, sentinels: &[Address], name: &str) -> Option<Address> {
     for sentinel in sentinels {
         let (user, password) = core.borrow().shared.backends.sentinel_login.clone();
@@ -247,12 +249,13 @@ fn addresses(ranges: &[SlotRange]) -> Vec<Address> {
     nodes
 }
 
-/// About how long an answer of the node takes, so that small differences do not count.
+/// Measures a node's PING round trip in microseconds, rounded down so that small differences do not
+/// matter. Returns `None` if it does not answer.
 async fn time(core: &Handle, node: &Address) -> Option<u64> {
     const STEP_US: u64 = 200;
     let target = core.borrow().shared.target(node, 0);
     let mut took_us = 0;
-    // The first one may have to connect.
+    // Time the second PING, because the first may have to connect.
     for _ in 0..2 {
         let began_us = ringfort_net::clock::monotonic_us();
         ask(core, &target, [&b"PING"[..]], PATIENCE_MS).await.ok()?;

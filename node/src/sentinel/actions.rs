@@ -14,10 +14,10 @@ use super::Sentinel;
 use crate::config::{LogLevel, rewrite_sentinel};
 use crate::startup::configure_log;
 
-/// The status of a process that ends because it was to simulate that.
+/// The exit status for a crash requested by SENTINEL SIMULATE-FAILURE.
 const SIMULATED_CRASH: i32 = 99;
 
-/// Whether an action need not wait for the configuration file.
+/// Whether an action may be carried out before the configuration file is saved.
 fn promises_nothing(action: &Action) -> bool {
     matches!(
         action,
@@ -75,7 +75,8 @@ fn ending_of(status: ExitStatus) -> Ending {
 }
 
 impl Sentinel {
-    /// Takes over what the machine wants.
+    /// Moves the machine's pending actions into the queue, each tagged with the configuration
+    /// version that it must wait for.
     pub(super) fn collect(&mut self) {
         while let Some(action) = self.machine.poll_action() {
             match action {
@@ -85,7 +86,8 @@ impl Sentinel {
         }
     }
 
-    /// Carries out actions. Those that have to wait for the configuration file stay in the queue.
+    /// Carries out the queued actions, except those that must wait for the configuration file to be
+    /// saved.
     pub(super) fn carry_out(&mut self) {
         self.collect();
         let mut held = VecDeque::new();
@@ -96,7 +98,7 @@ impl Sentinel {
                 held.push_back((version, action));
             }
         }
-        // Doing one may have brought others about.
+        // Carrying out an action may have queued more.
         held.append(&mut self.actions);
         self.actions = held;
         if !self.saving.is_under_way && self.saving.ended < self.saving.wanted {
@@ -148,7 +150,8 @@ impl Sentinel {
         }
     }
 
-    /// Writes the configuration file as the machine wants it now. What tells others something waits until that is done.
+    /// Starts writing the machine's current state to the configuration file. Actions that reveal
+    /// that state wait until the write finishes.
     fn save(&mut self) {
         self.saving.is_under_way = true;
         let version = self.saving.wanted;
@@ -156,7 +159,7 @@ impl Sentinel {
         let lines: Vec<Vec<String>> = lines
             .map(|line| std::iter::once(line.name.to_owned()).chain(line.words).collect())
             .collect();
-        let file = self.config.file.clone().expect("a sentinel has one");
+        let file = self.config.file.clone().expect("a sentinel has a configuration file");
         let loglevel = self.config.process.loglevel.word();
         let changed = Some(self.shared_config.current()).filter(|config| config.number > 0);
         let write = move || {

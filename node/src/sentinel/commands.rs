@@ -1,4 +1,4 @@
-//! The commands of a sentinel's clients.
+//! Runs the commands of a sentinel's clients.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -17,7 +17,7 @@ use ringfort_server::{Client, Connection, Flow, Role, commands, reply_to, start_
 use super::{Sentinel, actions, info};
 use crate::config::{NO_SHUTDOWN, ShutdownOn};
 
-/// What says that all went well.
+/// The RESP encoding of the OK reply.
 const OK: &[u8] = b"+OK\r\n";
 
 pub fn is_executable(path: &Path) -> bool {
@@ -25,7 +25,7 @@ pub fn is_executable(path: &Path) -> bool {
         .is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
 }
 
-/// A command that looks at the clients or their users, as every role has it.
+/// Runs a CLIENT or ACL command, whose implementation all roles share.
 async fn run_on_clients(client: Client<Sentinel>, which: NodeCommand, args: OwnedArgs) -> Vec<u8> {
     let answer = match crate::acl::run(&client, which, &args).await {
         None => commands::run(&client, which, &args).await,
@@ -34,11 +34,11 @@ async fn run_on_clients(client: Client<Sentinel>, which: NodeCommand, args: Owne
     match answer {
         Some(Ok(reply)) => reply,
         Some(Err(error)) => client.error(error),
-        None => unreachable!("not among the commands of a sentinel"),
+        None => unreachable!("not a sentinel command"),
     }
 }
 
-/// SENTINEL MONITOR with a name: it is looked up first.
+/// Runs SENTINEL MONITOR after resolving its host name.
 async fn run_looked_up(client: Client<Sentinel>, host: String, args: OwnedArgs) -> Vec<u8> {
     actions::look_up(&client.core, host).await;
     let (reply, version) = {
@@ -55,7 +55,8 @@ async fn run_looked_up(client: Client<Sentinel>, host: String, args: OwnedArgs) 
     when_saved(client, version, reply, true).await
 }
 
-/// Gives the reply when what the command has changed is on the disk. `must_be`: else it is an error.
+/// Returns `reply` once `version` of the configuration has been saved. If saving fails and
+/// `must_be` is set, an OK reply becomes an error.
 async fn when_saved(
     client: Client<Sentinel>,
     version: u64,
@@ -73,7 +74,7 @@ async fn when_saved(
         }
         answer
     };
-    let has_failed = *answer.await.downcast::<bool>().expect("whether it failed");
+    let has_failed = *answer.await.downcast::<bool>().expect("the save result is a bool");
     if has_failed && must_be && reply == OK {
         return client.error(Error::new("ERR Failed to save config file. Check server logs."));
     }
@@ -92,7 +93,7 @@ impl Sentinel {
             Handler::Session(which) => {
                 match commands::run_session_command(self, connection, which, command) {
                     Some(result) => result,
-                    None => unreachable!("not among the commands of a sentinel"),
+                    None => unreachable!("not a sentinel command"),
                 }
             }
             Handler::Container => Err(Error::arity(command.spec.name)),
@@ -140,7 +141,7 @@ impl Sentinel {
             connection.reply_buffer().extend_from_slice(&reply);
             return Ok(Flow::Next);
         }
-        // A failover goes on even if the sentinel will not remember it.
+        // A failover proceeds even if its state cannot be saved.
         let must_be = which != NodeCommand::SentinelFailover;
         Ok(start_task(self, index, connection, |client| {
             when_saved(client, version, reply, must_be)
@@ -197,7 +198,7 @@ impl Sentinel {
         Ok(Flow::Next)
     }
 
-    /// SUBSCRIBE and its siblings.
+    /// Runs SUBSCRIBE, UNSUBSCRIBE, or one of their pattern variants.
     fn change(
         &mut self,
         connection: &mut Connection<Sentinel>,
@@ -205,7 +206,7 @@ impl Sentinel {
         change: Change,
         args: &Args,
     ) {
-        /// This core is the home of every channel.
+        /// The only worker, which owns every channel.
         const HOME: usize = 0;
         let (subscriber, given) = (connection.subscriber(), args.from(1).iter());
         let names = subscribe::names(&self.subscribers, subscriber, kind, given);

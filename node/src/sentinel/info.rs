@@ -1,4 +1,4 @@
-//! INFO of a sentinel.
+//! A sentinel's INFO reply.
 
 use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_server::http::Visitor;
@@ -12,11 +12,11 @@ const SECTIONS: [&str; 6] = ["server", "tls", "clients", "cpu", "stats", "sentin
 
 pub fn text(sentinel: &Sentinel, args: &Args) -> String {
     let clients = sentinel.server.connections().filter(|(_, it)| it.purpose.is_client());
-    // The one that asks is not in its place.
+    // The calling client is out of the connection table while its command runs.
     sections(sentinel, args, clients.count() + 1)
 }
 
-/// See [`Role::describe`].
+/// Returns the INFO text and per-primary metrics for an HTTP client. See [`Role::describe`].
 pub async fn for_visitor(visitor: &Visitor<Sentinel>) -> String {
     let (core, mut steps, mut clients) = (&visitor.client.core, Steps::begin(), 0);
     steps.each_connection(core, |it| clients += usize::from(it.purpose.is_client())).await;

@@ -1,4 +1,4 @@
-//! Connections to data nodes and other sentinels: commands go out, and replies come back in the same order.
+//! A sentinel's connections to data nodes and other sentinels. Replies return in command order.
 
 use std::net::IpAddr;
 use std::os::fd::AsRawFd;
@@ -12,7 +12,8 @@ use ringfort_server::{Connection, Purpose, Role, outgoing};
 
 use super::Sentinel;
 
-/// INFO of a node with many clients and commands is some kilobytes long.
+/// The limits on replies. They are generous, because even a busy node's INFO is only a few
+/// kilobytes.
 const LIMITS: ReplyLimits = ReplyLimits { bytes_max: 16 << 20, depth_max: 8 };
 
 pub struct ReplyStream {
@@ -28,7 +29,8 @@ impl ReplyStream {
 
 impl Sentinel {
     pub(super) fn connect(&mut self, id: ConnectionId, ip: String, port: u16) {
-        /// The machine tries again; an attempt that hangs would only keep it from that.
+        /// The connect timeout. It is short because a hanging attempt would only delay the
+        /// machine's retry.
         const TIMEOUT: Duration = Duration::from_secs(1);
         self.connections.insert(id, None);
         let source = &self.config.network.bind_source_addr;
@@ -46,7 +48,7 @@ impl Sentinel {
     }
 
     fn connection_opened(&mut self, id: ConnectionId, socket: Stream) {
-        // The machine may have given it up meanwhile.
+        // The machine may have closed the connection in the meantime.
         if !self.connections.contains_key(&id) {
             return;
         }
@@ -63,7 +65,7 @@ impl Sentinel {
         self.carry_out();
     }
 
-    /// A connection has ended, or could not be made.
+    /// Tells the machine that a connection was closed or could not be opened.
     pub(super) fn connection_ended(&mut self, id: ConnectionId) {
         if self.connections.remove(&id).is_some() {
             let now_ms = self.now_ms();
@@ -85,7 +87,8 @@ impl Sentinel {
         self.server.list_dirty(index);
     }
 
-    /// Replies. The machine looks at them when the sockets have been served.
+    /// Parses and queues received replies. The machine handles them after all sockets have been
+    /// served.
     pub(super) fn receive(
         &mut self,
         index: u32,

@@ -1,7 +1,9 @@
-//! The sentinel role: carries out what the state machine of a sentinel decides ([`ringfort_cluster::sentinel`]).
+//! The sentinel role, which performs the IO for the sentinel state machine
+//! ([`ringfort_cluster::sentinel`]).
 //!
-//! One core does all of it: the commands of its clients are few and short. Looking up names, opening connections and running
-//! scripts are tasks, so nothing else waits for them. Absent: the rules.
+//! A single worker does everything, because client commands are few and short. Resolving names,
+//! opening connections and running scripts are tasks, so nothing else waits for them. The rules of
+//! the protocol are in the state machine, not here.
 
 mod actions;
 mod commands;
@@ -31,15 +33,16 @@ use links::ReplyStream;
 
 pub use start::{check_file, machine, serve};
 
-/// The configuration file, of which one version is written at a time.
+/// The state of configuration file writes, which run one at a time.
 #[derive(Default)]
 struct Saving {
     is_under_way: bool,
-    /// Versions that the machine wanted, and those that were written or could not be.
+    /// The latest version that the machine has asked to save. `ended` is the latest whose write has
+    /// finished, successfully or not.
     wanted: u64,
     ended: u64,
     has_failed: bool,
-    /// Calls that wait for a version: its number, and theirs.
+    /// The calls that are waiting for a save, as pairs of version and call number.
     waiters: Vec<(u64, u64)>,
 }
 
@@ -47,19 +50,19 @@ struct Sentinel {
     server: Server<Sentinel>,
     machine: Machine,
     config: Config,
-    /// For ACL, which changes the users in it.
+    /// The shared configuration, in which ACL commands change the users.
     shared_config: Arc<Fact<Config>>,
     signals: Signals,
-    /// What the machine wants, from the first that has not been done, each with the version of the file that it stands behind.
+    /// The machine's pending actions, each with the configuration version that it must wait for.
     actions: VecDeque<(u64, Action)>,
     saving: Saving,
-    /// By the machine's names for them; `None`: it is being made.
+    /// The index of each connection by the machine's ID for it, or `None` while it is being opened.
     connections: BTreeMap<ConnectionId, Option<u32>>,
-    /// What has come in this round.
+    /// The replies received in this event loop iteration.
     received: Vec<(ConnectionId, Value)>,
-    /// Clients that listen to events.
+    /// The clients that subscribe to events.
     subscribers: Subscribers,
-    /// There are no keys to track, but some clients ask for it on every connection.
+    /// A sentinel has no keys to track, but some clients enable tracking on every connection.
     tracking: Tracking,
 }
 
@@ -68,7 +71,7 @@ impl Sentinel {
         self.server.now.mono_ms()
     }
 
-    /// Passes on to the state machine what has arrived, and carries out its actions.
+    /// Feeds received replies and timers to the state machine, and carries out its actions.
     fn advance(&mut self) {
         let now_ms = self.now_ms();
         for (connection, reply) in std::mem::take(&mut self.received) {

@@ -1,4 +1,4 @@
-//! Starts a sentinel from its configuration, and waits for its end.
+//! Starts a sentinel from its configuration, and waits for it to shut down.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -19,7 +19,8 @@ use crate::config::{Config, ConfigError, Loaded};
 use crate::random;
 use crate::startup::{self, Signals, layout::Layout, pinning::Pinned};
 
-/// Descriptors for connections to monitored processes: two for each data node, one for each other sentinel.
+/// The number of file descriptors reserved for monitored processes: two per data node and one per
+/// other sentinel.
 const FILES_FOR_OTHERS: u64 = 4096;
 
 /// Runs the sentinel until it is shut down.
@@ -44,7 +45,7 @@ pub fn serve(mut loaded: Loaded) -> ExitCode {
     }
     let config = &mut loaded.config;
     config.clients.maxclients = process.maxclients;
-    // It has little to do, and nobody waits for it in microseconds.
+    // A sentinel is mostly idle and not latency-sensitive, so it does not spin.
     config.sharding.io_spin_us = 0;
     let layout = Layout { shards: 1, pinned: Pinned::default(), is_crowded: false, remark: None };
     startup::announce_running("sentinel", config, &layout);
@@ -73,7 +74,8 @@ pub fn serve(mut loaded: Loaded) -> ExitCode {
     code
 }
 
-/// It keeps its state in its configuration file, and without state it would vote twice.
+/// Checks that the configuration file exists and is writable. A sentinel stores its state there,
+/// and without it could vote twice.
 pub fn check_file(config: &Config) -> Result<(), String> {
     let Some(file) = &config.file else {
         return Err("Sentinel needs config file on disk to save state.".to_owned());
@@ -85,7 +87,8 @@ pub fn check_file(config: &Config) -> Result<(), String> {
     })
 }
 
-/// The sentinel that the configuration describes, which has not done anything yet.
+/// Builds the sentinel's state machine from the configuration, without carrying out any of its
+/// actions.
 pub fn machine(loaded: &Loaded, seed: u64, now_ms: u64) -> Result<Machine, ConfigError> {
     let config = &loaded.config;
     let password = config.access.requirepass.as_option().unwrap_or_default();
@@ -96,7 +99,7 @@ pub fn machine(loaded: &Loaded, seed: u64, now_ms: u64) -> Result<Machine, Confi
         ..Options::default()
     };
     let lines: Vec<Vec<String>> = loaded.own_lines.iter().map(|line| line.words.clone()).collect();
-    // Where the process will be.
+    // Script paths are relative to the future working directory.
     let dir = config.persistence.dir.as_path();
     let is_executable = |path: &str| super::commands::is_executable(&dir.join(path));
     Machine::new(&lines, options, seed, now_ms, &is_executable).map_err(|bad| {

@@ -1,4 +1,4 @@
-//! What the state machine of a proxy wants done, and what each call was for.
+//! The actions that the proxy's state machine emits, and the purpose of each pending call.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -6,21 +6,23 @@ use super::map::Map;
 use super::record::Group;
 use super::slot::Slot;
 
-/// Something that was asked of a group. Each is answered once: by its reply, or by saying that it failed.
+/// Identifies a request sent to a group. Each call completes exactly once, with a reply or a
+/// failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Call(pub u64);
 
-/// Actions are carried out in their order.
+/// An action for the caller of the state machine. Actions must be carried out in order.
 #[derive(Clone, Debug)]
 pub enum Action {
-    /// Send a command to the group's primary. Its reply goes to `handle_reply`. If there is none within a second or so, or no
-    /// connection, `handle_failure` is told.
+    /// Send a command to the group's primary and pass the reply to `handle_reply`. Call
+    /// `handle_failure` if there is no connection, or no reply within about a second.
     Ask { call: Call, group: Group, command: Vec<Vec<u8>> },
-    /// Send MIGRATE with these keys to the primary of `from`, to database 0 of the primary of `to`, without COPY and REPLACE.
-    /// This goes by the rules for clients' commands: over a connection like theirs, and only while the map in force holds the
-    /// leases of both. Otherwise it has failed.
+    /// Send MIGRATE for these keys to the primary of `from`, targeting database 0 of the primary of
+    /// `to`, without COPY or REPLACE. The rules for client commands apply: use a client connection,
+    /// and send only while the current map holds the leases of both groups. Otherwise report a
+    /// failure.
     MoveKeys { call: Call, from: Group, to: Group, keys: Vec<Vec<u8>> },
-    /// All cores go by this map from now on. Where its serial is a new one, `drained` is told when they do.
+    /// Make all workers route by this map. If its serial is new, call `drained` once they all do.
     PutInForce(Map),
     /// Log this as a warning.
     Warn(String),
@@ -28,17 +30,18 @@ pub enum Action {
 
 #[derive(Clone, Debug)]
 pub(super) enum Purpose {
-    /// With the time before it was sent, and the version that it says is in force.
+    /// A lease renewal, with the time just before it was sent and the table version that it
+    /// acknowledges.
     Lease { group: Group, sent_ms: u64, in_force: u64 },
-    /// Tells a group what it lacks.
+    /// Sends a group the records that it lacks.
     Tell(Group),
-    /// Ends a connection that the shell has given up.
+    /// Kills a connection that the caller has abandoned.
     Kill { group: Group, client: i64 },
-    /// Writes what operators want.
+    /// Writes the records for operators' move requests.
     Wish(Group),
-    /// A step of the moves away from this group.
+    /// A step in moving slots away from this group.
     Step(Group),
-    /// The same with keys of these slots under way.
+    /// A move step that migrates keys of these slots.
     Carry { from: Group, slots: Vec<Slot> },
 }
 

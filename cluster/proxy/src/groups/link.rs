@@ -1,4 +1,5 @@
-//! A proxy's relation to one group: its lease, what it knows of the group's table, and what the group has been told.
+//! A proxy's state for one group: its lease, its copy of the group's slot table, and the version it
+//! has acknowledged.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -14,32 +15,33 @@ use super::{LEASE_MS, MARGIN_MS, Machine, RETRY_MS, refusal};
 
 #[derive(Default)]
 pub(super) struct Link {
-    /// Its life is empty until the group has been heard.
+    /// The last known version of the group's table. Its `life` is empty until the group first
+    /// replies.
     pub known: Version,
-    /// The group's records in that version.
+    /// The group's records in version `known`.
     table: Table,
-    /// Whether the group had no record of any slot when it was last heard.
+    /// Whether the group had no slot records at its last reply.
     pub is_bare: bool,
     pub until_ms: u64,
-    /// Whether this proxy moves slots away from here.
+    /// Whether this proxy is the one that moves slots away from this group.
     pub is_mover: bool,
-    /// Versions on their way into force, with the serials of the maps that bring them.
+    /// Table versions that are not yet in effect, as pairs of map serial and version.
     coming: VecDeque<(u64, u64)>,
-    /// The version that all cores go by, with nothing under way that it forbids.
+    /// The table version that all workers route by, with no command in flight that it forbids.
     in_force: u64,
-    /// What the group was last told of that.
+    /// The value of `in_force` that was last acknowledged to the group.
     told: u64,
     is_asked: bool,
     asked_ms: u64,
     due_ms: u64,
-    /// After a failure, not even urgent news go before this.
+    /// Backoff after a failure: no renewal is sent before this time, even an urgent one.
     rests_until_ms: u64,
     is_being_told: bool,
-    /// Connections with commands that may still arrive there.
+    /// Client IDs of abandoned connections whose commands may still reach the group.
     given_up: BTreeSet<i64>,
     is_killing: bool,
     kill_due_ms: u64,
-    /// What the group last answered in place of a reply.
+    /// The error or invalid reply that the group returned to the last renewal.
     pub trouble: Option<String>,
 }
 
@@ -48,7 +50,7 @@ impl Link {
         !self.known.life.is_empty()
     }
 
-    /// Something has come up: the next renewal is not later than `pace_ms` after the last one.
+    /// Brings the next lease renewal forward to at most `pace_ms` after the previous one.
     pub fn hurry(&mut self, pace_ms: u64) {
         self.due_ms = self.due_ms.min(self.asked_ms + pace_ms);
     }
@@ -69,7 +71,8 @@ impl Link {
 }
 
 impl Machine {
-    /// Renews the leases that are due, and those at groups that wait for word of what is in force.
+    /// Renews each lease that is due, or whose group has not yet been sent the latest acknowledged
+    /// table version.
     pub(super) fn renew(&mut self) {
         let now_ms = self.now_ms;
         for group in self.links.keys().copied().collect::<Vec<Group>>() {
@@ -87,7 +90,7 @@ impl Machine {
         }
     }
 
-    /// The version that the group may count on.
+    /// Returns the table version that this proxy can safely acknowledge to the group.
     fn acknowledged(&self, group: Group) -> u64 {
         let link = &self.links[&group];
         let is_held = |slot: &Slot| self.table.get(*slot).is_some_and(Record::is_closing);
@@ -128,7 +131,8 @@ impl Machine {
         self.is_map_old = true;
         let is_new_life = link.known.life != lease.version.life;
         if is_new_life {
-            // What was in force before is nothing to this table: the group counts anew.
+            // The group restarted its version numbering, so earlier acknowledgements no longer
+            // apply.
             (link.in_force, link.told) = (0, 0);
             link.coming.clear();
         } else {
@@ -136,11 +140,11 @@ impl Machine {
         }
         if link.known != lease.version {
             if link.known.run() != lease.version.run() {
-                // They have ended with the process, and others have their numbers.
+                // The abandoned connections died with the old process, and their IDs may be reused.
                 link.given_up.clear();
             }
             link.known = lease.version;
-            // Comes into force with the next map, together with the lease.
+            // This version takes effect with the next map, together with the lease.
             link.coming.push_back((self.map.serial + 1, link.known.number));
             self.is_table_new = true;
             let stored = Table::read(lease.records);
@@ -157,9 +161,10 @@ impl Machine {
         self.tell(group);
     }
 
-    /// Sends a group the records that it lacks or has in an older epoch. Every group stores where
-    /// all slots have settled, so any one can restore the map after the others have lost it. The
-    /// stages of a move go only to their arbiter: more writes would delay slots that are closing.
+    /// Sends a group the records that it lacks or has with an older epoch. Every group stores the
+    /// owner of every settled slot, so any one group can restore the map after the others have lost
+    /// it. Records of a move in progress go only to their arbiter, because more writes would delay
+    /// slots that are closing.
     fn tell(&mut self, group: Group) {
         let Some(link) = self.links.get_mut(&group) else { return };
         let missing = self.table.iter().filter(|(slot, record)| {
@@ -176,7 +181,8 @@ impl Machine {
         self.out.ask(group, command, Purpose::Tell(group));
     }
 
-    /// After a failure, the next renewal of the lease tries again.
+    /// Handles the result of sending records to a group. After a failure, the next lease renewal
+    /// retries.
     pub(super) fn handle_told(&mut self, group: Group, is_done: bool) {
         let Some(link) = self.links.get_mut(&group) else { return };
         (link.is_being_told, link.is_bare) = (false, false);
@@ -185,8 +191,9 @@ impl Machine {
         }
     }
 
-    /// The first proxy ever writes the slots of its configuration, at one group only, so that two proxies do not write
-    /// different things. Proxies that read the records there pass them on to the other groups.
+    /// Initializes groups that store no slot table. If no group has one, writes the configured
+    /// slots to a single group, so that two proxies cannot write conflicting tables. Proxies that
+    /// read those records then copy them to the other groups.
     pub(super) fn fill_bare_groups(&mut self) {
         if !self.links.values().all(Link::is_heard) {
             return;

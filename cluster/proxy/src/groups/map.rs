@@ -1,5 +1,5 @@
-//! The routing table that the cores of a proxy use for every command: where a slot's commands go, and until when the lease at
-//! each group lasts.
+//! The routing table that a proxy's workers consult for every command: the route of each slot, and
+//! the expiry of the lease at each group.
 
 use std::sync::Arc;
 
@@ -10,51 +10,55 @@ use super::slot::{SLOTS, Slot};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
     To(Group),
-    /// First the command's keys are moved (MIGRATE at `from`, without REPLACE), then it goes to `to`.
+    /// Migrate the command's keys first (MIGRATE at `from`, without REPLACE), then send the command
+    /// to `to`.
     Through {
         from: Group,
         to: Group,
     },
-    /// Not now: ask the next map. Slots that are closing are open again within seconds, mostly within milliseconds. A group
-    /// without a lease may take longer ([`Map::is_closed`] tells which it is): it cannot be reached.
+    /// Hold the command and retry with the next map. A closing slot reopens within seconds, usually
+    /// within milliseconds. A group without a lease is unreachable and may take longer.
+    /// [`Map::is_closed`] distinguishes the two cases.
     Held,
     Nowhere(Reason),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// Not all groups have been heard since this proxy has started.
+    /// Some groups have not replied since this proxy started.
     NotYetKnown,
-    /// No group has the slot.
+    /// No group owns the slot.
     Unclaimed,
-    /// The slot belongs to a group that this proxy's configuration does not have.
+    /// The slot belongs to a group that is not in this proxy's configuration.
     UnknownGroup,
 }
 
 impl Reason {
-    /// For clients, behind an error code.
+    /// Returns the message that follows the error code in the reply to a client.
     pub fn text(self) -> &'static str {
         match self {
-            Reason::NotYetKnown => "the groups have not all been heard yet",
+            Reason::NotYetKnown => "not all groups have replied yet",
             Reason::Unclaimed => "no group has this slot",
             Reason::UnknownGroup => "this slot's group is not in the proxy's configuration",
         }
     }
 }
 
-/// Ways and leases belong together: with the ways of one map and the leases of another, commands would be sent where they
-/// must not go.
+/// A snapshot of slot routes and leases. They must be used together: combining the routes of one
+/// map with the leases of another could send commands to the wrong group.
 #[derive(Clone, Debug)]
 pub struct Map {
-    /// Grows when ways may have changed; maps that differ in their leases alone share it.
+    /// Increases whenever routes may have changed. Maps that differ only in their leases have the
+    /// same serial.
     pub serial: u64,
     routes: Arc<[Route]>,
-    /// By the group's number, on the clock that the machine is given.
+    /// Lease expiry times on the state machine's clock, indexed by group number.
     leases_until_ms: Vec<u64>,
 }
 
 impl Map {
-    /// Where a command for the slot may be sent at `now_ms`, if it is sent at once. Two loads and a comparison.
+    /// Returns the route for a command on `slot`, valid only if the command is sent immediately.
+    /// Costs two loads and a comparison.
     pub fn route(&self, slot: Slot, now_ms: u64) -> Route {
         let route = self.routes[slot.index()];
         let is_open = match route {
@@ -65,8 +69,8 @@ impl Map {
         if is_open { route } else { Route::Held }
     }
 
-    /// The source and target of a moving slot whose source has a lease. The source can serve reads
-    /// of the keys that it still has, even if the target is unreachable.
+    /// Returns the source and target of a moving slot, if the lease at the source is valid. The
+    /// source can serve reads of the keys that it still has, even if the target is unreachable.
     pub fn readable_source(&self, slot: Slot, now_ms: u64) -> Option<(Group, Group)> {
         match self.routes[slot.index()] {
             Route::Through { from, to } if self.holds(from, now_ms) => Some((from, to)),
@@ -74,12 +78,13 @@ impl Map {
         }
     }
 
-    /// Whether this map closes the slot, whatever the leases are. `drained` is about these slots.
+    /// Whether this map closes the slot, regardless of leases. These are the slots that `drained`
+    /// refers to.
     pub fn is_closed(&self, slot: Slot) -> bool {
         self.routes[slot.index()] == Route::Held
     }
 
-    /// Whether this proxy may send anything of its clients to the group.
+    /// Whether this proxy holds a valid lease at the group, and so may send it client commands.
     pub fn holds(&self, group: Group, now_ms: u64) -> bool {
         self.leases_until_ms.get(group.index()).is_some_and(|until_ms| now_ms < *until_ms)
     }
@@ -96,7 +101,8 @@ impl Map {
         self.leases_until_ms[group.index()] = until_ms;
     }
 
-    /// `unclaimed`: why a slot is nowhere that has no record.
+    /// Rebuilds the slot routes from `table` and increments the serial. `unclaimed` is the reason
+    /// reported for slots without a record.
     pub(super) fn set_ways(
         &mut self,
         table: &Table,

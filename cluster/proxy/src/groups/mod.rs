@@ -1,44 +1,54 @@
-//! Groups: plain Redis nodes behind proxies share 1,024 slots. Slots move between groups (resharding) while clients use them
-//! through any number of proxies.
+//! Groups: plain Redis nodes behind proxies share 1,024 slots. Slots can move between groups
+//! (resharding) while clients use them through any number of proxies.
 //!
-//! There is no store but the nodes. Each group has a table of slots, which the Lua scripts in `scripts` read and write. A
-//! proxy holds a lease at each group whose nodes it sends commands to. While a lease lasts, the proxy knows the group's
-//! table. That makes moves safe:
+//! There is no external coordination store. Each group holds a slot table, which the Lua scripts in
+//! `scripts` read and write. A proxy holds a lease at each group that it sends commands to. While
+//! the lease is valid, the proxy knows the group's table. This makes moves safe:
 //!
-//! - Before keys move, their slot is closed at the source. Every proxy with a lease confirms that it sends no more commands
-//!   for the slot, and that those it has sent are answered. If a proxy is silent, its lease has to expire first.
-//! - A lease limits when commands are sent, not when they arrive. So before keys move, the node ends the connections of
-//!   proxies without a lease, and those that a proxy has given up (`given_up`).
-//! - While keys move, a proxy moves the keys of a command first, and then sends the command to the target.
+//! - Before keys move, their slot is closed at the source. Every proxy with a lease confirms that
+//!   it sends no more commands for the slot and that none are in flight. If a proxy is silent, its
+//!   lease must expire first.
+//! - A lease limits when commands are sent, not when they arrive. So before keys move, the node
+//!   also closes the connections of proxies without a lease, and those that a proxy has abandoned
+//!   (`given_up`).
+//! - While keys move, a proxy first migrates a command's keys and then sends the command to the
+//!   target.
 //! - A move can be reversed while its keys move. The slots close at both groups, as above, and then
 //!   move in the opposite direction. The target's record decides between settling and reversing.
-//! - Every step compares the slot's epoch with the one that it knows. So any proxy may take a step, and take it twice.
+//! - Every step is a compare-and-swap on the slot's epoch, so any proxy may take a step, and may
+//!   repeat it.
 //!
-//! [`Machine`] is the state machine of one proxy. Inputs are replies, failures and the clock. [`Machine::poll_action`] gives
-//! what to do, in order. `link` has the leases, `moves` moves slots, `wishes` has what operators ask for, and `map` is the
-//! routing table of the cores. One thread owns the machine. Absent: sockets, clocks, randomness.
+//! [`Machine`] is the state machine of one proxy. Its inputs are replies, failures and the time.
+//! [`Machine::poll_action`] returns the actions to carry out, in order. `link` manages leases,
+//! `moves` moves slots, `wishes` holds operator requests, and `map` is the workers' routing table.
+//! One thread owns the machine. It has no sockets, clock or randomness.
 //!
-//! # What the caller must do
+//! # Requirements on the caller
 //!
-//! - A connection for clients' commands begins with CLIENT SETNAME [`Machine::connection_name`] and CLIENT ID. It may carry
-//!   commands when both are answered.
-//! - Call [`Map::route`] right before each command is written, also after a MIGRATE and for a retry.
-//! - A command is under way until it is answered, or until the node has closed the connection. If the caller closes a
-//!   connection with commands under way, it calls [`Machine::given_up`] before it reports `drained` or a failure.
-//! - If MIGRATE fails with BUSYKEY, the key was moved before. [`Machine::removal`] deletes what is left of it.
-//!   Repeat the MIGRATE afterwards.
+//! - A connection for client commands starts with CLIENT SETNAME [`Machine::connection_name`] and
+//!   CLIENT ID. It may carry commands once both have been answered.
+//! - Call [`Map::route`] immediately before writing each command, including after a MIGRATE and on
+//!   a retry.
+//! - A command is in flight until it is answered or the node closes the connection. If the caller
+//!   closes a connection with commands in flight, it must call [`Machine::given_up`] before it
+//!   reports `drained` or a failure.
+//! - If MIGRATE fails with BUSYKEY, the key was already moved. Delete the stale copy with
+//!   [`Machine::removal`], then repeat the MIGRATE.
 //! - If the keys of a read cannot be moved, send the read to the source, followed by EXISTS. Its
-//!   reply is valid if all keys still exist: no command writes a key before it has left the source.
+//!   reply is valid if all keys still exist, because no command writes a key before it has left the
+//!   source.
 //!
-//! # Limits
+//! # Limitations
 //!
-//! - MIGRATE moves keys of database 0, and blocks both nodes. If it times out and its RESTORE arrives much later, a key that
-//!   clients have deleted since is back. That holds for any cluster that moves keys by MIGRATE.
-//! - Nodes measure leases by their own clocks. If a clock is set ahead by seconds, just when a proxy is frozen and slots
-//!   close, the lease ends too early.
-//! - A failover loses writes that replicas did not have yet. The table of slots is not lost: the proxies write it again.
-//! - If every group loses the table while no proxy runs, the configured slots apply again, with a
-//!   warning.
+//! - MIGRATE moves keys of database 0 only, and blocks both nodes. If it times out and its RESTORE
+//!   arrives much later, a key that clients have since deleted reappears. This applies to any
+//!   cluster that moves keys with MIGRATE.
+//! - Nodes measure leases by their own clocks. If a clock jumps ahead by seconds while a proxy is
+//!   frozen and slots are closing, the lease expires too early.
+//! - A failover loses writes that had not been replicated. The slot table survives, because the
+//!   proxies write it again.
+//! - If every group loses the table while no proxy is running, the configured slots apply again,
+//!   with a warning.
 
 mod action;
 mod link;
@@ -68,23 +78,24 @@ use moves::Mover;
 use record::Table;
 use wishes::Wish;
 
-/// How long a group counts on a proxy that is silent. All proxies have to agree on it.
+/// The duration of a lease, which is how long a group waits for a silent proxy. All proxies must
+/// use the same value.
 pub const LEASE_MS: u64 = 5000;
-/// The clocks of a proxy and a node may drift apart by so much while a lease lasts.
+/// The clock drift between a proxy and a node that is tolerated during one lease.
 const MARGIN_MS: u64 = 250;
-/// How often a lease is renewed while nothing happens.
+/// The lease renewal interval while no slots are moving.
 const CALM_MS: u64 = 1000;
-/// After a failure.
+/// The delay before retrying after a failure.
 const RETRY_MS: u64 = 100;
 
-/// What a proxy is told when it starts.
+/// The startup configuration of a proxy's state machine.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Its name until it ends: of letters and digits, and never used before.
+    /// The ID of this proxy process. It must be alphanumeric and never reused.
     pub id: String,
-    /// All groups, also those without slots.
+    /// All groups, including those without slots.
     pub groups: Vec<Group>,
-    /// Where slots are if the groups have nothing stored yet. What is stored wins.
+    /// The initial slot assignment, used only if the groups store no table yet.
     pub home: BTreeMap<Slot, Group>,
 }
 
@@ -92,17 +103,18 @@ pub struct Machine {
     id: String,
     home: BTreeMap<Slot, Group>,
     now_ms: u64,
-    /// What all groups say together, the newest of each slot. It never goes back, even if a group does.
+    /// The merged tables of all groups: the newest record of each slot. It never regresses, even if
+    /// a group does.
     table: Table,
-    /// Source, target and stage of the moves in it.
+    /// The source, target and stage of each move in `table`.
     moves: BTreeSet<(Group, Group, Stage)>,
     links: BTreeMap<Group, Link>,
-    /// By the group that slots move away from.
+    /// The moves that this proxy drives, keyed by source group.
     movers: BTreeMap<Group, Mover>,
     wishes: BTreeMap<Slot, Wish>,
-    /// No wish is written before this.
+    /// The earliest time at which pending operator requests are written again.
     wishes_ms: u64,
-    /// The greatest one that this proxy has written.
+    /// The highest epoch that this proxy has written.
     epoch: Epoch,
     out: Out,
     map: Map,
@@ -112,7 +124,7 @@ pub struct Machine {
     fault: Option<Fault>,
 }
 
-/// Mistakes that the simulation must find.
+/// Deliberately injected bugs that the simulation must detect.
 #[cfg(test)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
@@ -147,7 +159,7 @@ impl Machine {
         }
     }
 
-    /// What connections that carry clients' commands are called at the nodes.
+    /// Returns the CLIENT SETNAME name for connections that carry client commands.
     pub fn connection_name(&self) -> String {
         format!("{}{}", moves::NAME_PREFIX, self.id)
     }
@@ -156,7 +168,7 @@ impl Machine {
         self.out.actions.pop_front()
     }
 
-    /// When [`Machine::tick`] is due.
+    /// Returns the time at which [`Machine::tick`] should next be called.
     pub fn next_timeout_ms(&self) -> u64 {
         let links = self.links.values().map(Link::due_ms);
         let movers = self.movers.values().map(Mover::due_ms);
@@ -173,36 +185,40 @@ impl Machine {
         self.handle(now_ms, call, Some(reply));
     }
 
-    /// There is no reply, and will be none.
+    /// Reports that `call` has failed and will never get a reply.
     pub fn handle_failure(&mut self, now_ms: u64, call: Call) {
         self.handle(now_ms, call, None);
     }
 
-    /// All cores route by the map with this serial or a later one, and no command is under way for a slot that this map
-    /// closes. Commands that wait for keys at a node (BLPOP) have to be ended for that, best by CLIENT UNBLOCK.
+    /// Reports that all workers route by the map with this serial or a later one, and that no
+    /// command is in flight for a slot that the map closes. Commands that are blocked at a node
+    /// (BLPOP) must be ended first, preferably with CLIENT UNBLOCK.
     pub fn drained(&mut self, now_ms: u64, serial: u64) {
         self.now_ms = now_ms;
         self.links.values_mut().for_each(|link| link.put_in_force(serial));
         self.go_on();
     }
 
-    /// The shell has closed a connection to the group while commands were under way there. `client`: what CLIENT ID has said.
+    /// Reports that the caller closed a connection to the group while commands were in flight.
+    /// `client` is the connection's CLIENT ID.
     pub fn given_up(&mut self, now_ms: u64, group: Group, client: i64) {
         self.now_ms = now_ms;
         self.note_given_up(group, client);
         self.go_on();
     }
 
-    /// The command for the group `from` of a [`Route::Through`] that removes what is left there of a key, after MIGRATE has found
-    /// the key at its target. It does nothing if the slot's move has ended. `None`: this is no longer known to be so.
+    /// Builds the command that deletes the stale copy of `key` at the source of a
+    /// [`Route::Through`], after MIGRATE found the key already at the target. The command does
+    /// nothing if the move has ended. Returns `None` if the slot is no longer known to be moving
+    /// from `from` to `to`.
     pub fn removal(&self, key: &[u8], from: Group, to: Group) -> Option<Vec<Vec<u8>>> {
         let record = self.table.get(Slot::of(key))?;
         let is_moving = record.place == Location::Between { stage: Stage::Moving, from, to };
         is_moving.then(|| scripts::remove(LEASE_MS, &[(key.to_vec(), record.epoch)]))
     }
 
-    /// Gives the leases back, so that no move waits for them. For a proxy that ends, when no command is under way any more: all
-    /// that is left to do are the actions that there are now.
+    /// Releases all leases at shutdown, so that no move has to wait for them to expire. Call it
+    /// only when no command is in flight, then carry out the queued actions.
     pub fn leave(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
         self.out.actions.clear();
@@ -226,7 +242,7 @@ impl Machine {
                 self.handle_lease(group, sent_ms, in_force, reply);
             }
             Purpose::Tell(group) => self.handle_told(group, is_done),
-            // That there is no such client is an error too.
+            // An error reply ("no such client") also counts as success.
             Purpose::Kill { group, client } => self.handle_killed(group, client, reply.is_some()),
             Purpose::Wish(group) => self.handle_wish(group, reply),
             Purpose::Step(from) | Purpose::Carry { from, .. } => {
@@ -236,7 +252,7 @@ impl Machine {
         self.go_on();
     }
 
-    /// Does all that follows from what is known by now.
+    /// Advances the state machine as far as its current state allows.
     fn go_on(&mut self) {
         self.fill_bare_groups();
         self.write_wishes();
@@ -275,10 +291,10 @@ impl Machine {
     }
 }
 
-/// What a group has said in place of what was asked for, in words.
+/// Formats an error or unexpected reply from a group as text for operators.
 fn refusal(reply: &Value) -> String {
     match reply.bytes() {
         Some(text) => String::from_utf8_lossy(text).into_owned(),
-        None => "an answer that makes no sense".to_owned(),
+        None => "an invalid reply".to_owned(),
     }
 }

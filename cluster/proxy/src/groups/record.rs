@@ -1,19 +1,22 @@
-//! Where a slot is. Groups store one such record per slot, and proxies know them.
+//! Slot records, which say where a slot is. Groups store one record per slot, and proxies cache
+//! them.
 //!
-//! Each change of a slot makes a new record with a greater epoch. Of two records the one with the greater epoch holds. So it
-//! does not matter in which order records arrive, from where, or how often.
+//! Each change to a slot creates a record with a higher epoch, and the higher epoch wins. So the
+//! order, origin and duplication of records do not matter.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use super::slot::Slot;
 
-/// A primary with its replicas, by the number that all proxies' configurations give it.
+/// A primary and its replicas, identified by a number that is the same in every proxy's
+/// configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Group(u16);
 
 impl Group {
-    /// There are never more groups than slots: what is kept for each group stays small.
+    /// Returns `None` unless `number` is below the slot count. The bound keeps per-group tables
+    /// small.
     pub fn new(number: u16) -> Option<Group> {
         (number < super::slot::SLOTS).then_some(Group(number))
     }
@@ -29,17 +32,17 @@ impl fmt::Display for Group {
     }
 }
 
-/// Orders the records of a slot. The low bits name the writer, so two proxies that do not know of each other never use the
-/// same epoch for different things.
+/// Orders the records of a slot. The low bits identify the writer, so that two independent proxies
+/// do not use the same epoch for different records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Epoch(u64);
 
 const WRITER_BITS: u32 = 16;
-/// Scripts compare epochs as doubles.
+/// The Lua scripts compare epochs as doubles, which are exact up to this value.
 const EPOCH_MAX: u64 = 1 << 53;
 
 impl Epoch {
-    /// Greater than both. `writer`: of which the low bits count.
+    /// Returns an epoch greater than both `self` and `other`, tagged with the low bits of `writer`.
     pub fn after(self, other: Epoch, writer: u64) -> Epoch {
         let count = (self.max(other).0 >> WRITER_BITS) + 1;
         Epoch(count << WRITER_BITS | writer & ((1 << WRITER_BITS) - 1))
@@ -52,14 +55,15 @@ impl fmt::Display for Epoch {
     }
 }
 
-/// How far the move of a slot is.
+/// The stage of a slot move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
-    /// An operator wants it moved. Its commands go on as before.
+    /// An operator has requested the move. Commands still go to the source.
     Leaving,
-    /// Its commands wait at the proxies until those under way are answered.
+    /// The proxies hold new commands for the slot until those in flight have been answered.
     Closing,
-    /// Its keys are on their way: a command comes after its key.
+    /// The slot's keys are being migrated. A command goes to the target after its keys have been
+    /// moved.
     Moving,
     /// Its keys were moving from `to` to `from`, and are about to move back. Its commands wait as
     /// in `Closing`, but both groups hold keys, so it cannot reopen before it is `Moving`.
@@ -79,7 +83,7 @@ pub struct Record {
 }
 
 impl Location {
-    /// The group that has the slot, or that it leaves.
+    /// Returns the group that owns the slot, which during a move is the source.
     pub fn owner(self) -> Group {
         match self {
             Location::At(group) | Location::Between { from: group, .. } => group,
@@ -88,7 +92,7 @@ impl Location {
 }
 
 impl Record {
-    /// The group at which the record is replaced, by compare-and-swap.
+    /// Returns the group at which this record is replaced by compare-and-swap.
     pub fn arbiter(self) -> Group {
         match self.place {
             Location::Between { stage: Stage::Moving, to, .. } => to,
@@ -100,7 +104,7 @@ impl Record {
         matches!(self.place, Location::Between { stage: Stage::Closing | Stage::Reversing, .. })
     }
 
-    /// `None`: it is none of ours, or of a newer version.
+    /// Parses a stored record. Returns `None` if it is malformed or in a newer format.
     pub fn read(text: &[u8]) -> Option<Record> {
         let words: Vec<&str> = std::str::from_utf8(text).ok()?.split(' ').collect();
         let group = |word: &str| Group::new(word.parse().ok()?);
@@ -159,7 +163,7 @@ impl Table {
         self.0.iter().map(|(slot, record)| (*slot, *record))
     }
 
-    /// Whether it was news.
+    /// Stores `record` if it is newer than the known one, and returns whether it was.
     pub fn merge(&mut self, slot: Slot, record: Record) -> bool {
         let is_newer = self.get(slot).is_none_or(|known| known.epoch < record.epoch);
         if is_newer {
@@ -168,7 +172,7 @@ impl Table {
         is_newer
     }
 
-    /// As scripts give it: slots and records by turns. What is not understood is left out.
+    /// Parses a script reply of alternating slots and records, skipping invalid pairs.
     pub fn read(words: &[ringfort_core::resp::Value]) -> Table {
         let mut table = Table::default();
         for pair in words.chunks_exact(2) {
@@ -188,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_are_read_as_they_are_written() {
+    fn records_round_trip() {
         for text in [
             "65537 at 3",
             "1 leaving 0 1023",
@@ -206,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn epochs_grow_and_those_of_two_writers_differ() {
+    fn epochs_increase_and_differ_between_writers() {
         let first = Epoch::default().after(Epoch::default(), 7);
         let (one, other) = (first.after(first, 1), first.after(first, u64::MAX));
         assert!(first < one && one < other && other < one.after(other, 0));

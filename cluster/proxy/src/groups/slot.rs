@@ -1,12 +1,12 @@
-//! Which of the 1,024 slots of the groups a key belongs to.
+//! Maps keys to the 1,024 slots that groups share.
 //!
-//! Source: the behaviour of Codis 3.2, so that data written through its proxies is found.
+//! Matches the behaviour of Codis 3.2, so that data written through its proxies is found.
 
 use std::fmt;
 
 pub const SLOTS: u16 = 1024;
 
-/// Below [`SLOTS`].
+/// A slot number below [`SLOTS`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Slot(u16);
 
@@ -15,8 +15,9 @@ impl Slot {
         (number < SLOTS).then_some(Slot(number))
     }
 
-    /// The slot of a key: of what stands between its first `{` and the next `}` behind that, if it has both, else of all of
-    /// it. Nothing between them is an empty key's slot, other than in Redis Cluster.
+    /// Returns the slot of a key. Hashes the text between the first `{` and the next `}` if the key
+    /// has both, otherwise the whole key. Unlike in Redis Cluster, an empty tag is hashed as the
+    /// empty string.
     pub fn of(key: &[u8]) -> Slot {
         Slot((crc32fast::hash(tag(key)) % u32::from(SLOTS)) as u16)
     }
@@ -54,14 +55,14 @@ mod tests {
     }
 
     #[test]
-    fn a_key_without_a_tag_counts_whole() {
+    fn key_without_a_tag_is_hashed_whole() {
         // The check value of CRC-32/ISO-HDLC is 0xcbf43926.
         assert_eq!(Slot::of(b"123456789").number(), (0xcbf4_3926_u32 % 1024) as u16);
         assert_ne!(Slot::of(b"a{b"), Slot::of(b"b"));
     }
 
     #[test]
-    fn a_tag_decides_alone_even_if_it_is_empty() {
+    fn only_the_tag_is_hashed_even_if_empty() {
         check("{user1}.name", "user1");
         check("x{user1}{user2}", "user1");
         check("x}{user1}", "user1");

@@ -8,24 +8,25 @@ use super::wishes::Wish;
 use super::{Machine, Reason};
 
 impl Machine {
-    /// A line for each group, and one for each run of slots that are in one place.
+    /// Returns a status line for each group, and one for each range of slots with the same
+    /// location.
     pub fn describe(&self, now_ms: u64) -> Vec<String> {
         let groups = self.links.iter().map(|(group, link)| {
             let mut line = format!("group {group}: ");
             let left_ms = link.until_ms.saturating_sub(now_ms);
             let _ = match (link.is_heard(), left_ms) {
-                (false, _) => write!(line, "not heard yet"),
+                (false, _) => write!(line, "no reply yet"),
                 (true, 0) => write!(line, "no lease, gets no commands"),
                 (true, _) => write!(line, "lease for {left_ms} ms, table {}", link.known.number),
             };
             if let Some(trouble) = &link.trouble {
-                let _ = write!(line, "; it says: {trouble}");
+                let _ = write!(line, "; error: {trouble}");
             }
             if let Some(mover) = self.movers.get(group).filter(|_| link.is_mover) {
                 let _ =
-                    write!(line, "; this proxy moves its slots, {} keys by now", mover.keys_moved);
+                    write!(line, "; this proxy moves its slots, {} keys so far", mover.keys_moved);
                 if let Some(trouble) = &mover.trouble {
-                    let _ = write!(line, "; in the way: {trouble}");
+                    let _ = write!(line, "; blocked by: {trouble}");
                 }
             }
             line
@@ -64,8 +65,8 @@ impl Machine {
         };
         match self.wishes.get(&slot) {
             None => {}
-            Some(Wish::Move(to)) => drop(write!(text, ", wanted at group {to}")),
-            Some(Wish::Stay) => text.push_str(", wanted to stay"),
+            Some(Wish::Move(to)) => drop(write!(text, ", move to group {to} requested")),
+            Some(Wish::Stay) => text.push_str(", cancellation requested"),
         }
         text
     }

@@ -1,6 +1,7 @@
-//! What operators ask for: that slots move to a group, or that they stay where they are.
+//! Operator requests to move slots to a group, or to keep them where they are.
 //!
-//! A request is kept until the slot's record says the same, or until it is too late. From then on all proxies know of it.
+//! A request stays pending until the slot's record reflects it, or until it can no longer be met.
+//! Once it is in the record, all proxies know of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -23,9 +24,9 @@ pub(super) enum Wish {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
     NoSuchGroup(Group),
-    /// Slots go from 0 to 1023, the lower one first.
+    /// The range is not an ascending range within 0 to 1023.
     NoSuchSlots,
-    /// No group has any of them, or has said so yet.
+    /// No group is known to own any of the slots.
     NotClaimed,
 }
 
@@ -44,7 +45,8 @@ impl fmt::Display for Refusal {
 impl std::error::Error for Refusal {}
 
 impl Wish {
-    /// What the record has to become. `None`: nothing, or nothing yet.
+    /// Returns the location that the slot's record should change to, or `None` if no change is
+    /// needed or possible yet.
     fn next(self, place: Location) -> Option<Location> {
         use Stage::{Closing, Leaving, Moving, Reversing};
         match (self, place) {
@@ -74,10 +76,11 @@ impl Wish {
 }
 
 impl Machine {
-    /// Begins to move slots to a group. Those that are on the way to another one go on from there. How far it is, `describe`
-    /// says; it goes on if this proxy ends, as soon as the groups know of it.
+    /// Starts moving slots to a group. Slots that are already moving to another group continue from
+    /// there afterwards. `describe` reports progress. Once the groups have stored the request, the
+    /// move continues even if this proxy stops.
     ///
-    /// A running move is reversed once all of its slots are wanted back at its source.
+    /// A move in progress is reversed once all of its slots are requested back at its source.
     pub fn move_slots(
         &mut self,
         now_ms: u64,
@@ -90,7 +93,7 @@ impl Machine {
         self.wish(now_ms, slots, Wish::Move(to))
     }
 
-    /// Leaves slots where they are, unless their keys are already moving.
+    /// Cancels the pending moves of these slots, unless their keys are already moving.
     pub fn keep_slots(&mut self, now_ms: u64, slots: RangeInclusive<u16>) -> Result<(), Refusal> {
         self.wish(now_ms, slots, Wish::Stay)
     }
@@ -110,14 +113,15 @@ impl Machine {
         Ok(())
     }
 
-    /// Greater than any that was here, for new records.
+    /// Returns an epoch for new records, greater than those in `than` and any that this proxy has
+    /// used.
     pub(super) fn next_epoch(&mut self, than: impl Iterator<Item = Epoch>) -> Epoch {
         let writer = u64::from(crc32fast::hash(self.id.as_bytes()));
         self.epoch = than.fold(Epoch::default(), Epoch::max).after(self.epoch, writer);
         self.epoch
     }
 
-    /// Writes what is wanted of slots, at the groups that have them.
+    /// Writes pending operator requests to the groups that arbitrate their slots.
     pub(super) fn write_wishes(&mut self) {
         let table = &self.table;
         self.wishes.retain(|slot, wish| {
@@ -149,8 +153,9 @@ impl Machine {
         }
     }
 
-    /// Running moves with a slot that is not wanted back. Reversing only their other slots would
-    /// make two nodes send each other keys, and each MIGRATE would wait for the other to time out.
+    /// Returns the moves in progress that have a slot not requested back at the source. Reversing
+    /// only their other slots would make two nodes send each other keys, and each MIGRATE would
+    /// wait for the other to time out.
     fn continuing_moves(&self) -> Vec<Location> {
         let mut places = Vec::new();
         for (slot, Record { place, .. }) in self.table.iter() {
@@ -164,7 +169,8 @@ impl Machine {
         places
     }
 
-    /// Asks for new places of slots, each if its record is still the one known here. The call, and the epoch of all new records.
+    /// Asks the group to change the location of each slot, provided that its record is unchanged.
+    /// Leaves the epoch of the new records in `self.epoch`.
     pub(super) fn change(
         &mut self,
         group: Group,
@@ -180,7 +186,7 @@ impl Machine {
     }
 
     pub(super) fn handle_wish(&mut self, group: Group, reply: Option<&Value>) {
-        // What was written comes with the table, and so does what was in the way.
+        // Renew now: the table will show either the new records or the conflicting ones.
         if let (Some(_), Some(link)) = (reply.and_then(Changed::read), self.links.get_mut(&group)) {
             link.hurry(0);
         }

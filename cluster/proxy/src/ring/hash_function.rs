@@ -1,12 +1,13 @@
-//! The hash functions a pool can name. They are nutcracker's, which are not always what their names promise: data lies
-//! where they put it, so their oddities are kept.
+//! The hash functions that a pool can be configured with. They match nutcracker's, which sometimes
+//! deviate from the algorithms they are named after. Existing data depends on those quirks, so they
+//! are kept.
 //!
-//! Where nutcracker reads a byte as a C `char`, one above 127 counts as negative here, as on x86. (On ARM a `char` has
-//! no sign: a nutcracker there puts such keys elsewhere.)
+//! Where nutcracker reads a byte as a C `char`, values above 127 are negative here, as on x86. (On
+//! ARM, `char` is unsigned, so nutcracker places such keys differently there.)
 //!
-//! Source: twitter/twemproxy, `src/hashkit`, 0.5.0, and how it behaves; for the functions as such, Bob Jenkins's
-//! "Hash Functions for Hash Table Lookup" and `lookup3.c`, Austin Appleby's MurmurHash2, Paul Hsieh's "Hash Functions",
-//! and the FNV pages of Landon Curt Noll.
+//! Sources: twitter/twemproxy 0.5.0, `src/hashkit`, and its observed behaviour; for the algorithms,
+//! Bob Jenkins's "Hash Functions for Hash Table Lookup" and `lookup3.c`, Austin Appleby's
+//! MurmurHash2, Paul Hsieh's "Hash Functions", and Landon Curt Noll's FNV pages.
 
 use std::num::Wrapping;
 
@@ -18,13 +19,13 @@ pub enum HashFunction {
     OneAtATime,
     Md5,
     Crc16,
-    /// Fifteen bits of the checksum, as in libmemcached. Ketama spreads servers over all 32, so with it nearly every
-    /// key goes to the same one.
+    /// Fifteen bits of the CRC-32, as in libmemcached. Ketama spreads servers over all 32 bits, so
+    /// in combination nearly every key goes to the same server.
     Crc32,
-    /// The checksum itself.
+    /// The full CRC-32.
     Crc32a,
     Fnv1_64,
-    /// What nutcracker takes if its configuration names none.
+    /// Nutcracker's default.
     #[default]
     Fnv1a64,
     Fnv1_32,
@@ -50,7 +51,7 @@ impl HashFunction {
         HashFunction::Jenkins,
     ];
 
-    /// The one that a configuration calls `word`.
+    /// Returns the hash function whose configuration name is `word`.
     pub fn named(word: &str) -> Option<HashFunction> {
         HashFunction::ALL.into_iter().find(|function| function.word() == word)
     }
@@ -72,7 +73,7 @@ impl HashFunction {
         }
     }
 
-    /// 0 for an empty key, whatever the function.
+    /// Hashes `key`. An empty key hashes to 0 with every function.
     pub(super) fn hash(self, key: &[u8]) -> u32 {
         if key.is_empty() {
             return 0;
@@ -100,12 +101,12 @@ pub(super) fn md5_words(bytes: &[u8]) -> [u32; 4] {
     std::array::from_fn(|at| little_endian(&digest[at * 4..at * 4 + 4]))
 }
 
-/// Of at most four bytes; those that are missing count as 0.
+/// Reads up to four bytes as a little-endian number. Missing bytes count as 0.
 fn little_endian(bytes: &[u8]) -> u32 {
     bytes.iter().rev().fold(0, |number, byte| number << 8 | u32::from(*byte))
 }
 
-/// A C `char` made a number of 32 bits.
+/// Sign-extends a byte to 32 bits, like a signed C `char`.
 fn signed(byte: u8) -> u32 {
     byte as i8 as u32
 }
@@ -123,17 +124,18 @@ fn one_at_a_time(key: &[u8]) -> u32 {
     hash.0
 }
 
-/// CRC16-XMODEM in a number of 32 bits: what each step pushes out of the lower sixteen stays in the upper ones.
+/// CRC16-XMODEM computed in 32 bits: bits shifted out of the lower 16 remain in the upper 16.
 fn crc16_with_overflow(key: &[u8]) -> u32 {
     key.iter().fold(0, |crc: u32, byte| crc << 8 ^ u32::from(crc16(&[(crc >> 8) as u8 ^ byte])))
 }
 
-/// Where FNV starts, and its prime.
+/// An FNV offset basis and prime.
 type Fnv = (u32, u32);
 
 const FNV_32: Fnv = (0x811c_9dc5, 0x0100_0193);
 
-/// Only the lower half of the hash is used, and the upper halves of these two have no part in it.
+/// The 64-bit FNV parameters, truncated. Only the low 32 bits of the hash are used, and they do not
+/// depend on the parameters' high bits.
 const FNV_64: Fnv = (0xcbf2_9ce4_8422_2325_u64 as u32, 0x0100_0000_01b3_u64 as u32);
 
 fn fnv1(key: &[u8], (start, prime): Fnv) -> u32 {
@@ -144,8 +146,8 @@ fn fnv1a(key: &[u8], (start, prime): Fnv) -> u32 {
     key.iter().fold(start, |hash, byte| (hash ^ signed(*byte)).wrapping_mul(prime))
 }
 
-/// SuperFastHash, but for its start, which is 0 and not the length of the key, and for a last single byte, which has
-/// no sign.
+/// SuperFastHash with two deviations: the initial value is 0 instead of the key length, and a
+/// single trailing byte is unsigned.
 fn hsieh(key: &[u8]) -> u32 {
     let mut hash = Wrapping(0);
     let blocks = key.chunks_exact(4);
@@ -183,7 +185,7 @@ fn hsieh(key: &[u8]) -> u32 {
     hash.0
 }
 
-/// MurmurHash2 with a seed made of the key's length.
+/// MurmurHash2 with a seed derived from the key length.
 fn murmur(key: &[u8]) -> u32 {
     const FACTOR: u32 = 0x5bd1_e995;
     let length = Wrapping(key.len() as u32);
@@ -205,10 +207,10 @@ fn murmur(key: &[u8]) -> u32 {
     hash.0
 }
 
-/// `hashlittle` of lookup3 with 13 as its initial value.
+/// `hashlittle` from lookup3, with an initial value of 13.
 ///
-/// Each of its steps changes one of three numbers by another, and the next step does the same one number further. Here
-/// the numbers change places instead.
+/// Each step of the original updates one of three variables, and the next step does the same to the
+/// next variable. This version rotates the variables instead.
 fn jenkins(key: &[u8]) -> u32 {
     let start = 0xdead_beef_u32.wrapping_add(key.len() as u32).wrapping_add(13);
     let [mut a, mut b, mut c] = [start; 3];
@@ -237,9 +239,9 @@ mod tests {
         assert_eq!(function.hash(key.as_bytes()), hash, "{} of {key}", function.word());
     }
 
-    /// The check values that the functions are published with, for those which nutcracker left as they were.
+    /// Checks the published test vectors of the functions that nutcracker did not modify.
     #[test]
-    fn hashes_are_the_published_ones() {
+    fn hashes_match_published_test_vectors() {
         check(HashFunction::Crc32a, "123456789", 0xcbf4_3926);
         check(HashFunction::Md5, "abc", u32::from_le_bytes([0x90, 0x01, 0x50, 0x98]));
         check(HashFunction::Fnv1a32, "foobar", 0xbf9c_f968);
@@ -250,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn words_name_their_functions() {
+    fn hash_function_names_round_trip() {
         for function in HashFunction::ALL {
             assert_eq!(HashFunction::named(function.word()), Some(function));
         }

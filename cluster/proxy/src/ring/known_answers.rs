@@ -1,6 +1,6 @@
-//! Where the genuine program puts keys.
+//! Key placements recorded from the real nutcracker.
 //!
-//! Nutcracker 0.5.0 (Debian, x86-64) stood before five Redis servers with these lines under `servers:`
+//! Nutcracker 0.5.0 (Debian, x86-64) proxied five Redis servers, with these lines under `servers:`
 //!
 //! ```text
 //! - 10.0.0.1:6379:1
@@ -10,8 +10,8 @@
 //! - /tmp/cache.sock:1
 //! ```
 //!
-//! and for each line below, 64 keys were set through it and then looked for in each server. Digit *n* is the server
-//! that had key *n*, by its place above, counted from 0.
+//! For each row below, 64 keys were set through it and then looked up on each server. Digit *n* is
+//! the zero-based index, in the list above, of the server that had key *n*.
 
 use super::{Distribution, HashFunction, Ring, RingOptions, Server};
 
@@ -45,14 +45,14 @@ const WHOLE_KEYS: Answers = &[
     ("jenkins", "modula", "1303234333441223141302434330334133332332432203323331332110322113"),
 ];
 
-/// With `hash_tag: "{}"`.
+/// Placements with `hash_tag: "{}"`.
 #[rustfmt::skip]
 const TAGS: Answers = &[
     ("md5", "ketama", "2441231043133143224001232342333331331331002403433343232343333033"),
     ("md5", "modula", "1343433122310243333310322333432134330231233021131113213333222023"),
 ];
 
-/// With `auto_eject_hosts: true`, after `ant` had been stopped and ejected.
+/// Placements with `auto_eject_hosts: true`, after the server `ant` was stopped and ejected.
 #[rustfmt::skip]
 const WITHOUT_ANT: Answers = &[
     ("md5", "ketama", "2141404020220014242412101040244201412100411122400022422001220220"),
@@ -61,8 +61,9 @@ const WITHOUT_ANT: Answers = &[
 
 const ANT: usize = 3;
 
-/// `{0}é`, `é{1}é`, `éé{2}é` and so on, with at most seven `é` before the brace. Some end in the middle of a hash
-/// function's block in each possible way, and some bytes are negative as a C `char`.
+/// Returns test key `number`: `{0}é`, `é{1}é`, `éé{2}é` and so on, with at most seven `é` before
+/// the brace. The lengths cover every partial final block of the hash functions, and some bytes are
+/// negative as a C `char`.
 fn key(number: usize) -> String {
     format!("{}{{{number}}}é", "é".repeat(number % 8))
 }
@@ -96,16 +97,16 @@ fn check(answers: Answers, hash_tag: Option<[u8; 2]>, is_alive: &dyn Fn(usize) -
 }
 
 #[test]
-fn keys_lie_where_nutcracker_put_them() {
+fn key_placement_matches_nutcracker() {
     check(WHOLE_KEYS, None, &|_| true);
 }
 
 #[test]
-fn tagged_keys_lie_where_nutcracker_put_them() {
+fn tagged_key_placement_matches_nutcracker() {
     check(TAGS, Some(*b"{}"), &|_| true);
 }
 
 #[test]
-fn keys_of_an_ejected_server_lie_where_nutcracker_put_them() {
+fn key_placement_after_ejection_matches_nutcracker() {
     check(WITHOUT_ANT, None, &|server| server != ANT);
 }

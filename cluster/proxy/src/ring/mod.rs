@@ -1,10 +1,11 @@
-//! Consistent hashing: which of several independent cache servers has a key. It is exactly the server that nutcracker
-//! (twemproxy) would choose, so that keys written through nutcracker are found.
+//! Consistent hashing, which maps a key to one of several independent cache servers. It picks
+//! exactly the server that nutcracker (twemproxy) would, so that keys written through nutcracker
+//! are found.
 //!
-//! A ring is built anew when a server is ejected or comes back. In between it is only read. Absent: IO, clocks, and the
-//! decision which servers are alive.
+//! A ring is immutable, and is rebuilt when a server is ejected or returns. This module has no IO
+//! or clock, and does not decide which servers are alive.
 //!
-//! Source: twitter/twemproxy 0.5.0. `known_answers.rs` has where it puts keys.
+//! Source: twitter/twemproxy 0.5.0. `known_answers.rs` records its key placements.
 
 mod hash_function;
 #[cfg(test)]
@@ -14,24 +15,25 @@ use std::num::NonZeroU32;
 
 pub use hash_function::HashFunction;
 
-/// The default is nutcracker's: `fnv1a_64`, `ketama`, no hash tag.
+/// How a ring hashes and distributes keys. The defaults are nutcracker's: `fnv1a_64`, `ketama`, no
+/// hash tag.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RingOptions {
     pub hash: HashFunction,
     pub distribution: Distribution,
-    /// The two bytes between which a key has the part that is hashed. Both may be the same.
+    /// The opening and closing bytes that delimit the hashed part of a key. They may be equal.
     pub hash_tag: Option<[u8; 2]>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Distribution {
-    /// Consistent hashing: a server that comes or goes moves few keys.
+    /// Consistent hashing: adding or removing a server remaps few keys.
     #[default]
     Ketama,
     /// The hash modulo the sum of the weights.
     Modula,
-    /// Any server that is alive, whatever its weight. Nutcracker draws one for each command, so nobody can tell where a
-    /// key lies; here the key's hash draws, and it stays where it is.
+    /// Any live server, regardless of weight. Nutcracker picks one at random for each command, so a
+    /// key has no fixed location. Here the key's hash picks the server, so its location is stable.
     Random,
 }
 
@@ -39,7 +41,7 @@ impl Distribution {
     pub const ALL: [Distribution; 3] =
         [Distribution::Ketama, Distribution::Modula, Distribution::Random];
 
-    /// The one that a configuration calls `word`.
+    /// Returns the distribution whose configuration name is `word`.
     pub fn named(word: &str) -> Option<Distribution> {
         Distribution::ALL.into_iter().find(|distribution| distribution.word() == word)
     }
@@ -55,19 +57,21 @@ impl Distribution {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
-    /// As the configuration spells it, for keys follow the spelling; of a Unix socket, its path.
+    /// The host exactly as configured, because key placement depends on the spelling. For a Unix
+    /// socket, its path.
     pub host: String,
     /// 0 for a Unix socket.
     pub port: u16,
     pub name: Option<String>,
-    /// At least 1, and less than 2³² for all servers of a pool together.
+    /// At least 1. The weights of a pool must sum to less than 2³².
     pub weight: u32,
 }
 
 impl Server {
-    /// What decides, with the weight, which keys are the server's. No two servers of a pool may have the same.
+    /// Returns the name that, with the weight, determines the server's position on the ring. It
+    /// must be unique within a pool.
     pub fn ring_name(&self) -> String {
-        /// Memcached's, which libmemcached leaves out of the name.
+        /// Memcached's default port, which libmemcached omits from the name.
         const PORT_LEFT_OUT: u16 = 11211;
         match (&self.name, self.port) {
             (Some(name), _) => name.clone(),
@@ -82,13 +86,14 @@ impl Server {
 pub struct Ring {
     hash: HashFunction,
     hash_tag: Option<[u8; 2]>,
-    /// A hash is taken modulo this before its place is looked up.
+    /// If set, a hash is reduced modulo this value before it is looked up in `points`.
     modulus: Option<NonZeroU32>,
-    /// In the order of their places.
+    /// The ring's points, sorted by position.
     points: Vec<Point>,
 }
 
-/// The end of a stretch of hashes that are one server's. The first point's stretch begins after the last point.
+/// The inclusive end of a range of hashes that map to one server. The first point's range wraps
+/// around from the last point.
 #[derive(Clone, Copy, Debug)]
 struct Point {
     place: u32,
@@ -96,9 +101,10 @@ struct Point {
 }
 
 impl Ring {
-    /// `is_alive` is asked for each index of `servers`. Nutcracker leaves a server out only with `auto_eject_hosts`.
+    /// Builds a ring from the servers for whose index `is_alive` returns true. Nutcracker omits a
+    /// server only with `auto_eject_hosts`.
     ///
-    /// Cost: with ketama about forty MD5 digests for each server.
+    /// Cost: with ketama, about forty MD5 digests per server.
     pub fn new(options: RingOptions, servers: &[Server], is_alive: &dyn Fn(usize) -> bool) -> Ring {
         let alive = servers.iter().enumerate().filter(|(index, _)| is_alive(*index));
         let mut members: Vec<Member> = alive
@@ -108,7 +114,7 @@ impl Ring {
                 server: index as u32,
             })
             .collect();
-        // The order of the configuration has no say: nutcracker sorts the servers, short names first.
+        // Configuration order is irrelevant: nutcracker sorts the servers by name, shortest first.
         members.sort_by(|one, other| {
             (one.name.len(), &one.name).cmp(&(other.name.len(), &other.name))
         });
@@ -135,13 +141,13 @@ impl Ring {
         Some(self.points.get(next).unwrap_or(&first).server as usize)
     }
 
-    /// Whether a part of a key can decide where it lives.
+    /// Whether a hash tag is configured, so that only part of a key may be hashed.
     pub fn has_tags(&self) -> bool {
         self.hash_tag.is_some()
     }
 
-    /// What stands between the first opening byte of the tag and the next closing one, if that is not empty, else the
-    /// whole key.
+    /// Returns the part of the key between the tag's first opening byte and the next closing byte.
+    /// Returns the whole key if there is no such part or it is empty.
     fn part_hashed<'a>(&self, key: &'a [u8]) -> &'a [u8] {
         let tagged = |[open, close]: [u8; 2]| {
             let rest = &key[key.iter().position(|byte| *byte == open)? + 1..];
@@ -152,25 +158,26 @@ impl Ring {
     }
 }
 
-/// A server that is alive.
+/// A live server on the ring.
 struct Member {
     name: String,
     weight: u32,
-    /// Its index among all servers.
+    /// The server's index among all configured servers.
     server: u32,
 }
 
-/// Up to forty digests for each server of average weight, and four points of each digest.
+/// Computes the ketama points: up to forty MD5 digests for a server of average weight, and four
+/// points per digest.
 fn ketama(members: &[Member]) -> Vec<Point> {
     if let [only] = members {
-        // One point has all keys too, and spares them the hash.
+        // A single point covers all keys, and lets lookups skip hashing.
         return vec![Point { place: 0, server: only.server }];
     }
     let total = members.iter().fold(0, |total: u32, member| total.saturating_add(member.weight));
     let mut points = Vec::with_capacity(members.len() * 160);
     for member in members {
-        // In single precision and in this order: where that falls just short of a whole number, the server has one
-        // digest less.
+        // Keep the single precision and this order of operations: when the result falls just short
+        // of a whole number, the server gets one digest fewer.
         let share = member.weight as f32 / total as f32;
         let digests = (share * 160.0 / 4.0 * members.len() as f32) as u32;
         for digest in 0..digests {
@@ -178,12 +185,13 @@ fn ketama(members: &[Member]) -> Vec<Point> {
             points.extend(places.map(|place| Point { place, server: member.server }));
         }
     }
-    // Of two points at one place the first has the keys, so the sort has to be stable.
+    // If two points have the same position, the first gets the keys, so the sort must be stable.
     points.sort_by_key(|point| point.place);
     points
 }
 
-/// A stretch as long as its weight for each server, and the length of all.
+/// Gives each server a range of hashes as long as its weight. Returns the total length and the
+/// ranges' end points.
 fn stretches(
     members: &[Member],
     weight: impl Fn(&Member) -> u32,
@@ -228,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn tag_is_what_first_stands_between_its_two_bytes() {
+    fn tag_is_the_text_between_the_first_delimiters() {
         check_tag(b"{}", "user:{7}:{8}", "7");
         check_tag(b"{}", "a}b{c}", "c");
         check_tag(b"{}", "{{a}}", "{a");
@@ -239,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn pool_without_a_live_server_has_no_place_for_a_key() {
+    fn pool_without_a_live_server_maps_no_key() {
         for distribution in Distribution::ALL {
             assert_eq!(ring(distribution, &[1, 2], &|_| false).server_of(b"key"), None);
             assert_eq!(ring(distribution, &[], &|_| true).server_of(b"key"), None);
@@ -255,9 +263,9 @@ mod tests {
     }
 
     proptest! {
-        /// The plain version of modula has an entry for each unit of weight.
+        /// Compares modula with a naive table that has one entry per unit of weight.
         #[test]
-        fn modula_counts_off_the_weights(
+        fn modula_distributes_by_weight(
             weights in prop::collection::vec(1_u32..20, 1..9),
             key: Vec<u8>,
         ) {
@@ -268,7 +276,8 @@ mod tests {
             prop_assert_eq!(ring.server_of(&key), Some(entries[hash % entries.len()]));
         }
 
-        /// The plain version of ketama walks up from the hash, past the end to the start, to the nearest point.
+        /// Compares ketama with a naive search for the next point at or above the hash, wrapping
+        /// around.
         #[test]
         fn ketama_takes_the_next_point(
             weights in prop::collection::vec(1_u32..20, 2..9),

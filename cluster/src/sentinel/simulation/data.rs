@@ -1,4 +1,5 @@
-//! A data node, as far as sentinels notice it: it answers what they ask, does what they order, and carries their hellos.
+//! A simulated data node, with only the behaviour that sentinels can observe: it answers their
+//! queries, obeys their commands, and relays their hellos.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -9,7 +10,7 @@ use ringfort_core::resp::Value;
 use super::network::{Message, Wire};
 use super::{Event, PORT, World};
 
-/// After so long a replica takes a primary for gone from which nothing comes.
+/// The time after which a replica considers the link to a silent primary down.
 const REPL_TIMEOUT_MS: u64 = 10_000;
 const WORK_MS: u64 = 50;
 
@@ -17,24 +18,25 @@ type Command = Vec<Vec<u8>>;
 
 #[derive(Debug, Default)]
 pub(super) struct Node {
-    /// `None`: it is a primary.
+    /// The node's primary, or `None` if it is a primary.
     pub(super) follows: Option<IpAddr>,
-    /// Whom it follows after a restart: as it was at the last CONFIG REWRITE.
+    /// The primary as saved by the last CONFIG REWRITE, which applies after a restart.
     disk: Option<IpAddr>,
     run_id: String,
     pub(super) offset: u64,
     pub(super) priority: u32,
     pub(super) is_linked: bool,
-    /// When something last came from its primary.
+    /// When the node last received data from its primary.
     heard_ms: u64,
-    /// It answers little until it has read its data.
+    /// Until this time, the node is loading its data and answers some commands with LOADING.
     pub(super) loads_until_ms: u64,
-    /// Writes and PUBLISH wait for this.
+    /// When CLIENT PAUSE ends. Writes and PUBLISH are blocked until then.
     paused_until_ms: u64,
-    /// To whom it hands over, and for how long it waits for that one to catch up. They wait for this too.
+    /// The target and catch-up deadline of a running FAILOVER, which also blocks writes and
+    /// PUBLISH.
     fails_over: Option<(IpAddr, u64)>,
     pub(super) refuses_failover: bool,
-    /// How often it was told whom to follow.
+    /// The number of SLAVEOF commands that have made the node a replica.
     pub(super) orders: u32,
     clients: BTreeMap<Wire, Client>,
 }
@@ -43,7 +45,7 @@ pub(super) struct Node {
 struct Client {
     listens: bool,
     transaction: Option<Vec<Command>>,
-    /// A command that has to wait, and those behind it.
+    /// A blocked command and the commands queued behind it.
     waiting: Vec<Command>,
 }
 
@@ -93,7 +95,7 @@ impl World {
         self.nodes[node].clients.remove(&wire);
     }
 
-    /// A command has come.
+    /// Handles a command that has arrived at a data node.
     pub(super) fn serve(&mut self, node: usize, wire: Wire, command: Command) {
         let data = &mut self.nodes[node];
         let is_paused = data.is_paused(self.now_ms);
@@ -194,7 +196,7 @@ impl World {
         }
     }
 
-    /// All but the one that asks for it.
+    /// Disconnects all subscribers, or all normal clients, except the requesting client.
     fn kill_clients(&mut self, node: usize, wire: Wire, listen: bool) -> Value {
         let clients = &mut self.nodes[node].clients;
         let is_meant = |(it, client): &(&Wire, &Client)| **it != wire && client.listens == listen;
@@ -241,7 +243,8 @@ impl World {
         text
     }
 
-    /// Clients write, replicas follow, and whoever waited for the end of a pause goes on.
+    /// Runs one step on all data nodes: clients write, replicas replicate, and commands blocked by
+    /// an ended pause resume.
     pub(super) fn work(&mut self) {
         for node in 0..self.nodes.len() {
             let process = &self.processes[self.data_host(node)];
@@ -267,7 +270,8 @@ impl World {
         }
     }
 
-    /// Waits until the successor has everything, then follows it, and asks it to take over until it answers.
+    /// Advances FAILOVER: waits until the successor has caught up, follows it, and asks it to take
+    /// over until it answers.
     fn hand_over(&mut self, node: usize, successor: IpAddr, until_ms: u64) {
         let host = self.host_of(successor).expect("a data node");
         let heir = host - self.settings.sentinels;
@@ -292,7 +296,7 @@ impl World {
         }
     }
 
-    /// The FAILOVER is over, and has come to nothing.
+    /// Aborts FAILOVER, leaving the node a primary.
     pub(super) fn stay_primary(&mut self, node: usize) {
         self.nodes[node].fails_over = None;
         self.nodes[node].follow(None);

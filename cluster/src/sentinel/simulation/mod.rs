@@ -1,11 +1,12 @@
-//! Sentinels and the data nodes that they monitor, simulated in one thread. The state machines are real, the time is virtual.
-//! Connections are slow, cut or reset, disks are slow, and processes are frozen, or killed between two actions and restarted
-//! with what was on disk. Everything follows from one seed.
+//! Simulates sentinels and the data nodes they monitor in one thread, with real state machines and
+//! virtual time. Connections can be slow, partitioned or reset, and disks can be slow. Processes
+//! can be frozen, or killed between two actions and restarted from what was on disk. A run is
+//! determined by its seed.
 //!
-//! - `rules`: what must hold after every step and at the end
-//! - `scenarios`: single behaviours
+//! - `rules`: invariants that are checked after every step and at the end
+//! - `scenarios`: tests of individual behaviours
 //! - `seeds`: a thousand groups of sentinels with random faults
-//! - `data`: a data node, as far as sentinels notice it
+//! - `data`: a simulated data node
 
 mod data;
 mod network;
@@ -29,24 +30,24 @@ use data::Node;
 use network::{Message, Network, Wire};
 use rules::Rules;
 
-/// Which of the processes: the sentinels come first, then the data nodes.
+/// The index of a process. Sentinels come first, then data nodes.
 type Host = usize;
 
-/// The first primary's name; there may be "m1" and more.
+/// The name of the first monitored primary. Further ones are "m1" and so on.
 const NAME: &str = "m0";
 const PORT: u16 = 6379;
 
-/// What sentinels are told when they first start.
+/// The topology and initial sentinel configuration of a simulation.
 #[derive(Clone, Copy, Debug)]
 struct Settings {
     sentinels: usize,
     primaries: usize,
-    /// Data nodes for each primary, itself among them: it is the first at the start.
+    /// The number of data nodes per primary, including the primary, which is initially the first.
     nodes: usize,
     quorum: usize,
     down_after_ms: u64,
     failover_timeout_ms: u64,
-    /// For SENTINEL DEBUG, at every start.
+    /// Arguments for SENTINEL DEBUG, applied at every startup.
     periods: &'static str,
 }
 
@@ -75,21 +76,22 @@ struct World {
     events: BTreeMap<(u64, u64), Event>,
     events_len: u64,
     rules: Rules,
-    /// Of a thousand actions, so many are a sentinel's last.
+    /// The chance, per thousand actions, that a sentinel is killed after an action.
     kills_per_mille: u64,
-    /// How long it takes at most to write a configuration file.
+    /// The maximum time that writing a configuration file takes.
     save_ms_max: u64,
     fault: Option<Fault>,
-    /// What sentinels log, for a seed that is looked at.
+    /// Whether to print the sentinels' logs, for debugging a seed.
     is_loud: bool,
 }
 
 struct Process {
     ip: IpAddr,
     is_running: bool,
-    /// It stands still, while its host goes on taking what is sent to it.
+    /// Whether the process is frozen, while its host keeps accepting data for it.
     is_stopped: bool,
-    /// Counts its lives, so that what was meant for an earlier one does not reach it.
+    /// The number of times the process has been killed, used to drop events for an earlier
+    /// incarnation.
     life: u32,
 }
 
@@ -100,10 +102,12 @@ struct Sentinel {
     /// The configuration file, as it was last written.
     disk: Lines,
     is_saving: bool,
-    /// How many versions of it the machine has wanted, and the one that is on disk.
+    /// The latest version of the configuration that the machine has asked to persist. `saved` is
+    /// the version on disk.
     wanted: u64,
     saved: u64,
-    /// What it is about to do, in this order, each with the version that has to be on disk if it tells anything.
+    /// Pending tasks in order, each with the configuration version that must be on disk before it
+    /// may reveal state.
     tasks: VecDeque<(u64, Task)>,
     links: BTreeMap<ConnectionId, Wire>,
     tick_ms: u64,
@@ -115,15 +119,15 @@ enum Task {
     Answer {
         wire: Wire,
         reply: Value,
-        /// For the disk.
+        /// Whether the reply must wait until the configuration is on disk.
         waits: bool,
-        /// With the primary's name.
+        /// The vote that the reply contains, with the primary's name.
         vote: Option<(String, Vote)>,
     },
 }
 
 impl Task {
-    /// Whether it need not wait for what is being written: it tells nobody anything.
+    /// Whether the task reveals no unsaved state, and so need not wait for the disk.
     fn tells_nothing(&self) -> bool {
         use Action::*;
         match self {
@@ -134,7 +138,7 @@ impl Task {
         }
     }
 
-    /// Where answers go out in their order.
+    /// Returns the connection of a reply. Replies on one connection must stay in order.
     fn wire(&self) -> Option<Wire> {
         match self {
             Task::Do(_) => None,
@@ -146,17 +150,17 @@ impl Task {
 #[derive(Debug)]
 enum Event {
     Tick(Host),
-    /// This life's configuration file is written, in this version.
+    /// A configuration write finishes: the host, its incarnation, the version and the lines.
     Saved(Host, u32, u64, Lines),
-    /// A caller's wish to connect arrives.
+    /// A connection request reaches its destination.
     Dial(Wire),
-    /// A caller does not wait for longer.
+    /// A connection attempt times out.
     GiveUp(Wire),
-    /// The next message at this end of the wire.
+    /// Delivers the next message to this end of the connection.
     Arrive(Wire, usize),
     Start(Host),
     Continue(Host),
-    /// Data is written and replicated.
+    /// Data nodes write and replicate data.
     Work,
 }
 
@@ -215,10 +219,10 @@ impl World {
         world
     }
 
-    /// Lets all of them find each other.
+    /// Runs until all sentinels have discovered each other and the replicas.
     fn form(&mut self) {
         self.run_until("all know each other", |world| world.disagreement().is_none());
-        // Whoever dies now remembers the others.
+        // Let the configurations reach the disk, so that a restarted sentinel remembers the others.
         self.run_ms(4 * self.save_ms_max);
     }
 
@@ -226,7 +230,7 @@ impl World {
         self.settings.sentinels + node
     }
 
-    /// `None`: it is a sentinel.
+    /// Returns the data node index of `host`, or `None` if it is a sentinel.
     fn node_at(&self, host: Host) -> Option<usize> {
         host.checked_sub(self.settings.sentinels)
     }
@@ -254,14 +258,14 @@ impl World {
         self.now_ms = end_ms;
     }
 
-    /// Returns how long it took.
+    /// Runs until `is_so` returns true, and returns the simulated milliseconds that took.
     fn run_until(&mut self, what: &str, mut is_so: impl FnMut(&mut World) -> bool) -> u64 {
         const PATIENCE_MS: u64 = 300_000;
         let start_ms = self.now_ms;
         while !is_so(self) {
             assert!(
                 self.now_ms < start_ms + PATIENCE_MS,
-                "never happened: {what}. {:?}",
+                "timed out waiting until {what}. {:?}",
                 self.disagreement()
             );
             self.run_ms(10);
@@ -304,7 +308,7 @@ impl World {
         let seed = self.random.next();
         let sentinel = &mut self.sentinels[host];
         let made = Machine::new(&sentinel.disk, Options::default(), seed, self.now_ms, &|_| true);
-        let mut machine = made.expect("what a machine has written can be read");
+        let mut machine = made.expect("a saved configuration can be read");
         machine.own.fault = self.fault;
         self.rules.started(host, &machine);
         sentinel.machine = Some(machine);
@@ -316,7 +320,7 @@ impl World {
         self.with(host, |machine| machine.tick(now_ms));
     }
 
-    /// It dies, and its host says so to those that it was connected with.
+    /// Kills a process and closes its connections.
     fn kill(&mut self, host: Host) {
         let process = &mut self.processes[host];
         if !process.is_running {
@@ -336,7 +340,7 @@ impl World {
     }
 
     fn stop(&mut self, host: Host) {
-        self.tell(host, || "stands still".to_owned());
+        self.tell(host, || "is frozen".to_owned());
         self.processes[host].is_stopped = self.processes[host].is_running;
     }
 
@@ -352,7 +356,8 @@ impl World {
         }
     }
 
-    /// Gives a machine an input, if it runs, and does what it wants.
+    /// Applies `input` to a sentinel's machine and carries out its actions. Returns `None` if the
+    /// sentinel is not running.
     fn with<T>(&mut self, host: Host, input: impl FnOnce(&mut Machine) -> T) -> Option<T> {
         let output = input(self.sentinels[host].machine.as_mut()?);
         self.collect(host);
@@ -360,7 +365,7 @@ impl World {
         Some(output)
     }
 
-    /// What a client would be told.
+    /// Runs a client command on a sentinel and returns the reply.
     fn command(&mut self, host: Host, line: &str) -> Value {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let reply = self.ask_machine(host, &words);
@@ -387,10 +392,10 @@ impl World {
         }
         self.collect(host);
         let parsed = ReplyParser::new(ReplyLimits::default()).next(&mut &bytes[..]);
-        parsed.expect("it can be read").expect("it is complete")
+        parsed.expect("the reply is valid").expect("the reply is complete")
     }
 
-    /// Another process has sent a command to a sentinel.
+    /// Handles a command that another process has sent to a sentinel.
     fn answer(&mut self, host: Host, wire: Wire, command: &[Vec<u8>]) {
         let now_ms = self.now_ms;
         let (reply, waits) = match &command[0][..] {
@@ -406,7 +411,7 @@ impl World {
             }
             _ => (Value::Simple(b"OK".to_vec()), false),
         };
-        // It may have died of the hello.
+        // The sentinel may have been killed while handling the hello.
         if self.processes[host].is_running {
             let vote = self.vote_in(command, &reply);
             let sentinel = &mut self.sentinels[host];
@@ -416,7 +421,7 @@ impl World {
         }
     }
 
-    /// The vote with which a sentinel answers, and for which primary.
+    /// Extracts the vote from a sentinel's reply, with the name of the primary it concerns.
     fn vote_in(&self, command: &[Vec<u8>], reply: &Value) -> Option<(String, Vote)> {
         let [Value::Integer(_), leader, Value::Integer(epoch)] = reply.members() else {
             return None;
@@ -428,10 +433,11 @@ impl World {
         (vote.leader != "*").then(|| (format!("m{}", node / self.settings.nodes), vote))
     }
 
-    /// Takes over what the machine wants.
+    /// Checks the invariants and moves the machine's pending actions into the sentinel's task
+    /// queue.
     fn collect(&mut self, host: Host) {
         let sentinel = &mut self.sentinels[host];
-        let machine = sentinel.machine.as_mut().expect("it has just been asked");
+        let machine = sentinel.machine.as_mut().expect("the sentinel is running");
         self.rules.check(self.now_ms, host, machine);
         while let Some(action) = machine.poll_action() {
             self.rules.decided(self.now_ms, host, machine, &action);
@@ -447,7 +453,7 @@ impl World {
         }
     }
 
-    /// Does what a sentinel is to do, as far as nothing has to be on the disk first.
+    /// Performs the sentinel's queued tasks, except those that must wait for the disk.
     fn carry_out(&mut self, host: Host) {
         let mut held = VecDeque::new();
         let mut held_wires = BTreeSet::new();
@@ -507,11 +513,11 @@ impl World {
             | Action::LookUp { .. }
             | Action::SetLogLevel(_)
             | Action::RunScript { .. }
-            | Action::KillScript { .. } => unreachable!("nobody has asked for it here"),
+            | Action::KillScript { .. } => unreachable!("the simulation never triggers this action"),
         }
     }
 
-    /// Writes what the machine wants to be written.
+    /// Starts writing the configuration file if it has unsaved changes.
     fn save(&mut self, host: Host) {
         let sentinel = &mut self.sentinels[host];
         let version = sentinel.wanted;
@@ -527,7 +533,7 @@ impl World {
     }
 
     fn saved(&mut self, host: Host, life: u32, version: u64, lines: Lines) {
-        /// A process that stands still hears of it later.
+        /// The retry delay for reporting a finished write to a frozen process.
         const PAUSE_MS: u64 = 50;
         if self.processes[host].life != life {
             return;
@@ -545,7 +551,8 @@ impl World {
         }
     }
 
-    /// The first thing that keeps all from seeing one and the same primary and its replicas, in words.
+    /// Describes the first way in which the sentinels and data nodes have not converged, or returns
+    /// `None` if they have.
     fn disagreement(&self) -> Option<String> {
         rules::disagreement(self)
     }

@@ -1,4 +1,5 @@
-//! Connections between processes, and their faults. What is sent on a connection arrives in order, or not at all.
+//! Simulated connections between processes, and their faults. Messages on a connection arrive in
+//! order or not at all.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -6,10 +7,10 @@ use ringfort_core::resp::Value;
 
 use super::{ConnectionId, Event, Host, World};
 
-/// Names a connection. Its ends are 0, who called, and 1.
+/// Identifies a connection. End 0 is the client and end 1 is the server.
 pub(super) type Wire = u64;
 
-/// For how long a caller waits.
+/// The timeout for a connection attempt.
 const CONNECT_MS_MAX: u64 = 1000;
 
 #[derive(Debug)]
@@ -18,7 +19,7 @@ pub(super) enum Message {
     Closed,
     Command(Vec<Vec<u8>>),
     Reply(Value),
-    /// What this was has been lost.
+    /// A placeholder for a message that was lost.
     Nothing,
 }
 
@@ -26,13 +27,13 @@ pub(super) enum Message {
 pub(super) struct Network {
     connections: BTreeMap<Wire, Connection>,
     last: Wire,
-    /// Nothing gets from the first to the second.
+    /// One-way partitions: no messages get from the first host to the second.
     pub(super) cuts: BTreeSet<(Host, Host)>,
     pub(super) delay_max_ms: u64,
 }
 
 struct Connection {
-    /// What the caller calls it.
+    /// The ID by which the connecting sentinel knows this connection.
     id: ConnectionId,
     is_open: bool,
     ends: [End; 2],
@@ -41,11 +42,11 @@ struct Connection {
 struct End {
     host: Host,
     is_closed: bool,
-    /// Under way to here.
+    /// Messages in flight to this end.
     messages: VecDeque<Message>,
-    /// So many of them would be here, but the way is cut or the process stands still.
+    /// The number of messages that are due but held back by a partition or a frozen process.
     held: usize,
-    /// When the last message to it arrives.
+    /// When the last message sent to this end arrives.
     last_ms: u64,
 }
 
@@ -62,7 +63,7 @@ impl World {
             |host| End { host, is_closed: false, messages: VecDeque::new(), held: 0, last_ms: 0 };
         self.network.last += 1;
         let wire = self.network.last;
-        // Where nobody lives, nobody answers.
+        // An attempt to connect to an unused address gets no answer.
         let ends = [end(host), end(called.unwrap_or(Host::MAX))];
         self.network.connections.insert(wire, Connection { id, is_open: false, ends });
         self.sentinels[host].links.insert(id, wire);
@@ -77,7 +78,7 @@ impl World {
         self.random.below(self.network.delay_max_ms + 1)
     }
 
-    /// To this end of the wire.
+    /// Sends a message to end `side` of the connection, with a random delay.
     pub(super) fn send(&mut self, wire: Wire, side: usize, message: Message) {
         let delay_ms = self.delay_ms();
         let Some(connection) = self.network.connections.get_mut(&wire) else { return };
@@ -88,14 +89,14 @@ impl World {
         self.after(ms, Event::Arrive(wire, side));
     }
 
-    /// This end closes it.
+    /// Closes end `side` of the connection.
     pub(super) fn hang_up(&mut self, wire: Wire, side: usize) {
         let Some(connection) = self.network.connections.get_mut(&wire) else { return };
         connection.ends[side].is_closed = true;
         self.send(wire, 1 - side, Message::Closed);
     }
 
-    /// The caller closes it, and with it goes what has not arrived yet.
+    /// Closes the client's end of the connection, and drops its undelivered messages.
     pub(super) fn abandon(&mut self, wire: Wire) {
         let Some(connection) = self.network.connections.get_mut(&wire) else { return };
         connection.ends[1].messages.iter_mut().for_each(|message| *message = Message::Nothing);
@@ -112,7 +113,7 @@ impl World {
         ends.into_iter().for_each(|(wire, side)| self.hang_up(wire, side));
     }
 
-    /// TCP sends what did not arrive again and again: it comes when the way is open.
+    /// Delivers held messages whose path is clear again, as TCP retransmission would.
     pub(super) fn release_held(&mut self) {
         let mut free = Vec::new();
         for (wire, connection) in &mut self.network.connections {
@@ -141,7 +142,7 @@ impl World {
                 if self.network.cuts.contains(&(caller.host, called.host)) {
                     return;
                 }
-                // A process that stands still has its host to answer for it.
+                // The host of a frozen process still accepts connections.
                 let is_running = self.processes[called.host].is_running;
                 connection.ends[1].is_closed = !is_running;
                 let answer = if is_running { Message::Opened } else { Message::Closed };
@@ -161,7 +162,7 @@ impl World {
                 }
             }
             Event::Arrive(wire, side) => self.arrive(wire, side),
-            _ => unreachable!("not the network's"),
+            _ => unreachable!("not a network event"),
         }
     }
 
@@ -202,7 +203,7 @@ impl World {
         }
     }
 
-    /// The caller learns that there is no connection, or none any more.
+    /// Tells the connecting sentinel that the connection has failed or closed.
     fn lose(&mut self, wire: Wire) {
         let connection = &self.network.connections[&wire];
         let (now_ms, host, id) = (self.now_ms, connection.ends[0].host, connection.id);

@@ -1,4 +1,5 @@
-//! Invariants that hold after every step, and what all sentinels must agree on when the faults are over.
+//! Invariants that are checked after every step, and the state on which all sentinels must converge
+//! once the faults have ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -14,35 +15,35 @@ use super::{Host, Lines, Machine, Settings, World};
 pub(super) struct Rules {
     quorum: usize,
     majority: usize,
-    /// By the names of the primaries.
+    /// The election history of each primary, by name.
     elections: BTreeMap<String, Elections>,
-    /// The epochs in which each is, and those of which it has told others.
+    /// Each sentinel's current epochs. `shown` has the epochs that it has announced to others.
     epochs: BTreeMap<Host, Epochs>,
     shown: BTreeMap<Host, Epochs>,
-    /// What kind of failover a person has just asked for.
+    /// The kind of failover that an operator is currently requesting.
     pub(super) asked: Option<Kind>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Epochs {
     current: u64,
-    /// By the names of the primaries.
+    /// The config epoch of each primary, by name.
     config: BTreeMap<String, u64>,
 }
 
-/// All that has come to one primary and its successors.
+/// The history of one monitored primary and its successors.
 #[derive(Default)]
 struct Elections {
-    /// What others have seen of each sentinel's votes, by epoch.
+    /// Each sentinel's votes that others have seen, by epoch.
     votes: BTreeMap<(Host, u64), String>,
     leaders: BTreeMap<u64, Host>,
-    /// The epochs in which sentinels were told to fail over without asking others.
+    /// The sentinels and epochs of forced failovers.
     forced: BTreeSet<(Host, u64)>,
-    /// Whom each has taken for down, and when it last did.
+    /// For each sentinel and primary address, when the sentinel last saw it as down.
     downs: BTreeMap<(Host, String), u64>,
-    /// Whom each takes for the primary, and since when.
+    /// For each sentinel, the address of its current primary and since when it has been that.
     since: BTreeMap<Host, (String, u64)>,
-    /// Where the primary is, by config epoch.
+    /// The primary's address in each config epoch.
     addresses: BTreeMap<u64, String>,
 }
 
@@ -71,7 +72,7 @@ impl Rules {
         }
     }
 
-    /// How many elections were won.
+    /// Returns the number of elections that were won.
     pub(super) fn leaders(&self) -> usize {
         self.elections.values().map(|elections| elections.leaders.len()).sum()
     }
@@ -81,7 +82,7 @@ impl Rules {
         if let Some(shown) = self.shown.get(&host) {
             assert!(
                 !now.is_behind(shown),
-                "{host} has told others of {shown:?} and has restarted in {now:?}"
+                "{host} announced {shown:?} but restarted with {now:?}"
             );
         }
         self.epochs.insert(host, now);
@@ -100,7 +101,7 @@ impl Rules {
         }
     }
 
-    /// The machine has just decided this.
+    /// Checks the invariants for an action that the machine has just emitted.
     pub(super) fn decided(&mut self, now_ms: u64, host: Host, machine: &Machine, action: &Action) {
         let Action::Event { kind, text, .. } = action else { return };
         if !["+try-failover", "+elected-leader"].contains(kind) {
@@ -108,11 +109,11 @@ impl Rules {
         }
         let name = text.split(' ').nth(1).expect("`master`, its name and its address");
         let primary = &machine.primaries[name];
-        let elections = self.elections.get_mut(name).expect("it was looked at");
+        let elections = self.elections.get_mut(name).expect("the primary was checked before");
         let epoch = primary.failover.epoch;
         match (*kind, self.asked) {
             ("+try-failover", None) => {
-                // What others say counts for five times as long as it takes to ask them again.
+                // Another sentinel's report stays valid for five ask periods.
                 let since_ms = now_ms.saturating_sub(machine.own.periods.ask * 5 + 1000);
                 elections.check_reason(now_ms, since_ms, host, primary, self.quorum);
             }
@@ -125,7 +126,8 @@ impl Rules {
         }
     }
 
-    /// A sentinel tells another whom it has voted for. `disk`: the first one's.
+    /// Checks that a vote that `host` sends is in its saved configuration `disk`, and is its only
+    /// vote in that epoch.
     pub(super) fn told_vote(&mut self, host: Host, disk: &Lines, name: &str, vote: &Vote) {
         let is_vote = |line: &&Vec<String>| line[0] == "leader-epoch" && line[1] == name;
         let saved = disk.iter().find(is_vote).map_or("0", |line| line[2].as_str());
@@ -136,17 +138,17 @@ impl Rules {
         self.elections.entry(name.to_owned()).or_default().vote(host, vote.epoch, &vote.leader);
     }
 
-    /// To a data node or another sentinel.
+    /// Records and checks the epochs in a command that `host` sends, if it is a hello.
     pub(super) fn sent(&mut self, host: Host, command: &[Vec<u8>]) {
         let Some(hello) = command.get(2).filter(|_| command[0] == b"PUBLISH") else { return };
         let Hello { current_epoch, config_epoch, primary, primary_host, .. } =
             Hello::read(hello).expect("well made");
         let shown = self.shown.entry(host).or_default();
         shown.current = shown.current.max(current_epoch);
-        let elections = self.elections.get_mut(&primary).expect("it was looked at");
+        let elections = self.elections.get_mut(&primary).expect("the primary was checked before");
         let shown = shown.config.entry(primary).or_default();
         *shown = config_epoch.max(*shown);
-        // Two that ask nobody can choose the same epoch.
+        // Two forced failovers can choose the same epoch.
         if elections.forced.is_empty() {
             let first = elections.addresses.entry(config_epoch).or_insert(primary_host.clone());
             assert_eq!(*first, primary_host, "{host} has another primary of epoch {config_epoch}");
@@ -182,11 +184,11 @@ impl Elections {
         let address = &primary.process.address.host;
         let downs = self.downs.iter();
         let agree = downs.filter(|((_, down), ms)| down == address && **ms >= since_ms).count();
-        assert!(agree >= quorum, "{host} replaces a primary that is down for {agree}");
+        assert!(agree >= quorum, "{host} fails over a primary that only {agree} sentinels see as down");
         let known_ms = now_ms - self.since[&host].1;
         assert!(
             known_ms > primary.settings.down_after_ms,
-            "{host} has had its primary for {known_ms} ms and replaces it"
+            "{host} fails over a primary that it has known for only {known_ms} ms"
         );
     }
 
@@ -211,7 +213,7 @@ pub(super) fn disagreement(world: &World) -> Option<String> {
             let now = current(primary);
             if now != expected {
                 return Some(format!(
-                    "{first} and {host} see other primaries: {expected:?} {now:?}"
+                    "{first} and {host} see different primaries: {expected:?} {now:?}"
                 ));
             }
             if let Some(trouble) = trouble(world.settings, primary) {
@@ -226,14 +228,14 @@ pub(super) fn disagreement(world: &World) -> Option<String> {
     None
 }
 
-/// A data node whose clients have to wait.
+/// Returns the address of a data node whose clients are paused, if any.
 pub(super) fn paused(world: &World) -> Option<IpAddr> {
     let mut nodes =
         (0..world.nodes.len()).filter(|node| world.nodes[*node].is_paused(world.now_ms));
     nodes.next().map(|node| world.processes[world.data_host(node)].ip)
 }
 
-/// What is not as it should be for a sentinel.
+/// Describes how a sentinel's view of `primary` differs from a healthy, idle system, if it does.
 fn trouble(settings: Settings, primary: &Primary) -> Option<String> {
     let known = (primary.opinions.len() + 1, primary.replicas.len() + 1);
     if known != (settings.sentinels, settings.nodes) {
@@ -245,14 +247,15 @@ fn trouble(settings: Settings, primary: &Primary) -> Option<String> {
     let processes = primary.replicas.iter().map(|replica| &replica.process);
     let mut processes = std::iter::once(&primary.process).chain(processes);
     if let Some(down) = processes.find(|process| process.down_ms.is_some()) {
-        return Some(format!("takes {:?} for down", down.address));
+        return Some(format!("sees {:?} as down", down.address));
     }
     let mut opinions = primary.opinions.iter();
     let (down, _) = opinions.find(|(_, opinion)| opinion.down_ms.is_some())?;
-    Some(format!("takes the sentinel {down} for down"))
+    Some(format!("sees sentinel {down} as down"))
 }
 
-/// A data node of this group that does not follow this primary, or is not it.
+/// Describes a data node of this group that neither is `primary` nor replicates from it, if there
+/// is one.
 fn stray(world: &World, group: usize, primary: IpAddr) -> Option<String> {
     let nodes = world.settings.nodes;
     (group * nodes..(group + 1) * nodes).find_map(|node| {

@@ -1,5 +1,5 @@
-//! Single behaviours, each from a quiet start. Unless a test says otherwise, sentinels 0 to 2 monitor primary 3 with its
-//! replicas 4 and 5.
+//! Tests of individual behaviours, each starting from a stable system. Unless a test says
+//! otherwise, sentinels 0 to 2 monitor primary 3 and its replicas 4 and 5.
 
 use super::*;
 
@@ -7,7 +7,7 @@ const DOWN_AFTER_MS: u64 = 1000;
 
 fn quiet(settings: Settings) -> World {
     let mut world = World::new(1, settings);
-    // Tests that pass keep it to themselves.
+    // The output is shown only if the test fails.
     world.is_loud = true;
     world.network.delay_max_ms = 2;
     world.save_ms_max = 5;
@@ -17,20 +17,20 @@ fn quiet(settings: Settings) -> World {
 }
 
 impl World {
-    /// What a client is told that asks this sentinel for the primary.
+    /// Returns the host that this sentinel reports to clients as the primary.
     fn primary_at(&mut self, host: Host) -> Host {
         let reply = self.command(host, &format!("SENTINEL get-master-addr-by-name {NAME}"));
         let ip = reply.members()[0].bytes().expect("an address");
         self.host_of(std::str::from_utf8(ip).unwrap().parse().unwrap()).expect("a data node")
     }
 
-    /// All running sentinels name a primary other than this one.
+    /// Whether all running sentinels report a primary other than `old`.
     fn is_replaced(&mut self, old: Host) -> bool {
         let sentinels: Vec<Host> = self.machines().map(|(host, _)| host).collect();
         sentinels.into_iter().all(|host| self.primary_at(host) != old)
     }
 
-    /// Sentinels in the order in which they stand for election.
+    /// Returns the sentinels in the order in which they start elections.
     fn by_rank(&self) -> Vec<Host> {
         let mut hosts: Vec<Host> = self.machines().map(|(host, _)| host).collect();
         hosts.sort_by_key(|host| self.machine(*host).id().to_owned());
@@ -56,20 +56,20 @@ impl World {
 }
 
 #[test]
-fn clients_are_told_of_a_new_primary_soon_after_the_old_one_died() {
+fn failover_completes_soon_after_the_primary_dies() {
     for seed in 0..50 {
         let mut world = World::new(seed, Settings::default());
         world.network.delay_max_ms = 2;
         world.save_ms_max = 5;
         world.form();
         world.run_ms(5000 + 37 * seed);
-        // It is silent with its host, or its host says that it is gone.
+        // The primary either closes its connections or goes silent.
         if seed % 2 == 0 {
             world.kill(3)
         } else {
             world.stop(3)
         }
-        let took_ms = world.run_until("all name another", |world| world.is_replaced(3));
+        let took_ms = world.run_until("the primary is replaced", |world| world.is_replaced(3));
         assert!((DOWN_AFTER_MS - 100..DOWN_AFTER_MS + 400).contains(&took_ms), "{took_ms} ms");
     }
 }
@@ -78,7 +78,7 @@ fn clients_are_told_of_a_new_primary_soon_after_the_old_one_died() {
 fn a_primary_that_returns_follows_its_successor_soon() {
     let mut world = quiet(Settings::default());
     world.kill(3);
-    world.run_until("all name another", |world| world.is_replaced(3));
+    world.run_until("the primary is replaced", |world| world.is_replaced(3));
     world.run_ms(20_000);
     world.start(3);
     let took_ms = world.run_until("it follows", |world| world.nodes[0].follows.is_some());
@@ -87,9 +87,9 @@ fn a_primary_that_returns_follows_its_successor_soon() {
 }
 
 #[test]
-fn a_minority_replaces_nobody() {
+fn minority_cannot_fail_over() {
     let mut world = quiet(Settings { sentinels: 5, quorum: 2, ..Settings::default() });
-    // Two sentinels with a replica, which together would be a quorum.
+    // Isolate a replica with two sentinels, which are enough for the quorum.
     let apart = [0, 1, 6];
     for host in apart {
         (0..8).filter(|other| !apart.contains(other)).for_each(|other| world.cut(host, other));
@@ -97,14 +97,14 @@ fn a_minority_replaces_nobody() {
     world.run_ms(60_000);
     assert!((0..5).all(|host| world.primary_at(host) == 5));
     assert!(world.nodes[1].follows.is_some());
-    // They have tried, and not so often that it would be a burden.
+    // They have attempted a failover, but not excessively often.
     assert!((1..10).contains(&world.epoch()));
     world.heal();
     world.run_until("all agree", |world| world.disagreement().is_none());
 }
 
 #[test]
-fn a_primary_cut_off_with_a_minority_is_replaced_by_the_others_and_follows_in_the_end() {
+fn primary_in_a_minority_partition_is_replaced_and_becomes_a_replica() {
     let mut world = quiet(Settings { sentinels: 5, quorum: 2, ..Settings::default() });
     for host in [0, 1, 5] {
         [2, 3, 4, 6, 7].into_iter().for_each(|other| world.cut(host, other));
@@ -117,15 +117,15 @@ fn a_primary_cut_off_with_a_minority_is_replaced_by_the_others_and_follows_in_th
 }
 
 #[test]
-fn a_split_vote_is_followed_by_another_soon() {
+fn split_vote_is_retried_soon() {
     let mut world = quiet(Settings { sentinels: 4, ..Settings::default() });
     let [one, other, friend, foe] = world.by_rank()[..] else { unreachable!() };
-    // Both go first, because they do not see each other.
+    // Both will start an election first, because they cannot see each other.
     world.cut(one, other);
     world.run_ms(10_000);
     world.kill(4);
     world.run_ms(DOWN_AFTER_MS - 100);
-    // Each is heard by one of the others before its rival is.
+    // Each candidate reaches one voter before its rival does.
     world.network.cuts.extend([(one, foe), (other, friend)]);
     world.run_until("both stand", |world| world.epoch() > 0);
     world.run_ms(10);
@@ -133,17 +133,17 @@ fn a_split_vote_is_followed_by_another_soon() {
     world.cut(one, other);
     world.run_ms(10);
     assert_eq!(world.rules.leaders(), 0);
-    let took_ms = world.run_until("all name another", |world| world.is_replaced(4));
+    let took_ms = world.run_until("the primary is replaced", |world| world.is_replaced(4));
     assert!(took_ms < 1000, "{took_ms} ms");
 }
 
-/// Returns how long it takes until the primary is replaced if the first leader dies at this point.
+/// Returns how long the failover takes if the first leader crashes at `point`.
 fn replace_leader(point: &str) -> u64 {
     let mut world = quiet(Settings::default());
     let leader = world.by_rank()[0];
     world.command(leader, &format!("SENTINEL SIMULATE-FAILURE {point}"));
     world.kill(3);
-    let took_ms = world.run_until("the others name another", |world| {
+    let took_ms = world.run_until("the others replace the primary", |world| {
         world.sentinels[leader].machine.is_none() && world.is_replaced(3)
     });
     world.start(leader);
@@ -179,43 +179,44 @@ fn another_replica_is_promoted_if_the_chosen_one_dies() {
         }
     };
     world.kill(chosen);
-    let took_ms = world.run_until("all name another", |world| world.is_replaced(3));
+    let took_ms = world.run_until("the primary is replaced", |world| world.is_replaced(3));
     assert!(took_ms < DOWN_AFTER_MS + 1000, "{took_ms} ms");
     assert_ne!(world.primary_at(0), chosen);
 }
 
-/// The sentinel that leads waited for it to return, and agreed with nobody that it was down.
+/// Regression: the leader ends its failover and agrees that the new primary is down, instead of
+/// waiting for it to return.
 #[test]
-fn a_new_primary_that_dies_while_replicas_are_told_of_it_is_replaced_too() {
+fn new_primary_that_dies_during_reconfiguration_is_replaced() {
     let mut world = quiet(Settings::default());
-    // This one cannot follow the other, so that the failover takes its time.
+    // Keep the replicas apart, so that reconfiguration takes a long time.
     world.cut(4, 5);
     world.kill(3);
-    world.run_until("all name another", |world| world.is_replaced(3));
+    world.run_until("the primary is replaced", |world| world.is_replaced(3));
     let successor = world.primary_at(0);
     let leads = |machine: &Machine| machine.primaries[NAME].failover.step == Step::Reconfiguration;
     assert!(world.machines().any(|(_, machine)| leads(machine)));
     world.kill(successor);
-    let took_ms = world.run_until("all name the last one", |world| {
+    let took_ms = world.run_until("both primaries are replaced", |world| {
         world.is_replaced(3) && world.is_replaced(successor)
     });
     assert!(took_ms < 2 * DOWN_AFTER_MS + 1000, "{took_ms} ms");
 }
 
 #[test]
-fn replicas_are_told_once_whom_to_follow() {
+fn replicas_are_reconfigured_once() {
     let mut world = quiet(Settings { nodes: 6, ..Settings::default() });
-    // They have followed the old primary for longer than a failover may take.
+    // Let the replicas follow the old primary for longer than the failover timeout.
     world.run_ms(15_000);
     world.kill(3);
-    world.run_until("all name another", |world| world.is_replaced(3));
+    world.run_until("the primary is replaced", |world| world.is_replaced(3));
     world.run_ms(5000);
     let orders = world.nodes[1..].iter().filter(|node| node.follows.is_some());
     assert_eq!(orders.map(|node| node.orders).collect::<Vec<_>>(), [1; 4]);
 }
 
 #[test]
-fn a_primary_that_restarts_quickly_is_not_taken_for_down_later() {
+fn quickly_restarted_primary_is_not_marked_down() {
     let mut world = quiet(Settings { quorum: 1, ..Settings::default() });
     for host in 0..3 {
         let line = format!("SENTINEL SET {NAME} master-reboot-down-after-period 2000");
@@ -231,7 +232,7 @@ fn a_primary_that_restarts_quickly_is_not_taken_for_down_later() {
 }
 
 #[test]
-fn a_disk_that_hangs_makes_nobody_look_dead() {
+fn hung_disk_marks_no_process_down() {
     let mut world = quiet(Settings { quorum: 1, ..Settings::default() });
     world.save_ms_max = 1_000_000_000;
     assert_eq!(world.command(0, "SENTINEL FLUSHCONFIG"), Value::Simple(b"OK".to_vec()));
@@ -242,7 +243,7 @@ fn a_disk_that_hangs_makes_nobody_look_dead() {
 }
 
 #[test]
-fn a_replica_that_returns_later_is_promoted_then() {
+fn replica_that_returns_late_is_promoted() {
     let mut world = quiet(Settings::default());
     (3..6).for_each(|host| world.kill(host));
     world.run_ms(15_000);
@@ -269,8 +270,8 @@ fn a_primary_that_dies_during_tilt_is_replaced_afterwards() {
     }
 }
 
-/// Regression: a reply that waited for a frozen sentinel does not prove that the primary was still
-/// alive when the sentinel read it.
+/// Regression: a reply that was queued for a frozen sentinel does not prove that the primary was
+/// still alive when the sentinel read it.
 #[test]
 fn a_primary_that_dies_while_the_sentinels_are_frozen_is_replaced_afterwards() {
     let mut world = quiet(Settings { sentinels: 1, quorum: 1, ..Settings::default() });
@@ -316,33 +317,34 @@ fn a_replica_that_was_disconnected_long_before_the_primary_died_is_not_promoted(
 }
 
 #[test]
-fn a_primary_that_hands_over_changes_places_with_its_replica_and_lets_its_clients_go() {
+fn coordinated_failover_swaps_roles_and_unpauses_clients() {
     let mut world = quiet(Settings::default());
     assert_eq!(world.fail_over(0, Kind::Coordinated), Value::Simple(b"OK".to_vec()));
-    let took_ms = world.run_until("all name another", |world| world.is_replaced(3));
+    let took_ms = world.run_until("the primary is replaced", |world| world.is_replaced(3));
     assert!(took_ms < 500, "{took_ms} ms");
     world.run_until("all agree", |world| world.disagreement().is_none());
     assert_eq!(rules::paused(&world), None);
 }
 
-/// With one replica a failover is over as soon as that one is promoted. Then the connection to the old primary was closed, and
-/// what it had just been sent was lost: to let its clients go, who waited for as long as a failover may take.
+/// Regression: the old primary's clients are released even with a single replica, where the
+/// failover ends, and the connection closes, as soon as that replica is promoted.
 #[test]
-fn two_nodes_change_places_again_and_again_and_no_client_is_left_waiting() {
+fn repeated_coordinated_failovers_leave_no_client_paused() {
     let mut world = quiet(Settings { nodes: 2, ..Settings::default() });
     for old in [3, 4, 3] {
         world.run_until("it can hand over", |world| {
             !world.fail_over(0, Kind::Coordinated).is_error()
         });
-        world.run_until("all name another", |world| world.is_replaced(old));
+        world.run_until("the primary is replaced", |world| world.is_replaced(old));
         world.run_until("all agree", |world| world.disagreement().is_none());
         assert_eq!(rules::paused(&world), None);
     }
 }
 
-/// It took the election for lost before it had met the others, having told the operator that all was well.
+/// Regression: a new sentinel that has accepted SENTINEL FAILOVER does not treat the election as
+/// lost before it has discovered the others.
 #[test]
-fn a_sentinel_that_has_just_started_meets_the_others_before_it_gives_up_an_election() {
+fn new_sentinel_discovers_the_others_before_abandoning_an_election() {
     let mut world = World::new(1, Settings::default());
     world.kill(1);
     world.kill(2);
@@ -351,15 +353,15 @@ fn a_sentinel_that_has_just_started_meets_the_others_before_it_gives_up_an_elect
     world.run_ms(100);
     world.start(1);
     world.start(2);
-    let took_ms = world.run_until("all name another", |world| world.is_replaced(3));
+    let took_ms = world.run_until("the primary is replaced", |world| world.is_replaced(3));
     assert!(took_ms < 3000, "{took_ms} ms");
 }
 
-/// Makes a primary begin to hand over to its only replica. `meanwhile` happens in the middle. Returns how long the primary's
-/// clients have to wait from then on.
+/// Starts a handover from a primary to its only replica, and runs `meanwhile` during it. Returns
+/// how long the primary's clients stay paused after that.
 fn interrupt_hand_over(meanwhile: impl FnOnce(&mut World)) -> u64 {
     let mut world = quiet(Settings { nodes: 2, ..Settings::default() });
-    // It hangs, and nobody has noticed yet.
+    // Freeze the replica. No sentinel has noticed yet.
     world.stop(4);
     assert_eq!(world.fail_over(0, Kind::Coordinated), Value::Simple(b"OK".to_vec()));
     world.run_until("it hands over", |world| rules::paused(world).is_some());
@@ -373,28 +375,28 @@ fn interrupt_hand_over(meanwhile: impl FnOnce(&mut World)) -> u64 {
 }
 
 #[test]
-fn clients_do_not_wait_for_a_replica_that_dies_while_it_is_to_take_over() {
+fn clients_resume_when_the_replica_fails_during_a_handover() {
     let took_ms = interrupt_hand_over(|_| {});
     assert!(took_ms < DOWN_AFTER_MS + 100, "{took_ms} ms");
 }
 
-/// They waited for as long as a failover may take.
+/// Regression: clients do not stay paused for the whole failover timeout.
 #[test]
-fn clients_go_on_soon_after_a_primary_has_given_up_handing_over() {
+fn clients_resume_soon_after_the_primary_aborts_a_handover() {
     let took_ms = interrupt_hand_over(|world| world.stay_primary(0));
     assert!(took_ms < 1100, "{took_ms} ms");
 }
 
-/// They waited until the replica was back.
+/// Regression: clients do not stay paused until the replica returns.
 #[test]
-fn clients_go_on_in_the_end_when_the_sentinel_dies_and_the_replica_too() {
+fn clients_resume_when_both_sentinel_and_replica_fail() {
     let took_ms = interrupt_hand_over(|world| world.kill(0));
     assert!(took_ms < 25_000, "{took_ms} ms");
 }
 
-/// They waited for as long as a failover may take.
+/// Regression: clients do not stay paused for the whole failover timeout.
 #[test]
-fn clients_go_on_soon_though_the_sentinel_that_paused_them_has_died() {
+fn clients_resume_soon_after_the_pausing_sentinel_dies() {
     let took_ms = interrupt_hand_over(|world| {
         world.kill(0);
         world.stay_primary(0);
@@ -403,7 +405,7 @@ fn clients_go_on_soon_though_the_sentinel_that_paused_them_has_died() {
 }
 
 #[test]
-fn a_primary_that_refuses_to_hand_over_lets_its_clients_go_at_once() {
+fn refused_handover_unpauses_clients_immediately() {
     let mut world = quiet(Settings::default());
     world.nodes[0].refuses_failover = true;
     assert_eq!(world.fail_over(0, Kind::Coordinated), Value::Simple(b"OK".to_vec()));
@@ -416,14 +418,14 @@ fn a_primary_that_refuses_to_hand_over_lets_its_clients_go_at_once() {
     assert_eq!(world.primary_at(0), 3);
 }
 
-/// What others had said of the old primary was taken for the new one's: a sentinel that lost sight of that one alone would
-/// replace it.
+/// Regression: reports that the old primary is down do not count against the new one, so a single
+/// sentinel that loses sight of the new one cannot replace it.
 #[test]
-fn what_was_said_of_a_primary_does_not_count_for_its_successor() {
+fn down_reports_do_not_carry_over_to_the_new_primary() {
     for lonely in 0..3 {
         let mut world = quiet(Settings { quorum: 3, ..Settings::default() });
         world.kill(3);
-        world.run_until("all name another", |world| world.is_replaced(3));
+        world.run_until("the primary is replaced", |world| world.is_replaced(3));
         let successor = world.primary_at(0);
         world.cut(lonely, successor);
         world.run_ms(4000);
@@ -431,24 +433,25 @@ fn what_was_said_of_a_primary_does_not_count_for_its_successor() {
     }
 }
 
-/// A replica that a sentinel did not reach was down for it in the moment in which others made it the primary, so that it was
-/// replaced at once, and its successor in its turn by the next one who did not reach that.
+/// Regression: a newly promoted primary gets a fresh timeout, even from a sentinel that could not
+/// reach it as a replica. Otherwise failovers would cascade.
 #[test]
-fn a_new_primary_has_its_time_to_answer() {
+fn new_primary_gets_a_fresh_timeout() {
     let mut world = quiet(Settings { quorum: 1, ..Settings::default() });
     let lonely = world.by_rank()[2];
     world.cut(lonely, 4);
     world.cut(lonely, 5);
     world.run_ms(5000);
     world.kill(3);
-    world.run_until("all name another", |world| world.is_replaced(3));
+    world.run_until("the primary is replaced", |world| world.is_replaced(3));
     world.run_ms(DOWN_AFTER_MS - 200);
     assert_eq!(world.epoch(), 1);
 }
 
-/// Neither side believed the other, each made the other's primary a replica, and in the end there was none.
+/// Regression: the two sides converge on one primary, instead of each demoting the other's until
+/// there is none.
 #[test]
-fn two_primaries_made_by_hand_in_one_epoch_become_one() {
+fn two_forced_failovers_in_one_epoch_converge() {
     let mut world = quiet(Settings { sentinels: 5, nodes: 4, quorum: 3, ..Settings::default() });
     for host in [0, 1, 6] {
         [2, 3, 4, 5, 7, 8].into_iter().for_each(|other| world.cut(host, other));
@@ -465,28 +468,28 @@ fn two_primaries_made_by_hand_in_one_epoch_become_one() {
     assert!(took_ms < 5000, "{took_ms} ms");
 }
 
-/// The first sentinel was still busy with the replicas when the old primary got its place back. It took that for no change,
-/// and told everybody that its own choice was the newer one.
+/// Regression: a leader that is still reconfiguring replicas accepts a newer failover back to the
+/// old primary, instead of announcing its own choice as the newer one.
 #[test]
-fn a_leader_learns_that_the_old_primary_is_back_in_its_place() {
+fn leader_accepts_a_newer_failover_back_to_the_old_primary() {
     let mut world = quiet(Settings::default());
     world.nodes[2].priority = 0;
     world.run_ms(10_000);
-    // This one cannot follow the other, so that this failover takes its time.
+    // Keep the replicas apart, so that reconfiguration takes a long time.
     world.cut(4, 5);
     world.fail_over(0, Kind::Forced);
     world.run_until("the old primary follows", |world| world.nodes[0].is_linked);
     assert_eq!(world.machine(0).primaries[NAME].failover.step, Step::Reconfiguration);
-    world.run_until("the next can begin", |world| !world.fail_over(1, Kind::Forced).is_error());
-    world.run_until("all name it", |world| (0..3).all(|host| world.primary_at(host) == 3));
+    world.run_until("the next failover can start", |world| !world.fail_over(1, Kind::Forced).is_error());
+    world.run_until("all report the old primary", |world| (0..3).all(|host| world.primary_at(host) == 3));
     world.heal();
     world.run_until("all agree", |world| world.disagreement().is_none());
     assert_eq!(world.primary_at(0), 3);
 }
 
-/// A replica that was promoted for an epoch long gone would have taken the config epoch back with it.
+/// Regression: promoting a replica for an outdated epoch must not lower the config epoch.
 #[test]
-fn a_failover_is_given_up_when_others_have_agreed_on_the_primary_since() {
+fn failover_is_aborted_by_a_newer_config_epoch() {
     let mut world = quiet(Settings::default());
     world.fail_over(0, Kind::Forced);
     let other = world.machine(1).id().to_owned();
@@ -497,13 +500,14 @@ fn a_failover_is_given_up_when_others_have_agreed_on_the_primary_since() {
     assert!((0..3).all(|host| world.primary_at(host) == 3));
 }
 
-/// They are on one machine that died. Sentinels vote for each of them in an epoch of its own.
+/// Models the loss of one machine that hosts all primaries. Each failover is elected in its own
+/// epoch.
 #[test]
 fn many_primaries_that_die_together_are_all_replaced_soon() {
     let primaries = 10;
     let mut world = quiet(Settings { primaries, nodes: 2, ..Settings::default() });
     (0..primaries).for_each(|primary| world.kill(3 + 2 * primary));
-    let took_ms = world.run_until("all name others", |world| {
+    let took_ms = world.run_until("all primaries are replaced", |world| {
         world
             .machines()
             .all(|(_, machine)| machine.primaries.values().all(|primary| primary.config_epoch > 0))

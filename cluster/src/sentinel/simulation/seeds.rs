@@ -1,13 +1,14 @@
-//! A thousand groups of sentinels with random faults. The faults are here, the invariants in `rules`.
+//! Simulates a thousand groups of sentinels with random faults. The faults are defined here, and
+//! the invariants in `rules`.
 //!
-//! `make sim-sentinels SEED=…` runs one seed and prints what its sentinels do, `make sim-sentinels SEEDS=…` runs the first so
-//! many.
+//! `make sim-sentinels SEED=n` runs one seed and prints a trace. `make sim-sentinels SEEDS=n` runs
+//! the first `n` seeds.
 
 use crate::simulation::seeds::{check_found, seeds};
 
 use super::*;
 
-/// Short ones, so that little time is spent on waiting.
+/// Shortened periods, so that runs spend little time waiting.
 const PERIODS: &str = "info-period 1000 publish-period 500 tilt-period 2000 election-timeout 2000 \
                        slave-reconf-timeout 2000 min-link-reconnect-period 1000";
 
@@ -47,17 +48,18 @@ fn run(seed: u64, fault: Option<Fault>, is_loud: bool) {
         world.start(host);
         world.go_on(host);
     }
-    world.run_until("all agree after the trouble", |world| world.disagreement().is_none());
+    world.run_until("all agree after the faults", |world| world.disagreement().is_none());
     world.check_clients();
 }
 
 impl World {
-    /// When a failover is over, nobody's clients are paused.
+    /// Asserts that no clients stay paused after the faults, or after a further coordinated
+    /// failover.
     fn check_clients(&mut self) {
-        /// Whoever ordered the pause may have died.
+        /// The sentinel that ordered a pause may have died, so allow time for the pause to expire.
         const PATIENCE_MS: u64 = 3000;
-        let took_ms = self.run_until("nobody is paused", |world| rules::paused(world).is_none());
-        assert!(took_ms <= PATIENCE_MS, "paused for {took_ms} ms after the trouble");
+        let took_ms = self.run_until("no node is paused", |world| rules::paused(world).is_none());
+        assert!(took_ms <= PATIENCE_MS, "paused for {took_ms} ms after the faults");
         self.run_until("the primary can hand over", |world| {
             !world.fail_over(0, Kind::Coordinated).is_error()
         });
@@ -65,7 +67,8 @@ impl World {
         assert_eq!(rules::paused(self), None, "paused though the failover is over");
     }
 
-    /// `has_operator`: somebody asks for failovers.
+    /// Injects one random fault. If `has_operator` is set, it may be a failover requested by an
+    /// operator.
     fn trouble(&mut self, random: &mut Random, has_operator: bool) {
         let hosts = self.processes.len() as u64;
         let host = random.below(hosts) as usize;
@@ -79,7 +82,7 @@ impl World {
                 }
             }
             0 | 1 => {
-                // Most often the primary.
+                // Usually kill the primary.
                 let primary = self.nodes.iter().position(|node| node.follows.is_none());
                 let host =
                     primary.filter(|_| random.below(3) > 0).map_or(host, |it| self.data_host(it));
@@ -121,26 +124,26 @@ impl World {
 }
 
 #[test]
-fn a_thousand_sentinels_keep_their_word() {
+fn a_thousand_sentinels_keep_their_invariants() {
     seeds(1000, |seed, is_loud| run(seed, None, is_loud));
 }
 
 #[test]
-fn a_second_vote_in_one_epoch_is_found() {
+fn second_vote_in_one_epoch_is_detected() {
     check_found(Fault::VotesTwice, run);
 }
 
 #[test]
-fn a_vote_that_is_sent_before_it_is_on_disk_is_found() {
+fn vote_sent_before_it_is_persisted_is_detected() {
     check_found(Fault::VoteSentBeforePersisted, run);
 }
 
 #[test]
-fn a_leader_without_a_majority_is_found() {
+fn leader_without_a_majority_is_detected() {
     check_found(Fault::NeedsNoMajority, run);
 }
 
 #[test]
-fn a_failover_that_one_sentinel_alone_wants_is_found() {
+fn failover_without_a_quorum_is_detected() {
     check_found(Fault::NeedsNoQuorum, run);
 }

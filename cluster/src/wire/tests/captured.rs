@@ -30,7 +30,7 @@ fn gossip(message: &Message) -> &Gossip {
 }
 
 #[test]
-fn a_message_is_written_as_its_sender_wrote_it() {
+fn captured_messages_round_trip() {
     for bytes in
         [REDIS7_FAIL, REDIS7_PING, REDIS8_UPDATE, VALKEY9_AUTH_REQUEST, VALKEY9_MEET, VALKEY9_PING]
     {
@@ -39,7 +39,7 @@ fn a_message_is_written_as_its_sender_wrote_it() {
 }
 
 #[test]
-fn a_heartbeat_of_valkey_tells_its_sender_and_another_node() {
+fn valkey_heartbeat_is_decoded() {
     let message = one(VALKEY9_PING);
     let header = &message.header;
     assert_eq!(header.sender, id("9685ee48a7a20197727168513ed4ea2e469c4de6"));
@@ -73,10 +73,10 @@ fn a_heartbeat_of_valkey_tells_its_sender_and_another_node() {
     );
 }
 
-/// Redis 8 sends a secret under the number that Valkey has given to addresses for clients. Valkey takes it for one, and
-/// sends its clients there.
+/// Redis 8 sends a secret under the type number that Valkey uses for client addresses. It must not
+/// be mistaken for an address, as Valkey does.
 #[test]
-fn the_secret_of_redis_8_is_no_address() {
+fn redis_8_secret_is_not_read_as_an_address() {
     let message = one(REDIS8_PING);
     let [Extension::HostName(_), Extension::HumanName(_), shard, secret] =
         &gossip(&message).extensions[..]
@@ -90,7 +90,7 @@ fn the_secret_of_redis_8_is_no_address() {
 }
 
 #[test]
-fn redis_is_not_told_what_it_would_misread() {
+fn redis_is_not_sent_valkey_only_extensions() {
     let mut message = one(VALKEY9_PING);
     let redis = one(REDIS8_PING).header;
     assert!(redis.reads_extensions && !redis.flags.has(NodeFlags::EXTENSIONS));
@@ -126,7 +126,7 @@ fn valkey_publishes_with_the_light_header() {
 }
 
 #[test]
-fn a_link_knows_what_its_peer_reads() {
+fn link_tracks_its_peers_capabilities() {
     let mut frames = Frames::new(BYTES_MAX);
     let mut hear = |bytes: &[u8]| {
         frames.push(bytes);

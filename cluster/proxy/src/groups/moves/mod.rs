@@ -1,9 +1,10 @@
-//! Moves slots from group to group.
+//! Moves slots between groups.
 //!
-//! Each group has one proxy at a time that moves slots away from it. The proxy gets this part with its lease. When the lease
-//! ends, another proxy gets it. Nothing else has to be handed over, because the slots' records say what to do next. Slots
-//! with the same stage, source and target move as a batch, through a sequence of steps. All steps are idempotent, and two
-//! proxies may take them at the same time.
+//! At any time, one proxy is responsible for moving slots away from a given group. That role is
+//! granted with the lease and passes to another proxy when the lease expires. No other state is
+//! handed over, because the slot records determine the next step. Slots with the same stage, source
+//! and target move as a batch through a sequence of steps. All steps are idempotent, and two
+//! proxies may take them concurrently.
 
 mod steps;
 
@@ -19,15 +20,17 @@ use super::{CALM_MS, Machine, RETRY_MS};
 
 use steps::Step;
 
-/// What connections that carry clients' commands are called at the nodes; the proxy's id follows.
+/// The prefix of the name of connections that carry client commands. The proxy's ID follows it.
 pub(super) const NAME_PREFIX: &str = "ringfort-proxy:";
 
-/// Clients wait at most so long for a slot to close. Then it is open again for a while.
+/// The longest time that clients wait for a slot to close. After that, the slot is reopened for a
+/// while.
 const CLOSING_MS_MAX: u64 = 500;
-/// That limit doubles after so many failed attempts, at most twice. A silent proxy's lease has
-/// expired by then, so the cause is slow or distant nodes, whose slots would otherwise never close.
+/// The closing timeout doubles after this many failed attempts, at most twice. A silent proxy's
+/// lease has expired by then, so the cause is slow or distant nodes, whose slots would otherwise
+/// never close.
 const ATTEMPTS_PER_LIMIT: u32 = 5;
-/// How long it stays open, twice as long after every further time.
+/// How long a slot stays open after closing has timed out. Doubles with each further timeout.
 const OPEN_MS: u64 = 1000;
 const OPEN_MS_MAX: u64 = 60_000;
 
@@ -37,19 +40,21 @@ pub(super) struct Mover {
     plan: VecDeque<Step>,
     asked: Option<Call>,
     wake_ms: u64,
-    /// There was nothing to do. Only news change that.
+    /// Whether there was no batch to move. Only a new input can change that.
     is_idle: bool,
-    /// Clients do not wait for the batch for longer.
+    /// The deadline for closing the batch's slots, which bounds how long clients wait.
     limit_ms: Option<u64>,
-    /// Of the records that were asked for last.
+    /// The epoch of the records in the most recent change request.
     epoch: Epoch,
-    /// The tables that have the batch's records, as they were then.
+    /// For each group, the table version in which it was seen to have the batch's records.
     versions: BTreeMap<Group, Version>,
-    /// The proxies that had a lease at these groups when all of them used those tables.
+    /// For each group, the proxies that held a lease when all of them had acknowledged that
+    /// version.
     holders: BTreeMap<Group, Vec<String>>,
-    /// Slots that a target has nothing of, with its life at that time.
+    /// Slots for which the target is known to have no keys, with the target table's `life` at that
+    /// time.
     clean: Option<(String, BTreeSet<Slot>)>,
-    /// How often clients have waited in vain since slots were last closed.
+    /// How many times closing has timed out since a batch last advanced.
     openings: u32,
     /// Attempts to close slots that have timed out since keys last began to move.
     failed_closings: u32,
@@ -66,12 +71,12 @@ struct Batch {
 }
 
 impl Batch {
-    /// Whether clients wait for its slots.
+    /// Whether the batch's slots are closed, so that clients are waiting for them.
     fn is_closed(&self) -> bool {
         matches!(self.stage, Stage::Closing | Stage::Reversing)
     }
 
-    /// With the epoch that its slot has meanwhile.
+    /// Pairs `key` with the epoch of its slot. Returns `None` if the slot is not in the batch.
     fn with_epoch(&self, key: Vec<u8>) -> Option<(Vec<u8>, Epoch)> {
         let epoch = self.slots.get(&Slot::of(&key))?.epoch;
         Some((key, epoch))
@@ -89,7 +94,7 @@ impl Mover {
         self.wake_ms = now_ms + ms;
     }
 
-    /// The slots are open for clients again, before they had closed everywhere.
+    /// Backs off after the slots were reopened because they did not close in time.
     fn reopened(&mut self, now_ms: u64) {
         let open_ms = OPEN_MS << self.openings.min(10);
         self.openings += 1;
@@ -97,18 +102,19 @@ impl Mover {
         self.rest(now_ms, open_ms.min(OPEN_MS_MAX));
     }
 
-    /// From the slots' records anew.
+    /// Discards the current batch and plan, so that they are rebuilt from the slot records.
     fn begin_again(&mut self) {
         (self.batch, self.limit_ms) = (None, None);
         self.plan.clear();
     }
 
-    /// `life`: of the target's table.
+    /// Plans the steps for `batch`. `life` identifies the incarnation of the target's table.
     fn plan(&mut self, batch: Batch, life: &str, now_ms: u64) {
         let (from, to) = (batch.from, batch.to);
         let steps = match batch.stage {
-            // A target may have keys from an earlier time, which a failover has brought back. What arrives later must not find
-            // them. When that is done, all proxies look often enough to see at once that slots close.
+            // A failover may have resurrected old keys at the target. They must be deleted before
+            // the moved keys arrive. The surveys then ensure that all proxies renew often enough to
+            // notice promptly when the slots close.
             Stage::Leaving => vec![
                 Step::Share(to),
                 Step::Clean { cursor: b"0".to_vec() },
@@ -118,7 +124,8 @@ impl Mover {
                 Step::Survey(to),
                 Step::Advance(Stage::Closing),
             ],
-            // At the target too: proxies may have keys on their way from there, if the slots were there before.
+            // Close at the target too: if the slots were there before, proxies may still be
+            // migrating keys away from it.
             Stage::Closing | Stage::Reversing => vec![
                 Step::Share(from),
                 Step::Share(to),
@@ -128,7 +135,8 @@ impl Mover {
                 Step::Sweep(to),
                 Step::Advance(Stage::Moving),
             ],
-            // The second look at the source is for its life: keys may have come back with another primary.
+            // Sharing with the source a second time detects a new `life`: a failover may have
+            // brought keys back.
             Stage::Moving => vec![
                 Step::Share(from),
                 Step::Empty { cursor: b"0".to_vec() },
@@ -155,7 +163,8 @@ impl Mover {
 }
 
 impl Machine {
-    /// How soon something at the group has to be seen.
+    /// Returns the lease renewal interval for the group, which is shorter while its slots are
+    /// moving.
     pub(super) fn pace_ms(&self, group: Group) -> u64 {
         let moves = self.moves.iter().filter(|(from, to, _)| group == *from || group == *to);
         let paces = moves.map(|(.., stage)| match stage {
@@ -166,22 +175,23 @@ impl Machine {
         paces.fold(CALM_MS, u64::min)
     }
 
-    /// Whether there is something to move away from the group, and this proxy could do it.
+    /// Whether the group has slots to move away and this proxy is able to move them.
     pub(super) fn would_move(&self, group: Group) -> bool {
         let mut moves = self.moves.iter();
         moves.any(|(from, to, stage)| *from == group && self.can_move(*from, *to, *stage))
     }
 
-    /// What is closing can be opened again without its target.
+    /// Whether this proxy holds the leases that a move needs. A closing slot can be reopened
+    /// without a lease at the target.
     fn can_move(&self, from: Group, to: Group, stage: Stage) -> bool {
         let holds =
             |group: Group| self.links.get(&group).is_some_and(|link| self.now_ms < link.until_ms);
         holds(from) && (holds(to) || stage == Stage::Closing)
     }
 
-    /// Whether slots stay open for clients because a group that they would come from, or go to, is at the other end of another
-    /// move. A node that runs MIGRATE does nothing else, and nodes that send each other keys would wait for each other until one
-    /// gives up.
+    /// Whether this move must wait, with its slots open, because its source is the target of
+    /// another move or vice versa. MIGRATE blocks the node that runs it, so nodes that send each
+    /// other keys would deadlock until one times out.
     pub(super) fn waits_for_others(&self, from: Group, to: Group, stage: Stage) -> bool {
         let is_first = |other: (Group, Group), under_way| under_way || other < (from, to);
         stage == Stage::Leaving
@@ -213,7 +223,8 @@ impl Machine {
 
     fn go_on_moving(&mut self, from: Group, mover: &mut Mover) {
         if mover.limit_ms.is_some_and(|limit_ms| self.now_ms >= limit_ms) {
-            // Whatever it waits for: if that was the last step and has been taken, this one comes too late.
+            // Reopen the slots, whichever step is pending. If that was the last step and it has
+            // succeeded, this change fails its epoch check.
             mover.plan = [Step::Advance(Stage::Leaving)].into();
             (mover.asked, mover.limit_ms, mover.wake_ms) = (None, None, 0);
         }
@@ -224,14 +235,14 @@ impl Machine {
         if moves
             .any(|it| (it.0, it.2) == (from, Stage::Reversing) && self.can_move(from, it.1, it.2))
         {
-            // Clients wait for these slots, and the current batch may be stuck.
+            // Clients are waiting for the reversing slots, and the current batch may be stuck.
             if mover.batch.as_ref().is_some_and(|batch| !batch.is_closed()) {
                 mover.begin_again();
             }
             mover.wake_ms = mover.wake_ms.min(self.now_ms + RETRY_MS);
         }
         if let Some(batch) = &mut mover.batch {
-            // Some may have been kept, or have gone on by way of another proxy.
+            // Drop slots whose move was cancelled, or advanced by another proxy.
             batch.slots.retain(|slot, record| self.table.get(*slot) == Some(*record));
             if batch.slots.is_empty() {
                 mover.begin_again();
@@ -257,7 +268,8 @@ impl Machine {
         self.take_step(from, mover);
     }
 
-    /// What is furthest comes first: clients wait for it.
+    /// Selects the next batch to move away from the group. Later stages come first, because clients
+    /// wait for them.
     fn next_batch(&self, group: Group) -> Option<Batch> {
         let moves = self.table.iter().filter_map(|(slot, record)| match record.place {
             Location::Between { stage, from, to } if from == group => {

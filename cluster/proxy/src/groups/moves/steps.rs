@@ -1,4 +1,4 @@
-//! The steps of a move: the command of each, and what follows from the reply.
+//! The steps of a slot move: the command that each step sends, and how its reply is handled.
 
 use ringfort_core::resp::Value;
 
@@ -10,42 +10,42 @@ use crate::groups::{LEASE_MS, Machine, RETRY_MS, refusal};
 
 use super::{Batch, Mover, NAME_PREFIX};
 
-/// Keys that one SCAN looks at.
+/// The COUNT argument of each SCAN.
 const SCAN_KEYS: usize = 1000;
-/// Keys that one MIGRATE takes. Both nodes stand still for it.
+/// The maximum number of keys per MIGRATE, which blocks both nodes.
 const MOVE_KEYS_MAX: usize = 64;
-/// Until proxies are looked at again that clients wait for.
+/// The polling interval for proxy acknowledgements while clients are waiting.
 const SURVEY_MS: u64 = 5;
-/// After a refusal, which an operator may have to look into.
+/// The retry delay after an error reply, which may need an operator's attention.
 const REFUSED_MS: u64 = 1000;
 
 #[derive(Clone, Debug)]
 pub(super) enum Step {
-    /// The group knows the slots' records.
+    /// Write the batch's records to the group.
     Share(Group),
-    /// All proxies with a lease there go by that.
+    /// Wait until every proxy with a lease at the group has acknowledged those records.
     Survey(Group),
-    /// No others are connected there.
+    /// Kill the group's connections from proxies that have no lease.
     Sweep(Group),
     Kill(Group, i64),
-    /// The target has no keys of the slots.
+    /// Scan the target and delete any keys that it has in the batch's slots.
     Clean {
         cursor: Vec<u8>,
     },
     Remove(Group, Vec<(Vec<u8>, Epoch)>),
-    /// The source has no keys of the slots any more.
+    /// Scan the source and migrate all its keys in the batch's slots.
     Empty {
         cursor: Vec<u8>,
     },
     Carry(Vec<Vec<u8>>),
-    /// The slots are in this stage.
+    /// Move the slots' records to this stage.
     Advance(Stage),
-    /// All keys are at the target.
+    /// Assign the slots to the target, which now has all their keys.
     Settle,
 }
 
 impl Step {
-    /// Where the batch's slots are after [`Step::Advance`] or [`Step::Settle`].
+    /// Returns the location of the batch's slots after [`Step::Advance`] or [`Step::Settle`].
     fn next_place(&self, batch: &Batch) -> Location {
         match self {
             Step::Advance(stage) => {
@@ -92,7 +92,7 @@ impl Machine {
                 mover.asked = Some(call);
                 return;
             }
-            // Others may have begun since the plan was made.
+            // A conflicting move may have started since the plan was made.
             Step::Advance(Stage::Closing) if self.waits_for_others(from, batch.to, batch.stage) => {
                 return mover.begin_again();
             }
@@ -151,7 +151,8 @@ impl Machine {
         }
     }
 
-    /// `None`: the answer is none.
+    /// Processes the reply to `step` and returns what to do next. Returns `None` for an error or an
+    /// invalid reply.
     fn follow(
         &mut self,
         mover: &mut Mover,
@@ -165,7 +166,8 @@ impl Machine {
                 let life = version.life.clone();
                 let before = mover.versions.insert(*group, version);
                 if before.is_some_and(|before| before.life != life) {
-                    // What was found there is no longer so.
+                    // The group's table has a new incarnation, so the results of earlier steps are
+                    // void.
                     return Some(Next::Batch);
                 }
             }
@@ -181,7 +183,7 @@ impl Machine {
                 let strangers = strangers(&list, holders);
                 strangers.for_each(|client| mover.plan.push_front(Step::Kill(*group, client)));
             }
-            // That there is no such client is an error too.
+            // An error reply ("no such client") also counts as success.
             Step::Kill(..) => {}
             Step::Remove(..) => return (!reply.is_error()).then_some(Next::Step),
             Step::Clean { .. } => {
@@ -210,7 +212,7 @@ impl Machine {
                 (Value::Error(text), _) if memchr::memmem::find(text, b"BUSYKEY").is_none() => {
                     return None;
                 }
-                // It was moved before, and has been the target's since.
+                // The key was already moved, so the target's copy is authoritative.
                 (Value::Error(_), [key]) => {
                     let keys = batch.with_epoch(key.clone()).into_iter().collect();
                     mover.plan.push_front(Step::Remove(batch.from, keys));
@@ -230,10 +232,11 @@ impl Machine {
                 match step {
                     Step::Advance(Stage::Leaving) => mover.reopened(self.now_ms),
                     _ if written.len() == batch.slots.len() => mover.openings = 0,
-                    // Another proxy has changed a record. The table will show how.
+                    // Another proxy has changed a record. The next table update will show the
+                    // change.
                     _ => mover.rest(self.now_ms, SURVEY_MS),
                 }
-                // The renewals pass the new records on to the group that does not have them yet.
+                // Lease renewals copy the new records to the group that does not have them yet.
                 for group in [batch.from, batch.to] {
                     if let Some(link) = self.links.get_mut(&group) {
                         link.hurry(0);
@@ -261,7 +264,7 @@ fn scan(cursor: &[u8]) -> Vec<Vec<u8>> {
     words(&[b"SCAN", cursor, b"COUNT", SCAN_KEYS.to_string().as_bytes()])
 }
 
-/// What SCAN has found: its next cursor, and the batch's keys.
+/// Parses a SCAN reply into the next cursor and the keys that belong to the batch's slots.
 fn page(reply: &Value, batch: &Batch) -> Option<(Vec<u8>, Vec<Vec<u8>>)> {
     let [cursor, keys] = reply.members() else { return None };
     let keys = keys.members().iter().filter_map(Value::bytes);
@@ -270,7 +273,8 @@ fn page(reply: &Value, batch: &Batch) -> Option<(Vec<u8>, Vec<Vec<u8>>)> {
     Some((cursor.bytes()?.to_vec(), ours.map(<[u8]>::to_vec).collect()))
 }
 
-/// Connections of proxies in what CLIENT LIST has said, but those of `holders`.
+/// Returns the IDs of the connections in CLIENT LIST output that belong to proxies other than
+/// `holders`.
 fn strangers(list: &str, holders: &[String]) -> impl Iterator<Item = i64> {
     list.lines().filter_map(move |line| {
         let word = |name| line.split(' ').find_map(|word| word.strip_prefix(name));
@@ -285,7 +289,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connections_of_proxies_without_a_lease_are_strangers() {
+    fn connections_of_proxies_without_a_lease_are_found() {
         let list = "id=3 addr=127.0.0.1:5 laddr=127.0.0.1:6379 fd=8 name=ringfort-proxy:a age=1 cmd=get\n\
                     id=4 addr=127.0.0.1:6 laddr=127.0.0.1:6379 fd=9 name=ringfort-proxy:b age=1 cmd=get\n\
                     id=5 addr=127.0.0.1:7 laddr=127.0.0.1:6379 fd=10 name= age=1 cmd=client|list\n";

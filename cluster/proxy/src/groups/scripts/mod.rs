@@ -1,17 +1,18 @@
-//! What groups store for the proxies, and the Lua scripts that read and write it atomically. They run on Redis 5 and later,
-//! on Valkey and on Ringfort.
+//! The state that groups store for the proxies, and the Lua scripts that read and write it
+//! atomically. The scripts run on Redis 5 and later, Valkey and Ringfort.
 //!
-//! Everything is in three hashes with one hash tag. A group has no other part in the protocol than to run these scripts.
+//! All state is in three hashes that share a hash tag. A group's only role in the protocol is to
+//! run these scripts.
 
 use ringfort_core::resp::Value;
 
 use super::record::{Epoch, Record};
 use super::slot::Slot;
 
-/// What begins with this is not a client's: it is never moved.
+/// The prefix of the proxies' own keys. They are not client data and are never moved.
 pub const PREFIX: &[u8] = b"{ringfort-proxy}:";
 
-/// All of them that a group may have.
+/// All keys that the proxies store at a group.
 pub const KEYS: [&str; 3] =
     ["{ringfort-proxy}:slots", "{ringfort-proxy}:leases", "{ringfort-proxy}:state"];
 
@@ -22,18 +23,19 @@ const REMOVE: &str = concat!(include_str!("begin.lua"), include_str!("remove.lua
 
 type Command = Vec<Vec<u8>>;
 
-/// What a proxy wants to be, beside holding a lease.
+/// The role that a proxy requests when it renews a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
     Guest,
     /// The only proxy that moves slots away from the group.
     Mover,
-    /// It ends, and gives its lease back.
+    /// The proxy is shutting down and releases its lease.
     Gone,
 }
 
-/// A version of a group's table. Versions of different lives cannot be compared: a group whose primary is another process, or
-/// that has lost everything, begins a new one.
+/// A version of a group's table. `life` identifies the table's incarnation, which changes when
+/// another process becomes the primary or the group loses its data. Versions of different
+/// incarnations are not comparable.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Version {
     pub life: String,
@@ -41,12 +43,12 @@ pub struct Version {
 }
 
 impl Version {
-    /// Which process has written it.
+    /// Returns the ID of the primary process that wrote this version.
     pub fn run(&self) -> &str {
         self.life.split(':').next().unwrap_or_default()
     }
 
-    /// From the first two parts of a reply.
+    /// Parses a version from the first two elements of a script's reply.
     fn read(reply: &Value) -> Option<Version> {
         match reply.members() {
             [life, Value::Integer(number), ..] => {
@@ -66,7 +68,8 @@ fn script(text: &str, keys: &[Vec<u8>], lease_ms: u64, words: Vec<String>) -> Co
     head.into_iter().chain(ours).chain(keys.iter().cloned()).chain(words).collect()
 }
 
-/// `in_force`: of the life that `known` is of.
+/// Builds the command that acquires, renews or releases a lease. `in_force` is the acknowledged
+/// version number, in the same incarnation as `known`.
 pub fn lease(lease_ms: u64, id: &str, in_force: u64, known: &Version, part: Part) -> Command {
     let part = match part {
         Part::Guest => "guest",
@@ -81,7 +84,7 @@ pub fn lease(lease_ms: u64, id: &str, in_force: u64, known: &Version, part: Part
 pub struct Lease<'a> {
     pub version: Version,
     pub is_mover: bool,
-    /// Slots and records by turns; none if the version was known.
+    /// Alternating slots and records. Empty if the proxy already knew this version.
     pub records: &'a [Value],
 }
 
@@ -97,7 +100,7 @@ impl Lease<'_> {
     }
 }
 
-/// What a slot's record has to be for a new one to take its place.
+/// The condition that a slot's stored record must meet to be replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expected {
     None,
@@ -138,11 +141,11 @@ pub fn survey(lease_ms: u64, version: &Version) -> Command {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Survey {
-    /// The version belongs to an earlier life.
+    /// The version belongs to an earlier incarnation of the table.
     Outlived,
-    /// So many proxies do not have it in force, or may not.
+    /// The number of proxies that have not, or may not have, acknowledged the version.
     Waiting(u64),
-    /// All have it; these are their ids.
+    /// All proxies with a lease have acknowledged the version. Contains their IDs.
     Settled(Vec<String>),
 }
 
@@ -162,14 +165,14 @@ impl Survey {
     }
 }
 
-/// Removes those keys whose slot has a record of this epoch at the group.
+/// Builds the command that deletes each key whose slot record at the group has the given epoch.
 pub fn remove(lease_ms: u64, keys: &[(Vec<u8>, Epoch)]) -> Command {
     let words = keys.iter().flat_map(|(key, epoch)| [Slot::of(key).to_string(), epoch.to_string()]);
     let names: Vec<Vec<u8>> = keys.iter().map(|(key, _)| key.clone()).collect();
     script(REMOVE, &names, lease_ms, words.collect())
 }
 
-/// Ends a client's connection, by the number that it has at the node.
+/// Builds the CLIENT KILL command for the connection with this client ID.
 pub fn kill(client: i64) -> Command {
     [&b"CLIENT"[..], b"KILL", b"ID", client.to_string().as_bytes()].map(<[u8]>::to_vec).into()
 }

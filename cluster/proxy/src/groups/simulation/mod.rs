@@ -1,12 +1,12 @@
-//! Proxies, groups and clients, simulated in one thread. The state machines are real, the time is virtual. Commands may
-//! arrive late, when their sender has long been given up. Everything follows from one seed.
+//! Simulates proxies, groups and clients in one thread, with real state machines and virtual time.
+//! Commands may arrive long after their sender has timed out. A run is determined by its seed.
 //!
-//! - `shell`: the part of a proxy that the state machine leaves to its caller
+//! - `shell`: the parts of a proxy that the state machine leaves to its caller
 //! - `node`: a group's primary
 //! - `wires`: connections
-//! - `rules`: what must hold whenever a command runs
+//! - `rules`: invariants that are checked whenever a command runs
 //! - `seeds`: many small systems with random faults
-//! - `scenarios`: single behaviours
+//! - `scenarios`: tests of individual behaviours
 
 mod node;
 mod rules;
@@ -36,7 +36,7 @@ impl Random {
         mixed ^ mixed >> 31
     }
 
-    /// Below `bound`.
+    /// Returns a random number below `bound`.
     fn below(&mut self, bound: u64) -> u64 {
         self.next() % bound
     }
@@ -47,7 +47,7 @@ impl Random {
     }
 }
 
-/// Keys are in this many slots, so many in each.
+/// The number of slots that contain test keys. Each has `KEYS_OF_TAG` keys.
 const TAGS: usize = 4;
 const KEYS_OF_TAG: usize = 3;
 
@@ -65,7 +65,7 @@ fn group(number: usize) -> Group {
 
 #[derive(Debug)]
 enum Event {
-    /// The next message for the node (0) or for the proxy (1) of the wire.
+    /// Delivers the connection's next message to the node (0) or the proxy (1).
     Arrive(WireId, usize),
     Proxy {
         proxy: usize,
@@ -74,7 +74,7 @@ enum Event {
     },
     Continue(usize),
     Start(usize),
-    /// Replicas get what their primaries have.
+    /// Copies each primary's data to its replica.
     Replicate,
 }
 
@@ -85,24 +85,25 @@ struct World {
     nodes: Vec<Node>,
     wires: BTreeMap<WireId, Wire>,
     wires_len: u64,
-    /// Nothing gets from one to the other: a proxy and a group, the connections of the proxy's machine or those of its cores.
+    /// Network partitions, as proxy, group, and whether the state machine's connections (`true`) or
+    /// the workers' (`false`) are affected.
     cuts: BTreeSet<(usize, usize, bool)>,
-    /// Groups that cannot reach others, for the keys that they send.
+    /// Whether groups are unable to reach each other, so that MIGRATE fails.
     is_migration_cut: bool,
     delay_ms_max: u64,
     events: BTreeMap<(u64, u64), Event>,
     events_len: u64,
-    /// What each key is, by the commands that have run.
+    /// The expected value of each key, given the commands that have run.
     truth: BTreeMap<Vec<u8>, u64>,
-    /// No failover has lost anything.
+    /// Whether invariants are checked. Cleared by a failover, which may lose writes.
     is_strict: bool,
     fault: Option<Fault>,
     is_loud: bool,
-    /// Commands that were answered.
+    /// The number of commands that were answered.
     answered: u64,
-    /// The longest time that a command took.
+    /// The highest latency of any command.
     slowest_ms: u64,
-    /// Reads that the source of a move has answered.
+    /// The number of reads that were served by the source of a move.
     source_reads: u64,
     warnings: Vec<String>,
 }
@@ -176,7 +177,7 @@ impl World {
         while !is_so(self) {
             assert!(
                 self.now_ms < start_ms + PATIENCE_MS,
-                "never happened: {what}. {:#?}",
+                "timed out waiting until {what}. {:#?}",
                 self.disagreement()
             );
             self.run_ms(10);
@@ -207,10 +208,10 @@ impl World {
         }
     }
 
-    /// It stands still, while its host goes on taking what is sent to it.
+    /// Freezes the proxy for `ms` milliseconds, while its host keeps accepting data for it.
     fn pause(&mut self, proxy: usize, ms: u64) {
         if self.proxies[proxy].machine.is_some() && !self.proxies[proxy].is_paused {
-            self.tell(|| format!("proxy {proxy} stands still for {ms} ms"));
+            self.tell(|| format!("proxy {proxy} is paused for {ms} ms"));
             self.proxies[proxy].is_paused = true;
             self.after(ms, Event::Continue(proxy));
         }
@@ -220,18 +221,19 @@ impl World {
         if !std::mem::take(&mut self.proxies[proxy].is_paused) {
             return;
         }
-        self.tell(|| format!("proxy {proxy} goes on"));
+        self.tell(|| format!("proxy {proxy} resumes"));
         self.release_held();
-        // What has arrived meanwhile is seen first, or what was to be done.
+        // Choose at random whether the received data or the missed events are handled first.
         let ms = if self.random.below(2) == 0 { 0 } else { self.delay_ms_max + 1 };
         for event in std::mem::take(&mut self.proxies[proxy].missed) {
             self.later(proxy, ms, event);
         }
     }
 
-    /// A replica takes the primary's place, without the last moments, or without anything.
+    /// Promotes the group's replica, losing the most recent writes, or all data if `loses_all` is
+    /// set.
     fn fail_over(&mut self, at: usize, loses_all: bool) {
-        self.tell(|| format!("group {at} fails over, and loses all: {loses_all}"));
+        self.tell(|| format!("group {at} fails over, losing all data: {loses_all}"));
         self.is_strict = false;
         if loses_all {
             self.nodes[at].lose_all();

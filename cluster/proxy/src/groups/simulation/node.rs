@@ -1,4 +1,4 @@
-//! A group's primary, as far as proxies notice it.
+//! A simulated group primary, with only the behaviour that proxies can observe.
 
 use std::collections::BTreeMap;
 
@@ -16,14 +16,14 @@ struct Data {
 #[derive(Debug, Default)]
 pub(super) struct Node {
     data: Data,
-    /// What a replica has.
+    /// The replica's copy of the data.
     replicated: Data,
     run: u64,
-    /// It is out of memory, and refuses commands that add keys.
+    /// Whether the node is out of memory and rejects commands that add keys.
     pub is_full: bool,
 }
 
-/// Keys that one SCAN gives: few, so that much happens between two.
+/// The number of keys per SCAN reply. It is small, so that many events occur during a scan.
 const PAGE: usize = 3;
 
 impl Node {
@@ -37,13 +37,13 @@ impl Node {
         self.data.tables.run = self.run;
     }
 
-    /// It starts with nothing on its disk, and so does its replica.
+    /// Restarts the node and its replica with no data.
     pub fn lose_all(&mut self) {
         self.replicated = Data::default();
         self.become_replica();
     }
 
-    /// It takes no writes, or does so again.
+    /// Sets whether the node rejects all writes.
     pub fn set_shut(&mut self, is_shut: bool) {
         self.data.tables.is_shut = is_shut;
     }
@@ -60,9 +60,9 @@ impl Node {
         &self.data.keys
     }
 
-    /// An old value, if it is not the node's own key.
+    /// Inserts a stale value for `key` if its slot belongs to group 0.
     pub fn put_if_foreign(&mut self, key: Vec<u8>) {
-        let record = self.record(super::Slot::of(&key)).expect("all slots are somewhere");
+        let record = self.record(super::Slot::of(&key)).expect("every slot has a record");
         if record.place == super::Location::At(super::group(0)) {
             self.data.keys.insert(key, u64::MAX);
         }
@@ -112,7 +112,7 @@ impl World {
             }
             [b"CLIENT", b"KILL", b"ID", client] => {
                 let client: i64 = std::str::from_utf8(client).unwrap().parse().unwrap();
-                self.tell(|| format!("group {at} ends connection {client}"));
+                self.tell(|| format!("group {at} kills connection {client}"));
                 self.break_wires(|wire| wire.group == at && wire.client == client);
                 Value::Integer(1)
             }
@@ -122,7 +122,7 @@ impl World {
                 self.check_read(key, value);
                 value.map_or(Value::Null, |value| Value::Integer(value as i64))
             }
-            // Stands for GET and EXISTS at the source of a move.
+            // Models GET followed by EXISTS at the source of a move.
             [b"GET-IF-PRESENT", key] => {
                 let Some(value) = self.nodes[at].data.keys.get(key).copied() else {
                     return Value::Null;
@@ -157,7 +157,7 @@ impl World {
         for key in keys {
             let Some(value) = self.nodes[from].data.keys.get(key).copied() else { continue };
             self.check_migration(from, to, key);
-            // The target may have it by now, although nobody has said so.
+            // The target may have received the key even though its reply was lost.
             let is_lost = self.is_migration_cut && self.random.below(2) == 0;
             if self.is_migration_cut && !is_lost {
                 return error("IOERR error or timeout writing to target instance");

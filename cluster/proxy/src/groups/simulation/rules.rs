@@ -1,22 +1,24 @@
-//! Invariants that hold whenever a command runs, and at the end.
+//! Invariants that are checked whenever a command runs and at the end of a run.
 
 use super::{Location, Record, Slot, TAGS, World, group, slot};
 use crate::groups::Stage;
 
 impl World {
-    /// The newest that any group has, or any proxy if all groups have evicted it.
+    /// Returns the slot's newest record at any group, or at any proxy if all groups have evicted
+    /// it.
     fn record(&self, slot: Slot) -> Option<Record> {
         let stored = self.nodes.iter().filter_map(|node| node.record(slot));
         let known = self.proxies.iter().filter_map(|proxy| proxy.machine.as_ref()?.table.get(slot));
         stored.max_by_key(|it| it.epoch).or_else(|| known.max_by_key(|it| it.epoch))
     }
 
-    /// No command reaches a node that does not have its slot, or not its key yet.
+    /// Asserts that a command runs at the group that owns its slot, and only after its key has been
+    /// migrated there.
     pub(super) fn check_command(&self, at: usize, key: &[u8]) {
         if !self.is_strict {
             return;
         }
-        let record = self.record(Slot::of(key)).expect("somebody has it");
+        let record = self.record(Slot::of(key)).expect("the slot has a record");
         let name = String::from_utf8_lossy(key);
         let has = match record.place {
             // Commands of the move that is being reversed may still be in flight.
@@ -31,17 +33,17 @@ impl World {
         assert_eq!(has, group(at), "a command for {name} runs at the wrong group: {record}");
     }
 
-    /// No key is missing, no value is an old one.
+    /// Asserts that a read returns the latest value of the key.
     pub(super) fn check_read(&self, key: &[u8], value: Option<u64>) {
         if self.is_strict {
             let name = String::from_utf8_lossy(key);
-            assert_eq!(value, self.truth.get(key).copied(), "what a client reads of {name}");
+            assert_eq!(value, self.truth.get(key).copied(), "value read from {name}");
         }
     }
 
     pub(super) fn check_migration(&self, from: usize, to: usize, key: &[u8]) {
         if self.is_strict {
-            let record = self.record(Slot::of(key)).expect("somebody has it");
+            let record = self.record(Slot::of(key)).expect("the slot has a record");
             let moving =
                 Location::Between { stage: Stage::Moving, from: group(from), to: group(to) };
             let name = String::from_utf8_lossy(key);
@@ -54,11 +56,11 @@ impl World {
         }
     }
 
-    /// The first thing that is not as it has to be once nothing goes wrong any more.
+    /// Describes the first way in which the system has not converged, or returns `None` if it has.
     pub(super) fn disagreement(&self) -> Option<String> {
         for tag in 0..TAGS {
             let slot = slot(tag);
-            let Some(record) = self.record(slot) else { return Some(format!("{slot} is nowhere")) };
+            let Some(record) = self.record(slot) else { return Some(format!("{slot} has no record")) };
             let Location::At(owner) = record.place else {
                 return Some(format!("{slot}: {record}"));
             };
@@ -70,11 +72,11 @@ impl World {
                     return Some(format!("proxy {number} does not know of {slot}: {record}"));
                 }
                 if !machine.wishes.is_empty() {
-                    return Some(format!("proxy {number} has wishes: {:?}", machine.describe(0)));
+                    return Some(format!("proxy {number} has pending requests: {:?}", machine.describe(0)));
                 }
                 if proxy.cores.iter().any(|core| core.route(slot, self.now_ms) != Some(owner)) {
                     return Some(format!(
-                        "a core of proxy {number} has no way to {slot}: {record}"
+                        "a worker of proxy {number} has no route to {slot}: {record}"
                     ));
                 }
             }
@@ -82,12 +84,12 @@ impl World {
         None
     }
 
-    /// Each key is where its slot is, and what was last written.
+    /// Asserts that each key is at the group that owns its slot and has the value last written.
     pub(super) fn check_outcome(&self) {
         assert_eq!(self.disagreement(), None);
         for (at, node) in self.nodes.iter().enumerate() {
             for (key, value) in node.keys() {
-                let place = self.record(Slot::of(key)).expect("somebody has it").place;
+                let place = self.record(Slot::of(key)).expect("the slot has a record").place;
                 let name = String::from_utf8_lossy(key);
                 assert_eq!(place, Location::At(group(at)), "{name} is left behind at group {at}");
                 assert_eq!(self.truth.get(key), Some(value), "{name}");
@@ -97,13 +99,13 @@ impl World {
         assert_eq!(keys, self.truth.len(), "keys are missing");
     }
 
-    /// After failovers: what is there now counts, and nothing may be lost from here on.
+    /// Resumes invariant checks after failovers, taking the current data as the expected state.
     pub(super) fn be_strict_again(&mut self) {
         assert_eq!(self.disagreement(), None);
         self.truth.clear();
         for at in 0..self.nodes.len() {
             for (key, value) in self.nodes[at].keys() {
-                if self.record(Slot::of(key)).expect("it is somewhere").place
+                if self.record(Slot::of(key)).expect("the slot has a record").place
                     == Location::At(group(at))
                 {
                     self.truth.insert(key.clone(), *value);

@@ -1,4 +1,4 @@
-//! Single behaviours.
+//! Tests of individual behaviours.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -9,7 +9,7 @@ fn settled(proxies: usize) -> World {
     let mut world = World::new(1, proxies, 2);
     world.start_all();
     world.run_until("all agree", |world| world.disagreement().is_none());
-    // No group has to wait any more for leases that it may not know of.
+    // Let the groups' initial grace period for unknown leases expire.
     world.run_ms(2 * LEASE_MS);
     world
 }
@@ -39,7 +39,7 @@ impl World {
 }
 
 #[test]
-fn slots_move_while_clients_hardly_wait() {
+fn slots_move_with_low_client_latency() {
     let mut world = settled(3);
     world.slowest_ms = 0;
     world.move_all(0, 1);
@@ -49,7 +49,7 @@ fn slots_move_while_clients_hardly_wait() {
 }
 
 #[test]
-fn clients_do_not_wait_for_a_proxy_that_stands_still() {
+fn clients_do_not_wait_for_a_frozen_proxy() {
     let mut world = settled(3);
     (world.answered, world.slowest_ms) = (0, 0);
     world.move_all(0, 1);
@@ -62,7 +62,7 @@ fn clients_do_not_wait_for_a_proxy_that_stands_still() {
 }
 
 #[test]
-fn a_slot_opens_again_if_its_target_is_gone() {
+fn slot_reopens_if_its_target_is_unreachable() {
     let mut world = settled(2);
     world.move_all(0, 1);
     world.run_until_closing();
@@ -78,7 +78,7 @@ fn a_slot_opens_again_if_its_target_is_gone() {
 }
 
 #[test]
-fn another_proxy_goes_on_with_the_moves_of_one_that_has_died() {
+fn another_proxy_resumes_the_moves_of_a_dead_proxy() {
     let mut world = settled(2);
     world.move_all(0, 1);
     world.run_until_closing();
@@ -97,10 +97,11 @@ fn no_move_waits_for_a_proxy_that_has_left() {
     world.kill(1);
     world.move_all(0, 1);
     let ms = world.run_until("the slot has moved", World::has_moved);
-    assert!(ms < 500, "it has taken {ms} ms");
+    assert!(ms < 500, "the move took {ms} ms");
 }
 
-/// `text`: what operators are told of the slots that group 0 had at first. The others are at group 1.
+/// Asserts that `describe` reports `text` for the slots that started at group 0, and group 1 for
+/// the others.
 fn check_told(world: &World, text: &str) {
     let machine = world.proxies[0].machine.as_ref().expect("it runs");
     let told = machine.describe(world.now_ms);
@@ -112,11 +113,11 @@ fn check_told(world: &World, text: &str) {
 }
 
 #[test]
-fn operators_are_told_where_slots_are() {
+fn describe_reports_slot_locations() {
     let mut world = settled(1);
     check_told(&world, "at group 0");
     world.move_all(0, 1);
-    check_told(&world, "at group 0, wanted at group 1");
+    check_told(&world, "at group 0, move to group 1 requested");
     world.run_until_closing();
     world.run_ms(5);
     check_told(&world, "closing at group 0, to move to group 1");
@@ -124,7 +125,7 @@ fn operators_are_told_where_slots_are() {
     check_told(&world, "at group 1");
 }
 
-/// A failover can bring keys back that have moved away long ago.
+/// Moves slots to a group that has stale keys for them, as a failover can cause.
 fn move_to_where_old_keys_are(fault: Option<Fault>) {
     let mut world = settled(2);
     if let Some(machine) = &mut world.proxies[0].machine {
@@ -136,13 +137,13 @@ fn move_to_where_old_keys_are(fault: Option<Fault>) {
 }
 
 #[test]
-fn what_a_target_has_left_from_earlier_does_not_come_back() {
+fn stale_keys_at_the_target_do_not_reappear() {
     move_to_where_old_keys_are(None);
     check_harm(|| move_to_where_old_keys_are(Some(Fault::LeavesTargetsUnclean)));
 }
 
-/// The reply that grants a lease comes late, and then no other for long, while slots move away. Nor does the proxy hear the
-/// other group, which would tell it.
+/// Delays the reply that grants a lease, then cuts the proxy off while slots move away. The proxy
+/// cannot reach the other group either, so it cannot learn of the move there.
 fn grant_a_lease_late(fault: Option<Fault>) {
     let mut world = settled(2);
     if let Some(machine) = &mut world.proxies[1].machine {
@@ -172,7 +173,7 @@ fn grant_a_lease_late(fault: Option<Fault>) {
 }
 
 #[test]
-fn a_lease_counts_from_before_it_was_asked_for() {
+fn lease_starts_when_it_is_requested() {
     grant_a_lease_late(None);
     check_harm(|| grant_a_lease_late(Some(Fault::LeaseFromReply)));
 }
@@ -186,7 +187,7 @@ fn slots_move_between_distant_groups() {
     world.run_until_moved();
 }
 
-/// Three groups, after all slots have moved to group 1.
+/// Returns a world of three groups in which all slots have moved to group 1.
 fn moved_to_group_1() -> World {
     let mut world = World::new(1, 1, 3);
     world.start_all();
@@ -263,7 +264,7 @@ fn evicted_leases_are_waited_for() {
     world.run_until_moved();
 }
 
-/// Group 1 runs out of memory when it has received some of group 0's keys.
+/// Returns a world in which group 1 ran out of memory after receiving some of group 0's keys.
 fn stuck_move(seed: u64) -> World {
     let mut world = World::new(seed, 2, 2);
     world.start_all();
@@ -316,5 +317,5 @@ fn a_move_is_not_reversed_in_part() {
 }
 
 fn check_harm(run: impl Fn()) {
-    assert!(catch_unwind(AssertUnwindSafe(run)).is_err(), "the fault does no harm");
+    assert!(catch_unwind(AssertUnwindSafe(run)).is_err(), "the injected fault was not detected");
 }

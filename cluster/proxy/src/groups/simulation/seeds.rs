@@ -1,6 +1,6 @@
-//! Many small systems with random faults.
+//! Simulates many small systems with random faults.
 //!
-//! `SEED=…` runs one seed and prints what happens, `SEEDS=…` runs the first so many.
+//! `SEED=n` runs one seed and prints a trace. `SEEDS=n` runs the first `n` seeds.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -9,13 +9,13 @@ use crate::groups::{Refusal, scripts};
 
 const SEEDS: u64 = 300;
 
-/// Says which seed it was when one fails.
+/// A guard that prints the seed if the test panics.
 struct Told(u64);
 
 impl Drop for Told {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("seed {0} fails; with SEED={0} it runs alone and shows how", self.0);
+            eprintln!("seed {0} failed; rerun with SEED={0} for a trace", self.0);
         }
     }
 }
@@ -27,7 +27,7 @@ fn run(seed: u64, fault: Option<Fault>, has_failovers: bool, is_loud: bool) {
     (world.fault, world.is_loud) = (fault, is_loud);
     world.delay_ms_max = random.below(4);
     world.start_all();
-    // Mostly until groups know that they know of all leases.
+    // Often long enough for the groups' grace period for unknown leases to expire.
     world.run_ms(random.below(2 * LEASE_MS));
     for _ in 0..3 + random.below(8) {
         if random.below(2) == 0 {
@@ -51,7 +51,7 @@ fn run(seed: u64, fault: Option<Fault>, has_failovers: bool, is_loud: bool) {
 
 impl World {
     fn calm_down(&mut self) {
-        self.tell(|| "the trouble is over".to_owned());
+        self.tell(|| "all faults are healed".to_owned());
         self.cuts.clear();
         self.is_migration_cut = false;
         self.accept_writes();
@@ -60,7 +60,7 @@ impl World {
             self.go_on(proxy);
         }
         self.release_held();
-        self.run_until("all agree after the trouble", |world| world.disagreement().is_none());
+        self.run_until("all agree after the faults", |world| world.disagreement().is_none());
     }
 
     fn accept_writes(&mut self) {
@@ -80,7 +80,7 @@ impl World {
             return;
         }
         self.tell(|| {
-            format!("proxy {proxy} is to move {slots:?} to {to}, or {keeps} to keep them")
+            format!("proxy {proxy} is asked to move {slots:?} to {to} (keep instead: {keeps})")
         });
         self.with(proxy, |machine| {
             let done = if keeps {
@@ -113,14 +113,14 @@ impl World {
             }
             10 => self.is_migration_cut = true,
             11 => {
-                self.tell(|| "all ways are open".to_owned());
+                self.tell(|| "all partitions are healed".to_owned());
                 self.cuts.clear();
                 self.is_migration_cut = false;
                 self.accept_writes();
                 self.release_held();
             }
             12 => {
-                self.tell(|| format!("group {group} takes no writes"));
+                self.tell(|| format!("group {group} rejects writes"));
                 self.nodes[group].set_shut(true);
             }
             13 | 14 => {
@@ -131,7 +131,7 @@ impl World {
                 let key = ["slots", "leases", "state"][random.below(3) as usize];
                 self.tell(|| format!("group {group} evicts its {key}"));
                 self.nodes[group].evict(key);
-                // The group repairs the loss before the next one.
+                // Let the group repair this loss before the next eviction.
                 self.run_command(group, &scripts::change(LEASE_MS, &[]));
             }
             _ => self.fail_over(group, random.below(4) == 0),
@@ -153,12 +153,12 @@ fn seeds(run: impl Fn(u64, bool)) {
 }
 
 #[test]
-fn clients_see_no_slot_move() {
+fn slot_moves_are_invisible_to_clients() {
     seeds(|seed, is_loud| run(seed, None, false, is_loud));
 }
 
 #[test]
-fn moves_end_and_are_right_again_after_failovers() {
+fn moves_complete_and_recover_after_failovers() {
     seeds(|seed, is_loud| run(seed, None, true, is_loud));
 }
 
@@ -172,21 +172,21 @@ fn check_found(fault: Fault) {
 }
 
 #[test]
-fn word_of_what_is_not_drained_is_found() {
+fn acknowledging_before_draining_is_detected() {
     check_found(Fault::AcknowledgesUndrained);
 }
 
 #[test]
-fn a_mover_that_waits_for_nobody_is_found() {
+fn moving_without_acknowledgements_is_detected() {
     check_found(Fault::WaitsForNobody);
 }
 
 #[test]
-fn connections_that_outlive_their_lease_are_found() {
+fn connections_that_outlive_their_lease_are_detected() {
     check_found(Fault::EndsNoConnections);
 }
 
 #[test]
-fn connections_that_are_given_up_and_forgotten_are_found() {
+fn forgetting_abandoned_connections_is_detected() {
     check_found(Fault::ForgetsGivenUp);
 }

@@ -1,5 +1,6 @@
-//! The rest of a proxy around its state machine: cores that take over maps at different times, clients' commands under way,
-//! and connections. It does what the head of `groups` asks of a caller.
+//! Simulates the rest of a proxy around its state machine: workers that adopt maps at different
+//! times, client commands in flight, and connections. It meets the requirements on the caller that
+//! `groups` documents.
 
 use std::collections::BTreeMap;
 
@@ -10,11 +11,11 @@ use crate::groups::{Action, Call, Group, Map, Route};
 use super::wires::{Message, WireId};
 use super::{KEYS_OF_TAG, Machine, Slot, TAGS, World, group, key};
 
-/// The cores of a proxy, and the lane that its machine has beside them.
+/// The number of workers per proxy. Also the index of the state machine's own upstream connection.
 const CORES: usize = 2;
-/// Nobody waits for an answer for longer.
+/// The timeout for a reply from a node.
 const ANSWER_MS_MAX: u64 = 2000;
-/// A client does not wait for longer until its command is sent.
+/// The longest time that a client waits for its command to be sent.
 const PATIENCE_MS: u64 = 3000;
 
 const BUSY: &[u8] = b"ERR Target instance replied with error: BUSYKEY";
@@ -26,13 +27,13 @@ pub(super) enum Event {
         core: usize,
         map: Map,
     },
-    /// A client has a wish.
+    /// A client issues a command.
     Client,
-    /// Sends the command where the map says.
+    /// Routes the command by the current map and sends it.
     Try(Op),
-    /// What was decided a moment ago.
+    /// Writes a command that was routed a moment earlier.
     Write(WireId, Vec<Vec<u8>>, Expected),
-    /// Is there still no answer to this?
+    /// Checks whether the request with this number has timed out.
     Late(WireId, u64),
     Answered(Expected, Option<Value>),
 }
@@ -41,7 +42,7 @@ pub(super) enum Event {
 pub(super) enum Expected {
     Ready,
     Call(Call),
-    /// A client's command, or the MIGRATE or removal that comes before it.
+    /// A client's command, or the MIGRATE or removal that precedes it.
     Op(Op, Sent),
 }
 
@@ -58,9 +59,9 @@ pub(super) struct Op {
     core: usize,
     command: Vec<Vec<u8>>,
     since_ms: u64,
-    /// Its key has moved between these groups.
+    /// The source and target between which the command's key has been migrated.
     moved: Option<(Group, Group)>,
-    /// The last MIGRATE of its key failed.
+    /// Whether the last MIGRATE of the command's key failed.
     is_stuck: bool,
 }
 
@@ -90,13 +91,13 @@ pub(super) struct Proxy {
     pub machine: Option<Machine>,
     pub life: u32,
     pub is_paused: bool,
-    /// What happened while it stood still.
+    /// The events that occurred while the proxy was paused.
     pub missed: Vec<Event>,
     pub cores: [Core; CORES],
-    /// By group and lane, and whether they may carry commands.
+    /// Connections by group and worker index, each with whether it is ready for commands.
     wires: BTreeMap<(usize, usize), (WireId, bool)>,
     tick_ms: u64,
-    /// The newest map, and when the cores have taken their last.
+    /// The newest map. `map_ms` is the time at which the workers adopt it.
     newest: Option<Map>,
     map_ms: u64,
     drained: u64,
@@ -118,7 +119,7 @@ impl World {
         self.handle(at, Event::Tick);
     }
 
-    /// It dies, and what it has sent may still arrive.
+    /// Kills the proxy. Commands that it has sent may still arrive.
     pub(super) fn kill(&mut self, at: usize) {
         if self.proxies[at].machine.is_none() {
             return;
@@ -143,7 +144,7 @@ impl World {
         self.after(ms, super::Event::Proxy { proxy, life, event });
     }
 
-    /// Gives the machine something, and does what it wants done.
+    /// Applies `input` to the proxy's state machine and carries out the resulting actions.
     pub(super) fn with(&mut self, at: usize, input: impl FnOnce(&mut Machine)) {
         let Some(machine) = &mut self.proxies[at].machine else { return };
         input(machine);
@@ -164,7 +165,7 @@ impl World {
                 let proxy = &mut self.proxies[at];
                 proxy.newest = Some(map.clone());
                 for core in 0..CORES {
-                    // In their order, each core when it comes to it.
+                    // Each worker adopts maps in order, after a random delay.
                     let ms = self.now_ms + self.random.below(3);
                     let proxy = &mut self.proxies[at];
                     proxy.map_ms = proxy.map_ms.max(ms);
@@ -195,7 +196,8 @@ impl World {
         }
     }
 
-    /// Over this core's connection to the group, if there is one: else there is soon, and this has failed.
+    /// Sends a command over the worker's connection to the group. If there is none, opens one and
+    /// fails the command.
     fn write(
         &mut self,
         at: usize,
@@ -259,9 +261,9 @@ impl World {
             Event::Late(wire, number) => {
                 let Some(it) = self.wires.get(&wire).filter(|wire| wire.is_open[1]) else { return };
                 if it.expected.iter().any(|(it, _)| *it == number) {
-                    // It is closed here, and what was sent may still arrive.
+                    // The proxy closes the connection, but commands already sent may still arrive.
                     let (client, to) = (it.client, group(it.group));
-                    self.tell(|| format!("proxy {at} gives up connection {client} to group {to}"));
+                    self.tell(|| format!("proxy {at} abandons connection {client} to group {to}"));
                     self.send(wire, 0, Message::Closed);
                     self.with(at, |machine| machine.given_up(now_ms, to, client));
                     self.lose(wire);
@@ -341,7 +343,7 @@ impl World {
             Expected::Op(op, sent) => (op, sent),
         };
         let core = &mut self.proxies[at].cores[op.core];
-        let under_way = core.under_way.get_mut(&op.slot()).expect("it is counted");
+        let under_way = core.under_way.get_mut(&op.slot()).expect("the command is counted as in flight");
         *under_way -= 1;
         match (sent, reply) {
             (Sent::SourceRead(from, to), Some(Value::Null)) => {
@@ -359,7 +361,7 @@ impl World {
                 self.answered += 1;
                 self.slowest_ms = self.slowest_ms.max(now_ms - op.since_ms);
             }
-            // Whether it has run, nobody knows.
+            // It is unknown whether the command ran.
             (Sent::Command, None) => {}
             (Sent::Move(from, to), Some(Value::Error(text))) if text.starts_with(BUSY) => {
                 let machine = self.proxies[at].machine.as_ref();

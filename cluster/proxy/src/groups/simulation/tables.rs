@@ -1,33 +1,34 @@
-//! The Lua scripts once more in Rust: for the simulation, and for a test that compares them with a real node. This code does
-//! not use the state machine, and parses commands as a node does.
+//! A Rust model of the Lua scripts, used by the simulation and by a test that compares it with a
+//! real node. It does not use the state machine, and parses commands as a node does.
 
 use std::collections::BTreeMap;
 
 use ringfort_core::resp::Value;
 
-/// What a node keeps for the proxies, and the clock that it goes by.
+/// The state that a node stores for the proxies, and the node's clock.
 #[derive(Clone, Debug, Default)]
 pub struct Tables {
-    /// Which process it is.
+    /// Identifies the node's process.
     pub run: u64,
     pub now_ms: u64,
     pub slots: BTreeMap<String, String>,
-    /// By proxy: when the lease ends, and the version that it has in force.
+    /// For each proxy, the expiry time of its lease and the version that it has acknowledged.
     leases: BTreeMap<String, (u64, i64)>,
     version: i64,
-    /// A copy of `slots`, and the version that it was made of.
+    /// A backup of `slots`, and the version at which it was taken.
     copy: Option<(BTreeMap<String, String>, i64)>,
     mover: Option<(String, u64)>,
-    /// The process that the rest is of, a name for its life, and since when its leases are all there.
+    /// The table's incarnation: its process, its name, and the time from which `leases` is known to
+    /// be complete.
     life: Option<(u64, String, u64)>,
     lives: u64,
-    /// When a lease was last noted.
+    /// When a lease was last recorded.
     granted_ms: u64,
-    /// It takes no writes.
+    /// Whether the node rejects writes.
     pub is_shut: bool,
 }
 
-/// So long without a lease is a sign that there was no way to note one.
+/// If no lease was recorded for this long, the node may have been unable to record leases.
 const QUIET_MS: u64 = 2000;
 
 fn text(text: &str) -> Value {
@@ -44,7 +45,8 @@ fn epoch(record: &str) -> u64 {
 }
 
 impl Tables {
-    /// Runs one of the scripts, which are known by what they return. `remove` tells whether a key was there, and removes it.
+    /// Runs one of the scripts, identified by its return statement. `remove` deletes a key and
+    /// returns whether it existed.
     pub fn run(&mut self, command: &[Vec<u8>], remove: impl FnMut(&[u8]) -> bool) -> Value {
         let (script, keys) = (&command[1], text_of(&command[2]).parse::<usize>());
         let (keys, words) = command[3..].split_at(keys.expect("a count"));
@@ -86,7 +88,7 @@ impl Tables {
         }
     }
 
-    /// Removes one of the three keys, by the end of its name.
+    /// Deletes one of the three hashes, given the suffix of its name.
     pub fn evict(&mut self, key: &str) {
         match key {
             "slots" => self.slots.clear(),
@@ -135,7 +137,7 @@ impl Tables {
         ])
     }
 
-    /// Whether it is the one that moves slots.
+    /// Records or releases the proxy's lease, and returns whether the proxy is the mover.
     fn note_lease(&mut self, lease_ms: u64, id: &str, in_force: i64, part: &str) -> bool {
         let now_ms = self.now_ms;
         if !self.leases.contains_key(id) {

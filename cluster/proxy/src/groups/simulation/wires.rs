@@ -1,5 +1,5 @@
-//! Connections between proxies and nodes. What is sent arrives in order, but perhaps very late, after the sender has closed
-//! the connection or died. Or it never arrives.
+//! Simulated connections between proxies and nodes. Messages arrive in order, but may be lost or
+//! arrive long after the sender has closed the connection or died.
 
 use std::collections::VecDeque;
 
@@ -24,16 +24,16 @@ pub(super) struct Wire {
     pub life: u32,
     pub group: usize,
     pub is_machines: bool,
-    /// What the node has been told to call it, and its number there.
+    /// The connection's CLIENT SETNAME name. `client` is its CLIENT ID.
     pub name: String,
     pub client: i64,
-    /// Whether the node, and the proxy, have it open.
+    /// Whether the connection is open at the node (0) and at the proxy (1).
     pub is_open: [bool; 2],
-    /// Under way to the node, and to the proxy.
+    /// Messages in flight to the node (0) and to the proxy (1).
     messages: [VecDeque<Message>; 2],
     held: [usize; 2],
     last_ms: [u64; 2],
-    /// What the proxy waits for, the oldest first.
+    /// The replies that the proxy is waiting for, oldest first.
     pub expected: VecDeque<(u64, Expected)>,
 }
 
@@ -113,7 +113,7 @@ impl World {
         }
     }
 
-    /// The proxy learns that what it waits for there will not come.
+    /// Closes the proxy's end of the connection and fails its pending requests.
     pub(super) fn lose(&mut self, id: WireId) {
         let Some(wire) = self.wires.get_mut(&id) else { return };
         wire.is_open[1] = false;
@@ -124,7 +124,7 @@ impl World {
         }
     }
 
-    /// Their nodes close them.
+    /// Closes the node's end of every connection that matches `which`.
     pub(super) fn break_wires(&mut self, which: impl Fn(&Wire) -> bool) {
         let broken = self.wires.iter_mut().filter(|(_, wire)| wire.is_open[0] && which(wire));
         let broken = broken.map(|(id, wire)| {
@@ -136,7 +136,8 @@ impl World {
         }
     }
 
-    /// TCP sends what did not arrive again and again: it comes when the way is open.
+    /// Delivers held messages on connections that are no longer partitioned, as TCP retransmission
+    /// would.
     pub(super) fn release_held(&mut self) {
         let mut free = Vec::new();
         for (id, wire) in &mut self.wires {
