@@ -1,10 +1,10 @@
-//! More room for a client that has stopped reading its replies.
+//! A larger output allowance for a client that has stopped reading its replies.
 //!
 //! A client with 1 MiB of unsent replies normally runs no commands until some are sent. Redis has no
 //! such pause, so a client may rely on commands taking effect behind replies that it has not read.
 //! If its socket makes no progress for a while, it may therefore have 16 MiB, or `maxmemory-clients`
-//! if that is more. Only one client per worker gets this room at a time, and none if `maxmemory` is
-//! set, where it would cost keys.
+//! if that is more. Only one client per worker gets this allowance at a time, and none if `maxmemory` is
+//! set, where it would cause evictions.
 
 use crate::connection::{Connection, Wait};
 use crate::input::OUTPUT_PAUSE_BYTES;
@@ -21,7 +21,7 @@ pub(crate) struct StalledClients {
     /// The connection that paused last.
     last_paused: Option<u32>,
     watched: Option<WatchedSend>,
-    /// The index and CLIENT ID of the connection that has the room.
+    /// The index and CLIENT ID of the connection that has the allowance.
     favored: Option<(u32, u64)>,
 }
 
@@ -43,15 +43,15 @@ impl<R: Role> Server<R> {
     #[cold]
     fn has_no_more_room(&mut self, connection: &Connection<R>) -> bool {
         if self.stalled.favored == Some((connection.index(), connection.id)) {
-            let room_bytes = STALLED_PAUSE_BYTES.max(self.settings.client_bytes_max);
-            return connection.waiting_output_bytes() as u64 > room_bytes;
+            let allowance_bytes = STALLED_PAUSE_BYTES.max(self.settings.client_bytes_max);
+            return connection.waiting_output_bytes() as u64 > allowance_bytes;
         }
         self.stalled.last_paused = Some(connection.index());
         true
     }
 
     /// Runs when a connection has received input. Waiting for the periodic work would let a client
-    /// queue more commands than the room can answer.
+    /// queue more commands than the allowance can answer.
     #[inline]
     pub(crate) fn watch_sending_client(&mut self, connection: &mut Connection<R>) {
         if connection.wait == Wait::Output && self.stalled.last_paused == Some(connection.index()) {
@@ -59,7 +59,8 @@ impl<R: Role> Server<R> {
         }
     }
 
-    /// Runs with the periodic work.
+    /// Grants the larger output allowance to a paused client whose send has made no progress.
+    /// Called periodically.
     pub(crate) fn watch_stalled_clients(&mut self) {
         let is_in_use = self.stalled.favored.is_some_and(|(index, id)| {
             self.connection(index).is_some_and(|connection| {
@@ -77,7 +78,7 @@ impl<R: Role> Server<R> {
         self.put_connection(index, connection);
     }
 
-    /// Ends the pause of a stalled connection if the room is free. Returns whether it did.
+    /// Ends the pause of a stalled connection if the allowance is free. Returns whether it did.
     #[cold]
     fn favor_if_stalled(&mut self, connection: &mut Connection<R>) -> bool {
         // Without a send in progress the replies wait for the AOF, not for the client.

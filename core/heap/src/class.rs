@@ -54,7 +54,7 @@ pub const fn rounded_size(size: usize) -> usize {
     }
 }
 
-/// The same for any alignment.
+/// The bytes that the data heap uses for a block with this layout, at any alignment.
 #[inline]
 pub(crate) const fn allocated_bytes(layout: Layout) -> usize {
     let mut bytes = rounded_size(layout.pad_to_align().size());
@@ -74,7 +74,7 @@ impl Class {
         + (STEPPED_BYTES_MAX - FINE_BYTES_MAX) / STEP
         + (SLAB_BYTES / STEPPED_BYTES_MAX - SLAB_BYTES / SMALL_BYTES_MAX);
 
-    /// `None` if the block is too large for a slab. The layout must not be empty.
+    /// Returns the size class for a non-empty layout, or `None` if it is too large for a slab.
     #[inline]
     pub(crate) fn of(layout: Layout) -> Option<Class> {
         let bytes = allocated_bytes(layout);

@@ -1,4 +1,4 @@
-//! The command line of `ringfort check`, and files that are of no kind.
+//! The command line of `ringfort check`, and files of unknown type.
 
 use std::process::Command;
 
@@ -6,17 +6,17 @@ use crate::common::check::{Desk, fixture};
 use crate::common::node::{Process, free_port, ringfort_binary};
 
 #[test]
-fn wrong_arguments_are_named() {
+fn invalid_arguments_are_reported() {
     let desk = Desk::new();
     desk.ours("ringfort", &["check", "--help"], "")
         .is(0, &["Usage: ringfort check", "Exit status"]);
     desk.ours("ringfort", &["--help"], "").is(0, &["ringfort check FILE"]);
     for (arguments, told) in [
-        (&["check"][..], "No file was named"),
+        (&["check"][..], "No file specified"),
         (&["check", "--fixx", "a"], "Unknown option '--fixx'"),
-        (&["check", "a", "b"], "One file at a time"),
+        (&["check", "a", "b"], "Only one file can be checked at a time"),
         (&["check", "--truncate-to-timestamp", "noon", "a"], "Invalid timestamp"),
-        (&["check", "--fix", "--truncate-to-timestamp", "5", "a"], "at a time"),
+        (&["check", "--fix", "--truncate-to-timestamp", "5", "a"], "mutually exclusive"),
     ] {
         desk.ours("ringfort", arguments, "").is(1, &[told, "Usage: ringfort check"]);
     }
@@ -26,22 +26,22 @@ fn wrong_arguments_are_named() {
 }
 
 #[test]
-fn what_cannot_be_checked_fails_and_says_why() {
+fn uncheckable_paths_fail_with_a_reason() {
     let desk = Desk::new();
     desk.run(Command::new("mkfifo").arg("pipe"), "").is(0, &[]);
     for (name, told) in
-        [("gone", "gone: No such file"), (".", "has no manifest"), ("pipe", "no regular file")]
+        [("gone", "gone: No such file"), (".", "has no manifest"), ("pipe", "not a regular file")]
     {
         desk.ours("ringfort", &["check", name], "").is(1, &[told]);
     }
-    desk.check("letter", "Dear Sir\n").is(1, &["it is no snapshot"]);
-    desk.check("nothing", "").is(1, &["it is empty"]);
+    desk.check("letter", "Dear Sir\n").is(1, &["unknown file type"]);
+    desk.check("nothing", "").is(1, &["the file is empty"]);
 }
 
 #[test]
-fn an_empty_file_is_what_its_name_says() {
+fn type_of_an_empty_file_is_inferred_from_its_name() {
     let desk = Desk::new();
-    desk.check("dump.rdb.1", "").is(1, &["a snapshot", "cut short"]);
+    desk.check("dump.rdb.1", "").is(1, &["a snapshot", "RDB truncated"]);
     desk.check("appendonly.aof", "").is(0, &["an append-only file"]);
     desk.check("appendonly.aof.manifest", "").is(1, &["empty AOF manifest"]);
     desk.check("users.acl", "").is(0, &["an ACL file"]);
@@ -61,7 +61,7 @@ fn a_configuration_that_is_called_check_still_starts_a_node() {
 }
 
 #[test]
-fn the_status_is_right_though_nobody_reads_the_report() {
+fn exit_status_is_correct_when_stdout_is_closed() {
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     let mut command = Command::new(ringfort_binary());

@@ -1,4 +1,5 @@
-//! `ringfort check` and `redis-check-rdb` on snapshots: what they hold, and the verdict of a starting node on damage.
+//! `ringfort check` and `redis-check-rdb` on RDB files: the content summary, and agreement with
+//! node startup on corrupt files.
 
 use std::fs;
 use std::process::Command;
@@ -7,7 +8,7 @@ use crate::common::append_only::{LOAD_FUNCTION, run_all};
 use crate::common::check::{Desk, fixture};
 use crate::common::{Random, Start};
 
-/// Without a checksum, around these entries.
+/// Wraps `entries` in an RDB header and trailer, with the checksum disabled.
 fn rdb(entries: &[u8]) -> Vec<u8> {
     [b"REDIS0010", entries, b"\xff\0\0\0\0\0\0\0\0"].concat()
 }
@@ -35,11 +36,12 @@ fn written_by_redis() -> Vec<u8> {
     fs::read(redis.directory().join("dump.rdb")).unwrap()
 }
 
-/// Returns the verdict, which is that of a node.
+/// Asserts that `ringfort check` and node startup agree on the RDB `bytes`. Returns true if both
+/// accept it.
 #[track_caller]
 fn agrees_with_a_node(desk: &Desk, bytes: &[u8]) -> bool {
     let said = desk.check("dump.rdb", bytes);
-    // A changed byte may be the number of a database.
+    // The corrupted byte may be a database number.
     let start = Start::ringfort(1).option("--databases", "64").with_file("dump.rdb", bytes);
     let (started, log) = start.tried();
     assert_eq!(said.status, i32::from(started.is_err()), "{}\n{log}", said.text);
@@ -52,18 +54,18 @@ fn a_snapshot_of_redis_is_described_under_any_name() {
     let facts = [
         "a snapshot (RDB)",
         "RDB 10",
-        "8, 1 with an expiry, 0 past it",
+        "8, 1 with a TTL, 0 expired",
         "database 0    1 hash, 1 list, 2 set, 1 stream, 1 string, 1 zset",
         "database 3    1 string",
         "bytes: \"stream\", stream in database 0",
         "counting (1 function)",
-        "checksum      right",
+        "checksum      valid",
     ];
     Desk::new().check("redis.conf", written_by_redis()).is(0, &facts);
 }
 
 #[test]
-fn snapshots_of_earlier_releases_and_of_others_get_the_verdict_of_a_node() {
+fn verdict_on_old_and_foreign_snapshots_matches_startup() {
     let (desk, mut sound) = (Desk::new(), 0);
     for folder in ["released/35cfc23", "foreign"] {
         for file in fs::read_dir(fixture(folder)).unwrap() {
@@ -75,7 +77,7 @@ fn snapshots_of_earlier_releases_and_of_others_get_the_verdict_of_a_node() {
 }
 
 #[test]
-fn cuts_and_changed_bytes_get_the_verdict_of_a_node() {
+fn verdict_on_truncation_and_bit_flips_matches_startup() {
     let (desk, whole, mut random) = (Desk::new(), written_by_redis(), Random::new(1));
     let mut verdicts = [0, 0];
     for round in 0..48 {
@@ -85,7 +87,7 @@ fn cuts_and_changed_bytes_get_the_verdict_of_a_node() {
         match round % 8 {
             0 => bytes.truncate(at),
             1 => {}
-            // Without the checksum only the decoders can tell.
+            // With the checksum disabled, only the decoders can detect the corruption.
             _ => bytes[whole.len() - 8..].fill(0),
         }
         verdicts[usize::from(agrees_with_a_node(&desk, &bytes))] += 1;
@@ -94,15 +96,15 @@ fn cuts_and_changed_bytes_get_the_verdict_of_a_node() {
 }
 
 #[test]
-fn what_only_a_load_comes_upon_is_found() {
+fn finds_problems_that_only_appear_on_load() {
     let desk = Desk::new();
     for (entries, status, told) in [
-        (&b"\0\x01k\x01a\0\x01k\x01b"[..], 1, "\"k\" is in database 0 a second time"),
+        (&b"\0\x01k\x01a\0\x01k\x01b"[..], 1, "duplicate key \"k\" in database 0"),
         (b"\0\x01k\x01a\xfe\x01\0\x01k\x01b", 0, "database 1 "),
-        (b"\xf5\x03lua", 1, "library of functions cannot be loaded"),
-        (b"\0\x01k\x01a\x07\x01m\x01", 1, "If another server wrote it"),
+        (b"\xf5\x03lua", 1, "function library at offset 9 cannot be loaded"),
+        (b"\0\x01k\x01a\x07\x01m\x01", 1, "If another server wrote this file"),
         (b"\xfe\x14\0\x01k\x01a", 0, "needs 'databases 21'"),
-        (b"\x02\x01k\0", 0, "leaves out 1 key"),
+        (b"\x02\x01k\0", 0, "skips 1 key"),
     ] {
         assert_eq!(agrees_with_a_node(&desk, &rdb(entries)), status == 0);
         desk.check("dump.rdb", rdb(entries)).is(status, &[told]);
@@ -112,19 +114,19 @@ fn what_only_a_load_comes_upon_is_found() {
 }
 
 #[test]
-fn damage_comes_with_its_offset_and_the_last_good_key_which_drives_no_terminal() {
+fn corruption_report_has_the_offset_and_the_escaped_last_good_key() {
     let said = Desk::new().check("dump.rdb", rdb(b"\0\x06\x1b[2J\n\x9b\x01v\x63"));
     said.is(1, &["offset 19", r#"last good key "\x1b[2J\n\x9b""#, "What to do"]).lacks("\x1b");
 }
 
 #[test]
-fn times_are_dates() {
+fn timestamps_are_printed_as_dates() {
     let said = Desk::new().check("dump.rdb", rdb(b"\xfa\x05ctime\x0a1709251199"));
     said.is(0, &["2024-02-29 23:59:59 UTC (1709251199)"]);
 }
 
 #[test]
-fn a_length_that_lies_does_not_bring_the_file_into_memory() {
+fn corrupt_length_does_not_load_the_file_into_memory() {
     let desk = Desk::new();
     let command = b"*2\r\n$3\r\nDEL\r\n$999999999999\r\n";
     for (name, front) in
@@ -137,13 +139,13 @@ fn a_length_that_lies_does_not_bring_the_file_into_memory() {
                        print(resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss); sys.exit(status)";
         let arguments = ["-c", measure, env!("CARGO_BIN_EXE_ringfort"), "check", name];
         let said = desk.run(Command::new("python3").args(arguments), "");
-        let kibibytes: u64 = said.is(1, &["Fault"]).text.lines().last().unwrap().parse().unwrap();
+        let kibibytes: u64 = said.is(1, &["Error"]).text.lines().last().unwrap().parse().unwrap();
         assert!(kibibytes < 100 << 10, "{name}: {kibibytes} KiB");
     }
 }
 
 #[test]
-fn as_redis_check_rdb_it_gives_the_status_and_the_lines_of_that_tool() {
+fn redis_check_rdb_mode_matches_redis_status_and_output() {
     let (desk, whole) = (Desk::new(), written_by_redis());
     let mut changed = whole.clone();
     *changed.last_mut().unwrap() ^= 1;

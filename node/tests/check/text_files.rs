@@ -9,22 +9,22 @@ use crate::common::{Client, Start};
 const NODES_FILES: &str = "../../cluster/src/nodes_conf/fixtures";
 
 #[test]
-fn nodes_files_of_all_servers_are_sound_and_damaged_ones_stop_a_node_too() {
+fn nodes_conf_of_all_servers_is_valid_and_truncation_also_stops_startup() {
     let desk = Desk::new();
     for file in fs::read_dir(fixture(NODES_FILES)).unwrap() {
         let text = fs::read(file.unwrap().path()).unwrap();
         desk.check("copy", &text).is(0, &["(nodes.conf)", "this node", "epochs"]);
         let cut = &text[..text.len() - 5];
-        desk.check("copy", cut).is(1, &["Fault: line ", "cut off"]);
+        desk.check("copy", cut).is(1, &["Error: line ", "truncated line"]);
         let start = Start::ringfort(1).option("--cluster-enabled", "yes");
         let (_, log) = start.with_file("nodes.conf", cut).refused();
-        assert!(log.contains("cut off") && log.contains("ringfort check"), "{log}");
+        assert!(log.contains("truncated line") && log.contains("ringfort check"), "{log}");
     }
-    desk.check("nodes.conf", "").is(0, &["It is empty"]);
+    desk.check("nodes.conf", "").is(0, &["The file is empty"]);
 }
 
 #[test]
-fn a_nodes_file_is_described_with_the_slots_that_nobody_serves() {
+fn nodes_conf_summary_lists_unassigned_slots() {
     let [a, b] = ["a", "b"].map(|letter| letter.repeat(40));
     let text = format!(
         "{a} 127.0.0.1:7000@17000 master - 0 0 3 connected 0-99 101-16000\r\n\
@@ -33,7 +33,7 @@ fn a_nodes_file_is_described_with_the_slots_that_nobody_serves() {
     let facts = [
         &format!("this node     {b} at 127.0.0.1:7001, a replica")[..],
         "config epoch 3, slots 0-99, 101-16000",
-        &format!("7001, of {a}"),
+        &format!("7001, replica of {a}"),
         "current 5, last vote 4",
         "16000 of 16384 covered",
         "No node serves 384 slots: 100, 16001-16383.",
@@ -76,14 +76,14 @@ fn each_role_is_described_without_its_passwords_and_nothing_is_created() {
         ["released/146118a/users.acl", "../../cluster/src/sentinel/fixtures/ringfort_35cfc23.conf"]
     {
         let text = fs::read_to_string(fixture(earlier)).unwrap();
-        // The folder of its time is gone.
+        // The directory that the fixture names no longer exists.
         let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with("dir ")).collect();
         desk.check("file", lines.join("\n")).is(0, &[]);
     }
 }
 
 #[test]
-fn a_configuration_that_a_node_refuses_is_damaged_and_its_line_is_not_quoted() {
+fn invalid_configuration_is_reported_without_quoting_the_line() {
     let desk = Desk::new();
     for (text, told) in [
         ("port 7000\nmaxmemroy 1gb\n", "\"maxmemroy\": Bad directive"),
@@ -93,8 +93,8 @@ fn a_configuration_that_a_node_refuses_is_damaged_and_its_line_is_not_quoted() {
         ("user anna on hunter\n", "Syntax error"),
         ("\u{feff}port 7000\n", "byte order mark"),
         ("include /no/such.conf\n", "/no/such.conf: No such file"),
-        ("logfile /no/such/log\n", "the log cannot be written"),
-        ("aclfile /no/such.acl\n", "its aclfile"),
+        ("logfile /no/such/log\n", "cannot write the log file"),
+        ("aclfile /no/such.acl\n", "invalid aclfile"),
         ("tls-port 7001\n", "TLS needs tls-cert-file"),
         ("cluster-enabled yes\nreplicaof 127.0.0.1 1\n", "not allowed in cluster mode"),
     ] {
@@ -104,14 +104,14 @@ fn a_configuration_that_a_node_refuses_is_damaged_and_its_line_is_not_quoted() {
 }
 
 #[test]
-fn faults_of_sentinels_proxies_ports_and_users_are_found() {
+fn finds_errors_in_sentinel_proxy_port_and_user_directives() {
     let desk = Desk::new();
     for (text, told) in [
         ("sentinel monitor main 127.0.0.1 1 0\n", "Quorum must be 1 or greater"),
         ("sentinel auth-pass other hunter2\n", "No such master"),
-        ("backend auth hunter2\n", "A proxy needs nodes"),
+        ("backend auth hunter2\n", "No backends configured"),
         ("backend cluster redis://anna:hunter2@localhost\n", "is not host:port"),
-        ("port 0\n", "listens nowhere"),
+        ("port 0\n", "not listen anywhere"),
         ("port 60000\ncluster-enabled yes\n", "cluster bus has no port"),
         ("user anna on\nuser bert hunter2\n", "file:2: Syntax error"),
     ] {
@@ -119,8 +119,8 @@ fn faults_of_sentinels_proxies_ports_and_users_are_found() {
     }
 }
 
-/// Regression: a file whose name says what it is gets the verdict of startup, even if its content
-/// is valid for another type of file.
+/// Regression: if a file's name implies its type, `check` agrees with startup, even if the content
+/// is valid for another file type.
 #[test]
 fn content_of_another_file_type_is_a_fault() {
     let desk = Desk::new();
@@ -137,11 +137,11 @@ fn content_of_another_file_type_is_a_fault() {
         ("dump.rdb", rdb, "*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\nb\r\n"),
         ("dump.rdb", rdb, "port 7000\n"),
     ] {
-        desk.check(name, text).is(1, &["Fault: "]).lacks("hunter2");
+        desk.check(name, text).is(1, &["Error: "]).lacks("hunter2");
         Start::ringfort(1).words(&options).with_file(name, text.as_bytes()).refused();
     }
     desk.check("redis.conf", &node).is(1, &["Bad directive"]);
-    desk.check("proxy.conf", "port 7000\n").is(1, &["A proxy needs nodes"]);
+    desk.check("proxy.conf", "port 7000\n").is(1, &["No backends configured"]);
     desk.check("sentinel.conf", "maxclients 100\n").is(0, &["port 26379"]);
 }
 
@@ -162,7 +162,7 @@ fn a_configuration_that_fails_late_in_startup_is_a_fault() {
     let same_port = format!("cluster-enabled yes\ncluster-port {port}");
     let monitor = "sentinel monitor main 127.0.0.1 1 2";
     for (arguments, lines, fault) in [
-        (&["file"][..], "shards 257", "at most 256 shards"),
+        (&["file"][..], "shards 257", "at most 256 workers"),
         (&["file"], &same_port, "both clients and the cluster bus"),
         (&["file"], "bind 127.0.0.1 127.0.0.1", "overlaps"),
         (&["file"], "unixsocket missing/socket", "Unix socket"),
@@ -184,7 +184,7 @@ fn a_configuration_that_fails_late_in_startup_is_a_fault() {
 }
 
 #[test]
-fn the_configuration_of_a_running_server_is_sound() {
+fn configuration_of_a_running_server_passes() {
     let desk = Desk::new();
     let socket = desk.path("socket");
     let node = Start::ringfort(1).option("--unixsocket", socket.to_str().unwrap()).node();

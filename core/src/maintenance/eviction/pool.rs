@@ -6,12 +6,12 @@
 
 use crate::store::{Fingerprint, Hasher};
 
-/// As in Redis.
+/// The capacity of the pool, the same as in Redis.
 const POOL_ENTRIES: usize = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct Pool {
-    /// By rising score.
+    /// Sorted by ascending score.
     candidates: Vec<Candidate>,
 }
 

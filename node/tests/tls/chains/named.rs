@@ -5,7 +5,7 @@ use super::hierarchy::Location::{Both, File, Nowhere, Sent};
 use super::hierarchy::{FUTURE, PAST, Spec, ca, leaf, root};
 use Verdict::{Accepted, OnlyRedisAccepts, Rejected};
 
-/// The texts are part of Ringfort's log message.
+/// The expected outcome of verification. Each string must appear in Ringfort's log message.
 #[derive(Clone, Copy, Debug)]
 enum Verdict {
     Accepted,
@@ -14,7 +14,7 @@ enum Verdict {
     OnlyRedisAccepts(&'static str),
 }
 
-const UNKNOWN: Verdict = Rejected("from no authority that is trusted here");
+const UNKNOWN: Verdict = Rejected("not issued by a trusted CA");
 const NOT_CA: Verdict = Rejected("lacks CA:TRUE");
 const NO_ROOT: Verdict = Rejected("its root CA is not");
 const EXTENDED_USAGE: Verdict = Rejected("extended key usage that excludes");
