@@ -6,9 +6,9 @@
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use ringfort_core::collections::Limits;
 use ringfort_core::rdb::entry::write_entry;
-use ringfort_core::rdb::{AccessHint, Builder, Format, crc64, lzf};
+use ringfort_core::rdb::{AccessHint, DecodeContext, Format, crc64, lzf};
 use ringfort_core::store::{Hasher, StringValue, Value};
-use ringfort_replication::rdb::{Item, Reader, writer};
+use ringfort_replication::rdb::{RdbItem, Reader, writer};
 use std::hint::black_box;
 
 #[global_allocator]
@@ -31,12 +31,12 @@ fn write_all(keys: &[Vec<u8>], expire_at: Option<i64>, to: &mut Vec<u8>) {
 /// Parses an RDB file and returns the number of entries.
 fn read_all(file: &[u8]) -> usize {
     let mut reader =
-        Reader::new(Builder { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() });
+        Reader::new(DecodeContext { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() });
     let mut entries = 0;
     for piece in file.chunks(PIECE_BYTES) {
         reader.push(piece);
         while let Some(item) = reader.next().expect("an RDB") {
-            entries += usize::from(matches!(item, Item::Entry(_)));
+            entries += usize::from(matches!(item, RdbItem::Entry(_)));
         }
     }
     reader.finish().expect("a whole RDB");

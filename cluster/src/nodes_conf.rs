@@ -22,7 +22,7 @@ use crate::id::NodeId;
 use crate::ip_or_name::IpOrName;
 use crate::message::{NodeFlags, Ports};
 use crate::slots::SlotSet;
-use crate::state::{Announced, Node, State};
+use crate::state::{Announced, ClusterState, Node};
 use crate::view::node_line::{FLAG_WORDS, NodeLine};
 
 /// An error in a nodes.conf file.
@@ -42,11 +42,16 @@ impl Display for Error {
 impl std::error::Error for Error {}
 
 /// Returns the contents of nodes.conf for `state`. Nodes still in their handshake are omitted.
-pub fn write(state: &State) -> String {
+pub fn write(state: &ClusterState) -> String {
     let mut text = String::new();
     for node in state.nodes().filter(|node| !node.is_in_handshake()) {
-        let line =
-            NodeLine { state, node, ip: node.ip, port: node.ports.client, names: Names(node) };
+        let line = NodeLine {
+            state,
+            node,
+            ip: node.ip,
+            port: node.ports.client,
+            names: NodeAuxFields(node),
+        };
         writeln!(text, "{line}").expect("writing to a String cannot fail");
     }
     let epochs = (state.current_epoch, state.last_vote_epoch);
@@ -74,9 +79,9 @@ pub fn write(state: &State) -> String {
 }
 
 /// Formats a node's host name and auxiliary fields, in the order that Valkey writes them.
-struct Names<'a>(&'a Node);
+struct NodeAuxFields<'a>(&'a Node);
 
-impl Display for Names<'_> {
+impl Display for NodeAuxFields<'_> {
     fn fmt(&self, out: &mut Formatter) -> fmt::Result {
         let Node { announced, ports, shard_id, .. } = self.0;
         write!(out, ",{}", announced.host_name)?;
@@ -104,13 +109,13 @@ impl Display for Names<'_> {
 }
 
 /// Parses nodes.conf. Returns `None` if the file is empty, as it is between its creation and the
-/// first write. The state's clock is Unix time until [`State::unix_zero_ms`] is set. Redis 7.0
+/// first write. The state's clock is Unix time until [`ClusterState::unix_zero_ms`] is set. Redis 7.0
 /// files have a single client port, which is taken as the TLS port if `tls_bus` is set.
-pub fn parse(file: &[u8], tls_bus: bool) -> Result<Option<State>, Error> {
+pub fn parse(file: &[u8], tls_bus: bool) -> Result<Option<ClusterState>, Error> {
     if file.iter().all(|byte| *byte == b'\n') {
         return Ok(None);
     }
-    let mut found = Found::default();
+    let mut found = ParsedFile::default();
     let mut line = 0;
     for bytes in file.split_inclusive(|byte| *byte == b'\n') {
         line += 1;
@@ -128,7 +133,7 @@ pub fn parse(file: &[u8], tls_bus: bool) -> Result<Option<State>, Error> {
 type Parsed<T> = Result<T, String>;
 
 #[derive(Default)]
-struct Found {
+struct ParsedFile {
     nodes: BTreeMap<NodeId, (Node, SlotSet)>,
     myself: Option<NodeId>,
     migrating: BTreeMap<Slot, NodeId>,
@@ -149,7 +154,7 @@ struct Vars {
     awaits_sync: bool,
 }
 
-impl Found {
+impl ParsedFile {
     fn take_line(&mut self, text: &str, tls_bus: bool) -> Parsed<()> {
         let words: Vec<&str> = text.split_ascii_whitespace().collect();
         match words[..] {
@@ -218,7 +223,7 @@ impl Found {
         Ok(())
     }
 
-    fn finish(mut self) -> Parsed<State> {
+    fn finish(mut self) -> Parsed<ClusterState> {
         let vars = self.vars.ok_or("truncated file: missing the final 'vars' line")?;
         let myself = self.myself.ok_or("no node has the 'myself' flag")?;
         for id in self.without_shard {
@@ -226,7 +231,7 @@ impl Found {
             let shard_id = primary.map_or(id, |(primary, _)| primary.shard_id);
             self.nodes.get_mut(&id).expect("listed").0.shard_id = shard_id;
         }
-        let mut state = State::new(self.nodes[&myself].0.clone());
+        let mut state = ClusterState::new(self.nodes[&myself].0.clone());
         let greatest = self.nodes.values().map(|(node, _)| node.config_epoch).max();
         // The file may have been edited by hand.
         state.current_epoch = vars.current_epoch.max(greatest.unwrap_or(0));

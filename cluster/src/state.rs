@@ -2,7 +2,7 @@
 //! data. The state machine changes it, nodes.conf stores it, and CLUSTER replies are generated from
 //! it.
 //!
-//! Times are in milliseconds on the node's own clock, which starts at zero. [`State::unix_ms`]
+//! Times are in milliseconds on the node's own clock, which starts at zero. [`ClusterState::unix_ms`]
 //! converts them to Unix time.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +17,7 @@ use crate::message::{NodeFlags, Ports, ShardPorts};
 use crate::slots::SlotSet;
 
 #[derive(Clone, Debug)]
-pub struct State {
+pub struct ClusterState {
     myself: NodeId,
     pub current_epoch: u64,
     /// The epoch of the last election in which this node voted.
@@ -182,13 +182,13 @@ impl Node {
     }
 }
 
-impl State {
+impl ClusterState {
     /// Creates a single-node cluster in which `node` is this node. Its slots are ignored; add them
-    /// with [`State::assign`].
-    pub fn new(mut node: Node) -> State {
+    /// with [`ClusterState::assign`].
+    pub fn new(mut node: Node) -> ClusterState {
         node.flags = node.flags.with(NodeFlags::MYSELF);
         (node.slots, node.slots_len) = (SlotSet::default(), 0);
-        State {
+        ClusterState {
             myself: node.id,
             current_epoch: 0,
             last_vote_epoch: 0,
@@ -259,7 +259,7 @@ impl State {
         self.nodes.get_mut(&self.myself).expect("a node knows itself")
     }
 
-    /// Adds or replaces a node. Its slots are ignored; change them with [`State::assign`].
+    /// Adds or replaces a node. Its slots are ignored; change them with [`ClusterState::assign`].
     pub fn insert(&mut self, mut node: Node) {
         let known = self.nodes.get(&node.id);
         node.slots = known.map(|known| known.slots.clone()).unwrap_or_default();
@@ -281,7 +281,7 @@ impl State {
 
     /// Whether node `id` owns exactly `slots`. If so, the node shares their bitmap from now on, so
     /// that the next comparison is free.
-    pub fn owns_just(&mut self, id: NodeId, slots: &SlotSet) -> bool {
+    pub fn owns_exactly(&mut self, id: NodeId, slots: &SlotSet) -> bool {
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.slots == *slots) else {
             return false;
         };
@@ -422,7 +422,7 @@ mod tests {
 
     #[test]
     fn slot_has_one_owner_and_is_unassigned_when_it_is_removed() {
-        let mut state = State::new(Node::new(id(1), NodeFlags::PRIMARY));
+        let mut state = ClusterState::new(Node::new(id(1), NodeFlags::PRIMARY));
         state.insert(Node::new(id(2), NodeFlags::PRIMARY));
         state.assign(slot(7), Some(id(1)));
         state.assign(slot(8), Some(id(2)));

@@ -2,7 +2,7 @@
 //! a worker await the result.
 //!
 //! Each job gets its own thread, because jobs are rare and a pool could fill up with blocked ones.
-//! Jobs that must not fail for lack of threads use a [`Worker`] that is started in advance. The
+//! Jobs that must not fail for lack of threads use a [`BackgroundThread`] that is started in advance. The
 //! result is handed over under a mutex, which is held only to move it.
 
 use std::future::Future;
@@ -21,14 +21,14 @@ use crate::park::Waker;
 /// Polling or taking the result panics if the job panicked. Polling also panics if the result was
 /// already taken.
 pub struct Pending<R> {
-    slot: Arc<Slot<R>>,
+    slot: Arc<ResultSlot<R>>,
 }
 
-struct Slot<R> {
-    state: Mutex<State<R>>,
+struct ResultSlot<R> {
+    state: Mutex<JobState<R>>,
 }
 
-enum State<R> {
+enum JobState<R> {
     /// The job is running. Holds the waker of the task that awaits it, if any.
     Running(Option<std::task::Waker>),
     Done(R),
@@ -62,15 +62,15 @@ pub fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<Thr
 
 /// A background thread, started in advance, that runs jobs in order. It exits after this handle is
 /// dropped.
-pub struct Worker(mpsc::Sender<Box<dyn FnOnce() + Send>>);
+pub struct BackgroundThread(mpsc::Sender<Box<dyn FnOnce() + Send>>);
 
-impl Worker {
+impl BackgroundThread {
     /// Starts the thread. `name` and errors are as for [`run`].
-    pub fn start(name: &str) -> io::Result<Worker> {
+    pub fn start(name: &str) -> io::Result<BackgroundThread> {
         let (worker, work) = mpsc::channel::<Box<dyn FnOnce() + Send>>();
         let work = move || work.into_iter().for_each(|work| work());
         spawn(name, work)?;
-        Ok(Worker(worker))
+        Ok(BackgroundThread(worker))
     }
 
     /// Like [`run`], but queues the job behind earlier ones on this thread. After one job panics,
@@ -92,36 +92,37 @@ fn awaited<R: Send + 'static>(
     waker: &Waker,
     work: impl FnOnce() -> R + Send + 'static,
 ) -> (Pending<R>, impl FnOnce() + Send + 'static) {
-    let slot = Arc::new(Slot { state: Mutex::new(State::Running(None)) });
-    let finish = Finish { slot: slot.clone(), core: waker.clone(), outcome: State::Panicked };
+    let slot = Arc::new(ResultSlot { state: Mutex::new(JobState::Running(None)) });
+    let finish =
+        CompletionGuard { slot: slot.clone(), core: waker.clone(), outcome: JobState::Panicked };
     (Pending { slot }, move || finish.with(work()))
 }
 
-impl<R> Slot<R> {
-    fn state(&self) -> MutexGuard<'_, State<R>> {
+impl<R> ResultSlot<R> {
+    fn state(&self) -> MutexGuard<'_, JobState<R>> {
         // Poisoning is harmless: no update under this mutex can be left incomplete.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Delivers the outcome when it is dropped, so that a panic is reported too.
-struct Finish<R> {
-    slot: Arc<Slot<R>>,
+struct CompletionGuard<R> {
+    slot: Arc<ResultSlot<R>>,
     core: Waker,
-    outcome: State<R>,
+    outcome: JobState<R>,
 }
 
-impl<R> Finish<R> {
+impl<R> CompletionGuard<R> {
     fn with(mut self, result: R) {
-        self.outcome = State::Done(result);
+        self.outcome = JobState::Done(result);
     }
 }
 
-impl<R> Drop for Finish<R> {
+impl<R> Drop for CompletionGuard<R> {
     fn drop(&mut self) {
-        let outcome = std::mem::replace(&mut self.outcome, State::Taken);
+        let outcome = std::mem::replace(&mut self.outcome, JobState::Taken);
         let before = std::mem::replace(&mut *self.slot.state(), outcome);
-        if let State::Running(Some(waiting)) = before {
+        if let JobState::Running(Some(waiting)) = before {
             waiting.wake();
         }
         self.core.wake();
@@ -133,10 +134,10 @@ impl<R> Pending<R> {
     pub fn try_take(&mut self) -> Option<R> {
         let mut state = self.slot.state();
         match &*state {
-            State::Running(_) | State::Taken => None,
-            State::Panicked => panic!("the blocking work panicked"),
-            State::Done(_) => match std::mem::replace(&mut *state, State::Taken) {
-                State::Done(result) => Some(result),
+            JobState::Running(_) | JobState::Taken => None,
+            JobState::Panicked => panic!("the blocking work panicked"),
+            JobState::Done(_) => match std::mem::replace(&mut *state, JobState::Taken) {
+                JobState::Done(result) => Some(result),
                 _ => unreachable!("matched above"),
             },
         }
@@ -148,12 +149,12 @@ impl<R> Future for Pending<R> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<R> {
         match &mut *self.slot.state() {
-            State::Running(waiting) => {
+            JobState::Running(waiting) => {
                 *waiting = Some(context.waker().clone());
                 return Poll::Pending;
             }
-            State::Taken => panic!("polled after the result was taken"),
-            State::Done(_) | State::Panicked => {}
+            JobState::Taken => panic!("polled after the result was taken"),
+            JobState::Done(_) | JobState::Panicked => {}
         }
         // Only `self` can take the result, so it is still there.
         Poll::Ready(self.try_take().expect("done"))
@@ -216,7 +217,7 @@ mod tests {
     #[test]
     fn background_thread_runs_jobs_in_order() {
         let waker = Waker::new().unwrap();
-        let worker = Worker::start("works").unwrap();
+        let worker = BackgroundThread::start("works").unwrap();
         let (done, order) = channel();
         let mut start = |number: u32| {
             let done = done.clone();
@@ -255,7 +256,7 @@ mod tests {
             let (told, heard) = channel();
             let tell = told.clone();
             let _pending = run(&waker, "blocked", move || tell.send(cpu::allowed_cpus().unwrap()));
-            let worker = Worker::start("works").unwrap();
+            let worker = BackgroundThread::start("works").unwrap();
             let _pending = worker.run(&waker, move || told.send(cpu::allowed_cpus().unwrap()));
             heard.iter().take(2).collect::<Vec<_>>()
         };

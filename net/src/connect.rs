@@ -9,7 +9,7 @@ use std::net::{IpAddr, Shutdown, SocketAddr, TcpStream, ToSocketAddrs};
 use std::os::fd::{OwnedFd, RawFd};
 use std::time::{Duration, Instant};
 
-use ringfort_tls::{Fault, Handshake, Progress};
+use ringfort_tls::{Handshake, HandshakeProgress, TlsError};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use socket2::{Domain, Socket, Type};
 
@@ -61,20 +61,20 @@ fn connect_to(
 }
 
 /// Performs a blocking TLS handshake on a connected socket, taking at most `timeout` in total.
-pub fn shake_hands(
+pub fn perform_handshake(
     socket: OwnedFd,
     mut handshake: Handshake,
     timeout: Duration,
-) -> Result<Stream, Fault> {
+) -> Result<Stream, TlsError> {
     let (mut socket, began) = (TcpStream::from(socket), Instant::now());
-    crate::handshaker::prepare(&socket).map_err(Fault::Io)?;
+    crate::handshaker::prepare(&socket).map_err(TlsError::Io)?;
     loop {
         let awaited = match handshake.advance(&mut socket)? {
-            Progress::Done => return Ok(Stream::with_tls(socket, handshake.finish()?)),
-            Progress::WantsRead => PollFlags::IN,
-            Progress::WantsWrite => PollFlags::OUT,
+            HandshakeProgress::Done => return Ok(Stream::with_tls(socket, handshake.finish()?)),
+            HandshakeProgress::WantsRead => PollFlags::IN,
+            HandshakeProgress::WantsWrite => PollFlags::OUT,
         };
-        let left = timeout.checked_sub(began.elapsed()).ok_or(Fault::TimedOut)?;
+        let left = timeout.checked_sub(began.elapsed()).ok_or(TlsError::TimedOut)?;
         // Ignore the result: the next iteration detects readiness, errors and the timeout.
         let _ = poll(&mut [PollFd::new(&socket, awaited)], Timespec::try_from(left).ok().as_ref());
     }

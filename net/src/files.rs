@@ -28,7 +28,7 @@ type Job = Box<dyn FnOnce() -> Pin<Box<dyn Future<Output = ()>>> + Send>;
 /// A handle to the file executor. Clones share the executor, which exits when the last handle is
 /// dropped and its jobs have finished.
 #[derive(Clone, Debug)]
-pub struct Files {
+pub struct FileExecutor {
     jobs: UnboundedSender<Job>,
 }
 
@@ -45,13 +45,13 @@ const IO_MEMORY_BYTES: usize = 64 << 10;
 /// The minimum locked memory limit, in bytes, with which glommio starts.
 const LOCKED_BYTES_MIN: u64 = 512 << 10;
 
-impl Files {
+impl FileExecutor {
     /// Starts the executor on a thread called `name`. Call it before the workers start, because it
     /// briefly disables huge pages for the process.
     ///
     /// Returns an error message if the locked memory limit is too low, or a thread or ring cannot
     /// be created.
-    pub fn start(name: &str) -> Result<Files, String> {
+    pub fn start(name: &str) -> Result<FileExecutor, String> {
         if let Some(limit) = locked_memory::limit().filter(|limit| *limit < LOCKED_BYTES_MIN) {
             return Err(format!(
                 "the limit on locked memory is {} KiB, at least {} KiB are needed; raise it: ulimit -l, LimitMEMLOCK= of a \
@@ -72,7 +72,7 @@ impl Files {
         without_huge_pages(|| {
             thread::Builder::new().name(name.to_owned()).spawn(run).map_err(no_thread)?;
             outcome.recv().map_err(|_| "the file IO thread exited during startup".to_owned())??;
-            Ok(Files { jobs })
+            Ok(FileExecutor { jobs })
         })
     }
 

@@ -12,7 +12,7 @@ use std::os::fd::OwnedFd;
 use std::sync::{Arc, mpsc};
 
 use futures_channel::oneshot;
-use ringfort_tls::{Fault, Handshake, Progress};
+use ringfort_tls::{Handshake, HandshakeProgress, TlsError};
 use rustix::buffer::spare_capacity;
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::event::{EventfdFlags, eventfd};
@@ -22,23 +22,23 @@ use crate::stream::Stream;
 
 /// A handle to the TLS handshake thread. Dropping it stops the thread.
 pub struct Handshaker {
-    orders: mpsc::Sender<Order>,
+    orders: mpsc::Sender<HandshakerRequest>,
     /// An eventfd that wakes the thread when a request is queued.
     bell: Arc<OwnedFd>,
 }
 
-enum Order {
-    Begin(u64, Box<UnderWay>),
+enum HandshakerRequest {
+    Begin(u64, Box<ActiveHandshake>),
     GiveUp(u64),
     Stop,
 }
 
-struct UnderWay {
+struct ActiveHandshake {
     socket: TcpStream,
     handshake: Handshake,
     /// The events that epoll currently watches the socket for.
     awaited: Option<EventFlags>,
-    outcome: oneshot::Sender<Result<Stream, Fault>>,
+    outcome: oneshot::Sender<Result<Stream, TlsError>>,
 }
 
 /// The epoll token of the wakeup eventfd. All other tokens are handshake numbers.
@@ -71,19 +71,19 @@ impl Handshaker {
         number: u64,
         socket: OwnedFd,
         handshake: Handshake,
-    ) -> impl Future<Output = Result<Stream, Fault>> + use<> {
+    ) -> impl Future<Output = Result<Stream, TlsError>> + use<> {
         let (outcome, awaited) = oneshot::channel();
-        let begun = UnderWay { socket: socket.into(), handshake, awaited: None, outcome };
-        self.order(Order::Begin(number, Box::new(begun)));
-        async { awaited.await.unwrap_or(Err(Fault::TimedOut)) }
+        let begun = ActiveHandshake { socket: socket.into(), handshake, awaited: None, outcome };
+        self.order(HandshakerRequest::Begin(number, Box::new(begun)));
+        async { awaited.await.unwrap_or(Err(TlsError::TimedOut)) }
     }
 
-    /// Aborts a handshake with [`Fault::TimedOut`], unless it has already ended.
+    /// Aborts a handshake with [`TlsError::TimedOut`], unless it has already ended.
     pub fn give_up(&self, number: u64) {
-        self.order(Order::GiveUp(number));
+        self.order(HandshakerRequest::GiveUp(number));
     }
 
-    fn order(&self, order: Order) {
+    fn order(&self, order: HandshakerRequest) {
         // Neither call fails while the thread is running.
         let _ = self.orders.send(order);
         let _ = rustix::io::write(&self.bell, &1u64.to_ne_bytes());
@@ -92,7 +92,7 @@ impl Handshaker {
 
 impl Drop for Handshaker {
     fn drop(&mut self) {
-        self.order(Order::Stop);
+        self.order(HandshakerRequest::Stop);
     }
 }
 
@@ -100,8 +100,8 @@ struct Thread {
     epoll: OwnedFd,
     /// Keeps the eventfd open, because closing it would remove its last wakeup from epoll.
     _bell: Arc<OwnedFd>,
-    orders: mpsc::Receiver<Order>,
-    under_way: HashMap<u64, Box<UnderWay>>,
+    orders: mpsc::Receiver<HandshakerRequest>,
+    under_way: HashMap<u64, Box<ActiveHandshake>>,
 }
 
 impl Thread {
@@ -112,9 +112,11 @@ impl Thread {
         loop {
             while let Ok(order) = self.orders.try_recv() {
                 match order {
-                    Order::Begin(number, begun) => self.watch(number, begun, EventFlags::IN),
-                    Order::GiveUp(number) => drop(self.under_way.remove(&number)),
-                    Order::Stop => return,
+                    HandshakerRequest::Begin(number, begun) => {
+                        self.watch(number, begun, EventFlags::IN)
+                    }
+                    HandshakerRequest::GiveUp(number) => drop(self.under_way.remove(&number)),
+                    HandshakerRequest::Stop => return,
                 }
             }
             // This fails only when a signal interrupts it.
@@ -126,9 +128,9 @@ impl Thread {
     fn advance(&mut self, number: u64) {
         let Some(mut it) = self.under_way.remove(&number) else { return };
         let outcome = match it.handshake.advance(&mut it.socket) {
-            Ok(Progress::WantsRead) => return self.watch(number, it, EventFlags::IN),
-            Ok(Progress::WantsWrite) => return self.watch(number, it, EventFlags::OUT),
-            Ok(Progress::Done) => it.handshake.finish(),
+            Ok(HandshakeProgress::WantsRead) => return self.watch(number, it, EventFlags::IN),
+            Ok(HandshakeProgress::WantsWrite) => return self.watch(number, it, EventFlags::OUT),
+            Ok(HandshakeProgress::Done) => it.handshake.finish(),
             Err(fault) => Err(fault),
         };
         let _ = epoll::delete(&self.epoll, &it.socket);
@@ -136,7 +138,7 @@ impl Thread {
         let _ = it.outcome.send(outcome.map(|tls| Stream::with_tls(socket, tls)));
     }
 
-    fn watch(&mut self, number: u64, mut it: Box<UnderWay>, wanted: EventFlags) {
+    fn watch(&mut self, number: u64, mut it: Box<ActiveHandshake>, wanted: EventFlags) {
         let (socket, data) = (&it.socket, EventData::new_u64(number));
         let watched = match it.awaited.replace(wanted) {
             Some(before) if before == wanted => Ok(()),
@@ -147,7 +149,7 @@ impl Thread {
         };
         match watched {
             Ok(()) => drop(self.under_way.insert(number, it)),
-            Err(error) => drop(it.outcome.send(Err(Fault::Io(error)))),
+            Err(error) => drop(it.outcome.send(Err(TlsError::Io(error)))),
         }
     }
 }

@@ -59,13 +59,13 @@ impl std::error::Error for ListenError {
 /// name. Port 0 lets the system choose; see [`local_address`]. IPv6 sockets do not accept IPv4
 /// connections.
 pub fn listen_tcp(host: &str, port: u16, backlog: i32) -> Result<OwnedFd, ListenError> {
-    listen_tcp_beside(&[], host, port, backlog)
+    listen_tcp_overlapping(&[], host, port, backlog)
 }
 
 /// Like [`listen_tcp`], but succeeds even if this process's sockets `others` already listen on the
 /// port with overlapping addresses (such as `*` and 127.0.0.1). They all have `SO_REUSEPORT` set
 /// only during this call.
-pub fn listen_tcp_beside(
+pub fn listen_tcp_overlapping(
     others: &[RawFd],
     host: &str,
     port: u16,
@@ -293,7 +293,7 @@ mod tests {
         let all = listen_tcp("*", 0, 16).unwrap();
         let port: u16 = local_address(all.as_raw_fd()).rsplit_once(':').unwrap().1.parse().unwrap();
         assert!(listen_tcp("127.0.0.1", port, 16).unwrap_err().is_taken());
-        let one = listen_tcp_beside(&[all.as_raw_fd()], "127.0.0.1", port, 16).unwrap();
+        let one = listen_tcp_overlapping(&[all.as_raw_fd()], "127.0.0.1", port, 16).unwrap();
         assert_eq!(listening_address("127.0.0.1", port), Some(local_address(one.as_raw_fd())));
         for host in ["127.0.0.1", "127.0.0.2", "*"] {
             assert!(listen_tcp(host, port, 16).unwrap_err().is_taken());

@@ -40,7 +40,7 @@ use accept::Listener;
 use encrypted::Encrypted;
 use file::{RingFile, Wait};
 use send::{PieceSending, Send};
-use wait::{Limit, Wake};
+use wait::{WaitTimer, WakeRead};
 
 pub use error::RingError;
 pub use event::{EndReason, Event, RingOptions, Token};
@@ -153,8 +153,8 @@ pub struct Ring {
     /// The number of operations in flight that refer to memory or a file that this ring owns.
     in_flight: usize,
     enters: u64,
-    wake: Option<Wake>,
-    limit: Limit,
+    wake: Option<WakeRead>,
+    limit: WaitTimer,
     piece_sending: PieceSending,
 }
 
@@ -195,7 +195,7 @@ impl Ring {
             in_flight: 0,
             enters: 0,
             wake: None,
-            limit: Limit::new(),
+            limit: WaitTimer::new(),
             piece_sending: PieceSending::new(options.zero_copy_bytes_min),
         })
     }
@@ -279,7 +279,7 @@ impl Ring {
         let Some(connection) = self.connection(slot) else {
             return;
         };
-        connection.say_farewell();
+        connection.send_final_alert();
         connection.encrypted = None;
         connection.closing = true;
         connection.wanted = false;
@@ -303,7 +303,7 @@ impl Ring {
     /// sees the end only when the kernel has finished the operations in flight.
     pub fn hang_up(&mut self, slot: ConnectionSlot) {
         let Some(connection) = self.connection(slot) else { return };
-        connection.say_farewell();
+        connection.send_final_alert();
         if let Some(socket) = &connection.socket {
             let _ = SockRef::from(socket).shutdown(Shutdown::Both);
         }

@@ -42,13 +42,13 @@ impl Stream {
     /// Sends `line` without blocking and closes the connection. A new socket's buffer has room for
     /// a line; if not, the line is dropped.
     pub fn refuse(self, line: &[u8]) {
-        let Some(mut tls) = self.tls else { return send_at_once(&self.socket, line) };
+        let Some(mut tls) = self.tls else { return send_best_effort(&self.socket, line) };
         let records = [tls.cipher.seal(&[line]).ok(), tls.cipher.close()];
-        send_at_once(&self.socket, &records.map(Option::unwrap_or_default).concat());
+        send_best_effort(&self.socket, &records.map(Option::unwrap_or_default).concat());
     }
 }
 
 /// Sends final bytes on a best-effort basis: never blocks, and ignores errors.
-pub(crate) fn send_at_once(socket: &OwnedFd, bytes: &[u8]) {
+pub(crate) fn send_best_effort(socket: &OwnedFd, bytes: &[u8]) {
     let _ = SockRef::from(socket).send_with_flags(bytes, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL);
 }

@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ringfort_net::{ConnectionSlot, EndReason, Event, Ring, RingOptions, Stream, Token, connect};
-use ringfort_tls::testing::{Folder, shake_hands};
-use ringfort_tls::{Callers, Established, Fault};
+use ringfort_tls::testing::{CertificateDirectory, perform_handshake};
+use ringfort_tls::{Established, PeerKind, TlsError};
 
 const SENDER: Token = Token(1);
 const RECEIVER: Token = Token(2);
 
 fn established() -> [Established; 2] {
-    let context = Folder::create().context("node");
-    shake_hands(&context, &context, Callers::Clients).unwrap()
+    let context = CertificateDirectory::create().context("node");
+    perform_handshake(&context, &context, PeerKind::Clients).unwrap()
 }
 
 fn next(ring: &mut Ring) -> Event {
@@ -113,14 +113,15 @@ fn long_send_fails_when_the_peer_closes_and_returns_its_buffer() {
 
 #[test]
 fn outgoing_handshake_fails_on_timeout_and_on_plaintext() {
-    let context = Folder::create().context("node");
+    let context = CertificateDirectory::create().context("node");
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let fault_at = |answer: &[u8], timeout| {
         let socket = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (mut peer, _) = listener.accept().unwrap();
         peer.write_all(answer).unwrap();
-        connect::shake_hands(socket.into(), context.connect("localhost").unwrap(), timeout).err()
+        connect::perform_handshake(socket.into(), context.connect("localhost").unwrap(), timeout)
+            .err()
     };
-    assert!(matches!(fault_at(b"", Duration::from_millis(20)), Some(Fault::TimedOut)));
-    assert!(matches!(fault_at(b"-ERR\r\n", Duration::from_secs(60)), Some(Fault::PlainText)));
+    assert!(matches!(fault_at(b"", Duration::from_millis(20)), Some(TlsError::TimedOut)));
+    assert!(matches!(fault_at(b"-ERR\r\n", Duration::from_secs(60)), Some(TlsError::PlainText)));
 }

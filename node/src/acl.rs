@@ -1,7 +1,7 @@
 //! The ACL command, for every role. Users are part of the configuration, so a change reaches all
 //! workers before the client gets its reply.
 
-use ringfort_core::acl::{BadRule, DEFAULT_NAME, Fault, User, Users};
+use ringfort_core::acl::{BadRule, DEFAULT_NAME, RuleErrorKind, User, Users};
 use ringfort_core::command_table::{Acl, NodeCommand, rows};
 use ringfort_core::error::Error;
 use ringfort_core::resp::args::{Args, OwnedArgs};
@@ -71,7 +71,7 @@ async fn set_user<R: Reconfigure>(client: &Client<R>, args: &Args<'_>) -> Answer
         users.named(name).map_or_else(|| User::new(name, channels), |user| User::clone(user));
     users.put(user.with(args.from(3).iter(), channels).map_err(|BadRule { rule, fault }| {
         Error::text(match fault {
-            Fault::OpenSelector => {
+            RuleErrorKind::OpenSelector => {
                 format!("ERR Unmatched parenthesis in acl selector starting at '{rule}'.")
             }
             _ => format!("ERR Error in ACL SETUSER modifier '{rule}': {fault}"),
@@ -167,7 +167,7 @@ fn dry_run<R: Role>(client: &Client<R>, name: &[u8], given: Args) -> Answer {
         Error::text(format!("ERR {what} '{}' not found", String::from_utf8_lossy(name)))
     };
     let user = server.settings.users.named(name).ok_or_else(|| not_found("User", name))?;
-    let meant = server.settings.meant_by(&given);
+    let meant = server.settings.resolve_rename(&given);
     let command =
         meant.command(R::AUDIENCE, given).ok_or_else(|| not_found("Command", given.at(0)))?;
     if !command.spec.takes(given.len()) {

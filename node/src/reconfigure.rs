@@ -11,7 +11,7 @@ use ringfort_server::tasks::{blocking, blocking_io, on_all_cores, on_core};
 use ringfort_server::{Client, Role, access};
 use ringfort_tls::Context;
 
-use crate::config::{Change, Config, Directive, RewriteError, SetError, SetRights};
+use crate::config::{Config, ConfigChange, Directive, RewriteError, SetContext, SetError};
 use crate::startup;
 
 pub trait Reconfigure: Role {
@@ -30,7 +30,7 @@ pub trait Reconfigure: Role {
     }
 
     /// Validates a CONFIG SET before anything is applied. An error rejects the whole change.
-    async fn validate(_client: &Client<Self>, _change: &Change) -> Result<(), SetError> {
+    async fn validate(_client: &Client<Self>, _change: &ConfigChange) -> Result<(), SetError> {
         Ok(())
     }
 
@@ -93,10 +93,13 @@ pub async fn put_change<R: Reconfigure>(
 }
 
 /// Reopens the TCP listeners for `config`. Runs on worker 0, which accepts connections.
-async fn listen_anew<R: Role>(client: &Client<R>, config: &Config) -> Result<(), CannotListen> {
+async fn reopen_listeners<R: Role>(
+    client: &Client<R>,
+    config: &Config,
+) -> Result<(), CannotListen> {
     let (plain, tls) = (config.network.listen(), config.listen_for_tls());
     on_core(&client.core, 0, move |core| {
-        listeners::listen_anew(&mut core.server_mut().ring, &plain, &tls)
+        listeners::reopen_listeners(&mut core.server_mut().ring, &plain, &tls)
     })
     .await
 }
@@ -120,7 +123,7 @@ async fn set<R: Reconfigure>(client: &Client<R>, args: &OwnedArgs) -> Result<Vec
         return Err(Error::SYNTAX);
     }
     let pairs: Vec<(&[u8], &[u8])> = words.chunks(2).map(|pair| (pair[0], pair[1])).collect();
-    let rights = SetRights {
+    let rights = SetContext {
         local_client: client
             .with_connection(|_, connection| connection.is_local())
             .unwrap_or(false),
@@ -142,12 +145,12 @@ async fn set<R: Reconfigure>(client: &Client<R>, args: &OwnedArgs) -> Result<Vec
         None => None,
     };
     if let Some(name) = moves {
-        let listens = listen_anew(client, &change.config).await;
+        let listens = reopen_listeners(client, &change.config).await;
         listens.map_err(|_| refused(cannot_listen(&change, name)))?;
     }
     if let Err(error) = apply(&change) {
         if moves.is_some() {
-            let _ = listen_anew(client, &old).await;
+            let _ = reopen_listeners(client, &old).await;
         }
         return Err(refused(error));
     }
@@ -186,7 +189,7 @@ fn refused(error: SetError) -> Error {
     Error::text(String::from_utf8_lossy(&error.reply()).into_owned())
 }
 
-fn cannot_listen(change: &Change, name: &str) -> SetError {
+fn cannot_listen(change: &ConfigChange, name: &str) -> SetError {
     let reason = match name {
         "port" | "tls-port" => "Unable to listen on this port. Check server logs.",
         _ => "Failed to bind to specified addresses.",
@@ -194,14 +197,14 @@ fn cannot_listen(change: &Change, name: &str) -> SetError {
     could_not_apply(change, name, reason.to_owned())
 }
 
-pub fn could_not_apply(change: &Change, name: &str, reason: String) -> SetError {
+pub fn could_not_apply(change: &ConfigChange, name: &str, reason: String) -> SetError {
     let directive = change.changed.iter().find(|directive| directive.name == name);
     SetError::could_not_apply(directive.expect("the directive is part of the change"), reason)
 }
 
 /// Applies the process-wide parts of a change: the open file limit, the working directory and
 /// logging. An error leaves the settings as they were.
-fn apply(change: &Change) -> Result<(), SetError> {
+fn apply(change: &ConfigChange) -> Result<(), SetError> {
     let failed = |name: &str, reason: String| could_not_apply(change, name, reason);
     if change.touches("maxclients") {
         let wanted = change.config.clients.maxclients;

@@ -11,7 +11,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use ringfort_tls::Context;
-use ringfort_tls::testing::{self, AUTHORITY, Folder, USUAL, Wish};
+use ringfort_tls::testing::{self, AUTHORITY, CertificateDirectory, CertificateSpec, USUAL};
 
 use crate::client::{Client, ask, expect_ok};
 use crate::error::Failure;
@@ -70,7 +70,8 @@ pub type Results = Record<Plan, (Figure, f64)>;
 
 pub fn run(plan: &Plan, subject: &Program, peers: &[Program]) -> Result<Results, Failure> {
     let shown = |plan: &Plan, program: &Program| {
-        let (mut server, port) = start(plan, program, plan.server_cpu, &Folder::create())?;
+        let (mut server, port) =
+            start(plan, program, plan.server_cpu, &CertificateDirectory::create())?;
         server.command_line = server.command_line.replace(&port.to_string(), "TLS_PORT");
         Ok(server)
     };
@@ -85,7 +86,7 @@ fn start(
     plan: &Plan,
     program: &Program,
     cpu: usize,
-    folder: &Folder,
+    folder: &CertificateDirectory,
 ) -> Result<(Server, u16), Failure> {
     let port = free_port()?;
     // Values that do not compress are sent fastest without the attempt.
@@ -106,7 +107,7 @@ fn start(
 }
 
 fn get(plan: &Plan, program: &Program) -> Measured<Figure> {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     let (server, tls_port) = start(plan, program, plan.server_cpu, &folder)?;
     fill_randomly(&server, GETS.keys, &Values::new(GETS.value_bytes))?;
     let [ca, cert, key] = ["ca.crt", "client.crt", "client.key"].map(|file| folder.path(file));
@@ -129,10 +130,11 @@ fn get(plan: &Plan, program: &Program) -> Measured<Figure> {
 
 fn connect(plan: &Plan, program: &Program, key: Key) -> Measured<Figure> {
     const RSA: &str = "rsa:2048";
-    let folder = Folder::create();
-    folder.issue("ca", Wish { key: RSA, ..AUTHORITY });
+    let folder = CertificateDirectory::create();
+    folder.issue("ca", CertificateSpec { key: RSA, ..AUTHORITY });
     folder.issue("client", USUAL);
-    folder.issue("node", if key == Key::Rsa { Wish { key: RSA, ..USUAL } } else { USUAL });
+    folder
+        .issue("node", if key == Key::Rsa { CertificateSpec { key: RSA, ..USUAL } } else { USUAL });
     let (server, port) = start(plan, program, plan.server_cpu, &folder)?;
     fill_randomly(&server, 1000, &Values::new(GETS.value_bytes))?;
     let (context, made) = (Arc::new(folder.context("client")), Arc::new(AtomicU64::new(0)));
@@ -176,7 +178,7 @@ fn ping_once(context: &Context, port: u16) -> std::io::Result<()> {
 }
 
 fn full_sync(plan: &Plan, program: &Program) -> Measured<Figure> {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     let (primary, port) = start(plan, program, plan.server_cpu, &folder)?;
     let (replica, _) = start(plan, program, plan.load_cpu, &folder)?;
     let keys = plan.data_bytes / SYNCED_VALUE_BYTES as u64;

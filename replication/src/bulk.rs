@@ -29,7 +29,7 @@ const HEADER_BYTES_MAX: usize = 1024;
 
 /// Whether a full sync's payload has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Progress {
+pub enum PayloadProgress {
     /// All pushed bytes belong to the payload, and more are expected.
     More,
     /// The payload ended after `consumed` bytes of this push. The rest is the replication stream.
@@ -79,20 +79,20 @@ impl fmt::Display for BulkError {
 
 impl std::error::Error for BulkError {}
 
-enum State {
+enum BulkState {
     /// Reading the header line. Holds the bytes received so far.
     Header(Vec<u8>),
     Length {
         announced: u64,
         missing: u64,
     },
-    Mark(Box<Mark>),
+    Mark(Box<EofMarker>),
     Done,
 }
 
 /// Extracts the RDB payload of one full sync from the bytes of the link.
 pub struct BulkReader {
-    state: State,
+    state: BulkState,
     announced: Option<u64>,
     /// The number of payload bytes passed on.
     passed: u64,
@@ -102,12 +102,12 @@ pub struct BulkReader {
 
 impl BulkReader {
     pub fn new() -> BulkReader {
-        BulkReader { state: State::Header(Vec::new()), announced: None, passed: 0, ended: None }
+        BulkReader { state: BulkState::Header(Vec::new()), announced: None, passed: 0, ended: None }
     }
 
     /// Whether the header line has been received.
     pub fn has_begun(&self) -> bool {
-        !matches!(self.state, State::Header(_))
+        !matches!(self.state, BulkState::Header(_))
     }
 
     /// Returns the announced length in bytes. Returns `None` before the header, and if an end
@@ -128,14 +128,14 @@ impl BulkReader {
         &mut self,
         bytes: &[u8],
         out: &mut impl FnMut(&[u8]),
-    ) -> Result<Progress, BulkError> {
+    ) -> Result<PayloadProgress, BulkError> {
         let mut rest = bytes;
-        if let State::Header(line) = &mut self.state {
+        if let BulkState::Header(line) = &mut self.state {
             match take_line(line, &mut rest)? {
-                None => return Ok(Progress::More),
+                None => return Ok(PayloadProgress::More),
                 Some(line) => {
                     self.state = parse_header(&line)?;
-                    if let State::Length { announced, .. } = self.state {
+                    if let BulkState::Length { announced, .. } = self.state {
                         self.announced = Some(announced);
                     }
                 }
@@ -149,17 +149,17 @@ impl BulkReader {
             }
         };
         let consumed = match &mut self.state {
-            State::Header(_) => unreachable!("just parsed"),
-            State::Done => Some(0),
-            State::Length { missing, .. } => {
+            BulkState::Header(_) => unreachable!("just parsed"),
+            BulkState::Done => Some(0),
+            BulkState::Length { missing, .. } => {
                 let now = rest.len().min(usize::try_from(*missing).unwrap_or(usize::MAX));
                 out(&rest[..now]);
                 *missing -= now as u64;
                 (*missing == 0).then_some(now)
             }
-            State::Mark(mark) => mark.push(rest, &mut out),
+            BulkState::Mark(mark) => mark.push(rest, &mut out),
         };
-        if let (State::Mark(mark), Some(ended)) = (&self.state, self.ended) {
+        if let (BulkState::Mark(mark), Some(ended)) = (&self.state, self.ended) {
             let wrong = match consumed {
                 Some(_) => self.passed > ended,
                 // A valid end marker would be complete by now.
@@ -170,10 +170,10 @@ impl BulkReader {
             }
         }
         match consumed {
-            None => Ok(Progress::More),
+            None => Ok(PayloadProgress::More),
             Some(consumed) => {
-                self.state = State::Done;
-                Ok(Progress::Done { consumed: bytes.len() - rest.len() + consumed })
+                self.state = BulkState::Done;
+                Ok(PayloadProgress::Done { consumed: bytes.len() - rest.len() + consumed })
             }
         }
     }
@@ -182,14 +182,14 @@ impl BulkReader {
     /// be called before the framing is complete. Fails if the framing disagrees.
     pub fn payload_ended(&mut self, ended: u64) -> Result<(), BulkError> {
         match &self.state {
-            State::Length { announced, .. } if *announced != ended => {
+            BulkState::Length { announced, .. } if *announced != ended => {
                 return Err(BulkError::WrongLength { announced: *announced, ended });
             }
             // The whole payload has already been passed on.
-            State::Done if ended < self.passed => {
+            BulkState::Done if ended < self.passed => {
                 return Err(BulkError::WrongLength { announced: self.passed, ended });
             }
-            State::Mark(_) if ended < self.passed => return Err(BulkError::WrongMark),
+            BulkState::Mark(_) if ended < self.passed => return Err(BulkError::WrongMark),
             _ => {}
         }
         self.ended = Some(ended);
@@ -199,7 +199,7 @@ impl BulkReader {
     /// Call this when the link is lost. Fails if the payload is incomplete.
     pub fn link_lost(&self) -> Result<(), BulkError> {
         match self.state {
-            State::Done => Ok(()),
+            BulkState::Done => Ok(()),
             _ => Err(BulkError::Cut { received: self.passed }),
         }
     }
@@ -235,18 +235,18 @@ fn take_line(line: &mut Vec<u8>, rest: &mut &[u8]) -> Result<Option<Vec<u8>>, Bu
     }
 }
 
-fn parse_header(line: &[u8]) -> Result<State, BulkError> {
+fn parse_header(line: &[u8]) -> Result<BulkState, BulkError> {
     let text = || String::from_utf8_lossy(line).escape_debug().to_string();
     match line {
         [b'-', ..] => Err(BulkError::Refused(text())),
         [b'$', b'E', b'O', b'F', b':', mark @ ..] => match mark.try_into() {
-            Ok(mark) => Ok(State::Mark(Box::new(Mark::new(mark)))),
+            Ok(mark) => Ok(BulkState::Mark(Box::new(EofMarker::new(mark)))),
             Err(_) => Err(BulkError::WrongHeader(text())),
         },
         [b'$', digits @ ..] => match ringfort_core::text::number::parse_integer(digits) {
             Some(announced @ 0..) => {
                 let announced = announced as u64;
-                Ok(State::Length { announced, missing: announced })
+                Ok(BulkState::Length { announced, missing: announced })
             }
             _ => Err(BulkError::WrongHeader(text())),
         },
@@ -255,16 +255,16 @@ fn parse_header(line: &[u8]) -> Result<State, BulkError> {
 }
 
 /// Searches for the end marker, even if it is split between pushes.
-struct Mark {
+struct EofMarker {
     finder: Finder<'static>,
     /// The last bytes pushed, fewer than the marker's length. The marker may start in them.
     held: Vec<u8>,
 }
 
-impl Mark {
-    fn new(bytes: [u8; MARK_BYTES]) -> Mark {
+impl EofMarker {
+    fn new(bytes: [u8; MARK_BYTES]) -> EofMarker {
         let finder = Finder::new(&bytes).into_owned();
-        Mark { finder, held: Vec::with_capacity(2 * MARK_BYTES) }
+        EofMarker { finder, held: Vec::with_capacity(2 * MARK_BYTES) }
     }
 
     /// Passes the bytes that are certainly payload to `out`. If the marker ends in `bytes`, returns
@@ -314,7 +314,7 @@ mod tests {
         for cut in cuts.windows(2) {
             let progress = reader
                 .push(&wire[cut[0]..cut[1]], &mut |piece| payload.extend_from_slice(piece))?;
-            if let Progress::Done { consumed } = progress {
+            if let PayloadProgress::Done { consumed } = progress {
                 assert_eq!(reader.passed_bytes(), payload.len() as u64);
                 assert_eq!(reader.link_lost(), Ok(()));
                 return Ok((payload, Some(wire[cut[0] + consumed..].to_vec())));
@@ -387,7 +387,7 @@ mod tests {
     fn rdb_without_its_end_marker_is_rejected() {
         let mut reader = BulkReader::new();
         let wire = [b"$EOF:", &MARK[..], b"\r\nREDIS", &MARK[..39]].concat();
-        assert_eq!(reader.push(&wire, &mut |_| {}), Ok(Progress::More));
+        assert_eq!(reader.push(&wire, &mut |_| {}), Ok(PayloadProgress::More));
         assert_eq!(reader.passed_bytes(), 5);
         assert_eq!(reader.payload_ended(4), Err(BulkError::WrongMark));
         assert_eq!(reader.payload_ended(5), Ok(()));

@@ -45,12 +45,12 @@ const TIMEOUT_TOO_SMALL: Error = Error::new("ERR FAILOVER timeout must be greate
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     Abort,
-    Start(Request),
+    Start(FailoverRequest),
 }
 
 /// The options of a FAILOVER command that starts a failover.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Request {
+pub struct FailoverRequest {
     pub target: Option<Target>,
     /// After the timeout, fail over to the target even if it has not caught up.
     pub force: bool,
@@ -72,7 +72,7 @@ impl Command {
         if args.len() == 2 && args.is(1, "abort") {
             return Ok(Command::Abort);
         }
-        let mut request = Request::default();
+        let mut request = FailoverRequest::default();
         let mut at = 1;
         while at < args.len() {
             let follow = args.len() - at - 1;
@@ -119,7 +119,7 @@ impl Replica {
 
 /// The stage of a failover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
+pub enum FailoverStage {
     NoFailover,
     /// Writes are paused or being paused, and no replica is known to have caught up.
     WaitingForSync,
@@ -127,20 +127,20 @@ pub enum Stage {
     InProgress,
 }
 
-impl Stage {
+impl FailoverStage {
     /// Returns the value of `master_failover_state` in INFO.
     pub fn name(self) -> &'static str {
         match self {
-            Stage::NoFailover => "no-failover",
-            Stage::WaitingForSync => "waiting-for-sync",
-            Stage::InProgress => "failover-in-progress",
+            FailoverStage::NoFailover => "no-failover",
+            FailoverStage::WaitingForSync => "waiting-for-sync",
+            FailoverStage::InProgress => "failover-in-progress",
         }
     }
 }
 
 /// An action for the node to perform. Actions must be performed in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum FailoverAction {
     /// Stop all workers from adding to the replication stream, whether by writes, expiry or
     /// eviction. The end of another pause must not lift this one. Then call
     /// [`Failover::handle_writes_paused`], and only then reply to FAILOVER.
@@ -161,36 +161,36 @@ pub enum Action {
 /// The primary's state machine for the FAILOVER command.
 #[derive(Debug)]
 pub struct Failover {
-    stage: Stage,
-    request: Request,
+    stage: FailoverStage,
+    request: FailoverRequest,
     deadline_ms: Option<u64>,
     /// Writes are paused, so a replica that acknowledges the current offset has caught up.
     paused: bool,
-    actions: VecDeque<Action>,
+    actions: VecDeque<FailoverAction>,
 }
 
 impl Failover {
     pub fn new() -> Failover {
         Failover {
-            stage: Stage::NoFailover,
-            request: Request::default(),
+            stage: FailoverStage::NoFailover,
+            request: FailoverRequest::default(),
             deadline_ms: None,
             paused: false,
             actions: VecDeque::new(),
         }
     }
 
-    pub fn stage(&self) -> Stage {
+    pub fn stage(&self) -> FailoverStage {
         self.stage
     }
 
     /// Returns the time by which [`Failover::tick`] must be called, if any.
     pub fn next_timeout_ms(&self) -> Option<u64> {
-        self.deadline_ms.filter(|_| self.stage == Stage::WaitingForSync)
+        self.deadline_ms.filter(|_| self.stage == FailoverStage::WaitingForSync)
     }
 
     /// Returns the next action to perform.
-    pub fn poll_action(&mut self) -> Option<Action> {
+    pub fn poll_action(&mut self) -> Option<FailoverAction> {
         self.actions.pop_front()
     }
 
@@ -203,7 +203,9 @@ impl Failover {
         now_ms: u64,
     ) -> Result<(), Error> {
         match command {
-            Command::Abort if self.stage == Stage::NoFailover => return Err(NONE_IN_PROGRESS),
+            Command::Abort if self.stage == FailoverStage::NoFailover => {
+                return Err(NONE_IN_PROGRESS);
+            }
             Command::Abort => self.abort("Failover manually aborted"),
             Command::Start(request) => {
                 self.check(&request, is_replica, replicas)?;
@@ -215,7 +217,7 @@ impl Failover {
 
     /// Reports that all workers have paused writes, so `end` is the final replication offset.
     pub fn handle_writes_paused(&mut self, replicas: &[Replica], end: u64) {
-        if self.stage == Stage::WaitingForSync {
+        if self.stage == FailoverStage::WaitingForSync {
             self.paused = true;
             self.handle_acks(replicas, end);
         }
@@ -224,7 +226,7 @@ impl Failover {
     /// Checks whether a replica has caught up, after new acknowledgements. `end` is the replication
     /// log's end offset.
     pub fn handle_acks(&mut self, replicas: &[Replica], end: u64) {
-        if self.stage != Stage::WaitingForSync || !self.paused {
+        if self.stage != FailoverStage::WaitingForSync || !self.paused {
             return;
         }
         let wanted = |replica: &&Replica| {
@@ -256,7 +258,7 @@ impl Failover {
     /// Reports that the target answered PSYNC FAILOVER with +CONTINUE or +FULLRESYNC, so it is now
     /// the primary.
     pub fn handle_granted(&mut self) {
-        if self.stage == Stage::InProgress {
+        if self.stage == FailoverStage::InProgress {
             self.end();
         }
     }
@@ -264,18 +266,18 @@ impl Failover {
     /// Reports that the target answered with an error, or that PSYNC could not be sent. Aborts the
     /// failover. (A link that fails earlier is retried like any replica's, until FAILOVER ABORT.)
     pub fn handle_refused(&mut self) {
-        if self.stage == Stage::InProgress {
+        if self.stage == FailoverStage::InProgress {
             self.abort("Failover target rejected psync request");
         }
     }
 
     fn check(
         &self,
-        request: &Request,
+        request: &FailoverRequest,
         is_replica: bool,
         replicas: &[Replica],
     ) -> Result<(), Error> {
-        if self.stage != Stage::NoFailover {
+        if self.stage != FailoverStage::NoFailover {
             return Err(ALREADY_IN_PROGRESS);
         }
         if is_replica {
@@ -296,40 +298,40 @@ impl Failover {
         Ok(())
     }
 
-    fn start(&mut self, request: Request, now_ms: u64) {
+    fn start(&mut self, request: FailoverRequest, now_ms: u64) {
         self.log(format!("FAILOVER requested to {}.", name(&request)));
         self.deadline_ms = request.timeout_ms.map(|timeout_ms| now_ms.saturating_add(timeout_ms));
         self.request = request;
         self.paused = false;
-        self.stage = Stage::WaitingForSync;
-        self.actions.push_back(Action::PauseWrites);
+        self.stage = FailoverStage::WaitingForSync;
+        self.actions.push_back(FailoverAction::PauseWrites);
     }
 
     fn become_replica(&mut self, host: String, port: u16) {
-        self.stage = Stage::InProgress;
+        self.stage = FailoverStage::InProgress;
         // Record the chosen replica, so that an abort message can name it.
         self.request.target = Some(Target { host: host.clone(), port: port.into() });
-        self.actions.push_back(Action::BecomeReplica { host, port });
+        self.actions.push_back(FailoverAction::BecomeReplica { host, port });
     }
 
     fn abort(&mut self, why: &str) {
         self.log(format!("FAILOVER to {} aborted: {why}", name(&self.request)));
-        if self.stage == Stage::InProgress {
-            self.actions.push_back(Action::BecomePrimary);
+        if self.stage == FailoverStage::InProgress {
+            self.actions.push_back(FailoverAction::BecomePrimary);
         }
         self.end();
     }
 
     fn end(&mut self) {
-        self.stage = Stage::NoFailover;
-        self.request = Request::default();
+        self.stage = FailoverStage::NoFailover;
+        self.request = FailoverRequest::default();
         self.deadline_ms = None;
         self.paused = false;
-        self.actions.push_back(Action::ResumeWrites);
+        self.actions.push_back(FailoverAction::ResumeWrites);
     }
 
     fn log(&mut self, line: String) {
-        self.actions.push_back(Action::Log(line));
+        self.actions.push_back(FailoverAction::Log(line));
     }
 }
 
@@ -339,7 +341,7 @@ impl Default for Failover {
     }
 }
 
-fn name(request: &Request) -> String {
+fn name(request: &FailoverRequest) -> String {
     match &request.target {
         Some(Target { host, port }) => format!("{}:{port}", host.escape_debug()),
         None => "any replica".to_string(),
@@ -421,7 +423,7 @@ mod tests {
         fn actions(&mut self) -> Vec<String> {
             std::iter::from_fn(|| self.failover.poll_action())
                 .map(|action| match action {
-                    Action::Log(line) => line,
+                    FailoverAction::Log(line) => line,
                     action => format!("{action:?}"),
                 })
                 .collect()

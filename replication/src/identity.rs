@@ -108,17 +108,17 @@ impl PsyncRequest {
 
 /// The primary's decision on a PSYNC request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Decision {
+pub enum PsyncDecision {
     /// Reply `+CONTINUE`, and send the log from offset `from`, the number of bytes that the replica
     /// has.
     Continue { from: u64 },
     /// Reply `+FULLRESYNC`, for this reason.
-    Full(Reason),
+    Full(FullSyncReason),
 }
 
 /// The reason why a replica needs a full sync.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reason {
+pub enum FullSyncReason {
     /// The replica requested a full sync.
     Requested,
     /// The replica's replication ID matches neither of this node's.
@@ -134,28 +134,30 @@ pub enum Reason {
     Ahead { asked: i64, end: u64 },
 }
 
-impl Reason {
+impl FullSyncReason {
     /// Returns the log message for this reason. It follows Redis's wording, which users and tests
     /// search for.
     pub fn in_words(&self, replica: &str) -> String {
         let refusal = "Partial resynchronization not accepted:";
         let lack = format!("Unable to partial resync with replica {replica} for lack of backlog");
         match self {
-            Reason::Requested => format!("Full resync requested by replica {replica}"),
-            Reason::OtherHistory { asked, replid, replid2 } => format!(
+            FullSyncReason::Requested => format!("Full resync requested by replica {replica}"),
+            FullSyncReason::OtherHistory { asked, replid, replid2 } => format!(
                 "{refusal} Replication ID mismatch (Replica asked for '{}', my replication IDs are '{replid}' and '{}')",
                 asked.escape_debug(),
                 replid2.unwrap_or(Replid::NONE)
             ),
-            Reason::PastSecondOffset { asked, second_offset } => format!(
+            FullSyncReason::PastSecondOffset { asked, second_offset } => format!(
                 "{refusal} Requested offset for second ID was {asked}, but I can reply up to {second_offset}"
             ),
-            Reason::NoBacklog { asked } => format!("{lack} (Replica request was: {asked})."),
-            Reason::TooOld { asked, first } => format!(
+            FullSyncReason::NoBacklog { asked } => {
+                format!("{lack} (Replica request was: {asked}).")
+            }
+            FullSyncReason::TooOld { asked, first } => format!(
                 "{lack} (Replica request was: {asked}, and the backlog begins at {}).",
                 first + 1
             ),
-            Reason::Ahead { asked, end } => format!(
+            FullSyncReason::Ahead { asked, end } => format!(
                 "Warning: replica {replica} tried to PSYNC with an offset ({asked}) that is greater than the master \
                  replication offset ({end})."
             ),
@@ -194,27 +196,34 @@ impl Identity {
 
     /// Decides between a partial and a full resync for the request `asked`. `log` is the range of
     /// offsets from which the log can be read, or `None` if it is not active.
-    pub fn decide(&self, asked: &PsyncRequest, log: Option<RangeInclusive<u64>>) -> Decision {
+    pub fn decide(&self, asked: &PsyncRequest, log: Option<RangeInclusive<u64>>) -> PsyncDecision {
         match self.place(asked, log) {
-            Ok(from) => Decision::Continue { from },
-            Err(reason) => Decision::Full(reason),
+            Ok(from) => PsyncDecision::Continue { from },
+            Err(reason) => PsyncDecision::Full(reason),
         }
     }
 
-    fn place(&self, asked: &PsyncRequest, log: Option<RangeInclusive<u64>>) -> Result<u64, Reason> {
+    fn place(
+        &self,
+        asked: &PsyncRequest,
+        log: Option<RangeInclusive<u64>>,
+    ) -> Result<u64, FullSyncReason> {
         let next = asked.next;
         if asked.is_fresh() {
-            return Err(Reason::Requested);
+            return Err(FullSyncReason::Requested);
         }
         if !asked.names(&self.replid) {
             match self.replid2 {
                 Some((replid2, second_offset)) if asked.names(&replid2) => {
                     if u64::try_from(next).is_ok_and(|next| next > second_offset) {
-                        return Err(Reason::PastSecondOffset { asked: next, second_offset });
+                        return Err(FullSyncReason::PastSecondOffset {
+                            asked: next,
+                            second_offset,
+                        });
                     }
                 }
                 replid2 => {
-                    return Err(Reason::OtherHistory {
+                    return Err(FullSyncReason::OtherHistory {
                         asked: asked.replid.clone(),
                         replid: self.replid,
                         replid2: replid2.map(|(replid2, _)| replid2),
@@ -222,13 +231,13 @@ impl Identity {
                 }
             }
         }
-        let log = log.ok_or(Reason::NoBacklog { asked: next })?;
+        let log = log.ok_or(FullSyncReason::NoBacklog { asked: next })?;
         let (first, end) = log.into_inner();
         // The replica has all bytes before the one it requests.
         match u64::try_from(next).ok().and_then(|next| next.checked_sub(1)) {
-            Some(from) if from > end => Err(Reason::Ahead { asked: next, end }),
+            Some(from) if from > end => Err(FullSyncReason::Ahead { asked: next, end }),
             Some(from) if from >= first => Ok(from),
-            _ => Err(Reason::TooOld { asked: next, first }),
+            _ => Err(FullSyncReason::TooOld { asked: next, first }),
         }
     }
 
@@ -252,7 +261,7 @@ impl Identity {
 
     /// Forgets the previous replication ID, so that no replica can resync with it. Call it when
     /// that history's bytes or data were dropped.
-    pub fn forget_second(&mut self) {
+    pub fn forget_replid2(&mut self) {
         self.replid2 = None;
     }
 
@@ -285,8 +294,8 @@ mod tests {
         let mut identity = Identity::new(replid(b'a'));
         identity.shift(replid(b'b'), 100);
         let decided = match identity.decide(&request, Some(50..=200)) {
-            Decision::Continue { from } => Ok(from),
-            Decision::Full(reason) => Err(reason.in_words("R")),
+            PsyncDecision::Continue { from } => Ok(from),
+            PsyncDecision::Full(reason) => Err(reason.in_words("R")),
         };
         assert_eq!(
             decided.as_ref().map_err(String::as_str),
@@ -350,9 +359,9 @@ mod tests {
     fn partial_resync_needs_a_backlog() {
         let identity = Identity::new(replid(b'a'));
         let decided = identity.decide(&request(b'a', 1), None);
-        assert_eq!(decided, Decision::Full(Reason::NoBacklog { asked: 1 }));
+        assert_eq!(decided, PsyncDecision::Full(FullSyncReason::NoBacklog { asked: 1 }));
         let decided = identity.decide(&request(b'a', 1), Some(0..=0));
-        assert_eq!(decided, Decision::Continue { from: 0 });
+        assert_eq!(decided, PsyncDecision::Continue { from: 0 });
     }
 
     #[test]
@@ -365,7 +374,7 @@ mod tests {
             (identity.replid(), identity.replid2()),
             (replid(b'b'), Some((replid(b'a'), 11)))
         );
-        identity.forget_second();
+        identity.forget_replid2();
         assert_eq!(identity, Identity::new(replid(b'b')));
     }
 

@@ -45,7 +45,7 @@ const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 
 /// A node's replication log. It starts inactive, and appending to an inactive log does nothing.
 pub struct Log {
-    state: Mutex<State>,
+    state: Mutex<LogState>,
     /// The committed end. This field, `first` and `active` mirror `state`, so that they can be read
     /// without the lock.
     end: AtomicU64,
@@ -55,7 +55,7 @@ pub struct Log {
     memory: Arc<AtomicU64>,
 }
 
-struct State {
+struct LogState {
     chain: Option<Chain>,
     /// The database that the stream has selected, or `None` if a reader may have any database
     /// selected.
@@ -65,7 +65,7 @@ struct State {
 impl Log {
     pub fn new() -> Log {
         Log {
-            state: Mutex::new(State { chain: None, database: None }),
+            state: Mutex::new(LogState { chain: None, database: None }),
             end: AtomicU64::new(0),
             first: AtomicU64::new(0),
             active: AtomicBool::new(false),
@@ -211,17 +211,17 @@ impl Log {
         Some(Reader { inner: self.lock().chain.as_ref()?.reader_at(offset)? })
     }
 
-    fn append(&self, write: impl FnOnce(&mut Piece<'_>)) -> u64 {
+    fn append(&self, write: impl FnOnce(&mut AtomicAppend<'_>)) -> u64 {
         // Check before locking, so that a node without replicas pays only one load.
         if !self.is_active() {
             return self.end();
         }
         let mut state = self.lock();
-        let State { chain, database } = &mut *state;
+        let LogState { chain, database } = &mut *state;
         let Some(chain) = chain else { return self.end() };
         // Discard any partial write from an append that panicked.
         chain.abandon();
-        let mut piece = Piece { chain, database: *database };
+        let mut piece = AtomicAppend { chain, database: *database };
         write(&mut piece);
         *database = piece.database;
         let end = chain.commit();
@@ -229,7 +229,7 @@ impl Log {
         end
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, LogState> {
         // Poisoning is harmless: an append has no visible effect until it is committed.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -253,12 +253,12 @@ impl fmt::Debug for Log {
 }
 
 /// The writer for one atomic append. Readers see none of its bytes until it is committed.
-struct Piece<'c> {
+struct AtomicAppend<'c> {
     chain: &'c mut Chain,
     database: Option<u32>,
 }
 
-impl Piece<'_> {
+impl AtomicAppend<'_> {
     fn effect(&mut self, database: usize, bytes: &[u8]) {
         self.select(database);
         self.chain.write(bytes);

@@ -11,16 +11,16 @@ use ringfort_core::commands::context::Cx;
 use ringfort_core::keyspace::digest;
 use ringfort_core::keyspace::flush;
 use ringfort_core::keyspace::keys::{Caller, Keys};
-use ringfort_core::keyspace::shard::{Policy, Shard};
 use ringfort_core::keyspace::snapshot;
+use ringfort_core::keyspace::view::{Keyspace, MaxmemoryPolicy};
 use ringfort_core::maintenance::active_expiry;
 use ringfort_core::maintenance::eviction;
 use ringfort_core::rdb::{Format, StoredValue, crc64, value};
 use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::resp::{Protocol, Reply};
 use ringfort_core::slot::slot_of;
-use ringfort_core::store::{Captured, Databases, Hasher, Own, OwnedEntry, Value};
-use ringfort_replication::rdb::{Item, Reader, writer};
+use ringfort_core::store::{Databases, Hasher, OwnedEntry, OwnedStripes, SnapshotPart, Value};
+use ringfort_replication::rdb::{RdbItem, Reader, writer};
 
 const DATABASES: usize = 3;
 const START_MS: i64 = 1_700_000_000_000;
@@ -37,7 +37,7 @@ type Streams = BTreeMap<(usize, Vec<u8>), Vec<u8>>;
 
 struct Node {
     /// Each worker's view of the key space.
-    shards: Vec<Shard>,
+    shards: Vec<Keyspace>,
     now: i64,
     /// The commands propagated by all workers since the snapshot point, in order, including
     /// node-wide ones such as FLUSHALL.
@@ -50,10 +50,10 @@ impl Node {
     fn new(shards: usize) -> Node {
         let databases = Databases::new(DATABASES);
         let shard = |core| {
-            let (hasher, own) = (Hasher::new([1, 2, 3, 4]), Own::of_core(core, shards));
-            let mut shard = Shard::of_core(hasher, &databases, own, core as u64 + 1);
+            let (hasher, own) = (Hasher::new([1, 2, 3, 4]), OwnedStripes::of_core(core, shards));
+            let mut shard = Keyspace::of_core(hasher, &databases, own, core as u64 + 1);
             shard.effects.enabled = true;
-            shard.settings.maxmemory_policy = Policy::AllKeysRandom;
+            shard.settings.maxmemory_policy = MaxmemoryPolicy::AllKeysRandom;
             // Use low limits, so that a few elements make a large collection, and a few dozen need
             // several nodes.
             let limits = &mut shard.settings.limits;
@@ -70,11 +70,11 @@ impl Node {
     }
 
     /// Runs `work` on each worker in turn, with all the stripes that it owns locked.
-    fn on_all(&mut self, mut work: impl FnMut(&mut Shard)) {
+    fn on_all(&mut self, mut work: impl FnMut(&mut Keyspace)) {
         for shard in &mut self.shards {
-            assert!(shard.hold().try_take_all(&shard.own.iter().collect()));
+            assert!(shard.hold().try_lock_all(&shard.own.iter().collect()));
             work(shard);
-            shard.let_go();
+            shard.unlock_all();
         }
     }
 
@@ -116,7 +116,7 @@ impl Node {
         let core = self.next % self.shards.len();
         let blocks = command.keys().map(|key| slot_of(key).block());
         let shard = &mut self.shards[core];
-        assert!(shard.hold().try_take_all(&blocks.collect()));
+        assert!(shard.hold().try_lock_all(&blocks.collect()));
         let keys = Keys { shard, database, now: self.now, caller, first: None };
         let mut out = Vec::new();
         let mut cx = Cx::new(keys, Reply::new(&mut out, Protocol::Resp2));
@@ -125,7 +125,7 @@ impl Node {
     }
 
     fn collect(&mut self, shard: usize) {
-        self.shards[shard].let_go();
+        self.shards[shard].unlock_all();
         let effects = self.shards[shard].effects.take();
         self.log.extend(effects.iter().map(|(database, bytes)| (database, bytes.to_vec())));
     }
@@ -299,7 +299,7 @@ struct Stream {
     /// The worker whose last part ended in the middle of an entry. Other workers' parts stay in
     /// `waiting` until it is complete.
     open: Option<usize>,
-    waiting: Vec<(usize, Captured)>,
+    waiting: Vec<(usize, SnapshotPart)>,
 }
 
 impl Stream {
@@ -308,7 +308,7 @@ impl Stream {
         self.bytes.extend_from_slice(frame);
     }
 
-    fn part(&mut self, shard: usize, captured: Captured) {
+    fn part(&mut self, shard: usize, captured: SnapshotPart) {
         self.waiting.push((shard, captured));
         let fits = |open: Option<usize>, shard| open.is_none_or(|open| open == shard);
         while let Some(at) = self.waiting.iter().position(|(shard, _)| fits(self.open, *shard)) {
@@ -318,7 +318,7 @@ impl Stream {
         }
     }
 
-    fn write(&mut self, captured: Captured) {
+    fn write(&mut self, captured: SnapshotPart) {
         if captured.bytes.is_empty() {
             return;
         }
@@ -400,7 +400,7 @@ fn take_step(node: &mut Node, step: &Step, stream: &mut Option<Stream>) {
             let Some(stream) = stream else { return };
             let shard = shard % shards;
             let part = snapshot::step(&mut node.shards[shard], *entries, &mut Vec::new());
-            node.shards[shard].let_go();
+            node.shards[shard].unlock_all();
             if let Some(captured) = part {
                 stream.part(shard, captured);
             }
@@ -431,9 +431,9 @@ fn finish(node: &mut Node, mut stream: Stream) -> Vec<u8> {
     for (number, shard) in node.shards.iter_mut().enumerate() {
         while let Some(captured) = snapshot::step(shard, 50, &mut Vec::new()) {
             stream.part(number, captured);
-            shard.let_go();
+            shard.unlock_all();
         }
-        shard.let_go();
+        shard.unlock_all();
         assert!(!snapshot::is_under_way(shard));
     }
     assert!(stream.open.is_none() && stream.waiting.is_empty());
@@ -450,8 +450,8 @@ fn load(bytes: &[u8], shards: usize, now: i64) -> Node {
     reader.push(bytes);
     while let Some(item) = reader.next().expect("the RDB is valid") {
         match item {
-            Item::Select { database: selected } => database = selected as usize,
-            Item::Entry(entry) => {
+            RdbItem::Select { database: selected } => database = selected as usize,
+            RdbItem::Entry(entry) => {
                 let (key, expire_at) = (&entry.key, entry.expire_at);
                 let new = match entry.value {
                     StoredValue::String(bytes) => OwnedEntry::string(key, &bytes, expire_at, 0),
@@ -465,7 +465,7 @@ fn load(bytes: &[u8], shards: usize, now: i64) -> Node {
                 let target = &mut shard.databases[database];
                 let key = target.hasher().key(&entry.key);
                 assert!(target.insert(&key, new).is_none(), "duplicate key {:?}", entry.key);
-                shard.let_go();
+                shard.unlock_all();
             }
             _ => {}
         }
@@ -508,7 +508,7 @@ fn check(
     before.iter().for_each(|step| take_step(&mut node, step, &mut stream));
     // Run twice, so that the second snapshot starts with entries of the other phase.
     for _ in 0..2 {
-        let (at_cut, streams_at_cut) = (node.contents(), node.streams());
+        let (at_snapshot_point, streams_at_snapshot_point) = (node.contents(), node.streams());
         let mut stream = Some(cut(&mut node, reference, part_bytes, compress));
         during.iter().for_each(|step| take_step(&mut node, step, &mut stream));
         let log = node.log.clone();
@@ -516,10 +516,10 @@ fn check(
         let mut loaded = load(&bytes, 3, node.now);
         assert_eq!(
             loaded.contents(),
-            at_cut,
+            at_snapshot_point,
             "the snapshot differs from the state at the snapshot point"
         );
-        assert_eq!(loaded.streams(), streams_at_cut, "the snapshot's streams differ");
+        assert_eq!(loaded.streams(), streams_at_snapshot_point, "the snapshot's streams differ");
         replay(&mut loaded, &log);
         assert_eq!(
             loaded.contents(),
@@ -542,12 +542,12 @@ fn aborted_snapshot_does_not_affect_the_next_one() {
         while let Some(rest) = snapshot::step(shard, 50, &mut Vec::new()) {
             assert!(rest.bytes.is_empty(), "an aborted snapshot returns no data");
         }
-        shard.let_go();
+        shard.unlock_all();
     }
-    let at_cut = node.contents();
+    let at_snapshot_point = node.contents();
     let stream = cut(&mut node, 0, 1000, false);
     let bytes = finish(&mut node, stream);
-    assert_eq!(load(&bytes, 1, node.now).contents(), at_cut);
+    assert_eq!(load(&bytes, 1, node.now).contents(), at_snapshot_point);
 }
 
 #[test]
@@ -555,7 +555,7 @@ fn value_sent_by_reference_is_unaffected_by_later_writes() {
     let mut node = Node::new(1);
     let set = OwnedArgs::new([b"SET".as_slice(), b"big", &[b'a'; 10_000]]);
     node.run(0, &set.args(), Caller::default());
-    let at_cut = node.contents();
+    let at_snapshot_point = node.contents();
     let mut stream = cut(&mut node, 100, 1, false);
     let captured = snapshot::step(&mut node.shards[0], 1, &mut Vec::new()).unwrap();
     // The part still refers to the value's bytes when SETRANGE modifies the value.
@@ -563,8 +563,8 @@ fn value_sent_by_reference_is_unaffected_by_later_writes() {
     node.run(0, &append.args(), Caller::default());
     stream.part(0, captured);
     let bytes = finish(&mut node, stream);
-    assert_eq!(load(&bytes, 1, node.now).contents(), at_cut);
-    assert_ne!(node.contents(), at_cut);
+    assert_eq!(load(&bytes, 1, node.now).contents(), at_snapshot_point);
+    assert_ne!(node.contents(), at_snapshot_point);
 }
 
 proptest! {

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_core::clients::session::Session;
 use ringfort_net::{Stream, listen};
 
-use crate::connection::{Connection, Purpose};
+use crate::connection::{Connection, ConnectionKind};
 use crate::message::Message;
 use crate::role::Role;
 use crate::server::Server;
@@ -27,9 +27,9 @@ pub fn deal<R: Role>(role: &mut R, stream: Stream) {
     let server = role.server_mut();
     let load = |core: &usize| server.shared.cores[*core].connections.load(Relaxed);
     // Break ties round-robin, so that short-lived connections are spread too.
-    let (next, cores) = (server.next_deal, server.cores);
+    let (next, cores) = (server.next_worker, server.cores);
     let to = (0..cores).map(|step| (next + step) % cores).min_by_key(load).expect("one worker");
-    server.next_deal = (to + 1) % cores;
+    server.next_worker = (to + 1) % cores;
     server.shared.cores[to].connections.fetch_add(1, Relaxed);
     if to == server.id {
         server.admit_connection(stream);
@@ -66,7 +66,7 @@ impl<R: Role> Server<R> {
         let mut session = Session::of_client(self.settings.users.default_user());
         session.caller.is_tls = stream.is_tls();
         let certificate = stream.take_certificate();
-        let (index, mut connection) = self.attach(stream, session, Purpose::Client);
+        let (index, mut connection) = self.attach(stream, session, ConnectionKind::Client);
         if let Some(certificate) = certificate {
             self.log_in_by(&certificate, &mut connection);
         }
@@ -79,7 +79,7 @@ impl<R: Role> Server<R> {
         &mut self,
         stream: Stream,
         session: Session,
-        purpose: Purpose<R>,
+        purpose: ConnectionKind<R>,
     ) -> (u32, Box<Connection<R>>) {
         self.shared.clients.fetch_add(1, Relaxed);
         self.shared.cores[self.id].connections.fetch_add(1, Relaxed);
@@ -92,7 +92,7 @@ impl<R: Role> Server<R> {
         &mut self,
         stream: Stream,
         session: Session,
-        purpose: Purpose<R>,
+        purpose: ConnectionKind<R>,
     ) -> (u32, Box<Connection<R>>) {
         let file = stream.as_raw_fd();
         if let Err(error) = listen::configure_connection(file, self.settings.tcp_keepalive_s) {

@@ -138,7 +138,7 @@ fn finish<R: Role>(role: &mut R, index: u32, generation: u32, reply: &[u8]) {
     debug_assert_eq!(connection.wait, Wait::Task);
     connection.write_invalidations();
     connection.wait = Wait::None;
-    if connection.take_reply_wish() {
+    if connection.take_wants_reply() {
         connection.reply_buffer().extend_from_slice(reply);
     }
     connection.release_pushes();

@@ -10,7 +10,7 @@ use ringfort_core::clients::session::{ReplyMode, Session};
 use ringfort_core::resp::Parser;
 use ringfort_net::{ConnectionSlot, Token};
 
-use crate::kept_input::KeptInput;
+use crate::input_buffer::InputBuffer;
 use crate::outgoing::Peer;
 use crate::role::Role;
 use crate::tracking::Invalidations;
@@ -46,7 +46,7 @@ pub enum Unblock {
 
 /// An entry in a connection's ordered queue of pending replies.
 #[derive(Debug)]
-pub enum Owed {
+pub enum QueuedReply {
     /// The command is running remotely. `silent` means that its reply is discarded (CLIENT REPLY).
     Waiting {
         silent: bool,
@@ -55,7 +55,7 @@ pub enum Owed {
 }
 
 /// The kind of a connection, with the state specific to that kind.
-pub enum Purpose<R: Role> {
+pub enum ConnectionKind<R: Role> {
     /// A client, whose commands are run and answered.
     Client,
     /// A client that has announced itself as a replica (REPLCONF). Its commands are still run and answered.
@@ -69,52 +69,52 @@ pub enum Purpose<R: Role> {
     Peer(Box<Peer>),
 }
 
-impl<R: Role> Purpose<R> {
+impl<R: Role> ConnectionKind<R> {
     #[inline]
     pub fn is_link(&self) -> bool {
-        matches!(self, Purpose::Link(_))
+        matches!(self, ConnectionKind::Link(_))
     }
 
     #[inline]
     pub fn is_replica(&self) -> bool {
-        matches!(self, Purpose::Replica(_))
+        matches!(self, ConnectionKind::Replica(_))
     }
 
     #[inline]
     pub fn is_peer(&self) -> bool {
-        matches!(self, Purpose::Peer(_))
+        matches!(self, ConnectionKind::Peer(_))
     }
 
     /// Returns whether the peer is a client, which expects replies to its commands.
     #[inline]
     pub fn is_client(&self) -> bool {
-        matches!(self, Purpose::Client | Purpose::Announced(_))
+        matches!(self, ConnectionKind::Client | ConnectionKind::Announced(_))
     }
 
     pub fn link(&self) -> Option<&R::Link> {
         match self {
-            Purpose::Link(link) => Some(link),
+            ConnectionKind::Link(link) => Some(link),
             _ => None,
         }
     }
 
     pub fn link_mut(&mut self) -> Option<&mut R::Link> {
         match self {
-            Purpose::Link(link) => Some(link),
+            ConnectionKind::Link(link) => Some(link),
             _ => None,
         }
     }
 
     pub fn replica(&self) -> Option<&R::Replica> {
         match self {
-            Purpose::Replica(replica) => Some(replica),
+            ConnectionKind::Replica(replica) => Some(replica),
             _ => None,
         }
     }
 
     pub fn replica_mut(&mut self) -> Option<&mut R::Replica> {
         match self {
-            Purpose::Replica(replica) => Some(replica),
+            ConnectionKind::Replica(replica) => Some(replica),
             _ => None,
         }
     }
@@ -122,8 +122,8 @@ impl<R: Role> Purpose<R> {
     /// Turns a replica back into a plain client and returns its replica state. Returns `None` for
     /// other connections.
     pub fn take_replica(&mut self) -> Option<Box<R::Replica>> {
-        match std::mem::replace(self, Purpose::Client) {
-            Purpose::Replica(replica) => Some(replica),
+        match std::mem::replace(self, ConnectionKind::Client) {
+            ConnectionKind::Replica(replica) => Some(replica),
             other => {
                 *self = other;
                 None
@@ -134,8 +134,8 @@ impl<R: Role> Purpose<R> {
     /// Turns a link into a plain client and returns its link state. Returns `None` for other
     /// connections.
     pub fn take_link(&mut self) -> Option<Box<R::Link>> {
-        match std::mem::replace(self, Purpose::Client) {
-            Purpose::Link(link) => Some(link),
+        match std::mem::replace(self, ConnectionKind::Client) {
+            ConnectionKind::Link(link) => Some(link),
             other => {
                 *self = other;
                 None
@@ -146,28 +146,28 @@ impl<R: Role> Purpose<R> {
     /// Returns the replica state that a client builds up with REPLCONF, creating it on first use.
     /// Returns `None` if the connection is not a client.
     pub fn announced(&mut self) -> Option<&mut R::Replica> {
-        if matches!(self, Purpose::Client) {
-            *self = Purpose::Announced(Box::default());
+        if matches!(self, ConnectionKind::Client) {
+            *self = ConnectionKind::Announced(Box::default());
         }
         match self {
-            Purpose::Announced(replica) => Some(replica),
+            ConnectionKind::Announced(replica) => Some(replica),
             _ => None,
         }
     }
 
     /// Turns a client into a replica, keeping what it announced with REPLCONF.
     pub fn become_replica(&mut self) {
-        if let Purpose::Client | Purpose::Announced(_) = self {
-            *self = match std::mem::replace(self, Purpose::Client) {
-                Purpose::Announced(replica) => Purpose::Replica(replica),
-                _ => Purpose::Replica(Box::default()),
+        if let ConnectionKind::Client | ConnectionKind::Announced(_) = self {
+            *self = match std::mem::replace(self, ConnectionKind::Client) {
+                ConnectionKind::Announced(replica) => ConnectionKind::Replica(replica),
+                _ => ConnectionKind::Replica(Box::default()),
             };
         }
     }
 }
 
 thread_local! {
-    /// A pool of empty buffers for [`Owed::Ready`], which nearly every remote command needs.
+    /// A pool of empty buffers for [`QueuedReply::Ready`], which nearly every remote command needs.
     static SPARE_REPLIES: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -194,7 +194,7 @@ fn reuse_reply(mut reply: Vec<u8>) {
 
 /// A short delay of a connection's output, to batch it with pending remote replies.
 #[derive(Clone, Copy, Debug)]
-pub struct Held {
+pub struct OutputDelay {
     /// The sequence number after the last awaited reply.
     end: u64,
     /// The deadline, in monotonic microseconds.
@@ -210,11 +210,11 @@ pub struct Connection<R: Role> {
     pub session: Session,
     pub parser: Parser,
     /// Input that was received but has not run yet.
-    pub input: KeptInput,
+    pub input: InputBuffer,
     /// The bytes for the next send.
     pub output: Vec<u8>,
     /// Replies queued behind a command that runs remotely.
-    pub owed: VecDeque<Owed>,
+    pub owed: VecDeque<QueuedReply>,
     /// Pushes held back until a reply is written, so that a subscription is confirmed before its
     /// first message.
     pub held_pushes: Option<Vec<u8>>,
@@ -227,7 +227,7 @@ pub struct Connection<R: Role> {
     pub owed_first: u64,
     /// The number of commands running remotely.
     pub remote: u32,
-    pub held: Option<Held>,
+    pub held: Option<OutputDelay>,
     pub wait: Wait,
     /// The size of the send in flight.
     pub sending_bytes: usize,
@@ -253,7 +253,7 @@ pub struct Connection<R: Role> {
     /// Since when the output has been over its soft limit.
     pub over_soft_limit_since_ms: Option<u64>,
     pub last_command: &'static str,
-    pub purpose: Purpose<R>,
+    pub purpose: ConnectionKind<R>,
     /// The command (`sync` or `psync`) with which the connection became a replica, if it did.
     pub synced_by: &'static str,
     /// While the client is blocked, the call that CLIENT UNBLOCK completes. `unblocked` records how
@@ -264,9 +264,9 @@ pub struct Connection<R: Role> {
     pub wrote: bool,
     /// The pending output may acknowledge a write by this client. For transactions and scripts, the
     /// role sets this.
-    pub tells_of_writes: bool,
+    pub acknowledges_writes: bool,
     /// The connection's memory use when it was last measured for `maxmemory-clients`.
-    pub weighed_bytes: usize,
+    pub measured_bytes: usize,
     pub commands: u64,
     pub input_bytes: u64,
     pub output_bytes: u64,
@@ -290,7 +290,7 @@ impl<R: Role> Connection<R> {
             slot,
             session,
             parser: Parser::default(),
-            input: KeptInput::default(),
+            input: InputBuffer::default(),
             output: Vec::new(),
             owed: VecDeque::new(),
             held_pushes: None,
@@ -316,13 +316,13 @@ impl<R: Role> Connection<R> {
             active_window: 0,
             over_soft_limit_since_ms: None,
             last_command: "NULL",
-            purpose: Purpose::Client,
+            purpose: ConnectionKind::Client,
             synced_by: "",
             blocked_on: None,
             unblocked: None,
             wrote: false,
-            tells_of_writes: false,
-            weighed_bytes: 0,
+            acknowledges_writes: false,
+            measured_bytes: 0,
             commands: 0,
             input_bytes: 0,
             output_bytes: 0,
@@ -383,7 +383,7 @@ impl<R: Role> Connection<R> {
 
     /// Returns whether the reply to the command that has just finished should be sent, and ends a
     /// CLIENT REPLY SKIP.
-    pub fn take_reply_wish(&mut self) -> bool {
+    pub fn take_wants_reply(&mut self) -> bool {
         match self.session.reply_mode {
             ReplyMode::On | ReplyMode::Skip => true,
             ReplyMode::Off => false,
@@ -397,8 +397,8 @@ impl<R: Role> Connection<R> {
     /// Returns the memory held by output that the client has not yet received, in bytes.
     pub fn output_memory_bytes(&self) -> usize {
         let owed = self.owed.iter().map(|owed| match owed {
-            Owed::Waiting { .. } => 0,
-            Owed::Ready(bytes) => bytes.capacity(),
+            QueuedReply::Waiting { .. } => 0,
+            QueuedReply::Ready(bytes) => bytes.capacity(),
         });
         let held = self.held_pushes.as_ref().map_or(0, Vec::capacity);
         self.output.capacity() + self.sending_bytes + held + owed.sum::<usize>()
@@ -417,11 +417,11 @@ impl<R: Role> Connection<R> {
         if self.owed.is_empty() {
             return &mut self.output;
         }
-        if !matches!(self.owed.back(), Some(Owed::Ready(_))) {
-            self.owed.push_back(Owed::Ready(spare_reply()));
+        if !matches!(self.owed.back(), Some(QueuedReply::Ready(_))) {
+            self.owed.push_back(QueuedReply::Ready(spare_reply()));
         }
         match self.owed.back_mut() {
-            Some(Owed::Ready(bytes)) => bytes,
+            Some(QueuedReply::Ready(bytes)) => bytes,
             _ => unreachable!("just pushed"),
         }
     }
@@ -453,10 +453,10 @@ impl<R: Role> Connection<R> {
     /// Reserves a position for the reply of a remote command, because replies from several nodes
     /// may arrive in any order. Returns its sequence number.
     pub fn owe(&mut self, silent: bool) -> u64 {
-        if let Some(Owed::Ready(last)) = self.owed.back() {
+        if let Some(QueuedReply::Ready(last)) = self.owed.back() {
             self.owed_bytes += last.len();
         }
-        self.owed.push_back(Owed::Waiting { silent });
+        self.owed.push_back(QueuedReply::Waiting { silent });
         self.owed_first + self.owed.len() as u64 - 1
     }
 
@@ -465,7 +465,7 @@ impl<R: Role> Connection<R> {
     pub fn awaits(&self, sequence: u64) -> bool {
         let index = sequence.checked_sub(self.owed_first);
         let owed = index.and_then(|index| self.owed.get(index as usize));
-        matches!(owed, Some(Owed::Waiting { .. }))
+        matches!(owed, Some(QueuedReply::Waiting { .. }))
     }
 
     /// Stores the remote reply with number `sequence`, and moves all replies that are now in order
@@ -473,7 +473,7 @@ impl<R: Role> Connection<R> {
     pub fn settle(&mut self, sequence: u64, reply: &[u8]) {
         self.last_remote_reply_bytes = reply.len();
         let index = (sequence - self.owed_first) as usize;
-        let silent = matches!(self.owed[index], Owed::Waiting { silent: true });
+        let silent = matches!(self.owed[index], QueuedReply::Waiting { silent: true });
         let reply = if silent { &[] } else { reply };
         if index > 0 {
             if index + 1 < self.owed.len() {
@@ -481,13 +481,13 @@ impl<R: Role> Connection<R> {
             }
             let mut kept = spare_reply();
             kept.extend_from_slice(reply);
-            self.owed[index] = Owed::Ready(kept);
+            self.owed[index] = QueuedReply::Ready(kept);
             return;
         }
         self.owed.pop_front();
         self.owed_first += 1;
         self.output.extend_from_slice(reply);
-        while let Some(Owed::Ready(bytes)) = self.owed.front_mut() {
+        while let Some(QueuedReply::Ready(bytes)) = self.owed.front_mut() {
             let bytes = std::mem::take(bytes);
             self.output.extend_from_slice(&bytes);
             if self.owed.len() > 1 {
@@ -510,7 +510,7 @@ impl<R: Role> Connection<R> {
         // The rest of the pipeline is still waiting to run, so the client is not reading these
         // replies yet.
         let stalls = self.wait == Wait::Remote;
-        let held = self.held.get_or_insert(Held { end, until_us: now_us + HELD_US_MAX });
+        let held = self.held.get_or_insert(OutputDelay { end, until_us: now_us + HELD_US_MAX });
         let holds = self.remote > 0
             && (stalls || self.owed_first < held.end)
             && now_us < held.until_us
@@ -525,7 +525,7 @@ impl<R: Role> Connection<R> {
     #[inline]
     pub fn waiting_output_bytes(&self) -> usize {
         let last = match self.owed.back() {
-            Some(Owed::Ready(last)) => last.len(),
+            Some(QueuedReply::Ready(last)) => last.len(),
             _ => 0,
         };
         self.output.len() + self.owed_bytes + last

@@ -20,7 +20,7 @@ pub(crate) struct Connections<R: Role> {
     clients: HashMap<u64, u32>,
     /// Pushes for the connection whose commands are running. It is out of the table, so they wait
     /// until it can take them between two commands.
-    late: Vec<Late>,
+    late: Vec<DeferredPush>,
 }
 
 struct Entry<R: Role> {
@@ -28,7 +28,7 @@ struct Entry<R: Role> {
     connection: Option<Box<Connection<R>>>,
 }
 
-struct Late {
+struct DeferredPush {
     connection: u32,
     resp2: Vec<u8>,
     resp3: Vec<u8>,
@@ -116,8 +116,8 @@ impl<R: Role> Server<R> {
 
     #[inline]
     pub fn put_connection(&mut self, index: u32, mut connection: Box<Connection<R>>) {
-        if self.has_late() {
-            self.take_late(index, &mut connection);
+        if self.has_deferred_pushes() {
+            self.deliver_deferred_pushes(index, &mut connection);
         }
         self.connections.places[index as usize].connection = Some(connection);
     }
@@ -142,7 +142,7 @@ impl<R: Role> Server<R> {
     pub fn push(&mut self, token: Token, push: &mut Push) {
         let Some(index) = self.index_of(token) else { return };
         let Some(connection) = self.connection(index) else {
-            self.connections.late.push(Late {
+            self.connections.late.push(DeferredPush {
                 connection: index,
                 resp2: push.encoded(Protocol::Resp2).to_vec(),
                 resp3: push.encoded(Protocol::Resp3).to_vec(),
@@ -159,13 +159,13 @@ impl<R: Role> Server<R> {
 
     /// Returns whether deferred pushes wait for a connection that is taken out of the table.
     #[inline]
-    pub fn has_late(&self) -> bool {
+    pub fn has_deferred_pushes(&self) -> bool {
         !self.connections.late.is_empty()
     }
 
     /// Delivers the pushes that were deferred while this connection was out of the table.
     #[cold]
-    pub fn take_late(&mut self, index: u32, connection: &mut Connection<R>) {
+    pub fn deliver_deferred_pushes(&mut self, index: u32, connection: &mut Connection<R>) {
         let protocol = connection.session.protocol;
         let mut taken = false;
         self.connections.late.retain(|late| {
@@ -228,9 +228,9 @@ pub(crate) fn close<R: Role>(role: &mut R, index: u32) {
 /// Releases the session's state outside the connection: watches, subscriptions, tracking and
 /// MONITOR.
 pub(crate) fn forget_session<R: Role>(role: &mut R, connection: &mut Connection<R>) {
-    if role.server().has_late() {
+    if role.server().has_deferred_pushes() {
         let index = connection.token.0 as u32;
-        role.server_mut().take_late(index, connection);
+        role.server_mut().deliver_deferred_pushes(index, connection);
     }
     role.forget_session(connection);
     tracking::end(role, connection);

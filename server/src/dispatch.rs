@@ -100,7 +100,7 @@ fn route<R: Role>(
     prepared: &R::Prepared,
 ) -> Flow {
     connection.wrote |= command.spec.may_write();
-    connection.tells_of_writes |= command.spec.flags.has(Flags::WRITE);
+    connection.acknowledges_writes |= command.spec.flags.has(Flags::WRITE);
     role.route(index, connection, command, prepared)
 }
 
@@ -115,9 +115,9 @@ fn dispatch_checked<R: Role>(
 ) -> Flow {
     use SessionCommand::*;
     let spec = command.spec;
-    if role.server().has_late() {
+    if role.server().has_deferred_pushes() {
         // Pushes caused by the previous command go between the two replies.
-        role.server_mut().take_late(index, connection);
+        role.server_mut().deliver_deferred_pushes(index, connection);
     }
     connection.write_invalidations();
     if !connection.session.authenticated && !spec.flags.has(Flags::NO_AUTH) {
@@ -188,7 +188,7 @@ pub(crate) fn answer_unknown<R: Role>(
     };
     if connection.purpose.is_link() {
         let line = String::from_utf8_lossy(args.at(0)).into_owned();
-        role.link_misread(index, connection, &format!("it sent '{line}': {}", error.0));
+        role.on_link_error(index, connection, &format!("it sent '{line}': {}", error.0));
         return Flow::Wait(Wait::None);
     }
     if args.is(0, "post") || args.is(0, "host:") {

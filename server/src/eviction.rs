@@ -27,7 +27,7 @@ pub fn evict_clients<R: Role>(role: &mut R) {
 /// Evicts clients on all workers, and returns once the rest fit `maxmemory-clients`.
 pub async fn enforce_client_limit<R: Role>(core: &Handle<R>) {
     // Workers publish nothing while there is no limit.
-    on_all_cores(core, |role| drop(weigh_and_publish(role.server_mut()))).await;
+    on_all_cores(core, |role| drop(measure_and_publish(role.server_mut()))).await;
     let mut next = Some(core.borrow().server().id);
     while let Some(worker) = next {
         next = on_core(core, worker, evict_own_clients).await;
@@ -39,7 +39,7 @@ pub async fn enforce_client_limit<R: Role>(core: &Handle<R>) {
 fn evict_own_clients<R: Role>(role: &mut R) -> Option<usize> {
     let server = role.server_mut();
     let (limit, own) = (server.settings.client_bytes_max, server.id);
-    let mut clients = weigh_and_publish(server);
+    let mut clients = measure_and_publish(server);
     if limit == 0 {
         return None;
     }
@@ -68,7 +68,7 @@ fn evict_own_clients<R: Role>(role: &mut R) -> Option<usize> {
 
 /// Measures this worker's clients and publishes the totals. Returns the size and index of each
 /// client that counts toward the limit.
-fn weigh_and_publish<R: Role>(server: &mut Server<R>) -> Vec<(usize, u32)> {
+fn measure_and_publish<R: Role>(server: &mut Server<R>) -> Vec<(usize, u32)> {
     let mut clients = Vec::new();
     if server.settings.client_bytes_max > 0 {
         // A client over its hard output limit is closed in this iteration anyway. Counting it would
@@ -81,7 +81,7 @@ fn weigh_and_publish<R: Role>(server: &mut Server<R>) -> Vec<(usize, u32)> {
     }
     for &(bytes, index) in &clients {
         if let Some(connection) = server.connection(index) {
-            connection.weighed_bytes = bytes;
+            connection.measured_bytes = bytes;
         }
     }
     let sizes = || clients.iter().map(|(bytes, _)| *bytes);
@@ -100,7 +100,7 @@ fn evict_client<R: Role>(role: &mut R, index: u32) {
 
 /// Returns whether a client with `bytes` of pending input or invalidations probably puts the node
 /// over `maxmemory-clients`, based on the last measurements.
-pub fn seems_too_much<R: Role>(
+pub fn may_exceed_client_limit<R: Role>(
     server: &Server<R>,
     connection: &Connection<R>,
     bytes: usize,
@@ -110,7 +110,7 @@ pub fn seems_too_much<R: Role>(
         return false;
     }
     let weighed = server.shared.cores.iter().map(|core| core.clients_bytes.load(Relaxed));
-    let grown = connection.memory_bytes().saturating_sub(connection.weighed_bytes);
+    let grown = connection.memory_bytes().saturating_sub(connection.measured_bytes);
     weighed.sum::<u64>() + grown as u64 > limit
 }
 
@@ -124,12 +124,12 @@ pub fn count_output<R: Role>(server: &Server<R>, connection: &mut Connection<R>)
     {
         return false;
     }
-    let grown = connection.memory_bytes().saturating_sub(connection.weighed_bytes);
-    connection.weighed_bytes += grown;
+    let grown = connection.memory_bytes().saturating_sub(connection.measured_bytes);
+    connection.measured_bytes += grown;
     let workers = &server.shared.cores;
     workers[server.id].clients_bytes.fetch_add(grown as u64, Relaxed);
     // Otherwise another worker would mistake one of its own clients for the largest.
-    workers[server.id].largest_client_bytes.fetch_max(connection.weighed_bytes as u64, Release);
+    workers[server.id].largest_client_bytes.fetch_max(connection.measured_bytes as u64, Release);
     grown > 0 && workers.iter().map(|it| it.clients_bytes.load(Relaxed)).sum::<u64>() > limit
 }
 

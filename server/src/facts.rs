@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use crate::role::Role;
 use crate::shared::lock;
-use crate::tasks::{Alone, Handle, Turn, alone, on_all_cores};
+use crate::tasks::{AsyncMutex, AsyncMutexGuard, Handle, alone, on_all_cores};
 
 /// One version of a process-wide value. `number` counts the changes so far.
 #[derive(Debug)]
@@ -29,14 +29,14 @@ impl<T> std::ops::Deref for Version<T> {
 #[derive(Debug)]
 pub struct Fact<T> {
     current: Mutex<Arc<Version<T>>>,
-    changes: Turn,
+    changes: AsyncMutex,
 }
 
 impl<T> Fact<T> {
     pub fn new(value: T) -> Self {
         Fact {
             current: Mutex::new(Arc::new(Version { number: 0, value })),
-            changes: Turn::default(),
+            changes: AsyncMutex::default(),
         }
     }
 
@@ -49,7 +49,7 @@ impl<T> Fact<T> {
 /// previous one.
 pub struct Change<T> {
     fact: Arc<Fact<T>>,
-    _alone: Alone<Fact<T>>,
+    _alone: AsyncMutexGuard<Fact<T>>,
 }
 
 /// Starts a change, after waiting for any other change to this value on any worker.

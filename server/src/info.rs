@@ -72,7 +72,7 @@ pub fn write_title(text: &mut String, section: &str) {
 }
 
 /// The role-specific values in the `server` section of INFO.
-pub struct About<'a> {
+pub struct ProcessInfo<'a> {
     pub shared: &'a Shared,
     pub mode: &'a str,
     pub supervised: &'a str,
@@ -84,7 +84,7 @@ pub struct About<'a> {
 }
 
 /// Appends the common fields of the `server` section, without its title.
-pub fn write_process(text: &mut String, about: &About) {
+pub fn write_process(text: &mut String, about: &ProcessInfo) {
     let wall_ms = ringfort_net::clock::wall_clock_ms();
     let uptime_s = (wall_ms - about.shared.started_ms) / 1000;
     let executable = std::env::current_exe().map(|path| path.display().to_string());

@@ -10,7 +10,7 @@ use crate::connection::{Connection, Wait};
 use crate::dispatch::{Flow, dispatch, reply_to};
 use crate::eviction;
 use crate::http;
-use crate::kept_input::KeptInput;
+use crate::input_buffer::InputBuffer;
 use crate::outgoing;
 use crate::renamed;
 use crate::role::Role;
@@ -37,7 +37,7 @@ pub fn received<R: Role>(role: &mut R, index: u32, data: &[u8]) {
     };
     if connection.input_bytes == 0 && connection.purpose.is_client() && looks_like_tls(data) {
         // A TLS handshake would be parsed as an inline command, and both sides would wait forever.
-        server.complain_of_tls(&connection.peer, &tls::AT_PLAIN_PORT);
+        server.log_tls_failure(&connection.peer, &tls::AT_PLAIN_PORT);
         connection.close_after_reply = true;
     }
     connection.input_bytes += data.len() as u64;
@@ -53,7 +53,7 @@ pub fn received<R: Role>(role: &mut R, index: u32, data: &[u8]) {
         return;
     }
     if connection.purpose.is_link() {
-        role.link_heard(&mut connection, data.len());
+        role.on_link_input(&mut connection, data.len());
     }
     role.server_mut().watch_sending_client(&mut connection);
     if connection.wait == Wait::None && connection.input.is_empty() && !connection.close_after_reply
@@ -72,13 +72,13 @@ pub fn received<R: Role>(role: &mut R, index: u32, data: &[u8]) {
             // Take the buffer from the pool, because it is returned there once its commands have
             // run.
             if connection.input.capacity() == 0 {
-                connection.input = KeptInput::new(role.server_mut().buffers.take());
+                connection.input = InputBuffer::new(role.server_mut().buffers.take());
             }
             connection.input.keep(&data[used..], connection.parser.wanted());
         }
     } else {
         connection.input.keep(data, connection.parser.wanted());
-        if eviction::seems_too_much(role.server(), &connection, connection.input.len()) {
+        if eviction::may_exceed_client_limit(role.server(), &connection, connection.input.len()) {
             role.server_mut().put_connection(index, connection);
             eviction::evict_clients(role);
             let Some(spared) = role.server_mut().take_connection(index) else {
@@ -248,7 +248,7 @@ fn run_input<R: Role>(
         if let Err(error) = parsed {
             role.server_mut().stats.protocol_errors += 1;
             if is_link {
-                role.link_misread(index, connection, &error.text());
+                role.on_link_error(index, connection, &error.text());
                 connection.parser.restart();
                 break;
             }

@@ -98,7 +98,7 @@ pub fn check_apart(plain: &Listen, tls: &Listen) -> Result<(), CannotListen> {
 
 /// Changes the TCP listeners to match `plain` and `tls`. A port that switches between the two keeps
 /// its socket, and existing connections stay open. After an error, the listeners are unchanged.
-pub fn listen_anew(ring: &mut Ring, plain: &Listen, tls: &Listen) -> Result<(), CannotListen> {
+pub fn reopen_listeners(ring: &mut Ring, plain: &Listen, tls: &Listen) -> Result<(), CannotListen> {
     check_apart(plain, tls)?;
     let old = ring.listeners().filter(|(number, file)| *number <= TLS && !listen::is_unix(*file));
     let old: Vec<_> = old.map(|(_, file)| file).collect();
@@ -112,7 +112,7 @@ pub fn listen_anew(ring: &mut Ring, plain: &Listen, tls: &Listen) -> Result<(), 
             same.is_none()
         });
         let opened = opened(missing, |host| {
-            listen::listen_tcp_beside(&old, &host.name, wanted.port, wanted.backlog)
+            listen::listen_tcp_overlapping(&old, &host.name, wanted.port, wanted.backlog)
         })?;
         if kept.len() == kept_before && opened.is_empty() && !wanted.hosts.is_empty() {
             return Err(CannotListen);

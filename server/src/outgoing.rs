@@ -19,7 +19,7 @@ use ringfort_core::propagation::commands::write_command;
 use ringfort_core::resp::{Protocol, ReplyLimits, ReplyParser, Value};
 use ringfort_net::{Stream, connect};
 
-use crate::connection::{Connection, Purpose};
+use crate::connection::{Connection, ConnectionKind};
 use crate::role::Role;
 use crate::server::Server;
 use crate::tasks::{Handle, blocking};
@@ -42,7 +42,7 @@ pub struct Target {
 
 /// The reason why an outgoing command got no reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AskError {
+pub enum OutgoingError {
     /// No connection could be made. The command was not sent.
     Unreachable(String),
     /// Too many commands are already waiting for this target. The command was not sent.
@@ -55,19 +55,19 @@ pub enum AskError {
     Lost(String),
 }
 
-impl fmt::Display for AskError {
+impl fmt::Display for OutgoingError {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            AskError::Unreachable(reason) => write!(out, "not reachable: {reason}"),
-            AskError::Busy => out.write_str("busy: too many commands are waiting for replies"),
-            AskError::Refused(error) => out.write_str(error),
-            AskError::TimedOut => out.write_str("timed out waiting for a reply"),
-            AskError::Lost(reason) => write!(out, "connection lost: {reason}"),
+            OutgoingError::Unreachable(reason) => write!(out, "not reachable: {reason}"),
+            OutgoingError::Busy => out.write_str("busy: too many commands are waiting for replies"),
+            OutgoingError::Refused(error) => out.write_str(error),
+            OutgoingError::TimedOut => out.write_str("timed out waiting for a reply"),
+            OutgoingError::Lost(reason) => write!(out, "connection lost: {reason}"),
         }
     }
 }
 
-impl std::error::Error for AskError {}
+impl std::error::Error for OutgoingError {}
 
 /// The maximum number of commands that may wait for one target.
 const WAITING_MAX: usize = 10_000;
@@ -122,14 +122,14 @@ pub async fn open<R: Role>(
     let name = host.to_owned();
     let opened = blocking(core, move || {
         connect::connect(&name, port, source, timeout).map(|socket| match context {
-            Some(context) => connect::shake_hands(socket, context.connect(&name)?, timeout),
+            Some(context) => connect::perform_handshake(socket, context.connect(&name)?, timeout),
             None => Ok(socket.into()),
         })
     });
     opened.await??.map_err(|fault| {
         // Log TLS errors here, because most callers silently treat a failure as a node that is
         // down.
-        core.borrow_mut().server_mut().complain_of_tls(&format!("{host}:{port}"), &fault);
+        core.borrow_mut().server_mut().log_tls_failure(&format!("{host}:{port}"), &fault);
         io::Error::other(format!("TLS: {fault}"))
     })
 }
@@ -140,14 +140,14 @@ pub(crate) struct Outgoing(HashMap<Target, TargetLink>);
 
 #[derive(Debug, Default)]
 struct TargetLink {
-    state: State,
+    state: TargetState,
     backoff: Backoff,
     /// Commands that wait for the connection to be established.
     unsent: Vec<(Vec<u8>, u64)>,
 }
 
 #[derive(Clone, Debug, Default)]
-enum State {
+enum TargetState {
     #[default]
     Closed,
     Connecting,
@@ -175,10 +175,10 @@ pub struct Peer {
     waiting: VecDeque<(u64, u64)>,
     heard_ms: u64,
     /// The reason why the connection is being closed.
-    fault: Option<AskError>,
+    fault: Option<OutgoingError>,
 }
 
-type Answered = Result<Value, AskError>;
+type Answered = Result<Value, OutgoingError>;
 
 /// Sends a command to `target` and waits at most `timeout_ms` for its reply. An error reply from
 /// the target is returned as a normal value.
@@ -205,14 +205,14 @@ pub async fn ask<'a, R: Role>(
     };
     if connects {
         let (handle, target) = (core.clone(), target.clone());
-        core.borrow_mut().server_mut().spawn(open_way(handle, target, timeout_ms));
+        core.borrow_mut().server_mut().spawn(connect_target(handle, target, timeout_ms));
     }
     match answer.await.downcast::<Answered>() {
         Ok(answered) => *answered,
         // The call timed out.
         Err(_) => {
             let mut role = core.borrow_mut();
-            let (error, hung) = role.server_mut().gave_up(target, number);
+            let (error, hung) = role.server_mut().handle_call_timeout(target, number);
             if let Some(index) = hung {
                 role.close_connection(index);
             }
@@ -233,14 +233,14 @@ pub fn encoded<'a>(command: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
 }
 
 /// Connects and authenticates to `target`, then sends the queued commands.
-async fn open_way<R: Role>(core: Handle<R>, target: Target, timeout_ms: u64) {
+async fn connect_target<R: Role>(core: Handle<R>, target: Target, timeout_ms: u64) {
     let timeout = Duration::from_millis(timeout_ms);
     let opened = open(&core, &target.host, target.port, target.is_tls, None, timeout).await;
     let mut role = core.borrow_mut();
     let server = role.server_mut();
     match opened {
-        Ok(stream) => server.way_opened(target, stream),
-        Err(error) => server.way_closed(&target, &crate::os_error_text(&error)),
+        Ok(stream) => server.target_connected(target, stream),
+        Err(error) => server.target_failed(&target, &crate::os_error_text(&error)),
     }
 }
 
@@ -251,21 +251,21 @@ impl<R: Role> Server<R> {
         target: &Target,
         bytes: Vec<u8>,
         number: u64,
-    ) -> Result<bool, AskError> {
+    ) -> Result<bool, OutgoingError> {
         let now_ms = ringfort_net::clock::monotonic_us() / 1000;
         let link = self.outgoing.0.entry(target.clone()).or_default();
         match &link.state {
-            State::Resting { until_ms, reason } if now_ms < *until_ms => {
-                return Err(AskError::Unreachable(reason.clone()));
+            TargetState::Resting { until_ms, reason } if now_ms < *until_ms => {
+                return Err(OutgoingError::Unreachable(reason.clone()));
             }
-            State::Open { index, generation } => {
+            TargetState::Open { index, generation } => {
                 let (index, generation) = (*index, *generation);
                 let connection = self.connection_of(index, generation);
                 if let Some(connection) = connection
-                    && let Purpose::Peer(peer) = &mut connection.purpose
+                    && let ConnectionKind::Peer(peer) = &mut connection.purpose
                 {
                     if peer.waiting.len() + peer.held.len() >= WAITING_MAX {
-                        return Err(AskError::Busy);
+                        return Err(OutgoingError::Busy);
                     }
                     if peer.greetings > 0 {
                         peer.held.push((bytes, number));
@@ -281,19 +281,19 @@ impl<R: Role> Server<R> {
                 }
                 // The connection has just closed.
             }
-            State::Closed | State::Connecting | State::Resting { .. } => {}
+            TargetState::Closed | TargetState::Connecting | TargetState::Resting { .. } => {}
         }
         let link = self.outgoing.0.get_mut(target).expect("inserted above");
         if link.unsent.len() >= WAITING_MAX {
-            return Err(AskError::Busy);
+            return Err(OutgoingError::Busy);
         }
         link.unsent.push((bytes, number));
-        let connects = !matches!(link.state, State::Connecting);
-        link.state = State::Connecting;
+        let connects = !matches!(link.state, TargetState::Connecting);
+        link.state = TargetState::Connecting;
         Ok(connects)
     }
 
-    fn way_opened(&mut self, target: Target, stream: Stream) {
+    fn target_connected(&mut self, target: Target, stream: Stream) {
         let now_ms = ringfort_net::clock::monotonic_us() / 1000;
         let link = self.outgoing.0.entry(target.clone()).or_default();
         let unsent = std::mem::take(&mut link.unsent);
@@ -328,24 +328,24 @@ impl<R: Role> Server<R> {
         let session = Session::own();
         let target = peer.target.clone();
         let (index, mut connection) =
-            self.attach_own(stream, session, Purpose::Peer(Box::new(peer)));
+            self.attach_own(stream, session, ConnectionKind::Peer(Box::new(peer)));
         connection.output = output;
         self.insert_connection(index, connection);
         self.list_dirty(index);
         let generation = self.generation(index);
-        self.outgoing.0.entry(target).or_default().state = State::Open { index, generation };
+        self.outgoing.0.entry(target).or_default().state = TargetState::Open { index, generation };
     }
 
     /// Marks the target as unreachable. Waiting callers get this error, and so do all others until
     /// the next attempt.
-    fn way_closed(&mut self, target: &Target, reason: &str) {
+    fn target_failed(&mut self, target: &Target, reason: &str) {
         let Some(link) = self.outgoing.0.get_mut(target) else { return };
         let now_ms = ringfort_net::clock::monotonic_us() / 1000;
         let until_ms = now_ms + link.backoff.pause_ms();
         link.backoff.failed();
-        link.state = State::Resting { until_ms, reason: reason.to_owned() };
+        link.state = TargetState::Resting { until_ms, reason: reason.to_owned() };
         for (_, number) in std::mem::take(&mut link.unsent) {
-            let error = AskError::Unreachable(reason.to_owned());
+            let error = OutgoingError::Unreachable(reason.to_owned());
             self.calls.finish(number, Box::new(Answered::Err(error)));
         }
     }
@@ -353,15 +353,21 @@ impl<R: Role> Server<R> {
     /// Handles the timeout of call `number`. Returns its error, and the index of the connection to
     /// close if the server has sent nothing since the request. Closing fails all other calls on it
     /// too. A server that is merely slow keeps its connection.
-    fn gave_up(&mut self, target: &Target, number: u64) -> (AskError, Option<u32>) {
-        let Some(link) = self.outgoing.0.get_mut(target) else { return (AskError::TimedOut, None) };
+    fn handle_call_timeout(
+        &mut self,
+        target: &Target,
+        number: u64,
+    ) -> (OutgoingError, Option<u32>) {
+        let Some(link) = self.outgoing.0.get_mut(target) else {
+            return (OutgoingError::TimedOut, None);
+        };
         if let Some(at) = link.unsent.iter().position(|(_, unsent)| *unsent == number) {
             link.unsent.remove(at);
-            return (AskError::Unreachable("connection timed out".to_owned()), None);
+            return (OutgoingError::Unreachable("connection timed out".to_owned()), None);
         }
-        if let State::Open { index, generation } = link.state
+        if let TargetState::Open { index, generation } = link.state
             && let Some(connection) = self.connection_of(index, generation)
-            && let Purpose::Peer(peer) = &mut connection.purpose
+            && let ConnectionKind::Peer(peer) = &mut connection.purpose
             // A held command is waiting for the first outstanding reply.
             && let Some((_, asked_ms)) = {
                 let is_held = peer.held.iter().any(|(_, held)| *held == number);
@@ -370,10 +376,10 @@ impl<R: Role> Server<R> {
             }
             && peer.heard_ms <= *asked_ms
         {
-            peer.fault = Some(AskError::Lost("the server is not responding".to_owned()));
-            return (AskError::TimedOut, Some(index));
+            peer.fault = Some(OutgoingError::Lost("the server is not responding".to_owned()));
+            return (OutgoingError::TimedOut, Some(index));
         }
-        (AskError::TimedOut, None)
+        (OutgoingError::TimedOut, None)
     }
 }
 
@@ -385,7 +391,7 @@ pub(crate) fn received<R: Role>(
     mut data: &[u8],
 ) -> bool {
     let now_ms = server.now.mono_ms();
-    let Purpose::Peer(peer) = &mut connection.purpose else { return true };
+    let ConnectionKind::Peer(peer) = &mut connection.purpose else { return true };
     peer.heard_ms = now_ms;
     let mut has_output = false;
     while peer.fault.is_none() {
@@ -394,19 +400,19 @@ pub(crate) fn received<R: Role>(
             Ok(Some(Value::Push(_))) => continue,
             Ok(Some(value)) => value,
             Err(error) => {
-                peer.fault = Some(AskError::Lost(error.to_string()));
+                peer.fault = Some(OutgoingError::Lost(error.to_string()));
                 break;
             }
         };
         match peer.waiting.pop_front() {
             None => {
                 let reason = "the server sent an unsolicited reply".to_owned();
-                peer.fault = Some(AskError::Lost(reason));
+                peer.fault = Some(OutgoingError::Lost(reason));
             }
             Some((0, _)) => {
                 if let Value::Error(text) = &value {
                     let text = String::from_utf8_lossy(text).into_owned();
-                    peer.fault = Some(AskError::Refused(text));
+                    peer.fault = Some(OutgoingError::Refused(text));
                     break;
                 }
                 peer.greetings -= 1;
@@ -440,14 +446,14 @@ pub(crate) fn close_unused<R: Role>(role: &mut R) {
     let links = server.outgoing.0.values();
     let open: Vec<u32> = links
         .filter_map(|link| match link.state {
-            State::Open { index, .. } => Some(index),
+            TargetState::Open { index, .. } => Some(index),
             _ => None,
         })
         .collect();
     for index in open {
         let connection = role.server_mut().connection(index);
         let is_unused = connection.is_some_and(|connection| match &connection.purpose {
-            Purpose::Peer(peer) => {
+            ConnectionKind::Peer(peer) => {
                 peer.waiting.is_empty() && now_ms.saturating_sub(peer.heard_ms) >= timeout_ms
             }
             _ => false,
@@ -460,17 +466,17 @@ pub(crate) fn close_unused<R: Role>(role: &mut R) {
 
 /// Fails the calls that wait on an outgoing connection that has closed.
 pub(crate) fn closed<R: Role>(server: &mut Server<R>, connection: &mut Connection<R>) {
-    let Purpose::Peer(peer) = &mut connection.purpose else { return };
+    let ConnectionKind::Peer(peer) = &mut connection.purpose else { return };
     let is_idle = peer.waiting.is_empty() && peer.fault.is_none();
-    let closed = || AskError::Lost("the server closed the connection".to_owned());
+    let closed = || OutgoingError::Lost("the server closed the connection".to_owned());
     let fault = peer.fault.take().unwrap_or_else(closed);
     for (number, _) in peer.waiting.drain(..) {
         server.calls.finish(number, Box::new(Answered::Err(fault.clone())));
     }
     for (_, number) in peer.held.drain(..) {
         let error = match &fault {
-            AskError::Refused(_) => fault.clone(),
-            other => AskError::Unreachable(other.to_string()),
+            OutgoingError::Refused(_) => fault.clone(),
+            other => OutgoingError::Unreachable(other.to_string()),
         };
         server.calls.finish(number, Box::new(Answered::Err(error)));
     }
@@ -478,7 +484,7 @@ pub(crate) fn closed<R: Role>(server: &mut Server<R>, connection: &mut Connectio
         // Servers close idle connections routinely, so do not back off.
         server.outgoing.0.remove(&peer.target);
     } else {
-        server.way_closed(&peer.target, &fault.to_string());
+        server.target_failed(&peer.target, &fault.to_string());
     }
 }
 

@@ -29,13 +29,13 @@ pub(crate) struct Output {
     /// Connections over their soft output limit. Its time may run out while they are otherwise
     /// idle.
     over_soft_limit: Vec<u32>,
-    /// The IDs of clients whose reply was truncated at the output limit; see [`close_overfed`].
-    overfed: Vec<u64>,
+    /// The IDs of clients whose reply was truncated at the output limit; see [`close_on_output_limit`].
+    truncated_clients: Vec<u64>,
 }
 
 /// Sends the output of every connection that has some and has no send in flight.
 pub fn flush<R: Role>(role: &mut R) -> std::io::Result<()> {
-    end_overfed(role);
+    close_truncated_clients(role);
     role.server_mut().name_slow_entries();
     role.before_leaving();
     role.before_flush();
@@ -109,9 +109,10 @@ fn begin_send<R: Role>(role: &mut R, connection: &mut Connection<R>) {
     if let Some(invalidations) = &mut connection.invalidations {
         invalidations.note_send(output.capacity());
     }
-    if connection.tells_of_writes {
+    if connection.acknowledges_writes {
         // Replies that are still outstanding may acknowledge further writes.
-        connection.tells_of_writes = connection.wait == Wait::Task || !connection.owed.is_empty();
+        connection.acknowledges_writes =
+            connection.wait == Wait::Task || !connection.owed.is_empty();
         match role.keep_output(connection, output) {
             Some(now) => output = now,
             None => return,
@@ -164,18 +165,18 @@ fn is_over_soft_limit(
 /// None of that reply is sent. The close is deferred to the flush, because the connection may be
 /// running commands now.
 #[cold]
-pub fn close_overfed<R: Role>(role: &mut R, id: u64) {
-    role.server_mut().output.overfed.push(id);
-    role.post_all(move |role| role.server_mut().output.overfed.push(id));
+pub fn close_on_output_limit<R: Role>(role: &mut R, id: u64) {
+    role.server_mut().output.truncated_clients.push(id);
+    role.post_all(move |role| role.server_mut().output.truncated_clients.push(id));
 }
 
 /// Also runs before messages are served, so that CLIENT LIST never shows such a client.
 #[inline]
-pub(crate) fn end_overfed<R: Role>(role: &mut R) {
-    if role.server().output.overfed.is_empty() {
+pub(crate) fn close_truncated_clients<R: Role>(role: &mut R) {
+    if role.server().output.truncated_clients.is_empty() {
         return;
     }
-    for client in std::mem::take(&mut role.server_mut().output.overfed) {
+    for client in std::mem::take(&mut role.server_mut().output.truncated_clients) {
         if let Some(index) = role.server().client_index(client) {
             role.server_mut().note_output_limit(index);
             role.close_connection(index);

@@ -1,6 +1,6 @@
 //! A published message for delivery to subscribers, encoded lazily and once per protocol version.
 
-use ringfort_core::clients::pubsub::Kind;
+use ringfort_core::clients::pubsub::SubscriptionKind;
 use ringfort_core::resp::{Protocol, Reply};
 
 pub struct Push<'a> {
@@ -14,8 +14,8 @@ pub struct Push<'a> {
 
 impl<'a> Push<'a> {
     /// Creates the message for subscribers of the channel itself.
-    pub fn by_name(kind: Kind, channel: &'a [u8], message: &'a [u8]) -> Self {
-        let word = if kind == Kind::ShardChannel { "smessage" } else { "message" };
+    pub fn by_name(kind: SubscriptionKind, channel: &'a [u8], message: &'a [u8]) -> Self {
+        let word = if kind == SubscriptionKind::ShardChannel { "smessage" } else { "message" };
         Push { word, pattern: None, channel, message, resp2: None, resp3: None }
     }
 
@@ -51,7 +51,7 @@ mod tests {
 
     #[test]
     fn push_is_encoded_for_each_protocol() {
-        let mut push = Push::by_name(Kind::Channel, b"c", b"hi");
+        let mut push = Push::by_name(SubscriptionKind::Channel, b"c", b"hi");
         let resp2 = b"*3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$2\r\nhi\r\n";
         assert_eq!(push.encoded(Protocol::Resp2), resp2);
         assert_eq!(push.encoded(Protocol::Resp3)[..4], *b">3\r\n");
@@ -59,7 +59,7 @@ mod tests {
         let mut push = Push::by_pattern(b"c*", b"c", b"hi");
         let resp3 = b">4\r\n$8\r\npmessage\r\n$2\r\nc*\r\n$1\r\nc\r\n$2\r\nhi\r\n";
         assert_eq!(push.encoded(Protocol::Resp3), resp3);
-        let mut push = Push::by_name(Kind::ShardChannel, b"c", b"");
+        let mut push = Push::by_name(SubscriptionKind::ShardChannel, b"c", b"");
         assert_eq!(push.encoded(Protocol::Resp2), b"*3\r\n$8\r\nsmessage\r\n$1\r\nc\r\n$0\r\n\r\n");
     }
 }

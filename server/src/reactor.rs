@@ -40,7 +40,7 @@ pub fn run<R: Role>(handle: &Handle<R>) -> std::io::Result<()> {
             server.ring.round()?;
             upkeep::note_stand_still(role);
             serve_ring(role);
-            output::end_overfed(role);
+            output::close_truncated_clients(role);
             let drained = serve_mailbox(role);
             upkeep::run_if_due(role);
             role.server_mut().finish_due_calls();
@@ -54,7 +54,7 @@ pub fn run<R: Role>(handle: &Handle<R>) -> std::io::Result<()> {
         // Check the shared flag too: the stop message may be far back in the mailbox, and a failed
         // worker sends none.
         if server.stopped || server.shared.shutting_down.load(Relaxed) {
-            server.shared.let_go();
+            server.shared.unlock_all();
             return Ok(());
         }
         if spin_us != server.settings.spin_us {
@@ -181,7 +181,7 @@ fn peer_ended<R: Role>(role: &mut R, index: u32, reason: EndReason) {
     if let EndReason::Tls(fault) = &reason
         && let Some(peer) = server.connection(index).map(|it| it.peer.clone())
     {
-        server.complain_of_tls(&peer, fault);
+        server.log_tls_failure(&peer, fault);
     }
     let is_blocked = server.connection(index).is_some_and(|it| it.blocked_on.is_some());
     if reason != EndReason::Eof || is_blocked {

@@ -1,7 +1,7 @@
 //! Commands renamed by `rename-command`. They take the path of unknown commands, so that other
 //! commands pay nothing.
 
-use ringfort_core::command_table::{Command, Meant, Renames, lookup};
+use ringfort_core::command_table::{Command, RenameOutcome, Renames, lookup};
 use ringfort_core::resp::args::Args;
 use ringfort_core::resp::{Batch, Limits, Parser};
 
@@ -26,13 +26,15 @@ pub(crate) fn dispatch_unknown<R: Role>(
     connection: &mut Connection<R>,
     args: &Args,
 ) -> Flow {
-    match role.server().settings.meant_by(args) {
-        Meant::Other(meant) => dispatch_as(role, index, connection, &meant.args()),
-        Meant::Nothing if !connection.purpose.is_link() => {
+    match role.server().settings.resolve_rename(args) {
+        RenameOutcome::Other(meant) => dispatch_as(role, index, connection, &meant.args()),
+        RenameOutcome::Nothing if !connection.purpose.is_link() => {
             connection.session.fail_transaction();
             answer_error(role, connection, lookup::unknown_command(args))
         }
-        Meant::Nothing | Meant::Itself => answer_unknown(role, index, connection, args),
+        RenameOutcome::Nothing | RenameOutcome::Itself => {
+            answer_unknown(role, index, connection, args)
+        }
     }
 }
 

@@ -5,13 +5,13 @@ use std::io;
 
 use ringfort_core::clients::pubsub::Subscribers;
 use ringfort_core::clients::session::Session;
-use ringfort_core::command_table::{Audience, Command, Spec};
+use ringfort_core::command_table::{Command, ProcessRole, Spec};
 use ringfort_core::error::Error;
 use ringfort_core::resp::Batch;
 use ringfort_core::resp::args::Args;
 use ringfort_core::tracking::Tracking;
 use ringfort_net::{Stream, Token};
-use ringfort_tls::Callers;
+use ringfort_tls::PeerKind;
 
 use crate::connection::Connection;
 use crate::dispatch::Flow;
@@ -32,7 +32,7 @@ pub trait Role: Sized + 'static {
     type Link: 'static;
 
     /// The set of commands that this role offers to its clients.
-    const AUDIENCE: Audience = Audience::OfData;
+    const AUDIENCE: ProcessRole = ProcessRole::OfData;
     /// Returns whether CLIENT LIST and CLIENT KILL include this link.
     fn is_listed(_link: &Self::Link) -> bool {
         false
@@ -121,7 +121,7 @@ pub trait Role: Sized + 'static {
     fn work(&mut self, _drained: bool) {}
 
     /// Runs the role's periodic work, about ten times per second.
-    fn work_by_the_clock(&mut self) {}
+    fn run_periodic_work(&mut self) {}
 
     /// Called every few seconds. Frees the spare capacity of the role's reusable buffers, which
     /// would otherwise keep the size of the largest command or burst.
@@ -166,7 +166,7 @@ pub trait Role: Sized + 'static {
 
     /// Called when this worker was frozen for the given milliseconds, because the process or its
     /// machine was stopped. It runs before any input that arrived meanwhile.
-    fn stood_still(&mut self, _ms: u64) {}
+    fn on_freeze(&mut self, _ms: u64) {}
 
     /// Called when a pause starts or ends, with whether any is still active; see
     /// [`crate::PauseMode`].
@@ -174,8 +174,8 @@ pub trait Role: Sized + 'static {
 
     /// Returns the kind of peers that connect to a TLS listener, or `None` if the listener has no
     /// TLS.
-    fn tls_callers(&self, listener: usize) -> Option<Callers> {
-        (listener == crate::listeners::TLS).then_some(Callers::Clients)
+    fn tls_callers(&self, listener: usize) -> Option<PeerKind> {
+        (listener == crate::listeners::TLS).then_some(PeerKind::Clients)
     }
 
     /// Handles a new connection. By default it goes to the worker with the fewest connections.
@@ -215,7 +215,7 @@ pub trait Role: Sized + 'static {
     // --- Replicas and links ----------------------------------------------------------------------
 
     /// Called whenever bytes arrive on a link, even if they are not processed yet.
-    fn link_heard(&mut self, _connection: &mut Connection<Self>, _bytes: usize) {}
+    fn on_link_input(&mut self, _connection: &mut Connection<Self>, _bytes: usize) {}
 
     /// Processes bytes received on a link. Returns how many bytes at the end of the data are
     /// commands for the server to run.
@@ -259,7 +259,7 @@ pub trait Role: Sized + 'static {
     fn link_begun(&mut self, _connection: &mut Connection<Self>, _bytes: &[u8]) {}
 
     /// Called when a link delivers an unknown command or invalid RESP.
-    fn link_misread(&mut self, _index: u32, _connection: &mut Connection<Self>, _reason: &str) {}
+    fn on_link_error(&mut self, _index: u32, _connection: &mut Connection<Self>, _reason: &str) {}
 
     /// Flushes the output of a replica or link. Returns false if the connection should be closed.
     fn flush_stream(&mut self, _connection: &mut Connection<Self>) -> bool {

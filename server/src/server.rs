@@ -28,7 +28,7 @@ use crate::shared::Shared;
 use crate::slow::{LatencyMonitor, SlowLog};
 use crate::stalled::StalledClients;
 use crate::tasks::{Calls, Handle, Task, Tasks};
-use crate::tls::{Complaints, Handshakes};
+use crate::tls::{Handshakes, WarningLimiter};
 use crate::upkeep::Upkeep;
 
 /// A worker's cached time.
@@ -92,7 +92,7 @@ pub struct Server<R: Role> {
     pub(crate) buffers: BufferPool,
     pub(crate) outgoing: Outgoing,
     pub(crate) handshakes: Handshakes,
-    pub(crate) complaints: Complaints,
+    pub(crate) complaints: WarningLimiter,
     /// Connections whose input can be resumed.
     pub resume: Vec<u32>,
     pub calls: Calls,
@@ -110,7 +110,7 @@ pub struct Server<R: Role> {
     pub timed_until: Ticks,
     pub(crate) activity: Activity,
     /// The worker that gets the next connection on a tie.
-    pub(crate) next_deal: usize,
+    pub(crate) next_worker: usize,
     /// Set at shutdown to stop the event loop.
     pub stopped: bool,
     // Scratch space for the hot path, reused across iterations.
@@ -141,7 +141,7 @@ impl<R: Role> Server<R> {
             buffers: BufferPool::default(),
             outgoing: Outgoing::default(),
             handshakes: Handshakes::default(),
-            complaints: Complaints::default(),
+            complaints: WarningLimiter::default(),
             resume: Vec::new(),
             calls: Calls::default(),
             new_tasks: Vec::new(),
@@ -155,7 +155,7 @@ impl<R: Role> Server<R> {
             upkeep: Upkeep::default(),
             timed_until: Ticks::now(),
             activity: Activity::default(),
-            next_deal: 0,
+            next_worker: 0,
             stopped: false,
             batch: Batch::default(),
             prepared: Vec::new(),

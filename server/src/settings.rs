@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ringfort_core::acl::Users;
-use ringfort_core::command_table::{Meant, Renames};
+use ringfort_core::command_table::{RenameOutcome, Renames};
 use ringfort_core::resp::Limits;
 use ringfort_core::resp::args::Args;
 
@@ -79,8 +79,8 @@ impl Settings {
     }
 
     #[inline]
-    pub fn meant_by(&self, args: &Args) -> Meant {
-        self.renames.as_ref().map_or(Meant::Itself, |renames| renames.meant_by(args))
+    pub fn resolve_rename(&self, args: &Args) -> RenameOutcome {
+        self.renames.as_ref().map_or(RenameOutcome::Itself, |renames| renames.resolve_rename(args))
     }
 }
 

@@ -86,7 +86,7 @@ impl Shared {
         *lock(&self.kept) = Some(Box::new(thing));
     }
 
-    pub(crate) fn let_go(&self) {
+    pub(crate) fn unlock_all(&self) {
         *lock(&self.kept) = None;
     }
 

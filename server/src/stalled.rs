@@ -37,11 +37,12 @@ impl<R: Role> Server<R> {
     /// Whether a connection has too much unsent output to run another command.
     #[inline]
     pub(crate) fn must_pause_for_output(&mut self, connection: &Connection<R>) -> bool {
-        connection.waiting_output_bytes() > OUTPUT_PAUSE_BYTES && self.has_no_more_room(connection)
+        connection.waiting_output_bytes() > OUTPUT_PAUSE_BYTES
+            && self.is_over_output_allowance(connection)
     }
 
     #[cold]
-    fn has_no_more_room(&mut self, connection: &Connection<R>) -> bool {
+    fn is_over_output_allowance(&mut self, connection: &Connection<R>) -> bool {
         if self.stalled.favored == Some((connection.index(), connection.id)) {
             let allowance_bytes = STALLED_PAUSE_BYTES.max(self.settings.client_bytes_max);
             return connection.waiting_output_bytes() as u64 > allowance_bytes;

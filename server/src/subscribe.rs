@@ -1,6 +1,6 @@
 //! The connection side of pub/sub on one worker: confirming subscriptions and delivering messages.
 
-use ringfort_core::clients::pubsub::{Kind, Subscriber, Subscribers};
+use ringfort_core::clients::pubsub::{Subscriber, Subscribers, SubscriptionKind};
 use ringfort_core::resp::Reply;
 use ringfort_core::store::number_set::NumberSet;
 use ringfort_net::Token;
@@ -29,7 +29,7 @@ impl<R: Role> Connection<R> {
 pub fn register<R: Role>(
     subscribers: &mut Subscribers,
     connection: &mut Connection<R>,
-    kind: Kind,
+    kind: SubscriptionKind,
     change: Change,
     names: &[Box<[u8]>],
     homes: impl Fn(&[u8]) -> NumberSet,
@@ -46,8 +46,8 @@ pub fn register<R: Role>(
             None => reply.null(),
         }
         reply.int(match kind {
-            Kind::ShardChannel => session.shard_subscriptions,
-            Kind::Channel | Kind::Pattern => session.subscriptions,
+            SubscriptionKind::ShardChannel => session.shard_subscriptions,
+            SubscriptionKind::Channel | SubscriptionKind::Pattern => session.subscriptions,
         } as i64);
     };
     if names.is_empty() {
@@ -76,7 +76,7 @@ pub fn register<R: Role>(
 pub fn names<'a>(
     subscribers: &Subscribers,
     subscriber: Subscriber,
-    kind: Kind,
+    kind: SubscriptionKind,
     given: impl ExactSizeIterator<Item = &'a [u8]>,
 ) -> Vec<Box<[u8]>> {
     if given.len() > 0 {
@@ -86,18 +86,23 @@ pub fn names<'a>(
     own.iter().map(|name| (**name).into()).collect()
 }
 
-pub(crate) fn word(kind: Kind, change: Change) -> &'static str {
+pub(crate) fn word(kind: SubscriptionKind, change: Change) -> &'static str {
     match (kind, change) {
-        (Kind::Channel, Change::Join) => "subscribe",
-        (Kind::Channel, Change::Leave) => "unsubscribe",
-        (Kind::Pattern, Change::Join) => "psubscribe",
-        (Kind::Pattern, Change::Leave) => "punsubscribe",
-        (Kind::ShardChannel, Change::Join) => "ssubscribe",
-        (Kind::ShardChannel, Change::Leave) => "sunsubscribe",
+        (SubscriptionKind::Channel, Change::Join) => "subscribe",
+        (SubscriptionKind::Channel, Change::Leave) => "unsubscribe",
+        (SubscriptionKind::Pattern, Change::Join) => "psubscribe",
+        (SubscriptionKind::Pattern, Change::Leave) => "punsubscribe",
+        (SubscriptionKind::ShardChannel, Change::Join) => "ssubscribe",
+        (SubscriptionKind::ShardChannel, Change::Leave) => "sunsubscribe",
     }
 }
 
-fn count<R: Role>(connection: &mut Connection<R>, kind: Kind, change: Change, name: &[u8]) {
+fn count<R: Role>(
+    connection: &mut Connection<R>,
+    kind: SubscriptionKind,
+    change: Change,
+    name: &[u8],
+) {
     /// The memory of a subscription in addition to its name: its entries in the tables of this
     /// worker and the home worker.
     const PLACES_BYTES: usize = 100;
@@ -111,9 +116,9 @@ fn count<R: Role>(connection: &mut Connection<R>, kind: Kind, change: Change, na
         Change::Leave => *count -= 1,
     };
     match kind {
-        Kind::ShardChannel => apply(&mut session.shard_subscriptions),
-        Kind::Channel => apply(&mut session.subscriptions),
-        Kind::Pattern => {
+        SubscriptionKind::ShardChannel => apply(&mut session.shard_subscriptions),
+        SubscriptionKind::Channel => apply(&mut session.subscriptions),
+        SubscriptionKind::Pattern => {
             apply(&mut session.subscriptions);
             apply(&mut session.patterns);
         }
@@ -125,7 +130,7 @@ pub fn deliver<R: Role>(
     server: &mut Server<R>,
     subscribers: &Subscribers,
     home: usize,
-    kind: Kind,
+    kind: SubscriptionKind,
     channel: &[u8],
     message: &[u8],
 ) {
@@ -133,7 +138,7 @@ pub fn deliver<R: Role>(
     for subscriber in subscribers.receivers(kind, channel, home) {
         server.push(Token(subscriber.0), &mut push);
     }
-    if kind == Kind::Channel {
+    if kind == SubscriptionKind::Channel {
         for (pattern, listeners) in subscribers.matching(channel, home) {
             let mut push = Push::by_pattern(pattern, channel, message);
             listeners.for_each(|subscriber| server.push(Token(subscriber.0), &mut push));

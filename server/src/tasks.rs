@@ -256,23 +256,27 @@ pub async fn sleep_ms<R: Role>(core: &Handle<R>, ms: u64) {
 
 /// An async mutex for tasks on any worker. It serializes changes that span several awaits.
 #[derive(Debug, Default)]
-pub struct Turn(AtomicBool);
+pub struct AsyncMutex(AtomicBool);
 
-/// The guard of a [`Turn`], which releases it on drop.
-pub struct Alone<S> {
+/// The guard of a [`AsyncMutex`], which releases it on drop.
+pub struct AsyncMutexGuard<S> {
     owner: Arc<S>,
-    turn: fn(&S) -> &Turn,
+    turn: fn(&S) -> &AsyncMutex,
 }
 
 /// Waits for and locks the async mutex that `turn` selects in `owner`.
-pub async fn alone<R: Role, S>(core: &Handle<R>, owner: Arc<S>, turn: fn(&S) -> &Turn) -> Alone<S> {
+pub async fn alone<R: Role, S>(
+    core: &Handle<R>,
+    owner: Arc<S>,
+    turn: fn(&S) -> &AsyncMutex,
+) -> AsyncMutexGuard<S> {
     while turn(&owner).0.swap(true, Acquire) {
         sleep_ms(core, 1).await;
     }
-    Alone { owner, turn }
+    AsyncMutexGuard { owner, turn }
 }
 
-impl<S> Drop for Alone<S> {
+impl<S> Drop for AsyncMutexGuard<S> {
     fn drop(&mut self) {
         (self.turn)(&self.owner).0.store(false, Release);
     }
@@ -307,11 +311,11 @@ pub async fn on_core<R: Role, T: Send + 'static>(
     if core.borrow().server().id == to {
         return job(&mut core.borrow_mut());
     }
-    at_place(core, CoreId::new(to), job).await
+    call_on(core, CoreId::new(to), job).await
 }
 
 /// Runs `job` on another worker, which may have a different role, and returns its result.
-pub async fn at_place<R: Role, P: Role, T: Send + 'static>(
+pub async fn call_on<R: Role, P: Role, T: Send + 'static>(
     core: &Handle<R>,
     place: CoreId<P>,
     job: impl FnOnce(&mut P) -> T + Send + 'static,

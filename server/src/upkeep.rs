@@ -78,7 +78,7 @@ pub(crate) fn note_stand_still<R: Role>(role: &mut R) {
     let server = role.server();
     let (now_us, due_us) = (server.now.mono_us, server.upkeep.due_us);
     if now_us > due_us + NOTABLE_US && due_us > 0 {
-        role.stood_still((now_us - due_us) / 1000);
+        role.on_freeze((now_us - due_us) / 1000);
     }
 }
 
@@ -96,7 +96,7 @@ pub(crate) fn run_if_due<R: Role>(role: &mut R) {
     if role.server().upkeep.is_paused {
         return;
     }
-    role.work_by_the_clock();
+    role.run_periodic_work();
     close_idle_clients(role);
     tracking::sweep(role);
     outgoing::close_unused(role);

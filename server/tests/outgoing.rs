@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc;
 
 use ringfort_core::resp::Value;
-use ringfort_server::outgoing::{AskError, Target, ask};
+use ringfort_server::outgoing::{OutgoingError, Target, ask};
 use ringfort_server::tasks::sleep_ms;
 use ringfort_server::{Handle, Role, Settings};
 
@@ -61,7 +61,11 @@ fn read_pings(socket: &mut TcpStream, count: usize) {
     assert_eq!(commands, PING.repeat(count));
 }
 
-async fn ping(core: &Handle<Tiny>, target: &Target, timeout_ms: u64) -> Result<Value, AskError> {
+async fn ping(
+    core: &Handle<Tiny>,
+    target: &Target,
+    timeout_ms: u64,
+) -> Result<Value, OutgoingError> {
     ask(core, target, [&b"PING"[..]], timeout_ms).await
 }
 
@@ -70,7 +74,7 @@ async fn ping_until_answered(core: &Handle<Tiny>, target: &Target) -> Value {
     loop {
         match ping(core, target, PATIENCE_MS).await {
             Ok(value) => return value,
-            Err(AskError::Unreachable(_)) => sleep_ms(core, 5).await,
+            Err(OutgoingError::Unreachable(_)) => sleep_ms(core, 5).await,
             Err(error) => panic!("{error}"),
         }
     }
@@ -121,14 +125,14 @@ fn disconnect_or_invalid_reply_fails_callers_and_is_retried() {
     on_a_core(|core| async move {
         let asked = || ping(&core, &target, PATIENCE_MS);
         let (one, two) = futures_util::future::join(asked(), asked()).await;
-        let cut = AskError::Lost("the server closed the connection".to_owned());
+        let cut = OutgoingError::Lost("the server closed the connection".to_owned());
         assert_eq!((one, two), (Err(cut.clone()), Err(cut)));
         // During the backoff no connection is attempted, and the caller gets an error immediately.
         let mut faults = Vec::new();
         let value = loop {
             match asked().await {
                 Ok(value) => break value,
-                Err(AskError::Unreachable(_)) => sleep_ms(&core, 5).await,
+                Err(OutgoingError::Unreachable(_)) => sleep_ms(&core, 5).await,
                 Err(error) => faults.push(error.to_string()),
             }
         };
@@ -158,7 +162,7 @@ fn hung_peer_times_out_and_is_reconnected() {
         },
     ]);
     on_a_core(|core| async move {
-        assert_eq!(ping(&core, &target, 50).await, Err(AskError::TimedOut));
+        assert_eq!(ping(&core, &target, 50).await, Err(OutgoingError::TimedOut));
         assert_eq!(ping_until_answered(&core, &target).await, pong());
     });
 }
@@ -170,7 +174,7 @@ fn unreachable_target_fails_fast_and_is_used_once_it_listens() {
     drop(listener);
     let target = Target { host: "127.0.0.1".to_owned(), port, ..Target::default() };
     on_a_core(move |core| async move {
-        let refused = AskError::Unreachable("Connection refused".to_owned());
+        let refused = OutgoingError::Unreachable("Connection refused".to_owned());
         assert_eq!(ping(&core, &target, PATIENCE_MS).await, Err(refused.clone()));
         assert_eq!(ping(&core, &target, PATIENCE_MS).await, Err(refused));
         let listener = TcpListener::bind(("127.0.0.1", port)).unwrap();
@@ -213,7 +217,7 @@ fn auth_completes_before_any_command_is_sent() {
         // The peer has closed the first connection by now, or does so at the next request.
         let refused = loop {
             match ping(&core, &target, PATIENCE_MS).await {
-                Err(AskError::Refused(reason)) => break reason,
+                Err(OutgoingError::Refused(reason)) => break reason,
                 _ => sleep_ms(&core, 5).await,
             }
         };

@@ -14,7 +14,7 @@ use ringfort_core::clients::session::Session;
 use ringfort_core::command_table::{Command, Spec};
 use ringfort_core::resp::{Batch, ReplyLimits, ReplyParser, Value};
 use ringfort_server::launch::{Start, launch};
-use ringfort_server::tasks::{at_place, sleep_ms};
+use ringfort_server::tasks::{call_on, sleep_ms};
 use ringfort_server::{Connection, CoreId, Flow, Role, Server, Settings, Shared, reactor};
 
 use common::Tiny;
@@ -131,10 +131,10 @@ fn worker_without_clients_runs_while_another_is_busy() {
         let core = Rc::new(RefCell::new(Tiny { server }));
         let handle = Rc::clone(&core);
         core.borrow_mut().server.spawn(async move {
-            let before = at_place(&handle, counter, |counter| counter.count).await;
+            let before = call_on(&handle, counter, |counter| counter.count).await;
             // Simulate a slow command: block this worker until the other one has counted further.
             let during: u32 = hears.iter().find(|count| *count >= before + 3).unwrap();
-            let after = at_place(&handle, counter, |counter| counter.count).await;
+            let after = call_on(&handle, counter, |counter| counter.count).await;
             told.send((before < during, during <= after)).unwrap();
         });
         reactor::run(&core)

@@ -13,7 +13,7 @@ const OK: &[u8] = b"+OK\r\n";
 
 /// The part of a split command that covers the keys of one destination.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Part<P> {
+pub struct CommandPart<P> {
     pub place: P,
     /// The RESP-encoded command, ready to send.
     pub command: Vec<u8>,
@@ -35,7 +35,7 @@ pub struct Gather {
 pub fn take_apart<P: Copy + Eq + std::hash::Hash>(
     command: &Command,
     place_of: impl Fn(&[u8]) -> P,
-) -> Option<(Vec<Part<P>>, Gather)> {
+) -> Option<(Vec<CommandPart<P>>, Gather)> {
     let Command { spec, args } = command;
     // The number of arguments per key, including the key itself.
     let step = match spec.split {
@@ -68,9 +68,9 @@ pub fn take_apart<P: Copy + Eq + std::hash::Hash>(
     let parts = keys_in.into_iter().zip(words).map(|((place, _), words)| {
         let mut command = Vec::new();
         write_command(&mut command, words.into_iter());
-        Part { place, command }
+        CommandPart { place, command }
     });
-    let parts: Vec<Part<P>> = parts.collect();
+    let parts: Vec<CommandPart<P>> = parts.collect();
     let missing = parts.len();
     Some((parts, Gather { split: spec.split, order, replies: vec![Vec::new(); missing], missing }))
 }
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
     use ringfort_core::resp::args::OwnedArgs;
 
-    fn apart(line: &str) -> Option<(Vec<Part<u8>>, Gather)> {
+    fn apart(line: &str) -> Option<(Vec<CommandPart<u8>>, Gather)> {
         let owned = OwnedArgs::new(line.split(' ').map(str::as_bytes));
         let command = Command::of(owned.args()).expect("a command");
         // A key's first byte is its destination.
@@ -131,13 +131,13 @@ mod tests {
     #[track_caller]
     fn check(line: &str, parts: &[&str], replies: &[&str], whole: &str) {
         let (found, mut gather) = apart(line).expect("the command can be split");
-        let expected: Vec<Part<u8>> = parts
+        let expected: Vec<CommandPart<u8>> = parts
             .iter()
             .map(|part| {
                 let words: Vec<&[u8]> = part.split(' ').map(str::as_bytes).collect();
                 let mut command = Vec::new();
                 write_command(&mut command, words.iter().copied());
-                Part { place: words[1][0], command }
+                CommandPart { place: words[1][0], command }
             })
             .collect();
         assert_eq!(found, expected, "{line}");

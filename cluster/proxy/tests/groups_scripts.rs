@@ -15,8 +15,10 @@ use std::time::{Duration, Instant};
 
 use ringfort_core::propagation::commands::write_command;
 use ringfort_core::resp::{ReplyLimits, ReplyParser, Value};
-use ringfort_proxy::groups::scripts::{self, Changed, Expected, Lease, Part, Survey, Version};
-use ringfort_proxy::groups::{Epoch, Group, Location, Record, Slot, Stage};
+use ringfort_proxy::groups::scripts::{
+    self, Changed, Expected, Lease, LeaseRole, Survey, TableVersion,
+};
+use ringfort_proxy::groups::{Epoch, Group, Location, MoveStage, Slot, SlotRecord};
 
 use tables::Tables;
 
@@ -112,17 +114,17 @@ impl Random {
         (0..=self.below(6)).fold(Epoch::default(), |epoch, _| epoch.after(epoch, 7))
     }
 
-    fn record(&mut self) -> Record {
+    fn record(&mut self) -> SlotRecord {
         let mut group = || Group::new(self.below(3) as u16).expect("a valid group number");
         let (from, to) = (group(), group());
         let place = match self.below(5) {
             0 => Location::At(from),
-            1 => Location::Between { stage: Stage::Leaving, from, to },
-            2 => Location::Between { stage: Stage::Closing, from, to },
-            3 => Location::Between { stage: Stage::Reversing, from, to },
-            _ => Location::Between { stage: Stage::Moving, from, to },
+            1 => Location::Between { stage: MoveStage::Leaving, from, to },
+            2 => Location::Between { stage: MoveStage::Closing, from, to },
+            3 => Location::Between { stage: MoveStage::Reversing, from, to },
+            _ => Location::Between { stage: MoveStage::Moving, from, to },
         };
-        Record { epoch: self.epoch(), place }
+        SlotRecord { epoch: self.epoch(), place }
     }
 }
 
@@ -151,7 +153,7 @@ impl Pair {
 
     /// Asserts that both sides agree on the version number and on whether a new incarnation began.
     /// Returns the number.
-    fn note(&mut self, versions: [Version; 2]) -> u64 {
+    fn note(&mut self, versions: [TableVersion; 2]) -> u64 {
         let numbers = versions.each_ref().map(|version| version.number);
         assert_eq!(numbers[0], numbers[1], "versions");
         let is_new = [0, 1].map(|side| versions[side].life != self.lives[side]);
@@ -163,13 +165,13 @@ impl Pair {
 
     fn lease(&mut self, random: &mut Random, lease_ms: u64) {
         let id = format!("p{}", random.below(4));
-        let part = [Part::Guest, Part::Mover, Part::Gone][random.below(3) as usize];
+        let part = [LeaseRole::Guest, LeaseRole::Mover, LeaseRole::Gone][random.below(3) as usize];
         let in_force = random.below(self.number + 1);
         let known = if random.below(2) == 0 { self.number } else { in_force };
         let is_stranger = random.below(5) == 0;
         let replies = self.ask(|life| {
             let life = if is_stranger { String::new() } else { life.to_owned() };
-            scripts::lease(lease_ms, &id, in_force, &Version { life, number: known }, part)
+            scripts::lease(lease_ms, &id, in_force, &TableVersion { life, number: known }, part)
         });
         let [theirs, ours] = replies.each_ref().map(|reply| Lease::read(reply).expect("a lease"));
         let records = |lease: &Lease| {
@@ -200,8 +202,8 @@ impl Pair {
 
     fn survey(&mut self, random: &mut Random, lease_ms: u64) {
         let number = random.below(self.number + 1);
-        let replies =
-            self.ask(|life| scripts::survey(lease_ms, &Version { life: life.to_owned(), number }));
+        let replies = self
+            .ask(|life| scripts::survey(lease_ms, &TableVersion { life: life.to_owned(), number }));
         let [theirs, ours] = replies.map(|reply| match Survey::read(&reply).expect("a survey") {
             Survey::Settled(mut ids) => {
                 ids.sort();
@@ -276,7 +278,7 @@ fn out_of_memory_node_grants_leases() {
     let mut redis = Redis::start();
     redis.ask_words("CONFIG SET maxmemory 1");
     assert!(redis.ask_words("SET key value").is_error());
-    let command = scripts::lease(FOREVER_MS, "p", 0, &Version::default(), Part::Guest);
+    let command = scripts::lease(FOREVER_MS, "p", 0, &TableVersion::default(), LeaseRole::Guest);
     let reply = redis.ask(&command);
     assert!(Lease::read(&reply).is_some(), "{reply:?}");
 }
@@ -286,7 +288,7 @@ fn out_of_memory_node_grants_leases() {
 fn node_that_rejects_writes_grants_leases_after_a_delay() {
     let mut redis = Redis::start();
     let lease = |redis: &mut Redis| {
-        let command = scripts::lease(0, "p", 0, &Version::default(), Part::Guest);
+        let command = scripts::lease(0, "p", 0, &TableVersion::default(), LeaseRole::Guest);
         redis.ask(&command)
     };
     let reply = lease(&mut redis);

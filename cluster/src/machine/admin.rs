@@ -12,13 +12,13 @@ use ringfort_core::text::number;
 use crate::id::NodeId;
 use crate::message::{NodeFlags, Ports};
 use crate::slots::SlotSet;
-use crate::state::State;
+use crate::state::ClusterState;
 
 use super::election::NO_COPY;
 use super::{Action, Level, Machine};
 
 /// The facts about the key space that CLUSTER subcommands need.
-pub struct Data<'a> {
+pub struct KeyspaceInfo<'a> {
     pub is_empty: bool,
     pub has_keys_in: &'a dyn Fn(Slot) -> bool,
 }
@@ -55,7 +55,7 @@ impl Machine {
         &mut self,
         now_ms: u64,
         args: &Args<'_>,
-        data: &Data<'_>,
+        data: &KeyspaceInfo<'_>,
     ) -> Option<Result<Reply, Error>> {
         self.advance_to(now_ms);
         let name = args.get(1)?.to_ascii_lowercase();
@@ -148,7 +148,7 @@ impl Machine {
         Ok(Reply::Ok)
     }
 
-    fn replicate(&mut self, name: &[u8], data: &Data<'_>) -> Result<Reply, Error> {
+    fn replicate(&mut self, name: &[u8], data: &KeyspaceInfo<'_>) -> Result<Reply, Error> {
         let id = self.member(name)?;
         let myself = self.myself();
         if id == myself.id {
@@ -177,7 +177,7 @@ impl Machine {
         Ok(Reply::Ok)
     }
 
-    fn reset(&mut self, args: &Args<'_>, data: &Data<'_>) -> Result<Reply, Error> {
+    fn reset(&mut self, args: &Args<'_>, data: &KeyspaceInfo<'_>) -> Result<Reply, Error> {
         let is_hard = args.len() == 3 && args.is(2, "hard");
         if args.len() == 3 && !is_hard && !args.is(2, "soft") {
             return Err(Error::SYNTAX);
@@ -193,7 +193,7 @@ impl Machine {
             self.push(Action::DropAllKeys);
             self.become_primary();
         }
-        let mut state = State::new({
+        let mut state = ClusterState::new({
             let mut myself = self.myself().clone();
             myself.flags = myself.flags.without(NodeFlags::MIGRATE_TO);
             myself.shard_id = self.random.id();
@@ -212,7 +212,7 @@ impl Machine {
         self.peers.insert(state.myself().id, peer);
         self.state = state;
         (self.disclaimed, self.strays) = Default::default();
-        self.news_of_members.clear();
+        self.membership_events.clear();
         (self.doubt, self.primary_lost_data) = (None, false);
         // Inbound links have no node until their senders are members again.
         self.links.values_mut().for_each(|link| link.node = None);
@@ -266,7 +266,7 @@ impl Machine {
         self.todo.slots_changed = true;
     }
 
-    fn flush_slots(&mut self, data: &Data<'_>) -> Result<Reply, Error> {
+    fn flush_slots(&mut self, data: &KeyspaceInfo<'_>) -> Result<Reply, Error> {
         if !data.is_empty {
             return error("DB must be empty to perform CLUSTER FLUSHSLOTS.");
         }
@@ -275,7 +275,7 @@ impl Machine {
         Ok(Reply::Ok)
     }
 
-    fn set_slot(&mut self, args: &Args<'_>, data: &Data<'_>) -> Result<Reply, Error> {
+    fn set_slot(&mut self, args: &Args<'_>, data: &KeyspaceInfo<'_>) -> Result<Reply, Error> {
         if self.myself().is_replica() {
             return error("Please use SETSLOT only with masters.");
         }
@@ -453,15 +453,18 @@ mod tests {
     use ringfort_core::resp::args::OwnedArgs;
 
     use super::*;
-    use crate::machine::{Config, Facts};
+    use crate::machine::{Config, DataFacts};
     use crate::state::Node;
 
     const OTHER: &str = "00000000000000000000000000000000000000aa";
 
     fn run(machine: &mut Machine, line: &str, is_empty: bool) -> String {
         let words = OwnedArgs::new(line.split(' ').map(str::as_bytes));
-        let reply =
-            machine.command(1, &words.args(), &Data { is_empty, has_keys_in: &|_| !is_empty });
+        let reply = machine.command(
+            1,
+            &words.args(),
+            &KeyspaceInfo { is_empty, has_keys_in: &|_| !is_empty },
+        );
         match reply.expect("a command") {
             Ok(Reply::Ok) => "OK".to_owned(),
             Ok(Reply::Status(text)) => text,
@@ -476,7 +479,8 @@ mod tests {
         let mut node = Node::new(NodeId::from_random([1; 20]), NodeFlags::PRIMARY);
         node.shard_id = node.id;
         let myself = node.id;
-        let mut machine = Machine::new(State::new(node), Config::default(), Facts::default(), 1, 0);
+        let mut machine =
+            Machine::new(ClusterState::new(node), Config::default(), DataFacts::default(), 1, 0);
         let mine = format!("CLUSTER SETSLOT 9 NODE {myself}");
         for (line, expected) in [
             ("CLUSTER SET-CONFIG-EPOCH -1", "ERR Invalid config epoch specified: -1"),

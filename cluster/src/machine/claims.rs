@@ -9,9 +9,9 @@ use ringfort_core::slot::Slot;
 use crate::id::NodeId;
 use crate::message::{Body, Header, NodeFlags};
 use crate::slots::SlotSet;
-use crate::state::{Node, State};
+use crate::state::{ClusterState, Node};
 
-use super::strays::Strays;
+use super::strays::StrayKeys;
 use super::{Action, Level, LinkId, Machine};
 
 impl Machine {
@@ -27,7 +27,7 @@ impl Machine {
     }
 
     /// Updates the epochs, flags and offset of the member `sender` from a message header.
-    pub(super) fn hear_of_itself(&mut self, sender: NodeId, header: &Header) {
+    pub(super) fn update_from_header(&mut self, sender: NodeId, header: &Header) {
         let now_ms = self.now_ms;
         let peer = self.peer_mut(sender);
         peer.heard_ms = now_ms;
@@ -64,31 +64,32 @@ impl Machine {
         // The rank and readiness of the other replicas determine when our election starts.
         self.todo.election |= has_changed && self.stands();
         if is_my_primary {
-            self.hear_of_lost_data(header);
-            self.hear_paused_offset(header);
+            self.update_primary_lost_data(header);
+            self.handle_paused_offset(header);
         }
     }
 
     /// Whether the message predates the sender's known config epoch. Such stale messages arrive
     /// when a partition heals, or when a message on one link is overtaken by newer ones on another.
-    pub(super) fn is_old_news(&self, sender: NodeId, header: &Header) -> bool {
+    pub(super) fn is_stale_message(&self, sender: NodeId, header: &Header) -> bool {
         self.state.node(&sender).is_some_and(|node| header.current_epoch < node.config_epoch)
     }
 
     /// Applies the role and slots from a heartbeat. Returns `false` if the message is stale and
     /// must be ignored entirely.
-    pub(super) fn hear_claims(&mut self, link: LinkId, sender: NodeId, header: &Header) -> bool {
+    pub(super) fn apply_claims(&mut self, link: LinkId, sender: NodeId, header: &Header) -> bool {
         let node = self.state.node(&sender).expect("a member");
         let was_replica = node.is_replica();
         match header.primary {
             None => self.set_as_primary(sender),
             Some(primary) => {
-                if !self.hear_of_replica(sender, primary, header) {
+                if !self.update_replica(sender, primary, header) {
                     return false;
                 }
             }
         }
-        if header.primary.is_none() && (!self.state.owns_just(sender, &header.slots) || was_replica)
+        if header.primary.is_none()
+            && (!self.state.owns_exactly(sender, &header.slots) || was_replica)
         {
             self.take_claims(sender, header.config_epoch, &header.slots);
             self.correct_claims(link, sender, header);
@@ -101,7 +102,7 @@ impl Machine {
 
     /// Records that `sender` is a replica of `primary`. Returns `false` if the message is stale and
     /// must be ignored.
-    fn hear_of_replica(&mut self, sender: NodeId, primary: NodeId, header: &Header) -> bool {
+    fn update_replica(&mut self, sender: NodeId, primary: NodeId, header: &Header) -> bool {
         let node = self.state.node(&sender).expect("a member");
         let followed = self.state.member(&primary);
         if node.is_primary() {
@@ -212,12 +213,12 @@ impl Machine {
             self.todo.slots_changed = true;
             self.todo.health = true;
         }
-        self.find_place_after(claimant, config_epoch, slots.is_empty(), lost);
+        self.reconfigure_after_claim(claimant, config_epoch, slots.is_empty(), lost);
     }
 
     /// Reacts to slots going to `claimant`. If this node's shard has none left, this node becomes a
     /// replica of the new owner, now or once the claim is confirmed.
-    fn find_place_after(
+    fn reconfigure_after_claim(
         &mut self,
         claimant: NodeId,
         config_epoch: u64,
@@ -274,7 +275,7 @@ impl Machine {
     /// `slots`. They end, unless this was a failover within a shard, which only changes the node at
     /// the other end.
     fn end_moves(&mut self, slots: &SlotSet, owner: NodeId) {
-        let group_of = |state: &State, id: &NodeId| state.node(id).map(|node| node.shard_id);
+        let group_of = |state: &ClusterState, id: &NodeId| state.node(id).map(|node| node.shard_id);
         let new_group = group_of(&self.state, &owner);
         if new_group != Some(self.myself().shard_id) {
             self.state.migrating.retain(|slot, _| !slots.contains(*slot));
@@ -342,7 +343,7 @@ impl Machine {
         }
         let is_news = node.config_epoch < config_epoch;
         #[cfg(test)]
-        let is_news = is_news || self.has_fault(super::Fault::StaleUpdateBelieved);
+        let is_news = is_news || self.has_fault(super::InjectedBug::StaleUpdateBelieved);
         if !is_news || id == self.my_id() {
             return;
         }
@@ -351,8 +352,11 @@ impl Machine {
         node.config_epoch = config_epoch.max(node.config_epoch);
         self.todo.persist = true;
         #[cfg(test)]
-        let config_epoch =
-            if self.has_fault(super::Fault::StaleUpdateBelieved) { u64::MAX } else { config_epoch };
+        let config_epoch = if self.has_fault(super::InjectedBug::StaleUpdateBelieved) {
+            u64::MAX
+        } else {
+            config_epoch
+        };
         self.take_claims(id, config_epoch, slots);
     }
 
@@ -360,7 +364,7 @@ impl Machine {
     /// new epoch.
     fn resolve_collision(&mut self, sender: NodeId, header: &Header) {
         #[cfg(test)]
-        if self.has_fault(super::Fault::CollisionsStay) {
+        if self.has_fault(super::InjectedBug::CollisionsStay) {
             return;
         }
         let myself = self.myself();
@@ -394,7 +398,7 @@ impl Machine {
         self.todo.tell_all = true;
     }
 
-    pub(super) fn hear_shard_id(&mut self, sender: NodeId, told: Option<NodeId>) {
+    pub(super) fn update_shard_id(&mut self, sender: NodeId, told: Option<NodeId>) {
         let node = self.state.node(&sender).expect("a member");
         // A replica has its primary's shard ID. It may announce its old one until it has heard from
         // the primary.
@@ -419,7 +423,7 @@ impl Machine {
             self.state.migrating.clear();
             self.state.importing.clear();
             self.begin_copy();
-            self.strays = Strays::default();
+            self.strays = StrayKeys::default();
         }
         let myself = self.state.myself_mut();
         myself.flags = myself

@@ -26,7 +26,7 @@ impl Machine {
     /// Whether this node has a complete, possibly outdated, copy of its shard's data.
     pub(super) fn has_copy(&self) -> bool {
         #[cfg(test)]
-        if self.has_fault(super::Fault::EmptyReplicaStands) {
+        if self.has_fault(super::InjectedBug::EmptyReplicaStands) {
             return true;
         }
         self.facts.is_whole && !self.state.awaits_sync
@@ -53,9 +53,9 @@ impl Machine {
 #[cfg(test)]
 mod tests {
     use crate::id::NodeId;
-    use crate::machine::{Action, Config, Facts, Machine};
+    use crate::machine::{Action, Config, DataFacts, Machine};
     use crate::message::{Body, NodeFlags};
-    use crate::state::{Node, State};
+    use crate::state::{ClusterState, Node};
 
     /// Regression: a replica announces its first data immediately, so that CLUSTER SLOTS lists it
     /// without waiting for the next heartbeats.
@@ -65,9 +65,9 @@ mod tests {
         primary.ip = Some([127, 0, 0, 1].into());
         let mut myself = Node::new(NodeId::from_random([1; 20]), NodeFlags::REPLICA);
         myself.primary = Some(primary.id);
-        let mut state = State::new(myself);
+        let mut state = ClusterState::new(myself);
         state.insert(primary);
-        let mut machine = Machine::new(state, Config::default(), Facts::default(), 1, 0);
+        let mut machine = Machine::new(state, Config::default(), DataFacts::default(), 1, 0);
         machine.tick(0);
         let actions: Vec<Action> = std::iter::from_fn(|| machine.poll_action()).collect();
         let link = actions.iter().find_map(|action| match action {
@@ -77,7 +77,7 @@ mod tests {
         machine.link_up(1, link.expect("the node connects"), [127, 0, 0, 1].into());
         let mut is_told = |offset: u64| {
             while machine.poll_action().is_some() {}
-            machine.set_facts(2, Facts { offset, in_step_ms: Some(2), is_whole: true });
+            machine.set_facts(2, DataFacts { offset, in_step_ms: Some(2), is_whole: true });
             let mut actions = std::iter::from_fn(|| machine.poll_action());
             actions.any(|action| {
                 matches!(action, Action::Send { message, .. }

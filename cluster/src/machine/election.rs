@@ -22,7 +22,7 @@ use crate::id::NodeId;
 use crate::message::{Body, Header, NodeFlags};
 use crate::state::Node;
 
-use super::doubt::Doubt;
+use super::confirmation::PendingConfirmation;
 use super::{Action, Level, LinkId, Machine};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,7 +50,7 @@ pub(super) struct Ballot {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Cause {
+enum ElectionCause {
     PrimaryFailed,
     /// The primary restarted with less data than this replica has, and asks for a successor.
     PrimaryLostData,
@@ -103,8 +103,8 @@ impl Machine {
         if self.candidacy == Candidacy::None {
             let random_ms = self.random.below(self.step_ms());
             self.candidacy = Candidacy::Waiting { since_ms: self.now_ms, random_ms };
-            if cause != Cause::ByHand {
-                self.say_that_primary_failed();
+            if cause != ElectionCause::ByHand {
+                self.announce_primary_failure();
             }
             let (delay_ms, rank) = (self.delay_ms(cause, random_ms), self.rank());
             self.log(
@@ -146,7 +146,7 @@ impl Machine {
 
     /// Returns why this node should run an election now, or `None` if none is needed. Returns `Err`
     /// with an explanation if one is needed but not possible.
-    fn cause(&self) -> Result<Option<Cause>, String> {
+    fn cause(&self) -> Result<Option<ElectionCause>, String> {
         let primary = self.myself().primary.and_then(|id| self.state.node(&id));
         let Some(primary) = primary.filter(|_| self.myself().is_replica()) else { return Ok(None) };
         let is_by_hand = self.is_taking_over();
@@ -157,7 +157,7 @@ impl Machine {
             return Err(NO_COPY.to_owned());
         }
         if is_by_hand {
-            return Ok(Some(Cause::ByHand));
+            return Ok(Some(ElectionCause::ByHand));
         }
         if self.config.replica_no_failover {
             return Err("cluster-replica-no-failover is set".to_owned());
@@ -166,7 +166,7 @@ impl Machine {
             return Err("the primary owns no slots".to_owned());
         }
         if self.primary_lost_data {
-            return Ok(Some(Cause::PrimaryLostData));
+            return Ok(Some(ElectionCause::PrimaryLostData));
         }
         let voters =
             self.state.nodes().filter(|node| node.may_vote() && !node.is_suspect()).count();
@@ -185,7 +185,7 @@ impl Machine {
         if self.data_is_too_old() {
             return Err("the data is older than cluster-replica-validity-factor allows".to_owned());
         }
-        Ok(Some(Cause::PrimaryFailed))
+        Ok(Some(ElectionCause::PrimaryFailed))
     }
 
     fn open_ms(&self) -> u64 {
@@ -217,8 +217,8 @@ impl Machine {
         (self.config.node_timeout_ms / 30).clamp(1, 500)
     }
 
-    fn delay_ms(&self, cause: Cause, random_ms: u64) -> u64 {
-        if cause == Cause::ByHand {
+    fn delay_ms(&self, cause: ElectionCause, random_ms: u64) -> u64 {
+        if cause == ElectionCause::ByHand {
             return 0;
         }
         let queue_ms = self.failed_groups_before_ours() * SPACING_MS;
@@ -273,7 +273,7 @@ impl Machine {
     /// Tells the sibling replicas that this node sees its primary as failed. This is sent even if
     /// this replica is not a candidate, because the others skip their delay only once all have
     /// reported it.
-    pub(super) fn say_that_primary_failed(&mut self) {
+    pub(super) fn announce_primary_failure(&mut self) {
         let flags = &mut self.state.myself_mut().flags;
         if !flags.has(NodeFlags::MY_PRIMARY_FAILED) {
             flags.set(NodeFlags::MY_PRIMARY_FAILED, true);
@@ -285,21 +285,21 @@ impl Machine {
         let siblings: Vec<NodeId> = self.siblings().map(|node| node.id).collect();
         siblings
             .into_iter()
-            .for_each(|id| self.send_heartbeat_to(id, super::heartbeat::Kind::Pong));
+            .for_each(|id| self.send_heartbeat_to(id, super::heartbeat::HeartbeatKind::Pong));
     }
 
-    fn ask_for_votes(&mut self, cause: Cause) {
+    fn ask_for_votes(&mut self, cause: ElectionCause) {
         self.state.current_epoch += 1;
         self.todo.persist = true;
         let epoch = self.state.current_epoch;
         let why = match cause {
-            Cause::PrimaryFailed => "Our master has failed.",
-            Cause::PrimaryLostData => "Our master has lost data that we have.",
-            Cause::ByHand => "Requested by an operator.",
+            ElectionCause::PrimaryFailed => "Our master has failed.",
+            ElectionCause::PrimaryLostData => "Our master has lost data that we have.",
+            ElectionCause::ByHand => "Requested by an operator.",
         };
         self.log(Level::Notice, format!("Starting a failover election for epoch {epoch}. {why}"));
         // Let a voter that has not yet heard of the failure trust the best replica.
-        let force_ack = cause != Cause::PrimaryFailed || self.is_best();
+        let force_ack = cause != ElectionCause::PrimaryFailed || self.is_best();
         let ballot = Ballot { asked_ms: self.now_ms, votes: BTreeSet::new() };
         self.ballots.insert(epoch, ballot);
         self.candidacy =
@@ -341,7 +341,7 @@ impl Machine {
         let node = self.state.node(&candidate).expect("a member");
         let primary = node.primary.and_then(|id| self.state.node(&id));
         let (asked, current) = (header.current_epoch, self.state.current_epoch);
-        let reason = if self.is_too_doubtful_to_vote() {
+        let reason = if self.must_abstain() {
             Some("this node is not yet confirmed as a master")
         } else if asked < current {
             return Some(format!("reqEpoch ({asked}) < curEpoch({current})"));
@@ -387,12 +387,12 @@ impl Machine {
         self.state.last_vote_epoch = epoch;
         self.todo.persist = true;
         if self.state.node(&candidate).is_some_and(|node| node.primary == Some(self.my_id())) {
-            self.gave_way_ms = Some(self.now_ms);
+            self.voted_for_own_replica_ms = Some(self.now_ms);
         }
         let named = self.named(candidate);
         self.log(Level::Notice, format!("Failover auth granted to {named} for epoch {epoch}"));
         #[cfg(test)]
-        if self.has_fault(super::Fault::VoteSentBeforePersisted) {
+        if self.has_fault(super::InjectedBug::VoteSentBeforePersisted) {
             self.todo.persist = false;
             self.send(link, Body::AuthAck);
             self.todo.persist = true;
@@ -404,7 +404,9 @@ impl Machine {
     /// Whether this node recently voted for one of its own replicas, which may still win that
     /// election.
     pub(super) fn may_have_successor(&self) -> bool {
-        self.gave_way_ms.is_some_and(|gave_way_ms| self.now_ms < gave_way_ms + self.open_ms())
+        self.voted_for_own_replica_ms.is_some_and(|voted_for_own_replica_ms| {
+            self.now_ms < voted_for_own_replica_ms + self.open_ms()
+        })
     }
 
     pub(super) fn handle_auth_ack(&mut self, voter: NodeId, epoch: u64) {
@@ -446,7 +448,7 @@ impl Machine {
 
     /// Records, from the primary's message header, whether it has restarted with less data than
     /// this replica has.
-    pub(super) fn hear_of_lost_data(&mut self, header: &Header) {
+    pub(super) fn update_primary_lost_data(&mut self, header: &Header) {
         let has_lost_data = header.is_returning && header.offset < self.offset();
         if self.primary_lost_data != has_lost_data {
             self.primary_lost_data = has_lost_data;
@@ -463,7 +465,7 @@ impl Machine {
         if self.now_ms >= asked_ms + VOTES_MS {
             // The votes may have been delayed while this node was frozen or partitioned, so the
             // result may be outdated.
-            self.doubt = Some(Doubt::begin(self.now_ms));
+            self.doubt = Some(PendingConfirmation::begin(self.now_ms));
         }
     }
 

@@ -53,7 +53,7 @@ impl Machine {
     }
 
     /// Records the member `sender`'s report that node `id` is failing.
-    pub(super) fn hear_report(&mut self, sender: NodeId, id: NodeId) {
+    pub(super) fn add_failure_report(&mut self, sender: NodeId, id: NodeId) {
         let may_vote = self.state.node(&sender).is_some_and(|node| node.may_vote());
         let is_settled = self.state.node(&id).is_none_or(|node| node.has_failed());
         if may_vote && !is_settled {
@@ -113,7 +113,7 @@ impl Machine {
         node.failed_ms = Some(now_ms);
         self.reports.remove(&id);
         if self.myself().primary == Some(id) {
-            self.say_that_primary_failed();
+            self.announce_primary_failure();
             self.todo.election = true;
         }
         self.todo.health = true;
@@ -162,8 +162,8 @@ impl Machine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::{Config, Facts};
-    use crate::state::{Node, State};
+    use crate::machine::{Config, DataFacts};
+    use crate::state::{ClusterState, Node};
 
     fn node(number: u8) -> Node {
         Node::new(NodeId::from_random([number; 20]), NodeFlags::PRIMARY)
@@ -176,10 +176,10 @@ mod tests {
         let (primary, other) = (node(2).id, node(3).id);
         let mut myself = Node::new(node(1).id, NodeFlags::REPLICA);
         myself.primary = Some(primary);
-        let mut state = State::new(myself);
+        let mut state = ClusterState::new(myself);
         [node(2), node(3)].into_iter().for_each(|node| state.insert(node));
         let config = Config { replica_no_failover: true, ..Config::default() };
-        let mut machine = Machine::new(state, config, Facts::default(), 1, 0);
+        let mut machine = Machine::new(state, config, DataFacts::default(), 1, 0);
         let says_so = |it: &Machine| it.header().flags.has(NodeFlags::MY_PRIMARY_FAILED);
         machine.handle_fail(other, primary);
         assert!(says_so(&machine));

@@ -94,13 +94,13 @@ impl Machine {
 
     fn extensions(&mut self, is_ringfort: bool) -> Vec<Extension> {
         let now_ms = self.now_ms as i64;
-        self.news_of_members.retain(|_, (_, since_ms)| now_ms < *since_ms + NEWS_MS);
+        self.membership_events.retain(|_, (_, since_ms)| now_ms < *since_ms + NEWS_MS);
         let myself = self.state.myself();
         let announced = &*myself.announced;
         let text = |text: &String, make: fn(String) -> Extension| {
             (!text.is_empty()).then(|| make(text.clone()))
         };
-        let news = self.news_of_members.iter().filter_map(|(id, (is_forgotten, since_ms))| {
+        let news = self.membership_events.iter().filter_map(|(id, (is_forgotten, since_ms))| {
             // Round down: an event that appeared newer with each hop would override later events.
             let left_s = (since_ms + NEWS_MS - now_ms) as u64 / 1000;
             let ttl_s = if *is_forgotten { left_s } else { MET_AGAIN | left_s };
@@ -122,7 +122,7 @@ impl Machine {
 
     /// Applies a member's gossip about other nodes. Gossip from non-members is ignored: it could
     /// name a thousand nodes that do not exist, and this node would try to connect to all of them.
-    pub(super) fn hear_gossip(&mut self, sender: NodeId, gossip: Gossip) {
+    pub(super) fn apply_gossip(&mut self, sender: NodeId, gossip: Gossip) {
         for entry in gossip.nodes {
             if entry.id == self.my_id() {
                 continue;
@@ -130,15 +130,15 @@ impl Machine {
             let has_failed = entry.flags.has_any(NodeFlags::FAILED.with(NodeFlags::MAYBE_FAILED));
             match self.state.node(&entry.id) {
                 Some(node) if node.is_in_handshake() => {}
-                Some(_) if has_failed => self.hear_report(sender, entry.id),
-                Some(_) => self.hear_of_well_member(sender, &entry),
-                None => self.hear_of_stranger(entry),
+                Some(_) if has_failed => self.add_failure_report(sender, entry.id),
+                Some(_) => self.handle_healthy_gossip(sender, &entry),
+                None => self.add_gossiped_node(entry),
             }
         }
-        self.hear_announcements(sender, gossip.extensions);
+        self.apply_extensions(sender, gossip.extensions);
     }
 
-    fn hear_of_well_member(&mut self, sender: NodeId, entry: &GossipNode) {
+    fn handle_healthy_gossip(&mut self, sender: NodeId, entry: &GossipNode) {
         // This is a hot path, and there are hardly ever any reports.
         if !self.reports.is_empty() {
             self.withdraw_report(sender, entry.id);
@@ -164,7 +164,7 @@ impl Machine {
         }
     }
 
-    fn hear_of_stranger(&mut self, entry: GossipNode) {
+    fn add_gossiped_node(&mut self, entry: GossipNode) {
         let hidden = NodeFlags::NO_ADDRESS.with(NodeFlags::HANDSHAKE);
         if entry.ip.is_none()
             || entry.flags.has_any(hidden)
@@ -180,7 +180,7 @@ impl Machine {
         self.todo.save = true;
     }
 
-    fn hear_announcements(&mut self, sender: NodeId, extensions: Vec<Extension>) {
+    fn apply_extensions(&mut self, sender: NodeId, extensions: Vec<Extension>) {
         if extensions.is_empty() {
             // The sender does not know yet that we support extensions.
             return;
@@ -198,7 +198,9 @@ impl Machine {
                 Extension::ClientTlsPort(port) => announced.client_tls_port = Some(port),
                 Extension::ShardPorts(ports) => announced.shard_ports = Some(ports),
                 Extension::ShardId(id) => shard_id = Some(id),
-                Extension::Forgotten { id, ttl_s } => self.hear_news_of_member(sender, id, ttl_s),
+                Extension::Forgotten { id, ttl_s } => {
+                    self.apply_membership_event(sender, id, ttl_s)
+                }
                 Extension::Unknown { .. } => {}
             }
         }
@@ -209,16 +211,16 @@ impl Machine {
             self.todo.slots_changed = true;
             self.todo.save = true;
         }
-        self.hear_shard_id(sender, shard_id);
+        self.update_shard_id(sender, shard_id);
     }
 
     /// Applies gossip that node `id` was forgotten or met again. The most recent event wins,
     /// wherever it happened; its time is derived from the remaining TTL.
-    fn hear_news_of_member(&mut self, sender: NodeId, id: NodeId, ttl_s: u64) {
+    fn apply_membership_event(&mut self, sender: NodeId, id: NodeId, ttl_s: u64) {
         let is_forgotten = ttl_s & MET_AGAIN == 0;
         let left_ms = ((ttl_s & !MET_AGAIN) as i64).saturating_mul(1000).min(NEWS_MS);
         let since_ms = self.now_ms as i64 + left_ms - NEWS_MS;
-        let known_ms = self.news_of_members.get(&id).map(|(_, known_ms)| *known_ms);
+        let known_ms = self.membership_events.get(&id).map(|(_, known_ms)| *known_ms);
         let is_news = left_ms > 0 && known_ms.is_none_or(|known_ms| since_ms > known_ms + 1000);
         let is_ours = self.peers.get(&sender).is_some_and(|peer| peer.is_ringfort);
         if !is_news || !(is_forgotten || is_ours) {
@@ -229,7 +231,7 @@ impl Machine {
         } else if id != self.my_id() && self.myself().primary != Some(id) {
             self.forget_node(id);
         }
-        self.news_of_members.insert(id, (is_forgotten, since_ms));
+        self.membership_events.insert(id, (is_forgotten, since_ms));
     }
 
     /// Implements CLUSTER FORGET: the node stays out of the cluster until it is met again. Redis
@@ -238,14 +240,14 @@ impl Machine {
         if self.state.node(&id).is_some() {
             self.remove_node(id);
             self.state.forgotten.insert(id);
-            self.news_of_members.insert(id, (true, self.now_ms as i64));
+            self.membership_events.insert(id, (true, self.now_ms as i64));
             self.todo.persist = true;
         }
     }
 
     pub(super) fn take_back(&mut self, id: NodeId) {
         if self.state.forgotten.remove(&id) {
-            self.news_of_members.insert(id, (false, self.now_ms as i64));
+            self.membership_events.insert(id, (false, self.now_ms as i64));
             self.todo.save = true;
         }
     }
@@ -253,9 +255,9 @@ impl Machine {
 
 #[cfg(test)]
 mod tests {
-    use crate::machine::{Config, Facts};
+    use crate::machine::{Config, DataFacts};
     use crate::message::{Body, Message};
-    use crate::state::State;
+    use crate::state::ClusterState;
 
     use super::*;
 
@@ -267,14 +269,15 @@ mod tests {
     /// `Forgotten` extension with `ttl_s` about it.
     fn stays_forgotten(since_ms: i64, ttl_s: u64, is_ringfort: bool) -> bool {
         let forgotten = node(3).id;
-        let mut state = State::new(node(1));
+        let mut state = ClusterState::new(node(1));
         state.insert(node(2));
         state.forgotten.insert(forgotten);
-        let mut machine = Machine::new(state, Config::default(), Facts::default(), 1, 0);
-        machine.news_of_members.insert(forgotten, (true, -since_ms));
-        let mut sender = State::new(node(2));
+        let mut machine = Machine::new(state, Config::default(), DataFacts::default(), 1, 0);
+        machine.membership_events.insert(forgotten, (true, -since_ms));
+        let mut sender = ClusterState::new(node(2));
         sender.insert(node(1));
-        let mut header = Machine::new(sender, Config::default(), Facts::default(), 2, 0).header();
+        let mut header =
+            Machine::new(sender, Config::default(), DataFacts::default(), 2, 0).header();
         header.is_ringfort = is_ringfort;
         let extensions = vec![Extension::Forgotten { id: forgotten, ttl_s }];
         let link = machine.accept(0, [127, 0, 0, 1].into(), [127, 0, 0, 1].into());
@@ -289,8 +292,10 @@ mod tests {
     fn redis_7_0_receives_only_host_name_extensions() {
         let announced = Announced { host_name: "here".to_owned(), ..Announced::default() };
         let config = Config { announced, ..Config::default() };
-        let mut machine = Machine::new(State::new(node(1)), config, Facts::default(), 1, 0);
-        let theirs = Machine::new(State::new(node(2)), Config::default(), Facts::default(), 2, 0);
+        let mut machine =
+            Machine::new(ClusterState::new(node(1)), config, DataFacts::default(), 1, 0);
+        let theirs =
+            Machine::new(ClusterState::new(node(2)), Config::default(), DataFacts::default(), 2, 0);
         let link = machine.accept(0, [127, 0, 0, 1].into(), [127, 0, 0, 1].into());
         let name = || Extension::HostName("there".to_owned());
         let mut answer = |extensions: Vec<Extension>| {
@@ -310,9 +315,9 @@ mod tests {
     #[test]
     fn gossip_covers_members_with_any_id() {
         let id = |number: usize| NodeId::parse(format!("{number:z>40}").as_bytes()).unwrap();
-        let mut state = State::new(node(1));
+        let mut state = ClusterState::new(node(1));
         (0..50).for_each(|number| state.insert(Node::new(id(number), NodeFlags::PRIMARY)));
-        let mut machine = Machine::new(state, Config::default(), Facts::default(), 1, 0);
+        let mut machine = Machine::new(state, Config::default(), DataFacts::default(), 1, 0);
         for number in 0..50 {
             machine.state.node_mut(&id(number)).unwrap().is_connected = true;
         }

@@ -30,14 +30,14 @@ use crate::state::Node;
 use super::{Action, Level, LinkId, Machine, Peer, gossip};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum HeartbeatKind {
     Ping,
     Pong,
     Meet,
 }
 
 /// An action that is due for another node during the periodic check.
-enum Care {
+enum PeerAction {
     /// Remove the node: its handshake has timed out.
     GiveUp,
     Connect,
@@ -63,7 +63,7 @@ const MET_MAX: usize = 1000;
 const LOST_MS: u64 = 1000;
 
 impl Machine {
-    pub(super) fn look_after_nodes(&mut self) {
+    pub(super) fn check_nodes(&mut self) {
         let mut due = Vec::new();
         let mut next_ms = self.next_tick_ms;
         for (node, peer) in self.state.nodes().zip(self.peers.values()) {
@@ -78,20 +78,20 @@ impl Machine {
         let mut suspects = Vec::new();
         for (id, care) in due {
             match care {
-                Care::GiveUp => self.remove_node(id),
-                Care::Connect => self.connect(id),
-                Care::LookUp => {
+                PeerAction::GiveUp => self.remove_node(id),
+                PeerAction::Connect => self.connect(id),
+                PeerAction::LookUp => {
                     self.peer_mut(id).looked_up_ms = Some(self.now_ms);
                     let host_name =
                         self.state.node(&id).expect("a member").announced.host_name.clone();
                     self.push(Action::Resolve { node: id, host_name });
                 }
-                Care::Reconnect => {
+                PeerAction::Reconnect => {
                     let link = self.peer_mut(id).link;
                     link.into_iter().for_each(|link| self.disconnect(link));
                 }
-                Care::Ping => self.send_heartbeat_to(id, Kind::Ping),
-                Care::Suspect => suspects.push(id),
+                PeerAction::Ping => self.send_heartbeat_to(id, HeartbeatKind::Ping),
+                PeerAction::Suspect => suspects.push(id),
             }
         }
         self.suspect(suspects);
@@ -100,17 +100,17 @@ impl Machine {
         }
     }
 
-    fn examine(&self, node: &Node, peer: &Peer, mut needs: impl FnMut(Care)) {
+    fn examine(&self, node: &Node, peer: &Peer, mut needs: impl FnMut(PeerAction)) {
         let timeout_ms = self.config.node_timeout_ms;
         let age_ms = |since_ms: u64| self.now_ms.saturating_sub(since_ms);
         let handshake_ms = timeout_ms.max(1000);
         if node.is_in_handshake() && age_ms(peer.since_ms) > handshake_ms {
-            return needs(Care::GiveUp);
+            return needs(PeerAction::GiveUp);
         }
         if !node.is_suspect()
             && self.fails_ms(node, peer).is_some_and(|fails_ms| self.now_ms >= fails_ms)
         {
-            needs(Care::Suspect);
+            needs(PeerAction::Suspect);
         }
         let is_lost = !node.is_connected
             && node.ping_sent_ms.is_some_and(|since_ms| age_ms(since_ms) > LOST_MS);
@@ -118,14 +118,14 @@ impl Machine {
         // A host name that is used as the address is already resolved on every connection.
         let has_name = node.ip.is_some_and(|ip| ip.is_name());
         if is_lost && may_look_up && !has_name && !node.announced.host_name.is_empty() {
-            needs(Care::LookUp);
+            needs(PeerAction::LookUp);
         }
         let Some(link) = peer.link else {
             let retry_ms = (timeout_ms / 20).max(super::TICK_MS);
             if node.ip.is_some()
                 && peer.connect_tried_ms.is_none_or(|tried_ms| age_ms(tried_ms) >= retry_ms)
             {
-                needs(Care::Connect);
+                needs(PeerAction::Connect);
             }
             return;
         };
@@ -136,7 +136,7 @@ impl Machine {
                 || waits_ms > 2 * timeout_ms
         });
         if is_stuck && age_ms(self.links[&link].since_ms) > timeout_ms / 2 {
-            return needs(Care::Reconnect);
+            return needs(PeerAction::Reconnect);
         }
         // The node answered our MEET but has not pinged us, so it may not know us yet.
         if node.flags.has(NodeFlags::MEET)
@@ -144,7 +144,7 @@ impl Machine {
             && node.ping_sent_ms.is_none()
             && age_ms(self.links[&link].since_ms) > handshake_ms
         {
-            return needs(Care::Reconnect);
+            return needs(PeerAction::Reconnect);
         }
         let is_due = match node.ping_sent_ms {
             None => {
@@ -153,10 +153,10 @@ impl Machine {
                 age_ms(node.pong_received_ms.unwrap_or(0)) > timeout_ms / 2 - early_ms
                     || self.asks_whether_still_primary(node, peer)
             }
-            Some(_) => self.gives_way_to(node.id),
+            Some(_) => self.is_paused_for(node.id),
         };
         if is_due && node.is_connected {
-            needs(Care::Ping);
+            needs(PeerAction::Ping);
         }
     }
 
@@ -181,25 +181,25 @@ impl Machine {
             }
         }
         if let Some(id) = oldest.map(|node| node.id) {
-            self.send_heartbeat_to(id, Kind::Ping);
+            self.send_heartbeat_to(id, HeartbeatKind::Ping);
         }
     }
 
     /// Sends a heartbeat to the node on the outbound link, if there is one.
-    pub(super) fn send_heartbeat_to(&mut self, id: NodeId, kind: Kind) {
+    pub(super) fn send_heartbeat_to(&mut self, id: NodeId, kind: HeartbeatKind) {
         let now_ms = self.now_ms;
         let Some(peer) = self.peers.get_mut(&id) else { return };
         let Some(link) = peer.link else { return };
         let node = self.state.node_mut(&id).expect("each peer is a node");
-        let is_to_be_met = node.flags.has(NodeFlags::MEET) && kind != Kind::Pong;
+        let is_to_be_met = node.flags.has(NodeFlags::MEET) && kind != HeartbeatKind::Pong;
         let known = self.links.get_mut(&link).expect("a peer's links exist");
         let is_first = is_to_be_met && !std::mem::replace(&mut known.has_met, true);
         let kind = match kind {
-            Kind::Pong => Kind::Pong,
-            Kind::Ping | Kind::Meet if is_first => Kind::Meet,
-            Kind::Ping | Kind::Meet => Kind::Ping,
+            HeartbeatKind::Pong => HeartbeatKind::Pong,
+            HeartbeatKind::Ping | HeartbeatKind::Meet if is_first => HeartbeatKind::Meet,
+            HeartbeatKind::Ping | HeartbeatKind::Meet => HeartbeatKind::Ping,
         };
-        if kind != Kind::Pong {
+        if kind != HeartbeatKind::Pong {
             peer.pinged_ms = now_ms;
             // The next pong may answer a ping that is already in flight.
             if node.ping_sent_ms.is_none() {
@@ -211,15 +211,15 @@ impl Machine {
     }
 
     /// Sends a heartbeat on `link`, unless the link has been closed in the meantime.
-    pub(super) fn send_heartbeat(&mut self, link: LinkId, kind: Kind) {
+    pub(super) fn send_heartbeat(&mut self, link: LinkId, kind: HeartbeatKind) {
         if !self.links.contains_key(&link) {
             return;
         }
         let gossip = self.gossip_for(link);
         let body = match kind {
-            Kind::Ping => Body::Ping(gossip),
-            Kind::Pong => Body::Pong(gossip),
-            Kind::Meet => Body::Meet(gossip),
+            HeartbeatKind::Ping => Body::Ping(gossip),
+            HeartbeatKind::Pong => Body::Pong(gossip),
+            HeartbeatKind::Meet => Body::Meet(gossip),
         };
         self.send(link, body);
     }
@@ -227,7 +227,7 @@ impl Machine {
     pub(super) fn handle_heartbeat(
         &mut self,
         link: LinkId,
-        kind: Kind,
+        kind: HeartbeatKind,
         header: &Header,
         gossip: Gossip,
     ) {
@@ -237,7 +237,7 @@ impl Machine {
         let (is_inbound, peer_ip, local_ip) = (known.is_inbound, known.peer_ip, known.local_ip);
         // Only a node that was given our address sends MEET, so the link's local address is ours.
         // After a restart the address may have changed, and the first ping reveals it.
-        if kind == Kind::Meet || (kind == Kind::Ping && !self.has_learnt_ip) {
+        if kind == HeartbeatKind::Meet || (kind == HeartbeatKind::Ping && !self.has_learnt_ip) {
             self.learn_own_ip(local_ip);
         }
         let mut sender = self.state.member(&header.sender).map(|node| node.id);
@@ -252,31 +252,33 @@ impl Machine {
         }
         if let Some(id) = sender {
             self.peer_mut(id).reads_names_only = reads_names_only;
-            if kind == Kind::Ping {
+            if kind == HeartbeatKind::Ping {
                 self.state.node_mut(&id).expect("a member").flags.set(NodeFlags::MEET, false);
             }
-            if !is_inbound && kind == Kind::Pong {
+            if !is_inbound && kind == HeartbeatKind::Pong {
                 if header.outvotes {
                     self.withdraw_claim();
                 }
                 self.handle_answer(id);
             }
-            if !self.is_old_news(id, header) {
-                if is_inbound && kind != Kind::Pong {
+            if !self.is_stale_message(id, header) {
+                if is_inbound && kind != HeartbeatKind::Pong {
                     self.move_node(id, header.ip.unwrap_or(peer_ip), header.ports);
                 }
-                if self.hear_claims(link, id, header) {
-                    self.hear_gossip(id, gossip);
+                if self.apply_claims(link, id, header) {
+                    self.apply_gossip(id, gossip);
                 }
             }
-        } else if kind == Kind::Meet && self.is_welcome(header, &gossip) || self.is_back(header) {
+        } else if kind == HeartbeatKind::Meet && self.is_welcome(header, &gossip)
+            || self.is_back(header)
+        {
             // The sender becomes a member if it answers at the address it announces.
             self.take_back(header.sender);
             self.start_handshake(header.ip.unwrap_or(peer_ip), header.ports, NodeFlags::default());
         }
         // The pong must follow any UPDATE, because the sender treats it as confirmation: see
         // `doubt`.
-        if kind != Kind::Pong && self.links.contains_key(&link) {
+        if kind != HeartbeatKind::Pong && self.links.contains_key(&link) {
             let outvotes =
                 header.is_unconfirmed && self.state.last_vote_epoch >= header.config_epoch;
             let gossip = self.gossip_for(link);
@@ -340,7 +342,7 @@ impl Machine {
             self.take_back(answering);
         }
         self.name_node(expected, header);
-        self.hear_of_itself(answering, header);
+        self.update_from_header(answering, header);
         Some(answering)
     }
 
@@ -492,9 +494,9 @@ impl Machine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::{Config, Facts};
+    use crate::machine::{Config, DataFacts};
     use crate::message::{GossipNode, Message};
-    use crate::state::State;
+    use crate::state::ClusterState;
 
     /// Delivers a heartbeat from an unknown sender with bus port `bus` and gossip about many
     /// invented nodes.
@@ -504,7 +506,8 @@ mod tests {
             id[..2].copy_from_slice(&number.to_be_bytes());
             Node::new(NodeId::from_random(id), NodeFlags::PRIMARY)
         };
-        let stranger = Machine::new(State::new(node(0)), Config::default(), Facts::default(), 2, 0);
+        let stranger =
+            Machine::new(ClusterState::new(node(0)), Config::default(), DataFacts::default(), 2, 0);
         let mut header = stranger.header();
         header.ports.bus = bus;
         let invented = (1..500).map(|number| GossipNode {
@@ -533,7 +536,7 @@ mod tests {
     fn gossip_from_an_unknown_node_is_ignored() {
         let myself = Node::new(NodeId::from_random([1; 20]), NodeFlags::PRIMARY);
         let mut machine =
-            Machine::new(State::new(myself), Config::default(), Facts::default(), 1, 0);
+            Machine::new(ClusterState::new(myself), Config::default(), DataFacts::default(), 1, 0);
         let link = machine.accept(0, [127, 0, 0, 1].into(), [127, 0, 0, 1].into());
         tell(&mut machine, link, false, 7000);
         assert_eq!((connects(&mut machine), machine.state.nodes_len()), (vec![], 1));

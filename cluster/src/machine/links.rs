@@ -9,7 +9,7 @@ use crate::id::NodeId;
 use crate::ip_or_name::IpOrName;
 use crate::message::{Body, Header, Message, NodeFlags};
 
-use super::heartbeat::Kind;
+use super::heartbeat::HeartbeatKind;
 use super::{Action, Level, Machine};
 
 /// The maximum number of inbound links whose sender is not known to be a member. All nodes of a
@@ -68,7 +68,7 @@ impl Machine {
     /// Registers an inbound connection, and returns the link ID to pass with its messages.
     pub fn accept(&mut self, now_ms: u64, peer_ip: IpAddr, local_ip: IpAddr) -> LinkId {
         self.advance_to(now_ms);
-        self.make_room_for_stranger();
+        self.limit_unidentified_links();
         let link = Link {
             is_inbound: true,
             is_up: true,
@@ -79,7 +79,7 @@ impl Machine {
     }
 
     /// Closes the oldest link whose sender is still unknown, if there are too many such links.
-    fn make_room_for_stranger(&mut self) {
+    fn limit_unidentified_links(&mut self) {
         let strangers = self.links.iter().filter(|(_, it)| it.is_inbound && it.node.is_none());
         let strangers: Vec<_> = strangers.map(|(id, link)| (*id, link.peer_ip)).collect();
         if strangers.len() < STRANGERS_MAX {
@@ -109,7 +109,8 @@ impl Machine {
         let node = self.state.node_mut(&id).expect("a node's links are removed with it");
         node.is_connected = true;
         let waiting_since = node.ping_sent_ms;
-        let kind = if node.flags.has(NodeFlags::MEET) { Kind::Meet } else { Kind::Ping };
+        let kind =
+            if node.flags.has(NodeFlags::MEET) { HeartbeatKind::Meet } else { HeartbeatKind::Ping };
         self.send_heartbeat_to(id, kind);
         // A pong on this new link cannot answer an earlier ping.
         self.peer_mut(id).asked_ms = now_ms;
@@ -326,9 +327,9 @@ mod tests {
     use std::net::Ipv4Addr;
 
     use super::*;
-    use crate::machine::{Config, Facts};
+    use crate::machine::{Config, DataFacts};
     use crate::message::{Gossip, NodeFlags};
-    use crate::state::{Node, State};
+    use crate::state::{ClusterState, Node};
 
     fn node(number: u8) -> Node {
         Node::new(NodeId::from_random([number; 20]), NodeFlags::PRIMARY)
@@ -341,9 +342,9 @@ mod tests {
     fn linked() -> (Machine, LinkId) {
         let machine = |nodes: [Node; 2]| {
             let [myself, other] = nodes;
-            let mut state = State::new(myself);
+            let mut state = ClusterState::new(myself);
             state.insert(other);
-            Machine::new(state, Config::default(), Facts::default(), 1, 0)
+            Machine::new(state, Config::default(), DataFacts::default(), 1, 0)
         };
         let (mut ours, theirs) = (machine([node(1), node(2)]), machine([node(2), node(1)]));
         let link = ours.accept(0, IP, IP);
@@ -376,10 +377,11 @@ mod tests {
         let mut peer = node(2);
         peer.ip = Some(IP.into());
         let id = peer.id;
-        let mut state = State::new(node(1));
+        let mut state = ClusterState::new(node(1));
         state.insert(peer);
-        let mut ours = Machine::new(state, Config::default(), Facts::default(), 1, 0);
-        let theirs = Machine::new(State::new(node(2)), Config::default(), Facts::default(), 2, 0);
+        let mut ours = Machine::new(state, Config::default(), DataFacts::default(), 1, 0);
+        let theirs =
+            Machine::new(ClusterState::new(node(2)), Config::default(), DataFacts::default(), 2, 0);
         let say = |ours: &mut Machine, now_ms: u64, link: LinkId, body: fn(Gossip) -> Body| {
             let (header, body) = (theirs.header(), body(Gossip::default()));
             ours.handle_message(now_ms, link, Message { header, body });
@@ -393,7 +395,7 @@ mod tests {
         say(&mut ours, 3, inbound, Body::Ping);
         assert!(!ours.is_recognised(link), "our pong may still be in flight");
         ours.advance_to(4);
-        ours.send_heartbeat_to(id, Kind::Ping);
+        ours.send_heartbeat_to(id, HeartbeatKind::Ping);
         say(&mut ours, 5, link, Body::Pong);
         assert!(ours.is_recognised(link));
     }

@@ -22,12 +22,12 @@ pub(super) enum ManualFailover {
     /// This node is the replica that is taking over.
     Taking {
         end_ms: u64,
-        stage: Stage,
+        stage: TakeoverStage,
     },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(super) enum TakeoverStage {
     /// The replica has not finished a sync yet. The primary need not pause writes during that sync.
     Syncing,
     /// Waiting for the primary to report its offset after pausing writes.
@@ -54,7 +54,7 @@ impl Machine {
         if let ManualFailover::Giving { replica, is_paused, .. } = &mut self.manual_failover {
             *is_paused = true;
             let replica = *replica;
-            self.send_heartbeat_to(replica, super::heartbeat::Kind::Ping);
+            self.send_heartbeat_to(replica, super::heartbeat::HeartbeatKind::Ping);
         }
         self.settle();
     }
@@ -65,14 +65,14 @@ impl Machine {
 
     /// Whether writes are paused for a manual failover to replica `id`. It is then pinged
     /// continually, in case it missed the paused offset.
-    pub(super) fn gives_way_to(&self, id: NodeId) -> bool {
+    pub(super) fn is_paused_for(&self, id: NodeId) -> bool {
         matches!(self.manual_failover, ManualFailover::Giving { replica, is_paused: true, .. } if replica == id)
     }
 
     pub(super) fn is_taking_over(&self) -> bool {
         // After `end_ms` the primary accepts writes again. A replica that was frozen until then
         // must not win with votes that it finds queued.
-        matches!(self.manual_failover, ManualFailover::Taking { stage: Stage::Standing, end_ms }
+        matches!(self.manual_failover, ManualFailover::Taking { stage: TakeoverStage::Standing, end_ms }
             if self.now_ms <= end_ms)
     }
 
@@ -80,8 +80,8 @@ impl Machine {
         self.end_manual_failover();
         self.end_election();
         let (stage, patience_ms) = match is_forced {
-            true => (Stage::Standing, self.config.manual_failover_timeout_ms),
-            false => (Stage::Syncing, SYNC_MS),
+            true => (TakeoverStage::Standing, self.config.manual_failover_timeout_ms),
+            false => (TakeoverStage::Syncing, SYNC_MS),
         };
         let end_ms = self.now_ms + patience_ms;
         self.manual_failover = ManualFailover::Taking { end_ms, stage };
@@ -104,12 +104,12 @@ impl Machine {
         self.push(Action::PauseWrites { until_ms: end_ms.max(self.now_ms + 2 * timeout_ms) });
     }
 
-    pub(super) fn hear_paused_offset(&mut self, header: &Header) {
-        if let ManualFailover::Taking { stage: stage @ Stage::Asked, .. } =
+    pub(super) fn handle_paused_offset(&mut self, header: &Header) {
+        if let ManualFailover::Taking { stage: stage @ TakeoverStage::Asked, .. } =
             &mut self.manual_failover
             && header.is_paused
         {
-            *stage = Stage::Behind(header.offset);
+            *stage = TakeoverStage::Behind(header.offset);
             self.pursue_manual_failover();
         }
     }
@@ -123,15 +123,15 @@ impl Machine {
             return false;
         };
         match stage {
-            Stage::Syncing if is_linked => {
-                (*stage, *end_ms) = (Stage::Asked, asked_end_ms);
+            TakeoverStage::Syncing if is_linked => {
+                (*stage, *end_ms) = (TakeoverStage::Asked, asked_end_ms);
                 if let Some(primary) = self.myself().primary {
                     self.send_to(primary, Body::ManualFailoverStart);
                 }
                 true
             }
-            Stage::Behind(paused) if has_copy && offset >= *paused => {
-                *stage = Stage::Standing;
+            TakeoverStage::Behind(paused) if has_copy && offset >= *paused => {
+                *stage = TakeoverStage::Standing;
                 self.todo.election = true;
                 let text = "All master replication stream processed, manual failover can start.";
                 self.log(Level::Notice, text.to_owned());
@@ -141,7 +141,7 @@ impl Machine {
         }
     }
 
-    pub(super) fn look_after_manual_failover(&mut self) {
+    pub(super) fn check_manual_failover_timeout(&mut self) {
         let end_ms = match self.manual_failover {
             ManualFailover::None => return,
             ManualFailover::Giving { end_ms, .. } | ManualFailover::Taking { end_ms, .. } => end_ms,
@@ -165,12 +165,12 @@ mod tests {
     use ringfort_core::slot::Slot;
 
     use super::*;
-    use crate::machine::{Config, Facts};
+    use crate::machine::{Config, DataFacts};
     use crate::message::{Message, NodeFlags};
-    use crate::state::{Node, State};
+    use crate::state::{ClusterState, Node};
 
     const END_MS: u64 = 5000;
-    const FACTS: Facts = Facts { offset: 0, in_step_ms: Some(0), is_whole: true };
+    const FACTS: DataFacts = DataFacts { offset: 0, in_step_ms: Some(0), is_whole: true };
 
     fn primary() -> Node {
         Node::new(NodeId::from_random([2; 20]), NodeFlags::PRIMARY)
@@ -180,7 +180,7 @@ mod tests {
     fn replica() -> Machine {
         let mut myself = Node::new(NodeId::from_random([1; 20]), NodeFlags::REPLICA);
         myself.primary = Some(primary().id);
-        let mut state = State::new(myself);
+        let mut state = ClusterState::new(myself);
         state.insert(primary());
         state.assign(Slot::new(0).unwrap(), Some(primary().id));
         let config = Config { manual_failover_timeout_ms: END_MS, ..Config::default() };
@@ -194,9 +194,9 @@ mod tests {
         let mut machine = replica();
         machine.start_taking_over(true);
         machine.settle();
-        let mut voter = State::new(primary());
+        let mut voter = ClusterState::new(primary());
         voter.current_epoch = machine.state.current_epoch;
-        let header = Machine::new(voter, Config::default(), Facts::default(), 2, 0).header();
+        let header = Machine::new(voter, Config::default(), DataFacts::default(), 2, 0).header();
         let link = machine.accept(now_ms, [127, 0, 0, 1].into(), [127, 0, 0, 1].into());
         machine.handle_message(now_ms, link, Message { header, body: Body::AuthAck });
         machine.myself().is_primary()
@@ -215,7 +215,7 @@ mod tests {
     #[test]
     fn write_pause_outlasts_the_failover_timeout() {
         for (timeout_ms, paused_ms) in [(5000, 10_000), (100, 100 + MARGIN_MS)] {
-            let mut state = State::new(primary());
+            let mut state = ClusterState::new(primary());
             let mut replica = Node::new(NodeId::from_random([1; 20]), NodeFlags::REPLICA);
             replica.primary = Some(primary().id);
             let id = replica.id;
@@ -239,8 +239,8 @@ mod tests {
             let ManualFailover::Taking { stage, .. } = &mut machine.manual_failover else {
                 panic!("the manual failover has just started");
             };
-            *stage = Stage::Behind(7);
-            machine.set_facts(now_ms, Facts { offset: 7, in_step_ms: Some(1), is_whole: true });
+            *stage = TakeoverStage::Behind(7);
+            machine.set_facts(now_ms, DataFacts { offset: 7, in_step_ms: Some(1), is_whole: true });
             assert_eq!(machine.stands(), stands, "{now_ms}");
         }
     }

@@ -17,7 +17,7 @@ const TICKS: u64 = 10;
 const ORPHANED_MS: u64 = 5000;
 
 impl Machine {
-    pub(super) fn look_after_replicas(&mut self) {
+    pub(super) fn check_replica_migration(&mut self) {
         let is_concerned = self.myself().is_replica() && self.config.allow_replica_migration;
         if !self.ticks.is_multiple_of(TICKS) || !is_concerned || self.state.health != Health::Ok {
             return;

@@ -15,7 +15,7 @@
 //! | `claims` | roles, slot ownership and config epochs |
 //! | `copy` | whether a replica has a complete copy of its primary's data |
 //! | `election`, `manual_failover` | automatic failover, CLUSTER FAILOVER |
-//! | `doubt` | a returning primary accepts no writes until a majority confirms it |
+//! | `confirmation` | a returning primary accepts no writes until a majority confirms it |
 //! | `migration` | replica migration |
 //! | `slot_moves`, `slot_claims` | CLUSTER MIGRATESLOTS, at the source and at the target |
 //! | `strays` | keys on this node whose slots another node owns |
@@ -32,8 +32,8 @@
 mod action;
 mod admin;
 mod claims;
+mod confirmation;
 mod copy;
-mod doubt;
 mod election;
 mod failure;
 mod gossip;
@@ -51,34 +51,34 @@ mod voters;
 use std::collections::{BTreeMap, VecDeque};
 
 pub use action::{Action, Level};
-pub use admin::{Data, Reply};
-pub use doubt::missed_after_ms;
+pub use admin::{KeyspaceInfo, Reply};
+pub use confirmation::missed_after_ms;
 pub use health::Service;
 pub use links::{LinkId, number_of};
-pub use slot_moves::{SlotMove, Stage};
+pub use slot_moves::{MigrationStage, SlotMove};
 
 use crate::id::NodeId;
 use crate::ip_or_name::IpOrName;
 use crate::message::{Body, Message, NodeFlags, Ports};
 use crate::random::Random;
 use crate::slots::SlotSet;
-use crate::state::{Announced, FailReason, Health, Node, State};
+use crate::state::{Announced, ClusterState, FailReason, Health, Node};
 
-use doubt::Doubt;
+use confirmation::PendingConfirmation;
 use election::{Ballot, Candidacy};
-use heartbeat::Kind;
+use heartbeat::HeartbeatKind;
 use links::Link;
 use manual_failover::ManualFailover;
-use strays::Strays;
-use voters::Voters;
+use strays::StrayKeys;
+use voters::FailureReports;
 
 /// The interval between periodic checks of the other nodes, unless something is due earlier.
 const TICK_MS: u64 = 100;
 
 pub struct Machine {
-    state: State,
+    state: ClusterState,
     config: Config,
-    facts: Facts,
+    facts: DataFacts,
     /// When this replica was last in sync with its primary, or with an earlier primary of its
     /// shard.
     in_step_ms: Option<u64>,
@@ -94,22 +94,22 @@ pub struct Machine {
     /// The number of primaries with slots at the last count. Decisions need a majority of them.
     voters_len: usize,
     /// The failure reports about each node. Reports are dropped once a node is marked as failed.
-    reports: BTreeMap<NodeId, Voters>,
+    reports: BTreeMap<NodeId, FailureReports>,
     /// The number of nodes with the `MAYBE_FAILED` flag.
     suspects_len: usize,
     /// Slots that their owner no longer claims. It remains their owner until another node claims
     /// them, but this is not passed on to other nodes.
     disclaimed: SlotSet,
-    strays: Strays,
+    strays: StrayKeys,
     /// The node that took the last slots of this node's shard.
     heir: Option<NodeId>,
     candidacy: Candidacy,
     /// When this node last voted for one of its own replicas.
-    gave_way_ms: Option<u64>,
+    voted_for_own_replica_ms: Option<u64>,
     /// The elections in which this node has requested votes, by epoch.
     ballots: BTreeMap<u64, Ballot>,
     manual_failover: ManualFailover,
-    doubt: Option<Doubt>,
+    doubt: Option<PendingConfirmation>,
     /// Atomic slot migrations, newest first.
     slot_moves: Vec<SlotMove>,
     /// When this node made a slot claim that a majority has not yet confirmed.
@@ -122,7 +122,7 @@ pub struct Machine {
     primary_lost_data: bool,
     /// Nodes that were recently forgotten (`true`) or met again (`false`), and when. Heartbeats
     /// gossip these events for a while.
-    news_of_members: BTreeMap<NodeId, (bool, i64)>,
+    membership_events: BTreeMap<NodeId, (bool, i64)>,
     last_link: u64,
     /// When the warning about too many unidentified links was last logged.
     crowd_told_ms: Option<u64>,
@@ -131,10 +131,10 @@ pub struct Machine {
     /// Whether a random node is pinged each second. Tests clear it, so that only silent nodes are
     /// pinged.
     pub pings_at_random: bool,
-    todo: Todo,
+    todo: DeferredWork,
     actions: VecDeque<Action>,
     #[cfg(test)]
-    fault: Option<Fault>,
+    fault: Option<InjectedBug>,
 }
 
 /// The cluster settings, named after their `cluster-…` directives.
@@ -188,7 +188,7 @@ impl Default for Config {
 
 /// The replication state that the data side reports to the state machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Facts {
+pub struct DataFacts {
     /// The replication offset of the data: bytes written as a primary, applied as a replica, or
     /// loaded from a file after a restart.
     pub offset: u64,
@@ -237,7 +237,7 @@ struct Peer {
 
 /// Work that is deferred while an input is handled, and done once at the end.
 #[derive(Default)]
-struct Todo {
+struct DeferredWork {
     /// nodes.conf must be written and fsynced before any further action.
     persist: bool,
     /// nodes.conf must be written, but later actions need not wait for the fsync, so a power loss
@@ -258,7 +258,7 @@ struct Todo {
 /// Deliberately injected bugs that the simulation must detect.
 #[cfg(test)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub(crate) enum InjectedBug {
     VoteSentBeforePersisted,
     CollisionsStay,
     StaleUpdateBelieved,
@@ -269,10 +269,16 @@ pub(crate) enum Fault {
 }
 
 impl Machine {
-    /// Creates a machine from a new `state` or one read from nodes.conf. [`State::unix_zero_ms`]
+    /// Creates a machine from a new `state` or one read from nodes.conf. [`ClusterState::unix_zero_ms`]
     /// defines time zero, and `now_ms` may be 0. Equal seeds and inputs produce equal actions. Two
     /// nodes must not share a seed.
-    pub fn new(mut state: State, config: Config, facts: Facts, seed: u64, now_ms: u64) -> Machine {
+    pub fn new(
+        mut state: ClusterState,
+        config: Config,
+        facts: DataFacts,
+        seed: u64,
+        now_ms: u64,
+    ) -> Machine {
         let ids: Vec<NodeId> = state.nodes().map(|node| node.id).collect();
         for id in &ids {
             // Discard the liveness information from before the restart.
@@ -314,24 +320,24 @@ impl Machine {
             reports: BTreeMap::new(),
             suspects_len: 0,
             disclaimed: SlotSet::default(),
-            strays: Strays::default(),
+            strays: StrayKeys::default(),
             heir: None,
             candidacy: Candidacy::None,
-            gave_way_ms: None,
+            voted_for_own_replica_ms: None,
             ballots: BTreeMap::new(),
             manual_failover: ManualFailover::None,
-            doubt: Doubt::at_start(&state, now_ms),
+            doubt: PendingConfirmation::at_start(&state, now_ms),
             slot_moves: Vec::new(),
             claimed_ms: None,
             has_learnt_ip: false,
             primary_lost_data: false,
-            news_of_members: BTreeMap::new(),
+            membership_events: BTreeMap::new(),
             last_link: 0,
             crowd_told_ms: None,
             next_tick_ms: now_ms,
             ticks: 0,
             pings_at_random: true,
-            todo: Todo { health: true, slots_changed: true, ..Todo::default() },
+            todo: DeferredWork { health: true, slots_changed: true, ..DeferredWork::default() },
             actions: VecDeque::new(),
             state,
             #[cfg(test)]
@@ -346,7 +352,7 @@ impl Machine {
     }
 
     /// Returns the state from which CLUSTER replies and nodes.conf are generated.
-    pub fn state(&self) -> &State {
+    pub fn state(&self) -> &ClusterState {
         &self.state
     }
 
@@ -382,7 +388,7 @@ impl Machine {
 
     /// Updates the replication facts. Call it before any other input if they have changed, and when
     /// a replica reaches the offset that a manual failover is waiting for.
-    pub fn set_facts(&mut self, now_ms: u64, facts: Facts) {
+    pub fn set_facts(&mut self, now_ms: u64, facts: DataFacts) {
         self.advance_to(now_ms);
         let had_data = self.offset() > 0;
         self.facts = facts;
@@ -404,12 +410,18 @@ impl Machine {
         self.state.traffic.received[links::number_of(&body)] += 1;
         let sender = self.sender_of(link, &header);
         if let Some(sender) = sender {
-            self.hear_of_itself(sender, &header);
+            self.update_from_header(sender, &header);
         }
         match (body, sender) {
-            (Body::Ping(gossip), _) => self.handle_heartbeat(link, Kind::Ping, &header, gossip),
-            (Body::Pong(gossip), _) => self.handle_heartbeat(link, Kind::Pong, &header, gossip),
-            (Body::Meet(gossip), _) => self.handle_heartbeat(link, Kind::Meet, &header, gossip),
+            (Body::Ping(gossip), _) => {
+                self.handle_heartbeat(link, HeartbeatKind::Ping, &header, gossip)
+            }
+            (Body::Pong(gossip), _) => {
+                self.handle_heartbeat(link, HeartbeatKind::Pong, &header, gossip)
+            }
+            (Body::Meet(gossip), _) => {
+                self.handle_heartbeat(link, HeartbeatKind::Meet, &header, gossip)
+            }
             // Only members may send other messages.
             (_, None) => {}
             (Body::Fail(failed), Some(sender)) => self.handle_fail(sender, failed),
@@ -439,10 +451,10 @@ impl Machine {
         if self.now_ms >= self.next_tick_ms {
             self.ticks += 1;
             self.next_tick_ms = self.now_ms + TICK_MS;
-            self.look_after_nodes();
-            self.look_after_manual_failover();
-            self.look_after_replicas();
-            self.look_after_slot_moves();
+            self.check_nodes();
+            self.check_manual_failover_timeout();
+            self.check_replica_migration();
+            self.check_slot_moves();
             self.todo.health |= self.state.health != Health::Ok || self.doubt.is_some();
             self.todo.persist |= std::mem::take(&mut self.todo.save);
         }
@@ -489,7 +501,8 @@ impl Machine {
         }
         if std::mem::take(&mut self.todo.tell_all) {
             // An unconfirmed claim needs answers, so send pings instead of pongs.
-            let kind = if self.is_unconfirmed() { Kind::Ping } else { Kind::Pong };
+            let kind =
+                if self.is_unconfirmed() { HeartbeatKind::Ping } else { HeartbeatKind::Pong };
             let members = self.connected_members();
             members.into_iter().for_each(|id| self.send_heartbeat_to(id, kind));
         }
@@ -587,7 +600,7 @@ impl Machine {
     }
 
     #[cfg(test)]
-    pub(crate) fn plant(&mut self, fault: Option<Fault>) {
+    pub(crate) fn plant(&mut self, fault: Option<InjectedBug>) {
         self.fault = fault;
     }
 
@@ -598,7 +611,7 @@ impl Machine {
     }
 
     #[cfg(test)]
-    fn has_fault(&self, fault: Fault) -> bool {
+    fn has_fault(&self, fault: InjectedBug) -> bool {
         self.fault == Some(fault)
     }
 }

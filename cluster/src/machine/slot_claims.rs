@@ -10,8 +10,8 @@ use crate::id::NodeId;
 use crate::message::Body;
 use crate::slots::SlotSet;
 
-use super::heartbeat::Kind;
-use super::slot_moves::Stage;
+use super::heartbeat::HeartbeatKind;
+use super::slot_moves::MigrationStage;
 use super::{Level, LinkId, Machine, Peer};
 
 impl Machine {
@@ -24,17 +24,24 @@ impl Machine {
         match known {
             // Two nodes have granted each other slots and each waits for the other's claim. The one
             // with the smaller ID yields.
-            Some((Stage::Ready, ..)) if self.my_id() < sender && self.has_granted_to(sender) => {
-                self.end_move(name, Stage::Failed, "Slots were granted to the source as well");
+            Some((MigrationStage::Ready, ..))
+                if self.my_id() < sender && self.has_granted_to(sender) =>
+            {
+                self.end_move(
+                    name,
+                    MigrationStage::Failed,
+                    "Slots were granted to the source as well",
+                );
                 self.send(link, Body::EndMove { name, epoch });
             }
             // The claim's newer epoch would undo this node's own grant, or another claim must be
             // confirmed first. The source will retry.
-            Some((Stage::Ready, ..)) if self.has_granted() || self.state.taken.is_some() => {}
+            Some((MigrationStage::Ready, ..))
+                if self.has_granted() || self.state.taken.is_some() => {}
             // The source has not heard of our claim.
-            Some((Stage::Done, ..)) => self.send_heartbeat(link, Kind::Pong),
+            Some((MigrationStage::Done, ..)) => self.send_heartbeat(link, HeartbeatKind::Pong),
             Some((stage, since_ms, slots))
-                if stage == Stage::Ready && self.now_ms - since_ms <= patience_ms
+                if stage == MigrationStage::Ready && self.now_ms - since_ms <= patience_ms
                     || self.takes_too_much() =>
             {
                 let is_new = epoch > self.greatest_config_epoch()
@@ -50,7 +57,11 @@ impl Machine {
                 }
             }
             _ => {
-                self.end_move(name, Stage::Failed, "The source granted the slots too late");
+                self.end_move(
+                    name,
+                    MigrationStage::Failed,
+                    "The source granted the slots too late",
+                );
                 self.send(link, Body::EndMove { name, epoch });
             }
         }
@@ -60,7 +71,7 @@ impl Machine {
     /// outside tests.
     fn takes_too_much(&self) -> bool {
         #[cfg(test)]
-        return self.has_fault(super::Fault::SlotsTakenWithoutKeys);
+        return self.has_fault(super::InjectedBug::SlotsTakenWithoutKeys);
         #[cfg(not(test))]
         false
     }
@@ -73,7 +84,7 @@ impl Machine {
         self.claimed_ms = Some(self.now_ms);
         let source = self.move_mut(name).expect("the migration exists").source;
         self.state.taken = Some((source, slots.clone()));
-        self.end_move(name, Stage::Done, "");
+        self.end_move(name, MigrationStage::Done, "");
     }
 
     /// Whether a slot claim is waiting for confirmation by a majority. Writes are paused meanwhile.
@@ -93,7 +104,7 @@ impl Machine {
         let claimed = self.slot_moves.iter_mut().find(|each| each.slots == slots);
         if let Some(claimed) = claimed {
             (claimed.stage, claimed.message) =
-                (Stage::Failed, "Outvoted by an election".to_owned());
+                (MigrationStage::Failed, "Outvoted by an election".to_owned());
         }
         self.log(Level::Warning, format!("Returning {} claimed slots to {source}", ours.len()));
         if self.state.node(&source).is_some() {
@@ -121,7 +132,7 @@ impl Machine {
             self.todo.slots_changed = true;
             match self.state.taken.take() {
                 // The source keeps the keys until it learns of the confirmation.
-                Some((source, _)) => self.send_heartbeat_to(source, Kind::Pong),
+                Some((source, _)) => self.send_heartbeat_to(source, HeartbeatKind::Pong),
                 // The slots were reclaimed (see `strays`). Supersede any claims of former owners
                 // that are still in flight.
                 None if !self.has_granted() => self.take_new_epoch(),

@@ -38,7 +38,7 @@ use crate::slots::SlotSet;
 use crate::state::Node;
 
 use super::admin::{Reply, error, parse_slot, text};
-use super::doubt::Doubt;
+use super::confirmation::PendingConfirmation;
 use super::{Action, Level, Machine};
 
 /// The state of a slot migration, as seen by its source or its target.
@@ -48,7 +48,7 @@ pub struct SlotMove {
     pub slots: SlotSet,
     pub source: NodeId,
     pub target: NodeId,
-    pub stage: Stage,
+    pub stage: MigrationStage,
     /// The reason for the failure, if the migration has failed.
     pub message: String,
     pub created_ms: u64,
@@ -61,14 +61,14 @@ pub struct SlotMove {
     epoch: u64,
     /// Set if the target has failed after the grant, while a majority is asked whether it has seen
     /// a claim.
-    doubt: Option<Doubt>,
+    doubt: Option<PendingConfirmation>,
     /// Whether the answer to the grant is overdue, so that clients get TRYAGAIN.
     is_withheld: bool,
 }
 
 /// The stage of a slot migration. The source's and the target's stages are each listed in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Stage {
+pub enum MigrationStage {
     /// At the source: queued behind another migration.
     Waiting,
     Copying,
@@ -91,36 +91,36 @@ pub enum Stage {
     Failed,
 }
 
-impl Stage {
+impl MigrationStage {
     /// Returns the stage's name as Valkey reports it.
     pub fn name(self) -> &'static str {
         match self {
-            Stage::Waiting => "waiting-to-snapshot",
-            Stage::Copying => "snapshotting",
-            Stage::Following => "waiting-to-pause",
-            Stage::Holding => "failover-paused",
-            Stage::Granted | Stage::Claimed => "failover-granted",
-            Stage::Receiving => "receiving-snapshot",
-            Stage::Keeping => "waiting-for-paused",
-            Stage::Ready => "failover-requested",
-            Stage::Done => "success",
-            Stage::Cancelled => "cancelled",
-            Stage::Failed => "failed",
+            MigrationStage::Waiting => "waiting-to-snapshot",
+            MigrationStage::Copying => "snapshotting",
+            MigrationStage::Following => "waiting-to-pause",
+            MigrationStage::Holding => "failover-paused",
+            MigrationStage::Granted | MigrationStage::Claimed => "failover-granted",
+            MigrationStage::Receiving => "receiving-snapshot",
+            MigrationStage::Keeping => "waiting-for-paused",
+            MigrationStage::Ready => "failover-requested",
+            MigrationStage::Done => "success",
+            MigrationStage::Cancelled => "cancelled",
+            MigrationStage::Failed => "failed",
         }
     }
 
     /// Whether the slots have been granted, so that the target may already own them.
     fn is_given(self) -> bool {
-        matches!(self, Stage::Granted | Stage::Claimed)
+        matches!(self, MigrationStage::Granted | MigrationStage::Claimed)
     }
 
     pub fn has_ended(self) -> bool {
-        matches!(self, Stage::Done | Stage::Cancelled | Stage::Failed)
+        matches!(self, MigrationStage::Done | MigrationStage::Cancelled | MigrationStage::Failed)
     }
 }
 
 /// The number of ticks between checks whether this node has been replaced but still owns slots. See
-/// `move_home`.
+/// `migrate_to_successor`.
 const HOME_TICKS: u64 = 10;
 
 /// A migration that has sent its snapshot normally finishes within milliseconds. If it takes this
@@ -148,7 +148,7 @@ impl Machine {
     /// Whether a grant is unanswered. Meanwhile this node must not take a newer config epoch, which
     /// would reclaim the granted slots.
     pub(super) fn has_granted(&self) -> bool {
-        self.slot_moves.iter().any(|each| each.stage == Stage::Granted)
+        self.slot_moves.iter().any(|each| each.stage == MigrationStage::Granted)
     }
 
     /// Whether this node has granted slots to `target` in a migration that is still in progress.
@@ -158,7 +158,9 @@ impl Machine {
     }
 
     pub(super) fn has_granted_to(&self, target: NodeId) -> bool {
-        self.slot_moves.iter().any(|each| each.stage == Stage::Granted && each.target == target)
+        self.slot_moves
+            .iter()
+            .any(|each| each.stage == MigrationStage::Granted && each.target == target)
     }
 
     fn is_source(&self, each: &SlotMove) -> bool {
@@ -218,7 +220,7 @@ impl Machine {
                 Level::Notice,
                 format!("Slot migration {name}: {} slots to {target}", slots.len()),
             );
-            self.remember(name, slots, self.my_id(), target, Stage::Waiting);
+            self.remember(name, slots, self.my_id(), target, MigrationStage::Waiting);
         }
         self.start_next_move();
         Ok(Reply::Ok)
@@ -236,7 +238,7 @@ impl Machine {
         }
         let names: Vec<NodeId> =
             self.slot_moves.iter().filter(|each| can_end(each)).map(|each| each.name).collect();
-        names.into_iter().for_each(|name| self.end_move(name, Stage::Cancelled, ""));
+        names.into_iter().for_each(|name| self.end_move(name, MigrationStage::Cancelled, ""));
         Ok(Reply::Ok)
     }
 
@@ -302,7 +304,7 @@ impl Machine {
         slots: SlotSet,
         source: NodeId,
         target: NodeId,
-        stage: Stage,
+        stage: MigrationStage,
     ) {
         let now_ms = self.now_ms;
         let new = SlotMove {
@@ -338,13 +340,14 @@ impl Machine {
 
     fn start_next_move(&mut self) {
         let lingers = |each: &SlotMove| {
-            each.stage == Stage::Following && self.now_ms - each.updated_ms >= LINGER_MS
+            each.stage == MigrationStage::Following && self.now_ms - each.updated_ms >= LINGER_MS
         };
         if self.moves_given().any(|each| !lingers(each)) {
             return;
         }
         // Start the oldest waiting migration.
-        let next = self.slot_moves.iter_mut().rev().find(|each| each.stage == Stage::Waiting);
+        let next =
+            self.slot_moves.iter_mut().rev().find(|each| each.stage == MigrationStage::Waiting);
         let Some(next) = next else {
             if !self.is_giving() {
                 self.todo.save |= std::mem::take(&mut self.state.gives_slots);
@@ -356,12 +359,14 @@ impl Machine {
         self.state.gives_slots = true;
         self.todo.persist = true;
         (next.stage, next.updated_ms, next.epoch) =
-            (Stage::Copying, self.now_ms, self.state.current_epoch);
+            (MigrationStage::Copying, self.now_ms, self.state.current_epoch);
         let (name, slots, target) = (next.name, next.slots.clone(), next.target);
         let address = self.state.node(&target).and_then(|node| Some((node.ip?, node.ports)));
         match address {
             Some((ip, ports)) => self.push(Action::CopySlots { name, slots, ip, ports }),
-            None => self.end_move(name, Stage::Failed, "The target's address is not known"),
+            None => {
+                self.end_move(name, MigrationStage::Failed, "The target's address is not known")
+            }
         }
     }
 
@@ -371,7 +376,8 @@ impl Machine {
 
     /// Returns the running migrations whose source is this node.
     fn moves_given(&self) -> impl Iterator<Item = &SlotMove> {
-        let is_under_way = |stage: Stage| !stage.has_ended() && stage != Stage::Waiting;
+        let is_under_way =
+            |stage: MigrationStage| !stage.has_ended() && stage != MigrationStage::Waiting;
         self.slot_moves.iter().filter(move |each| self.is_source(each) && is_under_way(each.stage))
     }
 
@@ -381,17 +387,18 @@ impl Machine {
     pub fn may_hold_writes(&mut self, now_ms: u64, name: NodeId) -> bool {
         self.advance_to(now_ms);
         let is_free = self.moves_given().all(|each| {
-            each.name == name || matches!(each.stage, Stage::Copying | Stage::Following)
+            each.name == name
+                || matches!(each.stage, MigrationStage::Copying | MigrationStage::Following)
         });
         if is_free {
-            self.copy_goes_on(now_ms, name, Stage::Holding, 0);
+            self.report_copy_progress(now_ms, name, MigrationStage::Holding, 0);
         }
         is_free
     }
 
     /// Revokes any grants from before a restart, once a majority has confirmed this node's slots
     /// and no claim has been seen. Taking a newer config epoch makes any such claim lose.
-    pub(super) fn take_back_granted(&mut self) {
+    pub(super) fn revoke_grants(&mut self) {
         if self.state.gives_slots && !self.is_giving() {
             self.state.gives_slots = false;
             self.take_new_epoch();
@@ -400,7 +407,13 @@ impl Machine {
 
     /// Reports the progress of a migration. At the source: its stage, the bytes waiting to be sent,
     /// and that the target has answered since the last call. At the target: that data has arrived.
-    pub fn copy_goes_on(&mut self, now_ms: u64, name: NodeId, stage: Stage, waiting_bytes: u64) {
+    pub fn report_copy_progress(
+        &mut self,
+        now_ms: u64,
+        name: NodeId,
+        stage: MigrationStage,
+        waiting_bytes: u64,
+    ) {
         self.advance_to(now_ms);
         let Some(each) = self.move_mut(name).filter(|each| !each.stage.has_ended()) else { return };
         // Each worker reports separately, so a report may be late.
@@ -414,7 +427,7 @@ impl Machine {
     pub fn copy_failed(&mut self, now_ms: u64, name: NodeId, why: &str) {
         self.advance_to(now_ms);
         if self.move_mut(name).is_some_and(|each| !each.stage.is_given()) {
-            self.end_move(name, Stage::Failed, why);
+            self.end_move(name, MigrationStage::Failed, why);
         }
         self.settle();
     }
@@ -424,11 +437,11 @@ impl Machine {
     pub fn slots_copied(&mut self, now_ms: u64, name: NodeId) {
         self.advance_to(now_ms);
         if let Some(each) = self.move_mut(name).filter(|each| !each.stage.has_ended()) {
-            (each.stage, each.updated_ms) = (Stage::Granted, now_ms);
+            (each.stage, each.updated_ms) = (MigrationStage::Granted, now_ms);
             let target = each.target;
             // Only a failure that happens after the grant would be noticed later.
             if self.state.node(&target).is_none_or(|node| node.has_failed()) {
-                self.end_move(name, Stage::Failed, "The target is marked as failed");
+                self.end_move(name, MigrationStage::Failed, "The target is marked as failed");
             } else {
                 self.grant(name);
             }
@@ -499,42 +512,45 @@ impl Machine {
         // A source runs only one migration per slot, so it has abandoned the earlier ones, and that
         // message is still in flight.
         for (earlier, _) in in_the_way {
-            self.end_move(earlier, Stage::Failed, "The source abandoned the migration");
+            self.end_move(earlier, MigrationStage::Failed, "The source abandoned the migration");
         }
         self.log(
             Level::Notice,
             format!("Slot migration {name}: {} slots from {source}", slots.len()),
         );
-        self.remember(name, slots, source, self.my_id(), Stage::Receiving);
+        self.remember(name, slots, source, self.my_id(), MigrationStage::Receiving);
         Ok(())
     }
 
     /// At the target: reports that all keys have arrived here and at this node's replicas.
     pub fn slots_received(&mut self, now_ms: u64, name: NodeId) {
         self.advance_to(now_ms);
-        if let Some(each) = self
-            .move_mut(name)
-            .filter(|each| matches!(each.stage, Stage::Receiving | Stage::Keeping))
-        {
-            (each.stage, each.updated_ms, each.heard_ms) = (Stage::Ready, now_ms, now_ms);
+        if let Some(each) = self.move_mut(name).filter(|each| {
+            matches!(each.stage, MigrationStage::Receiving | MigrationStage::Keeping)
+        }) {
+            (each.stage, each.updated_ms, each.heard_ms) = (MigrationStage::Ready, now_ms, now_ms);
         }
     }
 
     /// Handles an `EndMove` message: the other end has abandoned the migration or refuses a grant.
     pub(super) fn handle_end_of_move(&mut self, sender: NodeId, name: NodeId, epoch: u64) {
         if self.move_mut(name).is_some_and(|each| each.source == sender) {
-            return self.end_move(name, Stage::Failed, "The source abandoned the migration");
+            return self.end_move(
+                name,
+                MigrationStage::Failed,
+                "The source abandoned the migration",
+            );
         }
         let current_epoch = self.state.current_epoch;
         let granted = self
             .move_mut(name)
-            .filter(|each| each.stage == Stage::Granted && each.target == sender);
+            .filter(|each| each.stage == MigrationStage::Granted && each.target == sender);
         // Ignore answers to earlier grants.
         let Some(each) = granted.filter(|each| each.epoch == epoch) else { return };
         if each.epoch < current_epoch {
             self.grant(name);
         } else {
-            self.end_move(name, Stage::Failed, "The target declined the slots");
+            self.end_move(name, MigrationStage::Failed, "The target declined the slots");
         }
     }
 
@@ -542,32 +558,39 @@ impl Machine {
     fn keep_granted(&mut self, name: NodeId, why: &str) {
         // The new epoch supersedes any claim that the target has made.
         self.take_new_epoch();
-        self.end_move(name, Stage::Failed, why);
+        self.end_move(name, MigrationStage::Failed, why);
     }
 
-    pub(super) fn look_after_slot_moves(&mut self) {
+    pub(super) fn check_slot_moves(&mut self) {
         if self.ticks.is_multiple_of(HOME_TICKS) {
-            self.move_home();
+            self.migrate_to_successor();
         }
         let now_ms = self.now_ms;
         let has_gone_quiet = |each: &&SlotMove| {
-            matches!(each.stage, Stage::Receiving | Stage::Keeping | Stage::Ready)
-                && now_ms - each.heard_ms > self.config.node_timeout_ms
+            matches!(
+                each.stage,
+                MigrationStage::Receiving | MigrationStage::Keeping | MigrationStage::Ready
+            ) && now_ms - each.heard_ms > self.config.node_timeout_ms
         };
         if let Some(name) = self.slot_moves.iter().find(has_gone_quiet).map(|each| each.name) {
-            self.end_move(name, Stage::Failed, "Timed out after too long with no interaction");
+            self.end_move(
+                name,
+                MigrationStage::Failed,
+                "Timed out after too long with no interaction",
+            );
         }
         // Call it only if one is waiting: a restarted node must keep its `gives_slots` flag.
-        if self.slot_moves.iter().any(|each| each.stage == Stage::Waiting) {
+        if self.slot_moves.iter().any(|each| each.stage == MigrationStage::Waiting) {
             self.start_next_move();
         }
-        let granted = self.slot_moves.iter().filter(|each| each.stage == Stage::Granted);
+        let granted = self.slot_moves.iter().filter(|each| each.stage == MigrationStage::Granted);
         let granted: Vec<SlotMove> = granted.cloned().collect();
         for each in granted {
             let SlotMove { name, target, epoch, .. } = each;
             #[cfg(test)]
-            if self.has_fault(super::Fault::GrantForgotten) && now_ms > each.updated_ms + 300 {
-                self.end_move(name, Stage::Failed, "");
+            if self.has_fault(super::InjectedBug::GrantForgotten) && now_ms > each.updated_ms + 300
+            {
+                self.end_move(name, MigrationStage::Failed, "");
                 continue;
             }
             // Resend the grant in case it was lost.
@@ -588,7 +611,7 @@ impl Machine {
                     self.keep_granted(name, "The target has failed");
                 }
                 doubt => {
-                    let doubt = doubt.or_else(|| Some(Doubt::begin(now_ms)));
+                    let doubt = doubt.or_else(|| Some(PendingConfirmation::begin(now_ms)));
                     self.move_mut(name).expect("just seen").doubt = doubt.filter(|_| is_gone);
                 }
             }
@@ -598,7 +621,7 @@ impl Machine {
     /// Migrates this node's remaining slots to the replica that has replaced it. This happens if
     /// the failover occurred while slots were arriving here, so that the new primary does not know
     /// of them. Afterwards this node becomes its replica.
-    fn move_home(&mut self) {
+    fn migrate_to_successor(&mut self) {
         let myself = self.myself();
         let is_successor = |node: &&Node| {
             node.shard_id == myself.shard_id
@@ -625,12 +648,12 @@ impl Machine {
                 slots.len()
             ),
         );
-        self.remember(name, slots, self.my_id(), successor, Stage::Waiting);
+        self.remember(name, slots, self.my_id(), successor, MigrationStage::Waiting);
         self.start_next_move();
     }
 
     /// Returns the confirmation that a migration with a failed target is waiting for, if any.
-    pub(super) fn doubt_of_moves(&self) -> Option<Doubt> {
+    pub(super) fn doubt_of_moves(&self) -> Option<PendingConfirmation> {
         self.slot_moves.iter().find_map(|each| each.doubt)
     }
 
@@ -648,38 +671,38 @@ impl Machine {
                     && owns(each.target)
                     && self.myself().is_replica() =>
                 {
-                    (Stage::Done, "")
+                    (MigrationStage::Done, "")
                 }
                 _ if !self.myself().is_primary() => {
-                    (Stage::Failed, "This node is no longer a primary")
+                    (MigrationStage::Failed, "This node is no longer a primary")
                 }
-                true if each.stage == Stage::Claimed && owns(each.source) => {
-                    (Stage::Failed, "The target failed before its claim was confirmed")
+                true if each.stage == MigrationStage::Claimed && owns(each.source) => {
+                    (MigrationStage::Failed, "The target failed before its claim was confirmed")
                 }
                 _ if owns(each.source) => return None,
-                true if each.stage == Stage::Granted => (Stage::Claimed, ""),
-                true if each.stage == Stage::Claimed => {
+                true if each.stage == MigrationStage::Granted => (MigrationStage::Claimed, ""),
+                true if each.stage == MigrationStage::Claimed => {
                     let keeps_keys = self.strays.has_any_of(&each.slots);
-                    return (!keeps_keys).then_some((each.name, Stage::Done, ""));
+                    return (!keeps_keys).then_some((each.name, MigrationStage::Done, ""));
                 }
-                true => (Stage::Failed, "Slots are no longer owned by myself"),
-                false => (Stage::Failed, "Slots are no longer owned by source node"),
+                true => (MigrationStage::Failed, "Slots are no longer owned by myself"),
+                false => (MigrationStage::Failed, "Slots are no longer owned by source node"),
             };
             Some((each.name, stage, message))
         });
         for (name, stage, message) in next.collect::<Vec<_>>() {
             match stage {
-                Stage::Claimed => self.hear_of_claim(name),
+                MigrationStage::Claimed => self.handle_target_claim(name),
                 _ => self.end_move(name, stage, message),
             }
         }
     }
 
     /// Handles the target's claim at the source. Clients are redirected to the target from now on.
-    fn hear_of_claim(&mut self, name: NodeId) {
+    fn handle_target_claim(&mut self, name: NodeId) {
         let now_ms = self.now_ms;
         let each = self.move_mut(name).expect("the migration exists");
-        (each.stage, each.updated_ms, each.doubt) = (Stage::Claimed, now_ms, None);
+        (each.stage, each.updated_ms, each.doubt) = (MigrationStage::Claimed, now_ms, None);
         if std::mem::take(&mut each.is_withheld) {
             self.push(Action::SlotsChanged);
         }
@@ -695,30 +718,30 @@ impl Machine {
         let names: Vec<NodeId> = under_way.map(|each| each.name).collect();
         names
             .into_iter()
-            .for_each(|name| self.end_move(name, Stage::Failed, "This node was reset"));
+            .for_each(|name| self.end_move(name, MigrationStage::Failed, "This node was reset"));
         self.claimed_ms = None;
     }
 
-    pub(super) fn end_move(&mut self, name: NodeId, stage: Stage, message: &str) {
+    pub(super) fn end_move(&mut self, name: NodeId, stage: MigrationStage, message: &str) {
         let (now_ms, myself) = (self.now_ms, self.my_id());
         let Some(each) = self.move_mut(name).filter(|each| !each.stage.has_ended()) else { return };
         (each.stage, each.updated_ms, each.message) = (stage, now_ms, message.to_owned());
         (each.doubt, each.waiting_bytes) = (None, 0);
         let was_withheld = std::mem::take(&mut each.is_withheld);
         let (target, is_source) = (each.target, each.source == myself);
-        let level = if stage == Stage::Failed { Level::Warning } else { Level::Notice };
+        let level = if stage == MigrationStage::Failed { Level::Warning } else { Level::Notice };
         let colon = if message.is_empty() { "" } else { ": " };
         self.log(level, format!("Slot migration {name}: {}{colon}{message}", stage.name()));
         if was_withheld {
             self.push(Action::SlotsChanged);
         }
         if is_source {
-            if stage != Stage::Done {
+            if stage != MigrationStage::Done {
                 self.send_to(target, Body::EndMove { name, epoch: 0 });
             }
             self.push(Action::EndCopy { name });
             self.start_next_move();
-        } else if stage != Stage::Done {
+        } else if stage != MigrationStage::Done {
             self.push(Action::DropReceived { name });
         }
     }

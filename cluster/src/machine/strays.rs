@@ -25,11 +25,11 @@ use crate::id::NodeId;
 use crate::message::Header;
 use crate::slots::SlotSet;
 
-use super::doubt::Doubt;
+use super::confirmation::PendingConfirmation;
 use super::{Action, Level, Machine};
 
 #[derive(Debug, Default)]
-pub(super) struct Strays {
+pub(super) struct StrayKeys {
     /// Slots that this node's shard owned until another node claimed them. This node has all their
     /// keys, so it reclaims them without delay. A replica keeps this set in case it takes over.
     given: SlotSet,
@@ -41,7 +41,7 @@ pub(super) struct Strays {
 /// that a node with all of them claims it first.
 const UNCLAIMED_MS: u64 = 5000;
 
-impl Strays {
+impl StrayKeys {
     fn is_empty(&self) -> bool {
         self.given.is_empty() && self.found.is_empty()
     }
@@ -100,7 +100,7 @@ impl Machine {
             );
             self.take_slots(&unowned.into_iter().collect());
             // Another node may have claimed the slots while this node was down.
-            self.doubt = self.doubt.or(Doubt::at_start(&self.state, self.now_ms));
+            self.doubt = self.doubt.or(PendingConfirmation::at_start(&self.state, self.now_ms));
         }
         if !others.is_empty() {
             self.log(
@@ -127,7 +127,7 @@ impl Machine {
         let is_latest = header.primary.is_some() || header.config_epoch >= known_epoch;
         let may_be_lost = header.is_unconfirmed;
         #[cfg(test)]
-        let may_be_lost = may_be_lost && !self.has_fault(super::Fault::KeysRemovedAtClaim);
+        let may_be_lost = may_be_lost && !self.has_fault(super::InjectedBug::KeysRemovedAtClaim);
         let (mut settled, mut unclaimed) = (SlotSet::default(), SlotSet::default());
         let found = self.strays.found.keys().copied();
         for slot in self.strays.given.iter().chain(found) {
@@ -187,9 +187,9 @@ impl Machine {
 mod tests {
     use super::*;
     use crate::id::NodeId;
-    use crate::machine::{Config, Facts};
+    use crate::machine::{Config, DataFacts};
     use crate::message::{Body, Gossip, Message, NodeFlags};
-    use crate::state::{Node, State};
+    use crate::state::{ClusterState, Node};
 
     fn slots(numbers: &[u16]) -> SlotSet {
         numbers.iter().filter_map(|number| Slot::new(*number)).collect()
@@ -200,12 +200,12 @@ mod tests {
     fn outcome(role: NodeFlags) -> (Option<SlotSet>, SlotSet) {
         let node = |number: u8, role| Node::new(NodeId::from_random([number; 20]), role);
         let other = node(2, NodeFlags::PRIMARY);
-        let mut state = State::new(node(1, role));
+        let mut state = ClusterState::new(node(1, role));
         state.assign_all(&slots(&[1]), Some(state.myself().id));
         state.insert(other.clone());
         state.assign_all(&slots(&[2, 3]), Some(other.id));
         state.importing.insert(Slot::new(3).unwrap(), other.id);
-        let mut machine = Machine::new(state, Config::default(), Facts::default(), 1, 0);
+        let mut machine = Machine::new(state, Config::default(), DataFacts::default(), 1, 0);
         machine.keys_found(1, &slots(&[1, 2, 3, 4]));
         let dropped = |machine: &mut Machine| {
             std::iter::from_fn(|| machine.poll_action()).find_map(|action| match action {
@@ -214,9 +214,10 @@ mod tests {
             })
         };
         assert_eq!(dropped(&mut machine), None);
-        let mut theirs = State::new(other.clone());
+        let mut theirs = ClusterState::new(other.clone());
         theirs.assign_all(&slots(&[2, 3]), Some(other.id));
-        let mut header = Machine::new(theirs, Config::default(), Facts::default(), 2, 0).header();
+        let mut header =
+            Machine::new(theirs, Config::default(), DataFacts::default(), 2, 0).header();
         let link = machine.accept(1, [127, 0, 0, 1].into(), [127, 0, 0, 1].into());
         header.is_unconfirmed = true;
         for is_unconfirmed in [true, false] {
@@ -242,15 +243,16 @@ mod tests {
         let node = |number: u8, role| Node::new(NodeId::from_random([number; 20]), role);
         let (claimant, mut replica) = (node(2, NodeFlags::PRIMARY), node(3, NodeFlags::REPLICA));
         replica.primary = Some(claimant.id);
-        let mut state = State::new(node(1, NodeFlags::PRIMARY));
+        let mut state = ClusterState::new(node(1, NodeFlags::PRIMARY));
         state.assign_all(&slots(&[1]), Some(state.myself().id));
         [&claimant, &replica].into_iter().for_each(|node| state.insert(node.clone()));
         state.assign_all(&slots(&[2]), Some(claimant.id));
-        let mut machine = Machine::new(state, Config::default(), Facts::default(), 1, 0);
+        let mut machine = Machine::new(state, Config::default(), DataFacts::default(), 1, 0);
         machine.keys_found(1, &slots(&[1, 2]));
         let say = |node: &Node, slots: SlotSet| {
-            let state = State::new(node.clone());
-            let header = Machine::new(state, Config::default(), Facts::default(), 2, 0).header();
+            let state = ClusterState::new(node.clone());
+            let header =
+                Machine::new(state, Config::default(), DataFacts::default(), 2, 0).header();
             Header { slots, primary: node.primary, ..header }
         };
         let told = [say(&claimant, SlotSet::default()), say(&replica, slots(&[2]))];

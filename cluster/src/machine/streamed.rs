@@ -21,23 +21,23 @@ use super::{Level, Machine};
 impl Machine {
     /// Applies a CLUSTER command received in the primary's replication stream. `args` starts with
     /// CLUSTER.
-    pub fn hear_streamed(&mut self, now_ms: u64, args: &Args<'_>) -> Result<(), Error> {
+    pub fn handle_replicated_command(&mut self, now_ms: u64, args: &Args<'_>) -> Result<(), Error> {
         self.advance_to(now_ms);
         let heard = match self.myself().primary {
             // This node has become a primary in the meantime.
             None => Ok(()),
             Some(_) if args.is(1, "failover") => {
-                self.hear_successor(args);
+                self.handle_replicated_failover(args);
                 Ok(())
             }
-            Some(primary) => self.hear_set_slot(primary, args),
+            Some(primary) => self.apply_replicated_setslot(primary, args),
         };
         self.settle();
         heard
     }
 
     /// Applies a replicated CLUSTER SETSLOT without repeating the checks that the primary has made.
-    fn hear_set_slot(&mut self, primary: NodeId, args: &Args<'_>) -> Result<(), Error> {
+    fn apply_replicated_setslot(&mut self, primary: NodeId, args: &Args<'_>) -> Result<(), Error> {
         let slot = parse_slot(args.at(2))?;
         if args.is(3, "stable") {
             self.state.migrating.remove(&slot);
@@ -67,7 +67,7 @@ impl Machine {
 
     /// Starts a forced failover if the primary, which is shutting down, has named this node as its
     /// successor.
-    fn hear_successor(&mut self, args: &Args<'_>) {
+    fn handle_replicated_failover(&mut self, args: &Args<'_>) {
         let named = (2..args.len()).find(|at| args.is(*at, "replicaid"));
         let named = named.and_then(|at| NodeId::parse(args.get(at + 1)?));
         if named != Some(self.my_id()) {
@@ -86,9 +86,9 @@ mod tests {
     use ringfort_core::slot::Slot;
 
     use super::*;
-    use crate::machine::{Config, Facts};
+    use crate::machine::{Config, DataFacts};
     use crate::message::NodeFlags;
-    use crate::state::{Node, State};
+    use crate::state::{ClusterState, Node};
 
     fn id(number: u8) -> NodeId {
         NodeId::from_random([number; 20])
@@ -98,14 +98,14 @@ mod tests {
     fn replica(config: Config) -> Machine {
         let mut myself = Node::new(id(1), NodeFlags::REPLICA);
         myself.primary = Some(id(2));
-        let mut state = State::new(myself);
+        let mut state = ClusterState::new(myself);
         for (number, slots) in [(2, 0..2), (3, 2..3)] {
             state.insert(Node::new(id(number), NodeFlags::PRIMARY));
             for slot in slots {
                 state.assign(Slot::new(slot).unwrap(), Some(id(number)));
             }
         }
-        let facts = Facts { is_whole: true, ..Facts::default() };
+        let facts = DataFacts { is_whole: true, ..DataFacts::default() };
         let mut machine = Machine::new(state, config, facts, 1, 0);
         machine.tick(0);
         machine
@@ -113,7 +113,7 @@ mod tests {
 
     fn hear(machine: &mut Machine, line: &str) -> Result<(), Error> {
         let words = OwnedArgs::new(line.split(' ').map(str::as_bytes));
-        machine.hear_streamed(1, &words.args())
+        machine.handle_replicated_command(1, &words.args())
     }
 
     /// Applies `lines`, then checks the open slots, given as (slot, is migrating, other node), and

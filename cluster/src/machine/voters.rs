@@ -6,13 +6,13 @@
 /// The set of voters that report a node as failing. A report expires one to two periods of
 /// `stretch_ms` after it was last received.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Voters {
+pub(super) struct FailureReports {
     now: Vec<u64>,
     before: Vec<u64>,
     since_ms: u64,
 }
 
-impl Voters {
+impl FailureReports {
     pub(super) fn insert(&mut self, voter: u16, now_ms: u64, stretch_ms: u64) {
         self.age(now_ms, stretch_ms);
         let at = usize::from(voter / 64);
@@ -56,7 +56,7 @@ mod tests {
 
     #[test]
     fn reports_count_once_and_expire() {
-        let mut voters = Voters::default();
+        let mut voters = FailureReports::default();
         voters.insert(3, 0, 100);
         voters.insert(3, 10, 100);
         voters.insert(900, 110, 100);

@@ -10,7 +10,7 @@ const VALKEY9: &str = include_str!("fixtures/valkey9.conf");
 const REDIS8: &str = include_str!("fixtures/redis8.conf");
 const REDIS7: &str = include_str!("fixtures/redis7.conf");
 
-fn parse(file: &[u8]) -> Result<Option<State>, Error> {
+fn parse(file: &[u8]) -> Result<Option<ClusterState>, Error> {
     super::parse(file, false)
 }
 
@@ -44,7 +44,7 @@ fn invalid_human_name_is_dropped() {
     assert_eq!(write(&state), write(&read(VALKEY9)).replace(",nodename=second", ""));
 }
 
-fn read(text: &str) -> State {
+fn read(text: &str) -> ClusterState {
     parse(text.as_bytes()).unwrap().expect("a state")
 }
 
@@ -201,8 +201,8 @@ prop_compose! {
         open in vec((0..16_384_u16, node_id()), 0..4),
         forgotten in btree_set(node_id(), 0..3),
         epoch in any::<u64>(),
-    ) -> State {
-        let mut state = State::new(nodes[0].clone());
+    ) -> ClusterState {
+        let mut state = ClusterState::new(nodes[0].clone());
         state.myself_mut().is_connected = false;
         nodes[1..].iter().cloned().for_each(|node| state.insert(node));
         for (owner, first, count) in owned {

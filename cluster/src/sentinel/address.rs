@@ -24,7 +24,7 @@ pub(super) const LOST_AGE_MS: u64 = 1000;
 
 /// The resolution state of a host name.
 #[derive(Debug, Default)]
-struct Name {
+struct ResolvedName {
     /// The last resolved address. It is kept if a later lookup fails.
     ip: Option<String>,
     is_being_looked_up: bool,
@@ -33,8 +33,8 @@ struct Name {
 
 /// The cache of resolved host names, and whether names or IP addresses are announced.
 #[derive(Debug, Default)]
-pub struct Names {
-    known: BTreeMap<String, Name>,
+pub struct NameCache {
+    known: BTreeMap<String, ResolvedName>,
     /// `announce-hostnames`: whether host names are announced instead of IP addresses.
     pub are_shown: bool,
 }
@@ -44,7 +44,7 @@ pub fn is_ip(host: &str) -> bool {
     host.parse::<IpAddr>().is_ok()
 }
 
-impl Names {
+impl NameCache {
     /// Returns the IP address of `host`, or `None` if it is a name that has never been resolved.
     pub fn ip<'a>(&'a self, host: &'a str) -> Option<&'a str> {
         if is_ip(host) {
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn failed_lookup_keeps_the_last_address() {
-        let mut names = Names::default();
+        let mut names = NameCache::default();
         let (by_name, by_ip) = (Address::new("db", 1), Address::new("10.0.0.1", 1));
         assert!(!names.are_same(&by_name, &by_ip));
         assert!(!names.was_looked_up("db") && names.was_looked_up("10.0.0.1"));

@@ -12,13 +12,13 @@ use ringfort_core::text::plain::is_plain;
 use super::action::{Action, Level};
 use super::address::{Address, is_ip};
 use super::conf::yes_or_no;
-use super::failover::Kind;
-use super::own::{Own, Periods};
+use super::failover::FailoverKind;
+use super::own::{LocalSentinel, Periods};
 use super::primary::Primary;
 use super::{Machine, act};
 
 /// The file system queries that SENTINEL subcommands need from the caller.
-pub struct World<'a> {
+pub struct CommandEnv<'a> {
     pub is_executable: &'a dyn Fn(&str) -> bool,
 }
 
@@ -63,7 +63,7 @@ impl Machine {
         now_ms: u64,
         args: &Args,
         reply: &mut Reply,
-        world: &World,
+        world: &CommandEnv,
     ) -> CommandResult {
         self.begin(now_ms);
         let word = |at: usize| args.get(at).map_or(String::new(), text);
@@ -74,7 +74,7 @@ impl Machine {
             }
             "master" | "primary" => self.write_primary(reply, self.find(args)?),
             "slaves" | "replicas" => self.write_replicas(reply, self.find(args)?),
-            "sentinels" => self.write_fellows(reply, self.find(args)?),
+            "sentinels" => self.write_peer_sentinels(reply, self.find(args)?),
             "myid" => reply.text(&self.own.id),
             "get-master-addr-by-name" | "get-primary-addr-by-name" => match self.find(args) {
                 Err(_) => reply.null_array(),
@@ -95,7 +95,7 @@ impl Machine {
                 let mut primary = self.primaries.remove(&word(2)).expect("just found");
                 primary.event(&mut self.own, Level::Warning, "-monitor", "");
                 primary.disconnect(&mut self.own);
-                self.drop_strangers();
+                self.drop_unused_peers();
                 self.own.out.persist();
                 reply.ok();
             }
@@ -119,7 +119,7 @@ impl Machine {
         name.and_then(|name| self.primaries.get(name)).ok_or(NO_SUCH_PRIMARY)
     }
 
-    fn find_mut(&mut self, args: &Args) -> Result<(&mut Primary, &mut Own), Error> {
+    fn find_mut(&mut self, args: &Args) -> Result<(&mut Primary, &mut LocalSentinel), Error> {
         let name = args.get(2).and_then(|name| std::str::from_utf8(name).ok());
         let primary = name.and_then(|name| self.primaries.get_mut(name)).ok_or(NO_SUCH_PRIMARY)?;
         Ok((primary, &mut self.own))
@@ -180,12 +180,12 @@ impl Machine {
     fn fail_over(&mut self, args: &Args, reply: &mut Reply) -> CommandResult {
         let (primary, own) = self.find_mut(args)?;
         let kind = match args.len() {
-            3 => Kind::Forced,
-            4 if args.is(3, "coordinated") => Kind::Coordinated,
+            3 => FailoverKind::Forced,
+            4 if args.is(3, "coordinated") => FailoverKind::Coordinated,
             4 => return Err(Error::new("ERR Unknown failover option specified")),
             _ => return Err(Error::arity("sentinel|failover")),
         };
-        if kind == Kind::Coordinated && primary.process.info.fails_over.is_none() {
+        if kind == FailoverKind::Coordinated && primary.process.info.fails_over.is_none() {
             return Err(Error::new("NOGOODPRIMARY Primary does not support FAILOVER command"));
         }
         if primary.failover.is_under_way() {
@@ -210,7 +210,7 @@ impl Machine {
                 count += 1;
             }
         }
-        self.drop_strangers();
+        self.drop_unused_peers();
         reply.int(count);
     }
 
@@ -241,7 +241,7 @@ impl Machine {
     }
 
     /// Handles `SENTINEL SET name option value …`.
-    fn set(&mut self, args: &Args, reply: &mut Reply, world: &World) -> CommandResult {
+    fn set(&mut self, args: &Args, reply: &mut Reply, world: &CommandEnv) -> CommandResult {
         self.find(args)?;
         check_plain(args, 3, "SENTINEL SET")?;
         let (primary, own) = self.find_mut(args)?;
@@ -466,7 +466,7 @@ impl Periods {
     }
 }
 
-impl Own {
+impl LocalSentinel {
     /// Applies one SENTINEL CONFIG SET option whose value has been validated.
     fn set(&mut self, name: &str, value: String) {
         let is_on = yes_or_no(&value) == Some(true);
@@ -487,7 +487,9 @@ impl Own {
                 };
                 *user_or_password = value;
                 // Reconnect to the other sentinels with the new credentials.
-                self.fellows.values_mut().for_each(|fellow| fellow.link.close(&mut self.out));
+                self.peer_sentinels
+                    .values_mut()
+                    .for_each(|fellow| fellow.link.close(&mut self.out));
             }
         }
     }
@@ -496,10 +498,10 @@ impl Own {
 impl Primary {
     fn set(
         &mut self,
-        own: &mut Own,
+        own: &mut LocalSentinel,
         option: &str,
         values: &[String],
-        world: &World,
+        world: &CommandEnv,
     ) -> CommandResult {
         let value = &values[0];
         let name = option.to_ascii_lowercase();

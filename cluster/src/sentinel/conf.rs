@@ -11,9 +11,9 @@ use crate::id::NodeId;
 use crate::random::Random;
 
 use super::Machine;
-use super::address::{Address, Names, is_ip};
-use super::own::{Options, Out, Own, Periods, Tilt};
-use super::primary::{Opinion, Primary};
+use super::address::{Address, NameCache, is_ip};
+use super::own::{LocalSentinel, Periods, SentinelOptions, SentinelOutput, Tilt};
+use super::primary::{PeerView, Primary};
 use super::scripts::Scripts;
 
 /// An invalid configuration line: its index among the lines given, and the reason.
@@ -120,25 +120,25 @@ impl Machine {
     /// lines and inputs produce equal actions. Two sentinels must not share a seed.
     pub fn new(
         lines: &[Vec<String>],
-        options: Options,
+        options: SentinelOptions,
         seed: u64,
         now_ms: u64,
         is_executable: &dyn Fn(&str) -> bool,
     ) -> Result<Machine, BadLine> {
         let mut random = Random::new(seed);
-        let own = Own {
+        let own = LocalSentinel {
             id: random.id().to_string(),
             current_epoch: 0,
             options,
             periods: Periods::default(),
-            names: Names::default(),
-            fellows: BTreeMap::new(),
+            names: NameCache::default(),
+            peer_sentinels: BTreeMap::new(),
             tilt: Tilt::default(),
             scripts: Scripts::default(),
             crash_after_election: false,
             crash_after_promotion: false,
             random,
-            out: Out::new(now_ms),
+            out: SentinelOutput::new(now_ms),
             #[cfg(test)]
             fault: None,
         };
@@ -223,8 +223,8 @@ impl Machine {
             ("known-sentinel", [host, port, id]) => {
                 check_host(own, host)?;
                 let port = number(port).try_into().map_err(|_| "Invalid port number.")?;
-                own.add_fellow(id, Address::new(*host, port));
-                if primary.opinions.insert((*id).to_owned(), Opinion::default()).is_some() {
+                own.add_peer_sentinel(id, Address::new(*host, port));
+                if primary.opinions.insert((*id).to_owned(), PeerView::default()).is_some() {
                     return Err("Duplicate runid for sentinel.".to_owned());
                 }
             }
@@ -295,7 +295,7 @@ impl Machine {
         let mut add = |name: &'static str, words: &[&str]| {
             lines.push(Line { name, words: words.iter().map(|word| (*word).to_owned()).collect() });
         };
-        let Own { id, options, names, periods, .. } = &self.own;
+        let LocalSentinel { id, options, names, periods, .. } = &self.own;
         add("myid", &[id]);
         for (name, value, default) in [
             ("deny-scripts-reconfig", options.deny_scripts_reconfig, true),
@@ -351,7 +351,7 @@ impl Machine {
                 add("known-replica", &[name, &host(address), &address.port.to_string()]);
             }
             for id in primary.opinions.keys() {
-                let Some(fellow) = self.own.fellows.get(id) else { continue };
+                let Some(fellow) = self.own.peer_sentinels.get(id) else { continue };
                 let port = fellow.address.port.to_string();
                 add("known-sentinel", &[name, &host(&fellow.address), &port, id]);
             }
@@ -376,7 +376,7 @@ impl Machine {
     }
 }
 
-fn check_host(own: &Own, host: &str) -> Result<(), String> {
+fn check_host(own: &LocalSentinel, host: &str) -> Result<(), String> {
     if is_ip(host) || own.options.resolve_hostnames && is_plain(host) {
         return Ok(());
     }
@@ -390,7 +390,7 @@ mod tests {
     fn read(text: &str) -> Result<Machine, BadLine> {
         let words = |line: &str| line.split(' ').map(str::to_owned).collect();
         let lines: Vec<Vec<String>> = text.lines().map(words).collect();
-        Machine::new(&lines, Options::default(), 1, 0, &|path| path == "/good")
+        Machine::new(&lines, SentinelOptions::default(), 1, 0, &|path| path == "/good")
     }
 
     fn written(machine: &Machine) -> String {

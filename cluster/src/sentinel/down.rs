@@ -7,7 +7,7 @@
 use super::action::Level;
 use super::info::Role;
 use super::link::{NO_CANDIDATE, Renames, Request};
-use super::own::{Fellow, Own, Periods};
+use super::own::{LocalSentinel, PeerSentinel, Periods};
 use super::primary::Primary;
 
 /// Returns the ping interval for a process whose failure must be detected after `down_after_ms`.
@@ -18,17 +18,17 @@ pub(super) fn ping_period_ms(periods: &Periods, down_after_ms: u64) -> u64 {
 
 impl Primary {
     /// Updates the subjectively-down state of this primary, its replicas and its other sentinels.
-    pub fn check_all(&mut self, own: &mut Own) {
+    pub fn check_all(&mut self, own: &mut LocalSentinel) {
         self.check_primary(own);
         for at in 0..self.replicas.len() {
             self.check_replica(own, at);
         }
-        self.check_fellows(own);
+        self.check_peers(own);
     }
 
     /// Whether `silent_ms` exceeds `down-after-milliseconds`. If not, schedules a wakeup for when
     /// it will.
-    fn is_silent(&self, own: &mut Own, silent_ms: u64) -> bool {
+    fn is_silent(&self, own: &mut LocalSentinel, silent_ms: u64) -> bool {
         let down_after_ms = self.settings.down_after_ms;
         if silent_ms > 0 && silent_ms <= down_after_ms {
             let now_ms = own.now_ms();
@@ -37,7 +37,7 @@ impl Primary {
         silent_ms > down_after_ms
     }
 
-    fn check_primary(&mut self, own: &mut Own) {
+    fn check_primary(&mut self, own: &mut LocalSentinel) {
         let (now_ms, down_after_ms) = (own.now_ms(), self.settings.down_after_ms);
         self.process.link.close_hung(&mut own.out, &own.periods, down_after_ms);
         let silent_ms = self.process.link.silent_ms(now_ms);
@@ -57,7 +57,7 @@ impl Primary {
                 for replica in &mut self.replicas {
                     replica.process.ask_info(&mut own.out, &self.settings.renames);
                 }
-                self.ask_fellows(own, true);
+                self.ask_peers(own, true);
             }
             (false, Some(_)) => {
                 self.process.down_ms = None;
@@ -68,7 +68,7 @@ impl Primary {
         }
     }
 
-    fn check_replica(&mut self, own: &mut Own, at: usize) {
+    fn check_replica(&mut self, own: &mut LocalSentinel, at: usize) {
         let (now_ms, down_after_ms) = (own.now_ms(), self.settings.down_after_ms);
         let link = &mut self.replicas[at].process.link;
         link.close_hung(&mut own.out, &own.periods, down_after_ms);
@@ -84,11 +84,11 @@ impl Primary {
         self.event_of_replica(own, Level::Warning, kind, at);
     }
 
-    fn check_fellows(&mut self, own: &mut Own) {
+    fn check_peers(&mut self, own: &mut LocalSentinel) {
         let (now_ms, down_after_ms) = (own.now_ms(), self.settings.down_after_ms);
         let mut changed = Vec::new();
         for (id, opinion) in &mut self.opinions {
-            let Some(Fellow { link, .. }) = own.fellows.get_mut(id) else { continue };
+            let Some(PeerSentinel { link, .. }) = own.peer_sentinels.get_mut(id) else { continue };
             link.close_hung(&mut own.out, &own.periods, down_after_ms);
             let is_down = link.silent_ms(now_ms) > down_after_ms;
             if is_down != opinion.down_ms.is_some() {
@@ -101,18 +101,18 @@ impl Primary {
             }
         }
         for (id, kind) in changed {
-            self.event_of_fellow(own, Level::Warning, kind, &id);
+            self.peer_event(own, Level::Warning, kind, &id);
         }
     }
 
     /// Updates the objectively-down state, which requires a quorum of sentinels to see the primary
     /// as down.
-    pub fn check_agreement(&mut self, own: &mut Own) {
+    pub fn check_agreement(&mut self, own: &mut LocalSentinel) {
         let quorum = self.settings.quorum as usize;
         let others = self.opinions.values().filter(|opinion| opinion.says_down).count();
         let is_agreed = others + 1 >= quorum;
         #[cfg(test)]
-        let is_agreed = is_agreed || own.fault == Some(super::Fault::NeedsNoQuorum);
+        let is_agreed = is_agreed || own.fault == Some(super::InjectedBug::NeedsNoQuorum);
         let is_agreed = is_agreed && self.process.down_ms.is_some();
         match (is_agreed, self.agreed_down_ms) {
             (true, None) => {
@@ -130,7 +130,7 @@ impl Primary {
 
     /// Asks the other sentinels whether they see the primary as down and, in an election, for their
     /// votes. If `now` is set, also asks those that were asked recently.
-    pub fn ask_fellows(&mut self, own: &mut Own, now: bool) {
+    pub fn ask_peers(&mut self, own: &mut LocalSentinel, now: bool) {
         /// The request interval while an answer is urgent. Urgency lasts at most `HURRIES_MS`.
         const HURRY_MS: u64 = 100;
         const HURRIES_MS: u64 = 10_000;
@@ -150,7 +150,7 @@ impl Primary {
         let id = if is_candidate { own.id.as_str() } else { NO_CANDIDATE };
         let command = ["SENTINEL", "is-master-down-by-addr", &host, &port, &epoch, id];
         for (id, opinion) in &mut self.opinions {
-            let Some(Fellow { link, .. }) = own.fellows.get_mut(id) else { continue };
+            let Some(PeerSentinel { link, .. }) = own.peer_sentinels.get_mut(id) else { continue };
             if now || opinion.asked_ms.is_none_or(|ms| now_ms >= ms + period_ms) {
                 let (primary, number) = (self.name.clone(), self.process.number);
                 let request = Request::IsDown { primary, number };

@@ -10,8 +10,8 @@
 use std::collections::BTreeMap;
 
 use super::action::Level;
-use super::failover::{Kind, Step};
-use super::own::Own;
+use super::failover::{FailoverKind, FailoverStep};
+use super::own::LocalSentinel;
 use super::primary::Primary;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub(super) struct Vote {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(super) enum ElectionOutcome {
     Open,
     Won,
     /// This sentinel cannot win, but another one has won or still can.
@@ -40,7 +40,7 @@ impl Primary {
 
     /// Votes for `candidate` unless this sentinel has already voted in `epoch` or knows a later
     /// one. Returns the latest vote, if its candidate is known.
-    pub fn vote(&mut self, own: &mut Own, epoch: u64, candidate: &str) -> Option<Vote> {
+    pub fn vote(&mut self, own: &mut LocalSentinel, epoch: u64, candidate: &str) -> Option<Vote> {
         if epoch > own.current_epoch {
             own.current_epoch = epoch;
             own.out.persist();
@@ -48,7 +48,7 @@ impl Primary {
         }
         let has_voted = self.voted_epoch >= epoch;
         #[cfg(test)]
-        let has_voted = has_voted && own.fault != Some(super::Fault::VotesTwice);
+        let has_voted = has_voted && own.fault != Some(super::InjectedBug::VotesTwice);
         if !has_voted && own.current_epoch <= epoch {
             self.voted_epoch = epoch;
             self.voted_for = Some(candidate.to_owned());
@@ -75,11 +75,12 @@ impl Primary {
     }
 
     /// Returns the current outcome of the election in which this sentinel is a candidate.
-    pub fn outcome(&self, own: &Own) -> Outcome {
+    pub fn outcome(&self, own: &LocalSentinel) -> ElectionOutcome {
         let epoch = self.failover.epoch;
         let needed = self.votes_needed();
         #[cfg(test)]
-        let needed = if own.fault == Some(super::Fault::NeedsNoMajority) { 1 } else { needed };
+        let needed =
+            if own.fault == Some(super::InjectedBug::NeedsNoMajority) { 1 } else { needed };
         let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
         let mut undecided = 0;
         if self.voted_epoch == epoch
@@ -99,34 +100,35 @@ impl Primary {
         let own_votes = votes.remove(own.id.as_str()).unwrap_or(0);
         let others = votes.into_values().max().unwrap_or(0);
         if own_votes >= needed {
-            Outcome::Won
+            ElectionOutcome::Won
         } else if own_votes + undecided >= needed || is_early {
-            Outcome::Open
+            ElectionOutcome::Open
         } else if others + undecided >= needed {
-            Outcome::Lost
+            ElectionOutcome::Lost
         } else {
-            Outcome::Split
+            ElectionOutcome::Split
         }
     }
 
     /// Counts the connected sentinels with a smaller ID, which start their elections first.
-    fn rank(&self, own: &Own) -> u64 {
+    fn rank(&self, own: &LocalSentinel) -> u64 {
         let goes_first = |id: &String| {
-            *id < own.id && own.fellows.get(id).is_some_and(|fellow| fellow.link.is_connected())
+            *id < own.id
+                && own.peer_sentinels.get(id).is_some_and(|fellow| fellow.link.is_connected())
         };
         self.opinions.keys().filter(|id| goes_first(id)).count() as u64
     }
 
     /// Returns the earliest time at which this sentinel may start an election, or `None` if it may
     /// not in the current state.
-    fn stands_ms(&self, own: &Own) -> Option<u64> {
+    fn election_start_ms(&self, own: &LocalSentinel) -> Option<u64> {
         /// The delay per rank, which is longer than a vote takes.
         const RANK_MS: u64 = 100;
         let mut from_ms = self.agreed_down_ms?;
-        if self.failover.step != Step::None {
+        if self.failover.step != FailoverStep::None {
             return None;
         }
-        let has_replica = self.has_good_replica(own, Kind::Elected);
+        let has_replica = self.has_good_replica(own, FailoverKind::Elected);
         if let Some(attempted_ms) = self.failover.attempted_ms {
             let next_ms = attempted_ms + self.settings.failover_timeout_ms * 2;
             let leader = self.voted_for.as_ref().and_then(|leader| self.opinions.get(leader));
@@ -144,10 +146,10 @@ impl Primary {
         Some(from_ms + (self.rank(own) + behind) * RANK_MS)
     }
 
-    pub fn start_failover_if_due(&mut self, own: &mut Own) {
-        let Some(stands_ms) = self.stands_ms(own) else { return };
-        if own.now_ms() < stands_ms {
-            own.out.wake_at(stands_ms);
+    pub fn start_failover_if_due(&mut self, own: &mut LocalSentinel) {
+        let Some(election_start_ms) = self.election_start_ms(own) else { return };
+        if own.now_ms() < election_start_ms {
+            own.out.wake_at(election_start_ms);
             if let Some(attempted_ms) = self.failover.attempted_ms
                 && self.failover.delay_told_ms != Some(attempted_ms)
             {
@@ -155,17 +157,17 @@ impl Primary {
                 let text = format!(
                     "Next failover delay: I will not start a failover of {} for another {} ms",
                     self.name,
-                    stands_ms - own.now_ms()
+                    election_start_ms - own.now_ms()
                 );
                 own.out.log(Level::Notice, text);
             }
             return;
         }
-        self.start_failover(own, Kind::Elected);
+        self.start_failover(own, FailoverKind::Elected);
     }
 
     /// Starts a failover in a new epoch, with this sentinel as the candidate.
-    pub fn start_failover(&mut self, own: &mut Own, kind: Kind) {
+    pub fn start_failover(&mut self, own: &mut LocalSentinel, kind: FailoverKind) {
         own.current_epoch += 1;
         let epoch = own.current_epoch;
         self.failover.begin(own.now_ms(), epoch, kind);
@@ -173,6 +175,6 @@ impl Primary {
         self.event(own, Level::Warning, "+try-failover", "");
         let id = own.id.clone();
         self.vote(own, epoch, &id);
-        self.ask_fellows(own, true);
+        self.ask_peers(own, true);
     }
 }

@@ -21,14 +21,14 @@ use ringfort_core::resp::Value;
 
 use super::action::{Action, Level};
 use super::address::Address;
-use super::election::Outcome;
+use super::election::ElectionOutcome;
 use super::info::Role;
 use super::link::Request;
-use super::own::Own;
-use super::primary::{Primary, Progress};
+use super::own::LocalSentinel;
+use super::primary::{Primary, ReconfProgress};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Step {
+pub(super) enum FailoverStep {
     #[default]
     None,
     Election,
@@ -42,23 +42,23 @@ pub(super) enum Step {
     Switch,
 }
 
-impl Step {
+impl FailoverStep {
     /// Returns the step's name as shown by SENTINEL MASTER.
     pub fn word(self) -> &'static str {
         match self {
-            Step::None => "none",
-            Step::Election => "wait_start",
-            Step::Selection => "select_slave",
-            Step::Order => "send_slaveof_noone",
-            Step::Promotion => "wait_promotion",
-            Step::Reconfiguration => "reconf_slaves",
-            Step::Switch => "update_config",
+            FailoverStep::None => "none",
+            FailoverStep::Election => "wait_start",
+            FailoverStep::Selection => "select_slave",
+            FailoverStep::Order => "send_slaveof_noone",
+            FailoverStep::Promotion => "wait_promotion",
+            FailoverStep::Reconfiguration => "reconf_slaves",
+            FailoverStep::Switch => "update_config",
         }
     }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum FailoverKind {
     #[default]
     Elected,
     /// SENTINEL FAILOVER: no agreement from other sentinels is needed.
@@ -69,11 +69,11 @@ pub(super) enum Kind {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Failover {
-    pub step: Step,
+    pub step: FailoverStep,
     /// When the current step began.
     pub since_ms: u64,
     pub epoch: u64,
-    pub kind: Kind,
+    pub kind: FailoverKind,
     /// The process number of the replica chosen for promotion.
     promoted: Option<u64>,
     /// When this sentinel, or one that it voted for, last started a failover.
@@ -85,9 +85,9 @@ pub(super) struct Failover {
 }
 
 impl Failover {
-    pub fn begin(&mut self, now_ms: u64, epoch: u64, kind: Kind) {
+    pub fn begin(&mut self, now_ms: u64, epoch: u64, kind: FailoverKind) {
         *self = Failover {
-            step: Step::Election,
+            step: FailoverStep::Election,
             since_ms: now_ms,
             epoch,
             kind,
@@ -96,16 +96,16 @@ impl Failover {
         };
     }
 
-    fn enter(&mut self, now_ms: u64, step: Step) {
+    fn enter(&mut self, now_ms: u64, step: FailoverStep) {
         (self.step, self.since_ms) = (step, now_ms);
     }
 
     pub fn is_under_way(&self) -> bool {
-        self.step != Step::None
+        self.step != FailoverStep::None
     }
 
     pub fn is_election(&self) -> bool {
-        self.step == Step::Election && self.kind != Kind::Forced
+        self.step == FailoverStep::Election && self.kind != FailoverKind::Forced
     }
 
     pub fn is_promoted(&self, number: u64) -> bool {
@@ -114,34 +114,37 @@ impl Failover {
 
     /// Returns the process number of the promoted replica, once it has become the primary.
     pub fn promoted_in_force(&self) -> Option<u64> {
-        self.promoted.filter(|_| self.step >= Step::Reconfiguration)
+        self.promoted.filter(|_| self.step >= FailoverStep::Reconfiguration)
     }
 
     /// Whether a coordinated failover has paused the primary's writes, which would also block a
     /// PUBLISH.
     pub fn holds_writes(&self) -> bool {
-        self.kind == Kind::Coordinated && (Step::Order..=Step::Promotion).contains(&self.step)
+        self.kind == FailoverKind::Coordinated
+            && (FailoverStep::Order..=FailoverStep::Promotion).contains(&self.step)
     }
 
     /// Whether the primary has been sent FAILOVER, and the promotion is pending.
     fn is_handing_over(&self) -> bool {
-        self.kind == Kind::Coordinated && self.step == Step::Promotion
+        self.kind == FailoverKind::Coordinated && self.step == FailoverStep::Promotion
     }
 }
 
 impl Primary {
     /// Advances the failover by as many steps as currently possible.
-    pub fn go_on_with_failover(&mut self, own: &mut Own) {
+    pub fn advance_failover(&mut self, own: &mut LocalSentinel) {
         loop {
             let step = self.failover.step;
             match step {
-                Step::None | Step::Switch => {}
-                Step::Election => self.await_votes(own),
-                Step::Selection => self.select_replica(own),
-                Step::Order if self.failover.kind == Kind::Coordinated => self.order_hand_over(own),
-                Step::Order => self.order_promotion(own),
-                Step::Promotion => self.await_promotion(own),
-                Step::Reconfiguration => self.reconfigure_replicas(own),
+                FailoverStep::None | FailoverStep::Switch => {}
+                FailoverStep::Election => self.await_votes(own),
+                FailoverStep::Selection => self.select_replica(own),
+                FailoverStep::Order if self.failover.kind == FailoverKind::Coordinated => {
+                    self.order_hand_over(own)
+                }
+                FailoverStep::Order => self.order_promotion(own),
+                FailoverStep::Promotion => self.await_promotion(own),
+                FailoverStep::Reconfiguration => self.reconfigure_replicas(own),
             }
             if self.failover.step == step {
                 return;
@@ -149,18 +152,18 @@ impl Primary {
         }
     }
 
-    fn abort_failover(&mut self, own: &mut Own, kind: &'static str) {
+    fn abort_failover(&mut self, own: &mut LocalSentinel, kind: &'static str) {
         self.event(own, Level::Warning, kind, "");
         if self.failover.is_handing_over() {
-            self.process.take_back_hand_over(&mut own.out, &self.settings.renames);
+            self.process.abort_hand_over(&mut own.out, &self.settings.renames);
         }
         self.failover.promoted = None;
-        self.failover.kind = Kind::Elected;
-        self.failover.enter(own.now_ms(), Step::None);
+        self.failover.kind = FailoverKind::Elected;
+        self.failover.enter(own.now_ms(), FailoverStep::None);
     }
 
     /// Schedules an early retry, because the other sentinels wait a long time before they try.
-    fn retry_soon(&mut self, own: &mut Own) {
+    fn retry_soon(&mut self, own: &mut LocalSentinel) {
         // Wait long enough for the others to notice, with jitter.
         let retry_ms = own.now_ms() + 200 + own.random.below(500);
         self.failover.retry_ms = Some(retry_ms);
@@ -169,42 +172,42 @@ impl Primary {
 
     /// Aborts this sentinel's failover if the primary's config epoch has reached the failover's
     /// epoch, unless a replica has already been promoted.
-    pub fn give_up_if_outdated(&mut self, own: &mut Own) {
+    pub fn give_up_if_outdated(&mut self, own: &mut LocalSentinel) {
         let is_decided = self.failover.promoted_in_force().is_some();
         if self.failover.is_under_way() && !is_decided && self.failover.epoch <= self.config_epoch {
             self.abort_failover(own, "-failover-abort-not-elected");
         }
     }
 
-    fn await_votes(&mut self, own: &mut Own) {
+    fn await_votes(&mut self, own: &mut LocalSentinel) {
         let outcome = match self.failover.kind {
-            Kind::Forced => Outcome::Won,
+            FailoverKind::Forced => ElectionOutcome::Won,
             _ => self.outcome(own),
         };
         let now_ms = own.now_ms();
         let patience_ms = own.periods.election_timeout.min(self.settings.failover_timeout_ms);
         let is_late = now_ms > self.failover.since_ms + patience_ms;
         match outcome {
-            Outcome::Won => {
+            ElectionOutcome::Won => {
                 self.event(own, Level::Warning, "+elected-leader", "");
                 if own.crash_after_election {
                     own.out.push(Action::Crash);
                 }
-                self.failover.enter(now_ms, Step::Selection);
+                self.failover.enter(now_ms, FailoverStep::Selection);
                 self.event(own, Level::Warning, "+failover-state-select-slave", "");
             }
-            Outcome::Split => {
+            ElectionOutcome::Split => {
                 self.abort_failover(own, "-failover-abort-not-elected");
                 self.retry_soon(own);
             }
-            Outcome::Open | Outcome::Lost if is_late => {
+            ElectionOutcome::Open | ElectionOutcome::Lost if is_late => {
                 self.abort_failover(own, "-failover-abort-not-elected");
             }
-            Outcome::Open | Outcome::Lost => {}
+            ElectionOutcome::Open | ElectionOutcome::Lost => {}
         }
     }
 
-    fn select_replica(&mut self, own: &mut Own) {
+    fn select_replica(&mut self, own: &mut LocalSentinel) {
         /// How long to wait for the replicas' INFO from after the primary went down.
         const PATIENCE_MS: u64 = 500;
         let down_ms = self.process.down_ms.unwrap_or(0);
@@ -225,19 +228,19 @@ impl Primary {
         };
         self.event_of_replica(own, Level::Warning, "+selected-slave", at);
         self.failover.promoted = Some(self.replicas[at].process.number);
-        self.failover.enter(own.now_ms(), Step::Order);
+        self.failover.enter(own.now_ms(), FailoverStep::Order);
         self.event_of_replica(own, Level::Notice, "+failover-state-send-slaveof-noone", at);
     }
 
     /// Whether any replica is eligible for promotion.
-    pub fn has_good_replica(&self, own: &Own, kind: Kind) -> bool {
+    pub fn has_good_replica(&self, own: &LocalSentinel, kind: FailoverKind) -> bool {
         !self.good_replicas(own, kind).is_empty()
     }
 
     /// Returns the indexes of the replicas eligible for promotion: they are reachable, have a
     /// nonzero priority, and lost the primary not much earlier than this sentinel did. A
     /// coordinated failover also requires a live replication link.
-    fn good_replicas(&self, own: &Own, kind: Kind) -> Vec<usize> {
+    fn good_replicas(&self, own: &LocalSentinel, kind: FailoverKind) -> Vec<usize> {
         let (now_ms, periods) = (own.now_ms(), &own.periods);
         // SDOWN is not set in TILT mode, so it can be much later than the last valid reply. It is
         // the earlier of the two if the primary still replies but reports that it is a replica.
@@ -256,7 +259,7 @@ impl Primary {
                 && process.info.priority != Some(0)
                 && process.informed_ms.is_some_and(|ms| now_ms <= ms + info_ms_max)
                 && process.info.link_down_ms <= cut_off_ms_max
-                && (kind != Kind::Coordinated || process.info.is_linked)
+                && (kind != FailoverKind::Coordinated || process.info.is_linked)
         };
         (0..self.replicas.len()).filter(is_good).collect()
     }
@@ -277,7 +280,7 @@ impl Primary {
         self.replica(self.failover.promoted?)
     }
 
-    fn order_promotion(&mut self, own: &mut Own) {
+    fn order_promotion(&mut self, own: &mut LocalSentinel) {
         let Some(at) = self.chosen() else {
             self.abort_failover(own, "-failover-abort-no-good-slave");
             return;
@@ -285,7 +288,7 @@ impl Primary {
         let renames = &self.settings.renames;
         if self.replicas[at].process.replicate(&mut own.out, renames, None) {
             self.event_of_replica(own, Level::Notice, "+failover-state-wait-promotion", at);
-            self.failover.enter(own.now_ms(), Step::Promotion);
+            self.failover.enter(own.now_ms(), FailoverStep::Promotion);
         } else {
             self.await_promotion(own);
         }
@@ -293,7 +296,7 @@ impl Primary {
 
     /// Sends FAILOVER to the live primary, which waits for the replica to catch up and then swaps
     /// roles with it.
-    fn order_hand_over(&mut self, own: &mut Own) {
+    fn order_hand_over(&mut self, own: &mut LocalSentinel) {
         /// The minimum timeout to give the FAILOVER command.
         const TIMEOUT_MS_MIN: u64 = 1000;
         let passed_ms = own.now_ms() - self.failover.since_ms;
@@ -312,12 +315,12 @@ impl Primary {
         let (renames, to) = (&self.settings.renames, (host.as_str(), address.port));
         if self.process.hand_over(&mut own.out, renames, to, left_ms) {
             self.event_of_replica(own, Level::Notice, "+failover-state-wait-promotion", at);
-            self.failover.enter(own.now_ms(), Step::Promotion);
+            self.failover.enter(own.now_ms(), FailoverStep::Promotion);
         }
     }
 
     /// Handles the primary's reply to FAILOVER, and aborts the failover if it refused.
-    pub fn handle_hand_over(&mut self, own: &mut Own, reply: &Value) {
+    pub fn handle_hand_over(&mut self, own: &mut LocalSentinel, reply: &Value) {
         let all = std::iter::once(reply).chain(reply.members());
         let Some(refusal) = all.into_iter().find(|reply| reply.is_error()) else { return };
         if !self.failover.is_handing_over() {
@@ -331,7 +334,7 @@ impl Primary {
 
     /// Checks the primary's latest INFO for a failed handover. If the primary accepted FAILOVER but
     /// is no longer running it, the replica has refused or did not catch up.
-    pub fn check_hand_over(&mut self, own: &mut Own) {
+    pub fn check_hand_over(&mut self, own: &mut LocalSentinel) {
         let info = &self.process.info;
         let stays = info.role == Some(Role::Primary) && info.fails_over == Some(false);
         // Ignore INFO from before the FAILOVER command was answered.
@@ -345,11 +348,11 @@ impl Primary {
             && self.process.info.fails_over == Some(true)
             && own.now_ms() > self.process.fails_over_ms + self.settings.failover_timeout_ms;
         if hangs && !self.failover.is_under_way() {
-            self.process.take_back_hand_over(&mut own.out, &self.settings.renames);
+            self.process.abort_hand_over(&mut own.out, &self.settings.renames);
         }
     }
 
-    fn await_promotion(&mut self, own: &mut Own) {
+    fn await_promotion(&mut self, own: &mut LocalSentinel) {
         let is_late = own.now_ms() > self.failover.since_ms + self.settings.failover_timeout_ms;
         // Another replica may work, and a primary that is handing over keeps its clients paused
         // while it waits for this one.
@@ -362,16 +365,16 @@ impl Primary {
 
     /// Handles the chosen replica reporting that it is a primary. From now on clients are directed
     /// to it, whatever else happens.
-    pub fn promoted(&mut self, own: &mut Own, at: usize) {
+    pub fn promoted(&mut self, own: &mut LocalSentinel, at: usize) {
         self.config_epoch = self.failover.epoch;
-        self.failover.enter(own.now_ms(), Step::Reconfiguration);
+        self.failover.enter(own.now_ms(), FailoverStep::Reconfiguration);
         own.out.persist();
         self.event_of_replica(own, Level::Warning, "+promoted-slave", at);
         if own.crash_after_promotion {
             own.out.push(Action::Crash);
         }
         let renames = &self.settings.renames;
-        if self.failover.kind == Kind::Coordinated {
+        if self.failover.kind == FailoverKind::Coordinated {
             self.process.release_clients(&mut own.out, renames);
             self.replicas[at].process.release_clients(&mut own.out, renames);
         }
@@ -383,28 +386,29 @@ impl Primary {
     }
 
     /// Points the other replicas at the new primary, at most `parallel-syncs` at a time.
-    fn reconfigure_replicas(&mut self, own: &mut Own) {
+    fn reconfigure_replicas(&mut self, own: &mut LocalSentinel) {
         let Some(promoted) = self.chosen() else {
-            self.failover.enter(own.now_ms(), Step::Switch);
+            self.failover.enter(own.now_ms(), FailoverStep::Switch);
             return;
         };
         let to = self.replicas[promoted].process.address.clone();
-        let is_busy = |progress| matches!(progress, Progress::Told(_) | Progress::Syncing);
+        let is_busy =
+            |progress| matches!(progress, ReconfProgress::Told(_) | ReconfProgress::Syncing);
         let mut busy = self.replicas.iter().filter(|replica| is_busy(replica.progress)).count();
         for at in 0..self.replicas.len() {
             let timeout_ms = own.periods.replica_reconf_timeout;
-            if let Progress::Told(ms) = self.replicas[at].progress
+            if let ReconfProgress::Told(ms) = self.replicas[at].progress
                 && own.now_ms() > ms + timeout_ms
             {
                 // The command is repeated when a later INFO shows that the replica follows the
                 // wrong node.
                 self.event_of_replica(own, Level::Notice, "-slave-reconf-sent-timeout", at);
-                self.replicas[at].progress = Progress::Done;
+                self.replicas[at].progress = ReconfProgress::Done;
                 busy -= 1;
             }
             if at != promoted
                 && busy < self.settings.parallel_syncs as usize
-                && self.replicas[at].progress == Progress::None
+                && self.replicas[at].progress == ReconfProgress::None
                 && self.tell_replica(own, at, &to)
             {
                 self.event_of_replica(own, Level::Notice, "+slave-reconf-sent", at);
@@ -414,19 +418,19 @@ impl Primary {
         self.end_if_done(own, promoted, &to);
     }
 
-    fn tell_replica(&mut self, own: &mut Own, at: usize, to: &Address) -> bool {
+    fn tell_replica(&mut self, own: &mut LocalSentinel, at: usize, to: &Address) -> bool {
         let is_told = self.order_to_follow(own, at, to);
         if is_told {
-            self.replicas[at].progress = Progress::Told(own.now_ms());
+            self.replicas[at].progress = ReconfProgress::Told(own.now_ms());
         }
         is_told
     }
 
-    fn end_if_done(&mut self, own: &mut Own, promoted: usize, to: &Address) {
+    fn end_if_done(&mut self, own: &mut LocalSentinel, promoted: usize, to: &Address) {
         let is_left = |at: usize| {
             let replica = &self.replicas[at];
             at != promoted
-                && replica.progress != Progress::Done
+                && replica.progress != ReconfProgress::Done
                 && replica.process.down_ms.is_none()
         };
         let is_late = own.now_ms() > self.failover.since_ms + self.settings.failover_timeout_ms;
@@ -446,19 +450,19 @@ impl Primary {
         }
         if is_cut_short {
             for at in 0..self.replicas.len() {
-                let is_left = self.replicas[at].progress == Progress::None && at != promoted;
+                let is_left = self.replicas[at].progress == ReconfProgress::None && at != promoted;
                 if is_left && self.tell_replica(own, at, to) {
                     self.event_of_replica(own, Level::Notice, "+slave-reconf-sent-be", at);
                 }
             }
         }
         self.event(own, Level::Warning, "+failover-end", "");
-        self.failover.enter(own.now_ms(), Step::Switch);
+        self.failover.enter(own.now_ms(), FailoverStep::Switch);
     }
 
     /// Completes a finished failover by making the promoted replica the monitored primary.
-    pub fn finish_failover(&mut self, own: &mut Own) {
-        if self.failover.step != Step::Switch {
+    pub fn finish_failover(&mut self, own: &mut LocalSentinel) {
+        if self.failover.step != FailoverStep::Switch {
             return;
         }
         let to = self.chosen().map(|at| self.replicas[at].process.address.clone());
@@ -470,7 +474,7 @@ impl Primary {
 
     /// Emits the event that tells clients the new primary's address: `+switch-master mymaster
     /// 127.0.0.1 6379 127.0.0.1 6380`.
-    pub fn announce_switch(&self, own: &mut Own, from: &Address, to: &Address) {
+    pub fn announce_switch(&self, own: &mut LocalSentinel, from: &Address, to: &Address) {
         let names = &own.names;
         let text = format!(
             "{} {} {} {} {}",

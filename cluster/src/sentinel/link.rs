@@ -10,7 +10,7 @@ use ringfort_core::resp::Value;
 
 use super::action::{Action, ConnectionId};
 use super::hello;
-use super::own::{Out, Owner, Periods};
+use super::own::{ConnectionPeer, Periods, SentinelOutput};
 
 /// The purpose of a command that is waiting for its reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,7 +103,7 @@ impl LinkState {
         }
     }
 
-    fn close(&mut self, out: &mut Out) {
+    fn close(&mut self, out: &mut SentinelOutput) {
         if let Some(connection) = self.connection() {
             out.disconnect(connection);
         }
@@ -117,7 +117,7 @@ const WAITING_MAX: usize = 100;
 
 #[derive(Debug)]
 pub(super) struct Link {
-    owner: Owner,
+    owner: ConnectionPeer,
     commands: LinkState,
     /// The connection subscribed to hello messages. `None` for a link to another sentinel.
     hellos: Option<LinkState>,
@@ -138,10 +138,10 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub fn new(owner: Owner, now_ms: u64) -> Link {
+    pub fn new(owner: ConnectionPeer, now_ms: u64) -> Link {
         let closed = || LinkState::Closed { until_ms: now_ms };
         Link {
-            hellos: matches!(owner, Owner::Data { .. }).then(closed),
+            hellos: matches!(owner, ConnectionPeer::Data { .. }).then(closed),
             owner,
             commands: closed(),
             waiting: VecDeque::new(),
@@ -179,7 +179,7 @@ impl Link {
     }
 
     /// Opens any closed connections whose retry delay has passed. Does nothing if `ip` is unknown.
-    pub fn connect(&mut self, out: &mut Out, ip: Option<&str>, port: u16) {
+    pub fn connect(&mut self, out: &mut SentinelOutput, ip: Option<&str>, port: u16) {
         let Some(ip) = ip else { return };
         let owner = self.owner.clone();
         for link in self.links() {
@@ -197,7 +197,7 @@ impl Link {
     /// subscribes or pings.
     pub fn connected(
         &mut self,
-        out: &mut Out,
+        out: &mut SentinelOutput,
         connection: ConnectionId,
         local_ip: String,
         login: &Login,
@@ -234,7 +234,7 @@ impl Link {
     }
 
     /// Handles a connection that was closed or could not be opened, and schedules a retry.
-    pub fn disconnected(&mut self, out: &mut Out, connection: ConnectionId) {
+    pub fn disconnected(&mut self, out: &mut SentinelOutput, connection: ConnectionId) {
         /// The retry delay after the first failure. It doubles with each further failure.
         const PAUSE_MS: u64 = 50;
         const PAUSE_MS_MAX: u64 = 1000;
@@ -258,7 +258,7 @@ impl Link {
 
     /// Closes a connection on which SUBSCRIBE was denied, and delays the next attempt because
     /// frequent retries are pointless.
-    pub fn refused(&mut self, out: &mut Out, connection: ConnectionId) {
+    pub fn refused(&mut self, out: &mut SentinelOutput, connection: ConnectionId) {
         const PAUSE_MS: u64 = 1000;
         if let Some(link) = self.links().find(|link| link.connection() == Some(connection)) {
             link.close(out);
@@ -267,13 +267,13 @@ impl Link {
     }
 
     /// Closes both connections. They are reopened at the next opportunity.
-    pub fn close(&mut self, out: &mut Out) {
+    pub fn close(&mut self, out: &mut SentinelOutput) {
         self.links().for_each(|link| link.close(out));
         self.lose_replies();
     }
 
     /// Closes connections that have been silent for longer than expected.
-    pub fn close_hung(&mut self, out: &mut Out, periods: &Periods, down_after_ms: u64) {
+    pub fn close_hung(&mut self, out: &mut SentinelOutput, periods: &Periods, down_after_ms: u64) {
         let now_ms = out.now_ms;
         let is_old = |since_ms: u64| now_ms > since_ms + periods.min_link_reconnect;
         if let LinkState::Open { since_ms, .. } = self.commands
@@ -297,7 +297,7 @@ impl Link {
     /// there is no connection, too many replies are pending, or state must be persisted first.
     pub fn ask(
         &mut self,
-        out: &mut Out,
+        out: &mut SentinelOutput,
         renames: &Renames,
         command: &[&str],
         request: Request,
@@ -311,7 +311,7 @@ impl Link {
         true
     }
 
-    pub fn ping(&mut self, out: &mut Out, renames: &Renames) {
+    pub fn ping(&mut self, out: &mut SentinelOutput, renames: &Renames) {
         if self.ask(out, renames, &["PING"], Request::Ping { sent_ms: out.now_ms }) {
             self.pinged_ms = Some(out.now_ms);
             self.unanswered_ms.get_or_insert(out.now_ms);
@@ -319,7 +319,7 @@ impl Link {
     }
 
     /// Sends a ping if none was sent in the last `period_ms`.
-    pub fn ping_if_due(&mut self, out: &mut Out, renames: &Renames, period_ms: u64) {
+    pub fn ping_if_due(&mut self, out: &mut SentinelOutput, renames: &Renames, period_ms: u64) {
         if self.pinged_ms.is_none_or(|ms| out.now_ms >= ms + period_ms) {
             self.ping(out, renames);
         }

@@ -13,7 +13,7 @@
 //! | --- | --- |
 //! | `link`, `watch` | connections to other processes, and the periodic commands sent on them |
 //! | `reports` | handling of a data node's INFO |
-//! | `hello`, `meeting` | discovery of other sentinels, and their messages |
+//! | `hello`, `discovery` | discovery of other sentinels, and their messages |
 //! | `down` | failure detection |
 //! | `election`, `failover` | leader election and the failover steps |
 //! | `commands`, `view` | replies to clients |
@@ -30,13 +30,13 @@ mod action;
 mod address;
 mod commands;
 mod conf;
+mod discovery;
 mod down;
 mod election;
 mod failover;
 mod hello;
 mod info;
 mod link;
-mod meeting;
 mod own;
 mod primary;
 mod process;
@@ -54,15 +54,15 @@ use ringfort_core::resp::Value;
 
 pub use action::{Action, ConnectionId, Level};
 pub use address::is_ip;
-pub use commands::World;
+pub use commands::CommandEnv;
 pub use conf::{BadLine, Line, NAMES, current_name};
 pub use hello::CHANNEL;
-pub use own::Options;
-pub use scripts::Ending;
+pub use own::SentinelOptions;
+pub use scripts::ScriptExit;
 
-use failover::Step;
+use failover::FailoverStep;
 use link::{Login, Request};
-use own::{Own, Owner};
+use own::{ConnectionPeer, LocalSentinel};
 use primary::Primary;
 use process::Process;
 
@@ -70,14 +70,14 @@ use process::Process;
 const TICK_MS: u64 = 100;
 
 pub struct Machine {
-    own: Own,
+    own: LocalSentinel,
     primaries: BTreeMap<String, Primary>,
 }
 
 /// Deliberately injected bugs that the simulation must detect.
 #[cfg(test)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub(crate) enum InjectedBug {
     VotesTwice,
     VoteSentBeforePersisted,
     NeedsNoMajority,
@@ -138,14 +138,14 @@ impl Machine {
         let local_ip = local_ip.to_canonical().to_string();
         let Some(owner) = self.own.out.owners.get(&connection).cloned() else { return };
         match owner {
-            Owner::Fellow(id) => {
-                let login = self.own.login_for_fellows();
-                let Own { fellows, out, .. } = &mut self.own;
-                if let Some(fellow) = fellows.get_mut(&id) {
+            ConnectionPeer::Fellow(id) => {
+                let login = self.own.login_for_peers();
+                let LocalSentinel { peer_sentinels, out, .. } = &mut self.own;
+                if let Some(fellow) = peer_sentinels.get_mut(&id) {
                     fellow.link.connected(out, connection, local_ip, &login);
                 }
             }
-            Owner::Data { primary, number } => {
+            ConnectionPeer::Data { primary, number } => {
                 let Some(primary) = self.primaries.get_mut(&primary) else { return };
                 let settings = &primary.settings;
                 let renames = settings.renames.clone();
@@ -168,13 +168,13 @@ impl Machine {
     pub fn disconnected(&mut self, now_ms: u64, connection: ConnectionId) {
         self.begin(now_ms);
         match self.own.out.owners.remove(&connection) {
-            Some(Owner::Fellow(id)) => {
-                let Own { fellows, out, .. } = &mut self.own;
-                if let Some(fellow) = fellows.get_mut(&id) {
+            Some(ConnectionPeer::Fellow(id)) => {
+                let LocalSentinel { peer_sentinels, out, .. } = &mut self.own;
+                if let Some(fellow) = peer_sentinels.get_mut(&id) {
                     fellow.link.disconnected(out, connection);
                 }
             }
-            Some(Owner::Data { primary, number }) => {
+            Some(ConnectionPeer::Data { primary, number }) => {
                 let primary = self.primaries.get_mut(&primary);
                 if let Some((_, process)) = primary.and_then(|it| it.process_of(number)) {
                     process.link.disconnected(&mut self.own.out, connection);
@@ -187,14 +187,14 @@ impl Machine {
     pub fn handle_reply(&mut self, now_ms: u64, connection: ConnectionId, reply: &Value) {
         self.begin(now_ms);
         match self.own.out.owners.get(&connection).cloned() {
-            Some(Owner::Fellow(id)) => {
-                let fellow = self.own.fellows.get_mut(&id);
+            Some(ConnectionPeer::Fellow(id)) => {
+                let fellow = self.own.peer_sentinels.get_mut(&id);
                 let request = fellow.and_then(|it| it.link.take_reply(now_ms, connection));
                 if let Some(request) = request {
-                    self.handle_fellow(&id, request, reply);
+                    self.handle_peer_reply(&id, request, reply);
                 }
             }
-            Some(Owner::Data { primary, number }) => {
+            Some(ConnectionPeer::Data { primary, number }) => {
                 self.handle_data(&primary, number, connection, reply);
             }
             None => {}
@@ -276,7 +276,7 @@ impl Machine {
         self.begin(now_ms);
         self.own.names.looked_up(host, ip, now_ms);
         for primary in self.primaries.values_mut() {
-            primary.drop_doubles(&mut self.own);
+            primary.drop_duplicate_replicas(&mut self.own);
         }
         self.own.out.wake_at(now_ms);
     }
@@ -286,23 +286,23 @@ impl Machine {
         self.own.scripts.started(&mut self.own.out, job, pid);
     }
 
-    pub fn script_ended(&mut self, now_ms: u64, job: u64, ending: Ending) {
+    pub fn script_ended(&mut self, now_ms: u64, job: u64, ending: ScriptExit) {
         self.begin(now_ms);
         self.own.scripts.ended(&mut self.own.out, &self.own.periods, job, ending);
     }
 }
 
 /// Runs failure detection, election and failover for one primary. Does nothing in TILT mode.
-fn act(primary: &mut Primary, own: &mut Own) {
+fn act(primary: &mut Primary, own: &mut LocalSentinel) {
     if own.tilt.since_ms.is_some() {
         return;
     }
     primary.check_all(own);
     primary.check_agreement(own);
     primary.start_failover_if_due(own);
-    primary.go_on_with_failover(own);
-    primary.ask_fellows(own, false);
-    if primary.failover.step == Step::Switch {
+    primary.advance_failover(own);
+    primary.ask_peers(own, false);
+    if primary.failover.step == FailoverStep::Switch {
         primary.finish_failover(own);
     }
 }

@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::random::Random;
 
 use super::action::{Action, ConnectionId, Level};
-use super::address::{Address, Names};
+use super::address::{Address, NameCache};
 use super::link::{Link, Login, Renames};
 use super::scripts::Scripts;
 
 /// The sentinel's global settings, named after their `sentinel …` directives.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Options {
+pub struct SentinelOptions {
     /// The address to announce. If empty, the local address of each connection is announced.
     pub announce_ip: String,
     /// The port to announce. If 0, the listening port is announced.
@@ -29,9 +29,9 @@ pub struct Options {
     pub log_level: String,
 }
 
-impl Default for Options {
+impl Default for SentinelOptions {
     fn default() -> Self {
-        Options {
+        SentinelOptions {
             announce_ip: String::new(),
             announce_port: 0,
             resolve_hostnames: false,
@@ -88,7 +88,7 @@ impl Default for Periods {
 
 /// The process at the other end of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Owner {
+pub(super) enum ConnectionPeer {
     /// A data node, identified by the name of its monitored primary and its process number.
     Data { primary: String, number: u64 },
     /// Another sentinel, identified by its ID.
@@ -97,20 +97,20 @@ pub(super) enum Owner {
 
 /// The machine's output: its queued actions and its next wakeup time.
 #[derive(Debug, Default)]
-pub(super) struct Out {
+pub(super) struct SentinelOutput {
     pub now_ms: u64,
     pub actions: VecDeque<Action>,
     /// Whether the state has changes that are not on disk yet.
     pub is_unsaved: bool,
     /// The time by which `tick` must next be called.
     pub wake_ms: u64,
-    pub owners: BTreeMap<ConnectionId, Owner>,
+    pub owners: BTreeMap<ConnectionId, ConnectionPeer>,
     last_number: u64,
 }
 
-impl Out {
-    pub fn new(now_ms: u64) -> Out {
-        Out { now_ms, ..Out::default() }
+impl SentinelOutput {
+    pub fn new(now_ms: u64) -> SentinelOutput {
+        SentinelOutput { now_ms, ..SentinelOutput::default() }
     }
 
     pub fn push(&mut self, action: Action) {
@@ -140,7 +140,7 @@ impl Out {
         self.last_number
     }
 
-    pub fn connect(&mut self, owner: &Owner, ip: &str, port: u16) -> ConnectionId {
+    pub fn connect(&mut self, owner: &ConnectionPeer, ip: &str, port: u16) -> ConnectionId {
         let connection = ConnectionId(self.number());
         self.owners.insert(connection, owner.clone());
         self.push(Action::Connect { connection, ip: ip.to_owned(), port });
@@ -155,7 +155,7 @@ impl Out {
 
 /// Another sentinel. There is one link to it, however many primaries both monitor.
 #[derive(Debug)]
-pub(super) struct Fellow {
+pub(super) struct PeerSentinel {
     pub address: Address,
     pub link: Link,
 }
@@ -168,24 +168,24 @@ pub(super) struct Tilt {
 }
 
 #[derive(Debug)]
-pub(super) struct Own {
+pub(super) struct LocalSentinel {
     pub id: String,
     pub current_epoch: u64,
-    pub options: Options,
+    pub options: SentinelOptions,
     pub periods: Periods,
-    pub names: Names,
-    pub fellows: BTreeMap<String, Fellow>,
+    pub names: NameCache,
+    pub peer_sentinels: BTreeMap<String, PeerSentinel>,
     pub tilt: Tilt,
     pub scripts: Scripts,
     pub crash_after_election: bool,
     pub crash_after_promotion: bool,
     pub random: Random,
-    pub out: Out,
+    pub out: SentinelOutput,
     #[cfg(test)]
-    pub fault: Option<super::Fault>,
+    pub fault: Option<super::InjectedBug>,
 }
 
-impl Own {
+impl LocalSentinel {
     pub fn now_ms(&self) -> u64 {
         self.out.now_ms
     }
@@ -207,8 +207,8 @@ impl Own {
     }
 
     /// Returns the login that this sentinel uses for connections to other sentinels.
-    pub fn login_for_fellows(&self) -> Login {
-        let Options { sentinel_user, sentinel_pass, own_password, .. } = &self.options;
+    pub fn login_for_peers(&self) -> Login {
+        let SentinelOptions { sentinel_user, sentinel_pass, own_password, .. } = &self.options;
         let (user, password) = match sentinel_pass.is_empty() {
             true => ("", own_password),
             false => (sentinel_user.as_str(), sentinel_pass),

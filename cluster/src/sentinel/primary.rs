@@ -3,17 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::action::Level;
-use super::address::{Address, Names, is_ip};
+use super::address::{Address, NameCache, is_ip};
 use super::election::Vote;
 use super::failover::Failover;
 use super::info::Role;
 use super::link::Renames;
-use super::own::{Own, Periods};
+use super::own::{LocalSentinel, Periods};
 use super::process::Process;
 
 /// The settings of one monitored primary, named after their `sentinel …` directives.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settings {
+pub struct PrimarySettings {
     /// The number of sentinels that must see the primary as down before a failover may start.
     pub quorum: u32,
     pub down_after_ms: u64,
@@ -30,9 +30,9 @@ pub struct Settings {
     pub renames: Renames,
 }
 
-impl Settings {
-    pub(super) fn new(quorum: u32, periods: &Periods) -> Settings {
-        Settings {
+impl PrimarySettings {
+    pub(super) fn new(quorum: u32, periods: &Periods) -> PrimarySettings {
+        PrimarySettings {
             quorum,
             down_after_ms: periods.default_down_after,
             failover_timeout_ms: periods.default_failover_timeout,
@@ -49,7 +49,7 @@ impl Settings {
 
 /// A replica's progress in switching to the new primary during a failover.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Progress {
+pub(super) enum ReconfProgress {
     #[default]
     None,
     /// The replica was sent SLAVEOF at this time.
@@ -61,7 +61,7 @@ pub(super) enum Progress {
 #[derive(Debug)]
 pub(super) struct Replica {
     pub process: Process,
-    pub progress: Progress,
+    pub progress: ReconfProgress,
     /// Set if this node is a replaced primary that may not know it yet. Holds the IDs of the
     /// sentinels that confirm the current primary.
     pub succeeded: Option<BTreeSet<String>>,
@@ -69,7 +69,7 @@ pub(super) struct Replica {
 
 impl Replica {
     pub fn new(process: Process) -> Replica {
-        Replica { process, progress: Progress::None, succeeded: None }
+        Replica { process, progress: ReconfProgress::None, succeeded: None }
     }
 
     pub fn is_announced(&self) -> bool {
@@ -77,9 +77,9 @@ impl Replica {
     }
 }
 
-/// Another sentinel's view of one primary. The link to that sentinel is in [`Own`].
+/// Another sentinel's view of one primary. The link to that sentinel is in [`LocalSentinel`].
 #[derive(Debug, Default)]
-pub(super) struct Opinion {
+pub(super) struct PeerView {
     /// Since when the other sentinel itself has been down.
     pub down_ms: Option<u64>,
     pub says_down: bool,
@@ -94,11 +94,11 @@ pub(super) struct Opinion {
 #[derive(Debug)]
 pub(super) struct Primary {
     pub name: String,
-    pub settings: Settings,
+    pub settings: PrimarySettings,
     pub process: Process,
     pub replicas: Vec<Replica>,
     /// The views of the other sentinels that monitor this primary, by sentinel ID.
-    pub opinions: BTreeMap<String, Opinion>,
+    pub opinions: BTreeMap<String, PeerView>,
     pub config_epoch: u64,
     /// The epoch of this sentinel's latest vote. After a restart, `voted_for` is unknown.
     pub voted_epoch: u64,
@@ -112,11 +112,11 @@ pub(super) struct Primary {
 }
 
 impl Primary {
-    pub fn new(own: &mut Own, name: &str, address: Address, quorum: u32) -> Primary {
+    pub fn new(own: &mut LocalSentinel, name: &str, address: Address, quorum: u32) -> Primary {
         let process = Process::new(&mut own.out, name, address, Role::Primary);
         Primary {
             name: name.to_owned(),
-            settings: Settings::new(quorum, &own.periods),
+            settings: PrimarySettings::new(quorum, &own.periods),
             process,
             replicas: Vec::new(),
             opinions: BTreeMap::new(),
@@ -131,14 +131,14 @@ impl Primary {
     }
 
     /// Formats the primary for events: `master mymaster 127.0.0.1 6379`.
-    pub fn label(&self, names: &Names) -> String {
+    pub fn label(&self, names: &NameCache) -> String {
         let address = &self.process.address;
         format!("master {} {} {}", self.name, names.shown(address), address.port)
     }
 
     /// Formats a replica or sentinel for events: `slave 127.0.0.1:6380 127.0.0.1 6380 @ mymaster
     /// 127.0.0.1 6379`.
-    pub fn label_of(&self, names: &Names, kind: &str, name: &str, address: &Address) -> String {
+    pub fn label_of(&self, names: &NameCache, kind: &str, name: &str, address: &Address) -> String {
         let primary = &self.process.address;
         format!(
             "{kind} {name} {} {} @ {} {} {}",
@@ -150,35 +150,47 @@ impl Primary {
         )
     }
 
-    pub fn label_of_replica(&self, names: &Names, address: &Address) -> String {
+    pub fn label_of_replica(&self, names: &NameCache, address: &Address) -> String {
         self.label_of(names, "slave", &names.shown_with_port(address), address)
     }
 
     /// Emits an event about the primary, with `more` appended to its label.
-    pub fn event(&self, own: &mut Own, level: Level, kind: &'static str, more: &str) {
+    pub fn event(&self, own: &mut LocalSentinel, level: Level, kind: &'static str, more: &str) {
         let text = self.label(&own.names) + more;
         self.say(own, level, kind, text);
     }
 
-    pub fn event_of_replica(&self, own: &mut Own, level: Level, kind: &'static str, at: usize) {
+    pub fn event_of_replica(
+        &self,
+        own: &mut LocalSentinel,
+        level: Level,
+        kind: &'static str,
+        at: usize,
+    ) {
         let text = self.label_of_replica(&own.names, &self.replicas[at].process.address);
         self.say(own, level, kind, text);
     }
 
-    pub fn event_of_fellow(&self, own: &mut Own, level: Level, kind: &'static str, id: &str) {
-        let Some(fellow) = own.fellows.get(id) else { return };
+    pub fn peer_event(&self, own: &mut LocalSentinel, level: Level, kind: &'static str, id: &str) {
+        let Some(fellow) = own.peer_sentinels.get(id) else { return };
         let text = self.label_of(&own.names, "sentinel", id, &fellow.address);
         self.say(own, level, kind, text);
     }
 
-    pub fn say(&self, own: &mut Own, level: Level, kind: &'static str, text: String) {
+    pub fn say(&self, own: &mut LocalSentinel, level: Level, kind: &'static str, text: String) {
         let script = &self.settings.notification_script;
         own.event(level, kind, (!script.is_empty()).then_some(script), text);
     }
 
     /// Queues the `client-reconfig-script`, if any, to announce that the primary has moved from
     /// `from` to `to`.
-    pub fn run_reconfig_script(&self, own: &mut Own, as_whom: &str, from: &Address, to: &Address) {
+    pub fn run_reconfig_script(
+        &self,
+        own: &mut LocalSentinel,
+        as_whom: &str,
+        from: &Address,
+        to: &Address,
+    ) {
         let script = &self.settings.client_reconfig_script;
         if script.is_empty() {
             return;
@@ -202,7 +214,7 @@ impl Primary {
         self.replicas.iter().position(|replica| replica.process.number == number)
     }
 
-    pub fn replica_at(&self, names: &Names, address: &Address) -> Option<usize> {
+    pub fn replica_at(&self, names: &NameCache, address: &Address) -> Option<usize> {
         let is_there = |replica: &Replica| names.are_same(&replica.process.address, address);
         self.replicas.iter().position(is_there)
     }
@@ -225,7 +237,7 @@ impl Primary {
     }
 
     /// Whether the primary is not down and has recently reported in INFO that it is a primary.
-    pub fn looks_sane(&self, own: &Own) -> bool {
+    pub fn looks_sane(&self, own: &LocalSentinel) -> bool {
         let informed_ms = self.process.informed_ms.unwrap_or(0);
         self.process.role == Role::Primary
             && self.process.informed_ms.is_some()
@@ -235,7 +247,7 @@ impl Primary {
     }
 
     /// Adds a replica. Returns `false` if it is already known.
-    pub fn add_replica(&mut self, own: &mut Own, address: Address) -> bool {
+    pub fn add_replica(&mut self, own: &mut LocalSentinel, address: Address) -> bool {
         if self.replica_at(&own.names, &address).is_some() {
             return false;
         }
@@ -245,7 +257,7 @@ impl Primary {
     }
 
     /// Adds a replica and emits `+slave`. Returns `false` if it is already known.
-    pub fn find_replica(&mut self, own: &mut Own, address: Address) -> bool {
+    pub fn find_replica(&mut self, own: &mut LocalSentinel, address: Address) -> bool {
         let is_new = self.add_replica(own, address);
         if is_new {
             self.event_of_replica(own, Level::Notice, "+slave", self.replicas.len() - 1);
@@ -255,7 +267,7 @@ impl Primary {
 
     /// Makes the node at `address` the monitored primary, and the old primary a replica. The known
     /// replicas are kept.
-    pub fn switch_to(&mut self, own: &mut Own, address: Address) {
+    pub fn switch_to(&mut self, own: &mut LocalSentinel, address: Address) {
         let is_same = own.names.are_same(&self.process.address, &address);
         let old = self.process.address.clone();
         // This sentinel promoted that replica, but the others have since agreed on a different
@@ -272,7 +284,7 @@ impl Primary {
         };
         self.reset_failover(own);
         for replica in &mut self.replicas {
-            replica.progress = Progress::None;
+            replica.progress = ReconfProgress::None;
             // The leader of the failover will point this replica at the new primary.
             replica.process.follows_ms = own.now_ms();
         }
@@ -283,14 +295,14 @@ impl Primary {
             let old = self.replicas.last_mut().expect("just added");
             old.succeeded = Some(BTreeSet::new());
         }
-        self.drop_doubles(own);
+        self.drop_duplicate_replicas(own);
         own.out.persist();
     }
 
     /// Drops replicas that turn out to duplicate the primary or another replica once a host name is
     /// resolved. Two names are never merged, because they may share an address for a while when
     /// processes move.
-    pub fn drop_doubles(&mut self, own: &mut Own) {
+    pub fn drop_duplicate_replicas(&mut self, own: &mut LocalSentinel) {
         if self.failover.is_under_way() {
             return;
         }
@@ -309,7 +321,7 @@ impl Primary {
     }
 
     /// Resets all failover and failure detection state of the primary, keeping only its address.
-    fn reset_failover(&mut self, own: &Own) {
+    fn reset_failover(&mut self, own: &LocalSentinel) {
         self.failover = Failover::default();
         self.agreed_down_ms = None;
         (self.rebooted_ms, self.disputed_ms) = (None, None);
@@ -331,7 +343,7 @@ impl Primary {
 
     /// Implements SENTINEL RESET: forgets the replicas and other sentinels, so that they are
     /// rediscovered.
-    pub fn reset(&mut self, own: &mut Own) {
+    pub fn reset(&mut self, own: &mut LocalSentinel) {
         for replica in &mut self.replicas {
             replica.process.link.close(&mut own.out);
         }
@@ -344,7 +356,7 @@ impl Primary {
         self.event(own, Level::Warning, "+reset-master", "");
     }
 
-    pub fn disconnect(&mut self, own: &mut Own) {
+    pub fn disconnect(&mut self, own: &mut LocalSentinel) {
         let replicas = self.replicas.iter_mut().map(|replica| &mut replica.process);
         std::iter::once(&mut self.process)
             .chain(replicas)

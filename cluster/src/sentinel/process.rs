@@ -6,7 +6,7 @@ use super::address::{self, Address};
 use super::hello::{self, Hello};
 use super::info::{Info, Role};
 use super::link::{Link, Renames, Request};
-use super::own::{Out, Own, Owner};
+use super::own::{ConnectionPeer, LocalSentinel, SentinelOutput};
 
 #[derive(Debug)]
 pub(super) struct Process {
@@ -37,9 +37,9 @@ pub(super) struct Process {
 impl Process {
     /// Creates the state for a data node that is, or belongs to, the monitored primary named
     /// `primary`.
-    pub fn new(out: &mut Out, primary: &str, address: Address, role: Role) -> Process {
+    pub fn new(out: &mut SentinelOutput, primary: &str, address: Address, role: Role) -> Process {
         let (number, now_ms) = (out.number(), out.now_ms);
-        let owner = Owner::Data { primary: primary.to_owned(), number };
+        let owner = ConnectionPeer::Data { primary: primary.to_owned(), number };
         out.wake_at(now_ms);
         Process {
             number,
@@ -61,7 +61,7 @@ impl Process {
     }
 
     /// Reopens any closed connections to the node, resolving its host name again if necessary.
-    pub fn connect(&mut self, own: &mut Own) {
+    pub fn connect(&mut self, own: &mut LocalSentinel) {
         if !self.link.is_connected() {
             own.look_up(&self.address.host, address::LOST_AGE_MS);
         }
@@ -70,14 +70,14 @@ impl Process {
     }
 
     /// Requests INFO if both the last request and the last reply are older than `period_ms`.
-    pub fn ask_info_if_due(&mut self, out: &mut Out, renames: &Renames, period_ms: u64) {
+    pub fn ask_info_if_due(&mut self, out: &mut SentinelOutput, renames: &Renames, period_ms: u64) {
         let is_old = |ms: Option<u64>| ms.is_none_or(|ms| out.now_ms >= ms + period_ms);
         if is_old(self.informed_ms) && is_old(self.info_asked_ms) {
             self.ask_info(out, renames);
         }
     }
 
-    pub fn ask_info(&mut self, out: &mut Out, renames: &Renames) {
+    pub fn ask_info(&mut self, out: &mut SentinelOutput, renames: &Renames) {
         if self.link.ask(out, renames, &["INFO"], Request::Info) {
             self.info_asked_ms = Some(out.now_ms);
         }
@@ -86,7 +86,7 @@ impl Process {
     /// Handles a ping reply. Returns `true` if the reply is valid and the node was marked as down.
     pub fn handle_pong(
         &mut self,
-        out: &mut Out,
+        out: &mut SentinelOutput,
         renames: &Renames,
         sent_ms: u64,
         reply: &Value,
@@ -105,7 +105,7 @@ impl Process {
     }
 
     /// Publishes a hello message on the node, for the other sentinels that subscribe there.
-    pub fn publish(&mut self, out: &mut Out, renames: &Renames, hello: &Hello) {
+    pub fn publish(&mut self, out: &mut SentinelOutput, renames: &Renames, hello: &Hello) {
         let request = Request::Publish(hello.primary.clone());
         let command = ["PUBLISH", hello::CHANNEL, &hello.to_string()];
         if self.link.ask(out, renames, &command, request) {
@@ -117,7 +117,7 @@ impl Process {
     /// clients, so that they look up the new primary. Returns `false` if there is no connection.
     pub fn replicate(
         &mut self,
-        out: &mut Out,
+        out: &mut SentinelOutput,
         renames: &Renames,
         primary: Option<(&str, u16)>,
     ) -> bool {
@@ -147,7 +147,7 @@ impl Process {
     /// primary and closes their connections.
     pub fn hand_over(
         &mut self,
-        out: &mut Out,
+        out: &mut SentinelOutput,
         renames: &Renames,
         to: (&str, u16),
         timeout_ms: u64,
@@ -165,14 +165,14 @@ impl Process {
 
     /// Rolls back a handover at any stage: the node stays the primary, and its clients are
     /// unpaused.
-    pub fn take_back_hand_over(&mut self, out: &mut Out, renames: &Renames) {
+    pub fn abort_hand_over(&mut self, out: &mut SentinelOutput, renames: &Renames) {
         let commands = [vec!["FAILOVER", "ABORT"], vec!["CLIENT", "UNPAUSE"]];
         self.transaction_for(out, renames, &commands, Request::Release);
     }
 
     /// Releases clients that were paused for a failover. Their connections are closed, so that they
     /// look up the new primary.
-    pub fn release_clients(&mut self, out: &mut Out, renames: &Renames) {
+    pub fn release_clients(&mut self, out: &mut SentinelOutput, renames: &Renames) {
         let commands = [
             vec!["CONFIG", "REWRITE"],
             vec!["CLIENT", "KILL", "TYPE", "normal"],
@@ -182,7 +182,12 @@ impl Process {
         self.transaction_for(out, renames, &commands, Request::Release);
     }
 
-    fn transaction(&mut self, out: &mut Out, renames: &Renames, commands: &[Vec<&str>]) -> bool {
+    fn transaction(
+        &mut self,
+        out: &mut SentinelOutput,
+        renames: &Renames,
+        commands: &[Vec<&str>],
+    ) -> bool {
         self.transaction_for(out, renames, commands, Request::Order)
     }
 
@@ -190,7 +195,7 @@ impl Process {
     /// request recorded for EXEC. Returns `false` if there is no connection.
     fn transaction_for(
         &mut self,
-        out: &mut Out,
+        out: &mut SentinelOutput,
         renames: &Renames,
         commands: &[Vec<&str>],
         end: Request,

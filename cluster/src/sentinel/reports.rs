@@ -3,16 +3,16 @@
 
 use super::action::Level;
 use super::address::Address;
-use super::failover::Step;
+use super::failover::FailoverStep;
 use super::info::{Info, Role};
 use super::link::{Renames, Request};
-use super::own::{Fellow, Own};
-use super::primary::{Primary, Progress};
+use super::own::{LocalSentinel, PeerSentinel};
+use super::primary::{Primary, ReconfProgress};
 
 impl Primary {
     /// Handles an INFO reply from the replica at index `replica`, or from the primary if that is
     /// `None`.
-    pub fn handle_info(&mut self, own: &mut Own, replica: Option<usize>, text: &str) {
+    pub fn handle_info(&mut self, own: &mut LocalSentinel, replica: Option<usize>, text: &str) {
         let info = Info::read(text);
         let now_ms = own.now_ms();
         let process = match replica {
@@ -62,7 +62,7 @@ impl Primary {
 
     fn event_of(
         &self,
-        own: &mut Own,
+        own: &mut LocalSentinel,
         replica: Option<usize>,
         level: Level,
         kind: &'static str,
@@ -75,7 +75,7 @@ impl Primary {
         self.say(own, level, kind, label + more);
     }
 
-    fn find_replicas(&mut self, own: &mut Own) {
+    fn find_replicas(&mut self, own: &mut LocalSentinel) {
         let mut has_new = false;
         for (host, port) in self.process.info.replicas.clone() {
             // Host names are usable only with `resolve-hostnames`.
@@ -88,19 +88,19 @@ impl Primary {
         }
     }
 
-    fn handle_replica(&mut self, own: &mut Own, at: usize) {
+    fn handle_replica(&mut self, own: &mut LocalSentinel, at: usize) {
         let process = &self.replicas[at].process;
         match process.role {
             Role::Primary if self.failover.is_promoted(process.number) => {
-                if self.failover.step == Step::Promotion {
+                if self.failover.step == FailoverStep::Promotion {
                     self.promoted(own, at);
                 }
             }
-            Role::Primary => self.doubt_primary(own, at),
+            Role::Primary => self.handle_unexpected_primary(own, at),
             Role::Replica => {
                 self.replicas[at].succeeded = None;
                 self.follow_progress(own, at);
-                self.mend_replica(own, at);
+                self.fix_replica(own, at);
             }
         }
     }
@@ -109,7 +109,7 @@ impl Primary {
     /// without our having heard yet, so it is converted back only after a delay. But a primary that
     /// we saw replaced is converted as soon as a majority of sentinels confirms its successor,
     /// because writes to it are lost.
-    fn doubt_primary(&mut self, own: &mut Own, at: usize) {
+    fn handle_unexpected_primary(&mut self, own: &mut LocalSentinel, at: usize) {
         let wait_ms = own.periods.publish * 4;
         let now_ms = own.now_ms();
         let replica = &self.replicas[at];
@@ -129,11 +129,11 @@ impl Primary {
         }
     }
 
-    fn ask_where_primary_is(&self, own: &mut Own) {
+    fn ask_where_primary_is(&self, own: &mut LocalSentinel) {
         let command = ["SENTINEL", "get-master-addr-by-name", &self.name];
-        let Own { fellows, out, .. } = own;
+        let LocalSentinel { peer_sentinels, out, .. } = own;
         for id in self.opinions.keys() {
-            if let Some(Fellow { link, .. }) = fellows.get_mut(id) {
+            if let Some(PeerSentinel { link, .. }) = peer_sentinels.get_mut(id) {
                 link.ask(out, &Renames::new(), &command, Request::WhereIs(self.name.clone()));
             }
         }
@@ -141,7 +141,12 @@ impl Primary {
 
     /// Records whether sentinel `id`, which reported `address` as the primary, agrees with this
     /// one.
-    pub fn handle_whereabouts(&mut self, own: &Own, id: &str, address: &Address) {
+    pub fn handle_primary_address_reply(
+        &mut self,
+        own: &LocalSentinel,
+        id: &str,
+        address: &Address,
+    ) {
         let agrees = own.names.are_same(address, &self.process.address);
         let succeeded = self.replicas.iter_mut().filter_map(|replica| replica.succeeded.as_mut());
         for agree in succeeded {
@@ -152,14 +157,14 @@ impl Primary {
         }
     }
 
-    fn follow_primary(&mut self, own: &mut Own, at: usize) -> bool {
+    fn follow_primary(&mut self, own: &mut LocalSentinel, at: usize) -> bool {
         let address = self.process.address.clone();
         self.order_to_follow(own, at, &address)
     }
 
     /// Tells the replica at index `at` to replicate from `to`. Returns `false` if it is not
     /// connected or would follow itself.
-    pub fn order_to_follow(&mut self, own: &mut Own, at: usize, to: &Address) -> bool {
+    pub fn order_to_follow(&mut self, own: &mut LocalSentinel, at: usize, to: &Address) -> bool {
         let host = own.names.shown(to).to_owned();
         let process = &mut self.replicas[at].process;
         !own.names.are_same(&process.address, to)
@@ -167,27 +172,27 @@ impl Primary {
     }
 
     /// Updates the reconfiguration progress of the replica at index `at` from its latest INFO.
-    fn follow_progress(&mut self, own: &mut Own, at: usize) {
+    fn follow_progress(&mut self, own: &mut LocalSentinel, at: usize) {
         let promoted = self.failover.promoted_in_force().and_then(|number| self.replica(number));
         let Some(promoted) = promoted else { return };
         let replica = &self.replicas[at];
         let to = &self.replicas[promoted].process.address;
-        if let Progress::Told(_) = replica.progress
+        if let ReconfProgress::Told(_) = replica.progress
             && follows(own, &replica.process.info, to)
         {
-            self.replicas[at].progress = Progress::Syncing;
+            self.replicas[at].progress = ReconfProgress::Syncing;
             self.event_of_replica(own, Level::Notice, "+slave-reconf-inprog", at);
         }
         let replica = &self.replicas[at];
-        if replica.progress == Progress::Syncing && replica.process.info.is_linked {
-            self.replicas[at].progress = Progress::Done;
+        if replica.progress == ReconfProgress::Syncing && replica.process.info.is_linked {
+            self.replicas[at].progress = ReconfProgress::Done;
             self.event_of_replica(own, Level::Notice, "+slave-reconf-done", at);
         }
     }
 
     /// Reconfigures a replica that has followed the wrong node, or been stuck in FAILOVER, for
     /// longer than the failover timeout.
-    fn mend_replica(&mut self, own: &mut Own, at: usize) {
+    fn fix_replica(&mut self, own: &mut LocalSentinel, at: usize) {
         if self.failover.is_under_way() || !self.looks_sane(own) {
             return;
         }
@@ -203,7 +208,7 @@ impl Primary {
     }
 }
 
-fn follows(own: &Own, info: &Info, address: &Address) -> bool {
+fn follows(own: &LocalSentinel, info: &Info, address: &Address) -> bool {
     let primary = info.primary.as_ref();
     primary.is_some_and(|(host, port)| {
         own.names.are_same(&Address::new(host.as_str(), *port), address)

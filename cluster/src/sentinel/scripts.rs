@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use super::action::{Action, Level};
-use super::own::{Out, Periods};
+use super::own::{Periods, SentinelOutput};
 
 const WAITING_MAX: usize = 256;
 const RUNNING_MAX: usize = 16;
@@ -17,7 +17,7 @@ const TRY_AGAIN: i32 = 1;
 
 /// How a script's process ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ending {
+pub enum ScriptExit {
     Exited(i32),
     Killed(i32),
     /// The script could not be started.
@@ -40,7 +40,7 @@ pub struct Script {
 pub(super) struct Scripts(VecDeque<Script>);
 
 impl Scripts {
-    pub fn add(&mut self, command: Vec<String>, out: &mut Out) {
+    pub fn add(&mut self, command: Vec<String>, out: &mut SentinelOutput) {
         let (number, since_ms) = (out.number(), out.now_ms);
         self.0.push_back(Script { number, command, pid: 0, is_running: false, since_ms, tries: 0 });
         if self.0.len() > WAITING_MAX
@@ -59,7 +59,7 @@ impl Scripts {
         self.0.iter().filter(|script| script.is_running).count()
     }
 
-    pub fn tick(&mut self, out: &mut Out, periods: &Periods) {
+    pub fn tick(&mut self, out: &mut SentinelOutput, periods: &Periods) {
         let mut running = self.running();
         for script in &mut self.0 {
             if script.is_running {
@@ -82,7 +82,7 @@ impl Scripts {
         }
     }
 
-    pub fn started(&mut self, out: &mut Out, job: u64, pid: u32) {
+    pub fn started(&mut self, out: &mut SentinelOutput, job: u64, pid: u32) {
         if let Some(script) = self.0.iter_mut().find(|script| script.number == job) {
             script.pid = pid;
             let text = pid.to_string();
@@ -90,13 +90,19 @@ impl Scripts {
         }
     }
 
-    pub fn ended(&mut self, out: &mut Out, periods: &Periods, job: u64, ending: Ending) {
+    pub fn ended(
+        &mut self,
+        out: &mut SentinelOutput,
+        periods: &Periods,
+        job: u64,
+        ending: ScriptExit,
+    ) {
         let Some(at) = self.0.iter().position(|script| script.number == job) else { return };
         let (status, signal) = match ending {
-            Ending::Exited(status) => (status, 0),
-            Ending::Killed(signal) => (0, signal),
+            ScriptExit::Exited(status) => (status, 0),
+            ScriptExit::Killed(signal) => (0, signal),
             // Redis reports this case as signal 99.
-            Ending::NotStarted => (0, 99),
+            ScriptExit::NotStarted => (0, 99),
         };
         let script = &mut self.0[at];
         let text = format!("{} {status} {signal}", script.pid);
@@ -120,7 +126,7 @@ impl Scripts {
 mod tests {
     use super::*;
 
-    fn started(out: &mut Out) -> Vec<u64> {
+    fn started(out: &mut SentinelOutput) -> Vec<u64> {
         let actions = std::mem::take(&mut out.actions).into_iter();
         let jobs = actions.filter_map(|action| match action {
             Action::RunScript { job, .. } => Some(job),
@@ -132,14 +138,14 @@ mod tests {
     #[test]
     fn script_is_retried_with_exponential_backoff() {
         let (mut scripts, mut out, periods) =
-            (Scripts::default(), Out::default(), Periods::default());
+            (Scripts::default(), SentinelOutput::default(), Periods::default());
         scripts.add(vec!["a".to_owned()], &mut out);
         let mut starts = Vec::new();
         while scripts.iter().len() > 0 {
             scripts.tick(&mut out, &periods);
             for job in started(&mut out) {
                 starts.push(out.now_ms / 1000);
-                scripts.ended(&mut out, &periods, job, Ending::Exited(1));
+                scripts.ended(&mut out, &periods, job, ScriptExit::Exited(1));
             }
             out.now_ms += 1000;
         }
@@ -150,7 +156,7 @@ mod tests {
     #[test]
     fn concurrency_is_limited_and_the_oldest_queued_scripts_are_dropped() {
         let (mut scripts, mut out, periods) =
-            (Scripts::default(), Out::default(), Periods::default());
+            (Scripts::default(), SentinelOutput::default(), Periods::default());
         for _ in 0..300 {
             scripts.add(vec!["a".to_owned()], &mut out);
         }
@@ -160,7 +166,7 @@ mod tests {
         assert_eq!((jobs.len(), jobs[0]), (16, 300 - 256 + 1));
         scripts.tick(&mut out, &periods);
         assert!(started(&mut out).is_empty());
-        scripts.ended(&mut out, &periods, jobs[0], Ending::Exited(0));
+        scripts.ended(&mut out, &periods, jobs[0], ScriptExit::Exited(0));
         scripts.tick(&mut out, &periods);
         assert_eq!(started(&mut out).len(), 1);
     }
@@ -168,7 +174,7 @@ mod tests {
     #[test]
     fn script_is_killed_after_its_timeout() {
         let (mut scripts, mut out, periods) =
-            (Scripts::default(), Out::default(), Periods::default());
+            (Scripts::default(), SentinelOutput::default(), Periods::default());
         scripts.add(vec!["a".to_owned()], &mut out);
         scripts.tick(&mut out, &periods);
         let job = started(&mut out)[0];

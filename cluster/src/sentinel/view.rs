@@ -7,11 +7,11 @@ use std::fmt::Write;
 use ringfort_core::resp::{Deferred, Reply};
 
 use super::Machine;
-use super::failover::Kind;
+use super::failover::FailoverKind;
 use super::info::Role;
 use super::link::Link;
-use super::own::{Fellow, Own};
-use super::primary::{Opinion, Primary, Progress, Replica};
+use super::own::{LocalSentinel, PeerSentinel};
+use super::primary::{PeerView, Primary, ReconfProgress, Replica};
 use super::process::Process;
 
 /// Writes a map reply whose keys and values are all strings.
@@ -92,8 +92,8 @@ impl Machine {
             (true, "master"),
             (!process.link.is_connected(), "disconnected"),
             (is_under_way, "failover_in_progress"),
-            (is_under_way && failover.kind == Kind::Forced, "force_failover"),
-            (is_under_way && failover.kind == Kind::Coordinated, "coordinated_failover"),
+            (is_under_way && failover.kind == FailoverKind::Forced, "force_failover"),
+            (is_under_way && failover.kind == FailoverKind::Coordinated, "coordinated_failover"),
             (process.was_told_to_kill, "script_kill_sent"),
             (primary.rebooted_ms.is_some(), "master_reboot"),
         ]);
@@ -136,9 +136,9 @@ impl Machine {
             (true, "slave"),
             (!process.link.is_connected(), "disconnected"),
             (primary.failover.is_promoted(process.number), "promoted"),
-            (matches!(replica.progress, Progress::Told(_)), "reconf_sent"),
-            (replica.progress == Progress::Syncing, "reconf_inprog"),
-            (replica.progress == Progress::Done, "reconf_done"),
+            (matches!(replica.progress, ReconfProgress::Told(_)), "reconf_sent"),
+            (replica.progress == ReconfProgress::Syncing, "reconf_inprog"),
+            (replica.progress == ReconfProgress::Done, "reconf_done"),
             (process.was_told_to_kill, "script_kill_sent"),
         ]);
         fields.text("flags", &flags);
@@ -156,21 +156,22 @@ impl Machine {
         fields.finish();
     }
 
-    pub(super) fn write_fellows(&self, reply: &mut Reply, primary: &Primary) {
+    pub(super) fn write_peer_sentinels(&self, reply: &mut Reply, primary: &Primary) {
         reply.array(primary.opinions.len());
         for (id, opinion) in &primary.opinions {
-            let fellow = self.own.fellows.get(id).expect("every sentinel with an opinion is known");
-            self.write_fellow(reply, primary, id, opinion, fellow);
+            let fellow =
+                self.own.peer_sentinels.get(id).expect("every sentinel with an opinion is known");
+            self.write_peer_sentinel(reply, primary, id, opinion, fellow);
         }
     }
 
-    fn write_fellow(
+    fn write_peer_sentinel(
         &self,
         reply: &mut Reply,
         primary: &Primary,
         id: &str,
-        opinion: &Opinion,
-        fellow: &Fellow,
+        opinion: &PeerView,
+        fellow: &PeerSentinel,
     ) {
         let names = &self.own.names;
         let mut fields = Fields::new(reply, self.own.now_ms());
@@ -267,7 +268,7 @@ impl Machine {
     }
 }
 
-fn write_process(fields: &mut Fields, own: &Own, process: &Process) {
+fn write_process(fields: &mut Fields, own: &LocalSentinel, process: &Process) {
     fields.text("ip", own.names.shown(&process.address));
     fields.number("port", process.address.port);
     fields.text("runid", process.run_id.as_deref().unwrap_or_default());

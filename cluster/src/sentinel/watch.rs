@@ -3,11 +3,11 @@
 
 use super::address;
 use super::down::ping_period_ms;
-use super::failover::Step;
+use super::failover::FailoverStep;
 use super::hello::{self, Hello};
 use super::link::{Renames, Request};
-use super::own::{Fellow, Own};
-use super::primary::{Primary, Progress, Settings};
+use super::own::{LocalSentinel, PeerSentinel};
+use super::primary::{Primary, PrimarySettings, ReconfProgress};
 use super::process::Process;
 
 /// The INFO interval for a replica whose state change is being waited for.
@@ -16,11 +16,11 @@ const INFO_HURRY_MS: u64 = 100;
 const INFO_CARE_MS: u64 = 1000;
 
 impl Primary {
-    pub fn watch(&mut self, own: &mut Own) {
+    pub fn watch(&mut self, own: &mut LocalSentinel) {
         let period_ms = ping_period_ms(&own.periods, self.settings.down_after_ms);
         let info_ms = own.periods.info;
-        let Settings { renames, .. } = &self.settings;
-        let watch = |own: &mut Own, process: &mut Process, info_ms: u64| {
+        let PrimarySettings { renames, .. } = &self.settings;
+        let watch = |own: &mut LocalSentinel, process: &mut Process, info_ms: u64| {
             process.connect(own);
             process.ask_info_if_due(&mut own.out, renames, info_ms);
             process.link.ping_if_due(&mut own.out, renames, period_ms);
@@ -32,8 +32,8 @@ impl Primary {
         for replica in &mut self.replicas {
             let number = replica.process.number;
             let is_awaited = match self.failover.step {
-                Step::Promotion => self.failover.is_promoted(number),
-                _ => matches!(replica.progress, Progress::Told(_) | Progress::Syncing),
+                FailoverStep::Promotion => self.failover.is_promoted(number),
+                _ => matches!(replica.progress, ReconfProgress::Told(_) | ReconfProgress::Syncing),
             };
             let period_ms = if is_awaited || replica.succeeded.is_some() {
                 INFO_HURRY_MS
@@ -45,12 +45,12 @@ impl Primary {
             watch(own, &mut replica.process, period_ms.min(info_ms));
         }
         for id in self.opinions.keys() {
-            let lost = own.fellows.get(id).filter(|fellow| !fellow.link.is_connected());
+            let lost = own.peer_sentinels.get(id).filter(|fellow| !fellow.link.is_connected());
             if let Some(host) = lost.map(|fellow| fellow.address.host.clone()) {
                 own.look_up(&host, address::LOST_AGE_MS);
             }
-            let Own { fellows, out, names, .. } = own;
-            if let Some(Fellow { address, link }) = fellows.get_mut(id) {
+            let LocalSentinel { peer_sentinels, out, names, .. } = own;
+            if let Some(PeerSentinel { address, link }) = peer_sentinels.get_mut(id) {
                 link.connect(out, names.ip(&address.host), address.port);
                 link.ping_if_due(out, &Renames::new(), period_ms);
             }
@@ -65,7 +65,7 @@ impl Primary {
         self.opinions.values_mut().for_each(|opinion| opinion.published_ms = None);
     }
 
-    pub fn publish_if_due(&mut self, own: &mut Own) {
+    pub fn publish_if_due(&mut self, own: &mut LocalSentinel) {
         let current = self.current_address();
         let hello = Hello {
             host: own.options.announce_ip.clone(),
@@ -80,7 +80,7 @@ impl Primary {
             primary_port: current.port,
             config_epoch: self.config_epoch,
         };
-        let Own { out, fellows, periods, .. } = own;
+        let LocalSentinel { out, peer_sentinels, periods, .. } = own;
         let is_due = |ms: Option<u64>| ms.is_none_or(|ms| out.now_ms > ms + periods.publish);
         // Without `announce-ip`, announce the local address of each connection.
         let for_link = |local_ip: &Option<String>| {
@@ -101,7 +101,7 @@ impl Primary {
             }
         }
         for (id, opinion) in due_opinions {
-            let Some(Fellow { link, .. }) = fellows.get_mut(id) else { continue };
+            let Some(PeerSentinel { link, .. }) = peer_sentinels.get_mut(id) else { continue };
             let Some(hello) = for_link(&link.local_ip) else { continue };
             let command = ["PUBLISH", hello::CHANNEL, &hello.to_string()];
             let request = Request::Publish(self.name.clone());

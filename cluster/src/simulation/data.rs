@@ -11,7 +11,7 @@ use ringfort_core::slot::Slot;
 
 use crate::id::NodeId;
 use crate::ip_or_name::IpOrName;
-use crate::machine::{Facts, Machine};
+use crate::machine::{DataFacts, Machine};
 use crate::slots::SlotSet;
 
 use super::slot_moves::{Arriving, Giving};
@@ -138,8 +138,8 @@ impl Data {
         }
     }
 
-    pub(super) fn facts(&self) -> Facts {
-        Facts { offset: self.now.offset, in_step_ms: self.in_step_ms, is_whole: self.is_whole }
+    pub(super) fn facts(&self) -> DataFacts {
+        DataFacts { offset: self.now.offset, in_step_ms: self.in_step_ms, is_whole: self.is_whole }
     }
 
     pub(super) fn is_in_step(&self) -> bool {

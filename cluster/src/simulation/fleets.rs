@@ -19,7 +19,7 @@ struct Fleet {
     node_timeout_ms: u64,
 }
 
-fn run(seed: u64, fault: Option<Fault>, is_loud: bool) {
+fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
     let mut random = Random::new(seed ^ 0xf1ee7);
     let (primaries, replicas) = (3, 1 + usize::from(random.below(4) == 0));
     let node_timeout_ms = [500, 1000, 2000][random.below(3) as usize];
@@ -149,7 +149,9 @@ impl Fleet {
             // The last steps take only a few milliseconds, so advance one event at a time.
             let is_granted = |world: &mut World| {
                 let mut moves = world.machine(source).slot_moves().iter();
-                moves.all(|it| it.stage.has_ended() || it.stage == crate::machine::Stage::Granted)
+                moves.all(|it| {
+                    it.stage.has_ended() || it.stage == crate::machine::MigrationStage::Granted
+                })
             };
             while !is_granted(&mut self.world) {
                 self.world.step();
@@ -216,10 +218,10 @@ fn confirmed_writes_survive_faults() {
 
 #[test]
 fn failover_to_an_empty_replica_is_detected() {
-    check_found(Fault::EmptyReplicaStands, run);
+    check_found(InjectedBug::EmptyReplicaStands, run);
 }
 
 #[test]
 fn deleting_keys_on_an_unconfirmed_claim_is_detected() {
-    check_found(Fault::KeysRemovedAtClaim, run);
+    check_found(InjectedBug::KeysRemovedAtClaim, run);
 }

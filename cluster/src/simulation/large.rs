@@ -24,7 +24,7 @@ impl World {
         }
         let slots: Vec<SlotSet> = (0..primaries).map(|host| slots_of(host, primaries)).collect();
         let disk = |myself: &Node| {
-            let mut state = State::new(myself.clone());
+            let mut state = ClusterState::new(myself.clone());
             state.current_epoch = primaries as u64;
             nodes
                 .iter()
@@ -32,7 +32,7 @@ impl World {
                 .for_each(|node| state.insert(node.clone()));
             for (node, slots) in nodes.iter().zip(&slots) {
                 state.assign_all(slots, Some(node.id));
-                state.owns_just(node.id, slots);
+                state.owns_exactly(node.id, slots);
             }
             state
         };

@@ -8,13 +8,13 @@
 //! - `slot_moves`: the same, while slots migrate with their keys
 //! - `fleets`: clusters with data that lose one node at a time
 //! - `large`: a large cluster that loses a third of its primaries
-//! - `nonsense`: random messages
+//! - `fuzz`: random messages
 
 mod data;
 mod fleets;
+mod fuzz;
 mod large;
 mod network;
-mod nonsense;
 mod rules;
 mod scenarios;
 pub(crate) mod seeds;
@@ -29,11 +29,13 @@ use ringfort_core::resp::args::{Args, OwnedArgs};
 
 use crate::id::NodeId;
 use crate::ip_or_name::IpOrName;
-use crate::machine::{Action, Config, Data, Facts, Fault, LinkId, Machine, Reply, missed_after_ms};
+use crate::machine::{
+    Action, Config, DataFacts, InjectedBug, KeyspaceInfo, LinkId, Machine, Reply, missed_after_ms,
+};
 use crate::message::{Body, Message, NodeFlags, Ports};
 use crate::random::Random;
 use crate::slots::SlotSet;
-use crate::state::{Node, State};
+use crate::state::{ClusterState, Node};
 
 use network::{Network, Wire};
 use rules::{GROUP_SLOTS, Rules};
@@ -58,7 +60,7 @@ struct World {
     /// Whether to occasionally partition a migration's target from its source just before it claims
     /// the slots.
     cuts_claims: bool,
-    fault: Option<Fault>,
+    fault: Option<InjectedBug>,
     writes: writes::Writes,
     /// The chance, per thousand data steps, that a process saves its data.
     saves_per_mille: u64,
@@ -77,13 +79,13 @@ struct World {
 struct Process {
     machine: Option<Machine>,
     /// The state that was last persisted.
-    disk: State,
+    disk: ClusterState,
     config: Config,
     ip: IpAddr,
     /// The duration of a synced write to disk.
     sync_disk_ms: u64,
     /// The state that is being written to disk. No other action runs until that finishes.
-    writing: Option<State>,
+    writing: Option<ClusterState>,
     /// The number of times the process has started, used to drop events for an earlier incarnation.
     life: u32,
     links: BTreeMap<LinkId, (Wire, usize)>,
@@ -137,14 +139,14 @@ impl World {
     fn new(seed: u64, hosts: usize, config: &Config) -> World {
         let mut random = Random::new(seed);
         let nodes = (0..hosts).map(|host| new_node(host, random.id()));
-        let mut world = World::with_disks(seed, nodes.map(State::new).collect(), config);
+        let mut world = World::with_disks(seed, nodes.map(ClusterState::new).collect(), config);
         world.start_all();
         world
     }
 
     /// Creates one process for each saved state in `disks`, without starting them.
-    fn with_disks(seed: u64, disks: Vec<State>, config: &Config) -> World {
-        let make = |(host, disk): (Host, State)| Process {
+    fn with_disks(seed: u64, disks: Vec<ClusterState>, config: &Config) -> World {
+        let make = |(host, disk): (Host, ClusterState)| Process {
             machine: None,
             config: Config { ports: disk.myself().ports, ..config.clone() },
             disk,
@@ -193,7 +195,7 @@ impl World {
     }
 
     /// Injects this bug into all current and future machines.
-    fn plant(&mut self, fault: Option<Fault>) {
+    fn plant(&mut self, fault: Option<InjectedBug>) {
         self.fault = fault;
         self.hosts
             .iter_mut()
@@ -249,7 +251,8 @@ impl World {
         let args: Args<'_> = words.args();
         let now_ms = self.now_ms;
         let process = &mut self.hosts[host];
-        let data = Data { is_empty: process.data.now.keys.is_empty(), has_keys_in: &|_| false };
+        let data =
+            KeyspaceInfo { is_empty: process.data.now.keys.is_empty(), has_keys_in: &|_| false };
         let reply = process.machine.as_mut().expect("it runs").command(now_ms, &args, &data);
         if line.starts_with("CLUSTER RESET") {
             self.rules.reset(host);
@@ -374,7 +377,7 @@ impl World {
         process.data.load_file(self.now_ms + load_ms);
         let facts = process.data.facts();
         let seed = self.random.next();
-        let small = State::new(process.disk.myself().clone());
+        let small = ClusterState::new(process.disk.myself().clone());
         let mut state = if self.is_watched {
             process.disk.clone()
         } else {

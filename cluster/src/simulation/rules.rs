@@ -9,7 +9,7 @@ use crate::id::NodeId;
 use crate::machine::Machine;
 use crate::message::{Body, Message};
 use crate::slots::SlotSet;
-use crate::state::{Health, State};
+use crate::state::{ClusterState, Health};
 
 use super::network::Wire;
 use super::{Host, World};
@@ -104,7 +104,13 @@ impl Rules {
 
     /// Records a message that `host` sends. If it is a vote, checks that it is the only one in its
     /// epoch and is on the sender's `disk`.
-    pub(super) fn sent(&mut self, host: Host, disk: &State, message: &Message, receiver: Host) {
+    pub(super) fn sent(
+        &mut self,
+        host: Host,
+        disk: &ClusterState,
+        message: &Message,
+        receiver: Host,
+    ) {
         let epoch = message.header.current_epoch;
         let shown = self.epochs.entry(host).or_default();
         *shown = epoch.max(*shown);
@@ -136,7 +142,7 @@ impl Rules {
     }
 
     /// Asserts that the final, agreed `state` has not undone the result of any election.
-    pub(super) fn check_outcome(&self, state: &State) {
+    pub(super) fn check_outcome(&self, state: &ClusterState) {
         for (epoch, slots) in &self.won {
             for slot in slots.iter() {
                 let owner = state.owner(slot).expect("it had one");

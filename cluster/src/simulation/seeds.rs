@@ -13,7 +13,7 @@ use super::*;
 
 pub(crate) const SEEDS: u64 = 1000;
 
-fn run(seed: u64, fault: Option<Fault>, is_loud: bool) {
+fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
     let mut random = Random::new(seed ^ 0x5eed);
     let primaries = 3 + random.below(3) as usize;
     let replicas = random.below(3) as usize;
@@ -164,15 +164,15 @@ pub(crate) fn check_found<F: Copy + Debug>(fault: F, run: fn(u64, Option<F>, boo
 
 #[test]
 fn vote_sent_before_it_is_persisted_is_detected() {
-    check_found(Fault::VoteSentBeforePersisted, run);
+    check_found(InjectedBug::VoteSentBeforePersisted, run);
 }
 
 #[test]
 fn unresolved_epoch_collision_is_detected() {
-    check_found(Fault::CollisionsStay, run);
+    check_found(InjectedBug::CollisionsStay, run);
 }
 
 #[test]
 fn accepting_a_stale_update_is_detected() {
-    check_found(Fault::StaleUpdateBelieved, run);
+    check_found(InjectedBug::StaleUpdateBelieved, run);
 }

@@ -5,7 +5,7 @@ use super::data::Image;
 use super::seeds::{SEEDS, check_found, seeds};
 use super::writes::{Keys, Write};
 use super::*;
-use crate::machine::{Service, Stage};
+use crate::machine::{MigrationStage, Service};
 use crate::slots::SlotSet;
 use ringfort_core::slot::Slot;
 
@@ -141,7 +141,9 @@ impl World {
                 Step::Hold
             }
             Step::Hold => {
-                self.with(target, |it| it.copy_goes_on(now_ms, name, Stage::Receiving, 0));
+                self.with(target, |it| {
+                    it.report_copy_progress(now_ms, name, MigrationStage::Receiving, 0)
+                });
                 self.hosts[host].data.giving.held_for = Some(name);
                 Step::Finish
             }
@@ -181,7 +183,7 @@ impl World {
     }
 }
 
-fn run(seed: u64, fault: Option<Fault>, is_loud: bool) {
+fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
     let mut random = Random::new(seed ^ 0x0110_7e5d);
     let primaries = 3 + random.below(2) as usize;
     let config = Config { node_timeout_ms: 1000, ..Config::default() };
@@ -242,7 +244,7 @@ fn target_that_restarts_after_claiming_returns_the_slots() {
     let target = world.id(1);
     world.command(0, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 0 NODE {target}")).unwrap();
     let slot = Slot::new(0).unwrap();
-    while world.machine(0).slot_moves()[0].stage != Stage::Granted {
+    while world.machine(0).slot_moves()[0].stage != MigrationStage::Granted {
         world.step();
     }
     // Keep all other nodes from hearing the claim.
@@ -330,17 +332,20 @@ fn late_progress_report_does_not_revert_the_stage() {
     let target = world.id(1);
     world.command(0, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 0 NODE {target}")).unwrap();
     let name = world.machine(0).slot_moves()[0].name;
-    for (host, reached, late) in
-        [(1, Stage::Ready, Stage::Receiving), (0, Stage::Granted, Stage::Copying)]
-    {
+    for (host, reached, late) in [
+        (1, MigrationStage::Ready, MigrationStage::Receiving),
+        (0, MigrationStage::Granted, MigrationStage::Copying),
+    ] {
         while world.machine(host).slot_moves().first().is_none_or(|each| each.stage != reached) {
             world.step();
         }
         let now_ms = world.now_ms;
-        world.with(host, |machine| machine.copy_goes_on(now_ms, name, late, 0));
+        world.with(host, |machine| machine.report_copy_progress(now_ms, name, late, 0));
         assert_eq!(world.machine(host).slot_moves()[0].stage, reached);
     }
-    world.run_until("the move ends", |world| world.machine(0).slot_moves()[0].stage == Stage::Done);
+    world.run_until("the move ends", |world| {
+        world.machine(0).slot_moves()[0].stage == MigrationStage::Done
+    });
 }
 
 /// Regression: the two nodes do not wait for each other's claim, which would leave the slots
@@ -365,7 +370,7 @@ fn mutual_slot_grants_do_not_deadlock() {
             let mut moves = ours.iter().zip([0, 1]).flat_map(|(id, host)| {
                 world.machine(host).slot_moves().iter().filter(move |each| each.source == *id)
             });
-            is_crossed |= moves.clone().all(|each| each.stage == Stage::Granted);
+            is_crossed |= moves.clone().all(|each| each.stage == MigrationStage::Granted);
             moves.all(|each| each.stage.has_ended())
         });
         assert!(took_ms < config.node_timeout_ms / 2, "{took_ms} ms with seed {seed}");
@@ -408,10 +413,10 @@ fn migrating_slots_keep_their_keys_when_nodes_die() {
 
 #[test]
 fn claiming_slots_without_their_keys_is_detected() {
-    check_found(Fault::SlotsTakenWithoutKeys, run);
+    check_found(InjectedBug::SlotsTakenWithoutKeys, run);
 }
 
 #[test]
 fn forgotten_grant_is_detected() {
-    check_found(Fault::GrantForgotten, run);
+    check_found(InjectedBug::GrantForgotten, run);
 }

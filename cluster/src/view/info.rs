@@ -10,11 +10,11 @@ use super::View;
 use super::node_line::config_epoch;
 use crate::message::NodeFlags;
 use crate::slots::SlotSet;
-use crate::state::{FailReason, Health, Node, State, Traffic};
+use crate::state::{ClusterState, FailReason, Health, Node, Traffic};
 
 /// Byte counters for the cluster bus. Message counts are in the state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Bus {
+pub struct BusStats {
     pub bytes_sent: u64,
     pub bytes_received: u64,
     /// The part of `bytes_sent` that carried Pub/Sub messages.
@@ -41,13 +41,13 @@ const MESSAGE_NAMES: [&str; crate::state::MESSAGE_TYPES] = [
 ];
 
 impl View<'_> {
-    pub fn write_info(&self, reply: &mut Reply, bus: &Bus) {
+    pub fn write_info(&self, reply: &mut Reply, bus: &BusStats) {
         reply.verbatim("txt", info(self.state, bus));
     }
 }
 
 /// Returns the text of CLUSTER INFO, as `name:value` lines like those of INFO.
-pub fn info(state: &State, bus: &Bus) -> String {
+pub fn info(state: &ClusterState, bus: &BusStats) -> String {
     let nodes = |counts: &dyn Fn(&Node) -> bool| state.nodes().filter(|node| counts(node)).count();
     let slots = |counts: &dyn Fn(&Node) -> bool| -> usize {
         state.nodes().filter(|node| counts(node)).map(Node::slots_len).sum()
@@ -108,7 +108,7 @@ fn reason_in_words(reason: FailReason) -> &'static str {
 }
 
 /// Returns the slots that have no owner or a failed one.
-fn uncovered_slots(state: &State) -> SlotSet {
+fn uncovered_slots(state: &ClusterState) -> SlotSet {
     let all: SlotSet = Slot::all().collect();
     let owners = state.nodes().filter(|node| node.slots_len() > 0 && !node.has_failed());
     owners.fold(all, |uncovered, node| uncovered.without(node.slots()))

@@ -19,7 +19,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-pub use info::{Bus, info};
+pub use info::{BusStats, info};
 pub use links::{Link, write_links};
 
 use ringfort_core::slot::{BLOCK_SLOTS, Slot};
@@ -27,12 +27,12 @@ use ringfort_core::slot::{BLOCK_SLOTS, Slot};
 use crate::id::NodeId;
 use crate::ip_or_name::IpOrName;
 use crate::message::ShardPorts;
-use crate::state::{Node, State};
+use crate::state::{ClusterState, Node};
 
 /// The inputs for a read-only CLUSTER reply.
 #[derive(Clone, Copy, Debug)]
 pub struct View<'a> {
-    pub state: &'a State,
+    pub state: &'a ClusterState,
     /// This node's replication offset. Those of other nodes are in `state`.
     pub offset: u64,
     pub endpoint: Endpoint,

@@ -8,10 +8,10 @@ use std::fmt::{self, Display, Formatter};
 
 use crate::ip_or_name::IpOrName;
 use crate::message::NodeFlags;
-use crate::state::{Node, State};
+use crate::state::{ClusterState, Node};
 
 pub struct NodeLine<'a, Names> {
-    pub state: &'a State,
+    pub state: &'a ClusterState,
     pub node: &'a Node,
     pub ip: Option<IpOrName>,
     pub port: u16,
@@ -32,7 +32,7 @@ pub const FLAG_WORDS: [(NodeFlags, &str); 8] = [
 ];
 
 /// Returns the config epoch to show for a node, which for a replica is its primary's.
-pub fn config_epoch(state: &State, node: &Node) -> u64 {
+pub fn config_epoch(state: &ClusterState, node: &Node) -> u64 {
     node.primary.and_then(|id| state.node(&id)).unwrap_or(node).config_epoch
 }
 
@@ -83,7 +83,7 @@ fn write_flags(out: &mut Formatter, flags: NodeFlags) -> fmt::Result {
 
 /// Writes the slots that SETSLOT has marked as migrating or importing. A slot that is both is shown
 /// as migrating.
-fn write_open_slots(out: &mut Formatter, state: &State) -> fmt::Result {
+fn write_open_slots(out: &mut Formatter, state: &ClusterState) -> fmt::Result {
     let going = state.migrating.iter().map(|(slot, id)| (slot, '>', id));
     let coming = state.importing.iter().map(|(slot, id)| (slot, '<', id));
     let mut open: Vec<_> =

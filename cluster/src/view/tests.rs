@@ -14,7 +14,7 @@ macro_rules! captured {
 }
 
 /// Builds the captured node's state from its nodes.conf, filling in the link states and offsets.
-fn state(conf: &str) -> State {
+fn state(conf: &str) -> ClusterState {
     let mut state = nodes_conf::parse(conf.as_bytes(), false).unwrap().unwrap();
     let ids: Vec<NodeId> = state.nodes().map(|node| node.id).collect();
     for id in ids {
@@ -26,7 +26,7 @@ fn state(conf: &str) -> State {
     state
 }
 
-fn view(state: &State, endpoint: Endpoint) -> View<'_> {
+fn view(state: &ClusterState, endpoint: Endpoint) -> View<'_> {
     View { state, offset: 28, endpoint, client: Client::default() }
 }
 
@@ -113,7 +113,7 @@ fn info_has_valkey_fields_and_failure_reasons() {
     };
     state.health = Health::Failed(FailReason::SlotsUncovered);
     state.why_no_failover = "its data is too old".into();
-    let bus = Bus { bytes_sent: 96_008, bytes_received: 48_672, ..Bus::default() };
+    let bus = BusStats { bytes_sent: 96_008, bytes_received: 48_672, ..BusStats::default() };
     let (_, captured) = captured!("valkey9_failed_info.resp2").split_once("\r\n").unwrap();
     let ours = "ringfort_cluster_fail_reason:some slots have no working owner\r\n\
                 ringfort_uncovered_slots:8002\r\n\

@@ -6,7 +6,7 @@ use crate::ip_or_name::IpOrName;
 
 /// The reason why a field cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum FieldError {
     /// The input has too few or too many bytes.
     Length,
     /// A node ID is invalid.
@@ -17,43 +17,43 @@ pub enum Fault {
 pub struct Reader<'a>(pub &'a [u8]);
 
 impl<'a> Reader<'a> {
-    pub fn bytes(&mut self, len: usize) -> Result<&'a [u8], Fault> {
-        let (taken, rest) = self.0.split_at_checked(len).ok_or(Fault::Length)?;
+    pub fn bytes(&mut self, len: usize) -> Result<&'a [u8], FieldError> {
+        let (taken, rest) = self.0.split_at_checked(len).ok_or(FieldError::Length)?;
         self.0 = rest;
         Ok(taken)
     }
 
-    pub fn array<const N: usize>(&mut self) -> Result<&'a [u8; N], Fault> {
-        let (taken, rest) = self.0.split_first_chunk().ok_or(Fault::Length)?;
+    pub fn array<const N: usize>(&mut self) -> Result<&'a [u8; N], FieldError> {
+        let (taken, rest) = self.0.split_first_chunk().ok_or(FieldError::Length)?;
         self.0 = rest;
         Ok(taken)
     }
 
-    pub fn u16(&mut self) -> Result<u16, Fault> {
+    pub fn u16(&mut self) -> Result<u16, FieldError> {
         self.array().map(|bytes| u16::from_be_bytes(*bytes))
     }
 
-    pub fn u32(&mut self) -> Result<u32, Fault> {
+    pub fn u32(&mut self) -> Result<u32, FieldError> {
         self.array().map(|bytes| u32::from_be_bytes(*bytes))
     }
 
-    pub fn u64(&mut self) -> Result<u64, Fault> {
+    pub fn u64(&mut self) -> Result<u64, FieldError> {
         self.array().map(|bytes| u64::from_be_bytes(*bytes))
     }
 
-    pub fn id(&mut self) -> Result<NodeId, Fault> {
-        NodeId::parse(self.array::<ID_BYTES>()?).ok_or(Fault::Name)
+    pub fn id(&mut self) -> Result<NodeId, FieldError> {
+        NodeId::parse(self.array::<ID_BYTES>()?).ok_or(FieldError::Name)
     }
 
     /// Reads an address field. Returns `Ok(None)` if it is empty, or is neither an IP address nor a
     /// host name.
-    pub fn ip(&mut self) -> Result<Option<IpOrName>, Fault> {
+    pub fn ip(&mut self) -> Result<Option<IpOrName>, FieldError> {
         self.bytes(IP_BYTES).map(|bytes| IpOrName::parse(text(bytes)?))
     }
 
     /// Fails unless all input has been read.
-    pub fn end(&self) -> Result<(), Fault> {
-        if self.0.is_empty() { Ok(()) } else { Err(Fault::Length) }
+    pub fn end(&self) -> Result<(), FieldError> {
+        if self.0.is_empty() { Ok(()) } else { Err(FieldError::Length) }
     }
 }
 

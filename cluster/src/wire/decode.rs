@@ -1,6 +1,6 @@
 //! Decodes a single message that [`super::Frames`] has extracted from the stream.
 
-use super::bytes::{Fault, Reader};
+use super::bytes::{FieldError, Reader};
 use super::extension;
 use super::layout::{
     AUTH_NACK_BYTES, EXTENSIONS_BYTES_MAX, FORCE_ACK, GOSSIP_BYTES, HEADER_BYTES, ID_BYTES,
@@ -14,7 +14,7 @@ use crate::slots::SlotSet;
 
 /// The first [`LIGHT_HEADER_BYTES`] bytes of a message, which all types share.
 #[derive(Clone, Copy, Debug)]
-pub struct Start {
+pub struct MessagePrefix {
     /// The length of the whole message, in bytes.
     pub length: usize,
     /// The message type, including the [`kind::LIGHT`] bit.
@@ -24,16 +24,16 @@ pub struct Start {
     version: u16,
 }
 
-impl Start {
+impl MessagePrefix {
     /// Parses the start of a message. Returns `Ok(None)` if more bytes are needed.
-    pub fn read(bytes: &[u8]) -> Result<Option<Start>, Error> {
+    pub fn read(bytes: &[u8]) -> Result<Option<MessagePrefix>, Error> {
         let seen = bytes.len().min(SIGNATURE.len());
         if bytes[..seen] != SIGNATURE[..seen] {
             return Err(Error::Signature);
         }
         let Some(bytes) = bytes.first_chunk::<LIGHT_HEADER_BYTES>() else { return Ok(None) };
         let word = |at: usize| u16::from_be_bytes([bytes[at], bytes[at + 1]]);
-        Ok(Some(Start {
+        Ok(Some(MessagePrefix {
             length: usize::from(word(4)) << 16 | usize::from(word(6)),
             version: word(8),
             port: word(10),
@@ -89,14 +89,14 @@ fn is_light_publish(kind: u16) -> bool {
 }
 
 /// Decodes a message. `input` holds the bytes from after `start` to the end of the message.
-pub fn decode(start: Start, input: Reader) -> Result<Received, Error> {
+pub fn decode(start: MessagePrefix, input: Reader) -> Result<Received, Error> {
     read(start, input).map_err(|fault| match fault {
-        Fault::Length => Error::Length { kind: start.kind, announced: start.length },
-        Fault::Name => Error::Name { kind: start.kind },
+        FieldError::Length => Error::Length { kind: start.kind, announced: start.length },
+        FieldError::Name => Error::Name { kind: start.kind },
     })
 }
 
-fn read(start: Start, mut input: Reader) -> Result<Received, Fault> {
+fn read(start: MessagePrefix, mut input: Reader) -> Result<Received, FieldError> {
     if start.kind & kind::LIGHT != 0 {
         return publish(start.kind & !kind::LIGHT, &mut input).map(Received::Light);
     }
@@ -129,7 +129,7 @@ fn read(start: Start, mut input: Reader) -> Result<Received, Fault> {
 }
 
 /// Reads the rest of the full header. Also returns the number of extensions.
-fn header(start: Start, input: &mut Reader) -> Result<(Header, u16), Fault> {
+fn header(start: MessagePrefix, input: &mut Reader) -> Result<(Header, u16), FieldError> {
     let (current_epoch, config_epoch, offset) = (input.u64()?, input.u64()?, input.u64()?);
     let sender = input.id()?;
     let slots = SlotSet::from_bytes(input.array()?);
@@ -170,7 +170,7 @@ fn gossip(
     nodes: u16,
     extensions: u16,
     sender: NodeFlags,
-) -> Result<Gossip, Fault> {
+) -> Result<Gossip, FieldError> {
     // Check that the bytes are present before allocating for the announced count.
     let mut parts = Reader(input.bytes(usize::from(nodes) * GOSSIP_BYTES)?);
     let nodes = (0..nodes).map(|_| gossip_node(&mut parts)).collect::<Result<_, _>>()?;
@@ -178,7 +178,7 @@ fn gossip(
     Ok(Gossip { nodes, extensions: extensions.collect::<Result<_, _>>()? })
 }
 
-fn gossip_node(input: &mut Reader) -> Result<GossipNode, Fault> {
+fn gossip_node(input: &mut Reader) -> Result<GossipNode, FieldError> {
     let id = input.id()?;
     let (ping_sent_s, pong_received_s, ip) = (input.u32()?, input.u32()?, input.ip()?);
     let (client, bus, flags) = (input.u16()?, input.u16()?, NodeFlags(input.u16()?));
@@ -187,7 +187,7 @@ fn gossip_node(input: &mut Reader) -> Result<GossipNode, Fault> {
     Ok(GossipNode { id, ping_sent_s, pong_received_s, ip, ports, flags })
 }
 
-fn publish(kind: u16, input: &mut Reader) -> Result<Body, Fault> {
+fn publish(kind: u16, input: &mut Reader) -> Result<Body, FieldError> {
     let (channel_bytes, message_bytes) = (input.u32()? as usize, input.u32()? as usize);
     let (channel, message) = (input.bytes(channel_bytes)?, input.bytes(message_bytes)?);
     input.end()?;

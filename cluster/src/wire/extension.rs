@@ -7,7 +7,7 @@
 
 use std::net::IpAddr;
 
-use super::bytes::{Fault, Reader, Writer, text};
+use super::bytes::{FieldError, Reader, Writer, text};
 use super::layout::{EXTENSION_ALIGNMENT, EXTENSION_HEADER_BYTES, extension_kind as kind};
 use crate::announce::{is_host_name, is_name};
 use crate::message::{Extension, NodeFlags, ShardPorts};
@@ -79,12 +79,12 @@ fn write_text(out: &mut Writer, text: &str) {
     out.zeroes(1);
 }
 
-pub fn read(input: &mut Reader, sender: NodeFlags) -> Result<Extension, Fault> {
+pub fn read(input: &mut Reader, sender: NodeFlags) -> Result<Extension, FieldError> {
     let length = input.u32()? as usize;
     let kind = input.u16()?;
     input.u16()?;
     if !length.is_multiple_of(EXTENSION_ALIGNMENT) || length < EXTENSION_HEADER_BYTES {
-        return Err(Fault::Length);
+        return Err(FieldError::Length);
     }
     let body = input.bytes(length - EXTENSION_HEADER_BYTES)?;
     Ok(meaning(kind, body, sender)

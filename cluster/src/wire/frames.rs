@@ -1,7 +1,7 @@
 //! Splits the byte stream of a link into messages.
 
 use super::bytes::Reader;
-use super::decode::{Start, decode};
+use super::decode::{MessagePrefix, decode};
 use super::layout::{ID_BYTES, LIGHT_HEADER_BYTES, SENDER_AT, kind};
 use super::{Error, Received};
 use crate::id::NodeId;
@@ -58,7 +58,7 @@ impl Frames {
     pub fn take(&mut self) -> Result<Option<Received>, Error> {
         loop {
             let rest = &self.bytes[self.taken..];
-            let Some(start) = Start::read(rest)? else {
+            let Some(start) = MessagePrefix::read(rest)? else {
                 self.give_back();
                 return Ok(None);
             };
@@ -86,7 +86,7 @@ impl Frames {
     /// arrived.
     pub fn sender(&self) -> Option<NodeId> {
         let rest = &self.bytes[self.taken..];
-        let start = Start::read(rest).ok()??;
+        let start = MessagePrefix::read(rest).ok()??;
         let id = rest.get(SENDER_AT..SENDER_AT + ID_BYTES)?;
         NodeId::parse(id).filter(|_| start.kind & kind::LIGHT == 0)
     }

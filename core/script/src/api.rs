@@ -4,14 +4,14 @@
 use ringfort_core::resp::Protocol;
 use sha1::{Digest, Sha1};
 
-use crate::inside::Inside;
-use crate::lua::{Kind, Raise, Reference, Results, Stack};
+use crate::context::ScriptContext;
+use crate::lua::{LuaError, LuaType, Reference, Results, Stack};
 use crate::reply;
-use crate::{Called, FunctionFlags, LogLevel};
+use crate::{FunctionFlags, HostCallStatus, LogLevel};
 
 /// A function that a library registered with `redis.register_function`.
 #[derive(Debug)]
-pub struct Registered {
+pub struct RegisteredFunction {
     pub name: String,
     pub description: Option<String>,
     pub flags: FunctionFlags,
@@ -42,7 +42,7 @@ pub fn push(stack: &mut Stack) {
 }
 
 /// Pushes the reduced `redis` table that a function library sees during FUNCTION LOAD.
-pub fn push_of_loading(stack: &mut Stack) {
+pub fn push_for_loading(stack: &mut Stack) {
     push_shared(stack);
     stack.set_function(-1, "register_function", register_function);
 }
@@ -56,7 +56,7 @@ fn push_shared(stack: &mut Stack) {
         stack.push_number(level as f64);
         stack.set_field(-2, name);
     }
-    let version = Inside::of(stack).redis_version;
+    let version = ScriptContext::of(stack).redis_version;
     stack.push_bytes(version.as_bytes());
     stack.set_field(-2, "REDIS_VERSION");
     let parts = version.split('.').filter_map(|part| part.parse::<u32>().ok());
@@ -71,15 +71,15 @@ fn answer_boolean(stack: &mut Stack, answer: bool) -> Results {
 
 /// Pushes an `ERR` error table, in the form that failed commands produce. The caller raises or
 /// returns it.
-fn refuse(stack: &mut Stack, text: &str) -> Raise {
+fn refuse(stack: &mut Stack, text: &str) -> LuaError {
     reply::push_error(stack, format!("ERR {text}").as_bytes(), false);
-    Raise::Value
+    LuaError::Value
 }
 
 /// Implements `redis.call` (`raises` is true) and `redis.pcall`, which returns errors instead of
 /// raising them.
 fn command(stack: &mut Stack, raises: bool) -> Results {
-    let inside = Inside::of(stack);
+    let inside = ScriptContext::of(stack);
     let mut talk = inside.talk.take();
     talk.reply.clear();
     let result = read_command(stack, &mut talk.args);
@@ -92,13 +92,13 @@ fn command(stack: &mut Stack, raises: bool) -> Results {
             let args = talk.args.args();
             let protocol = inside.protocol.get();
             match inside.stage.ask(|host| host.call(&args, protocol, &mut talk.reply)) {
-                Called::Done => {}
-                Called::Later => {
+                HostCallStatus::Done => {}
+                HostCallStatus::Later => {
                     inside.leave(stack);
                     inside.stage.ask(|host| host.take_reply(&mut talk.reply));
                 }
-                Called::Never => {
-                    stack.ask_pulse_at_once();
+                HostCallStatus::Never => {
+                    stack.run_hook_next_instruction();
                     return Err(refuse(stack, "The script ends here"));
                 }
             }
@@ -113,7 +113,7 @@ fn command(stack: &mut Stack, raises: bool) -> Results {
     if talk.reply.capacity() + talk.args.memory_bytes() < KEPT_BYTES_MAX {
         inside.talk.set(talk);
     }
-    if is_error && raises { Err(Raise::Value) } else { Ok(1) }
+    if is_error && raises { Err(LuaError::Value) } else { Ok(1) }
 }
 
 /// Copies the arguments of the running Lua function into `args`. Fails unless there is at least one
@@ -136,8 +136,8 @@ fn read_command(
             return Err("Lua redis lib command arguments are too long");
         }
         match stack.kind(at) {
-            Kind::String => args.push(stack.bytes(at).unwrap_or_default()),
-            Kind::Number => {
+            LuaType::String => args.push(stack.bytes(at).unwrap_or_default()),
+            LuaType::Number => {
                 args.push(&ringfort_core::text::score::format(
                     stack.number(at).unwrap_or_default(),
                 ));
@@ -198,7 +198,7 @@ fn setresp(stack: &mut Stack) -> Results {
         3 => Protocol::Resp3,
         _ => return Err(refuse(stack, "RESP version must be 2 or 3.")),
     };
-    Inside::of(stack).protocol.set(protocol);
+    ScriptContext::of(stack).protocol.set(protocol);
     Ok(0)
 }
 
@@ -207,7 +207,9 @@ fn set_repl(stack: &mut Stack) -> Results {
         return Err(refuse(stack, "redis.set_repl() requires one argument."));
     }
     match stack.number(1).unwrap_or_default() as i64 {
-        whom @ 0..=3 => Inside::of(stack).stage.ask(|host| host.set_replicated(whom & 2 != 0)),
+        whom @ 0..=3 => {
+            ScriptContext::of(stack).stage.ask(|host| host.set_replicated(whom & 2 != 0))
+        }
         _ => {
             let text =
                 "Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.";
@@ -222,7 +224,7 @@ fn acl_check_cmd(stack: &mut Stack) -> Results {
     if let Err(text) = read_command(stack, &mut args) {
         return Err(refuse(stack, text));
     }
-    match Inside::of(stack).stage.ask(|host| host.allows(&args.args())) {
+    match ScriptContext::of(stack).stage.ask(|host| host.allows(&args.args())) {
         Some(is_allowed) => answer_boolean(stack, is_allowed),
         None => Err(refuse(stack, "Invalid command passed to redis.acl_check_cmd()")),
     }
@@ -251,14 +253,14 @@ fn log(stack: &mut Stack) -> Results {
         }
     }
     words.pop();
-    Inside::of(stack).stage.ask(|host| host.log(level, &String::from_utf8_lossy(&words)));
+    ScriptContext::of(stack).stage.ask(|host| host.log(level, &String::from_utf8_lossy(&words)));
     Ok(0)
 }
 
 /// Implements `redis.register_function`, which takes either a name and a callback, or one table of
 /// named arguments.
 fn register_function(stack: &mut Stack) -> Results {
-    let inside = Inside::of(stack);
+    let inside = ScriptContext::of(stack);
     if inside.registered.borrow().is_none() {
         // A function saved a reference to `register_function` and called it after loading finished.
         let text = "redis.register_function can only be called on FUNCTION LOAD command";
@@ -285,18 +287,18 @@ fn text_at(stack: &Stack, at: i32) -> Option<String> {
     stack.text(at).map(|text| String::from_utf8_lossy(&text).into_owned())
 }
 
-fn read_positional(stack: &mut Stack) -> Result<Registered, &'static str> {
+fn read_positional(stack: &mut Stack) -> Result<RegisteredFunction, &'static str> {
     let name = text_at(stack, 1);
     let name = name.ok_or("first argument to redis.register_function must be a string")?;
-    if stack.kind(2) != Kind::Function {
+    if stack.kind(2) != LuaType::Function {
         return Err("second argument to redis.register_function must be a function");
     }
     let function = stack.refer();
-    Ok(Registered { name, description: None, flags: FunctionFlags::default(), function })
+    Ok(RegisteredFunction { name, description: None, flags: FunctionFlags::default(), function })
 }
 
-fn read_named(stack: &mut Stack) -> Result<Registered, &'static str> {
-    if stack.kind(1) != Kind::Table {
+fn read_named(stack: &mut Stack) -> Result<RegisteredFunction, &'static str> {
+    if stack.kind(1) != LuaType::Table {
         return Err(
             "calling redis.register_function with a single argument is only applicable to Lua table (representing \
              named arguments).",
@@ -323,7 +325,7 @@ fn read_named(stack: &mut Stack) -> Result<Registered, &'static str> {
                 )?);
             }
             b"callback" => {
-                has_callback = stack.kind(-1) == Kind::Function;
+                has_callback = stack.kind(-1) == LuaType::Function;
                 if !has_callback {
                     return Err(
                         "callback argument given to redis.register_function must be a function",
@@ -342,17 +344,17 @@ fn read_named(stack: &mut Stack) -> Result<Registered, &'static str> {
     // The `callback` key is case-insensitive, so find its value by type.
     stack.push_nil();
     while stack.next(1) {
-        if stack.kind(-1) == Kind::Function {
+        if stack.kind(-1) == LuaType::Function {
             break;
         }
         stack.pop(1);
     }
-    Ok(Registered { name, description, flags, function: stack.refer() })
+    Ok(RegisteredFunction { name, description, flags, function: stack.refer() })
 }
 
 /// Parses the array of flag names on top of the stack.
 fn read_flags(stack: &mut Stack) -> Result<FunctionFlags, &'static str> {
-    if stack.kind(-1) != Kind::Table {
+    if stack.kind(-1) != LuaType::Table {
         return Err(
             "flags argument to redis.register_function must be a table representing function flags",
         );
@@ -361,7 +363,7 @@ fn read_flags(stack: &mut Stack) -> Result<FunctionFlags, &'static str> {
     for index in 1.. {
         stack.get_element(-1, index);
         let word = text_at(stack, -1);
-        let is_end = stack.kind(-1) == Kind::Nil;
+        let is_end = stack.kind(-1) == LuaType::Nil;
         stack.pop(1);
         if is_end {
             break;

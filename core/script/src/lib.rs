@@ -8,15 +8,15 @@
 //! cache.
 
 mod api;
+mod context;
+mod coroutine;
 mod flags;
-mod inside;
+mod interpreter;
 mod libraries;
 mod lua;
-mod machine;
 mod number;
 mod reply;
 mod sandbox;
-mod stage;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
@@ -25,23 +25,23 @@ mod tests;
 use ringfort_core::resp::Protocol;
 use ringfort_core::resp::args::Args;
 
-pub use api::Registered;
+pub use api::RegisteredFunction;
 pub use flags::{FunctionFlags, Script, is_name, read_library, read_script};
+pub use interpreter::{Interpreter, ScriptInvocation, ScriptName, ScriptOutcome};
 pub use lua::Reference;
-pub use machine::{Call, Machine, Name, Outcome};
 
 /// The interface through which a running script calls into the node.
 pub trait Host {
-    /// Runs a command and appends its reply to `reply`. If this returns [`Called::Later`], the
+    /// Runs a command and appends its reply to `reply`. If this returns [`HostCallStatus::Later`], the
     /// script yields and fetches the reply with [`Host::take_reply`] once it is resumed.
-    fn call(&mut self, args: &Args, protocol: Protocol, reply: &mut Vec<u8>) -> Called;
+    fn call(&mut self, args: &Args, protocol: Protocol, reply: &mut Vec<u8>) -> HostCallStatus;
 
-    /// Appends the reply of the command for which [`Host::call`] returned [`Called::Later`].
+    /// Appends the reply of the command for which [`Host::call`] returned [`HostCallStatus::Later`].
     fn take_reply(&mut self, reply: &mut Vec<u8>);
 
     /// Decides whether the script continues, yields or aborts. Called about every ten microseconds
     /// while Lua code runs.
-    fn tick(&mut self) -> Tick;
+    fn tick(&mut self) -> TickAction;
 
     /// Sets whether the script's subsequent writes are propagated (`redis.set_repl`).
     fn set_replicated(&mut self, is_replicated: bool);
@@ -54,7 +54,7 @@ pub trait Host {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Called {
+pub enum HostCallStatus {
     Done,
     /// The reply is not ready yet. The script must yield until it is.
     Later,
@@ -64,7 +64,7 @@ pub enum Called {
 
 /// The host's instruction to a running script.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Tick {
+pub enum TickAction {
     GoOn,
     /// Yield, and continue when resumed.
     Leave,

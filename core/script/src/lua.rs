@@ -5,7 +5,7 @@
 //! never be raised while a Rust value is alive:
 //!
 //! - This module uses only API functions that cannot fail except by running out of memory.
-//! - The memory limit never fails an allocation while Rust code runs ([`Memory`]).
+//! - The memory limit never fails an allocation while Rust code runs ([`LuaStateData`]).
 //! - A Rust function returns its error to [`enter`], which raises it after all values have been
 //!   dropped.
 //!
@@ -44,7 +44,7 @@ pub struct Reference(c_int);
 
 /// The current source location of a function on the call stack.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct SourceLocation {
     /// Whether the function is written in C or Rust, and so has no line numbers.
     pub is_foreign: bool,
     /// The chunk name given when the function was loaded.
@@ -54,7 +54,7 @@ pub struct Place {
 
 /// The type of a Lua value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum LuaType {
     /// The stack index holds no value.
     None,
     Nil,
@@ -69,24 +69,24 @@ pub enum Kind {
 
 /// An error raised by a Lua function written in Rust.
 #[derive(Debug)]
-pub enum Raise {
+pub enum LuaError {
     /// Raise this message, prefixed with the caller's source location as Lua's built-in functions
     /// do.
     Message(Vec<u8>),
     /// Raise the value on top of the stack.
     Value,
-    /// Abort the script with this message. See [`Pulse`].
+    /// Abort the script with this message. See [`PeriodicHook`].
     End(Vec<u8>),
 }
 
-impl Raise {
-    pub fn new(text: impl Into<String>) -> Raise {
-        Raise::Message(text.into().into_bytes())
+impl LuaError {
+    pub fn new(text: impl Into<String>) -> LuaError {
+        LuaError::Message(text.into().into_bytes())
     }
 
     /// Builds the "bad argument" error for argument `at` of `function`.
-    pub fn argument(at: c_int, function: &str, what: &str) -> Raise {
-        Raise::new(format!("bad argument #{at} to '{function}' ({what})"))
+    pub fn argument(at: c_int, function: &str, what: &str) -> LuaError {
+        LuaError::new(format!("bad argument #{at} to '{function}' ({what})"))
     }
 }
 
@@ -97,24 +97,24 @@ pub const fn captured(index: c_int) -> c_int {
 
 /// The return value of a Lua function written in Rust: the number of results that it left on top of
 /// the stack.
-pub type Results = Result<c_int, Raise>;
+pub type Results = Result<c_int, LuaError>;
 
 /// The periodic hook, called at intervals while Lua runs. An error from the hook aborts the script:
 /// it is raised again at every instruction, so the script cannot recover by catching it.
-pub type Pulse = fn(&Stack) -> Result<(), Raise>;
+pub type PeriodicHook = fn(&Stack) -> Result<(), LuaError>;
 
 /// The number of integers that libraries can store with a Lua state.
 const KEPT: usize = 8;
 
 /// Data attached to a Lua state: memory accounting, and the context that Rust functions need.
-struct Memory {
+struct LuaStateData {
     used_bytes: usize,
     limit_bytes: usize,
     /// Whether the limit is suspended because Rust code is running.
-    is_lifted: bool,
+    is_limit_suspended: bool,
     /// The value returned by [`Stack::context`].
     context: Rc<dyn Any>,
-    pulse: Pulse,
+    pulse: PeriodicHook,
     kept: [u64; KEPT],
 }
 
@@ -130,9 +130,9 @@ unsafe extern "C" fn allocate(
     old_bytes: usize,
     new_bytes: usize,
 ) -> *mut c_void {
-    // SAFETY: `State::new` passed this pointer to Lua, and it stays valid as long as the state. No
+    // SAFETY: `LuaState::new` passed this pointer to Lua, and it stays valid as long as the state. No
     // other reference to it exists while Lua calls the allocator.
-    let memory = unsafe { &mut *memory.cast::<Memory>() };
+    let memory = unsafe { &mut *memory.cast::<LuaStateData>() };
     let old_bytes = if old.is_null() { 0 } else { old_bytes };
     if new_bytes == 0 {
         if old_bytes > 0 {
@@ -143,7 +143,8 @@ unsafe extern "C" fn allocate(
         return std::ptr::null_mut();
     }
     let used_bytes = memory.used_bytes - old_bytes + new_bytes;
-    let is_refused = !memory.is_lifted && used_bytes > memory.limit_bytes && new_bytes > old_bytes;
+    let is_refused =
+        !memory.is_limit_suspended && used_bytes > memory.limit_bytes && new_bytes > old_bytes;
     if is_refused || new_bytes > isize::MAX as usize - ALIGN {
         return std::ptr::null_mut();
     }
@@ -161,26 +162,26 @@ unsafe extern "C" fn allocate(
     new.cast()
 }
 
-/// Returns the [`Memory`] attached to a live Lua state.
-fn memory_of(lua: *mut lua_State) -> *mut Memory {
+/// Returns the [`LuaStateData`] attached to a live Lua state.
+fn memory_of(lua: *mut lua_State) -> *mut LuaStateData {
     let mut memory = std::ptr::null_mut();
-    // SAFETY: The state is alive. The call writes the pointer that `State::new` passed to Lua.
+    // SAFETY: The state is alive. The call writes the pointer that `LuaState::new` passed to Lua.
     unsafe { ffi::lua_getallocf(lua, &mut memory) };
     memory.cast()
 }
 
 /// A Lua state. It runs one script at a time.
-pub struct State {
+pub struct LuaState {
     lua: *mut lua_State,
-    memory: *mut Memory,
+    memory: *mut LuaStateData,
 }
 
-impl State {
-    pub fn new(limit_bytes: usize, pulse: Pulse, context: Rc<dyn Any>) -> State {
-        let memory = Box::new(Memory {
+impl LuaState {
+    pub fn new(limit_bytes: usize, pulse: PeriodicHook, context: Rc<dyn Any>) -> LuaState {
+        let memory = Box::new(LuaStateData {
             used_bytes: 0,
             limit_bytes,
-            is_lifted: true,
+            is_limit_suspended: true,
             context,
             pulse,
             kept: [0; KEPT],
@@ -190,7 +191,7 @@ impl State {
         // closed the state.
         let lua = unsafe { ffi::lua_newstate(allocate, memory.cast()) };
         assert!(!lua.is_null(), "failed to allocate a Lua state");
-        let mut state = State { lua, memory };
+        let mut state = LuaState { lua, memory };
         // Intern these messages now and keep them alive. Lua creates them at points where it cannot
         // handle an allocation failure.
         for text in [&b"error in error handling"[..], b"C stack overflow"] {
@@ -215,29 +216,29 @@ impl State {
     pub fn watch(&mut self, instructions: c_int) {
         // SAFETY: The state is alive and not running, and the hook follows Lua's contract for
         // hooks.
-        unsafe { ffi::lua_sethook(self.lua, Some(ask_pulse), ffi::LUA_MASKCOUNT, instructions) };
+        unsafe { ffi::lua_sethook(self.lua, Some(count_hook), ffi::LUA_MASKCOUNT, instructions) };
     }
 }
 
-/// The count hook registered with Lua. Calls the state's [`Pulse`] and raises its error.
-unsafe extern "C-unwind" fn ask_pulse(lua: *mut lua_State, _: *mut ffi::lua_Debug) {
+/// The count hook registered with Lua. Calls the state's [`PeriodicHook`] and raises its error.
+unsafe extern "C-unwind" fn count_hook(lua: *mut lua_State, _: *mut ffi::lua_Debug) {
     /// Returns whether the script may continue. On `false`, the error is on top of the stack.
     fn goes_on(lua: *mut lua_State) -> bool {
         let mut stack = Stack { lua, state: PhantomData };
         let memory = memory_of(lua);
         // SAFETY: `memory` lives as long as the state, and only this thread accesses it.
-        unsafe { (*memory).is_lifted = true };
+        unsafe { (*memory).is_limit_suspended = true };
         let result = stack.pulse();
-        if let Err(Raise::Message(text) | Raise::End(text)) = &result {
+        if let Err(LuaError::Message(text) | LuaError::End(text)) = &result {
             stack.push_bytes(text);
         }
         // SAFETY: As above. After an error the hook runs at every instruction, so the script cannot
         // keep running by catching the error.
         unsafe {
             if result.is_err() {
-                ffi::lua_sethook(lua, Some(ask_pulse), ffi::LUA_MASKCOUNT, 1);
+                ffi::lua_sethook(lua, Some(count_hook), ffi::LUA_MASKCOUNT, 1);
             }
-            (*memory).is_lifted = false;
+            (*memory).is_limit_suspended = false;
         }
         result.is_ok()
     }
@@ -247,7 +248,7 @@ unsafe extern "C-unwind" fn ask_pulse(lua: *mut lua_State, _: *mut ffi::lua_Debu
     }
 }
 
-impl Drop for State {
+impl Drop for LuaState {
     fn drop(&mut self) {
         // SAFETY: The state is not running. It is closed before `memory`, which its allocator uses,
         // is freed.
@@ -277,16 +278,16 @@ unsafe extern "C-unwind" fn enter<F: Callable>(lua: *mut lua_State) -> c_int {
         let function: F = unsafe { std::ptr::NonNull::dangling().read() };
         let memory = memory_of(lua);
         // SAFETY: `memory` lives as long as the state, and only this thread accesses it.
-        unsafe { (*memory).is_lifted = true };
+        unsafe { (*memory).is_limit_suspended = true };
         let mut stack = Stack { lua, state: PhantomData };
         let results = function(&mut stack).map_err(|raise| match raise {
-            Raise::Value => {}
-            Raise::End(text) => {
+            LuaError::Value => {}
+            LuaError::End(text) => {
                 stack.set_top(0);
                 stack.push_bytes(&text);
-                stack.ask_pulse_at_once();
+                stack.run_hook_next_instruction();
             }
-            Raise::Message(text) => {
+            LuaError::Message(text) => {
                 // The function may have filled the stack, so clear it first.
                 stack.set_top(0);
                 stack.push_place(1);
@@ -307,7 +308,7 @@ unsafe extern "C-unwind" fn enter<F: Callable>(lua: *mut lua_State) -> c_int {
             results
         };
         // SAFETY: as above.
-        unsafe { (*memory).is_lifted = false };
+        unsafe { (*memory).is_limit_suspended = false };
         results
     }
     match run::<F>(lua) {
@@ -321,7 +322,7 @@ unsafe extern "C-unwind" fn enter<F: Callable>(lua: *mut lua_State) -> c_int {
 /// from the top.
 pub struct Stack<'a> {
     lua: *mut lua_State,
-    state: PhantomData<&'a mut State>,
+    state: PhantomData<&'a mut LuaState>,
 }
 
 // Safety argument for all methods below: the state is alive and belongs to this thread, because a
@@ -347,25 +348,25 @@ impl Stack<'_> {
 
     /// Ensures space for `count` more values. A function starts with 20 free slots. Fails if the
     /// stack cannot grow that far.
-    pub fn reserve(&mut self, count: c_int) -> Result<(), Raise> {
+    pub fn reserve(&mut self, count: c_int) -> Result<(), LuaError> {
         // SAFETY: see above; the memory limit does not apply while Rust code runs.
         match unsafe { ffi::lua_checkstack(self.lua, count) } {
-            0 => Err(Raise::new("stack overflow")),
+            0 => Err(LuaError::new("stack overflow")),
             _ => Ok(()),
         }
     }
 
-    pub fn kind(&self, at: c_int) -> Kind {
+    pub fn kind(&self, at: c_int) -> LuaType {
         // SAFETY: The state is alive; see the note on `impl Stack`.
         match unsafe { ffi::lua_type(self.lua, at) } {
-            ffi::LUA_TNONE => Kind::None,
-            ffi::LUA_TNIL => Kind::Nil,
-            ffi::LUA_TBOOLEAN => Kind::Boolean,
-            ffi::LUA_TNUMBER => Kind::Number,
-            ffi::LUA_TSTRING => Kind::String,
-            ffi::LUA_TTABLE => Kind::Table,
-            ffi::LUA_TFUNCTION => Kind::Function,
-            _ => Kind::Other,
+            ffi::LUA_TNONE => LuaType::None,
+            ffi::LUA_TNIL => LuaType::Nil,
+            ffi::LUA_TBOOLEAN => LuaType::Boolean,
+            ffi::LUA_TNUMBER => LuaType::Number,
+            ffi::LUA_TSTRING => LuaType::String,
+            ffi::LUA_TTABLE => LuaType::Table,
+            ffi::LUA_TFUNCTION => LuaType::Function,
+            _ => LuaType::Other,
         }
     }
 
@@ -410,7 +411,7 @@ impl Stack<'_> {
         if let Some(bytes) = self.bytes(at) {
             return Some(bytes.to_vec());
         }
-        let number = (self.kind(at) == Kind::Number).then(|| self.number(at))??;
+        let number = (self.kind(at) == LuaType::Number).then(|| self.number(at))??;
         Some(crate::number::as_lua(number).into_bytes())
     }
 
@@ -460,7 +461,7 @@ impl Stack<'_> {
 
     /// Pushes the byte range `part` of the string at `at`. Fails if that would exceed the memory
     /// limit. Panics if the range is out of bounds.
-    pub fn push_part(&mut self, at: c_int, part: Range<usize>) -> Result<(), Raise> {
+    pub fn push_part(&mut self, at: c_int, part: Range<usize>) -> Result<(), LuaError> {
         self.afford(part.len())?;
         let part = &self.bytes(at).unwrap_or_default()[part];
         // SAFETY: see above; the string is not moved or freed while it is on the stack, and Lua
@@ -572,7 +573,7 @@ impl Stack<'_> {
 
     /// Returns the source location of the function `level` calls up from the running one, or `None`
     /// if the call stack is not that deep.
-    pub fn place(&self, level: c_int) -> Option<Place> {
+    pub fn place(&self, level: c_int) -> Option<SourceLocation> {
         // SAFETY: see above; `lua_getstack` initializes the fields that `lua_getinfo` reads, and
         // the strings stay valid until they are copied.
         unsafe {
@@ -581,7 +582,7 @@ impl Stack<'_> {
                 return None;
             }
             ffi::lua_getinfo(self.lua, c"Sl".as_ptr(), &mut activation);
-            Some(Place {
+            Some(SourceLocation {
                 is_foreign: CStr::from_ptr(activation.what) == c"C",
                 source: CStr::from_ptr(activation.source).to_bytes().to_vec(),
                 line: activation.currentline,
@@ -614,7 +615,7 @@ impl Stack<'_> {
 
     /// Replaces the key on top of the stack with its value in the table at `table`, honouring
     /// `__index` as a script's lookup would.
-    pub fn look_up(&mut self, table: c_int) -> Result<(), Raise> {
+    pub fn look_up(&mut self, table: c_int) -> Result<(), LuaError> {
         unsafe extern "C-unwind" fn look_up(lua: *mut lua_State) -> c_int {
             // SAFETY: `call` passes a table and a key, and catches any error raised by a
             // metamethod.
@@ -687,16 +688,16 @@ impl Stack<'_> {
 
     /// Makes a protected call of the function below the top `arguments` values. The function and
     /// its arguments are replaced with the results, or with the raised value on error.
-    pub fn call(&mut self, arguments: c_int, results: c_int) -> Result<(), Raise> {
+    pub fn call(&mut self, arguments: c_int, results: c_int) -> Result<(), LuaError> {
         let memory = memory_of(self.lua);
         // SAFETY: see above; the call is protected, so no `longjmp` crosses this frame.
         let status = unsafe {
-            let was_lifted = std::mem::replace(&mut (*memory).is_lifted, false);
+            let was_lifted = std::mem::replace(&mut (*memory).is_limit_suspended, false);
             let status = ffi::lua_pcall(self.lua, arguments, results, 0);
-            (*memory).is_lifted = was_lifted;
+            (*memory).is_limit_suspended = was_lifted;
             status
         };
-        if status == ffi::LUA_OK { Ok(()) } else { Err(Raise::Value) }
+        if status == ffi::LUA_OK { Ok(()) } else { Err(LuaError::Value) }
     }
 
     /// Like [`Stack::call`], with an error handler at index `handler`. The handler runs where the
@@ -706,22 +707,22 @@ impl Stack<'_> {
         arguments: c_int,
         results: c_int,
         handler: c_int,
-    ) -> Result<(), Raise> {
+    ) -> Result<(), LuaError> {
         let memory = memory_of(self.lua);
         // SAFETY: as in `call`.
         let status = unsafe {
-            let was_lifted = std::mem::replace(&mut (*memory).is_lifted, false);
+            let was_lifted = std::mem::replace(&mut (*memory).is_limit_suspended, false);
             let status = ffi::lua_pcall(self.lua, arguments, results, handler);
-            (*memory).is_lifted = was_lifted;
+            (*memory).is_limit_suspended = was_lifted;
             status
         };
-        if status == ffi::LUA_OK { Ok(()) } else { Err(Raise::Value) }
+        if status == ffi::LUA_OK { Ok(()) } else { Err(LuaError::Value) }
     }
 
     /// Returns whether the value at `at` is a function written in Lua.
-    pub fn is_own_function(&self, at: c_int) -> bool {
+    pub fn is_lua_function(&self, at: c_int) -> bool {
         // SAFETY: The state is alive; see the note on `impl Stack`.
-        self.kind(at) == Kind::Function && unsafe { ffi::lua_iscfunction(self.lua, at) == 0 }
+        self.kind(at) == LuaType::Function && unsafe { ffi::lua_iscfunction(self.lua, at) == 0 }
     }
 
     /// Replaces the function on top of the stack with a new coroutine that will run it.
@@ -769,20 +770,20 @@ impl Stack<'_> {
         unsafe {
             let coroutine = ffi::lua_tothread(self.lua, at);
             if ffi::lua_checkstack(coroutine, arguments) == 0 {
-                return Err(Raise::new("too many arguments to resume"));
+                return Err(LuaError::new("too many arguments to resume"));
             }
             ffi::lua_xmove(self.lua, coroutine, arguments);
             lua_setlevel(self.lua, coroutine);
-            let was_lifted = std::mem::replace(&mut (*memory).is_lifted, false);
+            let was_lifted = std::mem::replace(&mut (*memory).is_limit_suspended, false);
             let status = ffi::lua_resume_(coroutine, arguments);
-            (*memory).is_lifted = was_lifted;
+            (*memory).is_limit_suspended = was_lifted;
             if !matches!(status, ffi::LUA_OK | ffi::LUA_YIELD) {
                 ffi::lua_xmove(coroutine, self.lua, 1);
-                return Err(Raise::Value);
+                return Err(LuaError::Value);
             }
             let results = ffi::lua_gettop(coroutine);
             if ffi::lua_checkstack(self.lua, results) == 0 {
-                return Err(Raise::new("too many results to resume"));
+                return Err(LuaError::new("too many results to resume"));
             }
             ffi::lua_xmove(coroutine, self.lua, results);
             Ok(results)
@@ -794,14 +795,14 @@ impl Stack<'_> {
     ///
     /// Rejects bytecode, which Lua does not validate, and source long enough to overflow the
     /// parser's `int` counters.
-    pub fn load(&mut self, source: &[u8], name: &CStr) -> Result<(), Raise> {
+    pub fn load(&mut self, source: &[u8], name: &CStr) -> Result<(), LuaError> {
         if source.first() == ffi::LUA_SIGNATURE.first() {
             self.push_bytes(b"compiled code is not accepted");
-            return Err(Raise::Value);
+            return Err(LuaError::Value);
         }
         if source.len() > c_int::MAX as usize {
             self.push_bytes(b"chunk is too long");
-            return Err(Raise::Value);
+            return Err(LuaError::Value);
         }
         // The parser interns the chunk name without protecting it from garbage collection. Pushing
         // the same string here keeps it alive.
@@ -810,9 +811,9 @@ impl Stack<'_> {
         let (lua, memory) = (self.lua, memory_of(self.lua));
         // SAFETY: see above; the parser runs in protected mode.
         let parse = || unsafe {
-            let was_lifted = std::mem::replace(&mut (*memory).is_lifted, false);
+            let was_lifted = std::mem::replace(&mut (*memory).is_limit_suspended, false);
             let status = ffi::luaL_loadbuffer(lua, start, length, name.as_ptr());
-            (*memory).is_lifted = was_lifted;
+            (*memory).is_limit_suspended = was_lifted;
             status
         };
         let mut status = parse();
@@ -823,7 +824,7 @@ impl Stack<'_> {
             status = parse();
         }
         self.replace(-2);
-        if status == ffi::LUA_OK { Ok(()) } else { Err(Raise::Value) }
+        if status == ffi::LUA_OK { Ok(()) } else { Err(LuaError::Value) }
     }
 
     pub fn used_bytes(&self) -> usize {
@@ -833,7 +834,7 @@ impl Stack<'_> {
 
     /// Checks that `bytes` more bytes fit within the memory limit, collecting garbage first if
     /// necessary. Call this before a large allocation.
-    pub fn afford(&self, bytes: usize) -> Result<(), Raise> {
+    pub fn afford(&self, bytes: usize) -> Result<(), LuaError> {
         let memory = memory_of(self.lua);
         // SAFETY: The state is alive; see the note on `impl Stack`.
         let is_short =
@@ -843,7 +844,7 @@ impl Stack<'_> {
             // SAFETY: see above; values on the stack are not collected.
             unsafe { ffi::lua_gc(self.lua, ffi::LUA_GCCOLLECT, 0) };
         }
-        if is_short() { Err(Raise::new("not enough memory")) } else { Ok(()) }
+        if is_short() { Err(LuaError::new("not enough memory")) } else { Ok(()) }
     }
 
     /// Runs the garbage collector.
@@ -852,7 +853,7 @@ impl Stack<'_> {
         unsafe { ffi::lua_gc(self.lua, ffi::LUA_GCCOLLECT, 0) };
     }
 
-    /// Returns the context passed to [`State::new`]. Panics if its type is not `T`.
+    /// Returns the context passed to [`LuaState::new`]. Panics if its type is not `T`.
     pub fn context<T: 'static>(&self) -> Rc<T> {
         // SAFETY: The state is alive; see the note on `impl Stack`.
         let context = unsafe { Rc::clone(&(*memory_of(self.lua)).context) };
@@ -861,7 +862,7 @@ impl Stack<'_> {
 
     /// Calls the periodic hook. Functions whose running time the script controls, such as pattern
     /// matching, must call this about every 10,000 steps. Strings on this stack remain valid.
-    pub fn pulse(&self) -> Result<(), Raise> {
+    pub fn pulse(&self) -> Result<(), LuaError> {
         // SAFETY: The state is alive; see the note on `impl Stack`.
         let pulse = unsafe { (*memory_of(self.lua)).pulse };
         pulse(self)
@@ -870,7 +871,7 @@ impl Stack<'_> {
     /// Accounts for iteration `step` of a long loop that has allocated `bytes` outside the Lua
     /// state so far. Every 10,000 steps, calls the periodic hook and checks the memory limit.
     #[inline]
-    pub fn spend(&self, step: usize, bytes: usize) -> Result<(), Raise> {
+    pub fn spend(&self, step: usize, bytes: usize) -> Result<(), LuaError> {
         if !step.is_multiple_of(10_000) {
             return Ok(());
         }
@@ -879,9 +880,9 @@ impl Stack<'_> {
     }
 
     /// Makes Lua call the periodic hook before the next instruction.
-    pub fn ask_pulse_at_once(&mut self) {
+    pub fn run_hook_next_instruction(&mut self) {
         // SAFETY: see above; the hook follows Lua's contract for hooks.
-        unsafe { ffi::lua_sethook(self.lua, Some(ask_pulse), ffi::LUA_MASKCOUNT, 1) };
+        unsafe { ffi::lua_sethook(self.lua, Some(count_hook), ffi::LUA_MASKCOUNT, 1) };
     }
 
     /// Returns the integer that a library stored in slot `at` with [`Stack::keep`]. All slots start
@@ -903,7 +904,7 @@ mod tests {
 
     #[test]
     fn compilation_respects_the_memory_limit() {
-        let mut state = State::new(1 << 23, |_| Ok(()), Rc::new(()));
+        let mut state = LuaState::new(1 << 23, |_| Ok(()), Rc::new(()));
         let mut stack = state.stack();
         assert!(stack.load("a = a ".repeat(1 << 20).as_bytes(), c"=long").is_err());
         assert_eq!(stack.bytes(-1), Some(&b"not enough memory"[..]));

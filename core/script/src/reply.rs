@@ -4,15 +4,15 @@ use ringfort_core::error::Error;
 use ringfort_core::resp::{Protocol, Reply};
 use ringfort_core::text::number::parse_integer;
 
-use crate::lua::{Kind, Raise, Stack};
+use crate::lua::{LuaError, LuaType, Stack};
 
 /// Converts the first RESP reply in `bytes` to a Lua value and pushes it. Returns the remaining
 /// bytes. This process wrote the reply, so it is well-formed, but it may have been truncated at the
 /// size limit.
-pub fn push<'r>(stack: &mut Stack, bytes: &'r [u8]) -> Result<&'r [u8], Raise> {
+pub fn push<'r>(stack: &mut Stack, bytes: &'r [u8]) -> Result<&'r [u8], LuaError> {
     stack.reserve(8)?;
     let Some(end) = memchr::memchr(b'\r', bytes) else {
-        return Err(Raise::new("not enough memory"));
+        return Err(LuaError::new("not enough memory"));
     };
     let (kind, line, rest) = (bytes[0], &bytes[1..end], &bytes[end + 2..]);
     let count = || parse_integer(line).unwrap_or(-1);
@@ -70,7 +70,11 @@ fn double(line: &[u8]) -> f64 {
     std::str::from_utf8(line).ok().and_then(|text| text.parse().ok()).unwrap_or(f64::NAN)
 }
 
-fn push_list<'r>(stack: &mut Stack, count: usize, mut rest: &'r [u8]) -> Result<&'r [u8], Raise> {
+fn push_list<'r>(
+    stack: &mut Stack,
+    count: usize,
+    mut rest: &'r [u8],
+) -> Result<&'r [u8], LuaError> {
     stack.push_table(count, 0);
     for index in 1..=count {
         stack.spend(index, rest.len())?;
@@ -87,7 +91,7 @@ fn push_keyed<'r>(
     count: usize,
     mut rest: &'r [u8],
     is_map: bool,
-) -> Result<&'r [u8], Raise> {
+) -> Result<&'r [u8], LuaError> {
     stack.push_table(0, count);
     for index in 1..=count {
         stack.spend(index, rest.len())?;
@@ -97,7 +101,7 @@ fn push_keyed<'r>(
         } else {
             stack.push_boolean(true);
         }
-        if stack.kind(-2) == Kind::Nil {
+        if stack.kind(-2) == LuaType::Nil {
             stack.pop(2);
         } else {
             stack.set(-3);
@@ -145,14 +149,14 @@ pub fn write(stack: &mut Stack, reply: &mut Reply, protocol: Protocol) -> bool {
         return false;
     }
     match stack.kind(-1) {
-        Kind::String => reply.bulk(stack.bytes(-1).unwrap_or_default()),
-        Kind::Number => reply.int(truncated(stack.number(-1).unwrap_or_default())),
-        Kind::Boolean => match (protocol, stack.truth(-1)) {
+        LuaType::String => reply.bulk(stack.bytes(-1).unwrap_or_default()),
+        LuaType::Number => reply.int(truncated(stack.number(-1).unwrap_or_default())),
+        LuaType::Boolean => match (protocol, stack.truth(-1)) {
             (Protocol::Resp3, value) => reply.boolean(value),
             (Protocol::Resp2, true) => reply.int(1),
             (Protocol::Resp2, false) => reply.null(),
         },
-        Kind::Table => is_known_error = write_table(stack, reply, protocol),
+        LuaType::Table => is_known_error = write_table(stack, reply, protocol),
         _ => reply.null(),
     }
     stack.pop(1);
@@ -178,28 +182,28 @@ fn write_table(stack: &mut Stack, reply: &mut Reply, protocol: Protocol) -> bool
         }
         has
     };
-    if has("err", Kind::String) {
+    if has("err", LuaType::String) {
         reply.error_line(stack.bytes(-1).unwrap_or_default());
         stack.pop(1);
         return is_counted(stack);
     }
-    if has("ok", Kind::String) {
+    if has("ok", LuaType::String) {
         reply.simple_line(stack.bytes(-1).unwrap_or_default());
-    } else if has("double", Kind::Number) {
+    } else if has("double", LuaType::Number) {
         reply.double(stack.number(-1).unwrap_or_default());
-    } else if has("big_number", Kind::String) {
+    } else if has("big_number", LuaType::String) {
         let digits = String::from_utf8_lossy(stack.bytes(-1).unwrap_or_default());
         reply.big_number(&digits.replace(['\r', '\n'], " "));
-    } else if has("verbatim_string", Kind::Table) {
+    } else if has("verbatim_string", LuaType::Table) {
         stack.get_field(-1, "format");
         stack.get_field(-2, "string");
         let format = stack.bytes(-2).and_then(|format| std::str::from_utf8(format).ok());
         let format = format.filter(|format| format.len() == 3).unwrap_or("txt");
         reply.verbatim(format, stack.bytes(-1).unwrap_or_default());
         stack.pop(2);
-    } else if has("map", Kind::Table) {
+    } else if has("map", LuaType::Table) {
         write_keyed(stack, reply, protocol, true);
-    } else if has("set", Kind::Table) {
+    } else if has("set", LuaType::Table) {
         write_keyed(stack, reply, protocol, false);
     } else {
         write_list(stack, reply, protocol);
@@ -214,7 +218,7 @@ fn write_list(stack: &mut Stack, reply: &mut Reply, protocol: Protocol) {
     let mut count = 0;
     loop {
         stack.get_element(-1, count + 1);
-        let is_end = stack.kind(-1) == Kind::Nil;
+        let is_end = stack.kind(-1) == LuaType::Nil;
         stack.pop(1);
         if is_end {
             break;

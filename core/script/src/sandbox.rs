@@ -13,7 +13,7 @@ use std::cell::Cell;
 
 use crate::libraries::arguments::{integer, integer_or, refused};
 use crate::libraries::{bits, coroutines, json, msgpack, random, structs, text};
-use crate::lua::{ALL, Kind, Library, REGISTRY, Raise, Reference, Results, Stack};
+use crate::lua::{ALL, Library, LuaError, LuaType, REGISTRY, Reference, Results, Stack};
 
 /// The built-in globals that are exposed to scripts unchanged.
 const OWN: &[&str] = &[
@@ -35,7 +35,7 @@ pub struct Sandbox {
     /// The real table of globals while scripts run.
     pub names: Reference,
     /// The real table of globals while a function library is being loaded.
-    names_of_loading: Reference,
+    loading_globals: Reference,
     is_loading: Cell<bool>,
     metatable: Reference,
 }
@@ -85,7 +85,7 @@ impl Sandbox {
         }
         stack.pop(1);
         refuse_unknown(stack, of_loading);
-        let names_of_loading = stack.refer();
+        let loading_globals = stack.refer();
 
         stack.push_copy(names);
         lock(stack);
@@ -101,7 +101,7 @@ impl Sandbox {
         let globals = stack.refer();
         let names = stack.refer();
         stack.pop(1);
-        Sandbox { globals, names, names_of_loading, is_loading: Cell::new(false), metatable }
+        Sandbox { globals, names, loading_globals, is_loading: Cell::new(false), metatable }
     }
 
     /// Switches the globals to the library-loading environment if `is_loading`, and otherwise to
@@ -110,7 +110,7 @@ impl Sandbox {
         if self.is_loading.replace(is_loading) == is_loading {
             return;
         }
-        let names = if is_loading { &self.names_of_loading } else { &self.names };
+        let names = if is_loading { &self.loading_globals } else { &self.names };
         stack.push_referred(&self.metatable);
         stack.push_referred(names);
         stack.set_field(-2, "__index");
@@ -179,23 +179,23 @@ fn refuse_unknown(stack: &mut Stack, table: i32) {
 
 fn refuse_name(stack: &mut Stack) -> Results {
     let name = String::from_utf8_lossy(&stack.text(2).unwrap_or_default()).into_owned();
-    Err(Raise::new(format!("Script attempted to access nonexistent global variable '{name}'")))
+    Err(LuaError::new(format!("Script attempted to access nonexistent global variable '{name}'")))
 }
 
 fn refuse_change(_: &mut Stack) -> Results {
-    Err(Raise::new("Attempt to modify a readonly table"))
+    Err(LuaError::new("Attempt to modify a readonly table"))
 }
 
 /// If the value at `at` is a proxy, replaces it with the real table and returns `true`.
-fn see_through(stack: &mut Stack, at: i32) -> bool {
-    if stack.kind(at) != Kind::Table || !stack.get_metatable(at) {
+fn unwrap_proxy(stack: &mut Stack, at: i32) -> bool {
+    if stack.kind(at) != LuaType::Table || !stack.get_metatable(at) {
         return false;
     }
     stack.pop(1);
     stack.get_field(REGISTRY, LOCKED);
     stack.push_copy(at);
     stack.get(-2);
-    let is_locked = stack.kind(-1) == Kind::Table;
+    let is_locked = stack.kind(-1) == LuaType::Table;
     if is_locked {
         stack.push_copy(-1);
         stack.replace(at);
@@ -223,13 +223,13 @@ fn set_guarded(stack: &mut Stack, own: i32, names: i32) {
     stack.set_function(names, "collectgarbage", collectgarbage);
 }
 
-fn table_argument(stack: &Stack, at: i32, function: &str) -> Result<(), Raise> {
+fn table_argument(stack: &Stack, at: i32, function: &str) -> Result<(), LuaError> {
     match stack.kind(at) {
-        Kind::Table => Ok(()),
-        Kind::None => Err(Raise::argument(at, function, "table expected, got no value")),
+        LuaType::Table => Ok(()),
+        LuaType::None => Err(LuaError::argument(at, function, "table expected, got no value")),
         _ => {
             let what = format!("table expected, got {}", stack.kind_name(at));
-            Err(Raise::argument(at, function, &what))
+            Err(LuaError::argument(at, function, &what))
         }
     }
 }
@@ -237,15 +237,15 @@ fn table_argument(stack: &Stack, at: i32, function: &str) -> Result<(), Raise> {
 fn next(stack: &mut Stack) -> Results {
     table_argument(stack, 1, "next")?;
     stack.set_top(2);
-    see_through(stack, 1);
-    if stack.kind(2) == Kind::Nil {
+    unwrap_proxy(stack, 1);
+    if stack.kind(2) == LuaType::Nil {
         return Ok(if stack.next(1) { 2 } else { no_next(stack) });
     }
     // Lua raises an error if the key is not in the table, so this needs a protected call.
     stack.get_field(REGISTRY, OWN_NEXT);
     stack.insert(1);
     stack.call(2, 2)?;
-    Ok(if stack.kind(-2) == Kind::Nil { no_next(stack) } else { 2 })
+    Ok(if stack.kind(-2) == LuaType::Nil { no_next(stack) } else { 2 })
 }
 
 fn no_next(stack: &mut Stack) -> i32 {
@@ -259,7 +259,7 @@ fn pairs(stack: &mut Stack) -> Results {
     let is_locked = stack.get_metatable(1) && {
         stack.pop(1);
         stack.push_copy(1);
-        let is_locked = see_through(stack, 2);
+        let is_locked = unwrap_proxy(stack, 2);
         stack.pop(1);
         is_locked
     };
@@ -278,16 +278,16 @@ fn pairs(stack: &mut Stack) -> Results {
 fn rawget(stack: &mut Stack) -> Results {
     table_argument(stack, 1, "rawget")?;
     stack.set_top(2);
-    see_through(stack, 1);
+    unwrap_proxy(stack, 1);
     stack.get(1);
     Ok(1)
 }
 
-fn is_key(stack: &Stack, at: i32) -> Result<(), Raise> {
+fn is_key(stack: &Stack, at: i32) -> Result<(), LuaError> {
     match stack.kind(at) {
-        Kind::Nil | Kind::None => Err(Raise::new("table index is nil")),
-        Kind::Number if stack.number(at).is_some_and(f64::is_nan) => {
-            Err(Raise::new("table index is NaN"))
+        LuaType::Nil | LuaType::None => Err(LuaError::new("table index is nil")),
+        LuaType::Number if stack.number(at).is_some_and(f64::is_nan) => {
+            Err(LuaError::new("table index is NaN"))
         }
         _ => Ok(()),
     }
@@ -296,7 +296,7 @@ fn is_key(stack: &Stack, at: i32) -> Result<(), Raise> {
 fn rawset(stack: &mut Stack) -> Results {
     table_argument(stack, 1, "rawset")?;
     stack.set_top(3);
-    if see_through(stack, 1) {
+    if unwrap_proxy(stack, 1) {
         return refuse_change(stack);
     }
     is_key(stack, 2)?;
@@ -308,7 +308,7 @@ fn rawset(stack: &mut Stack) -> Results {
 /// elements.
 fn insert(stack: &mut Stack) -> Results {
     table_argument(stack, 1, "insert")?;
-    if see_through(stack, 1) {
+    if unwrap_proxy(stack, 1) {
         return refuse_change(stack);
     }
     let end = stack.len(1) + 1;
@@ -324,7 +324,7 @@ fn insert(stack: &mut Stack) -> Results {
             }
             stack.set_element(1, position as usize);
         }
-        _ => return Err(Raise::new("wrong number of arguments to 'insert'")),
+        _ => return Err(LuaError::new("wrong number of arguments to 'insert'")),
     }
     Ok(0)
 }
@@ -332,7 +332,7 @@ fn insert(stack: &mut Stack) -> Results {
 /// Implements `unpack`. The built-in version counts results in an `int`, and writes past the end of
 /// its stack when that overflows.
 fn unpack(stack: &mut Stack) -> Results {
-    if stack.kind(1) != Kind::Table {
+    if stack.kind(1) != LuaType::Table {
         let what = format!("table expected, got {}", stack.kind_name(1));
         return Err(refused(stack, 1, what));
     }
@@ -340,7 +340,7 @@ fn unpack(stack: &mut Stack) -> Results {
     let last = integer_or(stack, 3, stack.len(1) as i64)? as i32;
     let count = (i64::from(last) - i64::from(first) + 1).max(0);
     let count = i32::try_from(count).ok().filter(|count| stack.reserve(*count).is_ok());
-    let count = count.ok_or_else(|| Raise::new("too many results to unpack"))?;
+    let count = count.ok_or_else(|| LuaError::new("too many results to unpack"))?;
     for index in first..=last {
         stack.get_element(1, index as usize);
     }
@@ -348,21 +348,21 @@ fn unpack(stack: &mut Stack) -> Results {
 }
 
 fn getmetatable(stack: &mut Stack) -> Results {
-    if stack.kind(1) == Kind::None {
-        return Err(Raise::argument(1, "getmetatable", "value expected"));
+    if stack.kind(1) == LuaType::None {
+        return Err(LuaError::argument(1, "getmetatable", "value expected"));
     }
     stack.set_top(1);
     // Hide the metatables of strings and proxies, because all scripts share them.
-    if stack.kind(1) != Kind::Table || !stack.get_metatable(1) {
+    if stack.kind(1) != LuaType::Table || !stack.get_metatable(1) {
         stack.push_nil();
         return Ok(1);
     }
     stack.get_field(-1, "__metatable");
-    if stack.kind(-1) != Kind::Nil {
+    if stack.kind(-1) != LuaType::Nil {
         return Ok(1);
     }
     stack.pop(1);
-    if see_through(stack, 1) {
+    if unwrap_proxy(stack, 1) {
         stack.push_nil();
     }
     Ok(1)
@@ -370,17 +370,17 @@ fn getmetatable(stack: &mut Stack) -> Results {
 
 fn setmetatable(stack: &mut Stack) -> Results {
     table_argument(stack, 1, "setmetatable")?;
-    if !matches!(stack.kind(2), Kind::Nil | Kind::Table) {
-        return Err(Raise::argument(2, "setmetatable", "nil or table expected"));
+    if !matches!(stack.kind(2), LuaType::Nil | LuaType::Table) {
+        return Err(LuaError::argument(2, "setmetatable", "nil or table expected"));
     }
     stack.set_top(2);
-    if see_through(stack, 1) {
+    if unwrap_proxy(stack, 1) {
         return refuse_change(stack);
     }
     if stack.get_metatable(1) {
         stack.get_field(-1, "__metatable");
-        if stack.kind(-1) != Kind::Nil {
-            return Err(Raise::new("cannot change a protected metatable"));
+        if stack.kind(-1) != LuaType::Nil {
+            return Err(LuaError::new("cannot change a protected metatable"));
         }
         stack.set_top(2);
     }
@@ -392,12 +392,12 @@ fn setmetatable(stack: &mut Stack) -> Results {
 fn pcall(stack: &mut Stack) -> Results {
     let arguments = stack.top() - 1;
     if arguments < 0 {
-        return Err(Raise::argument(1, "pcall", "value expected"));
+        return Err(LuaError::argument(1, "pcall", "value expected"));
     }
     if stack.call(arguments, ALL).is_err() {
-        if stack.kind(-1) == Kind::Table {
+        if stack.kind(-1) == LuaType::Table {
             stack.get_field(-1, "err");
-            if !matches!(stack.kind(-1), Kind::String | Kind::Number) {
+            if !matches!(stack.kind(-1), LuaType::String | LuaType::Number) {
                 stack.pop(1);
             }
         }
@@ -454,15 +454,15 @@ fn loaded(stack: &mut Stack, source: &[u8], name_at: i32) -> Results {
 fn loadstring(stack: &mut Stack) -> Results {
     let Some(source) = stack.text(1) else {
         let what = format!("string expected, got {}", stack.kind_name(1));
-        return Err(Raise::argument(1, "loadstring", &what));
+        return Err(LuaError::argument(1, "loadstring", &what));
     };
     loaded(stack, &source, 2)
 }
 
 fn load(stack: &mut Stack) -> Results {
-    if stack.kind(1) != Kind::Function {
+    if stack.kind(1) != LuaType::Function {
         let what = format!("function expected, got {}", stack.kind_name(1));
-        return Err(Raise::argument(1, "load", &what));
+        return Err(LuaError::argument(1, "load", &what));
     }
     let mut source = Vec::new();
     loop {
@@ -474,12 +474,12 @@ fn load(stack: &mut Stack) -> Results {
                 stack.afford(source.len() + piece.len())?;
                 source.extend_from_slice(piece);
             }
-            None if stack.kind(-1) == Kind::Nil => break,
-            None => return Err(Raise::new("reader function must return a string")),
+            None if stack.kind(-1) == LuaType::Nil => break,
+            None => return Err(LuaError::new("reader function must return a string")),
         }
         stack.pop(1);
     }
-    if stack.kind(2) == Kind::None {
+    if stack.kind(2) == LuaType::None {
         stack.set_top(1);
         stack.push_bytes(b"=(load)");
     }

@@ -3,7 +3,10 @@
 use ringfort_core::resp::Protocol;
 use ringfort_core::resp::args::{Args, OwnedArgs};
 
-use crate::{Call, Called, Host, LogLevel, Machine, Name, Reference, Tick};
+use crate::{
+    Host, HostCallStatus, Interpreter, LogLevel, Reference, ScriptInvocation, ScriptName,
+    TickAction,
+};
 
 /// A mock host. Its commands are ECHO, LATER (like ECHO, but the script must yield), FAIL, and CUT
 /// (returns a truncated reply).
@@ -18,7 +21,7 @@ struct Echo {
 }
 
 impl Host for Echo {
-    fn call(&mut self, args: &Args, _: Protocol, reply: &mut Vec<u8>) -> Called {
+    fn call(&mut self, args: &Args, _: Protocol, reply: &mut Vec<u8>) -> HostCallStatus {
         let mut bulk = Vec::new();
         match args.get(1) {
             Some(text) => {
@@ -31,23 +34,23 @@ impl Host for Echo {
         }
         if args.is(0, "later") {
             self.later = bulk;
-            return Called::Later;
+            return HostCallStatus::Later;
         }
         reply.append(&mut bulk);
-        Called::Done
+        HostCallStatus::Done
     }
 
     fn take_reply(&mut self, reply: &mut Vec<u8>) {
         reply.append(&mut self.later);
     }
 
-    fn tick(&mut self) -> Tick {
+    fn tick(&mut self) -> TickAction {
         match &mut self.ticks_left {
-            None => Tick::GoOn,
-            Some(0) => Tick::End("enough".to_owned()),
+            None => TickAction::GoOn,
+            Some(0) => TickAction::End("enough".to_owned()),
             Some(left) => {
                 *left -= 1;
-                Tick::Leave
+                TickAction::Leave
             }
         }
     }
@@ -64,13 +67,13 @@ impl Host for Echo {
 }
 
 struct Runner {
-    machine: Machine,
+    machine: Interpreter,
     host: Echo,
 }
 
 impl Runner {
     fn new() -> Runner {
-        Runner { machine: Machine::new("7.2.4"), host: Echo::default() }
+        Runner { machine: Interpreter::new("7.2.4"), host: Echo::default() }
     }
 
     fn run(&mut self, source: &str) -> String {
@@ -99,8 +102,8 @@ impl Runner {
     ) -> String {
         let own = |words: &[&str]| OwnedArgs::new(words.iter().map(|word| word.as_bytes()));
         let (keys, args) = (own(keys), own(args));
-        let call = Call {
-            name: Name::Script([0xab; 20]),
+        let call = ScriptInvocation {
+            name: ScriptName::Script([0xab; 20]),
             keys: keys.args(),
             args: args.args(),
             protocol,
@@ -315,7 +318,7 @@ fn libraries_register_functions() {
     let mut load = |code: &str| {
         let result = runner.machine.load_library(code.as_bytes(), &mut runner.host);
         result.map(|all| {
-            let name = |one: &crate::Registered| {
+            let name = |one: &crate::RegisteredFunction| {
                 format!(
                     "{} {:?} {:?}",
                     one.name,

@@ -3,7 +3,7 @@
 
 use std::sync::LazyLock;
 
-use super::rule::{Fault, is_one_word};
+use super::rule::{RuleErrorKind, is_one_word};
 use crate::command_table::rows::{self, ALL, COUNT};
 use crate::command_table::{Acl, Command, Flags, Spec};
 
@@ -38,17 +38,18 @@ impl Commands {
     }
 
     /// Applies a lower-case rule that starts with `+` or `-`.
-    pub fn apply(&mut self, rule: &[u8]) -> Result<(), Fault> {
+    pub fn apply(&mut self, rule: &[u8]) -> Result<(), RuleErrorKind> {
         let (allows, name) = (rule[0] == b'+', &rule[1..]);
         if let Some(category) = name.strip_prefix(b"@") {
-            let category = Acl::named(category).ok_or(Fault::UnknownName)?;
+            let category = Acl::named(category).ok_or(RuleErrorKind::UnknownName)?;
             ALL.iter()
                 .filter(|spec| spec.acl.has(category))
                 .for_each(|spec| self.set(spec, allows));
         } else if let Some(spec) = rows::named(name) {
             self.set(spec, allows);
         } else if !rows::is_missing(name) {
-            let bar = memchr::memrchr(b'|', name).filter(|_| allows).ok_or(Fault::UnknownName)?;
+            let bar =
+                memchr::memrchr(b'|', name).filter(|_| allows).ok_or(RuleErrorKind::UnknownName)?;
             self.allow_first_argument(&name[..bar], &name[bar + 1..])?;
         }
         self.rules.retain(|old| !matches!(old[1..].strip_prefix(name), Some([] | [b'|', ..])));
@@ -82,7 +83,7 @@ impl Commands {
         READS.iter().any(|id| self.allowed[*id]) || self.reads_by_argument().any(is_about_key)
     }
 
-    pub fn reads_all_that(&self, other: &Commands) -> bool {
+    pub fn covers_reads_of(&self, other: &Commands) -> bool {
         READS.iter().all(|id| self.allowed[*id] || !other.allowed[*id])
             && other
                 .reads_by_argument()
@@ -99,16 +100,16 @@ impl Commands {
         spec.subcommands().iter().for_each(|sub| self.allowed[sub.id()] = is_allowed);
     }
 
-    fn allow_first_argument(&mut self, name: &[u8], first: &[u8]) -> Result<(), Fault> {
-        let spec = rows::named(name).ok_or(Fault::UnknownName)?;
+    fn allow_first_argument(&mut self, name: &[u8], first: &[u8]) -> Result<(), RuleErrorKind> {
+        let spec = rows::named(name).ok_or(RuleErrorKind::UnknownName)?;
         if name.contains(&b'|') {
-            return Err(Fault::ArgumentOfSubcommand);
+            return Err(RuleErrorKind::ArgumentOfSubcommand);
         }
         if first.is_empty() || !is_one_word(first) {
-            return Err(Fault::Syntax);
+            return Err(RuleErrorKind::Syntax);
         }
         if spec.is_container() {
-            return Err(Fault::UnknownName);
+            return Err(RuleErrorKind::UnknownName);
         }
         let allowed = (spec.id(), first.to_vec());
         self.first_arguments.retain(|known| *known != allowed);

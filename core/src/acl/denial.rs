@@ -11,14 +11,14 @@ use crate::error::Error;
 /// because that selector came closest to allowing it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Denial {
-    pub reason: Reason,
+    pub reason: DenialReason,
     /// The index of the denied argument, or 0 if the command itself is denied.
     pub at: usize,
 }
 
 /// The kind of permission that is missing, in the order in which a selector checks them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Reason {
+pub enum DenialReason {
     Database,
     Command,
     Key,
@@ -48,11 +48,13 @@ impl Denial {
     /// reply.
     pub fn error_in_exec(&self, user: &User, command: &Command) -> Error {
         let to = match self.reason {
-            Reason::Database => "",
-            Reason::Command => " to execute the command or subcommand",
-            Reason::Key => " to touch the specified keys",
-            Reason::Channel => " to access one of the channels used as arguments",
-            Reason::SortPattern | Reason::UncheckedScript => return self.error(user, command),
+            DenialReason::Database => "",
+            DenialReason::Command => " to execute the command or subcommand",
+            DenialReason::Key => " to touch the specified keys",
+            DenialReason::Channel => " to access one of the channels used as arguments",
+            DenialReason::SortPattern | DenialReason::UncheckedScript => {
+                return self.error(user, command);
+            }
         };
         Error::text(format!(
             "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This command is no \
@@ -64,17 +66,17 @@ impl Denial {
     pub fn explanation(&self, user: &User, command: &Command) -> String {
         let object = String::from_utf8_lossy(self.object(command));
         let deed = match self.reason {
-            Reason::Database => {
+            DenialReason::Database => {
                 format!("access database {}", String::from_utf8_lossy(command.args.at(self.at)))
             }
-            Reason::Command => format!("run the '{object}' command"),
-            Reason::Key => format!("access the '{object}' key"),
-            Reason::Channel => format!("access the '{object}' channel"),
-            Reason::UncheckedScript => {
+            DenialReason::Command => format!("run the '{object}' command"),
+            DenialReason::Key => format!("access the '{object}' key"),
+            DenialReason::Channel => format!("access the '{object}' channel"),
+            DenialReason::UncheckedScript => {
                 "run scripts through a proxy, which cannot check the commands that they call"
                     .to_owned()
             }
-            Reason::SortPattern => {
+            DenialReason::SortPattern => {
                 let option = object.to_uppercase();
                 return format!(
                     "{option} option of SORT denied due to insufficient ACL permissions."
@@ -88,16 +90,16 @@ impl Denial {
     /// logs.
     fn brief(&self, user: &User, command: &Command) -> Cow<'static, str> {
         match self.reason {
-            Reason::Database => "No permissions to access database".into(),
-            Reason::Key => "No permissions to access a key".into(),
-            Reason::Channel => "No permissions to access a channel".into(),
+            DenialReason::Database => "No permissions to access database".into(),
+            DenialReason::Key => "No permissions to access a key".into(),
+            DenialReason::Channel => "No permissions to access a channel".into(),
             _ => self.explanation(user, command).into(),
         }
     }
 
     fn with_code(&self, code: &str, text: &str) -> Error {
         // Redis reports this as an error of SORT itself, not as NOPERM.
-        let code = if self.reason == Reason::SortPattern { "ERR" } else { code };
+        let code = if self.reason == DenialReason::SortPattern { "ERR" } else { code };
         Error::text(format!("{code} {text}"))
     }
 }

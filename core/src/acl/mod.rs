@@ -18,9 +18,9 @@ mod tests;
 mod user;
 mod users;
 
-pub use denial::{Denial, Reason};
+pub use denial::{Denial, DenialReason};
 pub use password::PasswordHash;
-pub use rule::{BadRule, Channels, Fault};
-pub use selector::Scope;
+pub use rule::{BadRule, DefaultChannels, RuleErrorKind};
+pub use selector::CheckContext;
 pub use user::User;
 pub use users::{DEFAULT_NAME, Users};

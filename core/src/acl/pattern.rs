@@ -3,7 +3,7 @@
 //! Nearly all patterns are a prefix followed by `*`. Comparing the first eight bytes of a key as
 //! one integer rejects most patterns and fully decides short ones.
 
-use super::rule::{Fault, is_one_word};
+use super::rule::{RuleErrorKind, is_one_word};
 use crate::command_table::spec::KeyFlags;
 use crate::store::same_bytes;
 use crate::text::glob::{self, Case};
@@ -20,13 +20,13 @@ pub(super) struct KeyPattern {
     mask: u64,
     /// The kinds of access that the pattern does not grant.
     forbidden: KeyFlags,
-    rest: Rest,
+    rest: RemainingMatch,
     pub text: Box<[u8]>,
 }
 
 /// The comparison that remains after the first eight bytes match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Rest {
+enum RemainingMatch {
     Nothing,
     /// The pattern has no wildcard, so the whole key is compared.
     All,
@@ -37,26 +37,26 @@ enum Rest {
 
 impl KeyPattern {
     /// Parses a rule that starts with `~` or `%`.
-    pub fn parse(rule: &[u8]) -> Result<KeyPattern, Fault> {
+    pub fn parse(rule: &[u8]) -> Result<KeyPattern, RuleErrorKind> {
         let mut parts = rule.splitn(2, |byte| *byte == b'~');
         let (letters, text) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
         let forbidden = match &letters.to_ascii_uppercase()[..] {
-            _ if !is_one_word(text) => return Err(Fault::Syntax),
+            _ if !is_one_word(text) => return Err(RuleErrorKind::Syntax),
             b"" | b"%RW" | b"%WR" => KeyFlags::NONE,
             b"%R" => WRITE,
             b"%W" => READ,
-            _ => return Err(Fault::Syntax),
+            _ => return Err(RuleErrorKind::Syntax),
         };
         let is_plain = |byte: &u8| !b"*?[\\".contains(byte);
         let plain = text.iter().take_while(|byte| is_plain(byte)).count();
         let rest = match (plain, &text[plain..]) {
             // A shorter key cannot match: its head is padded with zeros, and patterns contain none.
-            (1..=HEAD_BYTES, b"*") => Rest::Nothing,
-            (_, b"") => Rest::All,
+            (1..=HEAD_BYTES, b"*") => RemainingMatch::Nothing,
+            (_, b"") => RemainingMatch::All,
             (_, [b'*', end @ ..]) if text.len() > 1 && end.iter().all(is_plain) => {
-                Rest::AroundStar(plain)
+                RemainingMatch::AroundStar(plain)
             }
-            _ => Rest::Glob,
+            _ => RemainingMatch::Glob,
         };
         let mask = head_of(&[0xff; HEAD_BYTES][..plain.min(HEAD_BYTES)]);
         Ok(KeyPattern { head: head_of(text) & mask, mask, forbidden, rest, text: text.into() })
@@ -78,21 +78,21 @@ impl KeyPattern {
         [sign, &self.text].concat()
     }
 
-    pub fn allows_all(&self, deeds: KeyFlags) -> bool {
-        glob::is_everything(&self.text) && !self.forbidden.has(deeds)
+    pub fn allows_all(&self, access_flags: KeyFlags) -> bool {
+        glob::is_everything(&self.text) && !self.forbidden.has(access_flags)
     }
 
-    pub fn reads_all_that(&self, other: &KeyPattern) -> bool {
+    pub fn covers_reads_of(&self, other: &KeyPattern) -> bool {
         self.text == other.text && (!self.forbidden.has(READ) || other.forbidden.has(READ))
     }
 
     #[inline(never)]
     fn matches_rest(&self, key: &[u8]) -> bool {
         match self.rest {
-            Rest::Glob => glob::matches(&self.text, key, Case::Sensitive),
-            Rest::Nothing => true,
-            Rest::All => same_bytes(key, &self.text),
-            Rest::AroundStar(at) => {
+            RemainingMatch::Glob => glob::matches(&self.text, key, Case::Sensitive),
+            RemainingMatch::Nothing => true,
+            RemainingMatch::All => same_bytes(key, &self.text),
+            RemainingMatch::AroundStar(at) => {
                 let (begin, end) = (&self.text[..at], &self.text[at + 1..]);
                 key.len() + 1 >= self.text.len()
                     && (at <= HEAD_BYTES || same_bytes(&key[..at], begin))
@@ -102,14 +102,14 @@ impl KeyPattern {
     }
 }
 
-/// Whether a single pattern grants all the access in `deeds` to `key`.
+/// Whether a single pattern grants all the access in `access_flags` to `key`.
 #[inline(always)]
-pub(super) fn allow(patterns: &[KeyPattern], key: &[u8], deeds: KeyFlags) -> bool {
+pub(super) fn allow(patterns: &[KeyPattern], key: &[u8], access_flags: KeyFlags) -> bool {
     let head = head_of(key);
     patterns.iter().any(|it| {
         head & it.mask == it.head
-            && !it.forbidden.has(deeds)
-            && (matches!(it.rest, Rest::Nothing) || it.matches_rest(key))
+            && !it.forbidden.has(access_flags)
+            && (matches!(it.rest, RemainingMatch::Nothing) || it.matches_rest(key))
     })
 }
 

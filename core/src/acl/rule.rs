@@ -4,7 +4,7 @@ use std::fmt;
 
 /// The initial channel permissions of a new user or selector (`acl-pubsub-default`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Channels {
+pub enum DefaultChannels {
     All,
     None,
 }
@@ -13,12 +13,12 @@ pub enum Channels {
 pub struct BadRule {
     /// The invalid rule. It may contain a password.
     pub rule: String,
-    pub fault: Fault,
+    pub fault: RuleErrorKind,
 }
 
 /// The reason a rule is invalid. `Display` gives Redis's error text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum RuleErrorKind {
     Syntax,
     UnknownName,
     KeyAfterAll,
@@ -31,12 +31,12 @@ pub enum Fault {
 }
 
 impl BadRule {
-    pub(super) fn new(rule: &[u8], fault: Fault) -> BadRule {
+    pub(super) fn new(rule: &[u8], fault: RuleErrorKind) -> BadRule {
         BadRule { rule: String::from_utf8_lossy(rule).into_owned(), fault }
     }
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for RuleErrorKind {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let after_all = |what: &str, listed: &str| {
             format!(
@@ -45,15 +45,15 @@ impl fmt::Display for Fault {
             )
         };
         out.write_str(match self {
-            Fault::Syntax => "Syntax error",
-            Fault::UnknownName => "Unknown command or category name in ACL",
-            Fault::KeyAfterAll => return out.write_str(&after_all("keys", "patterns")),
-            Fault::ChannelAfterAll => return out.write_str(&after_all("channels", "channels")),
-            Fault::NoSuchPassword => "The password you are trying to remove from the user does not exist",
-            Fault::NoHash => "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters",
-            Fault::ArgumentOfSubcommand => "Allowing first-arg of a subcommand is not supported",
-            Fault::DatabaseOutOfRange => "The provided database ID is out of range",
-            Fault::OpenSelector => "Unmatched parenthesis in selector definition",
+            RuleErrorKind::Syntax => "Syntax error",
+            RuleErrorKind::UnknownName => "Unknown command or category name in ACL",
+            RuleErrorKind::KeyAfterAll => return out.write_str(&after_all("keys", "patterns")),
+            RuleErrorKind::ChannelAfterAll => return out.write_str(&after_all("channels", "channels")),
+            RuleErrorKind::NoSuchPassword => "The password you are trying to remove from the user does not exist",
+            RuleErrorKind::NoHash => "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters",
+            RuleErrorKind::ArgumentOfSubcommand => "Allowing first-arg of a subcommand is not supported",
+            RuleErrorKind::DatabaseOutOfRange => "The provided database ID is out of range",
+            RuleErrorKind::OpenSelector => "Unmatched parenthesis in selector definition",
         })
     }
 }
@@ -68,7 +68,9 @@ pub(super) fn rules_of<'w>(
         let mut rule = first.to_vec();
         while first.starts_with(b"(") && !rule.ends_with(b")") {
             rule.push(b' ');
-            rule.extend(words.next().ok_or_else(|| BadRule::new(first, Fault::OpenSelector))?);
+            rule.extend(
+                words.next().ok_or_else(|| BadRule::new(first, RuleErrorKind::OpenSelector))?,
+            );
         }
         rules.push(rule);
     }

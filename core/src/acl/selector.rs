@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use std::num::IntErrorKind;
 
 use super::commands::Commands;
-use super::denial::{Denial, Reason};
+use super::denial::{Denial, DenialReason};
 use super::pattern::{self, KeyPattern};
-use super::rule::{Channels, Fault, is_one_word};
+use super::rule::{DefaultChannels, RuleErrorKind, is_one_word};
 use crate::command_table::keys::may_have_keys;
 use crate::command_table::rows::ALL;
 use crate::command_table::spec::KeyFlags;
 use crate::command_table::{
-    Acl, Audience, Command, Flags, Handler, NodeCommand, OtherDatabase, SessionCommand, Spec,
+    Acl, Command, Flags, Handler, NodeCommand, OtherDatabase, ProcessRole, SessionCommand, Spec,
 };
 use crate::resp::Reply;
 use crate::resp::request::split_words;
@@ -21,7 +21,7 @@ use crate::text::number;
 
 /// The context in which a command will run, as needed for its permission check.
 #[derive(Clone, Copy, Debug)]
-pub struct Scope {
+pub struct CheckContext {
     pub database: usize,
     /// The number of databases.
     pub databases: usize,
@@ -42,29 +42,29 @@ pub(super) struct Selector {
 /// Conversion from and to rules.
 impl Selector {
     /// Creates a selector that allows no commands and no keys.
-    pub fn new(channels: Channels) -> Selector {
+    pub fn new(channels: DefaultChannels) -> Selector {
         Selector {
             commands: Commands::all(false),
             keys: Some(Vec::new()),
-            channels: (channels == Channels::None).then(Vec::new),
+            channels: (channels == DefaultChannels::None).then(Vec::new),
             databases: None,
         }
     }
 
     /// Parses the rules between a selector's parentheses.
-    pub fn parse(text: &[u8], channels: Channels) -> Result<Selector, Fault> {
+    pub fn parse(text: &[u8], channels: DefaultChannels) -> Result<Selector, RuleErrorKind> {
         let mut selector = Selector::new(channels);
-        for rule in split_words(text).ok_or(Fault::Syntax)? {
+        for rule in split_words(text).ok_or(RuleErrorKind::Syntax)? {
             selector.apply(&rule)?;
             // Such a rule would not survive a round trip through an ACL file.
             if rule.ends_with(b")") || memchr::memchr2(b'"', b'\'', &rule).is_some() {
-                return Err(Fault::Syntax);
+                return Err(RuleErrorKind::Syntax);
             }
         }
         Ok(selector)
     }
 
-    pub fn apply(&mut self, rule: &[u8]) -> Result<(), Fault> {
+    pub fn apply(&mut self, rule: &[u8]) -> Result<(), RuleErrorKind> {
         match &rule.to_ascii_lowercase()[..] {
             b"allkeys" | b"~*" => self.keys = None,
             b"resetkeys" => self.keys = Some(Vec::new()),
@@ -81,13 +81,13 @@ impl Selector {
             [b'~' | b'%', ..] => self.add_keys(rule)?,
             [b'&', ..] => self.add_channels(&rule[1..])?,
             lower @ [b'+' | b'-', ..] => self.commands.apply(lower)?,
-            _ => return Err(Fault::Syntax),
+            _ => return Err(RuleErrorKind::Syntax),
         }
         Ok(())
     }
 
-    fn add_keys(&mut self, rule: &[u8]) -> Result<(), Fault> {
-        let patterns = self.keys.as_mut().ok_or(Fault::KeyAfterAll)?;
+    fn add_keys(&mut self, rule: &[u8]) -> Result<(), RuleErrorKind> {
+        let patterns = self.keys.as_mut().ok_or(RuleErrorKind::KeyAfterAll)?;
         let new = KeyPattern::parse(rule)?;
         match patterns.iter_mut().find(|known| known.text == new.text) {
             Some(known) => known.widen(&new),
@@ -96,10 +96,10 @@ impl Selector {
         Ok(())
     }
 
-    fn add_channels(&mut self, pattern: &[u8]) -> Result<(), Fault> {
-        let patterns = self.channels.as_mut().ok_or(Fault::ChannelAfterAll)?;
+    fn add_channels(&mut self, pattern: &[u8]) -> Result<(), RuleErrorKind> {
+        let patterns = self.channels.as_mut().ok_or(RuleErrorKind::ChannelAfterAll)?;
         if !is_one_word(pattern) {
-            return Err(Fault::Syntax);
+            return Err(RuleErrorKind::Syntax);
         }
         if !patterns.iter().any(|known| known == pattern) {
             patterns.push(pattern.to_vec());
@@ -154,15 +154,15 @@ impl Selector {
     }
 }
 
-fn parse_database(digits: &[u8]) -> Result<usize, Fault> {
+fn parse_database(digits: &[u8]) -> Result<usize, RuleErrorKind> {
     match String::from_utf8_lossy(digits).parse::<i32>() {
-        Ok(number) => usize::try_from(number).map_err(|_| Fault::DatabaseOutOfRange),
+        Ok(number) => usize::try_from(number).map_err(|_| RuleErrorKind::DatabaseOutOfRange),
         Err(error)
             if matches!(error.kind(), IntErrorKind::PosOverflow | IntErrorKind::NegOverflow) =>
         {
-            Err(Fault::DatabaseOutOfRange)
+            Err(RuleErrorKind::DatabaseOutOfRange)
         }
-        Err(_) => Err(Fault::Syntax),
+        Err(_) => Err(RuleErrorKind::Syntax),
     }
 }
 
@@ -183,17 +183,17 @@ impl Selector {
             && self.keys.as_ref().is_none_or(allow)
     }
 
-    pub fn check(&self, command: &Command, scope: Scope) -> Result<(), Denial> {
+    pub fn check(&self, command: &Command, scope: CheckContext) -> Result<(), Denial> {
         let deny = |reason, at: Option<usize>| at.map_or(Ok(()), |at| Err(Denial { reason, at }));
-        deny(Reason::Database, self.forbidden_database(command, scope))?;
-        deny(Reason::Command, (!self.commands.allows(command)).then_some(0))?;
-        deny(Reason::Key, self.forbidden_key(command))?;
-        deny(Reason::Channel, self.forbidden_channel(command))?;
-        deny(Reason::SortPattern, command.sort_pattern().filter(|_| !self.reads_all_keys()))?;
+        deny(DenialReason::Database, self.forbidden_database(command, scope))?;
+        deny(DenialReason::Command, (!self.commands.allows(command)).then_some(0))?;
+        deny(DenialReason::Key, self.forbidden_key(command))?;
+        deny(DenialReason::Channel, self.forbidden_channel(command))?;
+        deny(DenialReason::SortPattern, command.sort_pattern().filter(|_| !self.reads_all_keys()))?;
         let is_unchecked =
             !scope.checks_scripts && matches!(command.spec.handler, Handler::Script(_));
         deny(
-            Reason::UncheckedScript,
+            DenialReason::UncheckedScript,
             (is_unchecked && !self.allows_any(is_for_scripts)).then_some(0),
         )
     }
@@ -217,7 +217,7 @@ impl Selector {
 
     /// Returns the index of an argument that names a forbidden database, or 0 if the command
     /// implicitly uses one. Invalid database numbers are left for the command to report.
-    fn forbidden_database(&self, command: &Command, scope: Scope) -> Option<usize> {
+    fn forbidden_database(&self, command: &Command, scope: CheckContext) -> Option<usize> {
         let allowed = self.databases.as_ref()?;
         let Command { spec, args } = command;
         let is_forbidden = |at: &usize| {
@@ -243,8 +243,10 @@ impl Selector {
     fn forbidden_key(&self, command: &Command) -> Option<usize> {
         let patterns = self.keys.as_ref()?;
         let mut uses = command.key_uses();
-        uses.find(|(at, deeds)| !pattern::allow(patterns, command.args.at(*at), *deeds))
-            .map(|(at, _)| at)
+        uses.find(|(at, access_flags)| {
+            !pattern::allow(patterns, command.args.at(*at), *access_flags)
+        })
+        .map(|(at, _)| at)
     }
 
     fn forbidden_channel(&self, Command { spec, args }: &Command) -> Option<usize> {
@@ -272,18 +274,18 @@ impl Selector {
 
 /// Read permissions, for client-side caching.
 impl Selector {
-    pub fn reads(&self, key: &[u8], deeds: KeyFlags, database: Option<usize>) -> bool {
+    pub fn reads(&self, key: &[u8], access_flags: KeyFlags, database: Option<usize>) -> bool {
         let has_database =
             |all: &BTreeSet<_>| database.map_or(!all.is_empty(), |it| all.contains(&it));
-        self.keys.as_ref().is_none_or(|patterns| pattern::allow(patterns, key, deeds))
+        self.keys.as_ref().is_none_or(|patterns| pattern::allow(patterns, key, access_flags))
             && self.databases.as_ref().is_none_or(has_database)
             && self.commands.reads(key)
     }
 
-    pub fn reads_all_that(&self, other: &Selector) -> bool {
+    pub fn covers_reads_of(&self, other: &Selector) -> bool {
         let has_keys = match (&self.keys, &other.keys) {
             (Some(own), Some(others)) => {
-                others.iter().all(|it| own.iter().any(|own| own.reads_all_that(it)))
+                others.iter().all(|it| own.iter().any(|own| own.covers_reads_of(it)))
             }
             _ => false,
         };
@@ -291,7 +293,7 @@ impl Selector {
             |own| other.databases.as_ref().is_some_and(|others| others.is_subset(own));
         (has_keys || self.reads_all_keys())
             && self.databases.as_ref().is_none_or(has_databases)
-            && self.commands.reads_all_that(&other.commands)
+            && self.commands.covers_reads_of(&other.commands)
     }
 }
 
@@ -299,5 +301,5 @@ impl Selector {
 fn is_for_scripts(spec: &Spec) -> bool {
     let does_nothing =
         matches!(spec.handler, Handler::Container | Handler::Session(SessionCommand::Help));
-    spec.is_for(Audience::OfData) && !spec.flags.has(Flags::NOSCRIPT) && !does_nothing
+    spec.is_for(ProcessRole::OfData) && !spec.flags.has(Flags::NOSCRIPT) && !does_nothing
 }

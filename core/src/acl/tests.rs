@@ -9,18 +9,18 @@ use super::*;
 use crate::command_table::Command;
 use crate::resp::args::OwnedArgs;
 
-const SCOPE: Scope = Scope { database: 0, databases: 4, checks_scripts: true };
+const SCOPE: CheckContext = CheckContext { database: 0, databases: 4, checks_scripts: true };
 
 fn user(rules: &str) -> User {
-    User::new(b"ann", Channels::None)
-        .with(rules.split(' ').map(str::as_bytes), Channels::None)
+    User::new(b"ann", DefaultChannels::None)
+        .with(rules.split(' ').map(str::as_bytes), DefaultChannels::None)
         .expect(rules)
 }
 
 /// Checks each command line against its expected denial, written as reason and object. An empty
 /// string means allowed.
 #[track_caller]
-fn check(rules: &str, scope: Scope, lines: &[(&str, &str)]) {
+fn check(rules: &str, scope: CheckContext, lines: &[(&str, &str)]) {
     let user = user(rules);
     for (line, expected) in lines {
         let args = OwnedArgs::new(line.split(' ').map(str::as_bytes));
@@ -90,7 +90,7 @@ fn keyword_like_arguments_do_not_hide_keys() {
 
 #[test]
 fn unchecked_script_needs_full_permissions() {
-    let scope = Scope { checks_scripts: false, ..SCOPE };
+    let scope = CheckContext { checks_scripts: false, ..SCOPE };
     check("+@all ~* &* -config -acl|setuser", scope, &[("eval x 0", "")]);
     for rules in ["+@all ~* &* -flushall", "+@all ~a* &*", "+@all ~*", "+@all ~* &* db=0"] {
         check(rules, scope, &[("fcall x 0", "UncheckedScript fcall")]);
@@ -101,7 +101,7 @@ fn unchecked_script_needs_full_permissions() {
 fn acl_file_errors_omit_passwords() {
     let text = b"# Ours.\r\nuser ann on\r\nuser ann\nuser bob <secret\nuser eve +nosuch\n>secret\n";
     assert_eq!(
-        Users::new(None).with_file("f", text, Channels::None).unwrap_err(),
+        Users::new(None).with_file("f", text, DefaultChannels::None).unwrap_err(),
         "WARNING: Duplicate user 'ann' found on line 3. f:4: The password you are trying to remove from the user does not exist. \
          f:5: Error in applying operation '+nosuch': Unknown command or category name in ACL. \
          f:6 should start with user keyword followed by the username."
@@ -122,11 +122,11 @@ proptest! {
 
     #[test]
     fn any_user_round_trips_through_an_acl_file(rules in prop::collection::vec(rule(), 0..16)) {
-        let take = |user: User, rule: &String| user.clone().with([rule.as_bytes()], Channels::None).unwrap_or(user);
+        let take = |user: User, rule: &String| user.clone().with([rule.as_bytes()], DefaultChannels::None).unwrap_or(user);
         let mut users = Users::new(Some(b"secret"));
         users.put(rules.iter().fold(user(""), take));
         let file = users.to_file();
-        let read = Users::new(None).with_file("f", &file, Channels::All);
+        let read = Users::new(None).with_file("f", &file, DefaultChannels::All);
         prop_assert!(read == Ok(users), "{}", file.escape_ascii());
     }
 
@@ -134,8 +134,8 @@ proptest! {
     fn any_acl_file_is_rejected_or_round_trips(lines in prop::collection::vec(prop::collection::vec(rule(), 0..4), 0..3), tail: Vec<u8>) {
         let lines = lines.iter().map(|rules| format!("user {}\n", rules.join(" ")));
         let text = [lines.collect::<String>().as_bytes(), b"user z ~", &tail].concat();
-        if let Ok(users) = Users::new(None).with_file("f", &text, Channels::None) {
-            prop_assert!(Users::new(None).with_file("f", &users.to_file(), Channels::None) == Ok(users));
+        if let Ok(users) = Users::new(None).with_file("f", &text, DefaultChannels::None) {
+            prop_assert!(Users::new(None).with_file("f", &users.to_file(), DefaultChannels::None) == Ok(users));
         }
     }
 }

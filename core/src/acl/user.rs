@@ -3,8 +3,8 @@
 use super::denial::Denial;
 use super::password::PasswordHash;
 use super::pattern;
-use super::rule::{BadRule, Channels, Fault, is_one_word, rules_of};
-use super::selector::{Scope, Selector};
+use super::rule::{BadRule, DefaultChannels, RuleErrorKind, is_one_word, rules_of};
+use super::selector::{CheckContext, Selector};
 use crate::command_table::spec::KeyFlags;
 use crate::command_table::{Command, Spec};
 use crate::resp::Reply;
@@ -28,7 +28,7 @@ pub struct User {
 
 impl User {
     /// Creates a disabled user that may run no commands.
-    pub fn new(name: &[u8], channels: Channels) -> User {
+    pub fn new(name: &[u8], channels: DefaultChannels) -> User {
         User {
             name: name.into(),
             is_on: false,
@@ -48,7 +48,7 @@ impl User {
     pub fn with<'w>(
         mut self,
         words: impl IntoIterator<Item = &'w [u8]>,
-        channels: Channels,
+        channels: DefaultChannels,
     ) -> Result<User, BadRule> {
         for rule in rules_of(words.into_iter())? {
             self.apply(&rule, channels).map_err(|fault| BadRule::new(&rule, fault))?;
@@ -62,10 +62,10 @@ impl User {
         User { passwords: password.map(|password| vec![PasswordHash::of(password)]), ..self }
     }
 
-    fn apply(&mut self, rule: &[u8], channels: Channels) -> Result<(), Fault> {
+    fn apply(&mut self, rule: &[u8], channels: DefaultChannels) -> Result<(), RuleErrorKind> {
         let hash = || match rule[0] {
             b'>' | b'<' => Ok(PasswordHash::of(&rule[1..])),
-            _ => PasswordHash::from_hex(&rule[1..]).ok_or(Fault::NoHash),
+            _ => PasswordHash::from_hex(&rule[1..]).ok_or(RuleErrorKind::NoHash),
         };
         match &rule.to_ascii_lowercase()[..] {
             b"" => {}
@@ -86,7 +86,7 @@ impl User {
             [b'<' | b'!', ..] => {
                 let hash = hash()?;
                 let passwords = self.passwords.as_mut().filter(|all| all.contains(&hash));
-                passwords.ok_or(Fault::NoSuchPassword)?.retain(|known| *known != hash);
+                passwords.ok_or(RuleErrorKind::NoSuchPassword)?.retain(|known| *known != hash);
             }
             [b'(', .., b')'] => {
                 self.others.push(Selector::parse(&rule[1..rule.len() - 1], channels)?)
@@ -132,7 +132,7 @@ impl User {
     /// Checks whether the user may run the command. The cost is the number of patterns times the
     /// number of keys.
     #[inline(never)]
-    pub fn check(&self, command: &Command, scope: Scope) -> Result<(), Denial> {
+    pub fn check(&self, command: &Command, scope: CheckContext) -> Result<(), Denial> {
         self.others.iter().fold(self.root.check(command, scope), |so_far, selector| {
             so_far.or_else(|closest| selector.check(command, scope).map_err(|it| it.max(closest)))
         })
@@ -157,8 +157,8 @@ impl User {
 
     /// Whether this user can certainly read everything that `other` can. Patterns are compared
     /// literally, so false negatives are possible.
-    pub fn reads_all_that(&self, other: &User) -> bool {
-        other.selectors().all(|others| self.selectors().any(|own| own.reads_all_that(others)))
+    pub fn covers_reads_of(&self, other: &User) -> bool {
+        other.selectors().all(|others| self.selectors().any(|own| own.covers_reads_of(others)))
     }
 
     /// Formats the user as a line of ACL LIST or an ACL file, with single spaces between words.

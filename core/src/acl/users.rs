@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rpds::RedBlackTreeMapSync;
 
-use super::{BadRule, Channels, Fault, PasswordHash, User};
+use super::{BadRule, DefaultChannels, PasswordHash, RuleErrorKind, User};
 
 /// The name of the user that every new connection starts as. This user always exists.
 pub const DEFAULT_NAME: &[u8] = b"default";
@@ -17,8 +17,8 @@ pub struct Users(RedBlackTreeMapSync<Box<[u8]>, Arc<User>>);
 impl Users {
     /// Creates a set with only the default user, which has all permissions.
     pub fn new(password: Option<&[u8]>) -> Users {
-        let user = User::new(DEFAULT_NAME, Channels::All)
-            .with([&b"on"[..], b"~*", b"+@all"], Channels::All);
+        let user = User::new(DEFAULT_NAME, DefaultChannels::All)
+            .with([&b"on"[..], b"~*", b"+@all"], DefaultChannels::All);
         let mut users = Users(RedBlackTreeMapSync::new_sync());
         users.put(user.expect("the default user's rules are valid").with_password(password));
         users
@@ -64,7 +64,7 @@ impl Users {
         mut self,
         file_name: &str,
         text: &[u8],
-        channels: Channels,
+        channels: DefaultChannels,
     ) -> Result<Users, String> {
         /// The most errors reported, because the file may not be an ACL file at all.
         const FAULTS_MAX: usize = 20;
@@ -90,7 +90,7 @@ impl Users {
                             self.put(user);
                             continue;
                         }
-                        Err(BadRule { rule, fault: fault @ Fault::UnknownName }) => {
+                        Err(BadRule { rule, fault: fault @ RuleErrorKind::UnknownName }) => {
                             format!("{place}: Error in applying operation '{rule}': {fault}.")
                         }
                         Err(BadRule { fault, .. }) => format!("{place}: {fault}."),

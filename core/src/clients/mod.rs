@@ -1,6 +1,6 @@
 //! Per-client state: sessions, subscriptions, watched keys and blocked clients.
 
-pub mod followers;
+pub mod observers;
 pub mod pubsub;
 pub mod session;
 pub mod waiters;

@@ -6,13 +6,13 @@
 //!
 //! Each worker has two registries:
 //!
-//! - the [`Directory`], for its role as a home: the number of subscribers on each worker
+//! - the [`ChannelDirectory`], for its role as a home: the number of subscribers on each worker
 //! - its [`Subscribers`]: the subscriptions of its own clients
 //!
 //! A client must receive exactly the messages that a home published while it counted that client.
 //! Messages between workers are delivered in order. A subscription therefore takes effect on the
 //! client's worker when the home's acknowledgement arrives ([`Subscribers::hear`]), and ends when
-//! the unsubscription is acknowledged ([`Subscribers::unhear`]).
+//! the unsubscription is acknowledged ([`Subscribers::ack_unsubscribe`]).
 //!
 //! Each registry is owned by one thread. This module does no IO. The node sends the messages
 //! between workers.
@@ -26,7 +26,7 @@ use crate::text::glob::{self, Case};
 
 /// The type of a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum SubscriptionKind {
     Channel,
     Pattern,
     ShardChannel,
@@ -40,7 +40,7 @@ pub struct Subscriber(pub u64);
 
 /// A home worker's subscriber counts for its channels and patterns, across all workers.
 #[derive(Debug, Default)]
-pub struct Directory {
+pub struct ChannelDirectory {
     names: [HashMap<Box<[u8]>, Counts>; KINDS],
 }
 
@@ -50,7 +50,7 @@ struct Counts(Vec<(u16, u32)>);
 
 /// The receivers of a message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Audience {
+pub struct MessageReceivers {
     /// The number of deliveries. A client counts once for the channel and once for each of its
     /// matching patterns.
     pub receivers: usize,
@@ -58,9 +58,9 @@ pub struct Audience {
     pub cores: NumberSet,
 }
 
-impl Directory {
+impl ChannelDirectory {
     /// Counts one more subscriber to `name` on the given worker.
-    pub fn add(&mut self, kind: Kind, name: &[u8], core: usize) {
+    pub fn add(&mut self, kind: SubscriptionKind, name: &[u8], core: usize) {
         let names = &mut self.names[kind as usize];
         let counts = match names.get_mut(name) {
             Some(counts) => counts,
@@ -73,7 +73,7 @@ impl Directory {
     }
 
     /// Counts one subscriber fewer to `name` on the given worker.
-    pub fn remove(&mut self, kind: Kind, name: &[u8], core: usize) {
+    pub fn remove(&mut self, kind: SubscriptionKind, name: &[u8], core: usize) {
         let names = &mut self.names[kind as usize];
         let Some(counts) = names.get_mut(name) else {
             debug_assert!(false, "removed a subscription that was never added");
@@ -92,8 +92,8 @@ impl Directory {
 
     /// Returns the receivers of a message to `channel`. Takes time linear in the number of
     /// patterns.
-    pub fn audience(&self, kind: Kind, channel: &[u8]) -> Audience {
-        let mut audience = Audience::default();
+    pub fn audience(&self, kind: SubscriptionKind, channel: &[u8]) -> MessageReceivers {
+        let mut audience = MessageReceivers::default();
         let mut invite = |counts: &Counts| {
             for &(core, count) in &counts.0 {
                 audience.receivers += count as usize;
@@ -103,8 +103,8 @@ impl Directory {
         if let Some(counts) = self.names[kind as usize].get(channel) {
             invite(counts);
         }
-        if kind == Kind::Channel {
-            for (pattern, counts) in &self.names[Kind::Pattern as usize] {
+        if kind == SubscriptionKind::Channel {
+            for (pattern, counts) in &self.names[SubscriptionKind::Pattern as usize] {
                 if glob::matches(pattern, channel, Case::Sensitive) {
                     invite(counts);
                 }
@@ -114,18 +114,18 @@ impl Directory {
     }
 
     /// Returns the number of clients subscribed to exactly this name.
-    pub fn listeners(&self, kind: Kind, name: &[u8]) -> usize {
+    pub fn listeners(&self, kind: SubscriptionKind, name: &[u8]) -> usize {
         let counts = self.names[kind as usize].get(name);
         counts.map_or(0, |counts| counts.0.iter().map(|(_, count)| *count as usize).sum())
     }
 
     /// The names that have subscribers.
-    pub fn names(&self, kind: Kind) -> impl Iterator<Item = &[u8]> {
+    pub fn names(&self, kind: SubscriptionKind) -> impl Iterator<Item = &[u8]> {
         self.names[kind as usize].keys().map(|name| &**name)
     }
 
     /// Returns the number of names of this kind that have subscribers.
-    pub fn len(&self, kind: Kind) -> usize {
+    pub fn len(&self, kind: SubscriptionKind) -> usize {
         self.names[kind as usize].len()
     }
 
@@ -139,12 +139,12 @@ type Name = Rc<[u8]>;
 
 /// The home workers whose messages a subscriber must not receive, because they do not count it yet
 /// or no longer count it. `None` if it receives from all homes.
-type Deaf = Option<Box<NumberSet>>;
+type MutedHomes = Option<Box<NumberSet>>;
 
 /// The subscriptions of one worker's clients.
 #[derive(Debug, Default)]
 pub struct Subscribers {
-    names: [HashMap<Name, HashMap<Subscriber, Deaf>>; KINDS],
+    names: [HashMap<Name, HashMap<Subscriber, MutedHomes>>; KINDS],
     clients: HashMap<Subscriber, Client>,
 }
 
@@ -155,12 +155,18 @@ struct Client {
 }
 
 /// A list of channel names or patterns, with their subscription type.
-pub type Names = (Kind, Vec<Name>);
+pub type Names = (SubscriptionKind, Vec<Name>);
 
 impl Subscribers {
     /// Subscribes `client` to `name`. The client receives no messages from a home until
     /// [`Subscribers::hear`] is called for that home. Returns `false` if it was already subscribed.
-    pub fn join(&mut self, client: Subscriber, kind: Kind, name: &[u8], homes: NumberSet) -> bool {
+    pub fn join(
+        &mut self,
+        client: Subscriber,
+        kind: SubscriptionKind,
+        name: &[u8],
+        homes: NumberSet,
+    ) -> bool {
         let own = &mut self.clients.entry(client).or_default().names[kind as usize];
         if own.contains(name) {
             return false;
@@ -177,7 +183,7 @@ impl Subscribers {
 
     /// Records that `home` acknowledged the subscription, so the client now receives its messages.
     /// Does nothing if the client has disconnected.
-    pub fn hear(&mut self, client: Subscriber, kind: Kind, name: &[u8], home: usize) {
+    pub fn hear(&mut self, client: Subscriber, kind: SubscriptionKind, name: &[u8], home: usize) {
         let Some(deaf) = self.deaf(client, kind, name) else {
             return;
         };
@@ -190,8 +196,8 @@ impl Subscribers {
     }
 
     /// Unsubscribes `client` from `name`. The client still receives messages until
-    /// [`Subscribers::unhear`] is called. Returns `false` if it was not subscribed.
-    pub fn leave(&mut self, client: Subscriber, kind: Kind, name: &[u8]) -> bool {
+    /// [`Subscribers::ack_unsubscribe`] is called. Returns `false` if it was not subscribed.
+    pub fn leave(&mut self, client: Subscriber, kind: SubscriptionKind, name: &[u8]) -> bool {
         let Some(own) = self.clients.get_mut(&client) else {
             return false;
         };
@@ -204,10 +210,10 @@ impl Subscribers {
 
     /// Records that `home` acknowledged the unsubscription, so the client no longer receives its
     /// messages. Removes the entry once all `homes` have acknowledged.
-    pub fn unhear(
+    pub fn ack_unsubscribe(
         &mut self,
         client: Subscriber,
-        kind: Kind,
+        kind: SubscriptionKind,
         name: &[u8],
         home: usize,
         homes: NumberSet,
@@ -228,7 +234,8 @@ impl Subscribers {
         let Some(own) = self.clients.remove(&client) else {
             return Vec::new();
         };
-        let kinds = [Kind::Channel, Kind::Pattern, Kind::ShardChannel];
+        let kinds =
+            [SubscriptionKind::Channel, SubscriptionKind::Pattern, SubscriptionKind::ShardChannel];
         let names = kinds.into_iter().zip(own.names);
         let names = names.map(|(kind, names)| (kind, names.into_iter().collect::<Vec<_>>()));
         let names: Vec<Names> = names.filter(|(_, names)| !names.is_empty()).collect();
@@ -239,12 +246,12 @@ impl Subscribers {
     }
 
     /// How many names of this kind the client subscribes to.
-    pub fn count(&self, client: Subscriber, kind: Kind) -> usize {
+    pub fn count(&self, client: Subscriber, kind: SubscriptionKind) -> usize {
         self.clients.get(&client).map_or(0, |own| own.names[kind as usize].len())
     }
 
     /// The names of this kind that the client subscribes to.
-    pub fn names_of(&self, client: Subscriber, kind: Kind) -> Vec<Name> {
+    pub fn names_of(&self, client: Subscriber, kind: SubscriptionKind) -> Vec<Name> {
         let own = self.clients.get(&client);
         own.map_or_else(Vec::new, |own| own.names[kind as usize].iter().cloned().collect())
     }
@@ -258,7 +265,7 @@ impl Subscribers {
     /// subscription to `channel`.
     pub fn receivers(
         &self,
-        kind: Kind,
+        kind: SubscriptionKind,
         channel: &[u8],
         home: usize,
     ) -> impl Iterator<Item = Subscriber> {
@@ -275,17 +282,22 @@ impl Subscribers {
         channel: &'a [u8],
         home: usize,
     ) -> impl Iterator<Item = (&'a [u8], impl Iterator<Item = Subscriber>)> {
-        self.names[Kind::Pattern as usize]
+        self.names[SubscriptionKind::Pattern as usize]
             .iter()
             .filter(|(pattern, _)| glob::matches(pattern, channel, Case::Sensitive))
             .map(move |(pattern, listeners)| (&**pattern, hearing(listeners, home)))
     }
 
-    fn deaf(&mut self, client: Subscriber, kind: Kind, name: &[u8]) -> Option<&mut Deaf> {
+    fn deaf(
+        &mut self,
+        client: Subscriber,
+        kind: SubscriptionKind,
+        name: &[u8],
+    ) -> Option<&mut MutedHomes> {
         self.names[kind as usize].get_mut(name)?.get_mut(&client)
     }
 
-    fn remove_listener(&mut self, client: Subscriber, kind: Kind, name: &[u8]) {
+    fn remove_listener(&mut self, client: Subscriber, kind: SubscriptionKind, name: &[u8]) {
         let names = &mut self.names[kind as usize];
         if let Some(listeners) = names.get_mut(name) {
             listeners.remove(&client);
@@ -297,7 +309,10 @@ impl Subscribers {
 }
 
 /// Returns the `listeners` that currently receive messages from `home`.
-fn hearing(listeners: &HashMap<Subscriber, Deaf>, home: usize) -> impl Iterator<Item = Subscriber> {
+fn hearing(
+    listeners: &HashMap<Subscriber, MutedHomes>,
+    home: usize,
+) -> impl Iterator<Item = Subscriber> {
     listeners
         .iter()
         .filter(move |(_, deaf)| deaf.as_ref().is_none_or(|homes| !homes.contains(home)))
@@ -307,7 +322,7 @@ fn hearing(listeners: &HashMap<Subscriber, Deaf>, home: usize) -> impl Iterator<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use Kind::*;
+    use SubscriptionKind::*;
 
     const ANNA: Subscriber = Subscriber(1);
     const BERT: Subscriber = Subscriber(2);
@@ -317,7 +332,12 @@ mod tests {
     }
 
     /// Subscribes `client` and acknowledges the subscription from all homes.
-    fn subscribe(subscribers: &mut Subscribers, client: Subscriber, kind: Kind, name: &str) {
+    fn subscribe(
+        subscribers: &mut Subscribers,
+        client: Subscriber,
+        kind: SubscriptionKind,
+        name: &str,
+    ) {
         let homes = if kind == Pattern { cores(&[0, 1]) } else { cores(&[0]) };
         assert!(subscribers.join(client, kind, name.as_bytes(), homes));
         homes.iter().for_each(|home| subscribers.hear(client, kind, name.as_bytes(), home));
@@ -337,14 +357,14 @@ mod tests {
     }
 
     #[track_caller]
-    fn check_audience(directory: &Directory, channel: &str, receivers: usize, on: &[usize]) {
-        let expected = Audience { receivers, cores: cores(on) };
+    fn check_audience(directory: &ChannelDirectory, channel: &str, receivers: usize, on: &[usize]) {
+        let expected = MessageReceivers { receivers, cores: cores(on) };
         assert_eq!(directory.audience(Channel, channel.as_bytes()), expected, "{channel}");
     }
 
     #[test]
     fn directory_counts_subscribers_by_channel_and_pattern() {
-        let mut directory = Directory::default();
+        let mut directory = ChannelDirectory::default();
         check_audience(&directory, "news", 0, &[]);
         directory.add(Channel, b"news", 0);
         directory.add(Channel, b"news", 2);
@@ -355,13 +375,13 @@ mod tests {
         check_audience(&directory, "news", 5, &[0, 1, 2]);
         check_audience(&directory, "nothing", 1, &[1]);
         let sharded = directory.audience(ShardChannel, b"news");
-        assert_eq!(sharded, Audience { receivers: 1, cores: cores(&[3]) });
+        assert_eq!(sharded, MessageReceivers { receivers: 1, cores: cores(&[3]) });
         assert_eq!((directory.listeners(Channel, b"news"), directory.len(Pattern)), (3, 2));
     }
 
     #[test]
     fn channel_without_subscribers_is_removed() {
-        let mut directory = Directory::default();
+        let mut directory = ChannelDirectory::default();
         for core in [0, 1, 1] {
             directory.add(Channel, b"a", core);
         }
@@ -391,10 +411,10 @@ mod tests {
             ["p1"],
             "messages arrive until the home acknowledges"
         );
-        subscribers.unhear(ANNA, Pattern, b"a*", 0, homes);
+        subscribers.ack_unsubscribe(ANNA, Pattern, b"a*", 0, homes);
         assert!(heard(&subscribers, "abc", 0).is_empty());
         assert_eq!(heard(&subscribers, "abc", 1), ["p1"]);
-        subscribers.unhear(ANNA, Pattern, b"a*", 1, homes);
+        subscribers.ack_unsubscribe(ANNA, Pattern, b"a*", 1, homes);
         assert!(subscribers.names.iter().all(HashMap::is_empty));
     }
 

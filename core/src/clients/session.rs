@@ -7,7 +7,7 @@ use crate::command_table::OwnedCommand;
 use crate::keyspace::keys::Caller;
 use crate::resp::Protocol;
 use crate::resp::args::OwnedArgs;
-use crate::tracking::{self, Mode, Notices};
+use crate::tracking::{self, Notices, TrackingMode};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -112,7 +112,7 @@ pub struct Session {
     pub monitor: bool,
     /// The CLIENT TRACKING options. `caller` caches the parts of these and of `has_opted` that
     /// command handlers need.
-    tracking: Option<Box<tracking::Options>>,
+    tracking: Option<Box<tracking::TrackingOptions>>,
     has_opted: bool,
 }
 
@@ -166,7 +166,7 @@ impl Session {
     /// Returns the approximate bytes used by queued commands, watched keys, subscriptions and
     /// tracking prefixes.
     pub fn memory_bytes(&self) -> usize {
-        let tracking = self.tracking().map_or(0, tracking::Options::memory_bytes);
+        let tracking = self.tracking().map_or(0, tracking::TrackingOptions::memory_bytes);
         self.queued_bytes() + self.watched.bytes + self.subscription_bytes + tracking
     }
 
@@ -189,14 +189,14 @@ impl Session {
 
 /// Client-side caching.
 impl Session {
-    pub fn tracking(&self) -> Option<&tracking::Options> {
+    pub fn tracking(&self) -> Option<&tracking::TrackingOptions> {
         self.tracking.as_deref()
     }
 
     pub fn replace_tracking(
         &mut self,
-        options: Option<tracking::Options>,
-    ) -> Option<tracking::Options> {
+        options: Option<tracking::TrackingOptions>,
+    ) -> Option<tracking::TrackingOptions> {
         self.caller.tracker = options.as_ref().map(|options| options.id);
         let former = std::mem::replace(&mut self.tracking, options.map(Box::new));
         self.set_opted(self.has_opted);
@@ -213,10 +213,10 @@ impl Session {
     pub fn set_opted(&mut self, has_opted: bool) {
         self.has_opted = has_opted;
         self.caller.caches = self.tracking().is_some_and(|options| match options.mode {
-            Mode::Default => true,
-            Mode::OptIn => has_opted,
-            Mode::OptOut => !has_opted,
-            Mode::Broadcast => false,
+            TrackingMode::Default => true,
+            TrackingMode::OptIn => has_opted,
+            TrackingMode::OptOut => !has_opted,
+            TrackingMode::Broadcast => false,
         });
     }
 
@@ -228,7 +228,7 @@ impl Session {
     pub fn note_broken_redirect(&mut self, notices: &Notices) {
         if let Some(options) = &mut self.tracking {
             options.is_redirect_broken |=
-                options.redirect.is_some_and(|to| notices.tell_of_end_of(to));
+                options.redirect.is_some_and(|to| notices.reports_closed_redirect(to));
         }
     }
 }

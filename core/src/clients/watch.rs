@@ -29,7 +29,7 @@ struct Watch {
 impl Watch {
     /// Returns whether the key's change from `before` to `after` invalidates this watch. A change
     /// between absent and expired does not, because clients cannot observe it.
-    fn is_spoiled(&mut self, before: Presence, after: Presence) -> bool {
+    fn is_invalidated(&mut self, before: Presence, after: Presence) -> bool {
         use Presence::*;
         match (before, after) {
             (Absent, Absent) => false,
@@ -92,9 +92,9 @@ impl Watches {
         let watched: WatchedKey = (database, key.into());
         if let Some(watches) = self.by_key.get_mut(&watched) {
             // A key that was written or deleted counts as having existed.
-            let spoiled = watches
-                .iter_mut()
-                .filter_map(|watch| watch.is_spoiled(Presence::Live, now).then_some(watch.watcher));
+            let spoiled = watches.iter_mut().filter_map(|watch| {
+                watch.is_invalidated(Presence::Live, now).then_some(watch.watcher)
+            });
             self.dirty.extend(spoiled);
         }
     }
@@ -106,7 +106,7 @@ impl Watches {
             if *watched == database {
                 let (before, after) = change(key);
                 for watch in watches {
-                    if watch.is_spoiled(before, after) {
+                    if watch.is_invalidated(before, after) {
                         self.dirty.insert(watch.watcher);
                     }
                 }

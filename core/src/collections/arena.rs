@@ -29,16 +29,17 @@
 //! Deliberately absent: the meaning of the bytes, and lookup by content. See
 //! [`records`](super::records).
 
+mod gc;
 mod page;
-mod tidy;
 
 use super::cow::{COUNTS_BYTES, CopyOnWrite};
 use super::pool::Pool;
 use crate::maintenance::defrag::{Defragment, Mover};
+use gc::CollectorState;
 use page::{
-    AWAY_BYTES, Header, PAGE_BYTES, PAGE_RECORDS_BYTES, PAYLOAD_MAX, Page, UNIT_BYTES, capacity_for,
+    EXTERNAL_RECORD_BYTES, Header, PAGE_BYTES, PAGE_RECORDS_BYTES, PAYLOAD_MAX, Page, UNIT_BYTES,
+    capacity_for,
 };
-use tidy::Tidying;
 
 /// The low bits of a record ID, which hold the offset. The page number is in the remaining bits.
 const UNITS_BITS: u32 = (PAGE_BYTES / UNIT_BYTES).trailing_zeros();
@@ -53,7 +54,7 @@ pub const USABLE_BYTES: usize = (PAGES_MAX - 16) * PAGE_BYTES;
 /// An upper bound of the page bytes that `count` records with `payload_bytes` in total need.
 #[inline]
 pub fn bytes_for(count: usize, payload_bytes: usize) -> usize {
-    let record_bytes = payload_bytes.min(count * PAYLOAD_MAX) + count * AWAY_BYTES;
+    let record_bytes = payload_bytes.min(count * PAYLOAD_MAX) + count * EXTERNAL_RECORD_BYTES;
     // A page is closed when the next record does not fit, which wastes less than a fourteenth.
     record_bytes + record_bytes / 8
 }
@@ -103,14 +104,14 @@ pub struct Arena {
     head: usize,
     /// External payloads, which are too long for a page. Freed entries are empty.
     away: Pool<CopyOnWrite<[u8]>>,
-    free_away: Vec<u32>,
+    free_external: Vec<u32>,
     /// Bytes of live records.
     live: usize,
     /// Bytes of live and dead records in all pages.
     used: usize,
     /// Bytes allocated for pages and external payloads.
     allocated: usize,
-    tidying: Tidying,
+    tidying: CollectorState,
 }
 
 impl Arena {
@@ -134,7 +135,7 @@ impl Arena {
         self.allocated
             + self.pages.capacity() * size_of::<Page>()
             + self.away.memory_bytes()
-            + (self.free_pages.capacity() + self.free_away.capacity()) * size_of::<u32>()
+            + (self.free_pages.capacity() + self.free_external.capacity()) * size_of::<u32>()
     }
 
     /// Returns the payload of a record.
@@ -177,7 +178,7 @@ impl Arena {
     pub fn push(&mut self, parts: &[&[u8]]) -> RecordId {
         let length = parts.iter().map(|part| part.len()).sum();
         if length > PAYLOAD_MAX {
-            return self.push_away(parts);
+            return self.push_external(parts);
         }
         let header = Header::new(length);
         let page = self.page_for(header.size());
@@ -187,19 +188,19 @@ impl Arena {
         RecordId::new(self.head, at)
     }
 
-    fn push_away(&mut self, parts: &[&[u8]]) -> RecordId {
+    fn push_external(&mut self, parts: &[&[u8]]) -> RecordId {
         let payload = CopyOnWrite::from_parts(parts);
-        self.allocated += away_bytes(&payload);
-        let number = match self.free_away.pop() {
+        self.allocated += external_bytes(&payload);
+        let number = match self.free_external.pop() {
             Some(number) => {
                 self.away[number] = payload;
                 number
             }
             None => self.away.push(payload),
         };
-        let at = self.page_for(AWAY_BYTES).push_away(number);
-        self.live += AWAY_BYTES;
-        self.used += AWAY_BYTES;
+        let at = self.page_for(EXTERNAL_RECORD_BYTES).push_external(number);
+        self.live += EXTERNAL_RECORD_BYTES;
+        self.used += EXTERNAL_RECORD_BYTES;
         RecordId::new(self.head, at)
     }
 
@@ -233,8 +234,8 @@ impl Arena {
         debug_assert!(!header.is_dead(), "a record was freed twice");
         Header::mark_dead(record);
         if let Some(number) = header.away(record) {
-            self.allocated -= away_bytes(&std::mem::take(&mut self.away[number]));
-            self.free_away.push(number);
+            self.allocated -= external_bytes(&std::mem::take(&mut self.away[number]));
+            self.free_external.push(number);
         }
         self.count_dead(id.page(), header.size());
         self.owe(header.size());
@@ -254,7 +255,7 @@ impl Arena {
         } else {
             self.allocated -= std::mem::take(page).allocated_bytes();
             self.free_pages.push(number as u32);
-            self.page_is_gone(number);
+            self.on_page_freed(number);
         }
     }
 
@@ -359,13 +360,13 @@ impl Arena {
             allocated += page.allocated_bytes();
         }
         allocated +=
-            (0..self.away.len()).map(|number| away_bytes(&self.away[number])).sum::<usize>();
+            (0..self.away.len()).map(|number| external_bytes(&self.away[number])).sum::<usize>();
         assert_eq!((live, used, allocated), (self.live, self.used, self.allocated));
     }
 }
 
 /// Bytes allocated for an external payload.
-fn away_bytes(payload: &CopyOnWrite<[u8]>) -> usize {
+fn external_bytes(payload: &CopyOnWrite<[u8]>) -> usize {
     if payload.is_empty() { 0 } else { payload.len() + COUNTS_BYTES }
 }
 
@@ -373,7 +374,7 @@ impl Defragment for Arena {
     fn defragment(&mut self, mover: &mut Mover) {
         mover.vec(&mut self.pages);
         mover.vec(&mut self.free_pages);
-        mover.vec(&mut self.free_away);
+        mover.vec(&mut self.free_external);
         mover.parts(self.pages.iter_mut(), |mover, page| page.defragment(mover));
         self.away.defragment(mover, |mover, payload| {
             payload.defragment(mover);

@@ -61,7 +61,7 @@ const _: () = assert!(size_of::<Bucket>() == 64);
 
 /// An entry's bucket and slot. Valid until entries move.
 #[derive(Clone, Copy)]
-struct Place {
+struct SlotAddress {
     bucket: usize,
     slot: usize,
 }
@@ -212,14 +212,14 @@ impl Buckets {
     }
 
     #[inline]
-    fn find_place(&self, position: u64, mut is_it: impl FnMut(u32) -> bool) -> Option<Place> {
+    fn find_place(&self, position: u64, mut is_it: impl FnMut(u32) -> bool) -> Option<SlotAddress> {
         let (home, tag) = self.home_and_tag(position);
         for steps in 0..self.reach() {
             let number = self.ahead(home, steps);
             let bucket = &self.buckets[number];
             for slot in bucket.matching(tag, steps) {
                 if is_it(bucket.numbers[slot]) {
-                    return Some(Place { bucket: number, slot });
+                    return Some(SlotAddress { bucket: number, slot });
                 }
             }
             if bucket.passed() == 0 {
@@ -244,11 +244,11 @@ impl Buckets {
             self.buckets[home].push(number, tag, 0);
             return true;
         }
-        self.insert_behind(home, tag, number)
+        self.insert_overflow(home, tag, number)
     }
 
     /// The slow path of [`Self::insert`], for a full home bucket.
-    fn insert_behind(&mut self, home: usize, tag: u8, number: u32) -> bool {
+    fn insert_overflow(&mut self, home: usize, tag: u8, number: u32) -> bool {
         let looked_at = 1..self.count().min(SEARCH);
         let free = |&steps: &usize| self.buckets[self.ahead(home, steps)].count() < SLOTS;
         let Some(mut steps) = looked_at.into_iter().find(free) else { return false };

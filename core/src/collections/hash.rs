@@ -10,7 +10,7 @@
 //! Deliberately absent: small hashes, which are listpacks, and the conversion to this encoding
 //! (`crate::values::hash`).
 
-use super::records::{Field, RecordId, Records, StillRecords};
+use super::records::{Field, RecordId, Records, RecordsSnapshot};
 use crate::maintenance::defrag::{Defragment, Mover};
 use crate::store::Hasher;
 use std::collections::BTreeSet;
@@ -199,7 +199,7 @@ impl Hash {
 
     /// Returns a copy-on-write snapshot of the records, as [`Records::hold`] does. [`FieldRef::of`]
     /// decodes them.
-    pub fn hold(&self) -> StillRecords<Field> {
+    pub fn hold(&self) -> RecordsSnapshot<Field> {
         self.fields.hold()
     }
 

@@ -243,7 +243,7 @@ impl HashIndex {
                 u64::BITS,
                 prefix,
                 depth + 1,
-                with_some_room(entries.len()),
+                bucket_count_with_headroom(entries.len()),
                 hash_of,
             )
             .expect("too many hash collisions despite the secret seed")
@@ -274,7 +274,7 @@ impl HashIndex {
         }
         let segment = &self.segments[index];
         if segment.is_sparse() {
-            self.resize(index, with_some_room(segment.len()), hash_of);
+            self.resize(index, bucket_count_with_headroom(segment.len()), hash_of);
         }
     }
 
@@ -295,8 +295,14 @@ impl HashIndex {
         let mut entries = segment.entries();
         entries.extend(other.entries());
         let known = depth + segment.buckets.bits().min(other.buckets.bits());
-        let merged =
-            Segment::of(&entries, known, prefix >> 1, depth - 1, with_some_room(len), hash_of)?;
+        let merged = Segment::of(
+            &entries,
+            known,
+            prefix >> 1,
+            depth - 1,
+            bucket_count_with_headroom(len),
+            hash_of,
+        )?;
         self.put(index, merged);
         self.point_to(index);
         // The last segment moves to the freed index.
@@ -307,7 +313,7 @@ impl HashIndex {
             self.point_to(other_index);
         }
         self.narrow();
-        self.give_back_segments();
+        self.shrink_segments();
         Some(if index == moved { other_index } else { index })
     }
 
@@ -322,7 +328,7 @@ impl HashIndex {
         }
     }
 
-    fn give_back_segments(&mut self) {
+    fn shrink_segments(&mut self) {
         if self.segments.len() * 4 <= self.segments.capacity() {
             self.segments.shrink_to(self.segments.len() * 2);
         }
@@ -419,7 +425,7 @@ impl Segment {
 }
 
 /// The bucket count for `len` entries plus an eighth of headroom.
-fn with_some_room(len: usize) -> usize {
+fn bucket_count_with_headroom(len: usize) -> usize {
     let wanted = len + len / 8;
     bucket_counts().find(|&count| capacity(count) >= wanted).unwrap_or(BUCKETS_MAX)
 }

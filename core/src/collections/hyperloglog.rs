@@ -67,7 +67,7 @@ pub struct HyperLogLog<'a> {
 
 /// The register that an element hashes to, and the value to which the element raises it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Mark {
+pub struct HllUpdate {
     index: usize,
     value: u8,
 }
@@ -81,12 +81,12 @@ pub fn new_empty() -> Vec<u8> {
     bytes
 }
 
-impl Mark {
-    pub fn of(element: &[u8]) -> Mark {
+impl HllUpdate {
+    pub fn of(element: &[u8]) -> HllUpdate {
         let hash = hash::murmur_hash_64a(element);
         // Set a sentinel bit, so that the count of trailing zeros is bounded.
         let rest = hash >> INDEX_BITS | 1 << VALUE_BITS;
-        Mark { index: hash as usize & (REGISTERS - 1), value: rest.trailing_zeros() as u8 + 1 }
+        HllUpdate { index: hash as usize & (REGISTERS - 1), value: rest.trailing_zeros() as u8 + 1 }
     }
 }
 
@@ -173,7 +173,7 @@ impl<'a> HyperLogLog<'a> {
 }
 
 /// Whether adding the element that produced `mark` would change a register.
-pub fn would_raise(bytes: &[u8], mark: Mark) -> Result<bool, Corrupt> {
+pub fn would_raise(bytes: &[u8], mark: HllUpdate) -> Result<bool, Corrupt> {
     let log = HyperLogLog::new(bytes).ok_or(Corrupt)?;
     match log.encoding {
         Encoding::Dense => Ok(log.dense_register(mark.index) < mark.value),
@@ -187,7 +187,7 @@ pub fn would_raise(bytes: &[u8], mark: Mark) -> Result<bool, Corrupt> {
 /// Raises a register to the value in `mark`. Returns whether it changed, in which case the cached
 /// estimate is marked stale. A sparse HyperLogLog that would exceed `sparse_max` bytes becomes
 /// dense.
-pub fn raise(bytes: &mut Vec<u8>, mark: Mark, sparse_max: usize) -> Result<bool, Corrupt> {
+pub fn raise(bytes: &mut Vec<u8>, mark: HllUpdate, sparse_max: usize) -> Result<bool, Corrupt> {
     if !would_raise(bytes, mark)? {
         return Ok(false);
     }
@@ -204,7 +204,7 @@ pub fn raise(bytes: &mut Vec<u8>, mark: Mark, sparse_max: usize) -> Result<bool,
 
 /// Overwrites a register of a dense HyperLogLog in place. The caller checks that the value is
 /// greater; see [`raise`].
-pub fn raise_dense(bytes: &mut [u8], mark: Mark) {
+pub fn raise_dense(bytes: &mut [u8], mark: HllUpdate) {
     let bit = mark.index * REGISTER_BITS;
     let (at, shift) = (HEADER_BYTES + bit / 8, bit % 8);
     for (byte, place) in bytes[at..].iter_mut().take(2).zip([0, 8]) {
@@ -226,7 +226,7 @@ pub fn make_dense(bytes: &mut Vec<u8>) -> Result<(), Corrupt> {
     bytes[ENCODING] = 0;
     bytes.resize(DENSE_BYTES, 0);
     for (index, value) in registers.into_iter().enumerate().filter(|(_, value)| *value > 0) {
-        raise_dense(bytes, Mark { index, value });
+        raise_dense(bytes, HllUpdate { index, value });
     }
     Ok(())
 }
@@ -238,7 +238,7 @@ pub fn raise_all(
     sparse_max: usize,
 ) -> Result<(), Corrupt> {
     for (index, &value) in registers.iter().enumerate().filter(|(_, value)| **value > 0) {
-        raise(bytes, Mark { index, value }, sparse_max)?;
+        raise(bytes, HllUpdate { index, value }, sparse_max)?;
     }
     Ok(())
 }
@@ -267,7 +267,7 @@ pub fn self_test() -> bool {
         return false;
     }
     for number in 1..=20_000u64 {
-        let mark = Mark::of(&number.to_le_bytes());
+        let mark = HllUpdate::of(&number.to_le_bytes());
         if raise(&mut sparse, mark, 3_000) != raise(&mut dense, mark, 0) {
             return false;
         }
@@ -295,10 +295,10 @@ mod tests {
         registers
     }
 
-    fn mark() -> impl Strategy<Value = Mark> {
+    fn mark() -> impl Strategy<Value = HllUpdate> {
         let index = prop_oneof![0..REGISTERS, 0..40usize, REGISTERS - 10..REGISTERS];
         let value = prop_oneof![6 => 1..4u8, 1 => 1..33u8, 1 => Just(51u8)];
-        (index, value).prop_map(|(index, value)| Mark { index, value })
+        (index, value).prop_map(|(index, value)| HllUpdate { index, value })
     }
 
     proptest! {

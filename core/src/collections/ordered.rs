@@ -49,7 +49,7 @@ pub struct Moved {
 }
 
 #[derive(Clone)]
-pub struct Ordered {
+pub struct RankTree {
     leaves: Pool<Leaf>,
     inners: Pool<Inner>,
     /// The root's index: a leaf if `height` is 0, otherwise an inner node. [`NIL`] if the tree is
@@ -64,20 +64,20 @@ pub struct Ordered {
 
 /// An element's leaf and its index in that leaf.
 #[derive(Clone, Copy, Debug, PartialEq)]
-struct Place {
+struct LeafSlot {
     leaf: u32,
     at: usize,
 }
 
-impl Default for Ordered {
+impl Default for RankTree {
     fn default() -> Self {
-        Ordered::new()
+        RankTree::new()
     }
 }
 
-impl Ordered {
-    pub fn new() -> Ordered {
-        Ordered {
+impl RankTree {
+    pub fn new() -> RankTree {
+        RankTree {
             leaves: Pool::new(),
             inners: Pool::new(),
             root: NIL,
@@ -165,12 +165,12 @@ impl Ordered {
     }
 
     pub fn first(&self) -> Option<Element> {
-        (self.len > 0).then(|| self.element(Place { leaf: self.first, at: 0 }))
+        (self.len > 0).then(|| self.element(LeafSlot { leaf: self.first, at: 0 }))
     }
 
     pub fn last(&self) -> Option<Element> {
         let leaf = self.last;
-        (self.len > 0).then(|| self.element(Place { leaf, at: self.leaves[leaf].len() - 1 }))
+        (self.len > 0).then(|| self.element(LeafSlot { leaf, at: self.leaves[leaf].len() - 1 }))
     }
 
     /// Iterates in ascending order, starting at `rank`.
@@ -200,7 +200,7 @@ impl Ordered {
         }
     }
 
-    fn element(&self, place: Place) -> Element {
+    fn element(&self, place: LeafSlot) -> Element {
         let leaf = &self.leaves[place.leaf];
         Element { score: leaf.scores()[place.at], id: leaf.ids()[place.at] }
     }
@@ -222,7 +222,7 @@ impl Ordered {
         before + in_leaf(&self.leaves[node])
     }
 
-    fn place_at(&self, rank: usize) -> Option<Place> {
+    fn place_at(&self, rank: usize) -> Option<LeafSlot> {
         if rank >= self.len {
             return None;
         }
@@ -239,7 +239,7 @@ impl Ordered {
             }
             node = inner.children()[at];
         }
-        Some(Place { leaf: node, at: rest })
+        Some(LeafSlot { leaf: node, at: rest })
     }
 
     /// Returns an element's location and the number of elements in earlier leaves. Members are
@@ -249,7 +249,7 @@ impl Ordered {
         score: f64,
         id: u32,
         members: &M,
-    ) -> Option<(Place, usize)> {
+    ) -> Option<(LeafSlot, usize)> {
         if self.len == 0 {
             return None;
         }
@@ -272,7 +272,7 @@ impl Ordered {
         let leaf = &self.leaves[node];
         let ties = leaf.ties(score);
         let at = leaf.ids()[ties.clone()].iter().position(|&each| each == id)?;
-        Some((Place { leaf: node, at: ties.start + at }, before))
+        Some((LeafSlot { leaf: node, at: ties.start + at }, before))
     }
 
     /// Updates a leaf's ancestors after its first element changed.
@@ -308,7 +308,7 @@ impl Ordered {
     }
 }
 
-impl Defragment for Ordered {
+impl Defragment for RankTree {
     fn defragment(&mut self, mover: &mut Mover) {
         self.leaves.defragment(mover, |_, _| {});
         self.inners.defragment(mover, |_, _| {});

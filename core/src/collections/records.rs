@@ -16,11 +16,11 @@
 //! is looked up in several collections is hashed only once.
 
 mod layout;
-mod still;
+mod snapshot;
 
 pub use super::arena::RecordId;
 pub use layout::{Field, FieldParts, Layout, Member, Scored};
-pub use still::StillRecords;
+pub use snapshot::RecordsSnapshot;
 
 use super::arena::Arena;
 use super::hash_index::HashIndex;
@@ -197,8 +197,8 @@ impl<L: Layout> Records<L> {
 
     /// Returns a copy-on-write snapshot of the records, unaffected by later writes. Costs one step
     /// per 64 KiB.
-    pub fn hold(&self) -> StillRecords<L> {
-        StillRecords::new(self.arena.clone(), self.len())
+    pub fn hold(&self) -> RecordsSnapshot<L> {
+        RecordsSnapshot::new(self.arena.clone(), self.len())
     }
 
     /// Frees about `budget` allocations and returns whether any remain. After the first call, no

@@ -3,7 +3,7 @@
 //! Members are unordered byte strings. Deliberately absent: the packed encodings for small sets,
 //! and the conversion from them.
 
-use super::records::{Member, Records, StillRecords};
+use super::records::{Member, Records, RecordsSnapshot};
 use crate::maintenance::defrag::{Defragment, Mover};
 use crate::store::Hasher;
 use std::fmt;
@@ -89,7 +89,7 @@ impl Set {
     }
 
     /// Returns a copy-on-write snapshot of the members. See [`Records::hold`].
-    pub fn hold(&self) -> StillRecords<Member> {
+    pub fn hold(&self) -> RecordsSnapshot<Member> {
         self.members.hold()
     }
 

@@ -384,7 +384,7 @@ fn before<K: Ord>(key: K, end: Bound<K>) -> bool {
 /// right sibling: half of them, or only the new item if it is the last.
 fn place<T>(items: &mut Vec<T>, at: usize, item: T, len_max: usize) -> Option<Vec<T>> {
     if items.len() < len_max {
-        take_room(items, len_max);
+        grow_if_full(items, len_max);
         items.insert(at, item);
         return None;
     }
@@ -393,7 +393,7 @@ fn place<T>(items: &mut Vec<T>, at: usize, item: T, len_max: usize) -> Option<Ve
     if at <= half {
         items.insert(at, item);
     } else {
-        take_room(&mut next, len_max);
+        grow_if_full(&mut next, len_max);
         next.insert(at - (len_max - next.len()), item);
     }
     Some(next)
@@ -401,7 +401,7 @@ fn place<T>(items: &mut Vec<T>, at: usize, item: T, len_max: usize) -> Option<Ve
 
 /// Doubles the capacity if `items` is full, up to `len_max`.
 #[inline]
-fn take_room<T>(items: &mut Vec<T>, len_max: usize) {
+fn grow_if_full<T>(items: &mut Vec<T>, len_max: usize) {
     let room = items.capacity();
     if items.len() == room {
         items.reserve_exact((2 * room).clamp(ROOM_MIN, len_max) - room);

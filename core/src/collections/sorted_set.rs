@@ -1,5 +1,5 @@
 //! The encoding for large sorted sets: one record with score and member per element ([`Records`]),
-//! and a B+tree for their order ([`Ordered`]).
+//! and a B+tree for their order ([`RankTree`]).
 //!
 //! The records give a member's score in O(1). The tree stores scores and record IDs, and maps
 //! between elements and ranks in O(log n). Ranges by score or by member are converted to ranges of
@@ -9,8 +9,8 @@
 
 pub mod packed;
 
-use super::ordered::{Element, Members, Moved, Ordered};
-use super::records::{Layout, RecordId, Records, Scored, StillRecords};
+use super::ordered::{Element, Members, Moved, RankTree};
+use super::records::{Layout, RecordId, Records, RecordsSnapshot, Scored};
 use crate::maintenance::defrag::{Defragment, Mover};
 use crate::store::Hasher;
 use std::collections::HashMap;
@@ -18,16 +18,16 @@ use std::collections::HashMap;
 #[derive(Clone, Default)]
 pub struct SortedSet {
     records: Records<Scored>,
-    order: Ordered,
+    order: RankTree,
 }
 
 /// A snapshot of a sorted set, which can be serialized while the original keeps changing.
-pub struct StillSortedSet {
-    records: StillRecords<Scored>,
-    order: Ordered,
+pub struct SortedSetSnapshot {
+    records: RecordsSnapshot<Scored>,
+    order: RankTree,
 }
 
-impl StillSortedSet {
+impl SortedSetSnapshot {
     pub fn count(&self) -> usize {
         self.order.len()
     }
@@ -53,12 +53,12 @@ impl Members for Records<Scored> {
 }
 
 /// Resolves members by their old IDs after their records have moved.
-struct Stale<'a> {
+struct MovedMembers<'a> {
     records: &'a Records<Scored>,
     new: HashMap<u32, u32>,
 }
 
-impl Members for Stale<'_> {
+impl Members for MovedMembers<'_> {
     fn member(&self, id: u32) -> &[u8] {
         self.records.member(*self.new.get(&id).unwrap_or(&id))
     }
@@ -278,7 +278,7 @@ impl SortedSet {
     fn follow_all(&mut self, mut moves: Moves) {
         moves.join();
         let new = moves.0.iter().map(|moved| (moved.old, moved.new)).collect();
-        self.order.replace_ids(&moves.0, &Stale { records: &self.records, new });
+        self.order.replace_ids(&moves.0, &MovedMembers { records: &self.records, new });
     }
 
     /// Returns the member and score at `rank`.
@@ -340,8 +340,8 @@ impl SortedSet {
     }
 
     /// Returns a copy-on-write snapshot, unaffected by later writes. Costs one step per 64 KiB.
-    pub fn hold(&self) -> StillSortedSet {
-        StillSortedSet { records: self.records.hold(), order: self.order.clone() }
+    pub fn hold(&self) -> SortedSetSnapshot {
+        SortedSetSnapshot { records: self.records.hold(), order: self.order.clone() }
     }
 
     /// Appends a new member that sorts after all others. Returns `false` and changes nothing if it

@@ -31,7 +31,7 @@ pub use id::StreamId;
 pub use log::{AppendError, EntryLog, NewId, NodeLimits};
 pub use node::{Entry, Fields};
 pub use range::{Range, RangeBack};
-pub use trim::{Keep, Trim};
+pub use trim::{Trim, TrimThreshold};
 
 use crate::maintenance::defrag::{Defragment, Mover};
 

@@ -1,8 +1,8 @@
 //! The `const` builders used to declare the rows of the command table at compile time.
 
 use super::spec::{
-    Acl, Argument, ArgumentKind, Begin, Docs, Find, Flags, Handler, KeyFlags, KeySpec, NodeCommand,
-    OtherDatabase, ScriptCommand, SessionCommand, Spec, Split, WaitsFor,
+    Acl, Argument, ArgumentKind, BeginSearch, Docs, FindKeys, Flags, Handler, KeyFlags, KeySpec,
+    NodeCommand, OtherDatabase, ScriptCommand, SessionCommand, Spec, Split, WaitsFor,
 };
 use crate::commands::context::Cx;
 use crate::error::CommandResult;
@@ -21,7 +21,7 @@ impl Spec {
             arity,
             split: Split::Never,
             only_key: 0,
-            words_settle: false,
+            words_prove_match: false,
             waits_for: WaitsFor::Nothing,
             children: (0, 0),
             acl: Acl::NONE,
@@ -140,7 +140,7 @@ impl Spec {
 }
 
 impl KeySpec {
-    pub const fn new(flags: &str, begin: Begin, find: Find) -> KeySpec {
+    pub const fn new(flags: &str, begin: BeginSearch, find: FindKeys) -> KeySpec {
         KeySpec { flags: KeyFlags::of(flags), flags_in_use: None, begin, find, notes: None }
     }
 
@@ -157,24 +157,28 @@ impl KeySpec {
     /// Keys from argument `index` to `last`. `last` is relative to `index`, or counts from the end
     /// if negative.
     pub const fn range(index: u8, last: i16, flags: &str) -> KeySpec {
-        KeySpec::new(flags, Begin::Index(index), Find::Range { last, step: 1, limit: 0 })
+        KeySpec::new(flags, BeginSearch::Index(index), FindKeys::Range { last, step: 1, limit: 0 })
     }
 
     /// Keys that follow a `numkeys` argument at `index`.
     pub const fn counted(index: u8, flags: &str) -> KeySpec {
-        KeySpec::new(flags, Begin::Index(index), Find::Count { count: 0, first: 1, step: 1 })
+        KeySpec::new(
+            flags,
+            BeginSearch::Index(index),
+            FindKeys::Count { count: 0, first: 1, step: 1 },
+        )
     }
 
     /// Keys whose start position cannot be described by an index or a keyword.
-    pub const fn unknown(flags: &str, find: Find) -> KeySpec {
-        KeySpec::new(flags, Begin::Unknown, find)
+    pub const fn unknown(flags: &str, find: FindKeys) -> KeySpec {
+        KeySpec::new(flags, BeginSearch::Unknown, find)
     }
 
     /// Makes only every `step`th argument a key.
     pub const fn step(mut self, step: u8) -> KeySpec {
         self.find = match self.find {
-            Find::Range { last, limit, .. } => Find::Range { last, step, limit },
-            Find::Count { count, first, .. } => Find::Count { count, first, step },
+            FindKeys::Range { last, limit, .. } => FindKeys::Range { last, step, limit },
+            FindKeys::Count { count, first, .. } => FindKeys::Count { count, first, step },
             find => find,
         };
         self

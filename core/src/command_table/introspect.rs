@@ -7,8 +7,8 @@ use super::keys;
 use super::lookup::{find, lookup_full};
 use super::rows::{ALL, commands};
 use super::spec::{
-    Acl, Argument, ArgumentKind, Audience, Begin, Find, Flags, KeyFlags, KeySpec, SessionCommand,
-    Spec,
+    Acl, Argument, ArgumentKind, BeginSearch, FindKeys, Flags, KeyFlags, KeySpec, ProcessRole,
+    SessionCommand, Spec,
 };
 use crate::error::{CommandResult, Error};
 use crate::resp::Reply;
@@ -16,7 +16,12 @@ use crate::resp::args::Args;
 use crate::text::glob::{self, Case};
 
 /// Runs COMMAND or one of its subcommands. Panics if `which` is any other command.
-pub fn run(which: SessionCommand, whom: Audience, reply: &mut Reply, args: &Args) -> CommandResult {
+pub fn run(
+    which: SessionCommand,
+    whom: ProcessRole,
+    reply: &mut Reply,
+    args: &Args,
+) -> CommandResult {
     match which {
         SessionCommand::Command => command_info(whom, reply, &args.from(args.len())),
         SessionCommand::CommandCount => reply.int(commands_for(whom).count() as i64),
@@ -32,12 +37,12 @@ pub fn run(which: SessionCommand, whom: Audience, reply: &mut Reply, args: &Args
     Ok(())
 }
 
-fn commands_for(whom: Audience) -> impl Iterator<Item = &'static Spec> {
+fn commands_for(whom: ProcessRole) -> impl Iterator<Item = &'static Spec> {
     commands().iter().filter(move |spec| spec.is_for(whom))
 }
 
 /// Writes the COMMAND INFO reply for `names`, or for all commands if `names` is empty.
-fn command_info(whom: Audience, reply: &mut Reply, names: &Args) {
+fn command_info(whom: ProcessRole, reply: &mut Reply, names: &Args) {
     if names.is_empty() {
         reply.array(commands_for(whom).count());
         commands_for(whom).for_each(|spec| write_info(reply, spec));
@@ -54,7 +59,7 @@ fn command_info(whom: Audience, reply: &mut Reply, names: &Args) {
 
 /// Writes the COMMAND DOCS reply for `names`, or for all commands if `names` is empty. Unknown
 /// names are skipped.
-fn command_docs(whom: Audience, reply: &mut Reply, names: &Args) {
+fn command_docs(whom: ProcessRole, reply: &mut Reply, names: &Args) {
     let named: Vec<&Spec> = if names.is_empty() {
         commands_for(whom).collect()
     } else {
@@ -68,7 +73,7 @@ fn command_docs(whom: Audience, reply: &mut Reply, names: &Args) {
 }
 
 /// Runs COMMAND LIST. `options` are the arguments after `LIST`.
-fn command_list(whom: Audience, reply: &mut Reply, options: &Args) -> CommandResult {
+fn command_list(whom: ProcessRole, reply: &mut Reply, options: &Args) -> CommandResult {
     enum Filter<'a> {
         All,
         Module,
@@ -106,7 +111,7 @@ fn command_list(whom: Audience, reply: &mut Reply, options: &Args) -> CommandRes
 
 /// Runs COMMAND GETKEYS, or GETKEYSANDFLAGS if `with_flags`. `args` is the command to inspect.
 fn command_getkeys(
-    whom: Audience,
+    whom: ProcessRole,
     reply: &mut Reply,
     args: &Args,
     with_flags: bool,
@@ -176,7 +181,8 @@ impl LegacyRange {
         for key_spec in key_specs {
             let &KeySpec { flags, begin, find, .. } = key_spec;
             range.incomplete |= flags.has(KeyFlags::INCOMPLETE);
-            let (Begin::Index(first), Find::Range { last, step, .. }) = (begin, find) else {
+            let (BeginSearch::Index(first), FindKeys::Range { last, step, .. }) = (begin, find)
+            else {
                 range.incomplete = true;
                 continue;
             };
@@ -204,11 +210,11 @@ fn write_key_spec(reply: &mut Reply, key_spec: &KeySpec) {
     reply.text("begin_search");
     reply.map(2);
     match key_spec.begin {
-        Begin::Index(index) => {
+        BeginSearch::Index(index) => {
             write_pair(reply, "type", "index");
             write_numbers(reply, &[("index", index.into())]);
         }
-        Begin::Keyword { word, start_from } => {
+        BeginSearch::Keyword { word, start_from } => {
             write_pair(reply, "type", "keyword");
             reply.text("spec");
             reply.map(2);
@@ -216,7 +222,7 @@ fn write_key_spec(reply: &mut Reply, key_spec: &KeySpec) {
             reply.text("startfrom");
             reply.int(start_from.into());
         }
-        Begin::Unknown => {
+        BeginSearch::Unknown => {
             write_pair(reply, "type", "unknown");
             write_numbers(reply, &[]);
         }
@@ -224,14 +230,14 @@ fn write_key_spec(reply: &mut Reply, key_spec: &KeySpec) {
     reply.text("find_keys");
     reply.map(2);
     match key_spec.find {
-        Find::Range { last, step, limit } => {
+        FindKeys::Range { last, step, limit } => {
             write_pair(reply, "type", "range");
             write_numbers(
                 reply,
                 &[("lastkey", last.into()), ("keystep", step.into()), ("limit", limit.into())],
             );
         }
-        Find::Count { count, first, step } => {
+        FindKeys::Count { count, first, step } => {
             write_pair(reply, "type", "keynum");
             write_numbers(
                 reply,
@@ -242,7 +248,7 @@ fn write_key_spec(reply: &mut Reply, key_spec: &KeySpec) {
                 ],
             );
         }
-        Find::SortDestination | Find::Unknown => {
+        FindKeys::SortDestination | FindKeys::Unknown => {
             write_pair(reply, "type", "unknown");
             write_numbers(reply, &[]);
         }
@@ -400,7 +406,7 @@ mod tests {
         };
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, protocol);
-        if let Err(error) = run(which, Audience::OfData, &mut reply, &args) {
+        if let Err(error) = run(which, ProcessRole::OfData, &mut reply, &args) {
             reply.error(&error);
         }
         String::from_utf8(out).unwrap().trim_end().replace("\r\n", "|")
@@ -494,7 +500,7 @@ mod tests {
             expected(1, 1, 1, true)
         );
         let mut counted = KeySpec::at(1, "RO");
-        counted.find = Find::Count { count: 0, first: 1, step: 1 };
+        counted.find = FindKeys::Count { count: 0, first: 1, step: 1 };
         assert_eq!(range(&[counted]), expected(0, 0, 0, true));
     }
 

@@ -8,7 +8,7 @@
 //! a name, password or key.
 
 use super::call::Command;
-use super::spec::{Begin, Find, Flags, KeyFlags, KeySpec, OtherDatabase, Spec};
+use super::spec::{BeginSearch, FindKeys, Flags, KeyFlags, KeySpec, OtherDatabase, Spec};
 use crate::resp::args::Args;
 use crate::text::number;
 
@@ -18,12 +18,12 @@ pub(super) const KEY_SPECS_MAX: usize = 3;
 /// An iterator over the argument positions of a command's keys, in key spec order.
 #[derive(Clone, Debug, Default)]
 pub struct KeyPositions {
-    runs: [Run; KEY_SPECS_MAX],
+    runs: [KeyRun; KEY_SPECS_MAX],
     current: usize,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Run {
+struct KeyRun {
     next: usize,
     left: usize,
     step: usize,
@@ -33,7 +33,7 @@ struct Run {
 /// The arguments do not match the command's key specs. Running the command will fail with a syntax
 /// error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Misfit;
+pub struct KeySpecMismatch;
 
 impl<'a> Command<'a> {
     /// Returns the command's keys, which determine the stripes to lock. Key specs that the
@@ -53,7 +53,7 @@ impl<'a> Command<'a> {
 
     /// Returns the key positions, including each key's access flags. Fails if the arguments do not
     /// match one of the key specs.
-    pub fn checked_key_positions(&self) -> Result<KeyPositions, Misfit> {
+    pub fn checked_key_positions(&self) -> Result<KeyPositions, KeySpecMismatch> {
         let mut positions = KeyPositions::default();
         for (run, key_spec) in positions.runs.iter_mut().zip(key_specs(self.spec)) {
             if let Some(mut found) = find(key_spec, &self.args)? {
@@ -111,8 +111,8 @@ impl Spec {
     pub fn key_positions(&self, args: &Args) -> KeyPositions {
         match self.only_key() {
             Some(position) => {
-                let run = Run { next: position, left: 1, step: 1, flags: KeyFlags::NONE };
-                KeyPositions { runs: [run, Run::default(), Run::default()], current: 0 }
+                let run = KeyRun { next: position, left: 1, step: 1, flags: KeyFlags::NONE };
+                KeyPositions { runs: [run, KeyRun::default(), KeyRun::default()], current: 0 }
             }
             None => {
                 let mut positions = KeyPositions::default();
@@ -174,31 +174,31 @@ impl ExactSizeIterator for KeyPositions {}
 
 /// Finds the key positions of one key spec. Returns `None` if its keyword is absent, or if its keys
 /// are not given as arguments.
-fn find(key_spec: &KeySpec, args: &Args) -> Result<Option<Run>, Misfit> {
+fn find(key_spec: &KeySpec, args: &Args) -> Result<Option<KeyRun>, KeySpecMismatch> {
     let count = args.len() as i64;
     let begin = match key_spec.begin {
         // MIGRATE with an empty key argument takes its keys from the KEYS option.
-        Begin::Index(index)
+        BeginSearch::Index(index)
             if key_spec.flags.has(KeyFlags::INCOMPLETE)
                 && args.get(index.into()).is_some_and(<[u8]>::is_empty)
                 && migrate_keys(args).is_some() =>
         {
             return Ok(None);
         }
-        Begin::Index(index) => i64::from(index),
-        Begin::Keyword { word, start_from } => match behind_keyword(word, start_from, args) {
+        BeginSearch::Index(index) => i64::from(index),
+        BeginSearch::Keyword { word, start_from } => match after_keyword(word, start_from, args) {
             Some(index) => index,
             None => return Ok(None),
         },
-        Begin::Unknown => {
-            let is_destination = matches!(key_spec.find, Find::SortDestination);
+        BeginSearch::Unknown => {
+            let is_destination = matches!(key_spec.find, FindKeys::SortDestination);
             let position = is_destination.then(|| sort_destination(args)).flatten();
             let flags = key_spec.flags;
-            return Ok(position.map(|next| Run { next, left: 1, step: 1, flags }));
+            return Ok(position.map(|next| KeyRun { next, left: 1, step: 1, flags }));
         }
     };
     let (first, last, step) = match key_spec.find {
-        Find::Range { last, step, limit } => {
+        FindKeys::Range { last, step, limit } => {
             let last = match (last, limit) {
                 (0.., _) => begin + i64::from(last),
                 (_, 0) => count + i64::from(last),
@@ -206,21 +206,21 @@ fn find(key_spec: &KeySpec, args: &Args) -> Result<Option<Run>, Misfit> {
             };
             (begin, last, step)
         }
-        Find::Count { count: at, first, step } => {
+        FindKeys::Count { count: at, first, step } => {
             let keys = args.get((begin + i64::from(at)) as usize).and_then(number::parse_integer);
             // Clamp the count to avoid overflow. More keys than arguments are still rejected below.
-            let keys = keys.filter(|&keys| keys >= 0).ok_or(Misfit)?.min(count);
+            let keys = keys.filter(|&keys| keys >= 0).ok_or(KeySpecMismatch)?.min(count);
             let first = begin + i64::from(first);
             (first, first + (keys - 1) * i64::from(step), step)
         }
-        Find::SortDestination | Find::Unknown => return Err(Misfit),
+        FindKeys::SortDestination | FindKeys::Unknown => return Err(KeySpecMismatch),
     };
     if first > last || last >= count {
-        return Err(Misfit);
+        return Err(KeySpecMismatch);
     }
     let step = usize::from(step);
     let left = (last - first) as usize / step + 1;
-    Ok(Some(Run { next: first as usize, left, step, flags: key_spec.flags }))
+    Ok(Some(KeyRun { next: first as usize, left, step, flags: key_spec.flags }))
 }
 
 /// Returns the positions of option keywords from `first` on, skipping their values. `with_values`
@@ -254,7 +254,7 @@ fn migrate_keys(args: &Args) -> Option<usize> {
 
 /// Returns the position after the keyword `word`, or `None` if the keyword is absent or is the last
 /// argument.
-fn behind_keyword(word: &str, start_from: i16, args: &Args) -> Option<i64> {
+fn after_keyword(word: &str, start_from: i16, args: &Args) -> Option<i64> {
     let has_more = |at: &usize| at + 1 < args.len();
     let found = match word {
         "KEYS" => migrate_keys(args),
@@ -310,7 +310,7 @@ fn only_reads_bits(args: &Args) -> bool {
 mod tests {
     use super::*;
     use crate::command_table::lookup;
-    use crate::command_table::spec::Audience;
+    use crate::command_table::spec::ProcessRole;
     use crate::resp::args::OwnedArgs;
 
     fn words(line: &str) -> OwnedArgs {
@@ -321,17 +321,17 @@ mod tests {
     fn check(line: &str, expected: &[usize]) {
         let owned = words(line);
         let args = owned.args();
-        let spec = lookup::find(Audience::OfData, &args).expect("a known command");
+        let spec = lookup::find(ProcessRole::OfData, &args).expect("a known command");
         let keys = Command { spec, args }.key_positions();
         assert_eq!(keys.len(), expected.len(), "{line}");
         assert_eq!(keys.collect::<Vec<_>>(), expected, "{line}");
     }
 
     #[track_caller]
-    fn check_spec(key_spec: KeySpec, line: &str, expected: Result<&[usize], Misfit>) {
+    fn check_spec(key_spec: KeySpec, line: &str, expected: Result<&[usize], KeySpecMismatch>) {
         let owned = words(line);
         let found = find(&key_spec, &owned.args()).map(|run| {
-            let runs = [run.unwrap_or_default(), Run::default(), Run::default()];
+            let runs = [run.unwrap_or_default(), KeyRun::default(), KeyRun::default()];
             KeyPositions { runs, current: 0 }.collect::<Vec<_>>()
         });
         assert_eq!(found, expected.map(<[usize]>::to_vec), "{line}");
@@ -370,7 +370,7 @@ mod tests {
     #[test]
     fn single_fixed_key_position_is_precomputed() {
         let only_key =
-            |line: &str| lookup::find(Audience::OfData, &words(line).args()).unwrap().only_key();
+            |line: &str| lookup::find(ProcessRole::OfData, &words(line).args()).unwrap().only_key();
         assert_eq!(only_key("get"), Some(1));
         assert_eq!(only_key("object freq"), Some(2));
         for line in ["mget", "ping", "rename", "spublish", "lcs"] {
@@ -383,24 +383,24 @@ mod tests {
         let key_spec = KeySpec::counted(1, "RO");
         check_spec(key_spec, "zunion 2 a b weights 1 2", Ok(&[2, 3]));
         for line in ["zunion", "zunion x a", "zunion -1 a", "zunion 0 a", "zunion 3 a b"] {
-            check_spec(key_spec, line, Err(Misfit));
+            check_spec(key_spec, line, Err(KeySpecMismatch));
         }
-        check_spec(key_spec, "zunion 9223372036854775807 a b", Err(Misfit));
+        check_spec(key_spec, "zunion 9223372036854775807 a b", Err(KeySpecMismatch));
     }
 
     #[test]
     fn keys_are_found_after_their_keyword() {
         let streams = KeySpec::new(
             "RO",
-            Begin::Keyword { word: "STREAMS", start_from: 1 },
-            Find::Range { last: -1, step: 1, limit: 2 },
+            BeginSearch::Keyword { word: "STREAMS", start_from: 1 },
+            FindKeys::Range { last: -1, step: 1, limit: 2 },
         );
         check_spec(streams, "xread count 2 streams a b 0 0", Ok(&[4, 5]));
         check_spec(streams, "xread count 2", Ok(&[]));
         let keys = KeySpec::new(
             "RO",
-            Begin::Keyword { word: "KEYS", start_from: -2 },
-            Find::Range { last: -1, step: 1, limit: 0 },
+            BeginSearch::Keyword { word: "KEYS", start_from: -2 },
+            FindKeys::Range { last: -1, step: 1, limit: 0 },
         );
         check_spec(keys, "migrate h p x 0 5 keys a b", Ok(&[7, 8]));
         check_spec(keys, "migrate", Ok(&[]));

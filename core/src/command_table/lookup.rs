@@ -5,7 +5,7 @@
 //! table is built at compile time.
 
 use super::rows::{ALL, COMMANDS};
-use super::spec::{Audience, Spec};
+use super::spec::{ProcessRole, Spec};
 use crate::error::Error;
 use crate::resp::args::Args;
 
@@ -21,7 +21,7 @@ const fn build_index() -> [u16; BUCKETS] {
     let mut index = [EMPTY; BUCKETS];
     let mut id = 0;
     while id < COMMANDS {
-        if !ALL[id].is_for(Audience::OfData) {
+        if !ALL[id].is_for(ProcessRole::OfData) {
             id += 1;
             continue;
         }
@@ -51,8 +51,8 @@ pub fn lookup(name: &[u8]) -> Option<&'static Spec> {
 }
 
 /// Like [`lookup`], for any process role.
-fn lookup_for(audience: Audience, name: &[u8]) -> Option<&'static Spec> {
-    if audience == Audience::OfData {
+fn lookup_for(audience: ProcessRole, name: &[u8]) -> Option<&'static Spec> {
+    if audience == ProcessRole::OfData {
         return lookup(name);
     }
     // A linear search is enough: these lookups are not performance-critical.
@@ -61,7 +61,7 @@ fn lookup_for(audience: Audience, name: &[u8]) -> Option<&'static Spec> {
 }
 
 /// Looks up a command by name, or a subcommand by `container|sub`.
-pub fn lookup_full(audience: Audience, name: &[u8]) -> Option<&'static Spec> {
+pub fn lookup_full(audience: ProcessRole, name: &[u8]) -> Option<&'static Spec> {
     match name.iter().position(|&byte| byte == b'|') {
         None => lookup_for(audience, name),
         Some(bar) => lookup_for(audience, &name[..bar])?.subcommand(&name[bar + 1..]),
@@ -76,7 +76,7 @@ pub fn resolve(args: &Args) -> Result<&'static Spec, Error> {
 }
 
 /// Like [`resolve`], for any process role.
-pub fn resolve_for(audience: Audience, args: &Args) -> Result<&'static Spec, Error> {
+pub fn resolve_for(audience: ProcessRole, args: &Args) -> Result<&'static Spec, Error> {
     let spec = checked(lookup_for(audience, args.at(0)), args);
     match find(audience, args) {
         // This subcommand exists only in other roles.
@@ -100,7 +100,7 @@ fn checked(command: Option<&'static Spec>, args: &Args) -> Result<&'static Spec,
 }
 
 /// Resolves `args` to a command or subcommand without checking the arity.
-pub fn find(audience: Audience, args: &Args) -> Option<&'static Spec> {
+pub fn find(audience: ProcessRole, args: &Args) -> Option<&'static Spec> {
     let spec = lookup_for(audience, args.get(0)?)?;
     match args.get(1) {
         Some(name) if spec.is_container() => spec.subcommand(name),
@@ -121,7 +121,7 @@ impl Spec {
         let own = self.name.as_bytes();
         // Case folding maps only the two cases of a letter to that letter, so for a short
         // alphabetic name, equal words and lengths prove a match.
-        let settled = self.words_settle && own.len() == name.len();
+        let settled = self.words_prove_match && own.len() == name.len();
         settled || own.eq_ignore_ascii_case(name)
     }
 }
@@ -150,7 +150,7 @@ pub(super) const fn name_words(name: &[u8]) -> (u64, u64) {
 /// Returns whether equal [`name_words`] and lengths prove a match with `name`. That holds if the
 /// words cover the whole name and it has only letters, since only a letter's two cases fold to that
 /// letter.
-pub(super) const fn words_settle(name: &[u8]) -> bool {
+pub(super) const fn words_prove_match(name: &[u8]) -> bool {
     let mut index = 0;
     while index < name.len() {
         if !name[index].is_ascii_alphabetic() {
@@ -255,13 +255,15 @@ mod tests {
                 .map(|spec| spec.name)
                 .map_err(|error| error.0)
         };
-        assert_eq!(name(Audience::OfSentinel, "Sentinel MYID").unwrap(), "sentinel|myid");
-        assert!(name(Audience::OfData, "sentinel myid").unwrap_err().contains("unknown command"));
-        assert!(name(Audience::OfSentinel, "get k").unwrap_err().contains("unknown command"));
-        assert_eq!(name(Audience::OfSentinel, "ping"), name(Audience::OfData, "ping"));
-        let error = name(Audience::OfSentinel, "client no-touch").unwrap_err();
+        assert_eq!(name(ProcessRole::OfSentinel, "Sentinel MYID").unwrap(), "sentinel|myid");
+        assert!(
+            name(ProcessRole::OfData, "sentinel myid").unwrap_err().contains("unknown command")
+        );
+        assert!(name(ProcessRole::OfSentinel, "get k").unwrap_err().contains("unknown command"));
+        assert_eq!(name(ProcessRole::OfSentinel, "ping"), name(ProcessRole::OfData, "ping"));
+        let error = name(ProcessRole::OfSentinel, "client no-touch").unwrap_err();
         assert_eq!(error, "ERR unknown subcommand 'no-touch'. Try CLIENT HELP.");
-        let error = name(Audience::OfSentinel, "sentinel master").unwrap_err();
+        let error = name(ProcessRole::OfSentinel, "sentinel master").unwrap_err();
         assert_eq!(error, "ERR wrong number of arguments for 'sentinel|master' command");
     }
 
@@ -299,20 +301,20 @@ mod tests {
     #[test]
     fn a_full_name_finds_a_subcommand() {
         assert_eq!(
-            lookup_full(Audience::OfData, b"Config|GET").map(|spec| spec.name),
+            lookup_full(ProcessRole::OfData, b"Config|GET").map(|spec| spec.name),
             Some("config|get")
         );
-        assert_eq!(lookup_full(Audience::OfData, b"get").map(|spec| spec.name), Some("get"));
-        assert!(lookup_full(Audience::OfData, b"config|get|x").is_none());
-        assert!(lookup_full(Audience::OfData, b"get|x").is_none());
-        assert!(lookup_full(Audience::OfData, b"config|").is_none());
+        assert_eq!(lookup_full(ProcessRole::OfData, b"get").map(|spec| spec.name), Some("get"));
+        assert!(lookup_full(ProcessRole::OfData, b"config|get|x").is_none());
+        assert!(lookup_full(ProcessRole::OfData, b"get|x").is_none());
+        assert!(lookup_full(ProcessRole::OfData, b"config|").is_none());
     }
 
     proptest! {
         #[test]
         fn every_command_is_found_in_any_case(id in 0..COMMANDS, capitals: u64) {
             let spec = &ALL[id];
-            prop_assume!(spec.is_for(Audience::OfData));
+            prop_assume!(spec.is_for(ProcessRole::OfData));
             let name: Vec<u8> = spec.name.bytes().enumerate()
                 .map(|(at, byte)| if capitals >> (at % 64) & 1 == 1 { byte.to_ascii_uppercase() } else { byte })
                 .collect();

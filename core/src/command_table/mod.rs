@@ -13,9 +13,9 @@ pub mod spec;
 
 pub use call::{Command, OwnedCommand};
 pub use lookup::{lookup, resolve, resolve_for};
-pub use renames::{Meant, Renames};
+pub use renames::{RenameOutcome, Renames};
 pub use secrets::SECRET_DIRECTIVES;
 pub use spec::{
-    Acl, Audience, Flags, Handler, KeySpec, NodeCommand, OtherDatabase, ScriptCommand,
+    Acl, Flags, Handler, KeySpec, NodeCommand, OtherDatabase, ProcessRole, ScriptCommand,
     SessionCommand, Spec, Split, WaitsFor,
 };

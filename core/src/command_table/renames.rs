@@ -4,7 +4,7 @@
 //! replicas, persistence files and a proxy's backends therefore see only the original names.
 
 use super::rows::{self, COUNT};
-use super::{Audience, Command, Spec, lookup};
+use super::{Command, ProcessRole, Spec, lookup};
 use crate::resp::args::{Args, OwnedArgs};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub struct Renames {
 }
 
 /// The result of applying `rename-command` to a call.
-pub enum Meant {
+pub enum RenameOutcome {
     /// The call is not affected by any rename.
     Itself,
     Nothing,
@@ -24,15 +24,15 @@ pub enum Meant {
     Other(OwnedArgs),
 }
 
-impl Meant {
+impl RenameOutcome {
     /// Returns the command that `given` resolves to after renaming, without checking the arity.
     /// Returns `None` if it is disabled or unknown.
     #[inline]
-    pub fn command<'a>(&'a self, audience: Audience, given: Args<'a>) -> Option<Command<'a>> {
+    pub fn command<'a>(&'a self, audience: ProcessRole, given: Args<'a>) -> Option<Command<'a>> {
         let args = match self {
-            Meant::Itself => given,
-            Meant::Nothing => return None,
-            Meant::Other(args) => args.args(),
+            RenameOutcome::Itself => given,
+            RenameOutcome::Nothing => return None,
+            RenameOutcome::Other(args) => args.args(),
         };
         Some(Command { spec: lookup::find(audience, &args)?, args })
     }
@@ -74,19 +74,19 @@ impl Renames {
         self.hidden[spec.id()]
     }
 
-    pub fn meant_by(&self, args: &Args) -> Meant {
+    pub fn resolve_rename(&self, args: &Args) -> RenameOutcome {
         let given = args.at(0);
         if let Some((_, name)) =
             self.names.iter().find(|(name, _)| name.eq_ignore_ascii_case(given))
         {
             let name = name.to_ascii_uppercase();
-            return Meant::Other(OwnedArgs::new(
+            return RenameOutcome::Other(OwnedArgs::new(
                 std::iter::once(name.as_bytes()).chain(args.from(1).iter()),
             ));
         }
         match lookup(given).or_else(|| rows::named(given)) {
-            Some(spec) if self.hides(spec) => Meant::Nothing,
-            _ => Meant::Itself,
+            Some(spec) if self.hides(spec) => RenameOutcome::Nothing,
+            _ => RenameOutcome::Itself,
         }
     }
 

@@ -29,7 +29,7 @@ pub struct Spec {
     /// The position returned by [`Spec::only_key`], or 0 for none.
     pub(super) only_key: u8,
     /// Whether equal `words` and equal lengths prove that a name matches.
-    pub(super) words_settle: bool,
+    pub(super) words_prove_match: bool,
     pub waits_for: WaitsFor,
     /// The first ID and the number of the subcommands. See [`Spec::subcommands`].
     pub(super) children: (u16, u16),
@@ -286,11 +286,11 @@ impl Spec {
 
     /// Returns whether the command is available in the given process role.
     #[inline]
-    pub const fn is_for(&self, whom: Audience) -> bool {
+    pub const fn is_for(&self, whom: ProcessRole) -> bool {
         match whom {
-            Audience::OfData => !self.flags.has(Flags::ONLY_SENTINEL.and(Flags::ONLY_PROXY)),
-            Audience::OfProxy => !self.flags.has(Flags::ONLY_SENTINEL),
-            Audience::OfSentinel => self.flags.has(Flags::SENTINEL.and(Flags::ONLY_SENTINEL)),
+            ProcessRole::OfData => !self.flags.has(Flags::ONLY_SENTINEL.and(Flags::ONLY_PROXY)),
+            ProcessRole::OfProxy => !self.flags.has(Flags::ONLY_SENTINEL),
+            ProcessRole::OfSentinel => self.flags.has(Flags::SENTINEL.and(Flags::ONLY_SENTINEL)),
         }
     }
 
@@ -307,7 +307,7 @@ impl Spec {
 
 /// The process role, which determines the commands available to clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Audience {
+pub enum ProcessRole {
     OfData,
     OfSentinel,
     OfProxy,
@@ -368,21 +368,21 @@ pub struct KeySpec {
     /// Computes the key flags from the arguments, if they depend on options
     /// ([`KeyFlags::VARIABLE_FLAGS`]).
     pub flags_in_use: Option<fn(&Args) -> KeyFlags>,
-    pub begin: Begin,
-    pub find: Find,
+    pub begin: BeginSearch,
+    pub find: FindKeys,
     pub notes: Option<&'static str>,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub enum Begin {
+pub enum BeginSearch {
     Index(u8),
     Keyword { word: &'static str, start_from: i16 },
     Unknown,
 }
 
-/// The `find_keys` part of a key spec. Positions are relative to the one found by [`Begin`].
+/// The `find_keys` part of a key spec. Positions are relative to the one found by [`BeginSearch`].
 #[derive(Clone, Copy, Debug)]
-pub enum Find {
+pub enum FindKeys {
     /// A range of keys. A negative `last` counts from the end, with -1 as the last argument. As in
     /// Redis, a `limit` of 2 selects half of the remaining arguments.
     Range {
@@ -396,7 +396,7 @@ pub enum Find {
         first: u8,
         step: u8,
     },
-    /// The key after the last STORE option of SORT. COMMAND reports this as [`Find::Unknown`].
+    /// The key after the last STORE option of SORT. COMMAND reports this as [`FindKeys::Unknown`].
     SortDestination,
     Unknown,
 }

@@ -4,7 +4,7 @@
 //! PFMERGE, XREADGROUP), and it resets the counter in RENAME and MOVE.
 
 use super::testing::TestShard;
-use crate::keyspace::shard::Policy;
+use crate::keyspace::view::MaxmemoryPolicy;
 use crate::maintenance::eviction::restored_access;
 use crate::rdb::AccessHint;
 use crate::rdb::dump::dump;
@@ -122,7 +122,7 @@ const CREATIONS: &[&str] = &[
 
 /// Runs `setup`, then gives `k` an LFU counter of 100 or an idle time of 100 seconds. The log
 /// factor is 0, so every access increments the counter.
-fn prepared(policy: Policy, setup: &str) -> TestShard {
+fn prepared(policy: MaxmemoryPolicy, setup: &str) -> TestShard {
     let mut test = TestShard::default();
     test.shard.settings.maxmemory_policy = policy;
     test.shard.settings.lfu_log_factor = 0;
@@ -140,7 +140,7 @@ fn run(test: &mut TestShard, line: &str) {
     assert!(!reply.starts_with("-ERR") && !reply.starts_with("-WRONG"), "{line}: {reply}");
 }
 
-fn check_writes(policy: Policy, no_touch: bool, query: &str, expected: &str) {
+fn check_writes(policy: MaxmemoryPolicy, no_touch: bool, query: &str, expected: &str) {
     let wrong = WRITES.iter().filter_map(|(setup, write)| {
         let mut test = prepared(policy, setup);
         test.caller.no_touch = no_touch;
@@ -154,23 +154,23 @@ fn check_writes(policy: Policy, no_touch: bool, query: &str, expected: &str) {
 /// Regression: a write counts as one use of an existing key, and does not reset its LFU counter.
 #[test]
 fn write_counts_as_one_access() {
-    check_writes(Policy::AllKeysLfu, false, "OBJECT FREQ k", "101");
+    check_writes(MaxmemoryPolicy::AllKeysLfu, false, "OBJECT FREQ k", "101");
 }
 
 #[test]
 fn a_write_resets_the_idle_time() {
-    check_writes(Policy::AllKeysLru, false, "OBJECT IDLETIME k", "0");
+    check_writes(MaxmemoryPolicy::AllKeysLru, false, "OBJECT IDLETIME k", "0");
 }
 
 #[test]
 fn write_with_no_touch_keeps_lru_and_lfu_data() {
-    check_writes(Policy::AllKeysLfu, true, "OBJECT FREQ k", "100");
-    check_writes(Policy::AllKeysLru, true, "OBJECT IDLETIME k", "100");
+    check_writes(MaxmemoryPolicy::AllKeysLfu, true, "OBJECT FREQ k", "100");
+    check_writes(MaxmemoryPolicy::AllKeysLru, true, "OBJECT IDLETIME k", "100");
 }
 
 #[test]
 fn each_command_counts_as_one_access() {
-    let mut test = prepared(Policy::AllKeysLfu, "SET k 1");
+    let mut test = prepared(MaxmemoryPolicy::AllKeysLfu, "SET k 1");
     ["GET k", "GET k", "SET k 2", "INCR k"].iter().for_each(|line| run(&mut test, line));
     test.check(&[("OBJECT FREQ k", "104")]);
 }
@@ -178,18 +178,18 @@ fn each_command_counts_as_one_access() {
 #[test]
 fn new_key_has_an_lfu_counter_of_five() {
     for write in CREATIONS {
-        let mut test = prepared(Policy::AllKeysLfu, "");
+        let mut test = prepared(MaxmemoryPolicy::AllKeysLfu, "");
         run(&mut test, write);
         assert_eq!(test.run("OBJECT FREQ k"), "5", "{write}");
     }
-    let mut test = prepared(Policy::AllKeysLfu, "SET k 1 PX 10");
+    let mut test = prepared(MaxmemoryPolicy::AllKeysLfu, "SET k 1 PX 10");
     test.now += 20;
     test.check(&[("SET k 2", "OK"), ("OBJECT FREQ k", "5")]);
 }
 
 #[test]
 fn the_counter_follows_a_renamed_or_moved_key() {
-    let mut test = prepared(Policy::AllKeysLfu, "MSET k 1 j 2");
+    let mut test = prepared(MaxmemoryPolicy::AllKeysLfu, "MSET k 1 j 2");
     test.check(&[("RENAME k j", "OK"), ("OBJECT FREQ j", "101"), ("MOVE j 1", "1")]);
     test.database = 1;
     test.check(&[("OBJECT FREQ j", "102")]);
@@ -198,9 +198,9 @@ fn the_counter_follows_a_renamed_or_moved_key() {
 /// As in Valkey, REPLACE deletes the key and creates a new one.
 #[test]
 fn copy_and_restore_create_new_keys() {
-    let mut test = prepared(Policy::AllKeysLfu, "MSET k 1 j 2");
+    let mut test = prepared(MaxmemoryPolicy::AllKeysLfu, "MSET k 1 j 2");
     test.check(&[("COPY j k REPLACE", "1"), ("OBJECT FREQ k", "5")]);
-    let mut test = prepared(Policy::AllKeysLfu, "SET k 1");
+    let mut test = prepared(MaxmemoryPolicy::AllKeysLfu, "SET k 1");
     let entry = test.shard.databases[0].get(&test.shard.hasher.key(b"k")).unwrap();
     let payload = dump(&entry, test.shard.settings.dump_format());
     assert_eq!(test.run_words(&[&b"RESTORE"[..], b"k", b"0", &payload, b"REPLACE"]), "OK");

@@ -4,7 +4,7 @@
 use super::bits::bit_offset;
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keyspace::notify::Classes;
+use crate::keyspace::notify::EventClasses;
 use crate::resp::args::Args;
 use crate::text::number::{integer, parse_integer};
 
@@ -206,7 +206,7 @@ fn write(cx: &mut Cx, args: &Args, operations: &[Operation]) -> CommandResult {
         }
     }
     if changes > 0 {
-        cx.keys.changed(&key, Classes::STRING, "setbit");
+        cx.keys.changed(&key, EventClasses::STRING, "setbit");
         // Each modified field counts as one change.
         cx.keys.shard.stats.dirty += changes - 1;
         cx.keys.effect_verbatim(args);

@@ -2,7 +2,7 @@
 
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keyspace::notify::Classes;
+use crate::keyspace::notify::EventClasses;
 use crate::resp::args::Args;
 use crate::store::Expiry;
 
@@ -66,9 +66,9 @@ pub fn bitop(cx: &mut Cx, args: &Args) -> CommandResult {
     if !result.is_empty() {
         cx.keys.set(&target, b"", Expiry::Clear);
         cx.keys.string_mut(&target, result.len()).copy_from_slice(&result);
-        cx.keys.changed(&target, Classes::STRING, "set");
+        cx.keys.changed(&target, EventClasses::STRING, "set");
     } else if cx.keys.remove(&target) {
-        cx.keys.changed(&target, Classes::GENERIC, "del");
+        cx.keys.changed(&target, EventClasses::GENERIC, "del");
     } else {
         cx.reply.int(0);
         return Ok(());

@@ -1,10 +1,10 @@
 //! Strings as bit arrays: SETBIT, GETBIT, BITCOUNT and BITPOS. Bit 0 is the most significant bit of
 //! the first byte.
 
-use super::string_ranges::{included, included_if_crossed};
+use super::string_ranges::{included, inclusive_range_clamped};
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keyspace::notify::Classes;
+use crate::keyspace::notify::EventClasses;
 use crate::resp::args::Args;
 use crate::text::number::{integer, parse_integer};
 use std::ops::Range;
@@ -33,7 +33,7 @@ pub fn setbit(cx: &mut Cx, args: &Args) -> CommandResult {
         *target &= !mask;
     }
     if was_on != on || old_len != Some(len) {
-        cx.keys.changed(&key, Classes::STRING, "setbit");
+        cx.keys.changed(&key, EventClasses::STRING, "setbit");
         cx.keys.effect_verbatim(args);
     }
     cx.reply.int(was_on.into());
@@ -118,9 +118,9 @@ pub fn bitpos(cx: &mut Cx, args: &Args) -> CommandResult {
     let position = value.with_bytes(|bytes| {
         let bits = bytes.len() * 8;
         let range = if by_bits {
-            included_if_crossed(start, end, bits)
+            inclusive_range_clamped(start, end, bits)
         } else {
-            let range = included_if_crossed(start, end, bytes.len());
+            let range = inclusive_range_clamped(start, end, bytes.len());
             range.start * 8..range.end * 8
         };
         if range.is_empty() {

@@ -2,7 +2,7 @@
 
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keyspace::notify::Classes;
+use crate::keyspace::notify::EventClasses;
 use crate::resp::args::Args;
 use crate::store::{Expiry, StringValue};
 use crate::text::long_double::LongDouble;
@@ -40,7 +40,7 @@ fn add(cx: &mut Cx, args: &Args, increment: i64) -> CommandResult {
     };
     let new = old.checked_add(increment).ok_or(Error::OVERFLOW)?;
     cx.keys.set_integer(&key, new);
-    cx.keys.changed(&key, Classes::STRING, "incrby");
+    cx.keys.changed(&key, EventClasses::STRING, "incrby");
     cx.keys.effect_verbatim(args);
     cx.reply.int(new);
     Ok(())
@@ -61,7 +61,7 @@ pub fn incrbyfloat(cx: &mut Cx, args: &Args) -> CommandResult {
         .ok_or(Error::new("ERR increment would produce NaN or Infinity"))?
         .to_decimal();
     cx.keys.set_text(&key, new.as_bytes(), Expiry::Keep);
-    cx.keys.changed(&key, Classes::STRING, "incrbyfloat");
+    cx.keys.changed(&key, EventClasses::STRING, "incrbyfloat");
     cx.keys.effect(&[b"SET", key.bytes, new.as_bytes(), b"KEEPTTL"]);
     cx.reply.text(&new);
     Ok(())

@@ -10,20 +10,20 @@ use crate::command_table::{Command, Flags, Handler};
 use crate::commands::context::Cx;
 use crate::error::Error;
 use crate::keyspace::keys::{Caller, Keys};
-use crate::keyspace::shard::Shard;
+use crate::keyspace::view::Keyspace;
 use crate::resp::args::OwnedArgs;
 use crate::resp::{Protocol, Reply};
 use crate::store::Hasher;
 
 /// An empty key space, reused from one command to the next.
 pub struct DryRun {
-    shard: Shard,
+    shard: Keyspace,
     reply: Vec<u8>,
 }
 
 impl Default for DryRun {
     fn default() -> DryRun {
-        let mut shard = Shard::new(Hasher::new([1, 2, 3, 4]), 1, 1);
+        let mut shard = Keyspace::new(Hasher::new([1, 2, 3, 4]), 1, 1);
         // SETRANGE and SETBIT would otherwise allocate up to their offset.
         shard.settings.string_bytes_max = 1 << 12;
         DryRun { shard, reply: Vec::new() }

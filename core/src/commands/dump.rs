@@ -6,9 +6,9 @@
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
 use crate::keyspace::keys::Keys;
-use crate::keyspace::notify::Classes;
+use crate::keyspace::notify::EventClasses;
 use crate::maintenance::eviction;
-use crate::rdb::dump::{self, LoadError, Loaded};
+use crate::rdb::dump::{self, LoadError, LoadedPayload};
 use crate::rdb::{AccessHint, DecodeError, StoredValue};
 use crate::resp::args::Args;
 use crate::store::{Key, OwnedEntry};
@@ -28,7 +28,7 @@ pub fn dump(cx: &mut Cx, args: &Args) -> CommandResult {
 /// Implements `RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds]
 /// [FREQ frequency]`.
 pub fn restore(cx: &mut Cx, args: &Args) -> CommandResult {
-    let options = Options::parse(args)?;
+    let options = RestoreOptions::parse(args)?;
     let keys = &mut cx.keys;
     let key = keys.key(args.at(1));
     if !options.replace && keys.write(&key).is_some() {
@@ -42,13 +42,14 @@ pub fn restore(cx: &mut Cx, args: &Args) -> CommandResult {
         ttl => Some(keys.now.saturating_add(ttl)),
     };
     let payload = args.at(3);
-    let Loaded { value, version } = dump::load(payload, &keys.shard.builder()).map_err(refusal)?;
+    let LoadedPayload { value, version } =
+        dump::load(payload, &keys.shard.builder()).map_err(refusal)?;
 
     let replaced = options.replace && keys.remove(&key);
     // On a replica this is never true: as with any expired key, it waits for the primary's DEL.
     if expire_at.is_some_and(|at| keys.is_past(at)) {
         if replaced {
-            keys.changed(&key, Classes::GENERIC, "del");
+            keys.changed(&key, EventClasses::GENERIC, "del");
             keys.effect_removed(&key, false);
         }
         cx.reply.ok();
@@ -67,8 +68,8 @@ pub fn restore(cx: &mut Cx, args: &Args) -> CommandResult {
     let rewritten = version > own.version && keys.shard.effects.enabled;
     let rewritten = rewritten.then(|| dump::dump(&entry.get(), own));
     keys.put(&key, entry);
-    keys.notify(&key, Classes::NEW, "new");
-    keys.changed(&key, Classes::GENERIC, "restore");
+    keys.notify(&key, EventClasses::NEW, "new");
+    keys.changed(&key, EventClasses::GENERIC, "restore");
     effect(keys, &key, expire_at, rewritten.as_deref().unwrap_or(payload), args);
     cx.reply.ok();
     Ok(())
@@ -90,17 +91,18 @@ fn effect(keys: &mut Keys, key: &Key, expire_at: Option<i64>, payload: &[u8], ar
     keys.effect(&parts);
 }
 
-struct Options {
+struct RestoreOptions {
     replace: bool,
     /// Whether the TTL argument is a Unix time in milliseconds (ABSTTL).
     absolute: bool,
     access: AccessHint,
 }
 
-impl Options {
+impl RestoreOptions {
     /// Parses the options of RESTORE. IDLETIME and FREQ are mutually exclusive.
-    fn parse(args: &Args) -> Result<Options, Error> {
-        let mut options = Options { replace: false, absolute: false, access: AccessHint::None };
+    fn parse(args: &Args) -> Result<RestoreOptions, Error> {
+        let mut options =
+            RestoreOptions { replace: false, absolute: false, access: AccessHint::None };
         let mut at = 4;
         while at < args.len() {
             let value = args.get(at + 1);
@@ -145,7 +147,7 @@ fn refusal(error: LoadError) -> Error {
 #[cfg(test)]
 mod tests {
     use crate::commands::testing::{NOW, TestShard};
-    use crate::keyspace::shard::Policy;
+    use crate::keyspace::view::MaxmemoryPolicy;
     use crate::rdb::dump::sealed;
 
     fn payload(version: u16) -> Vec<u8> {
@@ -302,7 +304,7 @@ mod tests {
         let longest = (1 << 21) - 1;
         check(&mut test, &format!("RESTORE a 0 $ REPLACE IDLETIME {}", i64::MAX), "OK");
         test.check(&[("OBJECT IDLETIME a", &longest.to_string())]);
-        test.shard.settings.maxmemory_policy = Policy::AllKeysLfu;
+        test.shard.settings.maxmemory_policy = MaxmemoryPolicy::AllKeysLfu;
         check(&mut test, "RESTORE a 0 $ REPLACE FREQ 77", "OK");
         test.check(&[("OBJECT FREQ a", "77")]);
         check(&mut test, "RESTORE a 0 $ REPLACE IDLETIME 1000", "OK");

@@ -6,7 +6,7 @@
 
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keyspace::notify::Classes;
+use crate::keyspace::notify::EventClasses;
 use crate::resp::args::Args;
 use crate::text::number;
 
@@ -99,12 +99,12 @@ fn set_expiry(cx: &mut Cx, args: &Args, name: &str, base: i64, unit_ms: i64) -> 
     // On a replica this is never true: as with any expired key, it waits for the primary's DEL.
     if keys.is_past(at) {
         keys.remove(&key);
-        keys.changed(&key, Classes::GENERIC, "del");
+        keys.changed(&key, EventClasses::GENERIC, "del");
         let lazy = keys.shard.settings.lazyfree_lazy_expire;
         keys.effect_removed(&key, lazy);
     } else {
         keys.set_expiry(&key, Some(at));
-        keys.changed(&key, Classes::GENERIC, "expire");
+        keys.changed(&key, EventClasses::GENERIC, "expire");
         keys.effect(&[b"PEXPIREAT", key.bytes, itoa::Buffer::new().format(at).as_bytes()]);
     }
     cx.reply.int(1);
@@ -161,7 +161,7 @@ pub fn persist(cx: &mut Cx, args: &Args) -> CommandResult {
     let expires = keys.write(&key).is_some_and(|entry| entry.expire_at().is_some());
     if expires {
         keys.set_expiry(&key, None);
-        keys.changed(&key, Classes::GENERIC, "persist");
+        keys.changed(&key, EventClasses::GENERIC, "persist");
         keys.effect_verbatim(args);
     }
     cx.reply.int(expires.into());

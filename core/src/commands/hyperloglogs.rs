@@ -6,12 +6,12 @@
 //! changes.
 
 use crate::collections::hyperloglog::{
-    self, Corrupt, Encoding, HyperLogLog, Mark, REGISTERS, Registers,
+    self, Corrupt, Encoding, HllUpdate, HyperLogLog, REGISTERS, Registers,
 };
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
 use crate::keyspace::keys::Keys;
-use crate::keyspace::notify::Classes;
+use crate::keyspace::notify::EventClasses;
 use crate::resp::args::Args;
 use crate::store::{Key, StringValue};
 
@@ -38,7 +38,8 @@ pub fn pfadd(cx: &mut Cx, args: &Args) -> CommandResult {
             let bytes = bytes_of(value)?;
             let mut raises = false;
             for element in elements.iter() {
-                raises |= hyperloglog::would_raise(bytes, Mark::of(element)).map_err(corrupt)?;
+                raises |=
+                    hyperloglog::would_raise(bytes, HllUpdate::of(element)).map_err(corrupt)?;
             }
             if !raises {
                 cx.reply.int(0);
@@ -54,7 +55,7 @@ pub fn pfadd(cx: &mut Cx, args: &Args) -> CommandResult {
     };
     for element in elements.iter() {
         raised += u64::from(
-            hyperloglog::raise(&mut bytes, Mark::of(element), sparse_max).map_err(corrupt)?,
+            hyperloglog::raise(&mut bytes, HllUpdate::of(element), sparse_max).map_err(corrupt)?,
         );
     }
     hyperloglog::set_out_of_date(&mut bytes);
@@ -65,7 +66,7 @@ pub fn pfadd(cx: &mut Cx, args: &Args) -> CommandResult {
 fn raise_in_place(bytes: &mut [u8], elements: &Args) -> Result<u64, Error> {
     let mut raised = 0;
     for element in elements.iter() {
-        let mark = Mark::of(element);
+        let mark = HllUpdate::of(element);
         if hyperloglog::would_raise(bytes, mark).map_err(corrupt)? {
             hyperloglog::raise_dense(bytes, mark);
             raised += 1;
@@ -76,7 +77,7 @@ fn raise_in_place(bytes: &mut [u8], elements: &Args) -> Result<u64, Error> {
 }
 
 fn added(cx: &mut Cx, key: &Key, args: &Args, raised: u64) -> CommandResult {
-    cx.keys.changed_many(key, Classes::STRING, "pfadd", raised);
+    cx.keys.changed_many(key, EventClasses::STRING, "pfadd", raised);
     cx.keys.effect_verbatim(args);
     cx.reply.int(1);
     Ok(())
@@ -146,7 +147,7 @@ pub fn pfmerge(cx: &mut Cx, args: &Args) -> CommandResult {
     hyperloglog::raise_all(&mut bytes, &registers, sparse_max).map_err(corrupt)?;
     hyperloglog::set_out_of_date(&mut bytes);
     write(&mut cx.keys, &key, &bytes);
-    cx.keys.changed(&key, Classes::STRING, "pfadd");
+    cx.keys.changed(&key, EventClasses::STRING, "pfadd");
     cx.keys.effect_verbatim(args);
     cx.reply.ok();
     Ok(())

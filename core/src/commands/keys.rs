@@ -10,7 +10,7 @@
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
 use crate::keyspace::keys::Keys;
-use crate::keyspace::notify::Classes;
+use crate::keyspace::notify::EventClasses;
 use crate::maintenance::eviction;
 use crate::resp::args::Args;
 use crate::store::{Key, OwnedEntry};
@@ -33,7 +33,7 @@ fn remove_all(cx: &mut Cx, args: &Args) -> CommandResult {
     for name in args.from(1).iter() {
         let key = cx.keys.key(name);
         if cx.keys.remove(&key) {
-            cx.keys.changed(&key, Classes::GENERIC, "del");
+            cx.keys.changed(&key, EventClasses::GENERIC, "del");
             removed += 1;
         }
     }
@@ -107,8 +107,8 @@ fn rename_key(cx: &mut Cx, args: &Args, overwrite: bool) -> Result<bool, Error> 
     put_new(keys, &target, entry.with_key(target.bytes));
     keys.touch(&source);
     keys.touch(&target);
-    keys.notify(&source, Classes::GENERIC, "rename_from");
-    keys.notify(&target, Classes::GENERIC, "rename_to");
+    keys.notify(&source, EventClasses::GENERIC, "rename_from");
+    keys.notify(&target, EventClasses::GENERIC, "rename_to");
     keys.shard.stats.dirty += 1;
     keys.effect_verbatim(args);
     Ok(true)
@@ -155,7 +155,7 @@ fn duplicate(keys: &mut Keys, source: &Key, database: usize, target: &Key) -> bo
     entry.get().set_access(access);
     let mut there = keys.in_database(database);
     put_new(&mut there, target, entry);
-    there.changed(target, Classes::GENERIC, "copy_to");
+    there.changed(target, EventClasses::GENERIC, "copy_to");
     true
 }
 
@@ -177,8 +177,8 @@ pub fn move_key(cx: &mut Cx, args: &Args) -> CommandResult {
     put_new(&mut keys.in_database(target_database), &key, entry);
     keys.touch(&key);
     keys.in_database(target_database).touch(&key);
-    keys.notify(&key, Classes::GENERIC, "move_from");
-    keys.in_database(target_database).notify(&key, Classes::GENERIC, "move_to");
+    keys.notify(&key, EventClasses::GENERIC, "move_from");
+    keys.in_database(target_database).notify(&key, EventClasses::GENERIC, "move_to");
     keys.shard.stats.dirty += 1;
     keys.effect_verbatim(args);
     cx.reply.int(1);
@@ -188,7 +188,7 @@ pub fn move_key(cx: &mut Cx, args: &Args) -> CommandResult {
 /// Stores `entry` at `key` and emits the `new` event, even if it replaces an existing key.
 fn put_new(keys: &mut Keys, key: &Key, entry: OwnedEntry) {
     keys.put(key, entry);
-    keys.notify(key, Classes::NEW, "new");
+    keys.notify(key, EventClasses::NEW, "new");
 }
 
 /// Parses a database index and checks that the database exists.

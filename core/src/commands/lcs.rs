@@ -11,16 +11,16 @@ use crate::resp::args::Args;
 use crate::text::number::integer;
 
 #[derive(Default)]
-struct Options {
+struct LcsOptions {
     len: bool,
     idx: bool,
     with_match_len: bool,
     min_match_len: i64,
 }
 
-impl Options {
-    fn parse(args: &Args) -> Result<Options, Error> {
-        let mut options = Options::default();
+impl LcsOptions {
+    fn parse(args: &Args) -> Result<LcsOptions, Error> {
+        let mut options = LcsOptions::default();
         let mut words = args.from(3).iter();
         while let Some(word) = words.next() {
             if word.eq_ignore_ascii_case(b"IDX") {
@@ -54,7 +54,7 @@ pub fn lcs(cx: &mut Cx, args: &Args) -> CommandResult {
     let (Ok(left), Ok(right)) = (left, right) else {
         return Err(Error::new("ERR The specified keys must contain string values"));
     };
-    let options = Options::parse(args)?;
+    let options = LcsOptions::parse(args)?;
     let too_long = u32::MAX as usize - 1;
     if left.len() >= too_long || right.len() >= too_long {
         return Err(Error::new("ERR String too long for LCS"));
@@ -83,7 +83,7 @@ pub fn lcs(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-fn reply_matches(reply: &mut Reply, table: &Table, options: &Options) {
+fn reply_matches(reply: &mut Reply, table: &Table, options: &LcsOptions) {
     reply.map(2);
     reply.text("matches");
     let place = reply.deferred();

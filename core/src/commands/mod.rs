@@ -83,13 +83,13 @@ impl Command<'_> {
     /// Returns whether the command can read keys that are not among its arguments, as SORT does
     /// through its patterns.
     #[inline]
-    pub fn has_keys_beside_args(&self) -> bool {
+    pub fn has_pattern_keys(&self) -> bool {
         self.spec.flags.has(Flags::PATTERN_KEYS) && sort::has_patterns(&self.args)
     }
 }
 
 #[cfg(test)]
-mod any_core;
+mod any_worker_tests;
 #[cfg(test)]
 pub mod replay;
 #[cfg(test)]

@@ -100,7 +100,7 @@ pub fn memory_usage(cx: &mut Cx, args: &Args) -> CommandResult {
 #[cfg(test)]
 mod tests {
     use crate::commands::testing::TestShard;
-    use crate::keyspace::shard::Policy;
+    use crate::keyspace::view::MaxmemoryPolicy;
 
     #[test]
     fn encodings_and_reference_counts_match_redis() {
@@ -133,7 +133,7 @@ mod tests {
         test.check(&[("OBJECT IDLETIME a", "7")]);
         let refused = test.run("OBJECT FREQ a");
         assert!(refused.starts_with("-ERR An LFU maxmemory policy is not selected, access"));
-        test.shard.settings.maxmemory_policy = Policy::AllKeysLfu;
+        test.shard.settings.maxmemory_policy = MaxmemoryPolicy::AllKeysLfu;
         // Recreate the key, because a write keeps an existing key's counter.
         test.run("DEL a");
         test.run("SET a 1");

@@ -11,11 +11,11 @@ use crate::collections::listpack::Element;
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
 use crate::keyspace::keys::Keys;
-use crate::keyspace::notify::Classes;
+use crate::keyspace::notify::EventClasses;
 use crate::resp::args::Args;
 use crate::store::{Collection, Hasher, Key, OwnedEntry, Type};
 use crate::text::number;
-use crate::values::set::{SetBuilder, SetView, Sought};
+use crate::values::set::{MemberLookup, SetBuilder, SetView};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Operation {
@@ -136,13 +136,13 @@ fn put(keys: &mut Keys, key: &Key, set: Collection, args: &Args, event: &'static
     let was_there = keys.remove(key);
     if !is_empty {
         if !was_there {
-            keys.notify(key, Classes::NEW, "new");
+            keys.notify(key, EventClasses::NEW, "new");
         }
         keys.put(key, OwnedEntry::collection(key.bytes, set, None, access));
-        keys.changed(key, Classes::SET, event);
+        keys.changed(key, EventClasses::SET, event);
         keys.effect_verbatim(args);
     } else if was_there {
-        keys.changed(key, Classes::GENERIC, "del");
+        keys.changed(key, EventClasses::GENERIC, "del");
         keys.effect_verbatim(args);
     }
 }
@@ -185,7 +185,7 @@ fn collect(
     match operation {
         Operation::Intersection => each_in_all(sets, hasher, add),
         Operation::Union => sets.iter().flatten().for_each(|set| set.each_while(&mut add)),
-        Operation::Difference => each_in_first_only(sets, hasher, |member| {
+        Operation::Difference => each_in_difference(sets, hasher, |member| {
             add(member);
         }),
     }
@@ -203,13 +203,13 @@ fn each_in_all<'a>(
     sets.sort_by_key(|set| set.len());
     let Some((smallest, others)) = sets.split_first() else { return };
     smallest.each_while(|member| {
-        let mut sought = Sought::new(member, hasher);
-        !others.iter().all(|set| set.contains_sought(&mut sought)) || f(member)
+        let mut sought = MemberLookup::new(member, hasher);
+        !others.iter().all(|set| set.contains_lookup(&mut sought)) || f(member)
     });
 }
 
 /// Calls `f` with each member of the first set that is in none of the others.
-fn each_in_first_only<'a>(
+fn each_in_difference<'a>(
     sets: &[Option<SetView<'a>>],
     hasher: &Hasher,
     mut f: impl FnMut(Element<'a>),
@@ -226,14 +226,14 @@ fn each_in_first_only<'a>(
     // Check the largest sets first, because they are the most likely to contain a member.
     others.sort_by_key(|set| std::cmp::Reverse(set.len()));
     first.for_each(|member| {
-        let mut sought = Sought::new(member, hasher);
-        if !others.iter().any(|set| set.contains_sought(&mut sought)) {
+        let mut sought = MemberLookup::new(member, hasher);
+        if !others.iter().any(|set| set.contains_lookup(&mut sought)) {
             f(member);
         }
     });
 }
 
-/// Like [`each_in_first_only`], but with one lookup per member of each set. This is faster when
+/// Like [`each_in_difference`], but with one lookup per member of each set. This is faster when
 /// there are many small sets.
 fn each_not_in_any<'a>(
     first: SetView<'a>,
@@ -244,7 +244,7 @@ fn each_not_in_any<'a>(
     let mut elsewhere = Set::new();
     for set in others {
         set.for_each(|member| {
-            if first.contains_sought(&mut Sought::new(member, hasher)) {
+            if first.contains_lookup(&mut MemberLookup::new(member, hasher)) {
                 member.with_bytes(|member| {
                     elsewhere.insert(hasher, hasher.hash(member), member);
                 });

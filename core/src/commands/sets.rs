@@ -8,10 +8,10 @@ use crate::collections::Growth;
 use crate::collections::listpack::Element;
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keyspace::keys::{Keys, New};
-use crate::keyspace::notify::Classes;
+use crate::keyspace::keys::{Keys, NewCollection};
+use crate::keyspace::notify::EventClasses;
 use crate::keyspace::scan::ScanOptions;
-use crate::keyspace::shard::next_random;
+use crate::keyspace::view::next_random;
 use crate::resp::Reply;
 use crate::resp::args::Args;
 use crate::store::{Key, Type};
@@ -26,7 +26,7 @@ pub fn sadd(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let added = add_all(&mut cx.keys, &key, &args.from(2))?;
     if added > 0 {
-        cx.keys.changed_many(&key, Classes::SET, "sadd", added);
+        cx.keys.changed_many(&key, EventClasses::SET, "sadd", added);
         cx.keys.effect_verbatim(args);
     }
     cx.reply.int(added as i64);
@@ -37,7 +37,7 @@ pub fn sadd(cx: &mut Cx, args: &Args) -> CommandResult {
 #[inline]
 fn add_all(keys: &mut Keys, key: &Key, members: &Args) -> Result<u64, Error> {
     let limits = keys.shard.settings.limits;
-    let new = New::Packed(set::packing_for(members.at(0)));
+    let new = NewCollection::Packed(set::packing_for(members.at(0)));
     let edited = keys.edit_or_create(key, new, Growth::of_args(members), |entry, hasher| {
         if members.len() > 1 {
             set::expect_more(entry, hasher, &limits, members.len());
@@ -58,9 +58,9 @@ pub fn srem(cx: &mut Cx, args: &Args) -> CommandResult {
     if let Some(edited) = edited
         && removed > 0
     {
-        cx.keys.changed_many(&key, Classes::SET, "srem", removed as u64);
+        cx.keys.changed_many(&key, EventClasses::SET, "srem", removed as u64);
         if edited.removed {
-            cx.keys.notify(&key, Classes::GENERIC, "del");
+            cx.keys.notify(&key, EventClasses::GENERIC, "del");
         }
         cx.keys.effect_verbatim(args);
     }
@@ -88,12 +88,12 @@ pub fn smove(cx: &mut Cx, args: &Args) -> CommandResult {
     let edited = cx.keys.edit(&source, Type::Set, |entry, hasher| {
         set::remove(entry, hasher, member);
     })?;
-    cx.keys.changed(&source, Classes::SET, "srem");
+    cx.keys.changed(&source, EventClasses::SET, "srem");
     if edited.is_some_and(|edited| edited.removed) {
-        cx.keys.notify(&source, Classes::GENERIC, "del");
+        cx.keys.notify(&source, EventClasses::GENERIC, "del");
     }
     if add_all(&mut cx.keys, &destination, &args.from(3))? > 0 {
-        cx.keys.changed(&destination, Classes::SET, "sadd");
+        cx.keys.changed(&destination, EventClasses::SET, "sadd");
     }
     cx.keys.effect_verbatim(args);
     cx.reply.int(1);
@@ -166,9 +166,9 @@ fn spop_one(cx: &mut Cx, args: &Args) -> CommandResult {
         cx.reply.null();
         return Ok(());
     };
-    cx.keys.changed(&key, Classes::SET, "spop");
+    cx.keys.changed(&key, EventClasses::SET, "spop");
     if edited.removed {
-        cx.keys.notify(&key, Classes::GENERIC, "del");
+        cx.keys.notify(&key, EventClasses::GENERIC, "del");
     }
     cx.keys.effect(&[b"SREM", key.bytes, &member]);
     cx.reply.bulk(&member);
@@ -194,8 +194,8 @@ fn spop_many(cx: &mut Cx, args: &Args) -> CommandResult {
         cx.reply.set(len);
         SetView::of(value).for_each(|member| write_member(&mut cx.reply, member));
         cx.keys.remove(&key);
-        cx.keys.changed_many(&key, Classes::SET, "spop", len as u64);
-        cx.keys.notify(&key, Classes::GENERIC, "del");
+        cx.keys.changed_many(&key, EventClasses::SET, "spop", len as u64);
+        cx.keys.notify(&key, EventClasses::GENERIC, "del");
         cx.keys.effect_removed(&key, false);
         return Ok(());
     }
@@ -216,7 +216,7 @@ fn spop_many(cx: &mut Cx, args: &Args) -> CommandResult {
             set::remove(entry, hasher, member);
         }
     })?;
-    cx.keys.changed_many(&key, Classes::SET, "spop", count as u64);
+    cx.keys.changed_many(&key, EventClasses::SET, "spop", count as u64);
     if cx.keys.shard.effects.enabled {
         /// Members per propagated SREM. A replica rejects a command that exceeds its
         /// `client-query-buffer-limit`.

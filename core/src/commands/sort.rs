@@ -12,7 +12,7 @@ use crate::collections::listpack::Element;
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
 use crate::keyspace::keys::Keys;
-use crate::keyspace::notify::Classes;
+use crate::keyspace::notify::EventClasses;
 use crate::resp::args::Args;
 use crate::store::{Key, OwnedEntry, Type, Value};
 use crate::text::number::{integer, parse_double};
@@ -37,7 +37,7 @@ pub fn sort_ro(cx: &mut Cx, args: &Args) -> CommandResult {
 }
 
 fn run(cx: &mut Cx, args: &Args, may_store: bool) -> CommandResult {
-    let options = Options::parse(args, may_store)?;
+    let options = SortOptions::parse(args, may_store)?;
     let keys = &mut cx.keys;
     let key = keys.key(args.at(1));
     let sorted = sorted(keys, &key, &options)?;
@@ -65,7 +65,7 @@ fn run(cx: &mut Cx, args: &Args, may_store: bool) -> CommandResult {
 
 /// Whether the command may read keys that are not among its arguments.
 pub fn has_patterns(args: &Args) -> bool {
-    Options::parse(args, true).is_ok_and(|options| options.patterns().next().is_some())
+    SortOptions::parse(args, true).is_ok_and(|options| options.patterns().next().is_some())
 }
 
 /// A parsed BY or GET pattern, which maps an element to a value.
@@ -128,7 +128,7 @@ impl<'a> Pattern<'a> {
     }
 }
 
-struct Options<'a> {
+struct SortOptions<'a> {
     by: Option<Pattern<'a>>,
     /// Whether a BY pattern without `*` was given, which disables sorting.
     is_unsorted: bool,
@@ -141,9 +141,9 @@ struct Options<'a> {
     store: Option<&'a [u8]>,
 }
 
-impl<'a> Options<'a> {
-    fn parse(args: &Args<'a>, may_store: bool) -> Result<Options<'a>, Error> {
-        let mut options = Options {
+impl<'a> SortOptions<'a> {
+    fn parse(args: &Args<'a>, may_store: bool) -> Result<SortOptions<'a>, Error> {
+        let mut options = SortOptions {
             by: None,
             is_unsorted: false,
             gets: Vec::new(),
@@ -201,7 +201,7 @@ impl<'a> Options<'a> {
 
 /// Returns the elements at `key`, sorted and limited. Fails if the key is not a list, set or sorted
 /// set, or if a numeric sort meets a non-number.
-fn sorted(keys: &mut Keys, key: &Key, options: &Options) -> Result<Vec<Vec<u8>>, Error> {
+fn sorted(keys: &mut Keys, key: &Key, options: &SortOptions) -> Result<Vec<Vec<u8>>, Error> {
     let Some(entry) = keys.read(key) else { return Ok(Vec::new()) };
     let value = entry.value();
     let value_type = value.value_type();
@@ -241,7 +241,7 @@ fn sorted(keys: &mut Keys, key: &Key, options: &Options) -> Result<Vec<Vec<u8>>,
 
 /// Returns the LIMIT range of a list or sorted set in its stored order, or in reverse order for
 /// DESC.
-fn unsorted(value: Value, options: &Options) -> Vec<Vec<u8>> {
+fn unsorted(value: Value, options: &SortOptions) -> Vec<Vec<u8>> {
     let mut elements = Vec::new();
     match value.value_type() {
         Type::List => {
@@ -256,7 +256,7 @@ fn unsorted(value: Value, options: &Options) -> Vec<Vec<u8>> {
             }
         }
         _ => {
-            let set = sorted_set::View::of(value);
+            let set = sorted_set::SortedSetView::of(value);
             let range = options.range(set.len());
             let ranks = if options.descending {
                 set.len() - range.end..set.len() - range.start
@@ -280,7 +280,7 @@ fn elements_of(value: Value) -> Option<Vec<Vec<u8>>> {
             elements
         }
         Type::SortedSet => {
-            let set = sorted_set::View::of(value);
+            let set = sorted_set::SortedSetView::of(value);
             let mut elements = Vec::with_capacity(set.len());
             set.walk(0..set.len(), false, |member, _| elements.push(member.to_vec()));
             elements
@@ -346,7 +346,7 @@ fn store(keys: &mut Keys, destination: &[u8], sorted: Vec<Vec<u8>>, gets: &[Patt
     }
     if elements.is_empty() {
         if replaced {
-            keys.changed(&key, Classes::GENERIC, "del");
+            keys.changed(&key, EventClasses::GENERIC, "del");
         }
         return 0;
     }
@@ -354,8 +354,8 @@ fn store(keys: &mut Keys, destination: &[u8], sorted: Vec<Vec<u8>>, gets: &[Patt
     let texts = elements.iter().map(Vec::as_slice);
     let list = list::created(End::Right, texts, limit);
     keys.put(&key, OwnedEntry::collection(key.bytes, list, None, access));
-    keys.notify(&key, Classes::NEW, "new");
-    keys.changed_many(&key, Classes::LIST, "sortstore", elements.len() as u64);
+    keys.notify(&key, EventClasses::NEW, "new");
+    keys.changed_many(&key, EventClasses::LIST, "sortstore", elements.len() as u64);
     if keys.shard.effects.enabled {
         for part in elements.chunks(ELEMENTS_PER_EFFECT) {
             let front = [&b"RPUSH"[..], key.bytes];

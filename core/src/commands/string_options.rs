@@ -9,7 +9,7 @@ use crate::text::number::integer;
 
 /// The unit of an expiry option, and whether it is relative or absolute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Time {
+pub enum ExpiryFormat {
     /// EX
     InSeconds,
     /// PX
@@ -20,13 +20,13 @@ pub enum Time {
     AtMilliseconds,
 }
 
-impl Time {
-    fn of_word(word: &[u8]) -> Option<Time> {
-        const WORDS: [(&[u8], Time); 4] = [
-            (b"EX", Time::InSeconds),
-            (b"PX", Time::InMilliseconds),
-            (b"EXAT", Time::AtSeconds),
-            (b"PXAT", Time::AtMilliseconds),
+impl ExpiryFormat {
+    fn of_word(word: &[u8]) -> Option<ExpiryFormat> {
+        const WORDS: [(&[u8], ExpiryFormat); 4] = [
+            (b"EX", ExpiryFormat::InSeconds),
+            (b"PX", ExpiryFormat::InMilliseconds),
+            (b"EXAT", ExpiryFormat::AtSeconds),
+            (b"PXAT", ExpiryFormat::AtMilliseconds),
         ];
         WORDS.iter().find(|(known, _)| word.eq_ignore_ascii_case(known)).map(|(_, time)| *time)
     }
@@ -34,17 +34,17 @@ impl Time {
 
 /// Parses an expiry argument and returns the Unix time in milliseconds. Fails if it is not an
 /// integer, is not positive, or overflows an `i64`. `command` is the name for the error message.
-pub fn deadline(text: &[u8], time: Time, now: i64, command: &str) -> Result<i64, Error> {
+pub fn deadline(text: &[u8], time: ExpiryFormat, now: i64, command: &str) -> Result<i64, Error> {
     let number = integer(text)?;
     let milliseconds = match time {
-        Time::InSeconds | Time::AtSeconds => number.checked_mul(1000),
-        Time::InMilliseconds | Time::AtMilliseconds => Some(number),
+        ExpiryFormat::InSeconds | ExpiryFormat::AtSeconds => number.checked_mul(1000),
+        ExpiryFormat::InMilliseconds | ExpiryFormat::AtMilliseconds => Some(number),
     };
     let since_epoch = match time {
-        Time::InSeconds | Time::InMilliseconds => {
+        ExpiryFormat::InSeconds | ExpiryFormat::InMilliseconds => {
             milliseconds.and_then(|milliseconds| milliseconds.checked_add(now))
         }
-        Time::AtSeconds | Time::AtMilliseconds => milliseconds,
+        ExpiryFormat::AtSeconds | ExpiryFormat::AtMilliseconds => milliseconds,
     };
     match since_epoch {
         Some(at) if number > 0 => Ok(at),
@@ -56,7 +56,7 @@ pub fn deadline(text: &[u8], time: Time, now: i64, command: &str) -> Result<i64,
 /// invalid number.
 #[derive(Clone, Copy, Debug)]
 pub struct TimeOption<'a> {
-    time: Time,
+    time: ExpiryFormat,
     text: &'a [u8],
 }
 
@@ -73,7 +73,7 @@ fn take_time<'a>(
     words: &mut impl Iterator<Item = &'a [u8]>,
     earlier: Option<TimeOption>,
 ) -> Result<TimeOption<'a>, Error> {
-    let time = Time::of_word(word).ok_or(Error::SYNTAX)?;
+    let time = ExpiryFormat::of_word(word).ok_or(Error::SYNTAX)?;
     if earlier.is_some_and(|earlier| earlier.time != time) {
         return Err(Error::SYNTAX);
     }

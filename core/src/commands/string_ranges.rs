@@ -2,7 +2,7 @@
 
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keyspace::notify::Classes;
+use crate::keyspace::notify::EventClasses;
 use crate::resp::args::Args;
 use crate::store::Expiry;
 use crate::text::number::integer;
@@ -27,12 +27,16 @@ pub fn getrange(cx: &mut Cx, args: &Args) -> CommandResult {
 pub(super) fn included(start: i64, end: i64, len: usize) -> Range<usize> {
     // Check for reversed negative bounds first, because clamping both to 0 would select one
     // element.
-    if start < 0 && end < 0 && start > end { 0..0 } else { included_if_crossed(start, end, len) }
+    if start < 0 && end < 0 && start > end {
+        0..0
+    } else {
+        inclusive_range_clamped(start, end, len)
+    }
 }
 
 /// Like [`included`], except that reversed bounds that both clamp to index 0 select the first
 /// element.
-pub(super) fn included_if_crossed(start: i64, end: i64, len: usize) -> Range<usize> {
+pub(super) fn inclusive_range_clamped(start: i64, end: i64, len: usize) -> Range<usize> {
     let from_end = |index: i64| {
         let index = if index < 0 { index.saturating_add(len as i64) } else { index };
         index.max(0) as usize
@@ -56,7 +60,7 @@ pub fn setrange(cx: &mut Cx, args: &Args) -> CommandResult {
     let end = offset + value.len();
     let len = old_len.max(end);
     cx.keys.string_mut(&key, len)[offset..end].copy_from_slice(value);
-    cx.keys.changed(&key, Classes::STRING, "setrange");
+    cx.keys.changed(&key, EventClasses::STRING, "setrange");
     cx.keys.effect_verbatim(args);
     cx.reply.int(len as i64);
     Ok(())
@@ -78,7 +82,7 @@ pub fn append(cx: &mut Cx, args: &Args) -> CommandResult {
             len
         }
     };
-    cx.keys.changed(&key, Classes::STRING, "append");
+    cx.keys.changed(&key, EventClasses::STRING, "append");
     cx.keys.effect_verbatim(args);
     cx.reply.int(len as i64);
     Ok(())

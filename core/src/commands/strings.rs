@@ -3,10 +3,10 @@
 //! Replies, keyspace events and propagated commands follow the redis.io command reference, and were
 //! checked against redis-server 7.0.15.
 
-use super::string_options::{Comparison, GetexOptions, SetOptions, Time, deadline};
+use super::string_options::{Comparison, ExpiryFormat, GetexOptions, SetOptions, deadline};
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keyspace::notify::Classes;
+use crate::keyspace::notify::EventClasses;
 use crate::resp::Reply;
 use crate::resp::args::Args;
 use crate::store::{Expiry, Key, StringValue};
@@ -27,7 +27,7 @@ pub fn set(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     if args.len() == 3 {
         cx.keys.set(&key, args.at(2), Expiry::Clear);
-        cx.keys.changed(&key, Classes::STRING, "set");
+        cx.keys.changed(&key, EventClasses::STRING, "set");
         cx.keys.effect_verbatim(args);
         cx.reply.ok();
         return Ok(());
@@ -68,7 +68,7 @@ fn set_until(cx: &mut Cx, key: &Key, value: &[u8], expire_at: Option<i64>, keep_
         Some(at) => set_expiring(cx, key, value, at),
         None if keep_ttl => {
             cx.keys.set(key, value, Expiry::Keep);
-            cx.keys.changed(key, Classes::STRING, "set");
+            cx.keys.changed(key, EventClasses::STRING, "set");
             cx.keys.effect(&[b"SET", key.bytes, value, b"KEEPTTL"]);
         }
         None => set_plain(cx, key, value),
@@ -78,7 +78,7 @@ fn set_until(cx: &mut Cx, key: &Key, value: &[u8], expire_at: Option<i64>, keep_
 /// Sets a value without an expiry, and propagates a plain SET.
 fn set_plain(cx: &mut Cx, key: &Key, value: &[u8]) {
     cx.keys.set(key, value, Expiry::Clear);
-    cx.keys.changed(key, Classes::STRING, "set");
+    cx.keys.changed(key, EventClasses::STRING, "set");
     cx.keys.effect(&[b"SET", key.bytes, value]);
 }
 
@@ -86,8 +86,8 @@ fn set_plain(cx: &mut Cx, key: &Key, value: &[u8]) {
 /// time is in the past, and then expires on its next access.
 fn set_expiring(cx: &mut Cx, key: &Key, value: &[u8], expire_at: i64) {
     cx.keys.set(key, value, Expiry::At(expire_at));
-    cx.keys.changed(key, Classes::STRING, "set");
-    cx.keys.notify(key, Classes::GENERIC, "expire");
+    cx.keys.changed(key, EventClasses::STRING, "set");
+    cx.keys.notify(key, EventClasses::GENERIC, "expire");
     let mut digits = itoa::Buffer::new();
     let digits = digits.format(expire_at).as_bytes();
     cx.keys.effect(&[b"SET", key.bytes, value, b"PXAT", digits]);
@@ -106,17 +106,17 @@ pub fn setnx(cx: &mut Cx, args: &Args) -> CommandResult {
 
 /// Implements `SETEX key seconds value`.
 pub fn setex(cx: &mut Cx, args: &Args) -> CommandResult {
-    let expire_at = deadline(args.at(2), Time::InSeconds, cx.keys.now, "setex")?;
-    set_for_a_time(cx, args, expire_at)
+    let expire_at = deadline(args.at(2), ExpiryFormat::InSeconds, cx.keys.now, "setex")?;
+    set_with_ttl(cx, args, expire_at)
 }
 
 /// Implements `PSETEX key milliseconds value`.
 pub fn psetex(cx: &mut Cx, args: &Args) -> CommandResult {
-    let expire_at = deadline(args.at(2), Time::InMilliseconds, cx.keys.now, "psetex")?;
-    set_for_a_time(cx, args, expire_at)
+    let expire_at = deadline(args.at(2), ExpiryFormat::InMilliseconds, cx.keys.now, "psetex")?;
+    set_with_ttl(cx, args, expire_at)
 }
 
-fn set_for_a_time(cx: &mut Cx, args: &Args, expire_at: i64) -> CommandResult {
+fn set_with_ttl(cx: &mut Cx, args: &Args, expire_at: i64) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     set_expiring(cx, &key, args.at(3), expire_at);
     cx.reply.ok();
@@ -136,7 +136,7 @@ pub fn getdel(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     if reply_current(cx, &key)? {
         cx.keys.remove(&key);
-        cx.keys.changed(&key, Classes::GENERIC, "del");
+        cx.keys.changed(&key, EventClasses::GENERIC, "del");
         cx.keys.effect_removed(&key, false);
     }
     Ok(())
@@ -162,12 +162,12 @@ pub fn getex(cx: &mut Cx, args: &Args) -> CommandResult {
         Some(at) if cx.keys.is_past(at) => {
             let lazy = cx.keys.shard.settings.lazyfree_lazy_expire;
             cx.keys.remove(&key);
-            cx.keys.changed(&key, Classes::GENERIC, "del");
+            cx.keys.changed(&key, EventClasses::GENERIC, "del");
             cx.keys.effect_removed(&key, lazy);
         }
         Some(at) => {
             cx.keys.set_expiry(&key, Some(at));
-            cx.keys.changed(&key, Classes::GENERIC, "expire");
+            cx.keys.changed(&key, EventClasses::GENERIC, "expire");
             let mut digits = itoa::Buffer::new();
             let digits = digits.format(at).as_bytes();
             cx.keys.effect(&[b"PEXPIREAT", key.bytes, digits]);
@@ -176,7 +176,7 @@ pub fn getex(cx: &mut Cx, args: &Args) -> CommandResult {
             let expires = cx.keys.peek(&key).is_some_and(|entry| entry.expire_at().is_some());
             if expires {
                 cx.keys.set_expiry(&key, None);
-                cx.keys.changed(&key, Classes::GENERIC, "persist");
+                cx.keys.changed(&key, EventClasses::GENERIC, "persist");
                 cx.keys.effect(&[b"PERSIST", key.bytes]);
             }
         }
@@ -279,7 +279,7 @@ pub fn delifeq(cx: &mut Cx, args: &Args) -> CommandResult {
     let holds = Comparison::Equal.holds(cx.keys.read_string(&key)?, args.at(2))?;
     if holds {
         cx.keys.remove(&key);
-        cx.keys.changed(&key, Classes::GENERIC, "del");
+        cx.keys.changed(&key, EventClasses::GENERIC, "del");
         cx.keys.effect_removed(&key, false);
     }
     cx.reply.int(holds.into());
@@ -290,7 +290,7 @@ fn set_pairs(cx: &mut Cx, args: &Args) {
     for at in (1..args.len()).step_by(2) {
         let key = cx.keys.key(args.at(at));
         cx.keys.set(&key, args.at(at + 1), Expiry::Clear);
-        cx.keys.changed(&key, Classes::STRING, "set");
+        cx.keys.changed(&key, EventClasses::STRING, "set");
     }
     cx.keys.effect_verbatim(args);
 }

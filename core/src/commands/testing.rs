@@ -9,8 +9,8 @@ use crate::commands::context::Cx;
 use crate::error::Error;
 use crate::keyspace::digest;
 use crate::keyspace::keys::{Caller, Keys};
-use crate::keyspace::notify::Classes;
-use crate::keyspace::shard::Shard;
+use crate::keyspace::notify::EventClasses;
+use crate::keyspace::view::Keyspace;
 use crate::resp::args::OwnedArgs;
 use crate::resp::{Protocol, Reply};
 use crate::store::{EntryRef, Hasher};
@@ -21,7 +21,7 @@ pub const NOW: i64 = 1_700_000_000_000;
 
 /// A keyspace with four databases, together with the state of a test client and its clock.
 pub struct TestShard {
-    pub shard: Shard,
+    pub shard: Keyspace,
     pub database: usize,
     pub now: i64,
     pub protocol: Protocol,
@@ -30,7 +30,7 @@ pub struct TestShard {
 
 impl Default for TestShard {
     fn default() -> Self {
-        let mut shard = Shard::new(Hasher::new([1, 2, 3, 4]), 4, 1);
+        let mut shard = Keyspace::new(Hasher::new([1, 2, 3, 4]), 4, 1);
         shard.effects.enabled = true;
         TestShard {
             shard,
@@ -46,7 +46,7 @@ impl TestShard {
     /// Creates a harness with the keyspace event classes in `letters` enabled.
     pub fn with_events(letters: &str) -> Self {
         let mut test = TestShard::default();
-        test.shard.settings.notify = Classes::parse(letters).expect("classes");
+        test.shard.settings.notify = EventClasses::parse(letters).expect("classes");
         test
     }
 

@@ -2,7 +2,7 @@
 
 use crate::commands::object::reference_count;
 use crate::keyspace::keys::{Caller, Keys};
-use crate::keyspace::shard::Shard;
+use crate::keyspace::view::Keyspace;
 use crate::maintenance::eviction;
 use crate::rdb::{Format, dump, value};
 use crate::slot::Slot;
@@ -11,7 +11,7 @@ use std::ops::Range;
 
 /// Returns the reply to DEBUG OBJECT, or `None` if the key does not exist. Includes expired keys
 /// that are still stored, and does not update the access time.
-pub fn object_line(shard: &Shard, database: usize, now: i64, key: &[u8]) -> Option<String> {
+pub fn object_line(shard: &Keyspace, database: usize, now: i64, key: &[u8]) -> Option<String> {
     let entry = shard.databases[database].get(&shard.hasher.key(key))?;
     Some(format!(
         "Value at:{:p} refcount:{} encoding:{} serializedlength:{} lru:{} lru_seconds_idle:{}",
@@ -36,7 +36,7 @@ fn serialized_bytes(entry: &EntryRef) -> usize {
 /// `owns` rejects its slot. The value is `value:n`, truncated or zero-padded to `value_bytes`
 /// unless that is 0. Nothing is propagated.
 pub fn populate(
-    shard: &mut Shard,
+    shard: &mut Keyspace,
     database: usize,
     now: i64,
     numbers: Range<u64>,
@@ -88,7 +88,7 @@ impl DatabaseMemory {
 }
 
 /// Returns the memory use of this worker's stripes, with one element per database.
-pub fn memory_part(shard: &Shard) -> Vec<DatabaseMemory> {
+pub fn memory_part(shard: &Keyspace) -> Vec<DatabaseMemory> {
     let of_database = |database: &crate::store::Database| DatabaseMemory {
         keys: database.len(),
         expiring_keys: database.expiring_len(),
@@ -103,11 +103,11 @@ mod tests {
     use super::*;
     use crate::store::Hasher;
 
-    fn shard() -> Shard {
-        Shard::new(Hasher::new([1, 2, 3, 4]), 2, 7)
+    fn shard() -> Keyspace {
+        Keyspace::new(Hasher::new([1, 2, 3, 4]), 2, 7)
     }
 
-    fn value(shard: &Shard, key: &str) -> Option<Vec<u8>> {
+    fn value(shard: &Keyspace, key: &str) -> Option<Vec<u8>> {
         let entry = shard.databases[1].get(&shard.hasher.key(key.as_bytes()))?;
         Some(entry.string().unwrap().to_vec())
     }

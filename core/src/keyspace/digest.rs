@@ -4,8 +4,8 @@
 //! server. An entry's digest chains its key, type and value with [`mix`]. The digests of a
 //! database's entries are XORed, so neither their order nor their owner matters. Each database
 //! number, however, is mixed into the result of all earlier databases. Each worker therefore
-//! returns one XOR per database ([`Partial`]), and the node chains the combined values
-//! ([`Partial::finish`]).
+//! returns one XOR per database ([`PartialDigest`]), and the node chains the combined values
+//! ([`PartialDigest::finish`]).
 //!
 //! Expired entries that are still stored are included, as in Redis.
 
@@ -15,7 +15,7 @@ mod set;
 mod sorted_set;
 mod stream;
 
-use crate::keyspace::shard::Shard;
+use crate::keyspace::view::Keyspace;
 use crate::store::{EntryRef, Packing, Type, Value};
 use sha1::{Digest as _, Sha1};
 
@@ -24,13 +24,13 @@ pub type Digest = [u8; 20];
 
 /// The XOR of the digests of one worker's entries, for each non-empty database.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Partial {
+pub struct PartialDigest {
     databases: Vec<Option<Digest>>,
 }
 
-impl Partial {
+impl PartialDigest {
     /// Merges another worker's partial digest into this one.
-    pub fn combine(&mut self, other: &Partial) {
+    pub fn combine(&mut self, other: &PartialDigest) {
         if self.databases.len() < other.databases.len() {
             self.databases.resize(other.databases.len(), None);
         }
@@ -56,7 +56,7 @@ impl Partial {
 
 /// Computes one worker's part of DEBUG DIGEST, over the keys that `counts` accepts. Costs a few
 /// SHA-1 hashes per entry, and does not yield.
-pub fn partial(shard: &Shard, counts: impl Fn(&[u8]) -> bool) -> Partial {
+pub fn partial(shard: &Keyspace, counts: impl Fn(&[u8]) -> bool) -> PartialDigest {
     let of_database = |database: &crate::store::Database| {
         let mut sum = None;
         database.for_each(|entry| {
@@ -70,7 +70,7 @@ pub fn partial(shard: &Shard, counts: impl Fn(&[u8]) -> bool) -> Partial {
         });
         sum
     };
-    Partial { databases: shard.databases.iter().map(of_database).collect() }
+    PartialDigest { databases: shard.databases.iter().map(of_database).collect() }
 }
 
 /// Computes DEBUG DIGEST-VALUE of one key. It covers the type, the value and whether there is a
@@ -141,24 +141,24 @@ mod tests {
     use super::*;
     use crate::store::{Expiry, Hasher};
 
-    fn shards(count: usize) -> Vec<Shard> {
-        (0..count).map(|_| Shard::new(Hasher::new([1, 2, 3, 4]), 16, 7)).collect()
+    fn shards(count: usize) -> Vec<Keyspace> {
+        (0..count).map(|_| Keyspace::new(Hasher::new([1, 2, 3, 4]), 16, 7)).collect()
     }
 
-    fn set(shards: &mut [Shard], database: usize, key: &str, value: &str, expiry: Expiry) {
+    fn set(shards: &mut [Keyspace], database: usize, key: &str, value: &str, expiry: Expiry) {
         let count = shards.len();
         let key = shards[0].hasher.key(key.as_bytes());
         let owner = &mut shards[key.slot.shard(count)];
         owner.databases[database].set_string(&key, value.as_bytes(), expiry, 0);
     }
 
-    fn whole(shards: &[Shard]) -> String {
-        let mut sum = Partial::default();
+    fn whole(shards: &[Keyspace]) -> String {
+        let mut sum = PartialDigest::default();
         shards.iter().for_each(|shard| sum.combine(&partial(shard, |_| true)));
         hex(&sum.finish())
     }
 
-    fn value_digest(shards: &[Shard], key: &str) -> String {
+    fn value_digest(shards: &[Keyspace], key: &str) -> String {
         let key = shards[0].hasher.key(key.as_bytes());
         hex(&of_value(shards[key.slot.shard(shards.len())].databases[0].get(&key)))
     }

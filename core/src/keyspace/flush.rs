@@ -6,22 +6,22 @@
 use crate::clients::waiters::WaitedKey;
 use crate::clients::watch::Presence;
 use crate::keyspace::keys::presence;
-use crate::keyspace::shard::Shard;
-use crate::store::{Cursor, Database, Detached};
+use crate::keyspace::view::Keyspace;
+use crate::store::{Cursor, Database, DetachedTables};
 
 /// Empties a database and returns its old contents. Dropping them frees everything at once;
-/// [`Detached::drop_some`] frees incrementally. Every removed key counts as a change and
+/// [`DetachedTables::drop_some`] frees incrementally. Every removed key counts as a change and
 /// invalidates any WATCH on it.
-pub fn flush_database(shard: &mut Shard, database: usize, now: i64) -> Detached {
+pub fn flush_database(shard: &mut Keyspace, database: usize, now: i64) -> DetachedTables {
     invalidate_all(shard);
     empty(shard, database, now)
 }
 
-fn empty(shard: &mut Shard, database: usize, now: i64) -> Detached {
-    let Shard { databases, hasher, .. } = &*shard;
+fn empty(shard: &mut Keyspace, database: usize, now: i64) -> DetachedTables {
+    let Keyspace { databases, hasher, .. } = &*shard;
     let change =
         |key: &[u8]| (presence(&databases[database], &hasher.key(key), now), Presence::Absent);
-    let waited = tell_followers(shard, database, change);
+    let waited = notify_followers(shard, database, change);
     let (removed, detached) = shard.databases[database].clear();
     touch(shard, waited);
     shard.stats.dirty += removed as u64;
@@ -29,7 +29,7 @@ fn empty(shard: &mut Shard, database: usize, now: i64) -> Detached {
 }
 
 /// Empties all databases.
-pub fn flush_all(shard: &mut Shard, now: i64) -> Vec<Detached> {
+pub fn flush_all(shard: &mut Keyspace, now: i64) -> Vec<DetachedTables> {
     invalidate_all(shard);
     let filled =
         (0..shard.databases.len()).filter(|&database| !shard.databases[database].is_empty());
@@ -39,12 +39,16 @@ pub fn flush_all(shard: &mut Shard, now: i64) -> Vec<Detached> {
 
 /// Replaces all data with the loaded `databases`, and returns the old contents like [`flush_all`].
 /// Invalidates any WATCH on a key that exists in the old or the new data.
-pub fn replace_all(shard: &mut Shard, databases: Vec<Database>, now: i64) -> Vec<Detached> {
+pub fn replace_all(
+    shard: &mut Keyspace,
+    databases: Vec<Database>,
+    now: i64,
+) -> Vec<DetachedTables> {
     let old = flush_all(shard, now);
     for (index, database) in databases.iter().enumerate() {
         let hasher = &shard.hasher;
         let change = |key: &[u8]| (Presence::Absent, presence(database, &hasher.key(key), now));
-        tell_followers(shard, index, change);
+        notify_followers(shard, index, change);
     }
     for (own, loaded) in shard.databases.iter_mut().zip(databases) {
         own.replace(loaded);
@@ -55,19 +59,19 @@ pub fn replace_all(shard: &mut Shard, databases: Vec<Database>, now: i64) -> Vec
 
 /// Swaps two databases, and invalidates any WATCH on a key that exists in either. The node counts
 /// the change, once for all workers.
-pub fn swap_databases(shard: &mut Shard, one: usize, other: usize, now: i64) {
+pub fn swap_databases(shard: &mut Keyspace, one: usize, other: usize, now: i64) {
     if one == other {
         return;
     }
     invalidate_all(shard);
     let mut waited = Vec::new();
     for (before, after) in [(one, other), (other, one)] {
-        let Shard { databases, hasher, .. } = &*shard;
+        let Keyspace { databases, hasher, .. } = &*shard;
         let change = |key: &[u8]| {
             let key = hasher.key(key);
             (presence(&databases[before], &key, now), presence(&databases[after], &key, now))
         };
-        waited.extend(tell_followers(shard, before, change));
+        waited.extend(notify_followers(shard, before, change));
     }
     let pair = shard.databases.get_disjoint_mut([one, other]);
     let [one_of_them, its_partner] = pair.expect("two distinct, valid database indexes");
@@ -77,7 +81,7 @@ pub fn swap_databases(shard: &mut Shard, one: usize, other: usize, now: i64) {
 
 /// Tells tracking clients to flush their caches, for all databases. Only the owner of stripe 0
 /// sends the message, so that it is sent once.
-fn invalidate_all(shard: &mut Shard) {
+fn invalidate_all(shard: &mut Keyspace) {
     if shard.own.has(0) {
         shard.tracking.invalidate_all();
     }
@@ -85,8 +89,8 @@ fn invalidate_all(shard: &mut Shard) {
 
 /// Notifies clients that watch or are blocked on keys of a database. Returns the keys that have
 /// blocked clients.
-fn tell_followers(
-    shard: &Shard,
+fn notify_followers(
+    shard: &Keyspace,
     database: usize,
     change: impl Fn(&[u8]) -> (Presence, Presence),
 ) -> Vec<WaitedKey> {
@@ -97,7 +101,7 @@ fn tell_followers(
     blocks.flat_map(|block| shard.followers.touch_all(database, block, &change)).collect()
 }
 
-fn touch(shard: &mut Shard, waited: Vec<WaitedKey>) {
+fn touch(shard: &mut Keyspace, waited: Vec<WaitedKey>) {
     waited.iter().for_each(|(database, key)| shard.note_touched(*database, key));
 }
 
@@ -111,8 +115,8 @@ mod tests {
 
     const WATCHER: Watcher = Watcher(1);
 
-    fn shard_with(entries: &[(usize, &str)]) -> Shard {
-        let mut shard = Shard::new(Hasher::new([1, 2, 3, 4]), 16, 7);
+    fn shard_with(entries: &[(usize, &str)]) -> Keyspace {
+        let mut shard = Keyspace::new(Hasher::new([1, 2, 3, 4]), 16, 7);
         for &(database, key) in entries {
             let key = shard.hasher.key(key.as_bytes());
             shard.databases[database].set_string(&key, b"v", Expiry::Clear, 0);
@@ -122,9 +126,9 @@ mod tests {
 
     #[track_caller]
     fn check_spoiled(
-        shard: &mut Shard,
+        shard: &mut Keyspace,
         watched: (usize, &str),
-        change: impl Fn(&mut Shard),
+        change: impl Fn(&mut Keyspace),
         spoiled: bool,
     ) {
         let (followers, all) = (shard.followers.clone(), NumberSet::all(BLOCKS));
@@ -147,7 +151,7 @@ mod tests {
 
     #[test]
     fn flush_invalidates_watches_on_existing_keys() {
-        let flush = |shard: &mut Shard| drop(flush_database(shard, 0, 0));
+        let flush = |shard: &mut Keyspace| drop(flush_database(shard, 0, 0));
         check_spoiled(&mut shard_with(&[(0, "a")]), (0, "a"), flush, true);
         check_spoiled(&mut shard_with(&[(0, "a")]), (0, "absent"), flush, false);
         check_spoiled(&mut shard_with(&[(0, "a"), (1, "a")]), (1, "a"), flush, false);
@@ -155,7 +159,7 @@ mod tests {
 
     #[test]
     fn load_invalidates_watches_on_old_and_new_keys() {
-        let load = |shard: &mut Shard| {
+        let load = |shard: &mut Keyspace| {
             let loaded = shard_with(&[(0, "new"), (1, "b")]).databases;
             assert_eq!(replace_all(shard, loaded, 0).len(), 2);
             assert_eq!((shard.databases[0].len(), shard.databases[1].len()), (1, 1));
@@ -170,7 +174,7 @@ mod tests {
 
     #[test]
     fn swap_invalidates_watches_on_keys_in_either_database() {
-        let swap = |shard: &mut Shard| swap_databases(shard, 0, 1, 0);
+        let swap = |shard: &mut Keyspace| swap_databases(shard, 0, 1, 0);
         let shard = || shard_with(&[(0, "a"), (1, "b"), (2, "c")]);
         check_spoiled(&mut shard(), (0, "a"), swap, true);
         check_spoiled(&mut shard(), (0, "b"), swap, true);

@@ -8,14 +8,14 @@
 use crate::clients::watch::Presence;
 use crate::collections::Growth;
 use crate::error::Error;
-use crate::keyspace::notify::{Classes, KeyEvent};
-use crate::keyspace::shard::Shard;
+use crate::keyspace::notify::{EventClasses, KeyEvent};
+use crate::keyspace::view::Keyspace;
 use crate::maintenance::eviction;
 use crate::propagation::recreate;
 use crate::resp::args::Args;
 use crate::store::{
-    Collection, Database, EntryRef, Expiry, Found, Hasher, Key, LargeValue, OldAccess, OwnedEntry,
-    Packing, Previous, StringValue, Type, Value,
+    Collection, Database, EntryLocation, EntryRef, Expiry, Hasher, Key, LargeValue, OldAccess,
+    OwnedEntry, Packing, PreviousKeyState, StringValue, Type, Value,
 };
 use crate::tracking::TrackerId;
 
@@ -55,7 +55,7 @@ impl Caller {
 
 /// The outcome of [`Keys::edit`].
 #[derive(Clone, Copy, Debug)]
-pub struct Edited<R> {
+pub struct EditOutcome<R> {
     pub result: R,
     /// The edit left the collection empty, so the key was removed.
     pub removed: bool,
@@ -63,14 +63,14 @@ pub struct Edited<R> {
 
 /// The initial representation of a newly created collection.
 #[derive(Clone, Copy, Debug)]
-pub enum New {
+pub enum NewCollection {
     Packed(Packing),
     Stream,
 }
 
 /// A command's access to keys: the worker's view, the selected database and the current time.
 pub struct Keys<'a> {
-    pub shard: &'a mut Shard,
+    pub shard: &'a mut Keyspace,
     pub database: usize,
     /// Milliseconds since the Unix epoch. Constant during a command or transaction.
     pub now: i64,
@@ -103,7 +103,7 @@ impl<'a> Keys<'a> {
     pub fn read(&mut self, key: &Key) -> Option<EntryRef<'_>> {
         let Some(found) = self.find_to_read(key) else {
             self.shard.stats.keyspace_misses += 1;
-            self.notify(key, Classes::KEY_MISS, "keymiss");
+            self.notify(key, EventClasses::KEY_MISS, "keymiss");
             return None;
         };
         self.shard.stats.keyspace_hits += 1;
@@ -112,8 +112,8 @@ impl<'a> Keys<'a> {
 
     /// Returns the entry at `found` after updating its access clock.
     #[inline(always)]
-    fn use_entry(&mut self, key: &Key, found: Found) -> EntryRef<'_> {
-        let Shard { databases, settings, random, counted_uses, .. } = &mut *self.shard;
+    fn use_entry(&mut self, key: &Key, found: EntryLocation) -> EntryRef<'_> {
+        let Keyspace { databases, settings, random, counted_uses, .. } = &mut *self.shard;
         let entry = databases[self.database].entry(found);
         if !self.caller.no_touch {
             let is_first_use = || counted_uses.insert(key);
@@ -128,7 +128,7 @@ impl<'a> Keys<'a> {
     pub fn inspect(&mut self, key: &Key) -> Option<EntryRef<'_>> {
         let found = self.find_to_read(key);
         if found.is_none() {
-            self.notify(key, Classes::KEY_MISS, "keymiss");
+            self.notify(key, EventClasses::KEY_MISS, "keymiss");
         }
         self.count_inspected(found)
     }
@@ -141,7 +141,7 @@ impl<'a> Keys<'a> {
     }
 
     #[inline]
-    fn count_inspected(&mut self, found: Option<Found>) -> Option<EntryRef<'_>> {
+    fn count_inspected(&mut self, found: Option<EntryLocation>) -> Option<EntryRef<'_>> {
         let stats = &mut self.shard.stats;
         match found {
             Some(_) => stats.keyspace_hits += 1,
@@ -175,14 +175,14 @@ impl<'a> Keys<'a> {
     /// Finds a key for reading. On a replica, while writes are paused and in import mode, an
     /// expired key is hidden but not deleted.
     #[inline]
-    fn find_to_read(&mut self, key: &Key) -> Option<Found> {
+    fn find_to_read(&mut self, key: &Key) -> Option<EntryLocation> {
         self.find(key, self.shard.settings.keeps_expired())
     }
 
     /// Finds the entry of a key, if it is visible to the caller. An expired key is deleted unless
     /// `keeps` is set.
     #[inline]
-    fn find(&mut self, key: &Key, keeps: bool) -> Option<Found> {
+    fn find(&mut self, key: &Key, keeps: bool) -> Option<EntryLocation> {
         let (found, entry) = self.shard.databases[self.database].find(key)?;
         if entry.expire_at().is_some_and(|at| self.now > at) {
             return self.find_expired(key, found, keeps);
@@ -193,7 +193,12 @@ impl<'a> Keys<'a> {
     /// Handles a lookup that found an expired key. Writes delete the key even on a writable
     /// replica, so that a client's write does not inherit the old value or TTL.
     #[cold]
-    fn find_expired(&mut self, key: &Key, found: Found, keeps: bool) -> Option<Found> {
+    fn find_expired(
+        &mut self,
+        key: &Key,
+        found: EntryLocation,
+        keeps: bool,
+    ) -> Option<EntryLocation> {
         if keeps || self.caller.sees_expired() {
             return self.caller.sees_expired().then_some(found);
         }
@@ -243,10 +248,10 @@ impl<'a> Keys<'a> {
         key: &Key,
         value_type: Type,
         f: impl FnOnce(&mut OwnedEntry, &Hasher) -> R,
-    ) -> Result<Option<Edited<R>>, Error> {
+    ) -> Result<Option<EditOutcome<R>>, Error> {
         self.drop_if_expired(key);
         let (now, caller) = (self.now, self.caller);
-        let Shard { databases, settings, random, counted_uses, .. } = &mut *self.shard;
+        let Keyspace { databases, settings, random, counted_uses, .. } = &mut *self.shard;
         let edited = databases[self.database].edit(key, |entry, hasher| {
             let seen = entry.get();
             if is_hidden(&seen, now, caller) {
@@ -261,7 +266,7 @@ impl<'a> Keys<'a> {
                 seen.set_access(eviction::renewed(access, settings, random, now, is_first_use));
             }
             let result = f(entry, hasher);
-            Ok(Some(Edited { result, removed: entry.get().value().is_to_be_removed() }))
+            Ok(Some(EditOutcome { result, removed: entry.get().value().is_to_be_removed() }))
         });
         let edited = edited.unwrap_or(Ok(None))?;
         if edited.as_ref().is_some_and(|edited| edited.removed) {
@@ -288,13 +293,13 @@ impl<'a> Keys<'a> {
     pub fn edit_or_create<R>(
         &mut self,
         key: &Key,
-        new: New,
+        new: NewCollection,
         growth: Growth,
         f: impl FnOnce(&mut OwnedEntry, &Hasher) -> R,
-    ) -> Result<Edited<R>, Error> {
+    ) -> Result<EditOutcome<R>, Error> {
         let value_type = match new {
-            New::Packed(packing) => packing.value_type(),
-            New::Stream => Type::Stream,
+            NewCollection::Packed(packing) => packing.value_type(),
+            NewCollection::Stream => Type::Stream,
         };
         // The collection usually exists, and then one lookup is enough.
         let mut f = Some(f);
@@ -303,20 +308,22 @@ impl<'a> Keys<'a> {
             limits.check_room(entry.get().value().arena_bytes(), growth)?;
             Ok(f.take().expect("the closure runs only once")(entry, hasher))
         };
-        if let Some(Edited { result, removed }) = self.edit(key, value_type, &mut run)? {
-            return result.map(|result| Edited { result, removed });
+        if let Some(EditOutcome { result, removed }) = self.edit(key, value_type, &mut run)? {
+            return result.map(|result| EditOutcome { result, removed });
         }
         limits.check_room(0, growth)?;
         self.create(
             key,
             match new {
-                New::Packed(packing) => Collection::Packed(packing, packing.empty().to_vec()),
-                New::Stream => Collection::Large(LargeValue::Stream(Box::default())),
+                NewCollection::Packed(packing) => {
+                    Collection::Packed(packing, packing.empty().to_vec())
+                }
+                NewCollection::Stream => Collection::Large(LargeValue::Stream(Box::default())),
             },
         );
         let created =
             self.edit(key, value_type, &mut run)?.expect("the collection was just created");
-        created.result.map(|result| Edited { result, removed: created.removed })
+        created.result.map(|result| EditOutcome { result, removed: created.removed })
     }
 
     /// Stores a new collection at `key`, for which [`Keys::edit`] has just returned `None`.
@@ -326,7 +333,7 @@ impl<'a> Keys<'a> {
         self.shard.counted_uses.insert(key);
         // This may overwrite an expired entry that a replica hides instead of deleting.
         self.shard.databases[self.database].insert(key, entry);
-        self.notify(key, Classes::NEW, "new");
+        self.notify(key, EventClasses::NEW, "new");
     }
 
     /// Stores a string, replacing any existing value. Overwriting a key counts as an access to it.
@@ -341,17 +348,17 @@ impl<'a> Keys<'a> {
             shard.databases[*database].set_string_with(key, value, expiry, |_| access, is_expired)
         };
         match previous {
-            Previous::Live => {}
-            Previous::Absent => self.notify(key, Classes::NEW, "new"),
-            Previous::Expired => self.set_over_expired(key, value, expiry),
+            PreviousKeyState::Live => {}
+            PreviousKeyState::Absent => self.notify(key, EventClasses::NEW, "new"),
+            PreviousKeyState::Expired => self.set_over_expired(key, value, expiry),
         }
     }
 
     /// The write of [`Keys::set`] when the new access clock depends on the old one.
     #[inline(never)]
-    fn set_keeping_history(&mut self, key: &Key, value: &[u8], expiry: Expiry) -> Previous {
+    fn set_keeping_history(&mut self, key: &Key, value: &[u8], expiry: Expiry) -> PreviousKeyState {
         let (now, caller) = (self.now, self.caller);
-        let Shard { databases, settings, random, counted_uses, .. } = &mut *self.shard;
+        let Keyspace { databases, settings, random, counted_uses, .. } = &mut *self.shard;
         let access = |old: OldAccess| match old.get() {
             None => eviction::first_access(settings, now),
             Some(old) if caller.no_touch => old,
@@ -365,7 +372,7 @@ impl<'a> Keys<'a> {
     fn set_over_expired(&mut self, key: &Key, value: &[u8], expiry: Expiry) {
         self.expire(key);
         self.set_keeping_history(key, value, expiry);
-        self.notify(key, Classes::NEW, "new");
+        self.notify(key, EventClasses::NEW, "new");
     }
 
     /// Stores a string as bytes, even if it looks like an integer. An existing key keeps its access
@@ -386,10 +393,10 @@ impl<'a> Keys<'a> {
     }
 
     fn notify_if_new(&mut self, key: &Key) {
-        if self.shard.settings.notify.has(Classes::NEW)
+        if self.shard.settings.notify.has(EventClasses::NEW)
             && self.shard.databases[self.database].get(key).is_none()
         {
-            self.notify(key, Classes::NEW, "new");
+            self.notify(key, EventClasses::NEW, "new");
         }
     }
 
@@ -399,7 +406,7 @@ impl<'a> Keys<'a> {
     pub fn string_mut(&mut self, key: &Key, len: usize) -> &mut [u8] {
         let access = eviction::first_access(&self.shard.settings, self.now);
         if self.visible(key).is_none() {
-            self.notify(key, Classes::NEW, "new");
+            self.notify(key, EventClasses::NEW, "new");
         }
         self.shard.databases[self.database].resize_string(key, len, access)
     }
@@ -434,13 +441,19 @@ impl<'a> Keys<'a> {
     /// Records that `key` was modified: counts the change, invalidates any WATCH and client caches,
     /// and emits the keyspace event.
     #[inline]
-    pub fn changed(&mut self, key: &Key, class: Classes, event: &'static str) {
+    pub fn changed(&mut self, key: &Key, class: EventClasses, event: &'static str) {
         self.changed_many(key, class, event, 1);
     }
 
     /// Like [`Keys::changed`], but adds `changes` to the count of changes.
     #[inline]
-    pub fn changed_many(&mut self, key: &Key, class: Classes, event: &'static str, changes: u64) {
+    pub fn changed_many(
+        &mut self,
+        key: &Key,
+        class: EventClasses,
+        event: &'static str,
+        changes: u64,
+    ) {
         self.shard.stats.dirty += changes;
         if self.shard.settings.is_replica {
             self.note_own_expiry(key);
@@ -462,7 +475,7 @@ impl<'a> Keys<'a> {
     pub fn touch(&mut self, key: &Key) {
         self.invalidate(key);
         if self.shard.followers.are_there() {
-            self.tell_followers(key);
+            self.notify_followers(key);
         }
     }
 
@@ -481,7 +494,7 @@ impl<'a> Keys<'a> {
     }
 
     #[cold]
-    fn tell_followers(&mut self, key: &Key) {
+    fn notify_followers(&mut self, key: &Key) {
         let presence = self.presence(key);
         if self.shard.followers.touch(self.database, key, presence) {
             self.shard.note_touched(self.database, key.bytes);
@@ -490,7 +503,7 @@ impl<'a> Keys<'a> {
 
     /// Emits a keyspace event if its class is enabled.
     #[inline]
-    pub fn notify(&mut self, key: &Key, class: Classes, event: &'static str) {
+    pub fn notify(&mut self, key: &Key, class: EventClasses, event: &'static str) {
         if self.shard.settings.notify.has(class) {
             self.shard.events.list.push(KeyEvent {
                 database: self.database,
@@ -515,7 +528,7 @@ impl<'a> Keys<'a> {
     /// Propagates the value that a command has just stored at `key`, or its absence, instead of the
     /// command. For options that older replicas do not know.
     pub fn effect_of_value(&mut self, key: &Key) {
-        let Shard { databases, effects, .. } = &mut *self.shard;
+        let Keyspace { databases, effects, .. } = &mut *self.shard;
         if !effects.enabled {
             return;
         }
@@ -585,7 +598,7 @@ impl<'a> Keys<'a> {
     pub fn expired(&mut self, key: &Key) {
         self.shard.stats.expired_keys += 1;
         self.touch_expired(key);
-        self.notify(key, Classes::EXPIRED, "expired");
+        self.notify(key, EventClasses::EXPIRED, "expired");
         self.effect_removed(key, self.shard.settings.lazyfree_lazy_expire);
     }
 }

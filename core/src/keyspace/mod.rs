@@ -6,5 +6,5 @@ pub mod flush;
 pub mod keys;
 pub mod notify;
 pub mod scan;
-pub mod shard;
 pub mod snapshot;
+pub mod view;

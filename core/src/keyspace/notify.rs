@@ -4,80 +4,80 @@
 
 /// A set of event classes, the letters of `notify-keyspace-events`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Classes(pub u32);
+pub struct EventClasses(pub u32);
 
-impl Classes {
-    pub const NONE: Classes = Classes(0);
+impl EventClasses {
+    pub const NONE: EventClasses = EventClasses(0);
     /// K: publish to `__keyspace@<db>__:<key>`.
-    pub const KEYSPACE: Classes = Classes(1 << 0);
+    pub const KEYSPACE: EventClasses = EventClasses(1 << 0);
     /// E: publish to `__keyevent@<db>__:<event>`.
-    pub const KEYEVENT: Classes = Classes(1 << 1);
-    pub const GENERIC: Classes = Classes(1 << 2);
-    pub const STRING: Classes = Classes(1 << 3);
-    pub const LIST: Classes = Classes(1 << 4);
-    pub const SET: Classes = Classes(1 << 5);
-    pub const HASH: Classes = Classes(1 << 6);
-    pub const ZSET: Classes = Classes(1 << 7);
-    pub const EXPIRED: Classes = Classes(1 << 8);
-    pub const EVICTED: Classes = Classes(1 << 9);
-    pub const STREAM: Classes = Classes(1 << 10);
-    pub const KEY_MISS: Classes = Classes(1 << 11);
-    pub const MODULE: Classes = Classes(1 << 13);
-    pub const NEW: Classes = Classes(1 << 14);
+    pub const KEYEVENT: EventClasses = EventClasses(1 << 1);
+    pub const GENERIC: EventClasses = EventClasses(1 << 2);
+    pub const STRING: EventClasses = EventClasses(1 << 3);
+    pub const LIST: EventClasses = EventClasses(1 << 4);
+    pub const SET: EventClasses = EventClasses(1 << 5);
+    pub const HASH: EventClasses = EventClasses(1 << 6);
+    pub const ZSET: EventClasses = EventClasses(1 << 7);
+    pub const EXPIRED: EventClasses = EventClasses(1 << 8);
+    pub const EVICTED: EventClasses = EventClasses(1 << 9);
+    pub const STREAM: EventClasses = EventClasses(1 << 10);
+    pub const KEY_MISS: EventClasses = EventClasses(1 << 11);
+    pub const MODULE: EventClasses = EventClasses(1 << 13);
+    pub const NEW: EventClasses = EventClasses(1 << 14);
 
     /// Each class with its letter, in the order CONFIG GET writes them.
-    const LETTERS: [(Classes, char); 14] = [
-        (Classes::GENERIC, 'g'),
-        (Classes::STRING, '$'),
-        (Classes::LIST, 'l'),
-        (Classes::SET, 's'),
-        (Classes::HASH, 'h'),
-        (Classes::ZSET, 'z'),
-        (Classes::EXPIRED, 'x'),
-        (Classes::EVICTED, 'e'),
-        (Classes::STREAM, 't'),
-        (Classes::MODULE, 'd'),
-        (Classes::NEW, 'n'),
-        (Classes::KEYSPACE, 'K'),
-        (Classes::KEYEVENT, 'E'),
-        (Classes::KEY_MISS, 'm'),
+    const LETTERS: [(EventClasses, char); 14] = [
+        (EventClasses::GENERIC, 'g'),
+        (EventClasses::STRING, '$'),
+        (EventClasses::LIST, 'l'),
+        (EventClasses::SET, 's'),
+        (EventClasses::HASH, 'h'),
+        (EventClasses::ZSET, 'z'),
+        (EventClasses::EXPIRED, 'x'),
+        (EventClasses::EVICTED, 'e'),
+        (EventClasses::STREAM, 't'),
+        (EventClasses::MODULE, 'd'),
+        (EventClasses::NEW, 'n'),
+        (EventClasses::KEYSPACE, 'K'),
+        (EventClasses::KEYEVENT, 'E'),
+        (EventClasses::KEY_MISS, 'm'),
     ];
 
     /// The classes that the letter `A` enables: all except key misses and new keys.
-    pub const ALL: Classes = Classes(
-        Classes::GENERIC.0
-            | Classes::STRING.0
-            | Classes::LIST.0
-            | Classes::SET.0
-            | Classes::HASH.0
-            | Classes::ZSET.0
-            | Classes::EXPIRED.0
-            | Classes::EVICTED.0
-            | Classes::STREAM.0
-            | Classes::MODULE.0,
+    pub const ALL: EventClasses = EventClasses(
+        EventClasses::GENERIC.0
+            | EventClasses::STRING.0
+            | EventClasses::LIST.0
+            | EventClasses::SET.0
+            | EventClasses::HASH.0
+            | EventClasses::ZSET.0
+            | EventClasses::EXPIRED.0
+            | EventClasses::EVICTED.0
+            | EventClasses::STREAM.0
+            | EventClasses::MODULE.0,
     );
 
-    pub fn has(self, class: Classes) -> bool {
+    pub fn has(self, class: EventClasses) -> bool {
         self.0 & class.0 != 0
     }
 
     /// Parses a `notify-keyspace-events` value. Returns `None` if it contains an unknown letter.
-    pub fn parse(letters: &str) -> Option<Classes> {
-        letters.chars().try_fold(Classes::NONE, |classes, letter| {
+    pub fn parse(letters: &str) -> Option<EventClasses> {
+        letters.chars().try_fold(EventClasses::NONE, |classes, letter| {
             let class = match letter {
-                'A' => Classes::ALL,
-                _ => Classes::LETTERS.iter().find(|(_, known)| *known == letter)?.0,
+                'A' => EventClasses::ALL,
+                _ => EventClasses::LETTERS.iter().find(|(_, known)| *known == letter)?.0,
             };
-            Some(Classes(classes.0 | class.0))
+            Some(EventClasses(classes.0 | class.0))
         })
     }
 
     /// Formats the set as a `notify-keyspace-events` value, using the alias `A` where possible.
     pub fn letters(self) -> String {
-        let all = self.0 & Classes::ALL.0 == Classes::ALL.0;
+        let all = self.0 & EventClasses::ALL.0 == EventClasses::ALL.0;
         let mut text = String::from(if all { "A" } else { "" });
-        for (class, letter) in Classes::LETTERS {
-            if self.has(class) && !(all && Classes::ALL.has(class)) {
+        for (class, letter) in EventClasses::LETTERS {
+            if self.has(class) && !(all && EventClasses::ALL.has(class)) {
                 text.push(letter);
             }
         }
@@ -113,8 +113,8 @@ mod tests {
             ("KEm", "KEm"),
             ("En", "nE"),
         ] {
-            assert_eq!(Classes::parse(given).unwrap().letters(), canonical, "{given}");
+            assert_eq!(EventClasses::parse(given).unwrap().letters(), canonical, "{given}");
         }
-        assert_eq!(Classes::parse("KEq"), None);
+        assert_eq!(EventClasses::parse("KEq"), None);
     }
 }

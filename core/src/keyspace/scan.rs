@@ -10,7 +10,7 @@
 use crate::clients::watch::Presence;
 use crate::error::Error;
 use crate::keyspace::keys::{Caller, Keys, presence};
-use crate::keyspace::shard::Shard;
+use crate::keyspace::view::Keyspace;
 use crate::resp::args::Args;
 use crate::slot::Slot;
 use crate::store::{Cursor, EntryRef};
@@ -27,12 +27,12 @@ pub struct ScanOptions {
     pub cursor: u64,
     /// The approximate number of keys to examine. At least 1.
     pub count: usize,
-    pub filter: Filter,
+    pub filter: ScanFilter,
 }
 
 /// Selects the keys that SCAN returns.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Filter {
+pub struct ScanFilter {
     /// The MATCH pattern. `None` matches all keys.
     pub pattern: Option<Vec<u8>>,
     /// The TYPE argument, in lowercase. An unknown type matches nothing.
@@ -50,7 +50,8 @@ impl ScanOptions {
     pub fn parse_with(args: &Args, lone: Option<&str>) -> Result<(ScanOptions, bool), Error> {
         let mut has_lone = false;
         let cursor = parse_cursor(args.at(1))?;
-        let mut options = ScanOptions { cursor, count: COUNT_DEFAULT, filter: Filter::default() };
+        let mut options =
+            ScanOptions { cursor, count: COUNT_DEFAULT, filter: ScanFilter::default() };
         let mut at = 2;
         while at < args.len() {
             if lone.is_some_and(|word| args.is(at, word)) {
@@ -95,7 +96,7 @@ pub(crate) fn parse_cursor(text: &[u8]) -> Result<u64, Error> {
     Ok(if negative { number.wrapping_neg() } else { number })
 }
 
-impl Filter {
+impl ScanFilter {
     fn shows(&self, entry: &EntryRef) -> bool {
         self.type_name.as_ref().is_none_or(|name| name == entry.type_name())
             && self
@@ -107,7 +108,7 @@ impl Filter {
 
 /// The state of one SCAN call as it moves from stripe to stripe.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Progress {
+pub struct ScanProgress {
     /// The position at which the scan continues.
     pub cursor: Cursor,
     /// The approximate number of keys that may still be examined.
@@ -118,14 +119,14 @@ pub struct Progress {
 /// Scans a range of slots from the cursor until the budget is spent or the range is finished. In
 /// the latter case, the cursor is left at the end of `slots`.
 pub fn scan_part(
-    shard: &mut Shard,
+    shard: &mut Keyspace,
     database: usize,
     now: i64,
     slots: Range<usize>,
-    filter: &Filter,
-    progress: &mut Progress,
+    filter: &ScanFilter,
+    progress: &mut ScanProgress,
 ) {
-    let Progress { cursor, budget, found } = progress;
+    let ScanProgress { cursor, budget, found } = progress;
     let first = found.len();
     let mut looked_at = 0;
     *cursor = shard.databases[database].scan_cells(slots, *cursor, *budget, |entry| {
@@ -152,7 +153,7 @@ pub fn scan_part(
 /// KEYS: calls `found` for each live key of this worker that matches `pattern`. Costs one pattern
 /// match per key, and does not yield.
 pub fn keys_part(
-    shard: &Shard,
+    shard: &Keyspace,
     database: usize,
     now: i64,
     pattern: &[u8],
@@ -169,7 +170,7 @@ pub fn keys_part(
 
 /// RANDOMKEY: returns a uniformly random key of this worker. The node first picks a worker,
 /// weighted by [`size_part`], and retries if that worker had only expired keys.
-pub fn random_key_part(shard: &mut Shard, database: usize, now: i64) -> Option<Vec<u8>> {
+pub fn random_key_part(shard: &mut Keyspace, database: usize, now: i64) -> Option<Vec<u8>> {
     /// If expired keys cannot be deleted (on a replica) and all keys have a TTL, return an expired
     /// key after this many attempts.
     const TRIES_MAX: usize = 100;
@@ -195,12 +196,12 @@ pub fn random_key_part(shard: &mut Shard, database: usize, now: i64) -> Option<V
 
 /// DBSIZE: returns this worker's number of keys. As in Redis, it includes expired keys that are
 /// still stored.
-pub fn size_part(shard: &Shard, database: usize) -> usize {
+pub fn size_part(shard: &Keyspace, database: usize) -> usize {
     shard.databases[database].len()
 }
 
 /// Returns up to `count` keys of a slot, including expired keys that are still stored.
-pub fn keys_in_slot(shard: &Shard, database: usize, slot: Slot, count: usize) -> Vec<Box<[u8]>> {
+pub fn keys_in_slot(shard: &Keyspace, database: usize, slot: Slot, count: usize) -> Vec<Box<[u8]>> {
     let number = usize::from(slot.number());
     let mut found = Vec::with_capacity(count.min(shard.databases[database].slot_len(slot)));
     // A scan visits whole buckets, so it may exceed the limit.
@@ -230,8 +231,8 @@ mod tests {
         ScanOptions::parse(&OwnedArgs::new(line.split(' ').map(str::as_bytes)).args())
     }
 
-    fn shard_with(keys: usize, expiry: impl Fn(usize) -> Expiry) -> Shard {
-        let mut shard = Shard::new(Hasher::new([1, 2, 3, 4]), 1, 7);
+    fn shard_with(keys: usize, expiry: impl Fn(usize) -> Expiry) -> Keyspace {
+        let mut shard = Keyspace::new(Hasher::new([1, 2, 3, 4]), 1, 7);
         shard.effects.enabled = true;
         for number in 0..keys {
             let name = format!("key:{number}");
@@ -241,11 +242,16 @@ mod tests {
         shard
     }
 
-    fn from_start() -> Progress {
-        Progress { cursor: Cursor::START, budget: 0, found: Vec::new() }
+    fn from_start() -> ScanProgress {
+        ScanProgress { cursor: Cursor::START, budget: 0, found: Vec::new() }
     }
 
-    fn scan_all(shard: &mut Shard, now: i64, count: usize, filter: &Filter) -> Vec<Box<[u8]>> {
+    fn scan_all(
+        shard: &mut Keyspace,
+        now: i64,
+        count: usize,
+        filter: &ScanFilter,
+    ) -> Vec<Box<[u8]>> {
         let mut progress = from_start();
         while progress.cursor != Cursor::END {
             progress.budget = count;
@@ -260,7 +266,7 @@ mod tests {
         assert_eq!((options.cursor, options.count), (17, 5));
         assert_eq!(options.filter.pattern.as_deref(), Some(&b"a*"[..]));
         assert_eq!(options.filter.type_name.as_deref(), Some("string"));
-        assert_eq!(parse("SCAN 0 MATCH *").unwrap().filter, Filter::default());
+        assert_eq!(parse("SCAN 0 MATCH *").unwrap().filter, ScanFilter::default());
         for line in
             ["SCAN 1 2", "SCAN 0 COUNT 0", "SCAN 0 COUNT -3", "SCAN 0 COUNT", "SCAN 0 nonsense 3"]
         {
@@ -291,7 +297,7 @@ mod tests {
     #[test]
     fn a_scan_filters_by_pattern_and_type() {
         let mut shard = shard_with(100, |_| Expiry::Clear);
-        let filter = |pattern: Option<&str>, type_name: Option<&str>| Filter {
+        let filter = |pattern: Option<&str>, type_name: Option<&str>| ScanFilter {
             pattern: pattern.map(|pattern| pattern.as_bytes().to_vec()),
             type_name: type_name.map(str::to_owned),
         };
@@ -305,10 +311,10 @@ mod tests {
         let expiry = |number| if number % 2 == 0 { Expiry::At(5) } else { Expiry::At(5000) };
         let mut replica = shard_with(100, expiry);
         replica.settings.is_replica = true;
-        assert_eq!(scan_all(&mut replica, 1000, 10, &Filter::default()).len(), 50);
+        assert_eq!(scan_all(&mut replica, 1000, 10, &ScanFilter::default()).len(), 50);
         assert_eq!(replica.len(), 100);
         let mut primary = shard_with(100, expiry);
-        assert_eq!(scan_all(&mut primary, 1000, 10, &Filter::default()).len(), 50);
+        assert_eq!(scan_all(&mut primary, 1000, 10, &ScanFilter::default()).len(), 50);
         assert_eq!(primary.len(), 50);
         assert_eq!(primary.effects.iter().count(), 50);
     }
@@ -321,7 +327,7 @@ mod tests {
         while progress.cursor != Cursor::at_slot(slots.end) {
             let before = progress.found.len();
             progress.budget = 20;
-            scan_part(&mut shard, 0, 0, slots.clone(), &Filter::default(), &mut progress);
+            scan_part(&mut shard, 0, 0, slots.clone(), &ScanFilter::default(), &mut progress);
             assert!(progress.found.len() - before < 40);
             assert!(progress.budget == 0 || progress.cursor == Cursor::at_slot(slots.end));
         }
@@ -396,7 +402,7 @@ mod tests {
             let mut churn = churn.into_iter();
             while progress.cursor != Cursor::END {
                 progress.budget = count;
-                scan_part(&mut shard, 0, 0, 0..SLOTS, &Filter::default(), &mut progress);
+                scan_part(&mut shard, 0, 0, 0..SLOTS, &ScanFilter::default(), &mut progress);
                 for (add, number) in churn.by_ref().take(20) {
                     let name = name("churn", number);
                     let key = shard.hasher.key(name.as_bytes());

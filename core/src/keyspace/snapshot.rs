@@ -5,14 +5,14 @@
 //! then calls [`step`] between commands until it is done. The old versions of overwritten entries
 //! are returned before the sweep continues, so that little is buffered.
 //!
-//! A large collection spans several parts. While [`Captured::is_open`] is set, the next part must
+//! A large collection spans several parts. While [`SnapshotPart::is_open`] is set, the next part must
 //! follow directly.
 //!
 //! Not in this module: how old versions are preserved (`store::capture`), where the bytes go, their
 //! framing, and how often to step.
 
-use crate::keyspace::shard::Shard;
-use crate::store::{Captured, Detached};
+use crate::keyspace::view::Keyspace;
+use crate::store::{DetachedTables, SnapshotPart};
 
 pub use crate::store::CaptureOptions as Options;
 
@@ -27,8 +27,8 @@ pub struct DatabaseSize {
 ///
 /// # Panics
 /// If the previous snapshot is still in progress ([`is_under_way`]).
-pub fn begin(shard: &mut Shard, options: Options) -> Vec<DatabaseSize> {
-    let Shard { databases, settings, .. } = shard;
+pub fn begin(shard: &mut Keyspace, options: Options) -> Vec<DatabaseSize> {
+    let Keyspace { databases, settings, .. } = shard;
     let databases = databases.iter_mut().enumerate();
     databases
         .map(|(number, database)| {
@@ -39,19 +39,23 @@ pub fn begin(shard: &mut Shard, options: Options) -> Vec<DatabaseSize> {
 }
 
 /// Whether a snapshot is in progress, including an aborted one whose sweep has not finished.
-pub fn is_under_way(shard: &Shard) -> bool {
+pub fn is_under_way(shard: &Keyspace) -> bool {
     shard.databases.iter().any(|database| database.is_captured())
 }
 
 /// Returns the bytes of old entry versions that writes have buffered and [`step`] has not returned
 /// yet.
-pub fn handed_over_bytes(shard: &Shard) -> usize {
+pub fn handed_over_bytes(shard: &Keyspace) -> usize {
     shard.databases.iter().map(|database| database.handed_over_bytes()).sum()
 }
 
 /// Returns the next part of the snapshot, from one database, after examining at most about
 /// `entries_max` entries. A part may be empty. Returns `None` when the snapshot is complete.
-pub fn step(shard: &mut Shard, entries_max: usize, freed: &mut Vec<Detached>) -> Option<Captured> {
+pub fn step(
+    shard: &mut Keyspace,
+    entries_max: usize,
+    freed: &mut Vec<DetachedTables>,
+) -> Option<SnapshotPart> {
     while let Some(next) = next_database(shard) {
         let captured = shard.databases[next].capture_some(entries_max, freed);
         if captured.is_some() {
@@ -64,7 +68,7 @@ pub fn step(shard: &mut Shard, entries_max: usize, freed: &mut Vec<Detached>) ->
 /// Picks the database for the next step: the one whose last part ended in the middle of an entry,
 /// otherwise the one with the most buffered bytes. Buffered entries cost extra memory; entries that
 /// are not swept yet do not.
-fn next_database(shard: &Shard) -> Option<usize> {
+fn next_database(shard: &Keyspace) -> Option<usize> {
     let databases = shard.databases.iter().enumerate().filter(|(_, each)| each.is_captured());
     let next = databases.max_by_key(|(_, each)| (each.is_capture_open(), each.handed_over_bytes()));
     next.map(|(number, _)| number)
@@ -72,15 +76,15 @@ fn next_database(shard: &Shard) -> Option<usize> {
 
 /// Aborts the snapshot. The caller must still call [`step`], which then returns no data, until it
 /// returns `None`. Only then may it call [`begin`] again.
-pub fn give_up(shard: &mut Shard) {
-    shard.databases.iter_mut().for_each(|database| database.give_up_capture());
+pub fn give_up(shard: &mut Keyspace) {
+    shard.databases.iter_mut().for_each(|database| database.abort_capture());
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::commands::testing::{NOW, TestShard};
-    use crate::keyspace::shard::Policy;
+    use crate::keyspace::view::MaxmemoryPolicy;
     use crate::rdb::Format;
     use crate::rdb::opcode;
 
@@ -89,7 +93,7 @@ mod tests {
     #[test]
     fn snapshot_stores_decayed_lfu_counters() {
         let mut test = TestShard::default();
-        test.shard.settings.maxmemory_policy = Policy::AllKeysLfu;
+        test.shard.settings.maxmemory_policy = MaxmemoryPolicy::AllKeysLfu;
         test.run("SET a b");
         let later = NOW + 3 * 60_000;
         let options = Options {

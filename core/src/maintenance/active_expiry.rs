@@ -7,7 +7,7 @@
 
 use crate::commands::hashes::fields_expired;
 use crate::keyspace::keys::{Caller, Keys};
-use crate::keyspace::shard::Shard;
+use crate::keyspace::view::Keyspace;
 use crate::store::{Cursor, OwnedEntry, ValueMut};
 
 /// The maximum number of fields in one propagated HDEL.
@@ -15,7 +15,7 @@ const FIELDS_PER_EFFECT: usize = 128;
 
 /// The result of one step of active expiry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Step {
+pub struct ExpiryProgress {
     pub expired: usize,
     pub expired_fields: usize,
     /// The work done: the number of entries with a TTL that were examined, plus the fields removed.
@@ -29,8 +29,8 @@ pub struct Step {
 ///
 /// Does nothing, and reports a finished cycle, while writes are paused, in import mode, or if
 /// `active_expire` is off. A replica deletes only the keys whose TTL its own clients set.
-pub fn step(shard: &mut Shard, now: i64, entries_max: usize) -> Step {
-    let mut step = Step::default();
+pub fn step(shard: &mut Keyspace, now: i64, entries_max: usize) -> ExpiryProgress {
+    let mut step = ExpiryProgress::default();
     if shard.settings.writes_held || shard.settings.import_mode || !shard.settings.active_expire {
         step.finished_round = true;
         return step;
@@ -70,7 +70,12 @@ pub fn step(shard: &mut Shard, now: i64, entries_max: usize) -> Step {
 
 /// On a replica, deletes expired keys whose TTL its own clients set. Returns `false` if the budget
 /// ran out before all were deleted.
-fn expire_own(shard: &mut Shard, now: i64, entries_max: usize, step: &mut Step) -> bool {
+fn expire_own(
+    shard: &mut Keyspace,
+    now: i64,
+    entries_max: usize,
+    step: &mut ExpiryProgress,
+) -> bool {
     for database in 0..shard.databases.len() {
         while let Some(key) = shard.databases[database].own_expiry_due(now) {
             if step.looked_at >= entries_max {
@@ -95,11 +100,11 @@ fn expire_own(shard: &mut Shard, now: i64, entries_max: usize, step: &mut Step) 
 /// any remain, the cycle is not reported as finished, so the next step follows immediately and
 /// continues here.
 fn expire_fields(
-    shard: &mut Shard,
+    shard: &mut Keyspace,
     database: usize,
     now: i64,
     entries_max: usize,
-    step: &mut Step,
+    step: &mut ExpiryProgress,
 ) {
     while let Some(key) = shard.databases[database].field_due(now) {
         if step.looked_at >= entries_max {
@@ -128,18 +133,18 @@ fn expire_fields(
 mod tests {
     use super::*;
     use crate::commands::testing::TestShard;
-    use crate::keyspace::notify::Classes;
+    use crate::keyspace::notify::EventClasses;
     use crate::store::{Expiry, Hasher};
     use proptest::prelude::*;
 
-    fn shard(databases: usize) -> Shard {
-        let mut shard = Shard::new(Hasher::new([1, 2, 3, 4]), databases, 7);
+    fn shard(databases: usize) -> Keyspace {
+        let mut shard = Keyspace::new(Hasher::new([1, 2, 3, 4]), databases, 7);
         shard.effects.enabled = true;
-        shard.settings.notify = Classes::ALL;
+        shard.settings.notify = EventClasses::ALL;
         shard
     }
 
-    fn set(shard: &mut Shard, database: usize, key: &str, expiry: Expiry) {
+    fn set(shard: &mut Keyspace, database: usize, key: &str, expiry: Expiry) {
         let key = shard.hasher.key(key.as_bytes());
         shard.databases[database].set_string(&key, b"v", expiry, 0);
     }
@@ -165,7 +170,10 @@ mod tests {
         let mut shard = shard(1);
         set(&mut shard, 0, "due", Expiry::At(1));
         shard.settings.is_replica = true;
-        assert_eq!(step(&mut shard, 1000, 100), Step { finished_round: true, ..Step::default() });
+        assert_eq!(
+            step(&mut shard, 1000, 100),
+            ExpiryProgress { finished_round: true, ..ExpiryProgress::default() }
+        );
         assert_eq!(shard.databases[0].len(), 1);
     }
 

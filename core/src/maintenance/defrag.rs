@@ -1,7 +1,7 @@
 //! Active defragmentation: moves keys and values out of sparsely used memory, so that it can be
 //! released.
 //!
-//! A [`Pass`] walks the stripes that a worker owns, in bounded steps. The data heap decides which
+//! A [`DefragPass`] walks the stripes that a worker owns, in bounded steps. The data heap decides which
 //! allocations are worth moving. The node decides when a pass runs and how fast. This module has no
 //! clock.
 //!
@@ -14,7 +14,7 @@ mod tests;
 
 use ringfort_heap::Scope;
 
-use crate::keyspace::shard::Shard;
+use crate::keyspace::view::Keyspace;
 use crate::store::Cursor;
 pub use mover::{Defragment, Mover};
 
@@ -39,7 +39,7 @@ impl DefragStats {
 }
 
 /// One defragmentation pass over all databases.
-pub struct Pass {
+pub struct DefragPass {
     database: usize,
     cursor: Cursor,
     /// Keys that the walk has found and not yet processed. The last one is next.
@@ -48,16 +48,16 @@ pub struct Pass {
     parts_done: usize,
 }
 
-impl Default for Pass {
-    fn default() -> Pass {
-        Pass { database: 0, cursor: Cursor::START, pending: Vec::new(), parts_done: 0 }
+impl Default for DefragPass {
+    fn default() -> DefragPass {
+        DefragPass { database: 0, cursor: Cursor::START, pending: Vec::new(), parts_done: 0 }
     }
 }
 
-impl Pass {
+impl DefragPass {
     /// Does about `work` units of work (see [`Mover`]), and unlocks the stripes that it used. Call
     /// it inside [`Scope::compacting`]. Returns whether the pass has more to do.
-    pub fn step(&mut self, shard: &mut Shard, work: usize) -> bool {
+    pub fn step(&mut self, shard: &mut Keyspace, work: usize) -> bool {
         let mut mover = Mover::new(work);
         while !mover.is_exhausted() && self.database < shard.databases.len() {
             match self.pending.pop() {
@@ -65,13 +65,13 @@ impl Pass {
                 None => self.find_keys(shard, &mut mover),
             }
         }
-        shard.let_go();
+        shard.unlock_all();
         shard.stats.defrag.hits += mover.hits();
         shard.stats.defrag.misses += mover.misses();
         self.database < shard.databases.len()
     }
 
-    fn find_keys(&mut self, shard: &mut Shard, mover: &mut Mover) {
+    fn find_keys(&mut self, shard: &mut Keyspace, mover: &mut Mover) {
         if self.cursor == Cursor::END {
             (self.database, self.cursor) = (self.database + 1, Cursor::START);
             return;
@@ -85,7 +85,7 @@ impl Pass {
         self.cursor = shard.databases[self.database].defragment_table(self.cursor, mover, report);
     }
 
-    fn process_key(&mut self, shard: &mut Shard, key: Box<[u8]>, mover: &mut Mover) {
+    fn process_key(&mut self, shard: &mut Keyspace, key: Box<[u8]>, mover: &mut Mover) {
         let hits = mover.hits();
         mover.begin_value(self.parts_done);
         shard.databases[self.database].defragment_entry(&shard.hasher.key(&key), mover);

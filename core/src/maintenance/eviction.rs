@@ -12,11 +12,11 @@ mod sampler;
 mod sampling_tests;
 
 use crate::keyspace::keys::{Caller, Keys};
-use crate::keyspace::notify::Classes;
-use crate::keyspace::shard::{Policy, Shard, ShardSettings, below, next_random};
+use crate::keyspace::notify::EventClasses;
+use crate::keyspace::view::{Keyspace, MaxmemoryPolicy, ShardSettings, below, next_random};
 use crate::rdb::AccessHint;
 use crate::store::{EntryRef, Key};
-use pool::{Candidate, Pool};
+use pool::{Candidate, EvictionPool};
 use sampler::Sampler;
 
 const CLOCK_BITS: u32 = 21;
@@ -66,10 +66,10 @@ pub fn restored_access(hint: AccessHint, settings: &ShardSettings, now: i64) -> 
 #[inline]
 pub fn access_hint(access: u32, settings: &ShardSettings, now: i64) -> AccessHint {
     match settings.maxmemory_policy {
-        Policy::AllKeysLru | Policy::VolatileLru => {
+        MaxmemoryPolicy::AllKeysLru | MaxmemoryPolicy::VolatileLru => {
             AccessHint::IdleSeconds(idle_seconds(access, now))
         }
-        Policy::AllKeysLfu | Policy::VolatileLfu => {
+        MaxmemoryPolicy::AllKeysLfu | MaxmemoryPolicy::VolatileLfu => {
             AccessHint::Frequency(frequency(access, settings, now) as u8)
         }
         _ => AccessHint::None,
@@ -142,10 +142,10 @@ pub fn idle_seconds(access: u32, now: i64) -> u64 {
 /// Returns an entry's eviction score. The entry with the highest score is evicted first.
 pub fn score(access: u32, expire_at: Option<i64>, settings: &ShardSettings, now: i64) -> u64 {
     match settings.maxmemory_policy {
-        Policy::AllKeysLfu | Policy::VolatileLfu => {
+        MaxmemoryPolicy::AllKeysLfu | MaxmemoryPolicy::VolatileLfu => {
             u64::from(255 - frequency(access, settings, now))
         }
-        Policy::VolatileTtl => u64::MAX - expire_at.unwrap_or(i64::MAX).max(0) as u64,
+        MaxmemoryPolicy::VolatileTtl => u64::MAX - expire_at.unwrap_or(i64::MAX).max(0) as u64,
         _ => idle_seconds(access, now),
     }
 }
@@ -154,8 +154,8 @@ pub fn score(access: u32, expire_at: Option<i64>, settings: &ShardSettings, now:
 #[derive(Debug, Default)]
 pub struct Evictor {
     /// The policy that the pool's scores belong to.
-    policy: Option<Policy>,
-    pool: Pool,
+    policy: Option<MaxmemoryPolicy>,
+    pool: EvictionPool,
     sampler: Sampler,
     /// The key of the last victim.
     key: Vec<u8>,
@@ -184,7 +184,7 @@ pub struct Evicted {
 /// entries are evicted. Returns `None` if there is nothing to evict, or if other workers have
 /// locked the victims' stripes.
 pub fn evict_some(
-    shard: &mut Shard,
+    shard: &mut Keyspace,
     now: i64,
     entries_max: usize,
     bytes_wanted: usize,
@@ -198,7 +198,7 @@ pub fn evict_some(
         let Some(entry) = keys.shard.databases[database].remove(&key) else { break };
         keys.shard.stats.evicted_keys += 1;
         keys.touch(&key);
-        keys.notify(&key, Classes::EVICTED, "evicted");
+        keys.notify(&key, EventClasses::EVICTED, "evicted");
         keys.effect_removed(&key, keys.shard.settings.lazyfree_lazy_eviction);
         evicted.keys += 1;
         evicted.bytes += entry.get().memory_bytes();
@@ -211,7 +211,7 @@ pub fn evict_some(
 }
 
 /// Whether any key is eligible for eviction, including in stripes that other workers have locked.
-pub fn has_victims(shard: &Shard) -> bool {
+pub fn has_victims(shard: &Keyspace) -> bool {
     let volatile = shard.settings.maxmemory_policy.is_volatile();
     shard.databases.iter().any(|database| database.block_lens(volatile).next().is_some())
 }
@@ -219,20 +219,22 @@ pub fn has_victims(shard: &Shard) -> bool {
 impl Evictor {
     /// Chooses the next entry to evict, locks its stripe, stores its key in `self.key`, and returns
     /// its database.
-    fn choose_victim(&mut self, shard: &mut Shard, now: i64) -> Option<usize> {
+    fn choose_victim(&mut self, shard: &mut Keyspace, now: i64) -> Option<usize> {
         let policy = shard.settings.maxmemory_policy;
         if self.policy != Some(policy) {
             *self = Evictor { policy: Some(policy), ..Evictor::default() };
         }
         self.sampler.begin_eviction();
         match policy {
-            Policy::NoEviction => None,
-            Policy::AllKeysRandom | Policy::VolatileRandom => self.choose_at_random(shard, now),
+            MaxmemoryPolicy::NoEviction => None,
+            MaxmemoryPolicy::AllKeysRandom | MaxmemoryPolicy::VolatileRandom => {
+                self.choose_at_random(shard, now)
+            }
             _ => self.choose_by_score(shard, now),
         }
     }
 
-    fn choose_at_random(&mut self, shard: &mut Shard, now: i64) -> Option<usize> {
+    fn choose_at_random(&mut self, shard: &mut Keyspace, now: i64) -> Option<usize> {
         let mut chosen = None;
         self.sampler.sample(shard, now, 1, 1, |_, database, entry| {
             entry.key().clone_into(&mut self.key);
@@ -241,7 +243,7 @@ impl Evictor {
         chosen
     }
 
-    fn choose_by_score(&mut self, shard: &mut Shard, now: i64) -> Option<usize> {
+    fn choose_by_score(&mut self, shard: &mut Keyspace, now: i64) -> Option<usize> {
         let samples = shard.settings.maxmemory_samples.max(1);
         let (count, window) = (samples.saturating_mul(SAMPLES_FACTOR), samples.min(WINDOW_MAX));
         let hasher = shard.hasher.clone();
@@ -288,8 +290,10 @@ mod tests {
 
     #[test]
     fn counters_grow_logarithmically_and_decay() {
-        let settings =
-            ShardSettings { maxmemory_policy: Policy::AllKeysLfu, ..ShardSettings::default() };
+        let settings = ShardSettings {
+            maxmemory_policy: MaxmemoryPolicy::AllKeysLfu,
+            ..ShardSettings::default()
+        };
         let mut random = 7;
         let mut access = first_access(&settings, 0);
         let mut used = |times: u32| {
@@ -303,21 +307,21 @@ mod tests {
         assert_eq!(frequency(access, &settings, 60_000 * 5), many - 5);
     }
 
-    fn shard(policy: Policy, samples: usize) -> Shard {
-        let mut shard = Shard::new(Hasher::new([1, 2, 3, 4]), 4, 7);
+    fn shard(policy: MaxmemoryPolicy, samples: usize) -> Keyspace {
+        let mut shard = Keyspace::new(Hasher::new([1, 2, 3, 4]), 4, 7);
         shard.settings.maxmemory_policy = policy;
         shard.settings.maxmemory_samples = samples;
-        shard.settings.notify = Classes::ALL;
+        shard.settings.notify = EventClasses::ALL;
         shard.effects.enabled = true;
         shard
     }
 
-    fn set(shard: &mut Shard, database: usize, key: &str, expiry: Expiry, access: u32) {
+    fn set(shard: &mut Keyspace, database: usize, key: &str, expiry: Expiry, access: u32) {
         let key = shard.hasher.key(key.as_bytes());
         shard.databases[database].set_string(&key, b"v", expiry, access);
     }
 
-    fn evicted_keys(shard: &Shard) -> Vec<String> {
+    fn evicted_keys(shard: &Keyspace) -> Vec<String> {
         let name = |event: &crate::keyspace::notify::KeyEvent| {
             assert_eq!(event.name, "evicted");
             String::from_utf8(event.key.to_vec()).unwrap()
@@ -327,7 +331,7 @@ mod tests {
 
     #[test]
     fn eviction_is_propagated_notified_and_counted() {
-        let mut shard = shard(Policy::AllKeysLru, 5);
+        let mut shard = shard(MaxmemoryPolicy::AllKeysLru, 5);
         set(&mut shard, 2, "k", Expiry::Clear, 0);
         let bytes = shard.databases[2].entry_bytes();
         assert!(has_victims(&shard));
@@ -341,7 +345,7 @@ mod tests {
 
     #[test]
     fn an_eviction_stops_when_enough_bytes_are_free() {
-        let mut shard = shard(Policy::AllKeysRandom, 5);
+        let mut shard = shard(MaxmemoryPolicy::AllKeysRandom, 5);
         for number in 0..100 {
             set(&mut shard, 0, &format!("{number:3}"), Expiry::Clear, 0);
         }
@@ -354,9 +358,9 @@ mod tests {
     fn access_hints_round_trip() {
         let now = 1_700_000_000_000;
         for (policy, hint) in [
-            (Policy::AllKeysLru, AccessHint::IdleSeconds(77)),
-            (Policy::VolatileLfu, AccessHint::Frequency(200)),
-            (Policy::VolatileTtl, AccessHint::None),
+            (MaxmemoryPolicy::AllKeysLru, AccessHint::IdleSeconds(77)),
+            (MaxmemoryPolicy::VolatileLfu, AccessHint::Frequency(200)),
+            (MaxmemoryPolicy::VolatileTtl, AccessHint::None),
         ] {
             let settings = ShardSettings { maxmemory_policy: policy, ..ShardSettings::default() };
             let access = restored_access(hint, &settings, now);
@@ -366,9 +370,12 @@ mod tests {
 
     #[test]
     fn volatile_policies_evict_only_keys_with_ttl() {
-        for policy in
-            [Policy::VolatileLru, Policy::VolatileLfu, Policy::VolatileRandom, Policy::VolatileTtl]
-        {
+        for policy in [
+            MaxmemoryPolicy::VolatileLru,
+            MaxmemoryPolicy::VolatileLfu,
+            MaxmemoryPolicy::VolatileRandom,
+            MaxmemoryPolicy::VolatileTtl,
+        ] {
             let mut shard = shard(policy, 5);
             for number in 0..100 {
                 let expiry = if number % 10 == 0 { Expiry::At(5000) } else { Expiry::Clear };
@@ -386,7 +393,11 @@ mod tests {
 
     #[test]
     fn allkeys_policies_can_evict_every_key() {
-        for policy in [Policy::AllKeysLru, Policy::AllKeysLfu, Policy::AllKeysRandom] {
+        for policy in [
+            MaxmemoryPolicy::AllKeysLru,
+            MaxmemoryPolicy::AllKeysLfu,
+            MaxmemoryPolicy::AllKeysRandom,
+        ] {
             let mut shard = shard(policy, 5);
             for number in 0..100 {
                 let expiry = if number % 10 == 0 { Expiry::At(5000) } else { Expiry::Clear };
@@ -399,7 +410,7 @@ mod tests {
 
     #[test]
     fn no_eviction_has_no_victims() {
-        let mut shard = shard(Policy::NoEviction, 5);
+        let mut shard = shard(MaxmemoryPolicy::NoEviction, 5);
         set(&mut shard, 0, "k", Expiry::At(1), 0);
         assert_eq!(evict_some(&mut shard, 0, 1, 1), None);
         assert_eq!(evict_some(&mut shard, 0, 1, usize::MAX), None);
@@ -407,7 +418,7 @@ mod tests {
 
     #[test]
     fn a_few_samples_find_mostly_the_older_half() {
-        let mut shard = shard(Policy::AllKeysLru, 5);
+        let mut shard = shard(MaxmemoryPolicy::AllKeysLru, 5);
         for number in 0..2000u32 {
             set(&mut shard, 0, &format!("{number}"), Expiry::Clear, number);
         }
@@ -422,7 +433,7 @@ mod tests {
 
     #[test]
     fn an_entry_that_was_used_since_it_was_pooled_is_spared() {
-        let mut shard = shard(Policy::AllKeysLru, 100);
+        let mut shard = shard(MaxmemoryPolicy::AllKeysLru, 100);
         for number in 0..50u32 {
             set(&mut shard, 0, &format!("{number}"), Expiry::Clear, number);
         }
@@ -441,7 +452,7 @@ mod tests {
         fn exhaustive_sampling_evicts_in_score_order(
             entries in prop::collection::hash_set(0..1000u32, 1..80),
             policy in prop::sample::select(vec![
-                Policy::AllKeysLru, Policy::VolatileLru, Policy::VolatileTtl, Policy::AllKeysLfu,
+                MaxmemoryPolicy::AllKeysLru, MaxmemoryPolicy::VolatileLru, MaxmemoryPolicy::VolatileTtl, MaxmemoryPolicy::AllKeysLfu,
             ]),
         ) {
             let mut shard = shard(policy, 1000);
@@ -449,8 +460,8 @@ mod tests {
             for &rank in &expected {
                 // Keys with a lower rank must be evicted first.
                 let (access, at) = match policy {
-                    Policy::AllKeysLfu => (rank.min(255), 5000),
-                    Policy::VolatileTtl => (1000 - rank, 5000 + i64::from(rank)),
+                    MaxmemoryPolicy::AllKeysLfu => (rank.min(255), 5000),
+                    MaxmemoryPolicy::VolatileTtl => (1000 - rank, 5000 + i64::from(rank)),
                     _ => (rank, 9000 - i64::from(rank)),
                 };
                 set(&mut shard, 0, &format!("{rank}"), Expiry::At(at), access);

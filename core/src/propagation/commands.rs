@@ -1,6 +1,6 @@
 //! Propagated commands: the commands that replicas run to reproduce a write.
 //!
-//! A handler adds each propagated command to its worker's [`Effects`], and the node appends them to
+//! A handler adds each propagated command to its worker's [`PropagatedCommands`], and the node appends them to
 //! the replication log. An expired or evicted key is propagated as a DEL. While no log is active,
 //! `enabled` is false and propagation costs one branch.
 //!
@@ -21,7 +21,7 @@ use crate::resp::args::Args;
 /// A worker's buffer of propagated commands that are not in the replication log yet, in order and
 /// encoded as RESP.
 #[derive(Debug, Default)]
-pub struct Effects {
+pub struct PropagatedCommands {
     pub enabled: bool,
     bytes: Vec<u8>,
     /// The database of each command, and its end offset in `bytes`.
@@ -31,7 +31,7 @@ pub struct Effects {
     joined: Vec<Range<usize>>,
 }
 
-impl Effects {
+impl PropagatedCommands {
     /// Appends the command exactly as the client sent it, if propagation is enabled.
     #[inline]
     pub fn verbatim(&mut self, db: usize, args: &Args) {
@@ -95,12 +95,12 @@ impl Effects {
         })
     }
 
-    /// Like [`Effects::iter`], but yields consecutive commands for the same database as one slice.
+    /// Like [`PropagatedCommands::iter`], but yields consecutive commands for the same database as one slice.
     pub fn runs(&self) -> impl Iterator<Item = (usize, &[u8])> {
         self.runs_in(0..self.len())
     }
 
-    /// Like [`Effects::runs`], but only for the commands whose indexes are in `numbers`.
+    /// Like [`PropagatedCommands::runs`], but only for the commands whose indexes are in `numbers`.
     pub fn runs_in(&self, numbers: Range<usize>) -> impl Iterator<Item = (usize, &[u8])> {
         let mut start = numbers.start.checked_sub(1).map_or(0, |before| self.ends[before].1);
         self.ends[numbers].chunk_by(|(one, _), (next, _)| one == next).map(move |run| {
@@ -123,8 +123,8 @@ impl Effects {
     }
 
     /// Takes all commands out of the buffer. Does not change `enabled`.
-    pub fn take(&mut self) -> Effects {
-        Effects {
+    pub fn take(&mut self) -> PropagatedCommands {
+        PropagatedCommands {
             enabled: self.enabled,
             bytes: std::mem::take(&mut self.bytes),
             ends: std::mem::take(&mut self.ends),
@@ -133,7 +133,7 @@ impl Effects {
     }
 
     /// Appends the commands of another buffer, and discards the atomic groups of both.
-    pub fn append_all(&mut self, later: Effects) {
+    pub fn append_all(&mut self, later: PropagatedCommands) {
         self.joined.clear();
         if self.is_empty() {
             (self.bytes, self.ends) = (later.bytes, later.ends);
@@ -204,7 +204,7 @@ mod tests {
 
     #[test]
     fn commands_are_buffered_in_order_only_when_enabled() {
-        let mut effects = Effects::default();
+        let mut effects = PropagatedCommands::default();
         effects.command(0, &[b"DEL", b"a"]);
         assert!(effects.is_empty());
         effects.enabled = true;

@@ -13,7 +13,7 @@ use crate::text::score;
 use crate::values::hash::HashView;
 use crate::values::list::ListRef;
 use crate::values::set::SetView;
-use crate::values::sorted_set::View;
+use crate::values::sorted_set::SortedSetView;
 
 /// The RDB format of RESTORE payloads. Redis 7.0 and later can read it.
 pub const FORMAT: Format = Format { version: dump::VERSION, compress: false };
@@ -99,7 +99,7 @@ fn each_addition<'v>(
         Type::List => ListRef::of(*value).iter().for_each(|element| add(text(element), None)),
         Type::Set => SetView::of(*value).for_each(|member| add(text(member), None)),
         Type::SortedSet => {
-            let view = View::of(*value);
+            let view = SortedSetView::of(*value);
             view.walk(0..view.len(), false, |member, score| {
                 add(score::format(score).to_vec().into(), Some(text(member)));
             });

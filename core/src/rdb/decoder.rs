@@ -17,7 +17,7 @@ use super::long_string::LongString;
 use super::set::SetDecoder;
 use super::sorted_set::SortedSetDecoder;
 use super::stream::StreamDecoder;
-use super::value::{Builder, StoredValue};
+use super::value::{DecodeContext, StoredValue};
 
 /// A resumable decoder for one value.
 pub struct ValueDecoder {
@@ -73,7 +73,7 @@ impl ValueDecoder {
     pub fn resume(
         &mut self,
         input: &mut Input,
-        builder: &Builder,
+        builder: &DecodeContext,
         templates: &Templates,
     ) -> Result<StoredValue<'static>, DecodeError> {
         let (type_byte, start) = (self.type_byte, self.start);
@@ -178,7 +178,7 @@ pub(super) mod testing {
     pub fn parse(
         type_byte: u8,
         input: &mut Input,
-        builder: &Builder,
+        builder: &DecodeContext,
     ) -> Result<Collection, DecodeError> {
         parse_with(type_byte, input, builder, &Templates::default())
     }
@@ -186,7 +186,7 @@ pub(super) mod testing {
     pub fn parse_with(
         type_byte: u8,
         input: &mut Input,
-        builder: &Builder,
+        builder: &DecodeContext,
         templates: &Templates,
     ) -> Result<Collection, DecodeError> {
         let front = input.clone();

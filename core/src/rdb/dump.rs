@@ -6,7 +6,7 @@
 
 use super::hash::Templates;
 use super::input::{DecodeError, Input};
-use super::value::{self, Builder, Family, Format, StoredValue};
+use super::value::{self, DecodeContext, Format, RdbFlavor, StoredValue};
 use super::{crc64, length, module, opcode};
 use crate::store::{EntryRef, Value};
 
@@ -56,7 +56,7 @@ pub fn sealed(mut body: Vec<u8>, version: u16) -> Vec<u8> {
 
 /// A validated and decoded payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Loaded<'a> {
+pub struct LoadedPayload<'a> {
     pub value: StoredValue<'a>,
     /// The RDB version that the payload declares.
     pub version: u16,
@@ -78,7 +78,7 @@ pub fn unsealed(payload: &[u8]) -> Result<(&[u8], u16), LoadError> {
     let is_known = version <= *REDIS_VERSIONS.end() || VALKEY_VERSIONS.contains(&version);
     let has_none = *checksum == [0; 8]
         && version >= VERSION_WITHOUT_CHECKSUM
-        && Family::of_version(version) == Family::Redis;
+        && RdbFlavor::of_version(version) == RdbFlavor::Redis;
     if !is_known || !has_none && crc64::checksum(0, summed).to_le_bytes() != *checksum {
         return Err(LoadError::VersionOrChecksum);
     }
@@ -86,25 +86,28 @@ pub fn unsealed(payload: &[u8]) -> Result<(&[u8], u16), LoadError> {
 }
 
 /// Verifies and decodes a payload. As in Redis, bytes after the value are ignored.
-pub fn load<'a>(payload: &'a [u8], builder: &Builder) -> Result<Loaded<'a>, LoadError> {
+pub fn load<'a>(
+    payload: &'a [u8],
+    builder: &DecodeContext,
+) -> Result<LoadedPayload<'a>, LoadError> {
     let (body, version) = unsealed(payload)?;
-    let value = parse(&mut Input::new(body), Family::of_version(version), builder);
-    Ok(Loaded { value: value.map_err(LoadError::Value)?, version })
+    let value = parse(&mut Input::new(body), RdbFlavor::of_version(version), builder);
+    Ok(LoadedPayload { value: value.map_err(LoadError::Value)?, version })
 }
 
 fn parse<'a>(
     input: &mut Input<'a>,
-    family: Family,
-    builder: &Builder,
+    family: RdbFlavor,
+    builder: &DecodeContext,
 ) -> Result<StoredValue<'a>, DecodeError> {
     let mut type_byte = input.byte()?;
-    while family == Family::Redis
-        && matches!(type_byte, opcode::KEY_STAYS | opcode::KEY_MODULE_DATA)
+    while family == RdbFlavor::Redis
+        && matches!(type_byte, opcode::KEY_NO_EVICT | opcode::KEY_MODULE_DATA)
     {
         if type_byte == opcode::KEY_MODULE_DATA {
             for _ in 0..length::parse_plain(input)? {
-                module::pass_key_data_front(input)?;
-                while module::pass_part(input)? != module::Part::End {}
+                module::skip_key_data_header(input)?;
+                while module::skip_part(input)? != module::ModulePart::End {}
             }
         }
         type_byte = input.byte()?;
@@ -122,8 +125,9 @@ mod tests {
 
     const FORMAT: Format = Format { version: 10, compress: true };
 
-    fn loaded(payload: &[u8]) -> Result<Loaded<'_>, LoadError> {
-        let builder = Builder { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() };
+    fn loaded(payload: &[u8]) -> Result<LoadedPayload<'_>, LoadError> {
+        let builder =
+            DecodeContext { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() };
         load(payload, &builder)
     }
 

@@ -48,7 +48,7 @@ pub fn write_entry(
 /// Appends a string entry up to the first byte of its value. The caller must then append the
 /// `value_bytes` bytes of the value.
 #[inline]
-pub fn write_entry_front(
+pub fn write_entry_header(
     out: &mut Vec<u8>,
     key: &[u8],
     value_bytes: usize,
@@ -124,7 +124,7 @@ mod tests {
         let bytes = Value::String(StringValue::Bytes(&value));
         write_entry(&mut whole, b"key", &bytes, Some(5), access, format);
         let mut front = Vec::new();
-        write_entry_front(&mut front, b"key", value.len(), Some(5), access);
+        write_entry_header(&mut front, b"key", value.len(), Some(5), access);
         assert!([front, value].concat() == whole);
     }
 }

@@ -28,11 +28,11 @@ use super::input::{DecodeError, Input};
 use super::length;
 use super::slices::{Slices, write_items};
 use super::string;
-use super::value::{Builder, Format, type_byte};
+use super::value::{DecodeContext, Format, type_byte};
 use crate::collections::Hash;
 use crate::collections::hash::{FieldExpiry, FieldRef};
 use crate::collections::listpack::{self, Element, Listpack, ListpackMut};
-use crate::collections::records::{Field, RecordId, StillRecords};
+use crate::collections::records::{Field, RecordId, RecordsSnapshot};
 use crate::collections::ziplist::Ziplist;
 use crate::collections::zipmap::Zipmap;
 use crate::store::{Collection, DropSome, Hasher, LargeValue, Packing, Value};
@@ -120,7 +120,7 @@ impl LargeLayout {
 
 /// Serializes a snapshot of a large hash incrementally.
 pub struct HashSlices {
-    fields: StillRecords<Field>,
+    fields: RecordsSnapshot<Field>,
     layout: LargeLayout,
     /// The next field to write, or `None` before the first slice.
     next: Option<RecordId>,
@@ -170,7 +170,7 @@ impl HashDecoder {
         &mut self,
         type_byte: u8,
         input: &mut Input,
-        builder: &Builder,
+        builder: &DecodeContext,
         templates: &Templates,
     ) -> Result<Collection, DecodeError> {
         let HashDecoder { fields, items, earliest, template } = self;
@@ -223,7 +223,7 @@ impl HashDecoder {
 fn parse_packed(
     type_byte: u8,
     input: &mut Input,
-    builder: &Builder,
+    builder: &DecodeContext,
     fields: &mut Fields,
 ) -> Result<Collection, DecodeError> {
     let at = input.position();
@@ -295,7 +295,7 @@ impl Fields {
     #[inline]
     fn add(
         &mut self,
-        builder: &Builder,
+        builder: &DecodeContext,
         name: &[u8],
         value: &[u8],
         expire_at: Option<i64>,
@@ -326,7 +326,7 @@ impl Fields {
         if is_new { Ok(()) } else { Err(self.duplicate()) }
     }
 
-    fn become_large(&mut self, builder: &Builder) -> Result<(), DecodeError> {
+    fn become_large(&mut self, builder: &DecodeContext) -> Result<(), DecodeError> {
         let hash = unpacked(&self.packed, &builder.hasher);
         if hash.len() * 2 != Listpack::new(&self.packed).len() {
             return Err(self.duplicate());
@@ -339,7 +339,7 @@ impl Fields {
     /// Adds fields from a flat sequence of names, values and, if `with_times`, expiry times.
     fn add_elements<'e>(
         &mut self,
-        builder: &Builder,
+        builder: &DecodeContext,
         mut elements: impl Iterator<Item = Element<'e>>,
         with_times: bool,
     ) -> Result<(), DecodeError> {
@@ -366,7 +366,7 @@ impl Fields {
     /// unchanged if it is within the limits.
     fn whole_listpack(
         &mut self,
-        builder: &Builder,
+        builder: &DecodeContext,
         blob: Cow<[u8]>,
         fields: usize,
     ) -> Result<Collection, DecodeError> {
@@ -384,7 +384,7 @@ impl Fields {
         self.finish(builder)
     }
 
-    fn finish(&mut self, builder: &Builder) -> Result<Collection, DecodeError> {
+    fn finish(&mut self, builder: &DecodeContext) -> Result<Collection, DecodeError> {
         if let Some(hash) = self.large.take() {
             return if hash.is_empty() {
                 Err(DecodeError::Empty { at: self.at, reason: EMPTY })
@@ -437,8 +437,8 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 
-    fn builder() -> Builder {
-        Builder { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() }
+    fn builder() -> DecodeContext {
+        DecodeContext { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() }
     }
 
     type Model = BTreeMap<Vec<u8>, (Vec<u8>, Option<i64>)>;

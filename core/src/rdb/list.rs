@@ -7,10 +7,10 @@
 use super::decoder::Repeat;
 use super::input::{DecodeError, Input};
 use super::slices::{Slices, write_items};
-use super::value::{Builder, Format, type_byte};
+use super::value::{DecodeContext, Format, type_byte};
 use super::{length, string};
 use crate::collections::List;
-use crate::collections::list::{NodePlace, NodeRef};
+use crate::collections::list::{NodeLocation, NodeRef};
 use crate::collections::listpack::{self, Element, Listpack};
 use crate::collections::ziplist::Ziplist;
 use crate::store::{Collection, DropSome, Packing, Value};
@@ -67,7 +67,7 @@ pub struct ListSlices {
     list: List,
     format: Format,
     /// The next node to write, or `None` before the first slice.
-    next: Option<NodePlace>,
+    next: Option<NodeLocation>,
 }
 
 impl ListSlices {
@@ -108,7 +108,7 @@ impl ListDecoder {
         type_byte: u8,
         start: usize,
         input: &mut Input,
-        builder: &Builder,
+        builder: &DecodeContext,
     ) -> Result<Collection, DecodeError> {
         let limit = Limit::of_setting(builder.limits.list_max_listpack_size.into());
         let ListDecoder { list, items } = self;
@@ -196,9 +196,9 @@ mod tests {
     use crate::values::list::End;
     use proptest::prelude::*;
 
-    fn builder(list_max_listpack_size: i32) -> Builder {
+    fn builder(list_max_listpack_size: i32) -> DecodeContext {
         let limits = Limits { list_max_listpack_size, ..Limits::default() };
-        Builder { hasher: Hasher::new([1, 2, 3, 4]), limits }
+        DecodeContext { hasher: Hasher::new([1, 2, 3, 4]), limits }
     }
 
     fn texts(collection: &Collection) -> Vec<Vec<u8>> {

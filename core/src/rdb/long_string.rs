@@ -2,7 +2,7 @@
 //!
 //! The buffer is allocated once, because growing it would hold the old and the new one at the same
 //! time. The announced length is not trusted until a part of the string has arrived
-//! ([`deposit_bytes`]), so a corrupt length reserves at most 64 times the input, in pages that are
+//! ([`required_prefix_bytes`]), so a corrupt length reserves at most 64 times the input, in pages that are
 //! never touched.
 
 use super::input::{DecodeError, Input};
@@ -14,7 +14,7 @@ const SHORT_BYTES_MAX: usize = 64 << 10;
 
 /// The bytes of input that must arrive before a buffer of `length` bytes is allocated: at most 8
 /// MB.
-fn deposit_bytes(length: usize) -> usize {
+fn required_prefix_bytes(length: usize) -> usize {
     (length / 64).max(SHORT_BYTES_MAX)
 }
 
@@ -46,7 +46,7 @@ impl LongString {
             }
             Header::Integer(_) => return None,
         };
-        if unread_bytes <= deposit_bytes(length) {
+        if unread_bytes <= required_prefix_bytes(length) {
             return None;
         }
         *input = ahead;
@@ -62,7 +62,7 @@ impl LongString {
         input: &mut Input,
     ) -> Result<Vec<u8>, DecodeError> {
         if let Output::Unallocated = self.output {
-            input.clone().take(deposit_bytes(self.length))?;
+            input.clone().take(required_prefix_bytes(self.length))?;
             self.output = Output::Buffer(Vec::with_capacity(self.length));
         }
         let arrived = &input.rest()[..input.rest().len().min(self.unread_bytes)];

@@ -26,7 +26,7 @@ pub fn compress(input: &[u8]) -> Option<Vec<u8>> {
     }
     let bytes_max = input.len() - SAVING_BYTES_MIN;
     let mut out = Vec::with_capacity(bytes_max.min(1 << 16));
-    let mut recent = Recent::new(input.len());
+    let mut recent = MatchTable::new(input.len());
     let (mut at, mut literals_from) = (0, 0);
     while at + MATCH_BYTES_MIN <= input.len() {
         let Some(earlier) = recent.replace(input, at) else {
@@ -54,17 +54,17 @@ pub fn compress(input: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// A hash table from three-byte sequences to their most recent position.
-struct Recent {
+struct MatchTable {
     /// Each slot holds a position plus one, or zero if it is empty.
     positions: Vec<u32>,
     shift: u32,
 }
 
-impl Recent {
+impl MatchTable {
     /// Sizes the table by the input, so that short inputs do not pay for clearing a large one.
     fn new(input_bytes: usize) -> Self {
         let bits = input_bytes.ilog2().clamp(7, 14);
-        Recent { positions: vec![0; 1 << bits], shift: u32::BITS - bits }
+        MatchTable { positions: vec![0; 1 << bits], shift: u32::BITS - bits }
     }
 
     /// Records the three bytes at `at`, and returns their previous position if it is within

@@ -46,4 +46,4 @@ pub mod value;
 pub use decoder::ValueDecoder;
 pub use entry::AccessHint;
 pub use input::{DecodeError, Input};
-pub use value::{Builder, Family, Format, StoredValue};
+pub use value::{DecodeContext, Format, RdbFlavor, StoredValue};

@@ -5,7 +5,7 @@
 //! without knowing the module.
 //!
 //! Source: `src/rdb.h` and `src/module.c` of Redis 8.0; `src/keymeta.c` of Redis 8.8 for
-//! [`pass_key_data_front`].
+//! [`skip_key_data_header`].
 
 use super::input::{DecodeError, Input};
 use super::{length, opcode, string};
@@ -21,28 +21,28 @@ mod mark {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum ModulePart {
     Data,
     End,
 }
 
 /// Skips the next part of module data, and returns whether it was data or the end marker.
-pub fn pass_part(input: &mut Input) -> Result<Part, DecodeError> {
+pub fn skip_part(input: &mut Input) -> Result<ModulePart, DecodeError> {
     let at = input.position();
     match length::parse_plain(input)? {
-        mark::END => return Ok(Part::End),
+        mark::END => return Ok(ModulePart::End),
         mark::SIGNED | mark::UNSIGNED => drop(length::parse_plain(input)?),
         mark::FLOAT => drop(input.take(4)?),
         mark::DOUBLE => drop(input.take(8)?),
         mark::STRING => string::skip(input)?,
         _ => return Err(Input::malformed(at, "unknown opcode in module data")),
     }
-    Ok(Part::Data)
+    Ok(ModulePart::Data)
 }
 
 /// Skips the header of a module's auxiliary data: the module ID and the `when` field, which must be
 /// tagged as an unsigned integer.
-pub fn pass_front(input: &mut Input) -> Result<(), DecodeError> {
+pub fn skip_aux_header(input: &mut Input) -> Result<(), DecodeError> {
     length::parse_plain(input)?;
     let at = input.position();
     if length::parse_plain(input)? != mark::UNSIGNED {
@@ -54,13 +54,13 @@ pub fn pass_front(input: &mut Input) -> Result<(), DecodeError> {
 
 /// Skips the header of a module's per-key data. Fails if the module requires this data for loading
 /// the key.
-pub fn pass_key_data_front(input: &mut Input) -> Result<(), DecodeError> {
+pub fn skip_key_data_header(input: &mut Input) -> Result<(), DecodeError> {
     /// The flag for optional data: the lowest bit of the four bytes that identify the module and
     /// its version.
-    const MAY_BE_LEFT_OUT: u8 = 1;
+    const IS_OPTIONAL: u8 = 1;
     let at = input.position();
     let class: [u8; 4] = input.array()?;
-    if class[0] & MAY_BE_LEFT_OUT == 0 {
+    if class[0] & IS_OPTIONAL == 0 {
         let name = "per-key module data";
         return Err(DecodeError::NotSupported { at, type_byte: opcode::KEY_MODULE_DATA, name });
     }

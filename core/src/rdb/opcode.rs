@@ -6,7 +6,7 @@
 //! main branch, the tests of Redis 8.10, and `src/replication.c` of Valkey's main branch.
 
 /// Redis 8.12: the next key must not be evicted.
-pub const KEY_STAYS: u8 = 241;
+pub const KEY_NO_EVICT: u8 = 241;
 /// Redis 8.10: a template of hash field names. Followed by its ID, a count, and that many strings.
 pub const HASH_TEMPLATE: u8 = 242;
 /// Valkey 9.2: a command that ran while the RDB was generated. Sent only to replicas that announce
@@ -24,7 +24,7 @@ pub const SLOT_INFO: u8 = 244;
 /// A function library. Followed by its source code as a string.
 pub const FUNCTION: u8 = 245;
 /// A function library in the format of the Redis 7.0 release candidates.
-pub const FUNCTION_OF_CANDIDATES: u8 = 246;
+pub const FUNCTION_PRE_GA: u8 = 246;
 /// A module's auxiliary data. Followed by the module ID as a length, then type-prefixed parts.
 pub const MODULE_AUX: u8 = 247;
 /// The next key's idle time in seconds, as a length.

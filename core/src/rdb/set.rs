@@ -6,10 +6,10 @@
 use super::decoder::Repeat;
 use super::input::{DecodeError, Input};
 use super::slices::{Slices, write_items};
-use super::value::{Builder, Format, type_byte as byte};
+use super::value::{DecodeContext, Format, type_byte as byte};
 use super::{length, string};
 use crate::collections::listpack::{Element, Listpack};
-use crate::collections::records::{Member, RecordId, StillRecords};
+use crate::collections::records::{Member, RecordId, RecordsSnapshot};
 use crate::collections::{Set, intset, listpack};
 use crate::store::{Collection, DropSome, Packing, Value};
 use crate::values::set::{SetBuilder, SetView};
@@ -42,14 +42,14 @@ pub fn write(out: &mut Vec<u8>, value: &Value, format: Format) {
 
 /// Serializes a snapshot of a large set incrementally.
 pub struct SetSlices {
-    members: StillRecords<Member>,
+    members: RecordsSnapshot<Member>,
     format: Format,
     /// The next member to write, or `None` before the first slice.
     next: Option<RecordId>,
 }
 
 impl SetSlices {
-    pub fn new(members: StillRecords<Member>, format: Format) -> SetSlices {
+    pub fn new(members: RecordsSnapshot<Member>, format: Format) -> SetSlices {
         SetSlices { members, format, next: None }
     }
 }
@@ -86,7 +86,7 @@ impl SetDecoder {
         type_byte: u8,
         start: usize,
         input: &mut Input,
-        builder: &Builder,
+        builder: &DecodeContext,
     ) -> Result<Collection, DecodeError> {
         let set = match type_byte {
             byte::SET => self.resume_members(start, input, builder)?,
@@ -107,7 +107,7 @@ impl SetDecoder {
         &mut self,
         start: usize,
         input: &mut Input,
-        builder: &Builder,
+        builder: &DecodeContext,
     ) -> Result<Collection, DecodeError> {
         let mut set = match self.set.take() {
             Some(set) => SetBuilder::resume(set, &builder.hasher, builder.limits),
@@ -128,7 +128,7 @@ impl SetDecoder {
     }
 }
 
-fn parse_intset(input: &mut Input, builder: &Builder) -> Result<Collection, DecodeError> {
+fn parse_intset(input: &mut Input, builder: &DecodeContext) -> Result<Collection, DecodeError> {
     let at = input.position();
     let bytes = string::parse_bytes(input)?;
     let len =
@@ -140,7 +140,7 @@ fn parse_intset(input: &mut Input, builder: &Builder) -> Result<Collection, Deco
     }
 }
 
-fn parse_listpack(input: &mut Input, builder: &Builder) -> Result<Collection, DecodeError> {
+fn parse_listpack(input: &mut Input, builder: &DecodeContext) -> Result<Collection, DecodeError> {
     let at = input.position();
     let bytes = string::parse_bytes(input)?;
     let len =
@@ -156,7 +156,7 @@ fn parse_listpack(input: &mut Input, builder: &Builder) -> Result<Collection, De
 
 /// Rebuilds a packed set that exceeds the configured limits in a suitable encoding. Fails on
 /// duplicate members.
-fn unpacked(view: SetView, builder: &Builder, at: usize) -> Result<Collection, DecodeError> {
+fn unpacked(view: SetView, builder: &DecodeContext, at: usize) -> Result<Collection, DecodeError> {
     let mut set = SetBuilder::new(&builder.hasher, builder.limits);
     let mut different = true;
     view.each_while(|member| {
@@ -166,7 +166,7 @@ fn unpacked(view: SetView, builder: &Builder, at: usize) -> Result<Collection, D
     if different { Ok(set.finish()) } else { Err(twice(at)) }
 }
 
-fn refuse_duplicates(view: SetView, builder: &Builder, at: usize) -> Result<(), DecodeError> {
+fn refuse_duplicates(view: SetView, builder: &DecodeContext, at: usize) -> Result<(), DecodeError> {
     let mut seen = Set::new();
     view.for_each(|member| {
         member.with_bytes(|member| {
@@ -177,7 +177,7 @@ fn refuse_duplicates(view: SetView, builder: &Builder, at: usize) -> Result<(), 
 }
 
 /// Whether all members are short enough for a listpack.
-fn fits(view: SetView, builder: &Builder) -> bool {
+fn fits(view: SetView, builder: &DecodeContext) -> bool {
     let mut fits = true;
     view.each_while(|member| {
         fits = member.text_len() <= builder.limits.set_max_listpack_value;
@@ -199,14 +199,14 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeSet;
 
-    fn builder() -> Builder {
+    fn builder() -> DecodeContext {
         let limits = Limits {
             set_max_intset_entries: 20,
             set_max_listpack_entries: 10,
             set_max_listpack_value: 20,
             ..Limits::default()
         };
-        Builder { hasher: Hasher::new([1, 2, 3, 4]), limits }
+        DecodeContext { hasher: Hasher::new([1, 2, 3, 4]), limits }
     }
 
     fn set_of<'m>(members: impl IntoIterator<Item = &'m [u8]>) -> Collection {

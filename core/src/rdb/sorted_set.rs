@@ -11,15 +11,15 @@ use super::input::{DecodeError, Input};
 use super::length;
 use super::slices::Slices;
 use super::string;
-use super::value::{Builder, Format, type_byte};
+use super::value::{DecodeContext, Format, type_byte};
 use crate::collections::SortedSet;
 use crate::collections::listpack::Element;
-use crate::collections::sorted_set::StillSortedSet;
+use crate::collections::sorted_set::SortedSetSnapshot;
 use crate::collections::sorted_set::packed::{self, Packed};
 use crate::collections::ziplist::Ziplist;
 use crate::store::{Collection, DropSome, LargeValue, Packing, Value};
 use crate::text::number;
-use crate::values::sorted_set::{View, collect, to_large};
+use crate::values::sorted_set::{SortedSetView, collect, to_large};
 use std::collections::HashSet;
 use std::ops::Range;
 
@@ -42,7 +42,7 @@ pub fn write(out: &mut Vec<u8>, value: &Value, format: Format) {
     {
         return string::write(out, packed, format.compress);
     }
-    let view = View::of(*value);
+    let view = SortedSetView::of(*value);
     length::write(out, view.len() as u64);
     view.walk(0..view.len(), true, |member, score| write_pair(out, member, score, format));
 }
@@ -54,14 +54,14 @@ fn write_pair(out: &mut Vec<u8>, member: Element, score: f64, format: Format) {
 
 /// Serializes a snapshot of a large sorted set incrementally.
 pub struct SortedSetSlices {
-    set: StillSortedSet,
+    set: SortedSetSnapshot,
     format: Format,
     /// The number of members written, or `None` before the count is written.
     written: Option<usize>,
 }
 
 impl SortedSetSlices {
-    pub fn new(set: StillSortedSet, format: Format) -> SortedSetSlices {
+    pub fn new(set: SortedSetSnapshot, format: Format) -> SortedSetSlices {
         SortedSetSlices { set, format, written: None }
     }
 }
@@ -110,7 +110,7 @@ impl SortedSetDecoder {
         type_byte: u8,
         start: usize,
         input: &mut Input,
-        builder: &Builder,
+        builder: &DecodeContext,
     ) -> Result<Collection, DecodeError> {
         match type_byte {
             type_byte::ZSET => self.resume_pairs(start, input, builder, parse_score_text),
@@ -134,11 +134,11 @@ impl SortedSetDecoder {
         &mut self,
         start: usize,
         input: &mut Input,
-        builder: &Builder,
+        builder: &DecodeContext,
         mut parse_score: impl FnMut(&mut Input) -> Result<f64, DecodeError>,
     ) -> Result<Collection, DecodeError> {
         let SortedSetDecoder { pairs, small_bytes, small_pairs, large } = self;
-        let Builder { hasher, limits } = builder;
+        let DecodeContext { hasher, limits } = builder;
         let twice = || Input::malformed(start, "duplicate sorted set member");
         let add = |set: &mut SortedSet, member: &[u8], score: f64| {
             if !set.has_room() {
@@ -177,7 +177,7 @@ impl SortedSetDecoder {
 fn parse_packed(
     type_byte: u8,
     input: &mut Input,
-    builder: &Builder,
+    builder: &DecodeContext,
 ) -> Result<Collection, DecodeError> {
     let at = input.position();
     match type_byte {
@@ -205,7 +205,7 @@ fn parse_packed(
 
 const EMPTY: &str = "empty sorted set";
 
-fn within_limits(packed: Vec<u8>, builder: &Builder) -> Collection {
+fn within_limits(packed: Vec<u8>, builder: &DecodeContext) -> Collection {
     let view = Packed::new(&packed);
     if view.len() <= builder.limits.zset_max_listpack_entries {
         return Collection::Packed(Packing::SortedSet, packed);
@@ -213,7 +213,7 @@ fn within_limits(packed: Vec<u8>, builder: &Builder) -> Collection {
     Collection::Large(LargeValue::SortedSet(Box::new(to_large(view, &builder.hasher))))
 }
 
-fn from_ziplist(ziplist: &Ziplist, builder: &Builder) -> Option<Collection> {
+fn from_ziplist(ziplist: &Ziplist, builder: &DecodeContext) -> Option<Collection> {
     if !ziplist.len().is_multiple_of(2) {
         return None;
     }
@@ -254,12 +254,12 @@ mod tests {
     use crate::store::Hasher;
     use proptest::prelude::*;
 
-    fn builder() -> Builder {
-        Builder { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() }
+    fn builder() -> DecodeContext {
+        DecodeContext { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() }
     }
 
     fn pairs(collection: &Collection) -> Vec<(Vec<u8>, f64)> {
-        let view = View::of(collection.get());
+        let view = SortedSetView::of(collection.get());
         let mut pairs = Vec::new();
         view.walk(0..view.len(), false, |member, score| pairs.push((member.to_vec(), score)));
         pairs

@@ -284,7 +284,7 @@ mod tests {
     use crate::collections::Limits;
     use crate::collections::stream::Pending;
     use crate::collections::stream::{Consumer, NewId, NodeLimits};
-    use crate::rdb::Builder;
+    use crate::rdb::DecodeContext;
     use crate::rdb::decoder::testing::parse;
     use crate::store::Hasher;
     use proptest::prelude::*;
@@ -328,7 +328,8 @@ mod tests {
     }
 
     fn loaded(type_byte: u8, bytes: &[u8]) -> Result<Box<Stream>, DecodeError> {
-        let builder = Builder { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() };
+        let builder =
+            DecodeContext { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() };
         match parse(type_byte, &mut Input::new(bytes), &builder)? {
             Collection::Large(LargeValue::Stream(stream)) => Ok(stream),
             other => panic!("expected a stream: {other:?}"),

@@ -59,16 +59,16 @@ pub mod type_byte {
 /// give the same numbers different meanings. A file's magic string identifies the server, and a
 /// payload's version does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Family {
+pub enum RdbFlavor {
     #[default]
     Redis,
     Valkey,
 }
 
-impl Family {
+impl RdbFlavor {
     /// Returns the server that uses this RDB version number.
-    pub fn of_version(version: u16) -> Family {
-        if version >= 80 { Family::Valkey } else { Family::Redis }
+    pub fn of_version(version: u16) -> RdbFlavor {
+        if version >= 80 { RdbFlavor::Valkey } else { RdbFlavor::Redis }
     }
 }
 
@@ -93,7 +93,7 @@ impl Format {
 
 /// The hasher and encoding limits needed to build decoded values.
 #[derive(Clone, Debug)]
-pub struct Builder {
+pub struct DecodeContext {
     /// The process-wide hasher.
     pub hasher: Hasher,
     pub limits: Limits,
@@ -152,7 +152,7 @@ impl StoredValue<'_> {
 }
 
 /// Describes a type byte for messages. Returns `None` if the type is unknown.
-pub fn type_name(family: Family, type_byte: u8) -> Option<&'static str> {
+pub fn type_name(family: RdbFlavor, type_byte: u8) -> Option<&'static str> {
     Some(match (type_byte, family) {
         (STRING, _) => "string",
         (1, _) => "list",
@@ -175,32 +175,32 @@ pub fn type_name(family: Family, type_byte: u8) -> Option<&'static str> {
         (19, _) => "stream of version 2",
         (20, _) => "set as a listpack",
         (21, _) => "stream of version 3",
-        (22, Family::Valkey) => "hash with field TTLs",
-        (23, Family::Valkey) => "path hash",
-        (24, Family::Valkey) => "set with member TTLs",
-        (22 | 23, Family::Redis) => "hash with field TTLs of a release candidate",
-        (24, Family::Redis) => "hash with field TTLs",
-        (25, Family::Redis) => "hash with field TTLs as a listpack",
-        (26, Family::Redis) => "stream of version 4",
-        (27, Family::Redis) => "stream of version 5",
-        (28, Family::Redis) => "array",
-        (29..=32, Family::Redis) => "hash with shared field names",
+        (22, RdbFlavor::Valkey) => "hash with field TTLs",
+        (23, RdbFlavor::Valkey) => "path hash",
+        (24, RdbFlavor::Valkey) => "set with member TTLs",
+        (22 | 23, RdbFlavor::Redis) => "hash with field TTLs of a release candidate",
+        (24, RdbFlavor::Redis) => "hash with field TTLs",
+        (25, RdbFlavor::Redis) => "hash with field TTLs as a listpack",
+        (26, RdbFlavor::Redis) => "stream of version 4",
+        (27, RdbFlavor::Redis) => "stream of version 5",
+        (28, RdbFlavor::Redis) => "array",
+        (29..=32, RdbFlavor::Redis) => "hash with shared field names",
         // Redis 8.10 used this type for rate limits, if built with them.
-        (33, Family::Redis) => "bitmap, or GCRA rate limit",
-        (34 | 35, Family::Redis) => "set with member TTLs",
-        (36, Family::Redis) => "GCRA rate limit",
+        (33, RdbFlavor::Redis) => "bitmap, or GCRA rate limit",
+        (34 | 35, RdbFlavor::Redis) => "set with member TTLs",
+        (36, RdbFlavor::Redis) => "GCRA rate limit",
         _ => return None,
     })
 }
 
 /// Returns an error that names the type if it is unsupported or unknown. `at` is the position of
 /// the type byte.
-pub fn check_type(family: Family, type_byte: u8, at: usize) -> Result<(), DecodeError> {
+pub fn check_type(family: RdbFlavor, type_byte: u8, at: usize) -> Result<(), DecodeError> {
     let is_held = match type_byte {
         // A module value (7) is rejected later, with the name of its module type.
         0..=5 | 7 | 9..=21 => true,
-        type_byte::HASH_2 => family == Family::Valkey,
-        24..=27 | 29..=32 => family == Family::Redis,
+        type_byte::HASH_2 => family == RdbFlavor::Valkey,
+        24..=27 | 29..=32 => family == RdbFlavor::Redis,
         _ => false,
     };
     match type_name(family, type_byte) {
@@ -251,7 +251,7 @@ pub fn write(out: &mut Vec<u8>, value: &Value, format: Format) {
 pub fn parse<'a>(
     type_byte: u8,
     input: &mut Input<'a>,
-    builder: &Builder,
+    builder: &DecodeContext,
     templates: &Templates,
 ) -> Result<StoredValue<'a>, DecodeError> {
     if type_byte == STRING {
@@ -266,7 +266,7 @@ mod tests {
 
     #[test]
     fn unsupported_type_is_rejected_by_name() {
-        use Family::{Redis, Valkey};
+        use RdbFlavor::{Redis, Valkey};
         for (type_byte, family, refusal) in [
             (8, Redis, "unknown value type"),
             (
@@ -295,7 +295,8 @@ mod tests {
     /// The module type ID is the one that redis-server 8.0 writes for a vector set.
     #[test]
     fn module_value_is_rejected_with_its_type_name() {
-        let builder = Builder { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() };
+        let builder =
+            DecodeContext { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() };
         let id = b"\x81\xbd\xe7\x2d\xa2\xbb\x1e\xb4\x00";
         let refused = parse(7, &mut Input::new(id), &builder, &Templates::default());
         assert_eq!(

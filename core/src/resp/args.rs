@@ -78,7 +78,7 @@ impl<'a> Args<'a> {
         let frame_start = strip_line(before, b'*', self.ranges.len())?.len();
         for range in others {
             let (start, next_end) = range.bounds();
-            if !is_between_parts(self.buffer.get(end..start)?, next_end - start) {
+            if !is_bulk_separator(self.buffer.get(end..start)?, next_end - start) {
                 return None;
             }
             end = next_end;
@@ -129,7 +129,7 @@ fn strip_long_line(bytes: &[u8], kind: u8, number: usize) -> Option<&[u8]> {
 /// Short lengths take one comparison, because a node with replicas checks every argument of every
 /// write.
 #[inline]
-fn is_between_parts(bytes: &[u8], length: usize) -> bool {
+fn is_bulk_separator(bytes: &[u8], length: usize) -> bool {
     match length {
         0..10 => *bytes == [b'\r', b'\n', b'$', b'0' + length as u8, b'\r', b'\n'],
         10..100 => {
@@ -195,7 +195,7 @@ impl From<Args<'_>> for OwnedArgs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::propagation::commands::Effects;
+    use crate::propagation::commands::PropagatedCommands;
     use crate::resp::{Batch, Limits, Parser};
     use proptest::prelude::*;
 
@@ -249,7 +249,7 @@ mod tests {
         fn frame_equals_the_encoded_arguments(
             parts in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..150), 1..12),
         ) {
-            let mut written = Effects::default();
+            let mut written = PropagatedCommands::default();
             written.enabled = true;
             let parts: Vec<&[u8]> = parts.iter().map(Vec::as_slice).collect();
             written.command(0, &parts);

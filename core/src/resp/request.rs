@@ -136,7 +136,7 @@ struct Partial {
     wanted: usize,
 }
 
-enum Step {
+enum ParseProgress {
     Done(usize),
     /// More bytes are needed.
     Cut,
@@ -166,8 +166,8 @@ impl Parser {
                 inline(buffer, at, batch)
             };
             match parsed {
-                Ok(Step::Done(end)) => at = end,
-                Ok(Step::Cut) => break,
+                Ok(ParseProgress::Done(end)) => at = end,
+                Ok(ParseProgress::Cut) => break,
                 Err(error) => return (at, Err(error)),
             }
         }
@@ -202,12 +202,12 @@ impl Parser {
         start: usize,
         limits: &Limits,
         batch: &mut Batch,
-    ) -> Result<Step, ProtocolError> {
+    ) -> Result<ParseProgress, ProtocolError> {
         let Some((count, mut at)) = line_number(buffer, start + 1) else {
             if buffer.len() - start > INLINE_BYTES_MAX {
                 return Err(ProtocolError::BigMultibulkCount);
             }
-            return Ok(Step::Cut);
+            return Ok(ParseProgress::Cut);
         };
         let count =
             count.filter(|count| *count <= ARGUMENTS_MAX).ok_or(ProtocolError::MultibulkLength)?;
@@ -215,7 +215,7 @@ impl Parser {
             return Err(ProtocolError::UnauthenticatedMultibulkLength);
         }
         if count <= 0 {
-            return Ok(Step::Done(at));
+            return Ok(ParseProgress::Done(at));
         }
         let first = batch.ranges.len();
         let mut missing = count as u32;
@@ -236,7 +236,7 @@ impl Parser {
                     let wanted = wanted.saturating_sub(start);
                     self.partial =
                         Some(Box::new(Partial { ranges, missing, at: at - start, wanted }));
-                    return Ok(Step::Cut);
+                    return Ok(ParseProgress::Cut);
                 }
                 Err(error) => {
                     batch.ranges.truncate(first);
@@ -250,7 +250,7 @@ impl Parser {
             end: at as u32,
             inline: false,
         });
-        Ok(Step::Done(at))
+        Ok(ParseProgress::Done(at))
     }
 
     #[cold]
@@ -259,10 +259,10 @@ impl Parser {
         buffer: &[u8],
         limits: &Limits,
         batch: &mut Batch,
-    ) -> Result<Step, ProtocolError> {
+    ) -> Result<ParseProgress, ProtocolError> {
         let partial = self.partial.as_mut().expect("the caller checked for a partial command");
         if buffer.len() < partial.wanted {
-            return Ok(Step::Cut);
+            return Ok(ParseProgress::Cut);
         }
         while partial.missing > 0 {
             match bulk(buffer, partial.at, limits)? {
@@ -273,7 +273,7 @@ impl Parser {
                 }
                 Bulk::Cut(wanted) => {
                     partial.wanted = wanted;
-                    return Ok(Step::Cut);
+                    return Ok(ParseProgress::Cut);
                 }
             }
         }
@@ -285,7 +285,7 @@ impl Parser {
             inline: false,
         });
         batch.ranges.extend_from_slice(&whole.ranges);
-        Ok(Step::Done(whole.at))
+        Ok(ParseProgress::Done(whole.at))
     }
 }
 
@@ -352,12 +352,12 @@ fn line_number(buffer: &[u8], start: usize) -> Option<(Option<i64>, usize)> {
 }
 
 #[cold]
-fn inline(buffer: &[u8], start: usize, batch: &mut Batch) -> Result<Step, ProtocolError> {
+fn inline(buffer: &[u8], start: usize, batch: &mut Batch) -> Result<ParseProgress, ProtocolError> {
     let Some(len) = memchr::memchr(b'\n', &buffer[start..]) else {
         if buffer.len() - start > INLINE_BYTES_MAX {
             return Err(ProtocolError::BigInline);
         }
-        return Ok(Step::Cut);
+        return Ok(ParseProgress::Cut);
     };
     let end = start + len + 1;
     let line = &buffer[start..start + len];
@@ -372,7 +372,7 @@ fn inline(buffer: &[u8], start: usize, batch: &mut Batch) -> Result<Step, Protoc
         });
         batch.inline.push(OwnedArgs::new(words.iter().map(Vec::as_slice)));
     }
-    Ok(Step::Done(end))
+    Ok(ParseProgress::Done(end))
 }
 
 /// Splits a line into words with shell-like quoting: `"…"` with `\n \r \t \b \a \xHH` escapes, and

@@ -109,7 +109,7 @@ const MEMBER_BYTES: usize = size_of::<Value>();
 const RESERVE_BYTES_MAX: usize = 1 << 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum AggregateKind {
     Array,
     Set,
     Map,
@@ -119,8 +119,8 @@ enum Kind {
 }
 
 #[derive(Debug)]
-struct Open {
-    kind: Kind,
+struct OpenAggregate {
+    kind: AggregateKind,
     members: Vec<Value>,
     missing: usize,
 }
@@ -130,7 +130,7 @@ struct Open {
 pub struct ReplyParser {
     limits: ReplyLimits,
     /// The incomplete aggregates, outermost first.
-    open: Vec<Open>,
+    open: Vec<OpenAggregate>,
     /// The bytes received so far of an incomplete line or string.
     partial: Vec<u8>,
     /// The length of the bulk string being received, including its CRLF, and whether it is
@@ -253,19 +253,23 @@ impl ReplyParser {
                 self.string = Some((length + 2, *first == b'='));
                 return Ok(None);
             }
-            b'*' => return self.open(Kind::Array, length(text)?),
-            b'~' => return self.open(Kind::Set, length(text)?),
-            b'%' => return self.open(Kind::Map, length(text)?),
-            b'>' => return self.open(Kind::Push, length(text)?),
-            b'|' => return self.open(Kind::Attribute, Some(length_of_attribute(text)?)),
+            b'*' => return self.open(AggregateKind::Array, length(text)?),
+            b'~' => return self.open(AggregateKind::Set, length(text)?),
+            b'%' => return self.open(AggregateKind::Map, length(text)?),
+            b'>' => return self.open(AggregateKind::Push, length(text)?),
+            b'|' => return self.open(AggregateKind::Attribute, Some(length_of_attribute(text)?)),
             _ => return Err(ReplyError::BadValue),
         };
         Ok(Some(value))
     }
 
-    fn open(&mut self, kind: Kind, count: Option<usize>) -> Result<Option<Value>, ReplyError> {
+    fn open(
+        &mut self,
+        kind: AggregateKind,
+        count: Option<usize>,
+    ) -> Result<Option<Value>, ReplyError> {
         let Some(count) = count else { return Ok(Some(Value::Null)) };
-        let is_paired = matches!(kind, Kind::Map | Kind::Attribute);
+        let is_paired = matches!(kind, AggregateKind::Map | AggregateKind::Attribute);
         let missing = if is_paired { count.saturating_mul(2) } else { count };
         self.count(missing.saturating_mul(MEMBER_BYTES))?;
         if self.open.len() == self.limits.depth_max {
@@ -275,7 +279,7 @@ impl ReplyParser {
         if missing == 0 {
             return Ok(closed(kind, members));
         }
-        self.open.push(Open { kind, members, missing });
+        self.open.push(OpenAggregate { kind, members, missing });
         Ok(None)
     }
 
@@ -295,13 +299,13 @@ impl ReplyParser {
     }
 }
 
-fn closed(kind: Kind, members: Vec<Value>) -> Option<Value> {
+fn closed(kind: AggregateKind, members: Vec<Value>) -> Option<Value> {
     match kind {
-        Kind::Array => Some(Value::Array(members)),
-        Kind::Set => Some(Value::Set(members)),
-        Kind::Map => Some(Value::Map(members)),
-        Kind::Push => Some(Value::Push(members)),
-        Kind::Attribute => None,
+        AggregateKind::Array => Some(Value::Array(members)),
+        AggregateKind::Set => Some(Value::Set(members)),
+        AggregateKind::Map => Some(Value::Map(members)),
+        AggregateKind::Push => Some(Value::Push(members)),
+        AggregateKind::Attribute => None,
     }
 }
 

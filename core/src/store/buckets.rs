@@ -24,7 +24,7 @@
 //! entries. Keys are rehashed only when growing past 16 and past 256 buckets, where more bits
 //! become significant.
 //!
-//! Words are atomic because other workers read them to prefetch entries ([`Whereabouts`]).
+//! Words are atomic because other workers read them to prefetch entries ([`BucketAddress`]).
 //! Everything else happens on one thread at a time, so relaxed ordering is enough.
 
 use super::prefetch::prefetch;
@@ -32,7 +32,7 @@ use std::ptr;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::lookers;
+use super::epoch;
 use crate::maintenance::defrag::Mover;
 
 /// The number of words in a bucket.
@@ -99,7 +99,7 @@ impl Bucket {
 
 /// The location of a word. It is valid until words are moved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct WordLocation {
     bucket: u16,
     word: u16,
 }
@@ -157,14 +157,14 @@ impl Buckets {
         &self,
         position: u32,
         mut is_it: impl FnMut(&Word) -> bool,
-    ) -> Option<Place> {
+    ) -> Option<WordLocation> {
         let (mut bucket, mut wanted) = self.home_and_match(position);
         for _ in 0..self.reach() {
             let here = &self.buckets[bucket];
             for (index, word) in here.0.iter().enumerate() {
                 let bits = word.get();
                 if bits & MATCH == wanted && bits != 0 && is_it(word) {
-                    return Some(Place { bucket: bucket as u16, word: index as u16 });
+                    return Some(WordLocation { bucket: bucket as u16, word: index as u16 });
                 }
             }
             if !here.is_full() {
@@ -181,7 +181,7 @@ impl Buckets {
     /// # Panics
     /// If the word is empty.
     #[inline]
-    pub(super) fn word(&self, place: Place) -> &Word {
+    pub(super) fn word(&self, place: WordLocation) -> &Word {
         let word = &self.buckets[place.bucket as usize].0[place.word as usize];
         assert_ne!(word.get(), 0, "a location is used after its entry was removed");
         word
@@ -189,7 +189,7 @@ impl Buckets {
 
     /// Replaces the pointer and TTL flag of the word at `place`.
     #[inline]
-    pub(super) fn set_payload(&mut self, place: Place, payload: u64) {
+    pub(super) fn set_payload(&mut self, place: WordLocation, payload: u64) {
         let word = &mut self.buckets[place.bucket as usize].0[place.word as usize];
         word.set(word.get() & MATCH | payload);
     }
@@ -197,7 +197,7 @@ impl Buckets {
     /// Inserts a word for `position` and returns its location, or `None` if the home bucket and its
     /// overflow buckets are full.
     #[inline]
-    pub(super) fn place(&mut self, position: u32, payload: u64) -> Option<Place> {
+    pub(super) fn place(&mut self, position: u32, payload: u64) -> Option<WordLocation> {
         let (mut bucket, mut word) = self.home_and_match(position);
         word |= payload;
         for _ in 0..self.reach() {
@@ -205,7 +205,7 @@ impl Buckets {
             if !here.is_full() {
                 let index = here.filled().count();
                 here.0[index].set(word);
-                return Some(Place { bucket: bucket as u16, word: index as u16 });
+                return Some(WordLocation { bucket: bucket as u16, word: index as u16 });
             }
             bucket = self.after(bucket);
             word += 1;
@@ -215,7 +215,7 @@ impl Buckets {
 
     /// Removes a word, and fills the hole with the last word of its bucket. If the bucket was full,
     /// also shifts back a word that overflowed past it. Invalidates all other locations.
-    pub(super) fn remove(&mut self, place: Place) {
+    pub(super) fn remove(&mut self, place: WordLocation) {
         let mut hole = place;
         'pull: loop {
             let bucket = hole.bucket as usize;
@@ -239,7 +239,7 @@ impl Buckets {
                 if let Some(index) = passed_by {
                     let pulled = there.0[index].get() - steps as u64;
                     self.buckets[bucket].0[last].set(pulled);
-                    hole = Place { bucket: later as u16, word: index as u16 };
+                    hole = WordLocation { bucket: later as u16, word: index as u16 };
                     continue 'pull;
                 }
                 if !there.is_full() {
@@ -334,9 +334,9 @@ impl Buckets {
     /// Returns the location for a bucket index and word index, or `None` if no word is stored
     /// there.
     #[inline]
-    pub(super) fn place_at(&self, bucket: usize, word: usize) -> Option<Place> {
+    pub(super) fn place_at(&self, bucket: usize, word: usize) -> Option<WordLocation> {
         let lies_there = word < WORDS && self.buckets[bucket].0[word].get() != 0;
-        lies_there.then_some(Place { bucket: bucket as u16, word: word as u16 })
+        lies_there.then_some(WordLocation { bucket: bucket as u16, word: word as u16 })
     }
 
     /// All words, in the order of their buckets.
@@ -346,8 +346,8 @@ impl Buckets {
 
     /// Returns the address and number of the buckets, for prefetching.
     #[inline]
-    pub(super) fn whereabouts(&self) -> Whereabouts {
-        Whereabouts { first: self.buckets.as_ptr(), count: self.buckets.len() }
+    pub(super) fn whereabouts(&self) -> BucketAddress {
+        BucketAddress { first: self.buckets.as_ptr(), count: self.buckets.len() }
     }
 
     #[cfg(test)]
@@ -369,20 +369,20 @@ impl Buckets {
 impl Drop for Buckets {
     fn drop(&mut self) {
         if !self.buckets.is_empty() {
-            lookers::retire(std::mem::take(&mut self.buckets));
+            epoch::retire(std::mem::take(&mut self.buckets));
         }
     }
 }
 
 /// The address and number of a table's buckets.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Whereabouts {
+pub(super) struct BucketAddress {
     first: *const Bucket,
     count: usize,
 }
 
-impl Whereabouts {
-    pub(super) const NOWHERE: Whereabouts = Whereabouts { first: ptr::null(), count: 0 };
+impl BucketAddress {
+    pub(super) const NO_BUCKETS: BucketAddress = BucketAddress { first: ptr::null(), count: 0 };
 
     /// Packs the value into one word that workers can share atomically. The low bits of the
     /// address, which are 0 because of alignment, store the count's index in [`BUCKET_COUNTS`].
@@ -391,8 +391,8 @@ impl Whereabouts {
     }
 
     #[inline]
-    pub(super) fn from_word(word: u64) -> Whereabouts {
-        Whereabouts {
+    pub(super) fn from_word(word: u64) -> BucketAddress {
+        BucketAddress {
             first: ptr::with_exposed_provenance((word & !PLACE_MASK) as usize),
             count: BUCKET_COUNTS[(word & PLACE_MASK) as usize].into(),
         }

@@ -18,7 +18,7 @@
 //!
 //! A large collection is not serialized immediately. It is shared with the capture ([`slices`]) and
 //! written in slices. Its bytes must be contiguous: until its last slice is fetched,
-//! [`Captured::is_open`] is set and other buffered entries wait.
+//! [`SnapshotPart::is_open`] is set and other buffered entries wait.
 //!
 //! After a FLUSHALL during a snapshot, the removed tables are kept until they have been swept.
 //! SWAPDB swaps the captures along with the databases; each capture remembers its database number
@@ -27,16 +27,16 @@
 //! Source: the versioned snapshots that Dragonfly describes (its docs/rdbsave.md). A bit per entry
 //! replaces the version per bucket, which is enough for one snapshot at a time.
 
-use super::block::Block;
 use super::database::Database;
-use super::detached::Detached;
+use super::detached::DetachedTables;
 use super::entry::EntryRef;
 use super::garbage;
-use super::section::Section;
-use crate::keyspace::shard::ShardSettings;
+use super::stripe_data::StripeData;
+use super::stripe_tables::StripeTables;
+use crate::keyspace::view::ShardSettings;
 use crate::maintenance::eviction::access_hint;
 use crate::rdb::Format;
-use crate::rdb::entry::{write_entry, write_entry_front, write_key};
+use crate::rdb::entry::{write_entry, write_entry_header, write_key};
 use crate::rdb::pieces::Pieces;
 use crate::rdb::slices::{self, Slices};
 use crate::rdb::value::type_byte_of;
@@ -65,7 +65,7 @@ pub struct CaptureOptions {
 /// The sweeping worker's record of a stripe whose capture is in progress.
 pub(super) struct CapturedBlock {
     block: usize,
-    progress: Arc<Progress>,
+    progress: Arc<CaptureProgress>,
     /// The stripe's last part ended in the middle of an entry.
     is_open: bool,
 }
@@ -73,11 +73,11 @@ pub(super) struct CapturedBlock {
 /// Capture state shared between the worker that sweeps a stripe and the workers that write to it.
 /// It can be accessed without the stripe's lock.
 #[derive(Default)]
-struct Progress {
+struct CaptureProgress {
     /// Bytes of serialized entries that the sweeping worker has not fetched yet.
     handed_over_bytes: AtomicUsize,
     /// The snapshot was aborted: entries are moved to the new phase without being serialized.
-    is_given_up: AtomicBool,
+    is_aborted: AtomicBool,
 }
 
 /// The snapshot state of one stripe: the sweep's position, and serialized entries that have not
@@ -92,47 +92,47 @@ pub(super) struct Capture {
     position: u32,
     /// Tables flushed since the snapshot point, each with the position at which its sweep
     /// continues.
-    emptied: Vec<EmptiedBlock>,
+    emptied: Vec<FlushedTables>,
     /// Buffers of complete entries. The last one is being filled; the others are full.
-    parts: VecDeque<Part>,
+    parts: VecDeque<CapturePart>,
     full_bytes: usize,
-    progress: Arc<Progress>,
+    progress: Arc<CaptureProgress>,
     /// Large entries that are written in slices. Once the first has started, it is fetched before
     /// `parts`.
-    held: VecDeque<Held>,
+    held: VecDeque<SlicedEntry>,
 }
 
-struct EmptiedBlock {
-    block: Block,
+struct FlushedTables {
+    block: StripeTables,
     table: usize,
     position: u32,
 }
 
 /// A buffer of RDB-encoded entries.
-struct Part {
+struct CapturePart {
     bytes: Pieces,
     /// The number of entries that end in this part.
     entries: u64,
 }
 
-impl Part {
+impl CapturePart {
     /// Creates an empty part with its full capacity. The allocator reuses buffers of a fixed size
     /// between parts, whereas a growing buffer would need fresh memory at every intermediate size.
-    fn new(part_bytes: usize) -> Part {
+    fn new(part_bytes: usize) -> CapturePart {
         const ROOM_MAX: usize = 64 << 10;
         let room = part_bytes.min(ROOM_MAX);
-        Part { bytes: Pieces::with_capacity(room + room / 4), entries: 0 }
+        CapturePart { bytes: Pieces::with_capacity(room + room / 4), entries: 0 }
     }
 }
 
 /// An entry that is written in slices.
-struct Held {
+struct SlicedEntry {
     /// The encoded entry up to the start of its value. Empty once it has been fetched.
     front: Vec<u8>,
     slices: Box<dyn Slices>,
 }
 
-impl Held {
+impl SlicedEntry {
     fn has_begun(&self) -> bool {
         self.front.is_empty()
     }
@@ -146,7 +146,7 @@ impl Held {
 
 /// A part of a database's snapshot, encoded as RDB.
 #[derive(Debug, Default)]
-pub struct Captured {
+pub struct SnapshotPart {
     /// The database's number at the snapshot point.
     pub database: usize,
     /// The number of entries that end in this part.
@@ -161,7 +161,7 @@ impl Capture {
     #[inline]
     pub(super) fn take(&mut self, entry: EntryRef<'_>, phase: bool) {
         entry.set_phase(phase);
-        if self.progress.is_given_up.load(Relaxed) {
+        if self.progress.is_aborted.load(Relaxed) {
             return;
         }
         let CaptureOptions { format, reference_bytes_min, held_bytes_min, now, .. } = self.options;
@@ -170,7 +170,7 @@ impl Capture {
         if let Some(slices) = slices::hold(&value, format, held_bytes_min) {
             let mut front = Vec::new();
             write_key(&mut front, key, type_byte_of(&value, format), expire_at, hint);
-            self.held.push_back(Held { front, slices });
+            self.held.push_back(SlicedEntry { front, slices });
             return;
         }
         let part = self.part_to_fill();
@@ -178,7 +178,7 @@ impl Capture {
         if !format.compress
             && let Some(value) = entry.share_large_from(reference_bytes_min)
         {
-            write_entry_front(part.bytes.tail(), key, value.len(), expire_at, hint);
+            write_entry_header(part.bytes.tail(), key, value.len(), expire_at, hint);
             part.bytes.refer(value);
         } else {
             write_entry(part.bytes.tail(), key, &value, expire_at, hint, format);
@@ -191,10 +191,10 @@ impl Capture {
         self.progress.handed_over_bytes.store(bytes, Relaxed);
     }
 
-    fn part_to_fill(&mut self) -> &mut Part {
+    fn part_to_fill(&mut self) -> &mut CapturePart {
         if self.parts.is_empty() || self.last_part_bytes() >= self.options.part_bytes {
             self.full_bytes += self.last_part_bytes();
-            self.parts.push_back(Part::new(self.options.part_bytes));
+            self.parts.push_back(CapturePart::new(self.options.part_bytes));
         }
         self.parts.back_mut().expect("a part is being filled")
     }
@@ -208,9 +208,9 @@ impl Capture {
     }
 
     /// Removes and returns the oldest part, or an empty part if there is none.
-    fn pop_part(&mut self) -> Part {
+    fn pop_part(&mut self) -> CapturePart {
         let Some(part) = self.parts.pop_front() else {
-            return Part { bytes: Pieces::default(), entries: 0 };
+            return CapturePart { bytes: Pieces::default(), entries: 0 };
         };
         if !self.parts.is_empty() {
             self.full_bytes -= part.bytes.len();
@@ -219,7 +219,7 @@ impl Capture {
         part
     }
 
-    fn put_part_first(&mut self, part: Part) {
+    fn put_part_first(&mut self, part: CapturePart) {
         if !self.parts.is_empty() {
             self.full_bytes += part.bytes.len();
         }
@@ -229,14 +229,14 @@ impl Capture {
 
     /// Whether the last part that was fetched ends in the middle of an entry.
     fn is_open(&self) -> bool {
-        self.held.front().is_some_and(Held::has_begun)
+        self.held.front().is_some_and(SlicedEntry::has_begun)
     }
 
     /// Builds a part from the next slices of the shared large collections. Unless an entry is half
     /// written, the part starts with buffered complete entries.
-    fn write_held(&mut self) -> Part {
+    fn write_held(&mut self) -> CapturePart {
         let part_bytes = self.options.part_bytes;
-        let mut part = if self.is_open() { Part::new(part_bytes) } else { self.pop_part() };
+        let mut part = if self.is_open() { CapturePart::new(part_bytes) } else { self.pop_part() };
         while part.bytes.len() < part_bytes
             && let Some(held) = self.held.front_mut()
         {
@@ -255,15 +255,15 @@ impl Capture {
         }
     }
 
-    fn captured(&self, part: Part) -> Captured {
-        let Part { bytes, entries } = part;
-        Captured { database: self.number, entries, bytes, is_open: self.is_open() }
+    fn captured(&self, part: CapturePart) -> SnapshotPart {
+        let CapturePart { bytes, entries } = part;
+        SnapshotPart { database: self.number, entries, bytes, is_open: self.is_open() }
     }
 
     /// Keeps flushed tables until they have been swept.
-    pub(super) fn keep(&mut self, block: Block) {
+    pub(super) fn keep(&mut self, block: StripeTables) {
         // Entries before the sweep's position are already serialized.
-        self.emptied.push(EmptiedBlock { block, table: self.table, position: self.position });
+        self.emptied.push(FlushedTables { block, table: self.table, position: self.position });
     }
 
     /// Restarts the sweep after the entries moved to new tables. It skips those that are already
@@ -283,7 +283,7 @@ impl Capture {
     }
 }
 
-impl Section {
+impl StripeData {
     /// See [`Database::begin_capture`]. Flips the phase even if the stripe is empty, so that
     /// stripes that are merged later have the same phase.
     fn begin_capture(
@@ -292,13 +292,13 @@ impl Section {
         options: CaptureOptions,
         settings: &ShardSettings,
         has_entries: bool,
-    ) -> Option<Arc<Progress>> {
+    ) -> Option<Arc<CaptureProgress>> {
         assert!(self.capture.is_none(), "a snapshot is already in progress");
         self.phase = !self.phase;
         if !has_entries {
             return None;
         }
-        let progress: Arc<Progress> = Arc::default();
+        let progress: Arc<CaptureProgress> = Arc::default();
         self.capture = Some(Box::new(Capture {
             number,
             options,
@@ -315,10 +315,14 @@ impl Section {
     }
 
     /// See [`Database::capture_some`]. Leaves `self.capture` as `None` once the stripe is finished.
-    fn capture_some(&mut self, entries_max: usize, freed: &mut Vec<Detached>) -> Option<Captured> {
+    fn capture_some(
+        &mut self,
+        entries_max: usize,
+        freed: &mut Vec<DetachedTables>,
+    ) -> Option<SnapshotPart> {
         let mut capture = self.capture.take()?;
         let phase = self.phase;
-        if capture.progress.is_given_up.load(Relaxed) {
+        if capture.progress.is_aborted.load(Relaxed) {
             capture.give_up();
         }
         if !capture.held.is_empty() {
@@ -342,10 +346,10 @@ impl Section {
                 }
             };
             if let Some(mut emptied) = capture.emptied.pop() {
-                let EmptiedBlock { block, table, position } = &mut emptied;
+                let FlushedTables { block, table, position } = &mut emptied;
                 if sweep(block, table, position, STEP_ENTRIES, |entry| take(entry, &mut capture)) {
                     let len = emptied.block.tables.iter().map(|table| table.len()).sum();
-                    let mut detached = Detached::default();
+                    let mut detached = DetachedTables::default();
                     detached.add(emptied.block, len, 0);
                     freed.push(detached);
                 } else {
@@ -407,10 +411,10 @@ impl Database {
     }
 
     /// Aborts the capture. The sweep must still run to its end, but produces no output.
-    pub fn give_up_capture(&mut self) {
+    pub fn abort_capture(&mut self) {
         for captured in &mut self.captured {
             captured.is_open = false;
-            captured.progress.is_given_up.store(true, Relaxed);
+            captured.progress.is_aborted.store(true, Relaxed);
         }
     }
 
@@ -426,8 +430,8 @@ impl Database {
     pub fn capture_some(
         &mut self,
         entries_max: usize,
-        freed: &mut Vec<Detached>,
-    ) -> Option<Captured> {
+        freed: &mut Vec<DetachedTables>,
+    ) -> Option<SnapshotPart> {
         loop {
             // Prefer the stripe with the most buffered bytes, because only those cost extra memory.
             let fullest = |captured: &&mut CapturedBlock| {
@@ -443,7 +447,7 @@ impl Database {
             } else {
                 self.captured.iter_mut().find(|captured| sections.try_take(captured.block))
             };
-            let Some(next) = next else { return Some(Captured::default()) };
+            let Some(next) = next else { return Some(SnapshotPart::default()) };
             let (section, _) = sections.get_or_create(next.block);
             let part = section.capture_some(entries_max, freed);
             next.is_open = part.as_ref().is_some_and(|part| part.is_open);
@@ -464,7 +468,7 @@ impl Database {
 /// A long string costs three dependent cache misses: its entry, its `Arc` and its bytes.
 /// Prefetching each level for several entries at once overlaps the misses.
 fn sweep(
-    block: &Block,
+    block: &StripeTables,
     table: &mut usize,
     position: &mut u32,
     limit: usize,
@@ -484,7 +488,7 @@ fn sweep(
 }
 
 fn scan<'a>(
-    block: &'a Block,
+    block: &'a StripeTables,
     table: &mut usize,
     position: &mut u32,
     limit: usize,

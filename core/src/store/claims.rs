@@ -6,9 +6,9 @@
 //!
 //! A task that needs stripes for longer **parks** them while it is suspended. Other workers then
 //! know that spinning is useless, and can ask to be woken when the stripes are unlocked
-//! ([`Hold::want`]).
+//! ([`LockSet::want`]).
 //!
-//! A [`Hold`] is the set of stripes that one worker has currently locked. Every access to keys
+//! A [`LockSet`] is the set of stripes that one worker has currently locked. Every access to keys
 //! checks it.
 //!
 //! Reads lock too. Lock-free reads, validated like a seqlock, would save an atomic exchange, but
@@ -24,7 +24,7 @@ use std::sync::Arc;
 use super::prefetch::prefetch_to_write;
 use crate::slot::BLOCKS;
 use crate::store::number_set::{NumberCells, NumberSet};
-use claim::Claim;
+use claim::StripeLock;
 
 mod claim;
 mod sync {
@@ -37,33 +37,33 @@ mod sync {
 mod model;
 
 /// A node's stripe locks, one per stripe.
-pub struct Claims(Box<[Claim]>);
+pub struct StripeLocks(Box<[StripeLock]>);
 
-impl Claims {
-    pub fn new() -> Claims {
-        Claims((0..BLOCKS).map(|_| Claim::new()).collect())
+impl StripeLocks {
+    pub fn new() -> StripeLocks {
+        StripeLocks((0..BLOCKS).map(|_| StripeLock::new()).collect())
     }
 }
 
-impl Default for Claims {
-    fn default() -> Claims {
-        Claims::new()
+impl Default for StripeLocks {
+    fn default() -> StripeLocks {
+        StripeLocks::new()
     }
 }
 
 /// The set of stripes that one worker has currently locked.
-pub struct Hold {
+pub struct LockSet {
     /// `None` if this is the only worker. It then has access to all stripes that its tasks have not
     /// parked.
-    claims: Option<Arc<Claims>>,
+    claims: Option<Arc<StripeLocks>>,
     has: NumberCells,
     /// The worker is using a task's parked stripes, which stay locked afterwards. See
-    /// [`Hold::enter`].
+    /// [`LockSet::enter`].
     is_inside: Cell<bool>,
 }
 
-/// The state of a [`Hold`] before [`Hold::enter`], which [`Hold::leave`] restores.
-pub struct Before {
+/// The state of a [`LockSet`] before [`LockSet::enter`], which [`LockSet::leave`] restores.
+pub struct SavedLockSet {
     has: NumberSet,
     entered: NumberSet,
     was_inside: bool,
@@ -72,10 +72,10 @@ pub struct Before {
 /// The number of lock attempts in one burst of spinning, which takes about a microsecond.
 const LOOKS: u32 = 50;
 
-impl Hold {
+impl LockSet {
     /// Creates the lock set for a node's only worker, which needs no locks.
-    pub fn of_all() -> Hold {
-        Hold {
+    pub fn of_all() -> LockSet {
+        LockSet {
             claims: None,
             has: NumberCells::new(NumberSet::all(BLOCKS)),
             is_inside: Cell::new(false),
@@ -83,8 +83,8 @@ impl Hold {
     }
 
     /// Creates an empty lock set for one of several workers.
-    pub fn new(claims: Arc<Claims>) -> Hold {
-        Hold { claims: Some(claims), has: NumberCells::default(), is_inside: Cell::new(false) }
+    pub fn new(claims: Arc<StripeLocks>) -> LockSet {
+        LockSet { claims: Some(claims), has: NumberCells::default(), is_inside: Cell::new(false) }
     }
 
     #[inline]
@@ -105,7 +105,7 @@ impl Hold {
     /// Tries once to lock a stripe, without spinning. Returns whether this worker now holds the
     /// lock.
     #[inline]
-    pub fn take_if_free(&self, block: usize) -> bool {
+    pub fn try_lock_once(&self, block: usize) -> bool {
         if self.has(block) {
             return true;
         }
@@ -130,7 +130,7 @@ impl Hold {
         }
         // With a single worker, a stripe is unavailable only if a task has parked it.
         let Some(claims) = &self.claims else { return false };
-        if !claims.0[block].try_take() && !Hold::look_again(claims, block) {
+        if !claims.0[block].try_take() && !LockSet::look_again(claims, block) {
             return false;
         }
         self.has.insert(block);
@@ -138,7 +138,7 @@ impl Hold {
     }
 
     #[cold]
-    fn look_again(claims: &Claims, block: usize) -> bool {
+    fn look_again(claims: &StripeLocks, block: usize) -> bool {
         let looks = || {
             (0..LOOKS).any(|_| {
                 spin_loop();
@@ -159,7 +159,7 @@ impl Hold {
     /// Locks all of these stripes or none, and returns whether it succeeded. The worker must hold
     /// no other locks. To avoid deadlocks, it locks in ascending order and gives up after spinning
     /// briefly.
-    pub fn try_take_all(&self, blocks: &NumberSet) -> bool {
+    pub fn try_lock_all(&self, blocks: &NumberSet) -> bool {
         if self.claims.is_none() {
             return self.has_all(blocks);
         }
@@ -170,7 +170,7 @@ impl Hold {
         has_all
     }
 
-    /// Registers this worker as waiting, if a task has parked one of these stripes: [`Hold::free`]
+    /// Registers this worker as waiting, if a task has parked one of these stripes: [`LockSet::free`]
     /// will then report a waiter. Returns `false` if none is parked, in which case the caller
     /// should retry soon.
     pub fn want(&self, blocks: &NumberSet) -> bool {
@@ -180,7 +180,7 @@ impl Hold {
         }
     }
 
-    /// Unlocks all stripes, except between [`Hold::enter`] and [`Hold::leave`]. The caller must not
+    /// Unlocks all stripes, except between [`LockSet::enter`] and [`LockSet::leave`]. The caller must not
     /// keep references into them.
     #[inline]
     pub(crate) fn give_back(&self) {
@@ -200,15 +200,15 @@ impl Hold {
         self.has.set(self.has.get().without(blocks));
     }
 
-    /// Gives this worker access to a task's parked stripes until [`Hold::leave`]. Used while the
+    /// Gives this worker access to a task's parked stripes until [`LockSet::leave`]. Used while the
     /// task runs, or when the task has lent the stripes to this worker.
-    pub(crate) fn enter(&self, blocks: &NumberSet) -> Before {
+    pub(crate) fn enter(&self, blocks: &NumberSet) -> SavedLockSet {
         let has = self.has.get();
         self.has.set(has.union(*blocks));
-        Before { has, entered: *blocks, was_inside: self.is_inside.replace(true) }
+        SavedLockSet { has, entered: *blocks, was_inside: self.is_inside.replace(true) }
     }
 
-    pub(crate) fn leave(&self, before: &Before) {
+    pub(crate) fn leave(&self, before: &SavedLockSet) {
         // Unlock the stripes that were locked since `enter`.
         let taken = self.has.get().without(&before.has).without(&before.entered);
         if let Some(claims) = &self.claims {
@@ -236,7 +236,7 @@ impl Hold {
     }
 }
 
-impl Drop for Hold {
+impl Drop for LockSet {
     fn drop(&mut self) {
         self.is_inside.set(false);
         self.give_back();
@@ -251,9 +251,9 @@ mod tests {
         blocks.into_iter().collect()
     }
 
-    fn two() -> (Hold, Hold) {
-        let claims = Arc::new(Claims::new());
-        (Hold::new(claims.clone()), Hold::new(claims))
+    fn two() -> (LockSet, LockSet) {
+        let claims = Arc::new(StripeLocks::new());
+        (LockSet::new(claims.clone()), LockSet::new(claims))
     }
 
     #[test]
@@ -270,18 +270,18 @@ mod tests {
     fn multiple_stripes_are_locked_all_or_none() {
         let (one, other) = two();
         assert!(one.try_take(5));
-        assert!(!other.try_take_all(&set([4, 5, 6])));
+        assert!(!other.try_lock_all(&set([4, 5, 6])));
         assert!(one.try_take(4) && one.try_take(6));
         one.give_back();
-        assert!(other.try_take_all(&set([4, 5, 6])) && other.has_all(&set([4, 6])));
+        assert!(other.try_lock_all(&set([4, 5, 6])) && other.has_all(&set([4, 6])));
     }
 
     #[test]
     fn parked_stripes_stay_locked_between_uses() {
-        let ((one, other), alone) = (two(), Hold::of_all());
+        let ((one, other), alone) = (two(), LockSet::of_all());
         let blocks = set([1, 2]);
         for hold in [&one, &alone] {
-            assert!(hold.try_take_all(&blocks));
+            assert!(hold.try_lock_all(&blocks));
             hold.park(&blocks);
             assert!(!hold.try_take(1) && hold.want(&blocks));
             assert!(hold.try_take(3));
@@ -296,7 +296,7 @@ mod tests {
             assert!(!hold.want(&blocks) && hold.try_take(4));
             hold.give_back();
         }
-        assert!(other.try_take_all(&set([1, 2, 3, 4])));
+        assert!(other.try_lock_all(&set([1, 2, 3, 4])));
     }
 
     #[test]
@@ -304,7 +304,7 @@ mod tests {
         let (one, other) = two();
         let blocks = set([1, 2]);
         for is_wanted in [true, false] {
-            assert!(one.try_take_all(&blocks) && !other.want(&blocks));
+            assert!(one.try_lock_all(&blocks) && !other.want(&blocks));
             one.park(&blocks);
             assert!(!is_wanted || other.want(&set([2, 3])) && other.want(&set([2])));
             assert_eq!(one.free(&blocks), is_wanted);

@@ -7,20 +7,20 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use super::block::DueKeys;
 use super::capture::CapturedBlock;
-use super::claims::{Claims, Hold};
-use super::detached::Detached;
+use super::claims::{LockSet, StripeLocks};
+use super::counters::StripeCounters;
+use super::detached::DetachedTables;
 use super::entry::{EntryRef, OwnedEntry};
+use super::epoch::EpochGuard;
 use super::key::{Fingerprint, Hasher, Key};
-use super::lookers::Look;
-use super::section::{Beside, Section};
-use super::sections::{Own, Sections, Shared};
 use super::segment::prefetch_entry;
-use super::sums::Sums;
-use super::table::{TablePlace, part_with};
-use crate::clients::followers::Followers;
-use crate::keyspace::shard::below;
+use super::stripe_access::{OwnedStripes, SharedDatabase, StripeAccess};
+use super::stripe_data::{StripeContext, StripeData};
+use super::stripe_tables::ExpiryIndexes;
+use super::table::{TableLocation, part_with};
+use crate::clients::observers::KeyObservers;
+use crate::keyspace::view::below;
 use crate::slot::Slot;
 
 /// How a write changes the key's expiry time.
@@ -46,10 +46,10 @@ impl Expiry {
 /// The databases and related state that all workers of a node share. Each worker creates its own
 /// handles from this.
 pub struct Databases {
-    claims: Arc<Claims>,
-    all: Vec<Arc<Shared>>,
-    pub followers: Arc<Followers>,
-    pub tracking: Arc<crate::tracking::Shared>,
+    claims: Arc<StripeLocks>,
+    all: Vec<Arc<SharedDatabase>>,
+    pub followers: Arc<KeyObservers>,
+    pub tracking: Arc<crate::tracking::SharedTracking>,
 }
 
 impl Databases {
@@ -65,10 +65,10 @@ impl Databases {
 
     /// Creates the lock set and database handles for the worker that owns the stripes `own`. Call
     /// it on that worker's thread.
-    pub fn reach(&self, hasher: &Hasher, own: Own) -> (Rc<Hold>, Vec<Database>) {
-        let hold = Rc::new(Hold::new(Arc::clone(&self.claims)));
-        let reach = |all: &Arc<Shared>| {
-            let sections = Sections::new(Arc::clone(all), Rc::clone(&hold), own);
+    pub fn reach(&self, hasher: &Hasher, own: OwnedStripes) -> (Rc<LockSet>, Vec<Database>) {
+        let hold = Rc::new(LockSet::new(Arc::clone(&self.claims)));
+        let reach = |all: &Arc<SharedDatabase>| {
+            let sections = StripeAccess::new(Arc::clone(all), Rc::clone(&hold), own);
             Database::with(hasher.clone(), sections)
         };
         let databases = self.all.iter().map(reach).collect();
@@ -78,7 +78,7 @@ impl Databases {
 
 /// The state in which [`Database::set_string_with`] found the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Previous {
+pub enum PreviousKeyState {
     Absent,
     Live,
     /// The key had expired, so nothing was written.
@@ -87,16 +87,16 @@ pub enum Previous {
 
 /// The location of an entry that a lookup found.
 #[derive(Clone, Copy)]
-pub struct Found {
+pub struct EntryLocation {
     slot: Slot,
-    place: TablePlace,
+    place: TableLocation,
 }
 
 /// The access clock of the entry that a write replaces, read only on demand.
 pub struct OldAccess<'a> {
-    section: &'a Section,
+    section: &'a StripeData,
     slot: Slot,
-    place: Option<TablePlace>,
+    place: Option<TableLocation>,
 }
 
 impl OldAccess<'_> {
@@ -109,7 +109,7 @@ impl OldAccess<'_> {
 
 pub struct Database {
     pub(super) hasher: Hasher,
-    pub(super) sections: Sections,
+    pub(super) sections: StripeAccess,
     /// The owned stripes whose snapshot is still in progress.
     pub(super) captured: Vec<CapturedBlock>,
     prefetch_bytes: usize,
@@ -121,16 +121,16 @@ const PREFETCH_BYTES: usize = 95;
 impl Database {
     /// Creates a database that is not shared with other workers.
     pub fn new(hasher: Hasher) -> Database {
-        Database::of_only_core(hasher, Rc::new(Hold::of_all()))
+        Database::of_only_core(hasher, Rc::new(LockSet::of_all()))
     }
 
     /// Creates a database for a node's only worker. It still needs `hold`, to stay out of stripes
     /// that a task has parked, such as a script between two time slices.
-    pub(crate) fn of_only_core(hasher: Hasher, hold: Rc<Hold>) -> Database {
-        Database::with(hasher, Sections::alone(hold))
+    pub(crate) fn of_only_core(hasher: Hasher, hold: Rc<LockSet>) -> Database {
+        Database::with(hasher, StripeAccess::alone(hold))
     }
 
-    fn with(hasher: Hasher, sections: Sections) -> Database {
+    fn with(hasher: Hasher, sections: StripeAccess) -> Database {
         Database { hasher, sections, captured: Vec::new(), prefetch_bytes: PREFETCH_BYTES }
     }
 
@@ -160,7 +160,9 @@ impl Database {
     /// TTL.
     #[inline]
     pub fn block_len(&self, block: usize, expiring_only: bool) -> usize {
-        let len = |sums: &Sums| if expiring_only { sums.expiring.get() } else { sums.len.get() };
+        let len = |sums: &StripeCounters| {
+            if expiring_only { sums.expiring.get() } else { sums.len.get() }
+        };
         self.sections.sums(block).map_or(0, len)
     }
 
@@ -225,9 +227,9 @@ impl Database {
     /// Looks up a key and also returns its location, which is valid until the entry or its table is
     /// modified.
     #[inline]
-    pub fn find(&self, key: &Key<'_>) -> Option<(Found, EntryRef<'_>)> {
+    pub fn find(&self, key: &Key<'_>) -> Option<(EntryLocation, EntryRef<'_>)> {
         let (place, entry) = self.sections.get(key.slot.block())?.find(key)?;
-        Some((Found { slot: key.slot, place }, entry))
+        Some((EntryLocation { slot: key.slot, place }, entry))
     }
 
     /// The entry of a key that has this fingerprint.
@@ -241,7 +243,7 @@ impl Database {
 
     /// Returns the entry at a location from [`Self::find`].
     #[inline]
-    pub fn entry(&self, found: Found) -> EntryRef<'_> {
+    pub fn entry(&self, found: EntryLocation) -> EntryRef<'_> {
         let section =
             self.sections.get(found.slot.block()).expect("the stripe of a found entry exists");
         section.entry(found.slot, found.place)
@@ -249,17 +251,17 @@ impl Database {
 
     /// Returns the stripe of a slot for modification, allocating it if necessary.
     #[inline]
-    fn section_mut(&mut self, slot: Slot) -> (&mut Section, Beside<'_>) {
+    fn section_mut(&mut self, slot: Slot) -> (&mut StripeData, StripeContext<'_>) {
         let (section, sums) = self.sections.get_or_create(slot.block());
-        (section, Beside { hasher: &self.hasher, sums })
+        (section, StripeContext { hasher: &self.hasher, sums })
     }
 
     /// Like [`Self::section_mut`], but returns `None` instead of allocating a stripe that never had
     /// a key.
     #[inline]
-    fn used_section_mut(&mut self, slot: Slot) -> Option<(&mut Section, Beside<'_>)> {
+    fn used_section_mut(&mut self, slot: Slot) -> Option<(&mut StripeData, StripeContext<'_>)> {
         let (section, sums) = self.sections.get_mut(slot.block())?;
-        Some((section, Beside { hasher: &self.hasher, sums }))
+        Some((section, StripeContext { hasher: &self.hasher, sums }))
     }
 
     /// Stores a string, replacing any existing value. The canonical form of an integer is stored as
@@ -280,7 +282,7 @@ impl Database {
         expiry: Expiry,
         access: impl FnOnce(OldAccess<'_>) -> u32,
         is_expired: impl FnOnce(i64) -> bool,
-    ) -> Previous {
+    ) -> PreviousKeyState {
         let (section, beside) = self.section_mut(key.slot);
         let place = section.place_of(key);
         let access = access(OldAccess { section, slot: key.slot, place });
@@ -288,7 +290,7 @@ impl Database {
             let entry = OwnedEntry::string(key.bytes, value, expiry.after(None), access);
             section.insert_new(beside, key, entry);
             self.sections.tell(key.slot);
-            return Previous::Absent;
+            return PreviousKeyState::Absent;
         };
         section.hand_over(key.slot, place);
         let sets_expiry = matches!(expiry, Expiry::At(_));
@@ -296,13 +298,13 @@ impl Database {
         if sets_expiry || !table.overwrite_same_shape(place, value, access) {
             let old_expiry = table.entry(place).expire_at();
             if old_expiry.is_some_and(is_expired) {
-                return Previous::Expired;
+                return PreviousKeyState::Expired;
             }
             section.update(beside, key.slot, place, |entry, _| {
                 entry.set_string(value, expiry.after(old_expiry), access);
             });
         }
-        Previous::Live
+        PreviousKeyState::Live
     }
 
     /// Like [`Self::set_string`], but stores the string as bytes even if it looks like an integer.
@@ -355,7 +357,7 @@ impl Database {
         key: &Key<'_>,
         update: impl FnOnce(&mut OwnedEntry),
         create: impl FnOnce() -> OwnedEntry,
-    ) -> TablePlace {
+    ) -> TableLocation {
         let (section, beside) = self.section_mut(key.slot);
         match section.place_of(key) {
             Some(place) => {
@@ -444,10 +446,10 @@ impl Database {
             }
             let (theirs, their_sums) = other.sections.get_or_create(block);
             let (section, sums) = self.sections.get_or_create(block);
-            let beside = Beside { hasher: &self.hasher, sums };
+            let beside = StripeContext { hasher: &self.hasher, sums };
             section.absorb(beside, std::mem::take(theirs), their_sums);
-            their_sums.become_those_of(&Sums::default());
-            self.sections.tell_of_block(block);
+            their_sums.copy_counts_from(&StripeCounters::default());
+            self.sections.publish_stripe_buckets(block);
         }
     }
 
@@ -469,16 +471,16 @@ impl Database {
             let (theirs, their_sums) = other.sections.get_or_create(block);
             std::mem::swap(section, theirs);
             sums.exchange(their_sums);
-            self.sections.tell_of_block(block);
-            other.sections.tell_of_block(block);
+            self.sections.publish_stripe_buckets(block);
+            other.sections.publish_stripe_buckets(block);
         }
         std::mem::swap(&mut self.sections.phase, &mut other.sections.phase);
     }
 
     /// Empties the database immediately. Returns the number of removed entries, and the old
     /// contents so that they can be freed later.
-    pub fn clear(&mut self) -> (usize, Detached) {
-        let (mut all, mut detached) = (0, Detached::default());
+    pub fn clear(&mut self) -> (usize, DetachedTables) {
+        let (mut all, mut detached) = (0, DetachedTables::default());
         for number in self.sections.own_used() {
             let (section, sums) = self.sections.get_or_create(number);
             let len = sums.len.get();
@@ -491,8 +493,8 @@ impl Database {
                 Some(capture) => capture.keep(block),
                 None => detached.add(block, len, sums.memory_bytes()),
             }
-            sums.become_those_of(&Sums::default());
-            self.sections.tell_of_block(number);
+            sums.copy_counts_from(&StripeCounters::default());
+            self.sections.publish_stripe_buckets(number);
         }
         (all, detached)
     }
@@ -509,8 +511,8 @@ impl Database {
 
     fn own_due<'a>(
         &'a self,
-        count: impl Fn(&Sums) -> usize,
-        due: impl Fn(&'a DueKeys) -> Option<&'a [u8]>,
+        count: impl Fn(&StripeCounters) -> usize,
+        due: impl Fn(&'a ExpiryIndexes) -> Option<&'a [u8]>,
     ) -> Option<&'a [u8]> {
         let sections = &self.sections;
         let may_have = |block: &usize| {
@@ -620,8 +622,8 @@ impl Database {
 
     /// Returns an epoch guard. Hold it during all prefetch stages of a batch.
     #[inline]
-    pub fn look(&self) -> Look {
-        if self.sections.is_shared { Look::begin() } else { Look::alone() }
+    pub fn look(&self) -> EpochGuard {
+        if self.sections.is_shared { EpochGuard::begin() } else { EpochGuard::alone() }
     }
 
     /// The first of three stages that prefetch the memory that [`Self::get`] will read. Run each
@@ -642,7 +644,7 @@ impl Database {
     /// The third prefetch stage: the first `bytes` bytes of the key's entry. `_look` comes from
     /// [`Self::look`].
     #[inline]
-    pub fn prefetch_entry(&self, key: &Key<'_>, bytes: usize, _look: &Look) {
+    pub fn prefetch_entry(&self, key: &Key<'_>, bytes: usize, _look: &EpochGuard) {
         let (buckets, position) = self.sections.whereabouts(key);
         // SAFETY: the caller took the epoch guard before the buckets' address was read.
         unsafe { prefetch_entry(buckets, position, bytes) };
@@ -658,8 +660,9 @@ impl Database {
     /// Adjusts the prefetch length to the average entry size. Call it periodically.
     pub fn measure(&mut self) {
         self.sections.refresh();
-        let add =
-            |(bytes, len), sums: &Sums| (bytes + sums.entry_bytes.get(), len + sums.len.get());
+        let add = |(bytes, len), sums: &StripeCounters| {
+            (bytes + sums.entry_bytes.get(), len + sums.len.get())
+        };
         let (bytes, len): (usize, usize) = self.sections.own_sums().fold((0, 0), add);
         if let Some(average) = bytes.checked_div(len) {
             self.prefetch_bytes = average.clamp(1, 256) - 1;
@@ -670,7 +673,7 @@ impl Database {
     pub(crate) fn check_invariants(&self) {
         for block in self.sections.own_used() {
             let (section, sums) = self.sections.get(block).zip(self.sections.sums(block)).unwrap();
-            section.check_invariants(Beside { hasher: &self.hasher, sums });
+            section.check_invariants(StripeContext { hasher: &self.hasher, sums });
         }
     }
 }

@@ -1,18 +1,18 @@
 //! Tables that FLUSHALL or a similar operation removed from a database, to be freed incrementally.
 
-use super::block::Block;
+use super::stripe_tables::StripeTables;
 
-/// The former contents of a database. Dropping it frees everything at once; [`Detached::drop_some`]
+/// The former contents of a database. Dropping it frees everything at once; [`DetachedTables::drop_some`]
 /// frees incrementally.
 #[derive(Default)]
-pub struct Detached {
-    blocks: Vec<Block>,
+pub struct DetachedTables {
+    blocks: Vec<StripeTables>,
     len: usize,
     memory_bytes: usize,
 }
 
-impl Detached {
-    pub(super) fn add(&mut self, block: Block, len: usize, memory_bytes: usize) {
+impl DetachedTables {
+    pub(super) fn add(&mut self, block: StripeTables, len: usize, memory_bytes: usize) {
         self.len += len;
         self.memory_bytes += memory_bytes;
         self.blocks.push(block);

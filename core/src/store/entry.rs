@@ -6,8 +6,8 @@
 use super::garbage;
 use super::key::same_bytes;
 use super::layout::{
-    ACCESS_MAX, EXPIRES_BIT, Footprint, HEADER_BYTES, HEADER_MASK, KEY_LENGTH_FOLLOWS,
-    KEY_LENGTH_SHIFT, KIND_SHIFT, Kind, PHASE_BIT, Shape, VALUE_LENGTH_FOLLOWS, VALUE_LENGTH_SHIFT,
+    ACCESS_MAX, EXPIRES_BIT, EntryShape, Footprint, HEADER_BYTES, HEADER_MASK, KEY_LENGTH_FOLLOWS,
+    KEY_LENGTH_SHIFT, KIND_SHIFT, PHASE_BIT, StorageKind, VALUE_LENGTH_FOLLOWS, VALUE_LENGTH_SHIFT,
     fits_inline, integer_bytes,
 };
 use super::prefetch::{LINE_BYTES, prefetch};
@@ -34,13 +34,13 @@ const LARGE_OVERHEAD_BYTES: usize = 40;
 const POINTER_BYTES: usize = size_of::<*const ()>();
 
 #[inline]
-fn boxed_kind(large: &LargeValue) -> Kind {
+fn boxed_kind(large: &LargeValue) -> StorageKind {
     match large {
-        LargeValue::List(_) => Kind::List,
-        LargeValue::Set(_) => Kind::Set,
-        LargeValue::Hash(_) => Kind::Hash,
-        LargeValue::SortedSet(_) => Kind::SortedSet,
-        LargeValue::Stream(_) => Kind::Stream,
+        LargeValue::List(_) => StorageKind::List,
+        LargeValue::Set(_) => StorageKind::Set,
+        LargeValue::Hash(_) => StorageKind::Hash,
+        LargeValue::SortedSet(_) => StorageKind::SortedSet,
+        LargeValue::Stream(_) => StorageKind::Stream,
     }
 }
 
@@ -65,15 +65,15 @@ impl Content<'_> {
     }
 
     #[inline]
-    fn shape(&self, key_bytes: usize, expires: bool, phase: bool) -> Shape {
+    fn shape(&self, key_bytes: usize, expires: bool, phase: bool) -> EntryShape {
         let (kind, value_bytes) = match self {
-            Content::Inline(bytes) => (Kind::Inline, bytes.len()),
-            Content::Integer(number) => (Kind::Integer, integer_bytes(*number)),
-            Content::Large(_) => (Kind::Large, POINTER_BYTES),
-            Content::Packed(packing, packed) => (Kind::packed(*packing), packed.len()),
+            Content::Inline(bytes) => (StorageKind::Inline, bytes.len()),
+            Content::Integer(number) => (StorageKind::Integer, integer_bytes(*number)),
+            Content::Large(_) => (StorageKind::Large, POINTER_BYTES),
+            Content::Packed(packing, packed) => (StorageKind::packed(*packing), packed.len()),
             Content::Boxed(large) => (boxed_kind(large), POINTER_BYTES),
         };
-        Shape { kind, expires, phase, key_bytes, value_bytes }
+        EntryShape { kind, expires, phase, key_bytes, value_bytes }
     }
 }
 
@@ -100,7 +100,7 @@ impl<'a> EntryRef<'a> {
     }
 
     #[inline]
-    fn shape(&self) -> Shape {
+    fn shape(&self) -> EntryShape {
         let header = self.header();
         let mut key_bytes = (header >> KEY_LENGTH_SHIFT) as usize & KEY_LENGTH_FOLLOWS;
         let mut value_bytes = (header >> VALUE_LENGTH_SHIFT) as usize & VALUE_LENGTH_FOLLOWS;
@@ -114,8 +114,8 @@ impl<'a> EntryRef<'a> {
             // SAFETY: as above.
             value_bytes = unsafe { self.start.add(offset).cast::<u32>().read_unaligned() } as usize;
         }
-        Shape {
-            kind: Kind::from_bits(header >> KIND_SHIFT),
+        EntryShape {
+            kind: StorageKind::from_bits(header >> KIND_SHIFT),
             expires: header & EXPIRES_BIT != 0,
             phase: header & PHASE_BIT != 0,
             key_bytes,
@@ -143,25 +143,30 @@ impl<'a> EntryRef<'a> {
     pub fn value(&self) -> Value<'a> {
         let shape = self.shape();
         match shape.kind {
-            Kind::Inline | Kind::InlineRaw | Kind::Integer | Kind::Large => {
-                Value::String(self.string_of(shape))
+            StorageKind::Inline
+            | StorageKind::InlineRaw
+            | StorageKind::Integer
+            | StorageKind::Large => Value::String(self.string_of(shape)),
+            StorageKind::PackedList => Value::Packed(Packing::List, self.inline_value(shape)),
+            StorageKind::PackedIntset => Value::Packed(Packing::Intset, self.inline_value(shape)),
+            StorageKind::PackedSet => Value::Packed(Packing::Set, self.inline_value(shape)),
+            StorageKind::PackedHash => Value::Packed(Packing::Hash, self.inline_value(shape)),
+            StorageKind::PackedSortedSet => {
+                Value::Packed(Packing::SortedSet, self.inline_value(shape))
             }
-            Kind::PackedList => Value::Packed(Packing::List, self.inline_value(shape)),
-            Kind::PackedIntset => Value::Packed(Packing::Intset, self.inline_value(shape)),
-            Kind::PackedSet => Value::Packed(Packing::Set, self.inline_value(shape)),
-            Kind::PackedHash => Value::Packed(Packing::Hash, self.inline_value(shape)),
-            Kind::PackedSortedSet => Value::Packed(Packing::SortedSet, self.inline_value(shape)),
             // SAFETY: the kind determines the pointer's type. The entry owns the collection, which
             // lives as long as the entry and is modified only through a `&mut` to the entry.
-            Kind::List => Value::List(unsafe { &*self.pointer::<List>(shape) }),
+            StorageKind::List => Value::List(unsafe { &*self.pointer::<List>(shape) }),
             // SAFETY: as above.
-            Kind::Set => Value::Set(unsafe { &*self.pointer::<Set>(shape) }),
+            StorageKind::Set => Value::Set(unsafe { &*self.pointer::<Set>(shape) }),
             // SAFETY: as above.
-            Kind::Hash => Value::Hash(unsafe { &*self.pointer::<Hash>(shape) }),
+            StorageKind::Hash => Value::Hash(unsafe { &*self.pointer::<Hash>(shape) }),
             // SAFETY: as above.
-            Kind::SortedSet => Value::SortedSet(unsafe { &*self.pointer::<SortedSet>(shape) }),
+            StorageKind::SortedSet => {
+                Value::SortedSet(unsafe { &*self.pointer::<SortedSet>(shape) })
+            }
             // SAFETY: as above.
-            Kind::Stream => Value::Stream(unsafe { &*self.pointer::<Stream>(shape) }),
+            StorageKind::Stream => Value::Stream(unsafe { &*self.pointer::<Stream>(shape) }),
         }
     }
 
@@ -173,11 +178,11 @@ impl<'a> EntryRef<'a> {
     }
 
     #[inline]
-    fn string_of(&self, shape: Shape) -> StringValue<'a> {
+    fn string_of(&self, shape: EntryShape) -> StringValue<'a> {
         match shape.kind {
-            Kind::Integer => StringValue::Integer(read_integer(self.inline_value(shape))),
+            StorageKind::Integer => StringValue::Integer(read_integer(self.inline_value(shape))),
             // SAFETY: the entry holds a strong reference to the string, which keeps it alive.
-            Kind::Large => StringValue::Bytes(unsafe { (*self.large(shape)).as_slice() }),
+            StorageKind::Large => StringValue::Bytes(unsafe { (*self.large(shape)).as_slice() }),
             _ => StringValue::Bytes(self.inline_value(shape)),
         }
     }
@@ -186,7 +191,7 @@ impl<'a> EntryRef<'a> {
     #[inline]
     pub(super) fn prefetch_large(&self) {
         let shape = self.shape();
-        if shape.kind == Kind::Large {
+        if shape.kind == StorageKind::Large {
             prefetch(self.large(shape));
         }
     }
@@ -212,7 +217,7 @@ impl<'a> EntryRef<'a> {
             }
         }
         let shape = self.shape();
-        if shape.kind != Kind::Large {
+        if shape.kind != StorageKind::Large {
             return None;
         }
         let large = self.large(shape);
@@ -283,7 +288,7 @@ impl<'a> EntryRef<'a> {
     /// Returns the earliest field expiry time, if the value is a large hash with field TTLs.
     #[inline]
     pub(super) fn next_field_expiry(&self) -> Option<i64> {
-        if Kind::from_bits(self.header() >> KIND_SHIFT) != Kind::Hash {
+        if StorageKind::from_bits(self.header() >> KIND_SHIFT) != StorageKind::Hash {
             return None;
         }
         let Value::Hash(hash) = self.value() else { return None };
@@ -294,16 +299,16 @@ impl<'a> EntryRef<'a> {
     pub fn encoding(&self) -> Encoding {
         let shape = self.shape();
         match shape.kind {
-            Kind::Integer => Encoding::Int,
-            Kind::Inline if shape.value_bytes <= EMBSTR_BYTES_MAX => Encoding::Embstr,
-            Kind::Inline | Kind::InlineRaw | Kind::Large => Encoding::Raw,
+            StorageKind::Integer => Encoding::Int,
+            StorageKind::Inline if shape.value_bytes <= EMBSTR_BYTES_MAX => Encoding::Embstr,
+            StorageKind::Inline | StorageKind::InlineRaw | StorageKind::Large => Encoding::Raw,
             _ => self.value().collection_encoding(),
         }
     }
 
     #[inline]
     pub fn value_type(&self) -> Type {
-        Kind::from_bits(self.header() >> KIND_SHIFT).value_type()
+        StorageKind::from_bits(self.header() >> KIND_SHIFT).value_type()
     }
 
     /// Returns the name that TYPE reports.
@@ -324,7 +329,7 @@ impl<'a> EntryRef<'a> {
         let shape = self.shape();
         let outside_bytes = match shape.kind {
             // SAFETY: the entry holds a strong reference to the string, which keeps it alive.
-            Kind::Large => LARGE_OVERHEAD_BYTES + unsafe { (*self.large(shape)).capacity() },
+            StorageKind::Large => LARGE_OVERHEAD_BYTES + unsafe { (*self.large(shape)).capacity() },
             kind if kind.is_boxed() => self.value().outside_bytes(),
             _ => 0,
         };
@@ -356,14 +361,14 @@ impl<'a> EntryRef<'a> {
             Value::Stream(stream) => Content::Boxed(LargeValue::Stream(Box::new(stream.clone()))),
         };
         let mut copy = OwnedEntry::new(key, content, self.expire_at(), self.access());
-        if shape.kind == Kind::InlineRaw {
+        if shape.kind == StorageKind::InlineRaw {
             copy.mark_raw();
         }
         copy
     }
 
     #[inline]
-    fn inline_value(&self, shape: Shape) -> &'a [u8] {
+    fn inline_value(&self, shape: EntryShape) -> &'a [u8] {
         // SAFETY: as for `key`.
         unsafe {
             std::slice::from_raw_parts(
@@ -374,14 +379,14 @@ impl<'a> EntryRef<'a> {
     }
 
     #[inline]
-    fn large(&self, shape: Shape) -> *const Large {
-        debug_assert_eq!(shape.kind, Kind::Large);
+    fn large(&self, shape: EntryShape) -> *const Large {
+        debug_assert_eq!(shape.kind, StorageKind::Large);
         self.pointer(shape)
     }
 
     /// Returns the pointer to an out-of-line value. The caller must choose the correct `T`.
     #[inline]
-    fn pointer<T>(&self, shape: Shape) -> *mut T {
+    fn pointer<T>(&self, shape: EntryShape) -> *mut T {
         debug_assert!(shape.kind.is_outside());
         // SAFETY: the value of an entry of these kinds is a pointer (`write_content`).
         unsafe { self.start.add(shape.value_offset()).cast::<*mut T>().read_unaligned() }
@@ -518,7 +523,7 @@ impl OwnedEntry {
         // Move an out-of-line value without copying it. The old entry is left as an integer, which
         // owns nothing.
         let content = match shape.kind {
-            Kind::Large => Content::Large(self.take_large()),
+            StorageKind::Large => Content::Large(self.take_large()),
             kind if kind.is_boxed() => Content::Boxed(self.take_boxed()),
             _ => return self.get().copy_as(key),
         };
@@ -544,8 +549,8 @@ impl OwnedEntry {
         let header = entry.header() & HEADER_MASK;
         let key_bytes = (header >> KEY_LENGTH_SHIFT) as usize & KEY_LENGTH_FOLLOWS;
         let phase = header & PHASE_BIT != 0;
-        let wanted = Shape {
-            kind: Kind::Inline,
+        let wanted = EntryShape {
+            kind: StorageKind::Inline,
             expires: false,
             phase,
             key_bytes,
@@ -587,7 +592,7 @@ impl OwnedEntry {
     /// Replaces or removes the expiry.
     pub fn set_expiry(&mut self, expire_at: Option<i64>) {
         let old = self.get().shape();
-        let new = Shape { expires: expire_at.is_some(), ..old };
+        let new = EntryShape { expires: expire_at.is_some(), ..old };
         let access = self.get().access();
         self.relayout(old, new, old.value_bytes);
         // SAFETY: `relayout` made room for the new shape's header fields.
@@ -617,29 +622,36 @@ impl OwnedEntry {
         let entry = self.get();
         let shape = entry.shape();
         let packing = match shape.kind {
-            Kind::Inline | Kind::InlineRaw | Kind::Integer | Kind::Large => {
+            StorageKind::Inline
+            | StorageKind::InlineRaw
+            | StorageKind::Integer
+            | StorageKind::Large => {
                 return ValueMut::String;
             }
             // SAFETY: the kind determines the pointer's type. It is a box that the entry owns, and
             // the entry is borrowed mutably.
-            Kind::List => return ValueMut::List(unsafe { &mut *entry.pointer::<List>(shape) }),
+            StorageKind::List => {
+                return ValueMut::List(unsafe { &mut *entry.pointer::<List>(shape) });
+            }
             // SAFETY: as above.
-            Kind::Set => return ValueMut::Set(unsafe { &mut *entry.pointer::<Set>(shape) }),
+            StorageKind::Set => return ValueMut::Set(unsafe { &mut *entry.pointer::<Set>(shape) }),
             // SAFETY: as above.
-            Kind::Hash => return ValueMut::Hash(unsafe { &mut *entry.pointer::<Hash>(shape) }),
-            Kind::SortedSet => {
+            StorageKind::Hash => {
+                return ValueMut::Hash(unsafe { &mut *entry.pointer::<Hash>(shape) });
+            }
+            StorageKind::SortedSet => {
                 // SAFETY: as above.
                 return ValueMut::SortedSet(unsafe { &mut *entry.pointer::<SortedSet>(shape) });
             }
-            Kind::Stream => {
+            StorageKind::Stream => {
                 // SAFETY: as above.
                 return ValueMut::Stream(unsafe { &mut *entry.pointer::<Stream>(shape) });
             }
-            Kind::PackedList => Packing::List,
-            Kind::PackedIntset => Packing::Intset,
-            Kind::PackedSet => Packing::Set,
-            Kind::PackedHash => Packing::Hash,
-            Kind::PackedSortedSet => Packing::SortedSet,
+            StorageKind::PackedList => Packing::List,
+            StorageKind::PackedIntset => Packing::Intset,
+            StorageKind::PackedSet => Packing::Set,
+            StorageKind::PackedHash => Packing::Hash,
+            StorageKind::PackedSortedSet => Packing::SortedSet,
         };
         ValueMut::Packed(packing, PackedMut { entry: self })
     }
@@ -650,26 +662,26 @@ impl OwnedEntry {
         let entry = self.get();
         let (old, access, expire_at) = (entry.shape(), entry.access(), entry.expire_at());
         match old.kind {
-            Kind::Large => {
+            StorageKind::Large => {
                 let mut large = self.take_large();
                 Arc::make_mut(&mut large).resize(bytes, 0);
                 self.set_content(Content::Large(large), expire_at, access);
             }
-            Kind::Integer => {
+            StorageKind::Integer => {
                 let number = read_integer(entry.inline_value(old));
                 let mut buffer = itoa::Buffer::new();
                 let digits = buffer.format(number).as_bytes();
                 self.set_content(Content::Inline(digits), expire_at, access);
                 self.resize_string(bytes);
             }
-            Kind::Inline | Kind::InlineRaw if !fits_inline(old.key_bytes, bytes) => {
+            StorageKind::Inline | StorageKind::InlineRaw if !fits_inline(old.key_bytes, bytes) => {
                 let mut large = Vec::with_capacity(bytes);
                 large.extend_from_slice(entry.inline_value(old));
                 large.resize(bytes, 0);
                 self.set_content(Content::Large(Arc::new(large)), expire_at, access);
             }
-            Kind::Inline | Kind::InlineRaw => {
-                let new = Shape { kind: Kind::InlineRaw, value_bytes: bytes, ..old };
+            StorageKind::Inline | StorageKind::InlineRaw => {
+                let new = EntryShape { kind: StorageKind::InlineRaw, value_bytes: bytes, ..old };
                 let kept = old.value_bytes.min(bytes);
                 self.relayout(old, new, kept);
                 // SAFETY: `relayout` made room for the new shape, including its header fields and
@@ -688,8 +700,8 @@ impl OwnedEntry {
     pub fn string_mut(&mut self) -> &mut [u8] {
         let shape = self.get().shape();
         match shape.kind {
-            Kind::Integer => &mut [],
-            Kind::Inline | Kind::InlineRaw => {
+            StorageKind::Integer => &mut [],
+            StorageKind::Inline | StorageKind::InlineRaw => {
                 // SAFETY: the value is stored at this offset, and the entry is borrowed mutably for
                 // the lifetime of the slice.
                 unsafe {
@@ -699,7 +711,7 @@ impl OwnedEntry {
                     )
                 }
             }
-            Kind::Large => {
+            StorageKind::Large => {
                 let mut large = self.take_large();
                 let bytes = Arc::make_mut(&mut large);
                 let (start, length) = (bytes.as_mut_ptr(), bytes.len());
@@ -727,7 +739,7 @@ impl OwnedEntry {
             }
             self.start = start;
         }
-        if shape.kind == Kind::Large {
+        if shape.kind == StorageKind::Large {
             let mut large = self.take_large();
             if let Some(bytes) = mover.arc(&mut large) {
                 mover.vec(bytes);
@@ -741,11 +753,16 @@ impl OwnedEntry {
 
     fn mark_raw(&mut self) {
         let shape = self.get().shape();
-        if shape.kind == Kind::Inline {
+        if shape.kind == StorageKind::Inline {
             let (expire_at, access) = (self.get().expire_at(), self.get().access());
             // SAFETY: the kind changes no offset.
             unsafe {
-                write_front(self.start, Shape { kind: Kind::InlineRaw, ..shape }, expire_at, access)
+                write_front(
+                    self.start,
+                    EntryShape { kind: StorageKind::InlineRaw, ..shape },
+                    expire_at,
+                    access,
+                )
             };
         }
     }
@@ -777,7 +794,12 @@ impl OwnedEntry {
         // SAFETY: the kind changes no offset. The pointer came from `Arc::into_raw`, and its
         // reference passes to the caller.
         unsafe {
-            write_front(self.start, Shape { kind: Kind::Integer, ..shape }, expire_at, access);
+            write_front(
+                self.start,
+                EntryShape { kind: StorageKind::Integer, ..shape },
+                expire_at,
+                access,
+            );
             Arc::from_raw(large)
         }
     }
@@ -791,14 +813,21 @@ impl OwnedEntry {
         // `write_content` stored. Ownership of the box passes to the caller.
         unsafe {
             let large = match shape.kind {
-                Kind::List => LargeValue::List(Box::from_raw(entry.pointer(shape))),
-                Kind::Set => LargeValue::Set(Box::from_raw(entry.pointer(shape))),
-                Kind::Hash => LargeValue::Hash(Box::from_raw(entry.pointer(shape))),
-                Kind::SortedSet => LargeValue::SortedSet(Box::from_raw(entry.pointer(shape))),
-                Kind::Stream => LargeValue::Stream(Box::from_raw(entry.pointer(shape))),
+                StorageKind::List => LargeValue::List(Box::from_raw(entry.pointer(shape))),
+                StorageKind::Set => LargeValue::Set(Box::from_raw(entry.pointer(shape))),
+                StorageKind::Hash => LargeValue::Hash(Box::from_raw(entry.pointer(shape))),
+                StorageKind::SortedSet => {
+                    LargeValue::SortedSet(Box::from_raw(entry.pointer(shape)))
+                }
+                StorageKind::Stream => LargeValue::Stream(Box::from_raw(entry.pointer(shape))),
                 _ => unreachable!("the entry must hold a large collection"),
             };
-            write_front(self.start, Shape { kind: Kind::Integer, ..shape }, expire_at, access);
+            write_front(
+                self.start,
+                EntryShape { kind: StorageKind::Integer, ..shape },
+                expire_at,
+                access,
+            );
             large
         }
     }
@@ -806,7 +835,7 @@ impl OwnedEntry {
     /// Releases an out-of-line value.
     #[cold]
     fn drop_outside(&mut self) {
-        if self.get().shape().kind == Kind::Large {
+        if self.get().shape().kind == StorageKind::Large {
             drop(self.take_large());
         } else {
             garbage::discard(self.take_boxed());
@@ -816,7 +845,7 @@ impl OwnedEntry {
     /// Resizes the allocation for a new shape with the same key. Moves the key and the first `kept`
     /// bytes of the value to their new offsets. The caller must write the header fields.
     #[inline]
-    fn relayout(&mut self, old: Shape, new: Shape, kept: usize) {
+    fn relayout(&mut self, old: EntryShape, new: EntryShape, kept: usize) {
         let moved = old.key_bytes + kept;
         if old.allocated_bytes() == new.allocated_bytes() {
             if old.key_offset() != new.key_offset() {
@@ -914,7 +943,7 @@ impl Buffer for PackedMut<'_> {
         let old = entry.get().shape();
         let (expire_at, access) = (entry.get().expire_at(), entry.get().access());
         let behind = old.value_bytes - (at + removed);
-        let new = Shape { value_bytes: old.value_bytes - removed + inserted, ..old };
+        let new = EntryShape { value_bytes: old.value_bytes - removed + inserted, ..old };
         let (old_offset, new_offset) = (old.value_offset(), new.value_offset());
         if old.allocated_bytes() == new.allocated_bytes() {
             // SAFETY: all ranges are within the allocation, which has room for both shapes. The
@@ -963,7 +992,7 @@ impl std::fmt::Debug for OwnedEntry {
 
 /// Allocates memory for an entry, and initialises its first 8 bytes.
 #[inline]
-fn allocate(shape: Shape) -> NonNull<u8> {
+fn allocate(shape: EntryShape) -> NonNull<u8> {
     let layout = shape.layout();
     // SAFETY: every entry layout has at least 8 bytes.
     unsafe {
@@ -980,7 +1009,7 @@ fn allocate(shape: Shape) -> NonNull<u8> {
 /// # Safety
 /// `start` has room for the shape.
 #[inline]
-unsafe fn write_front(start: NonNull<u8>, shape: Shape, expire_at: Option<i64>, access: u32) {
+unsafe fn write_front(start: NonNull<u8>, shape: EntryShape, expire_at: Option<i64>, access: u32) {
     debug_assert_eq!(shape.expires, expire_at.is_some());
     let header = shape.header(access) & HEADER_MASK;
     let mut offset = HEADER_BYTES;
@@ -1007,7 +1036,7 @@ unsafe fn write_front(start: NonNull<u8>, shape: Shape, expire_at: Option<i64>, 
 /// # Safety
 /// `start` must have room for `shape`, which must match `content`. The old value must own nothing.
 #[inline]
-unsafe fn write_content(start: NonNull<u8>, shape: Shape, content: Content<'_>) {
+unsafe fn write_content(start: NonNull<u8>, shape: EntryShape, content: Content<'_>) {
     // SAFETY: the caller guarantees room for the value.
     unsafe {
         let target = start.add(shape.value_offset());

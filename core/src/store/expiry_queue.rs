@@ -15,10 +15,10 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use super::block::Block;
+use super::counters::StripeCounters;
 use super::entry::{EntryRef, OwnedEntry};
 use super::key::Hasher;
-use super::sums::Sums;
+use super::stripe_tables::StripeTables;
 use crate::slot::BLOCK_SLOTS;
 
 /// The bit offset of the time in a queue item. From high bits to low, an item holds a time, a table
@@ -58,7 +58,7 @@ impl ExpiryStep {
 
 /// Returns the number of items that a scan aims to queue. A scan also reads the buckets of keys
 /// without a TTL, so it queues a larger share if those are the majority.
-fn target_len(sums: &Sums) -> usize {
+fn target_len(sums: &StripeCounters) -> usize {
     (sums.expiring.get() / 8).max(sums.len.get() / 64).max(16)
 }
 
@@ -66,11 +66,11 @@ fn target_len(sums: &Sums) -> usize {
 /// moves earlier. `position` is called only if the entry has to be queued.
 #[inline]
 pub(super) fn schedule(
-    block: &mut Block,
-    sums: &Sums,
+    block: &mut StripeTables,
+    sums: &StripeCounters,
     table: usize,
     at: i64,
-    position: impl FnOnce(&Block) -> u32,
+    position: impl FnOnce(&StripeTables) -> u32,
 ) {
     sums.expires_at(at);
     if block.expiry_queue.as_ref().is_some_and(|queue| at < queue.horizon) {
@@ -80,7 +80,7 @@ pub(super) fn schedule(
 }
 
 #[inline(never)]
-fn enqueue(block: &mut Block, sums: &Sums, table: usize, position: u32, at: i64) {
+fn enqueue(block: &mut StripeTables, sums: &StripeCounters, table: usize, position: u32, at: i64) {
     let bytes = block.expiry_queue_bytes();
     match &mut block.expiry_queue {
         Some(queue) if queue.items.len() < 3 * target_len(sums) => queue.push(table, position, at),
@@ -94,9 +94,9 @@ fn enqueue(block: &mut Block, sums: &Sums, table: usize, position: u32, at: i64)
 /// Moves expired entries from the stripe's tables to `step.removed`. Returns `false` if the step's
 /// budget ran out before the stripe was finished.
 pub(super) fn expire(
-    block: &mut Block,
+    block: &mut StripeTables,
     hasher: &Hasher,
-    sums: &Sums,
+    sums: &StripeCounters,
     step: &mut ExpiryStep,
 ) -> bool {
     let bytes = block.expiry_queue_bytes();
@@ -125,7 +125,7 @@ pub(super) fn expire(
 impl ExpiryQueue {
     /// Chooses a horizon and creates an empty queue whose scan has not started. The stripe must
     /// have entries with a TTL.
-    fn new(block: &Block, sums: &Sums, step: &mut ExpiryStep) -> Box<ExpiryQueue> {
+    fn new(block: &StripeTables, sums: &StripeCounters, step: &mut ExpiryStep) -> Box<ExpiryQueue> {
         let (expiring, target) = (sums.expiring.get(), target_len(sums));
         let mut horizon = i64::MAX;
         if target < expiring {
@@ -180,9 +180,9 @@ impl ExpiryQueue {
     /// back beyond the range that items can express, which makes the queue useless.
     fn serve(
         &mut self,
-        block: &mut Block,
+        block: &mut StripeTables,
         hasher: &Hasher,
-        sums: &Sums,
+        sums: &StripeCounters,
         step: &mut ExpiryStep,
     ) -> bool {
         let (now, positions) = (step.now, block.positions(hasher));
@@ -219,9 +219,9 @@ impl ExpiryQueue {
     /// expire before the horizon.
     fn continue_scan(
         &mut self,
-        block: &mut Block,
+        block: &mut StripeTables,
         hasher: &Hasher,
-        sums: &Sums,
+        sums: &StripeCounters,
         step: &mut ExpiryStep,
     ) {
         let positions = block.positions(hasher);
@@ -247,7 +247,7 @@ impl ExpiryQueue {
     }
 
     #[cfg(test)]
-    pub(super) fn check_invariants(&self, block: &Block, hasher: &Hasher) {
+    pub(super) fn check_invariants(&self, block: &StripeTables, hasher: &Hasher) {
         let mut queued = std::collections::HashMap::new();
         for (table, position, at) in self.items.iter().map(|item| self.decode(item.0)) {
             let earliest = queued.entry((table, position)).or_insert(at);

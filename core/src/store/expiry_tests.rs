@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use super::{Cursor, Database, Expiry, Hasher};
-use crate::keyspace::shard::{below, next_random};
+use crate::keyspace::view::{below, next_random};
 use crate::slot::slot_of;
 
 const LIMIT: usize = 400;

@@ -13,7 +13,7 @@
 //! | … | value, or a pointer to a large string or collection |
 //!
 //! An 11-byte key with a 32-byte value thus takes 48 bytes. The allocation's size is not stored: it
-//! follows from the header ([`Shape::allocated_bytes`]). A value is overwritten in place if that
+//! follows from the header ([`EntryShape::allocated_bytes`]). A value is overwritten in place if that
 //! size does not change.
 
 use super::value::{Packing, Type};
@@ -51,7 +51,7 @@ const ENTRY_ALIGN: usize = 8;
 /// How an entry's value is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub(super) enum Kind {
+pub(super) enum StorageKind {
     /// A string stored inline.
     Inline = 0,
     /// An integer stored inline, in 1, 2, 4 or 8 bytes.
@@ -76,65 +76,68 @@ pub(super) enum Kind {
     Stream = 14,
 }
 
-impl Kind {
+impl StorageKind {
     #[inline]
-    pub(super) fn from_bits(bits: u64) -> Kind {
+    pub(super) fn from_bits(bits: u64) -> StorageKind {
         match bits & KIND_MASK {
-            0 => Kind::Inline,
-            1 => Kind::Integer,
-            2 => Kind::Large,
-            4 => Kind::InlineRaw,
-            5 => Kind::PackedList,
-            6 => Kind::PackedIntset,
-            7 => Kind::PackedSet,
-            8 => Kind::PackedHash,
-            9 => Kind::PackedSortedSet,
-            10 => Kind::List,
-            11 => Kind::Set,
-            12 => Kind::Hash,
-            13 => Kind::SortedSet,
-            14 => Kind::Stream,
+            0 => StorageKind::Inline,
+            1 => StorageKind::Integer,
+            2 => StorageKind::Large,
+            4 => StorageKind::InlineRaw,
+            5 => StorageKind::PackedList,
+            6 => StorageKind::PackedIntset,
+            7 => StorageKind::PackedSet,
+            8 => StorageKind::PackedHash,
+            9 => StorageKind::PackedSortedSet,
+            10 => StorageKind::List,
+            11 => StorageKind::Set,
+            12 => StorageKind::Hash,
+            13 => StorageKind::SortedSet,
+            14 => StorageKind::Stream,
             _ => unreachable!("invalid kind in an entry header"),
         }
     }
 
     #[inline]
-    pub(super) fn packed(packing: Packing) -> Kind {
+    pub(super) fn packed(packing: Packing) -> StorageKind {
         match packing {
-            Packing::List => Kind::PackedList,
-            Packing::Intset => Kind::PackedIntset,
-            Packing::Set => Kind::PackedSet,
-            Packing::Hash => Kind::PackedHash,
-            Packing::SortedSet => Kind::PackedSortedSet,
+            Packing::List => StorageKind::PackedList,
+            Packing::Intset => StorageKind::PackedIntset,
+            Packing::Set => StorageKind::PackedSet,
+            Packing::Hash => StorageKind::PackedHash,
+            Packing::SortedSet => StorageKind::PackedSortedSet,
         }
     }
 
     #[inline]
     fn is_packed(self) -> bool {
-        (Kind::PackedList as u8..=Kind::PackedSortedSet as u8).contains(&(self as u8))
+        (StorageKind::PackedList as u8..=StorageKind::PackedSortedSet as u8).contains(&(self as u8))
     }
 
     /// Whether the entry stores a pointer to a large collection.
     #[inline]
     pub(super) fn is_boxed(self) -> bool {
-        self as u8 >= Kind::List as u8
+        self as u8 >= StorageKind::List as u8
     }
 
     /// Whether the value is stored out of line, as a large string or a large collection.
     #[inline]
     pub(super) fn is_outside(self) -> bool {
-        self == Kind::Large || self.is_boxed()
+        self == StorageKind::Large || self.is_boxed()
     }
 
     #[inline]
     pub(super) fn value_type(self) -> Type {
         match self {
-            Kind::Inline | Kind::Integer | Kind::Large | Kind::InlineRaw => Type::String,
-            Kind::PackedList | Kind::List => Type::List,
-            Kind::PackedIntset | Kind::PackedSet | Kind::Set => Type::Set,
-            Kind::PackedHash | Kind::Hash => Type::Hash,
-            Kind::PackedSortedSet | Kind::SortedSet => Type::SortedSet,
-            Kind::Stream => Type::Stream,
+            StorageKind::Inline
+            | StorageKind::Integer
+            | StorageKind::Large
+            | StorageKind::InlineRaw => Type::String,
+            StorageKind::PackedList | StorageKind::List => Type::List,
+            StorageKind::PackedIntset | StorageKind::PackedSet | StorageKind::Set => Type::Set,
+            StorageKind::PackedHash | StorageKind::Hash => Type::Hash,
+            StorageKind::PackedSortedSet | StorageKind::SortedSet => Type::SortedSet,
+            StorageKind::Stream => Type::Stream,
         }
     }
 }
@@ -152,8 +155,8 @@ const fn with_room_to_grow(bytes: usize) -> usize {
 
 /// The kind, flags and lengths that determine an entry's layout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Shape {
-    pub(super) kind: Kind,
+pub(super) struct EntryShape {
+    pub(super) kind: StorageKind,
     pub(super) expires: bool,
     pub(super) phase: bool,
     pub(super) key_bytes: usize,
@@ -162,7 +165,7 @@ pub(super) struct Shape {
     pub(super) value_bytes: usize,
 }
 
-impl Shape {
+impl EntryShape {
     #[inline]
     pub(super) fn expiry_offset(&self) -> usize {
         HEADER_BYTES
@@ -210,7 +213,7 @@ impl Shape {
 /// An entry's memory use: its own allocation and any out-of-line value.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Footprint {
-    pub(super) shape: Shape,
+    pub(super) shape: EntryShape,
     /// Bytes used by an out-of-line value.
     pub(super) outside_bytes: usize,
 }

@@ -15,40 +15,41 @@
 //! Not in this module: a clock (expiry times are compared with a `now` that is passed in), command
 //! semantics, and eviction policy. An expired entry stays visible here until it is removed.
 
-mod block;
 mod buckets;
 mod capture;
 mod claims;
+mod counters;
 mod database;
 mod defrag;
 mod detached;
-mod due_times;
 mod entry;
+pub mod epoch;
+mod expiry_index;
 mod expiry_queue;
 #[cfg(test)]
 mod expiry_tests;
 pub mod garbage;
 mod key;
 mod layout;
-pub mod lookers;
 pub mod number_set;
 mod prefetch;
 mod scan;
-mod section;
-mod sections;
 mod segment;
-mod sums;
+mod stripe_access;
+mod stripe_data;
+mod stripe_tables;
 mod table;
 #[cfg(test)]
 mod tests;
 mod value;
 
-pub use capture::{CaptureOptions, Captured};
-pub use claims::{Before, Claims, Hold};
-pub use database::{Database, Databases, Expiry, Found, OldAccess, Previous};
-pub use detached::Detached;
-pub use due_times::DueTimes;
+pub use capture::{CaptureOptions, SnapshotPart};
+pub use claims::{LockSet, SavedLockSet, StripeLocks};
+pub use counters::thread_dataset_bytes;
+pub use database::{Database, Databases, EntryLocation, Expiry, OldAccess, PreviousKeyState};
+pub use detached::DetachedTables;
 pub use entry::{EntryRef, OwnedEntry, PackedMut, ValueMut};
+pub use expiry_index::ExpiryIndex;
 pub use garbage::DropSome;
 #[cfg(test)]
 pub(crate) use key::LOOKED_UP;
@@ -57,6 +58,5 @@ pub use key::{Fingerprint, Hasher, Key};
 pub use layout::ACCESS_MAX;
 pub(crate) use prefetch::{prefetch, prefetch_to_write};
 pub use scan::Cursor;
-pub use sections::Own;
-pub use sums::thread_dataset_bytes;
+pub use stripe_access::OwnedStripes;
 pub use value::{Collection, Encoding, LargeValue, Packing, StringValue, Type, Value};

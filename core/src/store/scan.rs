@@ -12,7 +12,7 @@
 use super::database::Database;
 use super::entry::{EntryRef, OwnedEntry};
 use super::expiry_queue::ExpiryStep;
-use super::section::Beside;
+use super::stripe_data::StripeContext;
 use crate::slot::{BLOCK_SLOTS, SLOTS, Slot};
 use std::ops::Range;
 
@@ -198,8 +198,8 @@ impl Database {
                 continue;
             }
             let (section, sums) = self.sections.get_or_create(block);
-            let is_done = section.expire(Beside { hasher: &self.hasher, sums }, &mut step);
-            self.sections.tell_of_block(block);
+            let is_done = section.expire(StripeContext { hasher: &self.hasher, sums }, &mut step);
+            self.sections.publish_stripe_buckets(block);
             step.removed.drain(..).for_each(&mut f);
             if step.is_over() {
                 *cursor = Cursor::at_slot((block + usize::from(is_done)) * BLOCK_SLOTS);

@@ -2,11 +2,11 @@
 //! layout.
 
 use super::buckets::{
-    Buckets, EXPIRES, POINTER, Place, WORDS, Whereabouts, Word, bucket_counts, capacity,
+    BucketAddress, Buckets, EXPIRES, POINTER, WORDS, Word, WordLocation, bucket_counts, capacity,
 };
 use super::entry::{EntryRef, OwnedEntry};
 use super::prefetch::{LINE_BYTES, prefetch};
-use crate::keyspace::shard::{below, next_random};
+use crate::keyspace::view::{below, next_random};
 use crate::maintenance::defrag::Mover;
 use std::mem::ManuallyDrop;
 use std::ptr::{self, NonNull};
@@ -49,7 +49,7 @@ impl Segment {
     }
 
     #[inline]
-    pub(super) fn find(&self, position: u32, key: &[u8]) -> Option<Place> {
+    pub(super) fn find(&self, position: u32, key: &[u8]) -> Option<WordLocation> {
         self.find_by(position, |entry| entry.has_key(key))
     }
 
@@ -59,7 +59,7 @@ impl Segment {
         &self,
         position: u32,
         mut is_it: impl FnMut(EntryRef<'_>) -> bool,
-    ) -> Option<Place> {
+    ) -> Option<WordLocation> {
         if self.len == 0 {
             return None;
         }
@@ -69,17 +69,21 @@ impl Segment {
     /// Returns the entry at a location from [`Self::find`] or [`Self::insert`]. No entry may have
     /// moved since.
     #[inline]
-    pub(super) fn entry(&self, place: Place) -> EntryRef<'_> {
+    pub(super) fn entry(&self, place: WordLocation) -> EntryRef<'_> {
         entry(self.buckets.word(place))
     }
 
     /// Calls `f` to modify the entry. `f` must not change its key.
     #[inline]
-    pub(super) fn update<R>(&mut self, place: Place, f: impl FnOnce(&mut OwnedEntry) -> R) -> R {
+    pub(super) fn update<R>(
+        &mut self,
+        place: WordLocation,
+        f: impl FnOnce(&mut OwnedEntry) -> R,
+    ) -> R {
         /// A guard that stores the entry back in its word, even if `f` panics.
         struct Taken<'a> {
             segment: &'a mut Segment,
-            place: Place,
+            place: WordLocation,
             expired: bool,
             entry: ManuallyDrop<OwnedEntry>,
         }
@@ -103,7 +107,12 @@ impl Segment {
 
     /// Calls [`OwnedEntry::overwrite_same_shape`] on the entry at `place`.
     #[inline]
-    pub(super) fn overwrite_same_shape(&mut self, place: Place, value: &[u8], access: u32) -> bool {
+    pub(super) fn overwrite_same_shape(
+        &mut self,
+        place: WordLocation,
+        value: &[u8],
+        access: u32,
+    ) -> bool {
         let word = self.buckets.word(place).get();
         // SAFETY: the word keeps ownership, and `overwrite_same_shape` never moves the entry.
         let mut entry = ManuallyDrop::new(unsafe { OwnedEntry::from_raw(pointer(word)) });
@@ -111,7 +120,7 @@ impl Segment {
     }
 
     /// Returns the bytes of the string at `place` for writing. See [`OwnedEntry::string_mut`].
-    pub(super) fn string_mut(&mut self, place: Place) -> &mut [u8] {
+    pub(super) fn string_mut(&mut self, place: WordLocation) -> &mut [u8] {
         let mut bytes: *mut [u8] = &mut [];
         self.update(place, |entry| bytes = entry.string_mut());
         // SAFETY: the bytes belong to the entry, which cannot change or move while the segment is
@@ -122,7 +131,11 @@ impl Segment {
     /// Inserts an entry whose key is not present yet. If there is no room, returns the entry as the
     /// error, and the caller must grow the segment.
     #[inline]
-    pub(super) fn insert(&mut self, position: u32, entry: OwnedEntry) -> Result<Place, OwnedEntry> {
+    pub(super) fn insert(
+        &mut self,
+        position: u32,
+        entry: OwnedEntry,
+    ) -> Result<WordLocation, OwnedEntry> {
         if self.len() >= capacity(self.buckets.count()) {
             return Err(entry);
         }
@@ -141,7 +154,7 @@ impl Segment {
     }
 
     /// Removes an entry and returns it. Invalidates all locations.
-    pub(super) fn remove(&mut self, place: Place) -> OwnedEntry {
+    pub(super) fn remove(&mut self, place: WordLocation) -> OwnedEntry {
         let word = self.buckets.word(place).get();
         self.buckets.remove(place);
         self.len -= 1;
@@ -394,7 +407,7 @@ impl Segment {
 
     /// Returns the address and number of the buckets, for prefetching.
     #[inline]
-    pub(super) fn whereabouts(&self) -> Whereabouts {
+    pub(super) fn whereabouts(&self) -> BucketAddress {
         self.buckets.whereabouts()
     }
 }
@@ -403,9 +416,9 @@ impl Segment {
 /// tags in its home bucket.
 ///
 /// # Safety
-/// As for [`Whereabouts::likely_word`].
+/// As for [`BucketAddress::likely_word`].
 #[inline(always)]
-pub(super) unsafe fn prefetch_entry(buckets: Whereabouts, position: u32, bytes: usize) {
+pub(super) unsafe fn prefetch_entry(buckets: BucketAddress, position: u32, bytes: usize) {
     // SAFETY: guaranteed by the caller.
     if let Some(word) = unsafe { buckets.likely_word(position) } {
         let start: *const u8 = ptr::with_exposed_provenance((word & POINTER) as usize);

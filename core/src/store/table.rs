@@ -6,12 +6,12 @@
 //! neighbours are merged. No resize therefore moves more than a few thousand entries, however large
 //! the slot is. (Doubling the directory copies four bytes per segment.)
 
-use super::buckets::{ENTRIES_MAX, Place, Whereabouts};
+use super::buckets::{BucketAddress, ENTRIES_MAX, WordLocation};
 use super::entry::{EntryRef, OwnedEntry};
 use super::expiry_queue::ExpiryStep;
 use super::key::Positions;
 use super::segment::Segment;
-use crate::keyspace::shard::{below, next_random};
+use crate::keyspace::view::{below, next_random};
 use crate::maintenance::defrag::Mover;
 
 /// The maximum number of times that a range of positions is halved. Further splits would be needed
@@ -28,29 +28,29 @@ const MERGE_EVERY: usize = 32;
 /// The hash table of one slot. This header fills an aligned half of a cache line, so reading it
 /// costs at most one cache miss.
 #[repr(align(32))]
-pub(super) struct SlotTable(Form);
+pub(super) struct SlotTable(TableForm);
 
 const _: () = assert!(size_of::<SlotTable>() == 32);
 
-enum Form {
+enum TableForm {
     /// A single segment, which may be empty.
     Single(Segment),
-    Split(Box<Directory>),
+    Split(Box<SegmentDirectory>),
 }
 
 /// The location of an entry in a table. It is valid until the table is modified.
 #[derive(Clone, Copy)]
-pub(super) struct TablePlace {
+pub(super) struct TableLocation {
     segment: u32,
-    place: Place,
+    place: WordLocation,
 }
 
-struct Directory {
+struct SegmentDirectory {
     /// Maps the leading `depth` bits of a position to an index into `parts`. Has `2^depth`
     /// elements.
     index: Vec<u32>,
     depth: u32,
-    parts: Vec<Part>,
+    parts: Vec<SegmentRange>,
     len: usize,
     expiring: usize,
     bucket_bytes: usize,
@@ -58,7 +58,7 @@ struct Directory {
 
 /// A segment and the range of positions that it holds: those whose leading `depth` bits equal
 /// `prefix`.
-struct Part {
+struct SegmentRange {
     segment: Segment,
     prefix: u32,
     depth: u32,
@@ -66,7 +66,7 @@ struct Part {
 
 /// A table's contribution to its stripe's counters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Counts {
+pub(super) struct TableCounts {
     pub(super) len: usize,
     pub(super) expiring: usize,
     pub(super) table_bytes: usize,
@@ -74,26 +74,26 @@ pub(super) struct Counts {
 
 impl SlotTable {
     pub(super) fn new() -> SlotTable {
-        SlotTable(Form::Single(Segment::new()))
+        SlotTable(TableForm::Single(Segment::new()))
     }
 
     #[inline]
     pub(super) fn len(&self) -> usize {
         match &self.0 {
-            Form::Single(segment) => segment.len(),
-            Form::Split(directory) => directory.len,
+            TableForm::Single(segment) => segment.len(),
+            TableForm::Split(directory) => directory.len,
         }
     }
 
     #[inline]
-    pub(super) fn counts(&self) -> Counts {
+    pub(super) fn counts(&self) -> TableCounts {
         match &self.0 {
-            Form::Single(segment) => Counts {
+            TableForm::Single(segment) => TableCounts {
                 len: segment.len(),
                 expiring: segment.expiring(),
                 table_bytes: segment.memory_bytes(),
             },
-            Form::Split(directory) => Counts {
+            TableForm::Split(directory) => TableCounts {
                 len: directory.len,
                 expiring: directory.expiring,
                 table_bytes: directory.memory_bytes(),
@@ -105,22 +105,22 @@ impl SlotTable {
     #[inline]
     pub(super) fn eligible(&self, expiring_only: bool) -> usize {
         match &self.0 {
-            Form::Single(segment) => segment.eligible(expiring_only),
-            Form::Split(directory) if expiring_only => directory.expiring,
-            Form::Split(directory) => directory.len,
+            TableForm::Single(segment) => segment.eligible(expiring_only),
+            TableForm::Split(directory) if expiring_only => directory.expiring,
+            TableForm::Split(directory) => directory.len,
         }
     }
 
     #[inline]
-    pub(super) fn find(&self, position: u32, key: &[u8]) -> Option<TablePlace> {
+    pub(super) fn find(&self, position: u32, key: &[u8]) -> Option<TableLocation> {
         match &self.0 {
-            Form::Single(segment) => {
-                segment.find(position, key).map(|place| TablePlace { segment: 0, place })
+            TableForm::Single(segment) => {
+                segment.find(position, key).map(|place| TableLocation { segment: 0, place })
             }
-            Form::Split(directory) => {
+            TableForm::Split(directory) => {
                 let (number, part) = directory.part(position);
                 let place = part.segment.find(part.local(position), key)?;
-                Some(TablePlace { segment: number, place })
+                Some(TableLocation { segment: number, place })
             }
         }
     }
@@ -130,22 +130,22 @@ impl SlotTable {
         &self,
         position: u32,
         is_it: impl FnMut(EntryRef<'_>) -> bool,
-    ) -> Option<TablePlace> {
+    ) -> Option<TableLocation> {
         let (number, segment, local) = match &self.0 {
-            Form::Single(segment) => (0, segment, position),
-            Form::Split(directory) => {
+            TableForm::Single(segment) => (0, segment, position),
+            TableForm::Split(directory) => {
                 let (number, part) = directory.part(position);
                 (number, &part.segment, part.local(position))
             }
         };
-        Some(TablePlace { segment: number, place: segment.find_by(local, is_it)? })
+        Some(TableLocation { segment: number, place: segment.find_by(local, is_it)? })
     }
 
     #[inline]
-    pub(super) fn entry(&self, place: TablePlace) -> EntryRef<'_> {
+    pub(super) fn entry(&self, place: TableLocation) -> EntryRef<'_> {
         match &self.0 {
-            Form::Single(segment) => segment.entry(place.place),
-            Form::Split(directory) => {
+            TableForm::Single(segment) => segment.entry(place.place),
+            TableForm::Split(directory) => {
                 directory.parts[place.segment as usize].segment.entry(place.place)
             }
         }
@@ -155,12 +155,12 @@ impl SlotTable {
     #[inline]
     pub(super) fn update<R>(
         &mut self,
-        place: TablePlace,
+        place: TableLocation,
         f: impl FnOnce(&mut OwnedEntry) -> R,
     ) -> R {
         match &mut self.0 {
-            Form::Single(segment) => segment.update(place.place, f),
-            Form::Split(directory) => {
+            TableForm::Single(segment) => segment.update(place.place, f),
+            TableForm::Split(directory) => {
                 directory.change(place.segment, |part| part.segment.update(place.place, f))
             }
         }
@@ -170,22 +170,22 @@ impl SlotTable {
     #[inline]
     pub(super) fn overwrite_same_shape(
         &mut self,
-        place: TablePlace,
+        place: TableLocation,
         value: &[u8],
         access: u32,
     ) -> bool {
         self.segment_mut(place).overwrite_same_shape(place.place, value, access)
     }
 
-    pub(super) fn string_mut(&mut self, place: TablePlace) -> &mut [u8] {
+    pub(super) fn string_mut(&mut self, place: TableLocation) -> &mut [u8] {
         self.segment_mut(place).string_mut(place.place)
     }
 
     #[inline]
-    fn segment_mut(&mut self, place: TablePlace) -> &mut Segment {
+    fn segment_mut(&mut self, place: TableLocation) -> &mut Segment {
         match &mut self.0 {
-            Form::Single(segment) => segment,
-            Form::Split(directory) => &mut directory.parts[place.segment as usize].segment,
+            TableForm::Single(segment) => segment,
+            TableForm::Split(directory) => &mut directory.parts[place.segment as usize].segment,
         }
     }
 
@@ -196,29 +196,29 @@ impl SlotTable {
         position: u32,
         mut entry: OwnedEntry,
         positions: Positions<'_>,
-    ) -> TablePlace {
+    ) -> TableLocation {
         loop {
             match &mut self.0 {
-                Form::Single(segment) => match segment.insert(position, entry) {
-                    Ok(place) => return TablePlace { segment: 0, place },
+                TableForm::Single(segment) => match segment.insert(position, entry) {
+                    Ok(place) => return TableLocation { segment: 0, place },
                     Err(back) => {
                         entry = back;
                         if !segment.grow(|entry| positions.of(entry.key())) {
                             let whole = std::mem::replace(segment, Segment::new());
-                            let mut directory = Box::new(Directory::new(whole));
+                            let mut directory = Box::new(SegmentDirectory::new(whole));
                             directory.split(0, positions);
-                            self.0 = Form::Split(directory);
+                            self.0 = TableForm::Split(directory);
                         }
                     }
                 },
-                Form::Split(directory) => {
+                TableForm::Split(directory) => {
                     let (number, _) = directory.part(position);
                     let inserted = directory.change(number, |part| {
                         let local = part.local(position);
                         part.segment.insert(local, entry)
                     });
                     match inserted {
-                        Ok(place) => return TablePlace { segment: number, place },
+                        Ok(place) => return TableLocation { segment: number, place },
                         Err(back) => {
                             entry = back;
                             if !directory.change(number, |part| part.grow(positions)) {
@@ -232,10 +232,10 @@ impl SlotTable {
     }
 
     /// Removes an entry and returns it. Invalidates all locations.
-    pub(super) fn remove(&mut self, place: TablePlace, positions: Positions<'_>) -> OwnedEntry {
+    pub(super) fn remove(&mut self, place: TableLocation, positions: Positions<'_>) -> OwnedEntry {
         let entry = match &mut self.0 {
-            Form::Single(segment) => segment.remove(place.place),
-            Form::Split(directory) => {
+            TableForm::Single(segment) => segment.remove(place.place),
+            TableForm::Split(directory) => {
                 directory.change(place.segment, |part| part.segment.remove(place.place))
             }
         };
@@ -247,15 +247,16 @@ impl SlotTable {
     /// drops the directory.
     fn tidy(&mut self, number: u32, positions: Positions<'_>) {
         match &mut self.0 {
-            Form::Single(segment) => {
+            TableForm::Single(segment) => {
                 if segment.is_sparse() {
                     segment.shrink(|entry| positions.of(entry.key()));
                 }
             }
-            Form::Split(directory) => {
+            TableForm::Split(directory) => {
                 directory.tidy(number, positions);
                 if let [part] = &mut directory.parts[..] {
-                    self.0 = Form::Single(std::mem::replace(&mut part.segment, Segment::new()));
+                    self.0 =
+                        TableForm::Single(std::mem::replace(&mut part.segment, Segment::new()));
                 }
             }
         }
@@ -271,8 +272,8 @@ impl SlotTable {
         f: &mut impl FnMut(EntryRef<'a>),
     ) -> Option<u32> {
         match &self.0 {
-            Form::Single(segment) => segment.scan(from, limit, visited, f),
-            Form::Split(directory) => {
+            TableForm::Single(segment) => segment.scan(from, limit, visited, f),
+            TableForm::Split(directory) => {
                 let mut from = from;
                 loop {
                     let (_, part) = directory.part(from);
@@ -307,9 +308,9 @@ impl SlotTable {
         expiring_only: bool,
         random: &mut u64,
     ) -> impl Iterator<Item = EntryRef<'a>> + use<'a> {
-        let (first, later): (&Segment, &[Part]) = match &self.0 {
-            Form::Single(segment) => (segment, &[]),
-            Form::Split(directory) => {
+        let (first, later): (&Segment, &[SegmentRange]) = match &self.0 {
+            TableForm::Single(segment) => (segment, &[]),
+            TableForm::Split(directory) => {
                 let number = directory.random_part(&mut index, expiring_only, random);
                 (&directory.parts[number].segment, &directory.parts[number + 1..])
             }
@@ -320,9 +321,9 @@ impl SlotTable {
     }
 
     fn segments(&self) -> impl Iterator<Item = &Segment> {
-        let (single, parts): (Option<&Segment>, &[Part]) = match &self.0 {
-            Form::Single(segment) => (Some(segment), &[]),
-            Form::Split(directory) => (None, &directory.parts),
+        let (single, parts): (Option<&Segment>, &[SegmentRange]) = match &self.0 {
+            TableForm::Single(segment) => (Some(segment), &[]),
+            TableForm::Split(directory) => (None, &directory.parts),
         };
         single.into_iter().chain(parts.iter().map(|part| &part.segment))
     }
@@ -330,8 +331,8 @@ impl SlotTable {
     /// Consumes the table and returns its entries in arbitrary order.
     pub(super) fn into_entries(self) -> Vec<OwnedEntry> {
         match self.0 {
-            Form::Single(mut segment) => segment.take_all(),
-            Form::Split(mut directory) => {
+            TableForm::Single(mut segment) => segment.take_all(),
+            TableForm::Split(mut directory) => {
                 directory.parts.iter_mut().flat_map(|part| part.segment.take_all()).collect()
             }
         }
@@ -340,8 +341,8 @@ impl SlotTable {
     /// Moves the buckets of the segment that holds `position` out of sparse memory.
     pub(super) fn defragment_buckets(&mut self, position: u32, mover: &mut Mover) {
         match &mut self.0 {
-            Form::Single(segment) => segment.defragment_buckets(mover),
-            Form::Split(directory) => {
+            TableForm::Single(segment) => segment.defragment_buckets(mover),
+            TableForm::Split(directory) => {
                 let (number, _) = directory.part(position);
                 directory.parts[number as usize].segment.defragment_buckets(mover);
             }
@@ -360,11 +361,11 @@ impl SlotTable {
         let ExpiryStep { now, looked_at, removed, .. } = step;
         let removed_before = removed.len();
         let (number, next) = match &mut self.0 {
-            Form::Single(segment) => {
+            TableForm::Single(segment) => {
                 *looked_at += segment.expire(*now, removed, keep);
                 (0, None)
             }
-            Form::Split(directory) => {
+            TableForm::Split(directory) => {
                 let (number, part) = directory.part(from);
                 let next = part.end();
                 // A segment without TTLs also counts as work, because there may be thousands.
@@ -383,7 +384,7 @@ impl SlotTable {
     /// Frees at least `limit` entries, or all that are left, and returns their number.
     pub(super) fn drop_some(&mut self, limit: usize) -> usize {
         let mut dropped = 0;
-        if let Form::Split(directory) = &mut self.0 {
+        if let TableForm::Split(directory) = &mut self.0 {
             while dropped < limit {
                 let Some(part) = directory.parts.pop() else { break };
                 dropped += part.segment.len();
@@ -393,7 +394,7 @@ impl SlotTable {
                 return dropped;
             }
         }
-        dropped += if let Form::Single(segment) = &self.0 { segment.len() } else { 0 };
+        dropped += if let TableForm::Single(segment) = &self.0 { segment.len() } else { 0 };
         *self = SlotTable::new();
         dropped
     }
@@ -401,10 +402,10 @@ impl SlotTable {
     /// Returns the address of the buckets that hold `position`, and the position within that
     /// segment. Used for prefetching.
     #[inline]
-    pub(super) fn whereabouts(&self, position: u32) -> (Whereabouts, u32) {
+    pub(super) fn whereabouts(&self, position: u32) -> (BucketAddress, u32) {
         match &self.0 {
-            Form::Single(segment) => (segment.whereabouts(), position),
-            Form::Split(directory) => {
+            TableForm::Single(segment) => (segment.whereabouts(), position),
+            TableForm::Split(directory) => {
                 let (_, part) = directory.part(position);
                 (part.segment.whereabouts(), part.local(position))
             }
@@ -412,12 +413,12 @@ impl SlotTable {
     }
 
     /// Returns the address of the buckets if the table has a single segment, otherwise
-    /// `Whereabouts::NOWHERE`.
+    /// `BucketAddress::NO_BUCKETS`.
     #[inline]
-    pub(super) fn whereabouts_of_all(&self) -> Whereabouts {
+    pub(super) fn single_bucket_address(&self) -> BucketAddress {
         match &self.0 {
-            Form::Single(segment) => segment.whereabouts(),
-            Form::Split(_) => Whereabouts::NOWHERE,
+            TableForm::Single(segment) => segment.whereabouts(),
+            TableForm::Split(_) => BucketAddress::NO_BUCKETS,
         }
     }
 
@@ -431,8 +432,8 @@ impl SlotTable {
             });
         };
         match &self.0 {
-            Form::Single(segment) => check(segment, 0, 0),
-            Form::Split(directory) => {
+            TableForm::Single(segment) => check(segment, 0, 0),
+            TableForm::Split(directory) => {
                 assert!(directory.parts.len() > 1);
                 for (number, part) in directory.parts.iter().enumerate() {
                     check(&part.segment, part.prefix, part.depth);
@@ -469,7 +470,7 @@ pub(super) fn part_with(index: &mut usize, lengths: impl Iterator<Item = usize>)
     panic!("the index is beyond the last part");
 }
 
-impl Part {
+impl SegmentRange {
     /// Converts a table position in this part's range to a position within its segment.
     #[inline]
     fn local(&self, position: u32) -> u32 {
@@ -494,44 +495,49 @@ impl Part {
     }
 
     /// Builds the part for the range `prefix` at `depth` from these entries.
-    fn of(entries: Vec<OwnedEntry>, prefix: u32, depth: u32, positions: Positions<'_>) -> Part {
+    fn of(
+        entries: Vec<OwnedEntry>,
+        prefix: u32,
+        depth: u32,
+        positions: Positions<'_>,
+    ) -> SegmentRange {
         let positioned =
             entries.into_iter().map(|entry| (positions.of(entry.get().key()) << depth, entry));
         let Ok(segment) = Segment::from_entries(positioned.collect()) else {
             panic!("more than 64 keys share 23 bits of a hash with a secret seed");
         };
-        Part { segment, prefix, depth }
+        SegmentRange { segment, prefix, depth }
     }
 }
 
-impl Directory {
-    fn new(segment: Segment) -> Directory {
-        Directory {
+impl SegmentDirectory {
+    fn new(segment: Segment) -> SegmentDirectory {
+        SegmentDirectory {
             index: vec![0],
             depth: 0,
             len: segment.len(),
             expiring: segment.expiring(),
             bucket_bytes: segment.memory_bytes(),
-            parts: vec![Part { segment, prefix: 0, depth: 0 }],
+            parts: vec![SegmentRange { segment, prefix: 0, depth: 0 }],
         }
     }
 
     fn memory_bytes(&self) -> usize {
-        size_of::<Directory>()
+        size_of::<SegmentDirectory>()
             + self.index.capacity() * size_of::<u32>()
-            + self.parts.capacity() * size_of::<Part>()
+            + self.parts.capacity() * size_of::<SegmentRange>()
             + self.bucket_bytes
     }
 
     #[inline]
-    fn part(&self, position: u32) -> (u32, &Part) {
+    fn part(&self, position: u32) -> (u32, &SegmentRange) {
         let number = self.index[(u64::from(position) >> (u32::BITS - self.depth)) as usize];
         (number, &self.parts[number as usize])
     }
 
     /// Calls `f` to modify a part, and updates the directory's counters.
     #[inline]
-    fn change<R>(&mut self, number: u32, f: impl FnOnce(&mut Part) -> R) -> R {
+    fn change<R>(&mut self, number: u32, f: impl FnOnce(&mut SegmentRange) -> R) -> R {
         let part = &mut self.parts[number as usize];
         self.len -= part.segment.len();
         self.expiring -= part.segment.expiring();
@@ -566,7 +572,7 @@ impl Directory {
 
     /// Splits a part into the two halves of its range.
     fn split(&mut self, number: u32, positions: Positions<'_>) {
-        let Part { prefix, depth, .. } = self.parts[number as usize];
+        let SegmentRange { prefix, depth, .. } = self.parts[number as usize];
         assert!(depth < DEPTH_MAX, "more than 64 keys share 32 bits of a hash with a secret seed");
         if depth == self.depth {
             self.index = self.index.iter().flat_map(|&number| [number, number]).collect();
@@ -578,17 +584,17 @@ impl Directory {
             position >> (u32::BITS - 1 - depth) & 1 == 1
         };
         let (upper, lower): (Vec<_>, Vec<_>) = entries.into_iter().partition(is_upper);
-        self.parts[number as usize] = Part::of(lower, prefix << 1, depth + 1, positions);
+        self.parts[number as usize] = SegmentRange::of(lower, prefix << 1, depth + 1, positions);
         self.count(number);
         let new = self.parts.len() as u32;
-        self.parts.push(Part::of(upper, prefix << 1 | 1, depth + 1, positions));
+        self.parts.push(SegmentRange::of(upper, prefix << 1 | 1, depth + 1, positions));
         self.count(new);
         self.point_to(new);
     }
 
     /// Points all index slots in the part's range to that part.
     fn point_to(&mut self, number: u32) {
-        let Part { prefix, depth, .. } = self.parts[number as usize];
+        let SegmentRange { prefix, depth, .. } = self.parts[number as usize];
         let width = 1 << (self.depth - depth);
         let first = prefix as usize * width;
         self.index[first..first + width].fill(number);
@@ -597,7 +603,7 @@ impl Directory {
     /// Shrinks a part's segment, or merges it with its buddy.
     fn tidy(&mut self, number: u32, positions: Positions<'_>) {
         let mut number = number;
-        let len = |directory: &Directory| directory.parts[number as usize].segment.len();
+        let len = |directory: &SegmentDirectory| directory.parts[number as usize].segment.len();
         // Try to merge only occasionally, because an attempt may fail.
         if len(self) % MERGE_EVERY != 0 {
             return self.shrink(number, positions);
@@ -622,7 +628,7 @@ impl Directory {
     /// the merged part's index. Returns `None` if they are too large, or if their entries are too
     /// clustered, as happens when keys are deleted in SCAN order.
     fn merge(&mut self, number: u32, positions: Positions<'_>) -> Option<u32> {
-        let Part { prefix, depth, ref segment } = self.parts[number as usize];
+        let SegmentRange { prefix, depth, ref segment } = self.parts[number as usize];
         if depth == 0 {
             return None;
         }

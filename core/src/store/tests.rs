@@ -266,7 +266,7 @@ fn a_scan_visits_each_key_once_while_its_stripe_changes_form() {
 #[test]
 fn snapshot_writes_each_key_once_while_its_stripe_changes_form() {
     let keys = stripe_keys(600);
-    let settings = crate::keyspace::shard::ShardSettings::default();
+    let settings = crate::keyspace::view::ShardSettings::default();
     let options = CaptureOptions {
         format: settings.dump_format(),
         reference_bytes_min: usize::MAX,

@@ -60,8 +60,8 @@ impl LongDouble {
             Magnitude::Infinite
         } else {
             let number = match unsigned {
-                [b'0', b'x' | b'X', rest @ ..] => Text::read(rest, 16)?,
-                _ => Text::read(unsigned, 10)?,
+                [b'0', b'x' | b'X', rest @ ..] => ParsedNumber::read(rest, 16)?,
+                _ => ParsedNumber::read(unsigned, 10)?,
             };
             match number.magnitude() {
                 Magnitude::Infinite => return None,
@@ -187,14 +187,14 @@ fn round(value: u128, exponent: i32, sticky: bool) -> Magnitude {
 }
 
 /// A parsed but unrounded number: `digits` · `base`^`scale`. For base 16, the scale counts bits.
-struct Text {
+struct ParsedNumber {
     digits: Natural,
     base: u32,
     scale: i64,
 }
 
-impl Text {
-    fn read(text: &[u8], base: u32) -> Option<Text> {
+impl ParsedNumber {
+    fn read(text: &[u8], base: u32) -> Option<ParsedNumber> {
         let marks: [u8; 2] = if base == 16 { *b"pP" } else { *b"eE" };
         let (digits, exponent) = match text.iter().position(|byte| marks.contains(byte)) {
             Some(at) => (&text[..at], read_exponent(&text[at + 1..])?),
@@ -212,7 +212,7 @@ impl Text {
             behind_point += i64::from(point);
         }
         let scale = exponent - if base == 16 { behind_point * 4 } else { behind_point };
-        seen.then_some(Text { digits: number, base, scale })
+        seen.then_some(ParsedNumber { digits: number, base, scale })
     }
 
     fn magnitude(&self) -> Magnitude {

@@ -16,12 +16,12 @@ const TEXT_BYTES: usize = 48;
 
 /// A formatted score, stored on the stack.
 #[derive(Clone, Copy)]
-pub struct Text {
+pub struct ScoreText {
     bytes: [u8; TEXT_BYTES],
     len: usize,
 }
 
-impl std::ops::Deref for Text {
+impl std::ops::Deref for ScoreText {
     type Target = [u8];
 
     #[inline]
@@ -30,7 +30,7 @@ impl std::ops::Deref for Text {
     }
 }
 
-impl std::fmt::Write for Text {
+impl std::fmt::Write for ScoreText {
     fn write_str(&mut self, text: &str) -> std::fmt::Result {
         let end = self.len + text.len();
         self.bytes.get_mut(self.len..end).ok_or(std::fmt::Error)?.copy_from_slice(text.as_bytes());
@@ -39,11 +39,11 @@ impl std::fmt::Write for Text {
     }
 }
 
-impl Text {
-    fn of(text: &[u8]) -> Text {
+impl ScoreText {
+    fn of(text: &[u8]) -> ScoreText {
         let mut bytes = [0; TEXT_BYTES];
         bytes[..text.len()].copy_from_slice(text);
-        Text { bytes, len: text.len() }
+        ScoreText { bytes, len: text.len() }
     }
 
     fn push(&mut self, text: &[u8]) {
@@ -66,35 +66,35 @@ pub fn whole(score: f64) -> Option<i64> {
 }
 
 /// Formats a score as Redis does. NaN becomes `nan`.
-pub fn format(score: f64) -> Text {
+pub fn format(score: f64) -> ScoreText {
     if score == 0.0 {
-        return Text::of(if score.is_sign_negative() { b"-0" } else { b"0" });
+        return ScoreText::of(if score.is_sign_negative() { b"-0" } else { b"0" });
     }
     if let Some(number) = whole(score) {
-        return Text::of(itoa::Buffer::new().format(number).as_bytes());
+        return ScoreText::of(itoa::Buffer::new().format(number).as_bytes());
     }
     if score.is_infinite() {
-        return Text::of(if score > 0.0 { b"inf" } else { b"-inf" });
+        return ScoreText::of(if score > 0.0 { b"inf" } else { b"-inf" });
     }
     if score.is_nan() {
-        return Text::of(b"nan");
+        return ScoreText::of(b"nan");
     }
     format_digits(score)
 }
 
-fn format_digits(score: f64) -> Text {
-    let mut scientific = Text::of(b"");
+fn format_digits(score: f64) -> ScoreText {
+    let mut scientific = ScoreText::of(b"");
     write!(scientific, "{:e}", score.abs()).expect("the buffer fits any double");
     let at = scientific.iter().position(|&byte| byte == b'e').expect("an exponent");
     let (mantissa, exponent) = (&scientific[..at], &scientific[at + 1..]);
     let exponent = crate::text::number::parse_integer(exponent).expect("an exponent") as i32;
-    let mut digits = Text::of(&mantissa[..1]);
+    let mut digits = ScoreText::of(&mantissa[..1]);
     digits.push(mantissa.get(2..).unwrap_or_default());
     // The score is `digits` · 10^`scale`.
     let count = digits.len as i32;
     let scale = exponent - (count - 1);
 
-    let mut text = Text::of(if score < 0.0 { b"-" } else { b"" });
+    let mut text = ScoreText::of(if score < 0.0 { b"-" } else { b"" });
     if scale >= 0 && exponent.abs() < count + 7 {
         text.push(&digits);
         text.push_zeros(scale as usize);

@@ -13,9 +13,9 @@ thread_local! {
 
 /// A guard that counts a number of bytes as pending invalidations until it is dropped.
 #[derive(Debug, Default)]
-pub struct InFlight(usize);
+pub struct InFlightBytes(usize);
 
-impl InFlight {
+impl InFlightBytes {
     /// Returns the bytes that this thread has added to the count, minus those it has removed.
     pub fn thread_bytes() -> isize {
         BYTES.get()
@@ -31,7 +31,7 @@ impl InFlight {
     }
 }
 
-impl Drop for InFlight {
+impl Drop for InFlightBytes {
     fn drop(&mut self) {
         self.set(0);
     }

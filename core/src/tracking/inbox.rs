@@ -7,27 +7,27 @@ use std::sync::PoisonError;
 
 use super::sync::Ordering::Relaxed;
 use super::sync::{AtomicBool, Mutex, MutexGuard};
-use crate::tracking::notices::{Address, Notice, Notices, Round};
+use crate::tracking::notices::{ConnectionAddress, IterationId, Notice, Notices};
 
 pub struct Inbox {
-    pub address: Address,
+    pub address: ConnectionAddress,
     /// Set while there is something to drain. It is written under the mutex. A reader that locks
     /// the key's stripe after the writer is guaranteed to see it set.
     has_news: AtomicBool,
-    state: Mutex<State>,
+    state: Mutex<InboxState>,
 }
 
 #[derive(Default)]
-struct State {
+struct InboxState {
     due: Notices,
     /// Notices that must wait for a pending reply. See [`Inbox::hold`].
     held: Option<Notices>,
-    last_round: Option<Round>,
+    last_round: Option<IterationId>,
     is_closed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Posted {
+pub(super) enum PostOutcome {
     /// The sender must wake the connection at the end of its event loop iteration. Returned again
     /// if another worker has posted in between.
     FirstOfRound,
@@ -36,7 +36,7 @@ pub(super) enum Posted {
 }
 
 impl Inbox {
-    pub fn new(address: Address) -> Inbox {
+    pub fn new(address: ConnectionAddress) -> Inbox {
         Inbox { address, has_news: AtomicBool::new(false), state: Mutex::default() }
     }
 
@@ -68,17 +68,17 @@ impl Inbox {
         std::mem::take(&mut state.due)
     }
 
-    pub(super) fn post(&self, notice: Notice, round: Round) -> Posted {
+    pub(super) fn post(&self, notice: Notice, round: IterationId) -> PostOutcome {
         let state = &mut *self.lock();
         if state.is_closed {
-            return Posted::Closed;
+            return PostOutcome::Closed;
         }
         state.held.as_mut().unwrap_or(&mut state.due).push(notice);
         self.has_news.store(true, Relaxed);
         if state.last_round.replace(round) == Some(round) {
-            Posted::OneMore
+            PostOutcome::OneMore
         } else {
-            Posted::FirstOfRound
+            PostOutcome::FirstOfRound
         }
     }
 
@@ -88,12 +88,12 @@ impl Inbox {
         self.take_all().iter().any(|notice| notice.is_redirected)
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, InboxState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
+impl InboxState {
     fn release(&mut self) {
         self.held.take().iter().flat_map(Notices::iter).for_each(|notice| self.due.push(notice));
     }

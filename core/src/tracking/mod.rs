@@ -21,7 +21,7 @@ mod inbox;
 mod names;
 mod notices;
 mod options;
-mod part;
+mod partition;
 mod prefixes;
 mod readers;
 mod table;
@@ -41,27 +41,27 @@ use std::sync::Arc;
 
 use crate::slot::{Slot, slot_of};
 use crate::store::Key;
-pub use in_flight::InFlight;
+pub use in_flight::InFlightBytes;
 pub use inbox::Inbox;
-pub use notices::{Address, BACKLOG_BYTES_MAX, Notices};
-pub use options::{Mode, Options, Request, set_caching, write_info};
+pub use notices::{BACKLOG_BYTES_MAX, ConnectionAddress, Notices};
+pub use options::{TrackingMode, TrackingOptions, TrackingRequest, set_caching, write_info};
 pub use readers::TrackerId;
 pub use table::parts_of;
-use table::{EvictionCursor, PARTS, Table};
+use table::{EvictionCursor, PARTS, TrackingTable};
 pub use trackers::Tracker;
-use trackers::{Sender, Trackers};
+use trackers::{NoticeSender, Trackers};
 
 /// The tracking state that all workers of a node share.
 #[derive(Default)]
-pub struct Shared {
-    table: Table,
+pub struct SharedTracking {
+    table: TrackingTable,
     trackers: Trackers,
 }
 
 /// One worker's handle to the shared tracking state.
 pub struct Tracking {
-    shared: Arc<Shared>,
-    sender: Sender,
+    shared: Arc<SharedTracking>,
+    sender: NoticeSender,
     /// The net number of names that this worker has added to the table since it last updated the
     /// shared count. Batching keeps reads from contending on one counter.
     uncounted: isize,
@@ -71,12 +71,12 @@ pub struct Tracking {
     is_over_limit: bool,
     eviction: EvictionCursor,
     /// The ended trackers that are being removed from the table, and the next partition to sweep.
-    sweep: (readers::Retired, usize),
+    sweep: (readers::RetiredTrackers, usize),
 }
 
 /// Tracking statistics for INFO.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Figures {
+pub struct TrackingStats {
     pub clients: usize,
     pub keys: usize,
     /// The number of (key, reader) pairs.
@@ -86,10 +86,10 @@ pub struct Figures {
 
 /// Managing trackers.
 impl Tracking {
-    pub fn new(shared: Arc<Shared>, core: usize) -> Tracking {
+    pub fn new(shared: Arc<SharedTracking>, core: usize) -> Tracking {
         Tracking {
             shared,
-            sender: Sender::new(core),
+            sender: NoticeSender::new(core),
             uncounted: 0,
             keys_max: 0,
             is_over_limit: false,
@@ -119,7 +119,7 @@ impl Tracking {
 
     /// Ends a tracker, so that it gets no more notices. [`Tracking::sweep`] later removes it from
     /// the table.
-    pub fn end(&self, options: &Options) {
+    pub fn end(&self, options: &TrackingOptions) {
         // Take the lock once per prefix, because writes wait for it.
         for prefix in &options.prefixes {
             self.shared.trackers.write().prefixes.remove(prefix, options.id);
@@ -133,7 +133,7 @@ impl Tracking {
         let mut registry = self.shared.trackers.write();
         let Some(tracker) = registry.get_mut(id) else { return };
         let former = std::mem::replace(&mut tracker.user, Arc::clone(user));
-        if !user.reads_all_that(&former) {
+        if !user.covers_reads_of(&former) {
             self.sender.flush(tracker);
         }
     }
@@ -148,10 +148,15 @@ impl Tracking {
         }
     }
 
-    pub fn figures(&self) -> Figures {
-        let Shared { table, trackers } = &*self.shared;
+    pub fn figures(&self) -> TrackingStats {
+        let SharedTracking { table, trackers } = &*self.shared;
         let (keys, items) = table.keys_and_items();
-        Figures { clients: trackers.count(), keys, items, prefixes: trackers.read().prefixes.len() }
+        TrackingStats {
+            clients: trackers.count(),
+            keys,
+            items,
+            prefixes: trackers.read().prefixes.len(),
+        }
     }
 }
 
@@ -175,7 +180,7 @@ impl Tracking {
     pub fn remember(&mut self, key: &Key, id: TrackerId) {
         match self.shared.table.with_part_of(key, |part| part.insert(key, id)) {
             Ok(is_new) => self.uncounted += isize::from(is_new),
-            Err(names::Full) => {
+            Err(names::NameBufferFull) => {
                 self.sender.invalidate(&self.shared.trackers.read(), key.bytes, [id].into_iter());
             }
         }
@@ -185,7 +190,7 @@ impl Tracking {
     /// is skipped if it has NOLOOP.
     #[inline(never)]
     pub fn invalidate(&mut self, database: usize, key: &Key, by: Option<TrackerId>) {
-        let Shared { table, trackers } = &*self.shared;
+        let SharedTracking { table, trackers } = &*self.shared;
         let readers = table.with_part_of(key, |part| part.remove(key));
         let registry = trackers.read();
         let spared = by.filter(|id| registry.get(*id).is_some_and(|it| it.no_loop));
@@ -210,7 +215,7 @@ impl Tracking {
     /// Invalidates the tracked keys of slots that have left this node, in one partition of the
     /// table (see [`parts_of`]). The node will not see writes to them any more.
     pub fn invalidate_slots(&mut self, part: usize, has_left: impl Fn(Slot) -> bool) {
-        let Shared { table, trackers } = &*self.shared;
+        let SharedTracking { table, trackers } = &*self.shared;
         let removed = table.with_part(part, |part| {
             part.remove_if(|name, readers| {
                 let goes = has_left(slot_of(name));
@@ -238,16 +243,16 @@ impl Tracking {
 
     pub fn set_limit(&mut self, keys_max: usize) {
         self.keys_max = keys_max;
-        self.keep_limit();
+        self.enforce_limit();
     }
 
     /// Invalidates random keys while the table exceeds its limit. One call removes at most as many
     /// as this worker added since the last call, plus a fixed number.
-    fn keep_limit(&mut self) {
+    fn enforce_limit(&mut self) {
         const EVICTIONS_PER_ROUND: usize = 500;
-        let Shared { table, trackers } = &*self.shared;
+        let SharedTracking { table, trackers } = &*self.shared;
         let added = std::mem::take(&mut self.uncounted);
-        table.count_in(added);
+        table.add_to_key_count(added);
         let budget = added.max(0) as usize + EVICTIONS_PER_ROUND;
         let evicted = table.evict(self.keys_max, budget, &mut self.eviction, |name, readers| {
             self.sender.invalidate(&trackers.read(), name, readers.iter());
@@ -258,8 +263,8 @@ impl Tracking {
     /// Enforces the table's size limit at the end of an event loop iteration. Returns the
     /// connections that this worker has posted to since the last call, sorted. The caller must wake
     /// them.
-    pub fn end_round(&mut self) -> Vec<Address> {
-        self.keep_limit();
+    pub fn end_round(&mut self) -> Vec<ConnectionAddress> {
+        self.enforce_limit();
         self.sender.end_round()
     }
 
@@ -267,7 +272,8 @@ impl Tracking {
     /// the last partition. Only one worker may call this, periodically.
     pub fn sweep(&mut self) {
         const PARTS_AT_A_TIME: usize = PARTS / 32;
-        let (Shared { table, trackers }, (retired, next)) = (&*self.shared, &mut self.sweep);
+        let (SharedTracking { table, trackers }, (retired, next)) =
+            (&*self.shared, &mut self.sweep);
         if retired.is_empty() {
             if !trackers.read().has_retired() {
                 return;

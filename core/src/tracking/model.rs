@@ -8,16 +8,19 @@ mod sync {
 #[path = "inbox.rs"]
 mod inbox;
 
-use inbox::{Inbox, Posted};
+use inbox::{Inbox, PostOutcome};
 use loom::sync::{Arc, Mutex};
 use loom::thread;
 
-use super::notices::{Address, Kind, Notice, Notices, Round};
+use super::notices::{ConnectionAddress, IterationId, Notice, NoticeKind, Notices};
 
-const ADDRESS: Address = Address { core: 0, client: 1 };
+const ADDRESS: ConnectionAddress = ConnectionAddress { core: 0, client: 1 };
 
-fn post(inbox: &Inbox, change: u8) -> Posted {
-    inbox.post(Notice { kind: Kind::Key, name: &[change], is_redirected: true }, Round::first_of(1))
+fn post(inbox: &Inbox, change: u8) -> PostOutcome {
+    inbox.post(
+        Notice { kind: NoticeKind::Key, name: &[change], is_redirected: true },
+        IterationId::first_of(1),
+    )
 }
 
 fn changes(notices: Notices) -> Vec<u8> {
@@ -71,7 +74,7 @@ fn notice_lost_on_close_is_reported_to_sender_or_closer() {
         let inbox = Arc::new(Inbox::new(ADDRESS));
         let there = Arc::clone(&inbox);
         let sender = thread::spawn(move || (there.address, post(&there, 1)));
-        let posted = if inbox.close() { Posted::FirstOfRound } else { Posted::Closed };
+        let posted = if inbox.close() { PostOutcome::FirstOfRound } else { PostOutcome::Closed };
         assert_eq!(sender.join().unwrap(), (ADDRESS, posted));
     });
 }

@@ -8,7 +8,7 @@
 use crate::store::{prefetch, same_bytes};
 
 #[derive(Debug, Default)]
-pub(super) struct Names {
+pub(super) struct NameBuffer {
     model: Box<[u8]>,
     bytes: Vec<u8>,
     /// The bytes that released names still occupy in the buffer.
@@ -17,11 +17,11 @@ pub(super) struct Names {
 
 /// The offset of a name in the buffer.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct NameAt(u32);
+pub(super) struct NameOffset(u32);
 
 /// The error returned when another name would grow the buffer beyond 4 GiB.
 #[derive(Debug)]
-pub(super) struct Full;
+pub(super) struct NameBufferFull;
 
 const LONG: u8 = u8::MAX;
 
@@ -29,15 +29,15 @@ fn stored_bytes(rest: &[u8]) -> usize {
     rest.len() + if rest.len() < usize::from(LONG) { 2 } else { 6 }
 }
 
-impl Names {
-    pub fn add(&mut self, name: &[u8]) -> Result<NameAt, Full> {
+impl NameBuffer {
+    pub fn add(&mut self, name: &[u8]) -> Result<NameOffset, NameBufferFull> {
         if self.bytes.is_empty() {
             self.model = name[..name.len().min(u8::MAX.into())].into();
         }
         let shared = self.model.iter().zip(name).take_while(|(one, other)| one == other).count();
         let (at, rest) = (self.bytes.len(), &name[shared..]);
         let end = at + stored_bytes(rest);
-        u32::try_from(end).map_err(|_| Full)?;
+        u32::try_from(end).map_err(|_| NameBufferFull)?;
         if end > self.bytes.capacity() {
             self.bytes.reserve_exact(stored_bytes(rest) + at / 4);
         }
@@ -46,17 +46,17 @@ impl Names {
             self.bytes.extend((rest.len() as u32).to_le_bytes());
         }
         self.bytes.extend_from_slice(rest);
-        Ok(NameAt(at as u32))
+        Ok(NameOffset(at as u32))
     }
 
     #[inline]
-    pub fn is(&self, at: NameAt, name: &[u8]) -> bool {
+    pub fn is(&self, at: NameOffset, name: &[u8]) -> bool {
         let [shared, rest] = self.pieces(at);
         name.split_at_checked(shared.len())
             .is_some_and(|it| same_bytes(it.0, shared) && same_bytes(it.1, rest))
     }
 
-    pub fn get<'b>(&self, at: NameAt, buffer: &'b mut Vec<u8>) -> &'b [u8] {
+    pub fn get<'b>(&self, at: NameOffset, buffer: &'b mut Vec<u8>) -> &'b [u8] {
         buffer.clear();
         self.pieces(at).iter().for_each(|piece| buffer.extend_from_slice(piece));
         buffer
@@ -65,19 +65,19 @@ impl Names {
     /// Prefetches the name at `at`, or for `None` the end of the buffer, where the next name will
     /// go.
     #[inline]
-    pub fn prefetch(&self, at: Option<NameAt>) {
+    pub fn prefetch(&self, at: Option<NameOffset>) {
         prefetch(self.model.as_ptr());
         prefetch(self.bytes.as_ptr().wrapping_add(at.map_or(self.bytes.len(), |at| at.0 as usize)));
     }
 
-    /// Marks a name as unused. It stays readable until [`Names::compact`].
-    pub fn release(&mut self, at: NameAt) {
+    /// Marks a name as unused. It stays readable until [`NameBuffer::compact`].
+    pub fn release(&mut self, at: NameOffset) {
         self.unused_bytes += stored_bytes(self.pieces(at)[1]);
     }
 
     /// Reclaims the space of released names, if they occupy more than a third of the buffer. `used`
     /// must yield the offsets of all live names, which are updated.
-    pub fn compact<'n>(&mut self, used: impl Iterator<Item = &'n mut NameAt>) {
+    pub fn compact<'n>(&mut self, used: impl Iterator<Item = &'n mut NameOffset>) {
         if self.unused_bytes <= self.bytes.len() / 3 {
             return;
         }
@@ -85,14 +85,14 @@ impl Names {
         let mut bytes = Vec::with_capacity(used_bytes + used_bytes / 4);
         for at in used {
             let stored = &self.bytes[at.0 as usize..][..stored_bytes(self.pieces(*at)[1])];
-            *at = NameAt(bytes.len() as u32);
+            *at = NameOffset(bytes.len() as u32);
             bytes.extend_from_slice(stored);
         }
         self.bytes = bytes;
     }
 
     #[inline]
-    fn pieces(&self, at: NameAt) -> [&[u8]; 2] {
+    fn pieces(&self, at: NameOffset) -> [&[u8]; 2] {
         let stored = &self.bytes[at.0 as usize..];
         let rest = match *stored {
             [_, LONG, a, b, c, d, ref rest @ ..] => {
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn names_are_prefix_compressed_and_compacted() {
-        let mut names = Names::default();
+        let mut names = NameBuffer::default();
         let [first, mut second, third] =
             ["shop:cart:1", "shop:cart:27", "other"].map(|it| names.add(it.as_bytes()).unwrap());
         assert_eq!(names.bytes.len(), 2 + 4 + 7);

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::in_flight::InFlight;
+use super::in_flight::InFlightBytes;
 use crate::clients::session::Session;
 use crate::resp::{Protocol, Reply};
 use crate::store::same_bytes;
@@ -13,7 +13,7 @@ pub const BACKLOG_BYTES_MAX: usize = 16 << 20;
 
 /// Identifies a connection by its worker and client ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Address {
+pub struct ConnectionAddress {
     pub core: usize,
     /// The connection's CLIENT ID.
     pub client: u64,
@@ -21,32 +21,32 @@ pub struct Address {
 
 /// Identifies one event loop iteration of one worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Round(u64);
+pub(super) struct IterationId(u64);
 
-impl Round {
-    pub fn first_of(core: usize) -> Round {
-        Round((core as u64) << 56)
+impl IterationId {
+    pub fn first_of(core: usize) -> IterationId {
+        IterationId((core as u64) << 56)
     }
 
-    pub fn next(self) -> Round {
-        Round(self.0 + 1)
+    pub fn next(self) -> IterationId {
+        IterationId(self.0 + 1)
     }
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Notice<'a> {
-    pub kind: Kind,
+    pub kind: NoticeKind,
     pub name: &'a [u8],
     pub is_redirected: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum NoticeKind {
     /// Invalidates a key that the tracker has read.
     Key,
     /// Invalidates a key that matches a broadcast prefix. Notices with the same event loop
     /// iteration and prefix are combined into one message.
-    Broadcast { round: Round, database: usize, prefix_bytes: usize },
+    Broadcast { round: IterationId, database: usize, prefix_bytes: usize },
     /// Invalidates all keys.
     Flush,
     /// The connection to which the tracker redirects has closed.
@@ -55,14 +55,14 @@ pub(super) enum Kind {
 
 #[derive(Debug, Default)]
 pub struct Notices {
-    list: Vec<Stored>,
+    list: Vec<StoredNotice>,
     names: Vec<u8>,
-    in_flight: InFlight,
+    in_flight: InFlightBytes,
 }
 
 #[derive(Debug)]
-struct Stored {
-    kind: Kind,
+struct StoredNotice {
+    kind: NoticeKind,
     name: Range<usize>,
     is_redirected: bool,
 }
@@ -81,13 +81,13 @@ impl Notices {
     pub fn collapse(&mut self) {
         let is_redirected = self.list.iter().any(|it| it.is_redirected);
         *self = Notices::default();
-        self.push(Notice { kind: Kind::Flush, name: b"", is_redirected });
+        self.push(Notice { kind: NoticeKind::Flush, name: b"", is_redirected });
     }
 
     /// Whether a notice reports that `client`, the target of this connection's redirect, has
     /// disconnected.
-    pub fn tell_of_end_of(&self, client: u64) -> bool {
-        self.list.iter().any(|it| it.kind == Kind::RedirectBroken { client })
+    pub fn reports_closed_redirect(&self, client: u64) -> bool {
+        self.list.iter().any(|it| it.kind == NoticeKind::RedirectBroken { client })
     }
 
     /// Encodes the notices as messages for a session. A key that the session's user may not read is
@@ -106,17 +106,17 @@ impl Notices {
         let mut of_round = Vec::new();
         while let Some(Notice { kind, name, .. }) = notices.next() {
             match kind {
-                Kind::Key if may_read(name, None) => write_names(reply, [name].into_iter()),
-                Kind::Broadcast { database, prefix_bytes, .. }
+                NoticeKind::Key if may_read(name, None) => write_names(reply, [name].into_iter()),
+                NoticeKind::Broadcast { database, prefix_bytes, .. }
                     if may_read(name, Some(database)) =>
                 {
-                    of_round.push(Changed { head: 0, name, prefix_bytes });
+                    of_round.push(BroadcastKey { head: 0, name, prefix_bytes });
                 }
-                Kind::Key | Kind::Broadcast { .. } | Kind::Flush => {
+                NoticeKind::Key | NoticeKind::Broadcast { .. } | NoticeKind::Flush => {
                     begin_invalidation(reply);
                     reply.null();
                 }
-                Kind::RedirectBroken { client } => {
+                NoticeKind::RedirectBroken { client } => {
                     reply.push(2);
                     reply.text("tracking-redir-broken");
                     reply.int(client as i64);
@@ -134,8 +134,9 @@ impl Notices {
         }
         let start = self.names.len();
         self.names.extend_from_slice(name);
-        self.list.push(Stored { kind, name: start..self.names.len(), is_redirected });
-        self.in_flight.set(self.names.capacity() + self.list.capacity() * size_of::<Stored>());
+        self.list.push(StoredNotice { kind, name: start..self.names.len(), is_redirected });
+        self.in_flight
+            .set(self.names.capacity() + self.list.capacity() * size_of::<StoredNotice>());
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = Notice<'_>> {
@@ -147,17 +148,17 @@ impl Notices {
     }
 }
 
-impl Kind {
-    fn round(self) -> Option<Round> {
+impl NoticeKind {
+    fn round(self) -> Option<IterationId> {
         match self {
-            Kind::Broadcast { round, .. } => Some(round),
+            NoticeKind::Broadcast { round, .. } => Some(round),
             _ => None,
         }
     }
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Changed<'a> {
+struct BroadcastKey<'a> {
     /// A sort key: the first eight bytes after the common prefix of all names. Comparing whole
     /// names would dominate the cost of a broadcast.
     head: u64,
@@ -167,7 +168,7 @@ struct Changed<'a> {
 
 /// Writes one invalidation message per prefix, and empties `keys`. Names are sorted and
 /// deduplicated, as in Redis.
-fn write_by_prefix(reply: &mut Reply, keys: &mut Vec<Changed>) {
+fn write_by_prefix(reply: &mut Reply, keys: &mut Vec<BroadcastKey>) {
     let Some(first) = keys.first().map(|key| key.name) else { return };
     let alike = keys.iter().fold(first.len(), |alike, key| {
         first[..alike].iter().zip(key.name).take_while(|(one, other)| one == other).count()

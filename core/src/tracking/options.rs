@@ -15,7 +15,7 @@ use crate::text::number;
 
 /// Selects the keys for which a tracker receives invalidations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mode {
+pub enum TrackingMode {
     /// All keys that the client has read.
     Default,
     /// Only keys read directly after CLIENT CACHING YES.
@@ -28,9 +28,9 @@ pub enum Mode {
 
 /// The settings of a session that has tracking enabled.
 #[derive(Debug)]
-pub struct Options {
+pub struct TrackingOptions {
     pub id: TrackerId,
-    pub mode: Mode,
+    pub mode: TrackingMode,
     pub no_loop: bool,
     /// The CLIENT ID of the connection that receives the invalidations instead (REDIRECT).
     pub redirect: Option<u64>,
@@ -38,18 +38,18 @@ pub struct Options {
     pub prefixes: BTreeSet<Arc<[u8]>>,
 }
 
-impl Options {
+impl TrackingOptions {
     /// Returns the memory use in bytes. Excludes the prefix strings, which are shared between
     /// clients.
     pub fn memory_bytes(&self) -> usize {
-        size_of::<Options>()
+        size_of::<TrackingOptions>()
             + self.prefixes.len() * (size_of::<Arc<[u8]>>() + size_of::<TrackerId>())
     }
 }
 
 /// The parsed options that follow ON or OFF in CLIENT TRACKING.
 #[derive(Debug, Default)]
-pub struct Request<'a> {
+pub struct TrackingRequest<'a> {
     pub redirect: Option<u64>,
     pub no_loop: bool,
     prefixes: Vec<&'a [u8]>,
@@ -58,9 +58,9 @@ pub struct Request<'a> {
     opt_out: bool,
 }
 
-impl<'a> Request<'a> {
-    pub fn parse(args: &Args<'a>) -> Result<Request<'a>, Error> {
-        let mut request = Request::default();
+impl<'a> TrackingRequest<'a> {
+    pub fn parse(args: &Args<'a>) -> Result<TrackingRequest<'a>, Error> {
+        let mut request = TrackingRequest::default();
         let mut words = (3..args.len()).map(|at| args.at(at));
         while let Some(word) = words.next() {
             match &word.to_ascii_lowercase()[..] {
@@ -87,7 +87,7 @@ impl<'a> Request<'a> {
 
     /// Returns the requested mode. Fails if the options conflict with each other or with the
     /// session's `current` settings.
-    pub fn mode(&self, current: Option<&Options>) -> Result<Mode, Error> {
+    pub fn mode(&self, current: Option<&TrackingOptions>) -> Result<TrackingMode, Error> {
         let cannot_switch = |what| {
             Err(Error::text(format!(
                 "ERR You can't switch {what} before disabling tracking for this client, and then re-enabling it with a \
@@ -98,21 +98,23 @@ impl<'a> Request<'a> {
             return Err(Error::new("ERR PREFIX option requires BCAST mode to be enabled"));
         }
         let before = current.map(|options| options.mode);
-        if before.is_some_and(|mode| (mode == Mode::Broadcast) != self.broadcast) {
+        if before.is_some_and(|mode| (mode == TrackingMode::Broadcast) != self.broadcast) {
             return cannot_switch("BCAST mode on/off");
         }
         match (self.broadcast, self.opt_in, self.opt_out, before) {
-            (true, false, false, _) => self.check_prefixes(current).map(|()| Mode::Broadcast),
+            (true, false, false, _) => {
+                self.check_prefixes(current).map(|()| TrackingMode::Broadcast)
+            }
             (true, ..) => Err(Error::new("ERR OPTIN and OPTOUT are not compatible with BCAST")),
             (_, true, true, _) => {
                 Err(Error::new("ERR You can't specify both OPTIN mode and OPTOUT mode"))
             }
-            (_, true, _, Some(Mode::OptOut)) | (_, _, true, Some(Mode::OptIn)) => {
+            (_, true, _, Some(TrackingMode::OptOut)) | (_, _, true, Some(TrackingMode::OptIn)) => {
                 cannot_switch("OPTIN/OPTOUT mode")
             }
-            (_, true, ..) => Ok(Mode::OptIn),
-            (_, _, true, _) => Ok(Mode::OptOut),
-            _ => Ok(Mode::Default),
+            (_, true, ..) => Ok(TrackingMode::OptIn),
+            (_, _, true, _) => Ok(TrackingMode::OptOut),
+            _ => Ok(TrackingMode::Default),
         }
     }
 
@@ -122,7 +124,7 @@ impl<'a> Request<'a> {
         if self.broadcast && self.prefixes.is_empty() { &[b""] } else { &self.prefixes }
     }
 
-    fn check_prefixes(&self, current: Option<&Options>) -> CommandResult {
+    fn check_prefixes(&self, current: Option<&TrackingOptions>) -> CommandResult {
         let overlap = |one, which, other| {
             let (one, other) = (String::from_utf8_lossy(one), String::from_utf8_lossy(other));
             Err(Error::text(format!(
@@ -158,10 +160,11 @@ pub fn set_caching(session: &mut Session, args: &Args) -> CommandResult {
     let mode = session.tracking().map(|options| options.mode).ok_or(Error::new(
         "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
     ))?;
-    let (word, needed, name) = [("YES", Mode::OptIn, "OPTIN"), ("NO", Mode::OptOut, "OPTOUT")]
-        .into_iter()
-        .find(|(word, ..)| args[2].eq_ignore_ascii_case(word.as_bytes()))
-        .ok_or(Error::SYNTAX)?;
+    let (word, needed, name) =
+        [("YES", TrackingMode::OptIn, "OPTIN"), ("NO", TrackingMode::OptOut, "OPTOUT")]
+            .into_iter()
+            .find(|(word, ..)| args[2].eq_ignore_ascii_case(word.as_bytes()))
+            .ok_or(Error::SYNTAX)?;
     if mode != needed {
         return Err(Error::text(format!(
             "ERR CLIENT CACHING {word} is only valid when tracking is enabled in {name} mode."
@@ -178,11 +181,11 @@ pub fn write_info(session: &Session, reply: &mut Reply) {
     let flags = [
         (options.is_none(), "off"),
         (options.is_some(), "on"),
-        (is(Mode::Broadcast), "bcast"),
-        (is(Mode::OptIn), "optin"),
-        (is(Mode::OptIn) && session.has_opted(), "caching-yes"),
-        (is(Mode::OptOut), "optout"),
-        (is(Mode::OptOut) && session.has_opted(), "caching-no"),
+        (is(TrackingMode::Broadcast), "bcast"),
+        (is(TrackingMode::OptIn), "optin"),
+        (is(TrackingMode::OptIn) && session.has_opted(), "caching-yes"),
+        (is(TrackingMode::OptOut), "optout"),
+        (is(TrackingMode::OptOut) && session.has_opted(), "caching-no"),
         (options.is_some_and(|it| it.no_loop), "noloop"),
         (options.is_some_and(|it| it.is_redirect_broken), "broken_redirect"),
     ];

@@ -81,7 +81,7 @@ impl Readers {
     }
 
     /// Removes the retired trackers. Returns `false` if no reader is left.
-    pub fn keep_others(&mut self, retired: &Retired) -> bool {
+    pub fn remove_retired(&mut self, retired: &RetiredTrackers) -> bool {
         let clear = |number: u32, bits: &mut u64| {
             *bits &= !retired.0.get(number as usize).unwrap_or(&0);
             *bits != 0
@@ -131,9 +131,9 @@ impl Readers {
 
 /// The IDs of ended trackers that may still be listed as readers in the table.
 #[derive(Debug, Default)]
-pub(super) struct Retired(Vec<u64>);
+pub(super) struct RetiredTrackers(Vec<u64>);
 
-impl Retired {
+impl RetiredTrackers {
     pub fn insert(&mut self, id: TrackerId) {
         let Word { number, bits } = id.word();
         self.0.resize(self.0.len().max(number as usize + 1), 0);

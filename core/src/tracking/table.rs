@@ -1,4 +1,4 @@
-//! The tracking table, which all workers share: partitions ([`Part`]), each behind a mutex, and the
+//! The tracking table, which all workers share: partitions ([`TablePartition`]), each behind a mutex, and the
 //! limit on the number of keys.
 //!
 //! The keys of a stripe are spread over a few partitions. If they were spread over all, a departing
@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicIsize, AtomicUsize};
 use std::sync::{Mutex, PoisonError};
 
-use super::part::{Part, Place, home, prefetch_run};
+use super::partition::{PartitionCell, TablePartition, home, prefetch_run};
 use super::readers::Readers;
 use crate::slot::BLOCKS;
 use crate::store::number_set::NumberSet;
@@ -20,7 +20,7 @@ const PARTS_OF_BLOCK: usize = 16;
 
 /// The tracking table. It is cache-line aligned, because most event loop iterations write `keys`.
 #[repr(align(64))]
-pub(super) struct Table {
+pub(super) struct TrackingTable {
     /// The number of keys, as of each worker's last event loop iteration.
     keys: AtomicIsize,
     parts: [Locked; PARTS],
@@ -31,7 +31,7 @@ pub(super) struct Table {
 
 #[derive(Default)]
 #[repr(align(128))]
-struct Locked(Mutex<Part>);
+struct Locked(Mutex<TablePartition>);
 
 /// The point at which a worker continues to evict from the tracking table.
 pub(super) struct EvictionCursor {
@@ -57,9 +57,9 @@ fn part_of(key: &Key) -> usize {
     (key.slot.block() + key.hash as usize % PARTS_OF_BLOCK) % PARTS
 }
 
-impl Default for Table {
-    fn default() -> Table {
-        Table {
+impl Default for TrackingTable {
+    fn default() -> TrackingTable {
+        TrackingTable {
             keys: AtomicIsize::new(0),
             parts: std::array::from_fn(|_| Locked::default()),
             whereabouts: std::array::from_fn(|_| Default::default()),
@@ -67,16 +67,16 @@ impl Default for Table {
     }
 }
 
-impl Table {
+impl TrackingTable {
     #[inline]
-    pub fn with_part_of<T>(&self, key: &Key, work: impl FnOnce(&mut Part) -> T) -> T {
+    pub fn with_part_of<T>(&self, key: &Key, work: impl FnOnce(&mut TablePartition) -> T) -> T {
         self.with_part(part_of(key), work)
     }
 
     #[inline]
-    pub fn with_part<T>(&self, number: usize, work: impl FnOnce(&mut Part) -> T) -> T {
+    pub fn with_part<T>(&self, number: usize, work: impl FnOnce(&mut TablePartition) -> T) -> T {
         let mut part = self.parts[number].0.lock().unwrap_or_else(PoisonError::into_inner);
-        let before: *const [Place] = part.places();
+        let before: *const [PartitionCell] = part.places();
         let result = work(&mut part);
         if !std::ptr::eq(before, part.places()) {
             let (address, places) = &self.whereabouts[number];
@@ -89,7 +89,7 @@ impl Table {
     #[inline]
     pub fn prefetch_entry(&self, key: &Key) {
         let (address, places) = &self.whereabouts[part_of(key)];
-        let first = std::ptr::without_provenance::<Place>(address.load(Relaxed));
+        let first = std::ptr::without_provenance::<PartitionCell>(address.load(Relaxed));
         let place = first.wrapping_add(home(key.position(), places.load(Relaxed)));
         prefetch_to_write(&self.parts[part_of(key)]);
         prefetch_run(place);
@@ -122,7 +122,7 @@ impl Table {
         })
     }
 
-    pub fn count_in(&self, keys: isize) {
+    pub fn add_to_key_count(&self, keys: isize) {
         if keys != 0 {
             self.keys.fetch_add(keys, Relaxed);
         }
@@ -159,7 +159,7 @@ impl Table {
                 parts_in_vain += 1;
             }
         }
-        self.count_in(left as isize);
+        self.add_to_key_count(left as isize);
         wanted - left
     }
 }

@@ -1,6 +1,6 @@
-use super::notices::Kind;
+use super::notices::NoticeKind;
 use super::*;
-use crate::acl::{Channels, User};
+use crate::acl::{DefaultChannels, User};
 use crate::store::Hasher;
 use crate::store::number_set::NumberSet;
 
@@ -12,7 +12,7 @@ pub struct Cache {
 
 impl Cache {
     pub fn new(tracking: &Tracking) -> Cache {
-        let inbox = Arc::new(Inbox::new(Address { core: 0, client: 1 }));
+        let inbox = Arc::new(Inbox::new(ConnectionAddress { core: 0, client: 1 }));
         let (user, redirect) = (user("~* &* +@all"), None);
         let tracker = Tracker {
             user,
@@ -27,15 +27,16 @@ impl Cache {
     /// Returns the key names invalidated since the last call, with `*` for a flush.
     pub fn told(&self) -> Vec<String> {
         let notices = self.inbox.take_all();
-        let names = notices.iter().map(|it| if it.kind == Kind::Flush { b"*" } else { it.name });
+        let names =
+            notices.iter().map(|it| if it.kind == NoticeKind::Flush { b"*" } else { it.name });
         names.map(|name| name.escape_ascii().to_string()).collect()
     }
 }
 
 fn user(rules: &str) -> Arc<User> {
     Arc::new(
-        User::new(b"ann", Channels::None)
-            .with(rules.split(' ').map(str::as_bytes), Channels::None)
+        User::new(b"ann", DefaultChannels::None)
+            .with(rules.split(' ').map(str::as_bytes), DefaultChannels::None)
             .unwrap(),
     )
 }
@@ -58,7 +59,7 @@ fn each_reader_is_invalidated_once() {
     let [mut one, mut other] = two_cores();
     let caches: Vec<Cache> = (0..200).map(|_| Cache::new(&one)).collect();
     caches.iter().rev().step_by(2).for_each(|cache| one.remember(&key("a"), cache.id));
-    assert_eq!(other.figures(), Figures { clients: 200, keys: 1, items: 100, prefixes: 0 });
+    assert_eq!(other.figures(), TrackingStats { clients: 200, keys: 1, items: 100, prefixes: 0 });
     for name in ["a", "b", "a"] {
         other.invalidate(0, &key(name), None);
     }

@@ -10,10 +10,10 @@ use std::sync::{Arc, PoisonError};
 
 use crossbeam_utils::sync::{ShardedLock, ShardedLockReadGuard, ShardedLockWriteGuard};
 
-use super::inbox::{Inbox, Posted};
-use super::notices::{Address, Kind, Notice, Round};
+use super::inbox::{Inbox, PostOutcome};
+use super::notices::{ConnectionAddress, IterationId, Notice, NoticeKind};
 use super::prefixes::Prefixes;
-use super::readers::{Retired, TrackerId};
+use super::readers::{RetiredTrackers, TrackerId};
 use crate::acl::User;
 
 /// The shared record of a client that has tracking enabled.
@@ -38,7 +38,7 @@ pub(super) struct Registry {
     by_id: Vec<Option<Tracker>>,
     /// Unused IDs. The lowest is reused first, which keeps the bitmaps of readers short.
     free: BTreeSet<TrackerId>,
-    retired: Retired,
+    retired: RetiredTrackers,
     pub prefixes: Prefixes,
 }
 
@@ -96,26 +96,26 @@ impl Registry {
         !self.retired.is_empty()
     }
 
-    pub fn take_retired(&mut self) -> Retired {
+    pub fn take_retired(&mut self) -> RetiredTrackers {
         std::mem::take(&mut self.retired)
     }
 
     /// Makes retired IDs available for reuse. The table must no longer contain them.
-    pub fn free(&mut self, retired: Retired) {
+    pub fn free(&mut self, retired: RetiredTrackers) {
         self.free.extend(retired.iter());
     }
 }
 
 /// Posts one worker's notices to inboxes. It checks the tracker's permissions; those of the
 /// receiving connection are checked when the notice is written.
-pub(super) struct Sender {
-    round: Round,
-    receivers: BTreeSet<Address>,
+pub(super) struct NoticeSender {
+    round: IterationId,
+    receivers: BTreeSet<ConnectionAddress>,
 }
 
-impl Sender {
-    pub fn new(core: usize) -> Sender {
-        Sender { round: Round::first_of(core), receivers: BTreeSet::new() }
+impl NoticeSender {
+    pub fn new(core: usize) -> NoticeSender {
+        NoticeSender { round: IterationId::first_of(core), receivers: BTreeSet::new() }
     }
 
     /// Posts an invalidation of `name` to its readers. Skips a reader that has since lost
@@ -128,7 +128,7 @@ impl Sender {
     ) {
         for tracker in readers.filter_map(|id| registry.get(id)).filter(|it| it.user.may_name(name))
         {
-            self.send(tracker, Kind::Key, name);
+            self.send(tracker, NoticeKind::Key, name);
         }
     }
 
@@ -147,7 +147,7 @@ impl Sender {
             {
                 self.send(
                     tracker,
-                    Kind::Broadcast { round: self.round, database, prefix_bytes },
+                    NoticeKind::Broadcast { round: self.round, database, prefix_bytes },
                     name,
                 );
             }
@@ -155,23 +155,23 @@ impl Sender {
     }
 
     pub fn flush(&mut self, tracker: &Tracker) {
-        self.send(tracker, Kind::Flush, b"");
+        self.send(tracker, NoticeKind::Flush, b"");
     }
 
     pub fn has_posted(&self) -> bool {
         !self.receivers.is_empty()
     }
 
-    pub fn end_round(&mut self) -> Vec<Address> {
+    pub fn end_round(&mut self) -> Vec<ConnectionAddress> {
         self.round = self.round.next();
         std::mem::take(&mut self.receivers).into_iter().collect()
     }
 
-    fn send(&mut self, tracker: &Tracker, kind: Kind, name: &[u8]) {
+    fn send(&mut self, tracker: &Tracker, kind: NoticeKind, name: &[u8]) {
         let kind = match &tracker.redirect {
             None => kind,
             Some(to) if self.post(to, Notice { kind, name, is_redirected: true }) => return,
-            Some(to) => Kind::RedirectBroken { client: to.address.client },
+            Some(to) => NoticeKind::RedirectBroken { client: to.address.client },
         };
         self.post(&tracker.inbox, Notice { kind, name, is_redirected: false });
     }
@@ -179,9 +179,9 @@ impl Sender {
     /// Posts a notice to an inbox. Returns `false` if the connection is closed.
     fn post(&mut self, inbox: &Inbox, notice: Notice) -> bool {
         let posted = inbox.post(notice, self.round);
-        if posted == Posted::FirstOfRound {
+        if posted == PostOutcome::FirstOfRound {
             self.receivers.insert(inbox.address);
         }
-        posted != Posted::Closed
+        posted != PostOutcome::Closed
     }
 }

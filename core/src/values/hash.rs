@@ -11,7 +11,7 @@ use crate::store::{Collection, Hasher, LargeValue, OwnedEntry, Packing, Value, V
 
 /// A hash field's value and expiry time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Found<'a> {
+pub struct FieldValue<'a> {
     pub value: Element<'a>,
     pub expire_at: Option<i64>,
 }
@@ -79,16 +79,16 @@ impl<'a> HashView<'a> {
     }
 
     #[inline]
-    pub fn get(&self, hasher: &Hasher, name: &[u8]) -> Option<Found<'a>> {
+    pub fn get(&self, hasher: &Hasher, name: &[u8]) -> Option<FieldValue<'a>> {
         match self.form {
             Form::Packed(listpack) => {
                 let at = listpack.find(listpack.first(), name, 1)?;
-                Some(Found { value: listpack.at(listpack.next(at)), expire_at: None })
+                Some(FieldValue { value: listpack.at(listpack.next(at)), expire_at: None })
             }
             Form::Large(hash) => {
                 let field = hash.get(hasher.hash(name), name)?;
                 let found =
-                    Found { value: Element::Bytes(field.value), expire_at: field.expire_at };
+                    FieldValue { value: Element::Bytes(field.value), expire_at: field.expire_at };
                 self.sees(field.expire_at).then_some(found)
             }
         }
@@ -96,18 +96,18 @@ impl<'a> HashView<'a> {
 
     /// Calls `f` with each visible field's name, value and expiry time.
     #[inline]
-    pub fn for_each(&self, mut f: impl FnMut(Element<'a>, Found<'a>)) {
+    pub fn for_each(&self, mut f: impl FnMut(Element<'a>, FieldValue<'a>)) {
         match self.form {
             Form::Packed(listpack) => {
                 let mut elements = listpack.iter();
                 while let (Some(name), Some(value)) = (elements.next(), elements.next()) {
-                    f(name, Found { value, expire_at: None });
+                    f(name, FieldValue { value, expire_at: None });
                 }
             }
             Form::Large(hash) => {
                 hash.iter().filter(|field| self.sees(field.expire_at)).for_each(|field| {
                     let value = Element::Bytes(field.value);
-                    f(Element::Bytes(field.name), Found { value, expire_at: field.expire_at });
+                    f(Element::Bytes(field.name), FieldValue { value, expire_at: field.expire_at });
                 });
             }
         }
@@ -264,7 +264,7 @@ pub fn remove(entry: &mut OwnedEntry, hasher: &Hasher, name: &[u8]) -> bool {
 
 /// Looks up a field, expired or not, in an entry that is being modified.
 #[inline]
-pub fn get<'e>(entry: &'e OwnedEntry, hasher: &Hasher, name: &[u8]) -> Option<Found<'e>> {
+pub fn get<'e>(entry: &'e OwnedEntry, hasher: &Hasher, name: &[u8]) -> Option<FieldValue<'e>> {
     HashView::whole(entry.get().value())?.get(hasher, name)
 }
 

@@ -23,7 +23,7 @@ pub enum SetView<'a> {
 
 /// A member to look up in several sets. It caches its hash, so that this is computed at most once.
 #[derive(Clone, Copy, Debug)]
-pub struct Sought<'m, 'h> {
+pub struct MemberLookup<'m, 'h> {
     member: Element<'m>,
     hasher: &'h Hasher,
     hash: Option<u64>,
@@ -69,7 +69,7 @@ impl<'a> SetView<'a> {
     }
 
     /// Like [`Self::contains`], but reuses the hash cached in `sought`.
-    pub fn contains_sought(self, sought: &mut Sought) -> bool {
+    pub fn contains_lookup(self, sought: &mut MemberLookup) -> bool {
         match self {
             SetView::Intset(intset) => {
                 sought.member.integer().is_some_and(|integer| intset.contains(integer))
@@ -123,10 +123,10 @@ impl<'a> SetView<'a> {
     }
 }
 
-impl<'m, 'h> Sought<'m, 'h> {
+impl<'m, 'h> MemberLookup<'m, 'h> {
     #[inline]
-    pub fn new(member: Element<'m>, hasher: &'h Hasher) -> Sought<'m, 'h> {
-        Sought { member, hasher, hash: None }
+    pub fn new(member: Element<'m>, hasher: &'h Hasher) -> MemberLookup<'m, 'h> {
+        MemberLookup { member, hasher, hash: None }
     }
 }
 
@@ -436,9 +436,9 @@ mod tests {
                 let view = SetView::of(entry.get().value());
                 prop_assert_eq!(&members(view), &model);
                 for member in &all {
-                    let mut sought = Sought::new(Element::of(member), &hasher);
+                    let mut sought = MemberLookup::new(Element::of(member), &hasher);
                     prop_assert_eq!(view.contains(&hasher, member), model.contains(member));
-                    prop_assert_eq!(view.contains_sought(&mut sought), model.contains(member));
+                    prop_assert_eq!(view.contains_lookup(&mut sought), model.contains(member));
                 }
                 let random = view.random(u64::MAX / 3).map(Element::to_vec);
                 prop_assert_eq!(random.is_some(), !model.is_empty());

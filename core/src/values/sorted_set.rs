@@ -1,4 +1,4 @@
-//! Sorted set operations on either encoding: a listpack, or a large [`SortedSet`]. [`View`] reads a
+//! Sorted set operations on either encoding: a listpack, or a large [`SortedSet`]. [`SortedSetView`] reads a
 //! sorted set, and the free functions modify one in its entry.
 //!
 //! A sorted set is converted to the large encoding when it gets more or longer members than the
@@ -16,7 +16,7 @@ use std::ops::Range;
 
 /// A read-only view of a sorted set in either encoding.
 #[derive(Clone, Copy, Debug)]
-pub enum View<'a> {
+pub enum SortedSetView<'a> {
     Packed(Packed<'a>),
     Large(&'a SortedSet),
 }
@@ -102,16 +102,16 @@ impl<'a> MemberRange<'a> {
     }
 }
 
-impl<'a> View<'a> {
+impl<'a> SortedSetView<'a> {
     /// Creates a view of a sorted set value.
     ///
     /// # Panics
     /// If the value is not a sorted set.
     #[inline]
-    pub fn of(value: Value<'a>) -> View<'a> {
+    pub fn of(value: Value<'a>) -> SortedSetView<'a> {
         match value {
-            Value::Packed(Packing::SortedSet, packed) => View::Packed(Packed::new(packed)),
-            Value::SortedSet(set) => View::Large(set),
+            Value::Packed(Packing::SortedSet, packed) => SortedSetView::Packed(Packed::new(packed)),
+            Value::SortedSet(set) => SortedSetView::Large(set),
             _ => panic!("the value is not a sorted set"),
         }
     }
@@ -119,8 +119,8 @@ impl<'a> View<'a> {
     #[inline]
     pub fn len(self) -> usize {
         match self {
-            View::Packed(packed) => packed.len(),
-            View::Large(set) => set.len(),
+            SortedSetView::Packed(packed) => packed.len(),
+            SortedSetView::Large(set) => set.len(),
         }
     }
 
@@ -131,8 +131,8 @@ impl<'a> View<'a> {
     #[inline]
     pub fn score(self, hasher: &Hasher, member: &[u8]) -> Option<f64> {
         match self {
-            View::Packed(packed) => packed.score(member),
-            View::Large(set) => set.score(hasher, member),
+            SortedSetView::Packed(packed) => packed.score(member),
+            SortedSetView::Large(set) => set.score(hasher, member),
         }
     }
 
@@ -140,16 +140,16 @@ impl<'a> View<'a> {
     #[inline]
     pub fn rank(self, hasher: &Hasher, member: &[u8]) -> Option<(usize, f64)> {
         match self {
-            View::Packed(packed) => packed.rank(member),
-            View::Large(set) => set.rank(hasher, member),
+            SortedSetView::Packed(packed) => packed.rank(member),
+            SortedSetView::Large(set) => set.rank(hasher, member),
         }
     }
 
     /// Returns the member and score at `rank`.
     pub fn nth(self, rank: usize) -> Option<(Element<'a>, f64)> {
         match self {
-            View::Packed(packed) => packed.nth(rank).map(|pair| (pair.member, pair.score)),
-            View::Large(set) => {
+            SortedSetView::Packed(packed) => packed.nth(rank).map(|pair| (pair.member, pair.score)),
+            SortedSetView::Large(set) => {
                 set.nth(rank).map(|(member, score)| (Element::Bytes(member), score))
             }
         }
@@ -158,11 +158,11 @@ impl<'a> View<'a> {
     /// Returns the ranks of the members whose scores are in `range`.
     pub fn ranks_of_scores(self, range: &ScoreRange) -> Range<usize> {
         let (start, end) = match self {
-            View::Packed(packed) => (
+            SortedSetView::Packed(packed) => (
                 packed.count_while(|pair| range.comes_after(pair.score)),
                 packed.count_while(|pair| !range.comes_before(pair.score)),
             ),
-            View::Large(set) => (
+            SortedSetView::Large(set) => (
                 if range.min_excluded {
                     set.count_through(range.min)
                 } else {
@@ -198,12 +198,12 @@ impl<'a> View<'a> {
     /// The number of members less than `member`, or also equal if `through`.
     fn members_before(self, member: &[u8], through: bool) -> usize {
         match self {
-            View::Packed(packed) => packed.count_while(|pair| {
+            SortedSetView::Packed(packed) => packed.count_while(|pair| {
                 let order = pair.member.with_bytes(|other| other.cmp(member));
                 order == Ordering::Less || through && order == Ordering::Equal
             }),
-            View::Large(set) if through => set.count_members_through(member),
-            View::Large(set) => set.count_members_below(member),
+            SortedSetView::Large(set) if through => set.count_members_through(member),
+            SortedSetView::Large(set) => set.count_members_below(member),
         }
     }
 
@@ -215,17 +215,17 @@ impl<'a> View<'a> {
         }
         let (count, last) = (ranks.len(), ranks.end - 1);
         match (self, reverse) {
-            (View::Packed(packed), false) => {
+            (SortedSetView::Packed(packed), false) => {
                 packed.from(ranks.start).take(count).for_each(|pair| f(pair.member, pair.score));
             }
-            (View::Packed(packed), true) => {
+            (SortedSetView::Packed(packed), true) => {
                 packed.down_from(last).take(count).for_each(|pair| f(pair.member, pair.score));
             }
-            (View::Large(set), false) => {
+            (SortedSetView::Large(set), false) => {
                 let pairs = set.from(ranks.start).take(count);
                 pairs.for_each(|(member, score)| f(Element::Bytes(member), score));
             }
-            (View::Large(set), true) => {
+            (SortedSetView::Large(set), true) => {
                 let pairs = set.down_from(last).take(count);
                 pairs.for_each(|(member, score)| f(Element::Bytes(member), score));
             }
@@ -236,13 +236,13 @@ impl<'a> View<'a> {
     /// step.
     pub fn scan(self, cursor: u64, limit: usize, mut f: impl FnMut(&[u8], f64)) -> u64 {
         match self {
-            View::Packed(packed) => {
+            SortedSetView::Packed(packed) => {
                 for pair in packed.iter() {
                     pair.member.with_bytes(|member| f(member, pair.score));
                 }
                 0
             }
-            View::Large(set) => set.scan(cursor, limit, f),
+            SortedSetView::Large(set) => set.scan(cursor, limit, f),
         }
     }
 }

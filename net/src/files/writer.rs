@@ -27,7 +27,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 /// The maximum number of writes in flight while the next buffer is filled.
 const WRITES_MAX: usize = 4;
 
-/// A sequential file writer. It must be used on the executor of [`Files`](super::Files).
+/// A sequential file writer. It must be used on the executor of [`FileExecutor`](super::Files).
 pub struct Writer {
     file: Rc<BufferedFile>,
     buffer: Vec<u8>,
@@ -121,7 +121,7 @@ mod tests {
     use std::sync::mpsc;
 
     use super::*;
-    use crate::files::Files;
+    use crate::files::FileExecutor;
 
     /// Runs `job` on a new path, and returns the content of the file. The path is next to the test
     /// binary, because `/tmp` is often a tmpfs, which accepts any alignment.
@@ -133,7 +133,7 @@ mod tests {
         let path = std::env::current_exe().unwrap().with_file_name(name);
         let (done, result) = mpsc::channel();
         let for_job = path.as_path().into();
-        let files = Files::start("test-files").unwrap();
+        let files = FileExecutor::start("test-files").unwrap();
         files.run(move || async move { done.send(job(for_job).await).unwrap() });
         let (result, content) = (result.recv().unwrap(), std::fs::read(&path));
         std::fs::remove_file(path).unwrap();

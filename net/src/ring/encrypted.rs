@@ -7,22 +7,22 @@
 
 use std::io;
 
-use ringfort_tls::{Cipher, End, Established, Fault, PLAIN_BYTES_MAX};
+use ringfort_tls::{Cipher, Established, InputEnd, PLAIN_BYTES_MAX, TlsError};
 
 use super::send::Payload;
 use super::{Connection, ConnectionSlot, EndReason, Event, Ring, Token};
 use crate::buffers::ReceiveBuffer;
-use crate::stream::send_at_once;
+use crate::stream::send_best_effort;
 
 /// The maximum number of records per batch: 1 MiB, which takes about 0.25 ms to encrypt.
-const TURN_RECORDS_MAX: usize = 64;
+const BATCH_RECORDS_MAX: usize = 64;
 
 pub(super) struct Encrypted {
     cipher: Cipher,
-    sending: Option<Sending>,
+    sending: Option<EncryptedSend>,
 }
 
-struct Sending {
+struct EncryptedSend {
     plain: Payload,
     /// The index of the first piece that is not fully encrypted. `next_sealed_bytes` of it are.
     next: usize,
@@ -45,14 +45,14 @@ impl Payload {
     }
 }
 
-impl Sending {
+impl EncryptedSend {
     fn is_sealed(&self) -> bool {
         self.plain.piece(self.next).is_none()
     }
 
     /// Encrypts the next record, as full as the pieces allow. Returns an empty vector if there is
     /// no plaintext.
-    fn next_record(&mut self, cipher: &mut Cipher) -> Result<Vec<u8>, Fault> {
+    fn next_record(&mut self, cipher: &mut Cipher) -> Result<Vec<u8>, TlsError> {
         let (mut parts, mut count, mut room) = ([&[][..]; 8], 0, PLAIN_BYTES_MAX);
         while count < parts.len()
             && room > 0
@@ -72,13 +72,13 @@ impl Sending {
 
     /// Encrypts the next batch of records. A single record is returned as a buffer, which is
     /// cheaper to send than a list.
-    fn next_turn(&mut self, cipher: &mut Cipher) -> Result<Payload, Fault> {
+    fn next_record_batch(&mut self, cipher: &mut Cipher) -> Result<Payload, TlsError> {
         let first = self.next_record(cipher)?;
         if self.is_sealed() {
             return Ok(Payload::Buffer(first));
         }
         let mut records = vec![first.into()];
-        while records.len() < TURN_RECORDS_MAX && !self.is_sealed() {
+        while records.len() < BATCH_RECORDS_MAX && !self.is_sealed() {
             records.push(self.next_record(cipher)?.into());
         }
         Ok(Payload::Pieces(records))
@@ -111,21 +111,21 @@ impl Ring {
         if let Some(end) = opened.end {
             connection.ended = true;
             let reason = match end {
-                End::Closed => EndReason::Eof,
-                End::Failed(fault) => EndReason::Tls(fault.to_string()),
+                InputEnd::Closed => EndReason::Eof,
+                InputEnd::Failed(fault) => EndReason::Tls(fault.to_string()),
             };
             queue(Event::Ended { token, reason });
         }
     }
 
     pub(super) fn send_sealed(&mut self, index: u32, plain: Payload) {
-        self.send_turn(index, Sending { plain, next: 0, next_sealed_bytes: 0 });
+        self.send_record_batch(index, EncryptedSend { plain, next: 0, next_sealed_bytes: 0 });
     }
 
-    fn send_turn(&mut self, index: u32, mut sending: Sending) {
+    fn send_record_batch(&mut self, index: u32, mut sending: EncryptedSend) {
         let connection = &mut self.connections[index as usize];
         let Some(encrypted) = &mut connection.encrypted else { return };
-        match sending.next_turn(&mut encrypted.cipher) {
+        match sending.next_record_batch(&mut encrypted.cipher) {
             Ok(records) => {
                 encrypted.sending = Some(sending);
                 self.start_send(index, records);
@@ -153,7 +153,7 @@ impl Ring {
         if result.is_err() || sending.is_sealed() {
             return Some(sending.plain.sent(token, result));
         }
-        self.send_turn(index, sending);
+        self.send_record_batch(index, sending);
         None
     }
 }
@@ -161,12 +161,12 @@ impl Ring {
 impl Connection {
     /// Sends the final TLS alert (`close_notify`), without which OpenSSL reports an error. Skipped
     /// if a send is in flight, because the output then really is truncated.
-    pub(super) fn say_farewell(&mut self) {
+    pub(super) fn send_final_alert(&mut self) {
         if let (Some(socket), Some(encrypted), None) =
             (&self.socket, &mut self.encrypted, &self.send)
             && let Some(record) = encrypted.cipher.close()
         {
-            send_at_once(socket, &record);
+            send_best_effort(socket, &record);
         }
     }
 }

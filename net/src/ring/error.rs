@@ -26,7 +26,7 @@ pub enum RingError {
     /// The io_uring system calls do not exist (`ENOSYS`).
     Missing(io::Error),
     /// The sysctl `kernel.io_uring_disabled` denies io_uring to this process. Holds its value.
-    SwitchedOff(u32),
+    DisabledBySysctl(u32),
     /// Something other than the sysctl forbids io_uring, such as seccomp or SELinux.
     Forbidden(io::Error),
     /// Out of memory. Holds the locked memory limit in bytes, if rings count towards one.
@@ -36,7 +36,7 @@ pub enum RingError {
 }
 
 /// The system settings that help to explain an error.
-struct Surroundings {
+struct SystemSettings {
     /// The value of the sysctl `kernel.io_uring_disabled`.
     disabled: u32,
     /// See [`locked_memory::limit_of_rings`].
@@ -51,15 +51,15 @@ impl RingError {
         let disabled = std::fs::read_to_string("/proc/sys/kernel/io_uring_disabled");
         let disabled = disabled.ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0);
         let limit = locked_memory::limit_of_rings(kernel_version());
-        RingError::explained(error, &Surroundings { disabled, limit })
+        RingError::explained(error, &SystemSettings { disabled, limit })
     }
 
-    fn explained(error: io::Error, surroundings: &Surroundings) -> RingError {
+    fn explained(error: io::Error, surroundings: &SystemSettings) -> RingError {
         match error.raw_os_error() {
             Some(libc::EINVAL) => RingError::Lacking(error),
             Some(libc::ENOSYS) => RingError::Missing(error),
             Some(libc::EPERM) if surroundings.disabled > 0 => {
-                RingError::SwitchedOff(surroundings.disabled)
+                RingError::DisabledBySysctl(surroundings.disabled)
             }
             Some(libc::EPERM | libc::EACCES) => RingError::Forbidden(error),
             Some(libc::ENOMEM) => RingError::Memory(error, surroundings.limit),
@@ -85,13 +85,13 @@ impl fmt::Display for RingError {
                  or a sandbox or seccomp profile hides it, as Podman's default profile does. \
                  {PROFILE}"
             ),
-            RingError::SwitchedOff(1) => write!(
+            RingError::DisabledBySysctl(1) => write!(
                 f,
                 "the sysctl kernel.io_uring_disabled is 1, which restricts io_uring to privileged \
                  processes and the group in kernel.io_uring_group: add this user to that group, or \
                  set kernel.io_uring_disabled to 0"
             ),
-            RingError::SwitchedOff(value) => write!(
+            RingError::DisabledBySysctl(value) => write!(
                 f,
                 "the sysctl kernel.io_uring_disabled is {value}, which disables io_uring: set it to 0"
             ),
@@ -132,7 +132,7 @@ mod tests {
     fn error_messages_name_only_the_applicable_causes() {
         let check = |errno, disabled, limit, words: &[&str], absent: &[&str]| {
             let error = io::Error::from_raw_os_error(errno);
-            let text = RingError::explained(error, &Surroundings { disabled, limit }).to_string();
+            let text = RingError::explained(error, &SystemSettings { disabled, limit }).to_string();
             for word in words {
                 assert!(text.contains(word), "{word:?} is missing: {text}");
             }

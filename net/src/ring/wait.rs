@@ -10,7 +10,7 @@ use super::{Operation, Ring};
 use crate::park::Waker;
 
 /// The read on the waker's eventfd that is always in flight.
-pub(super) struct Wake {
+pub(super) struct WakeRead {
     pub(super) waker: Waker,
     /// The buffer into which the kernel reads the eventfd's counter. The read owns it while
     /// `armed`.
@@ -19,7 +19,7 @@ pub(super) struct Wake {
 }
 
 /// The timer that ends [`Ring::wait`].
-pub(super) struct Limit {
+pub(super) struct WaitTimer {
     /// The deadline. The kernel reads it during this thread's `io_uring_enter`, when a timeout
     /// operation is submitted.
     time: Box<Timespec>,
@@ -27,9 +27,9 @@ pub(super) struct Limit {
     pub(super) armed_us: Option<u64>,
 }
 
-impl Limit {
-    pub(super) fn new() -> Limit {
-        Limit { time: Box::new(Timespec::new()), armed_us: None }
+impl WaitTimer {
+    pub(super) fn new() -> WaitTimer {
+        WaitTimer { time: Box::new(Timespec::new()), armed_us: None }
     }
 }
 
@@ -38,7 +38,7 @@ impl Ring {
     /// once.
     pub fn set_waker(&mut self, waker: &Waker) {
         assert!(self.wake.is_none(), "a ring has one waker");
-        self.wake = Some(Wake { waker: waker.clone(), counter: Box::new(0), armed: false });
+        self.wake = Some(WakeRead { waker: waker.clone(), counter: Box::new(0), armed: false });
         self.arm_wake();
     }
 

@@ -15,9 +15,9 @@ use std::ops::Range;
 use rustls::crypto::cipher::OutboundChunks;
 use rustls::{AlertDescription, ContentType, Error, ExtractedSecrets, InvalidMessage};
 
-use crate::fault::Fault;
+use crate::error::TlsError;
 use crate::record::{PLAIN_BYTES_MAX, wanted_bytes};
-use crate::traffic_keys::{OpeningKey, Schedule, SealingKey};
+use crate::traffic_keys::{KeySchedule, OpeningKey, SealingKey};
 
 /// Handshake message types.
 const NEW_SESSION_TICKET: u8 = 4;
@@ -34,11 +34,11 @@ const IDLE_RECORDS_MAX: u8 = 32;
 pub struct Cipher {
     sealing: SealingKey,
     opening: OpeningKey,
-    schedule: Schedule,
+    schedule: KeySchedule,
     /// The received part of an incomplete record.
-    begun_record: Vec<u8>,
+    partial_record: Vec<u8>,
     /// The decrypted part of an incomplete handshake message. [`IDLE_RECORDS_MAX`] bounds its size.
-    begun_message: Vec<u8>,
+    partial_message: Vec<u8>,
     idle_records: u8,
     /// The input has ended or failed, so further bytes are ignored.
     has_ended: bool,
@@ -49,35 +49,35 @@ pub struct Cipher {
 
 /// The result of decrypting received bytes. The caller must process the fields in order.
 #[derive(Debug, Default)]
-pub struct Opened {
+pub struct Decrypted {
     /// A record that started in earlier input and is now complete, with the range of its plaintext.
     pub joined: Option<(Vec<u8>, Range<usize>)>,
     /// The range of the input buffer that now holds plaintext.
     pub in_place: Range<usize>,
-    pub end: Option<End>,
+    pub end: Option<InputEnd>,
 }
 
 #[derive(Debug)]
-pub enum End {
+pub enum InputEnd {
     /// The peer sent `close_notify`. It sends nothing more, but may still read.
     Closed,
-    Failed(Fault),
+    Failed(TlsError),
 }
 
-impl From<Error> for End {
-    fn from(error: Error) -> End {
-        End::Failed(error.into())
+impl From<Error> for InputEnd {
+    fn from(error: Error) -> InputEnd {
+        InputEnd::Failed(error.into())
     }
 }
 
 impl Cipher {
-    pub(crate) fn new(secrets: ExtractedSecrets, schedule: Schedule) -> Result<Cipher, Error> {
+    pub(crate) fn new(secrets: ExtractedSecrets, schedule: KeySchedule) -> Result<Cipher, Error> {
         Ok(Cipher {
             sealing: SealingKey::new(schedule.suite(), secrets.tx)?,
             opening: OpeningKey::new(schedule.suite(), secrets.rx)?,
             schedule,
-            begun_record: Vec::new(),
-            begun_message: Vec::new(),
+            partial_record: Vec::new(),
+            partial_message: Vec::new(),
             idle_records: 0,
             has_ended: false,
             farewell: Some([WARNING, AlertDescription::CloseNotify.into()]),
@@ -89,7 +89,7 @@ impl Cipher {
     ///
     /// Fails if the connection has failed or was closed, or if a TLS 1.2 key has reached its record
     /// limit, because TLS 1.2 cannot update keys.
-    pub fn seal(&mut self, parts: &[&[u8]]) -> Result<Vec<u8>, Fault> {
+    pub fn seal(&mut self, parts: &[&[u8]]) -> Result<Vec<u8>, TlsError> {
         let plain = OutboundChunks::new(parts);
         assert!(plain.len() <= PLAIN_BYTES_MAX);
         if !matches!(self.farewell, Some([WARNING, _])) {
@@ -115,13 +115,13 @@ impl Cipher {
 
     /// Decrypts the connection's next bytes in place. They may be split anywhere. Once the input
     /// has ended, further bytes are ignored.
-    pub fn open(&mut self, received: &mut [u8]) -> Opened {
-        let mut opened = Opened::default();
+    pub fn open(&mut self, received: &mut [u8]) -> Decrypted {
+        let mut opened = Decrypted::default();
         if !self.has_ended
             && let Err(end) = self.open_all(received, &mut opened)
         {
             self.has_ended = true;
-            if let End::Failed(Fault::Protocol(error)) = &end {
+            if let InputEnd::Failed(TlsError::Protocol(error)) = &end {
                 self.farewell = self.farewell.and(alert_for(error));
             }
             opened.end = Some(end);
@@ -129,11 +129,11 @@ impl Cipher {
         opened
     }
 
-    fn open_all(&mut self, received: &mut [u8], opened: &mut Opened) -> Result<(), End> {
+    fn open_all(&mut self, received: &mut [u8], opened: &mut Decrypted) -> Result<(), InputEnd> {
         let mut at = 0;
-        if !self.begun_record.is_empty() {
-            let Some(taken) = self.add_to_begun(received)? else { return Ok(()) };
-            let mut record = std::mem::take(&mut self.begun_record);
+        if !self.partial_record.is_empty() {
+            let Some(taken) = self.append_to_partial_record(received)? else { return Ok(()) };
+            let mut record = std::mem::take(&mut self.partial_record);
             let plain = self.open_record(&mut record)?;
             opened.joined = (!plain.is_empty()).then_some((record, plain));
             at = taken;
@@ -141,7 +141,7 @@ impl Cipher {
         while at < received.len() {
             let end = at + wanted_bytes(&received[at..])?;
             let Some(record) = received.get_mut(at..end) else {
-                self.add_to_begun(&received[at..])?;
+                self.append_to_partial_record(&received[at..])?;
                 break;
             };
             let plain = self.open_record(record)?;
@@ -161,25 +161,25 @@ impl Cipher {
 
     /// Appends `bytes` to the incomplete record. Once the record is complete, returns how many of
     /// them it consumed.
-    fn add_to_begun(&mut self, bytes: &[u8]) -> Result<Option<usize>, Error> {
+    fn append_to_partial_record(&mut self, bytes: &[u8]) -> Result<Option<usize>, Error> {
         let mut taken = 0;
         loop {
-            let missing = wanted_bytes(&self.begun_record)? - self.begun_record.len();
+            let missing = wanted_bytes(&self.partial_record)? - self.partial_record.len();
             if missing == 0 || taken == bytes.len() {
                 return Ok((missing == 0).then_some(taken));
             }
             let more = &bytes[taken..bytes.len().min(taken + missing)];
-            self.begun_record.reserve_exact(missing);
-            self.begun_record.extend_from_slice(more);
+            self.partial_record.reserve_exact(missing);
+            self.partial_record.extend_from_slice(more);
             taken += more.len();
         }
     }
 
     /// Decrypts one record in place, and returns the range of its application data.
-    fn open_record(&mut self, record: &mut [u8]) -> Result<Range<usize>, End> {
+    fn open_record(&mut self, record: &mut [u8]) -> Result<Range<usize>, InputEnd> {
         let address = record.as_ptr().addr();
         let message = self.opening.open(record)?;
-        let interrupts = !self.begun_message.is_empty();
+        let interrupts = !self.partial_message.is_empty();
         match (message.typ, message.payload) {
             (ContentType::Handshake, part @ [_, ..]) => self.take_handshake(part)?,
             _ if interrupts => return Err(unexpected("a record inside a handshake message")),
@@ -190,7 +190,7 @@ impl Cipher {
                 return Ok(start..start + plain.len());
             }
             (ContentType::Alert, [_, alert]) => match AlertDescription::from(*alert) {
-                AlertDescription::CloseNotify => return Err(End::Closed),
+                AlertDescription::CloseNotify => return Err(InputEnd::Closed),
                 // Java sends this alert before it closes.
                 AlertDescription::UserCanceled => {}
                 alert => return Err(Error::AlertReceived(alert).into()),
@@ -205,15 +205,15 @@ impl Cipher {
     }
 
     #[cold]
-    fn take_handshake(&mut self, part: &[u8]) -> Result<(), End> {
+    fn take_handshake(&mut self, part: &[u8]) -> Result<(), InputEnd> {
         if self.schedule.suite().tls13().is_none() {
             return Err(unexpected("renegotiation"));
         }
-        let messages = [&std::mem::take(&mut self.begun_message), part].concat();
+        let messages = [&std::mem::take(&mut self.partial_message), part].concat();
         let mut rest = &messages[..];
         while let [kind, a, b, c, behind @ ..] = rest {
             let bytes = u32::from_be_bytes([0, *a, *b, *c]) as usize;
-            let is_client = matches!(self.schedule, Schedule::Client(_));
+            let is_client = matches!(self.schedule, KeySchedule::Client(_));
             match (*kind, bytes, behind) {
                 // Ignore tickets: links between nodes are long-lived and never resumed.
                 (NEW_SESSION_TICKET, ..) if is_client => match behind.get(bytes..) {
@@ -232,12 +232,12 @@ impl Cipher {
                 _ => return Err(unexpected("a handshake message after the handshake")),
             }
         }
-        self.begun_message = rest.to_vec();
+        self.partial_message = rest.to_vec();
         Ok(())
     }
 }
 
-fn unexpected(what: &'static str) -> End {
+fn unexpected(what: &'static str) -> InputEnd {
     Error::InvalidMessage(InvalidMessage::UnexpectedMessage(what)).into()
 }
 

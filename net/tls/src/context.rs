@@ -13,16 +13,16 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
 
 use crate::certificate::{Certificate, Expiry};
-use crate::fault::Fault;
-use crate::files::{self, LoadError, Stamps};
+use crate::error::TlsError;
+use crate::files::{self, FileStamps, LoadError};
 use crate::handshake::{Handshake, Side};
 use crate::tickets::Tickets;
-use crate::trust::{OfClients, Store, Trust};
+use crate::trust::{ClientVerifier, Store, Trust};
 use crate::{cipher_list, private_key, sni};
 
 /// The TLS settings, which correspond to Redis's `tls-` directives.
 #[derive(Clone, Default)]
-pub struct Options {
+pub struct TlsOptions {
     pub identity: Identity,
     /// The identity for outgoing connections, if it differs from `identity`.
     pub client_identity: Option<Identity>,
@@ -59,7 +59,7 @@ pub enum ClientAuth {
 
 /// The kind of peer that connects to a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Callers {
+pub enum PeerKind {
     Clients,
     /// Nodes on the cluster bus. The bus has no passwords, so they must always present a
     /// certificate.
@@ -67,9 +67,9 @@ pub enum Callers {
 }
 
 pub struct Context {
-    pub options: Options,
+    pub options: TlsOptions,
     /// The files' metadata from just before they were read, for detecting changes.
-    pub stamps: Stamps,
+    pub stamps: FileStamps,
     pub expiries: Expiries,
     /// There are CA certificates, but no chain can end at any of them.
     pub lacks_anchor: bool,
@@ -86,12 +86,12 @@ pub struct Expiries {
     pub authority: Option<Expiry>,
 }
 
-impl Options {
+impl TlsOptions {
     /// Reads the current metadata of all configured files. Blocks on the file system.
-    pub fn stamps(&self) -> Stamps {
+    pub fn stamps(&self) -> FileStamps {
         let identities = std::iter::once(&self.identity).chain(&self.client_identity);
         let files = identities.flat_map(|it| [&it.certificate_file, &it.key_file]);
-        Stamps::of(files.chain(&self.authorities_file), self.authorities_folder.as_deref())
+        FileStamps::of(files.chain(&self.authorities_file), self.authorities_folder.as_deref())
     }
 
     fn authorities(&self) -> Result<Vec<Certificate>, LoadError> {
@@ -117,7 +117,7 @@ impl Options {
 
 impl Context {
     /// Reads the certificates and keys, and builds a context. Blocks on the file system.
-    pub fn load(options: Options) -> Result<Context, LoadError> {
+    pub fn load(options: TlsOptions) -> Result<Context, LoadError> {
         let stamps = options.stamps();
         let authorities = options.authorities()?;
         let authority = authorities.iter().map(Certificate::expiry).min();
@@ -127,7 +127,7 @@ impl Context {
         let (client_identity, client) = of_client.unzip();
 
         let lacks_anchor = store.lacks_anchor();
-        let common = Common::new(&options, store).map_err(LoadError)?;
+        let common = CommonConfig::new(&options, store).map_err(LoadError)?;
         let mut for_clients = common.server(&identity, options.client_auth);
         if options.session_lifetime_s > 0 {
             let tickets = Tickets::new(options.session_lifetime_s);
@@ -146,17 +146,17 @@ impl Context {
     }
 
     /// Starts the server side of a handshake, for an accepted connection.
-    pub fn accept(&self, callers: Callers) -> Result<Handshake, Fault> {
+    pub fn accept(&self, callers: PeerKind) -> Result<Handshake, TlsError> {
         let config = match callers {
-            Callers::Clients => &self.for_clients,
-            Callers::Nodes => &self.for_nodes,
+            PeerKind::Clients => &self.for_clients,
+            PeerKind::Nodes => &self.for_nodes,
         };
         Ok(Handshake::new(Side::Server(UnbufferedServerConnection::new(Arc::clone(config))?)))
     }
 
     /// Starts the client side of a handshake with `host`. A DNS name is sent as SNI, which load
     /// balancers need.
-    pub fn connect(&self, host: &str) -> Result<Handshake, Fault> {
+    pub fn connect(&self, host: &str) -> Result<Handshake, TlsError> {
         let nameless = ServerName::from(std::net::Ipv4Addr::UNSPECIFIED);
         let name = ServerName::try_from(host.to_owned()).unwrap_or(nameless);
         let side = UnbufferedClientConnection::new(Arc::clone(&self.outgoing), name)?;
@@ -189,15 +189,15 @@ impl Identity {
 }
 
 /// The settings shared by the server and client configurations.
-struct Common {
+struct CommonConfig {
     provider: Arc<CryptoProvider>,
     versions: Vec<&'static SupportedProtocolVersion>,
     trust: Arc<Trust>,
     prefers_own_ciphers: bool,
 }
 
-impl Common {
-    fn new(options: &Options, store: Store) -> Result<Common, String> {
+impl CommonConfig {
+    fn new(options: &TlsOptions, store: Store) -> Result<CommonConfig, String> {
         let versions = cipher_list::versions(&options.protocols)?;
         let mut cipher_suites = Vec::new();
         for version in &versions {
@@ -213,7 +213,12 @@ impl Common {
         let provider =
             Arc::new(CryptoProvider { cipher_suites, kx_groups, ..aws_lc_rs::default_provider() });
         let trust = Arc::new(Trust::new(store, provider.signature_verification_algorithms));
-        Ok(Common { provider, versions, trust, prefers_own_ciphers: options.prefers_own_ciphers })
+        Ok(CommonConfig {
+            provider,
+            versions,
+            trust,
+            prefers_own_ciphers: options.prefers_own_ciphers,
+        })
     }
 
     /// Builds a server configuration with session resumption disabled.
@@ -228,7 +233,7 @@ impl Common {
             builder.with_no_client_auth()
         } else {
             let (trust, is_required) = (Arc::clone(&self.trust), auth == ClientAuth::Required);
-            builder.with_client_cert_verifier(Arc::new(OfClients { trust, is_required }))
+            builder.with_client_cert_verifier(Arc::new(ClientVerifier { trust, is_required }))
         };
         let mut config = builder.with_cert_resolver(identity.clone());
         config.ignore_client_order = self.prefers_own_ciphers;

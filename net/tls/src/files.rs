@@ -119,17 +119,17 @@ fn hashed_files(folder: &Path) -> std::io::Result<Vec<PathBuf>> {
 /// The inode, size and change time of a set of files. The value changes when a file is written,
 /// replaced or removed, or a symlink is retargeted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stamps(Vec<Option<(u64, u64, i64, i64)>>);
+pub struct FileStamps(Vec<Option<(u64, u64, i64, i64)>>);
 
-impl Stamps {
+impl FileStamps {
     pub(crate) fn of<'p>(
         files: impl Iterator<Item = &'p PathBuf>,
         folder: Option<&Path>,
-    ) -> Stamps {
+    ) -> FileStamps {
         let stamp = |path: &PathBuf| {
             fs::metadata(path).ok().map(|it| (it.ino(), it.size(), it.ctime(), it.ctime_nsec()))
         };
         let in_folder = folder.and_then(|folder| hashed_files(folder).ok()).unwrap_or_default();
-        Stamps(files.map(stamp).chain(in_folder.iter().map(stamp)).collect())
+        FileStamps(files.map(stamp).chain(in_folder.iter().map(stamp)).collect())
     }
 }

@@ -16,10 +16,10 @@ use rustls::{CommonState, Error};
 
 use crate::certificate::Certificate;
 use crate::cipher::Cipher;
-use crate::fault::Fault;
+use crate::error::TlsError;
 use crate::record::{looks_like_tls, wanted_bytes};
 use crate::sni;
-use crate::traffic_keys::Schedule;
+use crate::traffic_keys::KeySchedule;
 use crate::trust::check_time;
 
 /// The maximum number of bytes that a peer may send before the handshake is complete.
@@ -40,7 +40,7 @@ pub(crate) enum Side {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Progress {
+pub enum HandshakeProgress {
     WantsRead,
     WantsWrite,
     /// The handshake is complete. Call [`Handshake::finish`].
@@ -63,26 +63,29 @@ impl Handshake {
 
     /// Continues the handshake until it is complete or `wire` would block. A rejected peer is sent
     /// an alert.
-    pub fn advance(&mut self, wire: &mut (impl Read + Write)) -> Result<Progress, Fault> {
+    pub fn advance(
+        &mut self,
+        wire: &mut (impl Read + Write),
+    ) -> Result<HandshakeProgress, TlsError> {
         loop {
             let taken = self.take_records();
             let sent = self.send(wire);
             taken?;
             if !sent? {
-                return Ok(Progress::WantsWrite);
+                return Ok(HandshakeProgress::WantsWrite);
             }
             if !self.side.state().is_handshaking() {
-                return Ok(Progress::Done);
+                return Ok(HandshakeProgress::Done);
             }
             if !self.receive(wire)? {
-                return Ok(Progress::WantsRead);
+                return Ok(HandshakeProgress::WantsRead);
             }
         }
     }
 
     /// Converts a completed handshake into a cipher. Fails if the handshake is not
-    /// [`Progress::Done`], or if the peer's certificate has expired.
-    pub fn finish(mut self) -> Result<Established, Fault> {
+    /// [`HandshakeProgress::Done`], or if the peer's certificate has expired.
+    pub fn finish(mut self) -> Result<Established, TlsError> {
         let peer = self.side.state().peer_certificates().and_then(<[_]>::first);
         let peer = peer.and_then(|der| Certificate::parse(der.clone()));
         if let Some(peer) = &peer {
@@ -93,17 +96,17 @@ impl Handshake {
         let cipher = match self.side {
             Side::Server(side) => {
                 let (secrets, rest) = side.dangerous_into_kernel_connection()?;
-                Cipher::new(secrets, Schedule::Server(Box::new(rest)))
+                Cipher::new(secrets, KeySchedule::Server(Box::new(rest)))
             }
             Side::Client(side) => {
                 let (secrets, rest) = side.dangerous_into_kernel_connection()?;
-                Cipher::new(secrets, Schedule::Client(Box::new(rest)))
+                Cipher::new(secrets, KeySchedule::Client(Box::new(rest)))
             }
         }?;
         Ok(Established { cipher, unread: self.input.split_off(self.shown_bytes), peer })
     }
 
-    fn take_records(&mut self) -> Result<(), Fault> {
+    fn take_records(&mut self) -> Result<(), TlsError> {
         while self.side.state().is_handshaking() {
             let end = self.shown_bytes + wanted_bytes(&self.input[self.shown_bytes..])?;
             let is_whole = end <= self.input.len();
@@ -127,7 +130,7 @@ impl Handshake {
     }
 
     /// Lets rustls process its input once. Returns whether it has more to do with the same input.
-    fn step(&mut self) -> Result<bool, Fault> {
+    fn step(&mut self) -> Result<bool, TlsError> {
         let shown = &mut self.input[..self.shown_bytes];
         let (done_bytes, more) = match &mut self.side {
             Side::Server(side) => follow(side.process_tls_records(shown), &mut self.output),
@@ -139,7 +142,7 @@ impl Handshake {
     }
 
     /// Writes all pending output. Returns `false` if `wire` would block.
-    fn send(&mut self, wire: &mut impl Write) -> Result<bool, Fault> {
+    fn send(&mut self, wire: &mut impl Write) -> Result<bool, TlsError> {
         while !self.output.is_empty() {
             let Some(bytes) = self.moved(|| wire.write(&self.output))? else { return Ok(false) };
             self.output.drain(..bytes);
@@ -148,14 +151,14 @@ impl Handshake {
     }
 
     /// Reads more input. Returns `false` if `wire` would block.
-    fn receive(&mut self, wire: &mut impl Read) -> Result<bool, Fault> {
+    fn receive(&mut self, wire: &mut impl Read) -> Result<bool, TlsError> {
         if self.received_bytes >= RECEIVED_BYTES_MAX {
-            return Err(Fault::TooLong);
+            return Err(TlsError::TooLong);
         }
         let mut buffer = [0; 4096];
         let Some(bytes) = self.moved(|| wire.read(&mut buffer))? else { return Ok(false) };
         if self.received_bytes == 0 && !looks_like_tls(&buffer[..bytes]) {
-            return Err(Fault::PlainText);
+            return Err(TlsError::PlainText);
         }
         self.received_bytes += bytes;
         self.input.extend_from_slice(&buffer[..bytes]);
@@ -167,8 +170,8 @@ impl Handshake {
     fn moved(
         &self,
         mut io: impl FnMut() -> std::io::Result<usize>,
-    ) -> Result<Option<usize>, Fault> {
-        let gone = if self.received_bytes == 0 { Fault::Silent } else { Fault::Closed };
+    ) -> Result<Option<usize>, TlsError> {
+        let gone = if self.received_bytes == 0 { TlsError::Silent } else { TlsError::Closed };
         loop {
             return match io() {
                 Ok(0) => Err(gone),
@@ -177,7 +180,7 @@ impl Handshake {
                     ErrorKind::Interrupted => continue,
                     ErrorKind::WouldBlock => Ok(None),
                     ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => Err(gone),
-                    _ => Err(Fault::Io(error)),
+                    _ => Err(TlsError::Io(error)),
                 },
             };
         }
@@ -198,7 +201,7 @@ impl Side {
 fn follow<Data>(
     status: UnbufferedStatus<Data>,
     output: &mut Vec<u8>,
-) -> (usize, Result<bool, Fault>) {
+) -> (usize, Result<bool, TlsError>) {
     let more = match status.state {
         Ok(ConnectionState::EncodeTlsData(mut record)) => {
             if let Err(EncodeError::InsufficientSize(room)) = record.encode(&mut []) {
@@ -213,7 +216,7 @@ fn follow<Data>(
             Ok(true)
         }
         Ok(ConnectionState::BlockedHandshake | ConnectionState::WriteTraffic(_)) => Ok(false),
-        Ok(ConnectionState::PeerClosed | ConnectionState::Closed) => Err(Fault::Closed),
+        Ok(ConnectionState::PeerClosed | ConnectionState::Closed) => Err(TlsError::Closed),
         Ok(_) => Err(Error::HandshakeNotComplete.into()),
         Err(error) => Err(error.into()),
     };

@@ -1,6 +1,6 @@
 //! TLS 1.2 and 1.3 on rustls, configured like Redis.
 //!
-//! [`Options`] name the files from which a [`Context`] is loaded. A context starts a [`Handshake`]
+//! [`TlsOptions`] name the files from which a [`Context`] is loaded. A context starts a [`Handshake`]
 //! for each connection. That results in a [`Cipher`], which encrypts and decrypts records. rustls
 //! provides all cryptography.
 //!
@@ -13,7 +13,7 @@ mod certificate;
 mod cipher;
 mod cipher_list;
 mod context;
-mod fault;
+mod error;
 mod files;
 mod handshake;
 mod private_key;
@@ -26,9 +26,9 @@ mod traffic_keys;
 mod trust;
 
 pub use certificate::{Certificate, Expiry};
-pub use cipher::{Cipher, End, Opened};
-pub use context::{Callers, ClientAuth, Context, Expiries, Identity, Options};
-pub use fault::Fault;
-pub use files::{LoadError, Stamps};
-pub use handshake::{Established, Handshake, Progress};
+pub use cipher::{Cipher, Decrypted, InputEnd};
+pub use context::{ClientAuth, Context, Expiries, Identity, PeerKind, TlsOptions};
+pub use error::TlsError;
+pub use files::{FileStamps, LoadError};
+pub use handshake::{Established, Handshake, HandshakeProgress};
 pub use record::{PLAIN_BYTES_MAX, looks_like_tls};

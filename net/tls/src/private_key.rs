@@ -73,7 +73,7 @@ mod tests {
     use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 
     use super::*;
-    use crate::testing::Folder;
+    use crate::testing::CertificateDirectory;
 
     fn public_key(text: &str, pass_phrase: Option<&[u8]>) -> Vec<u8> {
         let key = any_supported_type(&parse(text, pass_phrase).unwrap()).unwrap();
@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn keys_are_read_in_all_forms_that_openssl_writes() {
-        let folder = Folder::create();
+        let folder = CertificateDirectory::create();
         for make in ["genrsa -out key 2048", "ecparam -genkey -name secp384r1 -out key"] {
             folder.openssl(make);
             let expected = public_key(&folder.text("key"), None);

@@ -8,14 +8,14 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::{env, fs, process};
 
-use crate::{Callers, Context, Established, Fault, Identity, Options, Progress};
+use crate::{Context, Established, HandshakeProgress, Identity, PeerKind, TlsError, TlsOptions};
 
 /// A temporary directory of `NAME.crt` and `NAME.key` files. It is deleted on drop.
-pub struct Folder(PathBuf);
+pub struct CertificateDirectory(PathBuf);
 
 /// The properties of a test certificate to issue.
 #[derive(Clone, Copy)]
-pub struct Wish<'a> {
+pub struct CertificateSpec<'a> {
     /// The name of the issuing certificate, or `None` for a self-signed one.
     pub issuer: Option<&'a str>,
     /// The subject's common name. `None` uses the file's name.
@@ -30,32 +30,32 @@ pub struct Wish<'a> {
 }
 
 /// A certificate issued by `ca` that is valid for either side of a localhost connection.
-pub const USUAL: Wish = Wish {
+pub const USUAL: CertificateSpec = CertificateSpec {
     issuer: Some("ca"),
     common_name: None,
     extensions: "subjectAltName = DNS:localhost, IP:127.0.0.1",
     years: (2020, 2120),
     key: "ec -pkeyopt ec_paramgen_curve:P-256",
 };
-pub const AUTHORITY: Wish = Wish {
+pub const AUTHORITY: CertificateSpec = CertificateSpec {
     issuer: None,
     extensions: "basicConstraints = critical, CA:true\nkeyUsage = keyCertSign, digitalSignature",
     ..USUAL
 };
-pub const EXPIRED: Wish = Wish { years: (2020, 2021), ..USUAL };
+pub const EXPIRED: CertificateSpec = CertificateSpec { years: (2020, 2021), ..USUAL };
 
 /// The configuration for `openssl ca`, the only command that accepts explicit dates in all
 /// versions.
 const CONFIGURATION: &str = "[ca]\ndefault_ca = own\n[own]\ndatabase = index\nnew_certs_dir = .\nrand_serial = yes\n\
     unique_subject = no\ndefault_md = default\npolicy = names\n[names]\ncommonName = supplied\n";
 
-impl Folder {
+impl CertificateDirectory {
     /// Creates the directory with a CA named `ca`, and the certificates `node` and `client` issued
     /// by it.
-    pub fn create() -> Folder {
+    pub fn create() -> CertificateDirectory {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let name = format!("ringfort-tls-{}-{}", process::id(), NEXT.fetch_add(1, Relaxed));
-        let folder = Folder(env::temp_dir().join(name));
+        let folder = CertificateDirectory(env::temp_dir().join(name));
         fs::create_dir_all(&folder.0).unwrap();
         folder.write("index", "");
         folder.write("ca.conf", CONFIGURATION);
@@ -65,8 +65,8 @@ impl Folder {
         folder
     }
 
-    pub fn issue(&self, name: &str, wish: Wish) {
-        let Wish { key, years: (from, to), .. } = wish;
+    pub fn issue(&self, name: &str, wish: CertificateSpec) {
+        let CertificateSpec { key, years: (from, to), .. } = wish;
         let subject = wish.common_name.unwrap_or(name);
         self.openssl(&format!(
             "req -new -newkey {key} -nodes -subj /CN={subject} -keyout {name}.key -out request"
@@ -89,7 +89,7 @@ impl Folder {
         self.openssl_with(words.split_whitespace())
     }
 
-    /// Like [`Folder::openssl`], for arguments that contain spaces.
+    /// Like [`CertificateDirectory::openssl`], for arguments that contain spaces.
     pub fn openssl_with<'a>(&self, arguments: impl Iterator<Item = &'a str>) -> String {
         let mut command = Command::new("openssl");
         let output = command.args(arguments).current_dir(&self.0).output().unwrap();
@@ -114,14 +114,14 @@ impl Folder {
     }
 
     /// Returns options that present the certificate `name` and trust `ca`.
-    pub fn options(&self, name: &str) -> Options {
+    pub fn options(&self, name: &str) -> TlsOptions {
         let [certificate_file, key_file] =
             ["crt", "key"].map(|it| self.0.join(format!("{name}.{it}")));
-        Options {
+        TlsOptions {
             identity: Identity { certificate_file, key_file, pass_phrase: None },
             authorities_file: Some(self.0.join("ca.crt")),
             session_lifetime_s: 300,
-            ..Options::default()
+            ..TlsOptions::default()
         }
     }
 
@@ -130,7 +130,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for CertificateDirectory {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
@@ -184,17 +184,17 @@ impl Write for Wire {
 
 /// Performs a handshake in memory. Returns the client's and the server's result, or the first error
 /// that either side reports.
-pub fn shake_hands(
+pub fn perform_handshake(
     client: &Context,
     server: &Context,
-    callers: Callers,
-) -> Result<[Established; 2], Fault> {
+    callers: PeerKind,
+) -> Result<[Established; 2], TlsError> {
     let (mut client, mut server) = (client.connect("localhost")?, server.accept(callers)?);
     let (mut near, mut far) = (Wire::default(), Wire::default());
     loop {
         let progress = [client.advance(&mut near)?, server.advance(&mut far)?];
         near.exchange(&mut far);
-        if progress == [Progress::Done; 2] {
+        if progress == [HandshakeProgress::Done; 2] {
             let mut client = client.finish()?;
             client.unread.extend(near.input);
             return Ok([client, server.finish()?]);

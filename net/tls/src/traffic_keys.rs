@@ -17,32 +17,32 @@ const RECORD_VERSION: ProtocolVersion = ProtocolVersion::TLSv1_2;
 type Secret = (u64, ConnectionTrafficSecrets);
 
 /// The state that rustls keeps for a connection to derive its next keys.
-pub(crate) enum Schedule {
+pub(crate) enum KeySchedule {
     Server(Box<KernelConnection<ServerConnectionData>>),
     Client(Box<KernelConnection<ClientConnectionData>>),
 }
 
-impl Schedule {
+impl KeySchedule {
     pub fn suite(&self) -> SupportedCipherSuite {
         match self {
-            Schedule::Server(side) => side.negotiated_cipher_suite(),
-            Schedule::Client(side) => side.negotiated_cipher_suite(),
+            KeySchedule::Server(side) => side.negotiated_cipher_suite(),
+            KeySchedule::Client(side) => side.negotiated_cipher_suite(),
         }
     }
 
     /// Derives the next key for sending. Fails for TLS 1.2, which has no key updates.
     pub fn next_sealing_key(&mut self) -> Result<SealingKey, Error> {
         let secret = match self {
-            Schedule::Server(side) => side.update_tx_secret(),
-            Schedule::Client(side) => side.update_tx_secret(),
+            KeySchedule::Server(side) => side.update_tx_secret(),
+            KeySchedule::Client(side) => side.update_tx_secret(),
         };
         SealingKey::new(self.suite(), secret?)
     }
 
     pub fn next_opening_key(&mut self) -> Result<OpeningKey, Error> {
         let secret = match self {
-            Schedule::Server(side) => side.update_rx_secret(),
-            Schedule::Client(side) => side.update_rx_secret(),
+            KeySchedule::Server(side) => side.update_rx_secret(),
+            KeySchedule::Client(side) => side.update_rx_secret(),
         };
         OpeningKey::new(self.suite(), secret?)
     }

@@ -25,7 +25,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 use self::chain::Purpose;
-use self::rejection::Reason;
+use self::rejection::RejectionReason;
 pub(crate) use self::store::Store;
 use crate::certificate::{Certificate, KeyType, key_usage};
 use crate::sni;
@@ -38,7 +38,7 @@ pub(crate) struct Trust {
 
 /// The verifier for client certificates. It requests one, and may require it.
 #[derive(Debug)]
-pub(crate) struct OfClients {
+pub(crate) struct ClientVerifier {
     pub trust: Arc<Trust>,
     pub is_required: bool,
 }
@@ -115,7 +115,7 @@ impl ServerCertVerifier for Trust {
         if peer.key.key_type() == Some(KeyType::Ec)
             && !peer.extensions.allows_key_usage(key_usage::DIGITAL_SIGNATURE)
         {
-            return Err(Reason::KeyUsage(Purpose::Server).of(&peer).into());
+            return Err(RejectionReason::KeyUsage(Purpose::Server).of(&peer).into());
         }
         self.check_tls12_signature(message, &peer, signed)
     }
@@ -135,7 +135,7 @@ impl ServerCertVerifier for Trust {
     }
 }
 
-impl ClientCertVerifier for OfClients {
+impl ClientCertVerifier for ClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
         self.is_required
     }

@@ -4,11 +4,11 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use ringfort_replication::append_only::{Entry, Kind, Manifest};
+use ringfort_replication::append_only::{AofFileKind, Manifest, ManifestEntry};
 use ringfort_server::os_error_text;
 
 #[derive(Clone, Debug)]
-pub struct Layout {
+pub struct AofLayout {
     pub directory: PathBuf,
     /// `appendfilename`, the prefix of all file names.
     pub file: String,
@@ -18,7 +18,7 @@ pub struct Layout {
 
 /// A file that the manifest lists as a base or an increment.
 pub struct ListedFile {
-    pub entry: Entry,
+    pub entry: ManifestEntry,
     pub path: PathBuf,
     /// Whether no later file depends on this one. Only such a file may have an incomplete end after
     /// a crash.
@@ -27,11 +27,11 @@ pub struct ListedFile {
     pub bytes: Result<u64, String>,
 }
 
-impl Layout {
-    pub fn of_manifest(path: &Path) -> Layout {
+impl AofLayout {
+    pub fn of_manifest(path: &Path) -> AofLayout {
         let directory = path.parent().unwrap_or(Path::new("")).to_owned();
         let file = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        Layout { legacy_path: directory.join("..").join(&file), directory, file }
+        AofLayout { legacy_path: directory.join("..").join(&file), directory, file }
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -65,7 +65,7 @@ impl Layout {
     /// Returns the files that the manifest lists, in load order.
     pub fn listed_files(&self, manifest: &Manifest) -> Vec<ListedFile> {
         let is_legacy = self.awaits_legacy_file(manifest);
-        let list = |entry: &Entry| {
+        let list = |entry: &ManifestEntry| {
             let path = if is_legacy { self.legacy_path.clone() } else { self.path(&entry.name) };
             let bytes = loadable_bytes(entry, &path)
                 .map_err(|error| format!("{}: {}", path.display(), os_error_text(&error)));
@@ -126,13 +126,13 @@ impl Layout {
     }
 }
 
-fn loadable_bytes(entry: &Entry, path: &Path) -> io::Result<u64> {
+fn loadable_bytes(entry: &ManifestEntry, path: &Path) -> io::Result<u64> {
     let metadata = fs::metadata(path)?;
     if !metadata.is_file() {
         return Err(io::Error::other("not a regular file"));
     }
     // A base is synced before the manifest names it, and even an RDB without keys has a header.
-    if metadata.len() == 0 && entry.kind == Kind::Base && entry.name.ends_with(".base.rdb") {
+    if metadata.len() == 0 && entry.kind == AofFileKind::Base && entry.name.ends_with(".base.rdb") {
         return Err(io::Error::other("the base RDB is empty, probably after a failed copy"));
     }
     Ok(metadata.len())

@@ -5,14 +5,14 @@ use std::io;
 use std::path::PathBuf;
 
 use ringfort_replication::append_only::damage::{self, TailDamage};
-use ringfort_replication::append_only::{Found, Scanner, scan};
+use ringfort_replication::append_only::{ScannedBytes, Scanner, scan};
 
 use super::commands::{Commands, Gatherer};
-use super::input::Input;
+use super::input::CheckedFile;
 use super::rdb::Rdb;
 use super::report::{Damage, Report, counted, moment};
 
-pub struct AppendOnly {
+pub struct AofReport {
     pub path: PathBuf,
     /// The file name as given in the manifest or on the command line.
     pub name: String,
@@ -30,31 +30,31 @@ pub struct AppendOnly {
     pub later_at: Option<u64>,
     /// The earliest and latest timestamp annotations, in Unix seconds.
     pub times_s: Option<(i64, i64)>,
-    has_lost_beginning: bool,
+    has_invalid_start: bool,
     /// The cause of damage, if the first bytes reveal one.
     head_damage: Option<TailDamage>,
-    end: Option<Harm>,
+    end: Option<AofDamage>,
 }
 
 /// The criteria by which an AOF counts as damaged.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Judged {
-    AsByNode,
+pub enum DamageCriteria {
+    Startup,
     /// Only malformed RESP counts as damage, as in `redis-check-aof`.
-    ByForm,
+    SyntaxOnly,
 }
 
 /// The first error in the commands of an AOF.
 #[derive(Clone)]
-pub struct Harm {
+pub struct AofDamage {
     pub what: String,
     /// The length of the valid prefix of the file.
     pub whole_bytes: u64,
-    pub cause: Cause,
+    pub cause: DamageCause,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Cause {
+pub enum DamageCause {
     /// A write that a crash interrupted.
     Unfinished,
     /// Any other bytes that cannot be parsed.
@@ -62,20 +62,20 @@ pub enum Cause {
     Refused,
 }
 
-impl AppendOnly {
-    pub fn read(input: &Input, until_s: Option<i64>) -> io::Result<AppendOnly> {
+impl AofReport {
+    pub fn read(input: &CheckedFile, until_s: Option<i64>) -> io::Result<AofReport> {
         let has_preamble = scan::begins_with_rdb(&input.piece(0)?);
         let preamble = has_preamble.then(|| Rdb::read(input)).transpose()?;
-        AppendOnly::read_behind(input, preamble, until_s)
+        AofReport::read_after_preamble(input, preamble, until_s)
     }
 
-    pub fn read_behind(
-        input: &Input,
+    pub fn read_after_preamble(
+        input: &CheckedFile,
         preamble: Option<Rdb>,
         until_s: Option<i64>,
-    ) -> io::Result<AppendOnly> {
+    ) -> io::Result<AofReport> {
         let from = preamble.as_ref().map_or(0, |rdb| rdb.end);
-        let mut file = AppendOnly {
+        let mut file = AofReport {
             path: input.path.clone(),
             name: input.path.display().to_string(),
             bytes: input.bytes,
@@ -92,7 +92,7 @@ impl AppendOnly {
             until_s,
             later_at: None,
             times_s: None,
-            has_lost_beginning: scan::has_lost_beginning(&input.piece(0)?),
+            has_invalid_start: scan::has_invalid_start(&input.piece(0)?),
             head_damage: damage::identify(&input.piece(0)?),
             end: None,
         };
@@ -102,7 +102,7 @@ impl AppendOnly {
         Ok(file)
     }
 
-    fn scan(&mut self, input: &Input, mut offset: u64) -> io::Result<()> {
+    fn scan(&mut self, input: &CheckedFile, mut offset: u64) -> io::Result<()> {
         let (mut scanner, mut gatherer) = (Scanner::new(offset), Gatherer::default());
         let mut fault = None;
         while offset < input.bytes && fault.is_none() {
@@ -111,11 +111,11 @@ impl AppendOnly {
             while !rest.is_empty() {
                 let whole_before = scanner.whole();
                 let taken = match scanner.next(rest) {
-                    Ok(Found::Commands(bytes)) => {
+                    Ok(ScannedBytes::Commands(bytes)) => {
                         gatherer.push(&rest[..bytes], offset, input.bytes, &mut self.commands);
                         bytes
                     }
-                    Ok(Found::Annotation(bytes, line)) => {
+                    Ok(ScannedBytes::Annotation(bytes, line)) => {
                         line.iter().for_each(|line| self.note_annotation(line, whole_before));
                         bytes
                     }
@@ -135,11 +135,11 @@ impl AppendOnly {
         let (cause, what) = match input.diagnose_tail(at)? {
             TailDamage::Torn => {
                 let piece = if scanner.in_transaction() { "transaction" } else { "command" };
-                (Cause::Unfinished, format!("incomplete {piece} at offset {whole_bytes}"))
+                (DamageCause::Unfinished, format!("incomplete {piece} at offset {whole_bytes}"))
             }
-            damage => (Cause::Broken(damage), format!("at offset {at}: {damage}")),
+            damage => (DamageCause::Broken(damage), format!("at offset {at}: {damage}")),
         };
-        self.end = Some(Harm { what, whole_bytes, cause });
+        self.end = Some(AofDamage { what, whole_bytes, cause });
         Ok(())
     }
 
@@ -160,16 +160,20 @@ impl AppendOnly {
     }
 
     /// Returns the first error after the RDB preamble, or `None` if the commands are valid.
-    pub fn harm(&self, judged: Judged) -> Option<Harm> {
-        if self.is_base && self.has_lost_beginning && self.head_damage.is_none() {
+    pub fn harm(&self, judged: DamageCriteria) -> Option<AofDamage> {
+        if self.is_base && self.has_invalid_start && self.head_damage.is_none() {
             let what = "the file starts with neither an RDB nor a command".to_owned();
-            return Some(Harm { what, whole_bytes: 0, cause: Cause::Broken(TailDamage::Garbage) });
+            return Some(AofDamage {
+                what,
+                whole_bytes: 0,
+                cause: DamageCause::Broken(TailDamage::Garbage),
+            });
         }
-        let refused = self.commands.refused.as_ref().filter(|_| judged == Judged::AsByNode);
-        let refused = refused.map(|refused| Harm {
+        let refused = self.commands.refused.as_ref().filter(|_| judged == DamageCriteria::Startup);
+        let refused = refused.map(|refused| AofDamage {
             what: refused.what.clone(),
             whole_bytes: refused.whole_bytes,
-            cause: Cause::Refused,
+            cause: DamageCause::Refused,
         });
         refused.or_else(|| self.end.clone())
     }
@@ -182,7 +186,7 @@ impl AppendOnly {
         if self.has_damaged_preamble() {
             return report;
         }
-        let harm = self.harm(Judged::AsByNode);
+        let harm = self.harm(DamageCriteria::Startup);
         self.commands.describe(&mut report, harm.is_some());
         if let Some((first, last)) = self.times_s {
             report.add("timestamps", format!("{} to {}", moment(first), moment(last)));
@@ -191,22 +195,22 @@ impl AppendOnly {
         report
     }
 
-    fn advice(&self, harm: &Harm) -> String {
+    fn advice(&self, harm: &AofDamage) -> String {
         let (at, lost) = (harm.whole_bytes, counted(self.bytes - harm.whole_bytes, "byte"));
-        if harm.cause == Cause::Unfinished && self.is_last {
+        if harm.cause == DamageCause::Unfinished && self.is_last {
             return format!(
                 "This is typical after a crash. At startup a node moves these {lost} to a side \
                  file, unless 'aof-load-truncated' is 'no'. Run 'ringfort check --fix' to do \
                  that now."
             );
         }
-        if let Cause::Broken(damage) = harm.cause
+        if let DamageCause::Broken(damage) = harm.cause
             && let Some(remedy) = damage.remedy()
         {
             return format!("A node does not start with this file. {remedy}.");
         }
         let refusal = match harm.cause {
-            Cause::Refused => {
+            DamageCause::Refused => {
                 "A node does not start with this file, unless its 'rename-command' defines that \
                  name. If another server wrote the file, run BGREWRITEAOF on that server. \
                  Otherwise keep"

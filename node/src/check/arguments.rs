@@ -39,85 +39,90 @@ Examples:
 
 /// The tool that the program acts as: `ringfort check`, `redis-check-rdb` or `redis-check-aof`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Tool {
+pub enum CheckTool {
     Own,
     Rdb,
     Aof,
 }
 
-pub enum Request {
+pub enum CheckRequest {
     Help,
     Version,
-    Check(PathBuf, Action),
+    Check(PathBuf, CheckAction),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Action {
+pub enum CheckAction {
     Look,
     Fix,
     /// Truncate the AOF to this Unix time, in seconds.
-    GoBack(i64),
+    TruncateToTimestamp(i64),
 }
 
-impl Tool {
+impl CheckTool {
     pub fn usage(self) -> &'static str {
         match self {
-            Tool::Own => {
+            CheckTool::Own => {
                 "Usage: ringfort check [--fix | --truncate-to-timestamp SECONDS] FILE (see --help)"
             }
-            Tool::Rdb => "Usage: redis-check-rdb <rdb-file-name>",
-            Tool::Aof => {
+            CheckTool::Rdb => "Usage: redis-check-rdb <rdb-file-name>",
+            CheckTool::Aof => {
                 "Usage: redis-check-aof [--fix|--truncate-to-timestamp $timestamp] <file.manifest|file.aof>"
             }
         }
     }
 }
 
-impl Action {
+impl CheckAction {
     pub fn until_s(self) -> Option<i64> {
         match self {
-            Action::GoBack(until_s) => Some(until_s),
-            Action::Look | Action::Fix => None,
+            CheckAction::TruncateToTimestamp(until_s) => Some(until_s),
+            CheckAction::Look | CheckAction::Fix => None,
         }
     }
 }
 
 /// Parses the command line, including the program name. Returns `None` if it starts a server
 /// instead of a check.
-pub fn read(mut args: impl Iterator<Item = OsString>) -> Option<(Tool, Result<Request, String>)> {
+pub fn read(
+    mut args: impl Iterator<Item = OsString>,
+) -> Option<(CheckTool, Result<CheckRequest, String>)> {
     let program = PathBuf::from(args.next()?);
     let name = program.file_name().unwrap_or_default().as_bytes();
     let tool = match () {
-        () if name.ends_with(b"-check-rdb") => Tool::Rdb,
-        () if name.ends_with(b"-check-aof") => Tool::Aof,
-        () if args.next()? == "check" => Tool::Own,
+        () if name.ends_with(b"-check-rdb") => CheckTool::Rdb,
+        () if name.ends_with(b"-check-aof") => CheckTool::Aof,
+        () if args.next()? == "check" => CheckTool::Own,
         () => return None,
     };
     let request = parse(tool, args);
     // A configuration file may be named `check`. A command line that starts a node with that file
     // is never a valid check command line.
     let is_configuration = || Path::new("check").metadata().is_ok_and(|file| !file.is_dir());
-    if tool == Tool::Own && request.is_err() && is_configuration() {
+    if tool == CheckTool::Own && request.is_err() && is_configuration() {
         return None;
     }
     Some((tool, request))
 }
 
-fn parse(tool: Tool, mut args: impl Iterator<Item = OsString>) -> Result<Request, String> {
+fn parse(
+    tool: CheckTool,
+    mut args: impl Iterator<Item = OsString>,
+) -> Result<CheckRequest, String> {
     let (mut files, mut actions) = (Vec::new(), Vec::new());
     while let Some(arg) = args.next() {
         match arg.as_bytes() {
-            b"-h" | b"--help" => return Ok(Request::Help),
-            b"-v" | b"--version" => return Ok(Request::Version),
-            b"--fix" if tool != Tool::Rdb => actions.push(Action::Fix),
-            b"--truncate-to-timestamp" if tool != Tool::Rdb => {
+            b"-h" | b"--help" => return Ok(CheckRequest::Help),
+            b"-v" | b"--version" => return Ok(CheckRequest::Version),
+            b"--fix" if tool != CheckTool::Rdb => actions.push(CheckAction::Fix),
+            b"--truncate-to-timestamp" if tool != CheckTool::Rdb => {
                 let seconds = args.next().and_then(|text| text.to_str()?.parse().ok());
                 // Redis treats 0 as "no timestamp". Here it would mean a time before all data, so
                 // reject it.
                 let seconds = seconds.filter(|seconds| *seconds > 0);
                 let wrong =
                     "Invalid timestamp: --truncate-to-timestamp takes a Unix time in seconds";
-                actions.push(Action::GoBack(seconds.ok_or(wrong)?));
+                actions.push(CheckAction::TruncateToTimestamp(seconds.ok_or(wrong)?));
             }
             b"--" => files.extend(args.by_ref()),
             [b'-', ..] => return Err(format!("Unknown option '{}'", arg.display())),
@@ -126,8 +131,8 @@ fn parse(tool: Tool, mut args: impl Iterator<Item = OsString>) -> Result<Request
     }
     match (&files[..], &actions[..]) {
         ([], _) => Err("No file specified".to_owned()),
-        ([file], []) => Ok(Request::Check(file.into(), Action::Look)),
-        ([file], [action]) => Ok(Request::Check(file.into(), *action)),
+        ([file], []) => Ok(CheckRequest::Check(file.into(), CheckAction::Look)),
+        ([file], [action]) => Ok(CheckRequest::Check(file.into(), *action)),
         ([_], _) => Err(
             "--fix and --truncate-to-timestamp are mutually exclusive and may be given only once"
                 .to_owned(),

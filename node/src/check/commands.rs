@@ -11,7 +11,7 @@ use ringfort_core::store::garbage;
 use ringfort_core::text::number;
 
 use super::report::{Report, listed, quoted};
-use crate::data::{check_stored, judge_stored};
+use crate::data::{check_stored, validate_stored};
 
 /// Buffers AOF bytes and parses them into complete commands.
 #[derive(Default)]
@@ -30,7 +30,7 @@ pub struct Commands {
     /// The number of lines as `redis-check-aof` counts them: one per length header and one per
     /// argument.
     pub lines: u64,
-    pub refused: Option<Refused>,
+    pub refused: Option<RejectedCommand>,
     by_name: BTreeMap<&'static str, u64>,
     highest_database: u32,
     dry_run: DryRun,
@@ -42,7 +42,7 @@ pub struct Commands {
 }
 
 /// A well-formed command that makes a node's startup fail.
-pub struct Refused {
+pub struct RejectedCommand {
     pub what: String,
     /// The offset of the command, or of the transaction that contains it.
     pub whole_bytes: u64,
@@ -82,7 +82,7 @@ impl Commands {
                 let reason = reason.split(", with args").next().unwrap_or_default();
                 let name = quoted(args.at(0));
                 let what = format!("invalid command {name} at offset {at}: {reason}");
-                Refused { what, whole_bytes: self.transaction_at.unwrap_or(at) }
+                RejectedCommand { what, whole_bytes: self.transaction_at.unwrap_or(at) }
             });
             "invalid"
         });
@@ -99,7 +99,7 @@ impl Commands {
 
     /// Validates a stored command. Returns its name, or the reason a node would reject it.
     fn judge(&mut self, args: &Args) -> Result<&'static str, String> {
-        let spec = judge_stored(args, self.transaction_at.is_some())?;
+        let spec = validate_stored(args, self.transaction_at.is_some())?;
         if let Some(spec) = spec {
             let checked = check_stored(&Command { spec, args: *args }, &mut self.dry_run);
             // Large values are freed incrementally, and there is no event loop here to do that.

@@ -7,13 +7,15 @@
 use std::io;
 use std::path::Path;
 
-use ringfort_core::acl::{Channels, Users};
+use ringfort_core::acl::{DefaultChannels, Users};
 use ringfort_server::os_error_text;
 
 use super::input::failure;
 use super::kind::{BYTE_ORDER_MARK, first_word};
 use super::report::{Damage, Report, counted, listed, quoted};
-use crate::config::{Config, ConfigError, Loaded, Loader, Place, Source, is_first_word, read_file};
+use crate::config::{
+    Config, ConfigError, ConfigLine, ConfigSource, LoadedConfig, Loader, is_first_word, read_file,
+};
 use crate::proxy::{self, BackendKind};
 use crate::{cluster, data, sentinel, startup};
 
@@ -51,7 +53,7 @@ pub fn report_users(path: &Path) -> io::Result<Report> {
     match parse_acl_file(path, &text, Config::default().new_channels()) {
         Ok(users) => {
             describe_users(&users, &mut report);
-            if let Err(faults) = parse_acl_file(path, &text, Channels::All) {
+            if let Err(faults) = parse_acl_file(path, &text, DefaultChannels::All) {
                 let when = "With 'acl-pubsub-default allchannels' a server rejects this file";
                 report.warnings.push(format!("{when}: {faults}"));
             }
@@ -65,7 +67,7 @@ pub fn report_users(path: &Path) -> io::Result<Report> {
 }
 
 /// Parses an ACL file with the parser that startup and ACL LOAD use.
-fn parse_acl_file(path: &Path, text: &[u8], channels: Channels) -> Result<Users, String> {
+fn parse_acl_file(path: &Path, text: &[u8], channels: DefaultChannels) -> Result<Users, String> {
     Users::new(None).with_file(&path.to_string_lossy(), text, channels)
 }
 
@@ -87,10 +89,10 @@ fn warn_if_invalid_acl_file(path: &Path, report: &mut Report) {
 /// Loads a configuration and detects its role from the first line that a data node rejects, which
 /// may be in an included file. Without such a line, the names `sentinel.conf` and `proxy.conf`
 /// select the role.
-fn load(path: &Path) -> (Role, Result<Loaded, ConfigError>) {
+fn load(path: &Path) -> (Role, Result<LoadedConfig, ConfigError>) {
     let with = |mut loader: Loader| {
         loader.read_main_file(path)?;
-        loader.finish_without_traces()
+        loader.finish_dry_run()
     };
     let as_node = with(Loader::new());
     let word = match &as_node {
@@ -139,7 +141,7 @@ fn describe_node(config: &Config, report: &mut Report) {
     report.add("maxmemory", limit);
 }
 
-fn describe_sentinel(loaded: &Loaded, report: &mut Report) -> Result<(), Damage> {
+fn describe_sentinel(loaded: &LoadedConfig, report: &mut Report) -> Result<(), Damage> {
     report.add("role", "sentinel, started with --sentinel");
     let machine = sentinel::machine(loaded, 0, 0).map_err(damage_of)?;
     let monitored =
@@ -155,7 +157,7 @@ fn describe_sentinel(loaded: &Loaded, report: &mut Report) -> Result<(), Damage>
     sentinel::check_file(&loaded.config).map_err(|what| Damage::new(what, advice))
 }
 
-fn describe_proxy(loaded: &Loaded, report: &mut Report) -> Result<(), Damage> {
+fn describe_proxy(loaded: &LoadedConfig, report: &mut Report) -> Result<(), Damage> {
     report.add("role", "proxy, started with 'ringfort proxy'");
     let backends = proxy::read_backends(&loaded.own_lines).map_err(|bad| {
         // An address may have been written as a URL, with a password.
@@ -209,7 +211,7 @@ fn describe_users(users: &Users, report: &mut Report) {
 fn validate(config: &Config, role: Role) -> Result<(), String> {
     if role == Role::Node {
         // 0 lets startup choose by the number of CPUs.
-        let workers = config.sharding.shards.max(1) as usize;
+        let workers = config.threading.shards.max(1) as usize;
         data::validate_workers(workers)?;
         if config.cluster.cluster_enabled {
             cluster::validate_ports(config, workers)?;
@@ -233,9 +235,9 @@ fn damage_of(error: ConfigError) -> Damage {
     }
 }
 
-fn damage_at(place: &Place, reason: &str) -> Damage {
+fn damage_at(place: &ConfigLine, reason: &str) -> Damage {
     let mut at = format!("line {}", place.line);
-    if let Source::File(path) = &place.source {
+    if let ConfigSource::File(path) = &place.source {
         at += &format!(" of {}", path.display());
     }
     if place.text.starts_with(BYTE_ORDER_MARK) {

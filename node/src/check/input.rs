@@ -12,21 +12,21 @@ use crate::aof::tail;
 
 const PIECE_BYTES: u64 = 64 << 10;
 
-pub struct Input {
+pub struct CheckedFile {
     pub path: PathBuf,
     /// The file's size when it was opened. Bytes that a running node appends later are ignored.
     pub bytes: u64,
     file: File,
 }
 
-impl Input {
-    pub fn open(path: &Path) -> io::Result<Input> {
+impl CheckedFile {
+    pub fn open(path: &Path) -> io::Result<CheckedFile> {
         // Check the file type first, because opening a pipe would block.
         if !path.metadata()?.is_file() {
             return Err(io::Error::other("not a regular file"));
         }
         let file = File::open(path)?;
-        Ok(Input { path: path.to_owned(), bytes: file.metadata()?.len(), file })
+        Ok(CheckedFile { path: path.to_owned(), bytes: file.metadata()?.len(), file })
     }
 
     /// Reads up to `PIECE_BYTES` from `offset`. The result is empty at the end of the file.

@@ -3,28 +3,28 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use ringfort_replication::append_only::{Entry, Kind, Manifest};
+use ringfort_replication::append_only::{AofFileKind, Manifest, ManifestEntry};
 
-use super::append_only::AppendOnly;
-use super::input::{Input, failure};
+use super::append_only::AofReport;
+use super::input::{CheckedFile, failure};
 use super::report::{Damage, Report, listed};
-use crate::aof::layout::{self, Layout, ListedFile};
+use crate::aof::layout::{self, AofLayout, ListedFile};
 use crate::config::read_file;
 
 #[derive(Default)]
-pub struct Files {
+pub struct AofFiles {
     /// The manifest and its path; `None` if a single file was specified.
     manifest: Option<(PathBuf, Manifest)>,
     /// An error in the manifest, or a listed file that cannot be read.
     pub damage: Option<Damage>,
     /// AOF files in the directory that the manifest does not list.
     unlisted: Vec<String>,
-    pub files: Vec<AppendOnly>,
+    pub files: Vec<AofReport>,
 }
 
-impl Files {
-    pub fn of_manifest(path: &Path, until_s: Option<i64>) -> io::Result<Files> {
-        let mut all = Files::default();
+impl AofFiles {
+    pub fn of_manifest(path: &Path, until_s: Option<i64>) -> io::Result<AofFiles> {
+        let mut all = AofFiles::default();
         let manifest = Manifest::parse(&read_file(path)?).unwrap_or_else(|error| {
             let advice = "A node does not start with this manifest. Restore a backup, or write a \
                           new one: a line 'file NAME seq N type b' for the newest base, then a \
@@ -33,7 +33,7 @@ impl Files {
             all.damage = Some(Damage::new(format!("{:.300}", error.to_string()), advice));
             Manifest::default()
         });
-        let layout = Layout::of_manifest(path);
+        let layout = AofLayout::of_manifest(path);
         if all.damage.is_none() {
             let refusal = layout.require_manifest(&manifest).err();
             all.damage =
@@ -42,12 +42,13 @@ impl Files {
         }
         for ListedFile { entry, path, is_last, bytes } in layout.listed_files(&manifest) {
             let read = bytes.and_then(|_| {
-                let read = Input::open(&path).and_then(|input| AppendOnly::read(&input, until_s));
+                let read =
+                    CheckedFile::open(&path).and_then(|input| AofReport::read(&input, until_s));
                 read.map_err(|error| failure(&path, &error))
             });
             match read {
                 Ok(mut file) => {
-                    (file.is_last, file.is_base) = (is_last, entry.kind == Kind::Base);
+                    (file.is_last, file.is_base) = (is_last, entry.kind == AofFileKind::Base);
                     file.name.clone_from(&entry.name);
                     all.files.push(file);
                 }
@@ -64,17 +65,17 @@ impl Files {
 
     /// Wraps a single AOF. If a manifest in the same directory lists later files that depend on it,
     /// the file is marked as not last, so that it is never truncated.
-    pub fn of_one(mut file: AppendOnly) -> Files {
+    pub fn of_one(mut file: AofReport) -> AofFiles {
         let beside = manifests_in(&file.path.with_file_name(".")).unwrap_or_default();
         file.is_last = beside.iter().all(|path| {
             let manifest = read_file(path).ok().and_then(|text| Manifest::parse(&text).ok());
             let is_followed = |listed: &ListedFile| {
                 !listed.is_last && listed.path.file_name() == file.path.file_name()
             };
-            let listed = Layout::of_manifest(path).listed_files(&manifest.unwrap_or_default());
+            let listed = AofLayout::of_manifest(path).listed_files(&manifest.unwrap_or_default());
             !listed.iter().any(is_followed)
         });
-        Files { files: vec![file], ..Files::default() }
+        AofFiles { files: vec![file], ..AofFiles::default() }
     }
 
     pub fn reports(&self) -> Vec<Report> {
@@ -82,7 +83,8 @@ impl Files {
             let mut report = Report::new(path, "an AOF manifest");
             report.damage = self.damage.clone();
             if !manifest.is_empty() {
-                let names = |entries: &[Entry]| listed(entries.iter().map(|it| it.name.clone()));
+                let names =
+                    |entries: &[ManifestEntry]| listed(entries.iter().map(|it| it.name.clone()));
                 report.add("base", names(manifest.base.as_slice()));
                 report.add("increments", names(&manifest.increments));
                 let history = (!manifest.history.is_empty()).then(|| names(&manifest.history));
@@ -99,12 +101,12 @@ impl Files {
             }
             report
         });
-        own.chain(self.files.iter().map(AppendOnly::report)).collect()
+        own.chain(self.files.iter().map(AofReport::report)).collect()
     }
 }
 
 /// Returns the manifest in `path` if `path` is a directory, and otherwise `path` itself.
-pub fn in_place_of_folder(path: &Path) -> io::Result<PathBuf> {
+pub fn resolve_manifest(path: &Path) -> io::Result<PathBuf> {
     if !path.is_dir() {
         return Ok(path.to_owned());
     }
@@ -114,7 +116,7 @@ pub fn in_place_of_folder(path: &Path) -> io::Result<PathBuf> {
             for file in
                 layout::file_names(path)?.iter().filter_map(|it| layout::appendfilename_of(it))
             {
-                let layout = Layout::of_manifest(&path.join(format!("{file}.manifest")));
+                let layout = AofLayout::of_manifest(&path.join(format!("{file}.manifest")));
                 layout.require_manifest(&Manifest::default()).map_err(|reason| {
                     io::Error::other(format!("a node does not start with this directory: {reason}"))
                 })?;

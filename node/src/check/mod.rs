@@ -23,11 +23,11 @@ use std::io;
 use std::path::Path;
 use std::process::ExitCode;
 
-use append_only::{AppendOnly, Judged};
-use arguments::{Action, HELP, Request, Tool};
-use input::Input;
-use kind::Kind;
-use manifest::Files;
+use append_only::{AofReport, DamageCriteria};
+use arguments::{CheckAction, CheckRequest, CheckTool, HELP};
+use input::CheckedFile;
+use kind::FileKind;
+use manifest::AofFiles;
 use rdb::Rdb;
 use report::{Report, complain, print, say};
 
@@ -38,26 +38,27 @@ pub fn run(args: impl Iterator<Item = OsString>) -> Option<ExitCode> {
     // Disable logging, because a function library may write to the log while it is loaded.
     ringfort_server::log::set_level(None);
     let is_sound = match (tool, request) {
-        (Tool::Own, Ok(Request::Help)) => {
+        (CheckTool::Own, Ok(CheckRequest::Help)) => {
             print(HELP);
             true
         }
-        (_, Ok(Request::Help)) => {
+        (_, Ok(CheckRequest::Help)) => {
             say(tool.usage());
             true
         }
-        (_, Ok(Request::Version)) => {
+        (_, Ok(CheckRequest::Version)) => {
             print(&crate::startup::version_line());
             true
         }
-        (Tool::Own, Ok(Request::Check(path, action))) => {
-            check(&path, action).unwrap_or_else(|error| {
+        (CheckTool::Own, Ok(CheckRequest::Check(path, action))) => check(&path, action)
+            .unwrap_or_else(|error| {
                 complain(format!("ringfort check: {}", input::failure(&path, &error)));
                 false
-            })
+            }),
+        (CheckTool::Rdb, Ok(CheckRequest::Check(path, _))) => redis_tools::check_rdb(&path),
+        (CheckTool::Aof, Ok(CheckRequest::Check(path, action))) => {
+            redis_tools::check_aof(&path, action)
         }
-        (Tool::Rdb, Ok(Request::Check(path, _))) => redis_tools::check_rdb(&path),
-        (Tool::Aof, Ok(Request::Check(path, action))) => redis_tools::check_aof(&path, action),
         (_, Err(wrong)) => {
             complain(wrong);
             complain(tool.usage());
@@ -68,45 +69,48 @@ pub fn run(args: impl Iterator<Item = OsString>) -> Option<ExitCode> {
 }
 
 /// Checks a file and prints the report. Returns whether the file is valid or was repaired.
-fn check(path: &Path, action: Action) -> io::Result<bool> {
-    let path = &manifest::in_place_of_folder(path)?;
-    let input = Input::open(path)?;
+fn check(path: &Path, action: CheckAction) -> io::Result<bool> {
+    let path = &manifest::resolve_manifest(path)?;
+    let input = CheckedFile::open(path)?;
     let until_s = action.until_s();
     let report = match reserved_names::kind_of(&input)? {
-        Kind::Manifest => return Ok(check_log(&Files::of_manifest(path, until_s)?, action)),
-        Kind::AppendOnly => {
-            return Ok(check_log(&Files::of_one(AppendOnly::read(&input, until_s)?), action));
+        FileKind::Manifest => return Ok(check_log(&AofFiles::of_manifest(path, until_s)?, action)),
+        FileKind::AppendOnly => {
+            return Ok(check_log(&AofFiles::of_one(AofReport::read(&input, until_s)?), action));
         }
-        Kind::Rdb => {
+        FileKind::Rdb => {
             let rdb = Rdb::read(&input)?;
             if rdb.damage.is_none() && kind::is_command(&input.piece(rdb.end)?) {
-                let file = AppendOnly::read_behind(&input, Some(rdb), until_s)?;
-                return Ok(check_log(&Files::of_one(file), action));
+                let file = AofReport::read_after_preamble(&input, Some(rdb), until_s)?;
+                return Ok(check_log(&AofFiles::of_one(file), action));
             }
             rdb.report(&input)
         }
-        Kind::NodesConf => nodes_conf::report(path)?,
-        Kind::Configuration => configuration::report(path),
-        Kind::Users => configuration::report_users(path)?,
+        FileKind::NodesConf => nodes_conf::report(path)?,
+        FileKind::Configuration => configuration::report(path),
+        FileKind::Users => configuration::report_users(path)?,
     };
     let is_sound = Report::show_all(&[report]);
-    if action != Action::Look {
+    if action != CheckAction::Look {
         complain("ringfort check: only append-only files can be truncated; nothing was changed");
-        return Ok(is_sound && action == Action::Fix);
+        return Ok(is_sound && action == CheckAction::Fix);
     }
     Ok(is_sound)
 }
 
-fn check_log(files: &Files, action: Action) -> bool {
+fn check_log(files: &AofFiles, action: CheckAction) -> bool {
     let is_sound = Report::show_all(&files.reports());
     if files.damage.is_some() {
         return false;
     }
     match action {
-        Action::Look => is_sound,
-        Action::Fix => files.files.iter().all(|file| repair::fix(file, Judged::AsByNode)),
-        Action::GoBack(_) => {
-            files.files.iter().all(|file| repair::go_back(file, Judged::AsByNode).is_some())
+        CheckAction::Look => is_sound,
+        CheckAction::Fix => {
+            files.files.iter().all(|file| repair::fix(file, DamageCriteria::Startup))
         }
+        CheckAction::TruncateToTimestamp(_) => files
+            .files
+            .iter()
+            .all(|file| repair::truncate_to_timestamp(file, DamageCriteria::Startup).is_some()),
     }
 }

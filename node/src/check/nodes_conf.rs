@@ -5,7 +5,7 @@ use std::path::Path;
 
 use ringfort_cluster::nodes_conf;
 use ringfort_cluster::slots::SlotSet;
-use ringfort_cluster::state::{Node, State};
+use ringfort_cluster::state::{ClusterState, Node};
 use ringfort_core::slot::Slot;
 
 use super::report::{Damage, Report, counted, listed};
@@ -30,7 +30,7 @@ pub fn report(path: &Path) -> io::Result<Report> {
     Ok(report)
 }
 
-fn describe(state: &State, report: &mut Report) {
+fn describe(state: &ClusterState, report: &mut Report) {
     let myself = state.myself();
     let role = if myself.is_replica() { "a replica" } else { "a primary" };
     report.add("this node", format!("{}, {role}", named(myself)));

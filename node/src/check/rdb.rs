@@ -5,16 +5,16 @@ use std::collections::{BTreeMap, HashSet};
 use std::io;
 
 use ringfort_core::collections::Limits;
-use ringfort_core::rdb::{Builder, DecodeError, Family};
+use ringfort_core::rdb::{DecodeContext, DecodeError, RdbFlavor};
 use ringfort_core::store::Hasher;
 use ringfort_core::text::number::parse_integer;
 use ringfort_net::clock;
-use ringfort_replication::rdb::error::Reason;
-use ringfort_replication::rdb::{Entry, Item, RdbError, Reader};
+use ringfort_replication::rdb::error::RdbErrorKind;
+use ringfort_replication::rdb::{Entry, RdbError, RdbItem, Reader};
 
-use super::input::Input;
+use super::input::CheckedFile;
 use super::report::{Damage, NAME_BYTES_MAX, Report, counted, listed, moment, quoted};
-use crate::data::{Functions, Library, Policy, check_library};
+use crate::data::{Functions, Library, LibraryPolicy, check_library};
 use crate::random;
 
 /// The maximum number of key hashes kept for duplicate detection. They fit in an 18 MiB table.
@@ -39,7 +39,7 @@ pub struct Rdb {
     pub keys: u64,
     pub expiring: u64,
     pub expired: u64,
-    version: Option<(Family, u16)>,
+    version: Option<(RdbFlavor, u16)>,
     writer: Option<String>,
     /// Key counts by database and type.
     databases: BTreeMap<u32, BTreeMap<&'static str, u64>>,
@@ -69,9 +69,10 @@ struct Reading {
 }
 
 impl Rdb {
-    pub fn read(input: &Input) -> io::Result<Rdb> {
+    pub fn read(input: &CheckedFile) -> io::Result<Rdb> {
         let hasher = Hasher::new(random::seeds());
-        let mut reader = Reader::new(Builder { hasher: hasher.clone(), limits: Limits::default() });
+        let mut reader =
+            Reader::new(DecodeContext { hasher: hasher.clone(), limits: Limits::default() });
         let now_ms = clock::wall_clock_ms();
         let mut reading = Reading { hasher, seen: HashSet::new(), database: 0, now_ms };
         let (mut rdb, mut pushed) = (Rdb::default(), 0);
@@ -102,24 +103,26 @@ impl Rdb {
     /// Processes all items that the reader has buffered. Returns `true` at the end of the RDB.
     fn take_items(&mut self, reader: &mut Reader, reading: &mut Reading) -> Result<bool, Damage> {
         while let Some(item) = reader.next().map_err(damage_of)? {
-            let (is_key, is_end) = (matches!(item, Item::Entry(_)), matches!(item, Item::End));
+            let (is_key, is_end) =
+                (matches!(item, RdbItem::Entry(_)), matches!(item, RdbItem::End));
             match item {
-                Item::Header { family, version } => self.version = Some((family, version)),
-                Item::Aux { name, value } => self.note_aux(&name, &value),
-                Item::Select { database } => {
+                RdbItem::Header { family, version } => self.version = Some((family, version)),
+                RdbItem::Aux { name, value } => self.note_aux(&name, &value),
+                RdbItem::Select { database } => {
                     reading.database = database;
                     self.highest_database = self.highest_database.max(database);
                 }
-                Item::Function { source } => {
+                RdbItem::Function { source } => {
                     let library = check_library(&source, false);
                     self.libraries.push(library.map_err(|error| self.bad_functions(&error))?);
                 }
-                Item::Entry(entry) => self.note_key(&entry, reading)?,
-                Item::Empty { .. } => self.empty_keys += 1,
-                Item::Resize { .. } => {}
-                Item::End => {
-                    let all =
-                        self.functions.with(std::mem::take(&mut self.libraries), Policy::Flush);
+                RdbItem::Entry(entry) => self.note_key(&entry, reading)?,
+                RdbItem::Empty { .. } => self.empty_keys += 1,
+                RdbItem::Resize { .. } => {}
+                RdbItem::End => {
+                    let all = self
+                        .functions
+                        .with(std::mem::take(&mut self.libraries), LibraryPolicy::Flush);
                     self.functions = all.map_err(|error| self.bad_functions(&error))?;
                 }
             }
@@ -185,7 +188,7 @@ impl Rdb {
     }
 
     /// Builds the report for a standalone RDB file, as opposed to an AOF preamble.
-    pub fn report(&self, input: &Input) -> Report {
+    pub fn report(&self, input: &CheckedFile) -> Report {
         let kind = format!("a snapshot (RDB), {}", counted(input.bytes, "byte"));
         let mut report = Report::new(&input.path, kind);
         self.describe(&mut report);
@@ -249,11 +252,11 @@ impl Key {
 
 fn damage_of(error: RdbError) -> Damage {
     let advice = match error.reason {
-        Reason::Version(_)
-        | Reason::Unsupported(_)
-        | Reason::Decode(DecodeError::NotSupported { .. } | DecodeError::ModuleValue { .. }) => {
-            CONVERT
-        }
+        RdbErrorKind::Version(_)
+        | RdbErrorKind::Unsupported(_)
+        | RdbErrorKind::Decode(
+            DecodeError::NotSupported { .. } | DecodeError::ModuleValue { .. },
+        ) => CONVERT,
         _ => REPLACE,
     };
     Damage::new(error.to_string(), advice)

@@ -9,30 +9,30 @@
 use std::io;
 use std::path::Path;
 
-use super::append_only::{AppendOnly, Judged};
-use super::arguments::Action;
-use super::input::{Input, failure};
-use super::kind::{self, Kind};
-use super::manifest::{self, Files};
+use super::append_only::{AofReport, DamageCriteria};
+use super::arguments::CheckAction;
+use super::input::{CheckedFile, failure};
+use super::kind::{self, FileKind};
+use super::manifest::{self, AofFiles};
 use super::rdb::Rdb;
 use super::repair;
 use super::report::say;
 
 pub fn check_rdb(path: &Path) -> bool {
-    match Input::open(path).and_then(|input| Rdb::read(&input)) {
+    match CheckedFile::open(path).and_then(|input| Rdb::read(&input)) {
         Ok(rdb) => show_rdb(&rdb, &path.to_string_lossy()),
         Err(error) => cannot_open(path, &error),
     }
 }
 
-pub fn check_aof(path: &Path, action: Action) -> bool {
-    let read = manifest::in_place_of_folder(path).and_then(|path| {
-        let input = Input::open(&path)?;
-        if kind::of(&input).is_ok_and(|kind| kind == Kind::Manifest) {
-            return Ok(check_manifest(&Files::of_manifest(&path, action.until_s())?, action));
+pub fn check_aof(path: &Path, action: CheckAction) -> bool {
+    let read = manifest::resolve_manifest(path).and_then(|path| {
+        let input = CheckedFile::open(&path)?;
+        if kind::of(&input).is_ok_and(|kind| kind == FileKind::Manifest) {
+            return Ok(check_manifest(&AofFiles::of_manifest(&path, action.until_s())?, action));
         }
         say("Start checking Old-Style AOF");
-        let one = Files::of_one(AppendOnly::read(&input, action.until_s())?);
+        let one = AofFiles::of_one(AofReport::read(&input, action.until_s())?);
         Ok(check_file(&one.files[0], "AOF", action))
     });
     read.unwrap_or_else(|error| cannot_open(path, &error))
@@ -66,7 +66,7 @@ fn show_rdb(rdb: &Rdb, name: &str) -> bool {
     rdb.damage.is_none()
 }
 
-fn check_manifest(all: &Files, action: Action) -> bool {
+fn check_manifest(all: &AofFiles, action: CheckAction) -> bool {
     say("Start checking Multi Part AOF");
     if let Some(damage) = &all.damage {
         say("*** FATAL AOF MANIFEST FILE ERROR ***");
@@ -89,7 +89,7 @@ fn check_manifest(all: &Files, action: Action) -> bool {
     true
 }
 
-fn check_file(file: &AppendOnly, label: &str, action: Action) -> bool {
+fn check_file(file: &AofReport, label: &str, action: CheckAction) -> bool {
     let (name, size) = (&file.name, file.bytes);
     if size == 0 {
         say(format!("{label} {name} is empty"));
@@ -106,20 +106,20 @@ fn check_file(file: &AppendOnly, label: &str, action: Action) -> bool {
         say(format!("Warning: {}. Run 'ringfort check' for advice.", refused.what));
     }
     if action.until_s().is_some() {
-        match repair::go_back(file, Judged::ByForm) {
+        match repair::truncate_to_timestamp(file, DamageCriteria::SyntaxOnly) {
             Some(false) => {}
             outcome => return outcome.is_some(),
         }
     } else {
-        let harm = file.harm(Judged::ByForm);
+        let harm = file.harm(DamageCriteria::SyntaxOnly);
         harm.iter().for_each(|harm| say(format!("AOF {name} format error: {}", harm.what)));
         let whole = harm.as_ref().map_or(size, |harm| harm.whole_bytes);
         let (line, lost) = (1 + file.commands.lines + file.annotations, size - whole);
         say(format!(
             "AOF analyzed: filename={name}, size={size}, ok_up_to={whole}, ok_up_to_line={line}, diff={lost}"
         ));
-        if harm.is_some() && action == Action::Fix {
-            return repair::fix(file, Judged::ByForm);
+        if harm.is_some() && action == CheckAction::Fix {
+            return repair::fix(file, DamageCriteria::SyntaxOnly);
         } else if harm.is_some() {
             say(format!("AOF {name} is not valid. Use the --fix option to try fixing it."));
             return false;

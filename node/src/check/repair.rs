@@ -7,14 +7,14 @@
 
 use std::io::{self, BufRead, Read};
 
-use super::append_only::{AppendOnly, Cause, Judged};
+use super::append_only::{AofReport, DamageCause, DamageCriteria};
 use super::input::failure;
 use super::report::{moment, print, say};
 use crate::aof::tail;
 
 /// Truncates the file at its first error, after confirmation. Returns whether the file is now
 /// valid.
-pub fn fix(file: &AppendOnly, judged: Judged) -> bool {
+pub fn fix(file: &AofReport, judged: DamageCriteria) -> bool {
     let name = &file.name;
     if file.has_damaged_preamble() {
         say(format!("Failed to truncate AOF {name} because the damage is in its RDB preamble"));
@@ -26,15 +26,15 @@ pub fn fix(file: &AppendOnly, judged: Judged) -> bool {
         return false;
     }
     match harm.cause {
-        Cause::Unfinished => {}
-        Cause::Broken(damage) => {
+        DamageCause::Unfinished => {}
+        DamageCause::Broken(damage) => {
             say("A crash does not cause this damage: the bytes to be removed may hold data.");
             damage
                 .remedy()
                 .iter()
                 .for_each(|remedy| say(format!("To keep that data, answer no. {remedy}.")));
         }
-        Cause::Refused => say(
+        DamageCause::Refused => say(
             "A crash does not cause this damage: complete commands would be lost. Keep a copy first.",
         ),
     }
@@ -48,7 +48,7 @@ pub fn fix(file: &AppendOnly, judged: Judged) -> bool {
 
 /// Truncates the file to its `until_s` timestamp. Returns whether any bytes were removed, or `None`
 /// on failure.
-pub fn go_back(file: &AppendOnly, judged: Judged) -> Option<bool> {
+pub fn truncate_to_timestamp(file: &AofReport, judged: DamageCriteria) -> Option<bool> {
     let (name, until_s) = (&file.name, file.until_s?);
     // Ignore damage in the part that will be removed.
     let kept = file.later_at.unwrap_or(file.bytes);
@@ -90,7 +90,7 @@ pub fn go_back(file: &AppendOnly, judged: Judged) -> Option<bool> {
     None
 }
 
-fn announce(file: &AppendOnly, kept: u64) {
+fn announce(file: &AofReport, kept: u64) {
     let (name, bytes, lost) = (&file.name, file.bytes, file.bytes - kept);
     say(format!(
         "This will shrink the AOF {name} from {bytes} bytes, with {lost} bytes, to {kept} bytes"
@@ -105,7 +105,7 @@ fn is_confirmed() -> bool {
     read.is_ok() && matches!(answer[..], [b'y' | b'Y', ..])
 }
 
-fn cut(file: &AppendOnly, kept: u64, whereto: &str) -> bool {
+fn cut(file: &AofReport, kept: u64, whereto: &str) -> bool {
     let done = tail::cut(&file.path, kept..file.bytes);
     match &done {
         Ok(saved) => {

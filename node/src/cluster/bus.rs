@@ -14,7 +14,7 @@ use ringfort_cluster::view::Link;
 use ringfort_cluster::wire::{Frames, Received, encode};
 use ringfort_core::clients::session::Session;
 use ringfort_net::{Stream, listen};
-use ringfort_server::{Connection, Purpose, Role, tls};
+use ringfort_server::{Connection, ConnectionKind, Role, tls};
 use ringfort_tls::looks_like_tls;
 
 use super::{Control, Data};
@@ -58,7 +58,7 @@ pub fn send_published<D: Data>(connection: &mut Connection<Control<D>>) {
         return;
     }
     let output = &mut connection.output;
-    let Purpose::Link(link) = &mut connection.purpose else { return };
+    let ConnectionKind::Link(link) = &mut connection.purpose else { return };
     while output.len() < BYTES_MAX
         && let Some(message) = link.published.pop_front()
     {
@@ -101,7 +101,7 @@ impl<D: Data> Control<D> {
         };
         let session = Session::own();
         let (index, connection) =
-            self.server.attach_own(socket, session, Purpose::Link(Box::new(link)));
+            self.server.attach_own(socket, session, ConnectionKind::Link(Box::new(link)));
         self.server.insert_connection(index, connection);
         self.links.insert(id, Some(index));
     }
@@ -138,7 +138,7 @@ impl<D: Data> Control<D> {
         connection: &mut Connection<Control<D>>,
         data: &[u8],
     ) {
-        let Purpose::Link(link) = &mut connection.purpose else { return };
+        let ConnectionKind::Link(link) = &mut connection.purpose else { return };
         self.traffic.bytes_received += data.len() as u64;
         let is_first = connection.input_bytes == data.len() as u64;
         link.frames.push(data);
@@ -185,7 +185,7 @@ impl<D: Data> Control<D> {
     pub(super) fn send_on(&mut self, id: LinkId, mut message: Message) {
         let Some(Some(index)) = self.links.get(&id).copied() else { return };
         let Some(connection) = self.server.connection(index) else { return };
-        let Purpose::Link(link) = &mut connection.purpose else { return };
+        let ConnectionKind::Link(link) = &mut connection.purpose else { return };
         let node = link.node.and_then(|node| self.machine.state().node(&node));
         if connection.output.len() > STRANGER_BYTES_MAX
             && node.is_none_or(|node| node.is_in_handshake())

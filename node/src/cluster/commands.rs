@@ -13,7 +13,7 @@ use super::{Control, Data};
 
 /// The key counts that some CLUSTER subcommands need.
 #[derive(Clone, Copy, Debug)]
-pub struct Keys {
+pub struct KeyCounts {
     pub in_all: usize,
     /// The number of keys in the slot that the command names.
     pub in_slot: usize,
@@ -22,7 +22,7 @@ pub struct Keys {
 /// The longest time, in milliseconds, that a read-only subcommand waits for all workers to use the
 /// slot map that its reply describes. The limit is needed because a long command may keep a worker
 /// busy.
-const LOOK_MS: u64 = 1_000;
+const READ_WAIT_MS_MAX: u64 = 1_000;
 
 /// Runs a CLUSTER subcommand, and returns its reply once any change is in effect on every worker
 /// and written to nodes.conf. The file is fsynced about a second later, unless the state machine
@@ -32,15 +32,17 @@ pub async fn answer<D: Data>(
     args: OwnedArgs,
     protocol: Protocol,
     client: Client,
-    keys: Keys,
+    keys: KeyCounts,
 ) -> Result<Vec<u8>, Error> {
-    let (bytes, only_looks) = control.borrow_mut().answer(&args, protocol, client, keys)?;
-    let limit_us = only_looks.then(|| ringfort_net::clock::monotonic_us() + LOOK_MS * 1000);
+    let (bytes, is_read_only_subcommand) =
+        control.borrow_mut().answer(&args, protocol, client, keys)?;
+    let limit_us = is_read_only_subcommand
+        .then(|| ringfort_net::clock::monotonic_us() + READ_WAIT_MS_MAX * 1000);
     loop {
         let wait = {
             let control = &mut *control.borrow_mut();
             let (ordered, in_force) = control.maps;
-            let is_written = only_looks || control.writing.is_done();
+            let is_written = is_read_only_subcommand || control.writing.is_done();
             let is_late = limit_us.is_some_and(|at| ringfort_net::clock::monotonic_us() >= at);
             if in_force >= ordered && is_written || is_late {
                 return Ok(bytes);
@@ -61,15 +63,18 @@ impl<D: Data> Control<D> {
         args: &OwnedArgs,
         protocol: Protocol,
         client: Client,
-        keys: Keys,
+        keys: KeyCounts,
     ) -> Result<(Vec<u8>, bool), Error> {
         let now_ms = self.now_ms();
         let args = args.args();
         let mut bytes = Vec::new();
         let mut reply = Reply::new(&mut bytes, protocol);
-        let data = machine::Data { is_empty: keys.in_all == 0, has_keys_in: &|_| keys.in_slot > 0 };
+        let data = machine::KeyspaceInfo {
+            is_empty: keys.in_all == 0,
+            has_keys_in: &|_| keys.in_slot > 0,
+        };
         let answer = self.machine.command(now_ms, &args, &data);
-        let only_looks = answer.is_none() && !args.is(1, "saveconfig");
+        let is_read_only_subcommand = answer.is_none() && !args.is(1, "saveconfig");
         match answer {
             Some(Ok(Answer::Ok)) => reply.ok(),
             Some(Ok(Answer::Status(text))) => reply.simple(&text),
@@ -78,7 +83,7 @@ impl<D: Data> Control<D> {
             None => self.tell(&args, client, &mut reply)?,
         }
         self.carry_out();
-        Ok((bytes, only_looks))
+        Ok((bytes, is_read_only_subcommand))
     }
 
     /// Answers the read-only subcommands and CLUSTER SAVECONFIG.
@@ -116,10 +121,10 @@ impl<D: Data> Control<D> {
     }
 
     /// Applies a CLUSTER command from the primary's replication stream. See
-    /// [`machine::Machine::hear_streamed`].
-    pub fn hear_streamed(&mut self, args: &Args) -> Result<(), Error> {
+    /// [`machine::Machine::handle_replicated_command`].
+    pub fn handle_replicated_command(&mut self, args: &Args) -> Result<(), Error> {
         let now_ms = self.now_ms();
-        let heard = self.machine.hear_streamed(now_ms, args);
+        let heard = self.machine.handle_replicated_command(now_ms, args);
         self.carry_out();
         heard
     }

@@ -6,10 +6,10 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use ringfort_cluster::id::NodeId;
-use ringfort_cluster::machine::{Facts, Machine};
+use ringfort_cluster::machine::{DataFacts, Machine};
 use ringfort_cluster::message::NodeFlags;
 use ringfort_cluster::nodes_conf;
-use ringfort_cluster::state::{Node, State};
+use ringfort_cluster::state::{ClusterState, Node};
 use ringfort_cluster::view::{Client, Endpoint, View};
 use ringfort_net::clock;
 use ringfort_server::listeners::{self, Listen};
@@ -53,7 +53,7 @@ impl Member {
         let mut state = saved.unwrap_or_else(|| {
             let id = NodeId::from_random(random);
             crate::notice!("No cluster configuration found, I'm {id}");
-            State::new(Node::new(id, NodeFlags::PRIMARY))
+            ClusterState::new(Node::new(id, NodeFlags::PRIMARY))
         });
         state.unix_zero_ms = unix_zero_ms;
         let port = validate_ports(config, cores)?;
@@ -67,7 +67,7 @@ impl Member {
         let machine = Machine::new(
             state,
             machine_config(config, cores, port),
-            Facts::default(),
+            DataFacts::default(),
             seed,
             now_ms,
         );

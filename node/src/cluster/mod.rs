@@ -23,9 +23,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ringfort_cluster::id::NodeId;
-use ringfort_cluster::machine::{Action, Facts, LinkId, Machine};
+use ringfort_cluster::machine::{Action, DataFacts, LinkId, Machine};
 use ringfort_cluster::slots::SlotSet;
-use ringfort_cluster::view::{Bus, Client, Endpoint, View};
+use ringfort_cluster::view::{BusStats, Client, Endpoint, View};
 use ringfort_cluster::wire::Received;
 use ringfort_core::clients::session::Session;
 use ringfort_core::command_table::{Command, Spec};
@@ -33,12 +33,12 @@ use ringfort_core::resp::Batch;
 use ringfort_net::Stream;
 use ringfort_server::tasks::Tasks;
 use ringfort_server::{Connection, Flow, Role, Server, Settings};
-use ringfort_tls::Callers;
+use ringfort_tls::PeerKind;
 
 use crate::config::Config;
 use bus::BusLink;
 
-pub use commands::{Keys, answer};
+pub use commands::{KeyCounts, answer};
 use config::{endpoint, machine_config, source_ip};
 pub use config::{shard_ports, validate_ports};
 use connecting::Attempts;
@@ -66,7 +66,7 @@ pub enum Order {
     ResumeWrites,
     DropKeys(SlotSet),
     DropAllKeys,
-    /// Send the keys of these slots to a node. Report with [`Control::copy_goes_on`],
+    /// Send the keys of these slots to a node. Report with [`Control::report_copy_progress`],
     /// [`Control::slots_copied`] and [`Control::copy_failed`].
     CopySlots {
         name: NodeId,
@@ -80,7 +80,7 @@ pub enum Order {
 
 /// The control worker's interface to the data workers of this node.
 pub trait Data: Sized + 'static {
-    fn facts(&self) -> Facts;
+    fn facts(&self) -> DataFacts;
 
     fn order(control: &mut Control<Self>, order: Order);
 
@@ -90,7 +90,7 @@ pub trait Data: Sized + 'static {
 
 /// The state of nodes.conf writes, which run one at a time.
 #[derive(Default)]
-struct Writing {
+struct StateFileWrites {
     is_under_way: bool,
     /// Set if another write is needed after the current one. The value says whether it must be
     /// fsynced.
@@ -99,7 +99,7 @@ struct Writing {
     holds_actions: bool,
 }
 
-impl Writing {
+impl StateFileWrites {
     fn is_done(&self) -> bool {
         !self.is_under_way && self.next.is_none()
     }
@@ -112,7 +112,7 @@ pub struct Control<D: Data> {
     file: StateFile,
     /// The machine's actions that have not been carried out yet.
     actions: VecDeque<Action>,
-    writing: Writing,
+    writing: StateFileWrites,
     /// Whether a delayed fsync of nodes.conf is scheduled.
     will_sync: bool,
     /// The connection index of each link, or `None` while it is being opened.
@@ -130,7 +130,7 @@ pub struct Control<D: Data> {
     /// The port on which the bus listens. It does not change with the client ports.
     bus_port: u16,
     /// The byte counters of the bus.
-    traffic: Bus,
+    traffic: BusStats,
     /// The number of the latest slot map that was ordered, and of the latest in effect on all
     /// workers.
     maps: (u64, u64),
@@ -154,7 +154,7 @@ impl<D: Data> Control<D> {
             machine,
             file,
             actions: VecDeque::new(),
-            writing: Writing::default(),
+            writing: StateFileWrites::default(),
             will_sync: false,
             links: BTreeMap::new(),
             connecting: Default::default(),
@@ -163,7 +163,7 @@ impl<D: Data> Control<D> {
             endpoint,
             source_ip,
             bus_port,
-            traffic: Bus::default(),
+            traffic: BusStats::default(),
             maps: (0, 0),
             follows_ordered: 0,
             settled_waiters: Vec::new(),
@@ -184,8 +184,10 @@ impl<D: Data> Control<D> {
     pub fn configure(&mut self, config: &Config) {
         let was_told = std::mem::replace(&mut self.endpoint, endpoint(config));
         self.source_ip = source_ip(config);
-        self.server
-            .configure(Settings { spin_us: self.server.settings.spin_us, ..config.of_server() });
+        self.server.configure(Settings {
+            spin_us: self.server.settings.spin_us,
+            ..config.server_settings()
+        });
         let had_tls = self.machine.config().tls_bus;
         self.machine.set_config(machine_config(config, self.server.cores, self.bus_port));
         if had_tls != config.tls.tls_cluster {
@@ -256,8 +258,8 @@ impl<D: Data> Role for Control<D> {
         self.server.sleep(until_us.min(next_us), tasks, || false)
     }
 
-    fn tls_callers(&self, _listener: usize) -> Option<Callers> {
-        self.machine.config().tls_bus.then_some(Callers::Nodes)
+    fn tls_callers(&self, _listener: usize) -> Option<PeerKind> {
+        self.machine.config().tls_bus.then_some(PeerKind::Nodes)
     }
 
     fn accepted(&mut self, _listener: usize, socket: Stream) {

@@ -1,7 +1,7 @@
 //! Passes the data workers' slot migration reports and queries to the state machine.
 
 use ringfort_cluster::id::NodeId;
-use ringfort_cluster::machine::Stage;
+use ringfort_cluster::machine::MigrationStage;
 use ringfort_cluster::slots::SlotSet;
 use ringfort_core::error::Error;
 
@@ -9,10 +9,15 @@ use super::{Control, Data};
 
 impl<D: Data> Control<D> {
     /// Reports the progress of a migration. See
-    /// [`ringfort_cluster::machine::Machine::copy_goes_on`].
-    pub fn copy_goes_on(&mut self, name: NodeId, stage: Stage, waiting_bytes: u64) {
+    /// [`ringfort_cluster::machine::Machine::report_copy_progress`].
+    pub fn report_copy_progress(
+        &mut self,
+        name: NodeId,
+        stage: MigrationStage,
+        waiting_bytes: u64,
+    ) {
         let now_ms = self.now_ms();
-        self.machine.copy_goes_on(now_ms, name, stage, waiting_bytes);
+        self.machine.report_copy_progress(now_ms, name, stage, waiting_bytes);
     }
 
     /// Asks whether writes may be paused for a migration. See

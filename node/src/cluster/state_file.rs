@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, mpsc};
 
 use ringfort_net::Waker;
-use ringfort_net::blocking::{Pending, Worker};
+use ringfort_net::blocking::{BackgroundThread, Pending};
 use ringfort_server::lock;
 
 use crate::disk::{sync_directory_of, with_suffix};
@@ -21,7 +21,7 @@ pub struct StateFile {
     path: PathBuf,
     /// The current file, which stays locked for as long as this value exists.
     locked: Arc<Mutex<File>>,
-    writer: Worker,
+    writer: BackgroundThread,
     /// Sends replaced files to a thread that closes them. Freeing a file takes longer than
     /// replacing it, and nothing needs to wait for that.
     replaced: mpsc::Sender<File>,
@@ -49,7 +49,7 @@ impl StateFile {
             ));
         }
         let text = std::fs::read_to_string(&path).map_err(failed)?;
-        let writer = Worker::start("ringfort-state").map_err(failed)?;
+        let writer = BackgroundThread::start("ringfort-state").map_err(failed)?;
         let (replaced, to_close) = mpsc::channel::<File>();
         let close = std::thread::Builder::new().name("ringfort-closer".to_owned());
         close.spawn(move || to_close.into_iter().for_each(drop)).map_err(failed)?;

@@ -4,7 +4,7 @@
 //! option's values extend to the next `--`. One argument may hold both the option and its values
 //! (`"--maxmemory 700mb"`).
 
-use super::load::{ConfigError, Loaded, Loader, Source};
+use super::load::{ConfigError, ConfigSource, LoadedConfig, Loader};
 use super::quote;
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Read};
@@ -16,11 +16,11 @@ use std::path::{Path, PathBuf};
 pub enum Invocation {
     Version,
     Help,
-    Serve(Box<Loaded>),
+    Serve(Box<LoadedConfig>),
     /// Run as a sentinel.
-    Watch(Box<Loaded>),
+    Watch(Box<LoadedConfig>),
     /// Run as a proxy.
-    Forward(Box<Loaded>),
+    Forward(Box<LoadedConfig>),
 }
 
 /// The output of `--help`.
@@ -122,10 +122,10 @@ fn from_args_and_input(
             error,
             place: None,
         })?;
-        lines += loader.read_source(&text, Source::StandardInput, 1)?;
+        lines += loader.read_source(&text, ConfigSource::StandardInput, 1)?;
     }
     // In error messages, Redis numbers options as if they followed the file after one blank line.
-    loader.read_source(&options, Source::CommandLine, lines + 2)?;
+    loader.read_source(&options, ConfigSource::CommandLine, lines + 2)?;
     let mut loaded = loader.finish()?;
     loaded.all_defaults = all_defaults;
     let loaded = Box::new(loaded);
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[track_caller]
-    fn serve(args: &[&str], input: &str) -> Loaded {
+    fn serve(args: &[&str], input: &str) -> LoadedConfig {
         match run(args, input) {
             Ok(Invocation::Serve(loaded)) => *loaded,
             other => panic!("{args:?}: {other:?}"),
@@ -235,7 +235,7 @@ mod tests {
         let config = serve(&["--maxmemory 700mb", "--save", "900 1", "--shards", "2"], "").config;
         assert_eq!(config.memory.maxmemory.bytes(), 700 << 20);
         assert_eq!(config.persistence.save.0.len(), 1);
-        assert_eq!(config.sharding.shards, 2);
+        assert_eq!(config.threading.shards, 2);
     }
 
     #[test]

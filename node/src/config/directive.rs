@@ -2,7 +2,7 @@
 //! `Config`.
 //!
 //! The directives are declared in `table/`, one file per topic, with [`directives!`]. A row has the
-//! typed field, the directive's name and optional alias, its [`Kind`], its flags, and its default
+//! typed field, the directive's name and optional alias, its [`ValueSyntax`], its flags, and its default
 //! in configuration file syntax.
 
 use super::Config;
@@ -33,7 +33,7 @@ pub type Check = fn(&[u8]) -> Result<(), Reason>;
 
 /// The syntax and range of a directive's value.
 #[derive(Debug)]
-pub enum Kind {
+pub enum ValueSyntax {
     /// The value's Rust type defines the syntax: yes/no, an enumeration or a custom format.
     Own,
     Number {
@@ -63,29 +63,29 @@ pub const UINT_MAX: i128 = u32::MAX as i128;
 pub const LONG_MAX: i128 = i64::MAX as i128;
 pub const ULONG_MAX: i128 = u64::MAX as i128;
 
-pub const fn number(min: i128, max: i128) -> Kind {
-    Kind::Number { min, max, unit: Unit::Plain }
+pub const fn number(min: i128, max: i128) -> ValueSyntax {
+    ValueSyntax::Number { min, max, unit: Unit::Plain }
 }
 
-pub const fn memory(min: i128, max: i128) -> Kind {
-    Kind::Number { min, max, unit: Unit::Memory }
+pub const fn memory(min: i128, max: i128) -> ValueSyntax {
+    ValueSyntax::Number { min, max, unit: Unit::Memory }
 }
 
-pub const fn octal(max: i128) -> Kind {
-    Kind::Number { min: 0, max, unit: Unit::Octal }
+pub const fn octal(max: i128) -> ValueSyntax {
+    ValueSyntax::Number { min: 0, max, unit: Unit::Octal }
 }
 
 /// Text that may be empty.
-pub const TEXT: Kind = Kind::Text { unset_when_empty: false, check: None };
+pub const TEXT: ValueSyntax = ValueSyntax::Text { unset_when_empty: false, check: None };
 /// Text for which an empty value means "not set".
-pub const OPTIONAL_TEXT: Kind = Kind::Text { unset_when_empty: true, check: None };
+pub const OPTIONAL_TEXT: ValueSyntax = ValueSyntax::Text { unset_when_empty: true, check: None };
 
-pub const fn checked_text(check: Check) -> Kind {
-    Kind::Text { unset_when_empty: false, check: Some(check) }
+pub const fn checked_text(check: Check) -> ValueSyntax {
+    ValueSyntax::Text { unset_when_empty: false, check: Some(check) }
 }
 
-pub const fn checked_optional_text(check: Check) -> Kind {
-    Kind::Text { unset_when_empty: true, check: Some(check) }
+pub const fn checked_optional_text(check: Check) -> ValueSyntax {
+    ValueSyntax::Text { unset_when_empty: true, check: Some(check) }
 }
 
 /// A type that can be the value of a directive.
@@ -93,36 +93,41 @@ pub trait Setting: Sized + Clone + PartialEq + Default {
     /// Parses a value from `words`, which has exactly one word unless the directive is [`MULTI`].
     /// `current` is the previous value, for directives that build on it. `append` is true if the
     /// directive was already set earlier during this startup.
-    fn parse(current: &Self, kind: &Kind, words: &[Vec<u8>], append: bool) -> Result<Self, Reason>;
+    fn parse(
+        current: &Self,
+        kind: &ValueSyntax,
+        words: &[Vec<u8>],
+        append: bool,
+    ) -> Result<Self, Reason>;
 
     /// The value as CONFIG GET shows it.
-    fn show(&self, kind: &Kind) -> Vec<u8>;
+    fn show(&self, kind: &ValueSyntax) -> Vec<u8>;
 
     /// Returns the lines that CONFIG REWRITE writes. An empty list removes the directive from the
     /// file.
-    fn lines(&self, kind: &Kind, name: &str, default: &Self) -> Vec<Line> {
-        vec![Line::new(name, &self.show(kind), self != default)]
+    fn lines(&self, kind: &ValueSyntax, name: &str, default: &Self) -> Vec<RewriteLine> {
+        vec![RewriteLine::new(name, &self.show(kind), self != default)]
     }
 }
 
 /// One line for the configuration file.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Line {
+pub struct RewriteLine {
     pub text: Vec<u8>,
     /// Whether to append the line if the file does not contain the directive yet.
     pub force: bool,
 }
 
-impl Line {
-    pub fn new(name: &str, value: &[u8], force: bool) -> Line {
+impl RewriteLine {
+    pub fn new(name: &str, value: &[u8], force: bool) -> RewriteLine {
         let mut text = name.as_bytes().to_vec();
         text.push(b' ');
         text.extend(value);
-        Line { text, force }
+        RewriteLine { text, force }
     }
 }
 
-type Set = fn(&mut Config, &Kind, &[Vec<u8>], bool) -> Result<(), Reason>;
+type Set = fn(&mut Config, &ValueSyntax, &[Vec<u8>], bool) -> Result<(), Reason>;
 
 /// The definition of one configuration directive.
 pub struct Directive {
@@ -134,10 +139,10 @@ pub struct Directive {
     /// The directive's note in `docs/configuration.md`, which supplements Redis's documentation.
     #[cfg(test)]
     pub about: &'static str,
-    pub(super) kind: Kind,
+    pub(super) kind: ValueSyntax,
     pub(super) set: Set,
-    pub(super) show: fn(&Config, &Kind) -> Vec<u8>,
-    pub(super) lines: fn(&Config, &Config, &Kind, &str) -> Vec<Line>,
+    pub(super) show: fn(&Config, &ValueSyntax) -> Vec<u8>,
+    pub(super) lines: fn(&Config, &Config, &ValueSyntax, &str) -> Vec<RewriteLine>,
 }
 
 impl Directive {
@@ -168,7 +173,7 @@ impl Directive {
         (self.show)(config, &self.kind)
     }
 
-    pub(super) fn lines(&self, config: &Config, default: &Config) -> Vec<Line> {
+    pub(super) fn lines(&self, config: &Config, default: &Config) -> Vec<RewriteLine> {
         (self.lines)(config, default, &self.kind, self.name)
     }
 }

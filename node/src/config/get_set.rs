@@ -14,7 +14,7 @@ use super::{Config, Directive};
 
 /// The context of a CONFIG SET, which determines the directives it may change.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct SetRights {
+pub struct SetContext {
     /// The client connected through loopback or a Unix socket.
     pub local_client: bool,
     /// The dataset is still loading.
@@ -23,14 +23,14 @@ pub struct SetRights {
 
 /// A validated CONFIG SET that has not been applied yet.
 #[derive(Debug)]
-pub struct Change {
+pub struct ConfigChange {
     /// The new configuration.
     pub config: Config,
     /// The directives whose value differs from before.
     pub changed: Vec<&'static Directive>,
 }
 
-impl Change {
+impl ConfigChange {
     /// Whether the value of the directive `name` changes.
     pub fn touches(&self, name: &str) -> bool {
         self.changed.iter().any(|directive| directive.name == name)
@@ -116,8 +116,8 @@ impl Config {
     pub fn prepare<N: AsRef<[u8]>, V: AsRef<[u8]>>(
         &self,
         pairs: &[(N, V)],
-        rights: SetRights,
-    ) -> Result<Change, SetError> {
+        rights: SetContext,
+    ) -> Result<ConfigChange, SetError> {
         // Validate all names before any value, and report the first invalid name.
         let mut chosen: Vec<(&'static Directive, &'static str)> = Vec::with_capacity(pairs.len());
         for (name, _) in pairs {
@@ -165,7 +165,7 @@ impl Config {
                 changed.push(directive);
             }
         }
-        Ok(Change { config, changed })
+        Ok(ConfigChange { config, changed })
     }
 
     /// Sets all of `pairs` atomically. Returns the directives whose value changed.
@@ -173,7 +173,7 @@ impl Config {
     pub fn set<N: AsRef<[u8]>, V: AsRef<[u8]>>(
         &mut self,
         pairs: &[(N, V)],
-        rights: SetRights,
+        rights: SetContext,
     ) -> Result<Vec<&'static Directive>, SetError> {
         let change = self.prepare(pairs, rights)?;
         *self = change.config;
@@ -211,7 +211,7 @@ mod tests {
     fn check(pairs: &[(&str, &str)], expected: &str) {
         let mut config = Config::default();
         let before = config.clone();
-        match config.set(pairs, SetRights::default()) {
+        match config.set(pairs, SetContext::default()) {
             Ok(changed) => {
                 let names: Vec<_> = changed.iter().map(|directive| directive.name).collect();
                 assert_eq!(names.join(" "), expected);
@@ -307,7 +307,7 @@ mod tests {
 
     #[test]
     fn deny_loading_directives_are_rejected_while_loading() {
-        let rights = SetRights { loading: true, ..Default::default() };
+        let rights = SetContext { loading: true, ..Default::default() };
         let refused = Config::default().prepare(&[("appendonly", "no")], rights);
         assert_eq!(refused.unwrap_err(), SetError::Loading);
     }
@@ -316,9 +316,9 @@ mod tests {
     fn local_clients_may_be_trusted_with_protected_directives() {
         let mut config = Config::default();
         config.access.enable_protected_configs = crate::config::Allowed::Local;
-        let local = SetRights { local_client: true, ..Default::default() };
+        let local = SetContext { local_client: true, ..Default::default() };
         assert!(config.set(&[("dbfilename", "x.rdb")], local).is_ok());
-        assert!(config.set(&[("dbfilename", "y.rdb")], SetRights::default()).is_err());
+        assert!(config.set(&[("dbfilename", "y.rdb")], SetContext::default()).is_err());
     }
 
     #[test]
@@ -332,7 +332,7 @@ mod tests {
     #[test]
     fn hz_is_clamped() {
         let mut config = Config::default();
-        config.set(&[("hz", "10000")], SetRights::default()).unwrap();
+        config.set(&[("hz", "10000")], SetContext::default()).unwrap();
         assert_eq!(config.process.hz, 500);
     }
 }

@@ -36,7 +36,7 @@ const GUARDS: [(&str, usize); 2] = [("loadmodule", 2), ("sentinel", 1)];
 
 /// A fully loaded configuration.
 #[derive(Debug)]
-pub struct Loaded {
+pub struct LoadedConfig {
     pub config: Config,
     /// The directives that were set but have no effect, without duplicates.
     pub unused: Vec<&'static str>,
@@ -48,11 +48,11 @@ pub struct Loaded {
 
 #[derive(Debug)]
 pub struct OwnLine {
-    pub place: Place,
+    pub place: ConfigLine,
     pub words: Vec<String>,
 }
 
-impl Loaded {
+impl LoadedConfig {
     /// Returns the startup warning that lists the directives without effect, if any were set.
     pub fn unused_warning(&self) -> Option<String> {
         if self.unused.is_empty() {
@@ -67,26 +67,26 @@ impl Loaded {
 
 /// A configuration line and its location, for error messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Place {
-    pub source: Source,
+pub struct ConfigLine {
+    pub source: ConfigSource,
     /// The line number, starting at 1.
     pub line: usize,
     pub text: Vec<u8>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Source {
+pub enum ConfigSource {
     File(PathBuf),
     StandardInput,
     CommandLine,
 }
 
-impl fmt::Display for Source {
+impl fmt::Display for ConfigSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Source::File(path) => write!(f, "in the file {}", path.display()),
-            Source::StandardInput => f.write_str("on standard input"),
-            Source::CommandLine => f.write_str("on the command line"),
+            ConfigSource::File(path) => write!(f, "in the file {}", path.display()),
+            ConfigSource::StandardInput => f.write_str("on standard input"),
+            ConfigSource::CommandLine => f.write_str("on the command line"),
         }
     }
 }
@@ -96,9 +96,9 @@ impl fmt::Display for Source {
 #[derive(Debug)]
 pub enum ConfigError {
     /// A line is invalid or requests an unsupported feature.
-    Line { place: Place, reason: Cow<'static, str> },
+    Line { place: ConfigLine, reason: Cow<'static, str> },
     /// A file cannot be read; `place` is the `include` that named it.
-    Unreadable { path: PathBuf, error: io::Error, place: Option<Place> },
+    Unreadable { path: PathBuf, error: io::Error, place: Option<ConfigLine> },
     /// The `aclfile` is invalid; the string describes the errors.
     AclFile(String),
     /// The log file cannot be written.
@@ -146,7 +146,7 @@ impl std::error::Error for ConfigError {}
 pub struct Loader {
     config: Config,
     /// Every directive set so far, with the line that set it last.
-    given: Vec<(&'static Directive, Place)>,
+    given: Vec<(&'static Directive, ConfigLine)>,
     /// The keyword of role-specific lines (`sentinel` or `backend`), and the lines read so far.
     own: Option<(&'static str, Vec<OwnLine>)>,
     user_lines: Vec<UserLine>,
@@ -181,7 +181,7 @@ impl Loader {
             error,
             place: None,
         })?;
-        self.read_text(&text, &Source::File(path), 1, 0)?;
+        self.read_text(&text, &ConfigSource::File(path), 1, 0)?;
         Ok(line_count(&text))
     }
 
@@ -190,7 +190,7 @@ impl Loader {
     pub fn read_source(
         &mut self,
         text: &[u8],
-        source: Source,
+        source: ConfigSource,
         first_line: usize,
     ) -> Result<usize, ConfigError> {
         self.read_text(text, &source, first_line, 0)?;
@@ -199,13 +199,13 @@ impl Loader {
 
     /// Validates the directives against each other, opens or creates the log file, and returns the
     /// configuration.
-    pub fn finish(self) -> Result<Loaded, ConfigError> {
+    pub fn finish(self) -> Result<LoadedConfig, ConfigError> {
         self.finish_with(|log| OpenOptions::new().append(true).create(true).open(log).map(drop))
     }
 
     /// Like `finish`, but only checks that the log file is writable and does not create it. Used by
     /// `ringfort check`.
-    pub fn finish_without_traces(self) -> Result<Loaded, ConfigError> {
+    pub fn finish_dry_run(self) -> Result<LoadedConfig, ConfigError> {
         self.finish_with(|log| {
             if log.is_dir() {
                 return Err(Errno::ISDIR.into());
@@ -218,7 +218,10 @@ impl Loader {
         })
     }
 
-    fn finish_with(mut self, try_log: fn(&Path) -> io::Result<()>) -> Result<Loaded, ConfigError> {
+    fn finish_with(
+        mut self,
+        try_log: fn(&Path) -> io::Result<()>,
+    ) -> Result<LoadedConfig, ConfigError> {
         let defaults = Config::default();
         for (directive, place) in &self.given {
             let differs = directive.show(&self.config) != directive.show(&defaults);
@@ -238,13 +241,13 @@ impl Loader {
             .map(|(directive, _)| directive.name)
             .collect();
         let own_lines = self.own.map(|(_, lines)| lines).unwrap_or_default();
-        Ok(Loaded { config: self.config, unused, all_defaults: false, own_lines })
+        Ok(LoadedConfig { config: self.config, unused, all_defaults: false, own_lines })
     }
 
     fn read_text(
         &mut self,
         text: &[u8],
-        source: &Source,
+        source: &ConfigSource,
         first_line: usize,
         depth: usize,
     ) -> Result<(), ConfigError> {
@@ -253,8 +256,11 @@ impl Loader {
             if line.is_empty() || line[0] == b'#' {
                 continue;
             }
-            let place =
-                || Place { source: source.clone(), line: first_line + number, text: line.to_vec() };
+            let place = || ConfigLine {
+                source: source.clone(),
+                line: first_line + number,
+                text: line.to_vec(),
+            };
             self.read_line(line, &place, depth)?;
         }
         Ok(())
@@ -263,7 +269,7 @@ impl Loader {
     fn read_line(
         &mut self,
         line: &[u8],
-        place: &dyn Fn() -> Place,
+        place: &dyn Fn() -> ConfigLine,
         depth: usize,
     ) -> Result<(), ConfigError> {
         let wrong = |reason: Cow<'static, str>| Err(ConfigError::Line { place: place(), reason });
@@ -337,7 +343,7 @@ impl Loader {
     fn include(
         &mut self,
         pattern: &[u8],
-        place: &dyn Fn() -> Place,
+        place: &dyn Fn() -> ConfigLine,
         depth: usize,
     ) -> Result<(), ConfigError> {
         if depth == INCLUDE_DEPTH_MAX {
@@ -368,7 +374,7 @@ impl Loader {
                 error,
                 place: Some(place()),
             })?;
-            self.read_text(&text, &Source::File(path), 1, depth + 1)?;
+            self.read_text(&text, &ConfigSource::File(path), 1, depth + 1)?;
         }
         Ok(())
     }
@@ -382,7 +388,7 @@ pub fn is_first_word(word: &[u8]) -> bool {
     find(&word).is_some() || others.any(|name| name.as_bytes() == word)
 }
 
-fn guard_error(what: &str, place: Place) -> ConfigError {
+fn guard_error(what: &str, place: ConfigLine) -> ConfigError {
     let reason = match what {
         "sentinel" => "Cannot start with 'sentinel' lines unless --sentinel is given",
         _ => "Cannot start with 'loadmodule': Ringfort does not support modules",
@@ -426,13 +432,13 @@ mod tests {
     use proptest::prelude::*;
     use ringfort_core::acl::Users;
 
-    fn load(text: &str) -> Result<Loaded, ConfigError> {
+    fn load(text: &str) -> Result<LoadedConfig, ConfigError> {
         let mut loader = Loader::new();
-        loader.read_source(text.as_bytes(), Source::StandardInput, 1)?;
+        loader.read_source(text.as_bytes(), ConfigSource::StandardInput, 1)?;
         loader.finish()
     }
 
-    fn load_file(path: &Path) -> Result<Loaded, ConfigError> {
+    fn load_file(path: &Path) -> Result<LoadedConfig, ConfigError> {
         let mut loader = Loader::new();
         loader.read_main_file(path)?;
         loader.finish()
@@ -664,7 +670,7 @@ mod tests {
         let config = load(&text).unwrap().config;
         assert_eq!(config.memory.maxmemory_policy, EvictionPolicy::AllkeysLru);
         assert_eq!(config.process.loglevel, LogLevel::Verbose);
-        assert_eq!(config.sharding.shards, 2);
+        assert_eq!(config.threading.shards, 2);
     }
 
     /// Requires Debian's redis-server package, which `make test` installs.
@@ -695,7 +701,7 @@ mod tests {
         #[test]
         fn random_bytes_never_panic(text: Vec<u8>) {
             let mut loader = Loader::new();
-            let _ = loader.read_source(&text, Source::StandardInput, 1);
+            let _ = loader.read_source(&text, ConfigSource::StandardInput, 1);
         }
 
         #[test]
@@ -717,7 +723,7 @@ mod tests {
                 for value in [values.join(" "), words.join(" ")] {
                     let mut loader = Loader::new();
                     let line = format!("{} {value}", directive.name);
-                    if loader.read_source(line.as_bytes(), Source::StandardInput, 1).is_ok() {
+                    if loader.read_source(line.as_bytes(), ConfigSource::StandardInput, 1).is_ok() {
                         let _ = directive.show(&loader.config);
                     }
                 }
@@ -750,11 +756,11 @@ mod tests {
                 quote::quote_into(&mut line, word);
             }
             let mut loader = Loader::new();
-            if loader.read_source(&line, Source::StandardInput, 1).is_ok() {
+            if loader.read_source(&line, ConfigSource::StandardInput, 1).is_ok() {
                 let directive = find(name.as_bytes()).unwrap();
                 let mut again = Loader::new();
                 for line in directive.lines(&loader.config, &Config::default()) {
-                    again.read_source(&line.text, Source::StandardInput, 1).unwrap();
+                    again.read_source(&line.text, ConfigSource::StandardInput, 1).unwrap();
                 }
                 prop_assert_eq!(directive.show(&again.config), directive.show(&loader.config));
             }

@@ -31,8 +31,10 @@ use ringfort_core::command_table::Renames;
 
 pub use command_line::{HELP, Invocation, from_args};
 pub use directive::Directive;
-pub use get_set::{Change, SetError, SetRights};
-pub use load::{ConfigError, Loaded, Loader, OwnLine, Place, Source, is_first_word, read_file};
+pub use get_set::{ConfigChange, SetContext, SetError};
+pub use load::{
+    ConfigError, ConfigLine, ConfigSource, LoadedConfig, Loader, OwnLine, is_first_word, read_file,
+};
 pub use rewrite::{RewriteError, rewrite_sentinel};
 pub use setting::*;
 
@@ -47,7 +49,7 @@ pub struct Config {
     pub network: table::network::Network,
     pub access: table::access::Access,
     pub process: table::process::Process,
-    pub sharding: table::sharding::Sharding,
+    pub threading: table::threading::Threading,
     pub clients: table::clients::Clients,
     pub memory: table::memory::Memory,
     pub encoding: table::encoding::Encoding,
@@ -77,7 +79,7 @@ impl Config {
             network: Default::default(),
             access: Default::default(),
             process: Default::default(),
-            sharding: Default::default(),
+            threading: Default::default(),
             clients: Default::default(),
             memory: Default::default(),
             encoding: Default::default(),

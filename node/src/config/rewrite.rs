@@ -12,7 +12,7 @@ use std::path::Path;
 use ringfort_cluster::sentinel;
 use ringfort_server::os_error_text;
 
-use super::directive::Line;
+use super::directive::RewriteLine;
 use super::table::{directives, find};
 use super::{Config, LogLevel, quote};
 use crate::disk;
@@ -126,11 +126,11 @@ fn rewritten_sentinel(
         }
     }
     let is_default = loglevel == LogLevel::Notice.word();
-    draft.write("loglevel", vec![Line::new("loglevel", loglevel.as_bytes(), !is_default)]);
+    draft.write("loglevel", vec![RewriteLine::new("loglevel", loglevel.as_bytes(), !is_default)]);
     for name in names {
         let own = lines.iter().filter(|line| line[0] == **name);
         let text = |line: &Vec<String>| quote::join(line.iter().map(|word| word.as_bytes()));
-        let new = own.map(|line| Line::new("sentinel", &text(line), true)).collect();
+        let new = own.map(|line| RewriteLine::new("sentinel", &text(line), true)).collect();
         draft.write(&format!("sentinel {name}"), new);
     }
     draft.finish()
@@ -181,7 +181,7 @@ impl Draft {
 
     /// Replaces a directive's old lines with `lines`. Appends additional lines that are forced, and
     /// clears surplus old ones.
-    fn write(&mut self, directive: &str, lines: Vec<Line>) {
+    fn write(&mut self, directive: &str, lines: Vec<RewriteLine>) {
         for line in lines {
             let old = self.lines.iter_mut().find(|old| old.owner.as_deref() == Some(directive));
             match old {
@@ -238,10 +238,10 @@ fn replace_file_by(
     let written = write_synced(temporary, text, mode).and_then(|()| rename(temporary, path));
     if let Err(error) = written {
         let _ = fs::remove_file(temporary);
-        if has_to_stay(&error)
+        if forbids_replacement(&error)
             && let Ok(file) = fs::OpenOptions::new().write(true).open(path)
         {
-            return write_over(file, text);
+            return overwrite_in_place(file, text);
         }
         return Err(error);
     }
@@ -250,12 +250,12 @@ fn replace_file_by(
 
 /// Whether an error from creating or renaming a file means that its location forbids replacement,
 /// as opposed to a disk failure.
-fn has_to_stay(error: &io::Error) -> bool {
+fn forbids_replacement(error: &io::Error) -> bool {
     use io::ErrorKind::*;
     matches!(error.kind(), ResourceBusy | CrossesDevices | PermissionDenied | ReadOnlyFilesystem)
 }
 
-fn write_over(mut file: File, text: &[u8]) -> io::Result<()> {
+fn overwrite_in_place(mut file: File, text: &[u8]) -> io::Result<()> {
     // Pad with newlines, so that no old text remains if the process dies before the file is
     // truncated.
     let old_bytes = file.metadata()?.len() as usize;
@@ -280,7 +280,7 @@ fn write_synced(path: &Path, text: &[u8], mode: Option<fs::Permissions>) -> io::
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::SetRights;
+    use crate::config::SetContext;
     use crate::config::scratch::Scratch;
     use ringfort_core::acl::Users;
     use std::os::unix::fs::PermissionsExt;
@@ -289,7 +289,7 @@ mod tests {
     /// always written.
     fn rewritten(old: &str, pairs: &[(&str, &str)]) -> String {
         let mut config = Config::default();
-        config.set(pairs, SetRights::default()).unwrap();
+        config.set(pairs, SetContext::default()).unwrap();
         let text = String::from_utf8(config.rewritten(old.as_bytes())).unwrap();
         text.lines()
             .filter(|line| !line.starts_with("dir ") && !line.starts_with("save "))
@@ -345,7 +345,7 @@ mod tests {
         let line = "\nuser default on sanitize-payload #2c26b46b68ffc68ff99b453c1d30413413422d706483bfa0f98a5e886266e7ae ~* &* +@all\n";
         let text = String::from_utf8(config.rewritten(b"port 6379\n")).unwrap();
         assert!(text.contains(line), "{text}");
-        config.set(&[("requirepass", "")], SetRights::default()).unwrap();
+        config.set(&[("requirepass", "")], SetContext::default()).unwrap();
         let text = String::from_utf8(config.rewritten(text.as_bytes())).unwrap();
         assert!(!text.contains("user") && !text.contains("requirepass"), "{text}");
     }
@@ -362,11 +362,11 @@ mod tests {
     #[test]
     fn several_save_points_take_several_lines() {
         let mut config = Config::default();
-        config.set(&[("save", "1 2 3 4")], SetRights::default()).unwrap();
+        config.set(&[("save", "1 2 3 4")], SetContext::default()).unwrap();
         let text = String::from_utf8(config.rewritten(b"save 9 9\n# end\n")).unwrap();
         assert!(text.starts_with("save 1 2\n# end\n"), "{text}");
         assert!(text.contains("\nsave 3 4\n"), "{text}");
-        config.set(&[("save", "")], SetRights::default()).unwrap();
+        config.set(&[("save", "")], SetContext::default()).unwrap();
         let text = String::from_utf8(config.rewritten(text.as_bytes())).unwrap();
         assert!(text.starts_with("save \"\"\n# end\n"), "{text}");
         assert!(!text.contains("save 3 4"), "{text}");
@@ -380,7 +380,7 @@ mod tests {
         let link = scratch.path().join("link.conf");
         std::os::unix::fs::symlink(&file, &link).unwrap();
         let mut config = Config { file: Some(link.clone()), ..Config::default() };
-        config.set(&[("port", "8")], SetRights::default()).unwrap();
+        config.set(&[("port", "8")], SetContext::default()).unwrap();
         config.rewrite().unwrap();
         assert!(fs::read_to_string(&file).unwrap().starts_with("port 8\n"));
         assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o640);

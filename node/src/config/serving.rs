@@ -8,7 +8,7 @@ use super::{Config, HttpEnabled, OutputLimit, TlsUserField};
 
 impl Config {
     /// Returns the settings for the `ringfort_server` crate.
-    pub fn of_server(&self) -> Settings {
+    pub fn server_settings(&self) -> Settings {
         let (clients, monitoring) = (&self.clients, &self.monitoring);
         let limits = clients.client_output_buffer_limit;
         let mut output_replica = output_limit(limits.replica);
@@ -54,14 +54,14 @@ impl Config {
             latency_ms: monitoring.latency_monitor_threshold_ms as u64,
             latency_tracking: monitoring.latency_tracking,
             latency_percentiles,
-            http: self.of_http(),
-            spin_us: self.sharding.io_spin_us.into(),
+            http: self.http_settings(),
+            spin_us: self.threading.io_spin_us.into(),
             hz: self.process.hz as u64,
             ..Settings::default()
         }
     }
 
-    fn of_http(&self) -> http::Settings {
+    fn http_settings(&self) -> http::Settings {
         let announced =
             [&self.cluster.cluster_announce_hostname, &self.replication.replica_announce_ip];
         let announced =

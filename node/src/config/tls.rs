@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use ringfort_server::listeners::Listen;
-use ringfort_tls::{ClientAuth, Context, Identity, LoadError, Options};
+use ringfort_tls::{ClientAuth, Context, Identity, LoadError, TlsOptions};
 
 use super::{Config, Secret, Text, TlsAuthClients};
 
@@ -44,7 +44,7 @@ impl Config {
         Context::load(options).map(Some)
     }
 
-    fn tls_options(&self) -> Result<Options, LoadError> {
+    fn tls_options(&self) -> Result<TlsOptions, LoadError> {
         let tls = &self.tls;
         let identity = |certificate, key, pass_phrase: &Secret| {
             Some(Identity {
@@ -53,7 +53,7 @@ impl Config {
                 pass_phrase: pass_phrase.as_option().map(<[u8]>::to_vec),
             })
         };
-        Ok(Options {
+        Ok(TlsOptions {
             identity: identity(&tls.tls_cert_file, &tls.tls_key_file, &tls.tls_key_file_pass)
                 .ok_or_else(|| LoadError("TLS needs tls-cert-file and tls-key-file".to_owned()))?,
             // As in Redis, the client certificate is used only once its key is set too, so the two

@@ -7,23 +7,23 @@ use std::collections::HashMap;
 use std::io;
 use std::path::PathBuf;
 
-use ringfort_core::acl::{BadRule, Channels, DEFAULT_NAME, PasswordHash, User, Users};
+use ringfort_core::acl::{BadRule, DEFAULT_NAME, DefaultChannels, PasswordHash, User, Users};
 use ringfort_server::os_error_text;
 
-use super::directive::Line;
-use super::load::{ConfigError, Place, read_file};
+use super::directive::RewriteLine;
+use super::load::{ConfigError, ConfigLine, read_file};
 use super::{AclPubsubDefault, Config, quote, rewrite};
 
 /// A `user` line of the configuration. Its rules are parsed last, because `acl-pubsub-default` may
 /// appear after it.
 pub(super) struct UserLine {
-    pub place: Place,
+    pub place: ConfigLine,
     pub name: Vec<u8>,
     pub rules: Vec<Vec<u8>>,
 }
 
 impl UserLine {
-    fn user(&self, channels: Channels) -> Result<User, ConfigError> {
+    fn user(&self, channels: DefaultChannels) -> Result<User, ConfigError> {
         if !User::is_name(&self.name) {
             return Err(self.error("Spaces not allowed in ACL usernames".to_owned()));
         }
@@ -32,7 +32,7 @@ impl UserLine {
         };
         // Redis 6.0 has no channel rules and writes an unrestricted default user into every file it
         // rewrites. Give that user all channels.
-        let of_redis_6 = with(Channels::All)
+        let of_redis_6 = with(DefaultChannels::All)
             .ok()
             .filter(|user| self.name == DEFAULT_NAME && !user.is_restricted());
         of_redis_6.map_or_else(|| with(channels), Ok).map_err(|BadRule { rule, fault }| {
@@ -45,15 +45,18 @@ impl UserLine {
         let rules =
             self.rules.iter().map(|rule| if rule.starts_with(b">") { b">..." } else { &rule[..] });
         let text = quote::join([b"user", &self.name[..]].into_iter().chain(rules));
-        ConfigError::Line { place: Place { text, ..self.place.clone() }, reason: reason.into() }
+        ConfigError::Line {
+            place: ConfigLine { text, ..self.place.clone() },
+            reason: reason.into(),
+        }
     }
 }
 
 impl Config {
-    pub fn new_channels(&self) -> Channels {
+    pub fn new_channels(&self) -> DefaultChannels {
         match self.access.acl_pubsub_default {
-            AclPubsubDefault::AllChannels => Channels::All,
-            AclPubsubDefault::ResetChannels => Channels::None,
+            AclPubsubDefault::AllChannels => DefaultChannels::All,
+            AclPubsubDefault::ResetChannels => DefaultChannels::None,
         }
     }
 
@@ -78,7 +81,7 @@ impl Config {
     }
 
     /// Whether `requirepass` is set but a `user default` line overrides it.
-    pub fn is_requirepass_overruled(&self) -> bool {
+    pub fn is_requirepass_overridden(&self) -> bool {
         let user = self.users.default_user();
         let is_overruled =
             |password| user.is_open() || !user.logs_in_with(PasswordHash::of(password));
@@ -124,14 +127,14 @@ impl Config {
 
     /// Returns the `user` lines for CONFIG REWRITE. Omits a default user that `requirepass` fully
     /// describes, because an operator who edits `requirepass` could overlook the second line.
-    pub(super) fn user_lines(&self) -> Vec<Line> {
+    pub(super) fn user_lines(&self) -> Vec<RewriteLine> {
         let undeclared = self.undeclared_users();
         let declared = self
             .users
             .iter()
             .filter(|user| !self.has_acl_file() && **user != **undeclared.default_user());
         let text = |user: &User| quote::join(user.line().split(|byte| *byte == b' ').skip(1));
-        declared.map(|user| Line::new("user", &text(user), true)).collect()
+        declared.map(|user| RewriteLine::new("user", &text(user), true)).collect()
     }
 
     fn undeclared_users(&self) -> Users {

@@ -2,7 +2,7 @@
 //!
 //! A command locks the stripes of its keys, runs, and unlocks them ([`Core::claim`],
 //! [`Core::end_unit`]). If a lock is not available after a short spin, the connection waits and the
-//! worker serves the next one. A task holds a [`Claimed`] guard: its stripes stay locked across
+//! worker serves the next one. A task holds a [`StripeGuard`] guard: its stripes stay locked across
 //! awaits, and it can lend each stripe to its owner worker. Locking all stripes stops all key
 //! access on the node.
 
@@ -11,8 +11,8 @@ use std::rc::Rc;
 use ringfort_core::command_table::Command;
 use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
-use ringfort_core::keyspace::shard::Shard;
-use ringfort_core::propagation::commands::Effects;
+use ringfort_core::keyspace::view::Keyspace;
+use ringfort_core::propagation::commands::PropagatedCommands;
 use ringfort_core::slot::{BLOCKS, slot_of};
 use ringfort_core::store::number_set::NumberSet;
 use ringfort_server::pause::Pause;
@@ -40,12 +40,12 @@ struct WaitingTask {
 
 /// Tells a waiting task that a long-running script holds the locks it needs; see
 /// [`Core::refuse_waiting`].
-struct Refused(Error);
+struct LockRefused(Error);
 
 impl BlockWaits {
     /// Schedules another attempt to lock `blocks`. A task that holds them signals when it unlocks;
     /// other locks are polled in every iteration.
-    pub fn look_again(&mut self, shard: &Shard, blocks: &NumberSet) {
+    pub fn look_again(&mut self, shard: &Keyspace, blocks: &NumberSet) {
         self.is_short |= !shard.hold().want(blocks);
     }
 
@@ -61,7 +61,7 @@ pub fn all_blocks() -> NumberSet {
 impl Core {
     /// Returns the stripes that contain a command's keys.
     pub fn blocks_of(&self, command: &Command) -> NumberSet {
-        if command.has_keys_beside_args() {
+        if command.has_pattern_keys() {
             return all_blocks();
         }
         command.keys().map(|key| slot_of(key).block()).collect()
@@ -72,15 +72,15 @@ impl Core {
     #[inline]
     pub fn claim(&mut self, blocks: &NumberSet) -> bool {
         // Never wait for a lock while holding another one: that could deadlock.
-        self.let_go();
-        self.shard.hold().try_take_all(blocks)
+        self.unlock_all();
+        self.shard.hold().try_lock_all(blocks)
     }
 
     /// Tries to lock a single stripe until [`Core::end_unit`]. Returns false if it is unavailable.
     #[inline]
     pub fn claim_one(&mut self, block: usize) -> bool {
-        if self.commands_together > 0 && !self.shard.hold().take_if_free(block) {
-            self.let_go();
+        if self.commands_together > 0 && !self.shard.hold().try_lock_once(block) {
+            self.unlock_all();
         }
         self.shard.hold().try_take(block)
     }
@@ -99,7 +99,7 @@ impl Core {
     #[inline]
     pub fn end_unit(&mut self) {
         self.serve_waiters();
-        self.let_go();
+        self.unlock_all();
     }
 
     /// Like [`Core::end_unit`], for a pipelined command. A few consecutive writes are logged
@@ -112,18 +112,18 @@ impl Core {
             self.commands_together += 1;
             return;
         }
-        self.let_go();
+        self.unlock_all();
     }
 
     #[inline]
-    pub fn let_go(&mut self) {
+    pub fn unlock_all(&mut self) {
         /// Bounds the buffer of propagated commands, which keeps its capacity.
         const UNLOGGED_BYTES_MAX: usize = 64 << 10;
         self.commands_together = 0;
         // A single worker logs all writes of an iteration together.
         if self.server.cores > 1 {
             self.publish_effects();
-            self.shard.let_go();
+            self.shard.unlock_all();
         } else if self.shard.effects.bytes_len() > UNLOGGED_BYTES_MAX {
             self.publish_effects();
         }
@@ -172,7 +172,7 @@ impl Core {
         let is_refused = |task: &mut WaitingTask| task.is_refusable && task.blocks.meets(&blocks);
         let refused: Vec<_> = self.block_waits.tasks.extract_if(.., is_refused).collect();
         for task in refused {
-            self.server.calls.finish(task.call, Box::new(Refused(error.clone())));
+            self.server.calls.finish(task.call, Box::new(LockRefused(error.clone())));
         }
         self.retry_claims();
     }
@@ -180,14 +180,14 @@ impl Core {
 
 /// A guard for stripes locked by a task. It must be released explicitly.
 #[must_use]
-pub struct Claimed {
+pub struct StripeGuard {
     pub blocks: NumberSet,
     /// False if the locks belong to the enclosing transaction.
     is_own: bool,
 }
 
 /// Locks the stripes, waiting as long as necessary.
-pub async fn claim(core: &CoreHandle, blocks: NumberSet) -> Claimed {
+pub async fn claim(core: &CoreHandle, blocks: NumberSet) -> StripeGuard {
     match claim_or_refuse(core, blocks, false).await {
         Ok(claimed) => claimed,
         Err(_) => unreachable!("a lock request that is not refusable cannot fail"),
@@ -195,7 +195,7 @@ pub async fn claim(core: &CoreHandle, blocks: NumberSet) -> Claimed {
 }
 
 /// Locks all stripes, waiting as long as necessary.
-pub async fn claim_all(core: &CoreHandle) -> Claimed {
+pub async fn claim_all(core: &CoreHandle) -> StripeGuard {
     claim(core, all_blocks()).await
 }
 
@@ -205,7 +205,7 @@ pub async fn claim_free(
     core: &CoreHandle,
     blocks: NumberSet,
     caller: Caller,
-) -> Result<Claimed, Error> {
+) -> Result<StripeGuard, Error> {
     claim_or_refuse(core, blocks, !caller.is_primary).await
 }
 
@@ -213,7 +213,7 @@ async fn claim_or_refuse(
     core: &CoreHandle,
     blocks: NumberSet,
     is_refusable: bool,
-) -> Result<Claimed, Error> {
+) -> Result<StripeGuard, Error> {
     loop {
         let answer = {
             let mut core = core.borrow_mut();
@@ -222,7 +222,7 @@ async fn claim_or_refuse(
                 core.publish_effects();
                 core.shard.park(&blocks);
                 core.server.refresh_wall_clock();
-                return Ok(Claimed { blocks, is_own: true });
+                return Ok(StripeGuard { blocks, is_own: true });
             }
             // Waiters are refused only once, possibly before this task began to wait.
             if is_refusable && let Some(error) = core.busy_with(&blocks) {
@@ -234,7 +234,7 @@ async fn claim_or_refuse(
             core.block_waits.tasks.push(WaitingTask { call, blocks, is_refusable });
             answer
         };
-        if let Ok(refused) = answer.await.downcast::<Refused>() {
+        if let Ok(refused) = answer.await.downcast::<LockRefused>() {
             return Err(refused.0);
         }
     }
@@ -260,7 +260,7 @@ pub async fn write_with<T>(
 
 /// Runs `job` on worker `to`, on imported data that is not in any stripe yet. Waits while all
 /// stripes are locked or `is_held` reports a pause; see [`write_with`].
-pub async fn while_it_moves<T: Send + 'static>(
+pub async fn write_importing_slots<T: Send + 'static>(
     core: &CoreHandle,
     to: usize,
     is_held: fn(&Pause) -> bool,
@@ -277,15 +277,15 @@ pub async fn while_it_moves<T: Send + 'static>(
     }
 }
 
-impl Claimed {
+impl StripeGuard {
     /// Wraps stripes that the enclosing transaction has locked. Releasing this guard does nothing.
-    pub fn of_transaction(blocks: NumberSet) -> Claimed {
-        Claimed { blocks, is_own: false }
+    pub fn of_transaction(blocks: NumberSet) -> StripeGuard {
+        StripeGuard { blocks, is_own: false }
     }
 
     /// Wraps stripes whose locks have already been transferred to the task.
-    pub fn parked(blocks: NumberSet) -> Claimed {
-        Claimed { blocks, is_own: true }
+    pub fn parked(blocks: NumberSet) -> StripeGuard {
+        StripeGuard { blocks, is_own: true }
     }
 
     /// Runs `work` on the task's worker with access to the locked stripes.
@@ -323,7 +323,7 @@ impl Claimed {
 
     /// Logs `effects` as one transaction, then unlocks the stripes, so that later writes follow it
     /// in the log.
-    pub fn release_with(self, core: &CoreHandle, effects: &mut Effects) {
+    pub fn release_with(self, core: &CoreHandle, effects: &mut PropagatedCommands) {
         if self.is_own {
             core.borrow_mut().publish_transaction(effects);
             self.release(core);

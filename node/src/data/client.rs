@@ -5,13 +5,13 @@ use std::ops::{Deref, DerefMut};
 use std::rc::Rc;
 
 use ringfort_core::error::Error;
-use ringfort_core::propagation::commands::Effects;
+use ringfort_core::propagation::commands::PropagatedCommands;
 use ringfort_core::resp::args::Args;
 use ringfort_core::store::number_set::NumberSet;
 use ringfort_server::Flow;
 use ringfort_server::tasks::sleep_ms;
 
-use super::claims::{Claimed, claim_free};
+use super::claims::{StripeGuard, claim_free};
 use super::core::{Connection, Core};
 use super::execute::Context;
 
@@ -21,7 +21,7 @@ pub struct Client {
     client: ringfort_server::Client<Core>,
     /// The commands to propagate, in order. They are logged atomically before the stripes are
     /// unlocked.
-    pub effects: Rc<RefCell<Effects>>,
+    pub effects: Rc<RefCell<PropagatedCommands>>,
 }
 
 impl Deref for Client {
@@ -51,16 +51,16 @@ impl Client {
 
     /// Locks `blocks`, unless the enclosing transaction already holds them. Fails with BUSY if a
     /// long-running script holds any of them.
-    pub async fn enter(&self, blocks: NumberSet) -> Result<Claimed, Error> {
+    pub async fn enter(&self, blocks: NumberSet) -> Result<StripeGuard, Error> {
         match self.inside {
-            true => Ok(Claimed::of_transaction(blocks)),
+            true => Ok(StripeGuard::of_transaction(blocks)),
             false => claim_free(&self.core, blocks, self.caller).await,
         }
     }
 
     /// Like [`Client::enter`], for a write that was admitted earlier. If writes have been paused
     /// since, it waits for the pause to end.
-    pub async fn enter_late(&self, blocks: NumberSet) -> Result<Claimed, Error> {
+    pub async fn enter_late(&self, blocks: NumberSet) -> Result<StripeGuard, Error> {
         self.enter_late_if(blocks, |_| true).await
     }
 
@@ -70,14 +70,14 @@ impl Client {
         &self,
         blocks: NumberSet,
         may_write: impl Fn(&Core) -> bool,
-    ) -> Result<Claimed, Error> {
+    ) -> Result<StripeGuard, Error> {
         loop {
             let claimed = self.enter(blocks).await?;
             if !self.is_held() || !may_write(&self.core.borrow()) {
                 return Ok(claimed);
             }
             self.leave(claimed);
-            self.writes_go_on().await;
+            self.wait_for_write_pause().await;
         }
     }
 
@@ -88,7 +88,7 @@ impl Client {
         !is_free && self.core.borrow().server.pause.holds_writes()
     }
 
-    pub async fn writes_go_on(&self) {
+    pub async fn wait_for_write_pause(&self) {
         while self.is_held() {
             sleep_ms(&self.core, 1).await;
         }
@@ -110,7 +110,7 @@ impl Client {
     }
 
     /// Counterpart of [`Client::enter`]: logs the command's writes, then unlocks the stripes.
-    pub fn leave(&self, claimed: Claimed) {
+    pub fn leave(&self, claimed: StripeGuard) {
         claimed.release_with(&self.core, &mut self.effects.borrow_mut());
     }
 
@@ -122,7 +122,7 @@ impl Client {
     }
 
     /// Adds the propagated commands that this command produced on its locked stripes.
-    pub fn add_effects(&self, effects: Effects) {
+    pub fn add_effects(&self, effects: PropagatedCommands) {
         self.effects.borrow_mut().append_all(effects);
     }
 }

@@ -9,9 +9,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_cluster::machine::{Facts, missed_after_ms};
+use ringfort_cluster::machine::{DataFacts, missed_after_ms};
 use ringfort_cluster::slots::SlotSet;
-use ringfort_core::clients::pubsub::Kind;
+use ringfort_core::clients::pubsub::SubscriptionKind;
 use ringfort_core::command_table::{self, Command, Handler};
 use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
@@ -40,12 +40,12 @@ use crate::cluster::{self, Data, Order, SlotMap};
 pub type Control = cluster::Control<NodeData>;
 
 /// One worker's cluster state.
-pub struct ClusterCore {
+pub struct WorkerCluster {
     pub control: CoreId<Control>,
     pub map: Arc<SlotMap>,
-    /// Worker 0 only: the pending orders. `is_obeying` is set while one is being executed.
+    /// Worker 0 only: the pending orders. `is_executing_orders` is set while one is being executed.
     orders: VecDeque<Order>,
-    is_obeying: bool,
+    is_executing_orders: bool,
     /// Worker 0 only: the slots whose keys are being deleted, one set per task. A map that assigns
     /// such a slot to this node must wait.
     removals: Vec<Rc<SlotSet>>,
@@ -62,10 +62,10 @@ pub struct ClusterCore {
 pub struct NodeData(pub Arc<Shared>);
 
 impl Data for NodeData {
-    fn facts(&self) -> Facts {
+    fn facts(&self) -> DataFacts {
         let replication = &self.0.replication;
         let in_step_ms = replication.in_step_ms.load(Relaxed);
-        Facts {
+        DataFacts {
             offset: replication.log.end(),
             in_step_ms: (in_step_ms > 0).then_some(in_step_ms),
             is_whole: replication.is_whole.load(Relaxed),
@@ -77,7 +77,8 @@ impl Data for NodeData {
     }
 
     fn deliver(control: &mut Control, channel: Vec<u8>, message: Vec<u8>, is_sharded: bool) {
-        let kind = if is_sharded { Kind::ShardChannel } else { Kind::Channel };
+        let kind =
+            if is_sharded { SubscriptionKind::ShardChannel } else { SubscriptionKind::Channel };
         let home = home_of(&channel, control.server().cores);
         let publish = move |core: &mut Core| {
             core.publish(kind, &channel, &message);
@@ -86,13 +87,13 @@ impl Data for NodeData {
     }
 }
 
-impl ClusterCore {
-    pub fn new(control: CoreId<Control>, map: Arc<SlotMap>) -> ClusterCore {
-        ClusterCore {
+impl WorkerCluster {
+    pub fn new(control: CoreId<Control>, map: Arc<SlotMap>) -> WorkerCluster {
+        WorkerCluster {
             control,
             map,
             orders: VecDeque::new(),
-            is_obeying: false,
+            is_executing_orders: false,
             removals: Vec::new(),
             is_in_doubt: false,
             moves: SlotMoves::default(),
@@ -159,9 +160,9 @@ impl Core {
     }
 
     /// Forwards a message published on this node to the other nodes over the cluster bus.
-    pub fn publish_on_bus(&mut self, kind: Kind, channel: &[u8], message: &[u8]) {
+    pub fn publish_on_bus(&mut self, kind: SubscriptionKind, channel: &[u8], message: &[u8]) {
         let Some(cluster) = &self.cluster else { return };
-        let (control, is_sharded) = (cluster.control.core, kind == Kind::ShardChannel);
+        let (control, is_sharded) = (cluster.control.core, kind == SubscriptionKind::ShardChannel);
         let (channel, message) = (channel.to_vec(), message.to_vec());
         let publish = move |control: &mut Control| control.publish(&channel, &message, is_sharded);
         self.send(control, Message::post(publish));
@@ -195,16 +196,16 @@ impl Core {
     fn take_order(&mut self, order: Order) {
         let Some(cluster) = &mut self.cluster else { return };
         cluster.orders.push_back(order);
-        if !std::mem::replace(&mut cluster.is_obeying, true) {
+        if !std::mem::replace(&mut cluster.is_executing_orders, true) {
             let core = self.server.handle();
-            self.server.spawn(obey(core));
+            self.server.spawn(execute_orders(core));
         }
     }
 
     fn next_order(&mut self) -> Option<Order> {
         let cluster = self.cluster.as_mut()?;
         let next = cluster.orders.pop_front();
-        cluster.is_obeying = next.is_some();
+        cluster.is_executing_orders = next.is_some();
         next
     }
 
@@ -237,7 +238,7 @@ impl Core {
     /// Handles a freeze of this worker for `still_ms` (a stopped process or a paused virtual
     /// machine). A primary may have been replaced meanwhile, so after a long freeze writes are
     /// paused until the control thread sends a new map.
-    pub fn doubt_map(&mut self, still_ms: u64) {
+    pub fn distrust_map_after_freeze(&mut self, still_ms: u64) {
         let Some(cluster) = &mut self.cluster else { return };
         let timeout_ms = self.config.cluster.cluster_node_timeout_ms.max(1) as u64;
         if still_ms < missed_after_ms(timeout_ms) {
@@ -285,7 +286,7 @@ impl Core {
 }
 
 /// Executes the control thread's pending orders in sequence. Runs on worker 0.
-async fn obey(core: CoreHandle) {
+async fn execute_orders(core: CoreHandle) {
     loop {
         let next = core.borrow_mut().next_order();
         let Some(order) = next else { return };
@@ -322,7 +323,7 @@ async fn obey(core: CoreHandle) {
                     // Slot migrations from or to the former primary may have left keys in other
                     // nodes' slots.
                     core.borrow_mut().forget_moves_at_primary();
-                    tell_of_keys(&core).await;
+                    report_slots_with_keys(&core).await;
                 }
             }
             Order::PauseWrites { for_ms } => {
@@ -346,14 +347,13 @@ async fn obey(core: CoreHandle) {
             }
             Order::CopySlots { name, slots, host, port } => {
                 let export = Export::new(core.borrow().server.cores);
-                on_all_cores(&core, move |core| core.begin_leaving(name, Arc::clone(&export)))
-                    .await;
+                on_all_cores(&core, move |core| core.begin_export(name, Arc::clone(&export))).await;
                 let giving = give(Rc::clone(&core), name, slots, host, port);
                 core.borrow_mut().server.spawn(giving);
             }
             Order::EndCopy(name) => {
-                on_all_cores(&core, move |core| core.end_leaving(name)).await;
-                core.borrow_mut().tell_replicas_they_stay(name);
+                on_all_cores(&core, move |core| core.end_export(name)).await;
+                core.borrow_mut().announce_export_cancelled(name);
             }
             Order::DropReceived(name) => {
                 let slots = core.borrow_mut().slots_arriving(name);
@@ -365,7 +365,7 @@ async fn obey(core: CoreHandle) {
 
 /// Tells the control thread which slots have keys, so that it can decide what to do with keys in
 /// slots that this node does not own.
-pub async fn tell_of_keys(core: &CoreHandle) {
+pub async fn report_slots_with_keys(core: &CoreHandle) {
     if core.borrow().cluster.is_none() {
         return;
     }
@@ -395,7 +395,7 @@ fn remove_lost(core: &CoreHandle, slots: SlotSet) {
             sleep_ms(&core, 10).await;
         }
         drop_keys_while(&core, &slots, |core| !core.shared.replication.is_replica()).await;
-        core.borrow_mut().tell_replicas_they_left(&slots);
+        core.borrow_mut().announce_slots_left(&slots);
         on_all_cores(&core, move |core| core.show_slots(&slots)).await;
     });
 }
@@ -408,7 +408,7 @@ pub async fn drop_keys(core: &CoreHandle, slots: &SlotSet) {
 /// Returns whether a pause stops the deletion of other nodes' keys. Only a failover pause does,
 /// because the DELs would go past the offset promised to the replica. Some other pauses end only
 /// with a map that itself waits for the deletion.
-pub fn gives_way(pause: &Pause) -> bool {
+pub fn stops_key_removal(pause: &Pause) -> bool {
     pause.is_by(PauseBy::Failover)
 }
 
@@ -416,7 +416,7 @@ async fn drop_keys_while(core: &CoreHandle, slots: &SlotSet, goes_on: fn(&Core) 
     for slot in slots.iter() {
         let block = NumberSet::of(slot.block());
         let drop_some = |core: &mut Core| goes_on(core) && core.drop_some_keys(slot);
-        while write_with(core, block, gives_way, drop_some).await {
+        while write_with(core, block, stops_key_removal, drop_some).await {
             next_round().await;
         }
     }

@@ -6,18 +6,18 @@
 
 use std::sync::Arc;
 
-use ringfort_core::keyspace::shard::Shard;
-use ringfort_core::store::{Hasher, Own};
+use ringfort_core::keyspace::view::Keyspace;
+use ringfort_core::store::{Hasher, OwnedStripes};
 use ringfort_server::facts::Version;
 use ringfort_server::{Server, tasks};
 
 use super::claims::BlockWaits;
-use super::cluster::ClusterCore;
+use super::cluster::WorkerCluster;
 use super::cron::CronState;
 use super::defrag::DefragSchedule;
 use super::memory_use::MemoryUse;
 use super::pubsub::PubSub;
-use super::replication::ReplicationCore;
+use super::replication::WorkerReplication;
 use super::scripts::Scripts;
 use super::settings::Settings;
 use super::shared::Shared;
@@ -46,7 +46,7 @@ pub struct Core {
     pub settings: Settings,
     pub stats: CoreStats,
 
-    pub shard: Shard,
+    pub shard: Keyspace,
     /// Set while the running code is part of an unfinished atomic unit; see [`Core::inside`].
     pub is_inside: bool,
     pub block_waits: BlockWaits,
@@ -59,10 +59,10 @@ pub struct Core {
     pub cron: CronState,
     pub memory_use: MemoryUse,
     pub defrag: DefragSchedule,
-    pub replication: ReplicationCore,
+    pub replication: WorkerReplication,
     pub scripts: Scripts,
     /// `None` if cluster mode is off.
-    pub cluster: Option<ClusterCore>,
+    pub cluster: Option<WorkerCluster>,
 }
 
 impl Core {
@@ -72,8 +72,10 @@ impl Core {
         let seed = shared.hash_seeds[0] ^ (id as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
         let settings = Settings::from_config(&config);
         let mut shard = match cores {
-            1 => Shard::new(hasher, settings.databases, seed),
-            _ => Shard::of_core(hasher, &shared.databases, Own::of_core(id, cores), seed),
+            1 => Keyspace::new(hasher, settings.databases, seed),
+            _ => {
+                Keyspace::of_core(hasher, &shared.databases, OwnedStripes::of_core(id, cores), seed)
+            }
         };
         shard.settings = settings.shard.clone();
         shard.settings.is_replica = shared.replication.is_replica();
@@ -93,7 +95,7 @@ impl Core {
             cron: CronState::default(),
             memory_use: MemoryUse::default(),
             defrag: DefragSchedule::default(),
-            replication: ReplicationCore::default(),
+            replication: WorkerReplication::default(),
             scripts: Scripts::default(),
             cluster: None,
         }
@@ -101,7 +103,7 @@ impl Core {
 
     /// Applies a changed configuration.
     pub fn configure(&mut self, config: Arc<Version<Config>>) {
-        self.server.configure(config.of_server());
+        self.server.configure(config.server_settings());
         self.settings = Settings::from_config(&config);
         let old = std::mem::replace(&mut self.shard.settings, self.settings.shard.clone());
         // These settings come from DEBUG, the role and CLIENT PAUSE, not from the configuration.
@@ -118,7 +120,7 @@ impl Core {
     pub fn reset_statistics(&mut self) {
         self.server.reset_statistics();
         self.stats = CoreStats::default();
-        self.shard.stats = ringfort_core::keyspace::shard::ShardStats {
+        self.shard.stats = ringfort_core::keyspace::view::ShardStats {
             dirty: self.shard.stats.dirty,
             ..Default::default()
         };

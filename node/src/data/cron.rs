@@ -12,7 +12,7 @@ pub struct CronState {
     /// Active expiry used up its time slice while expired keys remained.
     pub expiry_unfinished: bool,
     /// Flushed tables that are being freed incrementally.
-    pub detached: Vec<ringfort_core::store::Detached>,
+    pub detached: Vec<ringfort_core::store::DetachedTables>,
     /// The node may be over `maxmemory`: a command has allocated, the limit has changed, or this
     /// worker's last eviction slice was not enough.
     pub eviction_is_due: bool,

@@ -4,7 +4,7 @@
 //! Each worker decides independently, based on the state of the shared heap, and scans its own
 //! stripes.
 
-use ringfort_core::maintenance::defrag::Pass;
+use ringfort_core::maintenance::defrag::DefragPass;
 use ringfort_heap::{Scope, Usage};
 use ringfort_net::clock::monotonic_us;
 use ringfort_server::tasks::sleep_ms;
@@ -123,7 +123,7 @@ impl Core {
 
     /// Runs `pass` for one time slice. Returns the milliseconds to sleep, or `None` if the pass has
     /// ended.
-    fn defragment_slice(&mut self, pass: &mut Pass) -> Option<u64> {
+    fn defragment_slice(&mut self, pass: &mut DefragPass) -> Option<u64> {
         // A step unlocks all stripes, so earlier writes must be in the log.
         self.end_unit();
         let slice_us = u64::from(self.config.valkey.active_defrag_cycle_us);
@@ -145,7 +145,7 @@ impl Core {
 }
 
 async fn run_pass(worker: CoreHandle) {
-    let mut pass = Pass::default();
+    let mut pass = DefragPass::default();
     loop {
         let Some(rest_ms) = worker.borrow_mut().defragment_slice(&mut pass) else { break };
         sleep_ms(&worker, rest_ms).await;

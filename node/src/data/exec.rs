@@ -24,7 +24,7 @@ use ringfort_server::access::{Context, Sender};
 use ringfort_server::{Flow, Role, monitor};
 
 use crate::data::admission::Permit;
-use crate::data::claims::{Claimed, all_blocks, claim_all};
+use crate::data::claims::{StripeGuard, all_blocks, claim_all};
 use crate::data::client::Client;
 use crate::data::core::{Connection, Core};
 use crate::data::{commands, execute, scripts};
@@ -89,7 +89,7 @@ pub fn exec(core: &mut Core, index: u32, connection: &mut Connection, command: &
     core.server.start_timing();
     let started = core.server.timed_until;
     connection.wrote = true;
-    connection.tells_of_writes |= writes(&transaction.queued);
+    connection.acknowledges_writes |= writes(&transaction.queued);
     core.run_whole(|core| run(core, index, connection, transaction.queued, permit, &watched));
     core.end_unit();
     core.server.timed_until = started;
@@ -174,7 +174,7 @@ impl ReplyLimit {
     fn enforce(&mut self, core: &mut Core, context: execute::Context, buffer: &mut Vec<u8>) {
         if !self.is_exceeded && buffer.len().saturating_sub(self.start) > self.bytes_max {
             self.is_exceeded = true;
-            core.close_overfed(context);
+            core.close_on_output_limit(context);
         }
         if self.is_exceeded {
             buffer.truncate(self.start);
@@ -193,7 +193,7 @@ fn start(
 ) -> Flow {
     let watched = watched_blocks(connection);
     connection.wrote = true;
-    connection.tells_of_writes |= writes(&transaction.queued);
+    connection.acknowledges_writes |= writes(&transaction.queued);
     connection.session.watched.clear();
     // Messages that the transaction publishes to its own client follow its reply.
     connection.hold_pushes();
@@ -254,7 +254,7 @@ impl MonitorFeed {
 async fn run_task(
     mut client: Client,
     queue: Vec<OwnedCommand>,
-    mut claimed: Claimed,
+    mut claimed: StripeGuard,
     watched: NumberSet,
     mut feed: MonitorFeed,
     out_of_memory: bool,
@@ -398,7 +398,7 @@ fn database_after(client: &Client, which: SessionCommand, args: &OwnedArgs) -> u
 /// transaction's permit, if still valid.
 fn run_on_keys(
     client: &Client,
-    claimed: &Claimed,
+    claimed: &StripeGuard,
     command: Command,
     handler: KeysHandler,
     permit: Option<Permit>,

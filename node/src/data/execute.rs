@@ -3,7 +3,7 @@
 use ringfort_core::command_table::Flags;
 use ringfort_core::commands::context::{Cx, Wait};
 use ringfort_core::keyspace::keys::{Caller, Keys};
-use ringfort_core::keyspace::shard::Shard;
+use ringfort_core::keyspace::view::Keyspace;
 use ringfort_core::resp::{Protocol, Reply};
 use ringfort_core::store::Key;
 use ringfort_heap::Scope;
@@ -33,7 +33,7 @@ impl Context {
 
     /// Returns the keys of `shard` as seen by a command in this context.
     #[inline]
-    pub fn keys<'a>(&self, shard: &'a mut Shard, first: Option<Key<'a>>) -> Keys<'a> {
+    pub fn keys<'a>(&self, shard: &'a mut Keyspace, first: Option<Key<'a>>) -> Keys<'a> {
         Keys { shard, database: self.database, now: self.now, caller: self.caller, first }
     }
 }
@@ -96,7 +96,7 @@ impl Core {
             self.remember_keys(admitted);
         }
         if is_cut {
-            self.close_overfed(*context);
+            self.close_on_output_limit(*context);
         }
         self.count_command(command, context.client, failed);
         if !self.shard.events.list.is_empty() {
@@ -107,10 +107,10 @@ impl Core {
 
     /// Disconnects the client whose reply was truncated at the output buffer limit.
     #[cold]
-    pub fn close_overfed(&mut self, context: Context) {
+    pub fn close_on_output_limit(&mut self, context: Context) {
         // Replies to the primary are discarded, and a script detects the truncation itself.
         if !context.caller.is_primary && !context.caller.is_script {
-            ringfort_server::close_overfed(self, context.client);
+            ringfort_server::close_on_output_limit(self, context.client);
         }
     }
 }

@@ -20,24 +20,24 @@ use crate::startup::temporary_files;
 
 /// A message from the worker to the writer. If the channel closes before `End`, the file is
 /// discarded.
-enum Piece {
+enum WriterMessage {
     Bytes(Bytes),
     End,
 }
 
 /// A message from the writer to the worker.
-enum News {
+enum WriterEvent {
     Written(Vec<Bytes>),
-    Done(Done),
+    Done(FileResult),
 }
 
 /// The result of writing a file: its size in bytes, or an error message.
-pub type Done = Result<u64, String>;
+pub type FileResult = Result<u64, String>;
 
 /// A handle for streaming bytes to a file. Dropping it without [`FileSink::finish`] removes the
 /// file.
 pub struct FileSink {
-    pieces: UnboundedSender<Piece>,
+    pieces: UnboundedSender<WriterMessage>,
     queued_bytes: Rc<Cell<usize>>,
 }
 
@@ -48,7 +48,7 @@ impl FileSink {
         core: &mut Core,
         path: PathBuf,
         progress: impl Fn(&mut Core, usize) + 'static,
-        done: impl FnOnce(&mut Core, Done) + 'static,
+        done: impl FnOnce(&mut Core, FileResult) + 'static,
     ) -> FileSink {
         let (pieces, taken) = unbounded();
         let (tell, mut told) = unbounded();
@@ -59,12 +59,12 @@ impl FileSink {
         core.server.spawn(async move {
             let outcome = loop {
                 match told.next().await {
-                    Some(News::Written(pieces)) => {
+                    Some(WriterEvent::Written(pieces)) => {
                         let bytes = pieces.iter().map(Bytes::len).sum();
                         queued.set(queued.get() - bytes);
                         progress(&mut handle.borrow_mut(), bytes);
                     }
-                    Some(News::Done(outcome)) => break outcome,
+                    Some(WriterEvent::Done(outcome)) => break outcome,
                     None => break Err("the file writer thread has stopped".to_owned()),
                 }
             };
@@ -77,7 +77,7 @@ impl FileSink {
         for piece in pieces {
             self.queued_bytes.set(self.queued_bytes.get() + piece.len());
             // Sending fails if writing has failed, which `done` reports.
-            let _ = self.pieces.unbounded_send(Piece::Bytes(piece));
+            let _ = self.pieces.unbounded_send(WriterMessage::Bytes(piece));
         }
     }
 
@@ -88,25 +88,29 @@ impl FileSink {
 
     /// Marks the end of the data. The file is then synced and renamed.
     pub fn finish(self) {
-        let _ = self.pieces.unbounded_send(Piece::End);
+        let _ = self.pieces.unbounded_send(WriterMessage::End);
     }
 }
 
-async fn write(taken: UnboundedReceiver<Piece>, tell: UnboundedSender<News>, path: PathBuf) {
+async fn write(
+    taken: UnboundedReceiver<WriterMessage>,
+    tell: UnboundedSender<WriterEvent>,
+    path: PathBuf,
+) {
     let temporary = temporary_files::name();
     let result = write_whole(taken, &tell, &temporary, &path).await;
     if result.is_err() {
         let _ = std::fs::remove_file(&temporary);
     }
     let result = result.map_err(|error| ringfort_server::os_error_text(&error));
-    let _ = tell.unbounded_send(News::Done(result));
+    let _ = tell.unbounded_send(WriterEvent::Done(result));
 }
 
 /// Writes all received buffers, then syncs and renames the file. Returns the number of bytes
 /// written.
 async fn write_whole(
-    taken: UnboundedReceiver<Piece>,
-    tell: &UnboundedSender<News>,
+    taken: UnboundedReceiver<WriterMessage>,
+    tell: &UnboundedSender<WriterEvent>,
     temporary: &Path,
     path: &Path,
 ) -> io::Result<u64> {
@@ -120,15 +124,15 @@ async fn write_whole(
         let mut is_last = false;
         for piece in pieces {
             match piece {
-                Piece::Bytes(piece) => {
+                WriterMessage::Bytes(piece) => {
                     writer.write_all(&piece).await?;
                     written_bytes += piece.len() as u64;
                     written.push(piece);
                 }
-                Piece::End => is_last = true,
+                WriterMessage::End => is_last = true,
             }
         }
-        let _ = tell.unbounded_send(News::Written(written));
+        let _ = tell.unbounded_send(WriterEvent::Written(written));
         if is_last {
             writer.close().await?;
             rename(temporary, path)?;

@@ -3,7 +3,7 @@
 //! 1. **Attempt.** The command runs like any other. If none of its keys has data, it changes
 //!    nothing and asks to wait ([`ringfort_core::commands::context::Cx::wait`]).
 //! 2. **Block.** The client becomes a task on its *home* worker and joins the queue of each key
-//!    ([`ringfort_core::clients::followers`]). The keys' stripes stay locked from the attempt until
+//!    ([`ringfort_core::clients::observers`]). The keys' stripes stay locked from the attempt until
 //!    then, so no write can intervene.
 //! 3. **Serve.** A command that changes a key with waiters records that key. After the command, and
 //!    before unlocking, its worker runs the commands of the waiters that can be served, in FIFO

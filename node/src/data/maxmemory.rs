@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::{Acquire, Release};
 
 use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
-use ringfort_core::keyspace::shard::Policy;
+use ringfort_core::keyspace::view::MaxmemoryPolicy;
 use ringfort_core::maintenance::eviction;
 use ringfort_net::clock::monotonic_us;
 
@@ -36,7 +36,7 @@ impl Core {
             return;
         }
         let tolerated_bytes = if is_due { 0 } else { TRANSIENT_BYTES * self.server.cores as u64 };
-        let may_evict = self.shard.settings.maxmemory_policy != Policy::NoEviction
+        let may_evict = self.shard.settings.maxmemory_policy != MaxmemoryPolicy::NoEviction
             && accounted.counted_bytes - self.settings.maxmemory > tolerated_bytes;
         // One worker at a time, or each would evict for the same excess. That worker continues
         // until the node is under its limit.
@@ -82,7 +82,7 @@ impl Core {
         if !self.is_over_memory() || self.leaves_memory_to_primary() {
             return Ok(());
         }
-        if self.shard.settings.maxmemory_policy == Policy::NoEviction {
+        if self.shard.settings.maxmemory_policy == MaxmemoryPolicy::NoEviction {
             return Err(Error::OUT_OF_MEMORY);
         }
         // One large write leaves its excess to the background. A series of them, such as scripts that

@@ -17,7 +17,7 @@ use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::store::{garbage, thread_dataset_bytes};
-use ringfort_core::tracking::InFlight;
+use ringfort_core::tracking::InFlightBytes;
 
 use super::core::Core;
 
@@ -69,7 +69,7 @@ pub struct MemoryUse {
 
 /// The node's memory, divided by whether it counts against `maxmemory`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Accounted {
+pub struct AccountedMemory {
     pub counted_bytes: u64,
     /// The overhead's growth since workers began to retain values.
     pub retained_bytes: u64,
@@ -78,7 +78,7 @@ pub struct Accounted {
 }
 
 impl MemoryUse {
-    fn account(&self, node: Sample, log_bytes: u64, backlog_bytes: u64) -> Accounted {
+    fn account(&self, node: Sample, log_bytes: u64, backlog_bytes: u64) -> AccountedMemory {
         let overhead_bytes = match self.normal_overhead_bytes.get() {
             Some(normal_bytes) if node.is_retaining => {
                 // The normal overhead only falls now, or retained values would count in place of
@@ -94,7 +94,7 @@ impl MemoryUse {
             }
         };
         let counted_bytes = (node.dataset_bytes + overhead_bytes).max(0) as u64;
-        Accounted {
+        AccountedMemory {
             counted_bytes: counted_bytes + log_bytes.min(backlog_bytes),
             retained_bytes: (node.overhead_bytes - overhead_bytes) as u64,
             lagging_log_bytes: log_bytes.saturating_sub(backlog_bytes),
@@ -112,7 +112,7 @@ impl Core {
             state.transfers_until_ms.set(now_ms + LINGER_MS);
         }
         let dataset_bytes = thread_dataset_bytes();
-        let uncounted_bytes = InFlight::thread_bytes() + state.scripts_bytes as isize;
+        let uncounted_bytes = InFlightBytes::thread_bytes() + state.scripts_bytes as isize;
         self.shared.shards[self.server.id].memory.store(Sample {
             dataset_bytes: dataset_bytes as i64,
             overhead_bytes: (ringfort_heap::thread_bytes() - dataset_bytes - uncounted_bytes)
@@ -126,7 +126,7 @@ impl Core {
     /// Sums up the node's memory for `maxmemory`. This worker's share is current; the others' are
     /// as of their last write or iteration.
     #[inline]
-    pub fn account_memory(&self) -> Accounted {
+    pub fn account_memory(&self) -> AccountedMemory {
         self.publish_memory_use();
         let mut node = Sample::default();
         self.shared.shards.iter().for_each(|worker| worker.memory.add_to(&mut node));

@@ -36,6 +36,6 @@ mod start;
 mod tracking;
 
 pub use commands::check_stored;
-pub use replication::judge_stored;
-pub use scripts::{Functions, Library, Policy, check_library};
+pub use replication::validate_stored;
+pub use scripts::{Functions, Library, LibraryPolicy, check_library};
 pub use start::{serve, validate_workers};

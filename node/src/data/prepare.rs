@@ -5,9 +5,9 @@ use ringfort_core::clients::session::Session;
 use ringfort_core::command_table::{self, Flags, Handler};
 use ringfort_core::resp::Batch;
 use ringfort_core::resp::args::Args;
-use ringfort_core::store::lookers::Look;
+use ringfort_core::store::epoch::EpochGuard;
 use ringfort_core::store::{Database, Key};
-use ringfort_core::tracking::Mode;
+use ringfort_core::tracking::TrackingMode;
 
 use super::core::Core;
 use super::route::Prepared;
@@ -87,7 +87,7 @@ impl Core {
         rest: &[u8],
         prepared: &mut Vec<Prepared>,
     ) {
-        let caches = session.tracking().is_some_and(|it| it.mode != Mode::Broadcast);
+        let caches = session.tracking().is_some_and(|it| it.mode != TrackingMode::Broadcast);
         let looks = |it: &&Prepared| {
             it.first_key > 0 && (caches || it.spec.is_some_and(|spec| spec.flags.has(Flags::WRITE)))
         };
@@ -114,7 +114,7 @@ const PREFETCH_WINDOW: usize = 2 * APART;
 fn prefetch<'k>(
     at: usize,
     bytes: usize,
-    look: &Look,
+    look: &EpochGuard,
     key: impl Fn(usize) -> Option<(&'k Database, Key<'k>)>,
 ) {
     if let Some((database, key)) = key(at) {

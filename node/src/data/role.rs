@@ -7,7 +7,7 @@ use ringfort_core::clients::session::Session;
 use ringfort_core::command_table::{Command, Spec};
 use ringfort_core::resp::Batch;
 use ringfort_core::resp::args::Args;
-use ringfort_core::store::{garbage, lookers};
+use ringfort_core::store::{epoch, garbage};
 use ringfort_core::tracking::Tracking;
 use ringfort_net::{Stream, Token};
 use ringfort_script::FunctionFlags;
@@ -108,7 +108,7 @@ impl Role for Core {
 
     #[inline]
     fn input_ran(&mut self) {
-        self.let_go();
+        self.unlock_all();
     }
 
     fn work(&mut self, drained: bool) {
@@ -124,12 +124,12 @@ impl Role for Core {
             self.retry_claims();
         }
         garbage::free_some(FREED_PER_ROUND);
-        if lookers::has_retired() {
-            lookers::free_unseen();
+        if epoch::has_retired() {
+            epoch::free_retired();
         }
     }
 
-    fn work_by_the_clock(&mut self) {
+    fn run_periodic_work(&mut self) {
         self.run_periodic_cron();
     }
 
@@ -145,9 +145,9 @@ impl Role for Core {
     }
 
     fn before_flush(&mut self) {
-        self.let_go();
+        self.unlock_all();
         self.publish_effects();
-        self.tell_of_appended();
+        self.notify_log_readers();
         self.list_readers();
         self.serve_append_only();
     }
@@ -198,8 +198,8 @@ impl Role for Core {
         self.server.sleep(until_us, tasks, is_woken)
     }
 
-    fn stood_still(&mut self, ms: u64) {
-        self.doubt_map(ms);
+    fn on_freeze(&mut self, ms: u64) {
+        self.distrust_map_after_freeze(ms);
     }
 
     fn paused(&mut self, is_active: bool) {
@@ -236,7 +236,7 @@ impl Role for Core {
         self.refuse_forbidden_waiters();
     }
 
-    fn link_heard(&mut self, connection: &mut Connection, bytes: usize) {
+    fn on_link_input(&mut self, connection: &mut Connection, bytes: usize) {
         self.note_link_input(connection, bytes);
     }
 
@@ -275,7 +275,7 @@ impl Role for Core {
         self.note_begun(connection, bytes);
     }
 
-    fn link_misread(&mut self, index: u32, connection: &mut Connection, reason: &str) {
+    fn on_link_error(&mut self, index: u32, connection: &mut Connection, reason: &str) {
         self.break_link(index, connection, reason);
     }
 
@@ -293,7 +293,7 @@ impl Role for Core {
     }
 
     fn pieces_sent(&mut self, token: Token, result: io::Result<()>) {
-        self.replica_took(token, result);
+        self.replica_send_completed(token, result);
     }
 
     fn replica_bytes(&self, connection: &Connection) -> usize {

@@ -52,7 +52,7 @@ impl Core {
         }
         // Log and unlock first, so that this command's messages are ordered after the preceding
         // commands.
-        self.let_go();
+        self.unlock_all();
         connection.invalidate_before_reply();
         match spec.handler {
             Handler::Keys(_) => unreachable!("key commands were routed above"),

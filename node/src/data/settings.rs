@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::collections;
-use ringfort_core::keyspace::notify::Classes;
-use ringfort_core::keyspace::shard::{Policy, ShardSettings};
+use ringfort_core::keyspace::notify::EventClasses;
+use ringfort_core::keyspace::view::{MaxmemoryPolicy, ShardSettings};
 use ringfort_replication::rdb::writer;
 use ringfort_server::Client;
 use ringfort_server::OUTPUT_UNLIMITED_BYTES;
@@ -63,13 +63,16 @@ impl Reconfigure for Core {
         self.shared.replication.loading.mode.load(Relaxed) != Loading::NO
     }
 
-    async fn validate(client: &Client<Core>, change: &config::Change) -> Result<(), SetError> {
+    async fn validate(
+        client: &Client<Core>,
+        change: &config::ConfigChange,
+    ) -> Result<(), SetError> {
         let persistence = &change.config.persistence;
         if !(change.touches("appendonly") && persistence.appendonly) {
             return Ok(());
         }
         let dir = if change.touches("dir") { persistence.dir.as_path() } else { Path::new(".") };
-        let (folder, dir) = (append_only::Folder::of(&client.core.borrow()), dir.to_owned());
+        let (folder, dir) = (append_only::AofDirectory::of(&client.core.borrow()), dir.to_owned());
         blocking_io(&client.core, move || folder.probe(&dir)).await.map_err(|error| {
             crate::warning!(
                 "Can't turn on the AOF in {}: {error}",
@@ -140,19 +143,19 @@ fn shard_settings(config: &Config) -> ShardSettings {
     let (memory, persistence) = (&config.memory, &config.persistence);
     ShardSettings {
         maxmemory_policy: match memory.maxmemory_policy {
-            EvictionPolicy::NoEviction => Policy::NoEviction,
-            EvictionPolicy::AllkeysLru => Policy::AllKeysLru,
-            EvictionPolicy::AllkeysLfu => Policy::AllKeysLfu,
-            EvictionPolicy::AllkeysRandom => Policy::AllKeysRandom,
-            EvictionPolicy::VolatileLru => Policy::VolatileLru,
-            EvictionPolicy::VolatileLfu => Policy::VolatileLfu,
-            EvictionPolicy::VolatileRandom => Policy::VolatileRandom,
-            EvictionPolicy::VolatileTtl => Policy::VolatileTtl,
+            EvictionPolicy::NoEviction => MaxmemoryPolicy::NoEviction,
+            EvictionPolicy::AllkeysLru => MaxmemoryPolicy::AllKeysLru,
+            EvictionPolicy::AllkeysLfu => MaxmemoryPolicy::AllKeysLfu,
+            EvictionPolicy::AllkeysRandom => MaxmemoryPolicy::AllKeysRandom,
+            EvictionPolicy::VolatileLru => MaxmemoryPolicy::VolatileLru,
+            EvictionPolicy::VolatileLfu => MaxmemoryPolicy::VolatileLfu,
+            EvictionPolicy::VolatileRandom => MaxmemoryPolicy::VolatileRandom,
+            EvictionPolicy::VolatileTtl => MaxmemoryPolicy::VolatileTtl,
         },
         maxmemory_samples: memory.maxmemory_samples as usize,
         lfu_log_factor: memory.lfu_log_factor,
         lfu_decay_minutes: memory.lfu_decay_time_minutes,
-        notify: Classes(config.monitoring.notify_keyspace_events.0.into()),
+        notify: EventClasses(config.monitoring.notify_keyspace_events.0.into()),
         string_bytes_max: config.clients.proto_max_bulk_len_bytes as usize,
         reply_bytes_max: reply_bytes_max(&config.clients.client_output_buffer_limit),
         limits: collection_limits(config),

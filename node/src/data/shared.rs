@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use crossbeam_utils::CachePadded;
 use ringfort_core::store::Databases;
-use ringfort_net::files::Files;
+use ringfort_net::files::FileExecutor;
 use ringfort_server::facts::Fact;
 
 use super::commands::MigrateGate;
@@ -54,7 +54,7 @@ pub struct Shared {
     /// Reports signals that request a shutdown.
     pub signals: Signals,
     /// The executor that writes files.
-    pub files: Files,
+    pub files: FileExecutor,
     /// In its own `Arc`, so that it can outlive a borrow of the worker.
     pub replication: Arc<Replication>,
     /// The seeds of the key hash, which are the same on every worker.
@@ -73,7 +73,7 @@ impl Shared {
         hash_seeds: [u64; 4],
         replid: &str,
         signals: Signals,
-        files: Files,
+        files: FileExecutor,
     ) -> Self {
         // A single worker keeps its databases to itself.
         let databases = if shards > 1 { Settings::from_config(&config).databases } else { 0 };

@@ -12,7 +12,7 @@ use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::resp::args::OwnedArgs;
 use ringfort_server::Role;
 use ringfort_server::pause::{self, PauseBy, PauseMode};
-use ringfort_server::tasks::{Answer, at_place, on_all_cores};
+use ringfort_server::tasks::{Answer, call_on, on_all_cores};
 
 use crate::config::{NO_SHUTDOWN, ShutdownOn};
 use crate::data::claims::{all_blocks, claim_free};
@@ -28,10 +28,10 @@ pub async fn shutdown(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Erro
         let mut core = client.core.borrow_mut();
         {
             let mut shutdown = lock(&core.shared.shutdown);
-            if shutdown.stage != Stage::Waiting {
+            if shutdown.stage != ShutdownStage::Waiting {
                 return Err(NO_SHUTDOWN);
             }
-            shutdown.stage = Stage::Aborted;
+            shutdown.stage = ShutdownStage::Aborted;
         }
         core.wake_ack_waiters();
         return Ok(client.reply(|reply| reply.ok()));
@@ -56,7 +56,7 @@ pub async fn shutdown(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Erro
 /// The state of the shutdown in progress, if any.
 #[derive(Debug, Default)]
 pub struct Shutdown {
-    stage: Stage,
+    stage: ShutdownStage,
     /// Do not wait for replicas any longer.
     now: bool,
     /// The deadline of the wait for replicas, in monotonic milliseconds. `None` outside that wait.
@@ -67,7 +67,7 @@ pub struct Shutdown {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Stage {
+enum ShutdownStage {
     #[default]
     None,
     /// Waiting for replicas. The shutdown can still be aborted.
@@ -85,7 +85,7 @@ impl Core {
             ShutdownSignal::Term => self.config.process.shutdown_on_sigterm,
             ShutdownSignal::Int => self.config.process.shutdown_on_sigint,
         };
-        how.now |= lock(&self.shared.shutdown).stage == Stage::Waiting;
+        how.now |= lock(&self.shared.shutdown).stage == ShutdownStage::Waiting;
         let handle = self.server.handle();
         self.server.spawn(async move {
             shut_down(&handle, how).await;
@@ -106,7 +106,7 @@ async fn shut_down(core: &CoreHandle, how: ShutdownOn) -> bool {
     if carry_out(core, how).await {
         return true;
     }
-    if lock(&core.borrow().shared.shutdown).stage != Stage::Aborted {
+    if lock(&core.borrow().shared.shutdown).stage != ShutdownStage::Aborted {
         crate::warning!(
             "Errors trying to shut down the server. Check the logs for more information."
         );
@@ -127,15 +127,15 @@ fn join(core: &CoreHandle, now: bool) -> Option<(bool, Answer)> {
     let mut core = core.borrow_mut();
     let shared = Arc::clone(&core.shared);
     let mut shutdown = lock(&shared.shutdown);
-    if shutdown.stage == Stage::None {
-        shutdown.stage = Stage::Waiting;
+    if shutdown.stage == ShutdownStage::None {
+        shutdown.stage = ShutdownStage::Waiting;
         shutdown.now = now;
         return None;
     }
     shutdown.now |= now;
     let (number, answer) = core.server.calls.expect();
     shutdown.joined.push((core.server.id, number));
-    let was_aborted = shutdown.stage == Stage::Aborted;
+    let was_aborted = shutdown.stage == ShutdownStage::Aborted;
     drop(shutdown);
     core.wake_ack_waiters();
     Some((was_aborted, answer))
@@ -150,15 +150,15 @@ async fn carry_out(core: &CoreHandle, how: ShutdownOn) -> bool {
     {
         let mut shutdown = lock(&shared.shutdown);
         shutdown.deadline_ms = None;
-        if shutdown.stage == Stage::Aborted {
+        if shutdown.stage == ShutdownStage::Aborted {
             crate::notice!("Shutdown manually aborted.");
             return false;
         }
-        shutdown.stage = Stage::Finishing;
+        shutdown.stage = ShutdownStage::Finishing;
     }
     let control = core.borrow().cluster.as_ref().map(|cluster| cluster.control);
     if let Some(control) = control.filter(|_| how.safe)
-        && at_place(core, control, |control| control.is_voter()).await
+        && call_on(core, control, |control| control.is_voter()).await
     {
         let text = "This is a voting primary. Shutting down may cause the cluster to go down.";
         if !how.force {
@@ -245,7 +245,7 @@ async fn wait_for_replicas(core: &CoreHandle) {
         || replication.online().iter().filter(|replica| replica.ack.load(Relaxed) < end).count();
     let waits = || {
         let shutdown = lock(&shared.shutdown);
-        shutdown.stage == Stage::Waiting && !shutdown.now
+        shutdown.stage == ShutdownStage::Waiting && !shutdown.now
     };
     if behind() > 0 {
         crate::notice!("Waiting for replicas before shutting down.");
@@ -260,12 +260,12 @@ async fn wait_for_replicas(core: &CoreHandle) {
         let Some(acked) = acked else { break };
         acked.arrives().await;
     }
-    tell_of_replicas(&shared, end);
+    log_replica_lag(&shared, end);
 }
 
 /// Logs how far each replica lags behind `end` after the wait for replicas.
-fn tell_of_replicas(shared: &Shared, end: u64) {
-    if lock(&shared.shutdown).stage == Stage::Aborted {
+fn log_replica_lag(shared: &Shared, end: u64) {
+    if lock(&shared.shutdown).stage == ShutdownStage::Aborted {
         return;
     }
     let replicas = shared.replication.replicas().clone();

@@ -7,19 +7,19 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
 
-use ringfort_net::files::Files;
+use ringfort_net::files::FileExecutor;
 use ringfort_net::system;
 use ringfort_server::launch::{Start, launch};
 use ringfort_server::listeners::{CannotListen, Listen, Listeners};
 use ringfort_server::{CoreId, Role, Server, Settings, listeners, reactor};
 
-use super::cluster::{ClusterCore, Control, NodeData, tell_of_keys};
+use super::cluster::{Control, NodeData, WorkerCluster, report_slots_with_keys};
 use super::core::{Core, CoreHandle};
 use super::maxmemory_warnings;
 use super::replication::{self, Loading};
 use super::shared::Shared;
 use crate::cluster::{self, SlotMap};
-use crate::config::{Config, Loaded};
+use crate::config::{Config, LoadedConfig};
 use crate::{random, startup};
 
 /// The listener number of a worker's own port.
@@ -29,8 +29,8 @@ pub const OWN_PORT: usize = usize::MAX;
 const FILES_PER_CORE: u64 = 24;
 
 /// Runs the node until it is shut down.
-pub fn serve(mut loaded: Loaded) -> ExitCode {
-    let layout = match startup::layout::choose(loaded.config.sharding.shards as usize) {
+pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
+    let layout = match startup::layout::choose(loaded.config.threading.shards as usize) {
         Ok(layout) => layout,
         Err(error) => {
             return fail(format_args!("Can't get the CPU affinity of the process: {error}"));
@@ -50,7 +50,7 @@ pub fn serve(mut loaded: Loaded) -> ExitCode {
     }
     loaded.config.clients.maxclients = process.maxclients;
     if layout.is_crowded {
-        loaded.config.sharding.io_spin_us = 0;
+        loaded.config.threading.io_spin_us = 0;
     }
     let mode = if loaded.config.cluster.cluster_enabled { "cluster" } else { "standalone" };
     startup::announce_running(mode, &loaded.config, &layout);
@@ -65,7 +65,7 @@ pub fn serve(mut loaded: Loaded) -> ExitCode {
     startup::announce_initialized();
     ringfort_net::Ticks::calibrate();
 
-    let files = match Files::start("ringfort-files") {
+    let files = match FileExecutor::start("ringfort-files") {
         Ok(files) => files,
         Err(error) => return fail(format_args!("Can't start the file writer thread: {error}")),
     };
@@ -152,10 +152,10 @@ fn start(
         listeners.unwrap_or_default().accept_in(&mut ring);
         own_port.into_iter().for_each(|socket| ring.listen(OWN_PORT, socket));
         let config = shared.config.current();
-        let (cores, settings) = (shared.shards.len(), config.of_server());
+        let (cores, settings) = (shared.shards.len(), config.server_settings());
         let server = Server::new(cores, Arc::clone(&shared.server), settings, ring, mailbox);
         let mut core = Core::new(server, shared, config);
-        core.cluster = map.map(|map| ClusterCore::new(CoreId::new(cores), map));
+        core.cluster = map.map(|map| WorkerCluster::new(CoreId::new(cores), map));
         let core = Rc::new(RefCell::new(core));
         if is_first {
             let begun = begin(Rc::clone(&core), loaded);
@@ -169,7 +169,7 @@ fn start_control(shared: Arc<Shared>, member: cluster::Member) -> Start {
     Box::new(move |ring, mailbox| {
         // The control thread is not latency-critical, and spinning would take CPU time from the
         // workers.
-        let settings = Settings { spin_us: 0, ..shared.config.current().of_server() };
+        let settings = Settings { spin_us: 0, ..shared.config.current().server_settings() };
         let (cores, data) = (shared.shards.len(), NodeData(Arc::clone(&shared)));
         let server = Server::new(cores, Arc::clone(&shared.server), settings, ring, mailbox);
         let control = Control::new(server, data, member);
@@ -185,7 +185,7 @@ async fn begin(core: CoreHandle, loaded: mpsc::Sender<Result<(), String>>) {
         core.borrow().shared.server.shutting_down.store(true, Relaxed);
         core.borrow_mut().post_all(|core| core.server.stopped = true);
     } else {
-        tell_of_keys(&core).await;
+        report_slots_with_keys(&core).await;
         let primary = core.borrow().config.replication.replicaof.0.clone();
         if let Some((host, port)) = primary {
             replication::follow(&core, host.to_string(), port, false).await;

@@ -6,8 +6,8 @@ use ringfort_proxy::gather::Gather;
 use ringfort_server::slow;
 
 use super::Proxy;
-use super::again::To;
-use super::lane::{Alone, Lane, Origin, Waiting};
+use super::lane::{Exclusivity, Lane, Origin, PendingCommand};
+use super::retry::RetryTarget;
 
 /// This worker's split commands that are waiting for replies, by number.
 #[derive(Default)]
@@ -73,26 +73,26 @@ impl Proxy {
         let Some(answered) = lane.answered(reply)? else { return Ok(()) };
         let waiting = answered.waiting;
         let decides = answered.error.as_deref().unwrap_or(reply);
-        if decides[0] == b'-' && self.is_sent_again(lane, &waiting, decides) {
+        if decides[0] == b'-' && self.retry_on_error(lane, &waiting, decides) {
             lane.forget_answered(&waiting);
             return Ok(());
         }
-        if waiting.is_called_back && matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n") {
+        if waiting.is_unblocked_for_move && matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n") {
             let command = lane.answered_command(&waiting).to_vec();
             lane.forget_answered(&waiting);
-            let waiting = waiting.once_more(self.server.now.mono_us);
+            let waiting = waiting.for_retry(self.server.now.mono_us);
             let reason = "ERR timed out waiting for the keys to move to their new group".to_owned();
-            self.keep(0, lane.kind, command, waiting, To::ItsPlace, reason);
+            self.keep(0, lane.kind, command, waiting, RetryTarget::Reroute, reason);
             return Ok(());
         }
         let took_us = self.server.now.mono_us - waiting.began_us;
         if took_us.saturating_mul(1000) >= self.server.settings.slow_ns
-            && waiting.alone != Alone::Blocked
+            && waiting.alone != Exclusivity::Blocked
         {
             self.note_slow(lane.answered_command(&waiting), &waiting, took_us);
         }
         lane.forget_answered(&waiting);
-        if waiting.alone != Alone::No {
+        if waiting.alone != Exclusivity::No {
             self.own_lane_answered(&waiting, reply[0] == b'-');
         }
         self.answer(waiting.origin, reply);
@@ -136,7 +136,7 @@ impl Proxy {
 
     /// Adds commands to the slow log with their total latency, wherever the time was spent.
     #[cold]
-    fn note_slow(&mut self, commands: &[u8], waiting: &Waiting, took_us: u64) {
+    fn note_slow(&mut self, commands: &[u8], waiting: &PendingCommand, took_us: u64) {
         let Origin::Client { index, generation, .. } = waiting.origin else { return };
         let Some(client) = self.server.connection_of(index, generation) else { return };
         let id = client.id;

@@ -11,7 +11,7 @@ use crate::config::OwnLine;
 /// The nodes behind a proxy, and how to connect to them.
 #[derive(Clone, Debug)]
 pub struct Backends {
-    pub kind: Kind,
+    pub kind: BackendTopology,
     /// The user name for the nodes, or `None` for the default user.
     pub user: Option<Vec<u8>>,
     pub password: Option<Vec<u8>>,
@@ -27,7 +27,7 @@ pub struct Backends {
 }
 
 #[derive(Clone, Debug)]
-pub enum Kind {
+pub enum BackendTopology {
     /// A Redis Cluster, given by its seed nodes.
     Cluster(Vec<Address>),
     /// Independent nodes, over which keys are distributed by consistent hashing.
@@ -86,7 +86,7 @@ pub fn read(lines: &[OwnLine]) -> Result<Backends, BadLine> {
     let (mut servers, mut ejects) = (Vec::new(), false);
     let (mut groups, mut sentinels) = (Vec::<GroupLine>::new(), Vec::new());
     let mut backends = Backends {
-        kind: Kind::Cluster(Vec::new()),
+        kind: BackendTopology::Cluster(Vec::new()),
         user: None,
         password: None,
         sentinel_login: (None, None),
@@ -151,11 +151,11 @@ pub fn read(lines: &[OwnLine]) -> Result<Backends, BadLine> {
         }
     }
     backends.kind = match (seeds.is_empty(), servers.is_empty(), groups.is_empty()) {
-        (false, true, true) => Kind::Cluster(seeds),
-        (true, false, true) => Kind::Ring { options, servers, ejects },
+        (false, true, true) => BackendTopology::Cluster(seeds),
+        (true, false, true) => BackendTopology::Ring { options, servers, ejects },
         (true, true, false) => {
             share_slots(&mut groups);
-            Kind::Groups { groups, sentinels }
+            BackendTopology::Groups { groups, sentinels }
         }
         (true, true, true) => {
             let reason = "No backends configured: add 'backend cluster host:port' for a cluster, or one line 'backend \
@@ -168,7 +168,7 @@ pub fn read(lines: &[OwnLine]) -> Result<Backends, BadLine> {
             return Err(BadLine { at: None, reason: reason.to_owned() });
         }
     };
-    if let Kind::Ring { servers, .. } = &backends.kind {
+    if let BackendTopology::Ring { servers, .. } = &backends.kind {
         let mut names: Vec<String> = servers.iter().map(Server::ring_name).collect();
         names.sort();
         if let Some(twice) = names.windows(2).find(|pair| pair[0] == pair[1]) {
@@ -263,11 +263,11 @@ fn ring(mut options: RingOptions, words: &[&str]) -> Result<RingOptions, String>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Place, Source};
+    use crate::config::{ConfigLine, ConfigSource};
 
     fn read_text(text: &str) -> Result<Backends, BadLine> {
         let line = |(at, text): (usize, &str)| OwnLine {
-            place: Place { source: Source::StandardInput, line: at, text: text.into() },
+            place: ConfigLine { source: ConfigSource::StandardInput, line: at, text: text.into() },
             words: text.split(' ').map(str::to_owned).collect(),
         };
         read(&text.split('\n').enumerate().map(line).collect::<Vec<_>>())
@@ -276,7 +276,7 @@ mod tests {
     #[test]
     fn cluster_is_configured_by_seed_nodes() {
         let backends = read_text("cluster a:1 [::1]:2\nauth me secret\nreads nearest").unwrap();
-        let Kind::Cluster(seeds) = backends.kind else { panic!("{backends:?}") };
+        let BackendTopology::Cluster(seeds) = backends.kind else { panic!("{backends:?}") };
         assert_eq!(seeds.iter().map(Address::to_string).collect::<Vec<_>>(), ["a:1", "[::1]:2"]);
         assert_eq!(
             (backends.user, backends.password),
@@ -289,7 +289,8 @@ mod tests {
     fn a_ring_has_servers_with_weights_and_names() {
         let backends =
             read_text("ring ketama md5 {}\nserver 10.0.0.1:6379:2 one\nserver b:1\neject yes");
-        let Kind::Ring { options, servers, ejects: true } = backends.unwrap().kind else {
+        let BackendTopology::Ring { options, servers, ejects: true } = backends.unwrap().kind
+        else {
             panic!("no ring")
         };
         assert_eq!((options.hash.word(), options.hash_tag), ("md5", Some(*b"{}")));
@@ -302,7 +303,7 @@ mod tests {
     #[test]
     fn groups_without_slots_share_them_evenly() {
         let slots = |text| match read_text(text).unwrap().kind {
-            Kind::Groups { groups, .. } => {
+            BackendTopology::Groups { groups, .. } => {
                 groups.iter().map(|group| group.slots.clone()).collect::<Vec<_>>()
             }
             other => panic!("{other:?}"),

@@ -8,9 +8,9 @@ use ringfort_core::command_table::OwnedCommand;
 use ringfort_proxy::blocking;
 
 use super::Proxy;
-use super::again::To;
-use super::lane::{Origin, State, Waiting};
-use super::places::NodeNumber;
+use super::lane::{Origin, PendingCommand, UpstreamState};
+use super::retry::RetryTarget;
+use super::routing::NodeNumber;
 
 /// The interval between checks. A command is resent to the new owner of its keys at the second
 /// check that finds one. Until then, a live old node can redirect the command itself, or deliver an
@@ -21,7 +21,7 @@ const CHECK_PERIOD_MS: u64 = 500;
 pub struct Blocked {
     pub command: OwnedCommand,
     /// The command's state at its first attempt.
-    pub waiting: Waiting,
+    pub waiting: PendingCommand,
     /// The node that owned the command's keys when it was last sent. After ASK, the command waits
     /// at another node.
     owner: Option<NodeNumber>,
@@ -30,7 +30,11 @@ pub struct Blocked {
 }
 
 impl Blocked {
-    pub fn new(command: OwnedCommand, waiting: Waiting, owner: Option<NodeNumber>) -> Blocked {
+    pub fn new(
+        command: OwnedCommand,
+        waiting: PendingCommand,
+        owner: Option<NodeNumber>,
+    ) -> Blocked {
         Blocked { command, waiting, owner, is_displaced: false }
     }
 
@@ -60,7 +64,7 @@ impl Proxy {
         let Some(number) = self.lane_of_client(blocked.waiting.origin) else { return };
         let (owner, timeout_ms) = (self.owner_of(blocked), self.shared.backends.timeout_ms);
         let lane = self.lane(number);
-        let (State::Open { index, generation }, Some((command, waiting))) =
+        let (UpstreamState::Open { index, generation }, Some((command, waiting))) =
             (&lane.state, lane.blocked_command())
         else {
             return;
@@ -77,9 +81,9 @@ impl Proxy {
             let command = command.to_vec();
             lane.forget_waiting();
             lane.fault = Some("no longer has the keys".to_owned());
-            let waiting = waiting.once_more(self.server.now.mono_us);
+            let waiting = waiting.for_retry(self.server.now.mono_us);
             let reason = "ERR the node that took over the keys cannot be reached".to_owned();
-            self.keep(0, kind, command, waiting, To::ItsPlace, reason);
+            self.keep(0, kind, command, waiting, RetryTarget::Reroute, reason);
         } else if is_overdue && !is_displaced {
             lane.fault = Some(format!("did not answer within {timeout_ms} ms after the timeout"));
         } else {

@@ -7,7 +7,7 @@ use ringfort_core::resp::args::Args;
 use ringfort_core::text::number;
 use ringfort_server::{Flow, Role, commands, reply_to, start_task};
 
-use super::{Client, Connection, Proxy, everywhere, groups, info};
+use super::{Client, Connection, Proxy, groups, info, scatter_gather};
 use crate::config::{NO_SHUTDOWN, ShutdownOn};
 use crate::{acl, reconfigure};
 
@@ -171,7 +171,7 @@ async fn run_as_task(
         }
         Dbsize | Keys | Scan | Randomkey | Flushdb | Flushall | Script | Function | Swapdb
         | PubsubChannels | PubsubNumsub | PubsubNumpat | PubsubShardchannels
-        | PubsubShardnumsub => everywhere::run(client, which, command).await,
+        | PubsubShardnumsub => scatter_gather::run(client, which, command).await,
         Info => {
             let text = info::text(client, args).await;
             Ok(client.reply(|reply| reply.verbatim("txt", &text)))

@@ -8,8 +8,8 @@ use ringfort_core::resp::args::Args;
 use ringfort_proxy::gather::take_apart;
 use ringfort_server::{Flow, OUTPUT_PAUSE_BYTES, Role, Wait};
 
-use super::lane::{Alone, LaneKind, Origin, Waiting};
-use super::places::{NOBODY, NodeNumber, Place, Places};
+use super::lane::{Exclusivity, LaneKind, Origin, PendingCommand};
+use super::routing::{KeyPartition, NOBODY, NodeNumber, RoutingTable};
 use super::{Connection, Proxy};
 
 /// The maximum number of one client's commands that may be waiting for replies from nodes.
@@ -25,8 +25,8 @@ const REMOTE_LARGE_MAX: u32 = 32;
 const REMOTE_LARGE_FIRST_MAX: u32 = 4;
 
 /// Whether a command's keys map to one slot or server, or to several.
-pub enum Spread {
-    One(Place),
+pub enum KeySpread {
+    One(KeyPartition),
     /// The argument positions of the first two keys that map to different slots or servers.
     Several(usize, usize),
     NoKeys,
@@ -47,9 +47,9 @@ impl Proxy {
         let place = match command.spec.only_key() {
             Some(position) => self.places.place_of(command.args.at(position)),
             None => match self.spread(command) {
-                Spread::One(place) => place,
-                Spread::NoKeys => self.places.any(),
-                Spread::Several(one, other) => {
+                KeySpread::One(place) => place,
+                KeySpread::NoKeys => self.places.any(),
+                KeySpread::Several(one, other) => {
                     return self.forward_parts(index, connection, command, [one, other]);
                 }
             },
@@ -68,15 +68,15 @@ impl Proxy {
         index: u32,
         connection: &mut Connection,
         command: &Command,
-        place: Place,
+        place: KeyPartition,
     ) -> Flow {
         let is_read = Self::only_reads(command.spec);
         let Some(node) = self.node_of(place, is_read) else {
-            let waiting = Waiting { is_read, ..self.owe(index, connection) };
+            let waiting = PendingCommand { is_read, ..self.owe(index, connection) };
             let kind = self.lane_kind(index, connection, 0, false);
             let mut bytes = Vec::new();
             write_command(&mut bytes, command.args.iter());
-            self.put_off(kind, bytes, waiting, self.nobody_has(place));
+            self.retry_unroutable(kind, bytes, waiting, self.no_node_error(place));
             return Flow::Next;
         };
         self.forward_to_node(index, connection, command, node)
@@ -98,7 +98,7 @@ impl Proxy {
             return Flow::Wait(Wait::Backlog);
         }
         self.server.feed_monitors(connection, command);
-        let waiting = Waiting { is_read, ..self.owe(index, connection) };
+        let waiting = PendingCommand { is_read, ..self.owe(index, connection) };
         self.submit_args(lane, &command.args, waiting);
         self.count_command(command, connection.id, false);
         Flow::Next
@@ -116,7 +116,7 @@ impl Proxy {
         }
         let channel = command.args.at(1);
         let Some(node) = self.channel_node(channel) else {
-            let error = self.nobody_has(self.places.place_of(channel));
+            let error = self.no_node_error(self.places.place_of(channel));
             return self.reject(connection, command.spec, error);
         };
         self.forward_to_node(index, connection, command, node)
@@ -126,7 +126,7 @@ impl Proxy {
     pub(super) fn channel_node(&self, channel: &[u8]) -> Option<NodeNumber> {
         match &self.places {
             // With groups, a channel does not move with its slot, and needs no lease.
-            Places::Groups(_, nodes) if !nodes.is_empty() => {
+            RoutingTable::Groups(_, nodes) if !nodes.is_empty() => {
                 let slot = self.places.place_of(channel) as usize;
                 Some(nodes[slot % nodes.len()]).filter(|node| *node != NOBODY)
             }
@@ -135,7 +135,7 @@ impl Proxy {
     }
 
     #[inline]
-    pub(super) fn node_of(&self, place: Place, is_read: bool) -> Option<NodeNumber> {
+    pub(super) fn node_of(&self, place: KeyPartition, is_read: bool) -> Option<NodeNumber> {
         self.places.node_of(place, is_read, self.server.now.mono_ms())
     }
 
@@ -158,10 +158,10 @@ impl Proxy {
     /// Reserves the next position in the client's reply order for a forwarded command, and returns
     /// its tracking state.
     #[inline]
-    pub(super) fn owe(&mut self, index: u32, connection: &mut Connection) -> Waiting {
+    pub(super) fn owe(&mut self, index: u32, connection: &mut Connection) -> PendingCommand {
         connection.remote += 1;
         self.stats.forwarded += 1;
-        Waiting {
+        PendingCommand {
             origin: Origin::Client {
                 index,
                 generation: self.server.generation(index),
@@ -170,8 +170,8 @@ impl Proxy {
             bytes: 0,
             before: 0,
             is_read: false,
-            alone: Alone::No,
-            is_called_back: false,
+            alone: Exclusivity::No,
+            is_unblocked_for_move: false,
             began_us: self.server.now.mono_us,
             sent_us: 0,
         }
@@ -200,7 +200,7 @@ impl Proxy {
     /// Queues a command on an upstream, reusing the client's original bytes if they are a valid
     /// RESP frame.
     #[inline]
-    pub(super) fn submit_args(&mut self, lane: usize, args: &Args, waiting: Waiting) {
+    pub(super) fn submit_args(&mut self, lane: usize, args: &Args, waiting: PendingCommand) {
         match args.frame() {
             Some(frame) => self.submit(lane, frame, waiting),
             None => {
@@ -211,29 +211,29 @@ impl Proxy {
         }
     }
 
-    pub(super) fn spread(&self, command: &Command) -> Spread {
+    pub(super) fn spread(&self, command: &Command) -> KeySpread {
         let mut first = None;
         for position in command.key_positions() {
             let place = self.places.place_of(command.args.at(position));
             match first {
                 None => first = Some((position, place)),
                 Some((_, known)) if known == place => {}
-                Some((one, _)) => return Spread::Several(one, position),
+                Some((one, _)) => return KeySpread::Several(one, position),
             }
         }
         match first {
-            None => Spread::NoKeys,
+            None => KeySpread::NoKeys,
             Some((position, place)) => match self.pattern_apart(command, place) {
-                Some(pattern) => Spread::Several(position, pattern),
-                None => Spread::One(place),
+                Some(pattern) => KeySpread::Several(position, pattern),
+                None => KeySpread::One(place),
             },
         }
     }
 
     /// Returns the position of a SORT BY or GET pattern that may name keys outside `place`. Cluster
     /// backends are skipped, because their nodes reject such patterns themselves.
-    fn pattern_apart(&self, command: &Command, place: Place) -> Option<usize> {
-        if !command.has_keys_beside_args() || self.places.has_slots() {
+    fn pattern_apart(&self, command: &Command, place: KeyPartition) -> Option<usize> {
+        if !command.has_pattern_keys() || self.places.has_slots() {
             return None;
         }
         /// The number of sample keys to test. If all map to one server, the pattern's fixed part
@@ -257,7 +257,7 @@ impl Proxy {
             text.replace(['\r', '\n'], " ")
         });
         let advice = match &self.places {
-            Places::Ring(ring, _) if !ring.has_tags() => {
+            RoutingTable::Ring(ring, _) if !ring.has_tags() => {
                 "This ring has no hash tag to keep keys together. Configure one in 'backend ring', as in \
                  'backend ring {}'"
             }
@@ -283,10 +283,11 @@ impl Proxy {
         };
         let is_read = Self::only_reads(command.spec);
         self.server.feed_monitors(connection, command);
-        let whole = Waiting { is_read, ..self.owe(index, connection) };
+        let whole = PendingCommand { is_read, ..self.owe(index, connection) };
         let gather = self.gathers.add(gather, whole.origin);
         for (number, part) in parts.into_iter().enumerate() {
-            let waiting = Waiting { origin: Origin::Part { gather, part: number as u32 }, ..whole };
+            let waiting =
+                PendingCommand { origin: Origin::Part { gather, part: number as u32 }, ..whole };
             match self.node_of(part.place, is_read) {
                 Some(node) => {
                     let kind = self.lane_kind(index, connection, node, is_read);
@@ -295,7 +296,12 @@ impl Proxy {
                 }
                 None => {
                     let kind = self.lane_kind(index, connection, 0, false);
-                    self.put_off(kind, part.command, waiting, self.nobody_has(part.place));
+                    self.retry_unroutable(
+                        kind,
+                        part.command,
+                        waiting,
+                        self.no_node_error(part.place),
+                    );
                 }
             }
         }
@@ -305,7 +311,7 @@ impl Proxy {
 
     /// Returns the error that explains why no node serves `place`.
     #[cold]
-    pub(super) fn nobody_has(&self, place: Place) -> Error {
+    pub(super) fn no_node_error(&self, place: KeyPartition) -> Error {
         if self.places.has_slots() {
             return Error::text(format!("CLUSTERDOWN Hash slot {place} is not served by any node"));
         }

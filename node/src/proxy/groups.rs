@@ -14,15 +14,15 @@ use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::resp::{Protocol, ReplyLimits, ReplyParser, Value};
 use ringfort_core::text::number;
 use ringfort_proxy::cluster_slots::Address;
-use ringfort_proxy::groups::{Action, Call, Config, Group, Machine, Map, Route, Slot};
+use ringfort_proxy::groups::{Action, Call, Group, GroupsConfig, Machine, Route, RouteMap, Slot};
 use ringfort_server::Role;
 use ringfort_server::outgoing::{ask, encoded};
 use ringfort_server::tasks::on_core;
 
-use super::again::{Again, PAUSE_US, To, Turn, keys_in};
 use super::backends::GroupLine;
-use super::lane::{Alone, LaneKind, Origin, Waiting};
-use super::places::{NOBODY, NodeNumber, Place, Places, group_slot};
+use super::lane::{Exclusivity, LaneKind, Origin, PendingCommand};
+use super::retry::{PAUSE_US, PendingRetry, RetryTarget, RouteDecision, keys_in};
+use super::routing::{KeyPartition, NOBODY, NodeNumber, RoutingTable, group_slot};
 use super::source_reads::SourceRead;
 use super::{Client, Handle, Proxy};
 
@@ -55,7 +55,7 @@ pub struct Moves {
 /// The purpose of a MIGRATE, or of another command that the proxy sends for a moving slot.
 pub enum Mover {
     /// A client's command whose keys are being migrated from the first group to the second.
-    Command(Again, Group, Group),
+    Command(PendingRetry, Group, Group),
     Machine(Call),
     SourceRead(SourceRead),
 }
@@ -77,7 +77,7 @@ impl Groups {
             home.extend(slots.map(|slot| (slot, line.group)));
         }
         let groups = groups.iter().map(|line| line.group).collect();
-        let machine = Machine::new(now_ms, Config { id, groups, home });
+        let machine = Machine::new(now_ms, GroupsConfig { id, groups, home });
         Groups { machine, drained: vec![0; cores], told: 0 }
     }
 
@@ -109,7 +109,7 @@ pub async fn leave(core: &Handle) {
         Action::Ask { group, command, .. } => {
             Some(async move { ask_group(core, group, &command).await })
         }
-        Action::MoveKeys { .. } | Action::PutInForce(_) | Action::Warn(_) => None,
+        Action::MoveKeys { .. } | Action::InstallMap(_) | Action::Warn(_) => None,
     });
     join_all(told).await;
 }
@@ -162,18 +162,18 @@ impl Proxy {
             Action::MoveKeys { call, from, to, keys } => {
                 self.move_keys(Mover::Machine(call), from, to, keys);
             }
-            Action::PutInForce(map) => self.post_all(move |proxy| proxy.take_map(map.clone())),
+            Action::InstallMap(map) => self.post_all(move |proxy| proxy.take_map(map.clone())),
             Action::Warn(text) => crate::warning!("{text}"),
         }
     }
 
     /// Whether this worker owns the groups' state machine and knows no slot's location yet.
     pub(super) fn waits_for_groups(&self) -> bool {
-        let is_known = |map: &Map| {
+        let is_known = |map: &RouteMap| {
             let now_ms = self.server.now.mono_ms();
             Slot::all().any(|slot| !matches!(map.route(slot, now_ms), Route::Nowhere(_)))
         };
-        let waits = !matches!(&self.places, Places::Groups(map, _) if is_known(map));
+        let waits = !matches!(&self.places, RoutingTable::Groups(map, _) if is_known(map));
         self.groups.is_some() && waits
     }
 
@@ -184,7 +184,7 @@ impl Proxy {
             None => NOBODY,
         });
         self.moves.nodes = nodes.collect();
-        if let Places::Groups(_, nodes) = &mut self.places {
+        if let RoutingTable::Groups(_, nodes) = &mut self.places {
             nodes.clone_from(&self.moves.nodes);
         }
         self.hold_all();
@@ -192,12 +192,13 @@ impl Proxy {
     }
 
     /// Starts routing by `map`, and begins draining the slots that it closes.
-    fn take_map(&mut self, map: Map) {
-        let is_new = !matches!(&self.places, Places::Groups(old, _) if old.serial == map.serial);
+    fn take_map(&mut self, map: RouteMap) {
+        let is_new =
+            !matches!(&self.places, RoutingTable::Groups(old, _) if old.serial == map.serial);
         let serial = map.serial;
         let is_closed = |slot: &Slot| map.is_closed(*slot);
         let has_closed = Slot::all().any(|slot| is_closed(&slot));
-        self.places = Places::Groups(map, self.moves.nodes.clone());
+        self.places = RoutingTable::Groups(map, self.moves.nodes.clone());
         if !is_new {
             return;
         }
@@ -226,7 +227,7 @@ impl Proxy {
             let Some((command, _)) = lane.blocked_command() else { continue };
             let slot = keys_in(command).first().map(|key| Slot::of(key));
             let is_closed = match &self.places {
-                Places::Groups(map, _) => slot.is_some_and(|slot| map.is_closed(slot)),
+                RoutingTable::Groups(map, _) => slot.is_some_and(|slot| map.is_closed(slot)),
                 _ => false,
             };
             let Some(id) = lane.client_id.filter(|_| is_closed) else { continue };
@@ -279,7 +280,7 @@ impl Proxy {
     /// Whether client commands may be sent to the node right now. Always true unless the backends
     /// are groups.
     pub(super) fn holds_lease(&self, node: NodeNumber) -> bool {
-        let Places::Groups(map, nodes) = &self.places else { return true };
+        let RoutingTable::Groups(map, nodes) = &self.places else { return true };
         let group = nodes.iter().position(|own| *own == node);
         let now_ms = ringfort_net::clock::monotonic_us() / 1000;
         group.and_then(|at| Group::new(at as u16)).is_some_and(|group| map.holds(group, now_ms))
@@ -287,42 +288,43 @@ impl Proxy {
 
     /// Decides how to route a command for `place`. `moved` gives the groups between which its keys
     /// were just migrated.
-    pub(super) fn turn(&self, place: Place, moved: Option<(Group, Group)>) -> Turn {
-        let Places::Groups(map, nodes) = &self.places else {
-            return self.node_of(place, false).map_or(Turn::Wait, Turn::Send);
+    pub(super) fn turn(&self, place: KeyPartition, moved: Option<(Group, Group)>) -> RouteDecision {
+        let RoutingTable::Groups(map, nodes) = &self.places else {
+            return self.node_of(place, false).map_or(RouteDecision::Wait, RouteDecision::Send);
         };
-        let Some(slot) = group_slot(place) else { return Turn::Wait };
+        let Some(slot) = group_slot(place) else { return RouteDecision::Wait };
         let now_ms = self.server.now.mono_ms();
         let group = match map.route(slot, now_ms) {
             Route::To(group) => group,
             Route::Through { from, to } if moved == Some((from, to)) => to,
-            Route::Through { from, to } => return Turn::Move(from, to),
+            Route::Through { from, to } => return RouteDecision::Move(from, to),
             Route::Held | Route::Nowhere(_) => {
                 let source = map.readable_source(slot, now_ms);
-                return source.map_or(Turn::Wait, |(from, to)| Turn::SourceOnly(from, to));
+                return source
+                    .map_or(RouteDecision::Wait, |(from, to)| RouteDecision::SourceOnly(from, to));
             }
         };
         let node = nodes.get(group.index()).copied().filter(|node| *node != NOBODY);
-        node.map_or(Turn::Wait, Turn::Send)
+        node.map_or(RouteDecision::Wait, RouteDecision::Send)
     }
 
     /// Returns the reason to report when a slot cannot be routed, or `None` if the backends are not
     /// groups.
-    pub(super) fn why_no_group(&self, place: Place) -> Option<&'static str> {
-        let Places::Groups(map, _) = &self.places else { return None };
+    pub(super) fn why_no_group(&self, place: KeyPartition) -> Option<&'static str> {
+        let RoutingTable::Groups(map, _) = &self.places else { return None };
         match map.route(group_slot(place)?, self.server.now.mono_ms()) {
             Route::Nowhere(reason) => Some(reason.text()),
             _ => Some("its group is not responding"),
         }
     }
 
-    pub(super) fn move_keys_first(&mut self, again: Again, from: Group, to: Group) {
+    pub(super) fn migrate_keys_first(&mut self, again: PendingRetry, from: Group, to: Group) {
         let mut keys = keys_in(&again.command);
-        if let To::MoveKey(position) = again.to {
+        if let RetryTarget::MoveKey(position) = again.to {
             keys = vec![keys.swap_remove(position)];
         }
         if keys.is_empty() {
-            return self.again.push(Again { to: To::Moved(from, to), ..again });
+            return self.again.push(PendingRetry { to: RetryTarget::Moved(from, to), ..again });
         }
         self.move_keys(Mover::Command(again, from, to), from, to, keys);
     }
@@ -372,13 +374,13 @@ impl Proxy {
     }
 
     pub(super) fn submit_for_mover(&mut self, number: u64, kind: LaneKind, command: &[u8]) {
-        let waiting = Waiting {
+        let waiting = PendingCommand {
             origin: Origin::Mover(number),
             bytes: 0,
             before: 0,
             is_read: false,
-            alone: Alone::No,
-            is_called_back: false,
+            alone: Exclusivity::No,
+            is_unblocked_for_move: false,
             began_us: self.server.now.mono_us,
             sent_us: 0,
         };
@@ -408,23 +410,26 @@ impl Proxy {
     }
 
     /// Handles the reply to the MIGRATE that precedes a command.
-    fn keys_moved(&mut self, mut again: Again, from: Group, to: Group, reply: &[u8]) {
+    fn keys_moved(&mut self, mut again: PendingRetry, from: Group, to: Group, reply: &[u8]) {
         again.due_us = 0;
         if let Some(error) = reply.strip_prefix(b"-") {
             again.reason = String::from_utf8_lossy(error).trim_end().to_owned();
             if again.reason.contains("BUSYKEY") {
-                return self.remove_left(again, from, to);
+                return self.remove_stale_copy(again, from, to);
             }
             if again.may_read_at_source() {
-                again.to = To::Source;
+                again.to = RetryTarget::Source;
             } else {
-                (again.due_us, again.to) = (self.server.now.mono_us + PAUSE_US, To::ItsPlace);
+                (again.due_us, again.to) =
+                    (self.server.now.mono_us + PAUSE_US, RetryTarget::Reroute);
             }
         } else {
             again.to = match again.to {
-                To::MoveKey(at) if at + 1 < keys_in(&again.command).len() => To::MoveKey(at + 1),
-                To::MoveKey(_) => To::ItsPlace,
-                _ => To::Moved(from, to),
+                RetryTarget::MoveKey(at) if at + 1 < keys_in(&again.command).len() => {
+                    RetryTarget::MoveKey(at + 1)
+                }
+                RetryTarget::MoveKey(_) => RetryTarget::Reroute,
+                _ => RetryTarget::Moved(from, to),
             };
         }
         self.again.push(again);
@@ -443,7 +448,7 @@ impl Proxy {
             }
             Some(Mover::Command(again, ..) | Mover::SourceRead(SourceRead { again, .. })) => {
                 let due_us = self.server.now.mono_us + PAUSE_US;
-                self.again.push(Again { due_us, to: To::ItsPlace, reason, ..again });
+                self.again.push(PendingRetry { due_us, to: RetryTarget::Reroute, reason, ..again });
             }
             None => {}
         }
@@ -452,12 +457,12 @@ impl Proxy {
     /// Handles BUSYKEY, which means that the target already has one of the command's keys: removes
     /// the source's stale copy, then starts over. BUSYKEY does not name the key, and the others may
     /// have failed for another reason, so several keys are first migrated one at a time.
-    fn remove_left(&mut self, again: Again, from: Group, to: Group) {
+    fn remove_stale_copy(&mut self, again: PendingRetry, from: Group, to: Group) {
         let mut keys = keys_in(&again.command);
         let key = match again.to {
-            To::MoveKey(position) => keys.swap_remove(position),
+            RetryTarget::MoveKey(position) => keys.swap_remove(position),
             _ if keys.len() == 1 => keys.swap_remove(0),
-            _ => return self.again.push(Again { to: To::MoveKey(0), ..again }),
+            _ => return self.again.push(PendingRetry { to: RetryTarget::MoveKey(0), ..again }),
         };
         let handle = self.server.handle();
         self.server.spawn(async move {
@@ -472,7 +477,7 @@ impl Proxy {
             let pause_us = if removed == Some(Value::Integer(1)) { 0 } else { PAUSE_US };
             let mut proxy = handle.borrow_mut();
             let due_us = proxy.server.now.mono_us + pause_us;
-            proxy.again.push(Again { due_us, to: To::ItsPlace, ..again });
+            proxy.again.push(PendingRetry { due_us, to: RetryTarget::Reroute, ..again });
         });
     }
 }

@@ -5,11 +5,11 @@ use std::fmt::Write;
 
 use futures_util::future::join_all;
 use ringfort_core::resp::args::OwnedArgs;
-use ringfort_server::info::{self, About};
+use ringfort_server::info::{self, ProcessInfo};
 use ringfort_server::tasks::{Handle, Steps, tasks_on_all_cores};
 use ringfort_server::{RINGFORT_VERSION, Role, ServerStats, fields};
 
-use super::{Client, Connection, Proxy, Stats, everywhere};
+use super::{Client, Connection, Proxy, Stats, scatter_gather};
 
 const SECTIONS: [&str; 9] =
     ["server", "tls", "clients", "memory", "stats", "replication", "cpu", "keyspace", "proxy"];
@@ -19,7 +19,7 @@ const SECTIONS: [&str; 9] =
 const PATIENCE_MS: u64 = 300;
 
 /// One worker's contribution to INFO.
-struct Part {
+struct WorkerInfo {
     clients: usize,
     blocked_clients: usize,
     listening_clients: usize,
@@ -39,8 +39,8 @@ struct NodeState {
     trouble: Option<String>,
 }
 
-impl Part {
-    async fn of(core: Handle<Proxy>) -> Part {
+impl WorkerInfo {
+    async fn of(core: Handle<Proxy>) -> WorkerInfo {
         let (mut count, mut blocked) = (0, 0);
         let look = |connection: &Connection| {
             count += usize::from(connection.purpose.is_client());
@@ -58,7 +58,7 @@ impl Part {
                 state.trouble = state.trouble.take().or_else(|| lane.trouble().map(str::to_owned));
             }
         }
-        Part {
+        WorkerInfo {
             clients: count,
             blocked_clients: blocked,
             listening_clients: proxy.listening_clients(),
@@ -79,7 +79,7 @@ pub async fn for_visitor(client: &Client) -> String {
 }
 
 pub async fn text(client: &Client, args: &OwnedArgs) -> String {
-    let parts = tasks_on_all_cores(&client.core, Part::of).await;
+    let parts = tasks_on_all_cores(&client.core, WorkerInfo::of).await;
     let keyspace = if info::is_wanted("keyspace", &args.args()) {
         keyspace(client).await
     } else {
@@ -116,9 +116,10 @@ pub async fn text(client: &Client, args: &OwnedArgs) -> String {
 /// Returns the number of keys and of keys with a TTL in each database, summed over the nodes that
 /// answer.
 async fn keyspace(client: &Client) -> BTreeMap<String, [u64; 2]> {
-    let nodes = everywhere::nodes(client).unwrap_or_default();
+    let nodes = scatter_gather::nodes(client).unwrap_or_default();
     let ask = OwnedArgs::new([&b"INFO"[..], b"keyspace"]);
-    let answers = nodes.iter().map(|node| everywhere::ask_within(client, node, &ask, PATIENCE_MS));
+    let answers =
+        nodes.iter().map(|node| scatter_gather::ask_within(client, node, &ask, PATIENCE_MS));
     let mut databases: BTreeMap<String, [u64; 2]> = BTreeMap::new();
     for answer in join_all(answers).await.into_iter().flatten() {
         let text = String::from_utf8_lossy(answer.bytes().unwrap_or_default()).into_owned();
@@ -138,7 +139,7 @@ async fn keyspace(client: &Client) -> BTreeMap<String, [u64; 2]> {
     databases
 }
 
-fn sum(parts: &[Part], of: impl Fn(&Part) -> u64) -> u64 {
+fn sum(parts: &[WorkerInfo], of: impl Fn(&WorkerInfo) -> u64) -> u64 {
     parts.iter().map(of).sum()
 }
 
@@ -146,7 +147,7 @@ fn server(proxy: &Proxy, text: &mut String) {
     let config = &proxy.config;
     info::write_process(
         text,
-        &About {
+        &ProcessInfo {
             shared: &proxy.server.shared,
             mode: proxy.mode().0,
             supervised: config.process.supervisor(),
@@ -159,7 +160,7 @@ fn server(proxy: &Proxy, text: &mut String) {
     fields!(text, "ringfort_version": RINGFORT_VERSION, "ringfort_role": "proxy");
 }
 
-fn stats(parts: &[Part], text: &mut String) {
+fn stats(parts: &[WorkerInfo], text: &mut String) {
     fields!(text,
         "total_connections_received": sum(parts, |part| part.server.connections_received),
         "total_commands_processed": sum(parts, |part| part.server.commands),
@@ -172,7 +173,7 @@ fn stats(parts: &[Part], text: &mut String) {
     ringfort_server::info::write_denied(text, parts.iter().map(|part| &part.server));
 }
 
-fn nodes(parts: &[Part], text: &mut String) {
+fn nodes(parts: &[WorkerInfo], text: &mut String) {
     fields!(text,
         "proxy_forwarded_commands": sum(parts, |part| part.stats.forwarded),
         "proxy_commands_sent_again": sum(parts, |part| part.stats.sent_again),

@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use ringfort_core::resp::{Protocol, ReplyError, ReplyFrame};
 use ringfort_core::text::number;
 
-use super::places::NodeNumber;
+use super::routing::NodeNumber;
 
 /// The properties of an upstream. Clients share one only if all of these match, because the
 /// protocol, the database and READONLY are per-connection state at the node.
@@ -50,7 +50,7 @@ pub enum Origin {
 
 /// Whether, and why, a command needs an exclusive upstream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Alone {
+pub enum Exclusivity {
     No,
     /// The command blocks while it waits for keys.
     Blocked,
@@ -62,7 +62,7 @@ pub enum Alone {
 
 /// The tracking state of a command that has been queued or sent and is awaiting its reply.
 #[derive(Clone, Copy, Debug)]
-pub struct Waiting {
+pub struct PendingCommand {
     pub origin: Origin,
     /// The length of the encoded command.
     pub bytes: usize,
@@ -71,10 +71,10 @@ pub struct Waiting {
     pub before: u32,
     /// Whether the command is read-only, and so safe to send twice.
     pub is_read: bool,
-    pub alone: Alone,
+    pub alone: Exclusivity,
     /// Whether this blocking command has been unblocked by the proxy because its keys are about to
     /// move.
-    pub is_called_back: bool,
+    pub is_unblocked_for_move: bool,
     /// When the client sent it, in microseconds of the monotonic clock.
     pub began_us: u64,
     /// When the command was queued on the upstream.
@@ -82,7 +82,7 @@ pub struct Waiting {
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub enum State {
+pub enum UpstreamState {
     #[default]
     Closed,
     Connecting,
@@ -100,7 +100,7 @@ pub enum State {
 
 pub struct Lane {
     pub kind: LaneKind,
-    pub state: State,
+    pub state: UpstreamState,
     /// The number of connection attempts, used to recognize the result of an abandoned one.
     pub attempts: u32,
     /// The encoded commands. Those from `head` on are unanswered, and those before `sent` have been
@@ -108,7 +108,7 @@ pub struct Lane {
     bytes: Vec<u8>,
     head: usize,
     sent: usize,
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<PendingCommand>,
     /// The total number of commands ever queued.
     pushed: u64,
     /// The connection's CLIENT ID at the node, if it was requested.
@@ -135,19 +135,22 @@ pub struct Lane {
     pub is_dropped: bool,
 }
 
-impl Waiting {
+impl PendingCommand {
     /// Returns this command's state for a retry. Time spent blocked at a node does not count
     /// against its timeout.
-    pub fn once_more(self, now_us: u64) -> Waiting {
-        let waited_us =
-            if self.alone == Alone::Blocked { now_us.saturating_sub(self.sent_us) } else { 0 };
-        Waiting { began_us: self.began_us + waited_us, is_called_back: false, ..self }
+    pub fn for_retry(self, now_us: u64) -> PendingCommand {
+        let waited_us = if self.alone == Exclusivity::Blocked {
+            now_us.saturating_sub(self.sent_us)
+        } else {
+            0
+        };
+        PendingCommand { began_us: self.began_us + waited_us, is_unblocked_for_move: false, ..self }
     }
 }
 
 /// The command that a reply has been matched to.
 pub struct Answered {
-    pub waiting: Waiting,
+    pub waiting: PendingCommand,
     /// The first error among the skipped replies that preceded this one.
     pub error: Option<Vec<u8>>,
 }
@@ -161,7 +164,7 @@ impl Lane {
     pub fn new(kind: LaneKind) -> Lane {
         Lane {
             kind,
-            state: State::Closed,
+            state: UpstreamState::Closed,
             attempts: 0,
             bytes: Vec::new(),
             head: 0,
@@ -197,7 +200,7 @@ impl Lane {
     }
 
     pub fn is_open(&self) -> bool {
-        matches!(self.state, State::Open { .. })
+        matches!(self.state, UpstreamState::Open { .. })
     }
 
     /// Whether the connection is open and its setup has finished, so that commands can be written
@@ -211,20 +214,20 @@ impl Lane {
     }
 
     /// Returns the blocking command that is waiting at the node, if there is one.
-    pub fn blocked_command(&self) -> Option<(&[u8], Waiting)> {
+    pub fn blocked_command(&self) -> Option<(&[u8], PendingCommand)> {
         let front = self.waiting.front()?;
-        (front.alone == Alone::Blocked).then(|| (self.answered_command(front), *front))
+        (front.alone == Exclusivity::Blocked).then(|| (self.answered_command(front), *front))
     }
 
-    /// Marks the oldest command as unblocked by the proxy. See [`Waiting::is_called_back`].
+    /// Marks the oldest command as unblocked by the proxy. See [`PendingCommand::is_unblocked_for_move`].
     pub fn call_back(&mut self) {
         if let Some(front) = self.waiting.front_mut() {
-            front.is_called_back = true;
+            front.is_unblocked_for_move = true;
         }
     }
 
     /// Removes the commands that have not been handed to the socket, and returns them.
-    pub fn take_back_unsent(&mut self) -> Vec<(Vec<u8>, Waiting)> {
+    pub fn take_back_unsent(&mut self) -> Vec<(Vec<u8>, PendingCommand)> {
         let mut unsent = Vec::new();
         while self.bytes.len() > self.sent
             && let Some(waiting) = self.waiting.pop_back()
@@ -239,7 +242,7 @@ impl Lane {
     /// Returns why the last connection failed, if the upstream is backing off.
     pub fn trouble(&self) -> Option<&str> {
         match &self.state {
-            State::Resting { reason, .. } => Some(reason),
+            UpstreamState::Resting { reason, .. } => Some(reason),
             _ => None,
         }
     }
@@ -255,13 +258,13 @@ impl Lane {
     }
 
     #[inline]
-    pub fn push(&mut self, command: &[u8], waiting: Waiting, now_us: u64) {
+    pub fn push(&mut self, command: &[u8], waiting: PendingCommand, now_us: u64) {
         if self.waiting.is_empty() {
             self.quiet_since_ms = now_us / 1000;
         }
         self.pushed += 1;
         self.bytes.extend_from_slice(command);
-        self.waiting.push_back(Waiting { bytes: command.len(), sent_us: now_us, ..waiting });
+        self.waiting.push_back(PendingCommand { bytes: command.len(), sent_us: now_us, ..waiting });
     }
 
     /// Returns the bytes that have not been handed to the socket yet, and marks them as sent.
@@ -347,12 +350,12 @@ impl Lane {
 
     /// Returns the bytes of the command that was just answered. Valid until
     /// [`Lane::forget_answered`].
-    pub fn answered_command(&self, waiting: &Waiting) -> &[u8] {
+    pub fn answered_command(&self, waiting: &PendingCommand) -> &[u8] {
         &self.bytes[self.head..self.head + waiting.bytes]
     }
 
     #[inline]
-    pub fn forget_answered(&mut self, waiting: &Waiting) {
+    pub fn forget_answered(&mut self, waiting: &PendingCommand) {
         /// The number of bytes of answered commands to tolerate before compacting the buffer.
         const SLACK_BYTES: usize = 1 << 16;
         self.head += waiting.bytes;
@@ -378,7 +381,7 @@ impl Lane {
 
     /// Resets the upstream after its connection has ended. Returns the unanswered commands, each
     /// with whether the node may have received it.
-    pub fn end(&mut self) -> Vec<(Vec<u8>, Waiting, bool)> {
+    pub fn end(&mut self) -> Vec<(Vec<u8>, PendingCommand, bool)> {
         let mut at = self.head;
         let waiting = std::mem::take(&mut self.waiting).into_iter();
         let unanswered = waiting.map(|waiting| {
@@ -414,15 +417,15 @@ mod tests {
         Lane::new(kind)
     }
 
-    fn waiting(part: u32, before: u32) -> Waiting {
+    fn waiting(part: u32, before: u32) -> PendingCommand {
         let origin = Origin::Part { gather: 0, part };
-        Waiting {
+        PendingCommand {
             origin,
             bytes: 0,
             before,
             is_read: false,
-            alone: Alone::No,
-            is_called_back: false,
+            alone: Exclusivity::No,
+            is_unblocked_for_move: false,
             began_us: 0,
             sent_us: 0,
         }

@@ -5,12 +5,12 @@ use ringfort_core::resp::Protocol;
 use ringfort_net::Stream;
 use ringfort_proxy::cluster_slots::Address;
 use ringfort_server::outgoing::{self, Backoff};
-use ringfort_server::{Purpose, Role, Wait, os_error_text};
+use ringfort_server::{ConnectionKind, Role, Wait, os_error_text};
 
 use super::Proxy;
-use super::again::To;
-use super::lane::{Lane, LaneKind, Origin, State, Waiting};
-use super::places::NodeNumber;
+use super::lane::{Lane, LaneKind, Origin, PendingCommand, UpstreamState};
+use super::retry::RetryTarget;
+use super::routing::NodeNumber;
 use super::subscriptions::Publisher;
 
 /// The purpose of a connection to a node.
@@ -22,10 +22,10 @@ pub enum Link {
 }
 
 /// A command that could not be sent.
-pub struct Lost {
+pub struct UnsentCommand {
     pub kind: LaneKind,
     pub command: Vec<u8>,
-    pub waiting: Waiting,
+    pub waiting: PendingCommand,
     pub reason: String,
 }
 
@@ -77,18 +77,23 @@ impl Proxy {
 
     /// Queues a command on an upstream, to be sent at the end of the event loop iteration.
     #[inline]
-    pub(super) fn submit(&mut self, number: usize, command: &[u8], waiting: Waiting) {
+    pub(super) fn submit(&mut self, number: usize, command: &[u8], waiting: PendingCommand) {
         let now_us = self.server.now.mono_us;
         let is_grouped = self.shared.connection_name.is_some();
         let lane = self.lane(number);
-        if let State::Resting { until_ms, reason } = &lane.state
+        if let UpstreamState::Resting { until_ms, reason } = &lane.state
             && now_us / 1000 < *until_ms
         {
             let (kind, reason) = (lane.kind, reason.clone());
             self.hold_client(waiting.origin);
             // Defer the failure, because the client's connection may be the one whose commands are
             // running.
-            return self.lost.push(Lost { kind, command: command.to_vec(), waiting, reason });
+            return self.lost.push(UnsentCommand {
+                kind,
+                command: command.to_vec(),
+                waiting,
+                reason,
+            });
         }
         if is_grouped && !lane.is_ready() {
             return self.submit_later(number, command, waiting);
@@ -102,17 +107,17 @@ impl Proxy {
     /// Connects the upstream and schedules the command to be routed again. With groups, a command
     /// must not be queued without a connection, because its slot may move meanwhile.
     #[cold]
-    fn submit_later(&mut self, number: usize, command: &[u8], waiting: Waiting) {
+    fn submit_later(&mut self, number: usize, command: &[u8], waiting: PendingCommand) {
         let lane = self.lane(number);
         let kind = lane.kind;
-        if !matches!(lane.state, State::Connecting | State::Open { .. }) {
+        if !matches!(lane.state, UpstreamState::Connecting | UpstreamState::Open { .. }) {
             self.connect(number);
         }
         let reason = "ERR timed out connecting to the node".to_owned();
         match waiting.origin {
             Origin::Nobody => {}
             Origin::Mover(number) => self.mover_failed(number, reason),
-            _ => self.keep(1000, kind, command.to_vec(), waiting, To::ItsPlace, reason),
+            _ => self.keep(1000, kind, command.to_vec(), waiting, RetryTarget::Reroute, reason),
         }
     }
 
@@ -126,10 +131,10 @@ impl Proxy {
                 self.lanes[number].as_deref_mut().expect("no upstream is being received from");
             lane.is_listed = false;
             match lane.state {
-                State::Open { .. } if !may_send => self.take_back(number),
+                UpstreamState::Open { .. } if !may_send => self.take_back(number),
                 // Wait for the setup replies: the node may reject the login or the SELECT.
-                State::Open { .. } if lane.greetings > 0 => {}
-                State::Open { index, generation } => {
+                UpstreamState::Open { .. } if lane.greetings > 0 => {}
+                UpstreamState::Open { index, generation } => {
                     if let Some(connection) = self.server.connection(index) {
                         if connection.ended {
                             // The connection has ended, so no reply would arrive.
@@ -140,9 +145,9 @@ impl Proxy {
                         self.server.list_dirty(index);
                     }
                 }
-                State::Connecting => {}
-                State::Closed | State::Resting { .. } if lane.is_idle() => {}
-                State::Closed | State::Resting { .. } => self.connect(number),
+                UpstreamState::Connecting => {}
+                UpstreamState::Closed | UpstreamState::Resting { .. } if lane.is_idle() => {}
+                UpstreamState::Closed | UpstreamState::Resting { .. } => self.connect(number),
             }
         }
     }
@@ -162,17 +167,17 @@ impl Proxy {
 
     fn connect(&mut self, number: usize) {
         let lane = self.lane(number);
-        lane.state = State::Connecting;
+        lane.state = UpstreamState::Connecting;
         lane.attempts += 1;
         let (attempt, node) = (lane.attempts, usize::from(lane.kind.node));
         let address = self.nodes[node].address.clone();
         let handle = self.server.handle();
         self.server.spawn(async move {
-            let opened = super::reach::open(&handle, &address).await;
+            let opened = super::connect::open(&handle, &address).await;
             let mut proxy = handle.borrow_mut();
             let lane = proxy.lane(number);
             // This attempt may have been abandoned in the meantime.
-            if lane.attempts != attempt || lane.state != State::Connecting {
+            if lane.attempts != attempt || lane.state != UpstreamState::Connecting {
                 return;
             }
             match opened {
@@ -189,14 +194,14 @@ impl Proxy {
         let kind = self.lane(number).kind;
         let (greetings, hello) = self.greeting(kind);
         let session = Session::own();
-        let purpose = Purpose::Link(Box::new(Link::Lane(number)));
+        let purpose = ConnectionKind::Link(Box::new(Link::Lane(number)));
         let (index, mut connection) = self.server.attach_own(socket, session, purpose);
         connection.output = hello;
         self.server.insert_connection(index, connection);
         let generation = self.server.generation(index);
         let now_ms = self.server.now.mono_ms();
         let lane = self.lane(number);
-        lane.state = State::Open { index, generation };
+        lane.state = UpstreamState::Open { index, generation };
         (lane.greetings, lane.quiet_since_ms) = (greetings, now_ms);
         self.server.list_dirty(index);
         let lane = self.lane(number);
@@ -249,7 +254,7 @@ impl Proxy {
         self.nodes[usize::from(lane.kind.node)].backoff.succeeded();
         if let Err(fault) = received {
             lane.fault = Some(fault);
-            if let State::Open { index, generation } = lane.state {
+            if let UpstreamState::Open { index, generation } = lane.state {
                 self.faulty.push((index, generation));
             }
         }
@@ -296,7 +301,7 @@ impl Proxy {
         let backoff = &mut self.nodes[usize::from(kind.node)].backoff;
         let until_ms = now_ms + backoff.pause_ms();
         backoff.failed();
-        self.lane(number).state = State::Resting { until_ms, reason: reason.clone() };
+        self.lane(number).state = UpstreamState::Resting { until_ms, reason: reason.clone() };
         self.look_again();
         for (command, waiting, was_sent) in unanswered {
             self.lose(kind, command, waiting, was_sent, &reason);
@@ -305,11 +310,11 @@ impl Proxy {
 
     /// Periodically marks connections as faulty if their node has been silent for `backend timeout`
     /// with replies pending.
-    pub(super) fn give_up_on_silent_nodes(&mut self) {
+    pub(super) fn time_out_silent_nodes(&mut self) {
         let (now_ms, timeout_ms) = (self.server.now.mono_ms(), self.shared.backends.timeout_ms);
         for lane in self.lanes.iter_mut().flatten() {
             let is_silent = !lane.is_idle() && now_ms >= lane.quiet_since_ms + timeout_ms;
-            if let State::Open { index, generation } = lane.state
+            if let UpstreamState::Open { index, generation } = lane.state
                 && is_silent
                 && !lane.may_wait_for_long()
             {

@@ -2,31 +2,31 @@
 //!
 //! - Connection pooling: each worker sends the commands of all its clients over a few connections
 //!   to each node, called *upstreams* (`lane`).
-//! - Routing: worker 0 discovers the topology and passes it to the other workers (`watch`).
+//! - Routing: worker 0 discovers the topology and passes it to the other workers (`topology`).
 //!
 //! A proxy stores no data and does not replicate, so any number of proxies can serve the same
 //! nodes. The logic that needs no sockets is in the crate `ringfort-proxy`.
 
-mod again;
 mod answer;
 mod backends;
 mod blocked;
 mod commands;
-mod everywhere;
+mod connect;
 mod forward;
 mod groups;
 mod info;
 mod lane;
 mod lanes;
 mod own_lanes;
-mod places;
-mod reach;
+mod retry;
+mod routing;
+mod scatter_gather;
 mod source_reads;
 mod start;
 mod stop;
 mod subscriptions;
+mod topology;
 mod transactions;
-mod watch;
 
 use std::collections::HashSet;
 use std::io;
@@ -34,7 +34,7 @@ use std::sync::Arc;
 
 use ringfort_core::clients::pubsub::Subscribers;
 use ringfort_core::clients::session::Session;
-use ringfort_core::command_table::{self, Audience, Command, Flags, Spec};
+use ringfort_core::command_table::{self, Command, Flags, ProcessRole, Spec};
 use ringfort_core::resp::Batch;
 use ringfort_server::facts::{Fact, Version};
 use ringfort_server::http::{Description, Visitor};
@@ -46,9 +46,9 @@ use crate::reconfigure::Reconfigure;
 use crate::startup::Signals;
 use backends::Backends;
 use lane::Lane;
-use places::{Places, View};
+use routing::{RoutingTable, TopologyView};
 
-pub use backends::{Kind as BackendKind, read as read_backends};
+pub use backends::{BackendTopology as BackendKind, read as read_backends};
 pub use start::serve;
 
 type Connection = ringfort_server::Connection<Proxy>;
@@ -59,7 +59,7 @@ type Handle = ringfort_server::Handle<Proxy>;
 struct Shared {
     backends: Backends,
     config: Arc<Fact<Config>>,
-    view: Arc<Fact<View>>,
+    view: Arc<Fact<TopologyView>>,
     signals: Signals,
     /// The client name by which groups recognize this proxy's connections. `None` unless the
     /// backends are groups.
@@ -70,7 +70,7 @@ struct Proxy {
     server: Server<Proxy>,
     shared: Arc<Shared>,
     config: Arc<Version<Config>>,
-    places: Places,
+    places: RoutingTable,
     /// All nodes that this worker has ever known, indexed by node number.
     nodes: Vec<lanes::Node>,
     /// The upstreams by number. An entry is `None` while its replies are being processed.
@@ -79,17 +79,17 @@ struct Proxy {
     listed: Vec<usize>,
     /// The index and generation of each node connection that must be closed.
     faulty: Vec<(u32, u32)>,
-    lost: Vec<lanes::Lost>,
+    lost: Vec<lanes::UnsentCommand>,
     /// The split commands that are waiting for replies.
     gathers: answer::Gathers,
     /// The commands that are waiting for a retry.
-    again: Vec<again::Again>,
+    again: Vec<retry::PendingRetry>,
     /// Clients with a command that may be retried. Their next command waits until all earlier ones
     /// are answered, so that it cannot overtake them.
     held: HashSet<u32>,
     own_lanes: own_lanes::OwnLanes,
     subscriptions: subscriptions::Subscriptions,
-    look: watch::Look,
+    look: topology::RefreshState,
     /// The groups' state machine. Set only on worker 0, and only if the backends are groups.
     groups: Option<groups::Groups>,
     moves: groups::Moves,
@@ -111,7 +111,7 @@ impl Role for Proxy {
     /// The purpose of a connection to a node: an upstream, or Pub/Sub messages.
     type Link = lanes::Link;
 
-    const AUDIENCE: Audience = Audience::OfProxy;
+    const AUDIENCE: ProcessRole = ProcessRole::OfProxy;
 
     fn server(&self) -> &Server<Self> {
         &self.server
@@ -177,15 +177,15 @@ impl Role for Proxy {
             self.lose(lost.kind, lost.command, lost.waiting, false, &lost.reason);
         }
         if !self.again.is_empty() {
-            self.send_again();
+            self.send_due_retries();
         }
     }
 
-    fn work_by_the_clock(&mut self) {
+    fn run_periodic_work(&mut self) {
         if self.server.id == 0 && self.shared.signals.take().is_some() {
             self.stop();
         }
-        self.give_up_on_silent_nodes();
+        self.time_out_silent_nodes();
         self.check_blocked();
         self.close_unused_lanes();
     }
@@ -245,7 +245,10 @@ impl Role for Proxy {
 /// Returns the server settings for a proxy. They ignore `cluster-enabled`, which must not hide
 /// databases from ACL rules here.
 fn settings(config: &Config) -> ringfort_server::Settings {
-    ringfort_server::Settings { databases: config.process.databases as usize, ..config.of_server() }
+    ringfort_server::Settings {
+        databases: config.process.databases as usize,
+        ..config.server_settings()
+    }
 }
 
 impl Reconfigure for Proxy {

@@ -16,8 +16,8 @@ use ringfort_server::outgoing::encoded;
 use ringfort_server::{Flow, Role, Unblock, Wait};
 
 use super::blocked::Blocked;
-use super::lane::{Alone, LaneKind, Origin, State, Waiting};
-use super::places::Place;
+use super::lane::{Exclusivity, LaneKind, Origin, PendingCommand, UpstreamState};
+use super::routing::KeyPartition;
 use super::{Connection, Proxy};
 
 /// How long an unused exclusive upstream stays connected.
@@ -42,7 +42,7 @@ pub struct OwnLanes {
 struct OwnLane {
     number: usize,
     /// The slot or server of the client's watched keys, set by its first WATCH.
-    watched: Option<Place>,
+    watched: Option<KeyPartition>,
     /// Whether the node has acknowledged a WATCH on this connection.
     holds: bool,
     /// Whether an acknowledged WATCH may have been lost. EXEC then behaves as if the keys had
@@ -92,9 +92,9 @@ impl Proxy {
         &mut self,
         client: u32,
         kind: LaneKind,
-        waiting: &Waiting,
+        waiting: &PendingCommand,
     ) -> Option<usize> {
-        if waiting.alone == Alone::Exec {
+        if waiting.alone == Exclusivity::Exec {
             // The WATCH was made on another connection, so the transaction must abort.
             self.own_lane_answered(waiting, false);
             self.answer(waiting.origin, null_array(kind.protocol));
@@ -105,7 +105,7 @@ impl Proxy {
 
     /// Updates the client's blocking and WATCH state after a command on its exclusive upstream was
     /// answered, and releases the upstream if possible.
-    pub(super) fn own_lane_answered(&mut self, waiting: &Waiting, is_error: bool) {
+    pub(super) fn own_lane_answered(&mut self, waiting: &PendingCommand, is_error: bool) {
         let Origin::Client { index, generation, .. } = waiting.origin else { return };
         if let Some(client) = self.server.connection_of(index, generation)
             && let Some(call) = client.blocked_on.take()
@@ -114,10 +114,10 @@ impl Proxy {
         }
         let Some(own) = self.own_lanes.clients.get_mut(&index) else { return };
         match waiting.alone {
-            Alone::Watch if !is_error => own.holds = true,
-            Alone::Watch if !own.holds && !own.is_broken => own.watched = None,
+            Exclusivity::Watch if !is_error => own.holds = true,
+            Exclusivity::Watch if !own.holds && !own.is_broken => own.watched = None,
             // EXEC has cleared the watched keys at the node.
-            Alone::Exec => (own.watched, own.holds) = (None, false),
+            Exclusivity::Exec => (own.watched, own.holds) = (None, false),
             _ => {}
         }
         if own.watched.is_none() {
@@ -129,7 +129,7 @@ impl Proxy {
     fn release(&mut self, client: u32) {
         let Some(own) = self.own_lanes.clients.remove(&client) else { return };
         if own.holds {
-            self.submit(own.number, b"*1\r\n$7\r\nUNWATCH\r\n", self.for_nobody());
+            self.submit(own.number, b"*1\r\n$7\r\nUNWATCH\r\n", self.discarded_reply());
         }
         self.own_lanes.spare.push((own.number, self.server.now.mono_ms()));
     }
@@ -147,7 +147,7 @@ impl Proxy {
         index: u32,
         connection: &mut Connection,
         command: &Command,
-        place: Place,
+        place: KeyPartition,
     ) -> Flow {
         if connection.remote > 0 {
             return Flow::Wait(Wait::Remote);
@@ -155,12 +155,17 @@ impl Proxy {
         self.server.feed_monitors(connection, command);
         let node = self.node_of(place, false);
         let kind = self.lane_kind(index, connection, node.unwrap_or(0), false);
-        let waiting = Waiting { alone: Alone::Blocked, ..self.owe(index, connection) };
+        let waiting = PendingCommand { alone: Exclusivity::Blocked, ..self.owe(index, connection) };
         if node.is_some() {
             let lane = self.own_lane(index, kind);
             self.submit_args(lane, &command.args, waiting);
         } else {
-            self.put_off(kind, encoded(command.args.iter()), waiting, self.nobody_has(place));
+            self.retry_unroutable(
+                kind,
+                encoded(command.args.iter()),
+                waiting,
+                self.no_node_error(place),
+            );
         }
         self.count_command(command, connection.id, false);
 
@@ -182,7 +187,7 @@ impl Proxy {
     }
 
     /// Returns the client that sent a command, if it is still waiting for the reply.
-    fn waiting_client(&mut self, waiting: &Waiting) -> Option<&mut Connection> {
+    fn waiting_client(&mut self, waiting: &PendingCommand) -> Option<&mut Connection> {
         let Origin::Client { index, generation, sequence } = waiting.origin else { return None };
         self.server.connection_of(index, generation).filter(|client| client.awaits(sequence))
     }
@@ -224,14 +229,14 @@ impl Proxy {
         self.close_faulty();
     }
 
-    fn fail_wait(&mut self, waiting: &Waiting, error: &Error) {
+    fn fail_wait(&mut self, waiting: &PendingCommand, error: &Error) {
         let mut reply = Vec::new();
         Reply::new(&mut reply, Protocol::Resp2).error(error);
         self.end_wait(waiting, &reply);
     }
 
     /// Answers a blocked client with `reply` instead of the node's, and closes its upstream.
-    fn end_wait(&mut self, waiting: &Waiting, reply: &[u8]) {
+    fn end_wait(&mut self, waiting: &PendingCommand, reply: &[u8]) {
         let Some(client) = self.waiting_client(waiting) else { return };
         let index = client.token.0 as u32;
         if let Some(call) = client.blocked_on.take() {
@@ -262,7 +267,7 @@ impl Proxy {
     /// Closes the connection of an unused upstream, after which the upstream can be reused.
     fn close_lane(&mut self, number: usize) {
         let lane = self.lane(number);
-        if let State::Open { index, generation } = lane.state {
+        if let UpstreamState::Open { index, generation } = lane.state {
             lane.is_dropped = true;
             self.faulty.push((index, generation));
         } else {
@@ -283,19 +288,19 @@ impl Proxy {
         if let Some((number, ..)) = self.watching_lane(connection.token.0 as u32) {
             self.lane(number).kind.database = database as u16;
             let select = encoded([&b"SELECT"[..], database.to_string().as_bytes()]);
-            self.submit(number, &select, self.for_nobody());
+            self.submit(number, &select, self.discarded_reply());
         }
     }
 
     /// Returns the tracking state for a command whose reply is discarded.
-    fn for_nobody(&self) -> Waiting {
-        Waiting {
+    fn discarded_reply(&self) -> PendingCommand {
+        PendingCommand {
             origin: Origin::Nobody,
             bytes: 0,
             before: 0,
             is_read: false,
-            alone: Alone::No,
-            is_called_back: false,
+            alone: Exclusivity::No,
+            is_unblocked_for_move: false,
             began_us: self.server.now.mono_us,
             sent_us: 0,
         }
@@ -311,12 +316,12 @@ impl Proxy {
 
     /// If the client is watching keys, returns its upstream's number, whether the WATCH is still
     /// intact, and the keys' slot or server.
-    pub(super) fn watching_lane(&self, client: u32) -> Option<(usize, bool, Place)> {
+    pub(super) fn watching_lane(&self, client: u32) -> Option<(usize, bool, KeyPartition)> {
         let own = self.own_lanes.clients.get(&client)?;
         Some((own.number, !own.is_broken, own.watched?))
     }
 
-    pub(super) fn begin_watching(&mut self, client: u32, place: Place) {
+    pub(super) fn begin_watching(&mut self, client: u32, place: KeyPartition) {
         if let Some(own) = self.own_lanes.clients.get_mut(&client) {
             own.watched.get_or_insert(place);
         }

@@ -12,13 +12,13 @@ use ringfort_proxy::groups::Group;
 use ringfort_server::outgoing::encoded;
 
 use super::Proxy;
-use super::again::{Again, To, Turn, keys_in};
 use super::answer::each_command;
 use super::groups::Mover;
-use super::lane::{LaneKind, Origin, Waiting};
+use super::lane::{LaneKind, Origin, PendingCommand};
+use super::retry::{PendingRetry, RetryTarget, RouteDecision, keys_in};
 
 pub struct SourceRead {
-    pub again: Again,
+    pub again: PendingRetry,
     from: Group,
     to: Group,
     awaited: Awaited,
@@ -32,7 +32,7 @@ enum Awaited {
     ExistsAtTarget(Vec<u8>),
 }
 
-impl Again {
+impl PendingRetry {
     /// Whether the command can be served by the source of a move: it must be a read of keys in
     /// database 0, the only database that moves.
     pub fn may_read_at_source(&self) -> bool {
@@ -46,7 +46,7 @@ impl Again {
 }
 
 impl Proxy {
-    pub(super) fn read_at_source(&mut self, again: Again, from: Group, to: Group) {
+    pub(super) fn read_at_source(&mut self, again: PendingRetry, from: Group, to: Group) {
         let Some(node) = self.primary_of(from) else { return self.retry_later(again) };
         let kind = LaneKind { node, ..again.kind };
         let commands = [again.command.clone(), again.exists_command()];
@@ -66,7 +66,11 @@ impl Proxy {
             }
             (Awaited::ExistsAtSource(_), Some(0)) => {
                 if self.is_moving(&again, from, to) {
-                    self.again.push(Again { due_us: 0, to: To::Moved(from, to), ..again });
+                    self.again.push(PendingRetry {
+                        due_us: 0,
+                        to: RetryTarget::Moved(from, to),
+                        ..again
+                    });
                 } else {
                     self.retry_later(again);
                 }
@@ -87,12 +91,12 @@ impl Proxy {
 
     /// Whether the command's slot is still moving between these groups, and the proxy has leases at
     /// both.
-    fn is_moving(&self, again: &Again, from: Group, to: Group) -> bool {
-        self.turn_of(&again.command, None) == Turn::Move(from, to)
+    fn is_moving(&self, again: &PendingRetry, from: Group, to: Group) -> bool {
+        self.turn_of(&again.command, None) == RouteDecision::Move(from, to)
     }
 
     /// Splits a command such as MGET into one retry per key. Returns `false` if it cannot be split.
-    fn retry_each_key(&mut self, again: &Again) -> bool {
+    fn retry_each_key(&mut self, again: &PendingRetry) -> bool {
         let (mut split, position) = (None, Cell::new(0));
         each_command(&again.command, |command| {
             split = take_apart(&command, |_| position.replace(position.get() + 1));
@@ -100,15 +104,22 @@ impl Proxy {
         let Some((parts, gather)) = split else { return false };
         let gather = self.gathers.add(gather, again.waiting.origin);
         for (part, piece) in (0..).zip(parts) {
-            let waiting = Waiting { origin: Origin::Part { gather, part }, ..again.waiting };
-            self.keep(0, again.kind, piece.command, waiting, To::Source, again.reason.clone());
+            let waiting = PendingCommand { origin: Origin::Part { gather, part }, ..again.waiting };
+            self.keep(
+                0,
+                again.kind,
+                piece.command,
+                waiting,
+                RetryTarget::Source,
+                again.reason.clone(),
+            );
         }
         true
     }
 
     /// Asks the target whether it has any of the keys, after the source lacked some. If it has
     /// none, the source's reply is still valid.
-    fn check_target(&mut self, again: Again, from: Group, to: Group, result: Vec<u8>) {
+    fn check_target(&mut self, again: PendingRetry, from: Group, to: Group, result: Vec<u8>) {
         let node = self.primary_of(to).filter(|_| self.is_moving(&again, from, to));
         let Some(node) = node else { return self.retry_later(again) };
         let (kind, command) = (LaneKind { node, ..again.kind }, again.exists_command());

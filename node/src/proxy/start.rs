@@ -13,11 +13,11 @@ use ringfort_server::launch::{Start, launch};
 use ringfort_server::listeners::Listeners;
 use ringfort_server::{Server, reactor};
 
-use super::backends::{self, Kind};
+use super::backends::{self, BackendTopology};
 use super::groups::{Groups, Moves};
-use super::places::{Places, View};
-use super::{Proxy, Shared, Stats, answer, own_lanes, subscriptions, watch};
-use crate::config::{ConfigError, Loaded};
+use super::routing::{RoutingTable, TopologyView};
+use super::{Proxy, Shared, Stats, answer, own_lanes, subscriptions, topology};
+use crate::config::{ConfigError, LoadedConfig};
 use crate::random;
 use crate::startup::{self, layout};
 
@@ -25,7 +25,7 @@ use crate::startup::{self, layout};
 const FILES_FOR_NODES: u64 = 4096;
 
 /// Runs the proxy until it is shut down.
-pub fn serve(mut loaded: Loaded) -> ExitCode {
+pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
     let backends = match backends::read(&loaded.own_lines) {
         Ok(backends) => backends,
         Err(bad) => {
@@ -39,7 +39,7 @@ pub fn serve(mut loaded: Loaded) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let layout = match layout::choose(loaded.config.sharding.shards as usize) {
+    let layout = match layout::choose(loaded.config.threading.shards as usize) {
         Ok(layout) => layout,
         Err(error) => return fail(format_args!("Can't get the CPU affinity: {error}")),
     };
@@ -52,7 +52,7 @@ pub fn serve(mut loaded: Loaded) -> ExitCode {
     let config = &mut loaded.config;
     config.clients.maxclients = process.maxclients;
     if layout.is_crowded {
-        config.sharding.io_spin_us = 0;
+        config.threading.io_spin_us = 0;
     }
     startup::announce_running("proxy", config, &layout);
     let server = Arc::new(ringfort_server::Shared::new(cores, random::hex()));
@@ -61,17 +61,17 @@ pub fn serve(mut loaded: Loaded) -> ExitCode {
     };
     ringfort_net::Ticks::calibrate();
     let groups = match &backends.kind {
-        Kind::Groups { groups, .. } => {
+        BackendTopology::Groups { groups, .. } => {
             let now_ms = ringfort_net::clock::monotonic_us() / 1000;
             Some(Groups::new(groups, random::hex(), cores, now_ms))
         }
-        Kind::Cluster(_) | Kind::Ring { .. } => None,
+        BackendTopology::Cluster(_) | BackendTopology::Ring { .. } => None,
     };
     let shared = Arc::new(Shared {
         connection_name: groups.as_ref().map(Groups::connection_name),
         backends,
         config: Arc::new(Fact::new(config.clone())),
-        view: Arc::new(Fact::new(View::Unknown)),
+        view: Arc::new(Fact::new(TopologyView::Unknown)),
         signals: process.signals.clone(),
     });
     let (looked, began) = mpsc::channel();
@@ -89,7 +89,7 @@ pub fn serve(mut loaded: Loaded) -> ExitCode {
     drop(looked);
     // Wait for the first topology refresh. Clients that connect earlier are served slightly later.
     let _ = began.recv();
-    if **shared.view.current() == View::Unknown {
+    if **shared.view.current() == TopologyView::Unknown {
         crate::warning!("None of the nodes behind this proxy has answered yet");
     }
     process.ready(listening);
@@ -121,7 +121,7 @@ fn start(
         let mut proxy = Proxy {
             server,
             config,
-            places: Places::Unknown,
+            places: RoutingTable::Unknown,
             nodes: Vec::new(),
             lanes: Vec::new(),
             listed: Vec::new(),
@@ -132,13 +132,13 @@ fn start(
             held: HashSet::new(),
             own_lanes: own_lanes::OwnLanes::default(),
             subscriptions: subscriptions::Subscriptions::default(),
-            look: watch::Look::default(),
+            look: topology::RefreshState::default(),
             groups,
             moves: Moves::default(),
             stats: Stats::default(),
             shared,
         };
-        if let Kind::Ring { servers, .. } = &proxy.shared.clone().backends.kind {
+        if let BackendTopology::Ring { servers, .. } = &proxy.shared.clone().backends.kind {
             // Add the servers in order, so that their node numbers equal their ring indexes.
             for server in servers {
                 proxy.add_node(Address { host: server.host.clone(), port: server.port });
@@ -146,7 +146,7 @@ fn start(
         }
         let proxy = Rc::new(RefCell::new(proxy));
         if is_first {
-            let watch = watch::watch(Rc::clone(&proxy), move || {
+            let watch = topology::watch(Rc::clone(&proxy), move || {
                 // The main thread is waiting for this, unless the process is exiting.
                 let _ = looked.send(());
             });

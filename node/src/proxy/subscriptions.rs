@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use ringfort_core::clients::pubsub::{Kind, Subscribers};
+use ringfort_core::clients::pubsub::{Subscribers, SubscriptionKind};
 use ringfort_core::clients::session::Session;
 use ringfort_core::command_table::NodeCommand;
 use ringfort_core::error::Error;
@@ -13,11 +13,11 @@ use ringfort_net::{Stream, Token};
 use ringfort_server::outgoing::encoded;
 use ringfort_server::subscribe::{self, Change};
 use ringfort_server::tasks::sleep_ms;
-use ringfort_server::{Flow, Purpose, Push, start_task};
+use ringfort_server::{ConnectionKind, Flow, Push, start_task};
 
 use super::lane::LaneKind;
 use super::lanes::Link;
-use super::places::NodeNumber;
+use super::routing::NodeNumber;
 use super::{Client, Connection, Proxy};
 
 /// The home index used in the subscriber registry. Each worker has its own registry, so every
@@ -33,13 +33,13 @@ type Name = (u8, Box<[u8]>);
 pub struct Subscriptions {
     pub listeners: Subscribers,
     /// The channels and patterns that this worker subscribes to, by kind and name.
-    names: HashMap<Name, Source>,
-    publishers: HashMap<NodeNumber, State>,
+    names: HashMap<Name, NodeSubscription>,
+    publishers: HashMap<NodeNumber, PublisherState>,
 }
 
 /// A worker's subscription to one channel or pattern at the nodes.
 #[derive(Default)]
-struct Source {
+struct NodeSubscription {
     /// The number of subscribed clients, including those still awaiting confirmation.
     users: usize,
     nodes: Vec<NodeNumber>,
@@ -49,7 +49,7 @@ struct Source {
     waiters: Vec<u64>,
 }
 
-enum State {
+enum PublisherState {
     Connecting,
     Open { index: u32 },
 }
@@ -61,14 +61,15 @@ pub struct Publisher {
     parser: ReplyParser,
 }
 
-const KINDS: [Kind; 3] = [Kind::Channel, Kind::Pattern, Kind::ShardChannel];
+const KINDS: [SubscriptionKind; 3] =
+    [SubscriptionKind::Channel, SubscriptionKind::Pattern, SubscriptionKind::ShardChannel];
 
 /// Returns the subscribe and unsubscribe command names for a kind of subscription.
-fn words(kind: Kind) -> [&'static [u8]; 2] {
+fn words(kind: SubscriptionKind) -> [&'static [u8]; 2] {
     match kind {
-        Kind::Channel => [b"SUBSCRIBE", b"UNSUBSCRIBE"],
-        Kind::Pattern => [b"PSUBSCRIBE", b"PUNSUBSCRIBE"],
-        Kind::ShardChannel => [b"SSUBSCRIBE", b"SUNSUBSCRIBE"],
+        SubscriptionKind::Channel => [b"SUBSCRIBE", b"UNSUBSCRIBE"],
+        SubscriptionKind::Pattern => [b"PSUBSCRIBE", b"PUNSUBSCRIBE"],
+        SubscriptionKind::ShardChannel => [b"SSUBSCRIBE", b"SUNSUBSCRIBE"],
     }
 }
 
@@ -89,12 +90,12 @@ impl Proxy {
     ) -> Flow {
         use NodeCommand::*;
         let (kind, change) = match which {
-            Subscribe => (Kind::Channel, Change::Join),
-            Psubscribe => (Kind::Pattern, Change::Join),
-            Ssubscribe => (Kind::ShardChannel, Change::Join),
-            Unsubscribe => (Kind::Channel, Change::Leave),
-            Punsubscribe => (Kind::Pattern, Change::Leave),
-            _ => (Kind::ShardChannel, Change::Leave),
+            Subscribe => (SubscriptionKind::Channel, Change::Join),
+            Psubscribe => (SubscriptionKind::Pattern, Change::Join),
+            Ssubscribe => (SubscriptionKind::ShardChannel, Change::Join),
+            Unsubscribe => (SubscriptionKind::Channel, Change::Leave),
+            Punsubscribe => (SubscriptionKind::Pattern, Change::Leave),
+            _ => (SubscriptionKind::ShardChannel, Change::Leave),
         };
         if change == Change::Join {
             let args = OwnedArgs::from(*args);
@@ -109,7 +110,7 @@ impl Proxy {
         let (confirmation, left) =
             subscribe::register(listeners, connection, kind, change, &names, |_| homes());
         for name in left {
-            self.subscriptions.listeners.unhear(subscriber, kind, &name, HOME, homes());
+            self.subscriptions.listeners.ack_unsubscribe(subscriber, kind, &name, HOME, homes());
             self.release_name(kind, &name);
         }
         connection.reply_buffer().extend_from_slice(&confirmation);
@@ -117,27 +118,34 @@ impl Proxy {
     }
 
     /// Returns the nodes at which to subscribe to a channel or pattern.
-    fn publishers_of(&self, kind: Kind, name: &[u8]) -> Vec<NodeNumber> {
+    fn publishers_of(&self, kind: SubscriptionKind, name: &[u8]) -> Vec<NodeNumber> {
         // A pattern needs every node, except in a cluster, whose nodes forward messages to each
         // other.
-        if kind == Kind::Pattern && !self.places.has_slots() {
+        if kind == SubscriptionKind::Pattern && !self.places.has_slots() {
             return self.places.nodes();
         }
         let node = match kind {
-            Kind::Pattern => self.node_of(self.places.any(), false),
-            Kind::Channel | Kind::ShardChannel => self.channel_node(name),
+            SubscriptionKind::Pattern => self.node_of(self.places.any(), false),
+            SubscriptionKind::Channel | SubscriptionKind::ShardChannel => self.channel_node(name),
         };
         node.into_iter().collect()
     }
 
     /// Adds a client to a subscription, subscribing at the nodes if it is the first. Returns a
     /// future for the nodes' confirmation, or `None` if they have already confirmed.
-    fn use_name(&mut self, kind: Kind, name: &[u8]) -> Option<ringfort_server::tasks::Answer> {
+    fn use_name(
+        &mut self,
+        kind: SubscriptionKind,
+        name: &[u8],
+    ) -> Option<ringfort_server::tasks::Answer> {
         let key: Name = (kind as u8, name.into());
         if !self.subscriptions.names.contains_key(&key) {
             let nodes = self.publishers_of(kind, name);
-            let source =
-                Source { missing: nodes.clone(), nodes: nodes.clone(), ..Source::default() };
+            let source = NodeSubscription {
+                missing: nodes.clone(),
+                nodes: nodes.clone(),
+                ..NodeSubscription::default()
+            };
             self.subscriptions.names.insert(key.clone(), source);
             nodes.into_iter().for_each(|node| self.ask_publisher(node, words(kind)[0], name));
         }
@@ -154,7 +162,7 @@ impl Proxy {
     }
 
     /// Removes a client from a subscription, unsubscribing at the nodes if it was the last.
-    fn release_name(&mut self, kind: Kind, name: &[u8]) {
+    fn release_name(&mut self, kind: SubscriptionKind, name: &[u8]) {
         let key: Name = (kind as u8, name.into());
         let Some(source) = self.subscriptions.names.get_mut(&key) else { return };
         source.users -= 1;
@@ -169,8 +177,8 @@ impl Proxy {
     /// one, which then subscribes to all current names.
     fn ask_publisher(&mut self, node: NodeNumber, word: &[u8], name: &[u8]) {
         match self.subscriptions.publishers.get(&node) {
-            Some(State::Connecting) => {}
-            Some(State::Open { index }) => {
+            Some(PublisherState::Connecting) => {}
+            Some(PublisherState::Open { index }) => {
                 let index = *index;
                 if let Some(connection) = self.server.connection(index) {
                     connection.output.extend(encoded([word, name]));
@@ -182,14 +190,14 @@ impl Proxy {
     }
 
     fn connect_publisher(&mut self, node: NodeNumber, pause_ms: u64) {
-        self.subscriptions.publishers.insert(node, State::Connecting);
+        self.subscriptions.publishers.insert(node, PublisherState::Connecting);
         let address = self.nodes[usize::from(node)].address.clone();
         let handle = self.server.handle();
         self.server.spawn(async move {
             if pause_ms > 0 {
                 sleep_ms(&handle, pause_ms).await;
             }
-            let opened = super::reach::open(&handle, &address).await;
+            let opened = super::connect::open(&handle, &address).await;
             let mut proxy = handle.borrow_mut();
             match opened {
                 Ok(socket) => proxy.publisher_opened(node, socket),
@@ -221,12 +229,12 @@ impl Proxy {
         let parser = ReplyParser::new(ReplyLimits::default());
         let publisher = Box::new(Publisher { node, greetings, parser });
         let session = Session::own();
-        let purpose = Purpose::Link(Box::new(Link::Publisher(publisher)));
+        let purpose = ConnectionKind::Link(Box::new(Link::Publisher(publisher)));
         let (index, mut connection) = self.server.attach_own(socket, session, purpose);
         connection.output = output;
         self.server.insert_connection(index, connection);
         self.server.list_dirty(index);
-        self.subscriptions.publishers.insert(node, State::Open { index });
+        self.subscriptions.publishers.insert(node, PublisherState::Open { index });
     }
 
     /// Handles the loss of a node's Pub/Sub connection: refreshes the topology, and reconnects if
@@ -257,7 +265,7 @@ impl Proxy {
             let source = self.subscriptions.names.get_mut(&key).expect("listed above");
             // A cluster forwards messages to all its nodes, so only shard channel subscriptions
             // need to move.
-            let stays = kind != Kind::ShardChannel
+            let stays = kind != SubscriptionKind::ShardChannel
                 && self.places.has_slots()
                 && source.nodes.iter().all(|node| self.places.nodes().contains(node))
                 && !source.nodes.is_empty();
@@ -303,17 +311,19 @@ impl Proxy {
             _ => None,
         };
         let (kind, push) = match parts.first().copied().unwrap_or_default() {
-            b"message" => (Kind::Channel, by_name(Kind::Channel)),
-            b"smessage" => (Kind::ShardChannel, by_name(Kind::ShardChannel)),
+            b"message" => (SubscriptionKind::Channel, by_name(SubscriptionKind::Channel)),
+            b"smessage" => {
+                (SubscriptionKind::ShardChannel, by_name(SubscriptionKind::ShardChannel))
+            }
             b"pmessage" => match parts[..] {
                 [_, pattern, channel, message] => {
-                    (Kind::Pattern, Some(Push::by_pattern(pattern, channel, message)))
+                    (SubscriptionKind::Pattern, Some(Push::by_pattern(pattern, channel, message)))
                 }
                 _ => return,
             },
-            b"subscribe" => return self.confirmed(node, Kind::Channel, &parts),
-            b"psubscribe" => return self.confirmed(node, Kind::Pattern, &parts),
-            b"ssubscribe" => return self.confirmed(node, Kind::ShardChannel, &parts),
+            b"subscribe" => return self.confirmed(node, SubscriptionKind::Channel, &parts),
+            b"psubscribe" => return self.confirmed(node, SubscriptionKind::Pattern, &parts),
+            b"ssubscribe" => return self.confirmed(node, SubscriptionKind::ShardChannel, &parts),
             // If the slot has moved or the node returned an error, the topology is outdated.
             _ => {
                 if value.is_error() || parts.first() == Some(&&b"sunsubscribe"[..]) {
@@ -328,7 +338,7 @@ impl Proxy {
         }
     }
 
-    fn confirmed(&mut self, node: NodeNumber, kind: Kind, parts: &[&[u8]]) {
+    fn confirmed(&mut self, node: NodeNumber, kind: SubscriptionKind, parts: &[&[u8]]) {
         let Some(name) = parts.get(1) else { return };
         let Some(source) = self.subscriptions.names.get_mut(&(kind as u8, (*name).into())) else {
             return;
@@ -357,7 +367,7 @@ impl Proxy {
 
 /// Subscribes a client, replying only after the nodes have confirmed, so that no message published
 /// after the reply is missed.
-async fn join(client: &Client, kind: Kind, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
+async fn join(client: &Client, kind: SubscriptionKind, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let names: Vec<Box<[u8]>> = args.args().from(1).iter().map(Into::into).collect();
     let mut is_confirmed = true;
     let answers: Vec<_> = {

@@ -15,10 +15,10 @@ use ringfort_server::access::Context;
 use ringfort_server::outgoing::encoded;
 use ringfort_server::{Flow, Role, Wait};
 
-use super::forward::Spread;
-use super::lane::{Alone, Waiting};
+use super::forward::KeySpread;
+use super::lane::{Exclusivity, PendingCommand};
 use super::own_lanes::null_array;
-use super::places::Place;
+use super::routing::KeyPartition;
 use super::{Connection, Proxy};
 
 /// Whether a command is allowed in a proxied transaction, because running it on one node gives the
@@ -57,16 +57,19 @@ impl Proxy {
 
     /// Returns the slot or server of all keys in a transaction, or `None` if it has no keys. Fails
     /// with CROSSSLOT if they differ.
-    fn place_of_all(&self, transaction: &Transaction) -> Result<Option<Place>, Error> {
-        let mut common: Option<(Place, Args)> = None;
+    fn partition_of_transaction(
+        &self,
+        transaction: &Transaction,
+    ) -> Result<Option<KeyPartition>, Error> {
+        let mut common: Option<(KeyPartition, Args)> = None;
         for command in transaction.queued.iter().map(OwnedCommand::get) {
             let args = command.args;
             match (self.spread(&command), common) {
-                (Spread::Several(one, other), _) => {
+                (KeySpread::Several(one, other), _) => {
                     return Err(self.cross_slot(&args, [one, other]));
                 }
-                (Spread::One(place), None) => common = Some((place, args)),
-                (Spread::One(place), Some((known, first))) if place != known => {
+                (KeySpread::One(place), None) => common = Some((place, args)),
+                (KeySpread::One(place), Some((known, first))) if place != known => {
                     let name = |args: Args| String::from_utf8_lossy(args.at(0)).into_owned();
                     return Err(Error::text(format!(
                         "CROSSSLOT The keys of '{}' and of '{}' in this transaction don't hash to the same slot",
@@ -106,7 +109,7 @@ impl Proxy {
             .queued
             .iter()
             .try_for_each(|it| self.server.enforce_rights(connection, &it.get(), Context::Exec));
-        let place = match allowed.and_then(|()| self.place_of_all(&transaction)) {
+        let place = match allowed.and_then(|()| self.partition_of_transaction(&transaction)) {
             Ok(place) => place,
             Err(error) => {
                 self.end_watching(connection);
@@ -140,8 +143,8 @@ impl Proxy {
         }
         commands.extend_from_slice(b"*1\r\n$4\r\nEXEC\r\n");
         let before = transaction.queued.len() as u32 + 1;
-        let alone = if lane.is_some() { Alone::Exec } else { Alone::No };
-        let waiting = Waiting { before, alone, ..self.owe(index, connection) };
+        let alone = if lane.is_some() { Exclusivity::Exec } else { Exclusivity::No };
+        let waiting = PendingCommand { before, alone, ..self.owe(index, connection) };
         let place = place.unwrap_or_else(|| self.places.any());
         match (lane, self.node_of(place, false)) {
             (Some(lane), _) => self.submit(lane, &commands, waiting),
@@ -152,7 +155,7 @@ impl Proxy {
             }
             (None, None) => {
                 let kind = self.lane_kind(index, connection, 0, false);
-                self.put_off(kind, commands, waiting, self.nobody_has(place));
+                self.retry_unroutable(kind, commands, waiting, self.no_node_error(place));
             }
         }
         self.server.feed_monitors(connection, command);
@@ -181,9 +184,9 @@ impl Proxy {
             return Flow::Wait(Wait::Remote);
         }
         let place = match self.spread(command) {
-            Spread::One(place) => place,
-            Spread::NoKeys => self.places.any(),
-            Spread::Several(one, other) => {
+            KeySpread::One(place) => place,
+            KeySpread::NoKeys => self.places.any(),
+            KeySpread::Several(one, other) => {
                 return self.reject(connection, spec, self.cross_slot(args, [one, other]));
             }
         };
@@ -195,11 +198,11 @@ impl Proxy {
         let kind = self.lane_kind(index, connection, node.unwrap_or(0), false);
         let lane = self.own_lane(index, kind);
         self.begin_watching(index, place);
-        let waiting = Waiting { alone: Alone::Watch, ..self.owe(index, connection) };
+        let waiting = PendingCommand { alone: Exclusivity::Watch, ..self.owe(index, connection) };
         if node.is_some() {
             self.submit_args(lane, args, waiting);
         } else {
-            self.put_off(kind, encoded(args.iter()), waiting, self.nobody_has(place));
+            self.retry_unroutable(kind, encoded(args.iter()), waiting, self.no_node_error(place));
         }
         self.count_command(command, connection.id, false);
         Flow::Taken(Wait::Remote)

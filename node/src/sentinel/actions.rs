@@ -5,8 +5,8 @@ use std::net::{IpAddr, ToSocketAddrs};
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, ExitStatus};
 
-use ringfort_cluster::sentinel::{Action, Ending, Level, NAMES};
-use ringfort_core::clients::pubsub::Kind;
+use ringfort_cluster::sentinel::{Action, Level, NAMES, ScriptExit};
+use ringfort_core::clients::pubsub::SubscriptionKind;
 use ringfort_server::tasks::{Handle, blocking};
 use ringfort_server::{log, os_error_text, process, subscribe};
 
@@ -18,7 +18,7 @@ use crate::startup::configure_log;
 const SIMULATED_CRASH: i32 = 99;
 
 /// Whether an action may be carried out before the configuration file is saved.
-fn promises_nothing(action: &Action) -> bool {
+fn may_precede_save(action: &Action) -> bool {
     matches!(
         action,
         Action::Connect { .. }
@@ -58,19 +58,19 @@ async fn run_script(sentinel: &Handle<Sentinel>, job: u64, command: Vec<String>)
                 sentinel.machine.script_started(now_ms, job, child.id());
             }
             let ended = blocking(sentinel, move || child.wait()).await.and_then(|ended| ended);
-            ended.map_or(Ending::NotStarted, ending_of)
+            ended.map_or(ScriptExit::NotStarted, ending_of)
         }
-        Err(_) => Ending::NotStarted,
+        Err(_) => ScriptExit::NotStarted,
     };
     let mut sentinel = sentinel.borrow_mut();
     let now_ms = sentinel.now_ms();
     sentinel.machine.script_ended(now_ms, job, ending);
 }
 
-fn ending_of(status: ExitStatus) -> Ending {
+fn ending_of(status: ExitStatus) -> ScriptExit {
     match status.code() {
-        Some(code) => Ending::Exited(code),
-        None => Ending::Killed(status.signal().unwrap_or(0)),
+        Some(code) => ScriptExit::Exited(code),
+        None => ScriptExit::Killed(status.signal().unwrap_or(0)),
     }
 }
 
@@ -92,7 +92,7 @@ impl Sentinel {
         self.collect();
         let mut held = VecDeque::new();
         for (version, action) in std::mem::take(&mut self.actions) {
-            if version <= self.saving.ended || promises_nothing(&action) {
+            if version <= self.saving.ended || may_precede_save(&action) {
                 self.do_one(action);
             } else {
                 held.push_back((version, action));
@@ -121,7 +121,7 @@ impl Sentinel {
                 if level != Level::Debug {
                     let (kind, text) = (kind.as_bytes(), text.as_bytes());
                     let (server, listeners) = (&mut self.server, &self.subscribers);
-                    subscribe::deliver(server, listeners, 0, Kind::Channel, kind, text);
+                    subscribe::deliver(server, listeners, 0, SubscriptionKind::Channel, kind, text);
                 }
             }
             Action::Log { level, text } => log::log(log_level(level), format_args!("{text}")),

@@ -4,8 +4,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_cluster::sentinel::{CHANNEL, World};
-use ringfort_core::clients::pubsub::Kind;
+use ringfort_cluster::sentinel::{CHANNEL, CommandEnv};
+use ringfort_core::clients::pubsub::SubscriptionKind;
 use ringfort_core::command_table::{Command, Handler, NodeCommand};
 use ringfort_core::error::{CommandResult, Error};
 use ringfort_core::resp::Reply;
@@ -114,7 +114,7 @@ impl Sentinel {
 
     fn ask_machine(&mut self, args: &Args, reply: &mut Reply) -> CommandResult {
         let now_ms = self.now_ms();
-        let world = World { is_executable: &|path| is_executable(path.as_ref()) };
+        let world = CommandEnv { is_executable: &|path| is_executable(path.as_ref()) };
         let result = self.machine.command(now_ms, args, reply, &world);
         self.collect();
         result
@@ -169,10 +169,10 @@ impl Sentinel {
                 reply.array(names.len());
                 names.into_iter().for_each(|name| reply.text(name));
             }
-            Subscribe => self.change(connection, Kind::Channel, Change::Join, args),
-            Psubscribe => self.change(connection, Kind::Pattern, Change::Join, args),
-            Unsubscribe => self.change(connection, Kind::Channel, Change::Leave, args),
-            Punsubscribe => self.change(connection, Kind::Pattern, Change::Leave, args),
+            Subscribe => self.change(connection, SubscriptionKind::Channel, Change::Join, args),
+            Psubscribe => self.change(connection, SubscriptionKind::Pattern, Change::Join, args),
+            Unsubscribe => self.change(connection, SubscriptionKind::Channel, Change::Leave, args),
+            Punsubscribe => self.change(connection, SubscriptionKind::Pattern, Change::Leave, args),
             Publish => {
                 if &args[1] != CHANNEL.as_bytes() {
                     return Err(Error::new(
@@ -202,7 +202,7 @@ impl Sentinel {
     fn change(
         &mut self,
         connection: &mut Connection<Sentinel>,
-        kind: Kind,
+        kind: SubscriptionKind,
         change: Change,
         args: &Args,
     ) {
@@ -221,7 +221,9 @@ impl Sentinel {
         for name in changed {
             match change {
                 Change::Join => subscribers.hear(subscriber, kind, &name, HOME),
-                Change::Leave => subscribers.unhear(subscriber, kind, &name, HOME, homes()),
+                Change::Leave => {
+                    subscribers.ack_unsubscribe(subscriber, kind, &name, HOME, homes())
+                }
             }
         }
         connection.reply_buffer().extend_from_slice(&confirmation);

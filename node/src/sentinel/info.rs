@@ -2,7 +2,7 @@
 
 use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_server::http::Visitor;
-use ringfort_server::info::{self, About};
+use ringfort_server::info::{self, ProcessInfo};
 use ringfort_server::tasks::Steps;
 use ringfort_server::{RINGFORT_VERSION, Role, fields};
 
@@ -43,7 +43,7 @@ fn server(sentinel: &Sentinel, text: &mut String) {
     let config = &sentinel.config;
     info::write_process(
         text,
-        &About {
+        &ProcessInfo {
             shared: &sentinel.server.shared,
             mode: sentinel.mode().0,
             supervised: config.process.supervisor(),

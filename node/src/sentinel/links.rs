@@ -8,7 +8,7 @@ use ringfort_cluster::sentinel::ConnectionId;
 use ringfort_core::clients::session::Session;
 use ringfort_core::resp::{ReplyLimits, ReplyParser};
 use ringfort_net::{Stream, listen};
-use ringfort_server::{Connection, Purpose, Role, outgoing};
+use ringfort_server::{Connection, ConnectionKind, Role, outgoing};
 
 use super::Sentinel;
 
@@ -56,7 +56,7 @@ impl Sentinel {
         let stream = ReplyStream { id, parser: ReplyParser::new(LIMITS) };
         let session = Session::own();
         let (index, connection) =
-            self.server.attach_own(socket, session, Purpose::Link(Box::new(stream)));
+            self.server.attach_own(socket, session, ConnectionKind::Link(Box::new(stream)));
         self.server.insert_connection(index, connection);
         self.connections.insert(id, Some(index));
         let now_ms = self.now_ms();
@@ -95,7 +95,7 @@ impl Sentinel {
         connection: &mut Connection<Sentinel>,
         mut data: &[u8],
     ) {
-        let Purpose::Link(stream) = &mut connection.purpose else { return };
+        let ConnectionKind::Link(stream) = &mut connection.purpose else { return };
         loop {
             match stream.parser.next(&mut data) {
                 Ok(Some(reply)) => self.received.push((stream.id, reply)),

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use ringfort_cluster::sentinel::{Action, ConnectionId, Machine};
 use ringfort_core::clients::pubsub::Subscribers;
 use ringfort_core::clients::session::Session;
-use ringfort_core::command_table::{self, Audience, Command, Spec};
+use ringfort_core::command_table::{self, Command, ProcessRole, Spec};
 use ringfort_core::resp::{Batch, Value};
 use ringfort_core::tracking::Tracking;
 use ringfort_server::facts::{Fact, Version};
@@ -35,7 +35,7 @@ pub use start::{check_file, machine, serve};
 
 /// The state of configuration file writes, which run one at a time.
 #[derive(Default)]
-struct Saving {
+struct ConfigWrites {
     is_under_way: bool,
     /// The latest version that the machine has asked to save. `ended` is the latest whose write has
     /// finished, successfully or not.
@@ -55,7 +55,7 @@ struct Sentinel {
     signals: Signals,
     /// The machine's pending actions, each with the configuration version that it must wait for.
     actions: VecDeque<(u64, Action)>,
-    saving: Saving,
+    saving: ConfigWrites,
     /// The index of each connection by the machine's ID for it, or `None` while it is being opened.
     connections: BTreeMap<ConnectionId, Option<u32>>,
     /// The replies received in this event loop iteration.
@@ -90,7 +90,7 @@ impl Reconfigure for Sentinel {
     }
 
     fn configure(&mut self, config: Arc<Version<Config>>) {
-        self.server.configure(config.of_server());
+        self.server.configure(config.server_settings());
     }
 
     fn reset_statistics(&mut self) {
@@ -103,7 +103,7 @@ impl Role for Sentinel {
     type Replica = ();
     type Link = ReplyStream;
 
-    const AUDIENCE: Audience = Audience::OfSentinel;
+    const AUDIENCE: ProcessRole = ProcessRole::OfSentinel;
 
     fn server(&self) -> &Server<Self> {
         &self.server
@@ -151,7 +151,7 @@ impl Role for Sentinel {
         self.advance();
     }
 
-    fn work_by_the_clock(&mut self) {
+    fn run_periodic_work(&mut self) {
         if self.signals.take().is_some() {
             self.stop();
         }

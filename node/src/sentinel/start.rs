@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use ringfort_cluster::sentinel::{Machine, Options};
+use ringfort_cluster::sentinel::{Machine, SentinelOptions};
 use ringfort_core::clients::pubsub::Subscribers;
 use ringfort_core::tracking::Tracking;
 use ringfort_server::facts::Fact;
@@ -14,17 +14,17 @@ use ringfort_server::launch::{Start, launch};
 use ringfort_server::listeners::Listeners;
 use ringfort_server::{Server, Shared, log, os_error_text, reactor};
 
-use super::{Saving, Sentinel};
-use crate::config::{Config, ConfigError, Loaded};
+use super::{ConfigWrites, Sentinel};
+use crate::config::{Config, ConfigError, LoadedConfig};
 use crate::random;
-use crate::startup::{self, Signals, layout::Layout, pinning::Pinned};
+use crate::startup::{self, Signals, layout::WorkerLayout, pinning::PinnedCpus};
 
 /// The number of file descriptors reserved for monitored processes: two per data node and one per
 /// other sentinel.
 const FILES_FOR_OTHERS: u64 = 4096;
 
 /// Runs the sentinel until it is shut down.
-pub fn serve(mut loaded: Loaded) -> ExitCode {
+pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
     if let Err(reason) = check_file(&loaded.config) {
         return fail(format_args!("{reason} Exiting..."));
     }
@@ -46,8 +46,9 @@ pub fn serve(mut loaded: Loaded) -> ExitCode {
     let config = &mut loaded.config;
     config.clients.maxclients = process.maxclients;
     // A sentinel is mostly idle and not latency-sensitive, so it does not spin.
-    config.sharding.io_spin_us = 0;
-    let layout = Layout { shards: 1, pinned: Pinned::default(), is_crowded: false, remark: None };
+    config.threading.io_spin_us = 0;
+    let layout =
+        WorkerLayout { shards: 1, pinned: PinnedCpus::default(), is_crowded: false, remark: None };
     startup::announce_running("sentinel", config, &layout);
     let shared = Arc::new(Shared::new(1, random::hex()));
     let Ok((listeners, listening)) = startup::open_listeners(config, &shared.certificates) else {
@@ -89,14 +90,14 @@ pub fn check_file(config: &Config) -> Result<(), String> {
 
 /// Builds the sentinel's state machine from the configuration, without carrying out any of its
 /// actions.
-pub fn machine(loaded: &Loaded, seed: u64, now_ms: u64) -> Result<Machine, ConfigError> {
+pub fn machine(loaded: &LoadedConfig, seed: u64, now_ms: u64) -> Result<Machine, ConfigError> {
     let config = &loaded.config;
     let password = config.access.requirepass.as_option().unwrap_or_default();
-    let options = Options {
+    let options = SentinelOptions {
         port: config.port_or_other(config.tls.tls_replication),
         own_password: String::from_utf8_lossy(password).into_owned(),
         log_level: config.process.loglevel.word().to_owned(),
-        ..Options::default()
+        ..SentinelOptions::default()
     };
     let lines: Vec<Vec<String>> = loaded.own_lines.iter().map(|line| line.words.clone()).collect();
     // Script paths are relative to the future working directory.
@@ -117,7 +118,7 @@ fn start(
 ) -> Start {
     Box::new(move |mut ring, mailbox| {
         listeners.accept_in(&mut ring);
-        let server = Server::new(1, shared, config.of_server(), ring, mailbox);
+        let server = Server::new(1, shared, config.server_settings(), ring, mailbox);
         let sentinel = Sentinel {
             server,
             machine,
@@ -125,7 +126,7 @@ fn start(
             config,
             signals,
             actions: VecDeque::new(),
-            saving: Saving::default(),
+            saving: ConfigWrites::default(),
             connections: BTreeMap::new(),
             received: Vec::new(),
             tracking: Tracking::new(Arc::default(), 0),

@@ -6,8 +6,8 @@ use std::io::IsTerminal;
 
 use ringfort_server::{REDIS_VERSION, RINGFORT_VERSION, log};
 
-use crate::config::{Config, Loaded};
-use crate::startup::layout::Layout;
+use crate::config::{Config, LoadedConfig};
+use crate::startup::layout::WorkerLayout;
 
 /// The kinds of listeners that are open: `tcp`, `tls`, `unix`.
 pub type Listening = Vec<&'static str>;
@@ -21,7 +21,7 @@ pub fn version_line() -> String {
     )
 }
 
-pub fn announce_start(loaded: &Loaded) {
+pub fn announce_start(loaded: &LoadedConfig) {
     crate::notice!("oO0OoO0OoO0Oo Ringfort is starting oO0OoO0OoO0Oo");
     crate::notice!(
         "Ringfort version={RINGFORT_VERSION}, Redis version={REDIS_VERSION}, bits={}, pid={}, just started",
@@ -41,9 +41,9 @@ pub fn announce_start(loaded: &Loaded) {
 }
 
 /// Returns warnings about likely mistakes in the configuration that do not depend on the machine.
-pub fn warnings(loaded: &Loaded) -> Vec<String> {
+pub fn warnings(loaded: &LoadedConfig) -> Vec<String> {
     let mut warnings = Vec::from_iter(loaded.unused_warning());
-    if loaded.config.is_requirepass_overruled() {
+    if loaded.config.is_requirepass_overridden() {
         warnings
             .push("'requirepass' has no effect: the 'user default' line overrides it".to_owned());
     }
@@ -59,7 +59,7 @@ pub fn warnings(loaded: &Loaded) -> Vec<String> {
 
 /// Logs the mode, port, worker count, pinned CPUs and PID. Prints the logo first on a terminal or
 /// with `always-show-logo`.
-pub fn announce_running(mode: &str, config: &Config, layout: &Layout) {
+pub fn announce_running(mode: &str, config: &Config, layout: &WorkerLayout) {
     let pid = std::process::id();
     let (port, shards) = (config.port_or_other(false), layout.shards);
     let cpus = match layout.pinned.cpus() {

@@ -15,12 +15,12 @@ const READY: u8 = 0;
 
 /// The child's pipe to the waiting parent. Standard output and error go there until the child is
 /// ready.
-pub struct Waiting {
+pub struct ParentPipe {
     pipe: io::PipeWriter,
     null: File,
 }
 
-impl Waiting {
+impl ParentPipe {
     /// Redirects standard output and error to `/dev/null` and tells the parent to exit
     /// successfully.
     pub fn ready(mut self) -> io::Result<()> {
@@ -35,7 +35,7 @@ impl Waiting {
 
 /// Forks and returns in the child. The parent waits for the child's startup and exits. The process
 /// must have only one thread.
-pub fn detach() -> io::Result<Waiting> {
+pub fn detach() -> io::Result<ParentPipe> {
     let (reader, pipe) = io::pipe()?;
     let null = File::options().read(true).write(true).open("/dev/null")?;
     // SAFETY: the child can continue normally only if no other thread holds a lock during the fork.
@@ -55,7 +55,7 @@ pub fn detach() -> io::Result<Waiting> {
     replace(libc::STDIN_FILENO, null.as_raw_fd())?;
     replace(libc::STDOUT_FILENO, pipe.as_raw_fd())?;
     replace(libc::STDERR_FILENO, pipe.as_raw_fd())?;
-    Ok(Waiting { pipe, null })
+    Ok(ParentPipe { pipe, null })
 }
 
 /// Waits until the child is ready or has exited. Returns the parent's exit status: 0 if the child

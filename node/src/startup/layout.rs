@@ -2,15 +2,15 @@
 
 use std::io;
 
-use super::pinning::Pinned;
+use super::pinning::PinnedCpus;
 use crate::cgroup;
 
 /// The number of workers and their placement on CPUs.
 #[derive(Debug)]
-pub struct Layout {
+pub struct WorkerLayout {
     pub shards: usize,
     /// One CPU per worker, or none if the workers are not pinned.
-    pub pinned: Pinned,
+    pub pinned: PinnedCpus,
     /// Whether there are more workers than usable CPUs, so that a spinning worker would delay
     /// another.
     pub is_crowded: bool,
@@ -22,18 +22,18 @@ pub struct Layout {
 /// requested number of workers, or 0 for automatic.
 ///
 /// Fails if the CPU affinity of the process cannot be read.
-pub fn choose(configured: usize) -> io::Result<Layout> {
+pub fn choose(configured: usize) -> io::Result<WorkerLayout> {
     let cpus = ringfort_net::cpu::allowed_cpus()?;
     let quota = cgroup::cpu_quota().filter(|quota| *quota < cpus.len() as f64);
     let (shards, remark) = shards(configured, cpus.len(), quota);
     // Do not pin a single worker: it could not move away from other processes on its CPU. The same
     // applies under a CPU quota, which implies that the machine is shared.
     let pinned = match quota {
-        None if shards > 1 => Pinned::take(shards, &cpus),
-        _ => Pinned::default(),
+        None if shards > 1 => PinnedCpus::take(shards, &cpus),
+        _ => PinnedCpus::default(),
     };
     let is_crowded = shards as f64 > quota.unwrap_or(cpus.len() as f64);
-    Ok(Layout { shards, pinned, is_crowded, remark })
+    Ok(WorkerLayout { shards, pinned, is_crowded, remark })
 }
 
 /// Returns the number of workers and an optional log message about it. `quota` is the cgroup CPU

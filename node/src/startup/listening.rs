@@ -48,7 +48,7 @@ impl Config {
     }
 
     fn probe_addresses(&self) -> Result<(), String> {
-        resolver::keep_to_built_in_sources();
+        resolver::use_built_in_sources_only();
         let hosts = self.network.listen().hosts;
         let mut bound: Vec<SocketAddr> = Vec::new();
         for host in &hosts {

@@ -22,14 +22,14 @@ use std::cell::Cell;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use daemon::Waiting;
+use daemon::ParentPipe;
 use pid_file::PidFile;
 use ringfort_net::listen::is_stale_socket;
 use ringfort_server::log::{self, Level};
 use ringfort_server::os_error_text;
 use supervision::Supervisor;
 
-use crate::config::{Config, Loaded, LogLevel};
+use crate::config::{Config, LoadedConfig, LogLevel};
 
 pub use banner::{
     Listening, announce_initialized, announce_running, failed_listening, version_line, warnings,
@@ -45,7 +45,7 @@ pub struct Process {
     pub maxclients: u32,
     supervisor: Supervisor,
     /// In daemon mode, the pipe to the parent that waits for startup to finish.
-    waiting: Cell<Option<Waiting>>,
+    waiting: Cell<Option<ParentPipe>>,
     pid_file: Option<PidFile>,
     /// The absolute path of the Unix socket.
     unix_socket: Option<PathBuf>,
@@ -56,14 +56,14 @@ pub const FILES_RESERVED: u64 = 64;
 
 /// Sets up the process. `reserved_files` is the number of file descriptors needed in addition to
 /// client connections. Errors are already logged; the caller should exit with status 1.
-pub fn begin(loaded: &Loaded, reserved_files: u64) -> Result<Process, io::Error> {
+pub fn begin(loaded: &LoadedConfig, reserved_files: u64) -> Result<Process, io::Error> {
     let config = &loaded.config;
     ringfort_heap::configure(!config.process.disable_thp);
     configure_log(config);
     crash_report::watch();
     // Caches the limit, so that no worker has to read the cgroup files.
     crate::cgroup::memory_limit();
-    resolver::keep_to_built_in_sources();
+    resolver::use_built_in_sources_only();
     enter_directory(config).inspect_err(|error| {
         crate::warning!(
             "Can't chdir to '{}': {}",
@@ -135,7 +135,7 @@ impl Process {
     pub fn ready(&self, listening: Listening) {
         banner::announce_ready(listening);
         self.supervisor.ready();
-        if let Some(Err(error)) = self.waiting.take().map(Waiting::ready) {
+        if let Some(Err(error)) = self.waiting.take().map(ParentPipe::ready) {
             crate::warning!("Can't detach from the terminal: {}", os_error_text(&error));
         }
     }

@@ -15,28 +15,28 @@ use std::path::Path;
 
 /// CPUs that are reserved for this process until this value is dropped.
 #[derive(Debug, Default)]
-pub struct Pinned {
+pub struct PinnedCpus {
     cpus: Vec<usize>,
     _names: Vec<UnixDatagram>,
 }
 
-impl Pinned {
+impl PinnedCpus {
     /// Reserves `count` of `cpus`. Reserves none if too few are free or the process is in a
     /// container.
-    pub fn take(count: usize, cpus: &[usize]) -> Pinned {
+    pub fn take(count: usize, cpus: &[usize]) -> PinnedCpus {
         match sees_other_processes() {
-            true => Pinned::take_named("ringfort", count, cpus),
-            false => Pinned::default(),
+            true => PinnedCpus::take_named("ringfort", count, cpus),
+            false => PinnedCpus::default(),
         }
     }
 
-    fn take_named(prefix: &str, count: usize, cpus: &[usize]) -> Pinned {
+    fn take_named(prefix: &str, count: usize, cpus: &[usize]) -> PinnedCpus {
         let free = cpus.iter().filter_map(|cpu| {
             let name = SocketAddr::from_abstract_name(format!("{prefix}-cpu-{cpu}")).ok()?;
             Some((*cpu, UnixDatagram::bind_addr(&name).ok()?))
         });
         let (cpus, names): (Vec<usize>, Vec<UnixDatagram>) = free.take(count).unzip();
-        if cpus.len() < count { Pinned::default() } else { Pinned { cpus, _names: names } }
+        if cpus.len() < count { PinnedCpus::default() } else { PinnedCpus { cpus, _names: names } }
     }
 
     /// Returns the reserved CPUs: one per worker, or none.
@@ -59,7 +59,7 @@ mod tests {
     #[test]
     fn a_cpu_is_pinned_by_one_node_at_a_time() {
         let prefix = format!("ringfort-pinning-test-{}", std::process::id());
-        let take = |count, cpus: &[usize]| Pinned::take_named(&prefix, count, cpus);
+        let take = |count, cpus: &[usize]| PinnedCpus::take_named(&prefix, count, cpus);
         let first = take(3, &[0, 1, 2, 3, 4, 5]);
         assert_eq!(first.cpus(), [0, 1, 2]);
         let second = take(2, &[1, 2, 3, 4, 5]);

@@ -6,7 +6,7 @@
 
 /// Limits name lookups in a static binary to `/etc/hosts` and DNS. The process must have only one
 /// thread.
-pub fn keep_to_built_in_sources() {
+pub fn use_built_in_sources_only() {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     {
         use std::ffi::{c_char, c_int};

@@ -2,7 +2,7 @@
 //! connections have already started. Tested on a node and on a proxy.
 
 use crate::common::append_only::{LOAD_FUNCTION, run_all, wait_for_info};
-use crate::common::proxy::before_servers;
+use crate::common::proxy::proxy_for_servers;
 use crate::common::users::{assert_forbidden, logged_in, set_ann};
 use crate::common::{Client, Node, Reply, eventually, transcript};
 
@@ -13,7 +13,7 @@ const ALL: &str = "reset on >secret ~* &* +@all";
 /// connect to, a connection to it as the default user, and the node that stores the data.
 fn at_node_and_proxy(test: impl Fn(&Node, &mut Client, &Node)) {
     let node = Node::ringfort(CORES);
-    for front in [&node, &before_servers(&[&node], &[])] {
+    for front in [&node, &proxy_for_servers(&[&node], &[])] {
         let mut admin = front.connect();
         set_ann(&mut admin, ALL);
         run_all(&mut admin, &["FLUSHALL"]);

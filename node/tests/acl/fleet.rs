@@ -3,7 +3,7 @@
 
 use crate::common::append_only::{kill, run_all};
 use crate::common::cluster::{begin_move, join, member, outcome};
-use crate::common::proxy::before_servers;
+use crate::common::proxy::proxy_for_servers;
 use crate::common::replication::{
     PAIRS, Server, assert_same_data, follow, wait_for_link, wait_for_link_down,
 };
@@ -117,7 +117,7 @@ fn proxy_enforces_its_own_acls_and_denies_scripts_to_restricted_users() {
     let node = Start::ringfort(1)
         .configuration(&format!("user default off\nuser proxy {}\n", rules_of("Proxy")))
         .node();
-    let proxy = before_servers(&[&node], &["auth proxy secret"]);
+    let proxy = proxy_for_servers(&[&node], &["auth proxy secret"]);
     set_ann(&mut proxy.connect(), "on >secret +@all ~own:*");
     transcript(
         &mut logged_in(&proxy, "ann"),

@@ -75,7 +75,7 @@ fn kill_often(appendfsync: &str, crash: Crash, seed: u64) {
             // No reply since startup guaranteed durability.
             written.iter_mut().for_each(|written| written.answered = 0);
         }
-        node.start_again_at_once();
+        node.restart_without_retry();
         let mut client = node.connect();
         let place = format!("appendfsync {appendfsync}, seed {seed}, round {round}");
         for (writer, written) in writers.iter_mut().zip(&written) {

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use crate::common::append_only::{appending, files, folder, kill, last_file, rewrite};
-use crate::common::check::Desk;
+use crate::common::check::CheckDirectory;
 use crate::common::client::{frame, words};
 use crate::common::node::testing_redis;
 use crate::common::{Node, Random};
@@ -76,7 +76,7 @@ fn starts_with(
     what: &str,
 ) {
     fs::write(path, bytes).unwrap();
-    node.start_again_at_once();
+    node.restart_without_retry();
     let (pieces, end) = file.whole(length);
     let mut client = node.connect();
     let lengths = ["LLEN list", "LLEN other"].map(|line| client.run(line).integer());
@@ -92,7 +92,7 @@ fn starts_with(
     // New writes must be appended right after the last complete piece.
     client.run("SET later value");
     kill(node);
-    node.start_again_at_once();
+    node.restart_without_retry();
     let mut client = node.connect();
     assert_eq!(client.run("GET later").text(), "value", "{what}");
     assert_eq!(client.run("LLEN list").integer(), lengths[0], "{what}");
@@ -164,7 +164,7 @@ fn garbage_tail_stops_startup_until_fixed() {
         (&set, [&frame(&["MULTI"]), &set[..], b"?"].concat(), not_a_command),
     ];
     let directory = folder(&node);
-    let (desk, directory) = (Desk::new(), directory.to_str().unwrap());
+    let (desk, directory) = (CheckDirectory::new(), directory.to_str().unwrap());
     for (valid, tail, cause) in cases {
         let bytes = [valid, &tail].concat();
         fs::write(&path, &bytes).unwrap();

@@ -12,7 +12,7 @@ use crate::common::append_only::{
 };
 use crate::common::client::words;
 use crate::common::cluster::member;
-use crate::common::disk::{Fault, cut_power, on_faulty_disk};
+use crate::common::disk::{InjectedDiskFault, cut_power, on_faulty_disk};
 use crate::common::node::TemporaryDirectory;
 use crate::common::replication::{Server, assert_same_data, config_set, digest, follow, number};
 use crate::common::{Client, Node, Reply, Start, eventually, transcript};
@@ -45,7 +45,7 @@ fn with_always_all_writes_wait_for_fsync_and_reads_do_not() {
         &[undeclared],
         &["FCALL count 1 key"],
     ];
-    Fault::SyncHangs.begin(&node);
+    InjectedDiskFault::SyncHangs.begin(&node);
     let mut writers = Vec::new();
     for (before, way) in ways.into_iter().enumerate() {
         let (mut writer, (last, first)) = (node.connect(), way.split_last().unwrap());
@@ -64,7 +64,7 @@ fn with_always_all_writes_wait_for_fsync_and_reads_do_not() {
     let script = "EVAL \"return redis.call('GET', 'key')\" 0";
     run_all(&mut reader, &["MULTI", "GET key", "EXEC", script, "PUBLISH channel message"]);
     assert!(writers.iter_mut().all(is_unanswered));
-    Fault::SyncHangs.end(&node);
+    InjectedDiskFault::SyncHangs.end(&node);
     assert!(writers.iter_mut().all(|writer| !writer.read().is_error()));
 }
 
@@ -72,7 +72,7 @@ fn with_always_all_writes_wait_for_fsync_and_reads_do_not() {
 fn with_everysec_a_hanging_fsync_blocks_no_client() {
     let mut node = faulty("everysec");
     let mut client = node.connect();
-    Fault::SyncHangs.begin(&node);
+    InjectedDiskFault::SyncHangs.begin(&node);
     run_all(&mut client, &["INCR key"]);
     wait_for_info(&node, "aof_pending_bio_fsync", "1");
     run_all(&mut client, &["INCR key", "BGREWRITEAOF"]);
@@ -83,7 +83,7 @@ fn with_everysec_a_hanging_fsync_blocks_no_client() {
     assert_eq!(client.run("WAITAOF 1 0 20").to_string(), "[:0, :0]");
     let count = client.run("GET key");
     kill(&mut node);
-    Fault::SyncHangs.end(&node);
+    InjectedDiskFault::SyncHangs.end(&node);
     node.start_again();
     assert_eq!(node.connect().run("GET key"), count);
 }
@@ -118,7 +118,7 @@ fn no_appendfsync_on_rewrite_suspends_fsync_during_a_snapshot() {
     let mut client = node.connect();
     let slow = "CONFIG SET no-appendfsync-on-rewrite yes rdb-key-save-delay 100000000";
     run_all(&mut client, &["SET key value", slow, "BGSAVE"]);
-    Fault::SyncHangs.begin(&node);
+    InjectedDiskFault::SyncHangs.begin(&node);
     run_all(&mut client, &["SET key other", "CONFIG SET rdb-key-save-delay 0"]);
     wait_for_info(&node, "aof_pending_bio_fsync", "1");
 }
@@ -142,9 +142,9 @@ fn wait_until_it_writes(client: &mut Client) {
 #[test]
 fn writes_are_rejected_until_a_failing_disk_recovers() {
     for (appendfsync, fault) in [
-        ("everysec", Fault::WriteFails),
-        ("always", Fault::WriteFails),
-        ("always", Fault::SyncFails),
+        ("everysec", InjectedDiskFault::WriteFails),
+        ("always", InjectedDiskFault::WriteFails),
+        ("always", InjectedDiskFault::SyncFails),
     ] {
         let mut node = faulty(appendfsync);
         let (mut client, mut unlucky) = (node.connect(), node.connect());
@@ -152,7 +152,7 @@ fn writes_are_rejected_until_a_failing_disk_recovers() {
         fault.begin(&node);
         assert!(unlucky.run("SET doubtful 1").error().ends_with("may have taken effect"));
         assert_eq!(unlucky.read_to_close(), b"");
-        if matches!(fault, Fault::WriteFails) {
+        if matches!(fault, InjectedDiskFault::WriteFails) {
             assert_only_reads(&node, &mut client, "Input/output error");
         }
         fault.end(&node);
@@ -165,10 +165,10 @@ fn writes_are_rejected_until_a_failing_disk_recovers() {
 fn after_a_failed_sync_writes_wait_for_a_rewrite() {
     let mut node = faulty("everysec");
     let mut client = node.connect();
-    Fault::SyncFails.begin(&node);
+    InjectedDiskFault::SyncFails.begin(&node);
     run_all(&mut client, &["CONFIG SET rdb-key-save-delay 100000000", "SET key value"]);
     wait_for_info(&node, "aof_rewrite_in_progress", "1");
-    Fault::SyncFails.end(&node);
+    InjectedDiskFault::SyncFails.end(&node);
     assert_eq!(client.run("WAITAOF 1 0 200").to_string(), "[:0, :0]");
     assert_only_reads(&node, &mut client, "Input/output error");
     config_set(&node, "rdb-key-save-delay", "0");
@@ -258,10 +258,10 @@ fn replica_acknowledges_only_synced_writes_and_survives_disk_failure() {
     let mut client = primary.connect();
     assert_same_data(&[&primary, &replica]);
     wait_for_rewrite(&mut replica.connect());
-    Fault::WriteFails.begin(&replica);
+    InjectedDiskFault::WriteFails.begin(&replica);
     transcript(&mut client, "> INCR key\n:1\n> WAITAOF 0 1 200\n[:0, :0]");
     wait_for_info(&replica, "aof_last_write_status", "err");
-    Fault::WriteFails.end(&replica);
+    InjectedDiskFault::WriteFails.end(&replica);
     transcript(&mut client, "> INCR key\n:2\n> WAITAOF 0 1 0\n[:0, :1]");
     assert_eq!(number(&primary, "sync_partial_ok"), 0, "the replication link stayed up");
     cut_power(&mut replica);
@@ -326,7 +326,8 @@ fn sigterm_stops_a_node_whose_first_rewrite_failed() {
 fn a_file_system_that_cannot_sync_directories_is_usable() {
     let start = on_faulty_disk(member(Server::Ours(1))).option("--appendonly", "yes");
     let start = start.configuration("").with_file("appendonly.aof", b"*1\r\n$4\r\nPI");
-    let node = start.with_file(&format!("{:?}", Fault::DirectorySyncUnsupported), b"").node();
+    let node =
+        start.with_file(&format!("{:?}", InjectedDiskFault::DirectorySyncUnsupported), b"").node();
     run_all(&mut node.connect(), &["CONFIG REWRITE", "CLUSTER SAVECONFIG", "SAVE"]);
     assert_eq!(rewrite(&mut node.connect()), "ok");
 }

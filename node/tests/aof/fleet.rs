@@ -9,7 +9,7 @@ use crate::common::append_only::{
 };
 use crate::common::cluster::{Application, begin_move, join, member, outcome, wait_until_settled};
 use crate::common::disk::{cut_power, on_faulty_disk};
-use crate::common::proxy::before_servers;
+use crate::common::proxy::proxy_for_servers;
 use crate::common::replication::{
     EMPTY_DIGEST, Server, Writer, assert_same_data, digest, follow, number, promote, replica_of,
 };
@@ -135,7 +135,7 @@ fn confirmed_writes_survive_killing_the_whole_cluster() {
     nodes.iter_mut().for_each(Node::start_again);
     wait_until_settled(&nodes.each_ref());
     application.wait_for_more();
-    application.finds_all_that_was_confirmed();
+    application.assert_confirmed_writes_survive();
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn both_nodes_persist_writes_across_a_sentinel_failover() {
 fn confirmed_writes_survive_power_loss_behind_a_proxy() {
     let start = || on_faulty_disk(durable(OURS.start())).option("--appendfsync", "always");
     let mut nodes = [start().node(), start().node()];
-    let proxy = before_servers(&nodes.each_ref(), &[]);
+    let proxy = proxy_for_servers(&nodes.each_ref(), &[]);
     let pairs: String = (0..50).map(|number| format!(" key:{number} value")).collect();
     run_all(&mut proxy.connect(), &[&format!("MSET{pairs}")]);
     nodes.iter_mut().for_each(cut_power);

@@ -8,7 +8,7 @@ use crate::common::append_only::{
     appending, assert_survives_a_kill, files, folder, kill, last_file, rewrite, run_all,
     wait_for_rewrite,
 };
-use crate::common::check::Desk;
+use crate::common::check::CheckDirectory;
 use crate::common::client::frame;
 use crate::common::{Node, Start, eventually};
 
@@ -36,7 +36,7 @@ fn assert_refused_by_startup_and_check(node: &Node, reason: &str) {
     let (status, log) = appending("no").in_directory_of(node).refused();
     assert!(!status.success() && log.contains(reason), "{log}");
     let arguments = ["check", "--fix", directory.to_str().unwrap()];
-    Desk::new().ours("ringfort", &arguments, "y\n").is(1, &[reason]);
+    CheckDirectory::new().ours("ringfort", &arguments, "y\n").is(1, &[reason]);
     assert_eq!(contents(&directory), before);
 }
 

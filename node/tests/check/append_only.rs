@@ -6,7 +6,7 @@ use std::io::{Read, Write};
 use std::process::{Command, Stdio};
 
 use crate::common::append_only::{folder, kill, rewrite, run_all};
-use crate::common::check::{Desk, Said, fixture};
+use crate::common::check::{CheckDirectory, CheckOutput, fixture};
 use crate::common::client::{frame, words};
 use crate::common::node::ringfort_binary;
 use crate::common::{Random, Start};
@@ -47,7 +47,7 @@ fn node_takes(bytes: &[u8]) -> (bool, bool) {
 }
 
 /// Creates the AOF directory `dir` with a manifest, a base and the given incremental files.
-fn put_folder(desk: &Desk, increments: &[&[u8]]) {
+fn put_folder(desk: &CheckDirectory, increments: &[&[u8]]) {
     let mut manifest = "file base.rdb seq 1 type b\n".to_owned();
     desk.put("dir/base.rdb", preamble());
     for (number, bytes) in (1..).zip(increments) {
@@ -57,15 +57,15 @@ fn put_folder(desk: &Desk, increments: &[&[u8]]) {
     desk.put("dir/log.manifest", manifest);
 }
 
-fn fix(desk: &Desk, name: &str, answer: &str) -> Said {
+fn fix(desk: &CheckDirectory, name: &str, answer: &str) -> CheckOutput {
     desk.ours("ringfort", &["check", "--fix", name], answer)
 }
 
 /// Runs Redis's `redis-check-aof` and ours on the same file, and asserts the same exit status,
 /// verdicts and resulting file length. Returns the exit status.
 #[track_caller]
-fn agrees_with_redis(desk: &Desk, name: &str, bytes: &[u8], arguments: &[&str]) -> i32 {
-    let outcome = |run: &dyn Fn() -> Said| {
+fn agrees_with_redis(desk: &CheckDirectory, name: &str, bytes: &[u8], arguments: &[&str]) -> i32 {
+    let outcome = |run: &dyn Fn() -> CheckOutput| {
         desk.put(name, bytes);
         let said = run();
         let verdicts = [
@@ -104,7 +104,7 @@ fn describes_aof_directories_of_redis_and_an_earlier_release() {
     run_all(&mut client, &["SET a 1", "SET b 2", "LPUSH list x"]);
     kill(&mut redis);
     let check = |path: std::path::PathBuf| {
-        Desk::new().ours("ringfort", &["check", path.to_str().unwrap()], "")
+        CheckDirectory::new().ours("ringfort", &["check", path.to_str().unwrap()], "")
     };
     check(folder(&redis)).is(0, &["database 0    1 string", "4: 2 set, 1 lpush, 1 select"]);
     check(fixture("released/d7f0f39/appendonlydir"))
@@ -115,7 +115,7 @@ fn describes_aof_directories_of_redis_and_an_earlier_release() {
 
 #[test]
 fn verdict_on_corruption_matches_startup_and_repaired_files_load() {
-    let (desk, mut random) = (Desk::new(), Random::new(2));
+    let (desk, mut random) = (CheckDirectory::new(), Random::new(2));
     let mut seen = std::collections::BTreeSet::new();
     for round in 0..24 {
         let mut bytes = seeded_log(&mut random);
@@ -140,7 +140,7 @@ fn verdict_on_corruption_matches_startup_and_repaired_files_load() {
 
 #[test]
 fn distinguishes_a_corrupt_length_from_a_truncated_long_value() {
-    let desk = Desk::new();
+    let desk = CheckDirectory::new();
     let commands = log(&["SET key value"]).repeat(9000);
     let long = frame(&[b"SET", b"key", &commands[..]]);
     let cut = &long[..long.len() - 1000];
@@ -154,7 +154,7 @@ fn distinguishes_a_corrupt_length_from_a_truncated_long_value() {
 
 #[test]
 fn redis_check_aof_mode_matches_redis_on_single_files() {
-    let (desk, mut random) = (Desk::new(), Random::new(3));
+    let (desk, mut random) = (CheckDirectory::new(), Random::new(3));
     let mut damaged = 0;
     for round in 0..40 {
         let mut bytes = seeded_log(&mut random);
@@ -189,7 +189,7 @@ fn redis_check_aof_mode_matches_redis_on_single_files() {
 
 #[test]
 fn redis_check_aof_mode_matches_redis_on_manifests() {
-    let desk = Desk::new();
+    let desk = CheckDirectory::new();
     let first = log(&["#TS:100", "SET a 1", "#TS:110", "SET b 1"]);
     let second = log(&["#TS:120", "SET c 1", "#TS:130", "SET d 1"]);
     let back = |time| vec!["--truncate-to-timestamp", time];
@@ -210,7 +210,7 @@ fn redis_check_aof_mode_matches_redis_on_manifests() {
 
 #[test]
 fn fix_truncates_at_an_unsupported_command_except_in_compatibility_mode() {
-    let (desk, good) = (Desk::new(), log(&["SET a 1", "PUBLISH news x", "XCFGSET s"]));
+    let (desk, good) = (CheckDirectory::new(), log(&["SET a 1", "PUBLISH news x", "XCFGSET s"]));
     for refused in ["JSON.SET a hidden", "SET a", "SELECT x", "XADD s NEW option * f v"] {
         let bytes = [good.clone(), log(&["MULTI", "SET b 1", refused, "EXEC", "SET c 1"])].concat();
         assert_eq!(node_takes(&bytes), (false, false));
@@ -225,7 +225,7 @@ fn fix_truncates_at_an_unsupported_command_except_in_compatibility_mode() {
 
 #[test]
 fn fix_never_truncates_without_confirmation_or_inside_an_rdb() {
-    let desk = Desk::new();
+    let desk = CheckDirectory::new();
     let torn = [log(&["SET a 1"]), b"*3\r\n".to_vec()].concat();
     desk.check("log.aof", &torn).is(1, &["set at offset 0", "incomplete command at offset 27"]);
     for answer in ["", "\n", "n\n"] {
@@ -250,7 +250,7 @@ fn corrupt_rdb_header_is_not_treated_as_an_incomplete_tail() {
     let mut bytes = preamble();
     bytes[0] = b'X';
     assert_eq!(node_takes(&bytes), (false, false));
-    let desk = Desk::new();
+    let desk = CheckDirectory::new();
     desk.check("log.aof", &bytes).is(1, &["it starts with \"XEDIS0010\"", "A node does not start"]);
 
     bytes[..32].fill(0);
@@ -261,7 +261,7 @@ fn corrupt_rdb_header_is_not_treated_as_an_incomplete_tail() {
 
 #[test]
 fn file_that_grows_during_the_prompt_is_not_truncated() {
-    let desk = Desk::new();
+    let desk = CheckDirectory::new();
     desk.put("log.aof", b"*1\r\n$4\r\nPI");
     let mut command = Command::new(ringfort_binary());
     command.args(["check", "--fix"]).arg(desk.path("log.aof"));
@@ -280,7 +280,7 @@ fn file_that_grows_during_the_prompt_is_not_truncated() {
 
 #[test]
 fn only_the_last_non_empty_file_is_truncated() {
-    let (desk, whole) = (Desk::new(), log(&["SET a 1", "SET b 1"]));
+    let (desk, whole) = (CheckDirectory::new(), log(&["SET a 1", "SET b 1"]));
     put_folder(&desk, &[&whole[..40], &whole]);
     for name in ["dir", "dir/1.aof"] {
         fix(&desk, name, "y\n").is(1, &["A node does not start", "not the last file"]);
@@ -297,7 +297,7 @@ fn only_the_last_non_empty_file_is_truncated() {
 
 #[test]
 fn truncate_to_timestamp_leaves_no_partial_transaction_and_reports_the_loss() {
-    let (desk, kept) = (Desk::new(), log(&["#TS:100", "SET a 1"]));
+    let (desk, kept) = (CheckDirectory::new(), log(&["#TS:100", "SET a 1"]));
     let back =
         || desk.ours("ringfort", &["check", "--truncate-to-timestamp", "150", "log.aof"], "");
     desk.put(

@@ -2,12 +2,12 @@
 
 use std::process::Command;
 
-use crate::common::check::{Desk, fixture};
+use crate::common::check::{CheckDirectory, fixture};
 use crate::common::node::{Process, free_port, ringfort_binary};
 
 #[test]
 fn invalid_arguments_are_reported() {
-    let desk = Desk::new();
+    let desk = CheckDirectory::new();
     desk.ours("ringfort", &["check", "--help"], "")
         .is(0, &["Usage: ringfort check", "Exit status"]);
     desk.ours("ringfort", &["--help"], "").is(0, &["ringfort check FILE"]);
@@ -27,7 +27,7 @@ fn invalid_arguments_are_reported() {
 
 #[test]
 fn uncheckable_paths_fail_with_a_reason() {
-    let desk = Desk::new();
+    let desk = CheckDirectory::new();
     desk.run(Command::new("mkfifo").arg("pipe"), "").is(0, &[]);
     for (name, told) in
         [("gone", "gone: No such file"), (".", "has no manifest"), ("pipe", "not a regular file")]
@@ -40,7 +40,7 @@ fn uncheckable_paths_fail_with_a_reason() {
 
 #[test]
 fn type_of_an_empty_file_is_inferred_from_its_name() {
-    let desk = Desk::new();
+    let desk = CheckDirectory::new();
     desk.check("dump.rdb.1", "").is(1, &["a snapshot", "RDB truncated"]);
     desk.check("appendonly.aof", "").is(0, &["an append-only file"]);
     desk.check("appendonly.aof.manifest", "").is(1, &["empty AOF manifest"]);
@@ -49,7 +49,7 @@ fn type_of_an_empty_file_is_inferred_from_its_name() {
 
 #[test]
 fn a_configuration_that_is_called_check_still_starts_a_node() {
-    let desk = Desk::new();
+    let desk = CheckDirectory::new();
     desk.put("check", "port 0\nunixsocket socket\nshards 1\nsave ''\nbind 127.0.0.1\n");
     for options in [&[][..], &["--port", &free_port().to_string()]] {
         let mut command = Command::new(ringfort_binary());

@@ -5,7 +5,7 @@ use std::fs;
 use std::process::Command;
 
 use crate::common::append_only::{LOAD_FUNCTION, run_all};
-use crate::common::check::{Desk, fixture};
+use crate::common::check::{CheckDirectory, fixture};
 use crate::common::{Random, Start};
 
 /// Wraps `entries` in an RDB header and trailer, with the checksum disabled.
@@ -39,7 +39,7 @@ fn written_by_redis() -> Vec<u8> {
 /// Asserts that `ringfort check` and node startup agree on the RDB `bytes`. Returns true if both
 /// accept it.
 #[track_caller]
-fn agrees_with_a_node(desk: &Desk, bytes: &[u8]) -> bool {
+fn agrees_with_a_node(desk: &CheckDirectory, bytes: &[u8]) -> bool {
     let said = desk.check("dump.rdb", bytes);
     // The corrupted byte may be a database number.
     let start = Start::ringfort(1).option("--databases", "64").with_file("dump.rdb", bytes);
@@ -61,12 +61,12 @@ fn a_snapshot_of_redis_is_described_under_any_name() {
         "counting (1 function)",
         "checksum      valid",
     ];
-    Desk::new().check("redis.conf", written_by_redis()).is(0, &facts);
+    CheckDirectory::new().check("redis.conf", written_by_redis()).is(0, &facts);
 }
 
 #[test]
 fn verdict_on_old_and_foreign_snapshots_matches_startup() {
-    let (desk, mut sound) = (Desk::new(), 0);
+    let (desk, mut sound) = (CheckDirectory::new(), 0);
     for folder in ["released/35cfc23", "foreign"] {
         for file in fs::read_dir(fixture(folder)).unwrap() {
             sound +=
@@ -78,7 +78,7 @@ fn verdict_on_old_and_foreign_snapshots_matches_startup() {
 
 #[test]
 fn verdict_on_truncation_and_bit_flips_matches_startup() {
-    let (desk, whole, mut random) = (Desk::new(), written_by_redis(), Random::new(1));
+    let (desk, whole, mut random) = (CheckDirectory::new(), written_by_redis(), Random::new(1));
     let mut verdicts = [0, 0];
     for round in 0..48 {
         let mut bytes = whole.clone();
@@ -97,7 +97,7 @@ fn verdict_on_truncation_and_bit_flips_matches_startup() {
 
 #[test]
 fn finds_problems_that_only_appear_on_load() {
-    let desk = Desk::new();
+    let desk = CheckDirectory::new();
     for (entries, status, told) in [
         (&b"\0\x01k\x01a\0\x01k\x01b"[..], 1, "duplicate key \"k\" in database 0"),
         (b"\0\x01k\x01a\xfe\x01\0\x01k\x01b", 0, "database 1 "),
@@ -115,19 +115,19 @@ fn finds_problems_that_only_appear_on_load() {
 
 #[test]
 fn corruption_report_has_the_offset_and_the_escaped_last_good_key() {
-    let said = Desk::new().check("dump.rdb", rdb(b"\0\x06\x1b[2J\n\x9b\x01v\x63"));
+    let said = CheckDirectory::new().check("dump.rdb", rdb(b"\0\x06\x1b[2J\n\x9b\x01v\x63"));
     said.is(1, &["offset 19", r#"last good key "\x1b[2J\n\x9b""#, "What to do"]).lacks("\x1b");
 }
 
 #[test]
 fn timestamps_are_printed_as_dates() {
-    let said = Desk::new().check("dump.rdb", rdb(b"\xfa\x05ctime\x0a1709251199"));
+    let said = CheckDirectory::new().check("dump.rdb", rdb(b"\xfa\x05ctime\x0a1709251199"));
     said.is(0, &["2024-02-29 23:59:59 UTC (1709251199)"]);
 }
 
 #[test]
 fn corrupt_length_does_not_load_the_file_into_memory() {
-    let desk = Desk::new();
+    let desk = CheckDirectory::new();
     let command = b"*2\r\n$3\r\nDEL\r\n$999999999999\r\n";
     for (name, front) in
         [("dump.rdb", &b"REDIS0010\0\x01k\x81\x7f\0\0\0\0\0\0\0"[..]), ("log.aof", command)]
@@ -146,7 +146,7 @@ fn corrupt_length_does_not_load_the_file_into_memory() {
 
 #[test]
 fn redis_check_rdb_mode_matches_redis_status_and_output() {
-    let (desk, whole) = (Desk::new(), written_by_redis());
+    let (desk, whole) = (CheckDirectory::new(), written_by_redis());
     let mut changed = whole.clone();
     *changed.last_mut().unwrap() ^= 1;
     let sound =

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::common::check::{Desk, fixture};
+use crate::common::check::{CheckDirectory, fixture};
 use crate::common::node::free_port;
 use crate::common::{Client, Start};
 
@@ -10,7 +10,7 @@ const NODES_FILES: &str = "../../cluster/src/nodes_conf/fixtures";
 
 #[test]
 fn nodes_conf_of_all_servers_is_valid_and_truncation_also_stops_startup() {
-    let desk = Desk::new();
+    let desk = CheckDirectory::new();
     for file in fs::read_dir(fixture(NODES_FILES)).unwrap() {
         let text = fs::read(file.unwrap().path()).unwrap();
         desk.check("copy", &text).is(0, &["(nodes.conf)", "this node", "epochs"]);
@@ -38,12 +38,12 @@ fn nodes_conf_summary_lists_unassigned_slots() {
         "16000 of 16384 covered",
         "No node serves 384 slots: 100, 16001-16383.",
     ];
-    Desk::new().check("state", text).is(0, &facts);
+    CheckDirectory::new().check("state", text).is(0, &facts);
 }
 
 #[test]
 fn each_role_is_described_without_its_passwords_and_nothing_is_created() {
-    let desk = Desk::new();
+    let desk = CheckDirectory::new();
     desk.put("more", "backend auth hunter2\nbackend server 127.0.0.1:1\n");
     for (text, facts) in [
         (
@@ -84,7 +84,7 @@ fn each_role_is_described_without_its_passwords_and_nothing_is_created() {
 
 #[test]
 fn invalid_configuration_is_reported_without_quoting_the_line() {
-    let desk = Desk::new();
+    let desk = CheckDirectory::new();
     for (text, told) in [
         ("port 7000\nmaxmemroy 1gb\n", "\"maxmemroy\": Bad directive"),
         ("requirepass hunter two\n", "wrong number of arguments"),
@@ -105,7 +105,7 @@ fn invalid_configuration_is_reported_without_quoting_the_line() {
 
 #[test]
 fn finds_errors_in_sentinel_proxy_port_and_user_directives() {
-    let desk = Desk::new();
+    let desk = CheckDirectory::new();
     for (text, told) in [
         ("sentinel monitor main 127.0.0.1 1 0\n", "Quorum must be 1 or greater"),
         ("sentinel auth-pass other hunter2\n", "No such master"),
@@ -123,7 +123,7 @@ fn finds_errors_in_sentinel_proxy_port_and_user_directives() {
 /// is valid for another file type.
 #[test]
 fn content_of_another_file_type_is_a_fault() {
-    let desk = Desk::new();
+    let desk = CheckDirectory::new();
     let node = format!("{} :0@0 myself,master - 0 0 0 connected\n", "a".repeat(40));
     let (acl, cluster) = (["--aclfile", "users.acl"], ["--cluster-enabled", "yes"]);
     let rdb = ["--dbfilename", "dump.rdb"];
@@ -147,7 +147,7 @@ fn content_of_another_file_type_is_a_fault() {
 
 #[test]
 fn users_that_load_only_in_some_setups_get_a_warning() {
-    let desk = Desk::new();
+    let desk = CheckDirectory::new();
     desk.check("users.conf", "user anna on \">hunter2\"\n").is(0, &["not valid as an 'aclfile'"]);
     desk.check("users.acl", "user anna on &news\n").is(0, &["acl-pubsub-default allchannels"]);
     desk.check("users.acl", "user anna on resetchannels &news\n").is(0, &[]).lacks("Warning");
@@ -156,7 +156,7 @@ fn users_that_load_only_in_some_setups_get_a_warning() {
 /// Regression: `check` finds the faults that startup finds after it has parsed the configuration.
 #[test]
 fn a_configuration_that_fails_late_in_startup_is_a_fault() {
-    let desk = Desk::new();
+    let desk = CheckDirectory::new();
     let port = free_port();
     let long_name = format!("unixsocket {}", "x".repeat(120));
     let same_port = format!("cluster-enabled yes\ncluster-port {port}");
@@ -185,7 +185,7 @@ fn a_configuration_that_fails_late_in_startup_is_a_fault() {
 
 #[test]
 fn configuration_of_a_running_server_passes() {
-    let desk = Desk::new();
+    let desk = CheckDirectory::new();
     let socket = desk.path("socket");
     let node = Start::ringfort(1).option("--unixsocket", socket.to_str().unwrap()).node();
     desk.check("file", format!("port {}\nunixsocket socket\n", node.port())).is(0, &[]);

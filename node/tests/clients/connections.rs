@@ -197,7 +197,7 @@ fn an_optional_address_may_be_missing() {
 }
 
 /// Returns a non-loopback address of this machine, if there is one. Sends no packets.
-fn outer_address() -> Option<Ipv4Addr> {
+fn non_loopback_address() -> Option<Ipv4Addr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.connect((Ipv4Addr::new(192, 0, 2, 7), 9)).ok()?;
     match socket.local_addr().ok()?.ip() {
@@ -208,7 +208,7 @@ fn outer_address() -> Option<Ipv4Addr> {
 
 #[test]
 fn protected_mode_rejects_non_loopback_clients() {
-    let Some(outer) = outer_address() else {
+    let Some(outer) = non_loopback_address() else {
         eprintln!("skipped: this machine has no non-loopback address");
         return;
     };
@@ -265,7 +265,7 @@ fn stalled_client_is_closed_after_the_soft_limit_period() {
 #[test]
 fn a_client_may_send_a_whole_pipeline_before_it_reads() {
     let behind = Node::ringfort(1);
-    let proxy = crate::common::proxy::before_servers(&[&behind], &[]);
+    let proxy = crate::common::proxy::proxy_for_servers(&[&behind], &[]);
     let value = "x".repeat(1000);
     for node in [&Node::ringfort(1), &Node::ringfort(2), &proxy] {
         let mut client = node.connect();

@@ -96,7 +96,7 @@ fn the_reply_of_a_transaction_stops_at_the_limit() {
 #[test]
 fn the_queue_of_a_transaction_counts_as_input() {
     let backend = Node::ringfort(1);
-    let proxy = crate::common::proxy::before_servers(&[&backend], &[]);
+    let proxy = crate::common::proxy::proxy_for_servers(&[&backend], &[]);
     for node in [&Node::ringfort(1), &Node::ringfort(4), &proxy] {
         config_set(node, "client-query-buffer-limit", "1mb");
         let (mut client, value) = (node.connect(), "x".repeat(100_000));

@@ -19,7 +19,7 @@ fn cluster_recovers_through_hostnames_after_all_ips_change() {
         node.wait();
     }
     for node in &mut nodes {
-        node.start_again_on_ip(Ipv4Addr::LOCALHOST);
+        node.restart_on_ip(Ipv4Addr::LOCALHOST);
     }
     wait_until_settled(&nodes.iter().collect::<Vec<_>>());
     let known = nodes[0].connect().run("CLUSTER NODES").text();

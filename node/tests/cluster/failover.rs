@@ -30,7 +30,7 @@ fn cluster_created_by_redis_cli_fails_over_and_readmits_the_old_primary() {
     old.start_again();
     wait_until_replica_of(&old, &new);
     application.wait_for_more();
-    application.finds_all_that_was_confirmed();
+    application.assert_confirmed_writes_survive();
 
     assert_same_data(&[&new, &old]);
     nodes.extend([old, new]);
@@ -52,7 +52,7 @@ fn primary_that_restarts_empty_hands_over_to_its_replica() {
     wait_until_primary(&nodes[3]);
     wait_until_replica_of(&nodes[0], &nodes[3]);
     application.wait_for_more();
-    application.finds_all_that_was_confirmed();
+    application.assert_confirmed_writes_survive();
     assert_same_data(&[&nodes[3], &nodes[0]]);
 }
 
@@ -85,7 +85,7 @@ fn manual_failover_loses_no_write() {
         wait_until_replica_of(old, new);
         application.wait_for_more();
     }
-    application.finds_all_that_was_confirmed();
+    application.assert_confirmed_writes_survive();
 }
 
 /// A forced failover does not consult the old primary. Acknowledged writes may be lost, but
@@ -102,7 +102,7 @@ fn a_forced_failover_loses_no_write_that_wait_confirmed() {
         wait_until_replica_of(old, new);
         application.wait_for_more();
     }
-    application.finds_all_that_was_confirmed();
+    application.assert_confirmed_writes_survive();
 }
 
 /// Automatic failover is disabled on the replicas, so they take over only because the primary
@@ -126,7 +126,7 @@ fn shutdown_failover_loses_no_write() {
     nodes[1].wait();
     wait_until_primary(&nodes[4]);
     application.wait_for_more();
-    application.finds_all_that_was_confirmed();
+    application.assert_confirmed_writes_survive();
 }
 
 /// Once the old primary is a replica, it must not append to the replication log itself, or it would

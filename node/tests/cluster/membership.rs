@@ -36,5 +36,5 @@ fn nodes_join_and_leave_by_redis_cli_while_an_application_writes() {
     }
     assert!(nodes.iter().all(|node| known(node) == 3));
     wait_until_settled(&nodes.iter().collect::<Vec<_>>());
-    application.finds_all_that_was_confirmed();
+    application.assert_confirmed_writes_survive();
 }

@@ -25,7 +25,7 @@ fn automatic_failover_works_between_ringfort_and_redis() {
         wait_until_replica_of(&nodes[old], &nodes[new]);
         application.wait_for_more();
     }
-    application.finds_all_that_was_confirmed();
+    application.assert_confirmed_writes_survive();
     wait_until_settled(&nodes.iter().collect::<Vec<_>>());
     for (primary, replica) in [(3, 0), (4, 1), (2, 5)] {
         assert_same_data(&[&nodes[primary], &nodes[replica]]);
@@ -77,6 +77,6 @@ fn manual_failover_between_ringfort_and_redis_loses_no_write() {
         wait_until_replica_of(old, new);
         application.wait_for_more();
     }
-    application.finds_all_that_was_confirmed();
+    application.assert_confirmed_writes_survive();
     wait_until_settled(&nodes.iter().collect::<Vec<_>>());
 }

@@ -35,7 +35,7 @@ fn resharding_between_ringfort_and_redis_loses_no_write() {
         assert_ne!(now, owned);
         owned = now;
     }
-    application.finds_all_that_was_confirmed();
+    application.assert_confirmed_writes_survive();
     wait_until_settled(&nodes.iter().collect::<Vec<_>>());
     let check = redis_cli_cluster(&["check", &address(&nodes[0])]);
     assert!(check.contains("[OK] All 16384 slots covered."), "{check}");

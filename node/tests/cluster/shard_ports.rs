@@ -61,7 +61,7 @@ fn stock_client_uses_worker_ports_in_a_cluster_with_redis() {
     wait_until_settled(&[&nodes[0], &nodes[1]]);
     let mut application = Application::start(&nodes[0], 0);
     application.wait_for_more();
-    application.finds_all_that_was_confirmed();
+    application.assert_confirmed_writes_survive();
 }
 
 #[test]

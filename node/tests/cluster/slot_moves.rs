@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::common::cluster::{
     Application, OURS, begin_move, cluster, id, is_primary, meet, member, outcome, replicate,
-    wait_until_no_move, wait_until_primary, wait_until_replica_of, wait_until_settled,
+    wait_until_no_migration, wait_until_primary, wait_until_replica_of, wait_until_settled,
 };
 use crate::common::replication::{
     Server, assert_same_data, config_set, syncs, wait_until_caught_up,
@@ -124,7 +124,7 @@ fn slots_migrate_back_and_forth_under_load() {
             assert_eq!(client.run(&format!("{command}:{number}")).number(), done, "{command}");
         }
     }
-    application.finds_all_that_was_confirmed();
+    application.assert_confirmed_writes_survive();
 }
 
 /// An OK from MIGRATESLOTS does not guarantee success, but invalid requests are rejected
@@ -421,7 +421,7 @@ fn slot_has_one_owner_with_all_keys_after_source_or_target_dies() {
         wait_until_settled(&nodes.iter().collect::<Vec<_>>());
         let primaries = [groups[0].0, groups[1].0].map(|at| &nodes[at]);
         // The surviving node may still have to end its side of the migration.
-        primaries.into_iter().for_each(wait_until_no_move);
+        primaries.into_iter().for_each(wait_until_no_migration);
         let sizes = eventually("one side has deleted its copy of the keys", || {
             let sizes = primaries.map(|node| node.connect().run("DBSIZE").integer());
             sizes.contains(&0).then_some(sizes)
@@ -537,7 +537,7 @@ fn migrations_in_opposite_directions_run_concurrently() {
         (moves.members()[0].field("state").text() == "success").then_some(())
     });
     client.run("DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
-    wait_until_no_move(&nodes[0]);
+    wait_until_no_migration(&nodes[0]);
     eventually("the nodes have swapped their keys", || {
         let keys = |node: &Node| node.connect().run("DBSIZE");
         (keys(&nodes[0]) == Reply::Integer(1) && keys(&nodes[1]) == Reply::Integer(1000))

@@ -7,7 +7,7 @@
 
 use crate::common::cluster::{cluster, id};
 use crate::common::replication::{
-    Server, assert_same_data, config_set, number, number_over, replica_of,
+    Server, assert_same_data, config_set, info_number_with, number, replica_of,
 };
 use crate::common::{Client, Node, Random, Reply};
 
@@ -224,7 +224,7 @@ fn no_command_crashes_a_full_cache_during_a_snapshot() {
             steps += 1;
             client.run(&format!("SETRANGE filler:{steps} 100000 x"));
             saving += usize::from(client.run("BGSAVE").is_error());
-            let before = std::mem::replace(&mut evicted, number_over(client, "evicted_keys"));
+            let before = std::mem::replace(&mut evicted, info_number_with(client, "evicted_keys"));
             evicting += usize::from(evicted > before);
         });
         assert!(saving > steps / 2, "a snapshot was running in {saving} of {steps} steps");

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread;
 
 use crate::common::client::words;
-use crate::common::{Client, Meeting, Node, Random, Reply};
+use crate::common::{Client, Node, Random, Reply, TimedBarrier};
 
 /// Generates tests that run `$check` against nodes with one, two, four and eight workers.
 macro_rules! on_shards {
@@ -39,7 +39,7 @@ on_shards!(watched_increments_add_up, super::check_watched_increments);
 on_shards!(writes_of_one_connection_become_visible_in_order, super::check_visible_order);
 on_shards!(msetnx_sets_all_or_nothing, super::check_msetnx);
 on_shards!(a_renamed_key_is_always_in_exactly_one_place, super::check_rename);
-on_shards!(single_key_transaction_is_not_multi_worker, super::check_one_shard);
+on_shards!(single_key_transaction_is_not_multi_worker, super::check_single_key_transaction);
 on_shards!(copy_is_atomic, super::check_copy);
 on_shards!(deletions_are_counted_once, super::check_deletions);
 on_shards!(swapdb_is_atomic, super::check_swapdb);
@@ -226,7 +226,7 @@ fn check_visible_order(node: &Node) {
 fn check_msetnx(node: &Node) {
     const ROUNDS: usize = 120;
     const CLIENTS: usize = 4;
-    let barrier = Meeting::of(CLIENTS);
+    let barrier = TimedBarrier::of(CLIENTS);
     // Each client sets three of the four keys, so the key sets overlap.
     let wanted = |round: usize, client: usize| -> Vec<String> {
         (0..3).map(|number| format!("nx:{round}:{}", (client + number) % CLIENTS)).collect()
@@ -370,7 +370,7 @@ fn check_deletions(node: &Node) {
     const ROUNDS: usize = 100;
     const CLIENTS: usize = 4;
     let keys = spread_keys(16);
-    let barrier = Meeting::of(CLIENTS);
+    let barrier = TimedBarrier::of(CLIENTS);
     let deleted = AtomicI64::new(0);
     thread::scope(|scope| {
         for client in 0..CLIENTS {
@@ -511,7 +511,7 @@ fn check_no_starvation(node: &Node) {
 
 /// Regression: a transaction on a single key must not count as a multi-worker command, whichever
 /// worker its client is on.
-fn check_one_shard(node: &Node) {
+fn check_single_key_transaction(node: &Node) {
     let mut other = node.connect();
     let clients: Vec<Client> = (0..4).map(|_| node.connect()).collect();
     for (mut client, key) in clients.into_iter().zip(spread_keys(4)) {

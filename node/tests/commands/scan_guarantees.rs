@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use crate::common::cluster::member;
-use crate::common::proxy::before_servers;
+use crate::common::proxy::proxy_for_servers;
 use crate::common::replication::Server;
 use crate::common::{Client, Node, Random, Reply, eventually};
 
@@ -277,7 +277,7 @@ fn cursors_fit_in_46_bits_in_cluster_mode() {
 #[test]
 fn cursors_fit_in_46_bits_through_a_proxy() {
     let nodes: Vec<Node> = (0..7).map(|number| Node::ringfort(1 + number % 2)).collect();
-    let proxy = before_servers(&nodes.iter().collect::<Vec<_>>(), &["ring {}"]);
+    let proxy = proxy_for_servers(&nodes.iter().collect::<Vec<_>>(), &["ring {}"]);
     let mut client = proxy.connect();
     let keys = set_many(&mut client);
     check_cursors(&mut client, &["SCAN"], keys);

@@ -26,7 +26,7 @@ enum Type {
 
 /// A string fragment, a list element or a hash field.
 #[derive(Clone, Copy)]
-struct Item {
+struct CachedElement {
     field: u64,
     bytes: &'static [u8],
 }
@@ -34,9 +34,9 @@ struct Item {
 enum Operation {
     Read,
     /// Replaces the value.
-    Write(Vec<Item>),
+    Write(Vec<CachedElement>),
     /// Adds to the value, which may have been evicted.
-    Extend(Item),
+    Extend(CachedElement),
 }
 
 type Command = Vec<Vec<u8>>;
@@ -46,7 +46,7 @@ pub struct CacheClient {
     seed: u64,
     random: Random,
     /// The expected value of each key, unless it was evicted or has expired.
-    values: HashMap<usize, Vec<Item>>,
+    values: HashMap<usize, Vec<CachedElement>>,
     next_field: u64,
     next_unwritten_key: usize,
     pub hits: usize,
@@ -177,16 +177,16 @@ impl CacheClient {
         format!("seed{}:{key}", self.seed)
     }
 
-    fn new_value(&mut self, key: usize) -> Vec<Item> {
+    fn new_value(&mut self, key: usize) -> Vec<CachedElement> {
         let (_, items, bytes_min, bytes_max) = shape(key);
         (0..items).map(|_| self.new_item(bytes_min, bytes_max)).collect()
     }
 
-    fn new_item(&mut self, bytes_min: usize, bytes_max: usize) -> Item {
+    fn new_item(&mut self, bytes_min: usize, bytes_max: usize) -> CachedElement {
         let length = bytes_min + self.random.below(bytes_max - bytes_min);
         let start = self.random.below(TEXT.len() - length);
         self.next_field += 1;
-        Item { field: self.next_field, bytes: &TEXT[start..start + length] }
+        CachedElement { field: self.next_field, bytes: &TEXT[start..start + length] }
     }
 }
 
@@ -203,7 +203,7 @@ fn shape(key: usize) -> (Type, usize, usize, usize) {
     }
 }
 
-fn add_command(value_type: Type, name: &[u8], items: &[Item]) -> Command {
+fn add_command(value_type: Type, name: &[u8], items: &[CachedElement]) -> Command {
     let verb = match value_type {
         Type::String => "APPEND",
         Type::List => "RPUSH",
@@ -219,7 +219,7 @@ fn add_command(value_type: Type, name: &[u8], items: &[Item]) -> Command {
     command
 }
 
-fn matches(value_type: Type, items: &[Item], reply: &Reply) -> bool {
+fn matches(value_type: Type, items: &[CachedElement], reply: &Reply) -> bool {
     let parts = items.iter().map(|item| item.bytes);
     match value_type {
         Type::String => *reply == Reply::Bulk(parts.collect::<Vec<_>>().concat()),
@@ -227,7 +227,9 @@ fn matches(value_type: Type, items: &[Item], reply: &Reply) -> bool {
         Type::Hash => {
             let mut pairs = reply.pairs();
             pairs.sort_by_cached_key(|(field, _)| field.number());
-            let pair = |item: &Item| (Reply::bulk(item.field.to_string()), Reply::bulk(item.bytes));
+            let pair = |item: &CachedElement| {
+                (Reply::bulk(item.field.to_string()), Reply::bulk(item.bytes))
+            };
             pairs.into_iter().eq(items.iter().map(pair))
         }
     }

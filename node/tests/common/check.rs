@@ -8,9 +8,9 @@ use std::process::{Command, Stdio};
 
 use super::node::{TemporaryDirectory, ringfort_binary};
 
-pub struct Desk(TemporaryDirectory);
+pub struct CheckDirectory(TemporaryDirectory);
 
-pub struct Said {
+pub struct CheckOutput {
     pub status: i32,
     /// Standard output, then standard error.
     pub text: String,
@@ -21,9 +21,9 @@ pub fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests").join(name)
 }
 
-impl Desk {
-    pub fn new() -> Desk {
-        Desk(TemporaryDirectory::new())
+impl CheckDirectory {
+    pub fn new() -> CheckDirectory {
+        CheckDirectory(TemporaryDirectory::new())
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -40,17 +40,17 @@ impl Desk {
     }
 
     /// Writes `bytes` to the file `name` and runs `ringfort check` on it.
-    pub fn check(&self, name: &str, bytes: impl AsRef<[u8]>) -> Said {
+    pub fn check(&self, name: &str, bytes: impl AsRef<[u8]>) -> CheckOutput {
         self.put(name, bytes);
         self.ours("ringfort", &["check", name], "")
     }
 
     /// Runs the `ringfort` binary with `name` as `argv[0]` and `input` on standard input.
-    pub fn ours(&self, name: &str, arguments: &[&str], input: &str) -> Said {
+    pub fn ours(&self, name: &str, arguments: &[&str], input: &str) -> CheckOutput {
         self.run(Command::new(ringfort_binary()).arg0(name).args(arguments), input)
     }
 
-    pub fn run(&self, command: &mut Command, input: &str) -> Said {
+    pub fn run(&self, command: &mut Command, input: &str) -> CheckOutput {
         command.current_dir(self.0.path());
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
@@ -58,16 +58,16 @@ impl Desk {
         let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
         let output = child.wait_with_output().unwrap();
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        Said {
+        CheckOutput {
             status: output.status.code().unwrap_or_else(|| panic!("killed by a signal: {text}")),
             text,
         }
     }
 }
 
-impl Said {
+impl CheckOutput {
     #[track_caller]
-    pub fn is(&self, status: i32, parts: &[&str]) -> &Said {
+    pub fn is(&self, status: i32, parts: &[&str]) -> &CheckOutput {
         assert_eq!(self.status, status, "{}", self.text);
         for part in parts {
             assert!(self.text.contains(part), "no \"{part}\" in:\n{}", self.text);

@@ -184,13 +184,13 @@ pub fn begin_move(from: &Node, to: &Node, first: u16, last: u16) {
 /// Waits for all slot migrations on the node to end. Returns the state and message of the newest
 /// one.
 pub fn outcome(node: &Node) -> (String, String) {
-    wait_until_no_move(node);
+    wait_until_no_migration(node);
     let moves = node.connect().run("CLUSTER GETSLOTMIGRATIONS");
     let newest = &moves.members()[0];
     (newest.field("state").text(), newest.field("message").text())
 }
 
-pub fn wait_until_no_move(node: &Node) {
+pub fn wait_until_no_migration(node: &Node) {
     eventually("no slot migration is in progress", || {
         let moves = node.connect().run("CLUSTER GETSLOTMIGRATIONS");
         let has_ended = |each: &Reply| {
@@ -227,7 +227,7 @@ impl Application {
     }
 
     /// Stops the application and asserts that it can read back every confirmed write.
-    pub fn finds_all_that_was_confirmed(mut self) {
+    pub fn assert_confirmed_writes_survive(mut self) {
         self.0.signal(15);
         let status = self.0.wait();
         let log = self.0.log();

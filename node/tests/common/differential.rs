@@ -17,12 +17,12 @@ use super::words::{Word, words};
 
 /// A command and the index of the connection that sends it.
 #[derive(Clone)]
-pub struct Step {
+pub struct SequenceStep {
     pub connection: usize,
     pub words: Vec<Word>,
 }
 
-pub type Generator = fn(&mut Random, usize) -> Vec<Step>;
+pub type Generator = fn(&mut Random, usize) -> Vec<SequenceStep>;
 
 /// Number of connections that a sequence may use.
 pub const CONNECTIONS: usize = 2;
@@ -40,18 +40,24 @@ const DIGEST_EVERY: usize = 500;
 pub fn compare(name: &str, shards: usize, seeds: u64, steps: usize, generator: Generator) {
     let ours = Start::ringfort(shards).node();
     let name = format!("{name}, {shards} shards");
-    compare_nodes(&name, &Ours { front: &ours, data: &ours }, seeds, steps, generator);
+    compare_nodes(&name, &SystemUnderTest { front: &ours, data: &ours }, seeds, steps, generator);
 }
 
 /// The system under test: `front` receives the commands and `data` stores the keys. They differ
 /// when testing a proxy.
-pub struct Ours<'n> {
+pub struct SystemUnderTest<'n> {
     pub front: &'n Node,
     pub data: &'n Node,
 }
 
 /// Like [`compare`], for nodes that are already running.
-pub fn compare_nodes(name: &str, ours: &Ours, seeds: u64, steps: usize, generator: Generator) {
+pub fn compare_nodes(
+    name: &str,
+    ours: &SystemUnderTest,
+    seeds: u64,
+    steps: usize,
+    generator: Generator,
+) {
     let theirs = Start::redis().node();
     let number =
         |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
@@ -74,13 +80,17 @@ struct Difference {
     lost: bool,
 }
 
-fn play(ours: &Ours, theirs: &Node, sequence: &[Step]) -> Result<(), Difference> {
+fn play(
+    ours: &SystemUnderTest,
+    theirs: &Node,
+    sequence: &[SequenceStep],
+) -> Result<(), Difference> {
     let mut their_side = Side::reset(theirs, theirs).expect("connect to redis-server");
     let mut our_side = Side::reset(ours.front, ours.data).map_err(|error| {
         let what = format!("the node is unreachable before the first command: {error}");
         Difference { step: 0, what, lost: true }
     })?;
-    for (step, Step { connection, words }) in sequence.iter().enumerate() {
+    for (step, SequenceStep { connection, words }) in sequence.iter().enumerate() {
         let expected = their_side.execute(*connection, words);
         let expected =
             expected.unwrap_or_else(|error| panic!("redis-server, {}: {error}", show(words)));
@@ -257,9 +267,9 @@ fn near(expected: i64, got: i64) -> bool {
 fn describe(
     name: &str,
     seed: u64,
-    ours: &Ours,
+    ours: &SystemUnderTest,
     theirs: &Node,
-    sequence: &[Step],
+    sequence: &[SequenceStep],
     difference: Difference,
 ) -> String {
     let mut text = format!(
@@ -288,7 +298,7 @@ fn describe(
 
 /// Minimises a failing sequence by removing ever shorter runs of commands while it still fails,
 /// with a bounded number of attempts. This is Zeller's delta debugging, without its second half.
-fn shrink(ours: &Ours, theirs: &Node, failing: &[Step]) -> Vec<Step> {
+fn shrink(ours: &SystemUnderTest, theirs: &Node, failing: &[SequenceStep]) -> Vec<SequenceStep> {
     let mut sequence = failing.to_vec();
     let mut run = sequence.len() / 2;
     let mut tries = 0;
@@ -317,7 +327,7 @@ fn shrink(ours: &Ours, theirs: &Node, failing: &[Step]) -> Vec<Step> {
 
 /// Builds a command sequence and tracks which connections have an open transaction.
 pub struct Script {
-    steps: Vec<Step>,
+    steps: Vec<SequenceStep>,
     in_transaction: [bool; CONNECTIONS],
 }
 
@@ -336,7 +346,7 @@ impl Script {
             b"EXEC" | b"DISCARD" | b"RESET" => self.in_transaction[connection] = false,
             _ => {}
         }
-        self.steps.push(Step { connection, words });
+        self.steps.push(SequenceStep { connection, words });
     }
 
     /// Returns true if the connection is inside MULTI, so that its commands are only queued.
@@ -345,7 +355,7 @@ impl Script {
     }
 
     /// Closes any open transaction with EXEC and returns the sequence.
-    pub fn finish(mut self) -> Vec<Step> {
+    pub fn finish(mut self) -> Vec<SequenceStep> {
         for connection in 0..CONNECTIONS {
             if self.queues(connection) {
                 self.push(connection, words!["EXEC"]);

@@ -8,14 +8,14 @@ use super::append_only::{files, folder, kill};
 use super::{Node, Random, Start};
 
 #[derive(Clone, Copy, Debug)]
-pub enum Fault {
+pub enum InjectedDiskFault {
     WriteFails,
     SyncFails,
     SyncHangs,
     DirectorySyncUnsupported,
 }
 
-impl Fault {
+impl InjectedDiskFault {
     pub fn begin(self, node: &Node) {
         File::create(node.directory().join(format!("{self:?}"))).unwrap();
     }

@@ -52,16 +52,16 @@ pub fn marked(snapshot: &[u8], mark: &[u8]) -> Vec<u8> {
 }
 
 /// How the mock responds to PSYNC.
-pub enum Answer {
+pub enum MockPsyncReply {
     /// Sends these bytes and closes the connection.
-    AndClose(Vec<u8>),
+    ThenClose(Vec<u8>),
     /// Sends these bytes and keeps the connection open.
-    AndStay(Vec<u8>),
+    KeepOpen(Vec<u8>),
 }
 
 /// The arguments of PSYNC: replication ID and offset.
-pub type Asked = (String, i64);
-type Script = Box<dyn FnMut(usize, &Asked) -> Answer + Send>;
+pub type PsyncArguments = (String, i64);
+type Script = Box<dyn FnMut(usize, &PsyncArguments) -> MockPsyncReply + Send>;
 
 /// The replication ID that the mock reports in INFO, and the number of INFO requests.
 pub struct Info {
@@ -72,16 +72,18 @@ pub struct Info {
 /// A mock primary with scripted PSYNC replies. It stops when dropped.
 pub struct FakePrimary {
     pub port: u16,
-    asked: Arc<Mutex<Vec<Asked>>>,
+    asked: Arc<Mutex<Vec<PsyncArguments>>>,
     info: Arc<Info>,
-    /// The replica connection that was kept open by [`Answer::AndStay`].
+    /// The replica connection that was kept open by [`MockPsyncReply::KeepOpen`].
     pub link: Arc<Mutex<Option<TcpStream>>>,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl FakePrimary {
-    pub fn start(script: impl FnMut(usize, &Asked) -> Answer + Send + 'static) -> FakePrimary {
+    pub fn start(
+        script: impl FnMut(usize, &PsyncArguments) -> MockPsyncReply + Send + 'static,
+    ) -> FakePrimary {
         let listener = TcpListener::bind(("127.0.0.1", 0)).expect("bind");
         let port = listener.local_addr().unwrap().port();
         let asked = Arc::new(Mutex::new(Vec::new()));
@@ -109,19 +111,19 @@ impl FakePrimary {
 
     /// Starts a mock that answers every PSYNC with a valid snapshot.
     pub fn honest() -> FakePrimary {
-        FakePrimary::start(|_, _| Answer::AndStay(counted(&snapshot())))
+        FakePrimary::start(|_, _| MockPsyncReply::KeepOpen(counted(&snapshot())))
     }
 
-    pub fn asked(&self) -> Vec<Asked> {
+    pub fn asked(&self) -> Vec<PsyncArguments> {
         self.asked.lock().unwrap().clone()
     }
 
-    pub fn wait_until_asked(&self, count: usize) -> Asked {
+    pub fn wait_for_psync(&self, count: usize) -> PsyncArguments {
         eventually("the replica sends another PSYNC", || self.asked().get(count - 1).cloned())
     }
 
     /// Waits until the mock has received `count` INFO requests.
-    pub fn wait_for_questions(&self, count: usize) {
+    pub fn wait_for_info_requests(&self, count: usize) {
         let asked = || self.info.asked.load(Ordering::SeqCst);
         eventually("the mock receives INFO", || (asked() >= count).then_some(()));
     }
@@ -156,7 +158,7 @@ impl Drop for FakePrimary {
 /// Serves one connection up to and including the reply to PSYNC.
 fn serve(
     mut stream: TcpStream,
-    asked: &Mutex<Vec<Asked>>,
+    asked: &Mutex<Vec<PsyncArguments>>,
     info: &Info,
     link: &Mutex<Option<TcpStream>>,
     script: &mut Script,
@@ -180,14 +182,14 @@ fn serve(
                     asked.len()
                 };
                 match script(number, &question) {
-                    Answer::AndClose(bytes) => {
+                    MockPsyncReply::ThenClose(bytes) => {
                         stream.write_all(&bytes)?;
                         // Wait for the peer to close first, because a reset would discard unread
                         // data.
                         stream.shutdown(std::net::Shutdown::Write)?;
                         let _ = std::io::copy(&mut reader, &mut std::io::sink());
                     }
-                    Answer::AndStay(bytes) => {
+                    MockPsyncReply::KeepOpen(bytes) => {
                         stream.write_all(&bytes)?;
                         *link.lock().unwrap() = Some(stream);
                     }

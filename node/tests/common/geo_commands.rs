@@ -1,10 +1,10 @@
 //! Generates random geo commands.
 
-use super::differential::{CONNECTIONS, Script, Step};
+use super::differential::{CONNECTIONS, Script, SequenceStep};
 use super::random::Random;
 use super::words::{Word, cased, integer, spoil, value, words};
 
-pub fn places(random: &mut Random, steps: usize) -> Vec<Step> {
+pub fn places(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     let mut script = Script::new();
     while script.len() < steps {
         let connection = random.below(CONNECTIONS);

@@ -1,6 +1,6 @@
 //! Generates random hash commands that Redis 7.0 supports.
 
-use super::differential::{CONNECTIONS, Script, Step};
+use super::differential::{CONNECTIONS, Script, SequenceStep};
 use super::random::Random;
 use super::words::{Word, cased, float, integer, key, spoil, value, words};
 
@@ -8,7 +8,7 @@ use super::words::{Word, cased, float, integer, key, spoil, value, words};
 /// below.
 const FIELDS: usize = 24;
 
-pub fn hashes(random: &mut Random, steps: usize) -> Vec<Step> {
+pub fn hashes(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     let mut script = Script::new();
     let entries = *random.pick(&["0", "4", "12", "512"]);
     script.push(0, words!["CONFIG", "SET", "hash-max-listpack-entries", entries]);

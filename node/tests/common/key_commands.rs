@@ -1,10 +1,10 @@
 //! Generates random generic key commands, database commands and transactions.
 
-use super::differential::{CONNECTIONS, SCAN_ALL, Script, Step};
+use super::differential::{CONNECTIONS, SCAN_ALL, Script, SequenceStep};
 use super::random::Random;
 use super::words::{Word, cased, command, far_future, integer, key, spoil, value, words};
 
-pub fn keys(random: &mut Random, steps: usize) -> Vec<Step> {
+pub fn keys(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     let mut script = Script::new();
     while script.len() < steps {
         let connection = random.below(CONNECTIONS);
@@ -22,7 +22,7 @@ pub fn keys(random: &mut Random, steps: usize) -> Vec<Step> {
     script.finish()
 }
 
-pub fn transactions(random: &mut Random, steps: usize) -> Vec<Step> {
+pub fn transactions(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     let mut script = Script::new();
     while script.len() < steps {
         let connection = random.below(CONNECTIONS);

@@ -1,18 +1,18 @@
 //! Generates random list commands.
 
-use super::differential::{CONNECTIONS, Script, Step};
+use super::differential::{CONNECTIONS, Script, SequenceStep};
 use super::random::Random;
 use super::words::{Word, cased, integer, key, spoil, value, words};
 
 /// Generates commands on many small lists.
-pub fn lists(random: &mut Random, steps: usize) -> Vec<Step> {
+pub fn lists(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     script(random, steps, |random| element(random, 30), 12)
 }
 
 /// Generates commands on a few long lists with some large elements, using a random list node size.
-pub fn long_lists(random: &mut Random, steps: usize) -> Vec<Step> {
+pub fn long_lists(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     let size = *random.pick(&["-1", "-2", "3", "40"]);
-    let mut all = vec![Step {
+    let mut all = vec![SequenceStep {
         connection: 0,
         words: words!["CONFIG", "SET", "list-max-listpack-size", size],
     }];
@@ -25,7 +25,7 @@ fn script(
     steps: usize,
     element: fn(&mut Random) -> Word,
     keys: usize,
-) -> Vec<Step> {
+) -> Vec<SequenceStep> {
     let mut script = Script::new();
     while script.len() < steps {
         let connection = random.below(CONNECTIONS);

@@ -8,6 +8,7 @@
 //! for a log line, a reply or a process exit, each with a deadline.
 
 pub mod append_only;
+pub mod barrier;
 pub mod bit_commands;
 pub mod cache_client;
 pub mod cgroup;
@@ -22,11 +23,11 @@ pub mod hash_commands;
 pub mod http;
 pub mod key_commands;
 pub mod list_commands;
-pub mod meeting;
 pub mod node;
 pub mod programs;
 pub mod proxy;
 pub mod random;
+pub mod relay;
 pub mod replication;
 pub mod reply;
 pub mod script_commands;
@@ -38,11 +39,10 @@ pub mod string_commands;
 pub mod tls;
 pub mod tracking;
 pub mod users;
-pub mod valve;
 pub mod words;
 
+pub use barrier::TimedBarrier;
 pub use client::{Client, transcript};
-pub use meeting::Meeting;
 pub use node::{Node, Start, eventually};
 pub use random::Random;
 pub use reply::Reply;

@@ -13,7 +13,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use ringfort_tls::Context;
-use ringfort_tls::testing::Folder;
+use ringfort_tls::testing::CertificateDirectory;
 
 use super::client::Client;
 use super::tls::showing;
@@ -89,7 +89,7 @@ impl Drop for TemporaryDirectory {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum ServerProgram {
     Ringfort,
     Redis,
 }
@@ -98,7 +98,7 @@ enum Kind {
 /// options, then call `node()`.
 #[derive(Clone)]
 pub struct Start {
-    kind: Kind,
+    kind: ServerProgram,
     binary: PathBuf,
     /// A wrapper command, with its arguments, that executes the server.
     through: Vec<String>,
@@ -116,13 +116,13 @@ pub struct Start {
 
 impl Start {
     pub fn ringfort(shards: usize) -> Start {
-        let kind = if testing_redis() { Kind::Redis } else { Kind::Ringfort };
+        let kind = if testing_redis() { ServerProgram::Redis } else { ServerProgram::Ringfort };
         Start::of(kind, ringfort_binary()).option("--shards", &shards.to_string())
     }
 
     /// Configures a proxy with one `--backend` option for each of `lines`.
     pub fn proxy(lines: &[String]) -> Start {
-        let mut start = Start::of(Kind::Ringfort, ringfort_binary());
+        let mut start = Start::of(ServerProgram::Ringfort, ringfort_binary());
         start.is_proxy = true;
         let lines =
             lines.iter().flat_map(|line| std::iter::once("--backend").chain(line.split(' ')));
@@ -132,10 +132,10 @@ impl Start {
 
     /// Configures Debian's redis-server, as a reference.
     pub fn redis() -> Start {
-        Start::of(Kind::Redis, "redis-server".into())
+        Start::of(ServerProgram::Redis, "redis-server".into())
     }
 
-    fn of(kind: Kind, binary: PathBuf) -> Start {
+    fn of(kind: ServerProgram, binary: PathBuf) -> Start {
         let ip = Ipv4Addr::LOCALHOST;
         Start {
             kind,
@@ -154,7 +154,7 @@ impl Start {
     /// Adds an option with one value. Ringfort-only options are dropped when starting Redis.
     pub fn option(mut self, name: &str, value: &str) -> Start {
         let ours = ["--shards", "--io-spin-us", "--pipeline-order"].contains(&name);
-        if !(ours && self.kind == Kind::Redis) {
+        if !(ours && self.kind == ServerProgram::Redis) {
             self.options.extend([name.to_owned(), value.to_owned()]);
         }
         self
@@ -191,7 +191,7 @@ impl Start {
 
     /// Enables TLS for clients, replication and the cluster bus. The plain-text port is disabled
     /// unless a later option sets it.
-    pub fn with_tls(mut self, folder: &Folder) -> Start {
+    pub fn with_tls(mut self, folder: &CertificateDirectory) -> Start {
         self.tls = Some(Arc::new(folder.context("client")));
         showing(self, folder, "node").words(&[
             "--port",
@@ -235,7 +235,7 @@ impl Start {
 
     /// Starts the server and waits until it accepts connections.
     pub fn node(self) -> Node {
-        self.node_that_says("Ready to accept connections")
+        self.node_after_log_line("Ready to accept connections")
     }
 
     /// Starts the server on `port`, which must be free.
@@ -248,7 +248,7 @@ impl Start {
     }
 
     /// Starts the server and waits until its log contains `awaited`.
-    pub fn node_that_says(mut self, awaited: &str) -> Node {
+    pub fn node_after_log_line(mut self, awaited: &str) -> Node {
         let directory = self.own_directory();
         let mut attempt = 0;
         loop {
@@ -462,7 +462,7 @@ impl Node {
 
     /// Returns true if this server is Redis, either as a peer or as the binary under test.
     pub fn is_redis(&self) -> bool {
-        self.start.kind == Kind::Redis
+        self.start.kind == ServerProgram::Redis
     }
 
     pub fn connect(&self) -> Client {
@@ -531,13 +531,13 @@ impl Node {
     }
 
     /// Restarts the stopped server on another loopback address.
-    pub fn start_again_on_ip(&mut self, ip: Ipv4Addr) {
+    pub fn restart_on_ip(&mut self, ip: Ipv4Addr) {
         self.start = self.start.clone().on_ip(ip);
         self.start_again();
     }
 
     /// Restarts the stopped server without retrying.
-    pub fn start_again_at_once(&mut self) {
+    pub fn restart_without_retry(&mut self) {
         self.process = Process::spawn(self.start.command(self.directory.path(), self.port));
         let ready = self.process.wait_for_log("Ready to accept connections");
         assert!(ready, "the server did not start again:\n{}", self.process.log());

@@ -3,14 +3,14 @@
 use super::node::{Node, Start, eventually};
 
 /// Starts a proxy for the cluster of `nodes`, with `lines` as extra backend options.
-pub fn before_cluster(nodes: &[Node], lines: &[&str]) -> Node {
+pub fn proxy_for_cluster(nodes: &[Node], lines: &[&str]) -> Node {
     let cluster =
         nodes.iter().fold("cluster".to_owned(), |line, node| format!("{line} {}", node.address()));
     proxy(std::iter::once(cluster), lines)
 }
 
 /// Starts a proxy for independent servers, with `lines` as extra backend options.
-pub fn before_servers(nodes: &[&Node], lines: &[&str]) -> Node {
+pub fn proxy_for_servers(nodes: &[&Node], lines: &[&str]) -> Node {
     proxy(nodes.iter().map(|node| format!("server {}", node.address())), lines)
 }
 
@@ -20,14 +20,14 @@ fn proxy(nodes: impl Iterator<Item = String>, lines: &[&str]) -> Node {
 }
 
 /// Starts a proxy that divides the slots among groups of one node each.
-pub fn before_groups(nodes: &[&Node], lines: &[&str]) -> Node {
+pub fn proxy_for_groups(nodes: &[&Node], lines: &[&str]) -> Node {
     let groups = nodes.iter().enumerate();
     proxy(groups.map(|(number, node)| format!("group {number} {}", node.address())), lines)
 }
 
 /// Waits until the proxy has no connection to `node`. Until then, the proxy cannot tell whether a
 /// command sent to that node was executed.
-pub fn wait_until_missed(proxy: &Node, node: &Node) {
+pub fn wait_until_backend_down(proxy: &Node, node: &Node) {
     let address = format!("address={},connections=", node.address());
     eventually("the proxy notices that the node is down", || {
         let info = proxy.connect().run("INFO proxy").text();

@@ -372,7 +372,7 @@ pub fn fill(node: &Node) {
 }
 
 /// Returns a numeric INFO field, using the given connection.
-pub fn number_over(client: &mut Client, field: &str) -> i64 {
+pub fn info_number_with(client: &mut Client, field: &str) -> i64 {
     let text = info_field(client, field);
     text.parse().unwrap_or_else(|_| panic!("{field}:{text}"))
 }

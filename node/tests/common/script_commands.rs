@@ -10,7 +10,7 @@ use std::vec::IntoIter;
 
 use sha1::{Digest, Sha1};
 
-use super::differential::{CONNECTIONS, Generator, SCAN_ALL, Script, Step};
+use super::differential::{CONNECTIONS, Generator, SCAN_ALL, Script, SequenceStep};
 use super::hash_commands::hashes;
 use super::key_commands::keys;
 use super::list_commands::lists;
@@ -35,18 +35,18 @@ table.sort(parts) return '{' .. table.concat(parts, ' ') .. '}' end\n";
 
 /// Generates scripts that use all data types. They run through EVAL and EVALSHA, in transactions,
 /// and mixed with plain commands.
-pub fn scripts(random: &mut Random, steps: usize) -> Vec<Step> {
+pub fn scripts(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     let commands = Commands::new(random, steps, sets, sorted_sets);
     with_commands(random, steps, commands)
 }
 
 /// Like `scripts`, for replication tests, where random results need not match another server's.
-pub fn script_writes(random: &mut Random, steps: usize) -> Vec<Step> {
+pub fn script_writes(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     let commands = Commands::new(random, steps, set_writes, sorted_set_writes);
     with_commands(random, steps, commands)
 }
 
-fn with_commands(random: &mut Random, steps: usize, mut commands: Commands) -> Vec<Step> {
+fn with_commands(random: &mut Random, steps: usize, mut commands: Commands) -> Vec<SequenceStep> {
     let mut script = Script::new();
     let mut known: Vec<Vec<u8>> = Vec::new();
     script.push(0, words!["SCRIPT", "FLUSH"]);
@@ -92,7 +92,7 @@ fn with_commands(random: &mut Random, steps: usize, mut commands: Commands) -> V
 }
 
 /// Generates scripts that exercise Lua and its libraries without calling commands.
-pub fn computations(random: &mut Random, steps: usize) -> Vec<Step> {
+pub fn computations(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     let mut script = Script::new();
     while script.len() < steps {
         let mut text = PREAMBLE.to_owned();
@@ -110,7 +110,7 @@ pub fn computations(random: &mut Random, steps: usize) -> Vec<Step> {
 }
 
 /// Generates commands that load, replace and delete function libraries, and call their functions.
-pub fn functions(random: &mut Random, steps: usize) -> Vec<Step> {
+pub fn functions(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     let mut script = Script::new();
     let mut commands = Commands::new(random, steps, sets, sorted_sets);
     script.push(0, words!["FUNCTION", "FLUSH"]);
@@ -195,7 +195,7 @@ const REFUSED_BEFORE_7_2: [&[u8]; 6] =
 
 /// A supply of commands for scripts. Each generator's commands keep their order.
 struct Commands {
-    kinds: Vec<IntoIter<Step>>,
+    kinds: Vec<IntoIter<SequenceStep>>,
 }
 
 impl Commands {
@@ -217,7 +217,7 @@ impl Commands {
             let words = self.run(random).swap_remove(0);
             // BLPOP and similar commands would block.
             let is_left_out = [b'B', b'b'].contains(&words[0][0]) || words[0] == b"XGROUP";
-            if Likeness::of(&words[0]) == Likeness::Whole && !is_left_out {
+            if Comparability::of(&words[0]) == Comparability::Whole && !is_left_out {
                 return words;
             }
         }
@@ -252,21 +252,21 @@ impl Commands {
 
 /// Which aspect of a command's reply is comparable between two servers.
 #[derive(PartialEq, Eq)]
-enum Likeness {
+enum Comparability {
     Whole,
     /// The elements, in any order.
     Parts,
     Type,
 }
 
-impl Likeness {
-    fn of(command: &[u8]) -> Likeness {
+impl Comparability {
+    fn of(command: &[u8]) -> Comparability {
         match &command.to_ascii_uppercase()[..] {
             b"RANDOMKEY" | b"HRANDFIELD" | b"TTL" | b"PTTL" | b"EXPIRETIME" | b"PEXPIRETIME"
-            | b"XINFO" | b"XPENDING" | b"OBJECT" => Likeness::Type,
+            | b"XINFO" | b"XPENDING" | b"OBJECT" => Comparability::Type,
             b"KEYS" | b"SMEMBERS" | b"SINTER" | b"SUNION" | b"SDIFF" | b"SPOP" | b"SRANDMEMBER"
-            | b"SSCAN" | b"HKEYS" | b"HVALS" | b"HGETALL" | b"HSCAN" => Likeness::Parts,
-            _ => Likeness::Whole,
+            | b"SSCAN" | b"HKEYS" | b"HVALS" | b"HGETALL" | b"HSCAN" => Comparability::Parts,
+            _ => Comparability::Whole,
         }
     }
 }
@@ -326,11 +326,11 @@ impl Body {
         let raises = random.one_in(12) && !command[0].eq_ignore_ascii_case(b"XGROUP");
         let call = format!("redis.{}({words})", if raises { "call" } else { "pcall" });
         let has_resp3 = self.text.starts_with("redis.setresp(3)");
-        let line = match Likeness::of(&command[0]) {
-            Likeness::Type => format!("type({call})"),
-            Likeness::Parts => format!("plain({call})"),
-            Likeness::Whole if has_resp3 => format!("plain({call})"),
-            Likeness::Whole => call,
+        let line = match Comparability::of(&command[0]) {
+            Comparability::Type => format!("type({call})"),
+            Comparability::Parts => format!("plain({call})"),
+            Comparability::Whole if has_resp3 => format!("plain({call})"),
+            Comparability::Whole => call,
         };
         self.text.push_str(&format!("all[#all + 1] = {line}\n"));
     }

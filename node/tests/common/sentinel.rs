@@ -41,7 +41,7 @@ pub fn watch_as(start: Start, port: u16, settings: &Settings) -> Node {
          sentinel down-after-milliseconds {GROUP} {down_after_ms}\nsentinel failover-timeout {GROUP} 30000\n{lines}"
     );
     let start = start.configuration(&text).keeping_configuration().words(&["--sentinel"]);
-    start.node_that_says(&format!("+monitor master {GROUP}"))
+    start.node_after_log_line(&format!("+monitor master {GROUP}"))
 }
 
 /// Starts a primary and two replicas, returned in that order.

@@ -1,12 +1,12 @@
 //! Generates random set and HyperLogLog commands.
 
-use super::differential::{CONNECTIONS, Script, Step};
+use super::differential::{CONNECTIONS, Script, SequenceStep};
 use super::random::Random;
 use super::words::{Word, cased, integer, key, spoil, value, words};
 
 /// Generates set commands with a random intset limit, so that sets soon convert to the large
 /// encoding.
-pub fn sets(random: &mut Random, steps: usize) -> Vec<Step> {
+pub fn sets(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     let mut script = Script::new();
     let integers = *random.pick(&["3", "20", "512"]);
     script.push(0, words!["CONFIG", "SET", "set-max-intset-entries", integers]);
@@ -22,7 +22,7 @@ pub fn sets(random: &mut Random, steps: usize) -> Vec<Step> {
 }
 
 /// Like `sets`, but also pops random members, which a replica must reproduce.
-pub fn set_writes(random: &mut Random, steps: usize) -> Vec<Step> {
+pub fn set_writes(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     let mut script = Script::new();
     while script.len() < steps {
         let connection = random.below(CONNECTIONS);

@@ -3,13 +3,13 @@
 //! Redis 7.0 formats scores with 17 digits, and later versions use the shortest form. The generated
 //! scores look the same in both.
 
-use super::differential::{CONNECTIONS, Script, Step};
+use super::differential::{CONNECTIONS, Script, SequenceStep};
 use super::random::Random;
 use super::words::{Word, cased, index, integer, key, spoil, value, words};
 
 /// Generates sorted set commands with a random listpack limit, so that sets soon convert to the
 /// large encoding.
-pub fn sorted_sets(random: &mut Random, steps: usize) -> Vec<Step> {
+pub fn sorted_sets(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     let mut script = Script::new();
     let entries = *random.pick(&["3", "10", "128"]);
     script.push(0, words!["CONFIG", "SET", "zset-max-listpack-entries", entries]);
@@ -288,7 +288,7 @@ fn combine_options(random: &mut Random, words: &mut Vec<Word>, count: usize) {
 
 /// Generates sorted set commands for replication tests. It omits CONFIG, which is not replicated,
 /// and negative zero, whose sign is lost in the compact encoding, as in Redis.
-pub fn sorted_set_writes(random: &mut Random, steps: usize) -> Vec<Step> {
+pub fn sorted_set_writes(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     let mut steps = sorted_sets(random, steps);
     steps.retain(|step| {
         let is = |word: &Word, other: &str| word.eq_ignore_ascii_case(other.as_bytes());

@@ -6,7 +6,7 @@
 //! removed. Features that 7.0 lacks (`inactive`, `active-time`, XREAD's `+`) or validates
 //! differently (XSETID) are left out.
 
-use super::differential::{CONNECTIONS, Script, Step};
+use super::differential::{CONNECTIONS, Script, SequenceStep};
 use super::random::Random;
 use super::reply::Reply;
 use super::words::{Word, cased, command, spoil, words};
@@ -18,7 +18,7 @@ const CONSUMERS: &[&str] = &["alice", "bob", "carol"];
 const FIELDS: &[&str] = &["temperature", "f", "1", "-4097", ""];
 const VALUES: &[&str] = &["x", "7", "-70000", "", "007", "9223372036854775807"];
 
-pub fn streams(random: &mut Random, steps: usize) -> Vec<Step> {
+pub fn streams(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     let mut script = Script::new();
     let mut last_ms = 10;
     script.push(0, words!["SET", "string", "x"]);

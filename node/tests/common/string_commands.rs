@@ -1,12 +1,12 @@
 //! Generates random string commands.
 
-use super::differential::{CONNECTIONS, Script, Step};
+use super::differential::{CONNECTIONS, Script, SequenceStep};
 use super::random::Random;
 use super::words::{
     Word, cased, far_future, float, index, integer, key, spoil, time_to_live, value, words,
 };
 
-pub fn strings(random: &mut Random, steps: usize) -> Vec<Step> {
+pub fn strings(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     let mut script = Script::new();
     while script.len() < steps {
         let connection = random.below(CONNECTIONS);

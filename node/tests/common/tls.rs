@@ -1,23 +1,23 @@
-//! Helpers to run servers and tools with the certificates in a [`Folder`].
+//! Helpers to run servers and tools with the certificates in a [`CertificateDirectory`].
 
 use std::io::{Read, Write};
 use std::process::{Command, Stdio};
 
-pub use ringfort_tls::testing::{AUTHORITY, EXPIRED, Folder, USUAL, Wish};
+pub use ringfort_tls::testing::{AUTHORITY, CertificateDirectory, CertificateSpec, EXPIRED, USUAL};
 
 use super::node::{Node, Process, Start};
 use super::{Client, Reply};
 
 /// Configures the server to present the certificate `name` and trust `ca`. Does not open a TLS
 /// port.
-pub fn showing(start: Start, folder: &Folder, name: &str) -> Start {
+pub fn showing(start: Start, folder: &CertificateDirectory, name: &str) -> Start {
     start
         .option("--tls-cert-file", &folder.path(&format!("{name}.crt")))
         .option("--tls-key-file", &folder.path(&format!("{name}.key")))
         .option("--tls-ca-cert-file", &folder.path("ca.crt"))
 }
 
-pub fn connect_as(node: &Node, folder: &Folder, name: &str) -> Client {
+pub fn connect_as(node: &Node, folder: &CertificateDirectory, name: &str) -> Client {
     Client::connect(node.address()).with_tls(&folder.context(name))
 }
 
@@ -27,7 +27,7 @@ pub fn answers(mut client: Client) -> bool {
 
 /// Returns TLS options for redis-cli and redis-benchmark, with the client certificate `name` unless
 /// it is empty.
-pub fn tool_options(folder: &Folder, name: &str) -> Vec<String> {
+pub fn tool_options(folder: &CertificateDirectory, name: &str) -> Vec<String> {
     let mut options = vec!["--tls".to_owned(), "--cacert".to_owned(), folder.path("ca.crt")];
     for (option, ending) in
         [("--cert", "crt"), ("--key", "key")].iter().filter(|_| !name.is_empty())
@@ -47,7 +47,7 @@ pub fn printed_by(program: &str, arguments: impl FnOnce(&mut Command) -> &mut Co
 }
 
 /// Sends ACL WHOAMI through `openssl s_client` and returns the tool's output.
-pub fn s_client(node: &Node, folder: &Folder, options: &str) -> String {
+pub fn s_client(node: &Node, folder: &CertificateDirectory, options: &str) -> String {
     let words = format!(
         "s_client -connect {} -CAfile ca.crt -cert client.crt -key client.key -ign_eof {options}",
         node.address()

@@ -56,6 +56,6 @@ pub fn told(client: &mut Client) -> String {
 }
 
 /// Waits for the next invalidation, without sending anything.
-pub fn next_told(client: &mut Client) -> String {
+pub fn next_invalidation(client: &mut Client) -> String {
     invalidated(&client.read()).expect("an invalidation").join(" ")
 }

@@ -2,7 +2,7 @@
 //! in both directions.
 //!
 //! Debian's redis-server is 7.0, while Ringfort uses the permission errors of 7.2.
-//! [`in_newer_words`] translates them.
+//! [`translate_acl_errors`] translates them.
 
 use std::collections::BTreeSet;
 
@@ -67,7 +67,7 @@ const COMMANDS: &[&str] = &[
 
 /// Command templates that would block or take over the connection, so they are only used with ACL
 /// DRYRUN.
-const ONLY_ASKED: &[&str] = &[
+const DRY_RUN_ONLY: &[&str] = &[
     "SUBSCRIBE K K",
     "PSUBSCRIBE K",
     "SSUBSCRIBE K",
@@ -99,7 +99,7 @@ fn command(random: &mut Random, from: &[&str]) -> Vec<Vec<u8>> {
         .collect()
 }
 
-fn in_newer_words(reply: &Reply) -> String {
+fn translate_acl_errors(reply: &Reply) -> String {
     const OF_SCRIPT: &str = "The user executing the script can't";
     [
         (
@@ -146,7 +146,8 @@ impl Both {
 
     #[track_caller]
     fn call(&mut self, words: &[Vec<u8>]) -> String {
-        let [expected, got] = self.0.each_mut().map(|client| in_newer_words(&client.call(words)));
+        let [expected, got] =
+            self.0.each_mut().map(|client| translate_acl_errors(&client.call(words)));
         assert_eq!(
             got,
             expected,
@@ -218,7 +219,7 @@ fn random_acl_rules_match_redis() {
                     admin.call(&set_user(random, "ann"));
                     admin.compare_user();
                 }
-                1 => admin.dry_run(command(random, ONLY_ASKED)),
+                1 => admin.dry_run(command(random, DRY_RUN_ONLY)),
                 2 => admin.dry_run(command(random, COMMANDS)),
                 3 => drop(ann.run(&format!("AUTH ann {}", one_of(random, "one two")))),
                 _ if ann.call(&command(random, COMMANDS)).contains("NOPERM") => refused += 1,

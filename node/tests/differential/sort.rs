@@ -1,7 +1,7 @@
 //! Random SORT commands get the same replies as from Redis, including patterns that refer to keys
 //! of any worker.
 
-use crate::common::differential::{CONNECTIONS, Script, Step, compare};
+use crate::common::differential::{CONNECTIONS, Script, SequenceStep, compare};
 use crate::common::random::Random;
 use crate::common::words::{Word, cased, spoil, words};
 
@@ -21,7 +21,7 @@ const ELEMENTS: u64 = 12;
 
 const COLLECTIONS: [&str; 5] = ["list", "set", "zset", "hash", "none"];
 
-fn sorts(random: &mut Random, steps: usize) -> Vec<Step> {
+fn sorts(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     let mut script = Script::new();
     for element in 0..ELEMENTS as i64 {
         // Unique weights, in a different order than the elements.

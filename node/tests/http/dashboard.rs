@@ -4,7 +4,7 @@
 use std::process::Command;
 
 use crate::common::cluster::{OURS, cluster};
-use crate::common::proxy::before_servers;
+use crate::common::proxy::proxy_for_servers;
 use crate::common::replication::{Server, replica_of};
 use crate::common::sentinel::{Settings, watch};
 use crate::common::{Node, Reply};
@@ -32,7 +32,7 @@ fn dashboard_shows_cluster_sentinel_and_proxy_state() {
     let members = cluster(&[OURS; 3], &[(OURS, 0)]);
     let node = Node::ringfort(1);
     let sentinel = watch(Server::Ours(1), node.port(), &Settings::with_quorum(1));
-    let proxy = before_servers(&[&node], &[]);
+    let proxy = proxy_for_servers(&[&node], &[]);
     look("roles", &[&members[0], &members[3], &node, &sentinel, &proxy]);
 }
 

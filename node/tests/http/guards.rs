@@ -4,7 +4,7 @@
 use crate::common::cluster::{OURS, member};
 use crate::common::http::{AS_ANN, AS_DEFAULT, Metrics, get, request, response};
 use crate::common::replication::config_set;
-use crate::common::tls::{Folder, USUAL, connect_as};
+use crate::common::tls::{CertificateDirectory, USUAL, connect_as};
 use crate::common::users::set_ann;
 use crate::common::{Node, Reply, Start, eventually};
 
@@ -228,7 +228,7 @@ fn stalled_or_disconnected_http_clients_do_not_block_others() {
 
 #[test]
 fn client_certificate_authenticates_an_http_request() {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     folder.issue("ann", USUAL);
     let options = ["--tls-auth-clients-user", "CN", "--http-enabled", "yes"];
     let node = Start::ringfort(2).with_tls(&folder).words(&options).node();

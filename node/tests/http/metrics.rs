@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use crate::common::cluster::{OURS, cluster};
 use crate::common::http::{AS_ANN, Metrics, get, request};
 use crate::common::node::{Process, free_port};
-use crate::common::proxy::{before_servers, wait_until_missed};
+use crate::common::proxy::{proxy_for_servers, wait_until_backend_down};
 use crate::common::replication::{Server, replica_of, wait_until_caught_up};
 use crate::common::sentinel::{GROUP, Settings, wait_until_met, watch};
 use crate::common::users::set_ann;
@@ -135,10 +135,10 @@ fn a_sentinel_has_the_metrics_of_redis_exporter() {
 #[test]
 fn proxy_reports_backend_health_but_no_key_counts() {
     let (one, mut other) = (Node::ringfort(1), Node::ringfort(1));
-    let proxy = before_servers(&[&one, &other], &[]);
+    let proxy = proxy_for_servers(&[&one, &other], &[]);
     assert_eq!(proxy.connect().run("MSET a 1 b 2 c 3 d 4"), Reply::ok());
     other.signal(9);
-    wait_until_missed(&proxy, &other);
+    wait_until_backend_down(&proxy, &other);
     assert!(proxy.connect().run("MGET a b c d e f g h i j k l m n o p q r s t").is_error());
     let metrics = Metrics::of(&proxy);
     let is_up = |node: &Node| {

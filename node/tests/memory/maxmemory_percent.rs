@@ -1,6 +1,6 @@
 //! `maxmemory` as a percentage of the container's memory limit or of the machine's RAM.
 
-use crate::common::check::Desk;
+use crate::common::check::CheckDirectory;
 use crate::common::http::Metrics;
 use crate::common::{Node, Reply, Start, eventually};
 
@@ -61,7 +61,7 @@ fn config_set_warns_if_maxmemory_does_not_fit() {
     assert!(!node.log().contains("maxmemory"), "{}", node.log());
     assert_eq!(node.connect().run("CONFIG SET maxmemory 95%"), Reply::ok());
     assert!(node.wait_for_log("does not fit in"));
-    Start::ringfort(1).option("--maxmemory", "95%").node_that_says("does not fit in");
+    Start::ringfort(1).option("--maxmemory", "95%").node_after_log_line("does not fit in");
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn the_container_limit_is_a_metric() {
 
 #[test]
 fn check_accepts_a_percentage() {
-    let desk = Desk::new();
+    let desk = CheckDirectory::new();
     desk.check("node.conf", "maxmemory 75%\n").is(0, &["75% of the available memory"]);
     desk.check("node.conf", "maxmemory 175%\n").is(1, &["less or equal to 100"]);
 }

@@ -158,5 +158,5 @@ fn a_maxmemory_without_room_for_keys_is_reported() {
 #[test]
 fn the_warning_counts_the_replication_backlog() {
     let start = Start::ringfort(1).option("--maxmemory", "8mb").option("--appendonly", "yes");
-    start.option("--repl-backlog-size", "8mb").node_that_says("8388608 for repl-backlog-size");
+    start.option("--repl-backlog-size", "8mb").node_after_log_line("8388608 for repl-backlog-size");
 }

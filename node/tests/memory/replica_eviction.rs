@@ -5,7 +5,7 @@ use crate::common::replication::{
     Server, assert_same_data, config_set, follow, number, promote, replica_of, syncs,
     wait_for_link, wait_until_caught_up,
 };
-use crate::common::tracking::{caching, next_told};
+use crate::common::tracking::{caching, next_invalidation};
 use crate::common::{Node, Reply, Start, eventually};
 
 const KEYS: i64 = 3000;
@@ -131,7 +131,7 @@ fn replica_evictions_notify_trackers_and_subscribers() {
         let (mut tracker, mut subscriber) = (caching(&replica, "", &["key"]), replica.connect());
         subscriber.run("SUBSCRIBE __keyevent@0__:evicted");
         evict_volatile_keys(&primary, &replica, 0);
-        assert_eq!(next_told(&mut tracker), "key");
+        assert_eq!(next_invalidation(&mut tracker), "key");
         assert_eq!(subscriber.read().texts()[2], "key");
     }
 }

@@ -1,7 +1,7 @@
 //! Random DUMP and RESTORE commands get the same replies as from Redis, and payloads are compatible
 //! in both directions.
 
-use crate::common::differential::{CONNECTIONS, Script, Step, compare};
+use crate::common::differential::{CONNECTIONS, Script, SequenceStep, compare};
 use crate::common::random::Random;
 use crate::common::words::{Word, cased, far_future, key, spoil, value, words};
 use crate::common::{Node, Reply, Start};
@@ -43,7 +43,7 @@ fn payloads_of_redis_8_and_valkey_9_are_accepted() {
     }
 }
 
-fn restores(random: &mut Random, steps: usize) -> Vec<Step> {
+fn restores(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     let mut script = Script::new();
     while script.len() < steps {
         let connection = random.below(CONNECTIONS);

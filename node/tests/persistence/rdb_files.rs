@@ -8,10 +8,10 @@ use crate::common::node::TemporaryDirectory;
 use crate::common::words::value;
 use crate::common::{Random, Reply, Start};
 use ringfort_core::collections::Limits;
-use ringfort_core::rdb::entry::{write_entry, write_entry_front};
-use ringfort_core::rdb::{AccessHint, Builder, Family, Format, crc64};
+use ringfort_core::rdb::entry::{write_entry, write_entry_header};
+use ringfort_core::rdb::{AccessHint, DecodeContext, Format, RdbFlavor, crc64};
 use ringfort_core::store::{Hasher, StringValue, Value};
-use ringfort_replication::rdb::{Entry, Item, Reader, writer};
+use ringfort_replication::rdb::{Entry, RdbItem, Reader, writer};
 
 const YEAR_3000_MS: i64 = 32_503_680_000_000;
 const REPLID: &str = "0123456789abcdef0123456789abcdef01234567";
@@ -80,27 +80,27 @@ fn reader_parses_an_rdb_saved_by_redis() {
 /// hint.
 fn read(file: &[u8], piece: usize) -> (Contents, Vec<AccessHint>) {
     let mut reader =
-        Reader::new(Builder { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() });
+        Reader::new(DecodeContext { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() });
     let (mut found, mut accesses) = (Contents::new(), Vec::new());
     let (mut database, mut announced) = (0, 0);
     for piece in file.chunks(piece) {
         reader.push(piece);
         while let Some(item) = reader.next().expect("an RDB") {
             match item {
-                Item::Header { family, version } => {
-                    assert_eq!((family, version), (Family::Redis, 10));
+                RdbItem::Header { family, version } => {
+                    assert_eq!((family, version), (RdbFlavor::Redis, 10));
                 }
-                Item::Select { database: selected } => database = selected,
-                Item::Resize { keys, .. } => announced += keys,
-                Item::Entry(Entry { key, value, expire_at, access }) => {
+                RdbItem::Select { database: selected } => database = selected,
+                RdbItem::Resize { keys, .. } => announced += keys,
+                RdbItem::Entry(Entry { key, value, expire_at, access }) => {
                     found.insert(
                         (database, key.into_owned()),
                         (value.to_vec().expect("a string"), expire_at),
                     );
                     accesses.push(access);
                 }
-                Item::Empty { key } => panic!("{} is empty", key.escape_ascii()),
-                Item::Aux { .. } | Item::Function { .. } | Item::End => {}
+                RdbItem::Empty { key } => panic!("{} is empty", key.escape_ascii()),
+                RdbItem::Aux { .. } | RdbItem::Function { .. } | RdbItem::End => {}
             }
         }
     }
@@ -152,14 +152,14 @@ fn written(contents: &Contents, version: u16, compress: bool, with_checksum: boo
     let mut file = Vec::new();
     writer::write_header(&mut file, version);
     let replication =
-        writer::ReplicationFacts { stream_database: 0, replid: REPLID, repl_offset: 1234 };
-    let facts = writer::Facts {
+        writer::ReplicationAuxFields { stream_database: 0, replid: REPLID, repl_offset: 1234 };
+    let facts = writer::AuxFields {
         redis_version: "7.0.15",
         created_at_seconds: 1_700_000_000,
         used_memory_bytes: 1 << 20,
         replication: Some(replication),
     };
-    writer::write_facts(&mut file, &facts);
+    writer::write_aux_fields(&mut file, &facts);
     for database in [0, 3, 15] {
         let entries = || contents.iter().filter(|((of, _), _)| *of == database);
         let expiring = entries().filter(|(_, (_, expire_at))| expire_at.is_some()).count();
@@ -168,7 +168,7 @@ fn written(contents: &Contents, version: u16, compress: bool, with_checksum: boo
         for ((_, key), (value, expire_at)) in entries() {
             let access = AccessHint::IdleSeconds(1000);
             if value.len() > 100_000 {
-                write_entry_front(&mut file, key, value.len(), *expire_at, access);
+                write_entry_header(&mut file, key, value.len(), *expire_at, access);
                 file.extend_from_slice(value);
             } else {
                 let value = Value::String(StringValue::Bytes(value));

@@ -103,7 +103,7 @@ fn migrated_sentinel_keeps_its_id_replicas_and_peers() {
 
     let start = Start::ringfort(1).configuration("").keeping_configuration();
     let start = start.in_directory_of(&sentinels[0]).words(&["--sentinel"]);
-    sentinels[0] = start.node_that_says(&format!("+monitor master {GROUP}"));
+    sentinels[0] = start.node_after_log_line(&format!("+monitor master {GROUP}"));
     assert_eq!(sentinels[0].connect().run("SENTINEL MYID"), name);
     // The sentinel knows these from its file, before it has received any message.
     assert_eq!(ask(&sentinels[0], "REPLICAS").members().len(), 2);

@@ -470,7 +470,7 @@ fn saving_and_loading_can_be_made_slow() {
     shut_down(&mut node, &["NOSAVE"]);
 
     let slow = Start::ringfort(2).in_directory_of(&node).option("--key-load-delay", "10000000");
-    let node = slow.node_that_says("Loading RDB file");
+    let node = slow.node_after_log_line("Loading RDB file");
     let mut client = node.connect();
     eventually("the node answers", || {
         client.run("GET a").error().starts_with("LOADING").then_some(())
@@ -567,8 +567,9 @@ fn loading_node_replies_loading() {
         node.connect().run("DEBUG POPULATE 100000 key 10");
         assert_eq!(node.connect().run("SAVE"), Reply::ok());
         shut_down(&mut node, &["NOSAVE"]);
-        let loading =
-            Start::ringfort(shards).in_directory_of(&node).node_that_says("Server initialized");
+        let loading = Start::ringfort(shards)
+            .in_directory_of(&node)
+            .node_after_log_line("Server initialized");
         let mut client = eventually("the node accepts connections", || {
             Client::try_connect(loading.address()).ok()
         });
@@ -696,7 +697,7 @@ fn one_load_at_a_time() {
 
     // The load at startup also excludes other loads.
     shut_down(&mut node, &["NOSAVE"]);
-    let again = Start::ringfort(2).in_directory_of(&node).node_that_says("Server initialized");
+    let again = Start::ringfort(2).in_directory_of(&node).node_after_log_line("Server initialized");
     let mut client =
         eventually("the node accepts connections", || Client::try_connect(again.address()).ok());
     let mut refusals = 0;

@@ -243,7 +243,7 @@ fn a_killed_node_can_be_started_again_at_once() {
         node.signal(9);
         node.wait();
         drop(clients);
-        node.start_again_at_once();
+        node.restart_without_retry();
     }
 }
 
@@ -645,6 +645,6 @@ fn a_node_may_listen_on_a_unix_socket_alone() {
 #[test]
 fn ignored_aof_is_logged() {
     let start = Start::ringfort(1).with_file("appendonly.aof", b"*1\r\n$4\r\nPING\r\n");
-    let node = start.node_that_says("appendonly.aof is not loaded");
+    let node = start.node_after_log_line("appendonly.aof is not loaded");
     assert_eq!(node.connect().run("DBSIZE"), Reply::Integer(0));
 }

@@ -30,7 +30,8 @@ fn only_a_stale_socket_is_replaced() {
     let start = || Start::ringfort(1).option("--unixsocket", "socket");
     let mut node = start().node();
     let path = node.directory().join("socket");
-    let mut second = start().in_directory_of(&node).node_that_says("Failed opening Unix socket");
+    let mut second =
+        start().in_directory_of(&node).node_after_log_line("Failed opening Unix socket");
     assert!(!second.wait().success());
     assert!(!Client::connect_unix(&path).run("PING").is_error());
     kill(&mut node);

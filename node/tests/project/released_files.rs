@@ -5,7 +5,7 @@
 use std::process::Command;
 
 use crate::common::append_only::appending;
-use crate::common::proxy::before_groups;
+use crate::common::proxy::proxy_for_groups;
 use crate::common::users::logged_in;
 use crate::common::{Reply, Start, eventually};
 
@@ -97,7 +97,7 @@ fn released_proxy_slot_map_loads() {
         include_bytes!("../released/35cfc23/group1.rdb"),
     ];
     let nodes = files.map(|file| Start::ringfort(1).with_file("dump.rdb", file).node());
-    let proxy = before_groups(&[&nodes[0], &nodes[1]], &[]);
+    let proxy = proxy_for_groups(&[&nodes[0], &nodes[1]], &[]);
     let mut client = proxy.connect();
     eventually("the proxy knows the slots", || {
         let told = client.run("PROXY SLOTS").to_string();

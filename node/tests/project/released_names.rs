@@ -8,13 +8,13 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use crate::common::append_only::kill;
-use crate::common::check::{Desk, fixture};
+use crate::common::check::{CheckDirectory, fixture};
 use crate::common::cluster::{OURS, member};
 use crate::common::http::get;
-use crate::common::proxy::{before_groups, before_servers};
+use crate::common::proxy::{proxy_for_groups, proxy_for_servers};
 use crate::common::replication::{config_set, follow, wait_for_link, wait_for_link_down};
 use crate::common::sentinel::{Settings, wait_until_met, watch};
-use crate::common::tls::Folder;
+use crate::common::tls::CertificateDirectory;
 use crate::common::{Node, Reply, Start, eventually};
 
 type Names = BTreeSet<String>;
@@ -124,7 +124,8 @@ fn names_of_a_node() {
     seen.add(&replica);
 
     let loading = Start::ringfort(1).option("--key-load-delay", "1000000000");
-    let mut loading = loading.with_file("dump.rdb", &snapshot).node_that_says("Loading RDB file");
+    let mut loading =
+        loading.with_file("dump.rdb", &snapshot).node_after_log_line("Loading RDB file");
     eventually("it loads", || (loading.info("loading") == "1").then_some(()));
     seen.add(&loading);
     kill(&mut loading);
@@ -132,7 +133,7 @@ fn names_of_a_node() {
     let clustered = member(OURS).node();
     seen.add(&clustered);
     seen.add_fields(&format!("# cluster-info\n{}", clustered.connect().run("CLUSTER INFO").text()));
-    seen.add(&Start::ringfort(1).with_tls(&Folder::create()).node());
+    seen.add(&Start::ringfort(1).with_tls(&CertificateDirectory::create()).node());
     seen.compare("node");
 }
 
@@ -150,7 +151,7 @@ fn names_of_a_sentinel() {
 fn names_of_a_proxy() {
     let backend = Node::ringfort(1);
     let mut seen = Seen::default();
-    for proxy in [before_servers(&[&backend], &[]), before_groups(&[&backend], &[])] {
+    for proxy in [proxy_for_servers(&[&backend], &[]), proxy_for_groups(&[&backend], &[])] {
         let mut client = proxy.connect();
         eventually("the proxy forwards commands", || {
             (client.run("SET key value") == Reply::ok()).then_some(())
@@ -183,6 +184,6 @@ fn names_of_directives() {
 fn directives_that_exist_only_in_files() {
     for name in ["node", "sentinel", "proxy_cluster", "proxy_groups", "proxy_servers"] {
         let text = fs::read(fixture(&format!("released/names/{name}.conf"))).unwrap();
-        Desk::new().check("file.conf", text).is(0, &[]);
+        CheckDirectory::new().check("file.conf", text).is(0, &[]);
     }
 }

@@ -9,7 +9,7 @@ use crate::common::cluster::{
     OURS, address, cluster, id, is_primary, redis_cli_cluster, wait_until_primary,
     wait_until_settled,
 };
-use crate::common::proxy::{before_cluster, wait_until_missed};
+use crate::common::proxy::{proxy_for_cluster, wait_until_backend_down};
 use crate::common::replication::{Server, wait_until_caught_up};
 use crate::common::{Client, Node, Reply, Start, eventually};
 
@@ -91,14 +91,14 @@ fn count_on(client: &mut Client, number: usize, count: i64) {
 #[test]
 fn failover_is_transparent_to_clients() {
     let mut nodes = cluster(&[OURS; 3], &[(OURS, 0), (OURS, 1), (OURS, 2)]);
-    let proxy = before_cluster(&nodes, &["timeout 60000"]);
+    let proxy = proxy_for_cluster(&nodes, &["timeout 60000"]);
     let counters = Counters::start(&proxy);
     {
         let _held = counters.gate.write().unwrap();
         wait_until_caught_up(&nodes[0], &nodes[3]);
         nodes[0].signal(9);
         nodes[0].wait();
-        wait_until_missed(&proxy, &nodes[0]);
+        wait_until_backend_down(&proxy, &nodes[0]);
     }
     counters.wait_for_more();
     assert!(is_primary(&nodes[3]));
@@ -116,7 +116,7 @@ fn failover_is_transparent_to_clients() {
 #[test]
 fn redirected_transaction_is_retried_as_a_whole() {
     let nodes = cluster(&[OURS; 2], &[]);
-    let proxy = before_cluster(&nodes, &[]);
+    let proxy = proxy_for_cluster(&nodes, &[]);
     let (mut client, mut other) = (proxy.connect(), proxy.connect());
     let slot = nodes[0].connect().run("CLUSTER KEYSLOT foo").integer();
     for to in [0, 1, 0] {
@@ -138,7 +138,7 @@ fn redirected_transaction_is_retried_as_a_whole() {
 #[test]
 fn script_runs_once_whatever_error_it_returns() {
     let nodes = cluster(&[OURS], &[]);
-    let proxy = before_cluster(&nodes, &["timeout 300"]);
+    let proxy = proxy_for_cluster(&nodes, &["timeout 300"]);
     let mut client = proxy.connect();
     let stranger = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     stranger.set_nonblocking(true).unwrap();
@@ -156,7 +156,7 @@ fn script_runs_once_whatever_error_it_returns() {
 
 fn move_slots(kind: Server) {
     let nodes = cluster(&[kind; 3], &[]);
-    let proxy = before_cluster(&nodes[..1], &["timeout 60000"]);
+    let proxy = proxy_for_cluster(&nodes[..1], &["timeout 60000"]);
     let counters = Counters::start(&proxy);
     let at = address(&nodes[0]);
     for (from, to) in [(0, 1), (1, 2), (2, 0)] {

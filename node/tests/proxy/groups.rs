@@ -6,7 +6,7 @@ use std::thread;
 
 use ringfort_proxy::groups::Slot;
 
-use crate::common::proxy::{before_groups, wait_until_missed};
+use crate::common::proxy::{proxy_for_groups, wait_until_backend_down};
 use crate::common::replication::{Server, wait_until_caught_up};
 use crate::common::{Client, Node, Reply, Start, eventually, sentinel};
 
@@ -40,7 +40,7 @@ fn count(client: &mut Client, number: usize, round: i64) {
 
 fn move_back_and_forth(kinds: [Server; 2]) {
     let nodes = kinds.map(Server::node);
-    let proxies = [0; 2].map(|_| before_groups(&[&nodes[0], &nodes[1]], &["timeout 60000"]));
+    let proxies = [0; 2].map(|_| proxy_for_groups(&[&nodes[0], &nodes[1]], &["timeout 60000"]));
     let stops = Arc::new(AtomicBool::new(false));
     let clients: Vec<_> = (0..6)
         .map(|number| {
@@ -91,7 +91,7 @@ fn slot_moves_between_ringfort_groups_are_transparent() {
 #[test]
 fn redis_groups_swap_slots_without_deadlock() {
     let nodes = [0; 2].map(|_| Server::Redis.node());
-    let proxy = before_groups(&[&nodes[0], &nodes[1]], &["timeout 5000"]);
+    let proxy = proxy_for_groups(&[&nodes[0], &nodes[1]], &["timeout 5000"]);
     let mut client = proxy.connect();
     let sets = (0..20_000).map(|key| ["SET".to_owned(), format!("key:{key}"), key.to_string()]);
     let replies = client.pipeline(&sets.map(Vec::from).collect::<Vec<_>>());
@@ -129,7 +129,7 @@ fn a_group_follows_its_sentinels() {
     let old_port = nodes[0].port();
     nodes[0].signal(9);
     nodes[0].wait();
-    wait_until_missed(&proxy, &nodes[0]);
+    wait_until_backend_down(&proxy, &nodes[0]);
     assert_eq!(client.run("SET after failover"), Reply::ok());
     assert_eq!(client.run("GET before"), Reply::bulk("failover"));
     assert_ne!(sentinel::primary_port(&watcher), old_port);
@@ -139,7 +139,7 @@ fn a_group_follows_its_sentinels() {
 #[test]
 fn any_command_works_as_the_first_on_a_connection() {
     let nodes = [0; 2].map(|_| Server::Redis.node());
-    let proxy = before_groups(&[&nodes[0], &nodes[1]], &[]);
+    let proxy = proxy_for_groups(&[&nodes[0], &nodes[1]], &[]);
     let (mut client, mut listener) = (proxy.connect(), proxy.connect());
     for key in ["a", "b", "c", "d"] {
         assert_eq!(client.call(&["WATCH", key]), Reply::ok());
@@ -159,7 +159,7 @@ fn any_command_works_as_the_first_on_a_connection() {
 #[test]
 fn proxy_releases_its_leases_on_shutdown() {
     let nodes = [Server::Redis, Server::Ours(1)].map(Server::node);
-    let mut proxies = [0; 2].map(|_| before_groups(&[&nodes[0], &nodes[1]], &[]));
+    let mut proxies = [0; 2].map(|_| proxy_for_groups(&[&nodes[0], &nodes[1]], &[]));
     let leases = |node: &Node| node.connect().run("HLEN {ringfort-proxy}:leases").integer();
     for node in &nodes {
         eventually("both proxies have leases", || (leases(node) == 2).then_some(()));

@@ -1,8 +1,10 @@
 //! Random commands through a proxy produce the same replies and data as directly in Redis.
 
 use crate::common::Random;
-use crate::common::differential::{CONNECTIONS, Generator, Ours, Step, compare_nodes};
-use crate::common::proxy::before_servers;
+use crate::common::differential::{
+    CONNECTIONS, Generator, SequenceStep, SystemUnderTest, compare_nodes,
+};
+use crate::common::proxy::proxy_for_servers;
 use crate::common::replication::Server;
 use crate::common::{
     bit_commands, hash_commands, key_commands, list_commands, script_commands, set_commands,
@@ -24,9 +26,9 @@ const COMMANDS: [(&str, Generator); 10] = [
 
 /// Removes SELECT inside transactions, which would also switch the database of other clients that
 /// share the upstream connection.
-fn without_select(mut sequence: Vec<Step>) -> Vec<Step> {
+fn without_select(mut sequence: Vec<SequenceStep>) -> Vec<SequenceStep> {
     let mut is_queueing = [false; CONNECTIONS];
-    sequence.retain(|Step { connection, words }| {
+    sequence.retain(|SequenceStep { connection, words }| {
         let name = words[0].to_ascii_uppercase();
         match &name[..] {
             b"MULTI" => is_queueing[*connection] = true,
@@ -38,20 +40,20 @@ fn without_select(mut sequence: Vec<Step>) -> Vec<Step> {
     sequence
 }
 
-fn transactions(random: &mut Random, steps: usize) -> Vec<Step> {
+fn transactions(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     without_select(key_commands::transactions(random, steps))
 }
 
-fn scripts(random: &mut Random, steps: usize) -> Vec<Step> {
+fn scripts(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     without_select(script_commands::scripts(random, steps))
 }
 
 fn check(kind: Server) {
     let data = kind.node();
-    let front = before_servers(&[&data], &[]);
+    let front = proxy_for_servers(&[&data], &[]);
     for (name, generator) in COMMANDS {
         let name = format!("{name} through a proxy for {kind:?}");
-        compare_nodes(&name, &Ours { front: &front, data: &data }, 2, 2000, generator);
+        compare_nodes(&name, &SystemUnderTest { front: &front, data: &data }, 2, 2000, generator);
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::process::Command;
 
-use crate::common::proxy::before_servers;
+use crate::common::proxy::proxy_for_servers;
 use crate::common::replication::Server;
 use crate::common::{Client, Node, Reply, Start, eventually};
 
@@ -24,7 +24,7 @@ fn fill(client: &mut Client, keys: usize) {
 #[test]
 fn keys_are_distributed_and_keyspace_commands_reach_all_servers() {
     let nodes = redis_nodes(3);
-    let proxy = before_servers(&nodes.iter().collect::<Vec<_>>(), &["ring ketama md5 {}"]);
+    let proxy = proxy_for_servers(&nodes.iter().collect::<Vec<_>>(), &["ring ketama md5 {}"]);
     let mut client = proxy.connect();
     fill(&mut client, 300);
     for node in &nodes {
@@ -56,7 +56,7 @@ fn keys_are_distributed_and_keyspace_commands_reach_all_servers() {
 #[test]
 fn cross_server_errors_name_the_keys() {
     let nodes = redis_nodes(3);
-    let proxy = before_servers(&nodes.iter().collect::<Vec<_>>(), &["ring {}"]);
+    let proxy = proxy_for_servers(&nodes.iter().collect::<Vec<_>>(), &["ring {}"]);
     let mut client = proxy.connect();
     // Among this many keys, some are on a different server than `a`.
     let apart = (1..20).map(|key| client.call(&["RENAME", "a", &format!("b{key}")]).to_string());
@@ -79,7 +79,7 @@ fn cross_server_errors_name_the_keys() {
         let refused = client.run(line).to_string();
         assert!(refused.contains("same slot: '{x}list' and 'w*'"), "{refused}");
     }
-    let untagged = before_servers(&nodes.iter().collect::<Vec<_>>(), &["ring"]);
+    let untagged = proxy_for_servers(&nodes.iter().collect::<Vec<_>>(), &["ring"]);
     let refused = untagged.connect().run("SORT {x}list BY {x}w*").to_string();
     assert!(refused.contains("'backend ring {}'"), "{refused}");
     assert_eq!(client.run("SHUTDOWN nonsense").error(), "ERR syntax error");
@@ -100,7 +100,7 @@ fn keys_of_each(client: &mut Client, nodes: &[Node]) -> [String; 2] {
 #[test]
 fn server_failure_affects_only_its_own_keys() {
     let mut nodes = redis_nodes(2);
-    let proxy = before_servers(&nodes.iter().collect::<Vec<_>>(), &["timeout 1000"]);
+    let proxy = proxy_for_servers(&nodes.iter().collect::<Vec<_>>(), &["timeout 1000"]);
     let mut client = proxy.connect();
     let [lost, kept] = keys_of_each(&mut client, &nodes);
     let address = nodes[0].address().to_string();
@@ -138,7 +138,8 @@ fn server_failure_affects_only_its_own_keys() {
 #[test]
 fn keys_of_a_dead_server_go_to_the_others_until_it_returns() {
     let mut nodes = redis_nodes(2);
-    let proxy = before_servers(&nodes.iter().collect::<Vec<_>>(), &["eject yes", "timeout 60000"]);
+    let proxy =
+        proxy_for_servers(&nodes.iter().collect::<Vec<_>>(), &["eject yes", "timeout 60000"]);
     let mut client = proxy.connect();
     let [lost, _] = keys_of_each(&mut client, &nodes);
     let mut watching = proxy.connect();
@@ -186,7 +187,7 @@ fn a_thousand_clients_get_their_own_answers() {
 #[test]
 fn pubsub_works_through_the_proxy() {
     let nodes = redis_nodes(2);
-    let proxy = before_servers(&nodes.iter().collect::<Vec<_>>(), &[]);
+    let proxy = proxy_for_servers(&nodes.iter().collect::<Vec<_>>(), &[]);
     let (mut listener, mut other) = (proxy.connect(), proxy.connect());
     let mut speaker = proxy.connect();
     for channel in ["one", "two", "three"] {
@@ -207,7 +208,7 @@ fn pubsub_works_through_the_proxy() {
 #[test]
 fn client_libraries_and_job_queues_work_through_the_proxy() {
     let node = Server::Ours(1).node();
-    let proxy = before_servers(&[&node], &[]);
+    let proxy = proxy_for_servers(&[&node], &[]);
     let programs = [
         ("/usr/bin/python3", "python/redis_py.py"),
         ("/usr/bin/python3", "python/scripts.py"),
@@ -232,7 +233,7 @@ fn client_libraries_and_job_queues_work_through_the_proxy() {
 #[test]
 fn commands_never_run_in_the_wrong_database() {
     let node = Start::redis().option("--databases", "1").node();
-    let proxy = before_servers(&[&node], &[]);
+    let proxy = proxy_for_servers(&[&node], &[]);
     let mut client = proxy.connect();
     assert_eq!(client.run("SELECT 5"), Reply::ok());
     for command in ["SET a 1", "FLUSHDB", "DBSIZE"] {
@@ -244,7 +245,7 @@ fn commands_never_run_in_the_wrong_database() {
 #[test]
 fn watched_keys_stay_watched_whatever_the_client_does_meanwhile() {
     let nodes = redis_nodes(2);
-    let proxy = before_servers(&nodes.iter().collect::<Vec<_>>(), &["ring {}"]);
+    let proxy = proxy_for_servers(&nodes.iter().collect::<Vec<_>>(), &["ring {}"]);
     let (mut client, mut other) = (proxy.connect(), proxy.connect());
     let [watched, elsewhere] = keys_of_each(&mut client, &nodes).map(|key| format!("{{{key}}}"));
     let list = format!("{elsewhere}:list");
@@ -270,7 +271,7 @@ fn watched_keys_stay_watched_whatever_the_client_does_meanwhile() {
 #[test]
 fn client_unblock_works_through_the_proxy() {
     let mut nodes = redis_nodes(1);
-    let proxy = before_servers(&[&nodes[0]], &["eject yes", "timeout 60000"]);
+    let proxy = proxy_for_servers(&[&nodes[0]], &["eject yes", "timeout 60000"]);
     let (mut waiting, mut other) = (proxy.connect(), proxy.connect());
     let id = waiting.run("CLIENT ID").to_string().replace(':', "");
     let unblock = |other: &mut Client, how: &str| {
@@ -300,7 +301,7 @@ fn client_unblock_works_through_the_proxy() {
 #[test]
 fn function_replies_use_the_clients_protocol() {
     let node = Node::ringfort(1);
-    let proxy = before_servers(&[&node], &[]);
+    let proxy = proxy_for_servers(&[&node], &[]);
     let code = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
     assert_eq!(proxy.connect().call(&["FUNCTION", "LOAD", code]).text(), "lib");
     for protocol in ["HELLO 2", "HELLO 3"] {
@@ -317,7 +318,7 @@ fn function_replies_use_the_clients_protocol() {
 #[test]
 fn blocking_command_times_out_on_a_hung_server() {
     let mut node = Server::Redis.node();
-    let proxy = before_servers(&[&node], &["timeout 500"]);
+    let proxy = proxy_for_servers(&[&node], &["timeout 500"]);
     node.signal(19);
     let commands = ["BLPOP list 0.1", "BZMPOP 0.1 1 set MIN", "XREAD BLOCK 100 STREAMS stream $"];
     let mut clients = commands.map(|_| proxy.connect());
@@ -335,7 +336,8 @@ fn blocking_command_times_out_on_a_hung_server() {
 #[test]
 fn a_blocked_client_follows_changes_of_the_ring() {
     let mut nodes = redis_nodes(2);
-    let proxy = before_servers(&nodes.iter().collect::<Vec<_>>(), &["eject yes", "timeout 60000"]);
+    let proxy =
+        proxy_for_servers(&nodes.iter().collect::<Vec<_>>(), &["eject yes", "timeout 60000"]);
     let mut client = proxy.connect();
     let [key, _] = keys_of_each(&mut client, &nodes);
     assert_eq!(client.call(&["DEL", &key]), Reply::Integer(1));

@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::common::client::frame;
 use crate::common::fake_primary::{
-    Answer, FakePrimary, MARK, OFFSET, REPLID, counted, full_resync, linked, marked, snapshot,
-    wait_for_offset,
+    FakePrimary, MARK, MockPsyncReply, OFFSET, REPLID, counted, full_resync, linked, marked,
+    snapshot, wait_for_offset,
 };
 use crate::common::node::{TemporaryDirectory, testing_redis};
 use crate::common::replication::{
@@ -26,7 +26,7 @@ const OTHER_REPLID: &str = "fedcba9876543210fedcba9876543210fedcba98";
 
 /// Returns the `repl-diskless-load` modes to test. Redis flushes its data before loading a file and
 /// exits if the file is bad, so only `swapdb` can be tested against it.
-fn ways_of_loading() -> &'static [&'static str] {
+fn diskless_load_modes() -> &'static [&'static str] {
     if testing_redis() { &["swapdb"] } else { &["disabled", "on-empty-db", "swapdb"] }
 }
 
@@ -38,7 +38,8 @@ fn check_failed_sync(what: &str, answer: Vec<u8>) {
 /// starts a node.
 fn check_failed_syncs(cases: &[(&str, Vec<u8>)]) {
     const SIDE_BY_SIDE: usize = 6;
-    let all = cases.iter().flat_map(|case| ways_of_loading().iter().map(move |load| (case, *load)));
+    let all =
+        cases.iter().flat_map(|case| diskless_load_modes().iter().map(move |load| (case, *load)));
     let all: Vec<_> = all.collect();
     for some in all.chunks(SIDE_BY_SIDE) {
         std::thread::scope(|scope| {
@@ -57,9 +58,9 @@ fn check_failed_load(what: &str, answer: &[u8], load: &str) {
     let is_good = Arc::clone(&good);
     let primary = FakePrimary::start(move |_, _| {
         if is_good.load(Ordering::SeqCst) {
-            Answer::AndStay(marked(&snapshot(), &MARK))
+            MockPsyncReply::KeepOpen(marked(&snapshot(), &MARK))
         } else {
-            Answer::AndClose(bad.clone())
+            MockPsyncReply::ThenClose(bad.clone())
         }
     });
     let replica = Server::Ours(2).start().option("--repl-diskless-load", load).node();
@@ -70,7 +71,7 @@ fn check_failed_load(what: &str, answer: &[u8], load: &str) {
     client.run("SELECT 0");
     let before = digest(&replica);
     follow_port(&replica, primary.port);
-    primary.wait_until_asked(2);
+    primary.wait_for_psync(2);
     assert!(!link_is_up(&replica), "{what}, {load}");
     assert_eq!(digest(&replica), before, "{what}, {load}");
     assert_eq!(client.run("GET old"), Reply::bulk("data"), "{what}, {load}");
@@ -122,7 +123,7 @@ fn unloadable_snapshot_is_not_retried() {
     ];
     std::thread::scope(|scope| {
         for (number, (what, snapshot)) in cases.iter().enumerate() {
-            let load = ways_of_loading()[number % 3];
+            let load = diskless_load_modes()[number % 3];
             let answer = if number % 2 == 0 { marked(snapshot, &MARK) } else { counted(snapshot) };
             scope.spawn(move || check_refused_data(what, answer, load, number % 2 == 0));
         }
@@ -134,15 +135,15 @@ fn unloadable_snapshot_is_not_retried() {
 /// another REPLICAOF.
 fn check_refused_data(what: &str, answer: Vec<u8>, load: &str, is_renamed: bool) {
     let primary = FakePrimary::start(move |number, _| match number {
-        1 => Answer::AndClose(answer.clone()),
-        _ => Answer::AndStay(counted(&snapshot())),
+        1 => MockPsyncReply::ThenClose(answer.clone()),
+        _ => MockPsyncReply::KeepOpen(counted(&snapshot())),
     });
     let replica = Server::Ours(2).start().option("--repl-diskless-load", load).node();
     let mut client = replica.connect();
     client.run("SET old data");
     follow_port(&replica, primary.port);
     // The replica polls INFO every few seconds to detect a new replication ID.
-    primary.wait_for_questions(2);
+    primary.wait_for_info_requests(2);
     assert_eq!(primary.asked().len(), 1, "{what}");
     let fault = replica.info("primary_link_last_fault");
     assert!(fault.contains(what), "{fault}");
@@ -172,8 +173,8 @@ fn only_a_valid_snapshot_replaces_the_saved_rdb() {
     let good = Arc::new(AtomicBool::new(false));
     let is_good = Arc::clone(&good);
     let primary = FakePrimary::start(move |_, _| match is_good.load(Ordering::SeqCst) {
-        true => Answer::AndStay(counted(&snapshot())),
-        false => Answer::AndClose(counted(&bad)),
+        true => MockPsyncReply::KeepOpen(counted(&snapshot())),
+        false => MockPsyncReply::ThenClose(counted(&bad)),
     });
     let replica = Server::Ours(2).start().option("--repl-diskless-load", "disabled").node();
     replica.connect().run("SET old data");
@@ -181,7 +182,7 @@ fn only_a_valid_snapshot_replaces_the_saved_rdb() {
     let file = replica.directory().join("dump.rdb");
     let saved = std::fs::read(&file).unwrap();
     follow_port(&replica, primary.port);
-    primary.wait_until_asked(2);
+    primary.wait_for_psync(2);
     assert!(std::fs::read(&file).unwrap() == saved);
     good.store(true, Ordering::SeqCst);
     wait_for_link(&replica);
@@ -203,8 +204,8 @@ fn a_full_sync_whose_file_cannot_be_written_fails_at_once() {
     begun.extend_from_slice(b"$100000000\r\n");
     begun.extend_from_slice(&snapshot()[..20]);
     let primary = FakePrimary::start(move |number, _| match number {
-        1 => Answer::AndStay(begun.clone()),
-        _ => Answer::AndStay(counted(&snapshot())),
+        1 => MockPsyncReply::KeepOpen(begun.clone()),
+        _ => MockPsyncReply::KeepOpen(counted(&snapshot())),
     });
     let start = Server::Ours(2).start().option("--repl-diskless-load", "disabled");
     let start = start.option("--enable-protected-configs", "yes");
@@ -220,7 +221,7 @@ fn a_full_sync_whose_file_cannot_be_written_fails_at_once() {
     assert_eq!(client.run("GET old"), Reply::bulk("data"));
     let other = TemporaryDirectory::new();
     config_set(&replica, "dir", other.path().to_str().unwrap());
-    primary.wait_until_asked(2);
+    primary.wait_for_psync(2);
     wait_for_link(&replica);
     assert_eq!(client.run("GET new"), Reply::bulk("data"));
 }
@@ -236,8 +237,8 @@ fn debug_reload_and_full_sync_exclude_each_other() {
     let (begun, rest) = whole.split_at(whole.len() - 12);
     let (begun, again) = (begun.to_vec(), whole.clone());
     let primary = FakePrimary::start(move |number, _| match number {
-        1 => Answer::AndStay(begun.clone()),
-        _ => Answer::AndStay(again.clone()),
+        1 => MockPsyncReply::KeepOpen(begun.clone()),
+        _ => MockPsyncReply::KeepOpen(again.clone()),
     });
     let replica = Server::Ours(2).start().option("--repl-diskless-load", "swapdb").node();
     let mut client = replica.connect();
@@ -255,7 +256,7 @@ fn debug_reload_and_full_sync_exclude_each_other() {
     client.run("DEBUG POPULATE 200000 key 10");
     client.send_command(&["DEBUG", "RELOAD"]);
     primary.cut();
-    primary.wait_until_asked(2);
+    primary.wait_for_psync(2);
     let reply = client.read();
     let refused = reply.is_error() && reply.error() == "ERR Another load is in progress";
     assert!(reply == Reply::ok() || refused, "{reply}");
@@ -349,8 +350,8 @@ fn unknown_command_only_breaks_the_link() {
 fn check_broken_link(bad: Vec<u8>, questions: usize) {
     let what = bad.escape_ascii().to_string();
     let primary = FakePrimary::start(|number, _| match number {
-        1 => Answer::AndStay(counted(&snapshot())),
-        _ => Answer::AndClose(b"-LOADING later\r\n".to_vec()),
+        1 => MockPsyncReply::KeepOpen(counted(&snapshot())),
+        _ => MockPsyncReply::ThenClose(b"-LOADING later\r\n".to_vec()),
     });
     let replica = linked(&primary);
     let good = [frame(&["SELECT", "0"]), frame(&["SET", "a", "1"])].concat();
@@ -363,7 +364,7 @@ fn check_broken_link(bad: Vec<u8>, questions: usize) {
     let mut client = replica.connect();
     assert_eq!(client.run("GET a"), Reply::bulk("1"), "{what}");
     assert_eq!(client.run("GET new"), Reply::bulk("data"), "{what}");
-    primary.wait_until_asked(questions);
+    primary.wait_for_psync(questions);
     for asked in &primary.asked()[1..] {
         assert_eq!(*asked, (REPLID.to_owned(), expected + 1), "{what}");
     }
@@ -393,12 +394,12 @@ fn out_of_range_repl_stream_db_breaks_the_link() {
     bytes.extend_from_slice(&snapshot()[9..]);
     let stream = [counted(&bytes), frame(&["SET", "a", "1"])].concat();
     let primary = FakePrimary::start(move |number, _| match number {
-        1 => Answer::AndStay(stream.clone()),
-        _ => Answer::AndClose(b"-LOADING later\r\n".to_vec()),
+        1 => MockPsyncReply::KeepOpen(stream.clone()),
+        _ => MockPsyncReply::ThenClose(b"-LOADING later\r\n".to_vec()),
     });
     let mut replica = Server::Ours(2).node();
     follow_port(&replica, primary.port);
-    assert_eq!(primary.wait_until_asked(2), (REPLID.to_owned(), OFFSET + 1));
+    assert_eq!(primary.wait_for_psync(2), (REPLID.to_owned(), OFFSET + 1));
     assert!(replica.wait_for_log("its stream has selected database 16"));
     let mut client = replica.connect();
     assert_eq!(client.run("GET new"), Reply::bulk("data"));
@@ -454,12 +455,12 @@ fn link_resumes_after_a_protocol_error() {
         return;
     }
     let primary = FakePrimary::start(|number, _| match number {
-        1 => Answer::AndStay(counted(&snapshot())),
-        _ => Answer::AndStay(b"+CONTINUE\r\n".to_vec()),
+        1 => MockPsyncReply::KeepOpen(counted(&snapshot())),
+        _ => MockPsyncReply::KeepOpen(b"+CONTINUE\r\n".to_vec()),
     });
     let replica = linked(&primary);
     primary.send(b"*1\r\n$nonsense\r\n");
-    let asked = primary.wait_until_asked(2);
+    let asked = primary.wait_for_psync(2);
     assert_eq!(asked, (REPLID.to_owned(), OFFSET + 1));
     wait_for_link(&replica);
     let good = frame(&["SET", "a", "1"]);
@@ -472,12 +473,12 @@ fn link_resumes_after_a_protocol_error() {
 fn protocol_errors_leave_the_data_unchanged() {
     for bad in [&b"*3\r\n$3\r\nSET\r\n$-5\r\n"[..], b"*1\r\n$nonsense\r\n", b"*9999999999\r\n"] {
         let primary = FakePrimary::start(|number, _| match number {
-            1 => Answer::AndStay(counted(&snapshot())),
-            _ => Answer::AndClose(b"-LOADING later\r\n".to_vec()),
+            1 => MockPsyncReply::KeepOpen(counted(&snapshot())),
+            _ => MockPsyncReply::ThenClose(b"-LOADING later\r\n".to_vec()),
         });
         let replica = linked(&primary);
         primary.send(bad);
-        primary.wait_until_asked(2);
+        primary.wait_for_psync(2);
         assert!(!link_is_up(&replica));
         assert_eq!(replica.connect().run("GET new"), Reply::bulk("data"));
     }
@@ -494,15 +495,15 @@ fn truncated_command_is_not_applied() {
             continue;
         }
         let primary = FakePrimary::start(|number, _| match number {
-            1 => Answer::AndStay(counted(&snapshot())),
-            _ => Answer::AndStay(b"+CONTINUE\r\n".to_vec()),
+            1 => MockPsyncReply::KeepOpen(counted(&snapshot())),
+            _ => MockPsyncReply::KeepOpen(b"+CONTINUE\r\n".to_vec()),
         });
         let replica = linked(&primary);
         primary.send(&sent);
         primary.send(&whole[..cut]);
         wait_for_offset(&replica, OFFSET + sent.len() as i64);
         primary.cut();
-        let asked = primary.wait_until_asked(2);
+        let asked = primary.wait_for_psync(2);
         assert_eq!(asked, (REPLID.to_owned(), OFFSET + sent.len() as i64 + 1));
         wait_for_link(&replica);
         assert_eq!(replica.connect().run("EXISTS a"), Reply::Integer(0));
@@ -515,15 +516,15 @@ fn truncated_command_is_not_applied() {
 #[test]
 fn truncated_transaction_is_not_partially_applied() {
     let primary = FakePrimary::start(|number, _| match number {
-        1 => Answer::AndStay(counted(&snapshot())),
-        _ => Answer::AndStay(b"+CONTINUE\r\n".to_vec()),
+        1 => MockPsyncReply::KeepOpen(counted(&snapshot())),
+        _ => MockPsyncReply::KeepOpen(b"+CONTINUE\r\n".to_vec()),
     });
     let replica = linked(&primary);
     let begin = [frame(&["MULTI"]), frame(&["SET", "a", "1"])].concat();
     let end = [frame(&["SET", "b", "2"]), frame(&["EXEC"])].concat();
     primary.send(&begin);
     primary.cut();
-    let (_, from) = primary.wait_until_asked(2);
+    let (_, from) = primary.wait_for_psync(2);
     assert_eq!(from, OFFSET + 1, "a transaction counts as applied at its EXEC");
     wait_for_link(&replica);
     assert_eq!(replica.connect().run("MGET a b").to_string(), "[$-1, $-1]");
@@ -535,13 +536,13 @@ fn truncated_transaction_is_not_partially_applied() {
 #[test]
 fn continue_can_announce_a_new_replid() {
     let primary = FakePrimary::start(|number, _| match number {
-        1 => Answer::AndStay(counted(&snapshot())),
-        _ => Answer::AndStay(format!("+CONTINUE {OTHER_REPLID}\r\n").into_bytes()),
+        1 => MockPsyncReply::KeepOpen(counted(&snapshot())),
+        _ => MockPsyncReply::KeepOpen(format!("+CONTINUE {OTHER_REPLID}\r\n").into_bytes()),
     });
     let replica = linked(&primary);
     assert_eq!(replica.info("master_replid"), REPLID);
     primary.cut();
-    assert_eq!(primary.wait_until_asked(2), (REPLID.to_owned(), OFFSET + 1));
+    assert_eq!(primary.wait_for_psync(2), (REPLID.to_owned(), OFFSET + 1));
     eventually("the replica adopts the new replication ID", || {
         (replica.info("master_replid") == OTHER_REPLID).then_some(())
     });
@@ -549,7 +550,7 @@ fn continue_can_announce_a_new_replid() {
     assert_eq!(replica.info("master_replid2"), REPLID);
     assert_eq!(number(&replica, "second_repl_offset"), OFFSET + 1);
     primary.cut();
-    assert_eq!(primary.wait_until_asked(3), (OTHER_REPLID.to_owned(), OFFSET + 1));
+    assert_eq!(primary.wait_for_psync(3), (OTHER_REPLID.to_owned(), OFFSET + 1));
 }
 
 #[test]

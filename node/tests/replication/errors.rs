@@ -1,9 +1,9 @@
 //! Replicated writes that fail on this node, from a primary and from an AOF.
 
-use crate::common::check::Desk;
+use crate::common::check::CheckDirectory;
 use crate::common::client::{frame, words};
 use crate::common::fake_primary::{
-    Answer, FakePrimary, OFFSET, REPLID, counted, snapshot, wait_for_offset,
+    FakePrimary, MockPsyncReply, OFFSET, REPLID, counted, snapshot, wait_for_offset,
 };
 use crate::common::replication::{
     Server, assert_same_data, config_set, follow_port, number, offset, replica_of, wait_for_link,
@@ -42,8 +42,8 @@ fn in_transaction(line: &str) -> [&str; 4] {
 /// Starts a mock primary that accepts only the first PSYNC, and a connected replica.
 fn linked_once(workers: usize) -> (FakePrimary, Node) {
     let primary = FakePrimary::start(|number, _| match number {
-        1 => Answer::AndStay(counted(&snapshot())),
-        _ => Answer::AndClose(b"-LOADING later\r\n".to_vec()),
+        1 => MockPsyncReply::KeepOpen(counted(&snapshot())),
+        _ => MockPsyncReply::ThenClose(b"-LOADING later\r\n".to_vec()),
     });
     let replica = Server::Ours(workers).node();
     follow_port(&replica, primary.port);
@@ -84,7 +84,7 @@ fn a_write_that_is_not_understood_breaks_the_link() {
 fn a_transaction_that_fails_halfway_forces_a_full_sync() {
     let (primary, replica) = linked_once(4);
     primary.send(&frames(&in_transaction("FLUSHALL NEW")));
-    let (replid, _) = primary.wait_until_asked(2);
+    let (replid, _) = primary.wait_for_psync(2);
     assert_ne!(replid, REPLID);
     assert_eq!(offset(&replica), OFFSET);
 }
@@ -129,7 +129,7 @@ fn a_write_that_is_not_understood_stops_an_aof_load() {
         assert_eq!(status.code(), Some(1), "{log}");
         let offset = format!("offset {}", good.len());
         assert!(log.contains("cannot be applied") && log.contains(&offset), "{log}");
-        Desk::new().check("appendonly.aof", &file).is(1, &["cannot be applied"]);
+        CheckDirectory::new().check("appendonly.aof", &file).is(1, &["cannot be applied"]);
     }
 }
 

@@ -638,7 +638,7 @@ fn a_node_that_is_configured_to_follow_is_a_replica_while_it_loads() {
     assert!(saver.wait().success());
     let port = free_port().to_string();
     let start = Server::Ours(2).start().words(&["--replicaof", "127.0.0.1", &port]);
-    let node = start.in_directory_of(&saver).node_that_says("Server initialized");
+    let node = start.in_directory_of(&saver).node_after_log_line("Server initialized");
     let mut client =
         eventually("the node accepts connections", || Client::try_connect(node.address()).ok());
     let mut answers = 0;

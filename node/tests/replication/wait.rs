@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use crate::common::node::free_port;
 use crate::common::replication::{
-    PAIRS, Server, Stopped, assert_same_data, config_set, follow, follow_port, number_over, offset,
-    replica_of, syncs, wait_for_link, write_bytes,
+    PAIRS, Server, Stopped, assert_same_data, config_set, follow, follow_port, info_number_with,
+    offset, replica_of, syncs, wait_for_link, write_bytes,
 };
 use crate::common::{Node, Reply, eventually};
 
@@ -170,7 +170,7 @@ fn client_that_disconnects_during_wait_is_removed() {
     for server in [Server::Redis, Server::Ours(2)] {
         let node = server.node();
         let mut other = node.connect();
-        let clients = number_over(&mut other, "connected_clients");
+        let clients = info_number_with(&mut other, "connected_clients");
         let waiting: Vec<_> = (0..4)
             .map(|_| {
                 let mut client = node.connect();
@@ -179,11 +179,13 @@ fn client_that_disconnects_during_wait_is_removed() {
                 client
             })
             .collect();
-        eventually("they wait", || (number_over(&mut other, "blocked_clients") == 4).then_some(()));
+        eventually("they wait", || {
+            (info_number_with(&mut other, "blocked_clients") == 4).then_some(())
+        });
         drop(waiting);
         eventually("the clients are disconnected", || {
-            let left = number_over(&mut other, "connected_clients");
-            (left == clients && number_over(&mut other, "blocked_clients") == 0).then_some(())
+            let left = info_number_with(&mut other, "connected_clients");
+            (left == clients && info_number_with(&mut other, "blocked_clients") == 0).then_some(())
         });
     }
 }

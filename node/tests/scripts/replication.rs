@@ -47,7 +47,7 @@ fn assert_same_libraries(primary: &Node, replica: &Node, count: usize) {
 }
 
 /// Sends `steps` in pipelines of up to 20 commands, each on its own step's connection.
-fn play(node: &Node, steps: Vec<crate::common::differential::Step>) {
+fn play(node: &Node, steps: Vec<crate::common::differential::SequenceStep>) {
     let mut clients: Vec<Client> =
         (0..crate::common::differential::CONNECTIONS).map(|_| node.connect()).collect();
     for steps in steps.chunks(20) {

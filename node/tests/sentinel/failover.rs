@@ -3,12 +3,12 @@
 
 use std::io::ErrorKind;
 
+use crate::common::relay::PausableRelay;
 use crate::common::replication::{Server, Stopped, config_set, follow, follow_port, wait_for_link};
 use crate::common::sentinel::{
     GROUP, Settings, group, wait_for_switch, wait_until_follows, wait_until_met,
     wait_until_writable, watch,
 };
-use crate::common::valve::Valve;
 use crate::common::{Client, Node, Reply, eventually};
 
 const OURS: Server = Server::Ours(2);
@@ -60,7 +60,7 @@ fn a_primary_that_was_stopped_comes_back_as_a_replica() {
 #[test]
 fn partitioned_primary_rejects_writes_and_rejoins_as_a_replica() {
     let old = OURS.start().configuration("").node();
-    let valve = Valve::to(old.port());
+    let valve = PausableRelay::to(old.port());
     let replicas = [0; 2].map(|_| {
         let replica = OURS.start().configuration("").node();
         follow_port(&replica, valve.port());

@@ -19,7 +19,7 @@ fn bus_of(node: &Node) -> SocketAddr {
 
 #[test]
 fn tls_and_plain_text_mismatch_is_logged_once() {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     for port_of in [Node::address, bus_of] {
         let (mut with, mut without) = (member(OURS).with_tls(&folder).node(), member(OURS).node());
         for _ in 0..20 {
@@ -40,8 +40,8 @@ fn tls_and_plain_text_mismatch_is_logged_once() {
 
 #[test]
 fn cluster_bus_requires_a_certificate_even_if_clients_do_not() {
-    let folder = Folder::create();
-    folder.issue("stranger", Wish { issuer: None, ..USUAL });
+    let folder = CertificateDirectory::create();
+    folder.issue("stranger", CertificateSpec { issuer: None, ..USUAL });
     let mut node = member(OURS).with_tls(&folder).option("--tls-auth-clients", "no").node();
     assert!(answers(connect_as(&node, &folder, "stranger")));
     let mut on_bus = Client::connect(bus_of(&node)).with_tls(&folder.context("stranger"));
@@ -51,8 +51,8 @@ fn cluster_bus_requires_a_certificate_even_if_clients_do_not() {
 
 #[test]
 fn replica_logs_tls_failures_and_never_falls_back_to_plain_text() {
-    let folder = Folder::create();
-    folder.issue("stranger", Wish { issuer: None, ..USUAL });
+    let folder = CertificateDirectory::create();
+    folder.issue("stranger", CertificateSpec { issuer: None, ..USUAL });
     let start = |name| showing(OURS.start().with_tls(&folder), &folder, name).node();
     let (known, stranger, plain) = (start("node"), start("stranger"), OURS.node());
     let mut replica = OURS
@@ -80,7 +80,7 @@ fn half_open(node: &Node) -> Client {
 
 #[test]
 fn trickling_handshake_still_times_out() {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     let mut node = Start::ringfort(1).with_tls(&folder).node();
     let mut served = node.connect();
     assert!(!served.run("CONFIG SET tls-handshake-timeout 200").is_error());
@@ -94,7 +94,7 @@ fn trickling_handshake_still_times_out() {
 
 #[test]
 fn half_open_handshakes_are_bounded_and_block_no_client() {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     let limits = ["--maxclients", "40", "--tls-handshake-timeout", "1000000"];
     let node = Start::ringfort(2).with_tls(&folder).words(&limits).node();
     let mut waiting: Vec<Client> = (0..200).map(|_| half_open(&node)).collect();
@@ -105,7 +105,7 @@ fn half_open_handshakes_are_bounded_and_block_no_client() {
 
 #[test]
 fn invalid_records_close_only_their_own_connection() {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     let mut node = Start::ringfort(1).with_tls(&folder).node();
     let [other, mut forged, mut injected] = [0; 3].map(|_| {
         let mut client = node.connect();

@@ -20,11 +20,11 @@ use crate::common::tls::*;
 /// that has only the root accepts it.
 #[test]
 fn a_leaf_only_certificate_file_is_completed_from_the_ca_file() {
-    let folder = Folder::create();
-    folder.issue("upper", Wish { issuer: Some("ca"), ..AUTHORITY });
-    folder.issue("lower", Wish { issuer: Some("upper"), ..AUTHORITY });
+    let folder = CertificateDirectory::create();
+    folder.issue("upper", CertificateSpec { issuer: Some("ca"), ..AUTHORITY });
+    folder.issue("lower", CertificateSpec { issuer: Some("upper"), ..AUTHORITY });
     for name in ["server", "outgoing"] {
-        folder.issue(name, Wish { issuer: Some("lower"), ..USUAL });
+        folder.issue(name, CertificateSpec { issuer: Some("lower"), ..USUAL });
     }
     folder
         .write("all.crt", &["lower.crt", "ca.crt", "upper.crt"].map(|it| folder.text(it)).concat());
@@ -98,8 +98,8 @@ fn a_ca_file_without_a_root_causes_a_warning() {
 /// rustls cannot sign with such a key, so OpenSSL is the client.
 #[test]
 fn a_client_with_a_short_rsa_key_is_rejected() {
-    let folder = Folder::create();
-    folder.issue("short", Wish { key: "rsa:1024", ..USUAL });
+    let folder = CertificateDirectory::create();
+    folder.issue("short", CertificateSpec { key: "rsa:1024", ..USUAL });
     for (start, reason) in [
         (Start::redis(), "certificate verify failed"),
         (Start::ringfort(1), "\"short\" has a weak or unsupported key"),

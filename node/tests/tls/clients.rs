@@ -8,7 +8,7 @@ use crate::common::{Node, Reply, Start, eventually, transcript};
 
 /// Connects with each certificate in `names`. Returns the outcomes (`served` or `refused`) for
 /// redis-cli, redis-py and ioredis.
-fn verdicts(node: &Node, folder: &Folder, names: &[&str]) -> [String; 3] {
+fn verdicts(node: &Node, folder: &CertificateDirectory, names: &[&str]) -> [String; 3] {
     let port = node.port().to_string();
     let cli = names.iter().map(|name| {
         let said = printed_by("redis-cli", |it| {
@@ -30,9 +30,9 @@ fn verdicts(node: &Node, folder: &Folder, names: &[&str]) -> [String; 3] {
 
 #[test]
 fn client_certificates_are_checked_in_all_three_auth_modes() {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     folder.issue("other", AUTHORITY);
-    folder.issue("wrong", Wish { issuer: Some("other"), ..USUAL });
+    folder.issue("wrong", CertificateSpec { issuer: Some("other"), ..USUAL });
     folder.issue("expired", EXPIRED);
     let mut node = Start::ringfort(2).with_tls(&folder).node();
     for version in ["TLSv1.3", "TLSv1.2"] {
@@ -56,7 +56,7 @@ fn client_certificates_are_checked_in_all_three_auth_modes() {
 
 #[test]
 fn stock_clients_refuse_a_node_whose_certificate_has_expired_and_its_log_says_so() {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     folder.issue("node", EXPIRED);
     let mut node = Start::ringfort(1).with_tls(&folder).node();
     assert!(node.log().contains("has expired: peers will refuse it"));
@@ -66,9 +66,11 @@ fn stock_clients_refuse_a_node_whose_certificate_has_expired_and_its_log_says_so
 
 #[test]
 fn certificate_authenticates_an_acl_user() {
-    let folder = Folder::create();
-    folder
-        .issue("alice", Wish { extensions: "subjectAltName = URI:urn:one, URI:urn:two", ..USUAL });
+    let folder = CertificateDirectory::create();
+    folder.issue(
+        "alice",
+        CertificateSpec { extensions: "subjectAltName = URI:urn:one, URI:urn:two", ..USUAL },
+    );
     let node = Start::ringfort(2).with_tls(&folder).option("--requirepass", "secret").node();
     let mut admin = node.connect();
     let mut check = |command: &str, expected: &str| {
@@ -97,7 +99,7 @@ fn certificate_authenticates_an_acl_user() {
 
 #[test]
 fn values_of_any_length_and_long_pipelines_pass() {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     let node = Start::ringfort(2).with_tls(&folder).node();
     let mut client = node.connect();
     for length in (16_370..16_390).chain([0, 8192, (1 << 20) - 12, 5 << 20]) {
@@ -114,7 +116,7 @@ fn values_of_any_length_and_long_pipelines_pass() {
 /// Without close_notify the client's read would fail.
 #[test]
 fn close_notify_follows_all_pending_replies() {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     let mut node = Start::ringfort(2).with_tls(&folder).node();
     let [mut quits, mut ends, mut killed, mut stays] = [0; 4].map(|_| node.connect());
     quits.send(b"PING\r\nQUIT\r\n");
@@ -134,7 +136,7 @@ fn close_notify_follows_all_pending_replies() {
 
 #[test]
 fn output_limit_applies_to_tls_clients() {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     let node = Start::ringfort(1).with_tls(&folder).node();
     config_set(&node, "client-output-buffer-limit", "pubsub 2mb 0 0");
     let (mut slow, mut publisher) = (node.connect(), node.connect());
@@ -149,7 +151,7 @@ fn output_limit_applies_to_tls_clients() {
 /// Regression: a server name (SNI) that is not a DNS name is ignored, as in Redis.
 #[test]
 fn any_server_name_is_accepted() {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     let node = Start::ringfort(1).with_tls(&folder).node();
     for name in ["redis:6379", "[::1]:6379", "-a..b", "bücher", "10.0.0.1", "redis.example.test"] {
         // X448 is not supported, so that client has to send a second ClientHello.
@@ -166,7 +168,7 @@ fn any_server_name_is_accepted() {
 
 #[test]
 fn a_session_is_resumed_with_its_user_until_the_configuration_changes() {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     let node = Start::ringfort(2).with_tls(&folder).option("--tls-auth-clients-user", "CN").node();
     node.connect().run("ACL SETUSER client on +@all");
     for version in ["-tls1_3", "-tls1_2"] {
@@ -186,7 +188,7 @@ fn a_session_is_resumed_with_its_user_until_the_configuration_changes() {
 
 #[test]
 fn versions_and_ciphers_follow_the_configuration() {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     let node = Start::ringfort(1).with_tls(&folder).node();
     let check = |options: &str, expected: &str| {
         let printed = s_client(&node, &folder, options);

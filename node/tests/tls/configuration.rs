@@ -12,7 +12,7 @@ use crate::common::{Client, Node, Reply, Start, eventually};
 
 const NOT_UPDATED: &str = "Unable to update TLS configuration";
 
-fn shows(node: &Node, folder: &Folder, name: &str) -> bool {
+fn shows(node: &Node, folder: &CertificateDirectory, name: &str) -> bool {
     let serial = folder.openssl(&format!("x509 -noout -serial -in {name}.crt"));
     // Capture only standard output, because a line of standard error could land inside the
     // certificate.
@@ -26,7 +26,7 @@ fn shows(node: &Node, folder: &Folder, name: &str) -> bool {
 
 #[test]
 fn invalid_settings_fail_startup_and_config_set_with_a_reason() {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     folder.write("cut.crt", &folder.text("node.crt")[..300]);
     folder.openssl("pkey -in node.key -aes256 -passout pass:secret -out locked.key");
     folder.openssl("genrsa -out short.key 1024");
@@ -62,7 +62,7 @@ fn invalid_settings_fail_startup_and_config_set_with_a_reason() {
 
 #[test]
 fn config_set_reloads_certificates_and_keeps_connections() {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     let node =
         Start::ringfort(2).with_tls(&folder).option("--tls-auto-reload-interval", "0").node();
     let mut client = node.connect();
@@ -76,7 +76,7 @@ fn config_set_reloads_certificates_and_keeps_connections() {
 
 #[test]
 fn every_role_reloads_certificates_once_they_match_their_key() {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     let sentinel = Start::ringfort(1).configuration("").words(&["--sentinel"]);
     let data = Start::ringfort(2).with_tls(&folder).node();
     let proxy = Start::proxy(&[format!("server {}", data.address())]);
@@ -99,9 +99,9 @@ fn every_role_reloads_certificates_once_they_match_their_key() {
 
 #[test]
 fn ca_directory_changes_take_effect_at_runtime() {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     folder.issue("other", AUTHORITY);
-    folder.issue("guest", Wish { issuer: Some("other"), ..USUAL });
+    folder.issue("guest", CertificateSpec { issuer: Some("other"), ..USUAL });
     fs::create_dir(folder.path("trusted")).unwrap();
     folder.write("trusted/ca.crt", &folder.text("ca.crt"));
     let only_folder = ["--tls-ca-cert-file", "", "--tls-ca-cert-dir", &folder.path("trusted")];
@@ -120,7 +120,7 @@ fn ca_directory_changes_take_effect_at_runtime() {
 
 #[test]
 fn tls_can_be_enabled_and_ports_swapped_at_runtime() {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     let node = showing(Start::ringfort(2), &folder, "node").node();
     let (mut admin, context) = (node.connect(), folder.context("client"));
     let (first, second) = (node.port(), free_port());

@@ -12,7 +12,7 @@ use crate::common::{Client, Node, Reply, Start, eventually};
 
 const REDIS: Server = Server::Redis;
 
-fn check_chain(folder: &Folder, version: &str) {
+fn check_chain(folder: &CertificateDirectory, version: &str) {
     let start =
         |kind: Server| kind.start().with_tls(folder).option("--tls-protocols", version).node();
     let chain = [Server::Ours(2), REDIS, Server::Ours(2), OURS].map(start);
@@ -36,20 +36,20 @@ fn check_chain(folder: &Folder, version: &str) {
 
 #[test]
 fn a_chain_through_redis_replicates() {
-    check_chain(&Folder::create(), "TLSv1.3");
+    check_chain(&CertificateDirectory::create(), "TLSv1.3");
 }
 
 /// Uses certificates like those that Redis's own test script generates.
 #[test]
 fn a_chain_replicates_with_tls_12_and_certificates_without_extensions() {
-    let folder = Folder::create();
-    folder.issue("node", Wish { extensions: "", key: "rsa:2048", ..USUAL });
+    let folder = CertificateDirectory::create();
+    folder.issue("node", CertificateSpec { extensions: "", key: "rsa:2048", ..USUAL });
     check_chain(&folder, "TLSv1.2");
 }
 
 #[test]
 fn redis_cli_creates_and_reshards_a_mixed_cluster_that_fails_over() {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     let mut nodes =
         [OURS, REDIS, OURS, REDIS, OURS].map(|kind| member(kind).with_tls(&folder).node());
     let cli = |words: String| {
@@ -117,7 +117,7 @@ fn check_ports(client: &mut Client, port: u16) {
 
 #[test]
 fn redirections_use_the_tls_or_plain_port_to_match_the_client() {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     for kinds in [[OURS, OURS], [OURS, REDIS], [REDIS, OURS]] {
         let plain = [0; 2].map(|_| free_port());
         let start = |at: usize| {
@@ -137,7 +137,7 @@ fn redirections_use_the_tls_or_plain_port_to_match_the_client() {
 
 #[test]
 fn a_running_cluster_changes_over_to_tls_without_a_full_sync() {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     let nodes = [0; 3].map(|_| showing(member(OURS), &folder, "node").node());
     cluster::join(&nodes, &[0]);
     let (ports, full_syncs) = ([0; 3].map(|_| free_port()), number(&nodes[0], "sync_full"));
@@ -167,7 +167,7 @@ fn a_running_cluster_changes_over_to_tls_without_a_full_sync() {
 
 #[test]
 fn mixed_sentinels_replace_a_primary_and_a_proxy_follows() {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     let [mut old, new] =
         [REDIS, OURS].map(|kind| kind.start().configuration("").with_tls(&folder).node());
     follow(&new, &old);
@@ -193,15 +193,15 @@ fn mixed_sentinels_replace_a_primary_and_a_proxy_follows() {
 
 #[test]
 fn a_proxy_has_tls_on_either_side_or_on_both() {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     let encrypted = [OURS, REDIS].map(|kind| member(kind).with_tls(&folder).node());
     cluster::join(&encrypted, &[]);
     let plain = OURS.node();
-    let before_cluster = Start::proxy(&[format!("cluster {}", encrypted[0].address())]);
+    let proxy_for_cluster = Start::proxy(&[format!("cluster {}", encrypted[0].address())]);
     let before_plain = Start::proxy(&[format!("server {}", plain.address())]);
     for start in [
-        before_cluster.clone().with_tls(&folder),
-        showing(before_cluster, &folder, "client").option("--tls-cluster", "yes"),
+        proxy_for_cluster.clone().with_tls(&folder),
+        showing(proxy_for_cluster, &folder, "client").option("--tls-cluster", "yes"),
         before_plain.with_tls(&folder).words(&["--tls-cluster", "no", "--tls-replication", "no"]),
     ] {
         let proxy = start.node();

@@ -3,10 +3,10 @@
 
 use crate::common::append_only::{run_all, wait_for_info};
 use crate::common::cluster::{self, begin_move, cluster};
-use crate::common::proxy::before_servers;
+use crate::common::proxy::proxy_for_servers;
 use crate::common::replication::{Server, follow, number, wait_for_link};
 use crate::common::sentinel::{Settings, watch};
-use crate::common::tracking::{caching, listen, next_told, told, tracking};
+use crate::common::tracking::{caching, listen, next_invalidation, told, tracking};
 use crate::common::users::{logged_in, set_ann};
 use crate::common::{Node, Reply, eventually, transcript};
 
@@ -36,7 +36,7 @@ fn every_kind_of_change_wakes_idle_clients_in_every_mode() {
             run_all(&mut writer, change);
             for mut client in clients.into_iter().chain([listener]) {
                 assert_eq!(
-                    [next_told(&mut client), told(&mut client)],
+                    [next_invalidation(&mut client), told(&mut client)],
                     [expected, ""],
                     "{change:?}"
                 );
@@ -51,7 +51,7 @@ fn keys_and_fields_that_expire_are_invalidated_in_spite_of_noloop() {
     for expire in ["PEXPIRE key 1", "HPEXPIRE key 1 FIELDS 1 a"] {
         let mut client = tracking(node.connect(), "NOLOOP");
         run_all(&mut client, &["MULTI", "HSET key a 1 b 2", expire, "HGETALL key", "EXEC"]);
-        assert_eq!(next_told(&mut client), "key");
+        assert_eq!(next_invalidation(&mut client), "key");
     }
 }
 
@@ -65,7 +65,7 @@ fn replica_invalidates_on_full_sync_and_replicated_writes() {
         assert!(told(&mut client).starts_with('*'));
         assert!(client.run("GET key").is_nothing());
         run_all(&mut primary.connect(), &["SET key new"]);
-        assert_eq!(next_told(&mut client), "key");
+        assert_eq!(next_invalidation(&mut client), "key");
     }
 }
 
@@ -83,17 +83,17 @@ fn slot_migration_invalidates_existing_and_missing_keys() {
     let mut broadcast = tracking(nodes[0].connect(), "BCAST PREFIX {b}m");
     let [b, c] = ["b", "c"].map(|tag| admin.call(&["CLUSTER", "KEYSLOT", tag]).integer() as u16);
     begin_move(&nodes[0], &nodes[1], b, b);
-    assert_eq!(next_told(&mut broadcast), "*");
+    assert_eq!(next_invalidation(&mut broadcast), "*");
     for client in &mut clients {
-        let mut names = [next_told(client), next_told(client)];
+        let mut names = [next_invalidation(client), next_invalidation(client)];
         names.sort();
         assert_eq!(names, ["{b}missing", "{b}there"]);
         assert_eq!(told(client), "");
     }
     // From now on, new keys of this slot are created on the other node.
-    cluster::wait_until_no_move(&nodes[0]);
+    cluster::wait_until_no_migration(&nodes[0]);
     run_all(&mut admin, &[&format!("CLUSTER SETSLOT {c} MIGRATING {}", cluster::id(&nodes[1]))]);
-    assert_eq!(next_told(&mut clients[0]), "{c}stays");
+    assert_eq!(next_invalidation(&mut clients[0]), "{c}stays");
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn losing_key_permission_flushes_the_cache_and_stops_invalidations() {
         set_ann(&mut admin, "resetkeys ~a");
         let mut logs_in = caching(&node, mode, &["a", "b"]);
         assert_eq!(logs_in.run("AUTH ann secret"), Reply::ok());
-        assert_eq!([next_told(&mut client), next_told(&mut logs_in)], ["*"; 2]);
+        assert_eq!([next_invalidation(&mut client), next_invalidation(&mut logs_in)], ["*"; 2]);
         run_all(&mut admin, &["MSET a 1 b 1"]);
         assert_eq!([told(&mut client), told(&mut logs_in)], ["a"; 2]);
     }
@@ -178,7 +178,7 @@ fn stalled_client_gets_a_flush_instead_of_unbounded_invalidations() {
     (0..100).for_each(|_| assert_eq!(writer.call(&["SET", &name, "1"]), Reply::ok()));
     run_all(&mut writer, &["SET last 1"]);
     assert!(number(&node, "used_memory") < 80 << 20);
-    let mut messages = std::iter::repeat_with(|| next_told(&mut client));
+    let mut messages = std::iter::repeat_with(|| next_invalidation(&mut client));
     assert_eq!(messages.find(|names| *names != name).unwrap(), "*");
     told(&mut client);
     run_all(&mut writer, &["SET again 1"]);
@@ -218,7 +218,7 @@ fn a_redirection_breaks_with_its_connection_and_can_be_renewed() {
     assert!(line.contains(" flags=tR ") && line.contains(&format!(" redir={id} ")), "{line}");
     run_all(&mut client, &[&format!("CLIENT TRACKING ON {}", listen(&mut second))]);
     run_all(&mut writer, &["SET b 1"]);
-    assert_eq!(next_told(&mut second), "b");
+    assert_eq!(next_invalidation(&mut second), "b");
     assert!(client.run("CLIENT INFO").text().contains(" flags=t "));
 }
 
@@ -243,7 +243,7 @@ fn redirect_to_a_replica_link_is_rejected() {
 fn proxy_rejects_client_tracking() {
     let node = Node::ringfort(1);
     transcript(
-        &mut before_servers(&[&node], &[]).connect(),
+        &mut proxy_for_servers(&[&node], &[]).connect(),
         "> CLIENT TRACKING ON
          -ERR 'client tracking' is not available through a proxy: send it to the node directly
          > CLIENT CACHING YES

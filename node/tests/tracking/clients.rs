@@ -8,7 +8,7 @@ use crate::common::cluster::cluster;
 use crate::common::node::{TemporaryDirectory, free_port};
 use crate::common::programs::check_script;
 use crate::common::replication::Server;
-use crate::common::tls::{Folder, showing};
+use crate::common::tls::{CertificateDirectory, showing};
 use crate::common::{Node, Start};
 
 const SUITES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/suites");
@@ -65,7 +65,8 @@ fn run_test_cache(folder: &TemporaryDirectory, node: &Node, options: &str) {
 /// Redis.
 #[test]
 fn test_cache_of_redis_py_passes_on_a_node_with_tls_and_a_unix_socket() {
-    let (folder, certificates, tls_port) = (copy_of("redis-py"), Folder::create(), free_port());
+    let (folder, certificates, tls_port) =
+        (copy_of("redis-py"), CertificateDirectory::create(), free_port());
     let expected = folder.path().join("dockers/standalone");
     fs::create_dir_all(expected.join("tls")).unwrap();
     for file in ["ca.crt", "client.crt", "client.key"] {

@@ -6,7 +6,7 @@ use std::thread;
 
 use crate::common::append_only::{run_all, wait_for_info};
 use crate::common::client::{frame, words};
-use crate::common::tracking::{caching, listen, next_told, read_reply, told, tracking};
+use crate::common::tracking::{caching, listen, next_invalidation, read_reply, told, tracking};
 use crate::common::{Client, Node, Random, Reply, transcript};
 
 const CORES: usize = 4;
@@ -148,10 +148,10 @@ fn blocked_client_gets_invalidations_in_order_with_its_reply() {
         client.send_command(&words("XREAD BLOCK 0 STREAMS log $"));
         wait_for_info(&node, "blocked_clients", "1");
         run_all(&mut writer, &["SET other 1"]);
-        assert_eq!(next_told(&mut client), "other");
+        assert_eq!(next_invalidation(&mut client), "other");
         writer.pipeline(&[words("XADD log * n 1"), words("XADD log * n 2")]);
         assert_eq!(read_reply(&mut client).0, ["log"]);
-        assert_eq!(next_told(&mut client), "log");
+        assert_eq!(next_invalidation(&mut client), "log");
     }
 }
 
@@ -163,7 +163,7 @@ fn invalidation_by_a_long_script_follows_its_reply() {
         let node = Node::ringfort(cores);
         let mut client = tracking(node.connect(), "");
         assert_eq!(client.call(&["EVAL", script, "1", "key"]), Reply::Null);
-        assert_eq!(next_told(&mut client), "key");
+        assert_eq!(next_invalidation(&mut client), "key");
     }
 }
 
@@ -192,5 +192,5 @@ fn invalidation_by_a_keyspace_wide_transaction_follows_its_reply() {
     let mut client = tracking(node.connect(), "");
     run_all(&mut client, &["MULTI", "GET key", "INCR key", "DBSIZE"]);
     assert_eq!(client.run("EXEC").to_string(), "[_, :1, :1]");
-    assert_eq!(next_told(&mut client), "key");
+    assert_eq!(next_invalidation(&mut client), "key");
 }

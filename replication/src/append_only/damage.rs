@@ -92,7 +92,7 @@ pub fn diagnose(mut tail: impl Tail) -> TailDamage {
     }
     let is_torn = is_valid_prefix(&mut tail);
     // A corrupted length can make all later commands look like one incomplete value.
-    match (scan::has_commands_behind(tail), is_torn) {
+    match (scan::has_commands_after_damage(tail), is_torn) {
         (true, _) => TailDamage::CommandsFollow,
         (false, true) => TailDamage::Torn,
         (false, false) => TailDamage::Garbage,

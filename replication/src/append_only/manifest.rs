@@ -16,35 +16,35 @@ use std::fmt;
 use ringfort_core::resp::request::split_words;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum AofFileKind {
     Base,
     Increment,
     History,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub struct ManifestEntry {
     pub name: String,
     pub sequence: u64,
-    pub kind: Kind,
+    pub kind: AofFileKind,
 }
 
-impl Entry {
+impl ManifestEntry {
     /// Whether this is the last file that was written to, so that a crash may have left its end
     /// incomplete. `bytes_behind` has the sizes of the files that follow it.
     pub fn is_last(&self, bytes_behind: &[u64]) -> bool {
         // A crash while creating the next incremental file leaves that file empty. A base is always
         // complete before another file follows it.
-        bytes_behind.iter().all(|bytes| *bytes == 0 && self.kind != Kind::Base)
+        bytes_behind.iter().all(|bytes| *bytes == 0 && self.kind != AofFileKind::Base)
     }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Manifest {
-    pub base: Option<Entry>,
+    pub base: Option<ManifestEntry>,
     /// The incremental files, oldest first, with increasing sequence numbers.
-    pub increments: Vec<Entry>,
-    pub history: Vec<Entry>,
+    pub increments: Vec<ManifestEntry>,
+    pub history: Vec<ManifestEntry>,
     /// The highest sequence number used for a base so far. `last_increment` is the same for
     /// incremental files.
     last_base: u64,
@@ -117,31 +117,31 @@ impl Manifest {
                 sequence = value.parse().ok().filter(|it| *it <= i64::MAX as u64).ok_or(INVALID)?;
             } else if key.eq_ignore_ascii_case("type") {
                 kind = Some(match value.as_bytes().first() {
-                    Some(b'b') => Kind::Base,
-                    Some(b'i') => Kind::Increment,
-                    Some(b'h') => Kind::History,
+                    Some(b'b') => AofFileKind::Base,
+                    Some(b'i') => AofFileKind::Increment,
+                    Some(b'h') => AofFileKind::History,
                     _ => return Err("Unknown AOF file type"),
                 });
             }
         }
         let (Some(name), Some(kind), 1..) = (name, kind, sequence) else { return Err(INVALID) };
-        let entry = Entry { name, sequence, kind };
+        let entry = ManifestEntry { name, sequence, kind };
         match kind {
-            Kind::Base if self.base.is_some() => {
+            AofFileKind::Base if self.base.is_some() => {
                 return Err("Found duplicate base file information");
             }
-            Kind::Base => {
+            AofFileKind::Base => {
                 self.last_base = sequence;
                 self.base = Some(entry);
             }
-            Kind::Increment if sequence <= self.last_increment => {
+            AofFileKind::Increment if sequence <= self.last_increment => {
                 return Err("Found a non-monotonic sequence number");
             }
-            Kind::Increment => {
+            AofFileKind::Increment => {
                 self.last_increment = sequence;
                 self.increments.push(entry);
             }
-            Kind::History => self.history.push(entry),
+            AofFileKind::History => self.history.push(entry),
         }
         Ok(())
     }
@@ -151,7 +151,7 @@ impl Manifest {
     }
 
     /// Iterates over the files that hold the data, in loading order.
-    pub fn files(&self) -> impl Iterator<Item = &Entry> {
+    pub fn files(&self) -> impl Iterator<Item = &ManifestEntry> {
         self.base.iter().chain(&self.increments)
     }
 
@@ -163,7 +163,7 @@ impl Manifest {
     /// Advances the sequence numbers until the names of the next base and the next increment are
     /// neither in the manifest nor taken by a file that it does not list.
     pub fn skip_taken_names(&mut self, file: &str, is_taken: impl Fn(&str) -> bool) {
-        let is_taken = |manifest: &Manifest, entry: Entry| {
+        let is_taken = |manifest: &Manifest, entry: ManifestEntry| {
             manifest.mentions(&entry.name) || is_taken(&entry.name)
         };
         while [true, false].iter().any(|is_rdb| is_taken(self, self.next_base(file, *is_rdb))) {
@@ -176,39 +176,44 @@ impl Manifest {
 
     /// Creates the manifest for a single AOF, as written before Redis 7.0.
     pub fn of_single_file(name: &str) -> Manifest {
-        let base = Entry { name: name.to_owned(), sequence: 1, kind: Kind::Base };
+        let base = ManifestEntry { name: name.to_owned(), sequence: 1, kind: AofFileKind::Base };
         Manifest { base: Some(base), last_base: 1, ..Manifest::default() }
     }
 
     /// Appends a new incremental file and returns its entry. `file` is `appendfilename`.
-    pub fn add_increment(&mut self, file: &str) -> Entry {
+    pub fn add_increment(&mut self, file: &str) -> ManifestEntry {
         let entry = self.next_increment(file);
         self.last_increment = entry.sequence;
         self.increments.push(entry.clone());
         entry
     }
 
-    fn next_increment(&self, file: &str) -> Entry {
+    fn next_increment(&self, file: &str) -> ManifestEntry {
         let sequence = self.last_increment + 1;
-        Entry { name: format!("{file}.{sequence}.incr.aof"), sequence, kind: Kind::Increment }
+        ManifestEntry {
+            name: format!("{file}.{sequence}.incr.aof"),
+            sequence,
+            kind: AofFileKind::Increment,
+        }
     }
 
     /// Returns the entry for the next base file, without adding it to the manifest. `is_rdb` says
     /// whether it is written as RDB instead of as commands.
-    pub fn next_base(&self, file: &str, is_rdb: bool) -> Entry {
+    pub fn next_base(&self, file: &str, is_rdb: bool) -> ManifestEntry {
         let sequence = self.last_base + 1;
         let name = format!("{file}.{sequence}.base.{}", if is_rdb { "rdb" } else { "aof" });
-        Entry { name, sequence, kind: Kind::Base }
+        ManifestEntry { name, sequence, kind: AofFileKind::Base }
     }
 
     /// Installs a new base after a rewrite. The old base and the incremental files before sequence
     /// number `first` become history.
-    pub fn replace(&mut self, base: Entry, first: u64) {
+    pub fn replace(&mut self, base: ManifestEntry, first: u64) {
         self.last_base = base.sequence;
         let behind = self.increments.iter().position(|entry| entry.sequence >= first);
         let behind = behind.unwrap_or(self.increments.len());
         let replaced = self.base.replace(base).into_iter().chain(self.increments.drain(..behind));
-        self.history.extend(replaced.map(|entry| Entry { kind: Kind::History, ..entry }));
+        self.history
+            .extend(replaced.map(|entry| ManifestEntry { kind: AofFileKind::History, ..entry }));
     }
 }
 
@@ -216,9 +221,9 @@ impl fmt::Display for Manifest {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         for entry in self.base.iter().chain(&self.history).chain(&self.increments) {
             let kind = match entry.kind {
-                Kind::Base => 'b',
-                Kind::Increment => 'i',
-                Kind::History => 'h',
+                AofFileKind::Base => 'b',
+                AofFileKind::Increment => 'i',
+                AofFileKind::History => 'h',
             };
             out.write_str("file ")?;
             write_word(out, &entry.name)?;

@@ -1,14 +1,14 @@
 //! The append-only file (AOF) format, without IO: the list of files ([`manifest`]), filtering the
-//! replication log for them ([`sieve`]), parsing them ([`scan`]), and converting a snapshot to
-//! commands ([`transcript`]). [`damage`] diagnoses a file that cannot be parsed to its end.
+//! replication log for them ([`filter`]), parsing them ([`scan`]), and converting a snapshot to
+//! commands ([`rdb_to_commands`]). [`damage`] diagnoses a file that cannot be parsed to its end.
 
 pub mod damage;
+pub mod filter;
 pub mod manifest;
+pub mod rdb_to_commands;
 pub mod scan;
-pub mod sieve;
-pub mod transcript;
 
-pub use manifest::{Entry, Kind, Manifest, ManifestError};
-pub use scan::{Fault, Found, Place, Scanner};
-pub use sieve::Sieve;
-pub use transcript::Transcript;
+pub use filter::AofFilter;
+pub use manifest::{AofFileKind, Manifest, ManifestEntry, ManifestError};
+pub use rdb_to_commands::RdbToCommands;
+pub use scan::{AofPosition, AofSyntaxError, ScannedBytes, Scanner};

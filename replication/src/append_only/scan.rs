@@ -3,7 +3,7 @@
 //! A crash may leave garbage, a partial command or a partial transaction at the end of a file. The
 //! file is valid up to [`Scanner::whole`]. Lines that start with `#` between commands are
 //! annotations: Redis writes `#TS:` with the time, and Ringfort also writes the file's position in
-//! the replication stream ([`Place`]).
+//! the replication stream ([`AofPosition`]).
 
 use ringfort_core::text::number::parse_integer;
 
@@ -11,7 +11,7 @@ use crate::identity::Replid;
 
 /// The replication offset that an AOF has reached: `#PLACE:replid:offset:database:checksum`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct AofPosition {
     pub replid: Replid,
     pub offset: u64,
     /// The database that the replication stream has selected at this offset.
@@ -21,18 +21,18 @@ pub struct Place {
     pub checksum: u64,
 }
 
-impl Place {
+impl AofPosition {
     pub fn line(&self) -> String {
-        let Place { replid, offset, database, checksum } = self;
+        let AofPosition { replid, offset, database, checksum } = self;
         format!("#PLACE:{replid}:{offset}:{database}:{checksum:016x}\r\n")
     }
 
     /// Parses a `#PLACE` annotation. Returns `None` for other annotations, and for those of earlier
     /// releases, which have no checksum.
-    pub fn parse(line: &[u8]) -> Option<Place> {
+    pub fn parse(line: &[u8]) -> Option<AofPosition> {
         let text = std::str::from_utf8(line).ok()?.trim_end().strip_prefix("#PLACE:")?;
         let mut parts = text.split(':');
-        let place = Place {
+        let place = AofPosition {
             replid: Replid::parse(parts.next()?.as_bytes())?,
             offset: parts.next()?.parse().ok()?,
             database: parts.next()?.parse().ok()?,
@@ -68,19 +68,19 @@ pub fn begins_with_rdb(head: &[u8]) -> bool {
 /// Whether these first bytes are not the start of an RDB, a command or an annotation. A crash may
 /// leave an incremental file like that, but not a base. A base may be a complete RDB after a
 /// damaged disk block, and must not be truncated like an incomplete tail.
-pub fn has_lost_beginning(head: &[u8]) -> bool {
+pub fn has_invalid_start(head: &[u8]) -> bool {
     !begins_with_rdb(head) && head.first().is_some_and(|first| !b"*#".contains(first))
 }
 
 /// A parse error: the file offset at which the invalid data starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fault {
+pub struct AofSyntaxError {
     pub offset: u64,
 }
 
 /// What the scanner found at the start of a chunk.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum ScannedBytes {
     /// This many bytes of commands, of which the first and last may be partial.
     Commands(usize),
     /// This many bytes of an annotation. If they end it, also holds the whole line, which may have
@@ -98,7 +98,7 @@ const ANNOTATION_BYTES_MAX: usize = 1024;
 const ARGUMENTS_MAX: i64 = i32::MAX as i64;
 
 #[derive(Debug)]
-enum State {
+enum ScannerState {
     /// Between two commands.
     Between,
     Annotation(Vec<u8>),
@@ -111,7 +111,7 @@ enum State {
 
 #[derive(Debug)]
 pub struct Scanner {
-    state: State,
+    state: ScannerState,
     /// The file offset of the next byte.
     offset: u64,
     /// The file offset at which the current command starts, or the next one.
@@ -133,7 +133,7 @@ impl Scanner {
     /// Creates a scanner whose first byte is at `offset` in the file.
     pub fn new(offset: u64) -> Scanner {
         Scanner {
-            state: State::Between,
+            state: ScannerState::Between,
             offset,
             begin: offset,
             whole: offset,
@@ -154,7 +154,7 @@ impl Scanner {
     /// current offset if there is none.
     pub fn rest(&self) -> u64 {
         match self.state {
-            State::Between => self.offset,
+            ScannerState::Between => self.offset,
             _ => self.begin,
         }
     }
@@ -168,13 +168,13 @@ impl Scanner {
     /// validates a line only at its end.
     pub fn can_be_completed(&self) -> bool {
         match &self.state {
-            State::Between | State::Argument(_) => true,
-            State::Header(sign) => {
+            ScannerState::Between | ScannerState::Argument(_) => true,
+            ScannerState::Header(sign) => {
                 let completed = |end: &[u8]| header(*sign, &[&self.begun[..], end].concat());
                 let found = completed(b"1\r\n").or(completed(b"\r\n")).or(completed(b"\n"));
                 self.begun.is_empty() || found.is_some_and(|(count, _)| count > 0 || *sign == b'$')
             }
-            State::Annotation(line) => {
+            ScannerState::Annotation(line) => {
                 let line = line.strip_suffix(b"\r").unwrap_or(line);
                 let continues = |name: &[u8], is_valid: fn(&u8) -> bool| {
                     name.starts_with(line)
@@ -198,44 +198,44 @@ impl Scanner {
     /// Scans the start of `bytes`, which must not be empty, and returns what it found. Call it
     /// again with the remaining bytes. Valid commands that precede an error are returned before the
     /// error.
-    pub fn next(&mut self, bytes: &[u8]) -> Result<Found, Fault> {
+    pub fn next(&mut self, bytes: &[u8]) -> Result<ScannedBytes, AofSyntaxError> {
         self.look(bytes).or_else(|fault| match self.whole.saturating_sub(self.offset) {
             0 => Err(fault),
             // Return the valid commands first. The next call finds the error again.
             whole => {
                 *self = Scanner { seen: self.seen, ..Scanner::new(self.whole) };
-                Ok(Found::Commands(whole as usize))
+                Ok(ScannedBytes::Commands(whole as usize))
             }
         })
     }
 
-    fn look(&mut self, bytes: &[u8]) -> Result<Found, Fault> {
+    fn look(&mut self, bytes: &[u8]) -> Result<ScannedBytes, AofSyntaxError> {
         let mut at = 0;
         while at < bytes.len() {
             let rest = &bytes[at..];
             match &mut self.state {
-                State::Between if rest[0] == b'#' => {
+                ScannerState::Between if rest[0] == b'#' => {
                     if at > 0 {
                         break;
                     }
                     self.begin = self.offset;
-                    self.state = State::Annotation(Vec::new());
+                    self.state = ScannerState::Annotation(Vec::new());
                 }
-                State::Between if rest[0] == b'*' => {
+                ScannerState::Between if rest[0] == b'*' => {
                     if let Some(command) = whole_command(rest) {
                         at += command;
                         self.command_ended(at);
                         continue;
                     }
                     self.begin = self.offset + at as u64;
-                    self.state = State::Header(b'*');
+                    self.state = ScannerState::Header(b'*');
                 }
-                State::Between if at > 0 => break,
-                State::Between => return Err(Fault { offset: self.offset }),
-                State::Annotation(_) => return self.annotation(rest),
-                State::Header(sign) => {
+                ScannerState::Between if at > 0 => break,
+                ScannerState::Between => return Err(AofSyntaxError { offset: self.offset }),
+                ScannerState::Annotation(_) => return self.annotation(rest),
+                ScannerState::Header(sign) => {
                     let sign = *sign;
-                    let fault = Fault { offset: self.begin };
+                    let fault = AofSyntaxError { offset: self.begin };
                     let seen = &rest[..rest.len().min(HEADER_BYTES_MAX)];
                     let end = seen.iter().position(|byte| *byte == b'\n');
                     let taken = end.map_or(seen.len(), |end| end + 1);
@@ -253,14 +253,14 @@ impl Scanner {
                         self.header_ended(sign, &line).ok_or(fault)?;
                     }
                 }
-                State::Argument(left) => {
+                ScannerState::Argument(left) => {
                     let taken = (*left).min(rest.len() as u64);
                     // Check the CRLF, because a crash may leave zeros in place of the end of the
                     // file.
                     let line_end = &b"\r\n"[2 - (*left).min(2) as usize..];
                     let found = &rest[left.saturating_sub(2).min(taken) as usize..taken as usize];
                     if !line_end.starts_with(found) {
-                        return Err(Fault { offset: self.begin });
+                        return Err(AofSyntaxError { offset: self.begin });
                     }
                     *left -= taken;
                     let is_over = *left == 0;
@@ -272,35 +272,35 @@ impl Scanner {
                     at += taken as usize;
                     if is_over && !self.argument_ended(at) {
                         self.in_transaction = false;
-                        return Err(Fault { offset: self.whole });
+                        return Err(AofSyntaxError { offset: self.whole });
                     }
                 }
             }
         }
         self.offset += at as u64;
-        Ok(Found::Commands(at))
+        Ok(ScannedBytes::Commands(at))
     }
 
-    fn annotation(&mut self, rest: &[u8]) -> Result<Found, Fault> {
-        let State::Annotation(line) = &mut self.state else {
+    fn annotation(&mut self, rest: &[u8]) -> Result<ScannedBytes, AofSyntaxError> {
+        let ScannerState::Annotation(line) = &mut self.state else {
             unreachable!("the caller checked the state")
         };
         let before = line.len();
         let end = rest.iter().position(|byte| *byte == b'\n');
         let taken = end.map_or(rest.len(), |end| end + 1);
         if before + taken > ANNOTATION_BYTES_MAX {
-            return Err(Fault { offset: self.offset - before as u64 });
+            return Err(AofSyntaxError { offset: self.offset - before as u64 });
         }
         line.extend_from_slice(&rest[..taken]);
         self.offset += taken as u64;
         let whole = end.map(|_| std::mem::take(line));
         if whole.is_some() {
-            self.state = State::Between;
+            self.state = ScannerState::Between;
             if !self.in_transaction {
                 self.whole = self.offset;
             }
         }
-        Ok(Found::Annotation(taken, whole))
+        Ok(ScannedBytes::Annotation(taken, whole))
     }
 
     /// Handles a complete count or length line. Returns `None` if it is not a number in the valid
@@ -312,10 +312,10 @@ impl Scanner {
                 parse_integer(digits).filter(|count| (1..=ARGUMENTS_MAX).contains(count))?;
             self.arguments_left = arguments as u64;
             self.only = (arguments == 1).then(Vec::new);
-            self.state = State::Header(b'$');
+            self.state = ScannerState::Header(b'$');
         } else {
             let length = parse_integer(digits).filter(|length| *length >= 0)?;
-            self.state = State::Argument(length as u64 + 2);
+            self.state = ScannerState::Argument(length as u64 + 2);
         }
         Some(())
     }
@@ -325,10 +325,10 @@ impl Scanner {
     fn argument_ended(&mut self, at: usize) -> bool {
         self.arguments_left -= 1;
         if self.arguments_left > 0 {
-            self.state = State::Header(b'$');
+            self.state = ScannerState::Header(b'$');
             return true;
         }
-        self.state = State::Between;
+        self.state = ScannerState::Between;
         if let Some(name) = self.only.take() {
             if name.eq_ignore_ascii_case(b"multi\r\n") {
                 if self.in_transaction {
@@ -393,7 +393,7 @@ pub const TAIL_PIECE_BYTES_MIN: usize = HEADER_BYTES_MAX;
 /// A truncated value may contain commands, and a corrupted length makes the following commands look
 /// like a value. The end of the file distinguishes the two: in the second case it is the end of a
 /// command, and in the first only by chance.
-pub fn has_commands_behind(mut tail: impl Tail) -> bool {
+pub fn has_commands_after_damage(mut tail: impl Tail) -> bool {
     let (claimed, end) = (claimed_bytes(&mut tail), tail.bytes());
     let mut at = 1;
     while at < end {
@@ -459,18 +459,21 @@ mod tests {
     use super::*;
 
     /// Scans `bytes` in chunks. Returns the scanner, the commands, the annotations and any error.
-    fn scan(bytes: &[u8], piece_bytes: usize) -> (Scanner, Vec<u8>, Vec<Vec<u8>>, Option<Fault>) {
+    fn scan(
+        bytes: &[u8],
+        piece_bytes: usize,
+    ) -> (Scanner, Vec<u8>, Vec<Vec<u8>>, Option<AofSyntaxError>) {
         let mut scanner = Scanner::new(0);
         let (mut commands, mut annotations) = (Vec::new(), Vec::new());
         for piece in bytes.chunks(piece_bytes) {
             let mut rest = piece;
             while !rest.is_empty() {
                 let taken = match scanner.next(rest) {
-                    Ok(Found::Commands(taken)) => {
+                    Ok(ScannedBytes::Commands(taken)) => {
                         commands.extend_from_slice(&rest[..taken]);
                         taken
                     }
-                    Ok(Found::Annotation(taken, line)) => {
+                    Ok(ScannedBytes::Annotation(taken, line)) => {
                         annotations.extend(line);
                         taken
                     }
@@ -523,7 +526,7 @@ mod tests {
             let whole = bytes.len() as u64;
             bytes.extend_from_slice(rubbish.as_bytes());
             let (scanner, commands, annotations, fault) = scan(&bytes, piece_bytes);
-            prop_assert_eq!(fault, Some(Fault { offset: whole }));
+            prop_assert_eq!(fault, Some(AofSyntaxError { offset: whole }));
             prop_assert_eq!(scanner.whole(), whole);
             let lines: usize = annotations.iter().map(Vec::len).sum();
             prop_assert_eq!((commands.len() + lines) as u64, whole);
@@ -532,7 +535,7 @@ mod tests {
         #[test]
         fn no_input_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200), piece_bytes in 1usize..40) {
             scan(&bytes, piece_bytes);
-            has_commands_behind(&bytes[..]);
+            has_commands_after_damage(&bytes[..]);
         }
     }
 
@@ -555,7 +558,7 @@ mod tests {
             let bytes = [SET, wrong.as_bytes()].concat();
             for piece_bytes in [1, 7, 1000] {
                 let (_, commands, _, fault) = scan(&bytes, piece_bytes);
-                assert_eq!(fault, Some(Fault { offset: SET.len() as u64 }), "{wrong:?}");
+                assert_eq!(fault, Some(AofSyntaxError { offset: SET.len() as u64 }), "{wrong:?}");
                 assert!(commands.starts_with(SET), "{wrong:?}");
             }
         }
@@ -564,7 +567,7 @@ mod tests {
     #[test]
     fn truncated_value_is_distinguished_from_corrupted_length() {
         let long: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$900\r\n";
-        let check = |parts: &[&[u8]]| has_commands_behind(&parts.concat()[..]);
+        let check = |parts: &[&[u8]]| has_commands_after_damage(&parts.concat()[..]);
         assert!(!check(&[long, SET, SET, &SET[..9]]));
         assert!(!check(&[long, SET, SET, &[0; 2000]]));
         assert!(check(&[long, b"value\r\n", SET, SET]));
@@ -575,10 +578,10 @@ mod tests {
     #[test]
     fn place_annotation_round_trips() {
         let replid = Replid::parse(&[b'a'; 40]).unwrap();
-        let place = Place { replid, offset: 17, database: 3, checksum: 0xab };
-        assert_eq!(Place::parse(place.line().as_bytes()), Some(place));
-        assert_eq!(Place::parse(b"#TS:17\r\n"), None);
-        assert_eq!(Place::parse(place.line().replace(":3", ":3:4").as_bytes()), None);
-        assert_eq!(Place::parse(format!("#PLACE:{replid}:17:3\r\n").as_bytes()), None);
+        let place = AofPosition { replid, offset: 17, database: 3, checksum: 0xab };
+        assert_eq!(AofPosition::parse(place.line().as_bytes()), Some(place));
+        assert_eq!(AofPosition::parse(b"#TS:17\r\n"), None);
+        assert_eq!(AofPosition::parse(place.line().replace(":3", ":3:4").as_bytes()), None);
+        assert_eq!(AofPosition::parse(format!("#PLACE:{replid}:17:3\r\n").as_bytes()), None);
     }
 }

@@ -8,4 +8,6 @@ mod replconf;
 mod replica;
 
 pub use replconf::{ReplconfOption, ReplconfRequest, ReplicaCapabilities, parse_replconf};
-pub use replica::{Ask, Config, Handshake, HandshakeError, IgnoredAnswer, Outcome};
+pub use replica::{
+    Handshake, HandshakeError, HandshakeOutcome, IgnoredAnswer, ReplicaHandshakeConfig, SyncRequest,
+};

@@ -26,7 +26,7 @@ const LINE_BYTES_MAX: usize = 1024;
 /// The replica's credentials and the details it announces in the handshake. Not `Debug`, because it
 /// holds a password.
 #[derive(Clone)]
-pub struct Config {
+pub struct ReplicaHandshakeConfig {
     pub user: Option<String>,
     /// The password for AUTH, which is sent only if this is set.
     pub password: Option<Vec<u8>>,
@@ -38,14 +38,14 @@ pub struct Config {
     /// This node's cluster ID. A Valkey 9.1 or later primary uses it to name the replica that takes
     /// over when it shuts down.
     pub cluster_node_id: Option<String>,
-    pub ask: Ask,
+    pub ask: SyncRequest,
     /// Send PSYNC FAILOVER: the peer is a replica that should replace this node as primary.
     pub failover: bool,
 }
 
 /// The kind of resynchronization that the replica requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ask {
+pub enum SyncRequest {
     /// A full sync, because the replica has no replication history.
     Fresh,
     /// A partial resync, after the first `offset` bytes of the history `replid`.
@@ -54,7 +54,7 @@ pub enum Ask {
 
 /// The result of a successful handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum HandshakeOutcome {
     /// A full sync follows, with the data of the history `replid` at `offset`.
     FullResync { replid: Replid, offset: u64 },
     /// The replication stream continues from the replica's offset. `replid` is the primary's
@@ -142,18 +142,18 @@ impl Command {
 
 /// The replica's state machine for one handshake attempt on one connection.
 pub struct Handshake {
-    config: Config,
+    config: ReplicaHandshakeConfig,
     /// The commands that await a reply, whether sent or only queued, oldest first. Empty once there
     /// is an outcome.
     awaited: VecDeque<Command>,
     send: Vec<u8>,
     ignored: VecDeque<IgnoredAnswer>,
-    outcome: Option<Outcome>,
+    outcome: Option<HandshakeOutcome>,
 }
 
 impl Handshake {
     /// Starts a handshake on a new connection, and queues the PING.
-    pub fn new(config: Config) -> Handshake {
+    pub fn new(config: ReplicaHandshakeConfig) -> Handshake {
         let mut handshake = Handshake {
             config,
             awaited: VecDeque::new(),
@@ -177,7 +177,7 @@ impl Handshake {
     }
 
     /// Takes the outcome once the handshake is complete. Returns it only once.
-    pub fn poll_outcome(&mut self) -> Option<Outcome> {
+    pub fn poll_outcome(&mut self) -> Option<HandshakeOutcome> {
         self.outcome.take()
     }
 
@@ -243,7 +243,9 @@ impl Handshake {
             Command::Psync => {
                 let outcome = parse_outcome(line).ok_or_else(unexpected)?;
                 // A replica without data has nothing to continue from.
-                if self.config.ask == Ask::Fresh && matches!(outcome, Outcome::Continue { .. }) {
+                if self.config.ask == SyncRequest::Fresh
+                    && matches!(outcome, HandshakeOutcome::Continue { .. })
+                {
                     return Err(unexpected());
                 }
                 self.outcome = Some(outcome);
@@ -254,8 +256,14 @@ impl Handshake {
 
     /// Queues AUTH and all REPLCONF commands as one pipeline.
     fn introduce(&mut self) {
-        let Config {
-            user, password, listening_port, announce_ip, version, cluster_node_id, ..
+        let ReplicaHandshakeConfig {
+            user,
+            password,
+            listening_port,
+            announce_ip,
+            version,
+            cluster_node_id,
+            ..
         } = self.config.clone();
         match (&user, &password) {
             (Some(user), Some(password)) => {
@@ -278,9 +286,11 @@ impl Handshake {
 
     fn ask(&mut self) {
         let (replid, next) = match self.config.ask {
-            Ask::Fresh => ("?".to_string(), "-1".to_string()),
+            SyncRequest::Fresh => ("?".to_string(), "-1".to_string()),
             // PSYNC names the next byte wanted, whereas `offset` counts the bytes received.
-            Ask::Continue { replid, offset } => (replid.to_string(), (offset + 1).to_string()),
+            SyncRequest::Continue { replid, offset } => {
+                (replid.to_string(), (offset + 1).to_string())
+            }
         };
         let words = ["PSYNC", &replid, &next, "FAILOVER"];
         let count = if self.config.failover { 4 } else { 3 };
@@ -304,7 +314,7 @@ impl Handshake {
         }
         self.ignored.push_back(IgnoredAnswer { to: Command::Psync.name(), answer: text });
         self.send.extend_from_slice(b"SYNC\r\n");
-        self.outcome = Some(Outcome::Sync);
+        self.outcome = Some(HandshakeOutcome::Sync);
         Ok(())
     }
 
@@ -323,17 +333,17 @@ impl Handshake {
 }
 
 /// Parses `+FULLRESYNC <replid> <offset>` or `+CONTINUE[ <replid>]`.
-fn parse_outcome(line: &[u8]) -> Option<Outcome> {
+fn parse_outcome(line: &[u8]) -> Option<HandshakeOutcome> {
     let mut words = line.split(|byte| *byte == b' ').filter(|word| !word.is_empty());
     let outcome = match words.next()? {
         b"+FULLRESYNC" => {
             let replid = Replid::parse(words.next()?)?;
             let offset = u64::try_from(parse_integer(words.next()?)?).ok()?;
-            Outcome::FullResync { replid, offset }
+            HandshakeOutcome::FullResync { replid, offset }
         }
         b"+CONTINUE" => {
             let replid = words.next().map(Replid::parse);
-            Outcome::Continue {
+            HandshakeOutcome::Continue {
                 replid: match replid {
                     Some(replid) => Some(replid?),
                     None => None,
@@ -352,15 +362,15 @@ mod tests {
 
     const ID: &str = "0123456789abcdef0123456789abcdef01234567";
 
-    fn config() -> Config {
-        Config {
+    fn config() -> ReplicaHandshakeConfig {
+        ReplicaHandshakeConfig {
             user: None,
             password: None,
             listening_port: 6380,
             announce_ip: None,
             version: "9.1.2",
             cluster_node_id: None,
-            ask: Ask::Fresh,
+            ask: SyncRequest::Fresh,
             failover: false,
         }
     }
@@ -387,7 +397,7 @@ mod tests {
 
     /// Replies to PING, and to the REPLCONFs with `answers`. Returns the handshake and the PSYNC
     /// that it sent.
-    fn introduced(config: Config, answers: &str) -> (Handshake, String) {
+    fn introduced(config: ReplicaHandshakeConfig, answers: &str) -> (Handshake, String) {
         let mut handshake = Handshake::new(config);
         assert_eq!(sent(&mut handshake), "PING");
         assert_eq!(handshake.receive(b"+PONG\r\n"), Ok(7));
@@ -398,9 +408,10 @@ mod tests {
     }
 
     /// Replies to PSYNC with `answer`, and checks the outcome and the unconsumed bytes.
-    fn check(answer: &str, expected: Result<(Outcome, &str), HandshakeError>) {
-        let ask = Ask::Continue { replid: replid(), offset: 1 };
-        let (mut handshake, _) = introduced(Config { ask, ..config() }, "+OK\r\n+OK\r\n+OK\r\n");
+    fn check(answer: &str, expected: Result<(HandshakeOutcome, &str), HandshakeError>) {
+        let ask = SyncRequest::Continue { replid: replid(), offset: 1 };
+        let (mut handshake, _) =
+            introduced(ReplicaHandshakeConfig { ask, ..config() }, "+OK\r\n+OK\r\n+OK\r\n");
         let result = handshake.receive(answer.as_bytes());
         let result =
             result.map(|taken| (handshake.poll_outcome().expect("an outcome"), &answer[taken..]));
@@ -410,12 +421,12 @@ mod tests {
 
     #[test]
     fn handshake_order_matches_redis() {
-        let mut handshake = Handshake::new(Config {
+        let mut handshake = Handshake::new(ReplicaHandshakeConfig {
             user: Some("u".into()),
             password: Some("p".into()),
             announce_ip: Some("1.2.3.4".into()),
             cluster_node_id: Some("abc".into()),
-            ask: Ask::Continue { replid: replid(), offset: 0 },
+            ask: SyncRequest::Continue { replid: replid(), offset: 0 },
             ..config()
         });
         assert_eq!(sent(&mut handshake), "PING");
@@ -438,29 +449,32 @@ mod tests {
         assert_eq!(sent(&mut handshake), format!("PSYNC {ID} 1"));
         assert_eq!(handshake.receive(b"\n\n+CONT"), Ok(2));
         assert_eq!(handshake.receive(b"+CONTINUE\r\n*1\r\n"), Ok(11));
-        assert_eq!(handshake.poll_outcome(), Some(Outcome::Continue { replid: None }));
+        assert_eq!(handshake.poll_outcome(), Some(HandshakeOutcome::Continue { replid: None }));
         assert_eq!(handshake.receive(b"*1\r\n"), Ok(0));
     }
 
     #[test]
     fn psync_requests_the_byte_after_the_offset() {
         let answers = "+OK\r\n-ERR no\r\n+OK\r\n";
-        let ask = Ask::Continue { replid: replid(), offset: 41 };
-        let failover = Config { ask, failover: true, ..config() };
+        let ask = SyncRequest::Continue { replid: replid(), offset: 41 };
+        let failover = ReplicaHandshakeConfig { ask, failover: true, ..config() };
         assert_eq!(introduced(failover, answers).1, format!("PSYNC {ID} 42 FAILOVER"));
-        assert_eq!(introduced(Config { ask, ..config() }, answers).1, format!("PSYNC {ID} 42"));
+        assert_eq!(
+            introduced(ReplicaHandshakeConfig { ask, ..config() }, answers).1,
+            format!("PSYNC {ID} 42")
+        );
         assert_eq!(introduced(config(), answers).1, "PSYNC ? -1");
     }
 
     #[test]
     fn handshake_consumes_nothing_after_the_psync_reply() {
-        let full = Outcome::FullResync { replid: replid(), offset: 12 };
+        let full = HandshakeOutcome::FullResync { replid: replid(), offset: 12 };
         check(&format!("+FULLRESYNC {ID} 12\r\n$5\r\n"), Ok((full, "$5\r\n")));
         check(&format!("\n\r\n+FULLRESYNC {ID} 12\n\n"), Ok((full, "\n")));
-        let named = Outcome::Continue { replid: Some(replid()) };
+        let named = HandshakeOutcome::Continue { replid: Some(replid()) };
         check(&format!("+CONTINUE {ID}\r\n*1\r\n"), Ok((named, "*1\r\n")));
-        check("+CONTINUE\r\n", Ok((Outcome::Continue { replid: None }, "")));
-        check("+CONTINUE \r\n", Ok((Outcome::Continue { replid: None }, "")));
+        check("+CONTINUE\r\n", Ok((HandshakeOutcome::Continue { replid: None }, "")));
+        check("+CONTINUE \r\n", Ok((HandshakeOutcome::Continue { replid: None }, "")));
     }
 
     #[test]
@@ -468,7 +482,7 @@ mod tests {
         let (mut handshake, _) = introduced(config(), "+OK\r\n+OK\r\n+OK\r\n");
         assert_eq!(handshake.receive(b"-ERR unknown command 'PSYNC'\r\n$5"), Ok(30));
         assert_eq!(handshake.poll_send().as_deref(), Some(&b"SYNC\r\n"[..]));
-        assert_eq!(handshake.poll_outcome(), Some(Outcome::Sync));
+        assert_eq!(handshake.poll_outcome(), Some(HandshakeOutcome::Sync));
         assert_eq!(handshake.poll_ignored().unwrap().to, "PSYNC");
     }
 
@@ -523,7 +537,8 @@ mod tests {
         let answer = handshake.receive(b"-ERR max number of clients reached\r\n");
         let text = "-ERR max number of clients reached";
         assert_eq!(answer, Err(HandshakeError::Ping(text.into())));
-        let mut handshake = Handshake::new(Config { password: Some("p".into()), ..config() });
+        let mut handshake =
+            Handshake::new(ReplicaHandshakeConfig { password: Some("p".into()), ..config() });
         handshake.receive(b"+PONG\r\n").unwrap();
         handshake.poll_send();
         let answer = handshake.receive(b"-WRONGPASS no\r\n");
@@ -535,8 +550,10 @@ mod tests {
 
     #[test]
     fn psync_failover_error_is_reported_as_refusal() {
-        let (mut handshake, _) =
-            introduced(Config { failover: true, ..config() }, "+OK\r\n+OK\r\n+OK\r\n");
+        let (mut handshake, _) = introduced(
+            ReplicaHandshakeConfig { failover: true, ..config() },
+            "+OK\r\n+OK\r\n+OK\r\n",
+        );
         let answer = "-ERR PSYNC FAILOVER replid must match my replid.";
         let result = handshake.receive(format!("{answer}\r\n").as_bytes());
         assert_eq!(result, Err(HandshakeError::FailoverRefused(answer.into())));
@@ -547,7 +564,7 @@ mod tests {
     fn drive(
         wire: &[u8],
         cuts: &[usize],
-    ) -> (Result<usize, HandshakeError>, Option<Outcome>, Vec<u8>) {
+    ) -> (Result<usize, HandshakeError>, Option<HandshakeOutcome>, Vec<u8>) {
         let mut cuts: Vec<_> = cuts.iter().map(|cut| cut % (wire.len() + 1)).collect();
         cuts.push(wire.len());
         cuts.sort_unstable();

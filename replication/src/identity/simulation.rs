@@ -137,7 +137,7 @@ impl Simulation {
         let log = primary.first..=primary.stream.len() as u64;
         let (replid, stream) = (primary.identity.replid(), primary.stream.clone());
         match primary.identity.decide(&asked, Some(log)) {
-            Decision::Continue { from } => {
+            PsyncDecision::Continue { from } => {
                 assert_eq!(from, offset, "seed {}", self.seed);
                 assert!(
                     stream[..from as usize] == replica.stream[..],
@@ -151,7 +151,7 @@ impl Simulation {
                     self.disconnect_replicas(node);
                 }
             }
-            Decision::Full(_) => {
+            PsyncDecision::Full(_) => {
                 let replica = &mut self.nodes[node];
                 replica.identity.replace(replid);
                 replica.first = stream.len() as u64;

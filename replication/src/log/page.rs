@@ -33,36 +33,37 @@ const WARM_MAX: usize = 128;
 
 /// The location of a page in a mapped region.
 #[derive(Clone, Copy)]
-struct Place {
+struct PageLocation {
     region: &'static MmapRaw,
     offset: usize,
 }
 
 /// The free pages, shared by all logs of the process.
-struct Unused {
-    warm: Vec<Place>,
+struct FreePages {
+    warm: Vec<PageLocation>,
     /// Free pages whose memory was returned to the system.
-    cold: Vec<Place>,
+    cold: Vec<PageLocation>,
     /// The first page of the last region that has never been used.
-    fresh: Option<Place>,
+    fresh: Option<PageLocation>,
 }
 
-static UNUSED: Mutex<Unused> =
-    Mutex::new(Unused { warm: Vec::new(), cold: Vec::new(), fresh: None });
+static UNUSED: Mutex<FreePages> =
+    Mutex::new(FreePages { warm: Vec::new(), cold: Vec::new(), fresh: None });
 
-fn unused() -> MutexGuard<'static, Unused> {
+fn unused() -> MutexGuard<'static, FreePages> {
     UNUSED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Unused {
-    fn take(&mut self) -> Place {
+impl FreePages {
+    fn take(&mut self) -> PageLocation {
         self.warm.pop().or_else(|| self.cold.pop()).unwrap_or_else(|| self.take_fresh())
     }
 
-    fn take_fresh(&mut self) -> Place {
-        let place = self.fresh.take().unwrap_or_else(|| Place { region: map_region(), offset: 0 });
+    fn take_fresh(&mut self) -> PageLocation {
+        let place =
+            self.fresh.take().unwrap_or_else(|| PageLocation { region: map_region(), offset: 0 });
         let next = place.offset + PAGE_BYTES;
-        self.fresh = (next < REGION_BYTES).then_some(Place { offset: next, ..place });
+        self.fresh = (next < REGION_BYTES).then_some(PageLocation { offset: next, ..place });
         place
     }
 }
@@ -78,7 +79,7 @@ fn map_region() -> &'static MmapRaw {
     Box::leak(Box::new(region.into()))
 }
 
-pub(in crate::log) struct Page(Place);
+pub(in crate::log) struct Page(PageLocation);
 
 impl Page {
     pub(in crate::log) fn new() -> Page {
@@ -132,7 +133,7 @@ impl Drop for Page {
             return;
         }
         drop(unused);
-        let Place { region, offset } = place;
+        let PageLocation { region, offset } = place;
         // SAFETY: no slice of the page outlives a borrow of `self`, and the next user writes before
         // reading. If the call fails, the memory just stays resident for that user.
         let _ =

@@ -9,19 +9,19 @@ use std::fmt;
 pub struct RdbError {
     /// The byte offset of the error from the start of the RDB.
     pub offset: u64,
-    pub reason: Reason,
+    pub reason: RdbErrorKind,
 }
 
 impl RdbError {
     /// Whether the error is in the sender's data and not in the transfer, so that a retry would
     /// fail too.
-    pub fn is_lasting(&self) -> bool {
-        !matches!(self.reason, Reason::Checksum { .. } | Reason::CutShort)
+    pub fn is_permanent(&self) -> bool {
+        !matches!(self.reason, RdbErrorKind::Checksum { .. } | RdbErrorKind::CutShort)
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reason {
+pub enum RdbErrorKind {
     /// The magic is wrong. Holds the first bytes of the input.
     Magic([u8; 9]),
     /// The RDB version is not supported.
@@ -42,27 +42,27 @@ impl fmt::Display for RdbError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let offset = self.offset;
         match &self.reason {
-            Reason::CutShort => return write!(f, "RDB truncated at offset {offset}"),
+            RdbErrorKind::CutShort => return write!(f, "RDB truncated at offset {offset}"),
             _ => write!(f, "invalid RDB at offset {offset}: ")?,
         }
         match &self.reason {
-            Reason::Magic(bytes) => {
+            RdbErrorKind::Magic(bytes) => {
                 write!(
                     f,
                     "it starts with \"{}\", expected REDIS or VALKEY and a version",
                     bytes.escape_ascii()
                 )
             }
-            Reason::Version(version) => write!(f, "version {version} is not supported"),
-            Reason::Unsupported(what) => f.write_str(what),
-            Reason::Opcode(byte) => {
+            RdbErrorKind::Version(version) => write!(f, "version {version} is not supported"),
+            RdbErrorKind::Unsupported(what) => f.write_str(what),
+            RdbErrorKind::Opcode(byte) => {
                 write!(f, "unknown opcode or value type {byte}")
             }
-            Reason::Decode(error) => error.fmt(f),
-            Reason::Checksum { counted, stored } => {
+            RdbErrorKind::Decode(error) => error.fmt(f),
+            RdbErrorKind::Checksum { counted, stored } => {
                 write!(f, "checksum mismatch: computed {counted:016x}, stored {stored:016x}")
             }
-            Reason::CutShort => Ok(()),
+            RdbErrorKind::CutShort => Ok(()),
         }
     }
 }

@@ -10,14 +10,14 @@
 //!
 //! Items that Ringfort has no use for, and that do not affect the data, are skipped.
 
-use super::error::Reason;
-use super::item::{Entry, Item};
+use super::error::RdbErrorKind;
+use super::item::{Entry, RdbItem};
 use ringfort_core::rdb::dump::{REDIS_VERSIONS, VALKEY_VERSIONS};
 use ringfort_core::rdb::hash::Templates;
 use ringfort_core::rdb::value::type_byte;
 use ringfort_core::rdb::{
-    AccessHint, Builder, DecodeError, Family, Input, StoredValue, ValueDecoder, length, module,
-    opcode, string, value,
+    AccessHint, DecodeContext, DecodeError, Input, RdbFlavor, StoredValue, ValueDecoder, length,
+    module, opcode, string, value,
 };
 use std::borrow::Cow;
 
@@ -26,15 +26,15 @@ const CHECKSUM_VERSION: u16 = 5;
 
 /// The state of the RDB parser.
 #[derive(Debug, Default)]
-pub(super) struct Frame {
-    place: Place,
-    family: Family,
+pub(super) struct RdbParser {
+    place: ParserState,
+    family: RdbFlavor,
     has_checksum: bool,
     templates: Templates,
     /// The expiry time for the next entry.
     expire_at: Option<i64>,
     access: AccessHint,
-    /// Set in [`Place::Value`] only.
+    /// Set in [`ParserState::Value`] only.
     arriving: Option<Box<ArrivingEntry>>,
     /// See [`Reader::validating`](super::Reader::validating).
     validates_only: bool,
@@ -53,7 +53,7 @@ struct ArrivingEntry {
 const VALIDATED_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone, Copy, Debug, Default)]
-enum Place {
+enum ParserState {
     #[default]
     Header,
     Items,
@@ -78,8 +78,8 @@ enum Place {
 }
 
 /// The result of one parser step.
-pub(super) enum Step<'a> {
-    Item(Item<'a>),
+pub(super) enum ParsedStep<'a> {
+    Item(RdbItem<'a>),
     /// The step skipped something, or stored an attribute of the next entry.
     Passed,
     /// The end of the RDB. The checksum covers all preceding bytes, including the end opcode.
@@ -89,20 +89,20 @@ pub(super) enum Step<'a> {
 }
 
 /// The reason why a step did not finish. Positions refer to the step's input.
-pub(super) enum Stop {
+pub(super) enum ParseStop {
     CutShort { needs: usize },
-    Wrong { at: usize, reason: Reason },
+    Wrong { at: usize, reason: RdbErrorKind },
 }
 
-impl From<DecodeError> for Stop {
+impl From<DecodeError> for ParseStop {
     fn from(error: DecodeError) -> Self {
         match error {
-            DecodeError::CutShort { needs } => Stop::CutShort { needs },
+            DecodeError::CutShort { needs } => ParseStop::CutShort { needs },
             DecodeError::Malformed { at, .. }
             | DecodeError::Empty { at, .. }
             | DecodeError::NotSupported { at, .. }
             | DecodeError::ModuleValue { at, .. } => {
-                Stop::Wrong { at, reason: Reason::Decode(error) }
+                ParseStop::Wrong { at, reason: RdbErrorKind::Decode(error) }
             }
         }
     }
@@ -116,9 +116,9 @@ pub(super) struct PlainEntry<'a> {
     pub(super) bytes: usize,
 }
 
-impl Frame {
-    pub(super) fn validating() -> Frame {
-        Frame { validates_only: true, ..Frame::default() }
+impl RdbParser {
+    pub(super) fn validating() -> RdbParser {
+        RdbParser { validates_only: true, ..RdbParser::default() }
     }
 
     /// See [`ValueDecoder::announced_bytes`].
@@ -127,11 +127,11 @@ impl Frame {
     }
 
     /// The fast path for a verbatim string entry, which is nearly every item of a full sync. It
-    /// avoids passing a [`Step`] up the calls, which dominates the cost (64 ns instead of 34 for a
+    /// avoids passing a [`ParsedStep`] up the calls, which dominates the cost (64 ns instead of 34 for a
     /// 47-byte entry). Returns `None` if the next item is something else or incomplete.
     #[inline(always)]
     pub(super) fn plain_entry<'a>(&self, unread: &'a [u8]) -> Option<PlainEntry<'a>> {
-        if unread.first() != Some(&value::STRING) || !matches!(self.place, Place::Items) {
+        if unread.first() != Some(&value::STRING) || !matches!(self.place, ParserState::Items) {
             return None;
         }
         let (key, rest) = plain_string(&unread[1..])?;
@@ -149,84 +149,88 @@ impl Frame {
     pub(super) fn step<'a>(
         &mut self,
         input: &mut Input<'a>,
-        builder: &Builder,
-    ) -> Result<Step<'a>, Stop> {
+        builder: &DecodeContext,
+    ) -> Result<ParsedStep<'a>, ParseStop> {
         match self.place {
-            Place::Items => self.item(input, builder),
-            Place::Value => self.resume_value(input, builder),
-            Place::Header => self.header(input),
-            Place::ModuleData { more } => {
-                if module::pass_part(input)? == module::Part::End {
-                    self.place = in_front_of_modules(more);
+            ParserState::Items => self.item(input, builder),
+            ParserState::Value => self.resume_value(input, builder),
+            ParserState::Header => self.header(input),
+            ParserState::ModuleData { more } => {
+                if module::skip_part(input)? == module::ModulePart::End {
+                    self.place = before_module_data(more);
                 }
-                Ok(Step::Passed)
+                Ok(ParsedStep::Passed)
             }
-            Place::KeyModuleData { more } => {
-                module::pass_key_data_front(input)?;
-                self.place = Place::ModuleData { more };
-                Ok(Step::Passed)
+            ParserState::KeyModuleData { more } => {
+                module::skip_key_data_header(input)?;
+                self.place = ParserState::ModuleData { more };
+                Ok(ParsedStep::Passed)
             }
-            Place::SlotRanges(left) => {
+            ParserState::SlotRanges(left) => {
                 pass_lengths::<2>(input)?;
                 self.place = after_range(left);
-                Ok(Step::Passed)
+                Ok(ParsedStep::Passed)
             }
-            Place::TemplateNames { template, left } => {
+            ParserState::TemplateNames { template, left } => {
                 self.templates.add_name(template, &string::parse_bytes(input)?);
                 self.place = match left {
-                    ..=1 => Place::Items,
-                    _ => Place::TemplateNames { template, left: left - 1 },
+                    ..=1 => ParserState::Items,
+                    _ => ParserState::TemplateNames { template, left: left - 1 },
                 };
-                Ok(Step::Passed)
+                Ok(ParsedStep::Passed)
             }
         }
     }
 
     #[cold]
-    fn header<'a>(&mut self, input: &mut Input<'a>) -> Result<Step<'a>, Stop> {
+    fn header<'a>(&mut self, input: &mut Input<'a>) -> Result<ParsedStep<'a>, ParseStop> {
         let header: [u8; 9] = input.array()?;
         let (family, digits, known) = match &header {
             [b'R', b'E', b'D', b'I', b'S', digits @ ..] => {
-                (Family::Redis, &digits[..], REDIS_VERSIONS)
+                (RdbFlavor::Redis, &digits[..], REDIS_VERSIONS)
             }
             [b'V', b'A', b'L', b'K', b'E', b'Y', digits @ ..] => {
-                (Family::Valkey, &digits[..], VALKEY_VERSIONS)
+                (RdbFlavor::Valkey, &digits[..], VALKEY_VERSIONS)
             }
             [b'V', b'C', b'S', ..] => {
-                let reason = Reason::Unsupported(
+                let reason = RdbErrorKind::Unsupported(
                     "whole-file compression (rdbcompression in Valkey 9.2 and later) is not supported",
                 );
-                return Err(Stop::Wrong { at: 0, reason });
+                return Err(ParseStop::Wrong { at: 0, reason });
             }
-            _ => return Err(Stop::Wrong { at: 0, reason: Reason::Magic(header) }),
+            _ => return Err(ParseStop::Wrong { at: 0, reason: RdbErrorKind::Magic(header) }),
         };
         let text = String::from_utf8_lossy(digits).into_owned();
         let version = text.parse().ok().filter(|version| known.contains(version));
         let Some(version) = version.filter(|_| digits.iter().all(u8::is_ascii_digit)) else {
             let at = header.len() - digits.len();
-            return Err(Stop::Wrong { at, reason: Reason::Version(text) });
+            return Err(ParseStop::Wrong { at, reason: RdbErrorKind::Version(text) });
         };
         self.has_checksum = version >= CHECKSUM_VERSION;
         self.family = family;
-        self.place = Place::Items;
-        Ok(Step::Item(Item::Header { family, version }))
+        self.place = ParserState::Items;
+        Ok(ParsedStep::Item(RdbItem::Header { family, version }))
     }
 
     #[inline]
-    fn item<'a>(&mut self, input: &mut Input<'a>, builder: &Builder) -> Result<Step<'a>, Stop> {
+    fn item<'a>(
+        &mut self,
+        input: &mut Input<'a>,
+        builder: &DecodeContext,
+    ) -> Result<ParsedStep<'a>, ParseStop> {
         match input.byte()? {
             value::STRING => self.string_entry(input, builder),
             opcode::EXPIRE_AT_MS => {
                 self.expire_at = Some(i64::from_le_bytes(input.array()?));
-                Ok(Step::Passed)
+                Ok(ParsedStep::Passed)
             }
             opcode::IDLE => {
                 self.access = AccessHint::IdleSeconds(length::parse_plain(input)?);
-                Ok(Step::Passed)
+                Ok(ParsedStep::Passed)
             }
             opcode::FREQUENCY => {
                 self.access = AccessHint::Frequency(input.byte()?);
-                Ok(Step::Passed)
+                Ok(ParsedStep::Passed)
             }
             other => self.rare_item(other, input, builder),
         }
@@ -236,8 +240,8 @@ impl Frame {
     fn string_entry<'a>(
         &mut self,
         input: &mut Input<'a>,
-        builder: &Builder,
-    ) -> Result<Step<'a>, Stop> {
+        builder: &DecodeContext,
+    ) -> Result<ParsedStep<'a>, ParseStop> {
         let key = string::parse_bytes(input)?;
         if let Some(decoder) = ValueDecoder::of_long_string(input) {
             return self.begin_value(key, decoder, input, builder);
@@ -251,8 +255,8 @@ impl Frame {
         key: Cow<'a, [u8]>,
         mut decoder: ValueDecoder,
         input: &mut Input<'a>,
-        builder: &Builder,
-    ) -> Result<Step<'a>, Stop> {
+        builder: &DecodeContext,
+    ) -> Result<ParsedStep<'a>, ParseStop> {
         let kept_from = input.position();
         let value = decoder.resume(input, builder, &self.templates);
         if let Err(DecodeError::CutShort { needs }) = value {
@@ -265,15 +269,15 @@ impl Frame {
     fn resume_value<'a>(
         &mut self,
         input: &mut Input<'a>,
-        builder: &Builder,
-    ) -> Result<Step<'a>, Stop> {
+        builder: &DecodeContext,
+    ) -> Result<ParsedStep<'a>, ParseStop> {
         let mut entry =
             self.arriving.take().expect("`arriving` is set while a value is being parsed");
         let value = entry.decoder.resume(input, builder, &self.templates);
         if let Err(DecodeError::CutShort { needs }) = value {
             return Err(self.suspend_value(entry, input, needs));
         }
-        self.place = Place::Items;
+        self.place = ParserState::Items;
         self.end_entry(entry.key.into(), value)
     }
 
@@ -282,13 +286,13 @@ impl Frame {
         mut entry: Box<ArrivingEntry>,
         input: &Input,
         needs: usize,
-    ) -> Stop {
+    ) -> ParseStop {
         if self.validates_only && input.checkpoint() - entry.kept_from > VALIDATED_BYTES_MAX {
             entry.decoder.discard_elements();
             entry.kept_from = input.checkpoint();
         }
-        (self.place, self.arriving) = (Place::Value, Some(entry));
-        Stop::CutShort { needs }
+        (self.place, self.arriving) = (ParserState::Value, Some(entry));
+        ParseStop::CutShort { needs }
     }
 
     #[inline]
@@ -296,47 +300,47 @@ impl Frame {
         &mut self,
         key: Cow<'a, [u8]>,
         value: Result<StoredValue<'a>, DecodeError>,
-    ) -> Result<Step<'a>, Stop> {
+    ) -> Result<ParsedStep<'a>, ParseStop> {
         let value = match value {
             Ok(value) => value,
             Err(DecodeError::Empty { .. }) => {
                 self.take_attributes();
-                return Ok(Step::Item(Item::Empty { key }));
+                return Ok(ParsedStep::Item(RdbItem::Empty { key }));
             }
             Err(other) => return Err(other.into()),
         };
         let (expire_at, access) = self.take_attributes();
-        Ok(Step::Item(Item::Entry(Entry { key, value, expire_at, access })))
+        Ok(ParsedStep::Item(RdbItem::Entry(Entry { key, value, expire_at, access })))
     }
 
     fn rare_item<'a>(
         &mut self,
         first: u8,
         input: &mut Input<'a>,
-        builder: &Builder,
-    ) -> Result<Step<'a>, Stop> {
+        builder: &DecodeContext,
+    ) -> Result<ParsedStep<'a>, ParseStop> {
         let at = input.position() - 1;
         match first {
             opcode::AUX => {
                 let name = string::parse_bytes(input)?;
                 let value = string::parse_bytes(input)?;
-                return Ok(Step::Item(Item::Aux { name, value }));
+                return Ok(ParsedStep::Item(RdbItem::Aux { name, value }));
             }
             opcode::SELECT_DATABASE => {
                 let database = length::parse_plain(input)?;
                 let database = u32::try_from(database)
                     .map_err(|_| Input::malformed(at + 1, "the database number exceeds 32 bits"))?;
-                return Ok(Step::Item(Item::Select { database }));
+                return Ok(ParsedStep::Item(RdbItem::Select { database }));
             }
             opcode::RESIZE_DATABASE => {
                 let keys = length::parse_plain(input)?;
                 let expiring = length::parse_plain(input)?;
-                return Ok(Step::Item(Item::Resize { keys, expiring }));
+                return Ok(ParsedStep::Item(RdbItem::Resize { keys, expiring }));
             }
             opcode::END => {
                 let checksum =
                     if self.has_checksum { Some(u64::from_le_bytes(input.array()?)) } else { None };
-                return Ok(Step::End { checksum });
+                return Ok(ParsedStep::End { checksum });
             }
             opcode::EXPIRE_AT_SECONDS => {
                 let seconds = i32::from_le_bytes(input.array()?);
@@ -344,46 +348,46 @@ impl Frame {
             }
             opcode::FUNCTION => {
                 let source = string::parse_bytes(input)?;
-                return Ok(Step::Item(Item::Function { source }));
+                return Ok(ParsedStep::Item(RdbItem::Function { source }));
             }
-            opcode::FUNCTION_OF_CANDIDATES => {
-                let reason = Reason::Unsupported(
+            opcode::FUNCTION_PRE_GA => {
+                let reason = RdbErrorKind::Unsupported(
                     "functions in the format of a release candidate of Redis 7.0 are not supported",
                 );
-                return Err(Stop::Wrong { at, reason });
+                return Err(ParseStop::Wrong { at, reason });
             }
             opcode::MODULE_AUX => {
-                module::pass_front(input)?;
-                self.place = Place::ModuleData { more: 0 };
+                module::skip_aux_header(input)?;
+                self.place = ParserState::ModuleData { more: 0 };
             }
             opcode::SLOT_INFO => pass_lengths::<3>(input)?,
             // Marks the next key as exempt from eviction, which Ringfort does not support.
-            opcode::KEY_STAYS if self.family == Family::Redis => {}
-            opcode::HASH_TEMPLATE if self.family == Family::Redis => {
+            opcode::KEY_NO_EVICT if self.family == RdbFlavor::Redis => {}
+            opcode::HASH_TEMPLATE if self.family == RdbFlavor::Redis => {
                 let (template, left) = self.templates.begin(input)?;
-                self.place = Place::TemplateNames { template, left };
+                self.place = ParserState::TemplateNames { template, left };
             }
-            opcode::COMMAND if self.family == Family::Valkey => {
+            opcode::COMMAND if self.family == RdbFlavor::Valkey => {
                 let name = "command recorded during the save";
                 return Err(DecodeError::NotSupported { at, type_byte: first, name }.into());
             }
-            opcode::KEY_MODULE_DATA if self.family == Family::Redis => {
-                self.place = in_front_of_modules(length::parse_plain(input)?);
+            opcode::KEY_MODULE_DATA if self.family == RdbFlavor::Redis => {
+                self.place = before_module_data(length::parse_plain(input)?);
             }
-            opcode::SLOT_IMPORT if self.family == Family::Valkey => {
+            opcode::SLOT_IMPORT if self.family == RdbFlavor::Valkey => {
                 string::skip(input)?;
                 self.place = match length::parse_plain(input)? {
-                    0 => Place::Items,
-                    ranges => Place::SlotRanges(ranges),
+                    0 => ParserState::Items,
+                    ranges => ParserState::SlotRanges(ranges),
                 };
             }
             // These types cannot be decoded incrementally, so they are accepted only in DUMP
             // payloads.
             type_byte::HASH_TEMPLATE_LISTPACK | type_byte::HASH_TEMPLATE_ARRAY => {
-                let reason = Reason::Unsupported(
+                let reason = RdbErrorKind::Unsupported(
                     "a hash uses an encoding that is supported only in DUMP payloads",
                 );
-                return Err(Stop::Wrong { at, reason });
+                return Err(ParseStop::Wrong { at, reason });
             }
             type_byte if value::type_name(self.family, type_byte).is_some() => {
                 value::check_type(self.family, type_byte, at)?;
@@ -391,9 +395,9 @@ impl Frame {
                 let decoder = ValueDecoder::of_collection(type_byte, input)?;
                 return self.begin_value(key, decoder, input, builder);
             }
-            byte => return Err(Stop::Wrong { at, reason: Reason::Opcode(byte) }),
+            byte => return Err(ParseStop::Wrong { at, reason: RdbErrorKind::Opcode(byte) }),
         }
-        Ok(Step::Passed)
+        Ok(ParsedStep::Passed)
     }
 }
 
@@ -410,12 +414,12 @@ fn plain_string(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.split_at_checked(length)
 }
 
-fn after_range(left: u64) -> Place {
-    if left <= 1 { Place::Items } else { Place::SlotRanges(left - 1) }
+fn after_range(left: u64) -> ParserState {
+    if left <= 1 { ParserState::Items } else { ParserState::SlotRanges(left - 1) }
 }
 
-fn in_front_of_modules(count: u64) -> Place {
-    if count == 0 { Place::Items } else { Place::KeyModuleData { more: count - 1 } }
+fn before_module_data(count: u64) -> ParserState {
+    if count == 0 { ParserState::Items } else { ParserState::KeyModuleData { more: count - 1 } }
 }
 
 fn pass_lengths<const COUNT: usize>(input: &mut Input) -> Result<(), DecodeError> {

@@ -1,13 +1,13 @@
 //! The items that an RDB reader returns.
 
-use ringfort_core::rdb::{AccessHint, Family, StoredValue};
+use ringfort_core::rdb::{AccessHint, RdbFlavor, StoredValue};
 use std::borrow::Cow;
 
 /// One item of an RDB.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Item<'a> {
+pub enum RdbItem<'a> {
     Header {
-        family: Family,
+        family: RdbFlavor,
         version: u16,
     },
     /// An auxiliary field with metadata about the file. Unknown names can be ignored.

@@ -15,5 +15,5 @@ mod tests;
 pub mod writer;
 
 pub use error::RdbError;
-pub use item::{Entry, Item};
+pub use item::{Entry, RdbItem};
 pub use reader::Reader;

@@ -8,10 +8,10 @@
 //! The buffer is contiguous. Consumed bytes stay at its front until they are at least half of it.
 //! The checksum is computed over consumed bytes, in chunks that are still in the CPU cache.
 
-use super::error::{RdbError, Reason};
-use super::frame::{Frame, Step, Stop};
-use super::item::{Entry, Item};
-use ringfort_core::rdb::{Builder, Input, StoredValue, crc64};
+use super::error::{RdbError, RdbErrorKind};
+use super::frame::{ParseStop, ParsedStep, RdbParser};
+use super::item::{Entry, RdbItem};
+use ringfort_core::rdb::{DecodeContext, Input, StoredValue, crc64};
 use std::borrow::Cow;
 
 /// The number of bytes consumed between checksum updates. It is less than the L1 cache holds.
@@ -24,7 +24,7 @@ const BUFFER_BYTES_KEPT: usize = 1 << 20;
 /// [unread](Reader::unread).
 #[derive(Debug)]
 pub struct Reader {
-    builder: Builder,
+    builder: DecodeContext,
     buffer: Vec<u8>,
     /// The number of bytes of `buffer` that have been consumed.
     at: usize,
@@ -33,7 +33,7 @@ pub struct Reader {
     /// The parser cannot make progress with fewer unread bytes than this.
     needs: usize,
     sum: Sum,
-    frame: Frame,
+    frame: RdbParser,
     outcome: Option<Result<(), RdbError>>,
 }
 
@@ -55,7 +55,7 @@ impl Sum {
 
 impl Reader {
     /// Creates a reader that builds collections with `builder`.
-    pub fn new(builder: Builder) -> Self {
+    pub fn new(builder: DecodeContext) -> Self {
         Reader {
             builder,
             buffer: Vec::new(),
@@ -63,7 +63,7 @@ impl Reader {
             dropped: 0,
             needs: 0,
             sum: Sum::default(),
-            frame: Frame::default(),
+            frame: RdbParser::default(),
             outcome: None,
         }
     }
@@ -71,8 +71,8 @@ impl Reader {
     /// Creates a reader that only checks whether the RDB is valid. It needs no memory for large
     /// values, and returns them incomplete. In a collection of more than 1 MB, it may miss a
     /// duplicate element.
-    pub fn validating(builder: Builder) -> Self {
-        Reader { frame: Frame::validating(), ..Reader::new(builder) }
+    pub fn validating(builder: DecodeContext) -> Self {
+        Reader { frame: RdbParser::validating(), ..Reader::new(builder) }
     }
 
     /// Appends input. Copies `bytes`, and occasionally also moves the unread part of the buffer.
@@ -94,7 +94,7 @@ impl Reader {
     /// Returns the next item, or `None` if more bytes are needed or the RDB has ended. After an
     /// error, every call returns that error.
     #[allow(clippy::should_implement_trait)] // Items borrow from the reader, which `Iterator` cannot express.
-    pub fn next(&mut self) -> Result<Option<Item<'_>>, RdbError> {
+    pub fn next(&mut self) -> Result<Option<RdbItem<'_>>, RdbError> {
         loop {
             if self.outcome.is_some() || self.buffer.len() - self.at < self.needs {
                 return self.outcome.clone().unwrap_or(Ok(())).map(|()| None);
@@ -109,17 +109,17 @@ impl Reader {
                 let (expire_at, access) = self.frame.take_attributes();
                 let (key, value) = (Cow::Borrowed(plain.key), Cow::Borrowed(plain.value));
                 let value = StoredValue::String(value);
-                return Ok(Some(Item::Entry(Entry { key, value, expire_at, access })));
+                return Ok(Some(RdbItem::Entry(Entry { key, value, expire_at, access })));
             }
             let mut input = Input::at_offset(&self.buffer[start..], self.dropped + start);
             let step = match self.frame.step(&mut input, &self.builder) {
                 Ok(step) => step,
-                Err(Stop::CutShort { needs }) => {
+                Err(ParseStop::CutShort { needs }) => {
                     self.at = input.checkpoint() - self.dropped;
                     self.needs = needs - input.checkpoint();
                     return Ok(None);
                 }
-                Err(Stop::Wrong { at, reason }) => {
+                Err(ParseStop::Wrong { at, reason }) => {
                     let error = RdbError { offset: at as u64, reason };
                     self.outcome = Some(Err(error.clone()));
                     return Err(error);
@@ -128,20 +128,20 @@ impl Reader {
             self.at = input.position() - self.dropped;
             self.needs = 1;
             match step {
-                Step::Item(item) => return Ok(Some(item)),
-                Step::Passed => {}
-                Step::End { checksum } => {
+                ParsedStep::Item(item) => return Ok(Some(item)),
+                ParsedStep::Passed => {}
+                ParsedStep::End { checksum } => {
                     self.sum.count(&self.buffer, start + 1);
                     let outcome = match checksum {
                         Some(stored) if stored != 0 && stored != self.sum.checksum => {
                             let counted = self.sum.checksum;
-                            let reason = Reason::Checksum { counted, stored };
+                            let reason = RdbErrorKind::Checksum { counted, stored };
                             Err(RdbError { offset: (self.dropped + start + 1) as u64, reason })
                         }
                         _ => Ok(()),
                     };
                     self.outcome = Some(outcome.clone());
-                    return outcome.map(|()| Some(Item::End));
+                    return outcome.map(|()| Some(RdbItem::End));
                 }
             }
         }
@@ -167,7 +167,7 @@ impl Reader {
     /// Call this at the end of the input. Fails if the RDB is invalid or incomplete.
     pub fn finish(&self) -> Result<(), RdbError> {
         let offset = (self.dropped + self.buffer.len()) as u64;
-        let cut = Err(RdbError { offset, reason: Reason::CutShort });
+        let cut = Err(RdbError { offset, reason: RdbErrorKind::CutShort });
         self.outcome.clone().unwrap_or(cut)
     }
 

@@ -2,19 +2,19 @@
 //! difference.
 
 use super::error::RdbError;
-use super::item::{Entry, Item};
+use super::item::{Entry, RdbItem};
 use super::reader::Reader;
 use super::writer;
 use proptest::prelude::*;
 use ringfort_core::collections::Limits;
-use ringfort_core::rdb::entry::{write_entry, write_entry_front};
+use ringfort_core::rdb::entry::{write_entry, write_entry_header};
 use ringfort_core::rdb::{
-    AccessHint, Builder, Family, Format, StoredValue, crc64, length, string, value,
+    AccessHint, DecodeContext, Format, RdbFlavor, StoredValue, crc64, length, string, value,
 };
 use ringfort_core::store::{Collection, Hasher, StringValue, Value};
 
-fn builder() -> Builder {
-    Builder { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() }
+fn builder() -> DecodeContext {
+    DecodeContext { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() }
 }
 
 fn reader() -> Reader {
@@ -32,9 +32,9 @@ fn as_written(collection: &Collection) -> Vec<u8> {
     out
 }
 
-fn owned(item: &Item) -> Found {
+fn owned(item: &RdbItem) -> Found {
     match item {
-        Item::Entry(Entry { key, value, expire_at, access }) => {
+        RdbItem::Entry(Entry { key, value, expire_at, access }) => {
             let key = key.escape_ascii();
             let value = match value {
                 StoredValue::Collection(collection) => as_written(collection),
@@ -42,8 +42,8 @@ fn owned(item: &Item) -> Found {
             };
             format!("{key}={} {expire_at:?} {access:?}", value.escape_ascii())
         }
-        Item::Empty { key } => format!("{} is empty", key.escape_ascii()),
-        Item::Aux { name, value } => format!("{}:{}", name.escape_ascii(), value.escape_ascii()),
+        RdbItem::Empty { key } => format!("{} is empty", key.escape_ascii()),
+        RdbItem::Aux { name, value } => format!("{}:{}", name.escape_ascii(), value.escape_ascii()),
         other => format!("{other:?}"),
     }
 }
@@ -103,11 +103,11 @@ fn check_refusal(bytes: &[u8], expected: &str) {
 #[test]
 fn versions_of_both_families_are_read() {
     for (header, item) in [
-        ("REDIS0005", Item::Header { family: Family::Redis, version: 5 }),
-        ("REDIS0012", Item::Header { family: Family::Redis, version: 12 }),
-        ("VALKEY080", Item::Header { family: Family::Valkey, version: 80 }),
-        ("REDIS0017", Item::Header { family: Family::Redis, version: 17 }),
-        ("VALKEY082", Item::Header { family: Family::Valkey, version: 82 }),
+        ("REDIS0005", RdbItem::Header { family: RdbFlavor::Redis, version: 5 }),
+        ("REDIS0012", RdbItem::Header { family: RdbFlavor::Redis, version: 12 }),
+        ("VALKEY080", RdbItem::Header { family: RdbFlavor::Valkey, version: 80 }),
+        ("REDIS0017", RdbItem::Header { family: RdbFlavor::Redis, version: 17 }),
+        ("VALKEY082", RdbItem::Header { family: RdbFlavor::Valkey, version: 82 }),
     ] {
         let (found, outcome) = read(&file(header, b"\x00\x01k\x01v"), 1);
         assert_eq!((&found[0], outcome), (&owned(&item), Ok(())));
@@ -312,7 +312,7 @@ fn long_value_costs_linear_time_and_memory() {
     let value = vec![b'v'; 64 << 20];
     let mut bytes = Vec::new();
     writer::write_header(&mut bytes, 10);
-    write_entry_front(&mut bytes, b"k", value.len(), None, AccessHint::None);
+    write_entry_header(&mut bytes, b"k", value.len(), None, AccessHint::None);
     let mut reader = reader();
     reader.push(&bytes);
     // Push a kilobyte at a time: a quadratic algorithm would take minutes.
@@ -321,7 +321,7 @@ fn long_value_costs_linear_time_and_memory() {
         reader.push(piece);
         assert!(reader.memory_bytes() < 4 << 20, "{}", reader.memory_bytes());
     }
-    let Some(Item::Entry(entry)) = reader.next().unwrap() else { panic!("no entry") };
+    let Some(RdbItem::Entry(entry)) = reader.next().unwrap() else { panic!("no entry") };
     assert!(entry.value == StoredValue::String((&value[..]).into()));
 }
 
@@ -362,7 +362,7 @@ fn a_large_collection_needs_no_large_buffer() {
         for piece in bytes.chunks(4096) {
             reader.push(piece);
             while let Some(item) = reader.next().unwrap() {
-                if let Item::Entry(Entry { value: StoredValue::Collection(value), .. }) = item {
+                if let RdbItem::Entry(Entry { value: StoredValue::Collection(value), .. }) = item {
                     assert_eq!(as_written(&value).len() > 1_400_000, keeps_values);
                     entries += 1;
                 }
@@ -411,13 +411,13 @@ fn given() -> impl Strategy<Value = Given> {
 fn written(entries: &[Given], compress: bool) -> Vec<u8> {
     let mut out = Vec::new();
     writer::write_header(&mut out, writer::version(false));
-    writer::write_facts(
+    writer::write_aux_fields(
         &mut out,
-        &writer::Facts {
+        &writer::AuxFields {
             redis_version: "7.0.15",
             created_at_seconds: 1_700_000_000,
             used_memory_bytes: 1 << 40,
-            replication: Some(writer::ReplicationFacts {
+            replication: Some(writer::ReplicationAuxFields {
                 stream_database: 0,
                 replid: "0123456789012345678901234567890123456789",
                 repl_offset: 77,
@@ -472,7 +472,7 @@ proptest! {
         expected.push(format!("Resize {{ keys: {}, expiring: 3 }}", entries.len()));
         for Given { key, value, expire_at, access } in entries {
             let (key, value) = (key.into(), StoredValue::String(value.into()));
-            expected.push(owned(&Item::Entry(Entry { key, value, expire_at, access })));
+            expected.push(owned(&RdbItem::Entry(Entry { key, value, expire_at, access })));
         }
         expected.push("End".to_owned());
         for piece in [1, piece, bytes.len()] {

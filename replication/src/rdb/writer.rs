@@ -25,18 +25,18 @@ pub fn version(rdb_compat_9: bool) -> u16 {
 
 /// The metadata in an RDB's auxiliary fields.
 #[derive(Clone, Copy, Debug)]
-pub struct Facts<'a> {
+pub struct AuxFields<'a> {
     /// The Redis version that the writer reports, such as `7.0.15`.
     pub redis_version: &'a str,
     /// Seconds since the Unix epoch.
     pub created_at_seconds: i64,
     pub used_memory_bytes: u64,
-    pub replication: Option<ReplicationFacts<'a>>,
+    pub replication: Option<ReplicationAuxFields<'a>>,
 }
 
 /// The position in the replication stream that the RDB's data corresponds to.
 #[derive(Clone, Copy, Debug)]
-pub struct ReplicationFacts<'a> {
+pub struct ReplicationAuxFields<'a> {
     /// The database that the stream has selected at that position.
     pub stream_database: u32,
     pub replid: &'a str,
@@ -60,7 +60,7 @@ pub fn write_aux(out: &mut Vec<u8>, name: &str, value: &[u8]) {
 }
 
 /// Appends the auxiliary fields that Redis writes, in the same order.
-pub fn write_facts(out: &mut Vec<u8>, facts: &Facts) {
+pub fn write_aux_fields(out: &mut Vec<u8>, facts: &AuxFields) {
     let mut number = itoa::Buffer::new();
     write_aux(out, "redis-ver", facts.redis_version.as_bytes());
     write_aux(out, "redis-bits", b"64");

@@ -69,7 +69,7 @@ impl Context {
 pub enum Sender<'c, R: Role> {
     Here(&'c Connection<R>),
     /// A client ID. If that connection is currently taken out of the table, its holder must call
-    /// [`Server::name_refusals`] afterwards.
+    /// [`Server::complete_acl_log_entries`] afterwards.
     Client(u64),
 }
 
@@ -178,7 +178,7 @@ impl<R: Role> Server<R> {
     /// Fills in the client description of ACL LOG entries recorded while this connection was
     /// unavailable; see [`Sender::Client`].
     #[cold]
-    pub fn name_refusals(&self, connection: &Connection<R>) {
+    pub fn complete_acl_log_entries(&self, connection: &Connection<R>) {
         let (unnamed, line) = ((connection.id, String::new()), self.line_for_log(connection));
         let mut log = lock(&self.shared.refusals);
         log.entries

@@ -12,8 +12,8 @@ mod review;
 
 use std::sync::Arc;
 
-use ringfort_core::acl::{Denial, Reason, Scope, User};
-use ringfort_core::command_table::{Audience, Command, Handler, SessionCommand};
+use ringfort_core::acl::{CheckContext, Denial, DenialReason, User};
+use ringfort_core::command_table::{Command, Handler, ProcessRole, SessionCommand};
 use ringfort_core::error::{CommandResult, Error};
 use ringfort_core::resp::args::Args;
 use ringfort_core::text::number;
@@ -44,8 +44,11 @@ impl<R: Role> Server<R> {
         if user.surely_allows(command, database) {
             return Ok(());
         }
-        let checks_scripts = R::AUDIENCE != Audience::OfProxy;
-        user.check(command, Scope { database, databases: self.settings.databases, checks_scripts })
+        let checks_scripts = R::AUDIENCE != ProcessRole::OfProxy;
+        user.check(
+            command,
+            CheckContext { database, databases: self.settings.databases, checks_scripts },
+        )
     }
 
     /// Checks a connection's permission to run a command in its current database. A denial is
@@ -72,13 +75,13 @@ impl<R: Role> Server<R> {
     ) -> CommandResult {
         let Err(denial) = self.check_rights(user, command, database) else { return Ok(()) };
         let denied = match denial.reason {
-            Reason::Database => Denied::Database,
-            Reason::Command | Reason::UncheckedScript => Denied::Command,
-            Reason::Key => Denied::Key,
-            Reason::Channel => Denied::Channel,
+            DenialReason::Database => Denied::Database,
+            DenialReason::Command | DenialReason::UncheckedScript => Denied::Command,
+            DenialReason::Key => Denied::Key,
+            DenialReason::Channel => Denied::Channel,
             // As in Redis, this fails only when the command runs, and is not logged.
-            Reason::SortPattern if context == Context::Queue => return Ok(()),
-            Reason::SortPattern => return Err(denial.error(user, command)),
+            DenialReason::SortPattern if context == Context::Queue => return Ok(()),
+            DenialReason::SortPattern => return Err(denial.error(user, command)),
         };
         self.note_refusal(
             sender,
@@ -129,7 +132,7 @@ pub(crate) fn log_in<R: Role>(
     connection.session.authenticated = true;
     tracking::user_changed(role, connection);
     // Close the connection if it has subscriptions or streams that the new user may not have.
-    connection.close_after_reply |= review::has_too_much(role, connection);
+    connection.close_after_reply |= review::has_forbidden_feed(role, connection);
     Ok(())
 }
 

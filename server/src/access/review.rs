@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use ringfort_core::acl::{Channels, Scope, User};
-use ringfort_core::clients::pubsub::Kind;
+use ringfort_core::acl::{CheckContext, DefaultChannels, User};
+use ringfort_core::clients::pubsub::SubscriptionKind;
 use ringfort_core::clients::session::Session;
 use ringfort_core::command_table::{Command, Handler, lookup};
 use ringfort_core::resp::args::OwnedArgs;
@@ -34,7 +34,7 @@ pub fn review<R: Role>(role: &mut R, by: u64) {
             connection.session.set_user(new);
             end_wait_for_replicas(server, &mut connection);
             tracking::user_changed(role, &connection);
-            if is_gone || has_too_much(role, &connection) {
+            if is_gone || has_forbidden_feed(role, &connection) {
                 closing.push(index);
             }
         }
@@ -51,13 +51,13 @@ impl<R: Role> Server<R> {
     /// permissions.
     pub fn current_user(&self, user: &User) -> Arc<User> {
         let known = self.settings.users.named(user.name()).cloned();
-        known.unwrap_or_else(|| Arc::new(User::new(user.name(), Channels::None)))
+        known.unwrap_or_else(|| Arc::new(User::new(user.name(), DefaultChannels::None)))
     }
 }
 
 /// Returns whether the connection has a subscription, MONITOR feed or replication stream that its
 /// user may not request. Closing is the only way to tell the client that it has ended.
-pub(super) fn has_too_much<R: Role>(role: &R, connection: &Connection<R>) -> bool {
+pub(super) fn has_forbidden_feed<R: Role>(role: &R, connection: &Connection<R>) -> bool {
     let session = &connection.session;
     if session.restricted_user().is_none() {
         return false;
@@ -68,14 +68,16 @@ pub(super) fn has_too_much<R: Role>(role: &R, connection: &Connection<R>) -> boo
     };
     session.monitor && !may_run(session, "monitor")
         || connection.purpose.is_replica() && !may_run(session, connection.synced_by)
-        || [Kind::Channel, Kind::Pattern, Kind::ShardChannel].into_iter().any(hears_too_much)
+        || [SubscriptionKind::Channel, SubscriptionKind::Pattern, SubscriptionKind::ShardChannel]
+            .into_iter()
+            .any(hears_too_much)
 }
 
-pub(crate) fn may_listen(session: &Session, kind: Kind, name: &[u8]) -> bool {
+pub(crate) fn may_listen(session: &Session, kind: SubscriptionKind, name: &[u8]) -> bool {
     let Some(user) = session.restricted_user() else { return true };
     let args = OwnedArgs::new([word(kind, Change::Join).as_bytes(), name]);
     // Channels belong to no database.
-    let scope = Scope { database: 0, databases: 0, checks_scripts: true };
+    let scope = CheckContext { database: 0, databases: 0, checks_scripts: true };
     Command::of(args.args()).is_ok_and(|command| user.check(&command, scope).is_ok())
 }
 

@@ -7,9 +7,9 @@ use ringfort_core::command_table::SessionCommand;
 use ringfort_core::error::{CommandResult, Error};
 use ringfort_core::resp::args::Args;
 use ringfort_core::resp::{Protocol, Reply};
-use ringfort_core::tracking::{self, Mode};
+use ringfort_core::tracking::{self, TrackingMode};
 
-use crate::connection::{Connection, Purpose};
+use crate::connection::{Connection, ConnectionKind};
 use crate::dispatch::reply_to;
 use crate::role::Role;
 use crate::server::Server;
@@ -54,9 +54,9 @@ impl ClientType {
     pub fn of<R: Role>(connection: &Connection<R>) -> Self {
         let session = &connection.session;
         match connection.purpose {
-            Purpose::Replica(_) => ClientType::Replica,
-            Purpose::Link(_) => ClientType::Primary,
-            Purpose::Peer(_) => ClientType::Normal,
+            ConnectionKind::Replica(_) => ClientType::Replica,
+            ConnectionKind::Link(_) => ClientType::Primary,
+            ConnectionKind::Peer(_) => ClientType::Normal,
             _ if session.subscriptions + session.shard_subscriptions > 0 => ClientType::PubSub,
             _ => ClientType::Normal,
         }
@@ -225,7 +225,7 @@ fn flags<R: Role>(connection: &Connection<R>) -> String {
         (connection.is_blocked(), 'b'),
         (session.tracking().is_some(), 't'),
         (session.tracking().is_some_and(|it| it.is_redirect_broken), 'R'),
-        (session.tracking().is_some_and(|it| it.mode == Mode::Broadcast), 'B'),
+        (session.tracking().is_some_and(|it| it.mode == TrackingMode::Broadcast), 'B'),
         (connection.close_after_reply, 'c'),
         (connection.is_unix(), 'U'),
         (session.no_evict, 'e'),

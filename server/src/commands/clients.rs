@@ -51,26 +51,26 @@ fn is_of_user<R: Role>(connection: &Connection<R>, name: &[u8]) -> bool {
 }
 
 /// Which clients CLIENT LIST shows.
-enum Wanted {
+enum ListFilter {
     All,
     Type(ClientType),
     Ids(Vec<u64>),
     User(Vec<u8>),
 }
 
-impl Wanted {
+impl ListFilter {
     fn parse(args: &Args, users: &Users) -> Result<Self, Error> {
         match args.len() {
-            2 => Ok(Wanted::All),
-            4 if args.is(2, "type") => Ok(Wanted::Type(ClientType::parse(&args[3])?)),
-            4 if args.is(2, "user") => Ok(Wanted::User(known_user(users, &args[3])?)),
+            2 => Ok(ListFilter::All),
+            4 if args.is(2, "type") => Ok(ListFilter::Type(ClientType::parse(&args[3])?)),
+            4 if args.is(2, "user") => Ok(ListFilter::User(known_user(users, &args[3])?)),
             4.. if args.is(2, "id") => {
                 let invalid = Error::new("ERR Invalid client ID");
                 let ids = args.from(3);
                 let ids = ids.iter().map(|id| number::parse_integer(id).ok_or(invalid.clone()));
                 // No client has a negative ID.
                 let ids: Vec<i64> = ids.collect::<Result<_, _>>()?;
-                Ok(Wanted::Ids(ids.into_iter().filter_map(|id| id.try_into().ok()).collect()))
+                Ok(ListFilter::Ids(ids.into_iter().filter_map(|id| id.try_into().ok()).collect()))
             }
             _ => Err(Error::SYNTAX),
         }
@@ -79,16 +79,16 @@ impl Wanted {
     fn takes<R: Role>(&self, connection: &Connection<R>) -> bool {
         match self {
             _ if !is_listed(connection) => false,
-            Wanted::All => true,
-            Wanted::Type(kind) => ClientType::of(connection) == *kind,
-            Wanted::Ids(ids) => ids.contains(&connection.id),
-            Wanted::User(name) => is_of_user(connection, name),
+            ListFilter::All => true,
+            ListFilter::Type(kind) => ClientType::of(connection) == *kind,
+            ListFilter::Ids(ids) => ids.contains(&connection.id),
+            ListFilter::User(name) => is_of_user(connection, name),
         }
     }
 }
 
 async fn list<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, Error> {
-    let wanted = Arc::new(Wanted::parse(args, &client.core.borrow().server().settings.users)?);
+    let wanted = Arc::new(ListFilter::parse(args, &client.core.borrow().server().settings.users)?);
     let (asking, argument_bytes) = (client.id, args.bytes());
     let on_cores = Arc::clone(&wanted);
     let parts = on_all_cores(&client.core, move |core| {
@@ -111,7 +111,7 @@ async fn list<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, E
     };
     match &*wanted {
         // List the clients in the requested order, including repeats.
-        Wanted::Ids(ids) => {
+        ListFilter::Ids(ids) => {
             for id in ids {
                 if let Ok(place) = lines.binary_search_by_key(id, |(id, _)| *id) {
                     add(&lines[place].1);

@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::command_table::{Audience, rows};
+use ringfort_core::command_table::{ProcessRole, rows};
 
 use super::{Description, Visitor};
 use crate::command_stats::{CommandCounter, CommandStats};
@@ -17,11 +17,11 @@ use crate::tasks::{next_round, on_core};
 const SLOW_ENTRIES: usize = 20;
 
 #[derive(Default)]
-pub struct Figures {
+pub struct MonitoringData {
     pub description: Description,
     pub started_ms: i64,
     pub databases: usize,
-    pub cores: Vec<Load>,
+    pub cores: Vec<WorkerLoad>,
     pub commands: CommandStats,
     /// `latency-tracking-info-percentiles`.
     pub percentiles: Vec<f64>,
@@ -33,7 +33,7 @@ pub struct Figures {
 }
 
 /// The load of one worker. Rates are averaged over its last 16 maintenance ticks.
-pub struct Load {
+pub struct WorkerLoad {
     pub stats: ServerStats,
     pub connections: usize,
     /// The fraction of time spent working, from 0 to 1.
@@ -42,14 +42,14 @@ pub struct Load {
     pub commands_per_round: f64,
 }
 
-impl Figures {
-    pub async fn gather<R: Role>(visitor: &Visitor<R>) -> Figures {
-        let mut figures = Figures {
+impl MonitoringData {
+    pub async fn gather<R: Role>(visitor: &Visitor<R>) -> MonitoringData {
+        let mut figures = MonitoringData {
             description: R::describe(visitor).await,
             shows_histograms: visitor.may_run("LATENCY HISTOGRAM"),
             slow: visitor.may_run("SLOWLOG GET").then(Vec::new),
             slow_length: visitor.may_run("SLOWLOG LEN").then_some(0),
-            ..Figures::default()
+            ..MonitoringData::default()
         };
         let core = &visitor.client.core;
         let cores = figures.add_process(core.borrow().server());
@@ -73,13 +73,13 @@ impl Figures {
         self.started_ms = server.shared.started_ms;
         self.percentiles.clone_from(&server.settings.latency_percentiles);
         self.databases =
-            if R::AUDIENCE == Audience::OfData { server.settings.databases } else { 0 };
+            if R::AUDIENCE == ProcessRole::OfData { server.settings.databases } else { 0 };
         server.cores
     }
 
-    fn with_core<R: Role>(mut self, server: &Server<R>, slow_entries: usize) -> Figures {
+    fn with_core<R: Role>(mut self, server: &Server<R>, slow_entries: usize) -> MonitoringData {
         let [commands, _, _, rounds, busy_us] = server.upkeep.rates();
-        self.cores.push(Load {
+        self.cores.push(WorkerLoad {
             stats: server.stats,
             connections: server.shared.cores[server.id].connections.load(Relaxed),
             busy: (busy_us / 1e6).min(1.0),

@@ -1,16 +1,17 @@
 //! `/metrics`: the role's INFO, plus the statistics that all roles share: workers, commands, errors
 //! and slow events.
 
-use ringfort_web::metrics::Kind::{Counter, Gauge, Histogram, Summary};
-use ringfort_web::metrics::{Exposition, Info};
+use ringfort_web::metrics::MetricKind::{Counter, Gauge, Histogram, Summary};
+use ringfort_web::metrics::{Exposition, InfoConverter};
 
-use super::figures::{Figures, Load};
+use super::figures::{MonitoringData, WorkerLoad};
 use crate::command_stats::CommandCounter;
 use crate::tasks::Steps;
 
 /// Renders the Prometheus text. The response body is the concatenation of the returned strings.
-pub async fn write(figures: Figures) -> Vec<String> {
-    let (mut out, mut info, mut steps) = (Exposition::default(), Info::default(), Steps::begin());
+pub async fn write(figures: MonitoringData) -> Vec<String> {
+    let (mut out, mut info, mut steps) =
+        (Exposition::default(), InfoConverter::default(), Steps::begin());
     for line in figures.description.info.lines() {
         info.read_line(line, &mut out);
         steps.next().await;
@@ -38,7 +39,7 @@ pub async fn write(figures: Figures) -> Vec<String> {
     out.into_parts()
 }
 
-fn add_core(out: &mut Exposition, number: usize, load: &Load) {
+fn add_core(out: &mut Exposition, number: usize, load: &WorkerLoad) {
     let (number, stats) = (number.to_string(), &load.stats);
     #[rustfmt::skip]
     let samples = [
@@ -75,7 +76,12 @@ fn add_command(out: &mut Exposition, command: &str, counter: &CommandCounter) {
     }
 }
 
-fn add_latencies(out: &mut Exposition, command: &str, counter: &CommandCounter, figures: &Figures) {
+fn add_latencies(
+    out: &mut Exposition,
+    command: &str,
+    counter: &CommandCounter,
+    figures: &MonitoringData,
+) {
     const HELP: &str = "Duration of calls, in microseconds.";
     let (command, sum_us) = (("cmd", command), (counter.ns / 1000) as f64);
     let mut summary = out.metric("redis_latency_percentiles_usec", Summary, HELP);
@@ -98,7 +104,7 @@ fn add_latencies(out: &mut Exposition, command: &str, counter: &CommandCounter, 
     }
 }
 
-fn add_slow(out: &mut Exposition, figures: &Figures) {
+fn add_slow(out: &mut Exposition, figures: &MonitoringData) {
     let mut add =
         |name, help, labels: &[_], value| out.metric(name, Gauge, help).add(labels, value);
     if let Some(length) = figures.slow_length {

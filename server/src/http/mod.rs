@@ -15,8 +15,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ringfort_profile::Thread;
-use ringfort_web::request::{Method, Opening, Request, Resource, opening};
-use ringfort_web::response::{Media, Refusal, Status, head, options};
+use ringfort_web::request::{ConnectionPreface, Method, Request, Resource, opening};
+use ringfort_web::response::{MediaType, Refusal, Status, head, options};
 use ringfort_web::{origin, page};
 
 use crate::client::{Client, start_task};
@@ -24,9 +24,9 @@ use crate::connection::{Connection, Wait};
 use crate::dispatch::note_cross_protocol_request;
 use crate::role::Role;
 use crate::server::Server;
-use crate::tasks::{Turn, alone, blocking_io, next_round, on_all_cores};
-use crate::tls::Complaints;
-use figures::Figures;
+use crate::tasks::{AsyncMutex, alone, blocking_io, next_round, on_all_cores};
+use crate::tls::WarningLimiter;
+use figures::MonitoringData;
 pub use rights::Visitor;
 
 /// The maximum number of requests in progress or queued. Further ones get a 503 response.
@@ -66,9 +66,9 @@ pub(crate) struct Requests {
     under_way: AtomicUsize,
     /// Serializes the collection of statistics, or the steps of many requests would add up within
     /// one iteration.
-    turn: Turn,
+    turn: AsyncMutex,
     /// Limits the warnings about forbidden requests.
-    forbidden: Mutex<Complaints>,
+    forbidden: Mutex<WarningLimiter>,
 }
 
 /// Handles an HTTP request in the input of a connection that has run no command. Returns the number
@@ -86,9 +86,9 @@ pub(crate) fn take_request<R: Role>(
     let server = role.server_mut();
     let is_on = server.settings.http.enabled != Enabled::Never;
     match opening(input) {
-        Opening::NoHttp => return None,
-        Opening::Partial if is_on => return Some(0),
-        Opening::Request(method, request) if is_on => {
+        ConnectionPreface::NoHttp => return None,
+        ConnectionPreface::Partial if is_on => return Some(0),
+        ConnectionPreface::Request(method, request) if is_on => {
             let admitted = request.and_then(|request| {
                 admit(server, connection, &request)
                     .inspect_err(|refusal| log_if_forbidden(server, connection, &request, refusal))
@@ -169,10 +169,14 @@ async fn answer<R: Role>(visitor: &Visitor<R>, method: Method) -> Result<(), Ref
     let _alone = alone(&client.core, shared, |shared| &shared.requests.turn).await;
     visitor.check_again()?;
     let (media, parts) = match visitor.resource {
-        Resource::Page => (Media::Page, page::PARTS.map(str::to_owned).into()),
-        Resource::State => (Media::Json, state::write(Figures::gather(visitor).await).await),
-        Resource::Metrics => (Media::Metrics, metrics::write(Figures::gather(visitor).await).await),
-        Resource::Profile { .. } => (Media::Text, stacks),
+        Resource::Page => (MediaType::Page, page::PARTS.map(str::to_owned).into()),
+        Resource::State => {
+            (MediaType::Json, state::write(MonitoringData::gather(visitor).await).await)
+        }
+        Resource::Metrics => {
+            (MediaType::Metrics, metrics::write(MonitoringData::gather(visitor).await).await)
+        }
+        Resource::Profile { .. } => (MediaType::Text, stacks),
     };
     send(client, method, media, parts).await;
     Ok(())
@@ -188,7 +192,7 @@ async fn profile<R: Role>(client: &Client<R>, seconds: u64) -> Result<Vec<String
 
 /// Queues a response, yielding between chunks. It does not wait for a slow reader, whose output is
 /// buffered and limited like any client's.
-async fn send<R: Role>(client: &Client<R>, method: Method, media: Media, parts: Vec<String>) {
+async fn send<R: Role>(client: &Client<R>, method: Method, media: MediaType, parts: Vec<String>) {
     let head = head(Status::Ok, media, parts.iter().map(String::len).sum());
     let body = if method == Method::Head { Vec::new() } else { parts };
     let mut round_bytes = 0;

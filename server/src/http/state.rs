@@ -2,14 +2,14 @@
 
 use serde_json::{Value, json};
 
-use super::figures::Figures;
+use super::figures::MonitoringData;
 use crate::tasks::Steps;
 
 /// Client names are truncated to this many characters.
 const NAME_LETTERS_MAX: usize = 128;
 
 /// Renders the JSON. The response body is the concatenation of the returned strings.
-pub async fn write(figures: Figures) -> Vec<String> {
+pub async fn write(figures: MonitoringData) -> Vec<String> {
     let mut out = Object { parts: Vec::new(), steps: Steps::begin() };
     out.lines("info", &figures.description.info).await;
     if let Some(nodes) = &figures.description.cluster_nodes {

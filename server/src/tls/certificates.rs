@@ -8,16 +8,16 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use ringfort_net::{blocking, clock};
-use ringfort_tls::{Context, Expiry, Stamps};
+use ringfort_tls::{Context, Expiry, FileStamps};
 
 use crate::info::write_field;
 use crate::shared::lock;
 
 #[derive(Default)]
-pub struct Certificates(Arc<Mutex<State>>);
+pub struct Certificates(Arc<Mutex<CertificateState>>);
 
 #[derive(Default)]
-struct State {
+struct CertificateState {
     context: Option<Arc<Context>>,
     /// The seconds between checks of the files. 0 disables reloading.
     reload_s: u32,
@@ -83,7 +83,7 @@ fn warn_of_unusable(context: &Context) {
     }
 }
 
-fn watch(state: &Weak<Mutex<State>>) {
+fn watch(state: &Weak<Mutex<CertificateState>>) {
     let (mut waited_s, mut refused) = (0, None);
     loop {
         std::thread::sleep(Duration::from_secs(1));
@@ -99,7 +99,7 @@ fn watch(state: &Weak<Mutex<State>>) {
 
 /// Reloads the TLS context if its files have changed. `refused` identifies the file versions that
 /// last failed to load, so that each failure is logged once.
-fn reload(state: &Mutex<State>, refused: &mut Option<Stamps>) {
+fn reload(state: &Mutex<CertificateState>, refused: &mut Option<FileStamps>) {
     let Some(old) = lock(state).context.clone() else { return };
     let stamps = old.options.stamps();
     if stamps == old.stamps {

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_net::handshaker::Handshaker;
 use ringfort_net::{Stream, listen};
-use ringfort_tls::{Callers, Fault};
+use ringfort_tls::{PeerKind, TlsError};
 
 use crate::role::Role;
 use crate::server::Server;
@@ -33,11 +33,11 @@ pub(crate) struct Handshakes {
     /// The handshake threads, started on demand.
     threads: Vec<Handshaker>,
     /// The handshakes in progress by sequence number, oldest first.
-    under_way: BTreeMap<u64, Begun>,
+    under_way: BTreeMap<u64, PendingHandshake>,
     next: u64,
 }
 
-struct Begun {
+struct PendingHandshake {
     thread: usize,
     /// The start time, in monotonic milliseconds.
     at_ms: u64,
@@ -55,14 +55,14 @@ pub(crate) fn begin_handshake<R: Role>(
     server: &mut Server<R>,
     listener: usize,
     socket: OwnedFd,
-    callers: Callers,
+    callers: PeerKind,
 ) {
     let peer = listen::peer_address(socket.as_raw_fd());
     server.handshakes.next += 1;
     let number = server.handshakes.next;
     let outcome = match server.hand_to_thread(number, socket, callers) {
         Ok(outcome) => outcome,
-        Err(fault) => return server.complain_of_tls(&peer, &fault),
+        Err(fault) => return server.log_tls_failure(&peer, &fault),
     };
     let core = server.handle();
     server.spawn(async move {
@@ -71,8 +71,10 @@ pub(crate) fn begin_handshake<R: Role>(
         role.server_mut().forget_handshake(number);
         match outcome {
             Ok(stream) => role.accepted(listener, stream),
-            Err(Fault::Silent) => crate::verbose!("{peer} disconnected before the TLS handshake"),
-            Err(fault) => role.server_mut().complain_of_tls(&peer, &fault),
+            Err(TlsError::Silent) => {
+                crate::verbose!("{peer} disconnected before the TLS handshake")
+            }
+            Err(fault) => role.server_mut().log_tls_failure(&peer, &fault),
         }
     });
 }
@@ -82,23 +84,24 @@ impl<R: Role> Server<R> {
         &mut self,
         number: u64,
         socket: OwnedFd,
-        callers: Callers,
-    ) -> Result<impl Future<Output = Result<Stream, Fault>> + use<R>, Fault> {
-        let handshake = self.shared.certificates.current().map_err(Fault::Io)?.accept(callers)?;
+        callers: PeerKind,
+    ) -> Result<impl Future<Output = Result<Stream, TlsError>> + use<R>, TlsError> {
+        let handshake =
+            self.shared.certificates.current().map_err(TlsError::Io)?.accept(callers)?;
         let Handshakes { threads, under_way, .. } = &mut self.handshakes;
         let (wanted, nice) = match callers {
-            Callers::Clients => (self.cores.min(THREADS_MAX), NICE),
-            Callers::Nodes => (1, 0),
+            PeerKind::Clients => (self.cores.min(THREADS_MAX), NICE),
+            PeerKind::Nodes => (1, 0),
         };
         if threads.len() < wanted {
             match Handshaker::start(nice) {
                 Ok(thread) => threads.push(thread),
-                Err(error) if threads.is_empty() => return Err(Fault::Io(error)),
+                Err(error) if threads.is_empty() => return Err(TlsError::Io(error)),
                 Err(_) => {}
             }
         }
         let thread = number as usize % threads.len();
-        under_way.insert(number, Begun { thread, at_ms: self.now.mono_ms() });
+        under_way.insert(number, PendingHandshake { thread, at_ms: self.now.mono_ms() });
         self.shared.handshakes.fetch_add(1, Relaxed);
         Ok(threads[thread].begin(number, socket, handshake))
     }

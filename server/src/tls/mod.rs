@@ -2,11 +2,11 @@
 //! socket into a stream. After that, a TLS connection is like any other.
 
 mod certificates;
-mod complaints;
+mod failure_log;
 mod handshakes;
 
 pub use certificates::Certificates;
-pub(crate) use complaints::Complaints;
+pub(crate) use failure_log::WarningLimiter;
 pub(crate) use handshakes::{Handshakes, begin_handshake};
 
 /// The log message for a peer that starts a TLS handshake on a plain-text port.

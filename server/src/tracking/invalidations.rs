@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ringfort_core::clients::session::ReplyMode;
 use ringfort_core::resp::Protocol;
-use ringfort_core::tracking::{Address, BACKLOG_BYTES_MAX, InFlight, Inbox};
+use ringfort_core::tracking::{BACKLOG_BYTES_MAX, ConnectionAddress, InFlightBytes, Inbox};
 
 use crate::connection::{Connection, Wait};
 use crate::eviction;
@@ -19,8 +19,8 @@ pub(crate) struct Invalidations {
     collapsed_at: Option<usize>,
     /// The size of the pending output if it contains invalidations. `sending` is the same for the
     /// output in flight.
-    waiting: InFlight,
-    sending: InFlight,
+    waiting: InFlightBytes,
+    sending: InFlightBytes,
 }
 
 impl<R: Role> Connection<R> {
@@ -31,12 +31,12 @@ impl<R: Role> Connection<R> {
 
     /// Returns the connection's inbox, creating it if necessary. `core` is the connection's worker.
     pub(super) fn open_inbox(&mut self, core: usize) -> Arc<Inbox> {
-        let address = Address { core, client: self.id };
+        let address = ConnectionAddress { core, client: self.id };
         let new = || Invalidations {
             inbox: Arc::new(Inbox::new(address)),
             collapsed_at: None,
-            waiting: InFlight::default(),
-            sending: InFlight::default(),
+            waiting: InFlightBytes::default(),
+            sending: InFlightBytes::default(),
         };
         Arc::clone(&self.invalidations.get_or_insert_with(new).inbox)
     }
@@ -134,7 +134,7 @@ pub(super) fn deliver<R: Role>(role: &mut R, client: u64) {
     connection.write_invalidations();
     server.mark_dirty(index, &mut connection);
     let is_too_much =
-        eviction::seems_too_much(server, &connection, connection.waiting_output_bytes());
+        eviction::may_exceed_client_limit(server, &connection, connection.waiting_output_bytes());
     server.put_connection(index, connection);
     if is_too_much {
         eviction::evict_clients(role);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use ringfort_core::error::{CommandResult, Error};
 use ringfort_core::resp::args::Args;
-use ringfort_core::tracking::{Inbox, Mode, Options, Request, Tracker};
+use ringfort_core::tracking::{Inbox, Tracker, TrackingMode, TrackingOptions, TrackingRequest};
 
 use crate::client::Client;
 use crate::connection::Connection;
@@ -19,7 +19,7 @@ pub(crate) use invalidations::Invalidations;
 
 /// `CLIENT TRACKING ON | OFF [REDIRECT id] [PREFIX prefix …] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]`.
 pub(crate) async fn switch<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, Error> {
-    let request = Request::parse(args)?;
+    let request = TrackingRequest::parse(args)?;
     let redirect = match request.redirect {
         Some(id) => Some(inbox_of(&client.core, id).await?),
         None => None,
@@ -47,7 +47,7 @@ async fn inbox_of<R: Role>(core: &Handle<R>, client: u64) -> Result<Arc<Inbox>, 
 fn begin<R: Role>(
     role: &mut R,
     connection: &mut Connection<R>,
-    request: &Request,
+    request: &TrackingRequest,
     redirect: Option<Arc<Inbox>>,
 ) -> CommandResult {
     let (mode, no_loop) = (request.mode(connection.session.tracking())?, request.no_loop);
@@ -56,12 +56,14 @@ fn begin<R: Role>(
     let Some((tracking, user)) = role.tracking().zip(session.user().cloned()) else {
         return Ok(());
     };
-    let tracker = Tracker { user, inbox, redirect, no_loop, is_broadcast: mode == Mode::Broadcast };
+    let tracker =
+        Tracker { user, inbox, redirect, no_loop, is_broadcast: mode == TrackingMode::Broadcast };
     let id = tracking.register(session.caller.tracker, tracker);
     let mut prefixes = session.replace_tracking(None).map(|it| it.prefixes).unwrap_or_default();
     prefixes.extend(request.prefixes().iter().map(|prefix| tracking.add_prefix(id, prefix)));
     let redirect = request.redirect;
-    let options = Options { id, mode, no_loop, redirect, is_redirect_broken: false, prefixes };
+    let options =
+        TrackingOptions { id, mode, no_loop, redirect, is_redirect_broken: false, prefixes };
     session.replace_tracking(Some(options));
     Ok(())
 }

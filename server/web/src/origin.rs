@@ -35,7 +35,7 @@ pub fn check(request: &Request, resource: Resource, hosts: &[String]) -> Result<
     if request.origin.as_ref().is_some_and(is_other) || is_led_here && resource != Resource::Page {
         return refuse("Cross-site requests are not allowed.");
     }
-    if matches!(resource, Resource::Profile { .. }) && !request.is_deliberate {
+    if matches!(resource, Resource::Profile { .. }) && !request.has_ringfort_header {
         return refuse("A profile request requires the header 'X-Ringfort: 1'.");
     }
     Ok(())

@@ -18,7 +18,7 @@ const PROFILE_SECONDS_MAX: u64 = 60;
 
 /// The classification of a connection's first bytes.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Opening {
+pub enum ConnectionPreface {
     /// Redis commands, or an incomplete first line.
     NoHttp,
     /// A request whose headers are incomplete.
@@ -44,7 +44,7 @@ pub struct Request {
     pub(crate) referer: Option<String>,
     pub(crate) fetch_site: Option<String>,
     /// Whether the request has the `X-Ringfort` header.
-    pub(crate) is_deliberate: bool,
+    pub(crate) has_ringfort_header: bool,
     pub credentials: Option<Credentials>,
 }
 
@@ -66,27 +66,29 @@ pub enum Resource {
     },
 }
 
-pub fn opening(bytes: &[u8]) -> Opening {
+pub fn opening(bytes: &[u8]) -> ConnectionPreface {
     let head = &bytes[..bytes.len().min(HEAD_BYTES_MAX)];
     let method = match method_of(head) {
         Some("GET") => Method::Get,
         Some("HEAD") => Method::Head,
         Some("OPTIONS") => Method::Options,
-        Some(method) if OTHER_METHODS.contains(&method) => return Opening::OtherMethod,
-        _ => return Opening::NoHttp,
+        Some(method) if OTHER_METHODS.contains(&method) => return ConnectionPreface::OtherMethod,
+        _ => return ConnectionPreface::NoHttp,
     };
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut parsed = httparse::Request::new(&mut headers);
     let request = match parsed.parse(head) {
         Ok(httparse::Status::Complete(_)) => Request::of(&parsed).map(Box::new),
-        Ok(httparse::Status::Partial) if head.len() < HEAD_BYTES_MAX => return Opening::Partial,
+        Ok(httparse::Status::Partial) if head.len() < HEAD_BYTES_MAX => {
+            return ConnectionPreface::Partial;
+        }
         Ok(httparse::Status::Partial) | Err(httparse::Error::TooManyHeaders) => Err(Refusal::new(
             Status::HeadersTooLarge,
             format!("A request may have at most {HEAD_BYTES_MAX} bytes and {HEADERS_MAX} headers."),
         )),
         Err(error) => Err(malformed(format!("The request is malformed: {error}."))),
     };
-    Opening::Request(method, request)
+    ConnectionPreface::Request(method, request)
 }
 
 /// Returns the method if `head` starts with an HTTP request line. As an inline command such a GET
@@ -128,7 +130,7 @@ impl Request {
             origin: header("Origin")?,
             referer: header("Referer")?,
             fetch_site: header("Sec-Fetch-Site")?,
-            is_deliberate: header("X-Ringfort")?.is_some(),
+            has_ringfort_header: header("X-Ringfort")?.is_some(),
             credentials: header("Authorization")?.as_deref().and_then(Credentials::of),
         })
     }
@@ -179,7 +181,7 @@ pub(crate) mod tests {
     pub fn get(target: &str, headers: &[&str]) -> Result<Box<Request>, Status> {
         let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
         match opening(format!("GET {target} HTTP/1.1\r\n{headers}\r\n").as_bytes()) {
-            Opening::Request(_, request) => request.map_err(|refusal| refusal.status),
+            ConnectionPreface::Request(_, request) => request.map_err(|refusal| refusal.status),
             other => panic!("{other:?}"),
         }
     }
@@ -194,19 +196,20 @@ pub(crate) mod tests {
             "MGET / HTTP/1.1\r\n",
             "*3\r\n$3\r\nGET\r\n$1\r\n/\r\n$8\r\nHTTP/1.1\r\n",
         ] {
-            assert_eq!(opening(command.as_bytes()), Opening::NoHttp, "{command}");
+            assert_eq!(opening(command.as_bytes()), ConnectionPreface::NoHttp, "{command}");
         }
-        assert_eq!(opening(b"POST / HTTP/1.1\r\n"), Opening::OtherMethod);
+        assert_eq!(opening(b"POST / HTTP/1.1\r\n"), ConnectionPreface::OtherMethod);
     }
 
     #[test]
     fn request_is_parsed_only_when_complete() {
         let whole = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n";
         for length in 0..whole.len() {
-            let expected = if length < 16 { Opening::NoHttp } else { Opening::Partial };
+            let expected =
+                if length < 16 { ConnectionPreface::NoHttp } else { ConnectionPreface::Partial };
             assert_eq!(opening(&whole[..length]), expected, "{length}");
         }
-        assert!(matches!(opening(whole), Opening::Request(Method::Get, Ok(_))));
+        assert!(matches!(opening(whole), ConnectionPreface::Request(Method::Get, Ok(_))));
     }
 
     #[test]
@@ -242,8 +245,8 @@ pub(crate) mod tests {
             rest: Vec<u8>,
         ) {
             let found = opening(&[b"GET /state HTTP/1.1\r\n", lines.as_bytes(), &rest].concat());
-            prop_assert_ne!(&found, &Opening::NoHttp);
-            if let Opening::Request(Method::Get, Ok(request)) = found {
+            prop_assert_ne!(&found, &ConnectionPreface::NoHttp);
+            if let ConnectionPreface::Request(Method::Get, Ok(request)) = found {
                 let _ = crate::origin::check(&request, Resource::State, &["*.a".to_owned()]);
             }
         }

@@ -15,7 +15,7 @@ pub enum Status {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Media {
+pub enum MediaType {
     Text,
     Metrics,
     Json,
@@ -39,19 +39,19 @@ impl Refusal {
     }
 
     pub fn response(&self, method: Method) -> String {
-        let head = head(self.status, Media::Text, self.text.len() + 1);
+        let head = head(self.status, MediaType::Text, self.text.len() + 1);
         if method == Method::Head { head } else { head + &self.text + "\n" }
     }
 }
 
 /// The response to OPTIONS. It has no CORS headers, so it permits nothing to other sites.
 pub fn options() -> String {
-    let head = head(Status::Ok, Media::Text, 0);
+    let head = head(Status::Ok, MediaType::Text, 0);
     format!("{}\r\nAllow: GET, HEAD, OPTIONS\r\n\r\n", head.trim_end())
 }
 
 /// Returns the status line and headers of a response.
-pub fn head(status: Status, media: Media, body_bytes: usize) -> String {
+pub fn head(status: Status, media: MediaType, body_bytes: usize) -> String {
     let status = match status {
         Status::Ok => "200 OK",
         Status::BadRequest => "400 Bad Request",
@@ -64,10 +64,10 @@ pub fn head(status: Status, media: Media, body_bytes: usize) -> String {
         Status::Unavailable => "503 Service Unavailable",
     };
     let (media, allowed) = match media {
-        Media::Text => ("text/plain", ""),
-        Media::Metrics => ("text/plain; version=0.0.4", ""),
-        Media::Json => ("application/json", ""),
-        Media::Page => ("text/html", page::policy()),
+        MediaType::Text => ("text/plain", ""),
+        MediaType::Metrics => ("text/plain; version=0.0.4", ""),
+        MediaType::Json => ("application/json", ""),
+        MediaType::Page => ("text/html", page::policy()),
     };
     format!(
         "HTTP/1.1 {status}\r\n\

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::map::Map;
+use super::map::RouteMap;
 use super::record::Group;
 use super::slot::Slot;
 
@@ -23,13 +23,13 @@ pub enum Action {
     /// failure.
     MoveKeys { call: Call, from: Group, to: Group, keys: Vec<Vec<u8>> },
     /// Make all workers route by this map. If its serial is new, call `drained` once they all do.
-    PutInForce(Map),
+    InstallMap(RouteMap),
     /// Log this as a warning.
     Warn(String),
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Purpose {
+pub(super) enum CallPurpose {
     /// A lease renewal, with the time just before it was sent and the table version that it
     /// acknowledges.
     Lease { group: Group, sent_ms: u64, in_force: u64 },
@@ -46,20 +46,20 @@ pub(super) enum Purpose {
 }
 
 #[derive(Default)]
-pub(super) struct Out {
+pub(super) struct GroupsOutput {
     pub actions: VecDeque<Action>,
-    pub calls: BTreeMap<Call, Purpose>,
+    pub calls: BTreeMap<Call, CallPurpose>,
     last: u64,
 }
 
-impl Out {
-    pub fn expect(&mut self, purpose: Purpose) -> Call {
+impl GroupsOutput {
+    pub fn expect(&mut self, purpose: CallPurpose) -> Call {
         self.last += 1;
         self.calls.insert(Call(self.last), purpose);
         Call(self.last)
     }
 
-    pub fn ask(&mut self, group: Group, command: Vec<Vec<u8>>, purpose: Purpose) -> Call {
+    pub fn ask(&mut self, group: Group, command: Vec<Vec<u8>>, purpose: CallPurpose) -> Call {
         let call = self.expect(purpose);
         self.actions.push_back(Action::Ask { call, group, command });
         call

@@ -6,20 +6,20 @@ use std::collections::{BTreeSet, VecDeque};
 use ringfort_core::resp::Value;
 
 #[cfg(test)]
-use super::Fault;
-use super::action::{Action, Purpose};
-use super::record::{Epoch, Group, Location, Record, Table};
-use super::scripts::{self, Expected, Lease, Part, Version};
+use super::InjectedBug;
+use super::action::{Action, CallPurpose};
+use super::record::{Epoch, Group, Location, RecordTable, SlotRecord};
+use super::scripts::{self, Expected, Lease, LeaseRole, TableVersion};
 use super::slot::Slot;
 use super::{LEASE_MS, MARGIN_MS, Machine, RETRY_MS, refusal};
 
 #[derive(Default)]
-pub(super) struct Link {
+pub(super) struct GroupLink {
     /// The last known version of the group's table. Its `life` is empty until the group first
     /// replies.
-    pub known: Version,
+    pub known: TableVersion,
     /// The group's records in version `known`.
-    table: Table,
+    table: RecordTable,
     /// Whether the group had no slot records at its last reply.
     pub is_bare: bool,
     pub until_ms: u64,
@@ -45,7 +45,7 @@ pub(super) struct Link {
     pub trouble: Option<String>,
 }
 
-impl Link {
+impl GroupLink {
     pub fn is_heard(&self) -> bool {
         !self.known.life.is_empty()
     }
@@ -78,7 +78,7 @@ impl Machine {
         for group in self.links.keys().copied().collect::<Vec<Group>>() {
             self.kill_given_up(group);
             let in_force = self.acknowledged(group);
-            let part = if self.would_move(group) { Part::Mover } else { Part::Guest };
+            let part = if self.would_move(group) { LeaseRole::Mover } else { LeaseRole::Guest };
             let Some(link) = self.links.get_mut(&group) else { continue };
             let is_due = now_ms >= link.due_ms || in_force != link.told;
             if link.is_asked || !is_due || now_ms < link.rests_until_ms {
@@ -86,16 +86,16 @@ impl Machine {
             }
             (link.is_asked, link.asked_ms) = (true, now_ms);
             let command = scripts::lease(LEASE_MS, &self.id, in_force, &link.known, part);
-            self.out.ask(group, command, Purpose::Lease { group, sent_ms: now_ms, in_force });
+            self.out.ask(group, command, CallPurpose::Lease { group, sent_ms: now_ms, in_force });
         }
     }
 
     /// Returns the table version that this proxy can safely acknowledge to the group.
     fn acknowledged(&self, group: Group) -> u64 {
         let link = &self.links[&group];
-        let is_held = |slot: &Slot| self.table.get(*slot).is_some_and(Record::is_closing);
-        let carries = |purpose: &Purpose| match purpose {
-            Purpose::Carry { slots, .. } => slots.iter().any(is_held),
+        let is_held = |slot: &Slot| self.table.get(*slot).is_some_and(SlotRecord::is_closing);
+        let carries = |purpose: &CallPurpose| match purpose {
+            CallPurpose::Carry { slots, .. } => slots.iter().any(is_held),
             _ => false,
         };
         if link.in_force == link.told {
@@ -125,8 +125,11 @@ impl Machine {
         link.is_mover = lease.is_mover;
         let until_ms = sent_ms + LEASE_MS - MARGIN_MS;
         #[cfg(test)]
-        let until_ms =
-            if self.fault == Some(Fault::LeaseFromReply) { now_ms + LEASE_MS } else { until_ms };
+        let until_ms = if self.fault == Some(InjectedBug::LeaseFromReply) {
+            now_ms + LEASE_MS
+        } else {
+            until_ms
+        };
         link.until_ms = link.until_ms.max(until_ms);
         self.is_map_old = true;
         let is_new_life = link.known.life != lease.version.life;
@@ -147,7 +150,7 @@ impl Machine {
             // This version takes effect with the next map, together with the lease.
             link.coming.push_back((self.map.serial + 1, link.known.number));
             self.is_table_new = true;
-            let stored = Table::read(lease.records);
+            let stored = RecordTable::read(lease.records);
             if stored.is_empty() && !link.table.is_empty() {
                 let text = format!("Group {group} has lost the slot map; restoring it");
                 self.out.actions.push_back(Action::Warn(text));
@@ -178,7 +181,7 @@ impl Machine {
         }
         link.is_being_told = true;
         let command = scripts::change(LEASE_MS, &changes);
-        self.out.ask(group, command, Purpose::Tell(group));
+        self.out.ask(group, command, CallPurpose::Tell(group));
     }
 
     /// Handles the result of sending records to a group. After a failure, the next lease renewal
@@ -194,8 +197,8 @@ impl Machine {
     /// Initializes groups that store no slot table. If no group has one, writes the configured
     /// slots to a single group, so that two proxies cannot write conflicting tables. Proxies that
     /// read those records then copy them to the other groups.
-    pub(super) fn fill_bare_groups(&mut self) {
-        if !self.links.values().all(Link::is_heard) {
+    pub(super) fn initialize_empty_groups(&mut self) {
+        if !self.links.values().all(GroupLink::is_heard) {
             return;
         }
         let bare = self.links.iter().filter(|(_, link)| link.is_bare && !link.is_being_told);
@@ -216,12 +219,11 @@ impl Machine {
         self.out.actions.push_back(Action::Warn(text.to_owned()));
         let epoch = Epoch::default().after(Epoch::default(), 0);
         let place = |group: &Group| Location::At(*group);
-        let records = self
-            .home
-            .iter()
-            .map(|(slot, group)| (*slot, Expected::None, Record { epoch, place: place(group) }));
+        let records = self.home.iter().map(|(slot, group)| {
+            (*slot, Expected::None, SlotRecord { epoch, place: place(group) })
+        });
         let command = scripts::change(LEASE_MS, &records.collect::<Vec<_>>());
-        self.out.ask(*group, command, Purpose::Tell(*group));
+        self.out.ask(*group, command, CallPurpose::Tell(*group));
     }
 
     fn kill_given_up(&mut self, group: Group) {
@@ -231,12 +233,12 @@ impl Machine {
             return;
         }
         link.is_killing = true;
-        self.out.ask(group, scripts::kill(client), Purpose::Kill { group, client });
+        self.out.ask(group, scripts::kill(client), CallPurpose::Kill { group, client });
     }
 
     pub(super) fn note_given_up(&mut self, group: Group, client: i64) {
         #[cfg(test)]
-        if self.fault == Some(Fault::ForgetsGivenUp) {
+        if self.fault == Some(InjectedBug::ForgetsGivenUp) {
             return;
         }
         if let Some(link) = self.links.get_mut(&group) {

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::record::{Group, Location, Record, Stage, Table};
+use super::record::{Group, Location, MoveStage, RecordTable, SlotRecord};
 use super::slot::{SLOTS, Slot};
 
 /// Where a command is sent.
@@ -18,13 +18,13 @@ pub enum Route {
     },
     /// Hold the command and retry with the next map. A closing slot reopens within seconds, usually
     /// within milliseconds. A group without a lease is unreachable and may take longer.
-    /// [`Map::is_closed`] distinguishes the two cases.
+    /// [`RouteMap::is_closed`] distinguishes the two cases.
     Held,
-    Nowhere(Reason),
+    Nowhere(UnroutableReason),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reason {
+pub enum UnroutableReason {
     /// Some groups have not replied since this proxy started.
     NotYetKnown,
     /// No group owns the slot.
@@ -33,13 +33,15 @@ pub enum Reason {
     UnknownGroup,
 }
 
-impl Reason {
+impl UnroutableReason {
     /// Returns the message that follows the error code in the reply to a client.
     pub fn text(self) -> &'static str {
         match self {
-            Reason::NotYetKnown => "not all groups have replied yet",
-            Reason::Unclaimed => "no group has this slot",
-            Reason::UnknownGroup => "this slot's group is not in the proxy's configuration",
+            UnroutableReason::NotYetKnown => "not all groups have replied yet",
+            UnroutableReason::Unclaimed => "no group has this slot",
+            UnroutableReason::UnknownGroup => {
+                "this slot's group is not in the proxy's configuration"
+            }
         }
     }
 }
@@ -47,7 +49,7 @@ impl Reason {
 /// A snapshot of slot routes and leases. They must be used together: combining the routes of one
 /// map with the leases of another could send commands to the wrong group.
 #[derive(Clone, Debug)]
-pub struct Map {
+pub struct RouteMap {
     /// Increases whenever routes may have changed. Maps that differ only in their leases have the
     /// same serial.
     pub serial: u64,
@@ -56,7 +58,7 @@ pub struct Map {
     leases_until_ms: Vec<u64>,
 }
 
-impl Map {
+impl RouteMap {
     /// Returns the route for a command on `slot`, valid only if the command is sent immediately.
     /// Costs two loads and a comparison.
     pub fn route(&self, slot: Slot, now_ms: u64) -> Route {
@@ -89,9 +91,9 @@ impl Map {
         self.leases_until_ms.get(group.index()).is_some_and(|until_ms| now_ms < *until_ms)
     }
 
-    pub(super) fn new() -> Map {
-        let routes = vec![Route::Nowhere(Reason::NotYetKnown); usize::from(SLOTS)].into();
-        Map { serial: 0, routes, leases_until_ms: Vec::new() }
+    pub(super) fn new() -> RouteMap {
+        let routes = vec![Route::Nowhere(UnroutableReason::NotYetKnown); usize::from(SLOTS)].into();
+        RouteMap { serial: 0, routes, leases_until_ms: Vec::new() }
     }
 
     pub(super) fn set_lease(&mut self, group: Group, until_ms: u64) {
@@ -103,10 +105,10 @@ impl Map {
 
     /// Rebuilds the slot routes from `table` and increments the serial. `unclaimed` is the reason
     /// reported for slots without a record.
-    pub(super) fn set_ways(
+    pub(super) fn set_routes(
         &mut self,
-        table: &Table,
-        unclaimed: Reason,
+        table: &RecordTable,
+        unclaimed: UnroutableReason,
         is_known: impl Fn(Group) -> bool,
     ) {
         let mut routes = vec![Route::Nowhere(unclaimed); usize::from(SLOTS)];
@@ -118,18 +120,18 @@ impl Map {
     }
 }
 
-fn route_of(record: Record, is_known: impl Fn(Group) -> bool) -> Route {
+fn route_of(record: SlotRecord, is_known: impl Fn(Group) -> bool) -> Route {
     let route = match record.place {
-        Location::At(group) | Location::Between { stage: Stage::Leaving, from: group, .. } => {
+        Location::At(group) | Location::Between { stage: MoveStage::Leaving, from: group, .. } => {
             Route::To(group)
         }
-        Location::Between { stage: Stage::Closing | Stage::Reversing, .. } => Route::Held,
-        Location::Between { stage: Stage::Moving, from, to } => Route::Through { from, to },
+        Location::Between { stage: MoveStage::Closing | MoveStage::Reversing, .. } => Route::Held,
+        Location::Between { stage: MoveStage::Moving, from, to } => Route::Through { from, to },
     };
     let is_known = match route {
         Route::To(group) => is_known(group),
         Route::Through { from, to } => is_known(from) && is_known(to),
         Route::Held | Route::Nowhere(_) => true,
     };
-    if is_known { route } else { Route::Nowhere(Reason::UnknownGroup) }
+    if is_known { route } else { Route::Nowhere(UnroutableReason::UnknownGroup) }
 }

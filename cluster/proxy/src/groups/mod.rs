@@ -20,14 +20,14 @@
 //!
 //! [`Machine`] is the state machine of one proxy. Its inputs are replies, failures and the time.
 //! [`Machine::poll_action`] returns the actions to carry out, in order. `link` manages leases,
-//! `moves` moves slots, `wishes` holds operator requests, and `map` is the workers' routing table.
+//! `moves` moves slots, `requests` holds operator requests, and `map` is the workers' routing table.
 //! One thread owns the machine. It has no sockets, clock or randomness.
 //!
 //! # Requirements on the caller
 //!
 //! - A connection for client commands starts with CLIENT SETNAME [`Machine::connection_name`] and
 //!   CLIENT ID. It may carry commands once both have been answered.
-//! - Call [`Map::route`] immediately before writing each command, including after a MIGRATE and on
+//! - Call [`RouteMap::route`] immediately before writing each command, including after a MIGRATE and on
 //!   a retry.
 //! - A command is in flight until it is answered or the node closes the connection. If the caller
 //!   closes a connection with commands in flight, it must call [`Machine::given_up`] before it
@@ -55,28 +55,28 @@ mod link;
 mod map;
 mod moves;
 mod record;
+mod requests;
 pub mod scripts;
 #[cfg(test)]
 mod simulation;
 mod slot;
 mod view;
-mod wishes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfort_core::resp::Value;
 
 pub use action::{Action, Call};
-pub use map::{Map, Reason, Route};
-pub use record::{Epoch, Group, Location, Record, Stage};
+pub use map::{Route, RouteMap, UnroutableReason};
+pub use record::{Epoch, Group, Location, MoveStage, SlotRecord};
+pub use requests::MoveError;
 pub use slot::{SLOTS, Slot};
-pub use wishes::Refusal;
 
-use action::{Out, Purpose};
-use link::Link;
+use action::{CallPurpose, GroupsOutput};
+use link::GroupLink;
 use moves::Mover;
-use record::Table;
-use wishes::Wish;
+use record::RecordTable;
+use requests::MoveRequest;
 
 /// The duration of a lease, which is how long a group waits for a silent proxy. All proxies must
 /// use the same value.
@@ -90,7 +90,7 @@ const RETRY_MS: u64 = 100;
 
 /// The startup configuration of a proxy's state machine.
 #[derive(Clone, Debug)]
-pub struct Config {
+pub struct GroupsConfig {
     /// The ID of this proxy process. It must be alphanumeric and never reused.
     pub id: String,
     /// All groups, including those without slots.
@@ -105,29 +105,29 @@ pub struct Machine {
     now_ms: u64,
     /// The merged tables of all groups: the newest record of each slot. It never regresses, even if
     /// a group does.
-    table: Table,
+    table: RecordTable,
     /// The source, target and stage of each move in `table`.
-    moves: BTreeSet<(Group, Group, Stage)>,
-    links: BTreeMap<Group, Link>,
+    moves: BTreeSet<(Group, Group, MoveStage)>,
+    links: BTreeMap<Group, GroupLink>,
     /// The moves that this proxy drives, keyed by source group.
     movers: BTreeMap<Group, Mover>,
-    wishes: BTreeMap<Slot, Wish>,
+    wishes: BTreeMap<Slot, MoveRequest>,
     /// The earliest time at which pending operator requests are written again.
-    wishes_ms: u64,
+    move_requests_due_ms: u64,
     /// The highest epoch that this proxy has written.
     epoch: Epoch,
-    out: Out,
-    map: Map,
+    out: GroupsOutput,
+    map: RouteMap,
     is_table_new: bool,
     is_map_old: bool,
     #[cfg(test)]
-    fault: Option<Fault>,
+    fault: Option<InjectedBug>,
 }
 
 /// Deliberately injected bugs that the simulation must detect.
 #[cfg(test)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub(crate) enum InjectedBug {
     LeaseFromReply,
     AcknowledgesUndrained,
     WaitsForNobody,
@@ -137,21 +137,21 @@ pub(crate) enum Fault {
 }
 
 impl Machine {
-    pub fn new(now_ms: u64, config: Config) -> Machine {
-        let links = config.groups.iter().map(|group| (*group, Link::default()));
+    pub fn new(now_ms: u64, config: GroupsConfig) -> Machine {
+        let links = config.groups.iter().map(|group| (*group, GroupLink::default()));
         Machine {
             id: config.id,
             home: config.home,
             now_ms,
-            table: Table::default(),
+            table: RecordTable::default(),
             moves: BTreeSet::new(),
             links: links.collect(),
             movers: BTreeMap::new(),
             wishes: BTreeMap::new(),
-            wishes_ms: 0,
+            move_requests_due_ms: 0,
             epoch: Epoch::default(),
-            out: Out::default(),
-            map: Map::new(),
+            out: GroupsOutput::default(),
+            map: RouteMap::new(),
             is_table_new: true,
             is_map_old: true,
             #[cfg(test)]
@@ -170,9 +170,9 @@ impl Machine {
 
     /// Returns the time at which [`Machine::tick`] should next be called.
     pub fn next_timeout_ms(&self) -> u64 {
-        let links = self.links.values().map(Link::due_ms);
+        let links = self.links.values().map(GroupLink::due_ms);
         let movers = self.movers.values().map(Mover::due_ms);
-        let wishes = if self.wishes.is_empty() { u64::MAX } else { self.wishes_ms };
+        let wishes = if self.wishes.is_empty() { u64::MAX } else { self.move_requests_due_ms };
         links.chain(movers).fold(wishes, u64::min).max(self.now_ms + 1)
     }
 
@@ -213,7 +213,7 @@ impl Machine {
     /// from `from` to `to`.
     pub fn removal(&self, key: &[u8], from: Group, to: Group) -> Option<Vec<Vec<u8>>> {
         let record = self.table.get(Slot::of(key))?;
-        let is_moving = record.place == Location::Between { stage: Stage::Moving, from, to };
+        let is_moving = record.place == Location::Between { stage: MoveStage::Moving, from, to };
         is_moving.then(|| scripts::remove(LEASE_MS, &[(key.to_vec(), record.epoch)]))
     }
 
@@ -226,9 +226,10 @@ impl Machine {
         let records = self.table.iter().map(|(slot, it)| (slot, scripts::Expected::Older, it));
         let restore = scripts::change(LEASE_MS, &records.collect::<Vec<_>>());
         for (group, link) in &self.links {
-            self.out.ask(*group, restore.clone(), Purpose::Tell(*group));
-            let command = scripts::lease(LEASE_MS, &self.id, 0, &link.known, scripts::Part::Gone);
-            self.out.ask(*group, command, Purpose::Tell(*group));
+            self.out.ask(*group, restore.clone(), CallPurpose::Tell(*group));
+            let command =
+                scripts::lease(LEASE_MS, &self.id, 0, &link.known, scripts::LeaseRole::Gone);
+            self.out.ask(*group, command, CallPurpose::Tell(*group));
         }
         self.links.clear();
     }
@@ -238,14 +239,16 @@ impl Machine {
         let Some(purpose) = self.out.calls.remove(&call) else { return };
         let is_done = reply.is_some_and(|reply| !reply.is_error());
         match purpose {
-            Purpose::Lease { group, sent_ms, in_force } => {
+            CallPurpose::Lease { group, sent_ms, in_force } => {
                 self.handle_lease(group, sent_ms, in_force, reply);
             }
-            Purpose::Tell(group) => self.handle_told(group, is_done),
+            CallPurpose::Tell(group) => self.handle_told(group, is_done),
             // An error reply ("no such client") also counts as success.
-            Purpose::Kill { group, client } => self.handle_killed(group, client, reply.is_some()),
-            Purpose::Wish(group) => self.handle_wish(group, reply),
-            Purpose::Step(from) | Purpose::Carry { from, .. } => {
+            CallPurpose::Kill { group, client } => {
+                self.handle_killed(group, client, reply.is_some())
+            }
+            CallPurpose::Wish(group) => self.handle_move_request_reply(group, reply),
+            CallPurpose::Step(from) | CallPurpose::Carry { from, .. } => {
                 self.handle_step(from, call, reply);
             }
         }
@@ -254,9 +257,9 @@ impl Machine {
 
     /// Advances the state machine as far as its current state allows.
     fn go_on(&mut self) {
-        self.fill_bare_groups();
-        self.write_wishes();
-        self.move_slots_on();
+        self.initialize_empty_groups();
+        self.write_move_requests();
+        self.advance_moves();
         self.publish();
         self.renew();
     }
@@ -264,12 +267,12 @@ impl Machine {
     fn publish(&mut self) {
         if self.is_table_new {
             self.note_moves();
-            let unclaimed = if self.links.values().all(Link::is_heard) {
-                Reason::Unclaimed
+            let unclaimed = if self.links.values().all(GroupLink::is_heard) {
+                UnroutableReason::Unclaimed
             } else {
-                Reason::NotYetKnown
+                UnroutableReason::NotYetKnown
             };
-            self.map.set_ways(&self.table, unclaimed, |group| self.links.contains_key(&group));
+            self.map.set_routes(&self.table, unclaimed, |group| self.links.contains_key(&group));
             let paces: Vec<_> =
                 self.links.keys().map(|group| (*group, self.pace_ms(*group))).collect();
             for (group, pace_ms) in paces {
@@ -282,9 +285,9 @@ impl Machine {
         for (group, link) in &self.links {
             self.map.set_lease(*group, link.until_ms);
         }
-        self.out.actions.push_back(Action::PutInForce(self.map.clone()));
+        self.out.actions.push_back(Action::InstallMap(self.map.clone()));
         #[cfg(test)]
-        if self.fault == Some(Fault::AcknowledgesUndrained) {
+        if self.fault == Some(InjectedBug::AcknowledgesUndrained) {
             let serial = self.map.serial;
             self.links.values_mut().for_each(|link| link.put_in_force(serial));
         }

@@ -57,7 +57,7 @@ impl fmt::Display for Epoch {
 
 /// The stage of a slot move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Stage {
+pub enum MoveStage {
     /// An operator has requested the move. Commands still go to the source.
     Leaving,
     /// The proxies hold new commands for the slot until those in flight have been answered.
@@ -73,11 +73,11 @@ pub enum Stage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Location {
     At(Group),
-    Between { stage: Stage, from: Group, to: Group },
+    Between { stage: MoveStage, from: Group, to: Group },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Record {
+pub struct SlotRecord {
     pub epoch: Epoch,
     pub place: Location,
 }
@@ -91,28 +91,31 @@ impl Location {
     }
 }
 
-impl Record {
+impl SlotRecord {
     /// Returns the group at which this record is replaced by compare-and-swap.
     pub fn arbiter(self) -> Group {
         match self.place {
-            Location::Between { stage: Stage::Moving, to, .. } => to,
+            Location::Between { stage: MoveStage::Moving, to, .. } => to,
             place => place.owner(),
         }
     }
 
     pub fn is_closing(self) -> bool {
-        matches!(self.place, Location::Between { stage: Stage::Closing | Stage::Reversing, .. })
+        matches!(
+            self.place,
+            Location::Between { stage: MoveStage::Closing | MoveStage::Reversing, .. }
+        )
     }
 
     /// Parses a stored record. Returns `None` if it is malformed or in a newer format.
-    pub fn read(text: &[u8]) -> Option<Record> {
+    pub fn read(text: &[u8]) -> Option<SlotRecord> {
         let words: Vec<&str> = std::str::from_utf8(text).ok()?.split(' ').collect();
         let group = |word: &str| Group::new(word.parse().ok()?);
         let stage = |word: &str| match word {
-            "leaving" => Some(Stage::Leaving),
-            "closing" => Some(Stage::Closing),
-            "moving" => Some(Stage::Moving),
-            "reversing" => Some(Stage::Reversing),
+            "leaving" => Some(MoveStage::Leaving),
+            "closing" => Some(MoveStage::Closing),
+            "moving" => Some(MoveStage::Moving),
+            "reversing" => Some(MoveStage::Reversing),
             _ => None,
         };
         let (epoch, place) = match words[..] {
@@ -124,21 +127,21 @@ impl Record {
             _ => return None,
         };
         let epoch = epoch.parse().ok().filter(|epoch| (1..EPOCH_MAX).contains(epoch))?;
-        Some(Record { epoch: Epoch(epoch), place })
+        Some(SlotRecord { epoch: Epoch(epoch), place })
     }
 }
 
-impl fmt::Display for Record {
+impl fmt::Display for SlotRecord {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let epoch = self.epoch;
         match self.place {
             Location::At(group) => write!(out, "{epoch} at {group}"),
             Location::Between { stage, from, to } => {
                 let stage = match stage {
-                    Stage::Leaving => "leaving",
-                    Stage::Closing => "closing",
-                    Stage::Moving => "moving",
-                    Stage::Reversing => "reversing",
+                    MoveStage::Leaving => "leaving",
+                    MoveStage::Closing => "closing",
+                    MoveStage::Moving => "moving",
+                    MoveStage::Reversing => "reversing",
                 };
                 write!(out, "{epoch} {stage} {from} {to}")
             }
@@ -148,23 +151,23 @@ impl fmt::Display for Record {
 
 /// The newest known record of each slot.
 #[derive(Clone, Debug, Default)]
-pub struct Table(BTreeMap<Slot, Record>);
+pub struct RecordTable(BTreeMap<Slot, SlotRecord>);
 
-impl Table {
+impl RecordTable {
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub fn get(&self, slot: Slot) -> Option<Record> {
+    pub fn get(&self, slot: Slot) -> Option<SlotRecord> {
         self.0.get(&slot).copied()
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (Slot, Record)> {
+    pub fn iter(&self) -> impl Iterator<Item = (Slot, SlotRecord)> {
         self.0.iter().map(|(slot, record)| (*slot, *record))
     }
 
     /// Stores `record` if it is newer than the known one, and returns whether it was.
-    pub fn merge(&mut self, slot: Slot, record: Record) -> bool {
+    pub fn merge(&mut self, slot: Slot, record: SlotRecord) -> bool {
         let is_newer = self.get(slot).is_none_or(|known| known.epoch < record.epoch);
         if is_newer {
             self.0.insert(slot, record);
@@ -173,12 +176,12 @@ impl Table {
     }
 
     /// Parses a script reply of alternating slots and records, skipping invalid pairs.
-    pub fn read(words: &[ringfort_core::resp::Value]) -> Table {
-        let mut table = Table::default();
+    pub fn read(words: &[ringfort_core::resp::Value]) -> RecordTable {
+        let mut table = RecordTable::default();
         for pair in words.chunks_exact(2) {
             let slot =
                 pair[0].bytes().and_then(|slot| std::str::from_utf8(slot).ok()?.parse().ok());
-            let record = pair[1].bytes().and_then(Record::read);
+            let record = pair[1].bytes().and_then(SlotRecord::read);
             if let (Some(slot), Some(record)) = (slot.and_then(Slot::new), record) {
                 table.merge(slot, record);
             }
@@ -200,12 +203,12 @@ mod tests {
             "9 reversing 2 1",
             "9007199254740991 moving 1 2",
         ] {
-            assert_eq!(Record::read(text.as_bytes()).unwrap().to_string(), text);
+            assert_eq!(SlotRecord::read(text.as_bytes()).unwrap().to_string(), text);
         }
         for text in
             ["", "at 3", "0 at 1", "9007199254740992 at 1", "1 at 1024", "1 gone 1 2", "1 at"]
         {
-            assert_eq!(Record::read(text.as_bytes()), None, "{text}");
+            assert_eq!(SlotRecord::read(text.as_bytes()), None, "{text}");
         }
     }
 

@@ -2,10 +2,10 @@
 
 use std::fmt::Write;
 
-use super::record::{Location, Stage};
+use super::record::{Location, MoveStage};
+use super::requests::MoveRequest;
 use super::slot::Slot;
-use super::wishes::Wish;
-use super::{Machine, Reason};
+use super::{Machine, UnroutableReason};
 
 impl Machine {
     /// Returns a status line for each group, and one for each range of slots with the same
@@ -52,21 +52,21 @@ impl Machine {
 
     fn describe_slot(&self, slot: Slot) -> String {
         let mut text = match self.table.get(slot).map(|record| record.place) {
-            None => Reason::Unclaimed.text().to_owned(),
+            None => UnroutableReason::Unclaimed.text().to_owned(),
             Some(Location::At(group)) => format!("at group {group}"),
             Some(Location::Between { stage, from, to }) => match stage {
-                Stage::Leaving => format!("at group {from}, will move to group {to}"),
-                Stage::Closing => format!("closing at group {from}, to move to group {to}"),
-                Stage::Moving => format!("moving from group {from} to group {to}"),
-                Stage::Reversing => {
+                MoveStage::Leaving => format!("at group {from}, will move to group {to}"),
+                MoveStage::Closing => format!("closing at group {from}, to move to group {to}"),
+                MoveStage::Moving => format!("moving from group {from} to group {to}"),
+                MoveStage::Reversing => {
                     format!("closing, to move back from group {from} to group {to}")
                 }
             },
         };
         match self.wishes.get(&slot) {
             None => {}
-            Some(Wish::Move(to)) => drop(write!(text, ", move to group {to} requested")),
-            Some(Wish::Stay) => text.push_str(", cancellation requested"),
+            Some(MoveRequest::Move(to)) => drop(write!(text, ", move to group {to} requested")),
+            Some(MoveRequest::Stay) => text.push_str(", cancellation requested"),
         }
         text
     }

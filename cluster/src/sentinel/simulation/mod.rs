@@ -23,8 +23,8 @@ use ringfort_core::resp::{Protocol, Reply, ReplyLimits, ReplyParser, Value};
 use crate::random::Random;
 
 use super::election::Vote;
-use super::failover::{Kind, Step};
-use super::{Action, ConnectionId, Fault, Machine, Options};
+use super::failover::{FailoverKind, FailoverStep};
+use super::{Action, ConnectionId, InjectedBug, Machine, SentinelOptions};
 
 use data::Node;
 use network::{Message, Network, Wire};
@@ -80,7 +80,7 @@ struct World {
     kills_per_mille: u64,
     /// The maximum time that writing a configuration file takes.
     save_ms_max: u64,
-    fault: Option<Fault>,
+    fault: Option<InjectedBug>,
     /// Whether to print the sentinels' logs, for debugging a seed.
     is_loud: bool,
 }
@@ -307,7 +307,8 @@ impl World {
         }
         let seed = self.random.next();
         let sentinel = &mut self.sentinels[host];
-        let made = Machine::new(&sentinel.disk, Options::default(), seed, self.now_ms, &|_| true);
+        let made =
+            Machine::new(&sentinel.disk, SentinelOptions::default(), seed, self.now_ms, &|_| true);
         let mut machine = made.expect("a saved configuration can be read");
         machine.own.fault = self.fault;
         self.rules.started(host, &machine);
@@ -373,9 +374,9 @@ impl World {
         reply
     }
 
-    fn fail_over(&mut self, host: Host, kind: Kind) -> Value {
+    fn fail_over(&mut self, host: Host, kind: FailoverKind) -> Value {
         self.rules.asked = Some(kind);
-        let how = if kind == Kind::Coordinated { " COORDINATED" } else { "" };
+        let how = if kind == FailoverKind::Coordinated { " COORDINATED" } else { "" };
         let reply = self.command(host, &format!("SENTINEL FAILOVER {NAME}{how}"));
         self.rules.asked = None;
         reply
@@ -386,7 +387,7 @@ impl World {
         let mut bytes = Vec::new();
         let mut reply = Reply::new(&mut bytes, Protocol::Resp2);
         let machine = self.sentinels[host].machine.as_mut().expect("it runs");
-        let world = super::World { is_executable: &|_| true };
+        let world = super::CommandEnv { is_executable: &|_| true };
         if let Err(error) = machine.command(self.now_ms, &words.args(), &mut reply, &world) {
             reply.error(&error);
         }
@@ -406,7 +407,7 @@ impl World {
             }
             b"SENTINEL" => {
                 let words: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
-                let waits = self.fault != Some(Fault::VoteSentBeforePersisted);
+                let waits = self.fault != Some(InjectedBug::VoteSentBeforePersisted);
                 (self.ask_machine(host, &words), waits)
             }
             _ => (Value::Simple(b"OK".to_vec()), false),

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use crate::sentinel::Action;
 use crate::sentinel::election::Vote;
-use crate::sentinel::failover::{Kind, Step};
+use crate::sentinel::failover::{FailoverKind, FailoverStep};
 use crate::sentinel::hello::Hello;
 use crate::sentinel::primary::Primary;
 
@@ -21,7 +21,7 @@ pub(super) struct Rules {
     epochs: BTreeMap<Host, Epochs>,
     shown: BTreeMap<Host, Epochs>,
     /// The kind of failover that an operator is currently requesting.
-    pub(super) asked: Option<Kind>,
+    pub(super) asked: Option<FailoverKind>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -114,7 +114,9 @@ impl Rules {
                 let since_ms = now_ms.saturating_sub(machine.own.periods.ask * 5 + 1000);
                 elections.check_reason(now_ms, since_ms, host, primary, self.quorum);
             }
-            ("+try-failover", Some(Kind::Forced)) => drop(elections.forced.insert((host, epoch))),
+            ("+try-failover", Some(FailoverKind::Forced)) => {
+                drop(elections.forced.insert((host, epoch)))
+            }
             ("+elected-leader", _) if !elections.forced.contains(&(host, epoch)) => {
                 let needed = self.majority.max(self.quorum);
                 elections.check_leader(host, machine.id(), epoch, needed);
@@ -241,7 +243,7 @@ fn trouble(settings: Settings, primary: &Primary) -> Option<String> {
     if known != (settings.sentinels, settings.nodes) {
         return Some(format!("knows {known:?} sentinels and data nodes"));
     }
-    if primary.failover.step != Step::None {
+    if primary.failover.step != FailoverStep::None {
         return Some(format!("is in a failover: {:?}", primary.failover));
     }
     let processes = primary.replicas.iter().map(|replica| &replica.process);

@@ -167,7 +167,7 @@ fn another_replica_is_promoted_if_the_chosen_one_dies() {
     let chosen = |world: &World| {
         let leader = world.by_rank()[0];
         let primary = &world.machine(leader).primaries[NAME];
-        let is_told = primary.failover.step == Step::Promotion;
+        let is_told = primary.failover.step == FailoverStep::Promotion;
         let processes = primary.replicas.iter().map(|replica| &replica.process);
         let mut chosen = processes.filter(|it| is_told && primary.failover.is_promoted(it.number));
         chosen.next().and_then(|process| world.host_of(process.address.host.parse().unwrap()))
@@ -194,7 +194,8 @@ fn new_primary_that_dies_during_reconfiguration_is_replaced() {
     world.kill(3);
     world.run_until("the primary is replaced", |world| world.is_replaced(3));
     let successor = world.primary_at(0);
-    let leads = |machine: &Machine| machine.primaries[NAME].failover.step == Step::Reconfiguration;
+    let leads =
+        |machine: &Machine| machine.primaries[NAME].failover.step == FailoverStep::Reconfiguration;
     assert!(world.machines().any(|(_, machine)| leads(machine)));
     world.kill(successor);
     let took_ms = world.run_until("both primaries are replaced", |world| {
@@ -319,7 +320,7 @@ fn a_replica_that_was_disconnected_long_before_the_primary_died_is_not_promoted(
 #[test]
 fn coordinated_failover_swaps_roles_and_unpauses_clients() {
     let mut world = quiet(Settings::default());
-    assert_eq!(world.fail_over(0, Kind::Coordinated), Value::Simple(b"OK".to_vec()));
+    assert_eq!(world.fail_over(0, FailoverKind::Coordinated), Value::Simple(b"OK".to_vec()));
     let took_ms = world.run_until("the primary is replaced", |world| world.is_replaced(3));
     assert!(took_ms < 500, "{took_ms} ms");
     world.run_until("all agree", |world| world.disagreement().is_none());
@@ -333,7 +334,7 @@ fn repeated_coordinated_failovers_leave_no_client_paused() {
     let mut world = quiet(Settings { nodes: 2, ..Settings::default() });
     for old in [3, 4, 3] {
         world.run_until("it can hand over", |world| {
-            !world.fail_over(0, Kind::Coordinated).is_error()
+            !world.fail_over(0, FailoverKind::Coordinated).is_error()
         });
         world.run_until("the primary is replaced", |world| world.is_replaced(old));
         world.run_until("all agree", |world| world.disagreement().is_none());
@@ -349,7 +350,7 @@ fn new_sentinel_discovers_the_others_before_abandoning_an_election() {
     world.kill(1);
     world.kill(2);
     world.run_ms(3000);
-    assert_eq!(world.fail_over(0, Kind::Coordinated), Value::Simple(b"OK".to_vec()));
+    assert_eq!(world.fail_over(0, FailoverKind::Coordinated), Value::Simple(b"OK".to_vec()));
     world.run_ms(100);
     world.start(1);
     world.start(2);
@@ -363,7 +364,7 @@ fn interrupt_hand_over(meanwhile: impl FnOnce(&mut World)) -> u64 {
     let mut world = quiet(Settings { nodes: 2, ..Settings::default() });
     // Freeze the replica. No sentinel has noticed yet.
     world.stop(4);
-    assert_eq!(world.fail_over(0, Kind::Coordinated), Value::Simple(b"OK".to_vec()));
+    assert_eq!(world.fail_over(0, FailoverKind::Coordinated), Value::Simple(b"OK".to_vec()));
     world.run_until("it hands over", |world| rules::paused(world).is_some());
     world.run_ms(200);
     meanwhile(&mut world);
@@ -408,7 +409,7 @@ fn clients_resume_soon_after_the_pausing_sentinel_dies() {
 fn refused_handover_unpauses_clients_immediately() {
     let mut world = quiet(Settings::default());
     world.nodes[0].refuses_failover = true;
-    assert_eq!(world.fail_over(0, Kind::Coordinated), Value::Simple(b"OK".to_vec()));
+    assert_eq!(world.fail_over(0, FailoverKind::Coordinated), Value::Simple(b"OK".to_vec()));
     while rules::paused(&world).is_none() {
         world.step();
     }
@@ -458,7 +459,7 @@ fn two_forced_failovers_in_one_epoch_converge() {
     }
     world.run_ms(2000);
     for sentinel in [0, 4] {
-        world.fail_over(sentinel, Kind::Forced);
+        world.fail_over(sentinel, FailoverKind::Forced);
     }
     world.run_ms(500);
     assert_ne!(world.primary_at(0), world.primary_at(4));
@@ -477,11 +478,11 @@ fn leader_accepts_a_newer_failover_back_to_the_old_primary() {
     world.run_ms(10_000);
     // Keep the replicas apart, so that reconfiguration takes a long time.
     world.cut(4, 5);
-    world.fail_over(0, Kind::Forced);
+    world.fail_over(0, FailoverKind::Forced);
     world.run_until("the old primary follows", |world| world.nodes[0].is_linked);
-    assert_eq!(world.machine(0).primaries[NAME].failover.step, Step::Reconfiguration);
+    assert_eq!(world.machine(0).primaries[NAME].failover.step, FailoverStep::Reconfiguration);
     world.run_until("the next failover can start", |world| {
-        !world.fail_over(1, Kind::Forced).is_error()
+        !world.fail_over(1, FailoverKind::Forced).is_error()
     });
     world.run_until("all report the old primary", |world| {
         (0..3).all(|host| world.primary_at(host) == 3)
@@ -495,7 +496,7 @@ fn leader_accepts_a_newer_failover_back_to_the_old_primary() {
 #[test]
 fn failover_is_aborted_by_a_newer_config_epoch() {
     let mut world = quiet(Settings::default());
-    world.fail_over(0, Kind::Forced);
+    world.fail_over(0, FailoverKind::Forced);
     let other = world.machine(1).id().to_owned();
     let hello = format!("10.0.0.2,26379,{other},5,{NAME},10.0.1.1,{PORT},5");
     let now_ms = world.now_ms;

@@ -12,7 +12,7 @@ use super::*;
 const PERIODS: &str = "info-period 1000 publish-period 500 tilt-period 2000 election-timeout 2000 \
                        slave-reconf-timeout 2000 min-link-reconnect-period 1000";
 
-fn run(seed: u64, fault: Option<Fault>, is_loud: bool) {
+fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
     let mut random = Random::new(seed ^ 0x5e47);
     let sentinels = 3 + 2 * random.below(2) as usize;
     let settings = Settings {
@@ -61,7 +61,7 @@ impl World {
         let took_ms = self.run_until("no node is paused", |world| rules::paused(world).is_none());
         assert!(took_ms <= PATIENCE_MS, "paused for {took_ms} ms after the faults");
         self.run_until("the primary can hand over", |world| {
-            !world.fail_over(0, Kind::Coordinated).is_error()
+            !world.fail_over(0, FailoverKind::Coordinated).is_error()
         });
         self.run_until("all agree again", |world| world.disagreement().is_none());
         assert_eq!(rules::paused(self), None, "paused though the failover is over");
@@ -75,7 +75,8 @@ impl World {
         match random.below(if has_operator { 10 } else { 8 }) {
             8 | 9 => {
                 let sentinel = random.below(self.settings.sentinels as u64) as usize;
-                let kind = [Kind::Forced, Kind::Coordinated][random.below(2) as usize];
+                let kind =
+                    [FailoverKind::Forced, FailoverKind::Coordinated][random.below(2) as usize];
                 let process = &self.processes[sentinel];
                 if process.is_running && !process.is_stopped {
                     self.fail_over(sentinel, kind);
@@ -130,20 +131,20 @@ fn a_thousand_sentinels_keep_their_invariants() {
 
 #[test]
 fn second_vote_in_one_epoch_is_detected() {
-    check_found(Fault::VotesTwice, run);
+    check_found(InjectedBug::VotesTwice, run);
 }
 
 #[test]
 fn vote_sent_before_it_is_persisted_is_detected() {
-    check_found(Fault::VoteSentBeforePersisted, run);
+    check_found(InjectedBug::VoteSentBeforePersisted, run);
 }
 
 #[test]
 fn leader_without_a_majority_is_detected() {
-    check_found(Fault::NeedsNoMajority, run);
+    check_found(InjectedBug::NeedsNoMajority, run);
 }
 
 #[test]
 fn failover_without_a_quorum_is_detected() {
-    check_found(Fault::NeedsNoQuorum, run);
+    check_found(InjectedBug::NeedsNoQuorum, run);
 }

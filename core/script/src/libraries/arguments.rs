@@ -1,46 +1,46 @@
 //! Checks and converts the arguments of library functions, with the same conversions and error
 //! messages as Lua's built-in functions.
 
-use crate::lua::{Kind, Raise, Stack};
+use crate::lua::{LuaError, LuaType, Stack};
 
 /// Builds the "bad argument" error for argument `at`. As in Lua, the message uses the name by which
 /// the function was called.
-pub fn refused(stack: &Stack, at: i32, what: impl AsRef<[u8]>) -> Raise {
+pub fn refused(stack: &Stack, at: i32, what: impl AsRef<[u8]>) -> LuaError {
     let (name, is_method) = stack.called_as().unwrap_or((b"?".to_vec(), false));
     let place = match at - i32::from(is_method) {
         0 => [b"calling '", &name[..], b"' on bad self"].concat(),
         at => [format!("bad argument #{at} to '").as_bytes(), &name, b"'"].concat(),
     };
-    Raise::Message([&place, &b" ("[..], what.as_ref(), b")"].concat())
+    LuaError::Message([&place, &b" ("[..], what.as_ref(), b")"].concat())
 }
 
-fn expected(stack: &Stack, at: i32, kind: &str) -> Raise {
+fn expected(stack: &Stack, at: i32, kind: &str) -> LuaError {
     refused(stack, at, format!("{kind} expected, got {}", stack.kind_name(at)))
 }
 
 /// Returns argument `at` as a number. Numeric strings are converted.
-pub fn number(stack: &Stack, at: i32) -> Result<f64, Raise> {
+pub fn number(stack: &Stack, at: i32) -> Result<f64, LuaError> {
     stack.number(at).ok_or_else(|| expected(stack, at, "number"))
 }
 
 /// Returns argument `at` truncated to an integer. Cast the result with `as i32` to match Lua
 /// functions that take a C `int`.
-pub fn integer(stack: &Stack, at: i32) -> Result<i64, Raise> {
+pub fn integer(stack: &Stack, at: i32) -> Result<i64, LuaError> {
     number(stack, at).map(truncated)
 }
 
-pub fn integer_or(stack: &Stack, at: i32, default: i64) -> Result<i64, Raise> {
+pub fn integer_or(stack: &Stack, at: i32, default: i64) -> Result<i64, LuaError> {
     match stack.kind(at) {
-        Kind::None | Kind::Nil => Ok(default),
+        LuaType::None | LuaType::Nil => Ok(default),
         _ => integer(stack, at),
     }
 }
 
 /// Checks that argument `at` is a string. A number is converted to a string in place.
-pub fn text(stack: &mut Stack, at: i32) -> Result<(), Raise> {
+pub fn text(stack: &mut Stack, at: i32) -> Result<(), LuaError> {
     match stack.kind(at) {
-        Kind::String => Ok(()),
-        Kind::Number => {
+        LuaType::String => Ok(()),
+        LuaType::Number => {
             let text = stack.text(at).unwrap_or_default();
             stack.push_bytes(&text);
             stack.replace(at);

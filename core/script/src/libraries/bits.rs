@@ -3,7 +3,7 @@
 //! Matches the behaviour of Lua BitOp 1.0.2, which Redis bundles.
 
 use super::arguments::number;
-use crate::lua::{Kind, Raise, Results, Stack};
+use crate::lua::{LuaError, LuaType, Results, Stack};
 
 pub fn push(stack: &mut Stack) {
     stack.push_table(0, 12);
@@ -25,7 +25,7 @@ pub fn push(stack: &mut Stack) {
 
 /// Returns the low 32 bits of argument `at`, after rounding it to the nearest integer (ties to
 /// even).
-fn bits(stack: &Stack, at: i32) -> Result<u32, Raise> {
+fn bits(stack: &Stack, at: i32) -> Result<u32, LuaError> {
     /// Adding this value leaves no mantissa bits for a fraction, so the low bits of the sum are
     /// those of the rounded integer.
     const SHIFT: f64 = (3_u64 << 51) as f64;
@@ -61,7 +61,7 @@ fn shift(stack: &mut Stack, shift: fn(u32, u32) -> u32) -> Results {
 /// upper case.
 fn tohex(stack: &mut Stack) -> Results {
     let value = bits(stack, 1)?;
-    let digits = if stack.kind(2) == Kind::None { 8 } else { bits(stack, 2)? as i32 };
+    let digits = if stack.kind(2) == LuaType::None { 8 } else { bits(stack, 2)? as i32 };
     let text = if digits < 0 { format!("{value:08X}") } else { format!("{value:08x}") };
     let count = digits.unsigned_abs().min(8) as usize;
     stack.push_bytes(&text.as_bytes()[8 - count..]);

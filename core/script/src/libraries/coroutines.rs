@@ -8,7 +8,7 @@
 //!   memory limit does not apply to that allocation.
 
 use super::arguments::refused;
-use crate::lua::{Raise, Results, Stack, captured};
+use crate::lua::{LuaError, Results, Stack, captured};
 
 /// Installs the replacements in Lua's `coroutine` table, which is on top of the stack.
 pub fn set(stack: &mut Stack) {
@@ -19,7 +19,7 @@ pub fn set(stack: &mut Stack) {
 }
 
 fn create(stack: &mut Stack) -> Results {
-    if !stack.is_own_function(1) {
+    if !stack.is_lua_function(1) {
         return Err(refused(stack, 1, "Lua function expected"));
     }
     stack.set_top(1);
@@ -33,7 +33,7 @@ fn wrap(stack: &mut Stack) -> Results {
     Ok(1)
 }
 
-fn status_of(stack: &Stack, at: i32) -> Result<&'static str, Raise> {
+fn status_of(stack: &Stack, at: i32) -> Result<&'static str, LuaError> {
     stack.coroutine_status(at).ok_or_else(|| refused(stack, at, "coroutine expected"))
 }
 
@@ -43,13 +43,13 @@ fn status(stack: &mut Stack) -> Results {
     Ok(1)
 }
 
-/// Resumes the coroutine at `at` with the top `arguments` values. On [`Raise::Value`], the
+/// Resumes the coroutine at `at` with the top `arguments` values. On [`LuaError::Value`], the
 /// coroutine's error is on top of the stack.
 fn go_on(stack: &mut Stack, at: i32, status: &str, arguments: i32) -> Results {
     stack.pulse()?;
     if status != "suspended" {
         stack.push_bytes(format!("cannot resume {status} coroutine").as_bytes());
-        return Err(Raise::Value);
+        return Err(LuaError::Value);
     }
     stack.resume(at, arguments)
 }
@@ -59,7 +59,7 @@ fn resume(stack: &mut Stack) -> Results {
     let arguments = stack.top() - 1;
     let (is_well, results) = match go_on(stack, 1, status, arguments) {
         Ok(results) => (true, results),
-        Err(Raise::Value) => (false, 1),
+        Err(LuaError::Value) => (false, 1),
         Err(message) => return Err(message),
     };
     stack.reserve(1)?;
@@ -75,7 +75,7 @@ fn resume_wrapped(stack: &mut Stack) -> Results {
     let arguments = stack.top();
     go_on(stack, COROUTINE, status, arguments).map_err(|raise| match raise {
         // As in Lua, a string error is prefixed with the source location a second time.
-        Raise::Value => stack.text(-1).map_or(Raise::Value, Raise::Message),
+        LuaError::Value => stack.text(-1).map_or(LuaError::Value, LuaError::Message),
         message => message,
     })
 }

@@ -4,7 +4,7 @@
 //! supported, and large unsigned integers decode as negative numbers.
 
 use super::arguments::{integer, integer_or, text, truncated};
-use crate::lua::{Kind, Raise, Results, Stack};
+use crate::lua::{LuaError, LuaType, Results, Stack};
 
 /// Tables nested this deep are encoded as nil, which also terminates cyclic tables.
 const DEPTH_MAX: usize = 16;
@@ -30,10 +30,10 @@ pub fn push(stack: &mut Stack) {
 fn pack(stack: &mut Stack) -> Results {
     let count = stack.top();
     if count == 0 {
-        return Err(Raise::argument(0, "pack", "MessagePack pack needs input."));
+        return Err(LuaError::argument(0, "pack", "MessagePack pack needs input."));
     }
     if stack.reserve(count).is_err() {
-        return Err(Raise::argument(0, "pack", "Too many arguments for MessagePack pack."));
+        return Err(LuaError::argument(0, "pack", "Too many arguments for MessagePack pack."));
     }
     let mut packer = Packer::default();
     for at in 1..=count {
@@ -52,25 +52,25 @@ struct Packer {
 
 impl Packer {
     /// Encodes and pops the top value. `depth` is the number of enclosing tables.
-    fn write(&mut self, stack: &mut Stack, depth: usize) -> Result<(), Raise> {
+    fn write(&mut self, stack: &mut Stack, depth: usize) -> Result<(), LuaError> {
         self.step(stack)?;
         match stack.kind(-1) {
-            Kind::String => self.write_string(stack)?,
-            Kind::Boolean => self.packed.push(0xC2 + u8::from(stack.truth(-1))),
-            Kind::Number => self.write_number(stack.number(-1).unwrap_or_default()),
-            Kind::Table if depth < DEPTH_MAX => self.write_table(stack, depth)?,
+            LuaType::String => self.write_string(stack)?,
+            LuaType::Boolean => self.packed.push(0xC2 + u8::from(stack.truth(-1))),
+            LuaType::Number => self.write_number(stack.number(-1).unwrap_or_default()),
+            LuaType::Table if depth < DEPTH_MAX => self.write_table(stack, depth)?,
             _ => self.packed.push(0xC0),
         }
         stack.pop(1);
         Ok(())
     }
 
-    fn step(&mut self, stack: &Stack) -> Result<(), Raise> {
+    fn step(&mut self, stack: &Stack) -> Result<(), LuaError> {
         self.steps += 1;
         stack.spend(self.steps, self.packed.len())
     }
 
-    fn write_string(&mut self, stack: &Stack) -> Result<(), Raise> {
+    fn write_string(&mut self, stack: &Stack) -> Result<(), LuaError> {
         let bytes = stack.bytes(-1).unwrap_or_default();
         if bytes.len() > 1000 {
             // For shorter strings, the periodic check of the memory limit is enough.
@@ -120,7 +120,7 @@ impl Packer {
         }
     }
 
-    fn write_table(&mut self, stack: &mut Stack, depth: usize) -> Result<(), Raise> {
+    fn write_table(&mut self, stack: &mut Stack, depth: usize) -> Result<(), LuaError> {
         stack.reserve(4)?;
         let (count, is_list) = self.measure(stack)?;
         if is_list {
@@ -149,14 +149,14 @@ impl Packer {
 
     /// Returns the number of entries in the table on top of the stack, and whether its keys are
     /// exactly 1 to n.
-    fn measure(&mut self, stack: &mut Stack) -> Result<(usize, bool), Raise> {
+    fn measure(&mut self, stack: &mut Stack) -> Result<(usize, bool), LuaError> {
         let (mut count, mut last, mut is_list) = (0, 0.0_f64, true);
         stack.push_nil();
         while stack.next(-2) {
             self.step(stack)?;
             stack.pop(1);
             count += 1;
-            let index = (stack.kind(-1) == Kind::Number).then(|| stack.number(-1)).flatten();
+            let index = (stack.kind(-1) == LuaType::Number).then(|| stack.number(-1)).flatten();
             match index {
                 Some(index) if index >= 1.0 && index.fract() == 0.0 => last = last.max(index),
                 _ => is_list = false,
@@ -192,11 +192,11 @@ fn unpack_some(stack: &mut Stack, limit: i64, offset: i64) -> Results {
         let offset = offset as i32;
         let what =
             format!("Invalid request to unpack with offset of {offset} and limit of {length}.");
-        return Err(Raise::new(what));
+        return Err(LuaError::new(what));
     }
     if offset as usize > length {
         let offset = offset as i32;
-        return Err(Raise::new(format!(
+        return Err(LuaError::new(format!(
             "Start offset {offset} greater than input length {length}."
         )));
     }
@@ -217,8 +217,8 @@ fn unpack_some(stack: &mut Stack, limit: i64, offset: i64) -> Results {
     Ok(count + 1)
 }
 
-fn reserve(stack: &mut Stack, what: &str) -> Result<(), Raise> {
-    stack.reserve(1).map_err(|_| Raise::new(format!("stack overflow ({what})")))
+fn reserve(stack: &mut Stack, what: &str) -> Result<(), LuaError> {
+    stack.reserve(1).map_err(|_| LuaError::new(format!("stack overflow ({what})")))
 }
 
 /// Decodes the string passed as the first argument.
@@ -228,7 +228,7 @@ struct Unpacker {
 }
 
 /// The result of reading one MessagePack item.
-enum Item {
+enum MsgpackItem {
     /// A scalar value, already pushed on the Lua stack.
     Plain,
     /// The header of an array with this many elements. `Map` is the same for key-value pairs.
@@ -238,7 +238,7 @@ enum Item {
 
 /// A table that is still being filled. It is on the Lua stack, with the index or key of the next
 /// value above it.
-struct Open {
+struct UnpackFrame {
     is_map: bool,
     /// Items still to read. For a map, keys and values both count.
     left: usize,
@@ -249,23 +249,23 @@ struct Open {
 impl Unpacker {
     /// Decodes one value and pushes it. Uses an explicit stack instead of recursion, because the
     /// script controls the nesting depth.
-    fn push_value(&mut self, stack: &mut Stack) -> Result<(), Raise> {
-        let mut open: Vec<Open> = Vec::new();
+    fn push_value(&mut self, stack: &mut Stack) -> Result<(), LuaError> {
+        let mut open: Vec<UnpackFrame> = Vec::new();
         loop {
             self.steps += 1;
             stack.spend(self.steps, 0)?;
             let item = self.read(stack)?;
-            let mut is_whole = matches!(item, Item::Plain);
+            let mut is_whole = matches!(item, MsgpackItem::Plain);
             match item {
-                Item::Plain => {}
-                Item::List(length) => {
+                MsgpackItem::Plain => {}
+                MsgpackItem::List(length) => {
                     stack.push_table(0, 0);
                     reserve(stack, "in function mp_decode_to_lua_array")?;
-                    open.push(Open { is_map: false, left: length, length });
+                    open.push(UnpackFrame { is_map: false, left: length, length });
                 }
-                Item::Map(length) => {
+                MsgpackItem::Map(length) => {
                     stack.push_table(0, 0);
-                    open.push(Open { is_map: true, left: 2 * length, length });
+                    open.push(UnpackFrame { is_map: true, left: 2 * length, length });
                 }
             }
             while let Some(innermost) = open.last_mut() {
@@ -285,13 +285,13 @@ impl Unpacker {
         }
     }
 
-    fn read(&mut self, stack: &mut Stack) -> Result<Item, Raise> {
+    fn read(&mut self, stack: &mut Stack) -> Result<MsgpackItem, LuaError> {
         let [code] = self.take(stack)?;
         reserve(stack, "too many return values at once; use unpack_one or unpack_limit instead.")?;
         match code {
             0x00..=0x7F | 0xE0.. => stack.push_number((code as i8).into()),
-            0x80..=0x8F => return Ok(Item::Map((code & 0xF).into())),
-            0x90..=0x9F => return Ok(Item::List((code & 0xF).into())),
+            0x80..=0x8F => return Ok(MsgpackItem::Map((code & 0xF).into())),
+            0x90..=0x9F => return Ok(MsgpackItem::List((code & 0xF).into())),
             0xA0..=0xBF => self.push_string(stack, (code & 0x1F).into())?,
             0xC0 => stack.push_nil(),
             0xC2 | 0xC3 => stack.push_boolean(code == 0xC3),
@@ -316,22 +316,27 @@ impl Unpacker {
                 let length = u32::from_be_bytes(self.take(stack)?) as usize;
                 return self.read_long(stack, code - 1, length);
             }
-            _ => return Err(Raise::new("Bad data format in input.")),
+            _ => return Err(LuaError::new("Bad data format in input.")),
         }
-        Ok(Item::Plain)
+        Ok(MsgpackItem::Plain)
     }
 
     /// Handles a string, array or map with an explicit length. `code` is the type byte of the
     /// 16-bit variant.
-    fn read_long(&mut self, stack: &mut Stack, code: u8, length: usize) -> Result<Item, Raise> {
+    fn read_long(
+        &mut self,
+        stack: &mut Stack,
+        code: u8,
+        length: usize,
+    ) -> Result<MsgpackItem, LuaError> {
         match code {
-            0xDA => self.push_string(stack, length).map(|()| Item::Plain),
-            0xDC => Ok(Item::List(length)),
-            _ => Ok(Item::Map(length)),
+            0xDA => self.push_string(stack, length).map(|()| MsgpackItem::Plain),
+            0xDC => Ok(MsgpackItem::List(length)),
+            _ => Ok(MsgpackItem::Map(length)),
         }
     }
 
-    fn push_string(&mut self, stack: &mut Stack, length: usize) -> Result<(), Raise> {
+    fn push_string(&mut self, stack: &mut Stack, length: usize) -> Result<(), LuaError> {
         let end = self.at + length;
         if end > stack.len(1) {
             return Err(missing());
@@ -341,7 +346,7 @@ impl Unpacker {
         Ok(())
     }
 
-    fn take<const N: usize>(&mut self, stack: &Stack) -> Result<[u8; N], Raise> {
+    fn take<const N: usize>(&mut self, stack: &Stack) -> Result<[u8; N], LuaError> {
         let rest = stack.bytes(1).unwrap_or_default().get(self.at..).unwrap_or_default();
         let taken = rest.first_chunk().ok_or_else(missing)?;
         self.at += N;
@@ -349,13 +354,13 @@ impl Unpacker {
     }
 }
 
-fn missing() -> Raise {
-    Raise::new("Missing bytes in input.")
+fn missing() -> LuaError {
+    LuaError::new("Missing bytes in input.")
 }
 
-impl Open {
+impl UnpackFrame {
     /// Adds the top value to the table. A map key stays on the stack until its value is read.
-    fn put(&mut self, stack: &mut Stack) -> Result<(), Raise> {
+    fn put(&mut self, stack: &mut Stack) -> Result<(), LuaError> {
         self.left -= 1;
         if self.is_map {
             if self.left % 2 == 1 {
@@ -363,13 +368,13 @@ impl Open {
                 return Ok(());
             }
             let what = match stack.kind(-2) {
-                Kind::Nil => "nil",
-                Kind::Number if stack.number(-2).is_some_and(f64::is_nan) => "NaN",
+                LuaType::Nil => "nil",
+                LuaType::Number if stack.number(-2).is_some_and(f64::is_nan) => "NaN",
                 _ => "",
             };
             if !what.is_empty() {
                 stack.push_bytes(format!("table index is {what}").as_bytes());
-                return Err(Raise::Value);
+                return Err(LuaError::Value);
             }
         }
         stack.set(-3);

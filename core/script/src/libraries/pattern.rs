@@ -11,18 +11,18 @@ use std::ops::Range;
 
 use memchr::memchr;
 
-use crate::lua::{Raise, Stack};
+use crate::lua::{LuaError, Stack};
 
 const CAPTURES_MAX: usize = 32;
 
 /// Maximum number of backtrack points. No reasonable pattern needs this many.
 const CHOICES_MAX: usize = 1 << 15;
 
-const STEPS_PER_PULSE: usize = 10_000;
+const STEPS_PER_HOOK: usize = 10_000;
 
 /// The inputs of a match. The pattern contains no NUL bytes.
 #[derive(Clone, Copy)]
-pub struct Texts<'a> {
+pub struct MatchInput<'a> {
     pub subject: &'a [u8],
     pub pattern: &'a [u8],
     /// The Lua stack whose periodic hook is called during the match.
@@ -40,11 +40,11 @@ pub enum Captured {
 #[derive(Clone, Copy)]
 struct Capture {
     start: usize,
-    end: End,
+    end: CaptureEnd,
 }
 
 #[derive(Clone, Copy)]
-enum End {
+enum CaptureEnd {
     Open,
     /// A position capture, `()`.
     Position,
@@ -53,7 +53,7 @@ enum End {
 
 /// A backtrack point: the action to take if the rest of the pattern fails to match. `next` is the
 /// offset of that rest in the pattern.
-enum Choice {
+enum BacktrackPoint {
     /// Shorten a greedy repetition by one byte. It must not end before offset `least`.
     Less {
         least: usize,
@@ -75,7 +75,7 @@ enum Choice {
 #[derive(Default)]
 pub struct Matcher {
     captures: Vec<Capture>,
-    choices: Vec<Choice>,
+    choices: Vec<BacktrackPoint>,
     /// Steps since the periodic hook was last called.
     steps: usize,
 }
@@ -85,10 +85,10 @@ impl Matcher {
     /// start exactly at `from`.
     pub fn find(
         &mut self,
-        texts: Texts,
+        texts: MatchInput,
         from: usize,
         is_anchored: bool,
-    ) -> Result<Option<Range<usize>>, Raise> {
+    ) -> Result<Option<Range<usize>>, LuaError> {
         let first = if is_anchored { None } else { first_byte(texts.pattern) };
         let last = if is_anchored { from } else { texts.subject.len() };
         let mut start = from;
@@ -112,21 +112,21 @@ impl Matcher {
 
     /// Returns the zero-based capture `index` of the match `whole`. If the pattern has no captures,
     /// index 0 is the whole match.
-    pub fn captured(&self, index: usize, whole: &Range<usize>) -> Result<Captured, Raise> {
+    pub fn captured(&self, index: usize, whole: &Range<usize>) -> Result<Captured, LuaError> {
         match self.captures.get(index) {
             None if index == 0 => Ok(Captured::Part(whole.clone())),
-            None => Err(Raise::new("invalid capture index")),
-            Some(Capture { end: End::Open, .. }) => Err(Raise::new("unfinished capture")),
-            Some(&Capture { start, end: End::Position }) => Ok(Captured::Position(start)),
-            Some(&Capture { start, end: End::At(end) }) => Ok(Captured::Part(start..end)),
+            None => Err(LuaError::new("invalid capture index")),
+            Some(Capture { end: CaptureEnd::Open, .. }) => Err(LuaError::new("unfinished capture")),
+            Some(&Capture { start, end: CaptureEnd::Position }) => Ok(Captured::Position(start)),
+            Some(&Capture { start, end: CaptureEnd::At(end) }) => Ok(Captured::Part(start..end)),
         }
     }
 
     /// Counts `steps` examined bytes and calls the periodic hook when it is due.
     #[inline]
-    pub fn spend(&mut self, stack: &Stack, steps: usize) -> Result<(), Raise> {
+    pub fn spend(&mut self, stack: &Stack, steps: usize) -> Result<(), LuaError> {
         self.steps += steps;
-        if self.steps >= STEPS_PER_PULSE {
+        if self.steps >= STEPS_PER_HOOK {
             self.steps = 0;
             stack.pulse()?;
         }
@@ -135,7 +135,7 @@ impl Matcher {
 
     /// Matches the pattern at offset `start` of the subject. Returns the end offset of the match,
     /// if any.
-    fn match_at(&mut self, texts: Texts, start: usize) -> Result<Option<usize>, Raise> {
+    fn match_at(&mut self, texts: MatchInput, start: usize) -> Result<Option<usize>, LuaError> {
         self.captures.clear();
         self.choices.clear();
         let (mut at, mut next) = (start, 0);
@@ -156,36 +156,36 @@ impl Matcher {
     /// subject and pattern offsets, or `None` on a mismatch.
     fn step(
         &mut self,
-        texts: Texts,
+        texts: MatchInput,
         at: usize,
         next: usize,
-    ) -> Result<Option<(usize, usize)>, Raise> {
-        let Texts { subject, pattern, stack } = texts;
+    ) -> Result<Option<(usize, usize)>, LuaError> {
+        let MatchInput { subject, pattern, stack } = texts;
         let following = pattern.get(next + 1).copied();
         match (pattern[next], following) {
             (b'(', _) => {
                 if self.captures.len() == CAPTURES_MAX {
-                    return Err(Raise::new("too many captures"));
+                    return Err(LuaError::new("too many captures"));
                 }
                 let is_position = following == Some(b')');
-                let end = if is_position { End::Position } else { End::Open };
+                let end = if is_position { CaptureEnd::Position } else { CaptureEnd::Open };
                 self.captures.push(Capture { start: at, end });
-                self.remember(Choice::Unopen)?;
+                self.remember(BacktrackPoint::Unopen)?;
                 Ok(Some((at, next + 1 + usize::from(is_position))))
             }
             (b')', _) => {
-                let is_open = |capture: &Capture| matches!(capture.end, End::Open);
+                let is_open = |capture: &Capture| matches!(capture.end, CaptureEnd::Open);
                 let Some(index) = self.captures.iter().rposition(is_open) else {
-                    return Err(Raise::new("invalid pattern capture"));
+                    return Err(LuaError::new("invalid pattern capture"));
                 };
-                self.captures[index].end = End::At(at);
-                self.remember(Choice::Unclose(index))?;
+                self.captures[index].end = CaptureEnd::At(at);
+                self.remember(BacktrackPoint::Unclose(index))?;
                 Ok(Some((at, next + 1)))
             }
             (b'$', None) => Ok((at == subject.len()).then_some((at, next + 1))),
             (b'%', Some(b'b')) => {
                 let Some(&[open, close]) = pattern.get(next + 2..next + 4) else {
-                    return Err(Raise::new("unbalanced pattern"));
+                    return Err(LuaError::new("unbalanced pattern"));
                 };
                 let end = self.balance(texts, at, open, close)?;
                 Ok(end.map(|end| (end, next + 4)))
@@ -193,7 +193,7 @@ impl Matcher {
             (b'%', Some(b'f')) => {
                 let set = next + 2;
                 if pattern.get(set) != Some(&b'[') {
-                    return Err(Raise::new("missing '[' after '%f' in pattern"));
+                    return Err(LuaError::new("missing '[' after '%f' in pattern"));
                 }
                 let end = item_end(pattern, set)?;
                 self.spend(stack, end - set)?;
@@ -206,11 +206,11 @@ impl Matcher {
             (b'%', Some(digit @ b'0'..=b'9')) => {
                 let index = usize::from(digit).checked_sub(usize::from(b'1'));
                 let length = match index.and_then(|index| self.captures.get(index)) {
-                    None | Some(Capture { end: End::Open, .. }) => {
-                        return Err(Raise::new("invalid capture index"));
+                    None | Some(Capture { end: CaptureEnd::Open, .. }) => {
+                        return Err(LuaError::new("invalid capture index"));
                     }
-                    Some(Capture { end: End::Position, .. }) => return Ok(None),
-                    Some(&Capture { start, end: End::At(end) }) => start..end,
+                    Some(Capture { end: CaptureEnd::Position, .. }) => return Ok(None),
+                    Some(&Capture { start, end: CaptureEnd::At(end) }) => start..end,
                 };
                 self.spend(stack, length.len())?;
                 let is_there = subject[at..].starts_with(&subject[length.clone()]);
@@ -224,11 +224,11 @@ impl Matcher {
     /// pattern offsets, or `None` on a mismatch.
     fn repeat(
         &mut self,
-        texts: Texts,
+        texts: MatchInput,
         at: usize,
         item: usize,
-    ) -> Result<Option<(usize, usize)>, Raise> {
-        let Texts { subject, pattern, stack } = texts;
+    ) -> Result<Option<(usize, usize)>, LuaError> {
+        let MatchInput { subject, pattern, stack } = texts;
         let item_end = item_end(pattern, item)?;
         self.spend(stack, item_end - item)?;
         let text = &pattern[item..item_end];
@@ -238,7 +238,7 @@ impl Matcher {
             Some(b'+') => (1, usize::MAX),
             Some(b'-') => {
                 let next = item_end + 1;
-                self.remember(Choice::More { item, at, next })?;
+                self.remember(BacktrackPoint::More { item, at, next })?;
                 return Ok(Some((at, next)));
             }
             _ => {
@@ -253,7 +253,7 @@ impl Matcher {
             count = rest.len();
         } else {
             // Scan in chunks, so that the periodic hook is called in time.
-            for block in rest.chunks((STEPS_PER_PULSE / text.len()).max(1)) {
+            for block in rest.chunks((STEPS_PER_HOOK / text.len()).max(1)) {
                 let end = block.iter().position(|byte| !is_of(*byte, text));
                 let taken = end.unwrap_or(block.len());
                 count += taken;
@@ -269,7 +269,7 @@ impl Matcher {
         let next = item_end + 1;
         let (least, at) = (at + least, at + count);
         if at > least && next < pattern.len() {
-            self.remember(Choice::Less { least, at, next })?;
+            self.remember(BacktrackPoint::Less { least, at, next })?;
         }
         Ok(Some((at, next)))
     }
@@ -278,11 +278,11 @@ impl Matcher {
     /// at `at`.
     fn balance(
         &mut self,
-        texts: Texts,
+        texts: MatchInput,
         at: usize,
         open: u8,
         close: u8,
-    ) -> Result<Option<usize>, Raise> {
+    ) -> Result<Option<usize>, LuaError> {
         if texts.subject.get(at) != Some(&open) {
             return Ok(None);
         }
@@ -301,9 +301,9 @@ impl Matcher {
         Ok(None)
     }
 
-    fn remember(&mut self, choice: Choice) -> Result<(), Raise> {
+    fn remember(&mut self, choice: BacktrackPoint) -> Result<(), LuaError> {
         if self.choices.len() == CHOICES_MAX {
-            return Err(Raise::new("pattern too complex"));
+            return Err(LuaError::new("pattern too complex"));
         }
         self.choices.push(choice);
         Ok(())
@@ -311,29 +311,29 @@ impl Matcher {
 
     /// Backtracks to the latest point that has an untried alternative. Returns the subject and
     /// pattern offsets to continue from, or `None` if the match has failed.
-    fn choose(&mut self, texts: Texts) -> Result<Option<(usize, usize)>, Raise> {
+    fn choose(&mut self, texts: MatchInput) -> Result<Option<(usize, usize)>, LuaError> {
         while let Some(choice) = self.choices.pop() {
             match choice {
-                Choice::Less { least, at, next } => {
+                BacktrackPoint::Less { least, at, next } => {
                     self.spend(texts.stack, 1)?;
                     let at = at - 1;
                     if at > least {
-                        self.choices.push(Choice::Less { least, at, next });
+                        self.choices.push(BacktrackPoint::Less { least, at, next });
                     }
                     return Ok(Some((at, next)));
                 }
-                Choice::More { item, at, next } => {
+                BacktrackPoint::More { item, at, next } => {
                     // The item ends before the `-`.
                     let text = &texts.pattern[item..next - 1];
                     self.spend(texts.stack, text.len())?;
                     if texts.subject.get(at).is_some_and(|byte| is_of(*byte, text)) {
                         let at = at + 1;
-                        self.choices.push(Choice::More { item, at, next });
+                        self.choices.push(BacktrackPoint::More { item, at, next });
                         return Ok(Some((at, next)));
                     }
                 }
-                Choice::Unopen => drop(self.captures.pop()),
-                Choice::Unclose(index) => self.captures[index].end = End::Open,
+                BacktrackPoint::Unopen => drop(self.captures.pop()),
+                BacktrackPoint::Unclose(index) => self.captures[index].end = CaptureEnd::Open,
             }
         }
         Ok(None)
@@ -347,16 +347,18 @@ fn first_byte(pattern: &[u8]) -> Option<u8> {
 }
 
 /// Returns the end offset of the single-byte item (`a`, `%a` or `[a-z]`) at `start`.
-fn item_end(pattern: &[u8], start: usize) -> Result<usize, Raise> {
+fn item_end(pattern: &[u8], start: usize) -> Result<usize, LuaError> {
     match pattern[start] {
-        b'%' if start + 1 == pattern.len() => Err(Raise::new("malformed pattern (ends with '%')")),
+        b'%' if start + 1 == pattern.len() => {
+            Err(LuaError::new("malformed pattern (ends with '%')"))
+        }
         b'%' => Ok(start + 2),
         b'[' => {
             let mut at = start + 1 + usize::from(pattern.get(start + 1) == Some(&b'^'));
             // A `]` in the first position is a member of the set.
             loop {
                 at += match pattern.get(at) {
-                    None => return Err(Raise::new("malformed pattern (missing ']')")),
+                    None => return Err(LuaError::new("malformed pattern (missing ']')")),
                     Some(b'%') => 2,
                     Some(_) => 1,
                 };

@@ -5,7 +5,7 @@
 
 use super::arguments::{integer, refused};
 use super::kept::RANDOM;
-use crate::lua::{Raise, Results, Stack};
+use crate::lua::{LuaError, Results, Stack};
 
 const MASK: u64 = (1 << 48) - 1;
 
@@ -40,7 +40,7 @@ fn random(stack: &mut Stack) -> Results {
         }
         1 => (1, integer(stack, 1)? as i32),
         2 => (integer(stack, 1)? as i32, integer(stack, 2)? as i32),
-        _ => return Err(Raise::new("wrong number of arguments")),
+        _ => return Err(LuaError::new("wrong number of arguments")),
     };
     if low > high {
         return Err(refused(stack, stack.top(), "interval is empty"));

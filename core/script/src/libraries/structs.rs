@@ -18,7 +18,7 @@
 use memchr::memchr;
 
 use super::arguments::{integer_or, number, refused, text, truncated};
-use crate::lua::{Raise, Results, Stack};
+use crate::lua::{LuaError, Results, Stack};
 
 /// Maximum size of an integer, in bytes.
 const SIZE_MAX: usize = 32;
@@ -31,7 +31,7 @@ pub fn push(stack: &mut Stack) {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Item {
+enum FormatItem {
     Integer {
         size: usize,
         is_signed: bool,
@@ -47,15 +47,15 @@ enum Item {
     Other(u8),
 }
 
-impl Item {
+impl FormatItem {
     /// Returns the item's size in bytes, or 0 if the format does not fix it.
     fn size(self) -> usize {
         match self {
-            Item::Integer { size, .. } | Item::Bytes(size) => size,
-            Item::Float => 4,
-            Item::Double => 8,
-            Item::Blank => 1,
-            Item::Text | Item::Other(_) => 0,
+            FormatItem::Integer { size, .. } | FormatItem::Bytes(size) => size,
+            FormatItem::Float => 4,
+            FormatItem::Double => 8,
+            FormatItem::Blank => 1,
+            FormatItem::Text | FormatItem::Other(_) => 0,
         }
     }
 }
@@ -76,17 +76,17 @@ impl Format {
         stack.bytes(1)?.get(self.at).copied().filter(|byte| *byte != 0)
     }
 
-    fn advance(&mut self, stack: &Stack) -> Result<(), Raise> {
+    fn advance(&mut self, stack: &Stack) -> Result<(), LuaError> {
         self.at += 1;
         if self.at.is_multiple_of(10_000) { stack.pulse() } else { Ok(()) }
     }
 
-    fn number(&mut self, stack: &Stack, default: usize) -> Result<usize, Raise> {
+    fn number(&mut self, stack: &Stack, default: usize) -> Result<usize, LuaError> {
         let mut number = None;
         while let Some(digit @ b'0'..=b'9') = self.byte(stack) {
             let larger = number.unwrap_or(0) * 10 + usize::from(digit - b'0');
             if larger > i32::MAX as usize {
-                return Err(Raise::new("integral size overflow"));
+                return Err(LuaError::new("integral size overflow"));
             }
             number = Some(larger);
             self.advance(stack)?;
@@ -94,7 +94,7 @@ impl Format {
         Ok(number.unwrap_or(default))
     }
 
-    fn next(&mut self, stack: &Stack) -> Result<Option<Item>, Raise> {
+    fn next(&mut self, stack: &Stack) -> Result<Option<FormatItem>, LuaError> {
         let Some(letter) = self.byte(stack) else { return Ok(None) };
         self.advance(stack)?;
         let size = match letter.to_ascii_lowercase() {
@@ -105,28 +105,28 @@ impl Format {
                 let size = self.number(stack, 4)?;
                 if size > SIZE_MAX {
                     let what = format!("integral size {size} is larger than limit of {SIZE_MAX}");
-                    return Err(Raise::new(what));
+                    return Err(LuaError::new(what));
                 }
                 size
             }
             _ => {
                 return Ok(Some(match letter {
-                    b'T' => Item::Integer { size: 8, is_signed: false },
-                    b'f' => Item::Float,
-                    b'd' => Item::Double,
-                    b'x' => Item::Blank,
-                    b'c' => Item::Bytes(self.number(stack, 1)?),
-                    b's' => Item::Text,
-                    _ => Item::Other(letter),
+                    b'T' => FormatItem::Integer { size: 8, is_signed: false },
+                    b'f' => FormatItem::Float,
+                    b'd' => FormatItem::Double,
+                    b'x' => FormatItem::Blank,
+                    b'c' => FormatItem::Bytes(self.number(stack, 1)?),
+                    b's' => FormatItem::Text,
+                    _ => FormatItem::Other(letter),
                 }));
             }
         };
-        Ok(Some(Item::Integer { size, is_signed: letter.is_ascii_lowercase() }))
+        Ok(Some(FormatItem::Integer { size, is_signed: letter.is_ascii_lowercase() }))
     }
 
     /// Returns the number of padding bytes before `item` at offset `position`.
-    fn padding(&self, item: Item, position: usize) -> usize {
-        if item.size() == 0 || matches!(item, Item::Bytes(_)) {
+    fn padding(&self, item: FormatItem, position: usize) -> usize {
+        if item.size() == 0 || matches!(item, FormatItem::Bytes(_)) {
             return 0;
         }
         // This does not truly align sizes that are not powers of two, but existing data is packed
@@ -135,7 +135,7 @@ impl Format {
         (size - (position & (size - 1))) & (size - 1)
     }
 
-    fn set(&mut self, stack: &Stack, letter: u8) -> Result<(), Raise> {
+    fn set(&mut self, stack: &Stack, letter: u8) -> Result<(), LuaError> {
         match letter {
             b' ' => {}
             b'>' => self.is_big_endian = true,
@@ -143,7 +143,9 @@ impl Format {
             b'!' => {
                 let alignment = self.number(stack, 8)?;
                 if !alignment.is_power_of_two() {
-                    return Err(Raise::new(format!("alignment {alignment} is not a power of 2")));
+                    return Err(LuaError::new(format!(
+                        "alignment {alignment} is not a power of 2"
+                    )));
                 }
                 self.alignment = alignment;
             }
@@ -200,18 +202,20 @@ fn pack(stack: &mut Stack) -> Results {
     while let Some(item) = format.next(stack)? {
         result.resize(result.len() + format.padding(item, result.len()), 0);
         match item {
-            Item::Integer { size, .. } => {
+            FormatItem::Integer { size, .. } => {
                 let mut bytes = [0; SIZE_MAX];
                 bytes[..8].copy_from_slice(&to_unsigned(number(stack, argument)?).to_le_bytes());
                 format.append(&mut result, &bytes[..size]);
             }
-            Item::Float => {
+            FormatItem::Float => {
                 let bytes = (number(stack, argument)? as f32).to_le_bytes();
                 format.append(&mut result, &bytes);
             }
-            Item::Double => format.append(&mut result, &number(stack, argument)?.to_le_bytes()),
-            Item::Blank => result.push(0),
-            Item::Bytes(size) => {
+            FormatItem::Double => {
+                format.append(&mut result, &number(stack, argument)?.to_le_bytes())
+            }
+            FormatItem::Blank => result.push(0),
+            FormatItem::Bytes(size) => {
                 text(stack, argument)?;
                 let bytes = stack.bytes(argument).unwrap_or_default();
                 let size = if size == 0 { bytes.len() } else { size };
@@ -222,16 +226,16 @@ fn pack(stack: &mut Stack) -> Results {
                 stack.afford(result.len() + size)?;
                 result.extend_from_slice(bytes);
             }
-            Item::Text => {
+            FormatItem::Text => {
                 text(stack, argument)?;
                 let bytes = stack.bytes(argument).unwrap_or_default();
                 stack.afford(result.len() + bytes.len() + 1)?;
                 result.extend_from_slice(bytes);
                 result.push(0);
             }
-            Item::Other(letter) => format.set(stack, letter)?,
+            FormatItem::Other(letter) => format.set(stack, letter)?,
         }
-        argument += i32::from(!matches!(item, Item::Blank | Item::Other(_)));
+        argument += i32::from(!matches!(item, FormatItem::Blank | FormatItem::Other(_)));
     }
     stack.push_bytes(&result);
     Ok(1)
@@ -253,26 +257,26 @@ fn unpack(stack: &mut Stack) -> Results {
     while let Some(item) = format.next(stack)? {
         position = position.saturating_add(format.padding(item, position));
         let mut part = check(stack, position, item.size())?;
-        stack.reserve(2).map_err(|_| Raise::new("stack overflow (too many results)"))?;
+        stack.reserve(2).map_err(|_| LuaError::new("stack overflow (too many results)"))?;
         let data = stack.bytes(2).unwrap_or_default();
         match item {
-            Item::Integer { size, is_signed } => {
+            FormatItem::Integer { size, is_signed } => {
                 let value =
                     integer(&format.ordered::<SIZE_MAX>(&data[part.clone()]), size, is_signed);
                 stack.push_number(value);
             }
-            Item::Float => {
+            FormatItem::Float => {
                 let value = f32::from_le_bytes(format.ordered(&data[part.clone()]));
                 stack.push_number(value.into());
             }
-            Item::Double => {
+            FormatItem::Double => {
                 let value = f64::from_le_bytes(format.ordered(&data[part.clone()]));
                 stack.push_number(value);
             }
-            Item::Bytes(size) => {
+            FormatItem::Bytes(size) => {
                 if size == 0 {
                     let Some(size) = stack.number(-1).filter(|_| results > 0) else {
-                        return Err(Raise::new("format 'c0' needs a previous size"));
+                        return Err(LuaError::new("format 'c0' needs a previous size"));
                     };
                     stack.pop(1);
                     results -= 1;
@@ -280,17 +284,17 @@ fn unpack(stack: &mut Stack) -> Results {
                 }
                 stack.push_part(2, part.clone())?;
             }
-            Item::Text => {
+            FormatItem::Text => {
                 let Some(size) = memchr(0, &data[position..]) else {
-                    return Err(Raise::new("unfinished string in data"));
+                    return Err(LuaError::new("unfinished string in data"));
                 };
                 stack.push_part(2, position..position + size)?;
                 part.end = position + size + 1;
             }
-            Item::Blank => {}
-            Item::Other(letter) => format.set(stack, letter)?,
+            FormatItem::Blank => {}
+            FormatItem::Other(letter) => format.set(stack, letter)?,
         }
-        results += i32::from(!matches!(item, Item::Blank | Item::Other(_)));
+        results += i32::from(!matches!(item, FormatItem::Blank | FormatItem::Other(_)));
         position = part.end;
     }
     stack.push_number((position + 1) as f64);
@@ -313,10 +317,12 @@ fn size(stack: &mut Stack) -> Results {
     let mut position = 0;
     while let Some(item) = format.next(stack)? {
         match item {
-            Item::Text => return Err(refused(stack, 1, "option 's' has no fixed size")),
-            Item::Bytes(0) => return Err(refused(stack, 1, "option 'c0' has no fixed size")),
+            FormatItem::Text => return Err(refused(stack, 1, "option 's' has no fixed size")),
+            FormatItem::Bytes(0) => return Err(refused(stack, 1, "option 'c0' has no fixed size")),
             // Unknown letters and digits have size 0.
-            Item::Other(letter) if !letter.is_ascii_alphanumeric() => format.set(stack, letter)?,
+            FormatItem::Other(letter) if !letter.is_ascii_alphanumeric() => {
+                format.set(stack, letter)?
+            }
             _ => position += format.padding(item, position) + item.size(),
         }
     }

@@ -6,8 +6,8 @@ use std::ops::Range;
 use memchr::{memchr, memmem};
 
 use super::arguments::{integer, integer_or, refused, text};
-use super::pattern::{Captured, Matcher, Texts};
-use crate::lua::{Kind, Raise, Results, Stack, captured};
+use super::pattern::{Captured, MatchInput, Matcher};
+use crate::lua::{LuaError, LuaType, Results, Stack, captured};
 
 /// Installs the replacements in Lua's `string` table, which is on top of the stack.
 pub fn set(stack: &mut Stack) {
@@ -22,7 +22,7 @@ pub fn set(stack: &mut Stack) {
 }
 
 /// Truncates the pattern at stack index `at` at its first NUL byte, as Lua's built-in functions do.
-fn end_at_zero(stack: &mut Stack, at: i32) -> Result<(), Raise> {
+fn end_at_zero(stack: &mut Stack, at: i32) -> Result<(), LuaError> {
     if let Some(end) = memchr(0, stack.bytes(at).unwrap_or_default()) {
         stack.push_part(at, 0..end)?;
         stack.replace(at);
@@ -32,13 +32,13 @@ fn end_at_zero(stack: &mut Stack, at: i32) -> Result<(), Raise> {
 
 /// Borrows the subject and the pattern at the given stack indices. Skips the first `pattern_start`
 /// bytes of the pattern.
-fn texts<'a>(stack: &'a Stack, subject: i32, pattern: i32, pattern_start: usize) -> Texts<'a> {
+fn texts<'a>(stack: &'a Stack, subject: i32, pattern: i32, pattern_start: usize) -> MatchInput<'a> {
     let bytes = |at| stack.bytes(at).unwrap_or_default();
-    Texts { subject: bytes(subject), pattern: &bytes(pattern)[pattern_start..], stack }
+    MatchInput { subject: bytes(subject), pattern: &bytes(pattern)[pattern_start..], stack }
 }
 
 /// Pushes one capture of a match in the string at stack index `subject`.
-fn push_captured(stack: &mut Stack, subject: i32, captured: Captured) -> Result<(), Raise> {
+fn push_captured(stack: &mut Stack, subject: i32, captured: Captured) -> Result<(), LuaError> {
     match captured {
         Captured::Part(part) => stack.push_part(subject, part),
         Captured::Position(position) => {
@@ -82,7 +82,7 @@ fn search(stack: &mut Stack, is_find: bool) -> Results {
         start => (start - 1).clamp(0, length as i64),
     } as usize;
     if is_find && (stack.truth(4) || is_plain(stack.bytes(2).unwrap_or_default())) {
-        let Texts { subject, pattern, .. } = texts(stack, 1, 2, 0);
+        let MatchInput { subject, pattern, .. } = texts(stack, 1, 2, 0);
         let found = match pattern {
             [byte] => memchr(*byte, &subject[start..]),
             _ => memmem::find(&subject[start..], pattern),
@@ -156,8 +156,8 @@ fn gsub(stack: &mut Stack) -> Results {
     let length = stack.len(1);
     let count_max = integer_or(stack, 4, length as i64 + 1)? as i32;
     match stack.kind(3) {
-        Kind::Number => text(stack, 3)?,
-        Kind::String | Kind::Function | Kind::Table => {}
+        LuaType::Number => text(stack, 3)?,
+        LuaType::String | LuaType::Function | LuaType::Table => {}
         _ => return Err(refused(stack, 3, "string/function/table expected")),
     }
     end_at_zero(stack, 2)?;
@@ -196,14 +196,14 @@ fn replace(
     matcher: &mut Matcher,
     whole: &Range<usize>,
     result: &mut Vec<u8>,
-) -> Result<(), Raise> {
+) -> Result<(), LuaError> {
     match stack.kind(3) {
-        Kind::Function => {
+        LuaType::Function => {
             stack.push_copy(3);
             let count = push_all(stack, 1, matcher, matcher.count().max(1), whole)?;
             stack.call(count, 1)?;
         }
-        Kind::Table => {
+        LuaType::Table => {
             push_captured(stack, 1, matcher.captured(0, whole)?)?;
             stack.look_up(3)?;
         }
@@ -218,7 +218,7 @@ fn replace(
         result.extend_from_slice(&number);
     } else {
         let kind = stack.kind_name(-1);
-        return Err(Raise::new(format!("invalid replacement value (a {kind})")));
+        return Err(LuaError::new(format!("invalid replacement value (a {kind})")));
     }
     stack.pop(1);
     Ok(())
@@ -231,7 +231,7 @@ fn expand(
     matcher: &mut Matcher,
     whole: &Range<usize>,
     result: &mut Vec<u8>,
-) -> Result<(), Raise> {
+) -> Result<(), LuaError> {
     let subject = stack.bytes(1).unwrap_or_default();
     let mut rest = stack.bytes(3).unwrap_or_default();
     matcher.spend(stack, rest.len())?;
@@ -279,7 +279,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::lua::{Library, State};
+    use crate::lua::{Library, LuaState};
 
     fn run(source: &str) -> Result<String, String> {
         let push = |stack: &mut Stack| {
@@ -302,7 +302,8 @@ mod tests {
     /// Runs `source` with a periodic hook that aborts it on the first call. Returns whether the
     /// script finished.
     fn run_impatiently(source: &str) -> bool {
-        let mut state = State::new(1 << 24, |_| Err(Raise::new("ended")), std::rc::Rc::new(()));
+        let mut state =
+            LuaState::new(1 << 24, |_| Err(LuaError::new("ended")), std::rc::Rc::new(()));
         let mut stack = state.stack();
         stack.open(Library::String);
         stack.push_globals();

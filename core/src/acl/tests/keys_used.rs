@@ -5,11 +5,11 @@
 use std::collections::BTreeSet;
 
 use super::{SCOPE, user};
-use crate::acl::Reason;
+use crate::acl::DenialReason;
 use crate::command_table::spec::{Argument, ArgumentKind, KeyFlags};
 use crate::command_table::{Command, Handler, Spec, rows};
 use crate::commands::testing::TestShard;
-use crate::keyspace::shard::next_random;
+use crate::keyspace::view::next_random;
 use crate::resp::args::OwnedArgs;
 use crate::store::LOOKED_UP;
 
@@ -134,10 +134,10 @@ fn is_allowed_with_its_keys_alone(command: &Command, words: &[&str]) -> bool {
         assert!(denial.is_none() || !user.surely_allows(command, 0), "{words:?}");
         denial.map(|it| it.reason)
     };
-    keys.iter().for_each(|key| assert_eq!(reason("~", key), Some(Reason::Key), "{words:?}"));
-    let reads = command.key_uses().any(|(_, deeds)| deeds.has(KeyFlags::ACCESS));
-    assert_eq!(reason("%W~", "") == Some(Reason::Key), reads, "{words:?}");
+    keys.iter().for_each(|key| assert_eq!(reason("~", key), Some(DenialReason::Key), "{words:?}"));
+    let reads = command.key_uses().any(|(_, access_flags)| access_flags.has(KeyFlags::ACCESS));
+    assert_eq!(reason("%W~", "") == Some(DenialReason::Key), reads, "{words:?}");
     let with_all = reason("~", "");
-    assert!(matches!(with_all, None | Some(Reason::SortPattern)), "{words:?}");
+    assert!(matches!(with_all, None | Some(DenialReason::SortPattern)), "{words:?}");
     with_all.is_none()
 }

@@ -14,18 +14,18 @@ pub(super) const UNIT_BYTES: usize = 4;
 pub(super) const PAYLOAD_MAX: usize = 4 << 10;
 
 /// The size of a record that refers to an external payload.
-pub(super) const AWAY_BYTES: usize = 8;
+pub(super) const EXTERNAL_RECORD_BYTES: usize = 8;
 
 /// The bytes of such a record that hold the external payload's index.
-const AWAY_NUMBER: Range<usize> = 4..8;
+const EXTERNAL_INDEX: Range<usize> = 4..8;
 
 const DEAD: u8 = 1 << 7;
 const LONG: u8 = 1 << 6;
 const LOW_BITS: u32 = 6;
 const SHORT_MAX: usize = (1 << LOW_BITS) - 1;
-const LENGTH_AWAY: u16 = (1 << 14) - 1;
+const LENGTH_EXTERNAL: u16 = (1 << 14) - 1;
 
-const _: () = assert!(PAYLOAD_MAX < LENGTH_AWAY as usize);
+const _: () = assert!(PAYLOAD_MAX < LENGTH_EXTERNAL as usize);
 
 /// The smallest allocation for a page, in bytes.
 const ALLOCATED_MIN: usize = 64;
@@ -85,17 +85,17 @@ impl Header {
     /// Returns the index of the record's external payload, or `None` if the payload is inline.
     #[inline]
     pub(super) fn away(self, record: &[u8]) -> Option<u32> {
-        if self.length != LENGTH_AWAY {
+        if self.length != LENGTH_EXTERNAL {
             return None;
         }
-        record[AWAY_NUMBER].first_chunk().map(|bytes| u32::from_le_bytes(*bytes))
+        record[EXTERNAL_INDEX].first_chunk().map(|bytes| u32::from_le_bytes(*bytes))
     }
 
     /// The bytes that the record occupies in its page, including header and padding.
     #[inline]
     pub(super) fn size(self) -> usize {
-        if self.length == LENGTH_AWAY {
-            return AWAY_BYTES;
+        if self.length == LENGTH_EXTERNAL {
+            return EXTERNAL_RECORD_BYTES;
         }
         self.payload().end.next_multiple_of(UNIT_BYTES)
     }
@@ -204,12 +204,12 @@ impl Page {
         self.push_with(header.size(), |record| write(record, header, parts))
     }
 
-    pub(super) fn push_away(&mut self, number: u32) -> usize {
-        let header = Header { length: LENGTH_AWAY, is_dead: false };
-        self.push_with(AWAY_BYTES, |record| {
-            record[..AWAY_NUMBER.start].fill(0);
+    pub(super) fn push_external(&mut self, number: u32) -> usize {
+        let header = Header { length: LENGTH_EXTERNAL, is_dead: false };
+        self.push_with(EXTERNAL_RECORD_BYTES, |record| {
+            record[..EXTERNAL_INDEX.start].fill(0);
             record[..2].copy_from_slice(&header.bytes());
-            record[AWAY_NUMBER].copy_from_slice(&number.to_le_bytes());
+            record[EXTERNAL_INDEX].copy_from_slice(&number.to_le_bytes());
         })
     }
 

@@ -24,7 +24,7 @@ const MERGE_STEPS: usize = 5;
 
 /// A run and its location in the encoded bytes.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Found {
+pub(super) struct RunLocation {
     pub(super) run: Run,
     /// The index of the run's first register.
     first: usize,
@@ -78,12 +78,17 @@ impl Run {
 }
 
 /// Finds the run that covers register `index`. Returns `None` if the runs are corrupt.
-pub(super) fn find(bytes: &[u8], index: usize) -> Option<Found> {
+pub(super) fn find(bytes: &[u8], index: usize) -> Option<RunLocation> {
     let (mut at, mut first, mut before) = (0, 0, None);
     loop {
         let (run, taken) = Run::read(bytes.get(at..)?)?;
         if index < first + run.len {
-            return (first + run.len <= REGISTERS).then_some(Found { run, first, at, before });
+            return (first + run.len <= REGISTERS).then_some(RunLocation {
+                run,
+                first,
+                at,
+                before,
+            });
         }
         before = Some(at);
         at += taken;
@@ -104,7 +109,7 @@ pub(super) fn raise(
     if value > VALUE_MAX {
         return Ok(false);
     }
-    let Found { run, first, at, before } = find(&bytes[header..], index).ok_or(Corrupt)?;
+    let RunLocation { run, first, at, before } = find(&bytes[header..], index).ok_or(Corrupt)?;
     let Some((_, taken)) = Run::read(&bytes[header + at..]) else { return Err(Corrupt) };
     let mut runs = Vec::with_capacity(5);
     let last = first + run.len - 1;

@@ -1,7 +1,7 @@
 //! List operations that add or replace elements.
 
 use super::node::Node;
-use super::{Limit, List, Place};
+use super::{ElementLocation, Limit, List};
 use crate::collections::listpack::Element;
 
 /// A new end node preallocates at most the list's allocated bytes divided by this.
@@ -16,9 +16,9 @@ impl List {
             let at = self.chunks[chunk].nodes.len() - 1;
             self.edit(chunk, at, |node| node.packed_mut().push_back(element, limit));
         } else {
-            let node = Node::new(element, limit, self.bytes_ahead(last));
+            let node = Node::new(element, limit, self.preallocation_bytes(last));
             if let Some(chunk) = self.chunks.len().checked_sub(1) {
-                self.edit(chunk, self.chunks[chunk].nodes.len() - 1, Node::trim_room);
+                self.edit(chunk, self.chunks[chunk].nodes.len() - 1, Node::shrink_capacity);
             }
             self.push_node_back(node);
         }
@@ -30,9 +30,9 @@ impl List {
         if first.is_some_and(|node| node.admits(element, limit)) {
             self.edit(0, 0, |node| node.packed_mut().push_front(element, limit));
         } else {
-            let node = Node::new(element, limit, self.bytes_ahead(first));
+            let node = Node::new(element, limit, self.preallocation_bytes(first));
             if !self.is_empty() {
-                self.edit(0, 0, Node::trim_room);
+                self.edit(0, 0, Node::shrink_capacity);
             }
             self.push_node_front(node);
         }
@@ -40,7 +40,7 @@ impl List {
 
     /// The bytes to preallocate for the node that follows `full`: the same size, capped at a
     /// fraction of the list's memory.
-    fn bytes_ahead(&self, full: Option<&Node>) -> usize {
+    fn preallocation_bytes(&self, full: Option<&Node>) -> usize {
         full.map_or(0, Node::bytes).min(self.allocated / AHEAD_DIVISOR)
     }
 
@@ -77,7 +77,7 @@ impl List {
             return self.push_back(element, limit);
         }
         let place = self.seek(index).expect("list index is at most the length");
-        let Place { chunk, node, index } = place;
+        let ElementLocation { chunk, node, index } = place;
         if self.chunks[chunk].nodes[node].admits(element, limit) {
             self.edit(chunk, node, |node| node.packed_mut().insert(index, element, limit));
         } else if index > 0 {
@@ -96,7 +96,7 @@ impl List {
     /// Splits a node at `place` and inserts the element there. The halves are merged with their
     /// neighbours if they fit, because repeated inserts could otherwise leave many nearly empty
     /// nodes.
-    fn insert_between_halves(&mut self, place: Place, element: Element, limit: Limit) {
+    fn insert_between_halves(&mut self, place: ElementLocation, element: Element, limit: Limit) {
         let half =
             self.edit(place.chunk, place.node, |node| node.packed_mut().split_off(place.index));
         let second = self.insert_node(place.chunk, place.node + 1, Node::Packed(half));

@@ -72,7 +72,7 @@ struct Nodes(VecDeque<Node>);
 
 /// The location of an element in a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Place {
+struct ElementLocation {
     chunk: usize,
     node: usize,
     /// The element's index in its node.
@@ -81,7 +81,7 @@ struct Place {
 
 /// The location of a node, valid until the list is modified. The default is the first node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct NodePlace {
+pub struct NodeLocation {
     chunk: usize,
     node: usize,
 }
@@ -141,11 +141,14 @@ impl List {
 
     /// Iterates over the nodes in order.
     pub fn nodes(&self) -> impl Iterator<Item = NodeRef<'_>> {
-        self.nodes_from(NodePlace::default()).map(|(_, node)| node)
+        self.nodes_from(NodeLocation::default()).map(|(_, node)| node)
     }
 
     /// Iterates over the nodes and their locations, starting at `first`.
-    pub fn nodes_from(&self, first: NodePlace) -> impl Iterator<Item = (NodePlace, NodeRef<'_>)> {
+    pub fn nodes_from(
+        &self,
+        first: NodeLocation,
+    ) -> impl Iterator<Item = (NodeLocation, NodeRef<'_>)> {
         (first.chunk..self.chunks.len()).flat_map(move |chunk| {
             let from = if chunk == first.chunk { first.node } else { 0 };
             let nodes = self.chunks[chunk].nodes.iter().enumerate().skip(from);
@@ -154,7 +157,7 @@ impl List {
                     Node::Packed(packed) => NodeRef::Packed(packed.view()),
                     Node::Plain(text) => NodeRef::Plain(text),
                 };
-                (NodePlace { chunk, node }, content)
+                (NodeLocation { chunk, node }, content)
             })
         })
     }
@@ -209,14 +212,14 @@ impl List {
     }
 
     /// Locates the element at `index`, searching from the nearer end.
-    fn seek(&self, index: usize) -> Option<Place> {
+    fn seek(&self, index: usize) -> Option<ElementLocation> {
         if index >= self.len {
             return None;
         }
         let (chunk, index) = locate(self.len, index, self.chunks.iter().map(|chunk| chunk.len));
         let nodes = &self.chunks[chunk].nodes;
         let (node, index) = locate(self.chunks[chunk].len, index, nodes.iter().map(Node::len));
-        Some(Place { chunk, node, index })
+        Some(ElementLocation { chunk, node, index })
     }
 
     /// Applies `f` to a node and updates the length and memory counts. The caller must remove a

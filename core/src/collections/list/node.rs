@@ -97,7 +97,7 @@ impl Node {
     }
 
     /// Releases spare capacity if it exceeds about an eighth of the contents.
-    pub fn trim_room(&mut self) {
+    pub fn shrink_capacity(&mut self) {
         if let Node::Packed(packed) = self {
             let len = packed.bytes().len();
             if packed.buffer.capacity() - len > ROOM_BYTES + len / 8 {
@@ -257,7 +257,7 @@ impl Packed {
     /// Moves the listpack within its buffer so that at least `before` bytes are free in front and
     /// `behind` bytes at the back. Any other free space is split evenly.
     #[cold]
-    fn spread_room(&mut self, before: usize, behind: usize) {
+    fn recenter(&mut self, before: usize, behind: usize) {
         let len = self.bytes().len();
         self.buffer.reserve_exact((len + before + behind).saturating_sub(self.buffer.len()));
         let rest = self.buffer.capacity() - len - before - behind;
@@ -324,14 +324,14 @@ impl Buffer for Packed {
             let more = inserted - removed;
             if is_at_front {
                 if (self.start as usize) < more {
-                    self.spread_room(more, 0);
+                    self.recenter(more, 0);
                 }
                 let start = self.start as usize;
                 self.buffer.copy_within(start..start + before, start - more);
                 self.start -= more as u32;
             } else {
                 if self.buffer.capacity() - self.buffer.len() < more {
-                    self.spread_room(0, more);
+                    self.recenter(0, more);
                 }
                 let start = self.start as usize;
                 Buffer::splice(&mut self.buffer, start + at, removed, inserted);

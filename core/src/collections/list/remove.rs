@@ -1,7 +1,7 @@
 //! Operations that remove elements from a list.
 
 use super::node::Node;
-use super::{List, Place};
+use super::{ElementLocation, List};
 use crate::collections::listpack::{Element, Needle};
 
 impl List {
@@ -42,7 +42,7 @@ impl List {
         }
     }
 
-    pub(super) fn remove_at(&mut self, place: Place) {
+    pub(super) fn remove_at(&mut self, place: ElementLocation) {
         self.remove_some(place, 1);
     }
 
@@ -70,7 +70,7 @@ impl List {
     }
 
     /// Removes up to `count` elements of one node, starting at `place`. Returns the number removed.
-    fn remove_some(&mut self, place: Place, count: usize) -> usize {
+    fn remove_some(&mut self, place: ElementLocation, count: usize) -> usize {
         let len = self.chunks[place.chunk].nodes[place.node].len();
         let count = count.min(len - place.index);
         if count == len {

@@ -1,13 +1,13 @@
 //! B+tree insertion. A full leaf moves elements to a neighbour if possible, and is split otherwise.
 
 use super::node::{Child, INNER, Inner, LEAF, Leaf, before_member};
-use super::{Element, Members, NIL, Ordered};
+use super::{Element, Members, NIL, RankTree};
 
 /// A full leaf shares elements with a neighbour that has fewer than this many, instead of
 /// splitting. The margin keeps this from happening on every insert.
-const TAKES_MORE: usize = LEAF - LEAF / 8;
+const LEAF_SHARE_MAX: usize = LEAF - LEAF / 8;
 
-impl Ordered {
+impl RankTree {
     /// Inserts an element that is not in the tree. `members` must already resolve `id`.
     pub fn insert<M: Members + ?Sized>(&mut self, score: f64, id: u32, members: &M) {
         debug_assert!(!score.is_nan());
@@ -118,13 +118,13 @@ impl Ordered {
             return self.extend(leaf, false, element);
         }
         let [before, behind] = self.siblings(leaf);
-        if before != NIL && self.leaves[before].len() < TAKES_MORE {
+        if before != NIL && self.leaves[before].len() < LEAF_SHARE_MAX {
             return self.share_and_insert(before, leaf, true, at, element);
         }
-        if behind != NIL && self.leaves[behind].len() < TAKES_MORE {
+        if behind != NIL && self.leaves[behind].len() < LEAF_SHARE_MAX {
             return self.share_and_insert(leaf, behind, false, at, element);
         }
-        let behind = self.link_behind(leaf, Leaf::default());
+        let behind = self.link_after(leaf, Leaf::default());
         let (one, other) = self.leaves.pair(leaf, behind);
         one.share(other, LEAF / 2);
         if at <= LEAF / 2 {
@@ -141,7 +141,7 @@ impl Ordered {
         let mut new = Leaf::default();
         new.insert(0, element.score, element.id);
         if back {
-            let new = self.link_behind(leaf, new);
+            let new = self.link_after(leaf, new);
             self.add_leaf(leaf, new);
             return;
         }
@@ -150,7 +150,7 @@ impl Ordered {
         std::mem::swap(&mut self.leaves[leaf], &mut new);
         let first = &mut self.leaves[leaf];
         (first.parent, first.previous, first.next) = (new.parent, NIL, new.next);
-        let behind = self.link_behind(leaf, new);
+        let behind = self.link_after(leaf, new);
         self.add_leaf(leaf, behind);
     }
 
@@ -182,7 +182,7 @@ impl Ordered {
 
     /// Links `new` into the leaf list after `leaf` and returns its index. The caller must add it to
     /// a parent.
-    fn link_behind(&mut self, leaf: u32, mut new: Leaf) -> u32 {
+    fn link_after(&mut self, leaf: u32, mut new: Leaf) -> u32 {
         let next = self.leaves[leaf].next;
         (new.previous, new.next) = (leaf, next);
         let index = self.leaves.push(new);

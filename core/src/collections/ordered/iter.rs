@@ -1,11 +1,11 @@
 //! Iterators over the B+tree's leaves, in either direction.
 
-use super::{Element, NIL, Ordered, Place};
+use super::{Element, LeafSlot, NIL, RankTree};
 
 /// An iterator over elements in ascending order.
 #[derive(Clone)]
 pub struct Forward<'a> {
-    tree: &'a Ordered,
+    tree: &'a RankTree,
     leaf: u32,
     at: usize,
 }
@@ -13,22 +13,22 @@ pub struct Forward<'a> {
 /// An iterator over elements in descending order.
 #[derive(Clone)]
 pub struct Backward<'a> {
-    tree: &'a Ordered,
+    tree: &'a RankTree,
     leaf: u32,
     /// The index of the next element, plus one.
     end: usize,
 }
 
 impl<'a> Forward<'a> {
-    pub(super) fn new(tree: &'a Ordered, place: Option<Place>) -> Self {
-        let place = place.unwrap_or(Place { leaf: NIL, at: 0 });
+    pub(super) fn new(tree: &'a RankTree, place: Option<LeafSlot>) -> Self {
+        let place = place.unwrap_or(LeafSlot { leaf: NIL, at: 0 });
         Forward { tree, leaf: place.leaf, at: place.at }
     }
 }
 
 impl<'a> Backward<'a> {
-    pub(super) fn new(tree: &'a Ordered, place: Option<Place>) -> Self {
-        let place = place.unwrap_or(Place { leaf: NIL, at: 0 });
+    pub(super) fn new(tree: &'a RankTree, place: Option<LeafSlot>) -> Self {
+        let place = place.unwrap_or(LeafSlot { leaf: NIL, at: 0 });
         Backward { tree, leaf: place.leaf, end: place.at + 1 }
     }
 }

@@ -1,7 +1,7 @@
 //! B+tree removal. An underfull node is merged with a neighbour or borrows from it.
 
 use super::node::{INNER, LEAF};
-use super::{Element, Members, NIL, Ordered, Place};
+use super::{Element, LeafSlot, Members, NIL, RankTree};
 
 /// A node with fewer elements or children than this is merged or rebalanced with a neighbour.
 const LEAF_MIN: usize = LEAF / 3;
@@ -11,7 +11,7 @@ const INNER_MIN: usize = INNER / 3;
 const LEAF_JOINED: usize = LEAF / 4 * 3;
 const INNER_JOINED: usize = INNER / 4 * 3;
 
-impl Ordered {
+impl RankTree {
     /// Removes an element. Returns `false` if it is not in the tree.
     pub fn remove<M: Members + ?Sized>(&mut self, score: f64, id: u32, members: &M) -> bool {
         let Some((place, _)) = self.locate(score, id, members) else { return false };
@@ -36,7 +36,7 @@ impl Ordered {
     }
 
     /// Removes `count` elements from one leaf, starting at `place`, and rebalances.
-    pub(super) fn remove_at(&mut self, place: Place, count: usize) {
+    pub(super) fn remove_at(&mut self, place: LeafSlot, count: usize) {
         let leaf = &mut self.leaves[place.leaf];
         leaf.remove(place.at..place.at + count);
         self.len -= count;

@@ -36,7 +36,7 @@ impl Model {
     }
 }
 
-impl Ordered {
+impl RankTree {
     /// Checks all structural invariants of the tree.
     fn check(&self, names: &Names) {
         let pair = |element: Element| (element.score, element.id);
@@ -141,7 +141,7 @@ proptest! {
         let mut names = Names::numbered(IDS as usize);
         // Each member's score and current ID.
         let mut scores: Vec<Option<(f64, u32)>> = vec![None; IDS as usize];
-        let (mut tree, mut model) = (Ordered::new(), Model::default());
+        let (mut tree, mut model) = (RankTree::new(), Model::default());
         for id in 0..filled {
             let score = f64::from(id / 3);
             tree.insert(score, id, &names);
@@ -218,7 +218,7 @@ proptest! {
         bounds in prop::collection::vec((score(), 0u32..1500), 20),
     ) {
         let names = Names::numbered(1500);
-        let (mut tree, mut equal) = (Ordered::new(), Ordered::new());
+        let (mut tree, mut equal) = (RankTree::new(), RankTree::new());
         let (mut model, mut members) = (Model::default(), Model::default());
         for (&id, &score) in &elements {
             tree.insert(score, id, &names);
@@ -265,7 +265,7 @@ fn element_costs_16_bytes_or_13_if_inserted_in_order() {
     const COUNT: u32 = 100_000;
     let names = Names::numbered(COUNT as usize);
     let check = |order: &mut dyn Iterator<Item = u32>, bytes: f64| {
-        let mut tree = Ordered::new();
+        let mut tree = RankTree::new();
         order.for_each(|number| tree.insert(f64::from(number), number, &names));
         tree.check(&names);
         assert!(tree.from(0).map(|element| element.id).eq(0..COUNT));
@@ -275,7 +275,7 @@ fn element_costs_16_bytes_or_13_if_inserted_in_order() {
     check(&mut shuffled(COUNT), 16.5);
     check(&mut (0..COUNT), 13.0);
     check(&mut (0..COUNT).rev(), 13.0);
-    let mut tree = Ordered::new();
+    let mut tree = RankTree::new();
     (0..COUNT).for_each(|number| tree.push_back(f64::from(number), number));
     tree.check(&names);
     assert!(tree.memory_bytes() < COUNT as usize * 13);
@@ -285,7 +285,7 @@ fn element_costs_16_bytes_or_13_if_inserted_in_order() {
 fn equal_scores_are_ordered_by_member_across_leaves() {
     const COUNT: u32 = 20_000;
     let names = Names::numbered(COUNT as usize);
-    let (mut tree, mut model) = (Ordered::new(), Model::default());
+    let (mut tree, mut model) = (RankTree::new(), Model::default());
     for id in shuffled(COUNT) {
         tree.insert(-0.0, id, &names);
     }
@@ -308,7 +308,7 @@ fn equal_scores_are_ordered_by_member_across_leaves() {
 fn removals_release_memory() {
     const COUNT: u32 = 50_000;
     let names = Names::numbered(COUNT as usize);
-    let mut tree = Ordered::new();
+    let mut tree = RankTree::new();
     (0..COUNT).for_each(|number| tree.insert(f64::from(number), number, &names));
     let full = tree.memory_bytes();
     for (removed, number) in shuffled(COUNT).enumerate() {
@@ -326,7 +326,7 @@ fn removals_release_memory() {
 #[test]
 fn elements_can_be_popped_from_both_ends() {
     let names = Names::numbered(10_000);
-    let mut tree = Ordered::new();
+    let mut tree = RankTree::new();
     shuffled(10_000).for_each(|number| tree.insert(f64::from(number), number, &names));
     for number in 0..5000 {
         let mut popped = None;
@@ -345,7 +345,7 @@ fn elements_can_be_popped_from_both_ends() {
 #[test]
 fn tree_is_freed_incrementally() {
     let names = Names::numbered(30_000);
-    let mut tree = Ordered::new();
+    let mut tree = RankTree::new();
     assert!(!tree.drop_some(1));
     shuffled(30_000).for_each(|number| tree.insert(f64::from(number), number, &names));
     let mut steps = 1;

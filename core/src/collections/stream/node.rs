@@ -369,7 +369,7 @@ pub(super) fn count_deleted(bytes: &mut Vec<u8>, count: u64) {
 
 /// The summary of a validated node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Checked {
+pub(super) struct NodeSummary {
     pub live: u64,
     /// The IDs of the first and last live entry, if there are any.
     pub edges: Option<(StreamId, StreamId)>,
@@ -379,9 +379,10 @@ pub(super) struct Checked {
 /// master entry's counts, with live IDs in ascending order. The IDs of deleted entries are not
 /// checked, because they are never used. A node without live entries is valid: Redis leaves one
 /// when trimming by ID stops at a deleted entry.
-pub(super) fn validate(key: StreamId, bytes: &[u8]) -> Result<Checked, Invalid> {
+pub(super) fn validate(key: StreamId, bytes: &[u8]) -> Result<NodeSummary, Invalid> {
     listpack::validate(bytes)?;
-    let mut walk = Walk { listpack: Listpack::new(bytes), at: Listpack::new(bytes).first() };
+    let mut walk =
+        CheckedCursor { listpack: Listpack::new(bytes), at: Listpack::new(bytes).first() };
     let (live, deleted) = (walk.count()?, walk.count()?);
     let master_fields = walk.count()?;
     walk.skip(master_fields)?;
@@ -421,16 +422,16 @@ pub(super) fn validate(key: StreamId, bytes: &[u8]) -> Result<Checked, Invalid> 
     if (live_seen, deleted_seen) != (live, deleted) {
         return Err(Invalid);
     }
-    Ok(Checked { live, edges })
+    Ok(NodeSummary { live, edges })
 }
 
 /// A bounds-checked cursor over a listpack whose elements are untrusted.
-struct Walk<'a> {
+struct CheckedCursor<'a> {
     listpack: Listpack<'a>,
     at: usize,
 }
 
-impl Walk<'_> {
+impl CheckedCursor<'_> {
     fn integer(&mut self) -> Result<i64, Invalid> {
         if self.at >= self.listpack.end() {
             return Err(Invalid);
@@ -520,7 +521,7 @@ mod tests {
         assert!(node.find(StreamId::new(6, 1)).is_none());
         assert_eq!(
             validate(KEY, &bytes),
-            Ok(Checked { live: 3, edges: Some((KEY, StreamId::new(7, 300))) })
+            Ok(NodeSummary { live: 3, edges: Some((KEY, StreamId::new(7, 300))) })
         );
     }
 

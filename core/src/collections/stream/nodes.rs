@@ -82,18 +82,18 @@ impl Nodes {
     /// Appends a node. Its key must be greater than all others.
     pub fn push(&mut self, key: StreamId, bytes: Vec<u8>) {
         debug_assert!(self.last().is_none_or(|last| last.key() < key));
-        self.settle_last();
+        self.seal_tail();
         self.bytes += bytes.capacity();
         let is_large = bytes.len() > TAIL_BYTES_MAX;
         self.tail = Some((key, bytes));
         if is_large {
-            self.settle_last();
+            self.seal_tail();
         }
     }
 
     /// Moves the tail into the map, if there is one, and releases the last node's spare capacity,
     /// since it is unlikely to grow.
-    fn settle_last(&mut self) {
+    fn seal_tail(&mut self) {
         if let Some((key, mut bytes)) = self.tail.take() {
             self.bytes -= bytes.capacity();
             bytes.shrink_to_fit();
@@ -131,7 +131,7 @@ impl Nodes {
         let result = edit(bytes);
         self.bytes = self.bytes + bytes.capacity() - before;
         if bytes.len() > TAIL_BYTES_MAX {
-            self.settle_last();
+            self.seal_tail();
         }
         Some(result)
     }

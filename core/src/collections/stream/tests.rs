@@ -61,8 +61,8 @@ fn step() -> impl Strategy<Value = Step> {
         1 => prop::collection::vec((text(), text()), 1..4),
     ];
     let keep = prop_oneof![
-        (0u64..30).prop_map(Keep::Newest),
-        (0u64..300, 0u64..3).prop_map(|(ms, seq)| Keep::From(StreamId::new(ms, seq))),
+        (0u64..30).prop_map(TrimThreshold::Newest),
+        (0u64..300, 0u64..3).prop_map(|(ms, seq)| TrimThreshold::From(StreamId::new(ms, seq))),
     ];
     let trim = (keep, any::<bool>(), prop_oneof![Just(0), 1u64..20])
         .prop_map(|(keep, approximate, limit)| Step::Trim(Trim { keep, approximate, limit }));
@@ -74,11 +74,13 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 /// Returns the IDs that an exact trim would remove.
-fn outdated(model: &Model, keep: Keep) -> Vec<StreamId> {
+fn outdated(model: &Model, keep: TrimThreshold) -> Vec<StreamId> {
     let ids = model.keys().copied();
     match keep {
-        Keep::Newest(count) => ids.take(model.len().saturating_sub(count as usize)).collect(),
-        Keep::From(id) => ids.take_while(|&other| other < id).collect(),
+        TrimThreshold::Newest(count) => {
+            ids.take(model.len().saturating_sub(count as usize)).collect()
+        }
+        TrimThreshold::From(id) => ids.take_while(|&other| other < id).collect(),
     }
 }
 
@@ -203,8 +205,8 @@ fn replay(script: &str) {
             }
             ["trim", what, how, threshold, limit, outcome] => {
                 let keep = match what {
-                    "maxlen" => Keep::Newest(threshold.parse().unwrap()),
-                    _ => Keep::From(id(threshold)),
+                    "maxlen" => TrimThreshold::Newest(threshold.parse().unwrap()),
+                    _ => TrimThreshold::From(id(threshold)),
                 };
                 let trim = Trim { keep, approximate: how == "~", limit: limit.parse().unwrap() };
                 assert_eq!(log.trim(&trim).to_string(), outcome, "{line}");
@@ -284,7 +286,8 @@ fn node_without_live_entries_is_removed() {
     }
     let (key, before) = log.nodes().next().map(|(key, bytes)| (key, bytes.to_vec())).unwrap();
     log.delete(StreamId::new(3, 0));
-    let trim = Trim { keep: Keep::From(StreamId::new(3, 0)), approximate: false, limit: 0 };
+    let trim =
+        Trim { keep: TrimThreshold::From(StreamId::new(3, 0)), approximate: false, limit: 0 };
     assert_eq!(log.trim(&trim), 2);
     assert_eq!((log.len(), log.nodes_len(), log.first_id()), (0, 0, StreamId::MIN));
     // Loading skips such a node.

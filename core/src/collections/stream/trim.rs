@@ -9,7 +9,7 @@ use super::node::{self, Node};
 
 /// The entries that a trim keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Keep {
+pub enum TrimThreshold {
     /// Keep this many of the newest entries (MAXLEN).
     Newest(u64),
     /// Keep the entries with at least this ID (MINID).
@@ -18,7 +18,7 @@ pub enum Keep {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Trim {
-    pub keep: Keep,
+    pub keep: TrimThreshold,
     /// Remove only whole nodes (`~`).
     pub approximate: bool,
     /// The maximum number of entries to remove, or 0 for no limit. A node that would exceed it is
@@ -31,7 +31,7 @@ impl EntryLog {
     pub fn trim(&mut self, trim: &Trim) -> u64 {
         let mut removed = 0;
         while let Some(first) = self.nodes.first() {
-            if matches!(trim.keep, Keep::Newest(count) if self.len <= count) {
+            if matches!(trim.keep, TrimThreshold::Newest(count) if self.len <= count) {
                 break;
             }
             let (key, live) = (first.key(), first.counts().0);
@@ -39,8 +39,8 @@ impl EntryLog {
                 break;
             }
             let whole = match trim.keep {
-                Keep::Newest(count) => self.len - live >= count,
-                Keep::From(id) => first.last_id() < id,
+                TrimThreshold::Newest(count) => self.len - live >= count,
+                TrimThreshold::From(id) => first.last_id() < id,
             };
             if whole {
                 self.nodes.remove(key);
@@ -61,7 +61,7 @@ impl EntryLog {
 
     /// Flags the oldest entries of a node as deleted and returns their number. Removes the node if
     /// no live entries remain, which happens when only a deleted entry reached the threshold.
-    fn trim_node(&mut self, key: StreamId, keep: Keep) -> u64 {
+    fn trim_node(&mut self, key: StreamId, keep: TrimThreshold) -> u64 {
         let len = self.len;
         let trimmed = self.nodes.edit(key, |bytes| {
             let node = Node::new(key, bytes);
@@ -69,8 +69,8 @@ impl EntryLog {
             let (mut at, mut flagged) = (master.entries_at, 0);
             while let Some(raw) = Node::new(key, bytes).entry_at(&master, at) {
                 let enough = match keep {
-                    Keep::Newest(count) => len - flagged <= count,
-                    Keep::From(id) => raw.id >= id,
+                    TrimThreshold::Newest(count) => len - flagged <= count,
+                    TrimThreshold::From(id) => raw.id >= id,
                 };
                 if enough {
                     break;

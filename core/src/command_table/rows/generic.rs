@@ -2,7 +2,8 @@
 
 use crate::command_table::build::*;
 use crate::command_table::spec::{
-    Argument, Begin, Find, KeySpec, NodeCommand, OtherDatabase, SessionCommand, Spec, Split,
+    Argument, BeginSearch, FindKeys, KeySpec, NodeCommand, OtherDatabase, SessionCommand, Spec,
+    Split,
 };
 use crate::commands::{dump, expire, keys, object, sort};
 
@@ -206,9 +207,9 @@ pub const COMMANDS: &[Spec] = &[
         .acl("set sortedset list dangerous")
         .keys(&[
             KeySpec::at(1, "RO access"),
-            KeySpec::unknown("RO access", Find::Unknown)
+            KeySpec::unknown("RO access", FindKeys::Unknown)
                 .notes("Keys named by the BY and GET patterns, which depend on the elements"),
-            KeySpec::unknown("OW update", Find::SortDestination)
+            KeySpec::unknown("OW update", FindKeys::SortDestination)
                 .notes("The STORE destination, which can appear anywhere among the options"),
         ])
         .arguments(&[
@@ -231,7 +232,7 @@ pub const COMMANDS: &[Spec] = &[
         .acl("set sortedset list dangerous")
         .keys(&[
             KeySpec::at(1, "RO access"),
-            KeySpec::unknown("RO access", Find::Unknown)
+            KeySpec::unknown("RO access", FindKeys::Unknown)
                 .notes("Keys named by the BY and GET patterns, which depend on the elements"),
         ])
         .arguments(&[KEY, SORT_BY, SORT_LIMIT, SORT_GET, SORT_ORDER, SORT_ALPHA])
@@ -276,8 +277,8 @@ pub const COMMANDS: &[Spec] = &[
             KeySpec::at(3, "RW access delete incomplete"),
             KeySpec::new(
                 "RW access delete",
-                Begin::Keyword { word: "KEYS", start_from: -2 },
-                Find::Range { last: -1, step: 1, limit: 0 },
+                BeginSearch::Keyword { word: "KEYS", start_from: -2 },
+                FindKeys::Range { last: -1, step: 1, limit: 0 },
             ),
         ])
         .arguments(&[

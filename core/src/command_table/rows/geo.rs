@@ -1,7 +1,7 @@
 //! The geospatial commands. A geospatial index is stored as a sorted set.
 
 use crate::command_table::build::*;
-use crate::command_table::spec::{Argument, Begin, Find, KeySpec, Spec};
+use crate::command_table::spec::{Argument, BeginSearch, FindKeys, KeySpec, Spec};
 use crate::commands::geo::{radius, read, search, write};
 
 const POLYGON: Argument = block(
@@ -333,7 +333,7 @@ pub const COMMANDS: &[Spec] = &[
 const fn behind(word: &'static str, start_from: i16, flags: &str) -> KeySpec {
     KeySpec::new(
         flags,
-        Begin::Keyword { word, start_from },
-        Find::Range { last: 0, step: 1, limit: 0 },
+        BeginSearch::Keyword { word, start_from },
+        FindKeys::Range { last: 0, step: 1, limit: 0 },
     )
 }

@@ -25,7 +25,7 @@ mod transactions;
 
 use super::keys::KEY_SPECS_MAX;
 use super::lookup;
-use super::spec::{Acl, Begin, Find, Flags, KeyFlags, KeySpec, Spec, WaitsFor};
+use super::spec::{Acl, BeginSearch, FindKeys, Flags, KeyFlags, KeySpec, Spec, WaitsFor};
 
 const FAMILIES: &[(&str, &[Spec])] = &[
     ("string", string::COMMANDS),
@@ -125,10 +125,16 @@ const fn finish(mut spec: Spec, id: usize, group: &'static str) -> Spec {
     spec.id = id as u16;
     spec.docs.group = group;
     spec.words = lookup::name_words(spec.name.as_bytes());
-    spec.words_settle = lookup::words_settle(spec.name.as_bytes());
+    spec.words_prove_match = lookup::words_prove_match(spec.name.as_bytes());
     spec.acl = spec.acl.and(implied_categories(spec.flags, spec.acl));
-    if let [KeySpec { flags, begin: Begin::Index(index), find: Find::Range { last: 0, .. }, .. }] =
-        spec.keys
+    if let [
+        KeySpec {
+            flags,
+            begin: BeginSearch::Index(index),
+            find: FindKeys::Range { last: 0, .. },
+            ..
+        },
+    ] = spec.keys
         && !flags.has(KeyFlags::NOT_KEY)
     {
         spec.only_key = *index;

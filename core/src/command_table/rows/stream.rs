@@ -1,7 +1,9 @@
 //! The stream commands.
 
 use crate::command_table::build::*;
-use crate::command_table::spec::{Argument, Begin, Find, KeySpec, SessionCommand, Spec, WaitsFor};
+use crate::command_table::spec::{
+    Argument, BeginSearch, FindKeys, KeySpec, SessionCommand, Spec, WaitsFor,
+};
 use crate::commands::streams::{
     add, claim, consumers, delete, group, info, pending, range, read, set_id, trim,
 };
@@ -10,8 +12,8 @@ use crate::commands::streams::{
 const fn streams_keys(start_from: i16) -> KeySpec {
     KeySpec::new(
         "RO access",
-        Begin::Keyword { word: "STREAMS", start_from },
-        Find::Range { last: -1, step: 1, limit: 2 },
+        BeginSearch::Keyword { word: "STREAMS", start_from },
+        FindKeys::Range { last: -1, step: 1, limit: 2 },
     )
 }
 

@@ -7,7 +7,7 @@ use crate::geo::{Position, distance};
 use crate::resp::Reply;
 use crate::resp::args::Args;
 use crate::store::Type;
-use crate::values::sorted_set::View;
+use crate::values::sorted_set::SortedSetView;
 
 /// Replies with an array that has one element per member argument. `f` writes each element from the
 /// member's position, which is `None` for a missing member.
@@ -18,7 +18,7 @@ fn each_position(
 ) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let hasher = cx.keys.shard.hasher.clone();
-    let view = cx.keys.read_collection(&key, Type::SortedSet)?.map(View::of);
+    let view = cx.keys.read_collection(&key, Type::SortedSet)?.map(SortedSetView::of);
     cx.reply.array(args.len() - 2);
     for member in args.from(2).iter() {
         let score = view.and_then(|view| view.score(&hasher, member));
@@ -52,7 +52,7 @@ pub fn geodist(cx: &mut Cx, args: &Args) -> CommandResult {
     };
     let key = cx.keys.key(args.at(1));
     let hasher = cx.keys.shard.hasher.clone();
-    let view = cx.keys.read_collection(&key, Type::SortedSet)?.map(View::of);
+    let view = cx.keys.read_collection(&key, Type::SortedSet)?.map(SortedSetView::of);
     let position = |at: usize| {
         let score = view.and_then(|view| view.score(&hasher, args.at(at)));
         score.map(Position::of_score)

@@ -10,7 +10,7 @@ use crate::geo::{Polygon, Position, Shape, cover};
 use crate::resp::args::Args;
 use crate::store::Type;
 use crate::text::number;
-use crate::values::sorted_set::{ScoreRange, View};
+use crate::values::sorted_set::{ScoreRange, SortedSetView};
 
 const UNDECODABLE: Error = Error::new("ERR could not decode requested zset member");
 
@@ -19,7 +19,7 @@ type PositionOf<'a> = dyn Fn(&[u8]) -> Option<Position> + 'a;
 
 /// The variant of the search command being run.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum GeoCommand {
     /// GEORADIUS or GEORADIUSBYMEMBER. `stores` is false for the `_RO` variants.
     Radius {
         by_member: bool,
@@ -29,9 +29,9 @@ pub(super) enum Form {
     SearchStore,
 }
 
-impl Form {
+impl GeoCommand {
     fn is_search(self) -> bool {
-        matches!(self, Form::Search | Form::SearchStore)
+        matches!(self, GeoCommand::Search | GeoCommand::SearchStore)
     }
 }
 
@@ -50,7 +50,7 @@ struct Target<'a> {
 }
 
 /// The parsed arguments of a geospatial search.
-struct Request<'a> {
+struct GeoQuery<'a> {
     center: Option<Position>,
     /// Whether a center was given. This can be true while `center` is `None`, if the source key
     /// does not exist.
@@ -67,7 +67,7 @@ struct Request<'a> {
 }
 
 /// A member that matches the search.
-struct Found {
+struct GeoMatch {
     member: Vec<u8>,
     score: f64,
     position: Position,
@@ -104,7 +104,7 @@ fn parse_polygon(args: &Args) -> Result<(Polygon, usize), Error> {
     Ok((Polygon::new(vertices).ok_or(TOO_FEW)?, 1 + 2 * count))
 }
 
-impl<'a> Request<'a> {
+impl<'a> GeoQuery<'a> {
     fn is_polygon(&self) -> bool {
         matches!(self.extent, Some((Extent::Polygon(_), _)))
     }
@@ -113,10 +113,10 @@ impl<'a> Request<'a> {
     /// source key does not exist.
     fn parse(
         args: &Args<'a>,
-        form: Form,
+        form: GeoCommand,
         position_of: Option<&PositionOf>,
-    ) -> Result<Request<'a>, Error> {
-        let mut request = Request {
+    ) -> Result<GeoQuery<'a>, Error> {
+        let mut request = GeoQuery {
             center: None,
             has_center: false,
             extent: None,
@@ -141,21 +141,21 @@ impl<'a> Request<'a> {
     fn parse_base(
         &mut self,
         args: &Args<'a>,
-        form: Form,
+        form: GeoCommand,
         position_of: Option<&PositionOf>,
     ) -> Result<usize, Error> {
         match form {
-            Form::Search => Ok(2),
-            Form::SearchStore => {
+            GeoCommand::Search => Ok(2),
+            GeoCommand::SearchStore => {
                 self.target = Some(Target { key: args.at(1), distances: false });
                 Ok(3)
             }
-            Form::Radius { by_member: false, .. } => {
+            GeoCommand::Radius { by_member: false, .. } => {
                 self.center = Some(parse_position(args.at(2), args.at(3))?);
                 self.extent = Some(parse_radius(args.at(4), args.at(5))?);
                 Ok(6)
             }
-            Form::Radius { by_member: true, .. } => {
+            GeoCommand::Radius { by_member: true, .. } => {
                 if let Some(position_of) = position_of {
                     self.center = Some(position_of(args.at(2)).ok_or(UNDECODABLE)?);
                     self.extent = Some(parse_radius(args.at(3), args.at(4))?);
@@ -168,13 +168,13 @@ impl<'a> Request<'a> {
     fn parse_options(
         &mut self,
         args: &Args<'a>,
-        form: Form,
+        form: GeoCommand,
         first: usize,
         position_of: Option<&PositionOf>,
     ) -> Result<(), Error> {
         let is_search = form.is_search();
-        let stores = form == Form::Radius { by_member: false, stores: true }
-            || form == Form::Radius { by_member: true, stores: true };
+        let stores = form == GeoCommand::Radius { by_member: false, stores: true }
+            || form == GeoCommand::Radius { by_member: true, stores: true };
         let (mut by_radius, mut by_box, mut from_member, mut from_position) =
             (false, false, false, false);
         let mut at = first;
@@ -236,7 +236,7 @@ impl<'a> Request<'a> {
                     self.extent = Some((Extent::Polygon(polygon), 1.0));
                     at += taken;
                 }
-                () if form == Form::SearchStore && args.is(at, "storedist") => {
+                () if form == GeoCommand::SearchStore && args.is(at, "storedist") => {
                     self.target = Some(Target { key: args.at(1), distances: true });
                 }
                 () => return Err(Error::SYNTAX),
@@ -247,11 +247,11 @@ impl<'a> Request<'a> {
         Ok(())
     }
 
-    fn check(&self, args: &Args, form: Form) -> Result<(), Error> {
+    fn check(&self, args: &Args, form: GeoCommand) -> Result<(), Error> {
         let name = String::from_utf8_lossy(args.at(0));
         if self.target.is_some() && (self.with_distance || self.with_hash || self.with_position) {
             let what = match form {
-                Form::SearchStore => "GEOSEARCHSTORE",
+                GeoCommand::SearchStore => "GEOSEARCHSTORE",
                 _ => "STORE option in GEORADIUS",
             };
             return Err(Error::text(format!(
@@ -280,7 +280,7 @@ impl<'a> Request<'a> {
     }
 
     /// Returns the members inside `shape`, sorted and limited as requested.
-    fn find(&self, view: View, shape: &Shape) -> Vec<Found> {
+    fn find(&self, view: SortedSetView, shape: &Shape) -> Vec<GeoMatch> {
         let enough = if self.any { self.count } else { usize::MAX };
         let mut found = Vec::new();
         for cell in cover(shape) {
@@ -300,7 +300,7 @@ impl<'a> Request<'a> {
                 }
                 let position = Position::of_score(score);
                 if let Some(distance) = shape.distance_within(position) {
-                    found.push(Found { member: member.to_vec(), score, position, distance });
+                    found.push(GeoMatch { member: member.to_vec(), score, position, distance });
                 }
             });
         }
@@ -321,16 +321,16 @@ impl<'a> Request<'a> {
 }
 
 /// Runs a geospatial search, and replies with the results or stores them.
-pub(super) fn search(cx: &mut Cx, args: &Args, form: Form) -> CommandResult {
-    let source = cx.keys.key(args.at(if form == Form::SearchStore { 2 } else { 1 }));
+pub(super) fn search(cx: &mut Cx, args: &Args, form: GeoCommand) -> CommandResult {
+    let source = cx.keys.key(args.at(if form == GeoCommand::SearchStore { 2 } else { 1 }));
     let hasher = cx.keys.shard.hasher.clone();
-    let view = cx.keys.read_collection(&source, Type::SortedSet)?.map(View::of);
+    let view = cx.keys.read_collection(&source, Type::SortedSet)?.map(SortedSetView::of);
     let position_of = view.map(|view| {
         let hasher = &hasher;
         move |member: &[u8]| view.score(hasher, member).map(Position::of_score)
     });
     let position_of = position_of.as_ref().map(|f| f as &PositionOf);
-    let request = Request::parse(args, form, position_of)?;
+    let request = GeoQuery::parse(args, form, position_of)?;
     let shape = request.shape();
     let found = match (view, &shape) {
         (Some(view), Some(shape)) => request.find(view, shape),
@@ -357,7 +357,7 @@ pub(super) fn search(cx: &mut Cx, args: &Args, form: Form) -> CommandResult {
     Ok(())
 }
 
-fn reply_found(cx: &mut Cx, request: &Request, found: &[Found], unit: f64) {
+fn reply_found(cx: &mut Cx, request: &GeoQuery, found: &[GeoMatch], unit: f64) {
     let options = [request.with_distance, request.with_hash, request.with_position];
     let options = options.iter().filter(|&&option| option).count();
     cx.reply.array(found.len());
@@ -379,8 +379,8 @@ fn reply_found(cx: &mut Cx, request: &Request, found: &[Found], unit: f64) {
 }
 
 /// Pairs each result with the score to store: its distance or its geohash.
-fn scored(found: Vec<Found>, target: Target, unit: f64) -> Vec<(Vec<u8>, f64)> {
-    let with_score = |place: Found| {
+fn scored(found: Vec<GeoMatch>, target: Target, unit: f64) -> Vec<(Vec<u8>, f64)> {
+    let with_score = |place: GeoMatch| {
         (place.member, if target.distances { place.distance / unit } else { place.score })
     };
     found.into_iter().map(with_score).collect()
@@ -393,12 +393,12 @@ fn scored(found: Vec<Found>, target: Target, unit: f64) -> Vec<(Vec<u8>, f64)> {
 /// - `BYPOLYGON count longitude latitude …` replaces both the center and the shape.
 /// - The options are `[ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]`.
 pub fn geosearch(cx: &mut Cx, args: &Args) -> CommandResult {
-    search(cx, args, Form::Search)
+    search(cx, args, GeoCommand::Search)
 }
 
 /// Implements `GEOSEARCHSTORE destination source center shape
 /// [options]`. The center and shape are as in [`geosearch`]. The options are `[ASC | DESC] [COUNT
 /// count [ANY]] [STOREDIST]`.
 pub fn geosearchstore(cx: &mut Cx, args: &Args) -> CommandResult {
-    search(cx, args, Form::SearchStore)
+    search(cx, args, GeoCommand::SearchStore)
 }

@@ -1,16 +1,16 @@
 //! HINCRBY and HINCRBYFLOAT. Both preserve the field's expiry.
 
-use super::{NEW, drop_due};
+use super::{NEW, delete_expired};
 use crate::collections::Growth;
 use crate::collections::hash::FieldExpiry;
 use crate::collections::listpack::Element;
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keyspace::notify::Classes;
+use crate::keyspace::notify::EventClasses;
 use crate::resp::args::Args;
 use crate::text::long_double::LongDouble;
 use crate::text::number::integer;
-use crate::values::hash::{self, Found};
+use crate::values::hash::{self, FieldValue};
 
 const NOT_AN_INTEGER: Error = Error::new("ERR hash value is not an integer");
 const NOT_A_FLOAT: Error = Error::new("ERR hash value is not a float");
@@ -25,7 +25,7 @@ pub fn hincrby(cx: &mut Cx, args: &Args) -> CommandResult {
     let keys = &mut cx.keys;
     let key = keys.key(args.at(1));
     let name = args.at(2);
-    drop_due(keys, &key, [name].into_iter());
+    delete_expired(keys, &key, [name].into_iter());
     let limits = keys.shard.settings.limits;
     let new = keys
         .edit_or_create(
@@ -45,7 +45,7 @@ pub fn hincrby(cx: &mut Cx, args: &Args) -> CommandResult {
             },
         )?
         .result?;
-    keys.changed(&key, Classes::HASH, "hincrby");
+    keys.changed(&key, EventClasses::HASH, "hincrby");
     keys.effect_verbatim(args);
     cx.reply.int(new);
     Ok(())
@@ -61,15 +61,15 @@ pub fn hincrbyfloat(cx: &mut Cx, args: &Args) -> CommandResult {
     let keys = &mut cx.keys;
     let key = keys.key(args.at(1));
     let name = args.at(2);
-    drop_due(keys, &key, [name].into_iter());
+    delete_expired(keys, &key, [name].into_iter());
     let limits = keys.shard.settings.limits;
     let (new, expire_at) = keys
         .edit_or_create(&key, NEW, Growth::of(1, name.len() + FLOAT_BYTES_MAX), |entry, hasher| {
             let (old, expire_at) = match hash::get(entry, hasher, name) {
-                Some(Found { value: Element::Integer(number), expire_at }) => {
+                Some(FieldValue { value: Element::Integer(number), expire_at }) => {
                     (LongDouble::from(number), expire_at)
                 }
-                Some(Found { value: Element::Bytes(text), expire_at }) => {
+                Some(FieldValue { value: Element::Bytes(text), expire_at }) => {
                     (LongDouble::parse(text).ok_or(NOT_A_FLOAT)?, expire_at)
                 }
                 None => (LongDouble::from(0), None),
@@ -81,7 +81,7 @@ pub fn hincrbyfloat(cx: &mut Cx, args: &Args) -> CommandResult {
             Ok((text, expire_at))
         })?
         .result?;
-    keys.changed(&key, Classes::HASH, "hincrbyfloat");
+    keys.changed(&key, EventClasses::HASH, "hincrbyfloat");
     match expire_at {
         None => keys.effect(&[b"HSET", key.bytes, name, new.as_bytes()]),
         Some(at) => {

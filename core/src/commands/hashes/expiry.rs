@@ -4,12 +4,12 @@
 //! They are propagated with absolute times, and only for the fields that changed. Redis before 7.4
 //! has none of these commands, so it cannot be a replica of a node that uses them.
 
-use super::{check_room_to_rewrite, drop_due, effect_on_fields, view};
+use super::{check_room_to_rewrite, delete_expired, effect_on_fields, view};
 use crate::commands::context::Cx;
 use crate::commands::expire::{Conditions, remaining, seconds};
 use crate::error::{CommandResult, Error};
-use crate::keyspace::keys::{Edited, Keys};
-use crate::keyspace::notify::Classes;
+use crate::keyspace::keys::{EditOutcome, Keys};
+use crate::keyspace::notify::EventClasses;
 use crate::resp::args::Args;
 use crate::store::{Key, Type};
 use crate::text::number::integer;
@@ -111,7 +111,7 @@ fn set_expiry(cx: &mut Cx, args: &Args, name: &str, base: i64, unit_ms: i64) -> 
 
     let keys = &mut cx.keys;
     let key = keys.key(args.at(1));
-    drop_due(keys, &key, fields.iter());
+    delete_expired(keys, &key, fields.iter());
     let is_past = keys.is_past(at);
     if !is_past {
         check_room_to_rewrite(keys, &key, fields.len())?;
@@ -134,7 +134,7 @@ fn set_expiry(cx: &mut Cx, args: &Args, name: &str, base: i64, unit_ms: i64) -> 
         fields.iter().map(answer).collect::<Vec<i64>>()
     })?;
     let (answers, removed) = match edited {
-        Some(Edited { result, removed }) => (result, removed),
+        Some(EditOutcome { result, removed }) => (result, removed),
         None => (vec![NO_FIELD; fields.len()], false),
     };
     if !done.is_empty() {
@@ -159,9 +159,9 @@ pub(super) fn fields_removed_by_time(
     hash_removed: bool,
 ) {
     keys.shard.stats.expired_fields += count as u64;
-    keys.changed_many(key, Classes::HASH, "hexpired", removed.len() as u64);
+    keys.changed_many(key, EventClasses::HASH, "hexpired", removed.len() as u64);
     if hash_removed {
-        keys.notify(key, Classes::GENERIC, "del");
+        keys.notify(key, EventClasses::GENERIC, "del");
     }
     if !removed.is_empty() {
         effect_on_fields(keys, &[b"HDEL", key.bytes], removed);
@@ -170,7 +170,7 @@ pub(super) fn fields_removed_by_time(
 
 /// Records that fields were given an expiry: emits `hexpire` and propagates HPEXPIREAT.
 pub(super) fn fields_expire_at(keys: &mut Keys, key: &Key, names: &[&[u8]], at: i64) {
-    keys.changed_many(key, Classes::HASH, "hexpire", names.len() as u64);
+    keys.changed_many(key, EventClasses::HASH, "hexpire", names.len() as u64);
     let (mut at_digits, mut count_digits) = (itoa::Buffer::new(), itoa::Buffer::new());
     let at = at_digits.format(at).as_bytes();
     let count = count_digits.format(names.len()).as_bytes();
@@ -179,7 +179,7 @@ pub(super) fn fields_expire_at(keys: &mut Keys, key: &Key, names: &[&[u8]], at: 
 
 /// Records that the expiry of fields was removed: emits `hpersist` and propagates HPERSIST.
 pub(super) fn fields_persist(keys: &mut Keys, key: &Key, names: &[&[u8]]) {
-    keys.changed_many(key, Classes::HASH, "hpersist", names.len() as u64);
+    keys.changed_many(key, EventClasses::HASH, "hpersist", names.len() as u64);
     let mut count_digits = itoa::Buffer::new();
     let count = count_digits.format(names.len()).as_bytes();
     effect_on_fields(keys, &[b"HPERSIST", key.bytes, b"FIELDS", count], names);
@@ -193,7 +193,7 @@ pub fn hpersist(cx: &mut Cx, args: &Args) -> CommandResult {
     let fields = fields_at(args, 2, WRONG_NUMBER_OF_FIELDS)?;
     let keys = &mut cx.keys;
     let key = keys.key(args.at(1));
-    drop_due(keys, &key, fields.iter());
+    delete_expired(keys, &key, fields.iter());
     check_room_to_rewrite(keys, &key, fields.len())?;
     let mut done: Vec<&[u8]> = Vec::new();
     let edited = keys.edit(&key, Type::Hash, |entry, hasher| {

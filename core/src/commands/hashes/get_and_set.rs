@@ -5,13 +5,13 @@ use super::expiry::{
     WRONG_NUMBER_OF_FIELDS, fields_at, fields_expire_at, fields_persist, fields_removed_by_time,
     options_and_fields,
 };
-use super::{NEW, check_room_to_rewrite, drop_due, effect_on_fields, view};
+use super::{NEW, check_room_to_rewrite, delete_expired, effect_on_fields, view};
 use crate::collections::Growth;
 use crate::collections::hash::FieldExpiry;
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keyspace::keys::{Edited, Keys};
-use crate::keyspace::notify::Classes;
+use crate::keyspace::keys::{EditOutcome, Keys};
+use crate::keyspace::notify::EventClasses;
 use crate::resp::args::Args;
 use crate::store::{Hasher, Key, Type};
 use crate::text::number::integer;
@@ -19,7 +19,7 @@ use crate::values::hash;
 
 /// An expiry option of HGETEX or HSETEX.
 #[derive(Clone, Copy, Debug)]
-enum Time<'a> {
+enum FieldExpiryOption<'a> {
     Persist,
     Keep,
     /// EX, PX, EXAT or PXAT, with the unparsed number, its unit in milliseconds, and whether it is
@@ -33,23 +33,23 @@ enum Time<'a> {
 
 /// The options of HGETEX and HSETEX.
 #[derive(Debug, Default)]
-struct Options<'a> {
-    time: Option<Time<'a>>,
+struct FieldOptions<'a> {
+    time: Option<FieldExpiryOption<'a>>,
     /// Whether the key must exist (XX) or must not (NX). The next field does the same for FXX and
     /// FNX.
     key_is_there: Option<bool>,
     fields_are_there: Option<bool>,
 }
 
-impl<'a> Options<'a> {
+impl<'a> FieldOptions<'a> {
     fn parse(words: &mut dyn Iterator<Item = &'a [u8]>, is_set: bool) -> Result<Self, Error> {
-        let mut options = Options::default();
+        let mut options = FieldOptions::default();
         while let Some(word) = words.next() {
             let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
             let mut at = |unit_ms, is_relative| {
                 words
                     .next()
-                    .map(|text| Time::At { text, unit_ms, is_relative })
+                    .map(|text| FieldExpiryOption::At { text, unit_ms, is_relative })
                     .ok_or(Error::SYNTAX)
             };
             let time = match () {
@@ -57,8 +57,8 @@ impl<'a> Options<'a> {
                 () if is("px") => Some(at(1, true)?),
                 () if is("exat") => Some(at(1000, false)?),
                 () if is("pxat") => Some(at(1, false)?),
-                () if is("persist") && !is_set => Some(Time::Persist),
-                () if is("keepttl") && is_set => Some(Time::Keep),
+                () if is("persist") && !is_set => Some(FieldExpiryOption::Persist),
+                () if is("keepttl") && is_set => Some(FieldExpiryOption::Keep),
                 () => None,
             };
             if let Some(time) = time {
@@ -84,7 +84,9 @@ impl<'a> Options<'a> {
 
     /// Returns the expiry in Unix milliseconds, if the options specify one.
     fn deadline(&self, now: i64, command: &str) -> Result<Option<i64>, Error> {
-        let Some(Time::At { text, unit_ms, is_relative }) = self.time else { return Ok(None) };
+        let Some(FieldExpiryOption::At { text, unit_ms, is_relative }) = self.time else {
+            return Ok(None);
+        };
         integer(text)?
             .checked_mul(unit_ms)
             .filter(|time| *time >= 0)
@@ -110,7 +112,8 @@ fn reply_values(cx: &mut Cx, key: &Key, hasher: &Hasher, fields: &Args) -> Resul
 /// Implements `HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS numfields field
 /// [field …]`.
 pub fn hgetex(cx: &mut Cx, args: &Args) -> CommandResult {
-    let (options, fields) = options_and_fields(args, 2, 1, |words| Options::parse(words, false))?;
+    let (options, fields) =
+        options_and_fields(args, 2, 1, |words| FieldOptions::parse(words, false))?;
     let at = options.deadline(cx.keys.now, "hgetex")?;
     let key = cx.keys.key(args.at(1));
     let hasher = cx.keys.shard.hasher.clone();
@@ -122,7 +125,7 @@ pub fn hgetex(cx: &mut Cx, args: &Args) -> CommandResult {
         return Ok(());
     }
     let keys = &mut cx.keys;
-    drop_due(keys, &key, fields.iter());
+    delete_expired(keys, &key, fields.iter());
     let is_past = at.is_some_and(|at| keys.is_past(at));
     let mut done: Vec<&[u8]> = Vec::new();
     let edited = keys.edit(&key, Type::Hash, |entry, hasher| {
@@ -138,7 +141,9 @@ pub fn hgetex(cx: &mut Cx, args: &Args) -> CommandResult {
             done.push(name);
         }
     })?;
-    let Some(Edited { removed, .. }) = edited.filter(|_| !done.is_empty()) else { return Ok(()) };
+    let Some(EditOutcome { removed, .. }) = edited.filter(|_| !done.is_empty()) else {
+        return Ok(());
+    };
     match at {
         Some(_) if is_past => fields_removed_by_time(keys, &key, &done, done.len(), removed),
         Some(at) => fields_expire_at(keys, &key, &done, at),
@@ -154,7 +159,7 @@ pub fn hgetdel(cx: &mut Cx, args: &Args) -> CommandResult {
     }
     let fields = fields_at(args, 2, WRONG_NUMBER_OF_FIELDS)?;
     let key = cx.keys.key(args.at(1));
-    drop_due(&mut cx.keys, &key, fields.iter());
+    delete_expired(&mut cx.keys, &key, fields.iter());
     // Count the lookup as a read in the keyspace statistics.
     cx.keys.read_collection(&key, Type::Hash)?;
     let (keys, reply) = (&mut cx.keys, &mut cx.reply);
@@ -173,14 +178,14 @@ pub fn hgetdel(cx: &mut Cx, args: &Args) -> CommandResult {
             done.push(name);
         }
     })?;
-    let Some(Edited { removed, .. }) = edited else {
+    let Some(EditOutcome { removed, .. }) = edited else {
         fields.iter().for_each(|_| reply.null());
         return Ok(());
     };
     if !done.is_empty() {
-        keys.changed_many(&key, Classes::HASH, "hdel", done.len() as u64);
+        keys.changed_many(&key, EventClasses::HASH, "hdel", done.len() as u64);
         if removed {
-            keys.notify(&key, Classes::GENERIC, "del");
+            keys.notify(&key, EventClasses::GENERIC, "del");
         }
         effect_on_fields(keys, &[b"HDEL", key.bytes], &done);
     }
@@ -192,12 +197,13 @@ pub fn hgetdel(cx: &mut Cx, args: &Args) -> CommandResult {
 ///
 /// The options are `[NX | XX] [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`.
 pub fn hsetex(cx: &mut Cx, args: &Args) -> CommandResult {
-    let (options, pairs) = options_and_fields(args, 2, 2, |words| Options::parse(words, true))?;
+    let (options, pairs) =
+        options_and_fields(args, 2, 2, |words| FieldOptions::parse(words, true))?;
     let at = options.deadline(cx.keys.now, "hsetex")?;
     let keys = &mut cx.keys;
     let key = keys.key(args.at(1));
     let names = || pairs.iter().step_by(2);
-    drop_due(keys, &key, names());
+    delete_expired(keys, &key, names());
     let is_there = keys.write_collection(&key, Type::Hash)?.is_some();
     let is_met = options.key_is_there.is_none_or(|wanted| wanted == is_there)
         && match options.fields_are_there {
@@ -215,7 +221,7 @@ pub fn hsetex(cx: &mut Cx, args: &Args) -> CommandResult {
     }
     let expiry = match (options.time, at) {
         (_, Some(at)) => FieldExpiry::At(at),
-        (Some(Time::Keep), None) => FieldExpiry::Keep,
+        (Some(FieldExpiryOption::Keep), None) => FieldExpiry::Keep,
         _ => FieldExpiry::Clear,
     };
     let limits = keys.shard.settings.limits;
@@ -225,9 +231,9 @@ pub fn hsetex(cx: &mut Cx, args: &Args) -> CommandResult {
             hash::set(entry, hasher, &limits, name, value, expiry);
         }
     })?;
-    keys.changed_many(&key, Classes::HASH, "hset", pairs.len() as u64 / 2);
+    keys.changed_many(&key, EventClasses::HASH, "hset", pairs.len() as u64 / 2);
     if at.is_some() {
-        keys.notify(&key, Classes::HASH, "hexpire");
+        keys.notify(&key, EventClasses::HASH, "hexpire");
     }
     effect(keys, &key, expiry, &pairs);
     cx.reply.int(1);
@@ -261,8 +267,8 @@ fn set_in_the_past<'f>(
         removed.extend(names.filter(|name| hash::remove(entry, hasher, name)));
     })?;
     let is_hash_gone = edited.is_none_or(|edited| edited.removed);
-    keys.notify(key, Classes::HASH, "hset");
-    keys.notify(key, Classes::HASH, "hexpire");
+    keys.notify(key, EventClasses::HASH, "hset");
+    keys.notify(key, EventClasses::HASH, "hexpire");
     fields_removed_by_time(keys, key, &removed, count, is_hash_gone);
     Ok(())
 }

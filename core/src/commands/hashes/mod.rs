@@ -6,7 +6,7 @@
 //! emits `hdel` where Valkey emits `hexpired`.
 //!
 //! **Expired fields** are hidden from reads, but remain stored until they are deleted by a command
-//! that is about to modify them ([`drop_due`]) or by `crate::maintenance::active_expiry`. On a
+//! that is about to modify them ([`delete_expired`]) or by `crate::maintenance::active_expiry`. On a
 //! replica, only the replication stream deletes them. Commands from the primary see expired fields,
 //! just as they see expired keys.
 
@@ -20,8 +20,8 @@ pub mod write;
 
 use crate::collections::Growth;
 use crate::error::Error;
-use crate::keyspace::keys::{Edited, Keys, New};
-use crate::keyspace::notify::Classes;
+use crate::keyspace::keys::{EditOutcome, Keys, NewCollection};
+use crate::keyspace::notify::EventClasses;
 use crate::store::{Key, Packing, Type, Value};
 use crate::values::hash::{self, HashView};
 
@@ -49,20 +49,20 @@ fn check_room_to_rewrite(keys: &mut Keys, key: &Key, count: usize) -> Result<(),
 }
 
 /// The initial encoding of a new hash.
-const NEW: New = New::Packed(Packing::Hash);
+const NEW: NewCollection = NewCollection::Packed(Packing::Hash);
 
 /// Deletes the expired fields among `names`. Called before a write, so that the write sees the same
 /// fields as a read would.
 #[inline]
-fn drop_due<'f>(keys: &mut Keys, key: &Key, names: impl Iterator<Item = &'f [u8]>) {
+fn delete_expired<'f>(keys: &mut Keys, key: &Key, names: impl Iterator<Item = &'f [u8]>) {
     let may_be_due = keys.shard.databases[keys.database].may_expire_fields(key);
     if may_be_due && !keys.caller.sees_expired() {
-        drop_due_fields(keys, key, names);
+        delete_expired_fields(keys, key, names);
     }
 }
 
 #[cold]
-fn drop_due_fields<'f>(keys: &mut Keys, key: &Key, names: impl Iterator<Item = &'f [u8]>) {
+fn delete_expired_fields<'f>(keys: &mut Keys, key: &Key, names: impl Iterator<Item = &'f [u8]>) {
     let (now, hasher) = (keys.now, keys.shard.hasher.clone());
     let Some(Value::Hash(hash)) = keys.peek(key).map(|entry| entry.value()) else { return };
     if hash.next_expiry().is_none_or(|at| at >= now) {
@@ -80,7 +80,7 @@ fn drop_due_fields<'f>(keys: &mut Keys, key: &Key, names: impl Iterator<Item = &
         // The same field may be listed twice.
         due.retain(|name| hash::remove(entry, hasher, name));
     });
-    if let Ok(Some(Edited { removed, .. })) = edited {
+    if let Ok(Some(EditOutcome { removed, .. })) = edited {
         fields_expired(keys, key, &due, removed);
     }
 }
@@ -90,10 +90,10 @@ fn drop_due_fields<'f>(keys: &mut Keys, key: &Key, names: impl Iterator<Item = &
 pub fn fields_expired(keys: &mut Keys, key: &Key, names: &[&[u8]], hash_removed: bool) {
     keys.shard.stats.expired_fields += names.len() as u64;
     keys.touch_expired(key);
-    keys.notify(key, Classes::HASH, "hexpired");
+    keys.notify(key, EventClasses::HASH, "hexpired");
     effect_on_fields(keys, &[b"HDEL", key.bytes], names);
     if hash_removed {
-        keys.notify(key, Classes::GENERIC, "del");
+        keys.notify(key, EventClasses::GENERIC, "del");
     }
 }
 

@@ -4,7 +4,7 @@ use super::view;
 use crate::collections::listpack::Element;
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keyspace::shard::next_random;
+use crate::keyspace::view::next_random;
 use crate::resp::Reply;
 use crate::resp::args::Args;
 use crate::text::number::integer;
@@ -41,7 +41,7 @@ pub fn hrandfield(cx: &mut Cx, args: &Args) -> CommandResult {
         cx.reply.array(0);
         return Ok(());
     };
-    let out = Out { with_values, reply: &mut cx.reply };
+    let out = FieldWriter { with_values, reply: &mut cx.reply };
     if count < 0 {
         with_repetitions(hash, count.unsigned_abs() as usize, seed, out);
     } else {
@@ -50,12 +50,12 @@ pub fn hrandfield(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-struct Out<'o, 'r> {
+struct FieldWriter<'o, 'r> {
     with_values: bool,
     reply: &'o mut Reply<'r>,
 }
 
-impl Out<'_, '_> {
+impl FieldWriter<'_, '_> {
     /// Writes the array header for `fields` results. With values, RESP2 uses a flat array, and
     /// RESP3 an array of pairs.
     fn begin(&mut self, fields: usize) {
@@ -74,19 +74,19 @@ impl Out<'_, '_> {
     }
 }
 
-fn with_repetitions(hash: HashView, count: usize, seed: u64, mut out: Out) {
+fn with_repetitions(hash: HashView, count: usize, seed: u64, mut out: FieldWriter) {
     let mut state = seed;
     let mut draw = hash.draws(move || next_random(&mut state));
     out.begin(count);
     let with_values = out.with_values;
     out.reply.repeat(count, |reply| {
-        Out { with_values, reply }.pair(draw().expect("the hash is not empty"));
+        FieldWriter { with_values, reply }.pair(draw().expect("the hash is not empty"));
     });
 }
 
 /// Replies with `count` distinct random fields, or with all fields if the hash has no more than
 /// `count`.
-fn without_repetitions(hash: HashView, count: usize, seed: u64, mut out: Out) {
+fn without_repetitions(hash: HashView, count: usize, seed: u64, mut out: FieldWriter) {
     let len = hash.len();
     let mut state = seed;
     out.begin(count.min(len));

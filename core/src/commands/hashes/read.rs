@@ -4,7 +4,7 @@ use super::view;
 use crate::commands::context::Cx;
 use crate::error::CommandResult;
 use crate::resp::args::Args;
-use crate::values::hash::Found;
+use crate::values::hash::FieldValue;
 
 /// Implements `HGET key field`.
 pub fn hget(cx: &mut Cx, args: &Args) -> CommandResult {
@@ -39,7 +39,7 @@ pub fn hgetall(cx: &mut Cx, args: &Args) -> CommandResult {
     let hash = view(&mut cx.keys, &key)?;
     cx.reply.map(hash.map_or(0, |hash| hash.len()));
     if let Some(hash) = hash {
-        hash.for_each(|name, Found { value, .. }| {
+        hash.for_each(|name, FieldValue { value, .. }| {
             cx.reply.element(name);
             cx.reply.element(value);
         });
@@ -64,7 +64,7 @@ pub fn hvals(cx: &mut Cx, args: &Args) -> CommandResult {
     let hash = view(&mut cx.keys, &key)?;
     cx.reply.array(hash.map_or(0, |hash| hash.len()));
     if let Some(hash) = hash {
-        hash.for_each(|_, Found { value, .. }| cx.reply.element(value));
+        hash.for_each(|_, FieldValue { value, .. }| cx.reply.element(value));
     }
     Ok(())
 }

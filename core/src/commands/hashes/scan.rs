@@ -25,7 +25,7 @@ pub fn hscan(cx: &mut Cx, args: &Args) -> CommandResult {
         cx.reply.array(0);
         return Ok(());
     };
-    let options = Options::parse(args)?;
+    let options = HscanOptions::parse(args)?;
     let hash = HashView::new(value, seen_from).expect("the type was checked");
     let reply = &mut cx.reply;
     let mut found = Vec::new();
@@ -48,15 +48,15 @@ pub fn hscan(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-struct Options<'a> {
+struct HscanOptions<'a> {
     pattern: Option<&'a [u8]>,
     count: usize,
     values: bool,
 }
 
-impl<'a> Options<'a> {
-    fn parse(args: &Args<'a>) -> Result<Options<'a>, Error> {
-        let mut options = Options { pattern: None, count: COUNT_DEFAULT, values: true };
+impl<'a> HscanOptions<'a> {
+    fn parse(args: &Args<'a>) -> Result<HscanOptions<'a>, Error> {
+        let mut options = HscanOptions { pattern: None, count: COUNT_DEFAULT, values: true };
         let mut at = 3;
         while at < args.len() {
             if args.is(at, "novalues") {

@@ -1,11 +1,11 @@
 //! Commands that set and remove fields: HSET, HMSET, HSETNX, HDEL.
 
-use super::{NEW, drop_due};
+use super::{NEW, delete_expired};
 use crate::collections::Growth;
 use crate::collections::hash::FieldExpiry;
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keyspace::notify::Classes;
+use crate::keyspace::notify::EventClasses;
 use crate::resp::args::Args;
 use crate::store::Type;
 use crate::values::hash;
@@ -32,7 +32,7 @@ fn set_all(cx: &mut Cx, args: &Args, command: &str) -> Result<i64, Error> {
     }
     let keys = &mut cx.keys;
     let key = keys.key(args.at(1));
-    drop_due(keys, &key, args.from(2).iter().step_by(2));
+    delete_expired(keys, &key, args.from(2).iter().step_by(2));
     let limits = keys.shard.settings.limits;
     let edited =
         keys.edit_or_create(&key, NEW, Growth::of_args(&args.from(2)), |entry, hasher| {
@@ -42,7 +42,7 @@ fn set_all(cx: &mut Cx, args: &Args, command: &str) -> Result<i64, Error> {
             };
             (2..args.len()).step_by(2).map(set).filter(|is_new| *is_new).count() as i64
         })?;
-    keys.changed_many(&key, Classes::HASH, "hset", args.len() as u64 / 2 - 1);
+    keys.changed_many(&key, EventClasses::HASH, "hset", args.len() as u64 / 2 - 1);
     keys.effect_verbatim(args);
     Ok(edited.result)
 }
@@ -52,7 +52,7 @@ pub fn hsetnx(cx: &mut Cx, args: &Args) -> CommandResult {
     let keys = &mut cx.keys;
     let key = keys.key(args.at(1));
     let (name, value) = (args.at(2), args.at(3));
-    drop_due(keys, &key, [name].into_iter());
+    delete_expired(keys, &key, [name].into_iter());
     let limits = keys.shard.settings.limits;
     let is_new = keys
         .edit_or_create(&key, NEW, Growth::of_args(&args.from(2)), |entry, hasher| {
@@ -61,7 +61,7 @@ pub fn hsetnx(cx: &mut Cx, args: &Args) -> CommandResult {
         })?
         .result;
     if is_new {
-        keys.changed(&key, Classes::HASH, "hset");
+        keys.changed(&key, EventClasses::HASH, "hset");
         keys.effect_verbatim(args);
     }
     cx.reply.int(is_new.into());
@@ -73,15 +73,15 @@ pub fn hdel(cx: &mut Cx, args: &Args) -> CommandResult {
     let keys = &mut cx.keys;
     let key = keys.key(args.at(1));
     let names = args.from(2).iter();
-    drop_due(keys, &key, names.clone());
+    delete_expired(keys, &key, names.clone());
     let edited = keys.edit(&key, Type::Hash, |entry, hasher| {
         names.filter(|name| hash::remove(entry, hasher, name)).count()
     })?;
     let removed = edited.map_or(0, |edited| edited.result);
     if removed > 0 {
-        keys.changed_many(&key, Classes::HASH, "hdel", removed as u64);
+        keys.changed_many(&key, EventClasses::HASH, "hdel", removed as u64);
         if edited.is_some_and(|edited| edited.removed) {
-            keys.notify(&key, Classes::GENERIC, "del");
+            keys.notify(&key, EventClasses::GENERIC, "del");
         }
         keys.effect_verbatim(args);
     }

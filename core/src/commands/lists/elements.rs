@@ -4,7 +4,7 @@
 use super::limit;
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keyspace::notify::Classes;
+use crate::keyspace::notify::EventClasses;
 use crate::resp::args::Args;
 use crate::store::Type;
 use crate::text::number;
@@ -74,7 +74,7 @@ pub fn lset(cx: &mut Cx, args: &Args) -> CommandResult {
         if list::set(entry, index, args.at(3), limit) { Ok(()) } else { Err(Error::OUT_OF_RANGE) }
     })?;
     edited.ok_or(Error::NO_SUCH_KEY)?.result?;
-    cx.keys.changed(&key, Classes::LIST, "lset");
+    cx.keys.changed(&key, EventClasses::LIST, "lset");
     cx.keys.effect_verbatim(args);
     cx.reply.ok();
     Ok(())
@@ -95,7 +95,7 @@ pub fn linsert(cx: &mut Cx, args: &Args) -> CommandResult {
         None => cx.reply.int(0),
         Some(None) => cx.reply.int(-1),
         Some(Some(len)) => {
-            cx.keys.changed(&key, Classes::LIST, "linsert");
+            cx.keys.changed(&key, EventClasses::LIST, "linsert");
             cx.keys.effect_verbatim(args);
             cx.reply.int(len as i64);
         }
@@ -114,9 +114,9 @@ pub fn ltrim(cx: &mut Cx, args: &Args) -> CommandResult {
     })?;
     if let Some(edited) = edited {
         // The event is emitted even if nothing was removed, but then no change is counted.
-        cx.keys.changed_many(&key, Classes::LIST, "ltrim", edited.result as u64);
+        cx.keys.changed_many(&key, EventClasses::LIST, "ltrim", edited.result as u64);
         if edited.removed {
-            cx.keys.notify(&key, Classes::GENERIC, "del");
+            cx.keys.notify(&key, EventClasses::GENERIC, "del");
         }
         if edited.result > 0 {
             cx.keys.effect_verbatim(args);
@@ -135,9 +135,9 @@ pub fn lrem(cx: &mut Cx, args: &Args) -> CommandResult {
         cx.keys.edit(&key, Type::List, |entry, _| list::remove(entry, count, args.at(3), limit))?;
     let count = edited.as_ref().map_or(0, |edited| edited.result);
     if count > 0 {
-        cx.keys.changed_many(&key, Classes::LIST, "lrem", count as u64);
+        cx.keys.changed_many(&key, EventClasses::LIST, "lrem", count as u64);
         if edited.is_some_and(|edited| edited.removed) {
-            cx.keys.notify(&key, Classes::GENERIC, "del");
+            cx.keys.notify(&key, EventClasses::GENERIC, "del");
         }
         cx.keys.effect_verbatim(args);
     }

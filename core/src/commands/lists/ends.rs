@@ -5,7 +5,7 @@ use crate::commands::context::Cx;
 use crate::commands::multi_pop::MultiPop;
 use crate::error::{CommandResult, Error};
 use crate::keyspace::keys::Keys;
-use crate::keyspace::notify::Classes;
+use crate::keyspace::notify::EventClasses;
 use crate::resp::Reply;
 use crate::resp::args::Args;
 use crate::store::{Key, OwnedEntry, Type};
@@ -40,7 +40,7 @@ fn push(cx: &mut Cx, args: &Args, end: End, creates: bool) -> CommandResult {
         cx.reply.int(0);
         return Ok(());
     };
-    cx.keys.changed_many(&key, Classes::LIST, push_event(end), texts.len() as u64);
+    cx.keys.changed_many(&key, EventClasses::LIST, push_event(end), texts.len() as u64);
     cx.keys.effect_verbatim(args);
     cx.reply.int(len as i64);
     Ok(())

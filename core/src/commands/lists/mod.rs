@@ -17,7 +17,7 @@ pub use positions::lpos;
 
 use crate::error::Error;
 use crate::keyspace::keys::Keys;
-use crate::keyspace::notify::Classes;
+use crate::keyspace::notify::EventClasses;
 use crate::resp::args::Args;
 use crate::store::Key;
 use crate::values::list::{End, Limit};
@@ -65,9 +65,9 @@ fn pop_name(end: End) -> &'static [u8] {
 /// emptied list was `removed`.
 #[inline]
 fn popped(keys: &mut Keys, key: &Key, end: End, count: usize, removed: bool) {
-    keys.changed_many(key, Classes::LIST, pop_event(end), count as u64);
+    keys.changed_many(key, EventClasses::LIST, pop_event(end), count as u64);
     if removed {
-        keys.notify(key, Classes::GENERIC, "del");
+        keys.notify(key, EventClasses::GENERIC, "del");
     }
 }
 

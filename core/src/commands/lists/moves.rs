@@ -4,8 +4,8 @@ use super::ends::push_texts;
 use super::{limit, pop_event, push_event};
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keyspace::keys::{Edited, Keys};
-use crate::keyspace::notify::Classes;
+use crate::keyspace::keys::{EditOutcome, Keys};
+use crate::keyspace::notify::EventClasses;
 use crate::resp::args::Args;
 use crate::store::Type;
 use crate::values::list::{self, End};
@@ -45,8 +45,8 @@ pub(super) fn moved(cx: &mut Cx, args: &Args, from: End, to: End) -> Result<bool
             reply.bulk(&element);
         })?;
         if edited.is_some() {
-            keys.changed_many(&target, Classes::LIST, push_event(to), 0);
-            keys.changed(&source, Classes::LIST, pop_event(from));
+            keys.changed_many(&target, EventClasses::LIST, push_event(to), 0);
+            keys.changed(&source, EventClasses::LIST, pop_event(from));
         }
         return Ok(edited.is_some());
     }
@@ -54,7 +54,7 @@ pub(super) fn moved(cx: &mut Cx, args: &Args, from: End, to: End) -> Result<bool
         return Ok(false);
     }
     keys.write_collection(&target, Type::List)?;
-    let Some(Edited { result: element, removed }) =
+    let Some(EditOutcome { result: element, removed }) =
         keys.edit(&source, Type::List, |entry, _| {
             list::pop(entry, from, limit, |element| element.to_vec())
                 .expect("stored lists are never empty")
@@ -77,6 +77,6 @@ fn push_moved(
     element: &[u8],
 ) -> Result<(), Error> {
     push_texts(keys, target, to, std::iter::once(element), true)?;
-    keys.changed_many(target, Classes::LIST, push_event(to), 0);
+    keys.changed_many(target, EventClasses::LIST, push_event(to), 0);
     Ok(())
 }

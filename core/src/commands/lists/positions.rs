@@ -10,7 +10,7 @@ use crate::values::list::ListRef;
 
 /// Implements `LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len]`.
 pub fn lpos(cx: &mut Cx, args: &Args) -> CommandResult {
-    let options = Options::parse(args)?;
+    let options = LposOptions::parse(args)?;
     let key = cx.keys.key(args.at(1));
     let value = cx.keys.read_collection(&key, Type::List)?;
     let found = match value {
@@ -29,7 +29,7 @@ pub fn lpos(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-struct Options {
+struct LposOptions {
     /// The number of the first match to return, counted from 1.
     rank: u64,
     /// Whether to search from the tail.
@@ -41,9 +41,9 @@ struct Options {
     len_max: usize,
 }
 
-impl Options {
-    fn parse(args: &Args) -> Result<Options, Error> {
-        let mut options = Options { rank: 1, is_backwards: false, count: None, len_max: 0 };
+impl LposOptions {
+    fn parse(args: &Args) -> Result<LposOptions, Error> {
+        let mut options = LposOptions { rank: 1, is_backwards: false, count: None, len_max: 0 };
         let natural = |index: usize, error: &'static str| {
             let number = number::parse_integer(args.at(index));
             number.and_then(|number| usize::try_from(number).ok()).ok_or(Error::new(error))

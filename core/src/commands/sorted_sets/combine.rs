@@ -12,7 +12,7 @@ use crate::keyspace::keys::Keys;
 use crate::resp::args::Args;
 use crate::store::{Hasher, Packing, Type, Value};
 use crate::text::number;
-use crate::values::sorted_set::{View, sort};
+use crate::values::sorted_set::{SortedSetView, sort};
 use std::collections::HashMap;
 use std::ops::ControlFlow;
 
@@ -83,7 +83,7 @@ impl<'a> Source<'a> {
             Some(Value::Packed(Packing::Intset, packed)) => Intset::new(packed).len(),
             Some(Value::Packed(Packing::Set, packed)) => Listpack::new(packed).len(),
             Some(Value::Set(set)) => set.len(),
-            Some(value) => View::of(value).len(),
+            Some(value) => SortedSetView::of(value).len(),
         }
     }
 
@@ -102,7 +102,7 @@ impl<'a> Source<'a> {
                 set.iter().try_for_each(|member| f(Element::Bytes(member), 1.0))
             }
             Some(value) => {
-                let view = View::of(value);
+                let view = SortedSetView::of(value);
                 let mut flow = ControlFlow::Continue(());
                 view.walk(0..view.len(), false, |member, score| {
                     if flow.is_continue() {
@@ -125,13 +125,13 @@ impl<'a> Source<'a> {
                 listpack.find(listpack.first(), member, 0).map(|_| 1.0)
             }
             Value::Set(set) => set.contains(hasher.hash(member), member).then_some(1.0),
-            value => View::of(value).score(hasher, member),
+            value => SortedSetView::of(value).score(hasher, member),
         }
     }
 }
 
 /// The input keys and parsed options of a union, intersection or difference command.
-struct Request<'a> {
+struct CombineRequest<'a> {
     keys: Args<'a>,
     /// One weight per key, or empty if WEIGHTS was not given.
     weights: Vec<f64>,
@@ -143,7 +143,7 @@ struct Request<'a> {
 
 /// The options that a command accepts.
 #[derive(Clone, Copy)]
-struct Takes {
+struct AcceptedOptions {
     weights: bool,
     scores: bool,
     limit: bool,
@@ -165,10 +165,14 @@ fn parse_keys<'a>(args: &Args<'a>, at: usize) -> Result<Args<'a>, Error> {
     }
 }
 
-impl<'a> Request<'a> {
+impl<'a> CombineRequest<'a> {
     /// Parses `options`, the arguments after the keys.
-    fn parse(keys: Args<'a>, options: Args, takes: Takes) -> Result<Request<'a>, Error> {
-        let mut request = Request {
+    fn parse(
+        keys: Args<'a>,
+        options: Args,
+        takes: AcceptedOptions,
+    ) -> Result<CombineRequest<'a>, Error> {
+        let mut request = CombineRequest {
             keys,
             weights: Vec::new(),
             aggregate: Aggregate::default(),
@@ -225,7 +229,11 @@ fn look_at(keys: &mut Keys, names: Args) -> Result<Vec<bool>, Error> {
 }
 
 /// Borrows the values of the input keys. `are_there` is the result of [`look_at`].
-fn sources<'a>(keys: &'a Keys, request: &Request<'a>, are_there: &[bool]) -> Vec<Source<'a>> {
+fn sources<'a>(
+    keys: &'a Keys,
+    request: &CombineRequest<'a>,
+    are_there: &[bool],
+) -> Vec<Source<'a>> {
     let database = &keys.shard.databases[keys.database];
     let source = |(index, name): (usize, &'a [u8])| {
         let entry = are_there[index].then(|| database.get(&keys.shard.hasher.key(name))).flatten();
@@ -312,8 +320,9 @@ fn combine(
 fn reply_combined(cx: &mut Cx, args: &Args, operation: Operation) -> CommandResult {
     let names = parse_keys(args, 1)?;
     let are_there = look_at(&mut cx.keys, names)?;
-    let takes = Takes { weights: operation != Operation::Difference, scores: true, limit: false };
-    let request = Request::parse(names, args.from(2 + names.len()), takes)?;
+    let takes =
+        AcceptedOptions { weights: operation != Operation::Difference, scores: true, limit: false };
+    let request = CombineRequest::parse(names, args.from(2 + names.len()), takes)?;
     let sources = sources(&cx.keys, &request, &are_there);
     let mut members = combine(operation, sources, request.aggregate, &cx.keys.shard.hasher);
     sort(&mut members);
@@ -339,8 +348,12 @@ fn store_combined(
 ) -> CommandResult {
     let names = parse_keys(args, 2)?;
     let are_there = look_at(&mut cx.keys, names)?;
-    let takes = Takes { weights: operation != Operation::Difference, scores: false, limit: false };
-    let request = Request::parse(names, args.from(3 + names.len()), takes)?;
+    let takes = AcceptedOptions {
+        weights: operation != Operation::Difference,
+        scores: false,
+        limit: false,
+    };
+    let request = CombineRequest::parse(names, args.from(3 + names.len()), takes)?;
     let sources = sources(&cx.keys, &request, &are_there);
     let hasher = &cx.keys.shard.hasher;
     let members = combine(operation, sources, request.aggregate, hasher);
@@ -394,8 +407,8 @@ pub fn zdiffstore(cx: &mut Cx, args: &Args) -> CommandResult {
 pub fn zintercard(cx: &mut Cx, args: &Args) -> CommandResult {
     let names = parse_keys(args, 1)?;
     let are_there = look_at(&mut cx.keys, names)?;
-    let takes = Takes { weights: false, scores: false, limit: true };
-    let request = Request::parse(names, args.from(2 + names.len()), takes)?;
+    let takes = AcceptedOptions { weights: false, scores: false, limit: true };
+    let request = CombineRequest::parse(names, args.from(2 + names.len()), takes)?;
     let mut sources = sources(&cx.keys, &request, &are_there);
     sources.sort_by_key(Source::len);
     let mut count = 0;

@@ -17,22 +17,28 @@ use crate::collections::Growth;
 use crate::commands::context::Cx;
 use crate::error::Error;
 use crate::keyspace::keys::Keys;
-use crate::keyspace::notify::Classes;
+use crate::keyspace::notify::EventClasses;
 use crate::store::{Key, OwnedEntry, Type};
-use crate::values::sorted_set::{View, collect};
+use crate::values::sorted_set::{SortedSetView, collect};
 
 /// Looks up the sorted set at `key` for reading. Fails if the key holds another type.
 #[inline]
-fn read<'a>(keys: &'a mut Keys, key: &Key) -> Result<Option<View<'a>>, Error> {
-    Ok(keys.read_collection(key, Type::SortedSet)?.map(View::of))
+fn read<'a>(keys: &'a mut Keys, key: &Key) -> Result<Option<SortedSetView<'a>>, Error> {
+    Ok(keys.read_collection(key, Type::SortedSet)?.map(SortedSetView::of))
 }
 
 /// Records that `count` members were removed, and emits `event`. Also emits `del` if the emptied
 /// sorted set was `removed`.
-fn members_went(keys: &mut Keys, key: &Key, event: &'static str, count: usize, removed: bool) {
-    keys.changed_many(key, Classes::ZSET, event, count as u64);
+fn record_removed_members(
+    keys: &mut Keys,
+    key: &Key,
+    event: &'static str,
+    count: usize,
+    removed: bool,
+) {
+    keys.changed_many(key, EventClasses::ZSET, event, count as u64);
     if removed {
-        keys.notify(key, Classes::GENERIC, "del");
+        keys.notify(key, EventClasses::GENERIC, "del");
     }
 }
 
@@ -52,15 +58,15 @@ pub(super) fn store(
     let was_there = keys.remove(key);
     if members.is_empty() {
         if was_there {
-            keys.changed(key, Classes::GENERIC, "del");
+            keys.changed(key, EventClasses::GENERIC, "del");
         }
         return Ok(was_there);
     }
     let collection = collect(members, &keys.shard.hasher, &limits);
     keys.put(key, OwnedEntry::collection(key.bytes, collection, None, access));
     if !was_there {
-        keys.notify(key, Classes::NEW, "new");
+        keys.notify(key, EventClasses::NEW, "new");
     }
-    keys.changed(key, Classes::ZSET, event);
+    keys.changed(key, EventClasses::ZSET, event);
     Ok(true)
 }

@@ -1,7 +1,7 @@
 //! The commands that pop the lowest or highest scoring members: ZPOPMIN, ZPOPMAX, ZMPOP and their
 //! blocking variants.
 
-use super::{members_went, read};
+use super::{read, record_removed_members};
 use crate::commands::blocking::deadline_in_seconds;
 use crate::commands::context::{Cx, TimeoutReply};
 use crate::commands::multi_pop::MultiPop;
@@ -11,7 +11,7 @@ use crate::resp::Reply;
 use crate::resp::args::Args;
 use crate::store::{Key, Type};
 use crate::text::number;
-use crate::values::sorted_set::{self, View};
+use crate::values::sorted_set::{self, SortedSetView};
 
 /// The end of a sorted set to pop from.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -57,7 +57,7 @@ fn pop(
 ) -> Result<usize, Error> {
     let Cx { keys, reply, .. } = cx;
     let edited = keys.edit(key, Type::SortedSet, |entry, hasher| {
-        let view = View::of(entry.get().value());
+        let view = SortedSetView::of(entry.get().value());
         let len = view.len();
         let count = count.min(len);
         head(reply, count);
@@ -77,7 +77,7 @@ fn pop(
     })?;
     let Some(edited) = edited else { return Ok(0) };
     if edited.result > 0 {
-        members_went(keys, key, end.event(), edited.result, edited.removed);
+        record_removed_members(keys, key, end.event(), edited.result, edited.removed);
     }
     Ok(edited.result)
 }

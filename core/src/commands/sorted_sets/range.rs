@@ -6,12 +6,12 @@ use crate::error::{CommandResult, Error};
 use crate::resp::Reply;
 use crate::resp::args::Args;
 use crate::text::number;
-use crate::values::sorted_set::{MemberRange, ScoreRange, View};
+use crate::values::sorted_set::{MemberRange, ScoreRange, SortedSetView};
 use std::ops::Range;
 
 /// How a range's bounds are interpreted: as ranks, as scores or lexicographically.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum By {
+enum RangeBy {
     Rank,
     Score,
     Member,
@@ -19,14 +19,14 @@ enum By {
 
 /// The options implied by the command name. `None` leaves the choice to the arguments.
 #[derive(Clone, Copy)]
-struct Fixed {
-    by: Option<By>,
+struct ImpliedOptions {
+    by: Option<RangeBy>,
     reverse: Option<bool>,
     stores: bool,
 }
 
 /// The parsed arguments of a range query.
-struct Request<'a> {
+struct RangeQuery<'a> {
     range: Bounds<'a>,
     reverse: bool,
     with_scores: bool,
@@ -41,9 +41,9 @@ enum Bounds<'a> {
     Members(MemberRange<'a>),
 }
 
-impl<'a> Request<'a> {
+impl<'a> RangeQuery<'a> {
     /// Parses a range query. `args` starts at the source key.
-    fn parse(args: Args<'a>, fixed: Fixed) -> Result<Request<'a>, Error> {
+    fn parse(args: Args<'a>, fixed: ImpliedOptions) -> Result<RangeQuery<'a>, Error> {
         let (mut by, mut reverse) = (fixed.by, fixed.reverse);
         let (mut with_scores, mut limited, mut offset, mut limit) = (false, false, 0, -1);
         let mut at = 3;
@@ -58,21 +58,21 @@ impl<'a> Request<'a> {
             } else if reverse.is_none() && args.is(at, "rev") {
                 reverse = Some(true);
             } else if by.is_none() && args.is(at, "bylex") {
-                by = Some(By::Member);
+                by = Some(RangeBy::Member);
             } else if by.is_none() && args.is(at, "byscore") {
-                by = Some(By::Score);
+                by = Some(RangeBy::Score);
             } else {
                 return Err(Error::SYNTAX);
             }
             at += 1;
         }
-        let (by, reverse) = (by.unwrap_or(By::Rank), reverse.unwrap_or(false));
-        if limited && by == By::Rank {
+        let (by, reverse) = (by.unwrap_or(RangeBy::Rank), reverse.unwrap_or(false));
+        if limited && by == RangeBy::Rank {
             return Err(Error::new(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
             ));
         }
-        if with_scores && by == By::Member {
+        if with_scores && by == RangeBy::Member {
             return Err(Error::new(
                 "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
             ));
@@ -80,15 +80,15 @@ impl<'a> Request<'a> {
         let (first, second) = (args.at(1), args.at(2));
         let (min, max) = if reverse { (second, first) } else { (first, second) };
         let range = match by {
-            By::Rank => Bounds::Ranks(number::integer(first)?, number::integer(second)?),
-            By::Score => Bounds::Scores(ScoreRange::parse(min, max)?),
-            By::Member => Bounds::Members(MemberRange::parse(min, max)?),
+            RangeBy::Rank => Bounds::Ranks(number::integer(first)?, number::integer(second)?),
+            RangeBy::Score => Bounds::Scores(ScoreRange::parse(min, max)?),
+            RangeBy::Member => Bounds::Members(MemberRange::parse(min, max)?),
         };
-        Ok(Request { range, reverse, with_scores, offset, limit })
+        Ok(RangeQuery { range, reverse, with_scores, offset, limit })
     }
 
     /// Returns the ranks that the query selects, counted from the lowest score.
-    fn ranks(&self, view: View) -> Range<usize> {
+    fn ranks(&self, view: SortedSetView) -> Range<usize> {
         let ranks = match &self.range {
             Bounds::Ranks(start, stop) => {
                 let len = view.len();
@@ -124,7 +124,7 @@ pub(super) fn ranks(start: i64, stop: i64, len: usize) -> Range<usize> {
     start as usize..stop as usize + 1
 }
 
-const BY_NAME: Fixed = Fixed { by: None, reverse: None, stores: false };
+const BY_NAME: ImpliedOptions = ImpliedOptions { by: None, reverse: None, stores: false };
 
 /// Implements `ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`.
 pub fn zrange(cx: &mut Cx, args: &Args) -> CommandResult {
@@ -133,31 +133,51 @@ pub fn zrange(cx: &mut Cx, args: &Args) -> CommandResult {
 
 /// Implements `ZREVRANGE key start stop [WITHSCORES]`.
 pub fn zrevrange(cx: &mut Cx, args: &Args) -> CommandResult {
-    reply_range(cx, args, Fixed { by: Some(By::Rank), reverse: Some(true), stores: false })
+    reply_range(
+        cx,
+        args,
+        ImpliedOptions { by: Some(RangeBy::Rank), reverse: Some(true), stores: false },
+    )
 }
 
 /// Implements `ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]`.
 pub fn zrangebyscore(cx: &mut Cx, args: &Args) -> CommandResult {
-    reply_range(cx, args, Fixed { by: Some(By::Score), reverse: Some(false), stores: false })
+    reply_range(
+        cx,
+        args,
+        ImpliedOptions { by: Some(RangeBy::Score), reverse: Some(false), stores: false },
+    )
 }
 
 /// Implements `ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]`.
 pub fn zrevrangebyscore(cx: &mut Cx, args: &Args) -> CommandResult {
-    reply_range(cx, args, Fixed { by: Some(By::Score), reverse: Some(true), stores: false })
+    reply_range(
+        cx,
+        args,
+        ImpliedOptions { by: Some(RangeBy::Score), reverse: Some(true), stores: false },
+    )
 }
 
 /// Implements `ZRANGEBYLEX key min max [LIMIT offset count]`.
 pub fn zrangebylex(cx: &mut Cx, args: &Args) -> CommandResult {
-    reply_range(cx, args, Fixed { by: Some(By::Member), reverse: Some(false), stores: false })
+    reply_range(
+        cx,
+        args,
+        ImpliedOptions { by: Some(RangeBy::Member), reverse: Some(false), stores: false },
+    )
 }
 
 /// Implements `ZREVRANGEBYLEX key max min [LIMIT offset count]`.
 pub fn zrevrangebylex(cx: &mut Cx, args: &Args) -> CommandResult {
-    reply_range(cx, args, Fixed { by: Some(By::Member), reverse: Some(true), stores: false })
+    reply_range(
+        cx,
+        args,
+        ImpliedOptions { by: Some(RangeBy::Member), reverse: Some(true), stores: false },
+    )
 }
 
-fn reply_range(cx: &mut Cx, args: &Args, fixed: Fixed) -> CommandResult {
-    let request = Request::parse(args.from(1), fixed)?;
+fn reply_range(cx: &mut Cx, args: &Args, fixed: ImpliedOptions) -> CommandResult {
+    let request = RangeQuery::parse(args.from(1), fixed)?;
     let key = cx.keys.key(args.at(1));
     match read(&mut cx.keys, &key)? {
         Some(view) => {
@@ -171,7 +191,13 @@ fn reply_range(cx: &mut Cx, args: &Args, fixed: Fixed) -> CommandResult {
 
 /// Replies with the members at `ranks`. With `scores`, each member is followed by its score, and
 /// RESP3 nests each pair in an array.
-fn reply_ranks(reply: &mut Reply, view: View, ranks: Range<usize>, reverse: bool, scores: bool) {
+fn reply_ranks(
+    reply: &mut Reply,
+    view: SortedSetView,
+    ranks: Range<usize>,
+    reverse: bool,
+    scores: bool,
+) {
     let nested = scores && reply.is_resp3();
     reply.array(if scores && !nested { ranks.len() * 2 } else { ranks.len() });
     view.walk(ranks, reverse, |member, score| {
@@ -187,7 +213,7 @@ fn reply_ranks(reply: &mut Reply, view: View, ranks: Range<usize>, reverse: bool
 
 /// Implements `ZRANGESTORE dst src start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count]`.
 pub fn zrangestore(cx: &mut Cx, args: &Args) -> CommandResult {
-    let request = Request::parse(args.from(2), Fixed { stores: true, ..BY_NAME })?;
+    let request = RangeQuery::parse(args.from(2), ImpliedOptions { stores: true, ..BY_NAME })?;
     let (to, from) = (cx.keys.key(args.at(1)), cx.keys.key(args.at(2)));
     let mut members = Vec::new();
     if let Some(view) = read(&mut cx.keys, &from)? {

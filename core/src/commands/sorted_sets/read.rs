@@ -5,20 +5,20 @@ use super::read;
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
 use crate::keyspace::scan::ScanOptions;
-use crate::keyspace::shard::next_random;
+use crate::keyspace::view::next_random;
 use crate::resp::Reply;
 use crate::resp::args::Args;
 use crate::text::glob::{self, Case};
 use crate::text::number;
 use crate::text::score;
-use crate::values::sorted_set::{MemberRange, ScoreRange, View};
+use crate::values::sorted_set::{MemberRange, ScoreRange, SortedSetView};
 use std::collections::HashSet;
 use std::ops::Range;
 
 /// Implements `ZCARD key`.
 pub fn zcard(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
-    let len = read(&mut cx.keys, &key)?.map_or(0, View::len);
+    let len = read(&mut cx.keys, &key)?.map_or(0, SortedSetView::len);
     cx.reply.int(len as i64);
     Ok(())
 }
@@ -105,7 +105,11 @@ pub fn zlexcount(cx: &mut Cx, args: &Args) -> CommandResult {
     count(cx, args, |view| view.ranks_of_members(&range))
 }
 
-fn count(cx: &mut Cx, args: &Args, ranks: impl FnOnce(View) -> Range<usize>) -> CommandResult {
+fn count(
+    cx: &mut Cx,
+    args: &Args,
+    ranks: impl FnOnce(SortedSetView) -> Range<usize>,
+) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let count = read(&mut cx.keys, &key)?.map_or(0, |view| ranks(view).len());
     cx.reply.int(count as i64);

@@ -1,15 +1,15 @@
 //! The commands that add, update and remove members: ZADD, ZINCRBY, ZREM and `ZREMRANGEBY*`.
 
-use super::members_went;
+use super::record_removed_members;
 use crate::collections::Growth;
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keyspace::keys::New;
-use crate::keyspace::notify::Classes;
+use crate::keyspace::keys::NewCollection;
+use crate::keyspace::notify::EventClasses;
 use crate::resp::args::Args;
 use crate::store::{Hasher, Key, OwnedEntry, Packing, Type};
 use crate::text::number;
-use crate::values::sorted_set::{self, MemberRange, ScoreRange, View};
+use crate::values::sorted_set::{self, MemberRange, ScoreRange, SortedSetView};
 use std::ops::Range;
 
 const NOT_A_NUMBER: Error = Error::new("ERR resulting score is not a number (NaN)");
@@ -77,7 +77,7 @@ impl AddOptions {
 
 /// The result of adding or updating members.
 #[derive(Default)]
-struct Outcome {
+struct ZaddOutcome {
     pub added: usize,
     pub changed: usize,
     /// The new score of the last member that the options did not skip.
@@ -91,10 +91,10 @@ fn add_members<'m>(
     key: &Key,
     options: AddOptions,
     members: impl Iterator<Item = (f64, &'m [u8])> + Clone,
-) -> Result<Outcome, Error> {
+) -> Result<ZaddOutcome, Error> {
     let limits = cx.keys.shard.settings.limits;
     let apply = |entry: &mut OwnedEntry, hasher: &Hasher| {
-        let mut outcome = Outcome::default();
+        let mut outcome = ZaddOutcome::default();
         for (given, member) in members.clone() {
             sorted_set::update(entry, hasher, &limits, member, |old| {
                 let Some(old) = old else {
@@ -125,12 +125,12 @@ fn add_members<'m>(
     };
     if options.only_present {
         let edited = cx.keys.edit(key, Type::SortedSet, apply)?;
-        return Ok(edited.map_or_else(Outcome::default, |edited| edited.result));
+        return Ok(edited.map_or_else(ZaddOutcome::default, |edited| edited.result));
     }
     let (count, bytes) = members
         .clone()
         .fold((0, 0), |(count, bytes), (_, member)| (count + 1, bytes + member.len()));
-    let new = New::Packed(Packing::SortedSet);
+    let new = NewCollection::Packed(Packing::SortedSet);
     Ok(cx.keys.edit_or_create(key, new, Growth::of(count, bytes), apply)?.result)
 }
 
@@ -166,7 +166,7 @@ fn finish_add(
     args: &Args,
     key: &Key,
     options: AddOptions,
-    outcome: Outcome,
+    outcome: ZaddOutcome,
 ) -> CommandResult {
     if outcome.not_a_number {
         return Err(NOT_A_NUMBER);
@@ -174,7 +174,7 @@ fn finish_add(
     let changes = outcome.added + outcome.changed;
     if changes > 0 {
         let event = if options.increment { "zincr" } else { "zadd" };
-        cx.keys.changed_many(key, Classes::ZSET, event, changes as u64);
+        cx.keys.changed_many(key, EventClasses::ZSET, event, changes as u64);
         cx.keys.effect_verbatim(args);
     }
     match outcome.score {
@@ -204,7 +204,7 @@ pub fn zrem(cx: &mut Cx, args: &Args) -> CommandResult {
     let count = edited.map_or(0, |edited| edited.result);
     if count > 0 {
         let removed = edited.is_some_and(|edited| edited.removed);
-        members_went(&mut cx.keys, &key, "zrem", count, removed);
+        record_removed_members(&mut cx.keys, &key, "zrem", count, removed);
         cx.keys.effect_verbatim(args);
     }
     cx.reply.int(count as i64);
@@ -233,11 +233,11 @@ fn remove_range(
     cx: &mut Cx,
     args: &Args,
     event: &'static str,
-    ranks: impl FnOnce(View) -> Range<usize>,
+    ranks: impl FnOnce(SortedSetView) -> Range<usize>,
 ) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let edited = cx.keys.edit(&key, Type::SortedSet, |entry, hasher| {
-        let ranks = ranks(View::of(entry.get().value()));
+        let ranks = ranks(SortedSetView::of(entry.get().value()));
         let count = ranks.len();
         if count > 0 {
             sorted_set::remove_ranks(entry, hasher, ranks);
@@ -247,7 +247,7 @@ fn remove_range(
     let count = edited.map_or(0, |edited| edited.result);
     if count > 0 {
         let removed = edited.is_some_and(|edited| edited.removed);
-        members_went(&mut cx.keys, &key, event, count, removed);
+        record_removed_members(&mut cx.keys, &key, event, count, removed);
         cx.keys.effect_verbatim(args);
     }
     cx.reply.int(count as i64);

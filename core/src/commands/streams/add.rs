@@ -1,14 +1,14 @@
 //! XADD: appends an entry to a stream, and optionally trims the stream.
 
 use super::reply;
-use super::trim_options::{Options, Settled};
+use super::trim_options::{ExactTrim, TrimOptions};
 use super::{look, with_stream};
 use crate::collections::Growth;
 use crate::collections::stream::{AppendError, NewId, NodeLimits, StreamId};
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keyspace::keys::{Keys, New};
-use crate::keyspace::notify::Classes;
+use crate::keyspace::keys::{Keys, NewCollection};
+use crate::keyspace::notify::EventClasses;
 use crate::resp::args::Args;
 
 const ZERO: Error = Error::new("ERR The ID specified in XADD must be greater than 0-0");
@@ -21,7 +21,7 @@ const TOO_LARGE: Error = Error::new("ERR Elements are too large to be stored");
 /// Implements `XADD key [NOMKSTREAM] [MAXLEN | MINID [= | ~] threshold [LIMIT n]] * | id field
 /// value [field value …]`.
 pub fn xadd(cx: &mut Cx, args: &Args) -> CommandResult {
-    let (options, new_id) = Options::of_xadd(args, cx.keys.now)?;
+    let (options, new_id) = TrimOptions::of_xadd(args, cx.keys.now)?;
     let limits = cx.keys.shard.settings.limits;
     let trim = options.trim(cx.keys.caller.is_primary, limits.stream_node_max_entries)?;
     let pairs = args.from(options.id_at + 1);
@@ -41,7 +41,7 @@ pub fn xadd(cx: &mut Cx, args: &Args) -> CommandResult {
         entries: limits.stream_node_max_entries as u64,
     };
     let has_effects = cx.keys.shard.effects.enabled;
-    let edited = cx.keys.edit_or_create(&key, New::Stream, Growth::NONE, |entry, _| {
+    let edited = cx.keys.edit_or_create(&key, NewCollection::Stream, Growth::NONE, |entry, _| {
         with_stream(entry, |stream| {
             let log = &mut stream.log;
             if log.last_id == StreamId::MAX {
@@ -58,9 +58,9 @@ pub fn xadd(cx: &mut Cx, args: &Args) -> CommandResult {
     });
     let (id, trimmed, settled) = edited?.result?;
     reply::id(&mut cx.reply, id);
-    cx.keys.changed(&key, Classes::STREAM, "xadd");
+    cx.keys.changed(&key, EventClasses::STREAM, "xadd");
     if trimmed > 0 {
-        cx.keys.notify(&key, Classes::STREAM, "xtrim");
+        cx.keys.notify(&key, EventClasses::STREAM, "xtrim");
     }
     if has_effects {
         let id = (!matches!(new_id, NewId::Exact(_))).then_some((options.id_at, id));
@@ -70,7 +70,7 @@ pub fn xadd(cx: &mut Cx, args: &Args) -> CommandResult {
 }
 
 /// Propagates XADD, substituting the generated ID and an exact form of any approximate trimming.
-fn effect(keys: &mut Keys, args: &Args, id: Option<(usize, StreamId)>, settled: Option<Settled>) {
+fn effect(keys: &mut Keys, args: &Args, id: Option<(usize, StreamId)>, settled: Option<ExactTrim>) {
     if id.is_none() && settled.is_none() {
         return keys.effect_verbatim(args);
     }

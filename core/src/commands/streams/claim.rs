@@ -3,7 +3,7 @@
 //! A pending entry whose stream entry was deleted cannot be claimed, and is removed from the
 //! pending list instead. That is propagated as an XCLAIM, which has the same result on replicas.
 
-use super::effects::{self, Claim};
+use super::propagation::{self, Claim};
 use super::{count_group_changes, edit, group_changed, ids, no_group, read, reply};
 use crate::collections::Stream;
 use crate::collections::stream::{ConsumerId, Group, GroupMut, Pending, StreamId};
@@ -25,7 +25,7 @@ const COUNT_MAX: i64 = i64::MAX / 16;
 const ATTEMPTS_PER_CLAIM: usize = 10;
 
 /// The parsed arguments of XCLAIM.
-struct Options {
+struct XclaimOptions {
     ids: Vec<StreamId>,
     /// The minimum time since the last delivery, in milliseconds.
     min_idle: i64,
@@ -36,13 +36,13 @@ struct Options {
     last_id: StreamId,
 }
 
-impl Options {
+impl XclaimOptions {
     /// Parses the arguments after the consumer name.
-    fn parse(args: &Args, now: i64) -> Result<Options, Error> {
+    fn parse(args: &Args, now: i64) -> Result<XclaimOptions, Error> {
         let min_idle = number::parse_integer(args.at(4)).ok_or(XCLAIM_MIN_IDLE)?.max(0);
         let ids: Vec<_> = args.from(5).iter().map_while(|text| ids::strict(text).ok()).collect();
         let mut at = 5 + ids.len();
-        let mut options = Options {
+        let mut options = XclaimOptions {
             ids,
             min_idle,
             delivered_at: now,
@@ -115,7 +115,7 @@ pub fn xclaim(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let (name, now) = (args.at(2), cx.keys.now);
     check_group(cx, &key, name)?;
-    let options = Options::parse(args, now)?;
+    let options = XclaimOptions::parse(args, now)?;
     let reply = &mut cx.reply;
     let changes = edit(&mut cx.keys, &key, |stream| {
         let Stream { log, groups } = stream;
@@ -293,13 +293,13 @@ fn publish(keys: &mut Keys, key: &Key, args: &Args, changes: Changes) {
         // The XCLAIMs propagated for deleted entries name their previous owners, so they may not
         // create this consumer on replicas.
         if !changes.claims.iter().any(|claim| claim.creates(consumer)) {
-            effects::consumer_created(keys, key, group, consumer);
+            propagation::consumer_created(keys, key, group, consumer);
         }
     }
     count_group_changes(keys, key, changes.claims.len());
-    effects::claims(keys, key, group, &changes.claims);
+    propagation::claims(keys, key, group, &changes.claims);
     if let Some((last_delivered_id, entries_read)) = changes.progress {
         count_group_changes(keys, key, 1);
-        effects::progress(keys, key, group, last_delivered_id, entries_read);
+        propagation::progress(keys, key, group, last_delivered_id, entries_read);
     }
 }

@@ -4,7 +4,7 @@ use super::{edit, ids, look};
 use crate::collections::stream::StreamId;
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keyspace::notify::Classes;
+use crate::keyspace::notify::EventClasses;
 use crate::resp::args::Args;
 
 /// Implements `XDEL key id [id …]`.
@@ -20,7 +20,7 @@ pub fn xdel(cx: &mut Cx, args: &Args) -> CommandResult {
     })?;
     let deleted = deleted.unwrap_or(0);
     if deleted > 0 {
-        cx.keys.changed_many(&key, Classes::STREAM, "xdel", deleted as u64);
+        cx.keys.changed_many(&key, EventClasses::STREAM, "xdel", deleted as u64);
         cx.keys.effect_verbatim(args);
     }
     cx.reply.int(deleted as i64);

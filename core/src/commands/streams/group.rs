@@ -7,7 +7,7 @@ use crate::collections::Stream;
 use crate::collections::stream::{Group, StreamId};
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keyspace::keys::New;
+use crate::keyspace::keys::NewCollection;
 use crate::resp::args::Args;
 use crate::text::number;
 
@@ -29,7 +29,7 @@ pub fn create(cx: &mut Cx, args: &Args) -> CommandResult {
     if id != b"$" {
         ids::strict(id)?;
     }
-    let edited = cx.keys.edit_or_create(&key, New::Stream, Growth::NONE, |entry, _| {
+    let edited = cx.keys.edit_or_create(&key, NewCollection::Stream, Growth::NONE, |entry, _| {
         with_stream(entry, |stream| {
             let id = if id == b"$" { stream.log.last_id } else { ids::strict(id)? };
             let group = Group::new(id, options.entries_read);
@@ -97,14 +97,14 @@ pub fn destroy(cx: &mut Cx, args: &Args) -> CommandResult {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Options {
+struct XgroupOptions {
     create_stream: bool,
     entries_read: Option<u64>,
 }
 
 /// Parses the options after the ID in XGROUP CREATE or SETID.
-fn options(args: &Args) -> Result<Options, Error> {
-    let mut options = Options::default();
+fn options(args: &Args) -> Result<XgroupOptions, Error> {
+    let mut options = XgroupOptions::default();
     let can_create = args.is(1, "create");
     let mut at = 5;
     while at < args.len() {

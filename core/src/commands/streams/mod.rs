@@ -11,11 +11,11 @@ pub mod add;
 pub mod claim;
 pub mod consumers;
 pub mod delete;
-mod effects;
 pub mod group;
 mod ids;
 pub mod info;
 pub mod pending;
+mod propagation;
 pub mod range;
 pub mod read;
 mod read_options;
@@ -28,8 +28,8 @@ mod trim_options;
 
 use crate::collections::Stream;
 use crate::error::Error;
-use crate::keyspace::keys::{Edited, Keys};
-use crate::keyspace::notify::Classes;
+use crate::keyspace::keys::{EditOutcome, Keys};
+use crate::keyspace::notify::EventClasses;
 use crate::store::{Key, OwnedEntry, Type, Value, ValueMut};
 
 const NO_SUCH_KEY_FOR_GROUP: Error = Error::new(
@@ -54,7 +54,7 @@ fn edit<R>(
     f: impl FnOnce(&mut Stream) -> R,
 ) -> Result<Option<R>, Error> {
     let edited = keys.edit(key, Type::Stream, |entry, _| with_stream(entry, f))?;
-    Ok(edited.map(|Edited { result, .. }| result))
+    Ok(edited.map(|EditOutcome { result, .. }| result))
 }
 
 /// Calls `f` to modify the stream in `entry`. Panics if the entry holds another type.
@@ -86,7 +86,7 @@ fn count_group_changes(keys: &mut Keys, key: &Key, changes: usize) {
 /// Counts one change to a stream's consumer groups, and emits the keyspace event `event`.
 fn group_changed(keys: &mut Keys, key: &Key, event: &'static str) {
     count_group_changes(keys, key, 1);
-    keys.notify(key, Classes::STREAM, event);
+    keys.notify(key, EventClasses::STREAM, event);
 }
 
 fn no_group(key: &[u8], group: &[u8]) -> Error {

@@ -3,8 +3,8 @@
 //! With BLOCK, a command that finds no entries blocks its client. Even then, XREADGROUP creates its
 //! consumer and updates the consumer's last-seen time.
 
-use super::effects::{self, Claim};
-use super::read_options::{self, Options, Wanted};
+use super::propagation::{self, Claim};
+use super::read_options::{self, GroupReadStart, XreadOptions};
 use super::{count_group_changes, edit, group_changed, reply, stream_of};
 use crate::collections::Stream;
 use crate::collections::stream::{ConsumerId, EntryLog, Group, Pending, StreamId};
@@ -18,7 +18,7 @@ use crate::store::{Key, Type};
 
 /// Implements `XREAD [COUNT n] [BLOCK ms] STREAMS key … id …`.
 pub fn xread(cx: &mut Cx, args: &Args) -> CommandResult {
-    let options = Options::parse(args, false, cx.keys.now)?;
+    let options = XreadOptions::parse(args, false, cx.keys.now)?;
     let mut wanted = Vec::new();
     for (name, text) in options.streams() {
         let key = cx.keys.key(name);
@@ -48,7 +48,7 @@ pub fn xread(cx: &mut Cx, args: &Args) -> CommandResult {
 
 /// Implements `XREADGROUP GROUP group consumer [COUNT n] [BLOCK ms] [NOACK] STREAMS key … id …`.
 pub fn xreadgroup(cx: &mut Cx, args: &Args) -> CommandResult {
-    let options = Options::parse(args, true, cx.keys.now)?;
+    let options = XreadOptions::parse(args, true, cx.keys.now)?;
     let (group, consumer) = options.group.expect("the parser requires GROUP for XREADGROUP");
     let mut streams = Vec::new();
     let mut has_any = false;
@@ -82,7 +82,7 @@ pub fn xreadgroup(cx: &mut Cx, args: &Args) -> CommandResult {
 
 /// Handles a read that found no entries: blocks if BLOCK was given, and otherwise replies with a
 /// null array.
-fn nothing(cx: &mut Cx, options: &Options) -> CommandResult {
+fn nothing(cx: &mut Cx, options: &XreadOptions) -> CommandResult {
     match options.block {
         Some(deadline) => cx.wait(deadline, TimeoutReply::NullArray),
         None => cx.reply.null_array(),
@@ -109,10 +109,10 @@ fn has_after(log: &EntryLog, id: StreamId) -> bool {
         && id.next().is_some_and(|start| log.range(start..=StreamId::MAX).next().is_some())
 }
 
-fn is_served(log: &EntryLog, group: &Group, wanted: Wanted) -> bool {
+fn is_served(log: &EntryLog, group: &Group, wanted: GroupReadStart) -> bool {
     match wanted {
-        Wanted::After(_) => true,
-        Wanted::New => has_after(log, group.last_delivered_id),
+        GroupReadStart::After(_) => true,
+        GroupReadStart::New => has_after(log, group.last_delivered_id),
     }
 }
 
@@ -146,7 +146,7 @@ struct Changes {
 impl Reader<'_> {
     /// Writes the requested entries of one stream to the reply, and updates the consumer's
     /// last-seen time. Returns `false` if there was nothing to write.
-    fn read(&self, cx: &mut Cx, key: &Key, wanted: Wanted) -> Result<bool, Error> {
+    fn read(&self, cx: &mut Cx, key: &Key, wanted: GroupReadStart) -> Result<bool, Error> {
         let (now, has_effects) = (cx.keys.now, cx.keys.shard.effects.enabled);
         let reply = &mut cx.reply;
         let changes = edit(&mut cx.keys, key, |stream| {
@@ -171,8 +171,10 @@ impl Reader<'_> {
             }
             begin_stream(reply, key);
             match wanted {
-                Wanted::After(id) => self.history(reply, log, &mut group, consumer, id, now),
-                Wanted::New => {
+                GroupReadStart::After(id) => {
+                    self.history(reply, log, &mut group, consumer, id, now)
+                }
+                GroupReadStart::New => {
                     let claims = has_effects.then_some(&mut changes.claims);
                     self.deliver(reply, log, &mut group, consumer, now, claims);
                     changes.progress = Some((group.last_delivered_id, group.entries_read));
@@ -254,13 +256,13 @@ impl Reader<'_> {
             group_changed(keys, key, "xgroup-createconsumer");
             // Otherwise, a propagated XCLAIM creates the consumer on replicas.
             if changes.progress.is_none() || self.no_ack {
-                effects::consumer_created(keys, key, self.group, self.consumer);
+                propagation::consumer_created(keys, key, self.group, self.consumer);
             }
         }
         if let Some((last_delivered_id, entries_read)) = changes.progress {
             count_group_changes(keys, key, 1);
-            effects::claims(keys, key, self.group, &changes.claims);
-            effects::progress(keys, key, self.group, last_delivered_id, entries_read);
+            propagation::claims(keys, key, self.group, &changes.claims);
+            propagation::progress(keys, key, self.group, last_delivered_id, entries_read);
         } else if changes.served {
             // Rereading pending entries changes their delivery time and count.
             keys.invalidate(key);
@@ -273,7 +275,7 @@ impl Reader<'_> {
 /// exist.
 pub fn is_ready(command: &Command, keys: &mut Keys, key: &Key) -> bool {
     let is_group = command.spec.waits_for == WaitsFor::EntriesForGroup;
-    let Ok(options) = Options::parse(&command.args, is_group, keys.now) else { return true };
+    let Ok(options) = XreadOptions::parse(&command.args, is_group, keys.now) else { return true };
     let Some((_, text)) = options.streams().find(|(name, _)| *name == key.bytes) else {
         return false;
     };
@@ -301,7 +303,7 @@ pub fn is_ready(command: &Command, keys: &mut Keys, key: &Key) -> bool {
 /// Returns the XREAD arguments with each `$` replaced by the stream's current last ID. A blocked
 /// client then waits for the entries added after it blocked.
 pub fn resolve_last_ids(keys: &mut Keys, args: &Args) -> OwnedArgs {
-    let Ok(options) = Options::parse(args, false, keys.now) else {
+    let Ok(options) = XreadOptions::parse(args, false, keys.now) else {
         return OwnedArgs::from(*args);
     };
     let first_id = args.len() - options.streams().count();

@@ -17,7 +17,7 @@ const NEW_IN_XREAD: Error = Error::new(
 );
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Options<'a> {
+pub(super) struct XreadOptions<'a> {
     /// The maximum number of entries per stream, or 0 for no limit.
     pub count: usize,
     /// `None` without BLOCK. Otherwise the deadline in Unix milliseconds, or `Some(None)` to block
@@ -29,8 +29,8 @@ pub(super) struct Options<'a> {
     streams: Args<'a>,
 }
 
-impl<'a> Options<'a> {
-    pub fn parse(args: &Args<'a>, is_group: bool, now: i64) -> Result<Options<'a>, Error> {
+impl<'a> XreadOptions<'a> {
+    pub fn parse(args: &Args<'a>, is_group: bool, now: i64) -> Result<XreadOptions<'a>, Error> {
         let (mut count, mut block, mut group, mut no_ack) = (0, None, None, false);
         let mut at = 1;
         loop {
@@ -69,7 +69,7 @@ impl<'a> Options<'a> {
         if is_group && group.is_none() {
             return Err(GROUP_MISSING);
         }
-        Ok(Options { count, block, group, no_ack, streams })
+        Ok(XreadOptions { count, block, group, no_ack, streams })
     }
 
     /// Returns each stream key with its unparsed ID argument.
@@ -82,7 +82,7 @@ impl<'a> Options<'a> {
 
 /// The entries that XREADGROUP requests from a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Wanted {
+pub(super) enum GroupReadStart {
     /// The consumer's pending entries after this ID.
     After(StreamId),
     /// The entries not yet delivered to the group (`>`).
@@ -103,13 +103,13 @@ pub(super) fn of_xread(text: &[u8], log: Option<&EntryLog>) -> Result<StreamId, 
 }
 
 /// Parses an ID argument of XREADGROUP.
-pub(super) fn of_xreadgroup(text: &[u8]) -> Result<Wanted, Error> {
+pub(super) fn of_xreadgroup(text: &[u8]) -> Result<GroupReadStart, Error> {
     match text {
-        b">" => Ok(Wanted::New),
+        b">" => Ok(GroupReadStart::New),
         b"$" | b"+" => Err(meaningless(text[0] as char)),
         _ => Ok(match ids::strict(text)? {
-            StreamId::MAX => Wanted::New,
-            id => Wanted::After(id),
+            StreamId::MAX => GroupReadStart::New,
+            id => GroupReadStart::After(id),
         }),
     }
 }

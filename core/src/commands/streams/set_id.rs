@@ -4,7 +4,7 @@ use super::{edit, ids, look};
 use crate::collections::stream::StreamId;
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
-use crate::keyspace::notify::Classes;
+use crate::keyspace::notify::EventClasses;
 use crate::resp::args::Args;
 use crate::text::number;
 
@@ -61,7 +61,7 @@ pub fn xsetid(cx: &mut Cx, args: &Args) -> CommandResult {
             log.max_deleted_id = max_deleted_id;
         }
     })?;
-    cx.keys.changed(&key, Classes::STREAM, "xsetid");
+    cx.keys.changed(&key, EventClasses::STREAM, "xsetid");
     cx.keys.effect_verbatim(args);
     cx.reply.ok();
     Ok(())

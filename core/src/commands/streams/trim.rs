@@ -1,15 +1,15 @@
 //! XTRIM: removes the oldest entries of a stream.
 
-use super::trim_options::Options;
+use super::trim_options::TrimOptions;
 use super::{edit, look};
 use crate::commands::context::Cx;
 use crate::error::CommandResult;
-use crate::keyspace::notify::Classes;
+use crate::keyspace::notify::EventClasses;
 use crate::resp::args::Args;
 
 /// Implements `XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT n]`.
 pub fn xtrim(cx: &mut Cx, args: &Args) -> CommandResult {
-    let options = Options::of_xtrim(args)?;
+    let options = TrimOptions::of_xtrim(args)?;
     let node_entries = cx.keys.shard.settings.limits.stream_node_max_entries;
     let trim = options.trim(cx.keys.caller.is_primary, node_entries)?;
     let key = cx.keys.key(args.at(1));
@@ -21,7 +21,7 @@ pub fn xtrim(cx: &mut Cx, args: &Args) -> CommandResult {
         edit(&mut cx.keys, &key, |stream| (stream.log.trim(&trim), options.settle(&stream.log)))?;
     let (removed, settled) = trimmed.unwrap_or_default();
     if removed > 0 {
-        cx.keys.changed_many(&key, Classes::STREAM, "xtrim", removed);
+        cx.keys.changed_many(&key, EventClasses::STREAM, "xtrim", removed);
         match settled {
             None => cx.keys.effect_verbatim(args),
             Some(settled) => {

@@ -1,7 +1,7 @@
 //! The options that XADD and XTRIM share: `MAXLEN | MINID [= | ~] threshold [LIMIT n]`.
 
 use super::ids;
-use crate::collections::stream::{EntryLog, Keep, NewId, StreamId, Trim};
+use crate::collections::stream::{EntryLog, NewId, StreamId, Trim, TrimThreshold};
 use crate::error::Error;
 use crate::resp::args::Args;
 use crate::text::number;
@@ -25,8 +25,8 @@ const LIMIT_MAX: u64 = 1_000_000;
 
 /// The parsed options of XADD or XTRIM.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Options {
-    keep: Option<Keep>,
+pub(super) struct TrimOptions {
+    keep: Option<TrimThreshold>,
     approximate: bool,
     limit: Option<u64>,
     /// The argument position of the MAXLEN or MINID threshold.
@@ -36,11 +36,11 @@ pub(super) struct Options {
     pub id_at: usize,
 }
 
-impl Options {
+impl TrimOptions {
     /// Parses the options of XADD, and the entry ID that follows them.
     #[inline]
-    pub fn of_xadd(args: &Args, now_ms: i64) -> Result<(Options, NewId), Error> {
-        let mut options = Options::default();
+    pub fn of_xadd(args: &Args, now_ms: i64) -> Result<(TrimOptions, NewId), Error> {
+        let mut options = TrimOptions::default();
         let mut at = 2;
         let mut id = NewId::Auto { now_ms: now_ms.max(0) as u64 };
         while at < args.len() {
@@ -62,8 +62,8 @@ impl Options {
         Ok((options, id))
     }
 
-    pub fn of_xtrim(args: &Args) -> Result<Options, Error> {
-        let mut options = Options::default();
+    pub fn of_xtrim(args: &Args) -> Result<TrimOptions, Error> {
+        let mut options = TrimOptions::default();
         let mut at = 2;
         while at < args.len() {
             at = options.option(args, at)?.ok_or(Error::SYNTAX)?;
@@ -100,9 +100,9 @@ impl Options {
         let threshold = args.at(self.threshold_at);
         self.keep = Some(if by_length {
             let count = number::integer(threshold)?;
-            Keep::Newest(u64::try_from(count).map_err(|_| MAXLEN_NEGATIVE)?)
+            TrimThreshold::Newest(u64::try_from(count).map_err(|_| MAXLEN_NEGATIVE)?)
         } else {
-            Keep::From(ids::strict(threshold)?)
+            TrimThreshold::From(ids::strict(threshold)?)
         });
         Ok(Some(self.threshold_at + 1))
     }
@@ -132,27 +132,27 @@ impl Options {
 
     /// After an approximate trim, returns the equivalent exact threshold, so that the propagated
     /// command is deterministic. Returns `None` if the trim was not approximate.
-    pub fn settle(&self, log: &EntryLog) -> Option<Settled> {
+    pub fn settle(&self, log: &EntryLog) -> Option<ExactTrim> {
         if !self.approximate {
             return None;
         }
         let threshold = match self.keep? {
-            Keep::Newest(_) => log.len().to_string(),
-            Keep::From(_) if log.is_empty() => StreamId::MAX.to_string(),
-            Keep::From(_) => log.first_id().to_string(),
+            TrimThreshold::Newest(_) => log.len().to_string(),
+            TrimThreshold::From(_) if log.is_empty() => StreamId::MAX.to_string(),
+            TrimThreshold::From(_) => log.first_id().to_string(),
         };
-        Some(Settled { threshold_at: self.threshold_at, threshold })
+        Some(ExactTrim { threshold_at: self.threshold_at, threshold })
     }
 }
 
 /// The exact threshold that reproduces an approximate trim.
 #[derive(Debug)]
-pub(super) struct Settled {
+pub(super) struct ExactTrim {
     threshold_at: usize,
     threshold: String,
 }
 
-impl Settled {
+impl ExactTrim {
     /// Returns the replacement for argument `at` in the propagated command, or `None` if that
     /// argument is unchanged.
     pub fn part(&self, at: usize) -> Option<&[u8]> {

@@ -3,11 +3,11 @@
 
 use super::{Digest, mix, sha1, xor};
 use crate::store::Value;
-use crate::values::sorted_set::View;
+use crate::values::sorted_set::SortedSetView;
 
 /// Mixes the members and scores of `value`, which must be a sorted set, into the digest.
 pub(super) fn mix_members(digest: &mut Digest, value: Value) {
-    let view = View::of(value);
+    let view = SortedSetView::of(value);
     view.walk(0..view.len(), false, |member, score| {
         let mut element = Digest::default();
         member.with_bytes(|member| mix(&mut element, member));

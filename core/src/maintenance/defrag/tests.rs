@@ -34,12 +34,12 @@ fn with_holes(command: &str, text_bytes: usize, elements: usize, keys: usize) ->
 }
 
 /// Runs a complete pass and returns the number of steps it took.
-fn run_pass(shard: &mut Shard, work: usize) -> usize {
-    let mut pass = Pass::default();
+fn run_pass(shard: &mut Keyspace, work: usize) -> usize {
+    let mut pass = DefragPass::default();
     Scope::compacting(|| (1..).find(|_| !pass.step(shard, work)).unwrap())
 }
 
-fn contents(shard: &Shard) -> (digest::Digest, usize) {
+fn contents(shard: &Keyspace) -> (digest::Digest, usize) {
     shard.databases.iter().for_each(Database::check_invariants);
     let bytes = shard.databases.iter().map(Database::memory_bytes).sum();
     (digest::partial(shard, |_| true).finish(), bytes)
@@ -108,7 +108,7 @@ fn a_pass_during_a_snapshot_neither_copies_nor_loses_entries() {
         now: NOW,
     };
     snapshot::begin(&mut test.shard, options);
-    let (mut entries, mut pass) = (0, Pass::default());
+    let (mut entries, mut pass) = (0, DefragPass::default());
     while let Some(part) = snapshot::step(&mut test.shard, 16, &mut Vec::new()) {
         entries += part.entries;
         let handed_over = snapshot::handed_over_bytes(&test.shard);
@@ -123,7 +123,7 @@ fn a_pass_during_a_snapshot_neither_copies_nor_loses_entries() {
 fn thread_dataset_bytes_match_the_databases() {
     let before = thread_dataset_bytes();
     let mut test = with_holes("RPUSH KEY TEXT", 3000, 4, 40);
-    let check = |shard: &Shard| {
+    let check = |shard: &Keyspace| {
         assert_eq!((thread_dataset_bytes() - before) as usize, contents(shard).1);
     };
     check(&test.shard);

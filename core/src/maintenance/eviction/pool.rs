@@ -10,7 +10,7 @@ use crate::store::{Fingerprint, Hasher};
 const POOL_ENTRIES: usize = 16;
 
 #[derive(Debug, Default)]
-pub(super) struct Pool {
+pub(super) struct EvictionPool {
     /// Sorted by ascending score.
     candidates: Vec<Candidate>,
 }
@@ -22,7 +22,7 @@ pub(super) struct Candidate {
     pub(super) key: Fingerprint,
 }
 
-impl Pool {
+impl EvictionPool {
     pub(super) fn offer(&mut self, hasher: &Hasher, score: u64, database: usize, key: &[u8]) {
         let is_full = self.candidates.len() == POOL_ENTRIES;
         if is_full && score <= self.candidates[0].score {

@@ -7,7 +7,7 @@
 //! Other workers write the counters that the weights come from, so reading them for each eviction
 //! would be slow. Each worker caches the weights, and refreshes them before much can have changed.
 
-use crate::keyspace::shard::{Shard, ShardSettings, below};
+use crate::keyspace::view::{Keyspace, ShardSettings, below};
 use crate::store::EntryRef;
 
 /// The maximum age of the cached weights, in milliseconds.
@@ -50,7 +50,7 @@ impl Sampler {
 
     /// Tries to lock a stripe and returns whether it succeeded. Returns `None` if too many stripes
     /// were busy and the eviction must give up.
-    pub(super) fn lock(&mut self, shard: &Shard, stripe: usize) -> Option<bool> {
+    pub(super) fn lock(&mut self, shard: &Keyspace, stripe: usize) -> Option<bool> {
         if shard.hold().try_take(stripe) {
             return Some(true);
         }
@@ -67,7 +67,7 @@ impl Sampler {
     /// if there are no eligible keys or their stripes are busy.
     pub(super) fn sample(
         &mut self,
-        shard: &mut Shard,
+        shard: &mut Keyspace,
         now: i64,
         count: usize,
         window: usize,
@@ -101,7 +101,7 @@ impl Sampler {
     /// Visits up to `limit` keys of `self.stripes[index]`, and returns how many.
     fn visit(
         &mut self,
-        shard: &mut Shard,
+        shard: &mut Keyspace,
         index: usize,
         limit: usize,
         f: &mut impl FnMut(&ShardSettings, usize, EntryRef<'_>),
@@ -122,7 +122,7 @@ impl Sampler {
         Some(visited)
     }
 
-    fn refresh(&mut self, shard: &Shard, now: i64, window: usize) {
+    fn refresh(&mut self, shard: &Keyspace, now: i64, window: usize) {
         let volatile = shard.settings.maxmemory_policy.is_volatile();
         self.stripes.clear();
         (self.keys, self.window, self.refreshed_at) = (0, window, now);

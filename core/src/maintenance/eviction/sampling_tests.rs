@@ -5,26 +5,26 @@ use std::collections::HashMap;
 use super::sampler::Sampler;
 use super::{evict_some, first_access, has_victims};
 use crate::keyspace::keys::{Caller, Keys};
-use crate::keyspace::shard::{Policy, Shard, below, next_random};
+use crate::keyspace::view::{Keyspace, MaxmemoryPolicy, below, next_random};
 use crate::slot::slot_of;
 use crate::store::number_set::NumberSet;
-use crate::store::{Databases, Expiry, Hasher, Own};
+use crate::store::{Databases, Expiry, Hasher, OwnedStripes};
 
 fn hasher() -> Hasher {
     Hasher::new([1, 2, 3, 4])
 }
 
-fn shard(policy: Policy) -> Shard {
-    let mut shard = Shard::new(hasher(), 4, 7);
+fn shard(policy: MaxmemoryPolicy) -> Keyspace {
+    let mut shard = Keyspace::new(hasher(), 4, 7);
     shard.settings.maxmemory_policy = policy;
     shard
 }
 
-fn set(shard: &mut Shard, database: usize, key: &str, expiry: Expiry, access: u32) {
+fn set(shard: &mut Keyspace, database: usize, key: &str, expiry: Expiry, access: u32) {
     let key = shard.hasher.key(key.as_bytes());
     assert!(shard.hold().try_take(key.slot.block()));
     shard.databases[database].set_string(&key, b"v", expiry, access);
-    shard.let_go();
+    shard.unlock_all();
 }
 
 /// Database, key prefix, number of keys, and one in how many has a TTL. There are split tables,
@@ -37,7 +37,7 @@ const GROUPS: [(usize, &str, usize, usize); 5] = [
     (3, "{huge}other", 1_000, 4),
 ];
 
-fn skewed_shard(policy: Policy) -> Shard {
+fn skewed_shard(policy: MaxmemoryPolicy) -> Keyspace {
     let mut shard = shard(policy);
     for (database, prefix, keys, every) in GROUPS {
         for number in 0..keys {
@@ -73,7 +73,7 @@ fn check_uniform(visits: &HashMap<Vec<u8>, usize>, groups: &[(&str, usize)], win
 /// Regression: every key is sampled equally often, including keys that share a hash tag.
 #[test]
 fn samples_are_uniform_over_eligible_keys() {
-    for policy in [Policy::AllKeysLru, Policy::VolatileLru] {
+    for policy in [MaxmemoryPolicy::AllKeysLru, MaxmemoryPolicy::VolatileLru] {
         let mut shard = skewed_shard(policy);
         let groups = GROUPS.map(|(_, prefix, keys, every)| {
             (prefix, if policy.is_volatile() { keys / every } else { keys })
@@ -93,7 +93,7 @@ fn samples_are_uniform_over_eligible_keys() {
 
 #[test]
 fn randomkey_is_uniform() {
-    let mut shard = skewed_shard(Policy::NoEviction);
+    let mut shard = skewed_shard(MaxmemoryPolicy::NoEviction);
     let mut visits = HashMap::new();
     for _ in 0..10_000 {
         let key = crate::keyspace::scan::random_key_part(&mut shard, 0, 0).unwrap();
@@ -105,7 +105,7 @@ fn randomkey_is_uniform() {
 
 #[test]
 fn random_eviction_takes_the_same_share_of_each_database() {
-    let mut shard = skewed_shard(Policy::AllKeysRandom);
+    let mut shard = skewed_shard(MaxmemoryPolicy::AllKeysRandom);
     let before: Vec<usize> = shard.databases.iter().map(|database| database.len()).collect();
     let half = shard.len() / 2;
     assert_eq!(evict_some(&mut shard, 0, half, usize::MAX).unwrap().keys, half);
@@ -116,10 +116,11 @@ fn random_eviction_takes_the_same_share_of_each_database() {
 }
 
 /// Two workers, with 5,000 cold keys under one hash tag and 200 hot keys in other stripes.
-fn workers_with_a_cold_tag() -> ([Shard; 2], usize) {
+fn workers_with_a_cold_tag() -> ([Keyspace; 2], usize) {
     let databases = Databases::new(2);
-    let mut workers = [0, 1].map(|id| Shard::of_core(hasher(), &databases, Own::of_core(id, 2), 7));
-    workers[1].settings.maxmemory_policy = Policy::AllKeysLru;
+    let mut workers =
+        [0, 1].map(|id| Keyspace::of_core(hasher(), &databases, OwnedStripes::of_core(id, 2), 7));
+    workers[1].settings.maxmemory_policy = MaxmemoryPolicy::AllKeysLru;
     for number in 0..5_000 {
         set(&mut workers[0], 0, &format!("{{cold}}{number}"), Expiry::Clear, 0);
     }
@@ -127,7 +128,7 @@ fn workers_with_a_cold_tag() -> ([Shard; 2], usize) {
     (workers, slot_of(b"cold").block())
 }
 
-fn hot_keys(shard: &Shard) -> usize {
+fn hot_keys(shard: &Keyspace) -> usize {
     shard.databases[1].block_lens(false).map(|(_, len)| len).sum()
 }
 
@@ -137,7 +138,7 @@ fn busy_stripe_does_not_cause_eviction_of_hot_keys() {
     assert!(writer.hold().try_take(cold));
     (0..100).for_each(|_| assert_eq!(evict_some(&mut evictor, 100_000, 1, 1), None));
     assert!(has_victims(&evictor));
-    writer.let_go();
+    writer.unlock_all();
     assert_eq!(evict_some(&mut evictor, 100_000, 3_000, usize::MAX).unwrap().keys, 3_000);
     assert_eq!(hot_keys(&evictor), 200);
 }
@@ -146,7 +147,7 @@ fn busy_stripe_does_not_cause_eviction_of_hot_keys() {
 fn eviction_continues_while_the_largest_stripe_is_parked() {
     let ([mut writer, mut evictor], cold) = workers_with_a_cold_tag();
     assert!(evict_some(&mut evictor, 100_000, 1, 1).is_some());
-    evictor.let_go();
+    evictor.unlock_all();
     assert!(writer.hold().try_take(cold));
     writer.park(&NumberSet::of(cold));
     assert_eq!(evict_some(&mut evictor, 100_000, 50, usize::MAX).unwrap().keys, 50);
@@ -164,7 +165,7 @@ fn lfu_comes_close_to_the_best_hit_rate() {
         Some(*sum)
     });
     let weight_sums: Vec<usize> = weight_sums.collect();
-    let mut shard = shard(Policy::AllKeysLfu);
+    let mut shard = shard(MaxmemoryPolicy::AllKeysLfu);
     let (mut random, mut len, mut hits, mut best_hits) = (3, 0, 0, 0);
     for request in 0..REQUESTS {
         let drawn = below(next_random(&mut random), weight_sums[KEYS - 1]);

@@ -38,10 +38,11 @@ fn check(templates: &[&[&str]], before: &[Step], events: &[Event], lanes: usize)
     source.shard.effects.clear();
     // The target's clock is ahead, which must not expire any imported key.
     let mut target = TestShard::default();
-    let mut arrivals: Vec<Arrival> = (0..lanes).map(|_| Arrival::new(&mut target.shard)).collect();
+    let mut arrivals: Vec<SlotImporter> =
+        (0..lanes).map(|_| SlotImporter::new(&mut target.shard)).collect();
     let slots = Slot::all().collect();
-    let mut departure = Departure::new(slots, lanes, 200);
-    let mut carry = |departure: &mut Departure, now: i64, bytes: usize, all: bool| {
+    let mut departure = SlotExporter::new(slots, lanes, 200);
+    let mut carry = |departure: &mut SlotExporter, now: i64, bytes: usize, all: bool| {
         for (lane, arrival) in arrivals.iter_mut().enumerate() {
             while let Some(commands) = departure.take(lane, bytes) {
                 arrival.run(&commands, now + 10_000).expect("the target runs the migration stream");
@@ -124,7 +125,7 @@ fn each_target_worker_receives_only_its_slots() {
         source.run(&format!("SET key:{number} {number}"));
     }
     source.shard.effects.clear();
-    let mut departure = Departure::new(Slot::all().collect(), 3, 1 << 16);
+    let mut departure = SlotExporter::new(Slot::all().collect(), 3, 1 << 16);
     departure.sweep(&source.shard, 500);
     assert!(!departure.is_swept() && departure.waiting_bytes() > 500 * 20);
     for number in 0..1000 {
@@ -135,7 +136,7 @@ fn each_target_worker_receives_only_its_slots() {
     departure.sweep(&source.shard, usize::MAX);
     let mut target = TestShard::default();
     for lane in 0..3 {
-        let mut arrival = Arrival::new(&mut target.shard);
+        let mut arrival = SlotImporter::new(&mut target.shard);
         while let Some(commands) = departure.take(lane, 1) {
             arrival.run(&commands, source.now).unwrap();
         }
@@ -157,7 +158,7 @@ fn the_sweep_ends_under_continuous_writes() {
         source.run(&format!("SET key:{number} {value}"));
     }
     source.shard.effects.clear();
-    let mut departure = Departure::new(Slot::all().collect(), 2, 1 << 16);
+    let mut departure = SlotExporter::new(Slot::all().collect(), 2, 1 << 16);
     // Slot 0 is swept first, so every write to this key is queued.
     let hot_key = "{06S}hot";
     assert_eq!(crate::slot::slot_of(hot_key.as_bytes()).number(), 0);
@@ -169,7 +170,7 @@ fn the_sweep_ends_under_continuous_writes() {
             let effects = source.shard.effects.take();
             departure.follow(&source.shard, &effects);
         }
-        assert_ne!(departure.next(&source.shard, 256), Next::Nothing);
+        assert_ne!(departure.next(&source.shard, 256), ExportStep::Nothing);
         assert!(departure.backlog_bytes() < 4 * BACKLOG_BYTES);
         mark = mark.or_else(|| departure.mark());
     }
@@ -186,7 +187,7 @@ fn import_rejects_invalid_and_non_key_commands() {
         (b"*1\r\n$3\r\nABC\r\n", "ERR unknown command 'ABC', with args beginning with: "),
         (b"*-1\r\n$x", "ERR Invalid command in the slot migration stream"),
     ] {
-        let error = Arrival::new(&mut home.shard).run(bytes, 0).unwrap_err();
+        let error = SlotImporter::new(&mut home.shard).run(bytes, 0).unwrap_err();
         assert_eq!(error.0, text);
     }
 }

@@ -17,7 +17,7 @@
 use super::Fields;
 use crate::collections::listpack::{self, Element, Listpack};
 use crate::rdb::input::{DecodeError, Input};
-use crate::rdb::value::{Builder, type_byte};
+use crate::rdb::value::{DecodeContext, type_byte};
 use crate::rdb::{length, string};
 use crate::store::Collection;
 use std::borrow::Cow;
@@ -63,7 +63,7 @@ impl Templates {
         &self,
         type_byte: u8,
         input: &mut Input,
-        builder: &Builder,
+        builder: &DecodeContext,
     ) -> Result<Collection, DecodeError> {
         let at = input.position();
         let mut fields = Fields::new(at);
@@ -136,8 +136,8 @@ mod tests {
     use crate::values::hash::HashView;
     use proptest::prelude::*;
 
-    fn builder() -> Builder {
-        Builder { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() }
+    fn builder() -> DecodeContext {
+        DecodeContext { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() }
     }
 
     /// Formats the fields and values, sorted by name.

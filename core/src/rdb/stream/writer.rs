@@ -51,14 +51,14 @@ impl DropSome for StreamSlices {
 /// The progress of serializing a stream. It must be used with the same stream each time.
 #[derive(Debug)]
 struct Cursor {
-    place: Place,
+    place: WritePhase,
     /// The name of the current or last written group, as an exclusive lower bound for the next one.
     group: Bound<Box<[u8]>>,
 }
 
 /// The next part of the stream to write.
 #[derive(Clone, Copy, Debug)]
-enum Place {
+enum WritePhase {
     Start,
     /// The nodes from this key onwards, then the stream's counters.
     Nodes(Bound<StreamId>),
@@ -74,7 +74,7 @@ enum Place {
 
 impl Default for Cursor {
     fn default() -> Self {
-        Cursor { place: Place::Start, group: Bound::Unbounded }
+        Cursor { place: WritePhase::Start, group: Bound::Unbounded }
     }
 }
 
@@ -92,26 +92,26 @@ impl Cursor {
         let full = out.len().saturating_add(bytes_max.max(1));
         loop {
             self.place = match self.place {
-                Place::Start => {
+                WritePhase::Start => {
                     length::write(out, stream.log.nodes_len() as u64);
-                    Place::Nodes(Bound::Unbounded)
+                    WritePhase::Nodes(Bound::Unbounded)
                 }
-                Place::Nodes(start) => {
+                WritePhase::Nodes(start) => {
                     for (key, node) in stream.log.nodes_from(start) {
                         if out.len() >= full {
                             return false;
                         }
                         string::write_plain(out, &key.to_bytes());
                         string::write(out, node, format.compress);
-                        self.place = Place::Nodes(Bound::Excluded(key));
+                        self.place = WritePhase::Nodes(Bound::Excluded(key));
                     }
                     if out.len() >= full {
                         return false;
                     }
                     write_counters(out, stream, type_byte);
-                    Place::Group
+                    WritePhase::Group
                 }
-                Place::Group => {
+                WritePhase::Group => {
                     let start = self.group.as_ref().map(|name| &name[..]);
                     let Some((name, group)) = stream.groups.iter_from(start).next() else {
                         return true;
@@ -122,48 +122,48 @@ impl Cursor {
                     string::write(out, name, format.compress);
                     write_group_head(out, group, type_byte);
                     self.group = Bound::Excluded(name.into());
-                    Place::Pending(Bound::Unbounded)
+                    WritePhase::Pending(Bound::Unbounded)
                 }
-                Place::Pending(start) => {
+                WritePhase::Pending(start) => {
                     let group = self.group(stream);
                     for (id, pending) in group.pending_in((start, Bound::Unbounded)) {
                         if out.len() >= full {
                             return false;
                         }
                         write_pending(out, id, pending);
-                        self.place = Place::Pending(Bound::Excluded(id));
+                        self.place = WritePhase::Pending(Bound::Excluded(id));
                     }
                     if out.len() >= full {
                         return false;
                     }
                     length::write(out, group.consumers_len() as u64);
-                    Place::Consumer(None)
+                    WritePhase::Consumer(None)
                 }
-                Place::Consumer(last) => {
+                WritePhase::Consumer(last) => {
                     let group = self.group(stream);
                     let start = last.map_or(Bound::Unbounded, |last| {
                         Bound::Excluded(group.consumer(last).name())
                     });
                     match group.consumers_from(start).next() {
-                        None => Place::Group,
+                        None => WritePhase::Group,
                         Some(_) if out.len() >= full => return false,
                         Some((id, consumer)) => {
                             string::write(out, consumer.name(), format.compress);
                             write_consumer_head(out, consumer, type_byte);
-                            Place::Ids(id, Bound::Unbounded)
+                            WritePhase::Ids(id, Bound::Unbounded)
                         }
                     }
                 }
-                Place::Ids(consumer, start) => {
+                WritePhase::Ids(consumer, start) => {
                     let ids = self.group(stream).consumer(consumer);
                     for id in ids.pending_ids_in((start, Bound::Unbounded)) {
                         if out.len() >= full {
                             return false;
                         }
                         out.extend_from_slice(&id.to_bytes());
-                        self.place = Place::Ids(consumer, Bound::Excluded(id));
+                        self.place = WritePhase::Ids(consumer, Bound::Excluded(id));
                     }
-                    Place::Consumer(Some(consumer))
+                    WritePhase::Consumer(Some(consumer))
                 }
             };
         }
@@ -223,7 +223,7 @@ fn write_id(out: &mut Vec<u8>, id: StreamId) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::collections::stream::{Keep, NewId, NodeLimits, Trim};
+    use crate::collections::stream::{NewId, NodeLimits, Trim, TrimThreshold};
     use proptest::prelude::*;
 
     const LIMITS: NodeLimits = NodeLimits { bytes: 200, entries: 7 };
@@ -274,7 +274,8 @@ mod tests {
                 stream.log.delete(id(ms));
             }
             Step::Trim(count) => {
-                let trim = Trim { keep: Keep::Newest(count), approximate: false, limit: 0 };
+                let trim =
+                    Trim { keep: TrimThreshold::Newest(count), approximate: false, limit: 0 };
                 stream.log.trim(&trim);
             }
             Step::Deliver(name, consumer, from, count) => {

@@ -13,11 +13,11 @@ const WANTED: u8 = 3;
 
 /// A stripe lock. It has its own cache line, because workers contend for it.
 #[repr(align(64))]
-pub struct Claim(AtomicU8);
+pub struct StripeLock(AtomicU8);
 
-impl Claim {
-    pub fn new() -> Claim {
-        Claim(AtomicU8::new(FREE))
+impl StripeLock {
+    pub fn new() -> StripeLock {
+        StripeLock(AtomicU8::new(FREE))
     }
 
     /// Tries once to take the lock. Returns `false` if it is already held.
@@ -29,7 +29,7 @@ impl Claim {
             && self.0.compare_exchange(FREE, TAKEN, Acquire, Relaxed).is_ok()
     }
 
-    /// Releases a lock taken with [`Claim::try_take`].
+    /// Releases a lock taken with [`StripeLock::try_take`].
     #[inline]
     pub fn give_back(&self) {
         self.0.store(FREE, Release);
@@ -44,7 +44,7 @@ impl Claim {
         self.0.load(Relaxed) >= PARKED
     }
 
-    /// Registers a waiter, which [`Claim::free`] will report. Returns `false` if the stripe is not
+    /// Registers a waiter, which [`StripeLock::free`] will report. Returns `false` if the stripe is not
     /// parked.
     pub fn want(&self) -> bool {
         match self.0.compare_exchange(PARKED, WANTED, Relaxed, Relaxed) {

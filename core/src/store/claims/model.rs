@@ -7,7 +7,7 @@ mod sync {
 #[path = "claim.rs"]
 mod claim;
 
-use claim::Claim;
+use claim::StripeLock;
 use loom::cell::UnsafeCell;
 use loom::sync::Arc;
 use loom::thread;
@@ -15,7 +15,7 @@ use loom::thread;
 /// A lock and the data it protects. Loom fails if two threads access the data concurrently or
 /// without synchronization.
 struct Block {
-    claim: Claim,
+    claim: StripeLock,
     changes: UnsafeCell<usize>,
 }
 
@@ -24,7 +24,7 @@ unsafe impl Sync for Block {}
 
 impl Block {
     fn new() -> Arc<Block> {
-        Arc::new(Block { claim: Claim::new(), changes: UnsafeCell::new(0) })
+        Arc::new(Block { claim: StripeLock::new(), changes: UnsafeCell::new(0) })
     }
 
     fn change(&self) {

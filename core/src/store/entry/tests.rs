@@ -1,5 +1,5 @@
 use super::*;
-use crate::keyspace::shard::next_random;
+use crate::keyspace::view::next_random;
 
 fn check(entry: &OwnedEntry, key: &[u8], value: StringValue<'_>, expire_at: Option<i64>) {
     let entry = entry.get();

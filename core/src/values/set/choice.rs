@@ -49,7 +49,7 @@ pub fn choose<'a>(
 mod tests {
     use super::*;
     use crate::collections::Limits;
-    use crate::keyspace::shard::next_random;
+    use crate::keyspace::view::next_random;
     use crate::values::set::SetBuilder;
     use std::collections::BTreeMap;
 

@@ -6,12 +6,12 @@ use std::sync::LazyLock;
 use proptest::prelude::*;
 
 use super::*;
-use crate::testing::{self, ClientStream, Folder, Wire, shake_hands};
-use crate::{Callers, Context, Options, Progress};
+use crate::testing::{self, CertificateDirectory, ClientStream, Wire, perform_handshake};
+use crate::{Context, HandshakeProgress, PeerKind, TlsOptions};
 
 /// One context per cipher: three for TLS 1.3, then three for TLS 1.2.
 static CONTEXTS: LazyLock<Vec<Context>> = LazyLock::new(|| {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     let suites = [
         ("TLS_AES_128_GCM_SHA256", "AES128"),
         ("TLS_AES_256_GCM_SHA384", "AES256"),
@@ -20,7 +20,7 @@ static CONTEXTS: LazyLock<Vec<Context>> = LazyLock::new(|| {
     let of_version = |version| {
         suites.map(|(new, old)| {
             let [protocols, ciphersuites, ciphers] = [version, new, old].map(str::to_owned);
-            Context::load(Options { protocols, ciphersuites, ciphers, ..folder.options("node") })
+            Context::load(TlsOptions { protocols, ciphersuites, ciphers, ..folder.options("node") })
                 .unwrap()
         })
     };
@@ -34,7 +34,7 @@ fn beside_rustls(context: usize) -> (Cipher, ClientStream<Wire>) {
     let mut theirs = testing::client(&CONTEXTS[context], Wire::default());
     theirs.conn.set_buffer_limit(None);
     let (mut ours, mut wire) =
-        (CONTEXTS[context].accept(Callers::Clients).unwrap(), Wire::default());
+        (CONTEXTS[context].accept(PeerKind::Clients).unwrap(), Wire::default());
     while theirs.conn.is_handshaking() {
         let _ = theirs.conn.complete_io(&mut theirs.sock);
         for byte in sent_by(&mut theirs) {
@@ -54,14 +54,14 @@ fn sent_by(theirs: &mut ClientStream<Wire>) -> Vec<u8> {
 /// Returns a connected client and server that both use this crate.
 fn pair(context: usize) -> (Cipher, Cipher) {
     let context = &CONTEXTS[context];
-    let [mut client, server] = shake_hands(context, context, Callers::Clients).unwrap();
+    let [mut client, server] = perform_handshake(context, context, PeerKind::Clients).unwrap();
     assert!(client.cipher.open(&mut client.unread).end.is_none());
     (client.cipher, server.cipher)
 }
 
 /// Decrypts `bytes` in chunks of `cut` bytes. Returns the plaintext, and the end of the input if it
 /// was reached.
-fn open(cipher: &mut Cipher, mut bytes: Vec<u8>, cut: usize) -> (Vec<u8>, Option<End>) {
+fn open(cipher: &mut Cipher, mut bytes: Vec<u8>, cut: usize) -> (Vec<u8>, Option<InputEnd>) {
     let (mut plain, mut end) = (Vec::new(), None);
     for received in bytes.chunks_mut(cut) {
         let opened = cipher.open(received);
@@ -97,7 +97,7 @@ proptest! {
             texts.iter().for_each(|text| theirs.write_all(text).unwrap());
             let (plain, end) = open(&mut ours, sent_by(&mut theirs), cut);
             prop_assert!(plain == texts.concat() && end.is_none());
-            prop_assert_eq!(ours.begun_record.capacity(), 0);
+            prop_assert_eq!(ours.partial_record.capacity(), 0);
             prop_assert!(changes_keys != 0 || ours.sealing.is_used_up() == (context < TLS_12));
             for text in texts {
                 let (front, back) = text.split_at(text.len() / 3);
@@ -108,7 +108,7 @@ proptest! {
             }
         }
         theirs.conn.send_close_notify();
-        prop_assert!(matches!(open(&mut ours, sent_by(&mut theirs), 3).1, Some(End::Closed)));
+        prop_assert!(matches!(open(&mut ours, sent_by(&mut theirs), 3).1, Some(InputEnd::Closed)));
         theirs.sock.input.extend(ours.close().unwrap());
         prop_assert_eq!(theirs.read(&mut [0]).unwrap(), 0);
     }
@@ -125,7 +125,7 @@ proptest! {
         let mut records = texts.each_ref().map(|text| client.seal(&[text]).unwrap());
         *at.get_mut(&mut records[1]) ^= change;
         let (plain, end) = open(&mut server, records.concat(), cut);
-        prop_assert!(plain == texts[0] && matches!(end, Some(End::Failed(_))));
+        prop_assert!(plain == texts[0] && matches!(end, Some(InputEnd::Failed(_))));
     }
 
     /// The peer has valid keys, and sends records of arbitrary types.
@@ -145,13 +145,13 @@ proptest! {
 
     #[test]
     fn a_damaged_handshake_never_succeeds(context in 0..6usize, at in 5..900usize, change in 1..=255u8, to_client: bool) {
-        let mut sides = [CONTEXTS[context].accept(Callers::Nodes).unwrap(), CONTEXTS[context].connect("a").unwrap()];
+        let mut sides = [CONTEXTS[context].accept(PeerKind::Nodes).unwrap(), CONTEXTS[context].connect("a").unwrap()];
         sides.rotate_left(usize::from(to_client));
         let [mut near, mut far] = [Wire::default(), Wire::default()];
         let (mut passed, mut is_damaged) = (0, false);
         for _ in 0..8 {
             let Ok(progress) = sides[0].advance(&mut near) else { break };
-            prop_assert!(progress != Progress::Done || !is_damaged);
+            prop_assert!(progress != HandshakeProgress::Done || !is_damaged);
             let Ok(_) = sides[1].advance(&mut far) else { break };
             // The version in a record header, whose bytes are 3, is not authenticated.
             if let Some(byte) = at.checked_sub(passed).and_then(|at| far.output.get_mut(at)) {
@@ -172,7 +172,7 @@ fn replayed_dropped_and_reflected_records_are_rejected() {
             let mut records = [b"a", b"b", b"c"].map(|it| client.seal(&[it]).unwrap()).to_vec();
             records.push(server.seal(&[b"d"]).unwrap());
             let (plain, end) = open(&mut server, order.map(|at| &records[at][..]).concat(), 100);
-            assert!(plain == b"a" && matches!(end, Some(End::Failed(_))), "{order:?}");
+            assert!(plain == b"a" && matches!(end, Some(InputEnd::Failed(_))), "{order:?}");
         }
     }
 }

@@ -3,7 +3,7 @@
 use rustls::CertificateError;
 use rustls::pki_types::UnixTime;
 
-use super::rejection::Reason;
+use super::rejection::RejectionReason;
 use super::{check_time, name_constraints};
 use crate::certificate::{Algorithms, Certificate, key_usage, netscape_type};
 
@@ -45,8 +45,8 @@ impl Chain<'_> {
                 .and_then(|()| check_extensions(path, depth))
                 .and_then(|()| match check_time(certificate, now) {
                     Ok(()) => Ok(()),
-                    Err(CertificateError::Expired) => Err(Reason::Expired),
-                    Err(_) => Err(Reason::NotValidYet),
+                    Err(CertificateError::Expired) => Err(RejectionReason::Expired),
+                    Err(_) => Err(RejectionReason::NotValidYet),
                 })
                 .and_then(|()| purpose.check(certificate, depth == 0))
                 .and_then(|()| name_constraints::check(path, depth))
@@ -60,14 +60,16 @@ impl Chain<'_> {
     fn find_anchor(&self, purpose: Purpose) -> Result<usize, CertificateError> {
         for (depth, certificate) in self.certificates.iter().enumerate().skip(self.sent_count) {
             match purpose.trust_setting(certificate) {
-                Some(false) => return Err(Reason::TrustSettings(purpose).of(certificate)),
+                Some(false) => return Err(RejectionReason::TrustSettings(purpose).of(certificate)),
                 None if !certificate.is_self_signed() => {}
                 _ => return Ok(depth),
             }
         }
         Err(match self.certificates[..] {
-            [.., last] if self.is_shadowed => Reason::Shadowed.of(last),
-            [.., last] if self.sent_count < self.certificates.len() => Reason::NoRoot.of(last),
+            [.., last] if self.is_shadowed => RejectionReason::Shadowed.of(last),
+            [.., last] if self.sent_count < self.certificates.len() => {
+                RejectionReason::NoRoot.of(last)
+            }
             _ => CertificateError::UnknownIssuer,
         })
     }
@@ -79,29 +81,31 @@ fn check_signature(
     certificate: &Certificate,
     issuer: Option<&Certificate>,
     algorithms: Algorithms,
-) -> Result<(), Reason> {
+) -> Result<(), RejectionReason> {
     match issuer {
         Some(_) if !certificate.has_supported_signature(algorithms) => {
-            Err(Reason::UnsupportedSignature)
+            Err(RejectionReason::UnsupportedSignature)
         }
-        Some(issuer) if !certificate.is_signed_by(issuer, algorithms) => Err(Reason::BadSignature),
-        _ if !certificate.key.is_supported(algorithms) => Err(Reason::UnsupportedKey),
+        Some(issuer) if !certificate.is_signed_by(issuer, algorithms) => {
+            Err(RejectionReason::BadSignature)
+        }
+        _ if !certificate.key.is_supported(algorithms) => Err(RejectionReason::UnsupportedKey),
         _ => Ok(()),
     }
 }
 
-fn check_extensions(path: &[&Certificate], depth: usize) -> Result<(), Reason> {
+fn check_extensions(path: &[&Certificate], depth: usize) -> Result<(), RejectionReason> {
     let (certificate, extensions) = (path[depth], &path[depth].extensions);
     if let Some(oid) = &extensions.defect {
-        return Err(Reason::MalformedExtension(oid.clone()));
+        return Err(RejectionReason::MalformedExtension(oid.clone()));
     }
     if let Some(oid) = &extensions.unsupported {
-        return Err(Reason::UnsupportedExtension(oid.clone()));
+        return Err(RejectionReason::UnsupportedExtension(oid.clone()));
     }
     if depth == 0 {
         // OpenSSL requires RFC 3779 resources to be a subset of each issuer's, which is not
         // implemented here.
-        return if extensions.has_resources { Err(Reason::Resources) } else { Ok(()) };
+        return if extensions.has_resources { Err(RejectionReason::Resources) } else { Ok(()) };
     }
     // Old roots have no basic constraints.
     let is_old_root = || {
@@ -110,14 +114,14 @@ fn check_extensions(path: &[&Certificate], depth: usize) -> Result<(), Reason> {
             || extensions.netscape_type.is_some_and(|it| it & netscape_type::ANY_CA != 0)
     };
     if !extensions.is_ca.unwrap_or_else(|| depth == path.len() - 1 && is_old_root()) {
-        return Err(Reason::NotCa);
+        return Err(RejectionReason::NotCa);
     }
     if !extensions.allows_key_usage(key_usage::KEY_CERT_SIGN) {
-        return Err(Reason::NoKeyCertSign);
+        return Err(RejectionReason::NoKeyCertSign);
     }
     let cas_below = path[1..depth].iter().filter(|it| !it.is_self_issued()).count();
     match extensions.path_length_max {
-        Some(limit) if cas_below > limit => Err(Reason::PathLength(limit)),
+        Some(limit) if cas_below > limit => Err(RejectionReason::PathLength(limit)),
         _ => Ok(()),
     }
 }
@@ -141,7 +145,7 @@ impl Purpose {
         }
     }
 
-    fn check(self, certificate: &Certificate, is_leaf: bool) -> Result<(), Reason> {
+    fn check(self, certificate: &Certificate, is_leaf: bool) -> Result<(), RejectionReason> {
         if self.trust_setting(certificate) == Some(true) {
             return Ok(());
         }
@@ -151,7 +155,7 @@ impl Purpose {
             oid == self.oid() || (self == Purpose::Server && GATED_SERVER.contains(&oid.as_str()))
         };
         if extensions.extended_key_usage.as_ref().is_some_and(|list| !list.iter().any(fits)) {
-            return Err(Reason::ExtendedKeyUsage(self));
+            return Err(RejectionReason::ExtendedKeyUsage(self));
         }
         let signs_or_agrees = key_usage::DIGITAL_SIGNATURE | key_usage::KEY_AGREEMENT;
         let (usage, netscape) = match self {
@@ -166,10 +170,10 @@ impl Purpose {
             }
         };
         if !extensions.allows_key_usage(usage) {
-            return Err(Reason::KeyUsage(self));
+            return Err(RejectionReason::KeyUsage(self));
         }
         match extensions.netscape_type.zip(netscape) {
-            Some((bits, needed)) if bits & needed == 0 => Err(Reason::NetscapeType(self)),
+            Some((bits, needed)) if bits & needed == 0 => Err(RejectionReason::NetscapeType(self)),
             _ => Ok(()),
         }
     }

@@ -4,7 +4,7 @@
 
 use std::mem::discriminant;
 
-use super::rejection::Reason;
+use super::rejection::RejectionReason;
 use crate::certificate::{Certificate, GeneralName, NameConstraints};
 
 /// OpenSSL's limit on names times constraints.
@@ -13,7 +13,7 @@ const COMPARISONS_MAX: usize = 1 << 20;
 /// The otherName type of an internationalized email address (RFC 8398).
 const UTF8_MAILBOX: &str = "1.3.6.1.5.5.7.8.9";
 
-pub(super) fn check(path: &[&Certificate], depth: usize) -> Result<(), Reason> {
+pub(super) fn check(path: &[&Certificate], depth: usize) -> Result<(), RejectionReason> {
     // A CA's new key is not subject to the constraints that the CA imposes on others.
     if depth > 0 && path[depth].is_self_issued() {
         return Ok(());
@@ -22,8 +22,10 @@ pub(super) fn check(path: &[&Certificate], depth: usize) -> Result<(), Reason> {
         let Some(constraints) = &ca.extensions.name_constraints else { continue };
         match names_of(path[depth], depth == 0).and_then(|names| allows_all(constraints, &names)) {
             Some(true) => {}
-            Some(false) => return Err(Reason::OutsideNameConstraints(ca.subject.to_string())),
-            None => return Err(Reason::UncheckableName(ca.subject.to_string())),
+            Some(false) => {
+                return Err(RejectionReason::OutsideNameConstraints(ca.subject.to_string()));
+            }
+            None => return Err(RejectionReason::UncheckableName(ca.subject.to_string())),
         }
     }
     Ok(())

@@ -7,10 +7,10 @@ use rustls::{CertificateError, OtherError};
 
 use super::chain::Purpose;
 use crate::certificate::Certificate;
-use crate::fault::UNTRUSTED;
+use crate::error::UNTRUSTED;
 
 #[derive(Debug)]
-pub(super) enum Reason {
+pub(super) enum RejectionReason {
     NoRoot,
     Shadowed,
     TrustSettings(Purpose),
@@ -37,10 +37,10 @@ pub(super) enum Reason {
 #[derive(Debug)]
 struct Rejection {
     subject: String,
-    reason: Reason,
+    reason: RejectionReason,
 }
 
-impl Reason {
+impl RejectionReason {
     pub fn of(self, certificate: &Certificate) -> CertificateError {
         let rejection = Rejection { subject: certificate.subject.to_string(), reason: self };
         CertificateError::Other(OtherError(Arc::new(rejection)))
@@ -51,7 +51,7 @@ impl std::error::Error for Rejection {}
 
 impl fmt::Display for Rejection {
     fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
-        use Reason::*;
+        use RejectionReason::*;
         let summary = match self.reason {
             NoRoot | Shadowed | BadSignature | NotCa | NoKeyCertSign => UNTRUSTED,
             _ => "the peer's certificate chain is rejected",

@@ -5,25 +5,27 @@ use rustls::crypto::aws_lc_rs::{self, sign::any_supported_type};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 use super::*;
-use crate::testing::{AUTHORITY, EXPIRED, Folder, USUAL, Wish, shake_hands};
-use crate::{Callers, ClientAuth, Context, Options, files, private_key};
+use crate::testing::{
+    AUTHORITY, CertificateDirectory, CertificateSpec, EXPIRED, USUAL, perform_handshake,
+};
+use crate::{ClientAuth, Context, PeerKind, TlsOptions, files, private_key};
 
 const ACCEPTED: &str = "accepted";
 const UNKNOWN: &str = "not issued by a trusted CA";
-const WITHOUT_EXTENSIONS: Wish = Wish { extensions: "", ..USUAL };
+const WITHOUT_EXTENSIONS: CertificateSpec = CertificateSpec { extensions: "", ..USUAL };
 
 /// Returns the verdicts of a node that trusts `ca` and `also_trusted` on `peer`, first as a client
 /// and then as a server.
-fn verdicts(folder: &Folder, peer: &Context, also_trusted: &str) -> [String; 2] {
+fn verdicts(folder: &CertificateDirectory, peer: &Context, also_trusted: &str) -> [String; 2] {
     folder
         .write("trusted", &(folder.text("ca.crt") + &folder.text(&format!("{also_trusted}.crt"))));
     let [old, new] = ["TLSv1.2", "TLSv1.3"].map(|version| {
         let (authorities_file, protocols) =
             (Some(folder.path("trusted").into()), version.to_owned());
-        let judge = Options { authorities_file, protocols, ..folder.options("node") };
+        let judge = TlsOptions { authorities_file, protocols, ..folder.options("node") };
         let judge = Context::load(judge).unwrap();
         [(peer, &judge), (&judge, peer)].map(|(client, server)| {
-            let outcome = shake_hands(client, server, Callers::Clients);
+            let outcome = perform_handshake(client, server, PeerKind::Clients);
             outcome.map_or_else(|fault| fault.to_string(), |_| ACCEPTED.to_owned())
         })
     });
@@ -32,7 +34,7 @@ fn verdicts(folder: &Folder, peer: &Context, also_trusted: &str) -> [String; 2] 
 }
 
 #[track_caller]
-fn check(folder: &Folder, wish: Wish, also_trusted: &str, expected: &str) {
+fn check(folder: &CertificateDirectory, wish: CertificateSpec, also_trusted: &str, expected: &str) {
     folder.issue("peer", wish);
     let verdicts = verdicts(folder, &folder.context("peer"), also_trusted);
     assert!(verdicts.iter().all(|verdict| verdict.contains(expected)), "{verdicts:?}");
@@ -40,43 +42,45 @@ fn check(folder: &Folder, wish: Wish, also_trusted: &str, expected: &str) {
 
 #[test]
 fn v1_and_v3_certificates_need_a_trusted_issuer_and_valid_dates() {
-    let folder = Folder::create();
-    folder.issue("other", Wish { key: "rsa:2048", ..AUTHORITY });
-    folder.issue("namesake", Wish { common_name: Some("ca"), ..AUTHORITY });
-    folder.issue("former", Wish { years: EXPIRED.years, ..AUTHORITY });
+    let folder = CertificateDirectory::create();
+    folder.issue("other", CertificateSpec { key: "rsa:2048", ..AUTHORITY });
+    folder.issue("namesake", CertificateSpec { common_name: Some("ca"), ..AUTHORITY });
+    folder.issue("former", CertificateSpec { years: EXPIRED.years, ..AUTHORITY });
     for wish in [USUAL, WITHOUT_EXTENSIONS] {
         check(&folder, wish, "ca", ACCEPTED);
-        check(&folder, Wish { years: EXPIRED.years, ..wish }, "ca", "expired");
-        check(&folder, Wish { years: (2110, 2120), ..wish }, "ca", "not valid yet");
-        check(&folder, Wish { issuer: Some("other"), ..wish }, "other", ACCEPTED);
-        check(&folder, Wish { issuer: Some("other"), ..wish }, "ca", UNKNOWN);
-        check(&folder, Wish { issuer: Some("namesake"), ..wish }, "ca", UNKNOWN);
-        check(&folder, Wish { issuer: Some("former"), ..wish }, "former", "expired");
+        check(&folder, CertificateSpec { years: EXPIRED.years, ..wish }, "ca", "expired");
+        check(&folder, CertificateSpec { years: (2110, 2120), ..wish }, "ca", "not valid yet");
+        check(&folder, CertificateSpec { issuer: Some("other"), ..wish }, "other", ACCEPTED);
+        check(&folder, CertificateSpec { issuer: Some("other"), ..wish }, "ca", UNKNOWN);
+        check(&folder, CertificateSpec { issuer: Some("namesake"), ..wish }, "ca", UNKNOWN);
+        check(&folder, CertificateSpec { issuer: Some("former"), ..wish }, "former", "expired");
         // The issuer is trusted, but is not a CA.
-        check(&folder, Wish { issuer: Some("client"), ..wish }, "client", UNKNOWN);
+        check(&folder, CertificateSpec { issuer: Some("client"), ..wish }, "client", UNKNOWN);
     }
 }
 
 #[test]
 fn all_usual_kinds_of_keys_work() {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     for key in [
         "rsa:2048",
         "ed25519",
         "ec -pkeyopt ec_paramgen_curve:P-384",
         "ec -pkeyopt ec_paramgen_curve:P-521",
     ] {
-        check(&folder, Wish { key, ..USUAL }, "ca", ACCEPTED);
+        check(&folder, CertificateSpec { key, ..USUAL }, "ca", ACCEPTED);
     }
 }
 
 #[test]
 fn self_signed_certificate_is_accepted_only_if_trusted() {
-    let folder = Folder::create();
-    for wish in [AUTHORITY, USUAL, WITHOUT_EXTENSIONS].map(|it| Wish { issuer: None, ..it }) {
+    let folder = CertificateDirectory::create();
+    for wish in
+        [AUTHORITY, USUAL, WITHOUT_EXTENSIONS].map(|it| CertificateSpec { issuer: None, ..it })
+    {
         check(&folder, wish, "peer", ACCEPTED);
-        check(&folder, Wish { years: EXPIRED.years, ..wish }, "peer", "expired");
-        check(&folder, Wish { common_name: Some("ca"), ..wish }, "ca", UNKNOWN);
+        check(&folder, CertificateSpec { years: EXPIRED.years, ..wish }, "peer", "expired");
+        check(&folder, CertificateSpec { common_name: Some("ca"), ..wish }, "ca", UNKNOWN);
     }
 }
 
@@ -84,25 +88,25 @@ fn self_signed_certificate_is_accepted_only_if_trusted() {
 /// CA. Otherwise a directly trusted client could issue certificates for other users.
 #[test]
 fn self_signed_issuer_must_be_marked_as_a_ca() {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     for (extensions, expected) in [
         (USUAL.extensions, UNKNOWN),
         ("keyUsage = digitalSignature", UNKNOWN),
         ("keyUsage = keyCertSign", ACCEPTED),
     ] {
-        folder.issue("own", Wish { issuer: None, extensions, ..USUAL });
+        folder.issue("own", CertificateSpec { issuer: None, extensions, ..USUAL });
         for wish in [USUAL, WITHOUT_EXTENSIONS] {
-            check(&folder, Wish { issuer: Some("own"), ..wish }, "own", expected);
+            check(&folder, CertificateSpec { issuer: Some("own"), ..wish }, "own", expected);
         }
     }
 }
 
 #[test]
 fn intermediates_must_be_cas() {
-    let folder = Folder::create();
-    folder.issue("between", Wish { issuer: Some("ca"), ..AUTHORITY });
+    let folder = CertificateDirectory::create();
+    folder.issue("between", CertificateSpec { issuer: Some("ca"), ..AUTHORITY });
     for (issuer, is_accepted) in [("between", true), ("client", false)] {
-        check(&folder, Wish { issuer: Some(issuer), ..USUAL }, "ca", UNKNOWN);
+        check(&folder, CertificateSpec { issuer: Some(issuer), ..USUAL }, "ca", UNKNOWN);
         folder
             .write("peer.crt", &(folder.text("peer.crt") + &folder.text(&format!("{issuer}.crt"))));
         let verdicts = verdicts(&folder, &folder.context("peer"), "ca");
@@ -112,9 +116,12 @@ fn intermediates_must_be_cas() {
 
 #[test]
 fn extended_key_usage_restricts_the_side() {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     for (side, usage) in ["clientAuth", "serverAuth"].into_iter().enumerate() {
-        folder.issue("peer", Wish { extensions: &format!("extendedKeyUsage = {usage}"), ..USUAL });
+        folder.issue(
+            "peer",
+            CertificateSpec { extensions: &format!("extendedKeyUsage = {usage}"), ..USUAL },
+        );
         let verdicts = verdicts(&folder, &folder.context("peer"), "ca");
         assert!(
             verdicts[side] == ACCEPTED && verdicts[1 - side].contains("key usage"),
@@ -125,7 +132,7 @@ fn extended_key_usage_restricts_the_side() {
 
 #[test]
 fn certificate_without_its_private_key_is_rejected() {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     let key = private_key::parse(&folder.text("client.key"), None).unwrap();
     for borrowed in ["node.crt", "ca.crt"] {
         let der =
@@ -142,23 +149,23 @@ fn certificate_without_its_private_key_is_rejected() {
 
 #[test]
 fn nodes_need_certificates_even_if_clients_do_not() {
-    let folder = Folder::create();
-    folder.issue("stranger", Wish { issuer: None, ..USUAL });
-    let node = Options { client_auth: ClientAuth::NotAsked, ..folder.options("node") };
+    let folder = CertificateDirectory::create();
+    folder.issue("stranger", CertificateSpec { issuer: None, ..USUAL });
+    let node = TlsOptions { client_auth: ClientAuth::NotAsked, ..folder.options("node") };
     let (node, stranger) = (Context::load(node).unwrap(), folder.context("stranger"));
-    assert!(shake_hands(&stranger, &node, Callers::Clients).unwrap()[1].peer.is_none());
-    assert!(shake_hands(&stranger, &node, Callers::Nodes).is_err());
+    assert!(perform_handshake(&stranger, &node, PeerKind::Clients).unwrap()[1].peer.is_none());
+    assert!(perform_handshake(&stranger, &node, PeerKind::Nodes).is_err());
 }
 
 #[test]
 fn a_changed_or_truncated_certificate_is_rejected_without_a_panic() {
-    let folder = Folder::create();
+    let folder = CertificateDirectory::create();
     let extensions = "basicConstraints = critical, CA:true, pathlen:1\n\
         keyUsage = digitalSignature\nextendedKeyUsage = clientAuth\nnsCertType = client\n\
         subjectAltName = DNS:a.test, URI:a://b/c, IP:10.0.0.1, otherName:1.2.3;UTF8:a\n\
         nameConstraints = permitted;DNS:a.test, excluded;IP:10.0.0.0/255.0.0.0\n\
         authorityKeyIdentifier = keyid, issuer:always\ncrlDistributionPoints = URI:http://a.test";
-    folder.issue("peer", Wish { extensions, ..USUAL });
+    folder.issue("peer", CertificateSpec { extensions, ..USUAL });
     let read = |file| files::certificates_in_file(folder.path(file).as_ref()).unwrap();
     let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms;
     let trust = Trust::new(Store::new(read("ca.crt")), algorithms);

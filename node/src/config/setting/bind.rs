@@ -4,7 +4,7 @@
 use ringfort_server::listeners::Host;
 
 use super::Text;
-use crate::config::directive::{Kind, Line, Reason, Setting};
+use crate::config::directive::{Reason, RewriteLine, Setting, ValueSyntax};
 use crate::config::quote;
 
 const ADDRESSES_MAX: usize = 16;
@@ -31,7 +31,7 @@ impl Bind {
 }
 
 impl Setting for Bind {
-    fn parse(_: &Self, _: &Kind, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
+    fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
         if words.len() > ADDRESSES_MAX {
             return Err("Too many bind addresses specified.".into());
         }
@@ -41,11 +41,11 @@ impl Setting for Bind {
         })
     }
 
-    fn show(&self, _: &Kind) -> Vec<u8> {
+    fn show(&self, _: &ValueSyntax) -> Vec<u8> {
         self.0.iter().map(Text::as_bytes).collect::<Vec<_>>().join(&b' ')
     }
 
-    fn lines(&self, _: &Kind, name: &str, default: &Self) -> Vec<Line> {
+    fn lines(&self, _: &ValueSyntax, name: &str, default: &Self) -> Vec<RewriteLine> {
         if self == default {
             return Vec::new();
         }
@@ -54,7 +54,7 @@ impl Setting for Bind {
         } else {
             quote::join(self.0.iter().map(Text::as_bytes))
         };
-        vec![Line::new(name, &value, true)]
+        vec![RewriteLine::new(name, &value, true)]
     }
 }
 
@@ -64,7 +64,7 @@ mod tests {
 
     fn parse(words: &[&str]) -> Result<Bind, Reason> {
         let words: Vec<Vec<u8>> = words.iter().map(|word| word.as_bytes().to_vec()).collect();
-        Bind::parse(&Bind::default(), &Kind::Own, &words, false)
+        Bind::parse(&Bind::default(), &ValueSyntax::Own, &words, false)
     }
 
     #[test]
@@ -79,8 +79,8 @@ mod tests {
     #[test]
     fn an_address_cannot_begin_a_new_line_in_the_file() {
         let bind = parse(&["127.0.0.1", "::1\nport 7"]).unwrap();
-        let lines = bind.lines(&Kind::Own, "bind", &Bind::default());
-        assert_eq!(lines, [Line::new("bind", b"127.0.0.1 \"::1\\nport 7\"", true)]);
+        let lines = bind.lines(&ValueSyntax::Own, "bind", &Bind::default());
+        assert_eq!(lines, [RewriteLine::new("bind", b"127.0.0.1 \"::1\\nport 7\"", true)]);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Enumerated directive values. A variant may have several spellings; CONFIG GET shows the first.
 
-use crate::config::directive::{Kind, Reason, Setting};
+use crate::config::directive::{Reason, Setting, ValueSyntax};
 
 macro_rules! choices {
     ($(
@@ -40,7 +40,7 @@ macro_rules! choices {
         }
 
         impl Setting for $name {
-            fn parse(_: &Self, _: &Kind, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
+            fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
                 let chosen = match words {
                     [word] => $name::WORDS
                         .iter()
@@ -52,7 +52,7 @@ macro_rules! choices {
                 })
             }
 
-            fn show(&self, _: &Kind) -> Vec<u8> {
+            fn show(&self, _: &ValueSyntax) -> Vec<u8> {
                 self.word().as_bytes().to_vec()
             }
         }
@@ -205,14 +205,14 @@ mod tests {
 
     fn parse<T: Setting>(words: &[&str]) -> Result<T, Reason> {
         let words: Vec<Vec<u8>> = words.iter().map(|word| word.as_bytes().to_vec()).collect();
-        T::parse(&T::default(), &Kind::Own, &words, false)
+        T::parse(&T::default(), &ValueSyntax::Own, &words, false)
     }
 
     #[test]
     fn values_are_case_insensitive_and_shown_canonically() {
         assert_eq!(parse(&["NoEviction"]), Ok(EvictionPolicy::NoEviction));
         assert_eq!(parse(&["relative"]), Ok(OomScoreAdj::Relative));
-        assert_eq!(OomScoreAdj::Relative.show(&Kind::Own), b"yes");
+        assert_eq!(OomScoreAdj::Relative.show(&ValueSyntax::Own), b"yes");
     }
 
     #[test]

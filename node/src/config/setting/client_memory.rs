@@ -1,7 +1,7 @@
 //! `maxmemory-clients`: bytes, or a percentage of `maxmemory`.
 
 use super::number::{memory_in_file, parse_memory};
-use crate::config::directive::{Kind, Line, Reason, Setting};
+use crate::config::directive::{Reason, RewriteLine, Setting, ValueSyntax};
 use ringfort_core::text::number::parse_integer;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,7 +33,7 @@ impl Default for ClientMemory {
 }
 
 impl Setting for ClientMemory {
-    fn parse(_: &Self, _: &Kind, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
+    fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
         let word = &words[0];
         if let Some(bytes) = parse_memory(word) {
             return match i64::try_from(bytes) {
@@ -50,7 +50,7 @@ impl Setting for ClientMemory {
         }
     }
 
-    fn show(&self, _: &Kind) -> Vec<u8> {
+    fn show(&self, _: &ValueSyntax) -> Vec<u8> {
         match self {
             // Both 0% and 0 bytes mean no limit, and both are shown as 0.
             ClientMemory::Bytes(0) | ClientMemory::PercentOfMaxmemory(0) => b"0".to_vec(),
@@ -59,12 +59,12 @@ impl Setting for ClientMemory {
         }
     }
 
-    fn lines(&self, kind: &Kind, name: &str, default: &Self) -> Vec<Line> {
+    fn lines(&self, kind: &ValueSyntax, name: &str, default: &Self) -> Vec<RewriteLine> {
         let value = match self {
             ClientMemory::Bytes(bytes) => memory_in_file(i128::from(*bytes)).into_bytes(),
             ClientMemory::PercentOfMaxmemory(_) => self.show(kind),
         };
-        vec![Line::new(name, &value, self != default)]
+        vec![RewriteLine::new(name, &value, self != default)]
     }
 }
 
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     fn parse(word: &str) -> Result<ClientMemory, Reason> {
-        ClientMemory::parse(&ClientMemory::default(), &Kind::Own, &[word.into()], false)
+        ClientMemory::parse(&ClientMemory::default(), &ValueSyntax::Own, &[word.into()], false)
     }
 
     #[test]

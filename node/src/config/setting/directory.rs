@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use ringfort_server::os_error_text;
 
-use crate::config::directive::{Kind, Line, Reason, Setting};
+use crate::config::directive::{Reason, RewriteLine, Setting, ValueSyntax};
 use crate::config::quote::quote_into;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -22,7 +22,7 @@ impl Directory {
 }
 
 impl Setting for Directory {
-    fn parse(current: &Self, _: &Kind, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
+    fn parse(current: &Self, _: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
         let path = current.0.join(OsStr::from_bytes(&words[0]));
         // A stat of `path/.` verifies that the path is a directory and that it may be entered.
         let entered = if words[0].is_empty() {
@@ -33,13 +33,13 @@ impl Setting for Directory {
         entered.map(Directory).map_err(|error| os_error_text(&error).into())
     }
 
-    fn show(&self, _: &Kind) -> Vec<u8> {
+    fn show(&self, _: &ValueSyntax) -> Vec<u8> {
         self.0.clone().into_os_string().into_vec()
     }
 
-    fn lines(&self, kind: &Kind, name: &str, _: &Self) -> Vec<Line> {
+    fn lines(&self, kind: &ValueSyntax, name: &str, _: &Self) -> Vec<RewriteLine> {
         let mut quoted = Vec::new();
         quote_into(&mut quoted, &self.show(kind));
-        vec![Line::new(name, &quoted, true)]
+        vec![RewriteLine::new(name, &quoted, true)]
     }
 }

@@ -1,6 +1,6 @@
 //! `notify-keyspace-events`: which classes of events are published, and on which channels.
 
-use crate::config::directive::{Kind, Line, Reason, Setting};
+use crate::config::directive::{Reason, RewriteLine, Setting, ValueSyntax};
 use crate::config::quote::quote_into;
 
 /// A set of event classes. The bits are those of Redis's module API.
@@ -73,7 +73,7 @@ impl KeyspaceEvents {
 }
 
 impl Setting for KeyspaceEvents {
-    fn parse(_: &Self, _: &Kind, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
+    fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
         let mut classes = 0;
         for letter in &words[0] {
             let known = Self::LETTERS.iter().find(|(own, _)| own == letter);
@@ -84,7 +84,7 @@ impl Setting for KeyspaceEvents {
         Ok(KeyspaceEvents(classes))
     }
 
-    fn show(&self, _: &Kind) -> Vec<u8> {
+    fn show(&self, _: &ValueSyntax) -> Vec<u8> {
         let mut letters = self.letters();
         // Redis omits `n` when `A` is set, and clients compare against its output.
         if self.contains(Self::ALL) {
@@ -93,10 +93,10 @@ impl Setting for KeyspaceEvents {
         letters
     }
 
-    fn lines(&self, _: &Kind, name: &str, default: &Self) -> Vec<Line> {
+    fn lines(&self, _: &ValueSyntax, name: &str, default: &Self) -> Vec<RewriteLine> {
         let mut quoted = Vec::new();
         quote_into(&mut quoted, &self.letters());
-        vec![Line::new(name, &quoted, self != default)]
+        vec![RewriteLine::new(name, &quoted, self != default)]
     }
 }
 
@@ -107,8 +107,9 @@ mod tests {
     #[track_caller]
     fn check(written: &str, shown: &str) {
         let none = KeyspaceEvents::default();
-        let events = KeyspaceEvents::parse(&none, &Kind::Own, &[written.into()], false).unwrap();
-        assert_eq!(String::from_utf8(events.show(&Kind::Own)).unwrap(), shown);
+        let events =
+            KeyspaceEvents::parse(&none, &ValueSyntax::Own, &[written.into()], false).unwrap();
+        assert_eq!(String::from_utf8(events.show(&ValueSyntax::Own)).unwrap(), shown);
     }
 
     #[test]
@@ -125,13 +126,13 @@ mod tests {
     fn rewrite_keeps_flag_n_together_with_flag_a() {
         let none = KeyspaceEvents::default();
         let events = KeyspaceEvents(KeyspaceEvents::ALL | KeyspaceEvents::NEW);
-        let lines = events.lines(&Kind::Own, "notify-keyspace-events", &none);
-        assert_eq!(lines, [Line::new("notify-keyspace-events", b"\"An\"", true)]);
+        let lines = events.lines(&ValueSyntax::Own, "notify-keyspace-events", &none);
+        assert_eq!(lines, [RewriteLine::new("notify-keyspace-events", b"\"An\"", true)]);
     }
 
     #[test]
     fn unknown_letters_are_refused() {
         let none = KeyspaceEvents::default();
-        assert!(KeyspaceEvents::parse(&none, &Kind::Own, &[b"Kq".to_vec()], false).is_err());
+        assert!(KeyspaceEvents::parse(&none, &ValueSyntax::Own, &[b"Kq".to_vec()], false).is_err());
     }
 }

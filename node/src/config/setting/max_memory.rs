@@ -4,7 +4,7 @@ use ringfort_core::text::number::parse_integer;
 
 use super::number::memory_in_file;
 use crate::cgroup;
-use crate::config::directive::{Kind, Line, Reason, Setting};
+use crate::config::directive::{Reason, RewriteLine, Setting, ValueSyntax};
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct MaxMemory {
@@ -37,7 +37,12 @@ impl MaxMemory {
 }
 
 impl Setting for MaxMemory {
-    fn parse(_: &Self, kind: &Kind, words: &[Vec<u8>], append: bool) -> Result<Self, Reason> {
+    fn parse(
+        _: &Self,
+        kind: &ValueSyntax,
+        words: &[Vec<u8>],
+        append: bool,
+    ) -> Result<Self, Reason> {
         match words[0].strip_suffix(b"%") {
             Some(digits) => MaxMemory::from_percent(digits, cgroup::available_memory_bytes()),
             None => Ok(MaxMemory { bytes: u64::parse(&0, kind, words, append)?, percent: None }),
@@ -45,17 +50,17 @@ impl Setting for MaxMemory {
     }
 
     /// Always bytes, because clients parse the reply as a number.
-    fn show(&self, kind: &Kind) -> Vec<u8> {
+    fn show(&self, kind: &ValueSyntax) -> Vec<u8> {
         self.bytes.show(kind)
     }
 
     /// Writes a percentage as a percentage, so that the next startup adapts to a resized container.
-    fn lines(&self, _: &Kind, name: &str, default: &Self) -> Vec<Line> {
+    fn lines(&self, _: &ValueSyntax, name: &str, default: &Self) -> Vec<RewriteLine> {
         let value = match self.percent {
             Some(percent) => format!("{percent}%"),
             None => memory_in_file(self.bytes.into()),
         };
-        vec![Line::new(name, value.as_bytes(), self != default)]
+        vec![RewriteLine::new(name, value.as_bytes(), self != default)]
     }
 }
 

@@ -1,10 +1,10 @@
 //! Boolean (yes/no) values, and numbers with a range and a unit.
 
-use crate::config::directive::{Kind, Line, Reason, Setting, Unit};
+use crate::config::directive::{Reason, RewriteLine, Setting, Unit, ValueSyntax};
 use ringfort_core::text::number::parse_integer;
 
 impl Setting for bool {
-    fn parse(_: &Self, _: &Kind, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
+    fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
         match &words[0] {
             word if word.eq_ignore_ascii_case(b"yes") => Ok(true),
             word if word.eq_ignore_ascii_case(b"no") => Ok(false),
@@ -12,7 +12,7 @@ impl Setting for bool {
         }
     }
 
-    fn show(&self, _: &Kind) -> Vec<u8> {
+    fn show(&self, _: &ValueSyntax) -> Vec<u8> {
         if *self { b"yes".to_vec() } else { b"no".to_vec() }
     }
 }
@@ -20,26 +20,26 @@ impl Setting for bool {
 macro_rules! number_settings {
     ($($type:ty),*) => {$(
         impl Setting for $type {
-            fn parse(_: &Self, kind: &Kind, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
+            fn parse(_: &Self, kind: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
                 let value = parse_number(kind, &words[0])?;
                 Ok(<$type>::try_from(value).expect("the directive's range fits the field's type"))
             }
 
-            fn show(&self, kind: &Kind) -> Vec<u8> {
+            fn show(&self, kind: &ValueSyntax) -> Vec<u8> {
                 show_number(kind, i128::from(*self)).into_bytes()
             }
 
-            fn lines(&self, kind: &Kind, name: &str, default: &Self) -> Vec<Line> {
+            fn lines(&self, kind: &ValueSyntax, name: &str, default: &Self) -> Vec<RewriteLine> {
                 let text = number_in_file(kind, i128::from(*self));
-                vec![Line::new(name, text.as_bytes(), self != default)]
+                vec![RewriteLine::new(name, text.as_bytes(), self != default)]
             }
         }
     )*};
 }
 number_settings!(u16, u32, i32, i64, u64);
 
-fn parse_number(kind: &Kind, word: &[u8]) -> Result<i128, Reason> {
-    let Kind::Number { min, max, unit } = *kind else {
+fn parse_number(kind: &ValueSyntax, word: &[u8]) -> Result<i128, Reason> {
+    let ValueSyntax::Number { min, max, unit } = *kind else {
         unreachable!("a numeric directive declares its range");
     };
     let value = match unit {
@@ -62,16 +62,16 @@ fn parse_number(kind: &Kind, word: &[u8]) -> Result<i128, Reason> {
     })
 }
 
-fn show_number(kind: &Kind, value: i128) -> String {
+fn show_number(kind: &ValueSyntax, value: i128) -> String {
     match kind {
-        Kind::Number { unit: Unit::Octal, .. } => format!("{value:o}"),
+        ValueSyntax::Number { unit: Unit::Octal, .. } => format!("{value:o}"),
         _ => value.to_string(),
     }
 }
 
-fn number_in_file(kind: &Kind, value: i128) -> String {
+fn number_in_file(kind: &ValueSyntax, value: i128) -> String {
     match kind {
-        Kind::Number { unit: Unit::Memory, .. } => memory_in_file(value),
+        ValueSyntax::Number { unit: Unit::Memory, .. } => memory_in_file(value),
         _ => show_number(kind, value),
     }
 }
@@ -117,7 +117,7 @@ mod tests {
     use crate::config::directive::{memory, number, octal};
 
     #[track_caller]
-    fn check(kind: &Kind, word: &str, expected: Result<i128, &str>) {
+    fn check(kind: &ValueSyntax, word: &str, expected: Result<i128, &str>) {
         let value = parse_number(kind, word.as_bytes());
         assert_eq!(
             value.as_ref().map_err(|reason| reason.as_ref()),

@@ -1,13 +1,13 @@
 //! `oom-score-adj-values`: for a primary, a replica and a background child.
 
 use super::loose_integer;
-use crate::config::directive::{Kind, Reason, Setting};
+use crate::config::directive::{Reason, Setting, ValueSyntax};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct OomScoreAdjValues(pub [i32; 3]);
 
 impl Setting for OomScoreAdjValues {
-    fn parse(_: &Self, _: &Kind, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
+    fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
         let [_, _, _] = words else {
             return Err("wrong number of arguments".into());
         };
@@ -25,7 +25,7 @@ impl Setting for OomScoreAdjValues {
         Ok(OomScoreAdjValues(values))
     }
 
-    fn show(&self, _: &Kind) -> Vec<u8> {
+    fn show(&self, _: &ValueSyntax) -> Vec<u8> {
         let [primary, replica, child] = self.0;
         format!("{primary} {replica} {child}").into_bytes()
     }

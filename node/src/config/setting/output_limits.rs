@@ -2,7 +2,7 @@
 
 use super::loose_integer;
 use super::number::{memory_in_file, parse_memory};
-use crate::config::directive::{Kind, Line, Reason, Setting};
+use crate::config::directive::{Reason, RewriteLine, Setting, ValueSyntax};
 
 /// The output buffer limits of one client class; 0 means no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -34,7 +34,7 @@ impl OutputLimits {
 }
 
 impl Setting for OutputLimits {
-    fn parse(current: &Self, _: &Kind, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
+    fn parse(current: &Self, _: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
         if !words.len().is_multiple_of(4) {
             return Err("Wrong number of arguments in buffer limit configuration.".into());
         }
@@ -58,7 +58,7 @@ impl Setting for OutputLimits {
     }
 
     /// Shows the replica class as `slave`, which clients expect.
-    fn show(&self, _: &Kind) -> Vec<u8> {
+    fn show(&self, _: &ValueSyntax) -> Vec<u8> {
         let class = |name, limit: &OutputLimit| {
             let OutputLimit { hard_bytes, soft_bytes, soft_seconds } = limit;
             format!("{name} {hard_bytes} {soft_bytes} {soft_seconds}")
@@ -71,7 +71,7 @@ impl Setting for OutputLimits {
         format!("{normal} {replica} {pubsub}").into_bytes()
     }
 
-    fn lines(&self, _: &Kind, name: &str, default: &Self) -> Vec<Line> {
+    fn lines(&self, _: &ValueSyntax, name: &str, default: &Self) -> Vec<RewriteLine> {
         let line = |class: &str, limit: &OutputLimit, default: &OutputLimit| {
             let value = format!(
                 "{class} {} {} {}",
@@ -79,7 +79,7 @@ impl Setting for OutputLimits {
                 memory_in_file(limit.soft_bytes.into()),
                 limit.soft_seconds
             );
-            Line::new(name, value.as_bytes(), limit != default)
+            RewriteLine::new(name, value.as_bytes(), limit != default)
         };
         vec![
             line("normal", &self.normal, &default.normal),
@@ -95,20 +95,23 @@ mod tests {
 
     fn parse(words: &str) -> Result<OutputLimits, Reason> {
         let words: Vec<Vec<u8>> = words.split(' ').map(Into::into).collect();
-        OutputLimits::parse(&OutputLimits::default(), &Kind::Own, &words, false)
+        OutputLimits::parse(&OutputLimits::default(), &ValueSyntax::Own, &words, false)
     }
 
     #[test]
     fn only_named_classes_change() {
         let limits = parse("slave 1mb 2kb 3 pubsub 4 5 6").unwrap();
-        assert_eq!(limits.show(&Kind::Own), b"normal 0 0 0 slave 1048576 2048 3 pubsub 4 5 6");
+        assert_eq!(
+            limits.show(&ValueSyntax::Own),
+            b"normal 0 0 0 slave 1048576 2048 3 pubsub 4 5 6"
+        );
     }
 
     #[test]
     fn lines_carry_one_class_each() {
         let default = OutputLimits::default();
-        let lines = parse("replica 1mb 2kb 3").unwrap().lines(&Kind::Own, "x", &default);
-        assert_eq!(lines[1], Line::new("x", b"replica 1mb 2kb 3", true));
+        let lines = parse("replica 1mb 2kb 3").unwrap().lines(&ValueSyntax::Own, "x", &default);
+        assert_eq!(lines[1], RewriteLine::new("x", b"replica 1mb 2kb 3", true));
         assert!(!lines[0].force && !lines[2].force);
     }
 

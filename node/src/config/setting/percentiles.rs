@@ -1,6 +1,6 @@
 //! `latency-tracking-info-percentiles`: which percentiles INFO latencystats shows.
 
-use crate::config::directive::{Kind, Line, Reason, Setting};
+use crate::config::directive::{Reason, RewriteLine, Setting, ValueSyntax};
 use ringfort_core::text::number::parse_double;
 
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -15,7 +15,7 @@ impl Percentiles {
 }
 
 impl Setting for Percentiles {
-    fn parse(_: &Self, _: &Kind, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
+    fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
         if matches!(words, [only] if only.is_empty()) {
             return Ok(Percentiles::default());
         }
@@ -33,15 +33,15 @@ impl Setting for Percentiles {
         Ok(Percentiles(percentiles))
     }
 
-    fn show(&self, _: &Kind) -> Vec<u8> {
+    fn show(&self, _: &ValueSyntax) -> Vec<u8> {
         let texts: Vec<_> =
             self.0.iter().map(|percentile| Percentiles::text(*percentile)).collect();
         texts.join(" ").into_bytes()
     }
 
-    fn lines(&self, kind: &Kind, name: &str, default: &Self) -> Vec<Line> {
+    fn lines(&self, kind: &ValueSyntax, name: &str, default: &Self) -> Vec<RewriteLine> {
         let value = if self.0.is_empty() { b"\"\"".to_vec() } else { self.show(kind) };
-        vec![Line::new(name, &value, self != default)]
+        vec![RewriteLine::new(name, &value, self != default)]
     }
 }
 
@@ -53,8 +53,8 @@ mod tests {
     fn percentiles_lose_their_trailing_zeros() {
         let words: Vec<Vec<u8>> = ["50", "99.990", "0.1"].map(Into::into).to_vec();
         let percentiles =
-            Percentiles::parse(&Percentiles::default(), &Kind::Own, &words, false).unwrap();
-        assert_eq!(percentiles.show(&Kind::Own), b"50 99.99 0.1");
+            Percentiles::parse(&Percentiles::default(), &ValueSyntax::Own, &words, false).unwrap();
+        assert_eq!(percentiles.show(&ValueSyntax::Own), b"50 99.99 0.1");
     }
 
     #[test]
@@ -62,7 +62,8 @@ mod tests {
         for word in ["101", "-1", "x", "nan", "inf"] {
             let words = [word.into()];
             assert!(
-                Percentiles::parse(&Percentiles::default(), &Kind::Own, &words, false).is_err(),
+                Percentiles::parse(&Percentiles::default(), &ValueSyntax::Own, &words, false)
+                    .is_err(),
                 "{word}"
             );
         }

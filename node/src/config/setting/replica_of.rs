@@ -1,14 +1,14 @@
 //! `replicaof`: the primary to replicate from, if any.
 
 use super::{Text, loose_integer};
-use crate::config::directive::{Kind, Line, Reason, Setting};
+use crate::config::directive::{Reason, RewriteLine, Setting, ValueSyntax};
 use crate::config::quote;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ReplicaOf(pub Option<(Text, u16)>);
 
 impl Setting for ReplicaOf {
-    fn parse(_: &Self, _: &Kind, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
+    fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
         match words {
             // The empty default means no primary.
             [only] if only.is_empty() => Ok(ReplicaOf(None)),
@@ -24,18 +24,18 @@ impl Setting for ReplicaOf {
         }
     }
 
-    fn show(&self, _: &Kind) -> Vec<u8> {
+    fn show(&self, _: &ValueSyntax) -> Vec<u8> {
         match &self.0 {
             Some((host, port)) => format!("{host} {port}").into_bytes(),
             None => Vec::new(),
         }
     }
 
-    fn lines(&self, _: &Kind, name: &str, _: &Self) -> Vec<Line> {
+    fn lines(&self, _: &ValueSyntax, name: &str, _: &Self) -> Vec<RewriteLine> {
         match &self.0 {
             Some((host, port)) => {
                 let value = quote::join([host.as_bytes(), port.to_string().as_bytes()]);
-                vec![Line::new(name, &value, true)]
+                vec![RewriteLine::new(name, &value, true)]
             }
             None => Vec::new(),
         }

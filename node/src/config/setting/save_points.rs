@@ -2,7 +2,7 @@
 //! taken.
 
 use super::loose_integer;
-use crate::config::directive::{Kind, Line, Reason, Setting};
+use crate::config::directive::{Reason, RewriteLine, Setting, ValueSyntax};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SavePoint {
@@ -16,7 +16,12 @@ pub struct SavePoint {
 pub struct SavePoints(pub Vec<SavePoint>);
 
 impl Setting for SavePoints {
-    fn parse(current: &Self, _: &Kind, words: &[Vec<u8>], append: bool) -> Result<Self, Reason> {
+    fn parse(
+        current: &Self,
+        _: &ValueSyntax,
+        words: &[Vec<u8>],
+        append: bool,
+    ) -> Result<Self, Reason> {
         if matches!(words, [only] if only.is_empty()) {
             return Ok(SavePoints::default());
         }
@@ -35,18 +40,18 @@ impl Setting for SavePoints {
         Ok(SavePoints(points))
     }
 
-    fn show(&self, _: &Kind) -> Vec<u8> {
+    fn show(&self, _: &ValueSyntax) -> Vec<u8> {
         let points = self.0.iter().map(|point| format!("{} {}", point.seconds, point.changes));
         points.collect::<Vec<_>>().join(" ").into_bytes()
     }
 
     /// Always writes a line, because a file without `save` would restore the defaults.
-    fn lines(&self, _: &Kind, name: &str, _: &Self) -> Vec<Line> {
+    fn lines(&self, _: &ValueSyntax, name: &str, _: &Self) -> Vec<RewriteLine> {
         if self.0.is_empty() {
-            return vec![Line::new(name, b"\"\"", true)];
+            return vec![RewriteLine::new(name, b"\"\"", true)];
         }
         let line = |point: &SavePoint| {
-            Line::new(name, format!("{} {}", point.seconds, point.changes).as_bytes(), true)
+            RewriteLine::new(name, format!("{} {}", point.seconds, point.changes).as_bytes(), true)
         };
         self.0.iter().map(line).collect()
     }
@@ -58,16 +63,16 @@ mod tests {
 
     fn parse(before: &SavePoints, words: &str, append: bool) -> Result<SavePoints, Reason> {
         let words: Vec<Vec<u8>> = words.split(' ').map(Into::into).collect();
-        SavePoints::parse(before, &Kind::Own, &words, append)
+        SavePoints::parse(before, &ValueSyntax::Own, &words, append)
     }
 
     #[test]
     fn save_points_accumulate_until_cleared() {
         let first = parse(&SavePoints::default(), "900 1", false).unwrap();
         let both = parse(&first, "60 5 10 0", true).unwrap();
-        assert_eq!(both.show(&Kind::Own), b"900 1 60 5 10 0");
+        assert_eq!(both.show(&ValueSyntax::Own), b"900 1 60 5 10 0");
         assert_eq!(parse(&both, "", true), Ok(SavePoints::default()));
-        assert_eq!(parse(&both, "7 7", false).unwrap().show(&Kind::Own), b"7 7");
+        assert_eq!(parse(&both, "7 7", false).unwrap().show(&ValueSyntax::Own), b"7 7");
     }
 
     #[test]

@@ -4,7 +4,7 @@ use ringfort_core::error::Error;
 use ringfort_core::resp::args::Args;
 
 use super::choice::not_one_of;
-use crate::config::directive::{Kind, Reason, Setting};
+use crate::config::directive::{Reason, Setting, ValueSyntax};
 
 /// The options of a shutdown. The value `default` sets none of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -48,7 +48,7 @@ impl ShutdownOn {
 }
 
 impl Setting for ShutdownOn {
-    fn parse(_: &Self, _: &Kind, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
+    fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
         const WORDS: [&str; 7] = ["default", "save", "nosave", "now", "force", "safe", "failover"];
         let mut flags = ShutdownOn::default();
         for word in words {
@@ -72,7 +72,7 @@ impl Setting for ShutdownOn {
         Ok(flags)
     }
 
-    fn show(&self, _: &Kind) -> Vec<u8> {
+    fn show(&self, _: &ValueSyntax) -> Vec<u8> {
         let words = [
             (self.save, "save"),
             (self.nosave, "nosave"),
@@ -92,14 +92,14 @@ mod tests {
 
     fn parse(words: &str) -> Result<ShutdownOn, Reason> {
         let words: Vec<Vec<u8>> = words.split(' ').map(Into::into).collect();
-        ShutdownOn::parse(&ShutdownOn::default(), &Kind::Own, &words, false)
+        ShutdownOn::parse(&ShutdownOn::default(), &ValueSyntax::Own, &words, false)
     }
 
     #[test]
     fn flags_combine_except_save_with_nosave() {
-        assert_eq!(parse("now SAVE").unwrap().show(&Kind::Own), b"save now");
-        assert_eq!(parse("failover safe").unwrap().show(&Kind::Own), b"safe failover");
-        assert_eq!(parse("default").unwrap().show(&Kind::Own), b"default");
+        assert_eq!(parse("now SAVE").unwrap().show(&ValueSyntax::Own), b"save now");
+        assert_eq!(parse("failover safe").unwrap().show(&ValueSyntax::Own), b"safe failover");
+        assert_eq!(parse("default").unwrap().show(&ValueSyntax::Own), b"default");
         assert!(parse("save nosave").is_err());
         assert!(parse("").is_err());
     }

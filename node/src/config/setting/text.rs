@@ -1,6 +1,6 @@
 //! Text and password values, and validators for text directives.
 
-use crate::config::directive::{Kind, Line, Reason, Setting};
+use crate::config::directive::{Reason, RewriteLine, Setting, ValueSyntax};
 use crate::config::quote::quote_into;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -48,24 +48,24 @@ impl std::fmt::Debug for Text {
 }
 
 impl Setting for Text {
-    fn parse(_: &Self, kind: &Kind, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
-        if let Kind::Text { check: Some(check), .. } = kind {
+    fn parse(_: &Self, kind: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
+        if let ValueSyntax::Text { check: Some(check), .. } = kind {
             check(&words[0])?;
         }
         Ok(Text(words[0].clone()))
     }
 
-    fn show(&self, _: &Kind) -> Vec<u8> {
+    fn show(&self, _: &ValueSyntax) -> Vec<u8> {
         self.0.clone()
     }
 
-    fn lines(&self, kind: &Kind, name: &str, default: &Self) -> Vec<Line> {
-        if self.is_empty() && matches!(kind, Kind::Text { unset_when_empty: true, .. }) {
+    fn lines(&self, kind: &ValueSyntax, name: &str, default: &Self) -> Vec<RewriteLine> {
+        if self.is_empty() && matches!(kind, ValueSyntax::Text { unset_when_empty: true, .. }) {
             return Vec::new();
         }
         let mut quoted = Vec::new();
         quote_into(&mut quoted, &self.0);
-        vec![Line::new(name, &quoted, self != default)]
+        vec![RewriteLine::new(name, &quoted, self != default)]
     }
 }
 
@@ -87,15 +87,20 @@ impl std::fmt::Debug for Secret {
 }
 
 impl Setting for Secret {
-    fn parse(current: &Self, kind: &Kind, words: &[Vec<u8>], append: bool) -> Result<Self, Reason> {
+    fn parse(
+        current: &Self,
+        kind: &ValueSyntax,
+        words: &[Vec<u8>],
+        append: bool,
+    ) -> Result<Self, Reason> {
         Text::parse(&current.0, kind, words, append).map(Secret)
     }
 
-    fn show(&self, kind: &Kind) -> Vec<u8> {
+    fn show(&self, kind: &ValueSyntax) -> Vec<u8> {
         self.0.show(kind)
     }
 
-    fn lines(&self, kind: &Kind, name: &str, default: &Self) -> Vec<Line> {
+    fn lines(&self, kind: &ValueSyntax, name: &str, default: &Self) -> Vec<RewriteLine> {
         self.0.lines(kind, name, &default.0)
     }
 }
@@ -219,7 +224,10 @@ mod tests {
     fn an_unset_text_is_left_out_of_the_file() {
         let unset = Text::default();
         assert_eq!(unset.lines(&OPTIONAL_TEXT, "pidfile", &unset), []);
-        assert_eq!(unset.lines(&TEXT, "logfile", &unset), [Line::new("logfile", b"\"\"", false)]);
+        assert_eq!(
+            unset.lines(&TEXT, "logfile", &unset),
+            [RewriteLine::new("logfile", b"\"\"", false)]
+        );
     }
 
     #[test]

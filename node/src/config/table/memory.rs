@@ -9,7 +9,7 @@ directives! {
         /// The limit for the whole node; 0 means no limit. Either bytes or a percentage, such as
         /// `75%`, of the container's memory limit or else the machine's RAM.
         maxmemory: MaxMemory = "maxmemory", memory(0, ULONG_MAX), 0, "0";
-        maxmemory_policy: EvictionPolicy = "maxmemory-policy", Kind::Own, 0, "noeviction";
+        maxmemory_policy: EvictionPolicy = "maxmemory-policy", ValueSyntax::Own, 0, "noeviction";
         maxmemory_samples: u32 = "maxmemory-samples", number(1, INT_MAX), 0, "5";
         maxmemory_eviction_tenacity: u32 = "maxmemory-eviction-tenacity", number(0, 100), 0, "10";
         lfu_log_factor: u32 = "lfu-log-factor", number(0, INT_MAX), 0, "10";
@@ -17,14 +17,14 @@ directives! {
         lfu_decay_time_minutes: u32 = "lfu-decay-time", number(0, INT_MAX), 0, "1";
         /// From 1 to 10.
         active_expire_effort: u32 = "active-expire-effort", number(1, 10), INERT, "1";
-        lazyfree_lazy_eviction: bool = "lazyfree-lazy-eviction", Kind::Own, 0, "no";
-        lazyfree_lazy_expire: bool = "lazyfree-lazy-expire", Kind::Own, 0, "no";
-        lazyfree_lazy_server_del: bool = "lazyfree-lazy-server-del", Kind::Own, INERT, "no";
-        lazyfree_lazy_user_del: bool = "lazyfree-lazy-user-del", Kind::Own, 0, "no";
-        lazyfree_lazy_user_flush: bool = "lazyfree-lazy-user-flush", Kind::Own, 0, "no";
-        activerehashing: bool = "activerehashing", Kind::Own, INERT, "yes";
+        lazyfree_lazy_eviction: bool = "lazyfree-lazy-eviction", ValueSyntax::Own, 0, "no";
+        lazyfree_lazy_expire: bool = "lazyfree-lazy-expire", ValueSyntax::Own, 0, "no";
+        lazyfree_lazy_server_del: bool = "lazyfree-lazy-server-del", ValueSyntax::Own, INERT, "no";
+        lazyfree_lazy_user_del: bool = "lazyfree-lazy-user-del", ValueSyntax::Own, 0, "no";
+        lazyfree_lazy_user_flush: bool = "lazyfree-lazy-user-flush", ValueSyntax::Own, 0, "no";
+        activerehashing: bool = "activerehashing", ValueSyntax::Own, INERT, "yes";
         /// Move values out of sparsely used pages. Off by default in Redis.
-        activedefrag: bool = "activedefrag", Kind::Own, 0, "yes";
+        activedefrag: bool = "activedefrag", ValueSyntax::Own, 0, "yes";
         /// The minimum wasted bytes at which defragmentation starts. Redis's default is 100mb.
         active_defrag_ignore_bytes: i64 = "active-defrag-ignore-bytes", memory(1, LONG_MAX), 0, "6mb";
         /// The percentage of each worker's time used for defragmentation at the lower threshold.
@@ -36,6 +36,6 @@ directives! {
         active_defrag_threshold_lower: u32 = "active-defrag-threshold-lower", number(0, 1000), 0, "10";
         active_defrag_threshold_upper: u32 = "active-defrag-threshold-upper", number(0, 1000), 0, "100";
         active_defrag_max_scan_fields: i64 = "active-defrag-max-scan-fields", number(1, LONG_MAX), INERT, "1000";
-        jemalloc_bg_thread: bool = "jemalloc-bg-thread", Kind::Own, INERT, "yes";
+        jemalloc_bg_thread: bool = "jemalloc-bg-thread", ValueSyntax::Own, INERT, "yes";
     }
 }

@@ -10,7 +10,7 @@ pub mod network;
 pub mod persistence;
 pub mod process;
 pub mod replication;
-pub mod sharding;
+pub mod threading;
 pub mod tls;
 pub mod valkey;
 
@@ -22,7 +22,7 @@ pub fn topics() -> [(&'static str, &'static [Directive]); 13] {
         ("Network", network::DIRECTIVES),
         ("Access", access::DIRECTIVES),
         ("Process", process::DIRECTIVES),
-        ("Workers", sharding::DIRECTIVES),
+        ("Workers", threading::DIRECTIVES),
         ("Clients", clients::DIRECTIVES),
         ("Memory", memory::DIRECTIVES),
         ("Encodings", encoding::DIRECTIVES),

@@ -13,15 +13,15 @@ directives! {
             "128";
         /// In milliseconds; 0 disables the latency monitor.
         latency_monitor_threshold_ms: i64 = "latency-monitor-threshold", number(0, LONG_MAX), 0, "0";
-        latency_tracking: bool = "latency-tracking", Kind::Own, 0, "yes";
-        latency_tracking_info_percentiles: Percentiles = "latency-tracking-info-percentiles", Kind::Own, MULTI,
+        latency_tracking: bool = "latency-tracking", ValueSyntax::Own, 0, "yes";
+        latency_tracking_info_percentiles: Percentiles = "latency-tracking-info-percentiles", ValueSyntax::Own, MULTI,
             "50 99 99.9";
-        notify_keyspace_events: KeyspaceEvents = "notify-keyspace-events", Kind::Own, 0, "";
+        notify_keyspace_events: KeyspaceEvents = "notify-keyspace-events", ValueSyntax::Own, 0, "";
         /// Ringfort only. Serve [metrics and the dashboard](monitoring.md). `auto`: only if clients
         /// need no password. `yes`: always, with authentication if needed.
-        http_enabled: HttpEnabled = "http-enabled", Kind::Own, 0, "auto";
+        http_enabled: HttpEnabled = "http-enabled", ValueSyntax::Own, 0, "auto";
         /// Ringfort only. Names accepted in the HTTP `Host` header, in addition to IP addresses,
         /// `localhost` and the node's announced names.
-        http_hosts: HostNames = "http-hosts", Kind::Own, MULTI, "";
+        http_hosts: HostNames = "http-hosts", ValueSyntax::Own, MULTI, "";
     }
 }

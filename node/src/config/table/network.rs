@@ -8,7 +8,7 @@ use crate::config::setting::{Bind, Text};
 directives! {
     /// Addresses, ports and socket options.
     pub struct Network in network {
-        bind: Bind = "bind", Kind::Own, MULTI, "* -::*";
+        bind: Bind = "bind", ValueSyntax::Own, MULTI, "* -::*";
         /// 0 disables the plain TCP listener.
         port: u16 = "port", number(0, 65535), 0, "6379";
         tcp_backlog: u32 = "tcp-backlog", number(0, INT_MAX), IMMUTABLE, "511";

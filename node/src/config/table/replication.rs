@@ -6,18 +6,18 @@ use crate::config::setting::{DisklessLoad, PropagationError, ReplicaOf, Secret, 
 directives! {
     /// The primary to replicate from, the backlog, and replica behaviour.
     pub struct Replication in replication {
-        replicaof: ReplicaOf = "replicaof" / "slaveof", Kind::Own, IMMUTABLE | MULTI, "";
+        replicaof: ReplicaOf = "replicaof" / "slaveof", ValueSyntax::Own, IMMUTABLE | MULTI, "";
         masterauth: Secret = "masterauth" / "primaryauth", OPTIONAL_TEXT, SENSITIVE, "";
         masteruser: Text = "masteruser" / "primaryuser", OPTIONAL_TEXT, SENSITIVE, "";
-        replica_serve_stale_data: bool = "replica-serve-stale-data" / "slave-serve-stale-data", Kind::Own, 0,
+        replica_serve_stale_data: bool = "replica-serve-stale-data" / "slave-serve-stale-data", ValueSyntax::Own, 0,
             "yes";
-        replica_read_only: bool = "replica-read-only" / "slave-read-only", Kind::Own, 0, "yes";
-        replica_ignore_maxmemory: bool = "replica-ignore-maxmemory" / "slave-ignore-maxmemory", Kind::Own, 0,
+        replica_read_only: bool = "replica-read-only" / "slave-read-only", ValueSyntax::Own, 0, "yes";
+        replica_ignore_maxmemory: bool = "replica-ignore-maxmemory" / "slave-ignore-maxmemory", ValueSyntax::Own, 0,
             "yes";
-        replica_lazy_flush: bool = "replica-lazy-flush" / "slave-lazy-flush", Kind::Own, INERT, "no";
-        replica_ignore_disk_write_errors: bool = "replica-ignore-disk-write-errors", Kind::Own, 0, "no";
+        replica_lazy_flush: bool = "replica-lazy-flush" / "slave-lazy-flush", ValueSyntax::Own, INERT, "no";
+        replica_ignore_disk_write_errors: bool = "replica-ignore-disk-write-errors", ValueSyntax::Own, 0, "no";
         replica_priority: u32 = "replica-priority" / "slave-priority", number(0, INT_MAX), 0, "100";
-        replica_announced: bool = "replica-announced", Kind::Own, 0, "yes";
+        replica_announced: bool = "replica-announced", ValueSyntax::Own, 0, "yes";
         replica_announce_ip: Text = "replica-announce-ip" / "slave-announce-ip", OPTIONAL_TEXT, 0, "";
         replica_announce_port: u16 = "replica-announce-port" / "slave-announce-port", number(0, 65535), 0, "0";
         min_replicas_to_write: u32 = "min-replicas-to-write" / "min-slaves-to-write", number(0, INT_MAX), 0,
@@ -30,13 +30,13 @@ directives! {
         repl_timeout_seconds: u32 = "repl-timeout", number(1, INT_MAX), 0, "60";
         repl_ping_replica_period_seconds: u32 = "repl-ping-replica-period" / "repl-ping-slave-period",
             number(1, INT_MAX), 0, "10";
-        repl_disable_tcp_nodelay: bool = "repl-disable-tcp-nodelay", Kind::Own, 0, "no";
-        repl_diskless_sync: bool = "repl-diskless-sync", Kind::Own, 0, "yes";
+        repl_disable_tcp_nodelay: bool = "repl-disable-tcp-nodelay", ValueSyntax::Own, 0, "no";
+        repl_diskless_sync: bool = "repl-diskless-sync", ValueSyntax::Own, 0, "yes";
         repl_diskless_sync_delay_seconds: u32 = "repl-diskless-sync-delay", number(0, INT_MAX), 0, "5";
         repl_diskless_sync_max_replicas: u32 = "repl-diskless-sync-max-replicas", number(0, INT_MAX), 0, "0";
-        repl_diskless_load: DisklessLoad = "repl-diskless-load", Kind::Own, DENY_LOADING, "disabled";
+        repl_diskless_load: DisklessLoad = "repl-diskless-load", ValueSyntax::Own, DENY_LOADING, "disabled";
         /// The action to take when a command from the primary or the AOF fails; see
         /// [Replication](replication.md#replication-errors).
-        propagation_error_behavior: PropagationError = "propagation-error-behavior", Kind::Own, 0, "ignore";
+        propagation_error_behavior: PropagationError = "propagation-error-behavior", ValueSyntax::Own, 0, "ignore";
     }
 }

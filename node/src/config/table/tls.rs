@@ -9,15 +9,15 @@ directives! {
         /// The TLS port, on the addresses of `bind`. See [TLS](tls.md).
         tls_port: u16 = "tls-port", number(0, 65535), 0, "0";
         /// Also applies to all outgoing connections of a sentinel or a proxy.
-        tls_replication: bool = "tls-replication", Kind::Own, 0, "no";
+        tls_replication: bool = "tls-replication", ValueSyntax::Own, 0, "no";
         /// Also applies to MIGRATE and to all outgoing connections of a proxy.
-        tls_cluster: bool = "tls-cluster", Kind::Own, 0, "no";
-        tls_auth_clients: TlsAuthClients = "tls-auth-clients", Kind::Own, 0, "yes";
+        tls_cluster: bool = "tls-cluster", ValueSyntax::Own, 0, "no";
+        tls_auth_clients: TlsAuthClients = "tls-auth-clients", ValueSyntax::Own, 0, "yes";
         /// `CN` or `URI`: the client certificate field that holds the ACL user name.
-        tls_auth_clients_user: TlsUserField = "tls-auth-clients-user", Kind::Own, HIDDEN, "off";
-        tls_prefer_server_ciphers: bool = "tls-prefer-server-ciphers", Kind::Own, 0, "no";
+        tls_auth_clients_user: TlsUserField = "tls-auth-clients-user", ValueSyntax::Own, HIDDEN, "off";
+        tls_prefer_server_ciphers: bool = "tls-prefer-server-ciphers", ValueSyntax::Own, 0, "no";
         /// Allow session resumption. Only session tickets are used; there is no server-side cache.
-        tls_session_caching: bool = "tls-session-caching", Kind::Own, 0, "yes";
+        tls_session_caching: bool = "tls-session-caching", ValueSyntax::Own, 0, "yes";
         tls_session_cache_size: u32 = "tls-session-cache-size", number(0, INT_MAX), INERT, "20480";
         tls_session_cache_timeout_seconds: u32 = "tls-session-cache-timeout", number(0, INT_MAX), 0, "300";
         tls_cert_file: Text = "tls-cert-file", OPTIONAL_TEXT, 0, "";

@@ -7,18 +7,18 @@ use crate::config::setting::{Text, check};
 directives! {
     /// Directives that Redis 7.2 does not have. `CONFIG GET *` omits them.
     pub struct Valkey in valkey {
-        dual_channel_replication: bool = "dual-channel-replication-enabled", Kind::Own, HIDDEN | INERT, "no";
+        dual_channel_replication: bool = "dual-channel-replication-enabled", ValueSyntax::Own, HIDDEN | INERT, "no";
         rdb_version_check: Text = "rdb-version-check", TEXT, HIDDEN | INERT, "strict";
         /// Disable expiry and eviction while a tool imports data; see CLIENT IMPORT-SOURCE.
-        import_mode: bool = "import-mode", Kind::Own, HIDDEN, "no";
-        extended_redis_compatibility: bool = "extended-redis-compatibility", Kind::Own, HIDDEN | INERT, "no";
+        import_mode: bool = "import-mode", ValueSyntax::Own, HIDDEN, "no";
+        extended_redis_compatibility: bool = "extended-redis-compatibility", ValueSyntax::Own, HIDDEN | INERT, "no";
         availability_zone: Text = "availability-zone", checked_text(check::availability_zone), HIDDEN, "";
         hash_seed: Text = "hash-seed", TEXT, IMMUTABLE | HIDDEN | INERT, "";
-        hide_user_data_from_log: bool = "hide-user-data-from-log", Kind::Own, HIDDEN | INERT, "yes";
+        hide_user_data_from_log: bool = "hide-user-data-from-log", ValueSyntax::Own, HIDDEN | INERT, "yes";
         log_format: Text = "log-format", TEXT, HIDDEN | INERT, "legacy";
         log_timestamp_format: Text = "log-timestamp-format", TEXT, HIDDEN | INERT, "legacy";
-        enable_debug_assert: bool = "enable-debug-assert", Kind::Own, IMMUTABLE | HIDDEN | INERT, "no";
-        lua_enable_insecure_api: bool = "lua-enable-insecure-api", Kind::Own, HIDDEN | INERT, "no";
+        enable_debug_assert: bool = "enable-debug-assert", ValueSyntax::Own, IMMUTABLE | HIDDEN | INERT, "no";
+        lua_enable_insecure_api: bool = "lua-enable-insecure-api", ValueSyntax::Own, HIDDEN | INERT, "no";
 
         commandlog_request_larger_than_bytes: i64 = "commandlog-request-larger-than", number(-1, LONG_MAX),
             HIDDEN | INERT, "1048576";
@@ -29,7 +29,7 @@ directives! {
         commandlog_large_reply_max_len: i64 = "commandlog-large-reply-max-len", number(0, LONG_MAX),
             HIDDEN | INERT, "128";
 
-        io_threads_always_active: bool = "io-threads-always-active", Kind::Own, HIDDEN | INERT, "no";
+        io_threads_always_active: bool = "io-threads-always-active", ValueSyntax::Own, HIDDEN | INERT, "no";
         prefetch_batch_max_size: u32 = "prefetch-batch-max-size", number(0, 128), HIDDEN | INERT, "16";
         min_io_threads_avoid_copy_reply: u32 = "min-io-threads-avoid-copy-reply", number(0, INT_MAX),
             HIDDEN | INERT, "7";
@@ -40,8 +40,8 @@ directives! {
         active_defrag_cycle_us: u32 = "active-defrag-cycle-us", number(0, 100_000), HIDDEN, "500";
 
         unixsocketgroup: Text = "unixsocketgroup", OPTIONAL_TEXT, IMMUTABLE | HIDDEN | INERT, "";
-        mptcp: bool = "mptcp", Kind::Own, IMMUTABLE | HIDDEN | INERT, "no";
-        repl_mptcp: bool = "repl-mptcp", Kind::Own, HIDDEN | INERT, "no";
+        mptcp: bool = "mptcp", ValueSyntax::Own, IMMUTABLE | HIDDEN | INERT, "no";
+        repl_mptcp: bool = "repl-mptcp", ValueSyntax::Own, HIDDEN | INERT, "no";
         max_new_connections_per_cycle: u32 = "max-new-connections-per-cycle", number(1, 1000), HIDDEN | INERT, "10";
         max_new_tls_connections_per_cycle: u32 = "max-new-tls-connections-per-cycle", number(1, 1000),
             HIDDEN | INERT, "1";
@@ -56,7 +56,7 @@ directives! {
         cluster_manual_failover_timeout_ms: u32 = "cluster-manual-failover-timeout", number(1, INT_MAX),
             HIDDEN, "5000";
         cluster_message_gossip_perc: u32 = "cluster-message-gossip-perc", number(1, 100), HIDDEN | INERT, "10";
-        cluster_slot_stats_enabled: bool = "cluster-slot-stats-enabled", Kind::Own, HIDDEN | INERT, "no";
+        cluster_slot_stats_enabled: bool = "cluster-slot-stats-enabled", ValueSyntax::Own, HIDDEN | INERT, "no";
         cluster_slot_migration_log_max_len: i64 = "cluster-slot-migration-log-max-len", number(0, LONG_MAX),
             HIDDEN, "1000";
         slot_migration_max_failover_repl_bytes: i64 = "slot-migration-max-failover-repl-bytes",

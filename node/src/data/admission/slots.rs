@@ -29,7 +29,7 @@ fn refused_in_clusters(command: &Command, databases: usize) -> Option<Error> {
         Handler::Node(Failover) => {
             "ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead."
         }
-        _ if command.has_keys_beside_args() => {
+        _ if command.has_pattern_keys() => {
             match (2..args.len()).any(|at| args.is(at, "by") && !args.is(at + 1, "nosort")) {
                 true => "ERR BY option of SORT denied in Cluster mode.",
                 false => "ERR GET option of SORT denied in Cluster mode.",
@@ -69,7 +69,7 @@ impl Core {
         // If another worker holds the stripe's lock, the check is left to EXEC.
         self.claim(&self.blocks_of(command));
         let result = self.check_open_slot(std::iter::once(*command), 0, caller);
-        self.let_go();
+        self.unlock_all();
         result
     }
 

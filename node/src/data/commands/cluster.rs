@@ -4,15 +4,15 @@ use ringfort_cluster::slots::SlotSet;
 use ringfort_cluster::view;
 use ringfort_core::error::Error;
 use ringfort_core::keyspace::scan;
-use ringfort_core::keyspace::shard::Shard;
+use ringfort_core::keyspace::view::Keyspace;
 use ringfort_core::resp::args::OwnedArgs;
 use ringfort_core::slot::{Slot, slot_of};
 use ringfort_core::store::number_set::NumberSet;
 use ringfort_core::text::number;
-use ringfort_server::tasks::{at_place, on_all_cores, task_at};
+use ringfort_server::tasks::{call_on, on_all_cores, task_at};
 
 use super::slot_stats;
-use crate::cluster::{self, Keys};
+use crate::cluster::{self, KeyCounts};
 use crate::data::client::Client;
 use crate::data::cluster::{Control, drop_keys, parse_slot};
 use crate::data::core::Core;
@@ -32,7 +32,8 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         // be queued behind an order to follow another primary, which waits for this link to end.
         if let Some(control) = control {
             let args = args.clone();
-            at_place(core, control, move |control| control.hear_streamed(&args.args())).await?;
+            call_on(core, control, move |control| control.handle_replicated_command(&args.args()))
+                .await?;
         }
         return Ok(client.reply(|reply| reply.ok()));
     }
@@ -41,7 +42,7 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         let slot = u16::try_from(number::integer(words.at(2))?).ok().and_then(Slot::new);
         let slot = slot.ok_or(Error::new("ERR Invalid slot"))?;
         let database = client.database;
-        let count = |shard: &Shard| shard.databases[database].slot_len(slot);
+        let count = |shard: &Keyspace| shard.databases[database].slot_len(slot);
         let claimed = client.enter(NumberSet::of(slot.block())).await?;
         let keys = claimed.with(core, |core| count(&core.shard));
         client.leave(claimed);
@@ -83,7 +84,7 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         Some(Ok(slot)) => close_if_empty(&client, slot).await?,
         _ => 0,
     };
-    let keys = Keys { in_all, in_slot };
+    let keys = KeyCounts { in_all, in_slot };
     let (copy, protocol) = (args.clone(), client.protocol);
     let asker = view::Client { is_tls: client.caller.is_tls, ..view::Client::default() };
     let answer = move |control| cluster::answer(control, copy, protocol, asker, keys);
@@ -117,7 +118,7 @@ impl Core {
     /// Counts the keys received so far for a slot being imported, in one database or (`None`) in
     /// all.
     fn keys_arriving(&mut self, slot: Slot, database: Option<usize>) -> usize {
-        let count = |shard: &mut Shard| match database {
+        let count = |shard: &mut Keyspace| match database {
             Some(database) => shard.databases[database].slot_len(slot),
             None => shard.slot_len(slot),
         };

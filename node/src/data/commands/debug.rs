@@ -8,7 +8,7 @@ use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::slot::{Slot, slot_of};
 use ringfort_core::store::number_set::NumberSet;
 use ringfort_core::text::number;
-use ringfort_server::tasks::{at_place, on_all_cores, on_core};
+use ringfort_server::tasks::{call_on, on_all_cores, on_core};
 
 use crate::cluster;
 use crate::data::claims::all_blocks;
@@ -85,7 +85,7 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     if count >= 3 && cluster::FAULTS.iter().any(|name| words.is(1, name)) {
         let cluster = client.core.borrow().cluster.as_ref().map(|cluster| cluster.control);
         let (control, args) = (cluster.ok_or(Error::NO_CLUSTER)?, args.clone());
-        at_place(&client.core, control, move |control| control.take_fault(&args.args())).await?;
+        call_on(&client.core, control, move |control| control.take_fault(&args.args())).await?;
         return ok();
     }
     if words.is(1, "reload") {
@@ -181,7 +181,7 @@ async fn whole_digest(client: &Client) -> Result<Vec<u8>, Error> {
     let digest = |core: &mut Core| digest::partial(&core.shard, |key| !core.is_gone(key));
     let parts = claimed.on_all_cores(&client.core, digest).await;
     client.leave(claimed);
-    let mut whole = digest::Partial::default();
+    let mut whole = digest::PartialDigest::default();
     parts.iter().for_each(|part| whole.combine(part));
     Ok(client.reply(|reply| reply.simple(&digest::hex(&whole.finish()))))
 }

@@ -3,15 +3,15 @@
 use ringfort_core::command_table::NodeCommand;
 use ringfort_core::error::Error;
 use ringfort_core::keyspace::flush;
-use ringfort_core::keyspace::scan::{self, Progress};
+use ringfort_core::keyspace::scan::{self, ScanProgress};
 use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::slot::BLOCK_SLOTS;
 use ringfort_core::store::number_set::NumberSet;
-use ringfort_core::store::{Cursor, Detached};
+use ringfort_core::store::{Cursor, DetachedTables};
 use ringfort_core::text::number;
-use ringfort_server::tasks::{at_place, on_all_cores, sleep_ms};
+use ringfort_server::tasks::{call_on, on_all_cores, sleep_ms};
 
-use crate::data::claims::{Claimed, all_blocks};
+use crate::data::claims::{StripeGuard, all_blocks};
 use crate::data::client::Client;
 use crate::data::core::Core;
 use crate::data::replication;
@@ -62,7 +62,7 @@ async fn keys(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
 async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let options = scan::ScanOptions::parse(&args.args())?;
     let (database, now) = (client.database, client.now);
-    let mut progress = Progress {
+    let mut progress = ScanProgress {
         cursor: Cursor::from_number(options.cursor),
         budget: options.count,
         found: Vec::new(),
@@ -123,7 +123,7 @@ async fn random_key(client: &Client) -> Result<Vec<u8>, Error> {
 }
 
 /// Returns a random key, or `None` if the database is empty. All stripes must be locked.
-async fn draw_key(client: &Client, claimed: &Claimed) -> Option<Vec<u8>> {
+async fn draw_key(client: &Client, claimed: &StripeGuard) -> Option<Vec<u8>> {
     let (database, now) = (client.database, client.now);
     let sizes =
         on_all_cores(&client.core, move |core| scan::size_part(&core.shard, database)).await;
@@ -188,7 +188,7 @@ async fn flush(
     let now = client.now;
     let control = client.core.borrow().cluster.as_ref().map(|cluster| cluster.control);
     if let Some(control) = control.filter(|_| !client.caller.is_primary) {
-        at_place(&client.core, control, |control| control.end_moves("Data was flushed")).await;
+        call_on(&client.core, control, |control| control.end_moves("Data was flushed")).await;
     }
     let claimed = client.enter_late(all_blocks()).await?;
     if let Err(error) = client.check_role(true) {
@@ -199,7 +199,7 @@ async fn flush(
         replication::give_up_background_save(&mut client.core.borrow_mut());
     }
     let flush = move |core: &mut Core| {
-        let detached: Vec<Detached> = match database {
+        let detached: Vec<DetachedTables> = match database {
             Some(database) => vec![flush::flush_database(&mut core.shard, database, now)],
             None => flush::flush_all(&mut core.shard, now),
         };

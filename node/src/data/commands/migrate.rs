@@ -18,10 +18,10 @@ use ringfort_core::slot::slot_of;
 use ringfort_core::text::number;
 use ringfort_net::clock::monotonic_us;
 use ringfort_server::lock;
-use ringfort_server::outgoing::{AskError, Target, ask};
+use ringfort_server::outgoing::{OutgoingError, Target, ask};
 use ringfort_server::tasks::sleep_ms;
 
-use crate::data::claims::Claimed;
+use crate::data::claims::StripeGuard;
 use crate::data::client::Client;
 use crate::data::core::Core;
 
@@ -31,7 +31,7 @@ const KEYS_TOGETHER: usize = 256;
 /// The longest timeout inside a transaction or script, which locks all stripes.
 const TRANSACTION_TIMEOUT_MS_MAX: u64 = 1_000;
 
-struct Order {
+struct MigrateRequest {
     target: Target,
     timeout_ms: u64,
     /// The COPY option: do not delete the local keys.
@@ -40,11 +40,11 @@ struct Order {
     keys: Vec<Box<[u8]>>,
 }
 
-impl Order {
+impl MigrateRequest {
     /// Parses `MIGRATE host port key|"" destination-db timeout [COPY] [REPLACE] [AUTH password |
     /// AUTH2 user password] [KEYS key ...]`.
-    fn parse(args: &Args) -> Result<Order, Error> {
-        let mut order = Order {
+    fn parse(args: &Args) -> Result<MigrateRequest, Error> {
+        let mut order = MigrateRequest {
             target: Target::default(),
             timeout_ms: 0,
             keeps: false,
@@ -96,7 +96,7 @@ impl Order {
 }
 
 pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
-    let mut order = Order::parse(&args.args())?;
+    let mut order = MigrateRequest::parse(&args.args())?;
     // As in Redis, `tls-cluster` applies to MIGRATE even without cluster mode.
     order.target.is_tls = client.core.borrow().config.tls.tls_cluster;
     if client.inside {
@@ -119,7 +119,7 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
 async fn lock_and_migrate(
     client: &Client,
     command: Command<'_>,
-    order: &Order,
+    order: &MigrateRequest,
 ) -> Result<bool, Error> {
     let stripes = order.keys.iter().map(|key| slot_of(key).block()).collect();
     let locks = client.enter_late(stripes).await?;
@@ -132,9 +132,9 @@ async fn lock_and_migrate(
 /// rejects stays here, and the remaining keys are still sent.
 async fn migrate(
     client: &Client,
-    locks: &Claimed,
+    locks: &StripeGuard,
     command: Command<'_>,
-    order: &Order,
+    order: &MigrateRequest,
 ) -> Result<bool, Error> {
     // The slot's owner and this node's role may have changed while the command waited for its
     // locks. Keys of an open slot may go either way.
@@ -191,7 +191,11 @@ impl<'a> KeyDump<'a> {
         Some(KeyDump { key, ttl_ms, payload })
     }
 
-    async fn restore(&self, client: &Client, order: &Order) -> Result<Value, AskError> {
+    async fn restore(
+        &self,
+        client: &Client,
+        order: &MigrateRequest,
+    ) -> Result<Value, OutgoingError> {
         let in_cluster = client.core.borrow().cluster.is_some();
         let name = if in_cluster { &b"RESTORE-ASKING"[..] } else { b"RESTORE" };
         let ttl_ms = self.ttl_ms.to_string();
@@ -241,13 +245,13 @@ fn target_error(text: &str) -> Error {
     Error::text(format!("ERR Target instance replied with error: {text}"))
 }
 
-fn lost_error(error: &AskError) -> Error {
+fn lost_error(error: &OutgoingError) -> Error {
     Error::text(match error {
-        AskError::Refused(text) => return target_error(text),
-        AskError::Unreachable(_) | AskError::Busy => {
+        OutgoingError::Refused(text) => return target_error(text),
+        OutgoingError::Unreachable(_) | OutgoingError::Busy => {
             format!("IOERR error or timeout connecting to the client: the target is {error}")
         }
-        AskError::TimedOut | AskError::Lost(_) => format!(
+        OutgoingError::TimedOut | OutgoingError::Lost(_) => format!(
             "IOERR error or timeout reading from target instance: {error}. Keys that are still here may be there too"
         ),
     })

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::clients::pubsub::{Kind, Subscriber};
+use ringfort_core::clients::pubsub::{Subscriber, SubscriptionKind};
 use ringfort_core::command_table::NodeCommand;
 use ringfort_core::error::Error;
 use ringfort_core::resp::args::OwnedArgs;
@@ -28,17 +28,17 @@ pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result
     };
     client.core.borrow().check_channels(shard_channels.iter(), client.caller)?;
     Ok(match which {
-        Subscribe => change(client, Kind::Channel, Change::Join, args).await,
-        Psubscribe => change(client, Kind::Pattern, Change::Join, args).await,
-        Ssubscribe => change(client, Kind::ShardChannel, Change::Join, args).await,
-        Unsubscribe => change(client, Kind::Channel, Change::Leave, args).await,
-        Punsubscribe => change(client, Kind::Pattern, Change::Leave, args).await,
-        Sunsubscribe => change(client, Kind::ShardChannel, Change::Leave, args).await,
+        Subscribe => change(client, SubscriptionKind::Channel, Change::Join, args).await,
+        Psubscribe => change(client, SubscriptionKind::Pattern, Change::Join, args).await,
+        Ssubscribe => change(client, SubscriptionKind::ShardChannel, Change::Join, args).await,
+        Unsubscribe => change(client, SubscriptionKind::Channel, Change::Leave, args).await,
+        Punsubscribe => change(client, SubscriptionKind::Pattern, Change::Leave, args).await,
+        Sunsubscribe => change(client, SubscriptionKind::ShardChannel, Change::Leave, args).await,
         Publish | Spublish => publish(client, which, args).await,
-        PubsubChannels => channels(client, Kind::Channel, args).await?,
-        PubsubShardchannels => channels(client, Kind::ShardChannel, args).await?,
-        PubsubNumsub => listeners(client, Kind::Channel, args).await,
-        PubsubShardnumsub => listeners(client, Kind::ShardChannel, args).await,
+        PubsubChannels => channels(client, SubscriptionKind::Channel, args).await?,
+        PubsubShardchannels => channels(client, SubscriptionKind::ShardChannel, args).await?,
+        PubsubNumsub => listeners(client, SubscriptionKind::Channel, args).await,
+        PubsubShardnumsub => listeners(client, SubscriptionKind::ShardChannel, args).await,
         PubsubNumpat => {
             let patterns = client.core.borrow().pubsub.figures().patterns;
             client.reply(|reply| reply.int(patterns as i64))
@@ -49,7 +49,12 @@ pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result
 
 /// Handles SUBSCRIBE, UNSUBSCRIBE and their variants. The confirmation is sent once every home
 /// worker has registered the change. Messages that arrive meanwhile are delivered after it.
-async fn change(client: Client, kind: Kind, change: Change, args: &OwnedArgs) -> Vec<u8> {
+async fn change(
+    client: Client,
+    kind: SubscriptionKind,
+    change: Change,
+    args: &OwnedArgs,
+) -> Vec<u8> {
     let started = client.with_connection(|core, connection| {
         connection.held_pushes.get_or_insert_default();
         let subscriber = connection.subscriber();
@@ -79,7 +84,7 @@ async fn change(client: Client, kind: Kind, change: Change, args: &OwnedArgs) ->
 
 /// Unsubscribes clients from shard channels whose slots this node no longer serves.
 pub fn leave_channels(core: &mut Core, is_gone: impl Fn(&[u8]) -> bool) {
-    const KIND: Kind = Kind::ShardChannel;
+    const KIND: SubscriptionKind = SubscriptionKind::ShardChannel;
     let listening =
         |(_, connection): &(u32, &Connection)| connection.session.shard_subscriptions > 0;
     let indexes: Vec<u32> =
@@ -111,7 +116,7 @@ pub fn leave_channels(core: &mut Core, is_gone: impl Fn(&[u8]) -> bool) {
 fn register(
     core: &mut Core,
     connection: &mut Connection,
-    kind: Kind,
+    kind: SubscriptionKind,
     change: Change,
     names: &[Box<[u8]>],
 ) -> (Vec<u8>, Vec<Box<[u8]>>) {
@@ -130,7 +135,7 @@ async fn tell_home(
     core: &CoreHandle,
     home: usize,
     subscriber: Subscriber,
-    kind: Kind,
+    kind: SubscriptionKind,
     change: Change,
     names: Arc<Vec<Box<[u8]>>>,
 ) {
@@ -154,7 +159,7 @@ async fn tell_home(
                         Change::Join => subscribers.hear(subscriber, kind, name, home),
                         Change::Leave => {
                             let homes = homes_of(kind, name, cores);
-                            subscribers.unhear(subscriber, kind, name, home, homes);
+                            subscribers.ack_unsubscribe(subscriber, kind, name, home, homes);
                         }
                     }
                 }
@@ -197,7 +202,11 @@ async fn publish(client: Client, which: NodeCommand, args: &OwnedArgs) -> Vec<u8
 }
 
 /// PUBSUB CHANNELS and SHARDCHANNELS: each home worker lists its own channels.
-async fn channels(client: Client, kind: Kind, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
+async fn channels(
+    client: Client,
+    kind: SubscriptionKind,
+    args: &OwnedArgs,
+) -> Result<Vec<u8>, Error> {
     if args.args().len() > 3 {
         return Err(wrong_subcommand(args));
     }
@@ -222,7 +231,7 @@ fn wrong_subcommand(args: &OwnedArgs) -> Error {
 }
 
 /// PUBSUB NUMSUB and SHARDNUMSUB: each home worker counts the subscribers of its own channels.
-async fn listeners(client: Client, kind: Kind, args: &OwnedArgs) -> Vec<u8> {
+async fn listeners(client: Client, kind: SubscriptionKind, args: &OwnedArgs) -> Vec<u8> {
     let names = Arc::new(args.clone());
     let counts = on_all_cores(&client.core, move |core| {
         let names = names.args().from(2);

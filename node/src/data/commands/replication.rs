@@ -127,7 +127,7 @@ async fn wait_for_disks(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Er
         if local > 0 && !is_synced {
             replication.append_only.appender().inspect(|appender| appender.hurry());
         }
-        let count = core.disks_at(offset);
+        let count = core.replicas_synced_at(offset);
         let gives_up = local > 0 && !core.config.persistence.appendonly;
         let is_enough = (is_synced || local == 0) && count as i64 >= wanted;
         ((is_synced, count), is_enough || gives_up)

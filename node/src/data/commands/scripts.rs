@@ -15,7 +15,7 @@ use ringfort_server::tasks::on_all_cores;
 use crate::data::client::Client;
 use crate::data::core::Core;
 use crate::data::scripts::{
-    BUSY_EVAL, Functions, Library, Policy, Source, check_library, check_script, digest,
+    BUSY_EVAL, Functions, Library, LibraryPolicy, Source, check_library, check_script, digest,
     read_digest, write_digest,
 };
 
@@ -94,7 +94,8 @@ pub async fn function(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error
                     return Err(Error::text(format!("ERR Unknown option given: {option}")));
                 }
             }
-            let policy = if parts.len() > 3 { Policy::Replace } else { Policy::Append };
+            let policy =
+                if parts.len() > 3 { LibraryPolicy::Replace } else { LibraryPolicy::Append };
             let source = parts.at(parts.len() - 1);
             let (name, _) = ringfort_script::read_library(source).map_err(failure)?;
             // Check the name before running the library's code too, so that this error takes
@@ -127,10 +128,10 @@ pub async fn function(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error
         }
         b"restore" => {
             let policy = match parts.get(3) {
-                None => Policy::Append,
-                Some(word) if word.eq_ignore_ascii_case(b"append") => Policy::Append,
-                Some(word) if word.eq_ignore_ascii_case(b"replace") => Policy::Replace,
-                Some(word) if word.eq_ignore_ascii_case(b"flush") => Policy::Flush,
+                None => LibraryPolicy::Append,
+                Some(word) if word.eq_ignore_ascii_case(b"append") => LibraryPolicy::Append,
+                Some(word) if word.eq_ignore_ascii_case(b"replace") => LibraryPolicy::Replace,
+                Some(word) if word.eq_ignore_ascii_case(b"flush") => LibraryPolicy::Flush,
                 Some(_) => {
                     return Err(Error::new(
                         "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
@@ -175,7 +176,7 @@ async fn change(
     while client.is_held() {
         // Writes were paused while this change waited for earlier ones.
         drop(change_of);
-        client.writes_go_on().await;
+        client.wait_for_write_pause().await;
         change_of = facts::begin(&client.core, &fact).await;
     }
     client.check_role(true)?;
@@ -197,7 +198,7 @@ fn read_libraries(payload: &[u8], is_new: bool) -> Result<Vec<Library>, String> 
     while input.position() < payload.len() {
         match input.byte() {
             Ok(opcode::FUNCTION) => {}
-            Ok(opcode::FUNCTION_OF_CANDIDATES) => {
+            Ok(opcode::FUNCTION_PRE_GA) => {
                 return Err("Pre-GA function format not supported".to_owned());
             }
             _ => return Err("given type is not a function".to_owned()),

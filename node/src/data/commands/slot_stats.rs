@@ -15,7 +15,7 @@ use crate::data::core::Core;
 
 /// Which slots to report, and in which order.
 #[derive(Debug, PartialEq, Eq)]
-enum Wanted {
+enum SlotSelection {
     Range(Slot, Slot),
     Most { limit: usize, ascending: bool },
 }
@@ -33,8 +33,10 @@ pub async fn run(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Error> {
     let mut slots: Vec<(Slot, usize)> = parts.into_iter().flatten().collect();
     slots.sort_unstable();
     match wanted {
-        Wanted::Range(first, last) => slots.retain(|(slot, _)| (first..=last).contains(slot)),
-        Wanted::Most { limit, ascending } => {
+        SlotSelection::Range(first, last) => {
+            slots.retain(|(slot, _)| (first..=last).contains(slot))
+        }
+        SlotSelection::Most { limit, ascending } => {
             match ascending {
                 true => slots.sort_by_key(|(_, keys)| *keys),
                 false => slots.sort_by_key(|(_, keys)| Reverse(*keys)),
@@ -54,7 +56,7 @@ pub async fn run(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Error> {
     }))
 }
 
-fn parse(args: &Args) -> Result<Wanted, Error> {
+fn parse(args: &Args) -> Result<SlotSelection, Error> {
     if args.len() == 5 && args.is(2, "slotsrange") {
         let (first, last) = (parse_slot(args.at(3))?, parse_slot(args.at(4))?);
         if first > last {
@@ -64,7 +66,7 @@ fn parse(args: &Args) -> Result<Wanted, Error> {
                 last.number()
             )));
         }
-        return Ok(Wanted::Range(first, last));
+        return Ok(SlotSelection::Range(first, last));
     }
     if !args.is(2, "orderby") {
         return Err(Error::SYNTAX);
@@ -93,7 +95,10 @@ fn parse(args: &Args) -> Result<Wanted, Error> {
         }
         at += 1;
     }
-    Ok(Wanted::Most { limit: limit.unwrap_or(SLOTS), ascending: ascending.unwrap_or_default() })
+    Ok(SlotSelection::Most {
+        limit: limit.unwrap_or(SLOTS),
+        ascending: ascending.unwrap_or_default(),
+    })
 }
 
 #[cfg(test)]
@@ -102,7 +107,7 @@ mod tests {
     use ringfort_core::resp::args::OwnedArgs;
 
     #[track_caller]
-    fn check(line: &str, expected: Result<Wanted, &str>) {
+    fn check(line: &str, expected: Result<SlotSelection, &str>) {
         let args = OwnedArgs::new(line.split(' ').map(str::as_bytes));
         let parsed = parse(&args.args());
         assert_eq!(parsed, expected.map_err(|text| Error::text(text.to_owned())), "{line}");
@@ -111,12 +116,12 @@ mod tests {
     #[test]
     fn parses_slotsrange_and_orderby() {
         let slot = |number| Slot::new(number).unwrap();
-        check("CLUSTER SLOT-STATS SLOTSRANGE 1 5", Ok(Wanted::Range(slot(1), slot(5))));
+        check("CLUSTER SLOT-STATS SLOTSRANGE 1 5", Ok(SlotSelection::Range(slot(1), slot(5))));
         check(
             "CLUSTER SLOT-STATS slotsrange 5 1",
             Err("ERR Start slot number 5 is greater than end slot number 1"),
         );
-        let most = |limit, ascending| Ok(Wanted::Most { limit, ascending });
+        let most = |limit, ascending| Ok(SlotSelection::Most { limit, ascending });
         check("CLUSTER SLOT-STATS ORDERBY key-count", most(SLOTS, false));
         check("CLUSTER SLOT-STATS ORDERBY key-count ASC LIMIT 3", most(3, true));
         check(

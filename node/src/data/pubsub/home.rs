@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ringfort_core::clients::pubsub::Kind;
+use ringfort_core::clients::pubsub::SubscriptionKind;
 use ringfort_core::slot::{shard_of, slot_of};
 use ringfort_core::store::number_set::NumberSet;
 
@@ -21,23 +21,25 @@ pub fn home_of(channel: &[u8], cores: usize) -> usize {
 
 /// Returns the workers that register a subscription: the channel's home, or all workers for a
 /// pattern.
-pub fn homes_of(kind: Kind, name: &[u8], cores: usize) -> NumberSet {
+pub fn homes_of(kind: SubscriptionKind, name: &[u8], cores: usize) -> NumberSet {
     match kind {
-        Kind::Pattern => NumberSet::all(cores),
-        Kind::Channel | Kind::ShardChannel => NumberSet::of(home_of(name, cores)),
+        SubscriptionKind::Pattern => NumberSet::all(cores),
+        SubscriptionKind::Channel | SubscriptionKind::ShardChannel => {
+            NumberSet::of(home_of(name, cores))
+        }
     }
 }
 
 /// Groups channel or pattern names by the home workers that register them.
 pub fn by_home(
-    kind: Kind,
+    kind: SubscriptionKind,
     names: Vec<Box<[u8]>>,
     cores: usize,
 ) -> BTreeMap<usize, Arc<Vec<Box<[u8]>>>> {
     if names.is_empty() {
         return BTreeMap::new();
     }
-    if kind == Kind::Pattern {
+    if kind == SubscriptionKind::Pattern {
         let names = Arc::new(names);
         return (0..cores).map(|home| (home, Arc::clone(&names))).collect();
     }
@@ -79,13 +81,13 @@ mod tests {
     fn channels_go_to_their_home_and_patterns_to_all_workers() {
         let names: Vec<Box<[u8]>> =
             (0..20).map(|number| format!("c{number}").into_bytes().into()).collect();
-        let homes = by_home(Kind::Channel, names.clone(), 4);
+        let homes = by_home(SubscriptionKind::Channel, names.clone(), 4);
         assert_eq!(homes.values().map(|names| names.len()).sum::<usize>(), 20);
         for (home, names) in &homes {
             assert!(names.iter().all(|name| home_of(name, 4) == *home));
         }
-        let homes = by_home(Kind::Pattern, names, 4);
+        let homes = by_home(SubscriptionKind::Pattern, names, 4);
         assert!(homes.len() == 4 && homes.values().all(|names| names.len() == 20));
-        assert!(by_home(Kind::Pattern, Vec::new(), 4).is_empty());
+        assert!(by_home(SubscriptionKind::Pattern, Vec::new(), 4).is_empty());
     }
 }

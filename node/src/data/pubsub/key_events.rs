@@ -10,8 +10,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::clients::pubsub::Kind;
-use ringfort_core::keyspace::notify::{Classes, KeyEvent};
+use ringfort_core::clients::pubsub::SubscriptionKind;
+use ringfort_core::keyspace::notify::{EventClasses, KeyEvent};
 use ringfort_server::Role;
 
 use super::home::home_of;
@@ -43,12 +43,12 @@ impl Core {
         let classes = self.shard.settings.notify;
         for event in std::mem::take(&mut self.shard.events.list) {
             let KeyEvent { database, name, key } = event;
-            if classes.has(Classes::KEYSPACE) {
+            if classes.has(EventClasses::KEYSPACE) {
                 let mut channel = format!("__keyspace@{database}__:").into_bytes();
                 channel.extend_from_slice(&key);
                 self.publish_at_home(channel, name.as_bytes());
             }
-            if classes.has(Classes::KEYEVENT) {
+            if classes.has(EventClasses::KEYEVENT) {
                 let channel = format!("__keyevent@{database}__:{name}").into_bytes();
                 self.publish_at_home(channel, &key);
             }
@@ -66,7 +66,7 @@ impl Core {
 
     fn publish_at_home(&mut self, channel: Vec<u8>, message: &[u8]) {
         if self.server.cores == 1 {
-            self.publish(Kind::Channel, &channel, message);
+            self.publish(SubscriptionKind::Channel, &channel, message);
             return;
         }
         let stamp = self.shared.event_stamps.fetch_add(1, Relaxed);
@@ -85,7 +85,7 @@ impl Core {
         let mut events = std::mem::take(&mut self.pubsub.events);
         events.sort_unstable_by_key(|event| event.stamp);
         for event in &events {
-            self.publish(Kind::Channel, &event.channel, &event.message);
+            self.publish(SubscriptionKind::Channel, &event.channel, &event.message);
         }
         events.clear();
         self.pubsub.events = events;

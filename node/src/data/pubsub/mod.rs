@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use key_events::StampedEvent;
-use ringfort_core::clients::pubsub::{Directory, Kind, Subscribers};
+use ringfort_core::clients::pubsub::{ChannelDirectory, Subscribers, SubscriptionKind};
 use ringfort_core::clients::session::ReplyMode;
 use ringfort_core::command_table::{Command, NodeCommand};
 use ringfort_core::resp::args::Args;
@@ -25,7 +25,7 @@ pub use home::{by_home, home_of, homes_of};
 /// One worker's subscription registries and pending keyspace events.
 #[derive(Debug, Default)]
 pub struct PubSub {
-    pub directory: Directory,
+    pub directory: ChannelDirectory,
     pub subscribers: Subscribers,
     /// Keyspace events for channels whose home is this worker, to be published in sequence order.
     events: Vec<StampedEvent>,
@@ -55,7 +55,7 @@ impl PubSubFigures {
 
 /// A message sent from its home worker to a worker with subscribers.
 struct Published {
-    kind: Kind,
+    kind: SubscriptionKind,
     channel: Box<[u8]>,
     message: Box<[u8]>,
 }
@@ -72,17 +72,21 @@ impl PubSub {
 
     pub fn figures(&self) -> PubSubFigures {
         PubSubFigures {
-            channels: self.directory.len(Kind::Channel),
-            patterns: self.directory.len(Kind::Pattern),
-            shard_channels: self.directory.len(Kind::ShardChannel),
+            channels: self.directory.len(SubscriptionKind::Channel),
+            patterns: self.directory.len(SubscriptionKind::Pattern),
+            shard_channels: self.directory.len(SubscriptionKind::ShardChannel),
             clients: self.subscribers.clients(),
         }
     }
 }
 
 /// Returns the channel kind that PUBLISH or SPUBLISH publishes to.
-pub fn published_kind(which: NodeCommand) -> Kind {
-    if which == NodeCommand::Spublish { Kind::ShardChannel } else { Kind::Channel }
+pub fn published_kind(which: NodeCommand) -> SubscriptionKind {
+    if which == NodeCommand::Spublish {
+        SubscriptionKind::ShardChannel
+    } else {
+        SubscriptionKind::Channel
+    }
 }
 
 impl Core {
@@ -98,7 +102,7 @@ impl Core {
         if home_of(&args[1], self.server.cores) != self.server.id {
             return None;
         }
-        if kind == Kind::ShardChannel
+        if kind == SubscriptionKind::ShardChannel
             && let Err(error) =
                 self.check_channels(std::iter::once(&args[1]), connection.session.caller)
         {
@@ -114,8 +118,8 @@ impl Core {
         self.count_command(command, connection.id, false);
         // A publisher that is also subscribed gets its message after the reply. With replies turned
         // off it gets the message later, after the reply has been discarded.
-        if self.server.has_late() && connection.session.reply_mode == ReplyMode::On {
-            self.server.take_late(index, connection);
+        if self.server.has_deferred_pushes() && connection.session.reply_mode == ReplyMode::On {
+            self.server.deliver_deferred_pushes(index, connection);
         }
         Some(Flow::Next)
     }
@@ -129,7 +133,7 @@ impl Core {
 
     /// Runs PUBLISH on the channel's home worker and returns the number of receivers. It touches no
     /// key, so it needs no lock and is propagated immediately.
-    pub fn publish_command(&mut self, kind: Kind, args: &Args) -> usize {
+    pub fn publish_command(&mut self, kind: SubscriptionKind, args: &Args) -> usize {
         match self.cluster {
             // The cluster bus also delivers the message to replicas.
             Some(_) => self.publish_on_bus(kind, &args[1], &args[2]),
@@ -139,7 +143,7 @@ impl Core {
     }
 
     /// Publishes a message on the channel's home worker. Returns the number of receivers.
-    pub fn publish(&mut self, kind: Kind, channel: &[u8], message: &[u8]) -> usize {
+    pub fn publish(&mut self, kind: SubscriptionKind, channel: &[u8], message: &[u8]) -> usize {
         let audience = self.pubsub.directory.audience(kind, channel);
         self.stats.pubsub_messages += 1;
         if audience.receivers == 0 {
@@ -168,7 +172,13 @@ impl Core {
     }
 
     /// Delivers a message from worker `home` to this worker's subscribers.
-    fn deliver_published(&mut self, home: usize, kind: Kind, channel: &[u8], message: &[u8]) {
+    fn deliver_published(
+        &mut self,
+        home: usize,
+        kind: SubscriptionKind,
+        channel: &[u8],
+        message: &[u8],
+    ) {
         let subscribers = &self.pubsub.subscribers;
         subscribe::deliver(&mut self.server, subscribers, home, kind, channel, message);
     }

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use ringfort_server::Role;
 use ringfort_server::tasks::Answer;
 
-use super::{Replication, Stage, lock};
+use super::{ReplicaStage, Replication, lock};
 use crate::data::core::{Core, CoreHandle};
 
 const GETACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n";
@@ -24,16 +24,16 @@ impl Core {
     pub fn replicas_at(&self, offset: u64) -> usize {
         let replicas = self.shared.replication.replicas();
         let there = |replica: &&Arc<super::Replica>| {
-            replica.stage() == Stage::Online && replica.ack.load(Relaxed) >= offset
+            replica.stage() == ReplicaStage::Online && replica.ack.load(Relaxed) >= offset
         };
         replicas.iter().filter(there).count()
     }
 
     /// Counts the online replicas that have synced their AOF up to `offset`.
-    pub fn disks_at(&self, offset: u64) -> usize {
+    pub fn replicas_synced_at(&self, offset: u64) -> usize {
         let replicas = self.shared.replication.replicas();
         let there = |replica: &&Arc<super::Replica>| {
-            replica.stage() == Stage::Online && replica.synced.load(Relaxed) >= offset
+            replica.stage() == ReplicaStage::Online && replica.synced.load(Relaxed) >= offset
         };
         replicas.iter().filter(there).count()
     }

@@ -8,11 +8,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_server::Role;
 
-use super::session::Stage;
+use super::session::ReplicaStage;
 use super::snapshot;
 use crate::cgroup;
 use crate::data::core::Core;
-use crate::data::memory_use::Accounted;
+use crate::data::memory_use::AccountedMemory;
 
 /// Resident memory that is not allocated: code, stacks and the allocators' free pages.
 const RESERVE_BYTES: u64 = 16 << 20;
@@ -32,8 +32,8 @@ impl Core {
     ///
     /// A deleted value that waits to be sent takes no additional memory until new values take its
     /// place, and those pass through the log. So a mass deletion does not end a sync.
-    pub fn snapshot_bytes_for(&self, stage: Stage, log_bytes: usize) -> usize {
-        if self.settings.maxmemory == 0 || stage != Stage::Receiving {
+    pub fn snapshot_bytes_for(&self, stage: ReplicaStage, log_bytes: usize) -> usize {
+        if self.settings.maxmemory == 0 || stage != ReplicaStage::Receiving {
             return 0;
         }
         let workers = self.shared.shards.iter();
@@ -42,9 +42,9 @@ impl Core {
 
     /// Aborts snapshots and disconnects lagging replicas whose buffers would exceed the container's
     /// memory limit.
-    pub fn limit_buffers_to_container(&mut self, accounted: Accounted) {
+    pub fn limit_buffers_to_container(&mut self, accounted: AccountedMemory) {
         const RETRY_MS: u64 = 20;
-        let Accounted { counted_bytes, retained_bytes, lagging_log_bytes } = accounted;
+        let AccountedMemory { counted_bytes, retained_bytes, lagging_log_bytes } = accounted;
         let Some(container_bytes) = cgroup::memory_limit() else { return };
         let (room, now_ms) =
             (room_bytes(container_bytes, counted_bytes), self.server.now.mono_ms());

@@ -10,8 +10,8 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::command_table::{Command, Flags};
-use ringfort_core::keyspace::notify::Classes;
-use ringfort_core::keyspace::shard::Policy;
+use ringfort_core::keyspace::notify::EventClasses;
+use ringfort_core::keyspace::view::MaxmemoryPolicy;
 
 use super::Loading;
 use crate::data::core::Core;
@@ -56,7 +56,7 @@ impl Core {
             if keys.remove(&key) {
                 keys.shard.stats.evicted_keys += 1;
                 keys.touch(&key);
-                keys.notify(&key, Classes::EVICTED, "evicted");
+                keys.notify(&key, EventClasses::EVICTED, "evicted");
                 has_removed = true;
             }
         }
@@ -69,6 +69,6 @@ impl Core {
         self.shard.settings.is_replica
             && !self.config.replication.replica_ignore_maxmemory
             && self.settings.maxmemory > 0
-            && self.shard.settings.maxmemory_policy != Policy::NoEviction
+            && self.shard.settings.maxmemory_policy != MaxmemoryPolicy::NoEviction
     }
 }

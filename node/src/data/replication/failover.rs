@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::error::Error;
 use ringfort_core::resp::args::OwnedArgs;
-use ringfort_replication::failover::{Action, Command, Replica, Stage};
+use ringfort_replication::failover::{Command, FailoverAction, FailoverStage, Replica};
 use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::{alone, on_all_cores};
 
@@ -27,7 +27,7 @@ fn replicas(replication: &Replication) -> Vec<Replica> {
         .map(|replica| Replica {
             host: lock(&replica.address).clone(),
             port: replica.port.load(Relaxed),
-            online: replica.stage() == super::Stage::Online,
+            online: replica.stage() == super::ReplicaStage::Online,
             acked: replica.ack.load(Relaxed),
         })
         .collect()
@@ -43,7 +43,7 @@ pub async fn command(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error
     let follows = replication.is_replica();
     lock(&replication.failover).handle_command(command, follows, &known, now_ms)?;
     run_actions(core).await;
-    if lock(&replication.failover).stage() == Stage::WaitingForSync {
+    if lock(&replication.failover).stage() == FailoverStage::WaitingForSync {
         let handle = Arc::clone(&replication);
         let mut borrowed = core.borrow_mut();
         let watched = borrowed.server.handle();
@@ -67,7 +67,7 @@ async fn watch(core: CoreHandle, replication: Arc<Replication>) {
             failover.tick(now_ms);
         }
         run_actions(&core).await;
-        if lock(&replication.failover).stage() != Stage::WaitingForSync {
+        if lock(&replication.failover).stage() != FailoverStage::WaitingForSync {
             return;
         }
         if let Some(acked) = acked {
@@ -101,8 +101,8 @@ async fn run_actions(core: &CoreHandle) {
         let action = lock(&replication.failover).poll_action();
         match action {
             None => return,
-            Some(Action::Log(text)) => crate::notice!("{text}"),
-            Some(Action::PauseWrites) => {
+            Some(FailoverAction::Log(text)) => crate::notice!("{text}"),
+            Some(FailoverAction::PauseWrites) => {
                 let pause = |core: &mut Core| {
                     pause::start(core, PauseBy::Failover, u64::MAX, PauseMode::Write)
                 };
@@ -111,13 +111,13 @@ async fn run_actions(core: &CoreHandle) {
                 let known = replicas(&replication);
                 lock(&replication.failover).handle_writes_paused(&known, replication.log.end());
             }
-            Some(Action::ResumeWrites) => {
+            Some(FailoverAction::ResumeWrites) => {
                 on_all_cores(core, |core| pause::end(core, PauseBy::Failover)).await;
             }
-            Some(Action::BecomeReplica { host, port }) => {
+            Some(FailoverAction::BecomeReplica { host, port }) => {
                 super::follow(core, host, port, true).await;
             }
-            Some(Action::BecomePrimary) => super::become_primary(core).await,
+            Some(FailoverAction::BecomePrimary) => super::become_primary(core).await,
         }
     }
 }
@@ -129,6 +129,6 @@ pub async fn writes_settled(core: &CoreHandle) {
 
 impl Core {
     pub fn is_failing_over(&self) -> bool {
-        lock(&self.shared.replication.failover).stage() != Stage::NoFailover
+        lock(&self.shared.replication.failover).stage() != FailoverStage::NoFailover
     }
 }

@@ -26,20 +26,20 @@ use ringfort_core::store::{Collection, Database, OwnedEntry};
 use ringfort_heap::Scope;
 use ringfort_net::clock;
 use ringfort_replication::identity::Replid;
-use ringfort_replication::rdb::{Entry, Item, RdbError, Reader};
+use ringfort_replication::rdb::{Entry, RdbError, RdbItem, Reader};
 use ringfort_server::tasks::{Answer, blocking, next_round, on_all_cores};
 use ringfort_server::{Role, facts, lock};
 
 use super::pace::Pace;
 use super::{Loading, Replication};
-use crate::data::claims::{Claimed, claim_all};
+use crate::data::claims::{StripeGuard, claim_all};
 use crate::data::core::{Core, CoreHandle};
 use crate::data::file_source::FileSource;
-use crate::data::scripts::{Functions, Policy, check_library};
+use crate::data::scripts::{Functions, LibraryPolicy, check_library};
 
 /// The exclusive right to load data, released on drop. It is needed because each worker has only
 /// one [`LoadTarget`]. Its number identifies stale messages from earlier loads.
-pub struct Claim {
+pub struct LoadGuard {
     replication: Arc<Replication>,
     pub(super) number: u64,
 }
@@ -47,17 +47,17 @@ pub struct Claim {
 impl Core {
     /// Takes the exclusive right to load. Returns `None` if a load from a file or a primary is in
     /// progress.
-    pub fn claim_load(&self) -> Option<Claim> {
+    pub fn claim_load(&self) -> Option<LoadGuard> {
         let replication = Arc::clone(&self.shared.replication);
         if replication.loading.claimed.swap(true, Relaxed) {
             return None;
         }
         let number = replication.loading.loads.fetch_add(1, Relaxed) + 1;
-        Some(Claim { replication, number })
+        Some(LoadGuard { replication, number })
     }
 }
 
-impl Drop for Claim {
+impl Drop for LoadGuard {
     fn drop(&mut self) {
         self.replication.loading.claimed.store(false, Relaxed);
     }
@@ -138,33 +138,33 @@ pub struct Loader {
 
 /// An error that prevents an RDB from being loaded.
 #[derive(Clone, Debug)]
-pub struct Fault {
+pub struct LoadFailure {
     text: String,
     /// The data itself is unsupported, so a retry would fail again.
-    pub is_lasting: bool,
+    pub is_permanent: bool,
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for LoadFailure {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(&self.text)
     }
 }
 
-impl From<String> for Fault {
-    fn from(text: String) -> Fault {
-        Fault { text, is_lasting: false }
+impl From<String> for LoadFailure {
+    fn from(text: String) -> LoadFailure {
+        LoadFailure { text, is_permanent: false }
     }
 }
 
-impl From<RdbError> for Fault {
-    fn from(error: RdbError) -> Fault {
-        Fault { text: error.to_string(), is_lasting: error.is_lasting() }
+impl From<RdbError> for LoadFailure {
+    fn from(error: RdbError) -> LoadFailure {
+        LoadFailure { text: error.to_string(), is_permanent: error.is_permanent() }
     }
 }
 
-impl Fault {
-    fn lasting(text: String) -> Fault {
-        Fault { text, is_lasting: true }
+impl LoadFailure {
+    fn lasting(text: String) -> LoadFailure {
+        LoadFailure { text, is_permanent: true }
     }
 }
 
@@ -176,7 +176,12 @@ impl StreamPosition {
 }
 
 impl Loader {
-    pub fn new(core: &mut Core, claim: &Claim, drops_expired: bool, verifies_only: bool) -> Loader {
+    pub fn new(
+        core: &mut Core,
+        claim: &LoadGuard,
+        drops_expired: bool,
+        verifies_only: bool,
+    ) -> Loader {
         let number = claim.number;
         lock(&core.shared.replication.loading.libraries).clear();
         if !verifies_only {
@@ -240,7 +245,7 @@ impl Loader {
     }
 
     /// Parses the next bytes of the RDB. The error says what is invalid and where.
-    pub fn feed(&mut self, core: &mut Core, bytes: &[u8]) -> Result<(), Fault> {
+    pub fn feed(&mut self, core: &mut Core, bytes: &[u8]) -> Result<(), LoadFailure> {
         let mut reader = self.reader.take().expect("the reader is put back after each feed");
         reader.push(bytes);
         core.shared.replication.loading.loaded_bytes.fetch_add(bytes.len() as u64, Relaxed);
@@ -252,30 +257,30 @@ impl Loader {
         result
     }
 
-    fn take_items(&mut self, core: &mut Core, reader: &mut Reader) -> Result<(), Fault> {
+    fn take_items(&mut self, core: &mut Core, reader: &mut Reader) -> Result<(), LoadFailure> {
         let mut ended = false;
         while let Some(item) = reader.next()? {
             match item {
-                Item::Select { database } => {
+                RdbItem::Select { database } => {
                     self.database = database as usize;
                     if self.database >= core.settings.databases {
-                        return Err(Fault::lasting(format!(
+                        return Err(LoadFailure::lasting(format!(
                             "the data uses database {database}, but this node has only {} databases",
                             core.settings.databases
                         )));
                     }
                 }
-                Item::Aux { name, value } => self.note_aux(&name, &value),
-                Item::Function { source } => {
+                RdbItem::Aux { name, value } => self.note_aux(&name, &value),
+                RdbItem::Function { source } => {
                     let library = check_library(&source, false).map_err(|error| {
-                        Fault::lasting(format!("cannot load a function library: {error}"))
+                        LoadFailure::lasting(format!("cannot load a function library: {error}"))
                     })?;
                     lock(&core.shared.replication.loading.libraries).push(library);
                 }
-                Item::Entry(entry) => self.deal(core, entry),
-                Item::Empty { key } => self.pass_over(core, &key),
-                Item::End => ended = true,
-                Item::Header { .. } | Item::Resize { .. } => {}
+                RdbItem::Entry(entry) => self.deal(core, entry),
+                RdbItem::Empty { key } => self.pass_over(core, &key),
+                RdbItem::End => ended = true,
+                RdbItem::Header { .. } | RdbItem::Resize { .. } => {}
             }
         }
         if ended {
@@ -285,7 +290,7 @@ impl Loader {
     }
 
     /// Sends the remaining batches at the end of the input. Fails if the RDB is incomplete.
-    pub fn finish(&mut self, core: &mut Core) -> Result<(), Fault> {
+    pub fn finish(&mut self, core: &mut Core) -> Result<(), LoadFailure> {
         let reader = self.reader.as_ref().expect("the reader is put back after each feed");
         reader.finish()?;
         for shard in 0..self.batches.len() {
@@ -468,7 +473,7 @@ pub enum Duplicates {
 /// refused.
 pub async fn commit(
     core: &CoreHandle,
-    claim: &Claim,
+    claim: &LoadGuard,
     duplicates: Duplicates,
     inside: impl FnOnce(&mut Core),
 ) -> Result<(), String> {
@@ -481,8 +486,8 @@ pub async fn commit(
 /// Like [`commit`], for a caller that has already locked all stripes.
 pub(super) async fn commit_with(
     core: &CoreHandle,
-    claimed: &Claimed,
-    claim: &Claim,
+    claimed: &StripeGuard,
+    claim: &LoadGuard,
     duplicates: Duplicates,
     inside: impl FnOnce(&mut Core),
 ) -> Result<(), String> {
@@ -512,7 +517,7 @@ pub(super) async fn commit_with(
         let libraries = std::mem::take(&mut *lock(&shared.replication.loading.libraries));
         (Arc::clone(&shared.functions), libraries)
     };
-    let loaded = Functions::default().with(libraries, Policy::Flush)?;
+    let loaded = Functions::default().with(libraries, LibraryPolicy::Flush)?;
     let change = facts::begin(core, &functions).await;
     change.put(core, loaded, |_: &mut Core, _| {}).await;
     inside(&mut core.borrow_mut());
@@ -522,7 +527,7 @@ pub(super) async fn commit_with(
 impl Core {
     /// Resumes replication at startup from the replication ID, offset and database stored with the
     /// data.
-    pub fn go_on_from(&mut self, replid: Replid, offset: u64, database: u32) {
+    pub fn resume_replication_at(&mut self, replid: Replid, offset: u64, database: u32) {
         let replication = Arc::clone(&self.shared.replication);
         // The cluster may have made this node a replica meanwhile.
         let follows = replication.is_replica();
@@ -589,10 +594,10 @@ pub async fn open(core: &CoreHandle, path: &Path) -> Result<Arc<File>, String> {
 pub async fn read_file(
     core: &CoreHandle,
     file: &Arc<File>,
-    claim: &Claim,
+    claim: &LoadGuard,
     drops_expired: bool,
     verifies_only: bool,
-) -> Result<(StreamPosition, u64), Fault> {
+) -> Result<(StreamPosition, u64), LoadFailure> {
     /// The number of bytes parsed per event loop iteration.
     const FED_BYTES: usize = 256 << 10;
     let mut source =

@@ -42,22 +42,22 @@ use ringfort_cluster::id::NodeId;
 use ringfort_replication::failover::Failover;
 use ringfort_replication::identity::{Identity, Replid};
 use ringfort_replication::log::Log;
-use ringfort_server::tasks::Turn;
+use ringfort_server::tasks::AsyncMutex;
 
 use crate::data::scripts::Library;
-use append_only::{AppendOnly, Kept};
+use append_only::{AppendOnly, HeldReplies};
 
 pub use ack::{AckWaiters, NextAck, next_ack};
 pub use failover::{command as failover, failover_word, writes_settled};
 pub use link::{
-    Following, LinkReport, LinkState, PrimaryLink, judge_stored, take_output as take_link_output,
+    Following, LinkReport, LinkState, PrimaryLink, take_output as take_link_output, validate_stored,
 };
 pub use load::{LoadTarget, Loader};
 pub use ringfort_server::lock;
 pub use role::{become_primary, follow, forget_data};
-pub use session::{ReplicaSession, Stage};
+pub use session::{ReplicaSession, ReplicaStage};
 pub use snapshot::{
-    SnapshotCore, SnapshotReport, begin_log, give_up_background_save, save, save_before_all,
+    SnapshotReport, WorkerSnapshot, begin_log, give_up_background_save, save, save_before_all,
 };
 pub use stored::{load_at_start, reload};
 pub use successor::name_successor;
@@ -70,9 +70,9 @@ pub struct Replication {
     /// Whether this node is a replica.
     pub is_replica: AtomicBool,
     /// Serializes role changes.
-    role_changes: Turn,
+    role_changes: AsyncMutex,
     /// Serializes the actions of a failover.
-    failover_steps: Turn,
+    failover_steps: AsyncMutex,
     /// This node's replicas, in any stage.
     replicas: Mutex<Vec<Arc<Replica>>>,
     /// For each worker, the number of its connections that receive the log.
@@ -102,7 +102,7 @@ pub struct Replication {
     serves_stale: AtomicBool,
     pub snapshot: Mutex<SnapshotReport>,
     /// Replicas that wait for a full sync, in the order of their requests.
-    pub waiting: Mutex<Vec<serve::Waiting>>,
+    pub waiting: Mutex<Vec<serve::WaitingReplica>>,
     pub loading: Loading,
     pub counters: Counters,
     /// Since when the backlog has been unneeded, in monotonic milliseconds. 0 while it is needed.
@@ -114,8 +114,8 @@ pub struct Replication {
 
 /// One worker's replication state.
 #[derive(Default)]
-pub struct ReplicationCore {
-    pub snapshot: SnapshotCore,
+pub struct WorkerReplication {
+    pub snapshot: WorkerSnapshot,
     /// The connections of replicas that receive the log. `log_end_seen` is the log's end when they
     /// were last served.
     pub readers: Vec<u32>,
@@ -127,7 +127,7 @@ pub struct ReplicationCore {
     /// When this worker last found buffers too large for the container, by the monotonic clock.
     buffers_limited_ms: u64,
     /// Replies that wait for the AOF.
-    pub kept: Kept,
+    pub kept: HeldReplies,
     /// Commands have appended to the log in this event loop iteration.
     has_appended: bool,
     /// Keyless commands that wait for the paused stream to resume; see
@@ -186,7 +186,7 @@ impl Counters {
 /// The state and progress of loading a dataset.
 #[derive(Debug, Default)]
 pub struct Loading {
-    /// A load is in progress; see [`load::Claim`].
+    /// A load is in progress; see [`load::LoadGuard`].
     claimed: AtomicBool,
     /// The number of loads so far, which is also the ID of the latest one.
     loads: AtomicU64,
@@ -267,8 +267,8 @@ impl Replication {
             log: Arc::new(Log::new()),
             identity: Mutex::new(Identity::new(replid)),
             is_replica: AtomicBool::new(false),
-            role_changes: Turn::default(),
-            failover_steps: Turn::default(),
+            role_changes: AsyncMutex::default(),
+            failover_steps: AsyncMutex::default(),
             replicas: Mutex::default(),
             readers: (0..cores).map(|_| AtomicUsize::new(0)).collect(),
             good_replicas: AtomicUsize::new(0),
@@ -312,13 +312,13 @@ impl Replication {
 
     /// Returns the replicas that receive the live stream.
     pub fn online(&self) -> Vec<Arc<Replica>> {
-        let online = |replica: &&Arc<Replica>| replica.stage() == Stage::Online;
+        let online = |replica: &&Arc<Replica>| replica.stage() == ReplicaStage::Online;
         self.replicas().iter().filter(online).cloned().collect()
     }
 }
 
 impl Replica {
-    pub fn stage(&self) -> Stage {
-        Stage::from_number(self.stage.load(Relaxed))
+    pub fn stage(&self) -> ReplicaStage {
+        ReplicaStage::from_number(self.stage.load(Relaxed))
     }
 }

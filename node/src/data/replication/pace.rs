@@ -52,7 +52,7 @@ impl Core {
                 self.server.calls.finish(call, Box::new(()));
             }
         }
-        self.keep_pace_of_link(delay);
+        self.throttle_link_load(delay);
     }
 }
 

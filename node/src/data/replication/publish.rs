@@ -11,9 +11,9 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::propagation::commands::Effects;
+use ringfort_core::propagation::commands::PropagatedCommands;
 use ringfort_core::resp::args::{Args, OwnedArgs};
-use ringfort_server::tasks::at_place;
+use ringfort_server::tasks::call_on;
 
 use crate::data::core::Core;
 
@@ -46,7 +46,7 @@ impl Core {
 
     /// Logs writes that need not be atomic, or writes to slots still being imported. Does nothing
     /// if this node has become a replica meanwhile, because the log then belongs to the primary.
-    pub fn publish_apart(&mut self, effects: &Effects) {
+    pub fn publish_apart(&mut self, effects: &PropagatedCommands) {
         if !effects.is_empty() && self.shard.effects.enabled {
             self.shared.replication.log.append_effects(effects.runs());
             self.log_grew();
@@ -56,7 +56,7 @@ impl Core {
     /// Notifies the log's readers if commands have appended to it. Call this once per event loop
     /// iteration.
     #[inline]
-    pub fn tell_of_appended(&mut self) {
+    pub fn notify_log_readers(&mut self) {
         if std::mem::take(&mut self.replication.has_appended) {
             self.log_grew();
         }
@@ -88,7 +88,7 @@ impl Core {
     }
 
     /// Logs the writes of a transaction, wrapped in MULTI and EXEC if there is more than one.
-    pub fn publish_transaction(&mut self, effects: &mut Effects) {
+    pub fn publish_transaction(&mut self, effects: &mut PropagatedCommands) {
         if effects.is_empty() {
             return;
         }
@@ -102,7 +102,7 @@ impl Core {
         if !self.shard.effects.enabled {
             return;
         }
-        let mut command = Effects::default();
+        let mut command = PropagatedCommands::default();
         command.enabled = true;
         command.verbatim(0, args);
         self.publish_effects();
@@ -132,7 +132,7 @@ impl Core {
         };
         let core = self.server.handle();
         self.server.spawn(async move {
-            let open = at_place(&core, control, |control| control.open_slots()).await;
+            let open = call_on(&core, control, |control| control.open_slots()).await;
             let mut core = core.borrow_mut();
             for words in open {
                 core.replicate_set_slot(&OwnedArgs::new(words.iter().map(String::as_bytes)).args());

@@ -26,19 +26,19 @@ use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::store::garbage;
 use ringfort_replication::failover::{PSYNC_REFUSED, may_take_over};
 use ringfort_replication::handshake::{ReplconfOption, parse_replconf};
-use ringfort_replication::identity::{Decision, PsyncRequest, Replid};
+use ringfort_replication::identity::{PsyncDecision, PsyncRequest, Replid};
 use ringfort_replication::log::Reader;
 use ringfort_replication::rdb::writer;
 use ringfort_server::{Flow, Role, reply_to};
 
-use super::session::{PAYLOAD_BYTES_MAX, ReplicaSession, Stage};
+use super::session::{PAYLOAD_BYTES_MAX, ReplicaSession, ReplicaStage};
 use super::{Replica, lock};
 use crate::data::core::{Connection, Core, CoreHandle};
 use crate::data::file_source::FileSource;
 
 /// A replica that waits for a full sync.
 #[derive(Clone, Debug)]
-pub struct Waiting {
+pub struct WaitingReplica {
     pub core: usize,
     pub index: u32,
     pub generation: u32,
@@ -167,7 +167,7 @@ impl Core {
             id: connection.id,
             address: Mutex::new(replica.announced_ip.clone().unwrap_or(host)),
             port: AtomicU16::new(replica.port),
-            stage: AtomicU8::new(Stage::Waiting as u8),
+            stage: AtomicU8::new(ReplicaStage::Waiting as u8),
             ack: AtomicU64::new(0),
             synced: AtomicU64::new(0),
             ack_ms: AtomicU64::new(self.server.now.mono_ms()),
@@ -187,13 +187,13 @@ impl Core {
             let log = log.is_active().then(|| log.first()..=log.end());
             let identity = replication.identity();
             match identity.decide(&asked, log) {
-                Decision::Continue { from } => {
+                PsyncDecision::Continue { from } => {
                     continued = replication
                         .log
                         .reader_at(from)
                         .map(|reader| (from, reader, identity.replid()));
                 }
-                Decision::Full(reason) => {
+                PsyncDecision::Full(reason) => {
                     crate::notice!("{}", reason.in_words(&name));
                     if !asked.is_fresh() {
                         replication.counters.sync_partial_err.fetch_add(1, Relaxed);
@@ -220,7 +220,7 @@ impl Core {
             let announces = replica.capabilities.psync2;
             shared.ack.store(from, Relaxed);
             replica.reader = Some(reader);
-            replica.set_stage(Stage::Online);
+            replica.set_stage(ReplicaStage::Online);
             let line = if announces {
                 format!("+CONTINUE {replid}\r\n")
             } else {
@@ -234,7 +234,7 @@ impl Core {
             return Ok(Flow::Next);
         }
         let eof = replica.capabilities.eof;
-        let waiting = Waiting {
+        let waiting = WaitingReplica {
             core: self.server.id,
             index,
             generation: self.server.generation(index),
@@ -322,10 +322,11 @@ impl Core {
         shared.synced.fetch_max(synced, Relaxed);
         shared.ack_ms.store(self.server.now.mono_ms(), Relaxed);
         // The acknowledgement may arrive before the completion of the last send.
-        let has_it =
-            replica.stage() == Stage::Receiving && replica.has_whole_payload() && !replica.rdb_only;
+        let has_it = replica.stage() == ReplicaStage::Receiving
+            && replica.has_whole_payload()
+            && !replica.rdb_only;
         if has_it && std::mem::take(&mut replica.starts_on_ack) {
-            replica.set_stage(Stage::Online);
+            replica.set_stage(ReplicaStage::Online);
             crate::notice!("Synchronization with replica {} succeeded", shared.name());
             self.server.mark_dirty(index, connection);
             self.repeat_open_slots();
@@ -340,7 +341,7 @@ impl Core {
     /// file is written.
     pub fn begin_payload(
         &mut self,
-        waiting: &Waiting,
+        waiting: &WaitingReplica,
         reader: Option<Reader>,
         first: Vec<u8>,
         streamer: usize,
@@ -360,7 +361,7 @@ impl Core {
         replica.starts_on_ack = true;
         replica.sent_newline_ms = now_ms;
         if !by_file {
-            replica.set_stage(Stage::Receiving);
+            replica.set_stage(ReplicaStage::Receiving);
         }
         connection.output.extend_from_slice(&first);
         let index = waiting.index;
@@ -372,7 +373,7 @@ impl Core {
     /// streamer if the replica has disconnected.
     pub fn add_payload(
         &mut self,
-        waiting: &Waiting,
+        waiting: &WaitingReplica,
         pieces: Vec<Bytes>,
         ended: bool,
         streamer: usize,
@@ -397,7 +398,7 @@ impl Core {
     }
 
     /// Starts sending a finished snapshot file to a replica.
-    pub fn send_file(&mut self, waiting: &Waiting, file: Arc<std::fs::File>) {
+    pub fn send_file(&mut self, waiting: &WaitingReplica, file: Arc<std::fs::File>) {
         let now_ms = self.server.now.mono_ms();
         let Some(connection) = self.server.connection_of(waiting.index, waiting.generation) else {
             return;
@@ -419,7 +420,7 @@ impl Core {
         // With a length prefix, the stream can follow the payload without waiting for an
         // acknowledgement.
         replica.starts_on_ack = false;
-        replica.set_stage(Stage::Receiving);
+        replica.set_stage(ReplicaStage::Receiving);
         connection.output.extend_from_slice(format!("${bytes}\r\n").as_bytes());
         self.server.list_dirty(waiting.index);
         let handle = self.server.handle();
@@ -439,7 +440,7 @@ impl Core {
     }
 
     /// Disconnects a replica whose snapshot has failed, so that it retries.
-    pub fn fail_payload(&mut self, waiting: &Waiting) {
+    pub fn fail_payload(&mut self, waiting: &WaitingReplica) {
         if self.server.connection_of(waiting.index, waiting.generation).is_some() {
             self.close_connection(waiting.index);
         }
@@ -500,7 +501,7 @@ impl Core {
 
     fn end_payload_if_sent(&mut self, connection: &mut Connection) {
         let Some(replica) = connection.purpose.replica_mut() else { return };
-        if replica.stage() != Stage::Receiving || !replica.payload_ended {
+        if replica.stage() != ReplicaStage::Receiving || !replica.payload_ended {
             return;
         }
         if replica.rdb_only {
@@ -520,20 +521,24 @@ impl Core {
             );
             return;
         }
-        replica.set_stage(Stage::Online);
+        replica.set_stage(ReplicaStage::Online);
         crate::notice!("Synchronization with replica {} succeeded", shared.name());
         self.repeat_open_slots();
     }
 
     /// Handles the completion of a send to a replica.
-    pub fn replica_took(&mut self, token: ringfort_net::Token, result: std::io::Result<()>) {
+    pub fn replica_send_completed(
+        &mut self,
+        token: ringfort_net::Token,
+        result: std::io::Result<()>,
+    ) {
         let Some(index) = self.server.index_of(token) else { return };
         let now_ms = self.server.now.mono_ms();
         let Some(connection) = self.server.connection(index) else { return };
         connection.is_sending = false;
         let Some(replica) = connection.purpose.replica_mut() else { return };
         replica.sending_bytes = 0;
-        let receives = replica.stage() == Stage::Receiving;
+        let receives = replica.stage() == ReplicaStage::Receiving;
         if let Some(shared) = replica.shared.as_ref().filter(|_| receives && result.is_ok()) {
             // A replica that is reading the snapshot is alive.
             shared.ack_ms.store(now_ms, Relaxed);
@@ -585,21 +590,24 @@ impl Core {
             let last_ms = match replica.stage() {
                 // Only reading the snapshot counts as progress. A replica that sends newlines but
                 // reads nothing would stall it.
-                Stage::Receiving if is_sending => ack_ms,
+                ReplicaStage::Receiving if is_sending => ack_ms,
                 // The replica is waiting for more snapshot data, so it cannot time out.
-                Stage::Receiving if !replica.payload_sent => now_ms,
+                ReplicaStage::Receiving if !replica.payload_sent => now_ms,
                 // A newline sent while the replica loads counts as a keepalive.
                 _ => heard_ms.max(ack_ms),
             };
             let stage = replica.stage();
             match stage {
-                Stage::Waiting if now_ms - replica.sent_newline_ms >= NEWLINE_MS => {
+                ReplicaStage::Waiting if now_ms - replica.sent_newline_ms >= NEWLINE_MS => {
                     replica.sent_newline_ms = now_ms;
                     connection.output.push(b'\n');
                     self.server.list_dirty(index);
                 }
-                Stage::Receiving | Stage::Online if now_ms.saturating_sub(last_ms) > timeout_ms => {
-                    let state = if stage == Stage::Online { "streaming sync" } else { "full sync" };
+                ReplicaStage::Receiving | ReplicaStage::Online
+                    if now_ms.saturating_sub(last_ms) > timeout_ms =>
+                {
+                    let state =
+                        if stage == ReplicaStage::Online { "streaming sync" } else { "full sync" };
                     crate::warning!("Disconnecting timedout replica ({state}): {}", shared.name());
                     self.close_connection(index);
                 }
@@ -627,7 +635,7 @@ impl Core {
         lock(&replication.waiting).retain(|waiting| waiting.replica.id != shared.id);
         let (core, generation, streamer) =
             (self.server.id, self.server.generation(index), replica.streamer);
-        if shared.stage() == Stage::Receiving {
+        if shared.stage() == ReplicaStage::Receiving {
             self.post(streamer, move |streamer| {
                 streamer.payload_sent(core, index, generation, usize::MAX);
             });

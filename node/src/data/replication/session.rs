@@ -17,7 +17,7 @@ use super::Replica;
 /// The synchronization stage of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Stage {
+pub enum ReplicaStage {
     /// The replica has sent REPLCONF but has not requested a sync.
     Announced = 0,
     /// The replica waits for a snapshot to start.
@@ -29,13 +29,13 @@ pub enum Stage {
     Online = 3,
 }
 
-impl Stage {
-    pub fn from_number(number: u8) -> Stage {
+impl ReplicaStage {
+    pub fn from_number(number: u8) -> ReplicaStage {
         match number {
-            0 => Stage::Announced,
-            1 => Stage::Waiting,
-            2 => Stage::Receiving,
-            _ => Stage::Online,
+            0 => ReplicaStage::Announced,
+            1 => ReplicaStage::Waiting,
+            2 => ReplicaStage::Receiving,
+            _ => ReplicaStage::Online,
         }
     }
 
@@ -43,10 +43,10 @@ impl Stage {
     /// which Redis reports as `wait_bgsave`.
     pub fn word(self, is_diskless: bool) -> &'static str {
         match self {
-            Stage::Announced | Stage::Waiting => "wait_bgsave",
-            Stage::Receiving if is_diskless => "wait_bgsave",
-            Stage::Receiving => "send_bulk",
-            Stage::Online => "online",
+            ReplicaStage::Announced | ReplicaStage::Waiting => "wait_bgsave",
+            ReplicaStage::Receiving if is_diskless => "wait_bgsave",
+            ReplicaStage::Receiving => "send_bulk",
+            ReplicaStage::Online => "online",
         }
     }
 }
@@ -100,11 +100,11 @@ pub(super) const PAYLOAD_BYTES_MAX: usize = 1 << 14;
 const SEND_PIECES_MAX: usize = 1024;
 
 impl ReplicaSession {
-    pub fn stage(&self) -> Stage {
-        self.shared.as_ref().map_or(Stage::Announced, |shared| shared.stage())
+    pub fn stage(&self) -> ReplicaStage {
+        self.shared.as_ref().map_or(ReplicaStage::Announced, |shared| shared.stage())
     }
 
-    pub(super) fn set_stage(&self, stage: Stage) {
+    pub(super) fn set_stage(&self, stage: ReplicaStage) {
         if let Some(shared) = &self.shared {
             shared.stage.store(stage as u8, Relaxed);
         }
@@ -125,7 +125,7 @@ impl ReplicaSession {
     }
 
     pub(super) fn wants_log(&self) -> bool {
-        self.stage() == Stage::Online && !self.starts_on_ack && !self.rdb_only
+        self.stage() == ReplicaStage::Online && !self.starts_on_ack && !self.rdb_only
     }
 
     /// Returns whether the whole snapshot has been submitted for sending.

@@ -31,27 +31,27 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::keyspace::shard::Shard;
 use ringfort_core::keyspace::snapshot::{self, DatabaseSize};
+use ringfort_core::keyspace::view::Keyspace;
 use ringfort_core::rdb::Format;
-use ringfort_core::store::{Captured, Detached};
+use ringfort_core::store::{DetachedTables, SnapshotPart};
 use ringfort_replication::identity::Replid;
 use ringfort_replication::log::Reader;
 use ringfort_replication::rdb::writer;
 use ringfort_server::Role;
 use ringfort_server::tasks::{blocking, on_all_cores, on_core, sleep_ms};
 
-use self::gather::{Chunk, Gather, TakerKind};
-use self::timeline::{Purpose, Timeline};
+use self::gather::{Chunk, ChunkMerger, TakerKind};
+use self::timeline::{SnapshotPurpose, Timeline};
 use super::pace::Pace;
-use super::serve::{Waiting, full_resync_line};
+use super::serve::{WaitingReplica, full_resync_line};
 use super::{Replication, link, load, lock};
-use crate::data::claims::{Claimed, all_blocks, claim_all};
+use crate::data::claims::{StripeGuard, all_blocks, claim_all};
 use crate::data::core::{Core, CoreHandle};
-use crate::data::file_sink::{Done, FileSink};
+use crate::data::file_sink::{FileResult, FileSink};
 use crate::startup::temporary_files;
 
-pub use save::{AtCut, save, save_before_all, save_claimed, write_base};
+pub use save::{AtSnapshotPoint, save, save_before_all, save_claimed, write_base};
 
 /// The size of a chunk in bytes; `CHUNK_ENTRIES` limits the entries examined for one. A chunk is a
 /// worker's snapshot work per iteration, about 10 µs, and clients wait for it and for its send.
@@ -105,11 +105,11 @@ pub struct SnapshotReport {
 impl SnapshotReport {
     /// Returns whether the snapshot was cancelled in favour of another operation, which does not
     /// count as a failure.
-    pub fn has_made_way(&self) -> bool {
+    pub fn was_preempted(&self) -> bool {
         self.is_unwanted && !self.is_out_of_memory
     }
 
-    fn since_cut(&mut self) -> &mut Timeline {
+    fn since_snapshot_point(&mut self) -> &mut Timeline {
         self.timeline.as_mut().expect("the timeline is created at the snapshot point")
     }
 }
@@ -127,9 +127,9 @@ enum WantedBy {
 
 /// One worker's snapshot state, as a producer and as the streamer.
 #[derive(Default)]
-pub struct SnapshotCore {
+pub struct WorkerSnapshot {
     producer: Option<Producer>,
-    gather: Option<Gather>,
+    gather: Option<ChunkMerger>,
     /// A task has locked all stripes, and lends this worker the ones it owns.
     is_lent: bool,
     /// The worker has passed the snapshot point, and has no producer yet.
@@ -147,7 +147,7 @@ struct Producer {
 }
 
 /// A snapshot point: its position in the replication stream and the dataset's size at that time.
-struct Cut {
+struct SnapshotPoint {
     offset: u64,
     replid: Replid,
     /// The database selected in a replica's stream at the snapshot point. `None` on a primary,
@@ -163,7 +163,7 @@ struct Cut {
     readers: Vec<Option<Reader>>,
 }
 
-impl SnapshotCore {
+impl WorkerSnapshot {
     /// Whether this worker takes part in a snapshot.
     pub fn is_running(&self) -> bool {
         self.is_starting || self.producer.is_some() || self.gather.is_some()
@@ -189,23 +189,23 @@ impl SnapshotCore {
     }
 }
 
-/// A guard that freezes the dataset until [`Still::end`]: the link to the primary is held, and all
+/// A guard that freezes the dataset until [`FrozenDataset::end`]: the link to the primary is held, and all
 /// stripes are locked.
-pub struct Still {
-    claimed: Claimed,
+pub struct FrozenDataset {
+    claimed: StripeGuard,
     /// When locking began, in monotonic microseconds.
     since_us: u64,
 }
 
-impl Still {
-    pub async fn begin(core: &CoreHandle) -> Still {
+impl FrozenDataset {
+    pub async fn begin(core: &CoreHandle) -> FrozenDataset {
         link::hold(core).await;
         let since_us = ringfort_net::clock::monotonic_us();
         let claimed = claim_all(core).await;
-        Still { claimed, since_us }
+        FrozenDataset { claimed, since_us }
     }
 
-    pub fn claimed(&self) -> &Claimed {
+    pub fn claimed(&self) -> &StripeGuard {
         &self.claimed
     }
 
@@ -221,8 +221,8 @@ impl Still {
 }
 
 /// Options for starting a snapshot.
-struct CutOptions {
-    purpose: Purpose,
+struct SnapshotOptions {
+    purpose: SnapshotPurpose,
     options: snapshot::Options,
     /// The readers support hash field expiry times, so the newer RDB version is used if any field
     /// has one.
@@ -235,16 +235,20 @@ struct CutOptions {
 
 /// Sets a snapshot point: locks all stripes, starts the snapshot on each worker, and reads the end
 /// of the log.
-async fn cut(core: &CoreHandle, cut_options: CutOptions) -> Cut {
-    let still = Still::begin(core).await;
-    let cut = cut_still(core, &still, cut_options).await;
+async fn cut(core: &CoreHandle, snapshot_options: SnapshotOptions) -> SnapshotPoint {
+    let still = FrozenDataset::begin(core).await;
+    let cut = snapshot_frozen(core, &still, snapshot_options).await;
     still.end(core).await;
     cut
 }
 
-/// Like [`cut`], for a caller that already holds a [`Still`].
-async fn cut_still(core: &CoreHandle, still: &Still, cut_options: CutOptions) -> Cut {
-    let CutOptions { purpose, mut options, field_times, log_it, readers } = cut_options;
+/// Like [`cut`], for a caller that already holds a [`FrozenDataset`].
+async fn snapshot_frozen(
+    core: &CoreHandle,
+    still: &FrozenDataset,
+    snapshot_options: SnapshotOptions,
+) -> SnapshotPoint {
+    let SnapshotOptions { purpose, mut options, field_times, log_it, readers } = snapshot_options;
     if field_times && on_all_cores(core, Core::has_field_times).await.contains(&true) {
         options.format.version = writer::FIELD_TIMES_VERSION;
     }
@@ -298,14 +302,14 @@ async fn cut_still(core: &CoreHandle, still: &Still, cut_options: CutOptions) ->
     report.keys_total = sizes.iter().map(|size| size.keys).sum();
     // A replica that has evicted keys no longer has the data of its offset.
     let is_resumable = logged && (is_for_replicas || !replication.has_evicted.load(Relaxed));
-    Cut { offset, replid, database, is_resumable, sizes, version, dirty, readers }
+    SnapshotPoint { offset, replid, database, is_resumable, sizes, version, dirty, readers }
 }
 
 impl Core {
     /// Returns whether any hash field on this worker has an expiry time, including in slots being
     /// imported.
     fn has_field_times(&mut self) -> bool {
-        let has_some = |shard: &Shard| shard.databases.iter().any(|it| it.field_expiries() > 0);
+        let has_some = |shard: &Keyspace| shard.databases.iter().any(|it| it.field_expiries() > 0);
         has_some(&self.shard) || self.arriving_shards().any(|shard| has_some(shard))
     }
 }
@@ -330,7 +334,7 @@ pub async fn begin_log(core: &CoreHandle) {
     if replication.log.is_active() {
         return;
     }
-    let still = Still::begin(core).await;
+    let still = FrozenDataset::begin(core).await;
     start_log(&replication);
     on_all_cores(core, Core::log_own_writes).await;
     still.end(core).await;
@@ -428,36 +432,36 @@ pub fn release(core: &CoreHandle) {
     });
 }
 
-impl Cut {
+impl SnapshotPoint {
     fn header(&self, core: &Core) -> Vec<u8> {
         let mut out = Vec::new();
         writer::write_header(&mut out, self.version);
-        let replication = self.is_resumable.then(|| writer::ReplicationFacts {
+        let replication = self.is_resumable.then(|| writer::ReplicationAuxFields {
             stream_database: self.database.unwrap_or(0),
             replid: self.replid.as_str(),
             repl_offset: self.offset,
         });
-        let facts = writer::Facts {
+        let facts = writer::AuxFields {
             redis_version: ringfort_server::REDIS_VERSION,
             created_at_seconds: core.server.now.wall_ms / 1000,
             used_memory_bytes: core.memory_bytes(),
             replication,
         };
-        writer::write_facts(&mut out, &facts);
+        writer::write_aux_fields(&mut out, &facts);
         core.write_functions(&mut out, self.version);
         out
     }
 }
 
 /// Streams a snapshot to the sinks in `takers`. Returns when every worker has delivered its part.
-async fn stream(core: &CoreHandle, cut: Cut, takers: Vec<TakerKind>, mark: [u8; 40]) {
+async fn stream(core: &CoreHandle, cut: SnapshotPoint, takers: Vec<TakerKind>, mark: [u8; 40]) {
     let answer = {
         let mut core = core.borrow_mut();
         let header = cut.header(&core);
         let checksum = core.config.persistence.rdbchecksum.then_some(0);
         let (done, answer) = core.server.calls.expect();
         let cores = core.server.cores;
-        let mut gather = Gather::new(takers, cores, cut.sizes, checksum, mark, done);
+        let mut gather = ChunkMerger::new(takers, cores, cut.sizes, checksum, mark, done);
         gather.write(&mut core, header);
         core.replication.snapshot.gather = Some(gather);
         let (streamer, credit) = (core.server.id, CREDIT_BYTES / cores as i64);
@@ -475,10 +479,10 @@ async fn stream(core: &CoreHandle, cut: Cut, takers: Vec<TakerKind>, mark: [u8; 
 }
 
 impl Core {
-    /// Produces one chunk of the snapshot. Call this only if [`SnapshotCore::has_work`] is true.
+    /// Produces one chunk of the snapshot. Call this only if [`WorkerSnapshot::has_work`] is true.
     #[cold]
     pub fn produce_chunk(&mut self) {
-        let mut freed: Vec<Detached> = Vec::new();
+        let mut freed: Vec<DetachedTables> = Vec::new();
         let arriving = self.captured_arrival();
         let arriving = arriving.and_then(|it| snapshot::step(it, CHUNK_ENTRIES, &mut freed));
         let captured = arriving.or_else(|| {
@@ -497,14 +501,16 @@ impl Core {
                 let producer = self.replication.snapshot.producer.take();
                 let streamer =
                     producer.expect("the caller checked that there is a producer").streamer;
-                lock(&self.shared.replication.snapshot).since_cut().swept(self.server.id);
+                lock(&self.shared.replication.snapshot)
+                    .since_snapshot_point()
+                    .swept(self.server.id);
                 self.post(streamer, |core| core.take_end());
             }
         }
     }
 
     /// Sends a chunk of the running snapshot to the streamer.
-    pub fn bring(&mut self, captured: Captured) {
+    pub fn bring(&mut self, captured: SnapshotPart) {
         let Some(producer) = &mut self.replication.snapshot.producer else { return };
         if captured.bytes.is_empty() && captured.entries == 0 {
             return;
@@ -522,7 +528,11 @@ impl Core {
     fn take_chunk(&mut self, chunk: Chunk) {
         let mut report = lock(&self.shared.replication.snapshot);
         report.keys_done += chunk.captured.entries;
-        report.since_cut().brought(chunk.shard, chunk.captured.entries, chunk.captured.bytes.len());
+        report.since_snapshot_point().brought(
+            chunk.shard,
+            chunk.captured.entries,
+            chunk.captured.bytes.len(),
+        );
         drop(report);
         let Some(mut gather) = self.replication.snapshot.gather.take() else { return };
         gather.chunk(self, chunk);
@@ -596,7 +606,7 @@ impl Core {
 }
 
 /// Performs one full sync: takes a snapshot and sends it to all `waiters`.
-async fn sync(core: CoreHandle, waiters: Vec<Waiting>, diskless: bool) {
+async fn sync(core: CoreHandle, waiters: Vec<WaitingReplica>, diskless: bool) {
     let (streamed, filed): (Vec<_>, Vec<_>) =
         waiters.into_iter().partition(|waiting| diskless && waiting.eof);
     let version = core.borrow().rdb_version();
@@ -615,8 +625,13 @@ async fn sync(core: CoreHandle, waiters: Vec<Waiting>, diskless: bool) {
             now: core.server.now.wall_ms,
         }
     };
-    let options =
-        CutOptions { purpose: Purpose::Sync, options, field_times, log_it: true, readers: count };
+    let options = SnapshotOptions {
+        purpose: SnapshotPurpose::Sync,
+        options,
+        field_times,
+        log_it: true,
+        readers: count,
+    };
     let mut cut = cut(&core, options).await;
     let mut readers = std::mem::take(&mut cut.readers).into_iter();
     let replication = Arc::clone(&core.borrow().shared.replication);
@@ -656,7 +671,7 @@ async fn sync(core: CoreHandle, waiters: Vec<Waiting>, diskless: bool) {
     stream(&core, cut, takers, mark).await;
     let mut is_taken = !lock(&replication.snapshot).is_unwanted;
     if let Some((answer, path)) = file {
-        let done: Done = *answer.await.downcast().expect("the file sink's result");
+        let done: FileResult = *answer.await.downcast().expect("the file sink's result");
         let opened = match done {
             Ok(_) => load::open(&core, &path).await,
             Err(error) => Err(error),
@@ -674,7 +689,7 @@ async fn sync(core: CoreHandle, waiters: Vec<Waiting>, diskless: bool) {
         }
         let _ = blocking(&core, move || std::fs::remove_file(&path)).await;
     }
-    lock(&replication.snapshot).since_cut().end(is_taken);
+    lock(&replication.snapshot).since_snapshot_point().end(is_taken);
     release(&core);
 }
 

@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_core::error::Error;
 use ringfort_server::tasks::blocking_io;
 
-use super::load::{Claim, Duplicates, Fault, commit, commit_with, open, read_file};
-use super::snapshot::{self, Still};
+use super::load::{Duplicates, LoadFailure, LoadGuard, commit, commit_with, open, read_file};
+use super::snapshot::{self, FrozenDataset};
 use super::{Loading, append_only};
 use crate::data::claims::claim_all;
 use crate::data::core::{Core, CoreHandle};
@@ -40,7 +40,7 @@ pub async fn reload(core: &CoreHandle, saves: bool) -> Result<(), Error> {
     let claim = core.borrow().claim_load();
     let claim = claim.ok_or(Error::new("ERR Another load is in progress"))?;
     snapshot::interrupt(core).await;
-    let still = Still::begin(core).await;
+    let still = FrozenDataset::begin(core).await;
     let result = reload_still(core, &claim, &still, saves).await;
     still.end(core).await;
     snapshot::release(core);
@@ -49,8 +49,8 @@ pub async fn reload(core: &CoreHandle, saves: bool) -> Result<(), Error> {
 
 async fn reload_still(
     core: &CoreHandle,
-    claim: &Claim,
-    still: &Still,
+    claim: &LoadGuard,
+    still: &FrozenDataset,
     saves: bool,
 ) -> Result<(), Error> {
     if saves {
@@ -73,7 +73,7 @@ async fn reload_still(
         };
         Ok(commit_with(core, still.claimed(), claim, Duplicates::Refuse, anew).await?)
     };
-    let loaded: Result<(), Fault> = loaded.await;
+    let loaded: Result<(), LoadFailure> = loaded.await;
     loaded.map_err(|error| {
         crate::warning!("DEBUG RELOAD: {error}");
         core.borrow_mut().drop_load(claim.number);
@@ -92,12 +92,12 @@ pub async fn load_at_start(core: &CoreHandle) -> Result<(), String> {
     Ok(())
 }
 
-async fn load_files(core: &CoreHandle, claim: &Claim) -> Result<(), String> {
+async fn load_files(core: &CoreHandle, claim: &LoadGuard) -> Result<(), String> {
     temporary_files::warn_of_leftovers();
     if core.borrow().config.persistence.appendonly {
         return append_only::begin(core, claim).await;
     }
-    if let Some(found) = append_only::Folder::of(&core.borrow()).found() {
+    if let Some(found) = append_only::AofDirectory::of(&core.borrow()).found() {
         crate::warning!(
             "{} is not loaded because 'appendonly' is 'no'. Data that exists only there is missing: \
              start with 'appendonly yes' to load it",
@@ -110,7 +110,7 @@ async fn load_files(core: &CoreHandle, claim: &Claim) -> Result<(), String> {
 /// Loads the configured RDB file, if it exists. A replid and offset in the file avoid full syncs: a
 /// replica asks its primary to continue from there, and a primary keeps them as its secondary
 /// replid. After an error the node must not start.
-pub async fn load_snapshot(core: &CoreHandle, claim: &Claim) -> Result<(), String> {
+pub async fn load_snapshot(core: &CoreHandle, claim: &LoadGuard) -> Result<(), String> {
     let path = PathBuf::from(core.borrow().config.persistence.dbfilename.to_string());
     let replication = Arc::clone(&core.borrow().shared.replication);
     let follows = replication.is_replica();
@@ -119,7 +119,7 @@ pub async fn load_snapshot(core: &CoreHandle, claim: &Claim) -> Result<(), Strin
         // After any other error the file may exist, and the next save would replace it.
         metadata => metadata.map_err(|error| format!("{}: {error}", path.display()))?,
     };
-    let at_fault = |fault: Fault| format!("{}: {fault}", path.display());
+    let at_fault = |fault: LoadFailure| format!("{}: {fault}", path.display());
     let started = std::time::Instant::now();
     crate::notice!("Loading RDB file {}, {} bytes", path.display(), metadata.len());
     let now_s = core.borrow().server.now.wall_ms / 1000;
@@ -134,7 +134,7 @@ pub async fn load_snapshot(core: &CoreHandle, claim: &Claim) -> Result<(), Strin
     commit(core, claim, Duplicates::Refuse, |core| {
         let (Some(replid), Some(offset)) = (position.replid, position.offset) else { return };
         if has_checksum {
-            return core.go_on_from(replid, offset, position.database.unwrap_or(0));
+            return core.resume_replication_at(replid, offset, position.database.unwrap_or(0));
         }
         replication.is_whole.store(true, Relaxed);
         crate::notice!(

@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
-use ringfort_script::{FunctionFlags, Name, read_script};
+use ringfort_script::{FunctionFlags, ScriptName, read_script};
 use ringfort_server::lock;
 use sha1::Sha1;
 
@@ -29,19 +29,19 @@ const KEPT: u64 = u64::MAX;
 
 /// The maximum number of cached EVAL scripts. Clients that embed values in the script text would
 /// otherwise grow the cache without bound.
-const PASSING_MAX: usize = 500;
+const EVAL_SCRIPTS_MAX: usize = 500;
 
 /// The maximum total size of the cached EVAL scripts. A single script may exceed it.
-const PASSING_BYTES_MAX: usize = 64 << 20;
+const EVAL_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Debug, Default)]
 pub struct Cache {
-    known: Mutex<Known>,
+    known: Mutex<CachedScripts>,
     uses: AtomicU64,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct CachedScripts {
     sources: HashMap<Digest, Arc<Source>>,
     /// The number of evictable scripts, which came from EVAL.
     passing: usize,
@@ -51,7 +51,7 @@ struct Known {
 
 /// Script cache statistics for INFO.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Figures {
+pub struct ScriptCacheStats {
     pub scripts: usize,
     pub text_bytes: usize,
     pub evicted: u64,
@@ -73,7 +73,7 @@ pub fn read_digest(text: &[u8]) -> Option<Digest> {
 }
 
 pub fn write_digest(digest: &Digest) -> String {
-    Name::Script(*digest).to_string()
+    ScriptName::Script(*digest).to_string()
 }
 
 impl Cache {
@@ -81,10 +81,10 @@ impl Cache {
         lock(&self.known).sources.get(digest).map(Arc::clone)
     }
 
-    pub fn figures(&self) -> Figures {
+    pub fn figures(&self) -> ScriptCacheStats {
         let known = lock(&self.known);
         let text_bytes = known.sources.values().map(|source| source.text.len()).sum();
-        Figures { scripts: known.sources.len(), text_bytes, evicted: known.evicted }
+        ScriptCacheStats { scripts: known.sources.len(), text_bytes, evicted: known.evicted }
     }
 
     pub fn reset_statistics(&self) {
@@ -119,8 +119,8 @@ impl Cache {
             known.passing_bytes += source.text.len();
         }
         known.sources.insert(digest, source);
-        while known.passing > PASSING_MAX
-            || known.passing_bytes > PASSING_BYTES_MAX && known.passing > 1
+        while known.passing > EVAL_SCRIPTS_MAX
+            || known.passing_bytes > EVAL_BYTES_MAX && known.passing > 1
         {
             let used = |source: &Arc<Source>| source.used.load(Relaxed);
             let oldest = known.sources.iter().min_by_key(|(_, source)| used(source));
@@ -137,7 +137,7 @@ impl Cache {
     /// Removes all scripts.
     pub fn clear(&self) {
         let evicted = lock(&self.known).evicted;
-        *lock(&self.known) = Known { evicted, ..Known::default() };
+        *lock(&self.known) = CachedScripts { evicted, ..CachedScripts::default() };
     }
 }
 
@@ -177,23 +177,23 @@ mod tests {
     #[test]
     fn eval_scripts_are_evicted_lru_and_loaded_scripts_stay() {
         let cache = Cache::default();
-        let all: Vec<_> = (0..PASSING_MAX + 2).map(source).collect();
+        let all: Vec<_> = (0..EVAL_SCRIPTS_MAX + 2).map(source).collect();
         let add = |number: usize, is_loaded| {
             let (digest, source) = &all[number];
             cache.add(*digest, Arc::clone(source), is_loaded)
         };
         assert!(add(0, true).is_empty());
-        for number in 1..=PASSING_MAX {
+        for number in 1..=EVAL_SCRIPTS_MAX {
             assert!(add(number, false).is_empty());
         }
         cache.use_again(&all[1].1);
         // SCRIPT LOAD of an EVAL script makes it permanent and frees its place under the limit.
         assert!(add(2, true).is_empty());
-        assert!(add(PASSING_MAX + 1, false).is_empty());
-        let (digest, new) = source(PASSING_MAX + 2);
+        assert!(add(EVAL_SCRIPTS_MAX + 1, false).is_empty());
+        let (digest, new) = source(EVAL_SCRIPTS_MAX + 2);
         assert_eq!(cache.add(digest, new, false), [all[3].0]);
         let figures = cache.figures();
-        assert_eq!((figures.scripts, figures.evicted), (PASSING_MAX + 2, 1));
+        assert_eq!((figures.scripts, figures.evicted), (EVAL_SCRIPTS_MAX + 2, 1));
     }
 
     #[test]
@@ -203,10 +203,10 @@ mod tests {
             let text = vec![b'0' + number; bytes];
             cache.add([number; 20], Arc::new(Source::new(&text).unwrap()), false)
         };
-        assert!(add(1, PASSING_BYTES_MAX / 2).is_empty());
-        assert!(add(2, PASSING_BYTES_MAX / 2).is_empty());
+        assert!(add(1, EVAL_BYTES_MAX / 2).is_empty());
+        assert!(add(2, EVAL_BYTES_MAX / 2).is_empty());
         assert_eq!(add(3, 1), [[1; 20]]);
-        assert_eq!(add(4, PASSING_BYTES_MAX + 1), [[2; 20], [3; 20]]);
+        assert_eq!(add(4, EVAL_BYTES_MAX + 1), [[2; 20], [3; 20]]);
         assert_eq!(add(5, 1), [[4; 20]]);
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ringfort_core::error::Error;
 use ringfort_core::resp::Protocol;
-use ringfort_script::{Called, Host, LogLevel, Machine, Reference, Tick};
+use ringfort_script::{Host, HostCallStatus, Interpreter, LogLevel, Reference, TickAction};
 use ringfort_server::REDIS_VERSION;
 
 use super::cache::{Digest, Source};
@@ -14,7 +14,7 @@ use super::libraries::{FunctionInfo, Functions, Library, library_of};
 #[derive(Default)]
 pub struct Scripts {
     /// `None` while a script owns it, and until the first script is compiled.
-    machine: Option<Machine>,
+    machine: Option<Interpreter>,
     has_machine: bool,
     scripts: HashMap<Digest, (Arc<Source>, Reference)>,
     /// The total source size of all compiled scripts.
@@ -36,13 +36,13 @@ const TEXT_BYTES_MAX: usize = 32 << 20;
 
 impl Scripts {
     /// Hands the interpreter to a script. Panics if another script has it.
-    pub fn take_machine(&mut self) -> Machine {
+    pub fn take_machine(&mut self) -> Interpreter {
         self.machine
             .take()
             .expect("a script is compiled before it starts, and only one runs at a time")
     }
 
-    pub fn give_back(&mut self, mut machine: Machine) {
+    pub fn give_back(&mut self, mut machine: Interpreter) {
         self.gone.drain(..).for_each(|function| machine.forget(function));
         self.machine = Some(machine);
     }
@@ -52,10 +52,10 @@ impl Scripts {
         self.machine.is_none() && self.has_machine
     }
 
-    fn machine(&mut self) -> &mut Machine {
+    fn machine(&mut self) -> &mut Interpreter {
         assert!(!self.is_taken(), "only one script can use the interpreter at a time");
         self.has_machine = true;
-        self.machine.get_or_insert_with(|| Machine::new(REDIS_VERSION))
+        self.machine.get_or_insert_with(|| Interpreter::new(REDIS_VERSION))
     }
 
     fn forget_function(&mut self, function: Reference) {
@@ -66,7 +66,7 @@ impl Scripts {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.machine.as_ref().map_or(0, Machine::used_bytes)
+        self.machine.as_ref().map_or(0, Interpreter::used_bytes)
     }
 
     pub fn script(&self, digest: &Digest) -> Option<&(Arc<Source>, Reference)> {
@@ -138,7 +138,7 @@ impl Scripts {
             if known.contains(&Arc::as_ptr(library)) {
                 continue;
             }
-            match load(self.machine(), &library.source, Loading::for_as_long_as_it_takes()) {
+            match load(self.machine(), &library.source, LibraryLoadHost::without_timeout()) {
                 Ok(functions) => {
                     let named = |(info, function): (FunctionInfo, Reference)| {
                         (info.key(), (info, function))
@@ -155,7 +155,7 @@ impl Scripts {
 
 /// Checks that a script compiles, and returns the compile error if not.
 pub fn check_script(source: &Source) -> Result<(), Error> {
-    Machine::new(REDIS_VERSION).compile(source.code()).map(drop).map_err(not_compiled)
+    Interpreter::new(REDIS_VERSION).compile(source.code()).map(drop).map_err(not_compiled)
 }
 
 fn not_compiled(text: String) -> Error {
@@ -166,20 +166,21 @@ fn not_compiled(text: String) -> Error {
 /// has never been loaded and might not terminate, so a timeout applies.
 pub fn check_library(source: &[u8], is_new: bool) -> Result<Library, String> {
     let (name, _) = ringfort_script::read_library(source)?;
-    let loading = if is_new { Loading::of_new() } else { Loading::for_as_long_as_it_takes() };
-    let functions = load(&mut Machine::new(REDIS_VERSION), source, loading)?;
+    let loading =
+        if is_new { LibraryLoadHost::of_new() } else { LibraryLoadHost::without_timeout() };
+    let functions = load(&mut Interpreter::new(REDIS_VERSION), source, loading)?;
     library_of(name, source, functions.into_iter().map(|(info, _)| info).collect())
 }
 
 /// Runs a library's code and returns the functions that it registers.
 fn load(
-    machine: &mut Machine,
+    machine: &mut Interpreter,
     source: &[u8],
-    mut loading: Loading,
+    mut loading: LibraryLoadHost,
 ) -> Result<Vec<(FunctionInfo, Reference)>, String> {
     let (_, code) = ringfort_script::read_library(source)?;
     let registered = machine.load_library(code, &mut loading)?;
-    let split = |one: ringfort_script::Registered| {
+    let split = |one: ringfort_script::RegisteredFunction| {
         let (name, description, flags) = (one.name, one.description, one.flags);
         (FunctionInfo { name, description, flags }, one.function)
     };
@@ -187,39 +188,39 @@ fn load(
 }
 
 /// The script host used while a library is loaded. It allows no commands.
-struct Loading {
+struct LibraryLoadHost {
     until_us: Option<u64>,
 }
 
-impl Loading {
-    fn of_new() -> Loading {
+impl LibraryLoadHost {
+    fn of_new() -> LibraryLoadHost {
         const TIME_US: u64 = 500_000;
-        Loading { until_us: Some(ringfort_net::clock::monotonic_us() + TIME_US) }
+        LibraryLoadHost { until_us: Some(ringfort_net::clock::monotonic_us() + TIME_US) }
     }
 
     /// Creates a host without a timeout, for a library that has loaded before and so terminates.
     /// Failing it would stop startup or replication.
-    fn for_as_long_as_it_takes() -> Loading {
-        Loading { until_us: None }
+    fn without_timeout() -> LibraryLoadHost {
+        LibraryLoadHost { until_us: None }
     }
 }
 
-impl Host for Loading {
+impl Host for LibraryLoadHost {
     fn call(
         &mut self,
         _: &ringfort_core::resp::args::Args,
         _: Protocol,
         _: &mut Vec<u8>,
-    ) -> Called {
+    ) -> HostCallStatus {
         unreachable!("a library cannot call commands while it is being loaded")
     }
 
     fn take_reply(&mut self, _: &mut Vec<u8>) {}
 
-    fn tick(&mut self) -> Tick {
+    fn tick(&mut self) -> TickAction {
         match self.until_us.is_some_and(|until_us| ringfort_net::clock::monotonic_us() > until_us) {
-            true => Tick::End("FUNCTION LOAD timeout".to_owned()),
-            false => Tick::GoOn,
+            true => TickAction::End("FUNCTION LOAD timeout".to_owned()),
+            false => TickAction::GoOn,
         }
     }
 
@@ -264,8 +265,12 @@ mod tests {
         let source = b"#!lua name=slow
             for number = 1, 1e6 do end
             redis.register_function('f', function() end)";
-        let load = |loading| load(&mut Machine::new(REDIS_VERSION), source, loading);
-        assert!(load(Loading { until_us: Some(0) }).unwrap_err().contains("FUNCTION LOAD timeout"));
-        assert_eq!(load(Loading::for_as_long_as_it_takes()).unwrap().len(), 1);
+        let load = |loading| load(&mut Interpreter::new(REDIS_VERSION), source, loading);
+        assert!(
+            load(LibraryLoadHost { until_us: Some(0) })
+                .unwrap_err()
+                .contains("FUNCTION LOAD timeout")
+        );
+        assert_eq!(load(LibraryLoadHost::without_timeout()).unwrap().len(), 1);
     }
 }

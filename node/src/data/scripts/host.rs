@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use ringfort_core::acl::User;
 use ringfort_core::command_table::{
-    Audience, Command, Flags, Handler, NodeCommand, OwnedCommand, SessionCommand,
+    Command, Flags, Handler, NodeCommand, OwnedCommand, ProcessRole, SessionCommand,
 };
 use ringfort_core::error::Error;
 use ringfort_core::keyspace::notify::KeyEvent;
-use ringfort_core::propagation::commands::Effects;
+use ringfort_core::propagation::commands::PropagatedCommands;
 use ringfort_core::resp::args::Args;
 use ringfort_core::resp::{Protocol, Reply};
 use ringfort_core::slot::{Slot, slot_of};
 use ringfort_net::Ticks;
-use ringfort_script::{Called, FunctionFlags, Host, LogLevel, Tick};
+use ringfort_script::{FunctionFlags, Host, HostCallStatus, LogLevel, TickAction};
 use ringfort_server::Role;
 use ringfort_server::access::{self, Sender};
 
@@ -30,7 +30,7 @@ use crate::data::pubsub::{home_of, published_kind};
 pub const TURN_NS: u64 = 10_000_000;
 
 /// The state of a running script, kept across time slices.
-pub struct Progress {
+pub struct ScriptState {
     pub context: Context,
     /// The user whose permissions apply to the script's commands. `None` if it is unrestricted.
     pub user: Option<Arc<User>>,
@@ -51,31 +51,31 @@ pub struct Progress {
     pub undo: Option<Undo>,
     /// The script needs more locks. It is aborted, rolled back, and restarted with all stripes
     /// locked.
-    pub spreads: bool,
+    pub needs_all_stripes: bool,
     /// The command that the script's task must run while the script is suspended.
-    pub asked: Option<Asked>,
+    pub asked: Option<DeferredCommand>,
     /// The reply to that command.
     pub answer: Vec<u8>,
     /// Set once the script has run for longer than a time slice.
     pub running: Option<Arc<RunningScript>>,
     /// The script's propagated commands so far. They and its `events` are published when it ends.
-    pub effects: Effects,
+    pub effects: PropagatedCommands,
     pub events: Vec<KeyEvent>,
 }
 
 /// A command that a script cannot run synchronously, and hands to its task.
-pub struct Asked {
+pub struct DeferredCommand {
     pub command: OwnedCommand,
     pub protocol: Protocol,
 }
 
 /// The host of a script during one time slice.
-pub struct Turn<'t> {
+pub struct ScriptHost<'t> {
     pub core: &'t mut Core,
-    pub progress: &'t mut Progress,
+    pub progress: &'t mut ScriptState,
 }
 
-impl Turn<'_> {
+impl ScriptHost<'_> {
     /// Checks that the script may run the command `found`, which is `None` if unknown. Returns it
     /// with a permit.
     fn admit<'a>(&mut self, found: Option<Command<'a>>) -> Result<(Command<'a>, Permit), Error> {
@@ -220,10 +220,10 @@ impl Turn<'_> {
     }
 }
 
-impl Host for Turn<'_> {
-    fn call(&mut self, args: &Args, protocol: Protocol, reply: &mut Vec<u8>) -> Called {
-        let meant = self.core.server.settings.meant_by(args);
-        let found = meant.command(Audience::OfData, *args);
+impl Host for ScriptHost<'_> {
+    fn call(&mut self, args: &Args, protocol: Protocol, reply: &mut Vec<u8>) -> HostCallStatus {
+        let meant = self.core.server.settings.resolve_rename(args);
+        let found = meant.command(ProcessRole::OfData, *args);
         let (command, permit) = match self.admit(found) {
             Ok(admitted) => admitted,
             Err(error) => {
@@ -232,45 +232,45 @@ impl Host for Turn<'_> {
                 }
                 self.core.server.command_stats.error(error.0.as_bytes());
                 Reply::new(reply, protocol).error(&error);
-                return Called::Done;
+                return HostCallStatus::Done;
             }
         };
         if let Some(running) = &self.progress.running
             && command.spec.flags.has(Flags::WRITE)
             && !running.may_write()
         {
-            return Called::Never;
+            return HostCallStatus::Never;
         }
         self.core.server.feed_monitors_of_script(self.progress.context.database, &command);
         if self.run(&command, permit, protocol, reply) {
-            return Called::Done;
+            return HostCallStatus::Done;
         }
         if self.progress.undo.is_some() {
-            self.progress.spreads = true;
-            return Called::Never;
+            self.progress.needs_all_stripes = true;
+            return HostCallStatus::Never;
         }
-        self.progress.asked = Some(Asked { command: command.into(), protocol });
-        Called::Later
+        self.progress.asked = Some(DeferredCommand { command: command.into(), protocol });
+        HostCallStatus::Later
     }
 
     fn take_reply(&mut self, reply: &mut Vec<u8>) {
         reply.append(&mut self.progress.answer);
     }
 
-    fn tick(&mut self) -> Tick {
+    fn tick(&mut self) -> TickAction {
         let progress = &self.progress;
-        if progress.spreads {
-            return Tick::End("Script is restarting with all stripes locked".to_owned());
+        if progress.needs_all_stripes {
+            return TickAction::End("Script is restarting with all stripes locked".to_owned());
         }
         if let Some(running) = &progress.running
             && running.is_killed()
         {
             let name = if running.is_function { "FUNCTION KILL" } else { "SCRIPT KILL" };
-            return Tick::End(format!("Script killed by user with {name}."));
+            return TickAction::End(format!("Script killed by user with {name}."));
         }
         match Ticks::now().since_ns(progress.turn_began) > TURN_NS {
-            true => Tick::Leave,
-            false => Tick::GoOn,
+            true => TickAction::Leave,
+            false => TickAction::GoOn,
         }
     }
 
@@ -280,9 +280,9 @@ impl Host for Turn<'_> {
 
     fn allows(&self, args: &Args) -> Option<bool> {
         let (server, database) = (&self.core.server, self.progress.context.database);
-        let meant = server.settings.meant_by(args);
+        let meant = server.settings.resolve_rename(args);
         let command =
-            meant.command(Audience::OfData, *args).filter(|it| it.spec.takes(args.len()))?;
+            meant.command(ProcessRole::OfData, *args).filter(|it| it.spec.takes(args.len()))?;
         Some(
             self.progress
                 .user

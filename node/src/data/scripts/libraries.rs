@@ -42,7 +42,7 @@ impl FunctionInfo {
 
 /// How to combine new libraries with the existing ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Policy {
+pub enum LibraryPolicy {
     /// An existing library with the same name is an error.
     Append,
     Replace,
@@ -79,10 +79,11 @@ pub fn library_of(
 impl Functions {
     /// Returns a copy with the libraries in `added` merged in according to `policy`. Fails on a
     /// name conflict.
-    pub fn with(&self, added: Vec<Library>, policy: Policy) -> Result<Functions, String> {
-        let mut all = if policy == Policy::Flush { Functions::default() } else { self.clone() };
+    pub fn with(&self, added: Vec<Library>, policy: LibraryPolicy) -> Result<Functions, String> {
+        let mut all =
+            if policy == LibraryPolicy::Flush { Functions::default() } else { self.clone() };
         for library in &added {
-            if all.remove(&library.name) && policy == Policy::Append {
+            if all.remove(&library.name) && policy == LibraryPolicy::Append {
                 return Err(format!("Library {} already exists", library.name));
             }
         }
@@ -112,8 +113,8 @@ impl Functions {
     }
 
     /// Fails if a library with this name exists and `policy` does not allow replacing it.
-    pub fn check_name(&self, name: &str, policy: Policy) -> Result<(), String> {
-        match policy == Policy::Append && self.libraries.contains_key(name) {
+    pub fn check_name(&self, name: &str, policy: LibraryPolicy) -> Result<(), String> {
+        match policy == LibraryPolicy::Append && self.libraries.contains_key(name) {
             true => Err(format!("Library '{name}' already exists")),
             false => Ok(()),
         }
@@ -158,12 +159,12 @@ mod tests {
     #[test]
     fn library_and_function_names_must_be_unique() {
         let own = |name, functions: &[&str]| vec![library(name, functions).unwrap()];
-        let all = Functions::default().with(own("a", &["f", "g"]), Policy::Append).unwrap();
+        let all = Functions::default().with(own("a", &["f", "g"]), LibraryPolicy::Append).unwrap();
         let error = |library, policy| all.with(library, policy).unwrap_err();
-        assert_eq!(error(own("a", &["h"]), Policy::Append), "Library a already exists");
-        assert_eq!(error(own("b", &["F"]), Policy::Replace), "Function F already exists");
-        assert_eq!(all.with(own("a", &["f"]), Policy::Replace).unwrap().function_count(), 1);
-        assert_eq!(all.with(own("b", &["f"]), Policy::Flush).unwrap().libraries.size(), 1);
+        assert_eq!(error(own("a", &["h"]), LibraryPolicy::Append), "Library a already exists");
+        assert_eq!(error(own("b", &["F"]), LibraryPolicy::Replace), "Function F already exists");
+        assert_eq!(all.with(own("a", &["f"]), LibraryPolicy::Replace).unwrap().function_count(), 1);
+        assert_eq!(all.with(own("b", &["f"]), LibraryPolicy::Flush).unwrap().libraries.size(), 1);
         assert!(library("a", &["f", "f"]).is_err() && library("a", &["f-"]).is_err());
         assert_eq!(library("a", &[]).unwrap_err(), "No functions registered");
     }
@@ -174,9 +175,9 @@ mod tests {
         let names: Vec<String> = (0..200_000).map(|number| format!("f{number}")).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         let all = Functions::default();
-        let all = all.with(vec![library("a", &names).unwrap()], Policy::Append).unwrap();
+        let all = all.with(vec![library("a", &names).unwrap()], LibraryPolicy::Append).unwrap();
         let other = library("b", &["g", "F199999"]).unwrap();
-        let error = all.with(vec![other], Policy::Append).unwrap_err();
+        let error = all.with(vec![other], LibraryPolicy::Append).unwrap_err();
         assert_eq!(error, "Function F199999 already exists");
     }
 }

@@ -5,7 +5,7 @@
 //! | [`cache`], [`libraries`] | the scripts and function libraries, shared by all workers |
 //! | [`compiled`] | one worker's Lua interpreter and compiled code |
 //! | [`run`] | where a script runs, and which stripes it locks |
-//! | [`turns`] | runs one script from start to end, in time slices |
+//! | [`time_slices`] | runs one script from start to end, in time slices |
 //! | [`host`] | the commands that a script calls |
 //! | [`undo`] | rolls back a script that has to restart |
 //! | [`running`] | long-running scripts: BUSY and SCRIPT KILL |
@@ -16,11 +16,11 @@ mod host;
 mod libraries;
 mod run;
 mod running;
-mod turns;
+mod time_slices;
 mod undo;
 
 pub use cache::{Cache, Source, digest, read_digest, write_digest};
 pub use compiled::{Scripts, check_library, check_script};
-pub use libraries::{Functions, Library, Policy};
+pub use libraries::{Functions, Library, LibraryPolicy};
 pub use run::{run_inside, start};
 pub use running::{BUSY_EVAL, Running};

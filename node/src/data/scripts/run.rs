@@ -10,15 +10,15 @@
 //!    while the script is suspended.
 
 use ringfort_core::command_table::{Command, Handler, OwnedCommand, ScriptCommand};
-use ringfort_core::propagation::commands::Effects;
+use ringfort_core::propagation::commands::PropagatedCommands;
 use ringfort_core::store::number_set::NumberSet;
 use ringfort_net::Ticks;
 use ringfort_server::tasks::next_round;
 use ringfort_server::{Flow, Role};
 
-use super::host::{Asked, TURN_NS};
-use super::turns::{Request, Run, Step};
-use crate::data::claims::{Claimed, all_blocks};
+use super::host::{DeferredCommand, TURN_NS};
+use super::time_slices::{Request, ScriptRun, SliceOutcome};
+use crate::data::claims::{StripeGuard, all_blocks};
 use crate::data::client::Client;
 use crate::data::core::{Connection, Core};
 use crate::data::exec::{run_for_node, run_session_command};
@@ -70,20 +70,20 @@ pub fn start(
     };
     let step = core.step(&mut run);
     if run.progress.was_denied {
-        core.server.name_refusals(connection);
+        core.server.complete_acl_log_entries(connection);
     }
     match step {
-        Step::Ended(outcome) => {
+        SliceOutcome::Ended(outcome) => {
             core.count_script(&run, command, &outcome);
-            let progress = core.put_away(run);
-            connection.tells_of_writes |= !progress.effects.is_empty();
+            let progress = core.finish_script(run);
+            connection.acknowledges_writes |= !progress.effects.is_empty();
             core.publish_script(progress);
             core.end_unit();
             connection.reply_buffer().extend_from_slice(&outcome.reply);
             Flow::Next
         }
-        Step::Spreads => {
-            let progress = core.put_away(run);
+        SliceOutcome::NeedsAllStripes => {
+            let progress = core.finish_script(run);
             core.publish_script(progress);
             core.end_unit();
             let command = OwnedCommand::from(*command);
@@ -91,11 +91,11 @@ pub fn start(
                 run_with_all(client, which, &command.get(), out_of_memory).await
             })
         }
-        Step::GoesOn => {
+        SliceOutcome::Yielded => {
             core.shard.park(&blocks);
-            let (command, claimed) = (OwnedCommand::from(*command), Claimed::parked(blocks));
+            let (command, claimed) = (OwnedCommand::from(*command), StripeGuard::parked(blocks));
             core.start_task(index, connection, move |client| async move {
-                match go_on_parked(&client, claimed, run, &command.get()).await {
+                match resume_as_task(&client, claimed, run, &command.get()).await {
                     Some(reply) => reply,
                     None => run_with_all(client, which, &command.get(), out_of_memory).await,
                 }
@@ -106,14 +106,14 @@ pub fn start(
 
 /// Runs a script to completion after its first time slice, and returns its reply. Returns `None` if
 /// it was rolled back and must restart.
-async fn go_on_parked(
+async fn resume_as_task(
     client: &Client,
-    claimed: Claimed,
-    mut run: Run,
+    claimed: StripeGuard,
+    mut run: ScriptRun,
     command: &Command<'_>,
 ) -> Option<Vec<u8>> {
     let reply = go_on(client, &claimed, &mut run, command).await;
-    let mut progress = client.core.borrow_mut().put_away(run);
+    let mut progress = client.core.borrow_mut().finish_script(run);
     // The writes of commands that the task ran come first, in order.
     end_effects(client, std::mem::take(&mut progress.effects));
     progress.effects = client.effects.take();
@@ -124,10 +124,10 @@ async fn go_on_parked(
 
 /// Adds the last propagated commands of a script that runs as a task, and marks the connection if
 /// the script has written.
-fn end_effects(client: &Client, effects: Effects) {
+fn end_effects(client: &Client, effects: PropagatedCommands) {
     client.add_effects(effects);
     if !client.effects.borrow().is_empty() {
-        client.with_connection(|_, connection| connection.tells_of_writes = true);
+        client.with_connection(|_, connection| connection.acknowledges_writes = true);
     }
 }
 
@@ -159,7 +159,7 @@ async fn run_with_all(
 /// reply.
 pub async fn run_inside(
     client: &Client,
-    claimed: &Claimed,
+    claimed: &StripeGuard,
     which: ScriptCommand,
     command: &Command<'_>,
     out_of_memory: bool,
@@ -178,7 +178,7 @@ pub async fn run_inside(
     };
     let step = claimed.with(core, |core| core.step(&mut run));
     let reply = match step {
-        Step::Ended(outcome) => {
+        SliceOutcome::Ended(outcome) => {
             core.borrow_mut().count_script(&run, command, &outcome);
             outcome.reply
         }
@@ -186,7 +186,7 @@ pub async fn run_inside(
             .await
             .expect("a script with all stripes locked never restarts"),
     };
-    let progress = core.borrow_mut().put_away(run);
+    let progress = core.borrow_mut().finish_script(run);
     end_effects(client, progress.effects);
     core.borrow_mut().publish_events(progress.events);
     reply
@@ -197,8 +197,8 @@ pub async fn run_inside(
 /// back and must restart.
 async fn go_on(
     client: &Client,
-    claimed: &Claimed,
-    run: &mut Run,
+    claimed: &StripeGuard,
+    run: &mut ScriptRun,
     command: &Command<'_>,
 ) -> Option<Vec<u8>> {
     let core = &client.core;
@@ -220,9 +220,9 @@ async fn go_on(
         }
         let step = claimed.with(core, |core| core.step(run));
         match step {
-            Step::GoesOn => {}
-            Step::Spreads => return None,
-            Step::Ended(outcome) => {
+            SliceOutcome::Yielded => {}
+            SliceOutcome::NeedsAllStripes => return None,
+            SliceOutcome::Ended(outcome) => {
                 core.borrow_mut().count_script(run, command, &outcome);
                 return Some(outcome.reply);
             }
@@ -232,8 +232,8 @@ async fn go_on(
 
 /// Runs a command for a suspended script and returns the reply. Such a command involves other
 /// workers or needs the client's connection.
-async fn answer(client: &Client, run: &Run, asked: Asked) -> Vec<u8> {
-    let Asked { command, protocol } = asked;
+async fn answer(client: &Client, run: &ScriptRun, asked: DeferredCommand) -> Vec<u8> {
+    let DeferredCommand { command, protocol } = asked;
     let context = run.progress.context;
     let mut client = client.clone();
     client.inside = true;

@@ -34,26 +34,26 @@ pub struct RunningScript {
     pub by_primary: bool,
     /// The script has run for `busy-reply-threshold`, so clients that need its stripes get BUSY.
     pub is_busy: AtomicBool,
-    pub fate: Fate,
+    pub fate: KillState,
 }
 
 /// Records whether a script has written or was killed. The two are exclusive, because a script
 /// killed after a write would be left half done.
 #[derive(Debug)]
-pub struct Fate(AtomicU8);
+pub struct KillState(AtomicU8);
 
-impl Fate {
+impl KillState {
     const OPEN: u8 = 0;
     const WRITTEN: u8 = 1;
     const KILLED: u8 = 2;
 
-    pub fn new(has_written: bool) -> Fate {
-        Fate(AtomicU8::new(if has_written { Fate::WRITTEN } else { Fate::OPEN }))
+    pub fn new(has_written: bool) -> KillState {
+        KillState(AtomicU8::new(if has_written { KillState::WRITTEN } else { KillState::OPEN }))
     }
 
     /// Sets the state to `fate` if it is still undecided. Returns whether the state is now `fate`.
     fn seal(&self, fate: u8) -> bool {
-        let sealed = self.0.compare_exchange(Fate::OPEN, fate, Relaxed, Relaxed);
+        let sealed = self.0.compare_exchange(KillState::OPEN, fate, Relaxed, Relaxed);
         sealed.is_ok() || sealed == Err(fate)
     }
 }
@@ -76,10 +76,10 @@ impl RunningScript {
                  be killed.",
             ));
         }
-        if self.fate.0.load(Relaxed) != Fate::WRITTEN && self.is_function != functions {
+        if self.fate.0.load(Relaxed) != KillState::WRITTEN && self.is_function != functions {
             return Err(self.busy());
         }
-        match self.fate.seal(Fate::KILLED) {
+        match self.fate.seal(KillState::KILLED) {
             true => Ok(()),
             false => Err(Error::new(
                 "UNKILLABLE Sorry the script already executed write commands against the dataset. You can either \
@@ -89,13 +89,13 @@ impl RunningScript {
     }
 
     pub fn is_killed(&self) -> bool {
-        self.fate.0.load(Relaxed) == Fate::KILLED
+        self.fate.0.load(Relaxed) == KillState::KILLED
     }
 
     /// Marks the script as having written, which makes it unkillable. Call this before each write.
     /// Returns false if it was already killed and must not write.
     pub fn may_write(&self) -> bool {
-        self.fate.seal(Fate::WRITTEN)
+        self.fate.seal(KillState::WRITTEN)
     }
 }
 
@@ -168,7 +168,7 @@ mod tests {
             blocks: NumberSet::default(),
             by_primary: false,
             is_busy: false.into(),
-            fate: Fate::new(has_written),
+            fate: KillState::new(has_written),
         }
     }
 

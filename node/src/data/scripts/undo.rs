@@ -9,16 +9,16 @@ use std::collections::{HashMap, HashSet};
 
 use ringfort_core::command_table::{Command, Flags, OtherDatabase};
 use ringfort_core::keyspace::notify::KeyEvent;
-use ringfort_core::propagation::commands::Effects;
+use ringfort_core::propagation::commands::PropagatedCommands;
 use ringfort_core::store::OwnedEntry;
 
-use super::host::Progress;
+use super::host::ScriptState;
 use crate::data::core::Core;
 
 /// A script's undo log: the entries as they were before the script changed them.
 #[derive(Default)]
 pub struct Undo {
-    entries: Vec<Before>,
+    entries: Vec<UndoEntry>,
     /// The keys in `entries`, by database.
     known: HashMap<usize, HashSet<Box<[u8]>>>,
     /// The numbers of propagated commands and of events before the script's first write.
@@ -26,7 +26,7 @@ pub struct Undo {
 }
 
 /// The previous entry of a key. `entry` is `None` if the key did not exist.
-struct Before {
+struct UndoEntry {
     database: usize,
     key: Box<[u8]>,
     entry: Option<OwnedEntry>,
@@ -42,7 +42,7 @@ impl Undo {
     pub fn prepare(
         &mut self,
         core: &Core,
-        progress: (&Effects, &[KeyEvent], usize, i64),
+        progress: (&PropagatedCommands, &[KeyEvent], usize, i64),
         command: &Command,
     ) -> bool {
         let (effects, events, database, now) = progress;
@@ -74,7 +74,7 @@ impl Undo {
             }
             let entry = entry.map(|entry| entry.copy_as(bytes));
             known.insert(bytes.into());
-            self.entries.push(Before { database, key: bytes.into(), entry });
+            self.entries.push(UndoEntry { database, key: bytes.into(), entry });
         }
         true
     }
@@ -82,13 +82,13 @@ impl Undo {
 
 impl Core {
     /// Rolls back all of the script's writes.
-    pub fn take_back(&mut self, progress: &mut Progress) {
+    pub fn take_back(&mut self, progress: &mut ScriptState) {
         let Some(undo) = progress.undo.take() else { return };
         if let Some((effects, events)) = undo.first_write {
             progress.effects.truncate(effects);
             progress.events.truncate(events);
         }
-        for Before { database, key, entry } in undo.entries {
+        for UndoEntry { database, key, entry } in undo.entries {
             let hashed = self.shard.hasher.key(&key);
             let keys = &mut self.shard.databases[database];
             match entry {

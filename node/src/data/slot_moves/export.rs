@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, OnceLock};
 
-use ringfort_core::propagation::migration::Departure;
+use ringfort_core::propagation::migration::SlotExporter;
 use ringfort_server::lock;
 
 use super::HELD_BYTES_MIN;
@@ -20,7 +20,7 @@ const STALL_MS: u64 = 500;
 pub struct Export {
     /// One per worker, which sweeps the slots that the worker owns. A worker that changes keys
     /// reports the change to all of them.
-    pub(super) departures: Box<[Mutex<Departure>]>,
+    pub(super) departures: Box<[Mutex<SlotExporter>]>,
     /// When the target last answered, by the monotonic clock.
     answered_ms: AtomicU64,
     failure: OnceLock<String>,
@@ -29,7 +29,7 @@ pub struct Export {
 impl Export {
     /// Creates an export with one idle departure per worker.
     pub fn new(workers: usize) -> Arc<Export> {
-        let idle = |_| Mutex::new(Departure::new(Vec::new(), 0, HELD_BYTES_MIN));
+        let idle = |_| Mutex::new(SlotExporter::new(Vec::new(), 0, HELD_BYTES_MIN));
         Arc::new(Export {
             departures: (0..workers).map(idle).collect(),
             answered_ms: AtomicU64::new(0),

@@ -1,9 +1,9 @@
 //! Slot migration (CLUSTER MIGRATESLOTS): copies all keys of some slots to another node while
 //! clients use them. The cluster's state machine decides when that happens and who owns the slots.
 //!
-//! - `give`, the source: every worker sends the keys that it owns, and then the changes to them.
+//! - `source`, the source: every worker sends the keys that it owns, and then the changes to them.
 //! - `export`, `throttle`: how the source bounds the changes that wait to be sent.
-//! - `take`, the target: imported keys are stored separately until a slot map assigns the slots to
+//! - `target`, the target: imported keys are stored separately until a slot map assigns the slots to
 //!   this node, so no client sees half a slot.
 //!
 //! The source sends these `CLUSTER SYNCSLOTS` subcommands to the target's client port:
@@ -27,8 +27,8 @@
 //! then.
 
 mod export;
-mod give;
-mod take;
+mod source;
+mod target;
 mod throttle;
 
 use std::collections::BTreeMap;
@@ -36,17 +36,17 @@ use std::sync::Arc;
 
 use ringfort_cluster::id::NodeId;
 use ringfort_cluster::slots::SlotSet;
-use ringfort_core::keyspace::shard::Shard;
-use ringfort_core::propagation::commands::Effects;
-use ringfort_core::propagation::migration::Departure;
+use ringfort_core::keyspace::view::Keyspace;
+use ringfort_core::propagation::commands::PropagatedCommands;
+use ringfort_core::propagation::migration::SlotExporter;
 use ringfort_core::slot::Slot;
 use ringfort_server::lock;
 
 use super::core::Core;
 
 pub use export::Export;
-pub use give::give;
-pub use take::{drop_received, sync_slots};
+pub use source::give;
+pub use target::{drop_received, sync_slots};
 
 /// Steps before which tests can halt a slot migration (DEBUG SLOTMIGRATION).
 #[derive(Clone, Copy, Debug, Default)]
@@ -59,7 +59,7 @@ pub struct Halts {
 const HELD_BYTES_MIN: usize = 64 << 10;
 
 /// One worker's state of an outgoing slot migration.
-struct Leaving {
+struct OutgoingMigration {
     name: NodeId,
     export: Arc<Export>,
     /// Writes are paused for this migration.
@@ -71,10 +71,10 @@ struct Leaving {
 pub struct SlotMoves {
     /// Used only on worker 0.
     pub halts: Halts,
-    leaving: Vec<Leaving>,
+    leaving: Vec<OutgoingMigration>,
     /// Connections whose next write waits for an export.
     throttled: Vec<u32>,
-    arriving: Vec<take::Arriving>,
+    arriving: Vec<target::IncomingMigration>,
     /// Worker 0 only: outgoing migrations whose end has not been announced to the replicas.
     told: BTreeMap<NodeId, SlotSet>,
     /// Worker 0 of a replica only: the migrations to and from its primary that were announced and
@@ -90,9 +90,9 @@ impl Core {
         self.tell_departures(|departure, shard| departure.follow(shard, &shard.effects));
     }
 
-    fn tell_departures(&self, tell: impl Fn(&mut Departure, &Shard)) {
+    fn tell_departures(&self, tell: impl Fn(&mut SlotExporter, &Keyspace)) {
         let leaving = self.cluster.iter().flat_map(|cluster| &cluster.moves.leaving);
-        for Leaving { export, .. } in leaving {
+        for OutgoingMigration { export, .. } in leaving {
             let mut backlog_bytes = 0;
             for departure in &export.departures {
                 let mut departure = lock(departure);
@@ -113,7 +113,7 @@ impl Core {
     }
 
     /// Takes the pending propagated commands, for a caller that logs them together with others.
-    pub fn take_effects(&mut self) -> Effects {
+    pub fn take_effects(&mut self) -> PropagatedCommands {
         self.follow_effects();
         self.shard.effects.take()
     }

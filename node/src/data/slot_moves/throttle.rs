@@ -6,7 +6,7 @@
 //! delays no client: its export fails at a limit instead ([`export`](super::export)).
 
 use ringfort_core::command_table::{Command, Handler, OwnedCommand, SessionCommand};
-use ringfort_core::propagation::migration::Departure;
+use ringfort_core::propagation::migration::SlotExporter;
 use ringfort_core::slot::{Slot, slot_of};
 use ringfort_server::tasks::sleep_ms;
 use ringfort_server::{Flow, Role, Wait, lock};
@@ -57,7 +57,7 @@ impl Core {
 
     /// Returns whether the backlog of `departure` is large enough to delay writers, provided the
     /// target is not stalled.
-    pub(super) fn is_export_behind(&self, departure: &Departure) -> bool {
+    pub(super) fn is_export_behind(&self, departure: &SlotExporter) -> bool {
         // Writers must slow down well before the export fails.
         let limit = self.server.settings.output_replica;
         let limits = [limit.hard_bytes, limit.soft_bytes].into_iter().filter(|bytes| *bytes > 0);
@@ -81,7 +81,7 @@ impl Core {
         }
         let exports = self.cluster.iter().flat_map(|cluster| &cluster.moves.leaving);
         let now_ms = self.server.now.mono_ms();
-        let is_behind = |departure: &Departure, slot: Option<Slot>| {
+        let is_behind = |departure: &SlotExporter, slot: Option<Slot>| {
             slot.is_none_or(|slot| departure.has_slot(slot)) && self.is_export_behind(departure)
         };
         exports

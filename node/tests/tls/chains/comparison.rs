@@ -3,11 +3,11 @@
 use std::cell::RefCell;
 use std::net::{Ipv4Addr, TcpListener};
 
-use ringfort_tls::{Callers, ClientAuth, Context, Options, Progress};
+use ringfort_tls::{ClientAuth, Context, HandshakeProgress, PeerKind, TlsOptions};
 
 use super::hierarchy::{Issued, Spec};
 use crate::common::node::DEADLINE;
-use crate::common::tls::{Folder, answers};
+use crate::common::tls::{CertificateDirectory, answers};
 use crate::common::{Client, Node, Reply, Start, eventually};
 
 pub const VERSIONS: [&str; 2] = ["TLSv1.2", "TLSv1.3"];
@@ -22,7 +22,7 @@ pub enum Side {
 pub struct Comparison {
     redis: Verifier,
     pub ours: Verifier,
-    pub folder: Folder,
+    pub folder: CertificateDirectory,
     issued: Issued,
 }
 
@@ -34,7 +34,7 @@ pub struct Verifier {
 
 impl Comparison {
     pub fn start() -> Comparison {
-        let folder = Folder::create();
+        let folder = CertificateDirectory::create();
         let ours = Start::ringfort(1).option("--tls-auto-reload-interval", "0");
         let [redis, ours] = [Start::redis(), ours].map(|it| {
             let node = it.with_tls(&folder).option("--loglevel", "verbose").node();
@@ -58,7 +58,7 @@ impl Comparison {
 
     /// Whether Redis and Ringfort accept the peer, in that order.
     pub fn verdicts(&self, side: Side, version: &str) -> [bool; 2] {
-        let peer = Context::load(Options {
+        let peer = Context::load(TlsOptions {
             protocols: version.to_owned(),
             client_auth: ClientAuth::NotAsked,
             session_lifetime_s: 0,
@@ -96,8 +96,8 @@ impl Verifier {
         let (mut socket, _) = eventually("the replica connects", || listener.accept().ok());
         socket.set_read_timeout(Some(DEADLINE)).unwrap();
         socket.set_nodelay(true).unwrap();
-        let progress = peer.accept(Callers::Clients).unwrap().advance(&mut socket);
-        assert!(!matches!(progress, Ok(Progress::WantsRead)), "the handshake has stalled");
+        let progress = peer.accept(PeerKind::Clients).unwrap().advance(&mut socket);
+        assert!(!matches!(progress, Ok(HandshakeProgress::WantsRead)), "the handshake has stalled");
         if progress.is_err() && !self.node.is_redis() {
             // Leaving the primary now could discard the reason before it is logged.
             let failure = format!("{} failed", listener.local_addr().unwrap());

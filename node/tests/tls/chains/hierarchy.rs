@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::path::Path;
 
-use crate::common::tls::Folder;
+use crate::common::tls::CertificateDirectory;
 
 /// Where the verifier can get a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,7 +130,7 @@ pub struct Issued(HashMap<String, String>);
 
 impl Issued {
     /// Writes the CA file `trusted.crt`, and the peer's `peer.crt` and `peer.key`.
-    pub fn write(&mut self, folder: &Folder, hierarchy: &[Spec]) {
+    pub fn write(&mut self, folder: &CertificateDirectory, hierarchy: &[Spec]) {
         let mut files: Vec<String> = Vec::new();
         let (mut trusted, mut sent) = (String::new(), String::new());
         for (index, spec) in hierarchy.iter().enumerate() {
@@ -166,7 +166,7 @@ impl Issued {
         folder.write("peer.key", &folder.text(&format!("{}.key", hierarchy.last().unwrap().key)));
     }
 
-    fn issue(&mut self, folder: &Folder, spec: &Spec, signer: &str) -> String {
+    fn issue(&mut self, folder: &CertificateDirectory, spec: &Spec, signer: &str) -> String {
         let Spec { subject, key, signature, years: (from, to), .. } = spec;
         let extensions = spec.extensions.join("\n");
         let options = format!(
@@ -191,7 +191,7 @@ impl Issued {
     }
 }
 
-fn create_key(folder: &Folder, key: &str) {
+fn create_key(folder: &CertificateDirectory, key: &str) {
     if Path::new(&folder.path(&format!("{key}.csr"))).exists() {
         return;
     }

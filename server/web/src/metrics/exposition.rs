@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum MetricKind {
     Counter,
     Gauge,
     Summary,
@@ -30,7 +30,7 @@ pub struct Metric<'a> {
 impl Exposition {
     /// Returns the writer for the metric `name`, declaring it on first use. `help` must be one line
     /// of trusted text, because it is not escaped.
-    pub fn metric<'a>(&'a mut self, name: &'a str, kind: Kind, help: &str) -> Metric<'a> {
+    pub fn metric<'a>(&'a mut self, name: &'a str, kind: MetricKind, help: &str) -> Metric<'a> {
         let parts = self.metrics.entry(name.to_owned()).or_insert_with(|| {
             let kind = ["counter", "gauge", "summary", "histogram"][kind as usize];
             vec![format!("# HELP {name} {help}\n# TYPE {name} {kind}\n")]
@@ -83,9 +83,9 @@ mod tests {
     #[test]
     fn samples_are_grouped_by_metric_and_labels_are_escaped() {
         let mut out = Exposition::default();
-        out.metric("a", Kind::Counter, "First.").add(&[("x", "1"), ("y", "\"} 1\n\\")], 3.0);
-        out.metric("b", Kind::Summary, "Second.").add_as("_sum", &[], -0.5);
-        out.metric("a", Kind::Counter, "First.").add(&[("x", "2")], 4.0);
+        out.metric("a", MetricKind::Counter, "First.").add(&[("x", "1"), ("y", "\"} 1\n\\")], 3.0);
+        out.metric("b", MetricKind::Summary, "Second.").add_as("_sum", &[], -0.5);
+        out.metric("a", MetricKind::Counter, "First.").add(&[("x", "2")], 4.0);
         let expected = r#"# HELP a First.
 # TYPE a counter
 a{x="1",y="\"} 1\n\\"} 3

@@ -4,7 +4,7 @@
 use std::collections::{HashMap, HashSet};
 
 use super::Exposition;
-use super::Kind::Gauge;
+use super::MetricKind::Gauge;
 use super::names::{self, Label, RECORDS, Record};
 
 /// The INFO fields of a replica whose metrics are labelled with the primary's host and port.
@@ -26,14 +26,14 @@ const EMPTY_DATABASES_MAX: usize = 16;
 
 /// Converts INFO lines to metrics, and remembers the fields it has read.
 #[derive(Debug, Default)]
-pub struct Info<'t> {
+pub struct InfoConverter<'t> {
     fields: HashMap<&'t str, &'t str>,
     /// The label sets already written. Two replicas may announce the same address, and Prometheus
     /// rejects duplicate series.
     records: HashSet<(&'static str, Vec<(&'static str, &'t str)>)>,
 }
 
-impl<'t> Info<'t> {
+impl<'t> InfoConverter<'t> {
     pub fn read_line(&mut self, line: &'t str, out: &mut Exposition) {
         let Some((field, text)) = line.split_once(':') else { return };
         if self.fields.insert(field, text).is_some() {
@@ -113,7 +113,7 @@ impl<'t> Info<'t> {
         }
         let databases = (0..databases.min(EMPTY_DATABASES_MAX)).map(|number| format!("db{number}"));
         for empty in databases.filter(|name| self.field(name).is_empty()) {
-            Info::default().read_line(&format!("{empty}:keys=0,expires=0"), out);
+            InfoConverter::default().read_line(&format!("{empty}:keys=0,expires=0"), out);
         }
     }
 
@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     fn check(text: &str, expected: &[&str]) {
-        let (mut info, mut out) = (Info::default(), Exposition::default());
+        let (mut info, mut out) = (InfoConverter::default(), Exposition::default());
         text.lines().for_each(|line| info.read_line(line, &mut out));
         let text = out.into_parts().concat();
         assert_eq!(

@@ -8,5 +8,5 @@ mod exposition;
 mod info;
 mod names;
 
-pub use exposition::{Exposition, Kind};
-pub use info::Info;
+pub use exposition::{Exposition, MetricKind};
+pub use info::InfoConverter;

@@ -1,20 +1,20 @@
 //! Maps INFO fields to metric names, types and units.
 
-use super::Kind::{self, Counter, Gauge};
+use super::MetricKind::{self, Counter, Gauge};
 
 /// The divisors that convert milliseconds and microseconds to seconds.
 const MILLIS: f64 = 1e3;
 const MICROS: f64 = 1e6;
 
-pub struct Name {
+pub struct MetricName {
     pub metric: String,
-    pub kind: Kind,
+    pub kind: MetricKind,
     pub divisor: f64,
 }
 
 /// INFO fields grouped by the pattern of their metric name, in which `*` is the field name.
 #[rustfmt::skip]
-const REGULAR: &[(&str, Kind, &[&str])] = &[
+const REGULAR: &[(&str, MetricKind, &[&str])] = &[
     ("redis_*", Gauge, &[
         "active_defrag_running", "allocator_frag_bytes", "allocator_frag_ratio", "allocator_rss_bytes", "allocator_rss_ratio",
         "aof_buffer_length", "aof_delayed_fsync", "aof_enabled", "aof_last_bgrewrite_status", "aof_last_write_status",
@@ -59,7 +59,7 @@ const REGULAR: &[(&str, Kind, &[&str])] = &[
 ];
 
 /// Metric name patterns by INFO field prefix; `*` is the rest of the field name.
-const BY_PREFIX: &[(&str, &str, Kind)] = &[
+const BY_PREFIX: &[(&str, &str, MetricKind)] = &[
     ("active_defrag_", "redis_defrag_*", Gauge),
     ("cluster_", "redis_cluster_*", Gauge),
     ("total_net_", "redis_net_*_total", Counter),
@@ -67,11 +67,14 @@ const BY_PREFIX: &[(&str, &str, Kind)] = &[
     ("used_memory", "redis_memory_used*_bytes", Gauge),
 ];
 
-pub fn of_field(field: &str) -> Option<Name> {
-    let filled =
-        |pattern: &str, kind, with| Name { metric: pattern.replace('*', with), kind, divisor: 1.0 };
+pub fn of_field(field: &str) -> Option<MetricName> {
+    let filled = |pattern: &str, kind, with| MetricName {
+        metric: pattern.replace('*', with),
+        kind,
+        divisor: 1.0,
+    };
     if let Some((metric, kind, divisor)) = irregular(field) {
-        return Some(Name { metric: metric.to_owned(), kind, divisor });
+        return Some(MetricName { metric: metric.to_owned(), kind, divisor });
     }
     if let Some((pattern, kind, _)) = REGULAR.iter().find(|row| row.2.contains(&field)) {
         return Some(filled(pattern, *kind, field));
@@ -83,7 +86,7 @@ pub fn of_field(field: &str) -> Option<Name> {
     })
 }
 
-fn irregular(field: &str) -> Option<(&'static str, Kind, f64)> {
+fn irregular(field: &str) -> Option<(&'static str, MetricKind, f64)> {
     let (gauge, counter) = (|name| (name, Gauge, 1.0), |name| (name, Counter, 1.0));
     Some(match field {
         "aof_current_rewrite_time_sec" => gauge("redis_aof_current_rewrite_duration_sec"),
@@ -132,7 +135,7 @@ pub struct Record {
     pub labels: &'static [(&'static str, Label)],
     /// For each value: its name in the record, the metric name, the metric type and the unit
     /// divisor.
-    pub values: &'static [(&'static str, &'static str, Kind, f64)],
+    pub values: &'static [(&'static str, &'static str, MetricKind, f64)],
 }
 
 /// The source of a label's value: the field name, its number, or a value in the record.

@@ -11,14 +11,14 @@ mod steps;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 #[cfg(test)]
-use super::Fault;
+use super::InjectedBug;
 use super::action::Call;
-use super::record::{Epoch, Group, Location, Record, Stage};
-use super::scripts::Version;
+use super::record::{Epoch, Group, Location, MoveStage, SlotRecord};
+use super::scripts::TableVersion;
 use super::slot::Slot;
 use super::{CALM_MS, Machine, RETRY_MS};
 
-use steps::Step;
+use steps::MoveStep;
 
 /// The prefix of the name of connections that carry client commands. The proxy's ID follows it.
 pub(super) const NAME_PREFIX: &str = "ringfort-proxy:";
@@ -37,7 +37,7 @@ const OPEN_MS_MAX: u64 = 60_000;
 #[derive(Default)]
 pub(super) struct Mover {
     batch: Option<Batch>,
-    plan: VecDeque<Step>,
+    plan: VecDeque<MoveStep>,
     asked: Option<Call>,
     wake_ms: u64,
     /// Whether there was no batch to move. Only a new input can change that.
@@ -47,7 +47,7 @@ pub(super) struct Mover {
     /// The epoch of the records in the most recent change request.
     epoch: Epoch,
     /// For each group, the table version in which it was seen to have the batch's records.
-    versions: BTreeMap<Group, Version>,
+    versions: BTreeMap<Group, TableVersion>,
     /// For each group, the proxies that held a lease when all of them had acknowledged that
     /// version.
     holders: BTreeMap<Group, Vec<String>>,
@@ -64,16 +64,16 @@ pub(super) struct Mover {
 
 #[derive(Clone, Debug)]
 struct Batch {
-    stage: Stage,
+    stage: MoveStage,
     from: Group,
     to: Group,
-    slots: BTreeMap<Slot, Record>,
+    slots: BTreeMap<Slot, SlotRecord>,
 }
 
 impl Batch {
     /// Whether the batch's slots are closed, so that clients are waiting for them.
     fn is_closed(&self) -> bool {
-        matches!(self.stage, Stage::Closing | Stage::Reversing)
+        matches!(self.stage, MoveStage::Closing | MoveStage::Reversing)
     }
 
     /// Pairs `key` with the epoch of its slot. Returns `None` if the slot is not in the batch.
@@ -115,45 +115,45 @@ impl Mover {
             // A failover may have resurrected old keys at the target. They must be deleted before
             // the moved keys arrive. The surveys then ensure that all proxies renew often enough to
             // notice promptly when the slots close.
-            Stage::Leaving => vec![
-                Step::Share(to),
-                Step::Clean { cursor: b"0".to_vec() },
-                Step::Share(to),
-                Step::Share(from),
-                Step::Survey(from),
-                Step::Survey(to),
-                Step::Advance(Stage::Closing),
+            MoveStage::Leaving => vec![
+                MoveStep::Share(to),
+                MoveStep::Clean { cursor: b"0".to_vec() },
+                MoveStep::Share(to),
+                MoveStep::Share(from),
+                MoveStep::Survey(from),
+                MoveStep::Survey(to),
+                MoveStep::Advance(MoveStage::Closing),
             ],
             // Close at the target too: if the slots were there before, proxies may still be
             // migrating keys away from it.
-            Stage::Closing | Stage::Reversing => vec![
-                Step::Share(from),
-                Step::Share(to),
-                Step::Survey(from),
-                Step::Survey(to),
-                Step::Sweep(from),
-                Step::Sweep(to),
-                Step::Advance(Stage::Moving),
+            MoveStage::Closing | MoveStage::Reversing => vec![
+                MoveStep::Share(from),
+                MoveStep::Share(to),
+                MoveStep::Survey(from),
+                MoveStep::Survey(to),
+                MoveStep::Sweep(from),
+                MoveStep::Sweep(to),
+                MoveStep::Advance(MoveStage::Moving),
             ],
             // Sharing with the source a second time detects a new `life`: a failover may have
             // brought keys back.
-            Stage::Moving => vec![
-                Step::Share(from),
-                Step::Empty { cursor: b"0".to_vec() },
-                Step::Share(from),
-                Step::Share(to),
-                Step::Settle,
+            MoveStage::Moving => vec![
+                MoveStep::Share(from),
+                MoveStep::Empty { cursor: b"0".to_vec() },
+                MoveStep::Share(from),
+                MoveStep::Share(to),
+                MoveStep::Settle,
             ],
         };
         self.plan = steps.into();
         let is_clean = self.clean.as_ref().is_some_and(|(then, slots)| {
             then == life && batch.slots.keys().all(|slot| slots.contains(slot))
         });
-        self.plan.retain(|step| !is_clean || !matches!(step, Step::Clean { .. }));
-        let is_closing = batch.stage == Stage::Closing;
+        self.plan.retain(|step| !is_clean || !matches!(step, MoveStep::Clean { .. }));
+        let is_closing = batch.stage == MoveStage::Closing;
         let closing_ms = CLOSING_MS_MAX << (self.failed_closings / ATTEMPTS_PER_LIMIT).min(2);
         self.limit_ms = is_closing.then_some(now_ms + closing_ms);
-        if batch.stage == Stage::Moving {
+        if batch.stage == MoveStage::Moving {
             self.failed_closings = 0;
         }
         self.versions.clear();
@@ -168,9 +168,9 @@ impl Machine {
     pub(super) fn pace_ms(&self, group: Group) -> u64 {
         let moves = self.moves.iter().filter(|(from, to, _)| group == *from || group == *to);
         let paces = moves.map(|(.., stage)| match stage {
-            Stage::Leaving => 50,
-            Stage::Closing | Stage::Reversing => 10,
-            Stage::Moving => 250,
+            MoveStage::Leaving => 50,
+            MoveStage::Closing | MoveStage::Reversing => 10,
+            MoveStage::Moving => 250,
         });
         paces.fold(CALM_MS, u64::min)
     }
@@ -183,21 +183,21 @@ impl Machine {
 
     /// Whether this proxy holds the leases that a move needs. A closing slot can be reopened
     /// without a lease at the target.
-    fn can_move(&self, from: Group, to: Group, stage: Stage) -> bool {
+    fn can_move(&self, from: Group, to: Group, stage: MoveStage) -> bool {
         let holds =
             |group: Group| self.links.get(&group).is_some_and(|link| self.now_ms < link.until_ms);
-        holds(from) && (holds(to) || stage == Stage::Closing)
+        holds(from) && (holds(to) || stage == MoveStage::Closing)
     }
 
     /// Whether this move must wait, with its slots open, because its source is the target of
     /// another move or vice versa. MIGRATE blocks the node that runs it, so nodes that send each
     /// other keys would deadlock until one times out.
-    pub(super) fn waits_for_others(&self, from: Group, to: Group, stage: Stage) -> bool {
+    pub(super) fn waits_for_others(&self, from: Group, to: Group, stage: MoveStage) -> bool {
         let is_first = |other: (Group, Group), under_way| under_way || other < (from, to);
-        stage == Stage::Leaving
+        stage == MoveStage::Leaving
             && self.moves.iter().any(|&(source, target, stage)| {
                 (source == to || target == from)
-                    && is_first((source, target), stage > Stage::Leaving)
+                    && is_first((source, target), stage > MoveStage::Leaving)
                     && self.can_move(source, target, stage)
             })
     }
@@ -210,31 +210,31 @@ impl Machine {
         self.moves = moves.collect();
     }
 
-    pub(super) fn move_slots_on(&mut self) {
+    pub(super) fn advance_moves(&mut self) {
         let links = self.links.iter().filter(|(_, link)| link.is_mover);
         let groups: BTreeSet<Group> = links.map(|(group, _)| *group).collect();
         self.movers.retain(|group, _| groups.contains(group));
         for group in groups {
             let mut mover = self.movers.remove(&group).unwrap_or_default();
-            self.go_on_moving(group, &mut mover);
+            self.advance_mover(group, &mut mover);
             self.movers.insert(group, mover);
         }
     }
 
-    fn go_on_moving(&mut self, from: Group, mover: &mut Mover) {
+    fn advance_mover(&mut self, from: Group, mover: &mut Mover) {
         if mover.limit_ms.is_some_and(|limit_ms| self.now_ms >= limit_ms) {
             // Reopen the slots, whichever step is pending. If that was the last step and it has
             // succeeded, this change fails its epoch check.
-            mover.plan = [Step::Advance(Stage::Leaving)].into();
+            mover.plan = [MoveStep::Advance(MoveStage::Leaving)].into();
             (mover.asked, mover.limit_ms, mover.wake_ms) = (None, None, 0);
         }
         if mover.asked.is_some() {
             return;
         }
         let mut moves = self.moves.iter();
-        if moves
-            .any(|it| (it.0, it.2) == (from, Stage::Reversing) && self.can_move(from, it.1, it.2))
-        {
+        if moves.any(|it| {
+            (it.0, it.2) == (from, MoveStage::Reversing) && self.can_move(from, it.1, it.2)
+        }) {
             // Clients are waiting for the reversing slots, and the current batch may be stuck.
             if mover.batch.as_ref().is_some_and(|batch| !batch.is_closed()) {
                 mover.begin_again();
@@ -259,9 +259,11 @@ impl Machine {
             mover.plan(batch, life, self.now_ms);
             #[cfg(test)]
             mover.plan.retain(|step| match self.fault {
-                Some(Fault::WaitsForNobody) => !matches!(step, Step::Survey(_) | Step::Sweep(_)),
-                Some(Fault::EndsNoConnections) => !matches!(step, Step::Sweep(_)),
-                Some(Fault::LeavesTargetsUnclean) => !matches!(step, Step::Clean { .. }),
+                Some(InjectedBug::WaitsForNobody) => {
+                    !matches!(step, MoveStep::Survey(_) | MoveStep::Sweep(_))
+                }
+                Some(InjectedBug::EndsNoConnections) => !matches!(step, MoveStep::Sweep(_)),
+                Some(InjectedBug::LeavesTargetsUnclean) => !matches!(step, MoveStep::Clean { .. }),
                 _ => true,
             });
         }

@@ -2,8 +2,8 @@
 
 use ringfort_core::resp::Value;
 
-use crate::groups::action::{Action, Call, Purpose};
-use crate::groups::record::{Epoch, Group, Location, Record, Stage};
+use crate::groups::action::{Action, Call, CallPurpose};
+use crate::groups::record::{Epoch, Group, Location, MoveStage, SlotRecord};
 use crate::groups::scripts::{self, Changed, Expected, PREFIX, Survey};
 use crate::groups::slot::Slot;
 use crate::groups::{LEASE_MS, Machine, RETRY_MS, refusal};
@@ -20,7 +20,7 @@ const SURVEY_MS: u64 = 5;
 const REFUSED_MS: u64 = 1000;
 
 #[derive(Clone, Debug)]
-pub(super) enum Step {
+pub(super) enum MoveStep {
     /// Write the batch's records to the group.
     Share(Group),
     /// Wait until every proxy with a lease at the group has acknowledged those records.
@@ -39,16 +39,16 @@ pub(super) enum Step {
     },
     Carry(Vec<Vec<u8>>),
     /// Move the slots' records to this stage.
-    Advance(Stage),
+    Advance(MoveStage),
     /// Assign the slots to the target, which now has all their keys.
     Settle,
 }
 
-impl Step {
-    /// Returns the location of the batch's slots after [`Step::Advance`] or [`Step::Settle`].
+impl MoveStep {
+    /// Returns the location of the batch's slots after [`MoveStep::Advance`] or [`MoveStep::Settle`].
     fn next_place(&self, batch: &Batch) -> Location {
         match self {
-            Step::Advance(stage) => {
+            MoveStep::Advance(stage) => {
                 Location::Between { stage: *stage, from: batch.from, to: batch.to }
             }
             _ => Location::At(batch.to),
@@ -59,23 +59,23 @@ impl Step {
 impl Machine {
     pub(super) fn take_step(&mut self, from: Group, mover: &mut Mover) {
         let (Some(batch), Some(step)) = (&mover.batch, mover.plan.front()) else { return };
-        let purpose = Purpose::Step(from);
+        let purpose = CallPurpose::Step(from);
         let (group, command) = match step {
-            Step::Share(group) => {
+            MoveStep::Share(group) => {
                 let records = batch.slots.iter();
                 let records = records.map(|(slot, record)| (*slot, Expected::Older, *record));
                 (*group, scripts::change(LEASE_MS, &records.collect::<Vec<_>>()))
             }
-            Step::Survey(group) => match mover.versions.get(group) {
+            MoveStep::Survey(group) => match mover.versions.get(group) {
                 Some(version) => (*group, scripts::survey(LEASE_MS, version)),
                 None => return mover.begin_again(),
             },
-            Step::Sweep(group) => (*group, words(&[b"CLIENT", b"LIST"])),
-            Step::Kill(group, client) => (*group, scripts::kill(*client)),
-            Step::Clean { cursor } => (batch.to, scan(cursor)),
-            Step::Empty { cursor } => (from, scan(cursor)),
-            Step::Remove(group, keys) => (*group, scripts::remove(LEASE_MS, keys)),
-            Step::Carry(keys) => {
+            MoveStep::Sweep(group) => (*group, words(&[b"CLIENT", b"LIST"])),
+            MoveStep::Kill(group, client) => (*group, scripts::kill(*client)),
+            MoveStep::Clean { cursor } => (batch.to, scan(cursor)),
+            MoveStep::Empty { cursor } => (from, scan(cursor)),
+            MoveStep::Remove(group, keys) => (*group, scripts::remove(LEASE_MS, keys)),
+            MoveStep::Carry(keys) => {
                 let (to, mut keys) = (batch.to, keys.clone());
                 // A slot may have left the batch since the scan, and its keys may be moving back.
                 keys.retain(|key| batch.slots.contains_key(&Slot::of(key)));
@@ -87,16 +87,18 @@ impl Machine {
                     return mover.rest(self.now_ms, RETRY_MS);
                 }
                 let slots = keys.iter().map(|key| Slot::of(key)).collect();
-                let call = self.out.expect(Purpose::Carry { from, slots });
+                let call = self.out.expect(CallPurpose::Carry { from, slots });
                 self.out.actions.push_back(Action::MoveKeys { call, from, to, keys });
                 mover.asked = Some(call);
                 return;
             }
             // A conflicting move may have started since the plan was made.
-            Step::Advance(Stage::Closing) if self.waits_for_others(from, batch.to, batch.stage) => {
+            MoveStep::Advance(MoveStage::Closing)
+                if self.waits_for_others(from, batch.to, batch.stage) =>
+            {
                 return mover.begin_again();
             }
-            Step::Advance(_) | Step::Settle => {
+            MoveStep::Advance(_) | MoveStep::Settle => {
                 let place = step.next_place(batch);
                 let Some(arbiter) = batch.slots.values().next().map(|it| it.arbiter()) else {
                     return;
@@ -132,12 +134,12 @@ impl Machine {
         };
         mover.trouble = None;
         match self.follow(mover, &batch, &step, reply) {
-            Some(Next::Step) => {}
-            Some(Next::Again) => {
+            Some(AfterStep::Step) => {}
+            Some(AfterStep::Again) => {
                 mover.plan.push_front(step);
                 mover.rest(self.now_ms, if batch.is_closed() { SURVEY_MS } else { RETRY_MS });
             }
-            Some(Next::Batch) => mover.plan.clear(),
+            Some(AfterStep::Batch) => mover.plan.clear(),
             None => {
                 mover.plan.push_front(step);
                 mover.trouble = Some(refusal(reply));
@@ -157,80 +159,80 @@ impl Machine {
         &mut self,
         mover: &mut Mover,
         batch: &Batch,
-        step: &Step,
+        step: &MoveStep,
         reply: &Value,
-    ) -> Option<Next> {
+    ) -> Option<AfterStep> {
         match step {
-            Step::Share(group) => {
+            MoveStep::Share(group) => {
                 let version = Changed::read(reply)?.version;
                 let life = version.life.clone();
                 let before = mover.versions.insert(*group, version);
                 if before.is_some_and(|before| before.life != life) {
                     // The group's table has a new incarnation, so the results of earlier steps are
                     // void.
-                    return Some(Next::Batch);
+                    return Some(AfterStep::Batch);
                 }
             }
-            Step::Survey(group) => match Survey::read(reply)? {
-                Survey::Outlived => return Some(Next::Batch),
-                Survey::Waiting(_) => return Some(Next::Again),
+            MoveStep::Survey(group) => match Survey::read(reply)? {
+                Survey::Outlived => return Some(AfterStep::Batch),
+                Survey::Waiting(_) => return Some(AfterStep::Again),
                 Survey::Settled(ids) => drop(mover.holders.insert(*group, ids)),
             },
-            Step::Sweep(group) => {
+            MoveStep::Sweep(group) => {
                 let list = reply.bytes().filter(|_| !reply.is_error())?;
                 let holders = mover.holders.get(group).map_or(&[][..], |ids| ids);
                 let list = String::from_utf8_lossy(list);
                 let strangers = strangers(&list, holders);
-                strangers.for_each(|client| mover.plan.push_front(Step::Kill(*group, client)));
+                strangers.for_each(|client| mover.plan.push_front(MoveStep::Kill(*group, client)));
             }
             // An error reply ("no such client") also counts as success.
-            Step::Kill(..) => {}
-            Step::Remove(..) => return (!reply.is_error()).then_some(Next::Step),
-            Step::Clean { .. } => {
+            MoveStep::Kill(..) => {}
+            MoveStep::Remove(..) => return (!reply.is_error()).then_some(AfterStep::Step),
+            MoveStep::Clean { .. } => {
                 let (cursor, keys) = page(reply, batch)?;
                 if cursor != b"0" {
-                    mover.plan.push_front(Step::Clean { cursor });
+                    mover.plan.push_front(MoveStep::Clean { cursor });
                 } else if let Some(version) = mover.versions.get(&batch.to) {
                     let slots = batch.slots.keys().copied().collect();
                     mover.clean = Some((version.life.clone(), slots));
                 }
                 if !keys.is_empty() {
                     let keys = keys.into_iter().filter_map(|key| batch.with_epoch(key));
-                    mover.plan.push_front(Step::Remove(batch.to, keys.collect()));
+                    mover.plan.push_front(MoveStep::Remove(batch.to, keys.collect()));
                 }
             }
-            Step::Empty { .. } => {
+            MoveStep::Empty { .. } => {
                 let (cursor, keys) = page(reply, batch)?;
                 if cursor != b"0" {
-                    mover.plan.push_front(Step::Empty { cursor });
+                    mover.plan.push_front(MoveStep::Empty { cursor });
                 }
                 for keys in keys.chunks(MOVE_KEYS_MAX) {
-                    mover.plan.push_front(Step::Carry(keys.to_vec()));
+                    mover.plan.push_front(MoveStep::Carry(keys.to_vec()));
                 }
             }
-            Step::Carry(keys) => match (reply, &keys[..]) {
+            MoveStep::Carry(keys) => match (reply, &keys[..]) {
                 (Value::Error(text), _) if memchr::memmem::find(text, b"BUSYKEY").is_none() => {
                     return None;
                 }
                 // The key was already moved, so the target's copy is authoritative.
                 (Value::Error(_), [key]) => {
                     let keys = batch.with_epoch(key.clone()).into_iter().collect();
-                    mover.plan.push_front(Step::Remove(batch.from, keys));
+                    mover.plan.push_front(MoveStep::Remove(batch.from, keys));
                 }
                 (Value::Error(_), keys) => {
-                    let each = keys.iter().map(|key| Step::Carry(vec![key.clone()]));
+                    let each = keys.iter().map(|key| MoveStep::Carry(vec![key.clone()]));
                     each.for_each(|step| mover.plan.push_front(step));
                 }
                 _ => mover.keys_moved += keys.len() as u64,
             },
-            Step::Advance(_) | Step::Settle => {
+            MoveStep::Advance(_) | MoveStep::Settle => {
                 let written = Changed::read(reply)?.written;
-                let record = Record { epoch: mover.epoch, place: step.next_place(batch) };
+                let record = SlotRecord { epoch: mover.epoch, place: step.next_place(batch) };
                 for slot in &written {
                     self.is_table_new |= self.table.merge(*slot, record);
                 }
                 match step {
-                    Step::Advance(Stage::Leaving) => mover.reopened(self.now_ms),
+                    MoveStep::Advance(MoveStage::Leaving) => mover.reopened(self.now_ms),
                     _ if written.len() == batch.slots.len() => mover.openings = 0,
                     // Another proxy has changed a record. The next table update will show the
                     // change.
@@ -242,15 +244,15 @@ impl Machine {
                         link.hurry(0);
                     }
                 }
-                return Some(Next::Batch);
+                return Some(AfterStep::Batch);
             }
         }
-        Some(Next::Step)
+        Some(AfterStep::Step)
     }
 }
 
 /// What to do after a step.
-enum Next {
+enum AfterStep {
     Step,
     Again,
     Batch,

@@ -6,7 +6,7 @@
 
 use ringfort_core::resp::Value;
 
-use super::record::{Epoch, Record};
+use super::record::{Epoch, SlotRecord};
 use super::slot::Slot;
 
 /// The prefix of the proxies' own keys. They are not client data and are never moved.
@@ -25,7 +25,7 @@ type Command = Vec<Vec<u8>>;
 
 /// The role that a proxy requests when it renews a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum LeaseRole {
     Guest,
     /// The only proxy that moves slots away from the group.
     Mover,
@@ -37,23 +37,23 @@ pub enum Part {
 /// another process becomes the primary or the group loses its data. Versions of different
 /// incarnations are not comparable.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Version {
+pub struct TableVersion {
     pub life: String,
     pub number: u64,
 }
 
-impl Version {
+impl TableVersion {
     /// Returns the ID of the primary process that wrote this version.
     pub fn run(&self) -> &str {
         self.life.split(':').next().unwrap_or_default()
     }
 
     /// Parses a version from the first two elements of a script's reply.
-    fn read(reply: &Value) -> Option<Version> {
+    fn read(reply: &Value) -> Option<TableVersion> {
         match reply.members() {
             [life, Value::Integer(number), ..] => {
                 let life = String::from_utf8_lossy(life.bytes()?).into_owned();
-                Some(Version { life, number: (*number).try_into().ok()? })
+                Some(TableVersion { life, number: (*number).try_into().ok()? })
             }
             _ => None,
         }
@@ -70,11 +70,17 @@ fn script(text: &str, keys: &[Vec<u8>], lease_ms: u64, words: Vec<String>) -> Co
 
 /// Builds the command that acquires, renews or releases a lease. `in_force` is the acknowledged
 /// version number, in the same incarnation as `known`.
-pub fn lease(lease_ms: u64, id: &str, in_force: u64, known: &Version, part: Part) -> Command {
+pub fn lease(
+    lease_ms: u64,
+    id: &str,
+    in_force: u64,
+    known: &TableVersion,
+    part: LeaseRole,
+) -> Command {
     let part = match part {
-        Part::Guest => "guest",
-        Part::Mover => "mover",
-        Part::Gone => "gone",
+        LeaseRole::Guest => "guest",
+        LeaseRole::Mover => "mover",
+        LeaseRole::Gone => "gone",
     };
     let words = [id, &known.life, &in_force.to_string(), &known.number.to_string(), part];
     script(LEASE, &[], lease_ms, words.map(str::to_owned).into())
@@ -82,7 +88,7 @@ pub fn lease(lease_ms: u64, id: &str, in_force: u64, known: &Version, part: Part
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Lease<'a> {
-    pub version: Version,
+    pub version: TableVersion,
     pub is_mover: bool,
     /// Alternating slots and records. Empty if the proxy already knew this version.
     pub records: &'a [Value],
@@ -90,7 +96,7 @@ pub struct Lease<'a> {
 
 impl Lease<'_> {
     pub fn read(reply: &Value) -> Option<Lease<'_>> {
-        let version = Version::read(reply)?;
+        let version = TableVersion::read(reply)?;
         match reply.members() {
             [_, _, Value::Integer(is_mover), records] => {
                 Some(Lease { version, is_mover: *is_mover == 1, records: records.members() })
@@ -108,7 +114,7 @@ pub enum Expected {
     Exactly(Epoch),
 }
 
-pub fn change(lease_ms: u64, changes: &[(Slot, Expected, Record)]) -> Command {
+pub fn change(lease_ms: u64, changes: &[(Slot, Expected, SlotRecord)]) -> Command {
     let words = changes.iter().flat_map(|(slot, expected, record)| {
         let expected = match expected {
             Expected::None => "0".to_owned(),
@@ -122,20 +128,20 @@ pub fn change(lease_ms: u64, changes: &[(Slot, Expected, Record)]) -> Command {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Changed {
-    pub version: Version,
+    pub version: TableVersion,
     pub written: Vec<Slot>,
 }
 
 impl Changed {
     pub fn read(reply: &Value) -> Option<Changed> {
-        let version = Version::read(reply)?;
+        let version = TableVersion::read(reply)?;
         let slot = |word: &Value| Slot::new(std::str::from_utf8(word.bytes()?).ok()?.parse().ok()?);
         let written = reply.members().get(2)?.members().iter().filter_map(slot).collect();
         Some(Changed { version, written })
     }
 }
 
-pub fn survey(lease_ms: u64, version: &Version) -> Command {
+pub fn survey(lease_ms: u64, version: &TableVersion) -> Command {
     script(SURVEY, &[], lease_ms, vec![version.life.clone(), version.number.to_string()])
 }
 

@@ -18,7 +18,7 @@ mod wires;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Config, Fault, Group, LEASE_MS, Location, Machine, Record, Slot};
+use super::{Group, GroupsConfig, InjectedBug, LEASE_MS, Location, Machine, Slot, SlotRecord};
 
 use node::Node;
 use shell::Proxy;
@@ -97,7 +97,7 @@ struct World {
     truth: BTreeMap<Vec<u8>, u64>,
     /// Whether invariants are checked. Cleared by a failover, which may lose writes.
     is_strict: bool,
-    fault: Option<Fault>,
+    fault: Option<InjectedBug>,
     is_loud: bool,
     /// The number of commands that were answered.
     answered: u64,
@@ -139,10 +139,10 @@ impl World {
         (0..self.proxies.len()).for_each(|proxy| self.start(proxy));
     }
 
-    fn config(&self, id: String) -> Config {
+    fn config(&self, id: String) -> GroupsConfig {
         let groups = (0..self.nodes.len()).map(group);
         let home = (0..TAGS).map(|tag| (slot(tag), group(tag % self.nodes.len())));
-        Config { id, groups: groups.collect(), home: home.collect() }
+        GroupsConfig { id, groups: groups.collect(), home: home.collect() }
     }
 
     fn tell(&self, what: impl FnOnce() -> String) {

@@ -68,9 +68,9 @@ impl Node {
         }
     }
 
-    pub fn record(&self, slot: super::Slot) -> Option<super::Record> {
+    pub fn record(&self, slot: super::Slot) -> Option<super::SlotRecord> {
         let text = self.data.tables.slots.get(&slot.to_string())?;
-        super::Record::read(text.as_bytes())
+        super::SlotRecord::read(text.as_bytes())
     }
 
     fn scan(&self, cursor: &[u8]) -> Value {

@@ -1,12 +1,12 @@
 //! Invariants that are checked whenever a command runs and at the end of a run.
 
-use super::{Location, Record, Slot, TAGS, World, group, slot};
-use crate::groups::Stage;
+use super::{Location, Slot, SlotRecord, TAGS, World, group, slot};
+use crate::groups::MoveStage;
 
 impl World {
     /// Returns the slot's newest record at any group, or at any proxy if all groups have evicted
     /// it.
-    fn record(&self, slot: Slot) -> Option<Record> {
+    fn record(&self, slot: Slot) -> Option<SlotRecord> {
         let stored = self.nodes.iter().filter_map(|node| node.record(slot));
         let known = self.proxies.iter().filter_map(|proxy| proxy.machine.as_ref()?.table.get(slot));
         stored.max_by_key(|it| it.epoch).or_else(|| known.max_by_key(|it| it.epoch))
@@ -22,8 +22,8 @@ impl World {
         let name = String::from_utf8_lossy(key);
         let has = match record.place {
             // Commands of the move that is being reversed may still be in flight.
-            Location::Between { stage: Stage::Moving, from, to }
-            | Location::Between { stage: Stage::Reversing, from: to, to: from } => {
+            Location::Between { stage: MoveStage::Moving, from, to }
+            | Location::Between { stage: MoveStage::Reversing, from: to, to: from } => {
                 let left = self.nodes[from.index()].keys().get(key);
                 assert!(left.is_none(), "{name} is used at group {at} before it has moved");
                 to
@@ -45,10 +45,10 @@ impl World {
         if self.is_strict {
             let record = self.record(Slot::of(key)).expect("the slot has a record");
             let moving =
-                Location::Between { stage: Stage::Moving, from: group(from), to: group(to) };
+                Location::Between { stage: MoveStage::Moving, from: group(from), to: group(to) };
             let name = String::from_utf8_lossy(key);
             let reversing =
-                Location::Between { stage: Stage::Reversing, from: group(to), to: group(from) };
+                Location::Between { stage: MoveStage::Reversing, from: group(to), to: group(from) };
             assert!(
                 [moving, reversing].contains(&record.place),
                 "{name} moves from group {from} to group {to}: {record}"

@@ -3,7 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::*;
-use crate::groups::Stage;
+use crate::groups::MoveStage;
 
 fn settled(proxies: usize) -> World {
     let mut world = World::new(1, proxies, 2);
@@ -27,7 +27,7 @@ impl World {
     }
 
     fn run_until_closing(&mut self) {
-        while !self.nodes[0].record(slot(0)).is_some_and(Record::is_closing) {
+        while !self.nodes[0].record(slot(0)).is_some_and(SlotRecord::is_closing) {
             self.run_next();
         }
     }
@@ -126,7 +126,7 @@ fn describe_reports_slot_locations() {
 }
 
 /// Moves slots to a group that has stale keys for them, as a failover can cause.
-fn move_to_where_old_keys_are(fault: Option<Fault>) {
+fn move_to_where_old_keys_are(fault: Option<InjectedBug>) {
     let mut world = settled(2);
     if let Some(machine) = &mut world.proxies[0].machine {
         machine.fault = fault;
@@ -139,12 +139,12 @@ fn move_to_where_old_keys_are(fault: Option<Fault>) {
 #[test]
 fn stale_keys_at_the_target_do_not_reappear() {
     move_to_where_old_keys_are(None);
-    check_harm(|| move_to_where_old_keys_are(Some(Fault::LeavesTargetsUnclean)));
+    check_harm(|| move_to_where_old_keys_are(Some(InjectedBug::LeavesTargetsUnclean)));
 }
 
 /// Delays the reply that grants a lease, then cuts the proxy off while slots move away. The proxy
 /// cannot reach the other group either, so it cannot learn of the move there.
-fn grant_a_lease_late(fault: Option<Fault>) {
+fn grant_a_lease_late(fault: Option<InjectedBug>) {
     let mut world = settled(2);
     if let Some(machine) = &mut world.proxies[1].machine {
         machine.fault = fault;
@@ -175,7 +175,7 @@ fn grant_a_lease_late(fault: Option<Fault>) {
 #[test]
 fn lease_starts_when_it_is_requested() {
     grant_a_lease_late(None);
-    check_harm(|| grant_a_lease_late(Some(Fault::LeaseFromReply)));
+    check_harm(|| grant_a_lease_late(Some(InjectedBug::LeaseFromReply)));
 }
 
 /// Regression: slots move even if closing them takes longer than the first limit allows.
@@ -270,8 +270,9 @@ fn stuck_move(seed: u64) -> World {
     world.start_all();
     world.run_ms(2 * LEASE_MS);
     world.move_all(0, 1);
-    let is_moving =
-        |record: Record| matches!(record.place, Location::Between { stage: Stage::Moving, .. });
+    let is_moving = |record: SlotRecord| {
+        matches!(record.place, Location::Between { stage: MoveStage::Moving, .. })
+    };
     while !world.nodes[0].record(slot(0)).is_some_and(is_moving) {
         world.run_next();
     }

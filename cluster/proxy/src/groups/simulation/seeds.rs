@@ -5,14 +5,14 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::*;
-use crate::groups::{Refusal, scripts};
+use crate::groups::{MoveError, scripts};
 
 const SEEDS: u64 = 300;
 
 /// A guard that prints the seed if the test panics.
-struct Told(u64);
+struct SeedGuard(u64);
 
-impl Drop for Told {
+impl Drop for SeedGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("seed {0} failed; rerun with SEED={0} for a trace", self.0);
@@ -20,7 +20,7 @@ impl Drop for Told {
     }
 }
 
-fn run(seed: u64, fault: Option<Fault>, has_failovers: bool, is_loud: bool) {
+fn run(seed: u64, fault: Option<InjectedBug>, has_failovers: bool, is_loud: bool) {
     let mut random = Random(seed ^ 0x6709);
     let (proxies, groups) = (2 + random.below(2) as usize, 2 + random.below(2) as usize);
     let mut world = World::new(seed, proxies, groups);
@@ -88,7 +88,7 @@ impl World {
             } else {
                 machine.move_slots(now_ms, slots, group(to))
             };
-            assert!(matches!(done, Ok(()) | Err(Refusal::NotClaimed)), "{done:?}");
+            assert!(matches!(done, Ok(()) | Err(MoveError::NotClaimed)), "{done:?}");
         });
     }
 
@@ -147,7 +147,7 @@ fn seeds(run: impl Fn(u64, bool)) {
     };
     let is_loud = seeds.end - seeds.start == 1;
     for seed in seeds {
-        let _told = Told(seed);
+        let _told = SeedGuard(seed);
         run(seed, is_loud);
     }
 }
@@ -162,7 +162,7 @@ fn moves_complete_and_recover_after_failovers() {
     seeds(|seed, is_loud| run(seed, None, true, is_loud));
 }
 
-fn check_found(fault: Fault) {
+fn check_found(fault: InjectedBug) {
     let fails = |seed: &u64| {
         catch_unwind(AssertUnwindSafe(|| run(*seed, Some(fault), false, false))).is_err()
     };
@@ -173,20 +173,20 @@ fn check_found(fault: Fault) {
 
 #[test]
 fn acknowledging_before_draining_is_detected() {
-    check_found(Fault::AcknowledgesUndrained);
+    check_found(InjectedBug::AcknowledgesUndrained);
 }
 
 #[test]
 fn moving_without_acknowledgements_is_detected() {
-    check_found(Fault::WaitsForNobody);
+    check_found(InjectedBug::WaitsForNobody);
 }
 
 #[test]
 fn connections_that_outlive_their_lease_are_detected() {
-    check_found(Fault::EndsNoConnections);
+    check_found(InjectedBug::EndsNoConnections);
 }
 
 #[test]
 fn forgetting_abandoned_connections_is_detected() {
-    check_found(Fault::ForgetsGivenUp);
+    check_found(InjectedBug::ForgetsGivenUp);
 }

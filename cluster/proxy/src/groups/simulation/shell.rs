@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use ringfort_core::resp::Value;
 
-use crate::groups::{Action, Call, Group, Map, Route};
+use crate::groups::{Action, Call, Group, Route, RouteMap};
 
 use super::wires::{Message, WireId};
 use super::{KEYS_OF_TAG, Machine, Slot, TAGS, World, group, key};
@@ -25,7 +25,7 @@ pub(super) enum Event {
     Tick,
     Map {
         core: usize,
-        map: Map,
+        map: RouteMap,
     },
     /// A client issues a command.
     Client,
@@ -73,7 +73,7 @@ impl Op {
 
 #[derive(Default)]
 pub(super) struct Core {
-    map: Option<Map>,
+    map: Option<RouteMap>,
     under_way: BTreeMap<Slot, u64>,
 }
 
@@ -98,7 +98,7 @@ pub(super) struct Proxy {
     wires: BTreeMap<(usize, usize), (WireId, bool)>,
     tick_ms: u64,
     /// The newest map. `map_ms` is the time at which the workers adopt it.
-    newest: Option<Map>,
+    newest: Option<RouteMap>,
     map_ms: u64,
     drained: u64,
     has_clients: bool,
@@ -161,7 +161,7 @@ impl World {
 
     fn carry_out(&mut self, at: usize, action: Action) {
         match action {
-            Action::PutInForce(map) => {
+            Action::InstallMap(map) => {
                 let proxy = &mut self.proxies[at];
                 proxy.newest = Some(map.clone());
                 for core in 0..CORES {
@@ -185,7 +185,7 @@ impl World {
             }
             Action::MoveKeys { call, from, to, keys } => {
                 let now_ms = self.now_ms;
-                let holds = |map: &Map| map.holds(from, now_ms) && map.holds(to, now_ms);
+                let holds = |map: &RouteMap| map.holds(from, now_ms) && map.holds(to, now_ms);
                 let expected = Expected::Call(call);
                 if self.proxies[at].newest.as_ref().is_some_and(holds) {
                     self.write(at, CORES, from, migration(to, &keys), expected);

@@ -5,7 +5,7 @@ use memchr::memchr3;
 use super::number;
 use super::settings::Setting;
 use crate::libraries::arguments::{refused, text};
-use crate::lua::{Raise, Results, Stack};
+use crate::lua::{LuaError, Results, Stack};
 
 pub fn decode(stack: &mut Stack) -> Results {
     if stack.top() != 1 {
@@ -15,7 +15,7 @@ pub fn decode(stack: &mut Stack) -> Results {
     stack.afford(stack.len(1))?;
     let json = stack.bytes(1).unwrap_or_default().to_vec();
     if let [0, _, ..] | [_, 0, ..] = json[..] {
-        return Err(Raise::new("JSON parser does not support UTF-16 or UTF-32"));
+        return Err(LuaError::new("JSON parser does not support UTF-16 or UTF-32"));
     }
     let mut decoder = Decoder {
         json: &json,
@@ -74,7 +74,7 @@ impl Token<'_> {
 
 /// A table that is still being filled. It is on the Lua stack. For an object, the next key is above
 /// it.
-enum Open {
+enum DecodeFrame {
     List { length: usize },
     Object,
 }
@@ -94,8 +94,8 @@ struct Decoder<'j> {
 impl Decoder<'_> {
     /// Parses one JSON value and pushes it. Uses an explicit stack instead of recursion, because
     /// the script controls the nesting depth.
-    fn push_value(&mut self, stack: &mut Stack, depth_max: usize) -> Result<(), Raise> {
-        let mut open: Vec<Open> = Vec::new();
+    fn push_value(&mut self, stack: &mut Stack, depth_max: usize) -> Result<(), LuaError> {
+        let mut open: Vec<DecodeFrame> = Vec::new();
         let mut steps = 0;
         loop {
             steps += 1;
@@ -114,12 +114,16 @@ impl Decoder<'_> {
                         let what = format!(
                             "Found too many nested data structures ({depth}) at character {at}"
                         );
-                        return Err(Raise::new(what));
+                        return Err(LuaError::new(what));
                     }
                     stack.push_table(0, 0);
                     is_whole = self.skip(if is_list { b']' } else { b'}' });
                     if !is_whole {
-                        open.push(if is_list { Open::List { length: 0 } } else { Open::Object });
+                        open.push(if is_list {
+                            DecodeFrame::List { length: 0 }
+                        } else {
+                            DecodeFrame::Object
+                        });
                         if !is_list {
                             self.push_key(stack)?;
                         }
@@ -142,22 +146,23 @@ impl Decoder<'_> {
 
     /// Pops the top value into the open table. Returns `true` if that closes the table, and `false`
     /// if another value follows.
-    fn put(&mut self, stack: &mut Stack, open: &mut Open) -> Result<bool, Raise> {
+    fn put(&mut self, stack: &mut Stack, open: &mut DecodeFrame) -> Result<bool, LuaError> {
         let expected = match open {
-            Open::List { length } => {
+            DecodeFrame::List { length } => {
                 *length += 1;
                 stack.set_element(-2, *length);
                 "comma or array end"
             }
-            Open::Object => {
+            DecodeFrame::Object => {
                 stack.set(-3);
                 "comma or object end"
             }
         };
         match (self.token(), open) {
-            (Token::Comma, Open::List { .. }) => Ok(false),
-            (Token::Comma, Open::Object) => self.push_key(stack).map(|()| false),
-            (Token::ListEnd, Open::List { .. }) | (Token::ObjectEnd, Open::Object) => Ok(true),
+            (Token::Comma, DecodeFrame::List { .. }) => Ok(false),
+            (Token::Comma, DecodeFrame::Object) => self.push_key(stack).map(|()| false),
+            (Token::ListEnd, DecodeFrame::List { .. })
+            | (Token::ObjectEnd, DecodeFrame::Object) => Ok(true),
             (token, _) => {
                 let found = token.name();
                 Err(self.unexpected(expected, found))
@@ -165,7 +170,7 @@ impl Decoder<'_> {
         }
     }
 
-    fn push_key(&mut self, stack: &mut Stack) -> Result<(), Raise> {
+    fn push_key(&mut self, stack: &mut Stack) -> Result<(), LuaError> {
         match self.token() {
             Token::Text(text) => stack.push_bytes(text),
             token => {
@@ -182,9 +187,9 @@ impl Decoder<'_> {
         }
     }
 
-    fn unexpected(&self, expected: &str, found: &str) -> Raise {
+    fn unexpected(&self, expected: &str, found: &str) -> LuaError {
         let at = self.token_at + 1;
-        Raise::new(format!("Expected {expected} but found {found} at character {at}"))
+        LuaError::new(format!("Expected {expected} but found {found} at character {at}"))
     }
 
     // --- Tokens -------------------------------------------------------------------------------------------

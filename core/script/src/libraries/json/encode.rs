@@ -4,7 +4,7 @@ use std::io::Write as _;
 
 use super::settings::Setting;
 use crate::libraries::arguments::refused;
-use crate::lua::{Kind, Raise, Results, Stack};
+use crate::lua::{LuaError, LuaType, Results, Stack};
 use crate::number::general;
 
 pub fn encode(stack: &mut Stack) -> Results {
@@ -39,7 +39,7 @@ struct Encoder {
 
 /// A table that is still being encoded. It is on the Lua stack. For an object, the last key is
 /// above it.
-enum Open {
+enum EncodeFrame {
     List { written: usize, length: usize },
     Object { is_begun: bool },
 }
@@ -47,10 +47,10 @@ enum Open {
 impl Encoder {
     /// Encodes and pops the top value. Uses an explicit stack instead of recursion, because the
     /// script controls the nesting depth.
-    fn write(&mut self, stack: &mut Stack) -> Result<(), Raise> {
+    fn write(&mut self, stack: &mut Stack) -> Result<(), LuaError> {
         let mut open = Vec::new();
         loop {
-            if stack.kind(-1) == Kind::Table {
+            if stack.kind(-1) == LuaType::Table {
                 open.push(self.begin(stack, open.len() + 1)?);
             } else {
                 self.write_plain(stack)?;
@@ -69,37 +69,37 @@ impl Encoder {
         }
     }
 
-    fn begin(&mut self, stack: &mut Stack, depth: usize) -> Result<Open, Raise> {
+    fn begin(&mut self, stack: &mut Stack, depth: usize) -> Result<EncodeFrame, LuaError> {
         if depth > self.depth_max || stack.reserve(3).is_err() {
-            return Err(Raise::new(format!("Cannot serialise, excessive nesting ({depth})")));
+            return Err(LuaError::new(format!("Cannot serialise, excessive nesting ({depth})")));
         }
         if let Some(length) = self.list_length(stack)? {
             self.json.push(b'[');
-            return Ok(Open::List { written: 0, length });
+            return Ok(EncodeFrame::List { written: 0, length });
         }
         self.json.push(b'{');
         stack.push_nil();
-        Ok(Open::Object { is_begun: false })
+        Ok(EncodeFrame::Object { is_begun: false })
     }
 
     /// Pushes the next value to encode from the open table. If none is left, writes the closing
     /// bracket and returns `false`.
-    fn push_next(&mut self, stack: &mut Stack, open: &mut Open) -> Result<bool, Raise> {
+    fn push_next(&mut self, stack: &mut Stack, open: &mut EncodeFrame) -> Result<bool, LuaError> {
         self.steps += 1;
         stack.spend(self.steps, self.json.len())?;
         match open {
-            Open::List { written, length } if written == length => {
+            EncodeFrame::List { written, length } if written == length => {
                 self.json.push(b']');
                 return Ok(false);
             }
-            Open::List { written, .. } => {
+            EncodeFrame::List { written, .. } => {
                 if *written > 0 {
                     self.json.push(b',');
                 }
                 *written += 1;
                 stack.get_element(-1, *written);
             }
-            Open::Object { is_begun } => {
+            EncodeFrame::Object { is_begun } => {
                 if !stack.next(-2) {
                     self.json.push(b'}');
                     return Ok(false);
@@ -116,13 +116,13 @@ impl Encoder {
     /// Returns the array length of the table on top of the stack, or `None` if it must be encoded
     /// as an object. An empty table is an object. So is a table with an index wider than 31 bits,
     /// for which lua-cjson may lose elements.
-    fn list_length(&mut self, stack: &mut Stack) -> Result<Option<usize>, Raise> {
+    fn list_length(&mut self, stack: &mut Stack) -> Result<Option<usize>, LuaError> {
         let (mut count, mut last) = (0_u64, 0.0_f64);
         stack.push_nil();
         while stack.next(-2) {
             self.steps += 1;
             stack.spend(self.steps, self.json.len())?;
-            let index = (stack.kind(-2) == Kind::Number).then(|| stack.number(-2)).flatten();
+            let index = (stack.kind(-2) == LuaType::Number).then(|| stack.number(-2)).flatten();
             let index = index.filter(|index| {
                 (1.0..=f64::from(i32::MAX)).contains(index) && index.fract() == 0.0
             });
@@ -145,10 +145,10 @@ impl Encoder {
     }
 
     /// Writes the object key, which is just below the top of the stack.
-    fn write_key(&mut self, stack: &Stack) -> Result<(), Raise> {
+    fn write_key(&mut self, stack: &Stack) -> Result<(), LuaError> {
         match stack.kind(-2) {
-            Kind::String => self.write_string(stack, -2)?,
-            Kind::Number => {
+            LuaType::String => self.write_string(stack, -2)?,
+            LuaType::Number => {
                 self.json.push(b'"');
                 self.write_number(stack, -2)?;
                 self.json.push(b'"');
@@ -160,20 +160,20 @@ impl Encoder {
     }
 
     /// Writes the top value, which must not be a table.
-    fn write_plain(&mut self, stack: &Stack) -> Result<(), Raise> {
+    fn write_plain(&mut self, stack: &Stack) -> Result<(), LuaError> {
         match stack.kind(-1) {
-            Kind::String => return self.write_string(stack, -1),
-            Kind::Number => return self.write_number(stack, -1),
-            Kind::Boolean if stack.truth(-1) => self.json.extend_from_slice(b"true"),
-            Kind::Boolean => self.json.extend_from_slice(b"false"),
-            Kind::Nil => self.json.extend_from_slice(b"null"),
+            LuaType::String => return self.write_string(stack, -1),
+            LuaType::Number => return self.write_number(stack, -1),
+            LuaType::Boolean if stack.truth(-1) => self.json.extend_from_slice(b"true"),
+            LuaType::Boolean => self.json.extend_from_slice(b"false"),
+            LuaType::Nil => self.json.extend_from_slice(b"null"),
             _ if stack.is_null(-1) => self.json.extend_from_slice(b"null"),
             _ => return Err(refuse(stack, -1, "type not supported")),
         }
         Ok(())
     }
 
-    fn write_number(&mut self, stack: &Stack, at: i32) -> Result<(), Raise> {
+    fn write_number(&mut self, stack: &Stack, at: i32) -> Result<(), LuaError> {
         let number = stack.number(at).unwrap_or_default();
         let is_short = number.abs() < 10_f64.powi(self.precision as i32);
         if is_short
@@ -195,7 +195,7 @@ impl Encoder {
         Ok(())
     }
 
-    fn write_string(&mut self, stack: &Stack, at: i32) -> Result<(), Raise> {
+    fn write_string(&mut self, stack: &Stack, at: i32) -> Result<(), LuaError> {
         let mut rest = stack.bytes(at).unwrap_or_default();
         if rest.len() > 1000 {
             // For shorter strings, the periodic check of the memory limit is enough.
@@ -237,8 +237,8 @@ const IS_ESCAPED: [bool; 256] = {
     is_escaped
 };
 
-fn refuse(stack: &Stack, at: i32, why: &str) -> Raise {
-    Raise::new(format!("Cannot serialise {}: {why}", stack.kind_name(at)))
+fn refuse(stack: &Stack, at: i32, why: &str) -> LuaError {
+    LuaError::new(format!("Cannot serialise {}: {why}", stack.kind_name(at)))
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use super::SETTINGS;
 use crate::libraries::arguments::{integer, refused, text};
 use crate::libraries::kept;
-use crate::lua::{Kind, REGISTRY, Raise, Results, Stack};
+use crate::lua::{LuaError, LuaType, REGISTRY, Results, Stack};
 
 /// The registry key of the global `cjson` settings table.
 const SHARED: &str = "cjson";
@@ -48,7 +48,7 @@ impl Setting {
 
     /// Returns the setting's value for the `cjson` instance of the running function.
     pub fn get(self, stack: &mut Stack) -> i32 {
-        if stack.kind(SETTINGS) != Kind::Table && stack.kept(kept::JSON) == 0 {
+        if stack.kind(SETTINGS) != LuaType::Table && stack.kept(kept::JSON) == 0 {
             return self.default();
         }
         push_table(stack);
@@ -68,7 +68,7 @@ impl Setting {
 
 /// Pushes the settings table of the running function's `cjson` instance.
 fn push_table(stack: &mut Stack) {
-    if stack.kind(SETTINGS) == Kind::Table {
+    if stack.kind(SETTINGS) == LuaType::Table {
         stack.push_copy(SETTINGS);
     } else if stack.kept(kept::JSON) == 0 {
         // Any table in the registry is left over from an earlier script, so replace it.
@@ -120,7 +120,7 @@ pub fn decode_invalid_numbers(stack: &mut Stack) -> Results {
 }
 
 /// Pads the arguments to `count` with nil. Fails if there are more than `count`.
-fn arguments(stack: &mut Stack, count: i32) -> Result<(), Raise> {
+fn arguments(stack: &mut Stack, count: i32) -> Result<(), LuaError> {
     if stack.top() > count {
         return Err(refused(stack, count + 1, "found too many arguments"));
     }
@@ -129,7 +129,7 @@ fn arguments(stack: &mut Stack, count: i32) -> Result<(), Raise> {
 }
 
 fn number(stack: &mut Stack, at: i32, setting: Setting, min: i32, max: i32) -> Results {
-    if stack.kind(at) != Kind::Nil {
+    if stack.kind(at) != LuaType::Nil {
         let value = integer(stack, at)? as i32;
         if !(min..=max).contains(&value) {
             // The message always names argument 1, whichever argument is out of range.
@@ -146,8 +146,8 @@ fn number(stack: &mut Stack, at: i32, setting: Setting, min: i32, max: i32) -> R
 /// one of `options`. `false` and `true` select the first two.
 fn choose(stack: &mut Stack, at: i32, setting: Setting, options: &[&str]) -> Results {
     match stack.kind(at) {
-        Kind::Nil => {}
-        Kind::Boolean => setting.set(stack, stack.truth(at).into()),
+        LuaType::Nil => {}
+        LuaType::Boolean => setting.set(stack, stack.truth(at).into()),
         _ => {
             text(stack, at)?;
             let name = stack
@@ -173,7 +173,7 @@ fn choose(stack: &mut Stack, at: i32, setting: Setting, options: &[&str]) -> Res
 mod tests {
     use super::super::tests::check;
     use crate::libraries::kept;
-    use crate::lua::State;
+    use crate::lua::LuaState;
 
     #[test]
     fn settings_can_be_read_and_changed() {
@@ -226,7 +226,7 @@ mod tests {
 
     #[test]
     fn settings_are_reset_for_the_next_script() {
-        let mut state = State::new(1 << 20, |_| Ok(()), std::rc::Rc::new(()));
+        let mut state = LuaState::new(1 << 20, |_| Ok(()), std::rc::Rc::new(()));
         let mut stack = state.stack();
         stack.push_globals();
         super::super::push(&mut stack);

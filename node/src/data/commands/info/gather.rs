@@ -1,6 +1,6 @@
 //! Collects a summary from each worker for INFO and adds them up.
 
-use ringfort_core::keyspace::shard::ShardStats;
+use ringfort_core::keyspace::view::ShardStats;
 use ringfort_core::store::Database;
 use ringfort_core::tracking;
 use ringfort_heap::thread_bytes;
@@ -84,7 +84,7 @@ pub struct Summary {
     pub pubsub: PubSubFigures,
     pub blocked_clients: usize,
     /// Client tracking statistics for the whole node.
-    pub tracking: tracking::Figures,
+    pub tracking: tracking::TrackingStats,
     pub watching_clients: usize,
     pub watched_keys: usize,
     /// The number of keys that clients are blocked on. The next field counts those with an

@@ -14,8 +14,8 @@ use ringfort_core::command_table::rows;
 use ringfort_core::error::Error;
 use ringfort_core::resp::args::OwnedArgs;
 use ringfort_server::http::{Description, Visitor};
-use ringfort_server::info::{self, About};
-use ringfort_server::tasks::{Steps, at_place};
+use ringfort_server::info::{self, ProcessInfo};
+use ringfort_server::tasks::{Steps, call_on};
 use ringfort_server::{RINGFORT_VERSION, Role, fields, process};
 
 use crate::config::{Config, Percentiles};
@@ -94,11 +94,11 @@ pub async fn describe(visitor: &Visitor<Core>) -> Description {
         return description;
     };
     if visitor.may_run("CLUSTER INFO") {
-        description.info += &at_place(core, control, |control| control.info()).await;
+        description.info += &call_on(core, control, |control| control.info()).await;
     }
     if visitor.is_page() && visitor.may_run("CLUSTER NODES") {
         let is_tls = visitor.client.caller.is_tls;
-        description.cluster_nodes = Some(at_place(core, control, move |it| it.nodes(is_tls)).await);
+        description.cluster_nodes = Some(call_on(core, control, move |it| it.nodes(is_tls)).await);
     }
     description
 }
@@ -165,7 +165,7 @@ impl Info<'_> {
     fn server(&self, text: &mut String) {
         info::write_process(
             text,
-            &About {
+            &ProcessInfo {
                 shared: &self.core.shared.server,
                 mode: self.core.mode().0,
                 supervised: self.config.process.supervisor(),

@@ -7,7 +7,7 @@ use ringfort_replication::identity::Replid;
 use ringfort_server::fields;
 
 use super::Info;
-use crate::data::replication::{LinkState, Loading, Stage, lock};
+use crate::data::replication::{LinkState, Loading, ReplicaStage, lock};
 
 impl Info<'_> {
     pub(super) fn replication(&self, text: &mut String) {
@@ -55,7 +55,7 @@ impl Info<'_> {
         let replicas: Vec<_> = replication
             .replicas()
             .iter()
-            .filter(|replica| replica.stage() != Stage::Announced)
+            .filter(|replica| replica.stage() != ReplicaStage::Announced)
             .cloned()
             .collect();
         fields!(text, "connected_slaves": replicas.len());
@@ -65,7 +65,7 @@ impl Info<'_> {
         for (number, replica) in replicas.iter().enumerate() {
             let stage = replica.stage();
             let lag = match stage {
-                Stage::Online => now_ms.saturating_sub(replica.ack_ms.load(Relaxed)) / 1000,
+                ReplicaStage::Online => now_ms.saturating_sub(replica.ack_ms.load(Relaxed)) / 1000,
                 _ => 0,
             };
             let _ = write!(

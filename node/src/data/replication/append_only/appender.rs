@@ -10,7 +10,7 @@
 //! A worker writes directly because copying into the page cache is cheaper than a round trip to a
 //! thread.
 //!
-//! After a **failure** ([`Step`]) new writes are rejected. Unwritten data stays in the log and is
+//! After a **failure** ([`AofOperation`]) new writes are rejected. Unwritten data stays in the log and is
 //! retried ten times per second. A failed sync is not retried: the kernel may have dropped the
 //! dirty pages and would report success next time. Only a rewrite fixes that.
 
@@ -28,8 +28,8 @@ use ringfort_net::{Waker, blocking};
 use ringfort_replication::log::Log;
 use ringfort_server::{lock, os_error_text};
 
-use super::gather::Gather;
-use super::output::Output;
+use super::group_commit::GroupCommit;
+use super::output::IncrementWriter;
 use crate::config::AppendFsync;
 
 /// The interval between the starts of two syncs with `everysec`.
@@ -46,9 +46,9 @@ const SPIN_US: u64 = 20;
 pub struct Appender {
     log: Arc<Log>,
     /// The open incremental file, locked during a write. `None` once the appender has finished.
-    output: Mutex<Option<Output>>,
+    output: Mutex<Option<IncrementWriter>>,
     /// Incremental files started by rewrites. Each takes over at its own log offset.
-    next: Mutex<VecDeque<Output>>,
+    next: Mutex<VecDeque<IncrementWriter>>,
     /// Files that were written to since the last sync began, oldest first.
     unsynced: Mutex<Vec<Arc<File>>>,
     /// Held during a sync.
@@ -65,9 +65,9 @@ pub struct Appender {
     policy: AtomicU8,
     is_stamped: AtomicBool,
     is_disk_busy: AtomicBool,
-    writer: Helper,
-    syncer: Helper,
-    pub(super) gather: Gather,
+    writer: HelperThread,
+    syncer: HelperThread,
+    pub(super) gather: GroupCommit,
     cores: Vec<Waker>,
     /// A bitmap of the waiting workers. The highest bit represents all workers from that index up.
     waiting: AtomicU64,
@@ -76,12 +76,12 @@ pub struct Appender {
     failure: Mutex<String>,
     /// Called when the set of failing steps changes.
     tell: Box<dyn Fn() + Send + Sync>,
-    pub figures: Figures,
+    pub figures: AppenderStats,
 }
 
 /// AOF statistics for INFO and LATENCY.
 #[derive(Default)]
-pub struct Figures {
+pub struct AppenderStats {
     /// The size of the open incremental file.
     pub open_bytes: AtomicU64,
     /// The total size of the base and the earlier incremental files.
@@ -97,7 +97,7 @@ pub struct Figures {
 
 /// An AOF operation that can fail.
 #[derive(Clone, Copy)]
-enum Step {
+enum AofOperation {
     /// Preallocating disk space. Writes that were already accepted are still stored.
     Room = 1,
     Write = 2,
@@ -106,12 +106,12 @@ enum Step {
 
 /// A helper thread that sleeps until it is signalled.
 #[derive(Default)]
-struct Helper {
+struct HelperThread {
     thread: OnceLock<Thread>,
     is_called: AtomicBool,
 }
 
-impl Helper {
+impl HelperThread {
     fn call(&self) {
         if !self.is_called.swap(true, SeqCst) {
             self.thread.get().inspect(|thread| thread.unpark());
@@ -136,7 +136,7 @@ impl Appender {
     /// Creates the appender and starts its threads. Fails if a thread cannot be spawned.
     pub(super) fn start(
         log: Arc<Log>,
-        output: Output,
+        output: IncrementWriter,
         cores: Vec<Waker>,
         tell: Box<dyn Fn() + Send + Sync>,
     ) -> io::Result<Arc<Appender>> {
@@ -144,7 +144,10 @@ impl Appender {
             log,
             written: output.offset().into(),
             synced: output.offset().into(),
-            figures: Figures { open_bytes: output.file_bytes.into(), ..Figures::default() },
+            figures: AppenderStats {
+                open_bytes: output.file_bytes.into(),
+                ..AppenderStats::default()
+            },
             output: Mutex::new(Some(output)),
             next: Mutex::default(),
             unsynced: Mutex::default(),
@@ -154,16 +157,16 @@ impl Appender {
             policy: (AppendFsync::Always as u8).into(),
             is_stamped: false.into(),
             is_disk_busy: false.into(),
-            writer: Helper::default(),
-            syncer: Helper::default(),
-            gather: Gather::default(),
+            writer: HelperThread::default(),
+            syncer: HelperThread::default(),
+            gather: GroupCommit::default(),
             cores,
             waiting: 0.into(),
             failing: 0.into(),
             failure: Mutex::default(),
             tell,
         });
-        let start = |helper: &Helper, name, run: fn(&Appender)| {
+        let start = |helper: &HelperThread, name, run: fn(&Appender)| {
             let own = Arc::clone(&appender);
             let thread = blocking::spawn(name, move || run(&own));
             thread.map(|thread| drop(helper.thread.set(thread))).inspect_err(|_| appender.close())
@@ -194,7 +197,7 @@ impl Appender {
 
     /// Switches to a new incremental file. Call this at a rewrite's snapshot point, before any
     /// later write.
-    pub(super) fn go_on_in(&self, output: Output) {
+    pub(super) fn switch_increment(&self, output: IncrementWriter) {
         lock(&self.next).push_back(output);
         // All files except the last must be fully synced.
         self.syncer.call();
@@ -210,7 +213,7 @@ impl Appender {
     /// Makes [`Appender::stored`] reach `end`, by writing now or by waking the writer thread.
     #[inline]
     pub(super) fn store(&self, end: u64) {
-        if self.stored() >= end || self.fails(Step::Write) {
+        if self.stored() >= end || self.fails(AofOperation::Write) {
             return;
         }
         let may_wait = self.is(AppendFsync::Always)
@@ -230,7 +233,8 @@ impl Appender {
 
     /// Returns whether a failure currently keeps [`Appender::stored`] from advancing.
     pub(super) fn is_stuck(&self) -> bool {
-        self.fails(Step::Write) || self.is(AppendFsync::Always) && self.fails(Step::Sync)
+        self.fails(AofOperation::Write)
+            || self.is(AppendFsync::Always) && self.fails(AofOperation::Sync)
     }
 
     pub(super) fn synced(&self) -> Option<u64> {
@@ -255,7 +259,7 @@ impl Appender {
     }
 
     pub(super) fn needs_rewrite(&self) -> bool {
-        self.fails(Step::Sync)
+        self.fails(AofOperation::Sync)
     }
 
     /// Records that the manifest now lists this appender's files together with a base.
@@ -285,7 +289,7 @@ impl Appender {
         self.policy.load(Relaxed) == policy as u8
     }
 
-    fn fails(&self, step: Step) -> bool {
+    fn fails(&self, step: AofOperation) -> bool {
         self.failing.load(Acquire) & step as u8 != 0
     }
 
@@ -312,27 +316,27 @@ impl Appender {
 
     /// Writes the log up to its current end and no further, because workers may append faster than
     /// this can write.
-    fn write(&self, output: &mut Option<Output>) -> io::Result<()> {
+    fn write(&self, output: &mut Option<IncrementWriter>) -> io::Result<()> {
         let Some(output) = output else { return Ok(()) };
         let began_us = monotonic_us();
         let end = self.log.end().min(self.last.load(SeqCst));
         let written = self.write_increments(output, end);
-        self.note(Step::Write, &written);
+        self.note(AofOperation::Write, &written);
         if !self.is(AppendFsync::Always) {
             self.wake_waiting();
         }
-        self.note(Step::Room, &output.keep_room());
+        self.note(AofOperation::Room, &output.keep_room());
         self.figures.slowest_write_us.fetch_max(monotonic_us() - began_us, Relaxed);
         written
     }
 
-    fn write_increments(&self, output: &mut Output, end: u64) -> io::Result<()> {
+    fn write_increments(&self, output: &mut IncrementWriter, end: u64) -> io::Result<()> {
         let now_s = self.is_stamped.load(Relaxed).then(|| wall_clock_ms() / 1000);
         loop {
             // This is read after `end`, so no key change after a snapshot point can reach the
             // earlier file. Keyless commands can, because a snapshot point does not block them; the
             // next file repeats them.
-            let cut = lock(&self.next).front().map(Output::offset);
+            let cut = lock(&self.next).front().map(IncrementWriter::offset);
             let bytes_before = output.file_bytes;
             let written = output.write(cut.unwrap_or(end), now_s);
             self.figures.open_bytes.store(output.file_bytes, Relaxed);
@@ -352,7 +356,7 @@ impl Appender {
     }
 
     /// Switches `output` to the next incremental file. Returns false if there is none.
-    fn take_next(&self, output: &mut Output) -> bool {
+    fn take_next(&self, output: &mut IncrementWriter) -> bool {
         let Some(mut next) = lock(&self.next).pop_front() else { return false };
         (next.checksum_before, next.room_bytes) = (output.checksum(), output.room_bytes);
         self.figures.closed_bytes.fetch_add(self.figures.open_bytes.swap(0, Relaxed), Relaxed);
@@ -362,7 +366,7 @@ impl Appender {
 
     /// Records the outcome of a step. If it has started or stopped failing, logs that and notifies
     /// the waiters.
-    fn note(&self, step: Step, outcome: &io::Result<()>) {
+    fn note(&self, step: AofOperation, outcome: &io::Result<()>) {
         if outcome.is_err() == self.fails(step) {
             return;
         }
@@ -371,7 +375,7 @@ impl Appender {
             *failure = os_error_text(error);
             self.failing.fetch_or(step as u8, SeqCst);
             match step {
-                Step::Sync => crate::warning!("Fail to fsync the AOF file: {failure}"),
+                AofOperation::Sync => crate::warning!("Fail to fsync the AOF file: {failure}"),
                 _ => crate::warning!("Error writing to the AOF file: {failure}"),
             }
         } else if self.failing.fetch_and(!(step as u8), SeqCst) == step as u8 {
@@ -420,8 +424,9 @@ impl Appender {
             output.checksum_before = checksum;
         }
         let _alone = lock(&self.syncing);
-        if self.figures.failed_syncs.load(Relaxed) == failed_syncs && self.fails(Step::Sync) {
-            self.note(Step::Sync, &Ok(()));
+        if self.figures.failed_syncs.load(Relaxed) == failed_syncs && self.fails(AofOperation::Sync)
+        {
+            self.note(AofOperation::Sync, &Ok(()));
         }
         self.figures.closed_bytes.store(bytes, Relaxed);
     }
@@ -441,9 +446,9 @@ impl Appender {
         }
         if synced.is_err() {
             self.figures.failed_syncs.fetch_add(1, Relaxed);
-            self.note(Step::Sync, &synced);
+            self.note(AofOperation::Sync, &synced);
         }
-        if self.fails(Step::Sync) {
+        if self.fails(AofOperation::Sync) {
             return synced.and(Err(io::Error::other("an earlier fsync has failed")));
         }
         self.synced.store(written, Release);
@@ -473,7 +478,7 @@ impl Appender {
             self.figures.slowest_sync_us.fetch_max(took_us, Relaxed);
         }
         let _ = self.flush();
-        lock(&self.output).take().into_iter().for_each(Output::end);
+        lock(&self.output).take().into_iter().for_each(IncrementWriter::end);
     }
 
     fn run_syncer(&self) {

@@ -11,29 +11,29 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use ringfort_core::rdb::Builder;
-use ringfort_replication::append_only::{Entry, Manifest, Transcript, scan};
+use ringfort_core::rdb::DecodeContext;
+use ringfort_replication::append_only::{Manifest, ManifestEntry, RdbToCommands, scan};
 use ringfort_server::lock;
 
-use crate::aof::layout::Layout;
+use crate::aof::layout::AofLayout;
 use crate::data::core::Core;
 use crate::disk::{self, rename};
 use crate::startup::temporary_files;
 
 #[derive(Clone, Debug)]
-pub struct Folder {
-    pub layout: Layout,
+pub struct AofDirectory {
+    pub layout: AofLayout,
     /// See [`AppendOnly::known_files`](super::AppendOnly).
     known_files: Arc<Mutex<HashSet<PathBuf>>>,
 }
 
-impl Folder {
-    pub fn of(core: &Core) -> Folder {
+impl AofDirectory {
+    pub fn of(core: &Core) -> AofDirectory {
         let persistence = &core.config.persistence;
         let file = persistence.appendfilename.to_string();
         let directory = persistence.appenddirname.as_path().to_owned();
-        Folder {
-            layout: Layout { directory, legacy_path: PathBuf::from(&file), file },
+        AofDirectory {
+            layout: AofLayout { directory, legacy_path: PathBuf::from(&file), file },
             known_files: Arc::clone(&core.shared.replication.append_only.known_files),
         }
     }
@@ -71,15 +71,15 @@ impl Folder {
         let manifest = self.read()?;
         self.layout.require_manifest(&manifest)?;
         match self.layout.awaits_legacy_file(&manifest) {
-            true => self.take_over_single(),
+            true => self.migrate_legacy_file(),
             false => Ok(manifest),
         }
     }
 
     /// Moves a legacy single-file AOF into a new directory as its base. After a crash, startup
     /// repeats this.
-    fn take_over_single(&self) -> Result<Manifest, String> {
-        let Layout { directory, file, legacy_path } = &self.layout;
+    fn migrate_legacy_file(&self) -> Result<Manifest, String> {
+        let AofLayout { directory, file, legacy_path } = &self.layout;
         let manifest = Manifest::of_single_file(file);
         let moved = self.write(&manifest).and_then(|()| rename(legacy_path, &self.path(file)));
         moved.map_err(|error| format!("Error trying to move the old AOF file {file}: {error}"))?;
@@ -125,7 +125,7 @@ impl Folder {
 
     /// Creates an incremental file. An empty file with that name is unlinked, not reused: the
     /// thread of a closed appender may still write to it.
-    pub fn create(&self, increment: &Entry) -> io::Result<File> {
+    pub fn create(&self, increment: &ManifestEntry) -> io::Result<File> {
         self.make()?;
         if !self.layout.holds_data(&increment.name) {
             self.remove(increment);
@@ -136,29 +136,33 @@ impl Folder {
     }
 
     /// Deletes an obsolete file. Errors are ignored, because a leftover file is harmless.
-    fn remove(&self, entry: &Entry) {
+    fn remove(&self, entry: &ManifestEntry) {
         lock(&self.known_files).remove(&self.absolute_path(entry));
         let _ = fs::remove_file(self.path(&entry.name));
     }
 
     /// Records that this process has loaded or written the file.
-    pub fn mark_known(&self, entry: &Entry) {
+    pub fn mark_known(&self, entry: &ManifestEntry) {
         lock(&self.known_files).insert(self.absolute_path(entry));
     }
 
-    pub fn is_known(&self, entry: &Entry) -> bool {
+    pub fn is_known(&self, entry: &ManifestEntry) -> bool {
         lock(&self.known_files).contains(&self.absolute_path(entry))
     }
 
     /// Returns the file's absolute path, because `CONFIG SET dir` changes the meaning of a relative
     /// one.
-    fn absolute_path(&self, entry: &Entry) -> PathBuf {
+    fn absolute_path(&self, entry: &ManifestEntry) -> PathBuf {
         let path = self.path(&entry.name);
         std::path::absolute(&path).unwrap_or(path)
     }
 
     /// Records the files that a rewrite is about to create and that no manifest lists yet.
-    pub fn open_journal(&self, base: &Entry, increment: Option<&Entry>) -> io::Result<()> {
+    pub fn open_journal(
+        &self,
+        base: &ManifestEntry,
+        increment: Option<&ManifestEntry>,
+    ) -> io::Result<()> {
         let mut journal = Manifest::default();
         journal.base = Some(base.clone());
         journal.increments.extend(increment.cloned());
@@ -182,9 +186,10 @@ impl Folder {
     /// Returns the files in `manifest` that this process never loaded, and saves a copy of the
     /// manifest if there are any. Call this before replacing the manifest; those files must not
     /// become history.
-    pub fn preserve_unknown(&self, manifest: &Manifest) -> io::Result<Vec<Entry>> {
-        let is_unknown = |it: &&Entry| !self.is_known(it) && self.layout.holds_data(&it.name);
-        let unknown: Vec<Entry> = manifest.files().filter(is_unknown).cloned().collect();
+    pub fn preserve_unknown(&self, manifest: &Manifest) -> io::Result<Vec<ManifestEntry>> {
+        let is_unknown =
+            |it: &&ManifestEntry| !self.is_known(it) && self.layout.holds_data(&it.name);
+        let unknown: Vec<ManifestEntry> = manifest.files().filter(is_unknown).cloned().collect();
         if !unknown.is_empty() {
             let path = self.layout.manifest_path();
             let old = File::open(&path)?;
@@ -200,7 +205,7 @@ impl Folder {
     }
 
     /// Opens an incremental file for appending. Returns the file and its size in bytes.
-    pub fn reopen(&self, increment: &Entry) -> io::Result<(File, u64)> {
+    pub fn reopen(&self, increment: &ManifestEntry) -> io::Result<(File, u64)> {
         let file = OpenOptions::new().append(true).open(self.path(&increment.name))?;
         let bytes = file.metadata()?.len();
         Ok((file, bytes))
@@ -211,9 +216,9 @@ impl Folder {
     /// returns true.
     pub fn write_commands(
         &self,
-        base: &Entry,
+        base: &ManifestEntry,
         snapshot: &Temporary,
-        builder: Builder,
+        builder: DecodeContext,
         now_s: Option<i64>,
         is_unwanted: impl Fn() -> bool,
     ) -> io::Result<()> {
@@ -225,7 +230,7 @@ impl Folder {
         let temporary = Temporary::new();
         let mut file = File::create(temporary.path())?;
         file.write_all(now_s.map(scan::stamp).unwrap_or_default().as_bytes())?;
-        let mut transcript = Transcript::new(builder);
+        let mut transcript = RdbToCommands::new(builder);
         let (mut written, mut unsynced_bytes) = (Ok(()), 0);
         loop {
             let bytes = snapshot.fill_buf()?;
@@ -255,8 +260,9 @@ impl Folder {
         rename(temporary.path(), &self.path(&base.name))
     }
 
-    pub fn bytes<'e>(&self, files: impl IntoIterator<Item = &'e Entry>) -> u64 {
-        let bytes = |entry: &Entry| fs::metadata(self.path(&entry.name)).map_or(0, |it| it.len());
+    pub fn bytes<'e>(&self, files: impl IntoIterator<Item = &'e ManifestEntry>) -> u64 {
+        let bytes =
+            |entry: &ManifestEntry| fs::metadata(self.path(&entry.name)).map_or(0, |it| it.len());
         files.into_iter().map(bytes).sum()
     }
 

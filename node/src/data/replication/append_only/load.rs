@@ -14,16 +14,18 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use ringfort_replication::append_only::damage::{self, TailDamage};
-use ringfort_replication::append_only::{Found, Kind, Manifest, Place, Scanner, scan};
+use ringfort_replication::append_only::{
+    AofFileKind, AofPosition, Manifest, ScannedBytes, Scanner, scan,
+};
 use ringfort_server::tasks::{blocking_io, on_all_cores};
 
 use super::super::link::{self, Replay};
 use super::super::load::{self, Duplicates};
 use super::super::snapshot::{self, start_log};
 use super::super::{Loading, lock, role, stored};
-use super::output::Output;
+use super::output::IncrementWriter;
 use super::rewrite::Rewrite;
-use super::{Folder, checksum};
+use super::{AofDirectory, checksum};
 use crate::aof::layout::ListedFile;
 use crate::aof::tail;
 use crate::data::claims::claim_all;
@@ -33,9 +35,9 @@ use crate::data::file_source::FileSource;
 /// Loads the AOF at startup with `appendonly yes`, then continues appending to its last file. If
 /// there is no AOF, the RDB file is loaded and written as the first base. After an error the node
 /// must not start.
-pub async fn begin(core: &CoreHandle, claim: &load::Claim) -> Result<(), String> {
+pub async fn begin(core: &CoreHandle, claim: &load::LoadGuard) -> Result<(), String> {
     let replication = Arc::clone(&core.borrow().shared.replication);
-    let folder = Folder::of(&core.borrow());
+    let folder = AofDirectory::of(&core.borrow());
     let manifest = read_manifest(core, &folder).await?;
     if manifest.is_empty() {
         stored::load_snapshot(core, claim).await?;
@@ -56,14 +58,14 @@ pub async fn begin(core: &CoreHandle, claim: &load::Claim) -> Result<(), String>
     go_on(core, folder, manifest, loaded).await
 }
 
-async fn read_manifest(core: &CoreHandle, folder: &Folder) -> Result<Manifest, String> {
+async fn read_manifest(core: &CoreHandle, folder: &AofDirectory) -> Result<Manifest, String> {
     let folder = folder.clone();
     blocking_io(core, move || Ok(folder.read_for_loading())).await?
 }
 
 /// DEBUG LOADAOF: replaces the dataset with the contents of the AOF. Writes are blocked meanwhile.
 pub async fn reload(core: &CoreHandle) -> Result<(), String> {
-    let folder = Folder::of(&core.borrow());
+    let folder = AofDirectory::of(&core.borrow());
     let replication = Arc::clone(&core.borrow().shared.replication);
     let claim = core.borrow().claim_load().ok_or("another load is in progress")?;
     snapshot::interrupt(core).await;
@@ -88,8 +90,8 @@ pub async fn reload(core: &CoreHandle) -> Result<(), String> {
 
 async fn reload_files(
     core: &CoreHandle,
-    claim: &load::Claim,
-    folder: &Folder,
+    claim: &load::LoadGuard,
+    folder: &AofDirectory,
 ) -> Result<(), String> {
     let appender = core.borrow().shared.replication.append_only.appender();
     blocking_io(core, move || appender.map_or(Ok(()), |appender| appender.write_all())).await?;
@@ -103,13 +105,13 @@ async fn reload_files(
 struct LoadedFiles {
     checksum: u64,
     /// The replication offset that the last file ends with, if the files match its checksum.
-    place: Option<Place>,
+    place: Option<AofPosition>,
 }
 
 async fn load_all(
     core: &CoreHandle,
-    claim: &load::Claim,
-    folder: &Folder,
+    claim: &load::LoadGuard,
+    folder: &AofDirectory,
     manifest: &Manifest,
 ) -> Result<LoadedFiles, String> {
     let files = {
@@ -126,7 +128,7 @@ async fn load_all(
         let one = load_one(core, claim, file, loaded.checksum).await;
         loaded = one.map_err(|error| format!("{}: {error}", file.path.display()))?;
         let took_s = started.elapsed().as_secs_f64();
-        let kind = if entry.kind == Kind::Base { "base" } else { "incr" };
+        let kind = if entry.kind == AofFileKind::Base { "base" } else { "incr" };
         crate::notice!("DB loaded from {kind} file {}: {took_s:.3} seconds", entry.name);
     }
     manifest.files().for_each(|entry| folder.mark_known(entry));
@@ -136,7 +138,7 @@ async fn load_all(
 /// Loads one AOF file. `checksum_before` is the checksum of the files that precede it.
 async fn load_one(
     core: &CoreHandle,
-    claim: &load::Claim,
+    claim: &load::LoadGuard,
     listed: &ListedFile,
     checksum_before: u64,
 ) -> Result<LoadedFiles, String> {
@@ -149,7 +151,7 @@ async fn load_one(
         };
         blocking_io(core, read).await?
     };
-    if listed.entry.kind == Kind::Base && scan::has_lost_beginning(&head) {
+    if listed.entry.kind == AofFileKind::Base && scan::has_invalid_start(&head) {
         return Err(match damage::identify(&head) {
             Some(damage) => diagnosed(0, damage),
             None => damaged(0, "the file starts with neither an RDB header nor a command"),
@@ -184,39 +186,40 @@ async fn load_one(
 fn verify_place(
     file: &File,
     rdb_end: u64,
-    run: &Run,
+    run: &ReplayResult,
     checksum_before: u64,
 ) -> std::io::Result<LoadedFiles> {
     let seed = if rdb_end > 0 { checksum::of_rdb(file, rdb_end)? } else { checksum_before };
     let place_at = run.place.map_or(run.whole_bytes, |(_, at)| at);
-    let at_place = checksum::extend(seed, file, rdb_end..place_at)?;
-    let place = run.place.map(|(place, _)| place).filter(|place| place.checksum == at_place);
+    let call_on = checksum::extend(seed, file, rdb_end..place_at)?;
+    let place = run.place.map(|(place, _)| place).filter(|place| place.checksum == call_on);
     if run.place.is_some() && place.is_none() {
         crate::warning!(
             "The AOF was changed after its replication offset was written. The offset is \
              ignored, so replication resumes with a full sync"
         );
     }
-    Ok(LoadedFiles {
-        checksum: checksum::extend(at_place, file, place_at..run.whole_bytes)?,
-        place,
-    })
+    Ok(LoadedFiles { checksum: checksum::extend(call_on, file, place_at..run.whole_bytes)?, place })
 }
 
 /// The result of replaying the commands of one file.
-struct Run {
+struct ReplayResult {
     /// The file offset after the last complete command or transaction.
     whole_bytes: u64,
     /// The file offset of the first incomplete or invalid command. Inside a transaction it is past
     /// `whole_bytes`.
     broken_at: u64,
     /// The `#PLACE:` annotation that the file ends with, and its offset in the file.
-    place: Option<(Place, u64)>,
+    place: Option<(AofPosition, u64)>,
     in_transaction: bool,
 }
 
 /// Replays the commands of a file, starting at offset `from`.
-async fn run_commands(core: &CoreHandle, file: &Arc<File>, from: u64) -> Result<Run, String> {
+async fn run_commands(
+    core: &CoreHandle,
+    file: &Arc<File>,
+    from: u64,
+) -> Result<ReplayResult, String> {
     /// The number of bytes replayed per event loop iteration.
     const FED_BYTES: usize = 128 << 10;
     let waker = core.borrow().server.mailbox.waker().clone();
@@ -240,7 +243,7 @@ async fn run_commands(core: &CoreHandle, file: &Arc<File>, from: u64) -> Result<
         while !rest.is_empty() {
             let next = &rest[..rest.len().min(FED_BYTES)];
             let taken = match scanner.next(next) {
-                Ok(Found::Commands(bytes)) => {
+                Ok(ScannedBytes::Commands(bytes)) => {
                     place = None;
                     if let Err(refused) = replay.run(&next[..bytes]).await {
                         let at = from + annotation_bytes + refused.run_bytes;
@@ -248,9 +251,9 @@ async fn run_commands(core: &CoreHandle, file: &Arc<File>, from: u64) -> Result<
                     }
                     bytes
                 }
-                Ok(Found::Annotation(bytes, line)) => {
+                Ok(ScannedBytes::Annotation(bytes, line)) => {
                     place = line.and_then(|line| {
-                        Some((Place::parse(&line)?, scanner.offset() - line.len() as u64))
+                        Some((AofPosition::parse(&line)?, scanner.offset() - line.len() as u64))
                     });
                     annotation_bytes += bytes as u64;
                     bytes
@@ -265,7 +268,7 @@ async fn run_commands(core: &CoreHandle, file: &Arc<File>, from: u64) -> Result<
         }
     };
     replay.end();
-    result.map(|()| Run {
+    result.map(|()| ReplayResult {
         whole_bytes: scanner.whole(),
         broken_at: fault.map_or(scanner.rest(), |fault| fault.offset),
         place: place.filter(|_| scanner.is_whole()),
@@ -292,7 +295,12 @@ fn bad_format(offset: u64, reason: &str, advice: &str) -> String {
 
 /// Truncates the incomplete write that a crash left at the end of the last file, if
 /// `aof-load-truncated` allows it.
-async fn cut_off(core: &CoreHandle, path: &Path, run: &Run, bytes: u64) -> Result<(), String> {
+async fn cut_off(
+    core: &CoreHandle,
+    path: &Path,
+    run: &ReplayResult,
+    bytes: u64,
+) -> Result<(), String> {
     let whole = run.whole_bytes;
     let name = path.file_name().unwrap_or_default().display();
     if run.in_transaction {
@@ -321,7 +329,7 @@ async fn cut_off(core: &CoreHandle, path: &Path, run: &Run, bytes: u64) -> Resul
 /// Starts the replication log after the load, and appends it to the last incremental file.
 async fn go_on(
     core: &CoreHandle,
-    folder: Folder,
+    folder: AofDirectory,
     mut manifest: Manifest,
     loaded: LoadedFiles,
 ) -> Result<(), String> {
@@ -358,12 +366,14 @@ async fn go_on(
     // Locking all stripes also excludes a concurrent role change.
     let claimed = claim_all(core).await;
     match loaded.place {
-        Some(place) => core.borrow_mut().go_on_from(place.replid, place.offset, place.database),
+        Some(place) => {
+            core.borrow_mut().resume_replication_at(place.replid, place.offset, place.database)
+        }
         None => start_log(&replication),
     }
     let reader =
         replication.log.reader_at(replication.log.end()).expect("the log has just been started");
-    let mut output = Output::new(file, open_bytes, reader);
+    let mut output = IncrementWriter::new(file, open_bytes, reader);
     output.checksum_before = loaded.checksum;
     let opened = core.borrow().open_append_only(output, replication.append_only.generation());
     claimed.on_all_cores(core, Core::log_own_writes).await;

@@ -7,7 +7,7 @@
 //! | `checksum` | binds the replication offset in the last file to the content of all files |
 //! | `output` | copies the log to the open file |
 //! | `appender` | which thread writes and syncs, when, and how failures are handled |
-//! | `gather` | group commit: one sync for many replies |
+//! | `group_commit` | group commit: one sync for many replies |
 //! | `replies` | holds back a worker's replies until their writes are stored |
 //! | `rewrite` | BGREWRITEAOF and the initial base |
 //! | `upkeep` | configuration changes, periodic work and shutdown |
@@ -19,7 +19,7 @@
 mod appender;
 pub mod checksum;
 mod folder;
-mod gather;
+mod group_commit;
 mod load;
 mod output;
 mod replies;
@@ -35,16 +35,16 @@ use std::sync::{Arc, Mutex};
 use ringfort_core::error::Error;
 
 pub use appender::Appender;
-pub use folder::Folder;
+pub use folder::AofDirectory;
 pub use load::{begin, reload};
-pub use replies::Kept;
-pub use rewrite::{Report, begin_with};
+pub use replies::HeldReplies;
+pub use rewrite::{RewriteReport, begin_with};
 pub use upkeep::{end, is_awaiting_base, reconfigure, store_local_writes, sync, wait_for_base};
 
 use super::{Replication, lock};
 use crate::data::admission::restriction;
 use crate::data::core::Core;
-use output::Output;
+use output::IncrementWriter;
 
 /// The AOF state that all workers share.
 #[derive(Default)]
@@ -55,7 +55,7 @@ pub struct AppendOnly {
     /// The last reason for which writes were refused.
     failure: Mutex<String>,
     /// Lock order: lock this before [`Replication::snapshot`].
-    pub report: Mutex<Report>,
+    pub report: Mutex<RewriteReport>,
     /// The absolute paths of the files that this process has loaded or written. A rewrite makes
     /// only these obsolete: the data of any other file was never in memory.
     known_files: Arc<Mutex<HashSet<PathBuf>>>,
@@ -110,7 +110,11 @@ impl AppendOnly {
 impl Core {
     /// Starts an appender that writes the log to `output`. Fails if the AOF was closed since
     /// `generation`. All stripes must be locked.
-    fn open_append_only(&self, output: Output, generation: u64) -> Result<Arc<Appender>, String> {
+    fn open_append_only(
+        &self,
+        output: IncrementWriter,
+        generation: u64,
+    ) -> Result<Arc<Appender>, String> {
         let replication = Arc::clone(&self.shared.replication);
         let file = &self.shared.replication.append_only;
         let mut current = lock(&file.appender);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use ringfort_core::rdb::crc64;
-use ringfort_replication::append_only::{Sieve, scan};
+use ringfort_replication::append_only::{AofFilter, scan};
 use ringfort_replication::log::Reader;
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 use rustix::io::Errno;
@@ -23,7 +23,7 @@ const ROOM_BYTES: u64 = 1 << 20;
 /// An AOF that is opened on a nearly full disk reserves less, but at least this much.
 const ROOM_BYTES_MIN: u64 = 16 << 10;
 
-pub struct Output {
+pub struct IncrementWriter {
     pub file: Arc<File>,
     pub file_bytes: u64,
     /// The size that the file can reach even if the disk is full.
@@ -36,7 +36,7 @@ pub struct Output {
     written_crc: u64,
     written_bytes: u64,
     reader: Reader,
-    sieve: Sieve,
+    sieve: AofFilter,
     /// Data read from the log but not yet written.
     rest: VecDeque<Bytes>,
     /// The last timestamp annotation written, in Unix seconds (`aof-timestamp-enabled`).
@@ -45,11 +45,11 @@ pub struct Output {
     is_whole: bool,
 }
 
-impl Output {
+impl IncrementWriter {
     /// Creates an output that appends the log, starting at `reader`, to `file`, whose current size
     /// is `file_bytes`.
-    pub fn new(file: File, file_bytes: u64, reader: Reader) -> Output {
-        Output {
+    pub fn new(file: File, file_bytes: u64, reader: Reader) -> IncrementWriter {
+        IncrementWriter {
             file: Arc::new(file),
             file_bytes,
             reserved_bytes: 0,
@@ -58,14 +58,14 @@ impl Output {
             written_crc: 0,
             written_bytes: 0,
             reader,
-            sieve: Sieve::default(),
+            sieve: AofFilter::default(),
             rest: VecDeque::new(),
             stamped_s: None,
             is_whole: true,
         }
     }
 
-    /// Returns the log offset read so far. After a successful [`Output::write`] it is also the
+    /// Returns the log offset read so far. After a successful [`IncrementWriter::write`] it is also the
     /// offset written.
     pub fn offset(&self) -> u64 {
         self.reader.offset()

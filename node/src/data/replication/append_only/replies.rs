@@ -18,7 +18,7 @@ use super::{AppendOnly, Appender};
 use crate::data::core::{Connection, Core};
 
 #[derive(Default)]
-pub struct Kept {
+pub struct HeldReplies {
     /// The appender that the offsets below refer to, followed by its [`AppendOnly::generation`].
     appender: Option<Arc<Appender>>,
     generation: u64,
@@ -40,7 +40,7 @@ struct Reply {
     bytes: Vec<u8>,
 }
 
-impl Kept {
+impl HeldReplies {
     /// Returns whether there is work to do: a held reply can be released, an awaited sync has
     /// advanced, or the appender has changed.
     #[inline]
@@ -52,7 +52,7 @@ impl Kept {
             || self.generation != file.generation()
     }
 
-    /// Like [`Kept::has_news`], for a worker that has announced it is about to sleep. Also
+    /// Like [`HeldReplies::has_news`], for a worker that has announced it is about to sleep. Also
     /// registers worker `core` to be woken by later progress.
     pub fn has_news_or_waits(&self, file: &AppendOnly, core: usize) -> bool {
         if let Some(appender) = &self.appender
@@ -75,7 +75,7 @@ impl Core {
         self.store_log();
         if self.replication.kept.has_news(&self.shared.replication.append_only) {
             self.send_stored_replies();
-            self.tell_of_sync();
+            self.notify_synced();
         }
     }
 
@@ -118,7 +118,8 @@ impl Core {
     }
 
     fn send_stored_replies(&mut self) {
-        let Kept { appender: Some(appender), replies, .. } = &mut self.replication.kept else {
+        let HeldReplies { appender: Some(appender), replies, .. } = &mut self.replication.kept
+        else {
             return;
         };
         let failure = appender.failure().filter(|_| appender.is_stuck());
@@ -143,7 +144,7 @@ impl Core {
         }
     }
 
-    fn tell_of_sync(&mut self) {
+    fn notify_synced(&mut self) {
         let kept = &mut self.replication.kept;
         let synced = kept.appender.as_ref().and_then(|appender| appender.synced());
         if kept.awaited.is_some() && std::mem::replace(&mut kept.synced_seen, synced) != synced {

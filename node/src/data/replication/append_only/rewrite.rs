@@ -14,21 +14,21 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::propagation::commands::write_command;
 use ringfort_net::clock::monotonic_us;
-use ringfort_replication::append_only::{Entry, Manifest};
+use ringfort_replication::append_only::{Manifest, ManifestEntry};
 use ringfort_replication::log::Reader;
 use ringfort_server::tasks::{blocking, blocking_io};
 
 use super::super::lock;
-use super::super::snapshot::{self, AtCut};
+use super::super::snapshot::{self, AtSnapshotPoint};
 use super::folder::Temporary;
-use super::output::{self, Output};
-use super::{Appender, Folder, checksum};
+use super::output::{self, IncrementWriter};
+use super::{AofDirectory, Appender, checksum};
 use crate::data::core::{Core, CoreHandle};
 use crate::disk::rename;
 
 /// The state of AOF rewrites, as reported by INFO.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Report {
+pub struct RewriteReport {
     /// When the running rewrite started, in monotonic milliseconds. `None` if none is running.
     pub since_ms: Option<u64>,
     /// A rewrite is to start as soon as possible.
@@ -42,7 +42,7 @@ pub struct Report {
     pub base_bytes: u64,
 }
 
-impl Report {
+impl RewriteReport {
     /// Schedules or unschedules a rewrite, and clears the backoff from earlier failures.
     pub fn schedule(&mut self, is_scheduled: bool) {
         (self.is_scheduled, self.rests_until_ms) = (is_scheduled, 0);
@@ -69,7 +69,7 @@ impl Core {
         let file = &self.shared.replication.append_only;
         let persistence = &self.config.persistence;
         let appender = file.appender();
-        let Report { is_scheduled, rests_until_ms, base_bytes, .. } = *lock(&file.report);
+        let RewriteReport { is_scheduled, rests_until_ms, base_bytes, .. } = *lock(&file.report);
         let is_needed = is_scheduled
             || appender.as_ref().map_or(persistence.appendonly, |it| it.needs_rewrite());
         let bytes = appender.map_or(0, |appender| appender.bytes());
@@ -111,7 +111,7 @@ pub async fn begin_with(core: &CoreHandle, received: &Path) -> bool {
 
 /// One AOF rewrite. Its creator must have claimed the streamer.
 pub(super) struct Rewrite {
-    folder: Folder,
+    folder: AofDirectory,
     /// Whether the log continues in an incremental file after the base.
     is_logged: bool,
     /// The appender that writes the log. A first rewrite has one only from its snapshot point on.
@@ -136,7 +136,7 @@ impl Rewrite {
         let file = &core.shared.replication.append_only;
         let (generation, appender) = (file.generation(), file.appender());
         Rewrite {
-            folder: Folder::of(core),
+            folder: AofDirectory::of(core),
             is_logged: appender.is_some() || core.config.persistence.appendonly,
             is_first: appender.is_none(),
             appender,
@@ -155,7 +155,7 @@ impl Rewrite {
             // The new incremental file is useless without a base.
             file.close(&replication);
         }
-        let was_given_up = lock(&replication.snapshot).has_made_way();
+        let was_given_up = lock(&replication.snapshot).was_preempted();
         let now_ms = monotonic_us() / 1000;
         let mut report = lock(&file.report);
         report.last_took_s = report.since_ms.take().map(|since_ms| (now_ms - since_ms) / 1000);
@@ -179,7 +179,7 @@ impl Rewrite {
         result.map(drop)
     }
 
-    fn succeed(self, report: &mut Report, bytes: u64) {
+    fn succeed(self, report: &mut RewriteReport, bytes: u64) {
         (report.base_bytes, report.failures_in_a_row, report.rests_until_ms) = (bytes, 0, 0);
         self.appender.inspect(|appender| appender.note_base());
     }
@@ -209,14 +209,16 @@ impl Rewrite {
         let RewriteFiles { mut manifest, base, increment } = begun.await?;
         let (first, file) = increment.unzip();
         let folder = self.folder.clone();
-        let at_cut = |core: &Core, reader, database| {
+        let at_snapshot_point = |core: &Core, reader, database| {
             file.map_or(Ok(()), |file| self.go_on(core, reader, database, file))
         };
         let path = folder.path(&base.name);
         match received {
-            Some(received) => take_received(core, received.to_owned(), path, at_cut).await,
-            None if is_rdb => snapshot::write_base(core, path, is_logged, at_cut).await,
-            None => write_commands(core, &folder, &base, is_logged, at_cut).await,
+            Some(received) => {
+                take_received(core, received.to_owned(), path, at_snapshot_point).await
+            }
+            None if is_rdb => snapshot::write_base(core, path, is_logged, at_snapshot_point).await,
+            None => write_commands(core, &folder, &base, is_logged, at_snapshot_point).await,
         }?;
         let appender = self.appender.clone().zip(self.failed_syncs);
         let keeps_history = config.persistence.aof_disable_auto_gc;
@@ -257,7 +259,7 @@ impl Rewrite {
         file: File,
     ) -> Result<(), String> {
         let reader = reader.ok_or("the replication log has ended")?;
-        let mut output = Output::new(file, 0, reader);
+        let mut output = IncrementWriter::new(file, 0, reader);
         // A primary's log emits SELECT by itself. A replica's stream continues in its current
         // database.
         if let Some(database @ 1..) = database {
@@ -268,7 +270,7 @@ impl Rewrite {
         let failed = self.appender.as_ref().map_or(0, |it| it.figures.failed_syncs.load(Relaxed));
         self.failed_syncs = Some(failed);
         match &self.appender {
-            Some(appender) => appender.go_on_in(output),
+            Some(appender) => appender.switch_increment(output),
             None => self.appender = Some(core.open_append_only(output, self.generation)?),
         }
         Ok(())
@@ -281,27 +283,31 @@ async fn take_received(
     core: &CoreHandle,
     received: PathBuf,
     base: PathBuf,
-    at_cut: impl AtCut,
+    at_snapshot_point: impl AtSnapshotPoint,
 ) -> Result<(), String> {
     blocking_io(core, move || rename(&received, &base)).await?;
     let core = core.borrow();
     let log = &core.shared.replication.log;
-    at_cut(&core, log.reader_at(log.end()), Some(core.replication.stream_database as u32))
+    at_snapshot_point(
+        &core,
+        log.reader_at(log.end()),
+        Some(core.replication.stream_database as u32),
+    )
 }
 
 /// Writes a base of commands by converting a snapshot, so that clients are delayed no more than by
 /// any other snapshot.
 async fn write_commands(
     core: &CoreHandle,
-    folder: &Folder,
-    base: &Entry,
+    folder: &AofDirectory,
+    base: &ManifestEntry,
     is_logged: bool,
-    at_cut: impl AtCut,
+    at_snapshot_point: impl AtSnapshotPoint,
 ) -> Result<(), String> {
     let snapshot = Temporary::new();
     let is_stamped = core.borrow().config.persistence.aof_timestamp_enabled;
     let now_s = is_stamped.then(|| core.borrow().server.now.wall_ms / 1000);
-    snapshot::write_base(core, snapshot.path().to_owned(), is_logged, at_cut).await?;
+    snapshot::write_base(core, snapshot.path().to_owned(), is_logged, at_snapshot_point).await?;
     let builder = core.borrow().shard.builder();
     let replication = Arc::clone(&core.borrow().shared.replication);
     let (folder, base) = (folder.clone(), base.clone());
@@ -315,14 +321,14 @@ async fn write_commands(
 struct RewriteFiles {
     /// The manifest with the new incremental file, but without the new base.
     manifest: Manifest,
-    base: Entry,
+    base: ManifestEntry,
     /// `None` if the log does not continue in a file.
-    increment: Option<(Entry, File)>,
+    increment: Option<(ManifestEntry, File)>,
 }
 
 /// Names the new files and creates the increment. `appender` is `None` for a first rewrite.
 fn begin(
-    folder: &Folder,
+    folder: &AofDirectory,
     is_rdb: bool,
     is_logged: bool,
     appender: Option<&Appender>,

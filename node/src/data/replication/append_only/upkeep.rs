@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_net::clock::monotonic_us;
-use ringfort_replication::append_only::Place;
+use ringfort_replication::append_only::AofPosition;
 use ringfort_server::facts::Change;
 use ringfort_server::tasks::{blocking_io, on_core, sleep_ms};
 
@@ -180,7 +180,7 @@ pub async fn end(core: &CoreHandle) {
         let database = core.replication.stream_database as u32;
         // After its own writes or evictions, a replica's data matches no offset in the stream.
         let is_exact = !replication.has_diverged();
-        let line = move |checksum| Place { replid, offset, database, checksum }.line();
+        let line = move |checksum| AofPosition { replid, offset, database, checksum }.line();
         Some((replication.append_only.appender()?, is_exact.then_some(line)))
     });
     let Some((appender, line)) = last.await else { return };

@@ -30,17 +30,18 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use receive::{Receive, Sink};
-use replay::OfFile;
+use replay::FileReplayState;
 use ringfort_core::clients::session::Session;
 use ringfort_core::propagation::commands::write_command;
 use ringfort_net::Stream;
 use ringfort_replication::handshake::{
-    Ask, Config as HandshakeConfig, Handshake, HandshakeError, Outcome,
+    Handshake, HandshakeError, HandshakeOutcome, ReplicaHandshakeConfig as HandshakeConfig,
+    SyncRequest,
 };
 use ringfort_replication::identity::Replid;
 use ringfort_server::outgoing::{self, Backoff};
-use ringfort_server::tasks::{Answer, at_place, on_core, sleep_ms};
-use ringfort_server::{Purpose, Role, Wait};
+use ringfort_server::tasks::{Answer, call_on, on_core, sleep_ms};
+use ringfort_server::{ConnectionKind, Role, Wait};
 
 use super::load::Loader;
 use super::{Loading, Replication};
@@ -53,7 +54,7 @@ const ANNOUNCED_VERSION: &str = "9.2.0";
 
 pub use errors::StreamErrors;
 pub use replay::Replay;
-pub use stream::judge_stored;
+pub use stream::validate_stored;
 
 /// Returns the backoff between connection attempts. It grows after each attempt that fails because
 /// of invalid data from the primary.
@@ -134,7 +135,7 @@ impl LinkReport {
 
 /// The replication state of a connection to the primary.
 pub struct PrimaryLink {
-    phase: Phase,
+    phase: LinkPhase,
     /// The call to complete when the connection has closed.
     ended: u64,
     /// The bytes of commands that have started but are not in the log yet.
@@ -151,7 +152,7 @@ pub struct PrimaryLink {
     ack_asked: bool,
     ack_asked_at: Option<u64>,
     /// A command of the stream has been skipped. This is logged only once.
-    has_passed_over: bool,
+    has_skipped: bool,
     /// No further commands are started for now.
     held: bool,
     /// The socket is closed. The connection is removed once its started commands have been applied.
@@ -161,10 +162,10 @@ pub struct PrimaryLink {
     /// Bytes waiting to be sent to the primary.
     output: Vec<u8>,
     /// Set if this link replays an AOF instead of a primary's stream.
-    file: Option<OfFile>,
+    file: Option<FileReplayState>,
 }
 
-enum Phase {
+enum LinkPhase {
     Handshake(Box<Handshake>),
     Receive(Box<Receive>),
     /// The received snapshot is being installed. Further input waits.
@@ -173,7 +174,7 @@ enum Phase {
 }
 
 impl PrimaryLink {
-    fn new(phase: Phase, ended: u64, now_ms: u64) -> PrimaryLink {
+    fn new(phase: LinkPhase, ended: u64, now_ms: u64) -> PrimaryLink {
         PrimaryLink {
             phase,
             ended,
@@ -184,7 +185,7 @@ impl PrimaryLink {
             logged_bytes: 0,
             ack_asked: false,
             ack_asked_at: None,
-            has_passed_over: false,
+            has_skipped: false,
             held: false,
             closing: false,
             sent_ms: now_ms,
@@ -195,7 +196,7 @@ impl PrimaryLink {
     }
 
     pub fn is_streaming(&self) -> bool {
-        matches!(self.phase, Phase::Stream)
+        matches!(self.phase, LinkPhase::Stream)
     }
 
     pub fn is_held(&self) -> bool {
@@ -205,14 +206,14 @@ impl PrimaryLink {
     /// Returns whether the snapshot arrives faster than it can be loaded or written to disk.
     pub fn is_ahead(&self) -> bool {
         match &self.phase {
-            Phase::Receive(receive) => receive.is_ahead(),
+            LinkPhase::Receive(receive) => receive.is_ahead(),
             _ => false,
         }
     }
 
     fn loader(&mut self) -> Option<&mut Loader> {
         match &mut self.phase {
-            Phase::Receive(receive) => match &mut receive.sink {
+            LinkPhase::Receive(receive) => match &mut receive.sink {
                 Sink::Shards(loader) => Some(loader),
                 Sink::File { .. } => None,
             },
@@ -258,7 +259,7 @@ pub async fn follow(core: CoreHandle, attempt: u64) {
         while core.borrow().replication.finishing_sync {
             sleep_ms(&core, 10).await;
         }
-        refused::wait_for_another(&core, attempt).await;
+        refused::wait_for_new_replid(&core, attempt).await;
         let Some(following) = current(&core, attempt) else { return };
         let ended = connect_once(&core, &following).await;
         if let Some(ended) = ended {
@@ -326,7 +327,7 @@ async fn connect_once(core: &CoreHandle, following: &Following) -> Option<Answer
     };
     let control = core.borrow().cluster.as_ref().map(|cluster| cluster.control);
     let cluster_node_id = match control {
-        Some(control) => Some(at_place(core, control, |control| control.my_id()).await.to_string()),
+        Some(control) => Some(call_on(core, control, |control| control.my_id()).await.to_string()),
         None => None,
     };
     current(core, following.attempt)?;
@@ -348,7 +349,7 @@ async fn connect_once(core: &CoreHandle, following: &Following) -> Option<Answer
         announce_ip: text(&settings.replica_announce_ip.to_string()),
         version: ANNOUNCED_VERSION,
         cluster_node_id,
-        ask: Ask::Continue { replid, offset },
+        ask: SyncRequest::Continue { replid, offset },
         failover: following.failover,
     });
     let (ended, answer) = core.server.calls.expect();
@@ -360,10 +361,10 @@ impl Core {
     fn attach_link(&mut self, socket: Stream, handshake: Handshake, ended: u64) {
         let mut session = Session::own();
         session.caller.is_primary = true;
-        let phase = Phase::Handshake(Box::new(handshake));
+        let phase = LinkPhase::Handshake(Box::new(handshake));
         let link = PrimaryLink::new(phase, ended, self.server.now.mono_ms());
         let (index, mut connection) =
-            self.server.attach_own(socket, session, Purpose::Link(Box::new(link)));
+            self.server.attach_own(socket, session, ConnectionKind::Link(Box::new(link)));
         self.replication.link_index = Some(index);
         self.advance_handshake(index, &mut connection, &[]);
         self.server.insert_connection(index, connection);
@@ -401,9 +402,9 @@ impl Core {
                 return 0;
             }
             let used = match &mut link.phase {
-                Phase::Stream | Phase::Finishing => return rest.len(),
-                Phase::Handshake(_) => self.advance_handshake(index, connection, rest),
-                Phase::Receive(_) => self.receive_snapshot(index, connection, rest),
+                LinkPhase::Stream | LinkPhase::Finishing => return rest.len(),
+                LinkPhase::Handshake(_) => self.advance_handshake(index, connection, rest),
+                LinkPhase::Receive(_) => self.receive_snapshot(index, connection, rest),
             };
             match used {
                 Some(used) => rest = &rest[used..],
@@ -429,7 +430,7 @@ impl Core {
         data: &[u8],
     ) -> Option<usize> {
         let link = connection.purpose.link_mut()?;
-        let Phase::Handshake(handshake) = &mut link.phase else { return Some(0) };
+        let LinkPhase::Handshake(handshake) = &mut link.phase else { return Some(0) };
         let used = match handshake.receive(data) {
             Ok(used) => used,
             Err(error) => {
@@ -454,7 +455,7 @@ impl Core {
         let replication = Arc::clone(&self.shared.replication);
         match outcome {
             None => {}
-            Some(Outcome::Continue { replid }) => {
+            Some(HandshakeOutcome::Continue { replid }) => {
                 crate::notice!("Successful partial resynchronization with master.");
                 if !replication.log.is_active() {
                     replication.log.start(replication.log.end());
@@ -473,11 +474,11 @@ impl Core {
                 self.become_streaming(index, connection);
             }
             // A primary without PSYNC has no replication ID either.
-            Some(Outcome::Sync) => {
+            Some(HandshakeOutcome::Sync) => {
                 crate::notice!("Master does not support PSYNC. Retrying with SYNC...");
                 self.begin_receive(connection, crate::random::replid(), 0)?;
             }
-            Some(Outcome::FullResync { replid, offset }) => {
+            Some(HandshakeOutcome::FullResync { replid, offset }) => {
                 crate::notice!("Full resync from master: {replid}:{offset}");
                 self.begin_receive(connection, replid, offset)?;
             }
@@ -488,7 +489,7 @@ impl Core {
     fn become_streaming(&mut self, index: u32, connection: &mut Connection) {
         let now_ms = self.server.now.mono_ms();
         let Some(link) = connection.purpose.link_mut() else { return };
-        link.phase = Phase::Stream;
+        link.phase = LinkPhase::Stream;
         self.shared.replication.in_step_ms.store(now_ms, Relaxed);
         (link.begun_bytes, link.whole_bytes, link.logged_bytes) = (0, 0, 0);
         link.ack_asked_at = Some(0);
@@ -634,7 +635,7 @@ impl Core {
             return;
         }
         self.replication.link_index = None;
-        if let Phase::Receive(receive) = &link.phase
+        if let LinkPhase::Receive(receive) = &link.phase
             && self.shared.replication.loading.mode.load(Relaxed) != Loading::NO
         {
             let fault = "the link to the primary was lost during the snapshot transfer";
@@ -693,7 +694,7 @@ impl Core {
         }
         // The buffer counts against `maxmemory`, so it must not stay as large as the largest burst.
         link.unapplied.shrink_to(UNAPPLIED_BYTES_KEPT.max(2 * link.unapplied.len()));
-        let is_finishing = matches!(link.phase, Phase::Finishing);
+        let is_finishing = matches!(link.phase, LinkPhase::Finishing);
         if !is_finishing && now_ms.saturating_sub(link.last_io_ms) > timeout_ms {
             crate::warning!("MASTER timeout: no data nor PING received...");
             self.close_connection(index);
@@ -702,9 +703,9 @@ impl Core {
         if now_ms.saturating_sub(link.sent_ms) >= ACK_MS {
             link.sent_ms = now_ms;
             match link.phase {
-                Phase::Handshake(_) => {}
-                Phase::Receive(_) | Phase::Finishing => link.output.push(b'\n'),
-                Phase::Stream => push_ack(&mut link.output, &replication),
+                LinkPhase::Handshake(_) => {}
+                LinkPhase::Receive(_) | LinkPhase::Finishing => link.output.push(b'\n'),
+                LinkPhase::Stream => push_ack(&mut link.output, &replication),
             }
             self.server.list_dirty(index);
         }
@@ -729,9 +730,9 @@ mod tests {
     #[test]
     fn ack_queued_during_a_send_goes_out_with_the_next_send() {
         let mut connection = Connection::for_test();
-        let mut link = PrimaryLink::new(Phase::Stream, 0, 0);
+        let mut link = PrimaryLink::new(LinkPhase::Stream, 0, 0);
         link.output = b"an ack".to_vec();
-        connection.purpose = Purpose::Link(Box::new(link));
+        connection.purpose = ConnectionKind::Link(Box::new(link));
         connection.is_sending = true;
         for _ in 0..2 {
             connection.output.extend_from_slice(b"+OK\r\n");

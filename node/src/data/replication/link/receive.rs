@@ -18,22 +18,22 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_replication::bulk::{BulkReader, Progress};
+use ringfort_replication::bulk::{BulkReader, PayloadProgress};
 use ringfort_replication::identity::Replid;
 use ringfort_server::Role;
 use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::{Answer, blocking, on_all_cores, sleep_ms};
 
-use super::super::load::{self, Duplicates, Fault, Loader, StreamPosition};
+use super::super::load::{self, Duplicates, LoadFailure, Loader, StreamPosition};
 use super::super::{Loading, role, snapshot, stored};
-use super::{LinkState, Phase, set_state};
+use super::{LinkPhase, LinkState, set_state};
 use crate::config::DisklessLoad;
 use crate::data::core::{Connection, Core, CoreHandle};
-use crate::data::file_sink::{Done, FileSink};
+use crate::data::file_sink::{FileResult, FileSink};
 use crate::startup::temporary_files;
 
 pub(super) struct Receive {
-    pub(super) claim: load::Claim,
+    pub(super) claim: load::LoadGuard,
     bulk: BulkReader,
     pub(super) sink: Sink,
     replid: Replid,
@@ -109,7 +109,7 @@ impl Core {
         };
         let link = connection.purpose.link_mut()?;
         let bulk = BulkReader::new();
-        link.phase = Phase::Receive(Box::new(Receive { claim, bulk, sink, replid, offset }));
+        link.phase = LinkPhase::Receive(Box::new(Receive { claim, bulk, sink, replid, offset }));
         Some(())
     }
 
@@ -122,7 +122,7 @@ impl Core {
         data: &[u8],
     ) -> Option<usize> {
         let link = connection.purpose.link_mut()?;
-        let Phase::Receive(receive) = &mut link.phase else { return Some(0) };
+        let LinkPhase::Receive(receive) = &mut link.phase else { return Some(0) };
         let Receive { claim, bulk, sink, replid, .. } = &mut **receive;
         let had_begun = bulk.has_begun();
         let mut fault = None;
@@ -142,7 +142,7 @@ impl Core {
             pushed = Err(error);
         }
         if !had_begun && bulk.has_begun() {
-            tell_of_payload(bulk, sink);
+            log_payload_start(bulk, sink);
         }
         let mut report = self.shared.replication.link();
         report.sync_total_bytes = bulk.announced_bytes().unwrap_or(0);
@@ -158,12 +158,12 @@ impl Core {
                 self.refuse_sync(claim.number, *replid, &fault);
                 None
             }
-            Ok(Progress::More) => Some(data.len()),
-            Ok(Progress::Done { consumed }) => {
-                let phase = std::mem::replace(&mut link.phase, Phase::Finishing);
+            Ok(PayloadProgress::More) => Some(data.len()),
+            Ok(PayloadProgress::Done { consumed }) => {
+                let phase = std::mem::replace(&mut link.phase, LinkPhase::Finishing);
                 // Set this now, because other code may check it before the task below runs.
                 self.replication.finishing_sync = true;
-                let Phase::Receive(receive) = phase else { unreachable!("matched above") };
+                let LinkPhase::Receive(receive) = phase else { unreachable!("matched above") };
                 let handle = self.server.handle();
                 let generation = self.server.generation(index);
                 self.server.spawn(finish_sync(handle, index, generation, *receive));
@@ -174,9 +174,9 @@ impl Core {
 
     /// Fails a full sync from the primary with ID `replid`. If its data can never be loaded here,
     /// the sync is not retried, because each attempt costs the primary a snapshot.
-    fn refuse_sync(&mut self, load: u64, replid: Replid, fault: &Fault) {
+    fn refuse_sync(&mut self, load: u64, replid: Replid, fault: &LoadFailure) {
         self.fail_sync(load, &fault.to_string());
-        if fault.is_lasting {
+        if fault.is_permanent {
             self.shared.replication.link().refused = Some(replid);
             crate::warning!(
                 "This node cannot load the data of its MASTER. It will retry when the MASTER's \
@@ -218,12 +218,12 @@ impl Core {
 
     /// Handles the result of writing a full sync's file. A write error closes the link immediately,
     /// without waiting for the rest of the payload.
-    fn file_ended(&mut self, call: u64, done: Done) {
+    fn file_ended(&mut self, call: u64, done: FileResult) {
         if let Err(error) = &done
             && let Some(index) = self.replication.link_index
             && let Some(link) =
                 self.server.connection(index).and_then(|connection| connection.purpose.link())
-            && let Phase::Receive(receive) = &link.phase
+            && let LinkPhase::Receive(receive) = &link.phase
             && matches!(receive.sink, Sink::File { call: its_call, .. } if its_call == call)
         {
             let load = receive.claim.number;
@@ -235,7 +235,7 @@ impl Core {
 
     /// Throttles or resumes a load from the link according to `delay`, the value of
     /// `key-load-delay`.
-    pub fn keep_pace_of_link(&mut self, delay: i32) {
+    pub fn throttle_link_load(&mut self, delay: i32) {
         let Some(index) = self.replication.link_index else { return };
         let Some(connection) = self.server.connection(index) else { return };
         let Some(loader) = connection.purpose.link_mut().and_then(|link| link.loader()) else {
@@ -305,11 +305,11 @@ async fn finish_sync(core: CoreHandle, index: u32, generation: u32, receive: Rec
 
 async fn put_in_place(
     core: &CoreHandle,
-    claim: &load::Claim,
+    claim: &load::LoadGuard,
     sink: Sink,
     replid: Replid,
     offset: u64,
-) -> Result<(), Fault> {
+) -> Result<(), LoadFailure> {
     match sink {
         Sink::Shards(mut loader) => {
             loader.finish(&mut core.borrow_mut())?;
@@ -321,7 +321,7 @@ async fn put_in_place(
         }
         Sink::File { sink, done, path, .. } => {
             sink.finish();
-            let done: Done = *done.await.downcast().expect("the file sink's result");
+            let done: FileResult = *done.await.downcast().expect("the file sink's result");
             done?;
             let result = load_received(core, claim, &path, replid, offset).await;
             if result.is_err() {
@@ -335,11 +335,11 @@ async fn put_in_place(
 /// Loads the received RDB file, and keeps the file once its data is installed.
 async fn load_received(
     core: &CoreHandle,
-    claim: &load::Claim,
+    claim: &load::LoadGuard,
     path: &Path,
     replid: Replid,
     offset: u64,
-) -> Result<(), Fault> {
+) -> Result<(), LoadFailure> {
     let file = load::open(core, path).await?;
     // Verify the whole file before flushing the old data.
     load::read_file(core, &file, claim, false, true).await?;
@@ -354,7 +354,7 @@ async fn load_received(
     result
 }
 
-fn tell_of_payload(bulk: &BulkReader, sink: &Sink) {
+fn log_payload_start(bulk: &BulkReader, sink: &Sink) {
     let is_parsed = matches!(sink, Sink::Shards(_));
     let to = if is_parsed { "parser" } else { "disk" };
     match bulk.announced_bytes() {
@@ -373,11 +373,11 @@ fn tell_of_payload(bulk: &BulkReader, sink: &Sink) {
 /// Flushes the databases and loads the verified file.
 async fn replace_data(
     core: &CoreHandle,
-    claim: &load::Claim,
+    claim: &load::LoadGuard,
     file: &Arc<std::fs::File>,
     replid: Replid,
     offset: u64,
-) -> Result<(), Fault> {
+) -> Result<(), LoadFailure> {
     /// How long clients wait before they get LOADING errors. A small dataset loads within this
     /// time.
     const PATIENCE_MS: u64 = 50;
@@ -411,7 +411,7 @@ async fn replace_data(
 /// Installs the loaded data and adopts the primary's replication ID and offset.
 async fn take_over(
     core: &CoreHandle,
-    claim: &load::Claim,
+    claim: &load::LoadGuard,
     duplicates: Duplicates,
     position: StreamPosition,
     replid: Replid,

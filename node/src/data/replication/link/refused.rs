@@ -21,7 +21,7 @@ use crate::data::core::CoreHandle;
 const PAUSE_MS: u64 = 5000;
 
 /// Waits until the primary's replication ID differs from the one whose data could not be loaded.
-pub(super) async fn wait_for_another(core: &CoreHandle, attempt: u64) {
+pub(super) async fn wait_for_new_replid(core: &CoreHandle, attempt: u64) {
     let refused = || core.borrow().shared.replication.link().refused;
     while let Some(replid) = refused()
         && let Some(following) = current(core, attempt)

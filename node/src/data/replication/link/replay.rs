@@ -9,9 +9,9 @@ use std::rc::Rc;
 
 use ringfort_core::clients::session::Session;
 use ringfort_server::tasks::next_round;
-use ringfort_server::{Purpose, Role, Wait};
+use ringfort_server::{ConnectionKind, Role, Wait};
 
-use super::{Phase, PrimaryLink};
+use super::{LinkPhase, PrimaryLink};
 use crate::data::core::{Connection, Core, CoreHandle};
 
 pub struct Replay {
@@ -24,7 +24,7 @@ pub struct Replay {
 
 /// An error that stops the replay of an AOF.
 #[derive(Debug)]
-pub struct Refused {
+pub struct ReplayError {
     pub reason: String,
     /// The number of bytes before the rejected command, or before its transaction.
     pub run_bytes: u64,
@@ -32,7 +32,7 @@ pub struct Refused {
 
 /// The additional state of a link that replays an AOF.
 #[derive(Debug, Default)]
-pub(super) struct OfFile {
+pub(super) struct FileReplayState {
     refused: Option<String>,
 }
 
@@ -42,18 +42,18 @@ impl Replay {
         let mut borrowed = core.borrow_mut();
         let mut session = Session::own();
         session.caller.is_primary = true;
-        let mut link = PrimaryLink::new(Phase::Stream, 0, borrowed.server.now.mono_ms());
-        link.file = Some(OfFile::default());
+        let mut link = PrimaryLink::new(LinkPhase::Stream, 0, borrowed.server.now.mono_ms());
+        link.file = Some(FileReplayState::default());
         let server = &mut borrowed.server;
         let (index, connection) =
-            server.attach_own(socket.into(), session, Purpose::Link(Box::new(link)));
+            server.attach_own(socket.into(), session, ConnectionKind::Link(Box::new(link)));
         server.insert_connection(index, connection);
         let generation = server.generation(index);
         Ok(Replay { core: Rc::clone(core), index, generation, _peer: peer })
     }
 
     /// Runs the commands in the next bytes of the file. An incomplete command waits for more input.
-    pub async fn run(&mut self, bytes: &[u8]) -> Result<(), Refused> {
+    pub async fn run(&mut self, bytes: &[u8]) -> Result<(), ReplayError> {
         self.core.borrow_mut().feed(self.index, bytes);
         loop {
             next_round().await;
@@ -69,7 +69,7 @@ impl Replay {
                     connection.purpose.link_mut().expect("the connection was created as a link");
                 let run_bytes = link.whole_bytes;
                 match link.file.as_mut().and_then(|file| file.refused.take()) {
-                    Some(reason) => Err(Refused { reason, run_bytes }),
+                    Some(reason) => Err(ReplayError { reason, run_bytes }),
                     None => Ok(connection.wait == Wait::None),
                 }
             });

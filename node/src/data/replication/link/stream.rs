@@ -36,9 +36,9 @@ use crate::data::route::Prepared;
 
 /// Commands of newer Redis versions that are skipped, because they set metadata that this node does
 /// not store: eviction exemptions and the producer state of streams.
-const SAYS_NOTHING_HERE: [&str; 3] = ["bless", "xcfgset", "xidmprecord"];
+const IGNORED_COMMANDS: [&str; 3] = ["bless", "xcfgset", "xidmprecord"];
 
-enum Place {
+enum StreamAction {
     Data,
     /// The command changes no data and is skipped.
     Beside,
@@ -62,7 +62,7 @@ impl Core {
             return Some(Flow::Wait(Wait::None));
         }
         let Some(spec) = prepared.spec else {
-            if let Some(name) = SAYS_NOTHING_HERE.into_iter().find(|name| args.is(0, name)) {
+            if let Some(name) = IGNORED_COMMANDS.into_iter().find(|name| args.is(0, name)) {
                 return Some(pass_over(connection, name));
             }
             let slots = trimmed_slots(args).filter(|_| !connection.session.in_transaction())?;
@@ -72,7 +72,7 @@ impl Core {
             }));
         };
         let is_file = connection.purpose.link().is_some_and(PrimaryLink::is_file);
-        if is_file && is_for_others(spec) {
+        if is_file && is_for_replicas_only(spec) {
             return Some(Flow::Next);
         }
         let command = Command { spec, args: *args };
@@ -83,24 +83,24 @@ impl Core {
             return Some(Flow::Wait(Wait::None));
         }
         match self.place_in_stream(&command) {
-            Place::Data => None,
-            Place::Beside => Some(pass_over(connection, spec.name)),
-            Place::Fault(fault) => {
+            StreamAction::Data => None,
+            StreamAction::Beside => Some(pass_over(connection, spec.name)),
+            StreamAction::Fault(fault) => {
                 self.break_link(index, connection, &fault);
                 Some(Flow::Wait(Wait::None))
             }
         }
     }
 
-    fn place_in_stream(&self, command: &Command) -> Place {
+    fn place_in_stream(&self, command: &Command) -> StreamAction {
         let Handler::Session(SessionCommand::Select) = command.spec.handler else {
             return place_on_any_node(command);
         };
         // If an invalid SELECT were skipped, later writes would go to the wrong database.
-        let Err(error) = self.database_named(command.args.at(1)) else { return Place::Data };
+        let Err(error) = self.database_named(command.args.at(1)) else { return StreamAction::Data };
         let name = String::from_utf8_lossy(command.args.at(1));
         let databases = self.settings.databases;
-        Place::Fault(format!(
+        StreamAction::Fault(format!(
             "it sent 'SELECT {name}', but this node has {databases} databases: {}",
             error.0
         ))
@@ -110,20 +110,20 @@ impl Core {
 /// Checks a command from an AOF independently of the configuration; the caller must check SELECT.
 /// Returns its table entry, or `None` for a known command of newer servers that has none. The error
 /// says why the load would stop.
-pub fn judge_stored(args: &Args, in_transaction: bool) -> Result<Option<&'static Spec>, String> {
+pub fn validate_stored(args: &Args, in_transaction: bool) -> Result<Option<&'static Spec>, String> {
     let spec = match command_table::resolve(args) {
         Ok(spec) => spec,
-        Err(_) if SAYS_NOTHING_HERE.iter().any(|name| args.is(0, name)) => return Ok(None),
+        Err(_) if IGNORED_COMMANDS.iter().any(|name| args.is(0, name)) => return Ok(None),
         Err(_) if !in_transaction && trimmed_slots(args).is_some() => return Ok(None),
         Err(error) => return Err(error.0.into_owned()),
     };
     match place_on_any_node(&Command { spec, args: *args }) {
-        Place::Fault(fault) if !is_for_others(spec) => Err(fault),
+        StreamAction::Fault(fault) if !is_for_replicas_only(spec) => Err(fault),
         _ => Ok(Some(spec)),
     }
 }
 
-fn place_on_any_node(command: &Command) -> Place {
+fn place_on_any_node(command: &Command) -> StreamAction {
     use NodeCommand::*;
     let spec = command.spec;
     let runs = match spec.handler {
@@ -140,20 +140,20 @@ fn place_on_any_node(command: &Command) -> Place {
         Handler::Keys(_) | Handler::Script(_) | Handler::Container => true,
     };
     if runs {
-        Place::Data
+        StreamAction::Data
     } else if spec.flags.has(Flags::WRITE) {
-        Place::Fault(format!(
+        StreamAction::Fault(format!(
             "it sent '{}', which is not allowed in a replication stream",
             spec.name
         ))
     } else {
-        Place::Beside
+        StreamAction::Beside
     }
 }
 
 /// Returns whether a command in an AOF was meant only for the replicas at the time (PUBLISH,
 /// CLUSTER) and is skipped on load.
-fn is_for_others(spec: &Spec) -> bool {
+fn is_for_replicas_only(spec: &Spec) -> bool {
     let is_published =
         matches!(spec.handler, Handler::Node(NodeCommand::Publish | NodeCommand::Spublish));
     is_published || matches!(spec.handler, Handler::Node(NodeCommand::Cluster))
@@ -161,7 +161,7 @@ fn is_for_others(spec: &Spec) -> bool {
 
 fn pass_over(connection: &mut Connection, name: &str) -> Flow {
     let link = connection.purpose.link_mut().filter(|link| !link.is_file());
-    if link.is_some_and(|link| !std::mem::replace(&mut link.has_passed_over, true)) {
+    if link.is_some_and(|link| !std::mem::replace(&mut link.has_skipped, true)) {
         crate::notice!(
             "Skipping '{name}' in the primary's stream because it changes no data. Further skipped \
              commands are not logged"

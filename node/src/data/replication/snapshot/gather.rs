@@ -12,16 +12,16 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use ringfort_core::keyspace::snapshot::{self, DatabaseSize};
 use ringfort_core::rdb::crc64;
-use ringfort_core::store::Captured;
+use ringfort_core::store::SnapshotPart;
 use ringfort_replication::rdb::writer;
 use ringfort_server::Role;
 
 use crate::data::core::Core;
 use crate::data::file_sink::FileSink;
-use crate::data::replication::serve::Waiting;
+use crate::data::replication::serve::WaitingReplica;
 
 /// Merges the chunks of all workers into one RDB stream.
-pub(super) struct Gather {
+pub(super) struct ChunkMerger {
     takers: Vec<Taker>,
     shards_left: usize,
     /// The worker whose last chunk ended inside an entry. Meanwhile, other workers' chunks queue in
@@ -46,7 +46,7 @@ pub(super) struct Gather {
 /// A piece of one worker's part of the snapshot.
 pub(super) struct Chunk {
     pub(super) shard: usize,
-    pub(super) captured: Captured,
+    pub(super) captured: SnapshotPart,
     /// The CRC of the chunk's bytes, if checksums are enabled.
     pub(super) crc: u64,
 }
@@ -58,11 +58,11 @@ struct Taker {
 }
 
 pub(super) enum TakerKind {
-    Replica(Waiting),
+    Replica(WaitingReplica),
     File(Option<FileSink>),
 }
 
-impl Gather {
+impl ChunkMerger {
     /// Creates a merger that completes the call `done` when `shards` workers have finished.
     /// `checksum` is the initial CRC, or `None` to disable checksums.
     pub(super) fn new(
@@ -72,9 +72,9 @@ impl Gather {
         checksum: Option<u64>,
         mark: [u8; 40],
         done: u64,
-    ) -> Gather {
+    ) -> ChunkMerger {
         let taker = |kind| Taker { kind, sent_bytes: 0, failed: false };
-        Gather {
+        ChunkMerger {
             takers: takers.into_iter().map(taker).collect(),
             shards_left: shards,
             open: None,
@@ -151,7 +151,7 @@ impl Gather {
     }
 
     fn write_chunk(&mut self, core: &mut Core, chunk: Chunk) {
-        let Chunk { shard, captured: Captured { database, bytes, .. }, crc } = chunk;
+        let Chunk { shard, captured: SnapshotPart { database, bytes, .. }, crc } = chunk;
         let length = bytes.len();
         if self.database != Some(database) {
             self.database = Some(database);
@@ -196,11 +196,11 @@ impl Gather {
                 TakerKind::File(sink) => drop(sink.take()),
             }
         }
-        self.is_for_nobody(core);
+        self.discard_output(core);
     }
 
     /// Tells all workers to discard their output, because the last sink has failed.
-    fn is_for_nobody(&mut self, core: &mut Core) {
+    fn discard_output(&mut self, core: &mut Core) {
         core.post_all(|core| {
             snapshot::give_up(&mut core.shard);
             core.replication.snapshot.hurry();
@@ -225,7 +225,7 @@ impl Gather {
         if self.is_wanted() {
             self.give_back(core);
         } else {
-            self.is_for_nobody(core);
+            self.discard_output(core);
         }
     }
 

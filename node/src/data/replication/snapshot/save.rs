@@ -10,13 +10,13 @@ use ringfort_replication::log::Reader;
 use ringfort_server::lock;
 
 use super::gather::TakerKind;
-use super::timeline::Purpose;
+use super::timeline::SnapshotPurpose;
 use super::{
-    CHUNK_BYTES, CutOptions, HELD_BYTES_MIN, REFERENCE_BYTES_MIN, Still, WantedBy, claim, cut,
-    cut_still, file_taker, give_up, interrupt, release, stream,
+    CHUNK_BYTES, FrozenDataset, HELD_BYTES_MIN, REFERENCE_BYTES_MIN, SnapshotOptions, WantedBy,
+    claim, cut, file_taker, give_up, interrupt, release, snapshot_frozen, stream,
 };
 use crate::data::core::{Core, CoreHandle};
-use crate::data::file_sink::Done;
+use crate::data::file_sink::FileResult;
 
 /// Saves the dataset to the configured RDB file. Fails if a load or another snapshot is in
 /// progress.
@@ -43,19 +43,23 @@ pub async fn save_before_all(core: &CoreHandle) -> Result<(), String> {
 
 /// Saves the RDB file. The caller must have claimed the streamer, and passes `still` if it has also
 /// locked all stripes.
-pub async fn save_claimed(core: &CoreHandle, still: Option<&Still>) -> Result<(), String> {
-    let (cut_options, path, started_ms) = {
+pub async fn save_claimed(core: &CoreHandle, still: Option<&FrozenDataset>) -> Result<(), String> {
+    let (snapshot_options, path, started_ms) = {
         let core = core.borrow();
         let persistence = &core.config.persistence;
         let path = PathBuf::from(std::ffi::OsStr::new(&*persistence.dbfilename.to_string()));
         let mut report = lock(&core.shared.replication.snapshot);
         report.saving_since_ms = Some(core.server.now.mono_ms());
         report.last_try_s = core.server.now.wall_ms / 1000;
-        (core.cut_options_for_file(Purpose::Save, false), path, core.server.now.mono_ms())
+        (
+            core.snapshot_options_for_file(SnapshotPurpose::Save, false),
+            path,
+            core.server.now.mono_ms(),
+        )
     };
     let cut = match still {
-        Some(still) => cut_still(core, still, cut_options).await,
-        None => cut(core, cut_options).await,
+        Some(still) => snapshot_frozen(core, still, snapshot_options).await,
+        None => cut(core, snapshot_options).await,
     };
     let dirty = cut.dirty;
     let (sink, answer) = file_taker(&mut core.borrow_mut(), path);
@@ -66,12 +70,12 @@ pub async fn save_claimed(core: &CoreHandle, still: Option<&Still>) -> Result<()
     if let Some(still) = still {
         still.lend(core, false).await;
     }
-    let done: Done = *answer.await.downcast().expect("the file sink's result");
+    let done: FileResult = *answer.await.downcast().expect("the file sink's result");
     let core = core.borrow();
     let replication = Arc::clone(&core.shared.replication);
     let mut report = lock(&replication.snapshot);
     report.saving_since_ms = None;
-    report.since_cut().end(done.is_ok());
+    report.since_snapshot_point().end(done.is_ok());
     report.last_save_took_s = Some((core.server.now.mono_ms() - started_ms) / 1000);
     let result = match done {
         Ok(_) => {
@@ -95,9 +99,12 @@ pub async fn save_claimed(core: &CoreHandle, still: Option<&Still>) -> Result<()
 
 /// A callback that runs at the snapshot point of an AOF base, while the data is frozen. It receives
 /// a log reader at that point and the database selected in a replica's stream.
-pub trait AtCut: FnOnce(&Core, Option<Reader>, Option<u32>) -> Result<(), String> {}
+pub trait AtSnapshotPoint:
+    FnOnce(&Core, Option<Reader>, Option<u32>) -> Result<(), String>
+{
+}
 
-impl<F: FnOnce(&Core, Option<Reader>, Option<u32>) -> Result<(), String>> AtCut for F {}
+impl<F: FnOnce(&Core, Option<Reader>, Option<u32>) -> Result<(), String>> AtSnapshotPoint for F {}
 
 /// Writes a snapshot to `path` as an AOF base. The caller must have claimed the streamer.
 /// `is_logged` says whether the log continues after it.
@@ -105,27 +112,32 @@ pub async fn write_base(
     core: &CoreHandle,
     path: PathBuf,
     is_logged: bool,
-    at_cut: impl AtCut,
+    at_snapshot_point: impl AtSnapshotPoint,
 ) -> Result<(), String> {
-    let cut_options = core.borrow().cut_options_for_file(Purpose::Rewrite, is_logged);
-    let still = Still::begin(core).await;
-    let mut cut = cut_still(core, &still, cut_options).await;
-    let begun = at_cut(&core.borrow(), cut.readers.pop().flatten(), cut.database);
+    let snapshot_options =
+        core.borrow().snapshot_options_for_file(SnapshotPurpose::Rewrite, is_logged);
+    let still = FrozenDataset::begin(core).await;
+    let mut cut = snapshot_frozen(core, &still, snapshot_options).await;
+    let begun = at_snapshot_point(&core.borrow(), cut.readers.pop().flatten(), cut.database);
     if begun.is_err() {
         give_up(&mut core.borrow_mut());
     }
     still.end(core).await;
     let (sink, answer) = file_taker(&mut core.borrow_mut(), path);
     stream(core, cut, vec![TakerKind::File(Some(sink))], [0; 40]).await;
-    let done: Done = *answer.await.downcast().expect("the file sink's result");
-    lock(&core.borrow().shared.replication.snapshot).since_cut().end(done.is_ok());
+    let done: FileResult = *answer.await.downcast().expect("the file sink's result");
+    lock(&core.borrow().shared.replication.snapshot).since_snapshot_point().end(done.is_ok());
     begun.and(done.map(drop))
 }
 
 impl Core {
     /// Returns the options for a snapshot to a file. `is_logged` says whether the log continues
     /// after it.
-    fn cut_options_for_file(&self, purpose: Purpose, is_logged: bool) -> CutOptions {
+    fn snapshot_options_for_file(
+        &self,
+        purpose: SnapshotPurpose,
+        is_logged: bool,
+    ) -> SnapshotOptions {
         let compress = self.config.persistence.rdbcompression;
         let options = snapshot::Options {
             format: Format { version: self.rdb_version(), compress },
@@ -135,7 +147,7 @@ impl Core {
             now: self.server.now.wall_ms,
         };
         let field_times = !self.is_rdb_compat_9();
-        CutOptions {
+        SnapshotOptions {
             purpose,
             options,
             field_times,
@@ -164,7 +176,7 @@ impl Core {
             // through rejected writes.
             if save_claimed(&handle, None).await.is_ok() {
                 crate::notice!("Background saving terminated with success");
-            } else if lock(&handle.borrow().shared.replication.snapshot).has_made_way() {
+            } else if lock(&handle.borrow().shared.replication.snapshot).was_preempted() {
                 crate::notice!("Background saving was cancelled");
             } else {
                 crate::warning!("Background saving error");

@@ -5,7 +5,7 @@ use ringfort_server::fields;
 use ringfort_server::info::write_field;
 
 #[derive(Clone, Copy, Debug)]
-pub enum Purpose {
+pub enum SnapshotPurpose {
     Save,
     Sync,
     Rewrite,
@@ -14,7 +14,7 @@ pub enum Purpose {
 /// The progress of one snapshot. Times ending in `_us` are monotonic microseconds.
 #[derive(Debug)]
 pub struct Timeline {
-    purpose: Purpose,
+    purpose: SnapshotPurpose,
     /// The replication offset at the snapshot point.
     offset: u64,
     began_s: i64,
@@ -33,7 +33,12 @@ struct Sweep {
 }
 
 impl Timeline {
-    pub(super) fn new(purpose: Purpose, began_us: u64, offset: u64, cores: usize) -> Timeline {
+    pub(super) fn new(
+        purpose: SnapshotPurpose,
+        began_us: u64,
+        offset: u64,
+        cores: usize,
+    ) -> Timeline {
         let sweeps = vec![Sweep::default(); cores];
         Timeline { purpose, offset, began_s: wall_clock_ms() / 1000, began_us, sweeps, end: None }
     }

@@ -1,0 +1,203 @@
+//! Operator requests to move slots to a group, or to keep them where they are.
+//!
+//! A request stays pending until the slot's record reflects it, or until it can no longer be met.
+//! Once it is in the record, all proxies know of it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::ops::RangeInclusive;
+
+use ringfort_core::resp::Value;
+
+use super::action::CallPurpose;
+use super::record::{Epoch, Group, Location, MoveStage, SlotRecord};
+use super::scripts::{self, Changed, Expected};
+use super::slot::Slot;
+use super::{LEASE_MS, Machine, RETRY_MS};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum MoveRequest {
+    Move(Group),
+    Stay,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MoveError {
+    NoSuchGroup(Group),
+    /// The range is not an ascending range within 0 to 1023.
+    NoSuchSlots,
+    /// No group is known to own any of the slots.
+    NotClaimed,
+}
+
+impl fmt::Display for MoveError {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            MoveError::NoSuchGroup(group) => write!(out, "there is no group {group}"),
+            MoveError::NoSuchSlots => {
+                out.write_str("slots are numbers from 0 to 1023, the lower one first")
+            }
+            MoveError::NotClaimed => out.write_str("no group is known to have these slots"),
+        }
+    }
+}
+
+impl std::error::Error for MoveError {}
+
+impl MoveRequest {
+    /// Returns the location that the slot's record should change to, or `None` if no change is
+    /// needed or possible yet.
+    fn next(self, place: Location) -> Option<Location> {
+        use MoveStage::{Closing, Leaving, Moving, Reversing};
+        match (self, place) {
+            (MoveRequest::Move(to), Location::At(from)) if from != to => {
+                Some(Location::Between { stage: Leaving, from, to })
+            }
+            (MoveRequest::Stay, Location::Between { stage: Leaving | Closing, from, .. }) => {
+                Some(Location::At(from))
+            }
+            (MoveRequest::Move(wanted), Location::Between { stage, from, to })
+                if wanted == from =>
+            {
+                match stage {
+                    Leaving | Closing => Some(Location::At(from)),
+                    Moving => Some(Location::Between { stage: Reversing, from: to, to: from }),
+                    Reversing => None,
+                }
+            }
+            _ => None,
+        }
+    }
+
+    fn is_settled(self, place: Location) -> bool {
+        match (self, place) {
+            (MoveRequest::Move(wanted), Location::At(to) | Location::Between { to, .. }) => {
+                wanted == to
+            }
+            (MoveRequest::Stay, _) => self.next(place).is_none(),
+        }
+    }
+}
+
+impl Machine {
+    /// Starts moving slots to a group. Slots that are already moving to another group continue from
+    /// there afterwards. `describe` reports progress. Once the groups have stored the request, the
+    /// move continues even if this proxy stops.
+    ///
+    /// A move in progress is reversed once all of its slots are requested back at its source.
+    pub fn move_slots(
+        &mut self,
+        now_ms: u64,
+        slots: RangeInclusive<u16>,
+        to: Group,
+    ) -> Result<(), MoveError> {
+        if !self.links.contains_key(&to) {
+            return Err(MoveError::NoSuchGroup(to));
+        }
+        self.wish(now_ms, slots, MoveRequest::Move(to))
+    }
+
+    /// Cancels the pending moves of these slots, unless their keys are already moving.
+    pub fn keep_slots(&mut self, now_ms: u64, slots: RangeInclusive<u16>) -> Result<(), MoveError> {
+        self.wish(now_ms, slots, MoveRequest::Stay)
+    }
+
+    fn wish(
+        &mut self,
+        now_ms: u64,
+        slots: RangeInclusive<u16>,
+        wish: MoveRequest,
+    ) -> Result<(), MoveError> {
+        if slots.is_empty() || Slot::new(*slots.end()).is_none() {
+            return Err(MoveError::NoSuchSlots);
+        }
+        self.now_ms = now_ms;
+        let claimed = slots.filter_map(Slot::new).filter(|slot| self.table.get(*slot).is_some());
+        let claimed: Vec<Slot> = claimed.collect();
+        if claimed.is_empty() {
+            return Err(MoveError::NotClaimed);
+        }
+        self.wishes.extend(claimed.into_iter().map(|slot| (slot, wish)));
+        self.go_on();
+        Ok(())
+    }
+
+    /// Returns an epoch for new records, greater than those in `than` and any that this proxy has
+    /// used.
+    pub(super) fn next_epoch(&mut self, than: impl Iterator<Item = Epoch>) -> Epoch {
+        let writer = u64::from(crc32fast::hash(self.id.as_bytes()));
+        self.epoch = than.fold(Epoch::default(), Epoch::max).after(self.epoch, writer);
+        self.epoch
+    }
+
+    /// Writes pending operator requests to the groups that arbitrate their slots.
+    pub(super) fn write_move_requests(&mut self) {
+        let table = &self.table;
+        self.wishes.retain(|slot, wish| {
+            table.get(*slot).is_none_or(|record| !wish.is_settled(record.place))
+        });
+        if self.wishes.is_empty() || self.now_ms < self.move_requests_due_ms {
+            return;
+        }
+        self.move_requests_due_ms = self.now_ms + RETRY_MS;
+        let asked = self.out.calls.values().filter_map(|purpose| match purpose {
+            CallPurpose::Wish(group) => Some(*group),
+            _ => None,
+        });
+        let asked: BTreeSet<Group> = asked.collect();
+        let mut wanted: BTreeMap<Group, Vec<(Slot, SlotRecord, Location)>> = BTreeMap::new();
+        let continuing = self.continuing_moves();
+        for (slot, wish) in &self.wishes {
+            let Some(record) = self.table.get(*slot) else { continue };
+            if continuing.contains(&record.place) {
+                continue;
+            }
+            let owner = record.arbiter();
+            if let Some(place) = wish.next(record.place).filter(|_| !asked.contains(&owner)) {
+                wanted.entry(owner).or_default().push((*slot, record, place));
+            }
+        }
+        for (group, changes) in wanted {
+            self.change(group, &changes, CallPurpose::Wish(group));
+        }
+    }
+
+    /// Returns the moves in progress that have a slot not requested back at the source. Reversing
+    /// only their other slots would make two nodes send each other keys, and each MIGRATE would
+    /// wait for the other to time out.
+    fn continuing_moves(&self) -> Vec<Location> {
+        let mut places = Vec::new();
+        for (slot, SlotRecord { place, .. }) in self.table.iter() {
+            if let Location::Between { stage: MoveStage::Moving, from, .. } = place
+                && self.wishes.get(&slot) != Some(&MoveRequest::Move(from))
+                && !places.contains(&place)
+            {
+                places.push(place);
+            }
+        }
+        places
+    }
+
+    /// Asks the group to change the location of each slot, provided that its record is unchanged.
+    /// Leaves the epoch of the new records in `self.epoch`.
+    pub(super) fn change(
+        &mut self,
+        group: Group,
+        changes: &[(Slot, SlotRecord, Location)],
+        purpose: CallPurpose,
+    ) -> super::Call {
+        let epoch = self.next_epoch(changes.iter().map(|(_, record, _)| record.epoch));
+        let changes = changes.iter().map(|(slot, known, place)| {
+            (*slot, Expected::Exactly(known.epoch), SlotRecord { epoch, place: *place })
+        });
+        let command = scripts::change(LEASE_MS, &changes.collect::<Vec<_>>());
+        self.out.ask(group, command, purpose)
+    }
+
+    pub(super) fn handle_move_request_reply(&mut self, group: Group, reply: Option<&Value>) {
+        // Renew now: the table will show either the new records or the conflicting ones.
+        if let (Some(_), Some(link)) = (reply.and_then(Changed::read), self.links.get_mut(&group)) {
+            link.hurry(0);
+        }
+    }
+}

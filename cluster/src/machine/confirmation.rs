@@ -1,0 +1,179 @@
+//! Prevents split brain: a primary that returns after an absence accepts no writes until a majority
+//! confirms that it is still the primary.
+//!
+//! The primary may have been down, frozen, or on the minority side of a partition, and a replica
+//! may have been elected in its place. So it pings the voters and waits until a majority has
+//! answered a ping sent since its return. If a replica has taken over, the primary learns of the
+//! newer claim and follows that node (see `claims`).
+//!
+//! - Ringfort nodes send slot ownership updates before such an answer, on the same link.
+//! - Redis and Valkey nodes send the updates on another link. Their answers count only after a
+//!   delay, as they do among themselves.
+//!
+//! If a primary crashes and returns within the node timeout, no other node notices, but it may have
+//! lost writes that were not on disk. So it announces its restart and its offset, and a replica
+//! with a higher offset starts an election (see `election`). No replica may sync from the restarted
+//! primary until that election is won, or all replicas have answered and none has more data. The
+//! primary does not wait for a replica that cannot win: one with `cluster-replica-no-failover`, or
+//! one that has failed since it answered.
+
+use crate::id::NodeId;
+use crate::message::NodeFlags;
+use crate::state::{ClusterState, Node};
+
+use super::{Level, Machine, Peer};
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PendingConfirmation {
+    since_ms: u64,
+    /// Whether the primary has restarted, so that its data may be older than its replicas'.
+    has_restarted: bool,
+    /// When a majority confirmed the primary after a restart. The timeouts for its replicas start
+    /// then.
+    confirmed_ms: Option<u64>,
+}
+
+/// The delay after which answers from Redis and Valkey nodes count as confirmation.
+const PEERS_DELAY_MS: u64 = 2000;
+
+/// A replica that has not answered within this time is considered absent.
+const SILENCE_MS: u64 = 2000;
+
+/// How many node timeouts a restarted primary waits for a replica with more data to take over.
+const TIMEOUTS_FOR_REPLICAS: u64 = 10;
+
+/// Returns how long a primary must have been frozen to suspect that it was replaced. The other
+/// nodes may have last heard from it up to half a node timeout earlier. Shorter pauses are normal
+/// on a busy machine.
+pub fn missed_after_ms(node_timeout_ms: u64) -> u64 {
+    (node_timeout_ms / 2).max(250)
+}
+
+impl PendingConfirmation {
+    /// Starts waiting for a majority to answer pings sent from `now_ms` on.
+    pub(super) fn begin(now_ms: u64) -> PendingConfirmation {
+        PendingConfirmation { since_ms: now_ms, has_restarted: false, confirmed_ms: None }
+    }
+
+    pub(super) fn at_start(state: &ClusterState, now_ms: u64) -> Option<PendingConfirmation> {
+        let is_concerned = state.myself().may_vote() && state.nodes_len() > 1;
+        is_concerned.then_some(PendingConfirmation {
+            has_restarted: true,
+            ..PendingConfirmation::begin(now_ms)
+        })
+    }
+}
+
+impl Machine {
+    /// Whether replicas may sync from this node. They may not while it is a restarted primary that
+    /// could have less data than they do.
+    pub fn feeds_replicas(&self) -> bool {
+        !self.doubt.is_some_and(|doubt| doubt.has_restarted)
+    }
+
+    /// Whether this primary must abstain because it may have been replaced. Once a majority has
+    /// confirmed it, it votes even while it waits for a successor: otherwise primaries that restart
+    /// together would leave each other's replicas without a majority.
+    pub(super) fn must_abstain(&self) -> bool {
+        self.doubt.is_some_and(|doubt| !self.is_confirmed(doubt))
+    }
+
+    /// Requires confirmation by a majority if the machine was not called for `still_ms`, long
+    /// enough to suggest that the process or its host was frozen.
+    pub(super) fn note_stand_still(&mut self, still_ms: u64) {
+        if still_ms >= missed_after_ms(self.config.node_timeout_ms)
+            && self.myself().may_vote()
+            && self.state.nodes_len() > 1
+        {
+            let has_restarted = !self.feeds_replicas();
+            self.doubt = Some(PendingConfirmation {
+                has_restarted,
+                ..PendingConfirmation::begin(self.now_ms)
+            });
+            self.todo.health = true;
+        }
+    }
+
+    pub(super) fn review_doubt(&mut self, has_majority: bool) {
+        if !self.myself().may_vote() {
+            self.doubt = None;
+        } else if !has_majority {
+            let has_restarted = !self.feeds_replicas();
+            self.doubt = Some(PendingConfirmation {
+                has_restarted,
+                ..PendingConfirmation::begin(self.now_ms)
+            });
+        } else if let Some(doubt) = self.doubt.filter(|doubt| self.is_confirmed(*doubt)) {
+            let confirmed_ms = doubt.confirmed_ms.unwrap_or(self.now_ms);
+            self.doubt = Some(PendingConfirmation { confirmed_ms: Some(confirmed_ms), ..doubt });
+            if !doubt.has_restarted || self.has_enough_data(doubt, self.now_ms - confirmed_ms) {
+                self.doubt = None;
+                self.revoke_grants();
+            }
+        }
+    }
+
+    /// Whether `node` must be pinged ahead of schedule because its confirmation is needed.
+    pub(super) fn asks_whether_still_primary(&self, node: &Node, peer: &Peer) -> bool {
+        if let Some(claimed_ms) = self.claimed_ms.filter(|_| node.may_vote()) {
+            return peer.answered_ms.is_none_or(|asked_ms| asked_ms < claimed_ms);
+        }
+        let doubt = self.doubt.or_else(|| self.doubt_of_moves());
+        let Some(doubt) = doubt.filter(|_| node.may_vote() || node.primary == Some(self.my_id()))
+        else {
+            return false;
+        };
+        !Self::has_answered(peer, doubt) && self.now_ms >= Self::counts_from_ms(peer, doubt)
+    }
+
+    fn has_answered(peer: &Peer, doubt: PendingConfirmation) -> bool {
+        peer.answered_ms.is_some_and(|asked_ms| asked_ms >= Self::counts_from_ms(peer, doubt))
+    }
+
+    /// Returns the earliest send time of a ping whose answer from this peer counts as confirmation.
+    fn counts_from_ms(peer: &Peer, doubt: PendingConfirmation) -> u64 {
+        if peer.is_ringfort { doubt.since_ms } else { doubt.since_ms + PEERS_DELAY_MS }
+    }
+
+    pub(super) fn is_confirmed(&self, doubt: PendingConfirmation) -> bool {
+        let voters =
+            self.state.nodes().zip(self.peers.values()).filter(|(node, _)| node.may_vote());
+        let myself = self.my_id();
+        let confirmed =
+            voters.filter(|(node, peer)| node.id == myself || Self::has_answered(peer, doubt));
+        confirmed.count() >= self.quorum()
+    }
+
+    /// Whether a restarted primary may resume with its own data instead of waiting for a replica
+    /// that has more. `age_ms` is the time since a majority confirmed it.
+    fn has_enough_data(&mut self, doubt: PendingConfirmation, age_ms: u64) -> bool {
+        let myself = self.my_id();
+        let replicas = self
+            .state
+            .nodes()
+            .zip(self.peers.values())
+            .filter(|(node, _)| node.primary == Some(myself));
+        let ours = replicas.filter(|(_, peer)| peer.is_ringfort || peer.answered_ms.is_none());
+        let mut ahead: Option<NodeId> = None;
+        let mut has_candidate = false;
+        for (node, peer) in ours {
+            if !Self::has_answered(peer, doubt) {
+                if age_ms <= SILENCE_MS {
+                    return false;
+                }
+            } else if node.offset > self.facts.offset {
+                ahead = Some(node.id);
+                has_candidate |= !node.flags.has(NodeFlags::NO_FAILOVER) && !node.is_suspect();
+            }
+        }
+        let Some(ahead) = ahead else { return true };
+        if has_candidate && age_ms <= TIMEOUTS_FOR_REPLICAS * self.config.node_timeout_ms {
+            return false;
+        }
+        self.log(
+            Level::Warning,
+            format!("Replica {ahead} has more data than this node but did not take over; continuing without that data"),
+        );
+        true
+    }
+}

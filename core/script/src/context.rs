@@ -1,0 +1,57 @@
+//! State shared by the API functions of a running script: coroutine, protocol and buffers.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use ringfort_core::resp::Protocol;
+use ringfort_core::resp::args::OwnedArgs;
+
+use crate::TickAction;
+use crate::api::RegisteredFunction;
+use crate::coroutine::ScriptCoroutine;
+use crate::lua::{LuaError, Stack};
+
+/// The context of the API functions. Each Lua state has one, which all its scripts share.
+pub struct ScriptContext {
+    pub stage: Rc<ScriptCoroutine>,
+    pub redis_version: &'static str,
+    /// The RESP version of the replies that the script receives. Set by `redis.setresp`.
+    pub protocol: Cell<Protocol>,
+    /// Buffers for a command and its reply, reused between calls.
+    pub talk: Cell<CallBuffers>,
+    /// The functions registered so far by the library being loaded. `None` if no library is being
+    /// loaded.
+    pub registered: RefCell<Option<Vec<RegisteredFunction>>>,
+    /// Bytes used by the Lua state when the script last yielded.
+    pub used_bytes: Cell<usize>,
+}
+
+#[derive(Default)]
+pub struct CallBuffers {
+    pub args: OwnedArgs,
+    pub reply: Vec<u8>,
+}
+
+impl ScriptContext {
+    pub fn of(stack: &Stack) -> Rc<ScriptContext> {
+        stack.context()
+    }
+
+    /// Yields until the script is resumed.
+    pub fn leave(&self, stack: &Stack) {
+        self.used_bytes.set(stack.used_bytes());
+        self.stage.leave();
+    }
+}
+
+/// The periodic hook of a running script. Asks the host whether to continue, yield or abort.
+pub fn pulse(stack: &Stack) -> Result<(), LuaError> {
+    let inside = ScriptContext::of(stack);
+    loop {
+        match inside.stage.ask(|host| host.tick()) {
+            TickAction::GoOn => return Ok(()),
+            TickAction::Leave => inside.leave(stack),
+            TickAction::End(reason) => return Err(LuaError::End(reason.into())),
+        }
+    }
+}

@@ -1,0 +1,314 @@
+//! A worker's Lua interpreter: compiles scripts, loads function libraries and runs one script at a
+//! time.
+
+use std::cell::{Cell, RefCell};
+use std::fmt;
+use std::rc::Rc;
+
+use ringfort_core::resp::args::Args;
+use ringfort_core::resp::{Protocol, Reply};
+
+use crate::Host;
+use crate::api::{self, RegisteredFunction};
+use crate::context::{ScriptContext, pulse};
+use crate::coroutine::ScriptCoroutine;
+use crate::libraries;
+use crate::lua::{LuaState, LuaType, Reference, Results, Stack};
+use crate::reply;
+use crate::sandbox::Sandbox;
+
+/// Memory limit for all scripts of one worker together.
+const MEMORY_BYTES_MAX: usize = 1 << 30;
+
+/// Lua instructions between two calls of [`Host::tick`], which take on the order of ten
+/// microseconds.
+const HOOK_INSTRUCTIONS: i32 = 10_000;
+
+pub struct Interpreter {
+    state: Rc<RefCell<LuaState>>,
+    inside: Rc<ScriptContext>,
+    sandbox: Sandbox,
+    error_handler: Reference,
+    outcome: Rc<RefCell<ScriptOutcome>>,
+    /// Bytes in use after the last garbage collection between scripts.
+    kept_bytes: usize,
+}
+
+/// The result of a script.
+#[derive(Debug, Default)]
+pub struct ScriptOutcome {
+    pub reply: Vec<u8>,
+    /// Whether the reply is a command's error that the error statistics have already counted.
+    pub is_counted: bool,
+    /// Whether the reply exceeded the size limit and was truncated.
+    pub is_cut: bool,
+}
+
+/// Identifies a script or function in error messages.
+#[derive(Clone, Debug)]
+pub enum ScriptName {
+    /// A script, identified by its SHA-1 digest.
+    Script([u8; 20]),
+    Function(String),
+}
+
+impl fmt::Display for ScriptName {
+    fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
+        match self {
+            ScriptName::Script(digest) => {
+                digest.iter().try_for_each(|byte| write!(formatter, "{byte:02x}"))
+            }
+            ScriptName::Function(name) => formatter.write_str(name),
+        }
+    }
+}
+
+/// The parameters of one script or function call.
+pub struct ScriptInvocation<'a> {
+    /// Also selects how keys and arguments are passed: as parameters to a function, or as the
+    /// globals `KEYS` and `ARGV` to a script.
+    pub name: ScriptName,
+    pub keys: Args<'a>,
+    pub args: Args<'a>,
+    /// The calling client's RESP version.
+    pub protocol: Protocol,
+    pub reply_bytes_max: usize,
+}
+
+impl Interpreter {
+    pub fn new(redis_version: &'static str) -> Interpreter {
+        let inside = Rc::new(ScriptContext {
+            stage: Rc::new(ScriptCoroutine::default()),
+            redis_version,
+            protocol: Protocol::Resp2.into(),
+            talk: Default::default(),
+            registered: RefCell::new(None),
+            used_bytes: Cell::new(0),
+        });
+        let mut state = LuaState::new(MEMORY_BYTES_MAX, pulse, Rc::clone(&inside) as Rc<_>);
+        let mut stack = state.stack();
+        let sandbox = Sandbox::new(&mut stack, api::push, api::push_for_loading);
+        stack.push_referred(&sandbox.globals);
+        stack.set_globals();
+        stack.push_function(describe_error);
+        let error_handler = stack.refer();
+        state.watch(HOOK_INSTRUCTIONS);
+        let state = Rc::new(RefCell::new(state));
+        Interpreter { state, inside, sandbox, error_handler, outcome: Rc::default(), kept_bytes: 0 }
+    }
+
+    /// Returns the bytes used by the interpreter. While a script is suspended, this is the value at
+    /// its last yield.
+    pub fn used_bytes(&self) -> usize {
+        match self.state.try_borrow() {
+            Ok(state) => state.used_bytes(),
+            Err(_) => self.inside.used_bytes.get(),
+        }
+    }
+
+    /// Compiles a script. Returns the compiler's message on error.
+    pub fn compile(&mut self, code: &[u8]) -> Result<Reference, String> {
+        let mut state = self.state.borrow_mut();
+        let mut stack = state.stack();
+        stack.set_top(0);
+        let function = match stack.load(code, c"@user_script") {
+            Ok(()) => Ok(stack.refer()),
+            Err(_) => Err(text_on_top(&stack)),
+        };
+        drop(state);
+        self.collect_garbage_if_grown();
+        function
+    }
+
+    /// Collects garbage between scripts if memory use has grown by 32 MiB. Lua only starts a
+    /// collection when memory has doubled since the last one. That threshold can be above the
+    /// limit, so garbage alone could make the next script run out of memory.
+    fn collect_garbage_if_grown(&mut self) {
+        const MUCH_BYTES: usize = 32 << 20;
+        let mut state = self.state.borrow_mut();
+        self.kept_bytes = self.kept_bytes.min(state.used_bytes());
+        if state.used_bytes() < self.kept_bytes + MUCH_BYTES {
+            return;
+        }
+        let mut stack = state.stack();
+        stack.set_top(0);
+        stack.push_referred(&self.sandbox.names);
+        for name in ["KEYS", "ARGV"] {
+            stack.push_nil();
+            stack.set_field(-2, name);
+        }
+        stack.pop(1);
+        stack.collect_garbage();
+        self.kept_bytes = state.used_bytes();
+    }
+
+    pub fn forget(&mut self, function: Reference) {
+        self.state.borrow_mut().stack().forget(function);
+    }
+
+    /// Runs a library's code and returns the functions that it registers.
+    pub fn load_library(
+        &mut self,
+        code: &[u8],
+        host: &mut dyn Host,
+    ) -> Result<Vec<RegisteredFunction>, String> {
+        let (state, failure) = (Rc::clone(&self.state), Rc::new(RefCell::new(None)));
+        {
+            let mut state = state.borrow_mut();
+            let mut stack = state.stack();
+            stack.set_top(0);
+            self.sandbox.show(&mut stack, true);
+            if stack.load(code, c"@user_function").is_err() {
+                return Err(format!("Error compiling function: {}", text_on_top(&stack)));
+            }
+        }
+        *self.inside.registered.borrow_mut() = Some(Vec::new());
+        let failed = Rc::clone(&failure);
+        self.inside.stage.begin(move || {
+            let mut state = state.borrow_mut();
+            let mut stack = state.stack();
+            if stack.call(0, 0).is_err() {
+                let text = match stack.kind(-1) {
+                    LuaType::Table => {
+                        stack.get_field(-1, "err");
+                        text_on_top(&stack)
+                    }
+                    _ => format!("ERR {}", text_on_top(&stack)),
+                };
+                *failed.borrow_mut() = Some(text);
+            }
+        });
+        let has_ended = self.inside.stage.go_on(host);
+        assert!(has_ended, "a library must not yield while loading");
+        let registered = self.inside.registered.take().expect("set above");
+        // An aborted script leaves the hook firing at every instruction, so restore the interval.
+        self.state.borrow_mut().watch(HOOK_INSTRUCTIONS);
+        let failure = failure.take();
+        match failure {
+            None => Ok(registered),
+            Some(text) => {
+                registered.into_iter().for_each(|one| self.forget(one.function));
+                Err(format!("Error registering functions: {text}"))
+            }
+        }
+    }
+
+    /// Prepares a call of a compiled script or function. [`Interpreter::go_on`] then runs it. Only one
+    /// call can be in progress at a time.
+    pub fn begin(&mut self, function: &Reference, call: ScriptInvocation) {
+        let is_function = matches!(call.name, ScriptName::Function(_));
+        self.inside.protocol.set(Protocol::Resp2);
+        let mut state = self.state.borrow_mut();
+        state.watch(HOOK_INSTRUCTIONS);
+        let mut stack = state.stack();
+        libraries::begin(&mut stack);
+        stack.set_top(0);
+        stack.push_referred(&self.error_handler);
+        stack.push_referred(function);
+        self.sandbox.show(&mut stack, false);
+        if is_function {
+            push_list(&mut stack, &call.keys);
+            push_list(&mut stack, &call.args);
+        }
+        stack.push_referred(&self.sandbox.names);
+        for (name, list) in [("KEYS", &call.keys), ("ARGV", &call.args)] {
+            if is_function {
+                stack.push_nil()
+            } else {
+                push_list(&mut stack, list)
+            }
+            stack.set_field(-2, name);
+        }
+        stack.pop(1);
+        drop(state);
+        let (state, inside) = (Rc::clone(&self.state), Rc::clone(&self.inside));
+        let outcome = Rc::clone(&self.outcome);
+        let (name, protocol) = (call.name, call.protocol);
+        let (arguments, bytes_max) = (if is_function { 2 } else { 0 }, call.reply_bytes_max);
+        self.inside.stage.begin(move || {
+            let mut state = state.borrow_mut();
+            let mut stack = state.stack();
+            let result = stack.call_handled(arguments, 1, 1);
+            let mut outcome = outcome.borrow_mut();
+            let mut bytes = std::mem::take(&mut outcome.reply);
+            let mut reply = Reply::new(&mut bytes, protocol).limited(bytes_max);
+            outcome.is_counted = match result {
+                Ok(()) => reply::write(&mut stack, &mut reply, inside.protocol.get()),
+                Err(_) => write_failure(&mut stack, &mut reply, &name),
+            };
+            outcome.is_cut = !reply.has_room();
+            outcome.reply = bytes;
+        });
+    }
+
+    /// Runs the script until it finishes or yields. Returns `None` if it yielded at the host's
+    /// request.
+    pub fn go_on(&mut self, host: &mut dyn Host) -> Option<ScriptOutcome> {
+        let has_ended = self.inside.stage.go_on(host);
+        has_ended.then(|| {
+            self.collect_garbage_if_grown();
+            self.outcome.take()
+        })
+    }
+}
+
+fn text_on_top(stack: &Stack) -> String {
+    String::from_utf8_lossy(&stack.text(-1).unwrap_or_default()).into_owned()
+}
+
+fn push_list(stack: &mut Stack, list: &Args) {
+    stack.push_table(list.len(), 0);
+    for (index, text) in list.iter().enumerate() {
+        stack.push_bytes(text);
+        stack.set_element(-2, index + 1);
+    }
+}
+
+/// The Lua error handler, called where an error is raised. Builds a new error table with the
+/// message, source and line. If the error is already a table, that table is not modified, because
+/// other scripts may share it.
+fn describe_error(stack: &mut Stack) -> Results {
+    stack.set_top(1);
+    let (text, is_counted) = if stack.kind(1) == LuaType::Table {
+        let is_counted = reply::is_counted(stack);
+        stack.get_field(1, "err");
+        (stack.text(-1).unwrap_or_else(|| b"ERR unknown error".to_vec()), is_counted)
+    } else {
+        let text = stack.text(1).unwrap_or_else(|| stack.kind_name(1).into());
+        ([b"ERR ", &text[..]].concat(), false)
+    };
+    stack.set_top(0);
+    reply::push_error(stack, &text, is_counted);
+    let place = stack.place(1).filter(|place| !place.is_foreign).or_else(|| stack.place(2));
+    if let Some(place) = place {
+        stack.push_bytes(&place.source);
+        stack.set_field(1, "source");
+        stack.push_number(place.line.into());
+        stack.set_field(1, "line");
+    }
+    Ok(1)
+}
+
+/// Writes the error on top of the stack as the reply. The error has passed through
+/// [`describe_error`], unless memory ran out. Returns whether the error statistics have already
+/// counted it.
+fn write_failure(stack: &mut Stack, reply: &mut Reply, name: &ScriptName) -> bool {
+    if stack.kind(-1) != LuaType::Table {
+        let text = format!("ERR Error running script, {}", text_on_top(stack));
+        reply.error_line(text.as_bytes());
+        return false;
+    }
+    let mut field = |name| {
+        stack.get_field(-1, name);
+        let text = stack.text(-1);
+        stack.pop(1);
+        text
+    };
+    let mut text = field("err").unwrap_or_default();
+    if let (Some(source), Some(line)) = (field("source"), field("line")) {
+        let (source, line) = (String::from_utf8_lossy(&source), String::from_utf8_lossy(&line));
+        text.extend_from_slice(format!(" script: {name}, on {source}:{line}.").as_bytes());
+    }
+    reply.error_line(&text);
+    reply::is_counted(stack)
+}

@@ -1,0 +1,166 @@
+//! The watched keys (WATCH) and the queues of blocked clients (BLPOP etc.), shared by all workers
+//! of a node.
+//!
+//! The state is partitioned by stripe, each part behind a briefly held mutex. A worker holds a
+//! key's stripe lock both when it modifies the key and when it registers a watch or a blocked
+//! client. No write can therefore slip in between reading a key and registering on it.
+
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use crate::clients::waiters::{WaitedKey, Waiter, Waiters};
+use crate::clients::watch::{Presence, Watcher, Watches};
+use crate::slot::{BLOCKS, slot_of};
+use crate::store::Key;
+use crate::store::number_set::NumberSet;
+
+#[derive(Debug)]
+pub struct KeyObservers {
+    /// The number of stripes that have watches or blocked clients.
+    followed: AtomicUsize,
+    blocks: Box<[Mutex<StripeObservers>]>,
+}
+
+#[derive(Debug, Default)]
+struct StripeObservers {
+    watches: Watches,
+    waiters: Waiters,
+}
+
+impl StripeObservers {
+    fn is_empty(&self) -> bool {
+        self.watches.is_empty() && self.waiters.is_empty()
+    }
+}
+
+impl Default for KeyObservers {
+    fn default() -> KeyObservers {
+        let blocks = (0..BLOCKS).map(|_| Mutex::default()).collect();
+        KeyObservers { followed: AtomicUsize::new(0), blocks }
+    }
+}
+
+impl KeyObservers {
+    /// Returns whether any key is watched or has a blocked client. When none does, this single load
+    /// is the only cost to a write.
+    #[inline]
+    pub fn are_there(&self) -> bool {
+        self.followed.load(Relaxed) > 0
+    }
+
+    fn lock(&self, block: usize) -> MutexGuard<'_, StripeObservers> {
+        self.blocks[block].lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn change<R>(&self, block: usize, change: impl FnOnce(&mut StripeObservers) -> R) -> R {
+        let mut of_block = self.lock(block);
+        let was_empty = of_block.is_empty();
+        let result = change(&mut of_block);
+        match (was_empty, of_block.is_empty()) {
+            (true, false) => _ = self.followed.fetch_add(1, Relaxed),
+            (false, true) => _ = self.followed.fetch_sub(1, Relaxed),
+            _ => {}
+        }
+        result
+    }
+
+    /// Records a write to `key`, whose state is now `now`, and invalidates its watches. Returns
+    /// whether a client is blocked on the key.
+    #[cold]
+    pub fn touch(&self, database: usize, key: &Key, now: Presence) -> bool {
+        let mut of_block = self.lock(key.slot.block());
+        if !of_block.watches.is_empty() {
+            of_block.watches.touch(database, key.bytes, now);
+        }
+        of_block.waiters.has(database, key.bytes)
+    }
+
+    /// Records that a whole database changed within one stripe (FLUSHDB, SWAPDB). `change` returns
+    /// a key's state before and after. Returns the keys that clients are blocked on.
+    pub fn touch_all(
+        &self,
+        database: usize,
+        block: usize,
+        change: impl Fn(&[u8]) -> (Presence, Presence),
+    ) -> Vec<WaitedKey> {
+        let mut of_block = self.lock(block);
+        of_block.watches.touch_all(database, change);
+        of_block.waiters.keys_of(database)
+    }
+
+    // --- Watches ------------------------------------------------------------------------------------------------
+
+    /// Adds a watch on `key`. `expired` means that the key exists but has already expired.
+    pub fn watch(&self, watcher: Watcher, database: usize, key: &Key, expired: bool) {
+        self.change(key.slot.block(), |it| it.watches.watch(watcher, database, key.bytes, expired));
+    }
+
+    /// Removes all watches of `watcher` in the given stripes.
+    pub fn unwatch(&self, watcher: Watcher, blocks: &NumberSet) {
+        blocks.iter().for_each(|block| self.change(block, |it| it.watches.unwatch(watcher)));
+    }
+
+    /// Returns whether all keys that `watcher` watches in the given stripes are unchanged. See
+    /// [`Watches::is_clean`].
+    pub fn is_clean(
+        &self,
+        watcher: Watcher,
+        blocks: &NumberSet,
+        mut is_expired: impl FnMut(usize, &[u8]) -> bool,
+    ) -> bool {
+        let is_clean = |block| self.lock(block).watches.is_clean(watcher, &mut is_expired);
+        blocks.iter().all(is_clean)
+    }
+
+    // --- Blocked clients -------------------------------------------------------------------------
+
+    /// See [`Waiters::add`].
+    pub fn add_waiter(&self, database: usize, key: &[u8], waiter: Waiter) {
+        self.change(slot_of(key).block(), |it| it.waiters.add(database, key, waiter));
+    }
+
+    pub fn remove_waiter(&self, database: usize, key: &[u8], waiter: Waiter) {
+        self.change(slot_of(key).block(), |it| it.waiters.remove(database, key, waiter));
+    }
+
+    /// Returns the clients blocked on `key`, in arrival order.
+    pub fn waiters_of(&self, database: usize, key: &[u8]) -> Vec<Waiter> {
+        self.lock(slot_of(key).block()).waiters.of_key(database, key)
+    }
+
+    /// Returns the number of keys that have blocked clients.
+    pub fn waited_keys(&self) -> usize {
+        match self.are_there() {
+            true => (0..BLOCKS).map(|block| self.lock(block).waiters.keys()).sum(),
+            false => 0,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::Hasher;
+
+    #[test]
+    fn write_affects_only_watchers_and_waiters_of_its_key() {
+        let (followers, hasher) = (KeyObservers::default(), Hasher::new([1, 2, 3, 4]));
+        let [watched, waited, other] = [b"a", b"b", b"c"].map(|key| hasher.key(key));
+        let all = NumberSet::all(BLOCKS);
+        assert!(!followers.are_there());
+        followers.watch(Watcher(1), 0, &watched, false);
+        followers.add_waiter(2, waited.bytes, Waiter(7));
+        assert!(!followers.touch(0, &other, Presence::Live));
+        assert!(!followers.touch(0, &waited, Presence::Live));
+        assert!(followers.is_clean(Watcher(1), &all, |_, _| false));
+        assert!(followers.touch(2, &waited, Presence::Live));
+        assert!(!followers.touch(0, &watched, Presence::Live));
+        assert!(!followers.is_clean(Watcher(1), &all, |_, _| false));
+        assert_eq!((followers.waiters_of(2, b"b"), followers.waited_keys()), (vec![Waiter(7)], 1));
+        followers.unwatch(Watcher(1), &all);
+        assert!(followers.are_there());
+        followers.remove_waiter(2, b"b", Waiter(7));
+        assert!(!followers.are_there());
+    }
+}

@@ -1,0 +1,342 @@
+//! One worker's view of the key space, with its settings, counters, propagated commands and events.
+//!
+//! The view gives access to the stripes that the worker has locked. It also knows which stripes the
+//! worker owns, that is, expires, sweeps for snapshots and frees. It belongs to one thread.
+//! Commands use it through [`crate::keyspace::keys::Keys`], which adds expiry, access times,
+//! statistics, WATCH and keyspace events to the raw databases.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use crate::clients::observers::KeyObservers;
+use crate::clients::waiters::WaitedKey;
+use crate::collections::Limits;
+use crate::keyspace::notify::{self, KeyEvents};
+use crate::maintenance::defrag::DefragStats;
+use crate::maintenance::eviction::{CountedUses, Evictor};
+use crate::propagation::commands::PropagatedCommands;
+use crate::rdb::{DecodeContext, Format, dump};
+use crate::slot::Slot;
+use crate::store::number_set::NumberSet;
+use crate::store::{Cursor, Database, Databases, Hasher, LockSet, OwnedStripes, SavedLockSet};
+use crate::tracking::{self, Tracking};
+
+/// The parts of the node's configuration and role that affect the key space.
+#[derive(Clone, Debug)]
+pub struct ShardSettings {
+    pub maxmemory_policy: MaxmemoryPolicy,
+    /// `maxmemory-samples`: the sample size for each eviction.
+    pub maxmemory_samples: usize,
+    pub lfu_log_factor: u32,
+    /// Minutes of idle time after which an LFU counter is decremented by one.
+    pub lfu_decay_minutes: u32,
+    /// Which keyspace events are published; see [`notify`].
+    pub notify: notify::EventClasses,
+    /// The maximum length of a string value, in bytes.
+    pub string_bytes_max: usize,
+    /// The maximum size of one command's reply, in bytes. See [`crate::resp::Reply::limited`].
+    pub reply_bytes_max: usize,
+    /// Size limits for packed collections.
+    pub limits: Limits,
+    /// The RDB version that DUMP writes (`rdb-compat`).
+    pub dump_version: u16,
+    /// Whether DUMP compresses strings when that saves space (`rdbcompression`).
+    pub dump_compress: bool,
+    /// On a replica expired keys are hidden, not deleted: the primary deletes them.
+    pub is_replica: bool,
+    /// Writes are paused (CLIENT PAUSE), so expired keys are hidden but not deleted.
+    pub writes_held: bool,
+    /// `import-mode`: a tool is importing data, so keys are neither evicted nor deleted on expiry.
+    pub import_mode: bool,
+    pub active_expire: bool,
+    pub lazyfree_lazy_expire: bool,
+    pub lazyfree_lazy_eviction: bool,
+    pub lazyfree_lazy_user_del: bool,
+}
+
+impl ShardSettings {
+    /// Returns the RDB version and compression setting for DUMP payloads.
+    pub fn dump_format(&self) -> Format {
+        Format { version: self.dump_version, compress: self.dump_compress }
+    }
+
+    /// Whether expired keys are only hidden instead of deleted.
+    #[inline]
+    pub fn keeps_expired(&self) -> bool {
+        self.is_replica || self.writes_held || self.import_mode
+    }
+}
+
+impl Default for ShardSettings {
+    fn default() -> Self {
+        ShardSettings {
+            maxmemory_policy: MaxmemoryPolicy::NoEviction,
+            maxmemory_samples: 5,
+            lfu_log_factor: 10,
+            lfu_decay_minutes: 1,
+            notify: notify::EventClasses::NONE,
+            string_bytes_max: 512 << 20,
+            reply_bytes_max: usize::MAX,
+            limits: Limits::default(),
+            dump_version: dump::VERSION,
+            dump_compress: true,
+            is_replica: false,
+            writes_held: false,
+            import_mode: false,
+            active_expire: true,
+            lazyfree_lazy_expire: false,
+            lazyfree_lazy_eviction: false,
+            lazyfree_lazy_user_del: false,
+        }
+    }
+}
+
+/// The eviction policy (`maxmemory-policy`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MaxmemoryPolicy {
+    NoEviction,
+    AllKeysLru,
+    AllKeysLfu,
+    AllKeysRandom,
+    VolatileLru,
+    VolatileLfu,
+    VolatileRandom,
+    VolatileTtl,
+}
+
+impl MaxmemoryPolicy {
+    pub fn is_lfu(self) -> bool {
+        matches!(self, MaxmemoryPolicy::AllKeysLfu | MaxmemoryPolicy::VolatileLfu)
+    }
+
+    /// Whether the policy evicts only keys with a TTL.
+    pub fn is_volatile(self) -> bool {
+        matches!(
+            self,
+            MaxmemoryPolicy::VolatileLru
+                | MaxmemoryPolicy::VolatileLfu
+                | MaxmemoryPolicy::VolatileRandom
+                | MaxmemoryPolicy::VolatileTtl
+        )
+    }
+}
+
+/// One worker's key space counters, named after the INFO fields.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ShardStats {
+    pub expired_keys: u64,
+    /// Number of expired hash fields.
+    pub expired_fields: u64,
+    pub evicted_keys: u64,
+    pub keyspace_hits: u64,
+    pub keyspace_misses: u64,
+    /// Number of changes since startup. `rdb_changes_since_last_save` is the increase since the
+    /// last save.
+    pub dirty: u64,
+    pub active_expired_keys: u64,
+    pub expire_cycle_cpu_us: u64,
+    pub expired_time_cap_reached: u64,
+    pub defrag: DefragStats,
+}
+
+impl ShardStats {
+    /// Adds the counters of `other` to these.
+    pub fn add(&mut self, other: &ShardStats) {
+        // Destructure, so that forgetting a new counter is a compile error.
+        let ShardStats {
+            expired_keys,
+            expired_fields,
+            evicted_keys,
+            keyspace_hits,
+            keyspace_misses,
+            dirty,
+            active_expired_keys,
+            expire_cycle_cpu_us,
+            expired_time_cap_reached,
+            defrag,
+        } = other;
+        self.expired_keys += expired_keys;
+        self.expired_fields += expired_fields;
+        self.evicted_keys += evicted_keys;
+        self.keyspace_hits += keyspace_hits;
+        self.keyspace_misses += keyspace_misses;
+        self.dirty += dirty;
+        self.active_expired_keys += active_expired_keys;
+        self.expire_cycle_cpu_us += expire_cycle_cpu_us;
+        self.expired_time_cap_reached += expired_time_cap_reached;
+        self.defrag.add(defrag);
+    }
+}
+
+/// Advances the generator and returns its next number (`xorshift64*`, Vigna 2016). `state` must not
+/// be zero.
+pub fn next_random(state: &mut u64) -> u64 {
+    *state ^= *state >> 12;
+    *state ^= *state << 25;
+    *state ^= *state >> 27;
+    state.wrapping_mul(0x2545_f491_4f6c_dd1d)
+}
+
+/// Maps a uniform random number to one below `bound`.
+#[inline]
+pub(crate) fn below(random: u64, bound: usize) -> usize {
+    ((u128::from(random) * bound as u128) >> u64::BITS) as usize
+}
+
+/// One worker's view of the key space: the stripes it owns, and locked access to all others.
+pub struct Keyspace {
+    /// The stripes that this worker has locked. The databases share this handle, so the locks
+    /// outlive everything that can reach the keys.
+    hold: Rc<LockSet>,
+    /// The stripes that this worker owns.
+    pub own: OwnedStripes,
+    pub hasher: Hasher,
+    pub databases: Vec<Database>,
+    pub settings: ShardSettings,
+    pub effects: PropagatedCommands,
+    pub events: KeyEvents,
+    pub stats: ShardStats,
+    pub followers: Arc<KeyObservers>,
+    pub tracking: Tracking,
+    /// Modified keys that have blocked clients, in order of modification and without duplicates.
+    touched: Vec<WaitedKey>,
+    /// The state of the xorshift generator used for sampling, random keys and LFU.
+    pub random: u64,
+    /// The database and cursor at which active expiry continues.
+    pub expire_cursor: (usize, Cursor),
+    pub evictor: Evictor,
+    /// Cleared at the start of each command.
+    pub counted_uses: CountedUses,
+}
+
+impl Keyspace {
+    /// Creates a view with its own `databases` empty databases, not shared with other workers.
+    /// `seed` must not be zero.
+    pub fn new(hasher: Hasher, databases: usize, seed: u64) -> Self {
+        let hold = Rc::new(LockSet::of_all());
+        let databases = (0..databases)
+            .map(|_| Database::of_only_core(hasher.clone(), Rc::clone(&hold)))
+            .collect();
+        Keyspace::with(
+            hasher,
+            hold,
+            databases,
+            Arc::default(),
+            Arc::default(),
+            OwnedStripes::ALL,
+            seed,
+        )
+    }
+
+    /// Creates the view of one of several workers that share databases. Call it on that worker's
+    /// thread.
+    pub fn of_core(hasher: Hasher, shared: &Databases, own: OwnedStripes, seed: u64) -> Self {
+        let (hold, databases) = shared.reach(&hasher, own);
+        let (followers, tracking) = (Arc::clone(&shared.followers), Arc::clone(&shared.tracking));
+        Keyspace::with(hasher, hold, databases, followers, tracking, own, seed)
+    }
+
+    fn with(
+        hasher: Hasher,
+        hold: Rc<LockSet>,
+        databases: Vec<Database>,
+        followers: Arc<KeyObservers>,
+        tracking: Arc<tracking::SharedTracking>,
+        own: OwnedStripes,
+        seed: u64,
+    ) -> Self {
+        assert!(seed != 0, "the xorshift seed must not be zero");
+        Keyspace {
+            hold,
+            own,
+            databases,
+            hasher,
+            settings: ShardSettings::default(),
+            effects: PropagatedCommands::default(),
+            events: KeyEvents::default(),
+            stats: ShardStats::default(),
+            followers,
+            tracking: Tracking::new(tracking, own.at(0)),
+            touched: Vec::new(),
+            random: seed,
+            expire_cursor: (0, Cursor::START),
+            evictor: Evictor::default(),
+            counted_uses: CountedUses::default(),
+        }
+    }
+
+    /// Returns the set of stripes that this worker has locked.
+    #[inline]
+    pub fn hold(&self) -> &LockSet {
+        &self.hold
+    }
+
+    /// Unlocks all stripes that this worker has locked.
+    #[inline]
+    pub fn unlock_all(&mut self) {
+        self.hold.give_back();
+    }
+
+    /// Keeps locked stripes reserved for a task, which accesses them with [`Keyspace::enter`] whenever
+    /// it runs.
+    pub fn park(&mut self, blocks: &NumberSet) {
+        self.hold.park(blocks);
+    }
+
+    /// Allows access to a task's parked stripes until [`Keyspace::leave`]. The task runs either on
+    /// this worker or on one that is waiting for this worker.
+    pub fn enter(&mut self, blocks: &NumberSet) -> SavedLockSet {
+        self.hold.enter(blocks)
+    }
+
+    pub fn leave(&mut self, before: &SavedLockSet) {
+        self.hold.leave(before);
+    }
+
+    /// Unlocks stripes that a task had parked. Returns whether a worker may be waiting for one.
+    pub fn free(&mut self, blocks: &NumberSet) -> bool {
+        self.hold.free(blocks)
+    }
+
+    /// Records that a key with blocked clients was modified.
+    pub fn note_touched(&mut self, database: usize, key: &[u8]) {
+        let is_known = |(of, touched): &WaitedKey| *of == database && **touched == *key;
+        if !self.touched.iter().any(is_known) {
+            self.touched.push((database, key.into()));
+        }
+    }
+
+    #[inline]
+    pub fn has_touched(&self) -> bool {
+        !self.touched.is_empty()
+    }
+
+    /// Takes the modified keys that have blocked clients, oldest first.
+    pub fn take_touched(&mut self) -> Vec<WaitedKey> {
+        std::mem::take(&mut self.touched)
+    }
+
+    /// Returns the next number from this worker's random generator.
+    pub fn next_random(&mut self) -> u64 {
+        next_random(&mut self.random)
+    }
+
+    /// Returns a builder for deserialized values, with this worker's hasher and encoding limits.
+    pub fn builder(&self) -> DecodeContext {
+        DecodeContext { hasher: self.hasher.clone(), limits: self.settings.limits }
+    }
+
+    /// Returns the number of keys in this worker's stripes, over all databases.
+    pub fn len(&self) -> usize {
+        self.databases.iter().map(Database::len).sum()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Returns the number of keys in a slot, over all databases.
+    pub fn slot_len(&self, slot: Slot) -> usize {
+        self.databases.iter().map(|database| database.slot_len(slot)).sum()
+    }
+}

@@ -1,0 +1,405 @@
+//! The source side of a slot migration: produces the commands that recreate the slots' keys on the
+//! target, while clients continue to modify them.
+//!
+//! A sweep walks the slots in hash order and sends the current state of each entry.
+//!
+//! - A write to a key that was already swept is forwarded as its propagated command.
+//! - A write to a key that is not swept yet is not sent, because the sweep will see its result.
+//! - A command with keys on both sides of the sweep (RENAME, SMOVE …) cannot be replayed on the
+//!   target. Its keys are sent as they are after the command, and count as sent from then on.
+//!
+//! Nothing is copied when a migration starts. Memory is needed only for commands that are queued
+//! but not taken yet. The sweep queues only about as much as is taken. The caller must bound the
+//! forwarded writes ([`SlotExporter::backlog_bytes`]).
+
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
+
+use super::large_value::LargeValueExport;
+use crate::command_table::{Command, OtherDatabase};
+use crate::keyspace::view::Keyspace;
+use crate::propagation::commands::{PropagatedCommands, write_command};
+use crate::propagation::recreate::{self, restore, select};
+use crate::rdb::dump;
+use crate::resp::{Batch, Limits, Parser};
+use crate::slot::Slot;
+use crate::store::{EntryRef, Key, StringValue, Value};
+
+pub struct SlotExporter {
+    /// The slots to migrate, in ascending order.
+    slots: Vec<Slot>,
+    /// The sweep's current slot, as an index into `slots`. `database` and `position` give its
+    /// progress within that slot.
+    at: usize,
+    database: usize,
+    position: u32,
+    /// Keys that were sent before the sweep reached them, by database.
+    early: BTreeMap<usize, HashSet<Box<[u8]>>>,
+    /// One output queue for each worker of the target.
+    lanes: Vec<TargetQueue>,
+    /// Values of at least this many bytes are queued by reference and sent in parts.
+    held_bytes_min: usize,
+    /// The channel that the next call of [`SlotExporter::next`] checks first.
+    next_lane: usize,
+    /// After this many more bytes have been taken, the sweep continues although changes are waiting.
+    sweep_after_bytes: usize,
+    /// Scratch space for parsing propagated commands.
+    parsed: Batch,
+}
+
+#[derive(Default)]
+struct TargetQueue {
+    queue: VecDeque<QueuedPart>,
+    bytes: usize,
+    /// The number of large values (`QueuedPart::Held`) in the queue.
+    held_len: usize,
+    /// The number of items taken from the queue so far.
+    taken_len: usize,
+    /// The number of commands in the last part. `database` is the one selected at its end.
+    commands_len: usize,
+    database: usize,
+}
+
+/// A queued part: a batch of commands, or a large value with its database. Each part starts in
+/// database 0.
+enum QueuedPart {
+    Commands(Vec<u8>),
+    Held(usize, LargeValueExport),
+}
+
+/// Commands are batched into parts of about this many bytes and at most `PART_COMMANDS` commands. A
+/// target worker runs one part at a time.
+const PART_BYTES: usize = 32 << 10;
+const PART_COMMANDS: usize = 200;
+
+/// One call of [`SlotExporter::sweep`] stops after about this many bytes, which it checks every few
+/// entries.
+const SWEEP_BYTES_MAX: usize = 4 * PART_BYTES;
+const SWEEP_STRIDE_ENTRIES: usize = 16;
+
+/// The end position of each of a [`SlotExporter`]'s queues at one point in time.
+pub struct QueueMark(Vec<usize>);
+
+/// The result of [`SlotExporter::next`].
+#[derive(Debug, PartialEq, Eq)]
+pub enum ExportStep {
+    /// Commands for the target worker with this index.
+    Part(usize, Vec<u8>),
+    /// Progress was made, but nothing is ready to send. Call again.
+    Later,
+    /// The sweep is finished and all queues are empty, until the next write.
+    Nothing,
+}
+
+impl SlotExporter {
+    /// Starts migrating `slots`, which must be in ascending order and owned by this worker. `lanes`
+    /// is the target's number of workers.
+    pub fn new(slots: Vec<Slot>, lanes: usize, held_bytes_min: usize) -> SlotExporter {
+        SlotExporter {
+            slots,
+            at: 0,
+            database: 0,
+            position: 0,
+            early: BTreeMap::new(),
+            lanes: (0..lanes).map(|_| TargetQueue::default()).collect(),
+            held_bytes_min,
+            next_lane: 0,
+            sweep_after_bytes: 0,
+            parsed: Batch::default(),
+        }
+    }
+
+    /// Stops sending, and ignores later writes. Call it once the target has all the data.
+    pub fn end(&mut self) {
+        *self = SlotExporter::new(Vec::new(), self.lanes.len(), self.held_bytes_min);
+    }
+
+    /// Whether the sweep has covered all slots. Writes may still add commands to the queues.
+    pub fn is_swept(&self) -> bool {
+        self.at == self.slots.len()
+    }
+
+    /// Whether the queue for a target worker is non-empty. Byte counts cannot answer this, because
+    /// a queued large value has no known size.
+    pub fn has_more(&self, lane: usize) -> bool {
+        !self.lanes[lane].queue.is_empty()
+    }
+
+    /// Returns the total size of the queued commands, in bytes.
+    pub fn waiting_bytes(&self) -> usize {
+        self.lanes.iter().map(|lane| lane.bytes).sum()
+    }
+
+    /// Like [`Self::waiting_bytes`], but excludes one part per channel, which may be waiting to
+    /// fill up.
+    pub fn backlog_bytes(&self) -> usize {
+        self.lanes.iter().map(|lane| lane.bytes.saturating_sub(PART_BYTES)).sum()
+    }
+
+    pub fn has_slot(&self, slot: Slot) -> bool {
+        self.slots.binary_search(&slot).is_ok()
+    }
+
+    /// Returns a mark at the current end of the queues, or `None` if the sweep is not finished.
+    pub fn mark(&self) -> Option<QueueMark> {
+        let ends = self.lanes.iter().map(|lane| lane.taken_len + lane.queue.len());
+        self.is_swept().then(|| QueueMark(ends.collect()))
+    }
+
+    /// Whether everything that was queued at the mark has been taken.
+    pub fn has_passed(&self, mark: &QueueMark) -> bool {
+        self.lanes.iter().zip(&mark.0).all(|(lane, end)| lane.taken_len >= *end)
+    }
+
+    /// Forwards the propagated commands that modify keys already sent. The caller must pass all
+    /// writes to these slots before the sweep can reach the keys they modified.
+    pub fn follow(&mut self, shard: &Keyspace, effects: &PropagatedCommands) {
+        if self.slots.is_empty() {
+            return;
+        }
+        // Keys whose commands cannot be replayed, so their current state is sent instead.
+        let mut torn: BTreeSet<(usize, Box<[u8]>)> = BTreeSet::new();
+        let mut parsed = std::mem::take(&mut self.parsed);
+        for (database, bytes) in effects.iter() {
+            parsed.clear();
+            let _ = Parser::default().parse(bytes, &Limits::default(), 1, &mut parsed);
+            let Ok(command) = Command::of(parsed.args(0, bytes)) else { continue };
+            let other = command.other_database().filter(|other| *other != database);
+            let (args, own) = (command.args, command.key_positions());
+            let moves = command.spec.other_database == OtherDatabase::OfKey;
+            let keys = || {
+                let own = own.clone().map(|at| (at, if at == 2 { other } else { None }));
+                let moved = other.filter(|_| moves).map(|other| (1, Some(other)));
+                let places = own.chain(moved);
+                places.map(|(at, other)| (other.unwrap_or(database), shard.hasher.key(args.at(at))))
+            };
+            let Some((_, first)) = keys().next().filter(|(_, key)| self.has_slot(key.slot)) else {
+                continue;
+            };
+            let (mut sent, mut missing, mut is_torn) = (false, false, false);
+            for (database, key) in keys() {
+                is_torn |= !torn.is_empty() && torn.contains(&(database, key.bytes.into()));
+                if self.has_sent(database, &key) { sent = true } else { missing = true }
+            }
+            if is_torn || sent && missing {
+                torn.extend(keys().map(|(database, key)| (database, key.bytes.into())));
+            } else if sent {
+                let lane = self.lane_of(first.slot);
+                lane.add(database, |commands| commands.extend_from_slice(bytes));
+            }
+        }
+        self.parsed = parsed;
+        for (database, key) in torn {
+            let key = shard.hasher.key(&key);
+            if !self.has_sent(database, &key) {
+                self.early.entry(database).or_default().insert(key.bytes.into());
+            }
+            self.send_current_state(shard, database, &key);
+        }
+    }
+
+    /// Resends the current state of a key, if the target already has it. Call it when writes passed
+    /// to [`SlotExporter::follow`] were rolled back.
+    pub fn take_back(&mut self, shard: &Keyspace, database: usize, key: &[u8]) {
+        let key = shard.hasher.key(key);
+        if self.has_sent(database, &key) {
+            self.send_current_state(shard, database, &key);
+        }
+    }
+
+    fn send_current_state(&mut self, shard: &Keyspace, database: usize, key: &Key<'_>) {
+        match shard.databases[database].get(key) {
+            Some(entry) => self.send(key.slot, database, entry),
+            None => self.command(key.slot, database, &[b"DEL", key.bytes]),
+        }
+    }
+
+    /// Continues the sweep until about `entries_max` entries or [`SWEEP_BYTES_MAX`] bytes are
+    /// queued.
+    pub fn sweep(&mut self, shard: &Keyspace, entries_max: usize) {
+        let (mut sent, mut queued_bytes) = (0, 0);
+        let bytes_before = self.waiting_bytes();
+        // If another worker has locked the slot's stripe, retry in the next call.
+        while let Some(&slot) = self.slots.get(self.at)
+            && sent < entries_max
+            && queued_bytes < SWEEP_BYTES_MAX
+            && shard.hold().try_take(slot.block())
+        {
+            let (database, from) = (self.database, self.position);
+            let next = shard.databases[database].scan_slot(
+                slot,
+                from,
+                (entries_max - sent).min(SWEEP_STRIDE_ENTRIES),
+                |position, entry| {
+                    // If the table has shrunk, the scan repeats some entries before `from`.
+                    let early = self.early.get_mut(&database);
+                    let was_early = early.is_some_and(|early| early.remove(entry.key()));
+                    if position >= from && !was_early {
+                        self.send(slot, database, entry);
+                    }
+                    sent += 1;
+                },
+            );
+            self.position = next.unwrap_or(0);
+            if next.is_none() {
+                self.database = (database + 1) % shard.databases.len();
+                self.at += usize::from(self.database == 0);
+            }
+            queued_bytes = self.waiting_bytes() - bytes_before;
+        }
+        // Under continuous writes, the sweep and the changes each get about half of the link.
+        self.sweep_after_bytes = (2 * queued_bytes).max(PART_BYTES);
+        if self.is_swept() {
+            self.early.clear();
+        }
+    }
+
+    /// Returns the next part to send. If no part is ready, or the sweep is due, sweeps about
+    /// `entries_max` entries instead.
+    pub fn next(&mut self, shard: &Keyspace, entries_max: usize) -> ExportStep {
+        let is_swept = self.is_swept();
+        // A queued large value has an unknown size, and the sweep's output would pile up behind it.
+        let is_sweep_due = !is_swept
+            && self.sweep_after_bytes == 0
+            && self.lanes.iter().all(|lane| lane.held_len == 0);
+        let is_due = |lane: &TargetQueue| match lane.queue.front() {
+            Some(QueuedPart::Held(..)) => true,
+            Some(QueuedPart::Commands(part)) => {
+                is_swept || lane.queue.len() > 1 || part.len() >= PART_BYTES
+            }
+            None => false,
+        };
+        // Round robin, so that writes to one channel do not starve the others.
+        let mut lanes = (self.next_lane..self.lanes.len()).chain(0..self.next_lane);
+        match lanes.find(|lane| is_due(&self.lanes[*lane])).filter(|_| !is_sweep_due) {
+            Some(lane) => {
+                self.next_lane = (lane + 1) % self.lanes.len();
+                let commands = self.take(lane, PART_BYTES).expect("the queue is not empty");
+                self.sweep_after_bytes = self.sweep_after_bytes.saturating_sub(commands.len());
+                if commands.is_empty() {
+                    ExportStep::Later
+                } else {
+                    ExportStep::Part(lane, commands)
+                }
+            }
+            None if is_swept => ExportStep::Nothing,
+            None => {
+                self.sweep(shard, entries_max);
+                ExportStep::Later
+            }
+        }
+    }
+
+    /// Takes the next commands for the target worker `lane`, in order. A large value yields about
+    /// `bytes_max` bytes per call. Returns `None` if the queue is empty.
+    pub fn take(&mut self, lane: usize, bytes_max: usize) -> Option<Vec<u8>> {
+        let lane = &mut self.lanes[lane];
+        match lane.queue.front_mut()? {
+            QueuedPart::Held(database, held) => {
+                let mut commands = Vec::new();
+                select(&mut commands, 0, *database);
+                let selected_len = commands.len();
+                let is_last = held.write_some(&mut commands, bytes_max);
+                if commands.len() == selected_len {
+                    commands.clear();
+                }
+                if is_last {
+                    lane.queue.pop_front();
+                    lane.held_len -= 1;
+                    lane.taken_len += 1;
+                }
+                Some(commands)
+            }
+            QueuedPart::Commands(_) => {
+                let Some(QueuedPart::Commands(commands)) = lane.queue.pop_front() else {
+                    unreachable!("just seen")
+                };
+                lane.bytes -= commands.len();
+                lane.taken_len += 1;
+                Some(commands)
+            }
+        }
+    }
+
+    /// Whether the key's state, present or absent, has already been queued for the target.
+    fn has_sent(&self, database: usize, key: &Key<'_>) -> bool {
+        let Ok(place) = self.slots.binary_search(&key.slot) else { return false };
+        (place, database, key.position()) < (self.at, self.database, self.position)
+            || self.early.get(&database).is_some_and(|early| early.contains(key.bytes))
+    }
+
+    fn lane_of(&mut self, slot: Slot) -> &mut TargetQueue {
+        let lanes = self.lanes.len();
+        &mut self.lanes[slot.shard(lanes)]
+    }
+
+    fn command(&mut self, slot: Slot, database: usize, parts: &[&[u8]]) {
+        let lane = self.lane_of(slot);
+        lane.add(database, |commands| write_command(commands, parts.iter().copied()));
+    }
+
+    /// Queues commands that recreate the entry's current state, replacing any value on the target.
+    fn send(&mut self, slot: Slot, database: usize, entry: EntryRef<'_>) {
+        if let Some(held) = LargeValueExport::of(&entry, self.held_bytes_min) {
+            let lane = self.lane_of(slot);
+            lane.push(QueuedPart::Held(database, held));
+            lane.held_len += 1;
+            return;
+        }
+        let (key, mut digits) = (entry.key(), itoa::Buffer::new());
+        let expire_at = entry.expire_at();
+        let time = digits.format(expire_at.unwrap_or(0)).as_bytes();
+        match entry.value() {
+            Value::String(value) => {
+                let mut digits = itoa::Buffer::new();
+                let value = match value {
+                    StringValue::Bytes(bytes) => bytes,
+                    StringValue::Integer(number) => digits.format(number).as_bytes(),
+                };
+                let parts = [&b"SET"[..], key, value, b"PXAT", time];
+                let count = if expire_at.is_some() { 5 } else { 3 };
+                self.command(slot, database, &parts[..count]);
+            }
+            _ => {
+                let payload = dump::dump(&entry, recreate::FORMAT);
+                self.command(slot, database, &restore(key, time, &payload));
+            }
+        }
+    }
+}
+
+impl TargetQueue {
+    fn push(&mut self, item: QueuedPart) {
+        /// In a queue shorter than this, parts are about to be sent, so compacting them is not
+        /// worth a copy.
+        const SHORT_QUEUE_LEN: usize = 4;
+        // The limits count bytes of commands, so a long queue must not occupy much more. A part of
+        // short commands uses a tenth of its buffer, which `shrink_to_fit` may leave in place.
+        if self.queue.len() >= SHORT_QUEUE_LEN
+            && let Some(QueuedPart::Commands(last)) = self.queue.back_mut()
+            && last.capacity() > last.len() + last.len() / 8
+        {
+            *last = last.as_slice().into();
+        }
+        self.queue.push_back(item);
+    }
+
+    /// Queues the command that `write` encodes, preceded by a SELECT of `database` if needed.
+    fn add(&mut self, database: usize, write: impl FnOnce(&mut Vec<u8>)) {
+        let has_room = self.commands_len < PART_COMMANDS
+            && matches!(self.queue.back(), Some(QueuedPart::Commands(last)) if last.len() < PART_BYTES);
+        if !has_room {
+            // The allocator reuses buffers of a fixed size between parts. Growing buffers would
+            // need fresh memory.
+            self.push(QueuedPart::Commands(Vec::with_capacity(2 * PART_BYTES)));
+            (self.commands_len, self.database) = (0, 0);
+        }
+        self.commands_len += 1;
+        let Some(QueuedPart::Commands(last)) = self.queue.back_mut() else {
+            unreachable!("just made")
+        };
+        let before = last.len();
+        select(last, std::mem::replace(&mut self.database, database), database);
+        write(last);
+        self.bytes += last.len() - before;
+    }
+}

@@ -1,0 +1,117 @@
+//! The target side of a slot migration. Imported keys are staged in a separate key space that
+//! behaves like a replica's: keys do not expire, whatever the two nodes' clocks say, and there is
+//! no eviction and no keyspace events.
+
+use crate::command_table::{Command, Handler, SessionCommand};
+use crate::commands::context::Cx;
+use crate::error::Error;
+use crate::keyspace::keys::{Caller, Keys};
+use crate::keyspace::notify::EventClasses;
+use crate::keyspace::view::Keyspace;
+use crate::propagation::commands::PropagatedCommands;
+use crate::resp::{Batch, Limits, Parser, Protocol, Reply};
+use crate::store::Cursor;
+use crate::text::number;
+
+/// The maximum number of commands parsed in one batch.
+const PARSED_MAX: usize = 64;
+
+pub struct SlotImporter {
+    shard: Keyspace,
+    parsed: Batch,
+}
+
+impl SlotImporter {
+    /// Creates an empty staging area for keys that may later be merged into `home`, the current
+    /// worker's view.
+    pub fn new(home: &mut Keyspace) -> SlotImporter {
+        let seed = home.next_random() | 1;
+        let mut shard = Keyspace::new(home.hasher.clone(), home.databases.len(), seed);
+        shard.settings = home.settings.clone();
+        shard.settings.notify = EventClasses::NONE;
+        shard.settings.is_replica = true;
+        shard.effects.enabled = home.effects.enabled;
+        for (own, others) in shard.databases.iter_mut().zip(&home.databases) {
+            own.begin_in_phase_of(others);
+        }
+        SlotImporter { shard, parsed: Batch::default() }
+    }
+
+    /// Runs the commands that a [`Departure`](super::Departure) sent. `now` is in milliseconds
+    /// since the Unix epoch. Fails if a command is invalid or returns an error; the staged keys
+    /// must then be discarded.
+    pub fn run(&mut self, commands: &[u8], now: i64) -> Result<(), Error> {
+        let (mut at, mut database, mut out) = (0, 0, Vec::new());
+        let caller = Caller { is_primary: true, ..Caller::default() };
+        while at < commands.len() {
+            let rest = &commands[at..];
+            self.parsed.clear();
+            let (parsed, result) =
+                Parser::default().parse(rest, &Limits::default(), PARSED_MAX, &mut self.parsed);
+            if result.is_err() || parsed == 0 {
+                return Err(Error::new("ERR Invalid command in the slot migration stream"));
+            }
+            for number in 0..self.parsed.len() {
+                let Command { spec, args } = Command::of(self.parsed.args(number, rest))?;
+                let handler = match spec.handler {
+                    Handler::Keys(handler) => handler,
+                    Handler::Session(SessionCommand::Select) => {
+                        let told = usize::try_from(number::integer(args.at(1))?).ok();
+                        let told = told.filter(|told| *told < self.shard.databases.len());
+                        database = told.ok_or(Error::DB_OUT_OF_RANGE)?;
+                        continue;
+                    }
+                    _ => {
+                        return Err(Error::text(format!(
+                            "ERR '{}' is not allowed in a slot migration",
+                            spec.name
+                        )));
+                    }
+                };
+                out.clear();
+                let keys = Keys { shard: &mut self.shard, database, now, caller, first: None };
+                let mut cx = Cx::new(keys, Reply::new(&mut out, Protocol::Resp2));
+                let _scope = ringfort_heap::Scope::data();
+                handler(&mut cx, &args)?;
+                if let Some(text) = cx.reply.last_error() {
+                    return Err(Error::text(String::from_utf8_lossy(text)));
+                }
+            }
+            at += parsed;
+        }
+        Ok(())
+    }
+
+    /// Returns the buffer of commands to propagate to this node's replicas.
+    pub fn effects(&mut self) -> &mut PropagatedCommands {
+        &mut self.shard.effects
+    }
+
+    /// Returns the key space in which the imported keys are staged.
+    pub fn shard(&mut self) -> &mut Keyspace {
+        &mut self.shard
+    }
+
+    /// Deletes about `keys_max` staged keys and propagates the deletions. Returns `false` if no
+    /// keys were left.
+    pub fn drop_some(&mut self, keys_max: usize) -> bool {
+        let Keyspace { databases, hasher, effects, .. } = &mut self.shard;
+        let filled = databases.iter_mut().enumerate().find(|(_, database)| !database.is_empty());
+        let Some((number, database)) = filled else { return false };
+        let mut keys: Vec<Box<[u8]>> = Vec::new();
+        database.scan(Cursor::START, keys_max, |entry| keys.push(entry.key().into()));
+        for key in &keys {
+            database.remove(&hasher.key(key));
+            effects.command(number, &[b"DEL", key]);
+        }
+        true
+    }
+
+    /// Merges the staged keys into `home`, which must have no keys in their slots.
+    pub fn settle(self, home: &mut Keyspace) {
+        home.stats.dirty += self.shard.stats.dirty;
+        for (own, arrived) in home.databases.iter_mut().zip(self.shard.databases) {
+            own.absorb(arrived);
+        }
+    }
+}

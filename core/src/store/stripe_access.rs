@@ -1,0 +1,359 @@
+//! One worker's access to the stripes of a database, which requires holding their locks.
+//!
+//! Without the lock, a worker can only read a stripe's counters and the address of a table's
+//! buckets, which it uses to prefetch entries ([`StripeAccess::whereabouts`]).
+//!
+//! Memory is allocated on first use: 6 KB for a database's [`StripeDirectory`], and 128 bytes for each
+//! stripe that has had a key. Other workers read both without a lock, so neither is freed.
+
+use std::cell::UnsafeCell;
+use std::ops::Range;
+use std::ptr;
+use std::rc::Rc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, LazyLock, OnceLock};
+
+use once_cell::race::OnceBox;
+
+use super::buckets::BucketAddress;
+use super::claims::LockSet;
+use super::counters::StripeCounters;
+use super::key::Key;
+use super::prefetch::prefetch;
+use super::stripe_data::StripeData;
+use super::stripe_tables::StripeTables;
+use super::table::SlotTable;
+use crate::slot::{BLOCK_SLOTS, BLOCKS, Slot};
+use crate::store::number_set::NumberSet;
+
+/// One database, which the workers of a node share.
+#[derive(Default)]
+pub struct SharedDatabase(OnceLock<Arc<StripeDirectory>>);
+
+/// The stripes of a database that has had a key.
+struct StripeDirectory {
+    stripes: [OnceBox<StripeCell>; BLOCKS],
+    /// A bit for each stripe that is allocated.
+    used: [AtomicU64; BLOCKS / 64],
+    /// For prefetching without a lock. For each stripe: 0 if it is empty, the address of its tables
+    /// if it has one per slot, or else [`COMPACT`] and the [`BucketAddress`] of its buckets.
+    tables: [AtomicU64; BLOCKS],
+    /// The [`BucketAddress`] of each slot's buckets while its stripe has a table per slot, else 0.
+    buckets: [OnceBox<[AtomicU64; BLOCK_SLOTS]>; BLOCKS],
+}
+
+/// Marks a compact stripe in `StripeDirectory::tables`. No user-space address has this bit set.
+const COMPACT: u64 = 1 << 63;
+
+/// A placeholder for the directory of an unused database, so that lookups need no branch for that
+/// case.
+static NO_STRIPES: LazyLock<Arc<StripeDirectory>> = LazyLock::new(StripeDirectory::new);
+
+impl StripeDirectory {
+    fn new() -> Arc<StripeDirectory> {
+        Arc::new(StripeDirectory {
+            stripes: [const { OnceBox::new() }; BLOCKS],
+            used: [const { AtomicU64::new(0) }; BLOCKS / 64],
+            tables: [const { AtomicU64::new(0) }; BLOCKS],
+            buckets: [const { OnceBox::new() }; BLOCKS],
+        })
+    }
+}
+
+struct StripeCell {
+    sums: StripeCounters,
+    section: UnsafeCell<StripeData>,
+}
+
+// SAFETY: only the thread that holds a stripe's lock accesses its data ([`StripeAccess::get`]). Locks
+// are taken with Acquire and released with Release, so each holder sees the previous holder's
+// writes.
+unsafe impl Sync for StripeCell {}
+
+/// The stripes that a worker owns: every `step`-th one, starting at `first`.
+#[derive(Clone, Copy, Debug)]
+pub struct OwnedStripes {
+    first: usize,
+    step: usize,
+}
+
+impl OwnedStripes {
+    pub const ALL: OwnedStripes = OwnedStripes { first: 0, step: 1 };
+
+    /// Returns the stripes owned by worker number `core` out of `cores`.
+    pub fn of_core(core: usize, cores: usize) -> OwnedStripes {
+        OwnedStripes { first: core, step: cores }
+    }
+
+    #[inline]
+    pub fn has(self, block: usize) -> bool {
+        self.step == 1 || block % self.step == self.first
+    }
+
+    pub fn count(self) -> usize {
+        (BLOCKS - self.first).div_ceil(self.step)
+    }
+
+    /// Returns the `index`-th owned stripe, wrapping around at the end.
+    pub fn at(self, index: usize) -> usize {
+        self.first + index % self.count() * self.step
+    }
+
+    pub fn iter(self) -> impl Iterator<Item = usize> + Clone {
+        (self.first..BLOCKS).step_by(self.step)
+    }
+}
+
+/// One worker's access to the stripes of a database.
+pub(super) struct StripeAccess {
+    all: Arc<SharedDatabase>,
+    /// The cached directory of `all`, or [`NO_STRIPES`] until the next write or
+    /// [`StripeAccess::refresh`].
+    directory: Arc<StripeDirectory>,
+    hold: Rc<LockSet>,
+    pub(super) own: OwnedStripes,
+    /// Whether other workers access this database too.
+    pub(super) is_shared: bool,
+    /// The snapshot phase of newly allocated stripes. It is the same on all workers, because they
+    /// change it while one task has locked all stripes.
+    pub(super) phase: bool,
+}
+
+impl StripeAccess {
+    /// Creates the stripes of a database that is not shared with other workers.
+    pub(super) fn alone(hold: Rc<LockSet>) -> StripeAccess {
+        StripeAccess {
+            is_shared: false,
+            ..StripeAccess::new(Arc::default(), hold, OwnedStripes::ALL)
+        }
+    }
+
+    /// Creates a worker's access to a shared database. At most one may exist for each pair of `all`
+    /// and `hold`.
+    pub(super) fn new(
+        all: Arc<SharedDatabase>,
+        hold: Rc<LockSet>,
+        own: OwnedStripes,
+    ) -> StripeAccess {
+        let directory = Arc::clone(&NO_STRIPES);
+        StripeAccess { all, directory, hold, own, is_shared: true, phase: false }
+    }
+
+    /// Picks up a directory that another worker has allocated. Until then reads are correct, but
+    /// slower and not prefetched.
+    pub(super) fn refresh(&mut self) {
+        if let Some(directory) = self.all.0.get()
+            && !Arc::ptr_eq(directory, &self.directory)
+        {
+            self.directory = Arc::clone(directory);
+        }
+    }
+
+    #[inline]
+    fn stripe(&self, block: usize) -> Option<&StripeCell> {
+        self.directory.stripes[block].get().or_else(|| self.stripe_before_refresh(block))
+    }
+
+    #[cold]
+    fn stripe_before_refresh(&self, block: usize) -> Option<&StripeCell> {
+        self.all.0.get()?.stripes[block].get()
+    }
+
+    /// Returns the data of a stripe that the worker has locked, or `None` if the stripe never had a
+    /// key.
+    #[inline]
+    pub(super) fn get(&self, block: usize) -> Option<&StripeData> {
+        assert!(self.hold.has(block), "stripe {block} is accessed without its lock");
+        // SAFETY: `hold` has the stripe's lock and never leaves its thread, so no other thread
+        // accesses the stripe. Locks are released only while the `Shard` and all its databases are
+        // borrowed mutably, so no reference returned here is alive then. On this thread `self` is
+        // the only path to the stripe, and mutable access borrows `self` mutably.
+        Some(unsafe { &*self.stripe(block)?.section.get() })
+    }
+
+    #[inline]
+    pub(super) fn get_mut(&mut self, block: usize) -> Option<(&mut StripeData, &StripeCounters)> {
+        assert!(self.hold.has(block), "stripe {block} is accessed without its lock");
+        let stripe = self.stripe(block)?;
+        // SAFETY: as in `get`.
+        Some((unsafe { &mut *stripe.section.get() }, &stripe.sums))
+    }
+
+    #[inline]
+    pub(super) fn get_or_create(&mut self, block: usize) -> (&mut StripeData, &StripeCounters) {
+        assert!(self.hold.has(block), "stripe {block} is accessed without its lock");
+        // A pointer, as the borrow checker would extend the first borrow over both arms.
+        let stripe: *const StripeCell = match self.directory.stripes[block].get() {
+            Some(stripe) => stripe,
+            None => self.create(block),
+        };
+        // SAFETY: a stripe lives as long as `self.all`. Access to its data is exclusive, as in
+        // `get`.
+        unsafe { (&mut *(*stripe).section.get(), &(*stripe).sums) }
+    }
+
+    #[cold]
+    fn create(&mut self, block: usize) -> &StripeCell {
+        self.directory = Arc::clone(self.all.0.get_or_init(StripeDirectory::new));
+        let stripe = self.directory.stripes[block].get_or_init(|| {
+            let section = StripeData { phase: self.phase, ..StripeData::default() };
+            Box::new(StripeCell {
+                sums: StripeCounters::default(),
+                section: UnsafeCell::new(section),
+            })
+        });
+        self.directory.used[block / 64].fetch_or(1 << (block % 64), Relaxed);
+        stripe
+    }
+
+    /// The stripes that have had a key, whichever worker owns them.
+    #[inline]
+    pub(super) fn used(&self) -> NumberSet {
+        let Some(directory) = self.all.0.get() else { return NumberSet::default() };
+        NumberSet::from_words(directory.used.each_ref().map(|word| word.load(Relaxed)))
+    }
+
+    /// Iterates over the stripes that this worker owns and that have had a key.
+    #[inline]
+    pub(super) fn own_used(&self) -> impl Iterator<Item = usize> + use<> {
+        let own = self.own;
+        self.used().iter().filter(move |block| own.has(*block))
+    }
+
+    /// Publishes the current address of a slot's buckets, so that other workers can prefetch from
+    /// them. Call it whenever the buckets may have moved.
+    #[inline]
+    pub(super) fn tell(&self, slot: Slot) {
+        if self.is_shared {
+            let place = slot.place_in_block();
+            self.publish_buckets(slot.block(), place..place + 1);
+        }
+    }
+
+    /// Like [`Self::tell`], for all slots of a stripe.
+    pub(super) fn publish_stripe_buckets(&self, block: usize) {
+        if self.is_shared {
+            self.publish_buckets(block, 0..BLOCK_SLOTS);
+        }
+    }
+
+    fn publish_buckets(&self, number: usize, mut places: Range<usize>) {
+        let (Some(directory), Some(StripeData { block, .. })) =
+            (self.all.0.get(), self.get(number))
+        else {
+            return;
+        };
+        // Write only on change: addresses rarely change, and all workers have the line cached.
+        let tell = |place: &AtomicU64, now: u64| {
+            let has_changed = place.load(Relaxed) != now;
+            if has_changed {
+                place.store(now, Relaxed);
+            }
+            has_changed
+        };
+        let tables = match &*block.tables {
+            [] => 0,
+            [table] => COMPACT | table.single_bucket_address().to_word(),
+            tables => tables.as_ptr().addr() as u64,
+        };
+        let has_moved = tell(&directory.tables[number], tables);
+        if has_moved {
+            places = 0..BLOCK_SLOTS;
+        }
+        let buckets = &directory.buckets[number];
+        if block.is_per_slot() {
+            let buckets =
+                buckets.get_or_init(|| Box::new([const { AtomicU64::new(0) }; BLOCK_SLOTS]));
+            for place in places {
+                tell(&buckets[place], block.tables[place].single_bucket_address().to_word());
+            }
+        } else if has_moved {
+            for place in buckets.get().into_iter().flatten() {
+                tell(place, 0);
+            }
+        }
+    }
+
+    /// Returns a stripe's tables for prefetching on a single-worker node. Returns `None` if the
+    /// stripe never had a key or a task has parked it.
+    #[inline]
+    fn unshared_tables(&self, block: usize) -> Option<&StripeTables> {
+        let stripe = self.directory.stripes[block].get().filter(|_| self.hold.has(block))?;
+        // SAFETY: as in `get`.
+        Some(unsafe { &(*stripe.section.get()).block })
+    }
+
+    /// Prefetches the slot's table. Does not need the stripe's lock.
+    #[inline(always)]
+    pub(super) fn prefetch_table(&self, slot: Slot) {
+        let (block, place) = (slot.block(), slot.place_in_block());
+        if !self.is_shared {
+            if let Some(table) = self.unshared_tables(block).and_then(|block| block.table(slot)) {
+                prefetch(table);
+            }
+            return;
+        }
+        self.hold.prefetch(block);
+        let Some(buckets) = self.directory.buckets[block].get() else { return };
+        prefetch(&buckets[place]);
+        // This is not an address if the stripe has become compact again, which is harmless for a
+        // prefetch.
+        let tables = self.directory.tables[block].load(Relaxed) as usize;
+        prefetch(ptr::without_provenance::<SlotTable>(tables).wrapping_add(place));
+    }
+
+    /// Returns the address of the buckets for a key, and the key's position in them. Does not need
+    /// the stripe's lock.
+    #[inline]
+    pub(super) fn whereabouts(&self, key: &Key<'_>) -> (BucketAddress, u32) {
+        const NO_BUCKETS: (BucketAddress, u32) = (BucketAddress::NO_BUCKETS, 0);
+        let block = key.slot.block();
+        if !self.is_shared {
+            let found = self.unshared_tables(block).and_then(|block| block.locate(key));
+            return found.map_or(NO_BUCKETS, |(table, position)| table.whereabouts(position));
+        }
+        if let Some(buckets) = self.directory.buckets[block].get()
+            && let word @ 1.. = buckets[key.slot.place_in_block()].load(Relaxed)
+        {
+            return (BucketAddress::from_word(word), key.position());
+        }
+        let word = self.directory.tables[block].load(Relaxed);
+        if word & COMPACT == 0 {
+            return NO_BUCKETS;
+        }
+        (BucketAddress::from_word(word & !COMPACT), key.compact_position())
+    }
+
+    /// Returns a stripe's counters, or `None` if it never had a key. Does not need the stripe's
+    /// lock.
+    #[inline]
+    pub(super) fn sums(&self, block: usize) -> Option<&StripeCounters> {
+        self.stripe(block).map(|stripe| &stripe.sums)
+    }
+
+    /// Iterates over the counters of the owned stripes.
+    pub(super) fn own_sums(&self) -> impl Iterator<Item = &StripeCounters> {
+        self.own_used().filter_map(|block| self.sums(block))
+    }
+
+    /// Tries to lock a stripe, spinning briefly if another worker holds it. Returns whether it
+    /// succeeded.
+    #[inline]
+    pub(super) fn try_take(&self, block: usize) -> bool {
+        self.hold.try_take(block)
+    }
+
+    /// Returns the tables of a stripe that the worker has locked, or `None` if the stripe is empty.
+    pub(super) fn filled(&self, block: usize) -> Option<&StripeTables> {
+        if self.sums(block)?.len.get() == 0 {
+            return None;
+        }
+        self.get(block).map(|section| &section.block)
+    }
+
+    /// Iterates over the tables of the non-empty owned stripes, all of which must be locked.
+    pub(super) fn own_filled(&self) -> impl Iterator<Item = &StripeTables> {
+        self.own_used().filter_map(|block| self.filled(block))
+    }
+}

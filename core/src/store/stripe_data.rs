@@ -1,0 +1,313 @@
+//! The part of a database in one stripe of 64 slots: the slots' tables and the snapshot state.
+//!
+//! The form of the tables depends on the number of keys ([`super::stripe_tables`]). A worker that has
+//! `&mut` access holds the stripe's lock ([`super::claims`]). The stripe's counters are stored
+//! separately, so that all workers can read them ([`super::counters`]).
+
+use super::capture::Capture;
+use super::counters::StripeCounters;
+use super::entry::{EntryRef, OwnedEntry};
+use super::expiry_queue::{self, ExpiryStep};
+use super::key::{Hasher, Key};
+use super::stripe_tables::StripeTables;
+use super::table::TableLocation;
+#[cfg(test)]
+use super::table::{SlotTable, TableCounts};
+use crate::slot::{BLOCK_SLOTS, Slot};
+
+#[derive(Default)]
+pub(super) struct StripeData {
+    pub(super) block: StripeTables,
+    pub(super) capture: Option<Box<Capture>>,
+    /// The phase bit of the entries that a running snapshot has already serialized or must skip.
+    pub(super) phase: bool,
+    /// Some entry has a TTL, or had one since active expiry last visited this stripe.
+    pub(super) may_expire: bool,
+}
+
+/// The context needed to modify a stripe: the key hasher and the stripe's counters.
+#[derive(Clone, Copy)]
+pub(super) struct StripeContext<'a> {
+    pub(super) hasher: &'a Hasher,
+    pub(super) sums: &'a StripeCounters,
+}
+
+impl StripeData {
+    #[inline]
+    pub(super) fn find(&self, key: &Key<'_>) -> Option<(TableLocation, EntryRef<'_>)> {
+        let (table, position) = self.block.locate(key)?;
+        let place = table.find(position, key.bytes)?;
+        Some((place, table.entry(place)))
+    }
+
+    #[inline]
+    pub(super) fn place_of(&self, key: &Key<'_>) -> Option<TableLocation> {
+        let (table, position) = self.block.locate(key)?;
+        table.find(position, key.bytes)
+    }
+
+    /// Returns the entry at a location from [`Self::find`].
+    #[inline]
+    pub(super) fn entry(&self, slot: Slot, place: TableLocation) -> EntryRef<'_> {
+        self.block.table(slot).expect("the table of a found entry exists").entry(place)
+    }
+
+    /// Passes the entry's current state to a running snapshot that has not serialized it yet. Call
+    /// it before modifying or removing the entry.
+    #[inline]
+    pub(super) fn hand_over(&mut self, slot: Slot, place: TableLocation) {
+        if self.capture.is_some() {
+            self.capture_before_write(slot, place);
+        }
+    }
+
+    #[cold]
+    fn capture_before_write(&mut self, slot: Slot, place: TableLocation) {
+        let StripeData { block, capture: Some(capture), phase, .. } = self else { return };
+        let entry = block.table(slot).expect("the table of a found entry exists").entry(place);
+        if entry.phase() != *phase {
+            capture.take(entry, *phase);
+        }
+    }
+
+    /// Calls `f` to modify an entry, and updates the counters and expiry indexes. `f` also receives
+    /// the hasher for collection members.
+    #[inline]
+    pub(super) fn update<R>(
+        &mut self,
+        StripeContext { hasher, sums }: StripeContext<'_>,
+        slot: Slot,
+        place: TableLocation,
+        f: impl FnOnce(&mut OwnedEntry, &Hasher) -> R,
+    ) -> R {
+        self.hand_over(slot, place);
+        let phase = self.phase;
+        let number = self.block.table_number(slot);
+        let StripeTables { tables, due_keys, .. } = &mut self.block;
+        let (result, before, after, earlier_expiry) = tables[number].update(place, |entry| {
+            let (before, old_expiry) = (entry.get().footprint(), entry.get().expire_at());
+            let next_field = entry.get().next_field_expiry();
+            let result = f(entry, hasher);
+            let next_field_now = entry.get().next_field_expiry();
+            if next_field != next_field_now {
+                let field_expiries = &mut due_keys.get_or_insert_default().field_expiries;
+                field_expiries.set(entry.get().key(), next_field_now);
+                sums.field_expiries.set(field_expiries.len());
+            }
+            // `f` may have swapped in an entry from a database with another phase.
+            entry.get().set_phase(phase);
+            let is_earlier = |at: &i64| old_expiry.is_none_or(|old| *at < old);
+            (result, before, entry.get().footprint(), entry.get().expire_at().filter(is_earlier))
+        });
+        if let Some(at) = earlier_expiry {
+            self.may_expire = true;
+            expiry_queue::schedule(&mut self.block, sums, number, at, |block| {
+                block.positions(hasher).of(block.tables[number].entry(place).key())
+            });
+        }
+        if before != after {
+            sums.entry_bytes.change(before.bytes(), after.bytes());
+            sums.expiring.change(before.expires().into(), after.expires().into());
+        }
+        result
+    }
+
+    #[inline]
+    pub(super) fn insert_new(
+        &mut self,
+        beside: StripeContext<'_>,
+        key: &Key<'_>,
+        entry: OwnedEntry,
+    ) -> TableLocation {
+        if let Some(count) = self.block.tables_to_grow() {
+            self.rebuild(beside, count);
+        }
+        let (block, sums) = (&mut self.block, beside.sums);
+        let positions = block.positions(beside.hasher);
+        let (number, position) = (block.table_number(key.slot), positions.of_key(key));
+        entry.get().set_phase(self.phase);
+        sums.entry_bytes.change(0, entry.get().memory_bytes());
+        if let Some(next) = entry.get().next_field_expiry() {
+            block.set_field_expiry(sums, key.bytes, Some(next));
+        }
+        if let Some(at) = entry.get().expire_at() {
+            self.may_expire = true;
+            expiry_queue::schedule(block, sums, number, at, |_| position);
+        }
+        block.change(sums, number, |table| table.insert(position, entry, positions))
+    }
+
+    /// Rebuilds the stripe with `count` tables.
+    #[cold]
+    fn rebuild(&mut self, StripeContext { hasher, sums }: StripeContext<'_>, count: usize) {
+        self.block.rebuild(hasher, sums, count);
+        if let Some(capture) = &mut self.capture {
+            capture.restart_sweep();
+        }
+    }
+
+    /// Removes a key's entry and returns it.
+    pub(super) fn remove(
+        &mut self,
+        beside: StripeContext<'_>,
+        key: &Key<'_>,
+    ) -> Option<OwnedEntry> {
+        let place = self.place_of(key)?;
+        let (number, positions) =
+            (self.block.table_number(key.slot), self.block.positions(beside.hasher));
+        let entry = self.block.change(beside.sums, number, |table| table.remove(place, positions));
+        self.note_removed(beside.sums, entry.get());
+        self.shrink(beside);
+        Some(entry)
+    }
+
+    /// Updates the snapshot, counters and expiry indexes for an entry that was removed from its
+    /// table.
+    #[inline]
+    fn note_removed(&mut self, sums: &StripeCounters, entry: EntryRef<'_>) {
+        if let Some(capture) = &mut self.capture
+            && entry.phase() != self.phase
+        {
+            capture.take(entry, self.phase);
+        }
+        sums.entry_bytes.change(entry.memory_bytes(), 0);
+        if let Some(due) = &mut self.block.due_keys {
+            due.field_expiries.set(entry.key(), None);
+            sums.field_expiries.set(due.field_expiries.len());
+            due.own_expiries.set(entry.key(), None);
+            sums.own_expiries.set(due.own_expiries.len());
+        }
+    }
+
+    #[inline]
+    fn shrink(&mut self, beside: StripeContext<'_>) {
+        if let Some(count) = self.block.tables_to_shrink(beside.sums.len.get()) {
+            self.rebuild(beside, count);
+        }
+    }
+
+    /// Moves in all entries of `other`, the same stripe of another database, replacing those with
+    /// the same key. Whole tables are moved where possible. Entries move one by one only if their
+    /// table is compact or both sides have keys in their slot.
+    ///
+    /// # Panics
+    /// If a snapshot of `other` is in progress, or if the two snapshot phases differ.
+    pub(super) fn absorb(
+        &mut self,
+        beside: StripeContext<'_>,
+        other: StripeData,
+        other_sums: &StripeCounters,
+    ) {
+        assert!(other.capture.is_none(), "cannot merge a stripe during its snapshot");
+        assert_eq!(self.phase, other.phase, "the snapshot phases of the two stripes differ");
+        self.may_expire |= other.may_expire;
+        let sums = beside.sums;
+        if self.block.tables.is_empty() {
+            self.block = other.block;
+            sums.copy_counts_from(other_sums);
+            return;
+        }
+        let is_per_slot = other.block.is_per_slot();
+        if is_per_slot && !self.block.is_per_slot() {
+            self.rebuild(beside, BLOCK_SLOTS);
+        }
+        // The queue would miss the entries of tables that move as a whole.
+        sums.table_bytes.change(self.block.expiry_queue_bytes(), 0);
+        self.block.expiry_queue = None;
+        sums.expires_at(other_sums.next_expiry());
+        let mut moved_bytes = other_sums.entry_bytes.get();
+        for (number, table) in other.block.tables.into_iter().enumerate() {
+            if is_per_slot && self.block.tables[number].len() == 0 {
+                self.block.change(sums, number, |own| *own = table);
+                continue;
+            }
+            for entry in table.into_entries() {
+                moved_bytes -= entry.get().memory_bytes();
+                let bytes = entry.get().key().to_vec();
+                self.insert(beside, &beside.hasher.key(&bytes), entry);
+            }
+        }
+        sums.entry_bytes.change(0, moved_bytes);
+        for (key, next) in other.block.due_keys.iter().flat_map(|due| due.field_expiries.iter()) {
+            self.block.set_field_expiry(sums, key, Some(next));
+        }
+    }
+
+    /// Inserts an entry, and returns the one it replaces, if any.
+    pub(super) fn insert(
+        &mut self,
+        beside: StripeContext<'_>,
+        key: &Key<'_>,
+        entry: OwnedEntry,
+    ) -> Option<OwnedEntry> {
+        match self.place_of(key) {
+            Some(place) => {
+                let replace = |old: &mut OwnedEntry, _: &Hasher| std::mem::replace(old, entry);
+                Some(self.update(beside, key.slot, place, replace))
+            }
+            None => {
+                self.insert_new(beside, key, entry);
+                None
+            }
+        }
+    }
+
+    /// See [`super::Database::note_own_expiry`].
+    pub(super) fn note_own_expiry(&mut self, sums: &StripeCounters, key: &Key<'_>, is_own: bool) {
+        let expire_at = self.find(key).and_then(|(_, entry)| entry.expire_at()).filter(|_| is_own);
+        if expire_at.is_some() || self.block.due_keys.is_some() {
+            let own_expiries = &mut self.block.due_keys.get_or_insert_default().own_expiries;
+            own_expiries.set(key.bytes, expire_at);
+            sums.own_expiries.set(own_expiries.len());
+        }
+    }
+
+    /// This stripe's part of [`super::Database::expire_step`]. `step.removed` must be empty.
+    /// Returns `false` if the step's budget ran out before the stripe was finished.
+    pub(super) fn expire(&mut self, beside: StripeContext<'_>, step: &mut ExpiryStep) -> bool {
+        let StripeContext { hasher, sums } = beside;
+        let is_done = expiry_queue::expire(&mut self.block, hasher, sums, step);
+        for entry in &step.removed {
+            self.note_removed(sums, entry.get());
+        }
+        self.may_expire = sums.expiring.get() > 0;
+        self.shrink(beside);
+        is_done
+    }
+
+    #[cfg(test)]
+    pub(super) fn check_invariants(&self, StripeContext { hasher, sums }: StripeContext<'_>) {
+        let block = &self.block;
+        assert_eq!(block.tables_to_shrink(sums.len.get()), None);
+        assert!(self.may_expire || sums.expiring.get() == 0);
+        let counts = || block.tables.iter().map(SlotTable::counts);
+        let counted = TableCounts {
+            len: counts().map(|counts| counts.len).sum(),
+            expiring: counts().map(|counts| counts.expiring).sum(),
+            table_bytes: block.memory_bytes(),
+        };
+        let (len, expiring, table_bytes) =
+            (sums.len.get(), sums.expiring.get(), sums.table_bytes.get());
+        assert_eq!(counted, TableCounts { len, expiring, table_bytes });
+        let (mut entry_bytes, mut with_times, mut first) = (0, 0, None);
+        for table in &block.tables {
+            table.check_invariants(block.positions(hasher));
+            table.for_each(&mut |entry| {
+                assert!(entry.expire_at().is_none_or(|at| at >= sums.next_expiry()));
+                entry_bytes += entry.memory_bytes();
+                if let Some(next) = entry.next_field_expiry() {
+                    with_times += 1;
+                    first = Some(first.unwrap_or((next, entry.key())).min((next, entry.key())));
+                }
+            });
+        }
+        assert_eq!(entry_bytes, sums.entry_bytes.get());
+        let field_expiries = block.due_keys.as_ref().map(|due| &due.field_expiries);
+        assert_eq!(field_expiries.map_or(0, |times| times.len()), with_times);
+        assert_eq!(sums.field_expiries.get(), with_times);
+        assert_eq!(field_expiries.and_then(|times| times.first()), first);
+        if let Some(queue) = &block.expiry_queue {
+            queue.check_invariants(block, hasher);
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! Errors of a handshake or an encrypted connection, and their log messages.
+
+use std::{fmt, io};
+
+use rustls::{AlertDescription, CertificateError, Error};
+
+pub(crate) const UNTRUSTED: &str = "the peer's certificate is not issued by a trusted CA";
+
+#[derive(Debug)]
+pub enum TlsError {
+    /// The peer closed the connection before sending any byte, as a health check does.
+    Silent,
+    /// The peer closed the connection during the handshake.
+    Closed,
+    PlainText,
+    /// The peer sent more handshake data than any certificate chain needs.
+    TooLong,
+    TimedOut,
+    Io(io::Error),
+    Protocol(Box<Error>),
+}
+
+impl From<Error> for TlsError {
+    fn from(error: Error) -> TlsError {
+        TlsError::Protocol(Box::new(error))
+    }
+}
+
+impl fmt::Display for TlsError {
+    fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
+        out.write_str(match self {
+            TlsError::Silent => "the peer closed the connection before starting the TLS handshake",
+            TlsError::Closed => "the peer closed the connection during the handshake",
+            TlsError::PlainText => "the peer sends plain text where TLS is expected",
+            TlsError::TooLong => "the peer's handshake is too long",
+            TlsError::TimedOut => "the peer did not finish the handshake in time",
+            TlsError::Io(error) => return error.fmt(out),
+            TlsError::Protocol(error) => return describe(error, out),
+        })
+    }
+}
+
+impl std::error::Error for TlsError {}
+
+/// Describes the errors that operators commonly see, and says which side must be fixed.
+fn describe(error: &Error, out: &mut fmt::Formatter) -> fmt::Result {
+    use AlertDescription::*;
+    out.write_str(match error {
+        Error::NoCertificatesPresented => "the peer did not present a certificate",
+        Error::InvalidCertificate(why) => match why {
+            CertificateError::Expired => "the peer's certificate has expired",
+            CertificateError::NotValidYet => "the peer's certificate is not valid yet",
+            CertificateError::UnknownIssuer => UNTRUSTED,
+            CertificateError::BadSignature => {
+                "the peer's handshake signature does not match its certificate"
+            }
+            CertificateError::BadEncoding => "the peer sent a malformed certificate",
+            CertificateError::Other(rejection) => return write!(out, "{rejection}"),
+            _ => return write!(out, "the peer's certificate is rejected: {why}"),
+        },
+        Error::AlertReceived(alert @ (UnknownCA | BadCertificate | CertificateUnknown)) => {
+            return write!(out, "the peer does not trust our certificate ({alert:?})");
+        }
+        Error::AlertReceived(UnsupportedCertificate) => {
+            "the peer rejects the type or the key usage of our certificate"
+        }
+        Error::AlertReceived(CertificateExpired) => {
+            "the peer says that our certificate has expired"
+        }
+        _ => return write!(out, "{error}"),
+    })
+}

@@ -1,0 +1,18 @@
+//! Directives for worker threads. All of them are specific to Ringfort.
+
+use crate::config::directive::*;
+use crate::config::setting::PipelineOrder;
+
+directives! {
+    /// The number of workers and the behaviour of their event loops.
+    pub struct Threading in threading {
+        /// Ringfort only. The number of worker threads. 0 selects three quarters of the CPUs, or
+        /// one worker on fewer than four CPUs.
+        shards: u32 = "workers" / "shards", number(0, 1024), IMMUTABLE, "0";
+        /// Ringfort only. How long an idle worker polls for work before it sleeps, in microseconds.
+        io_spin_us: u32 = "io-spin-us", number(0, 1_000_000), 0, "50";
+        /// Ringfort only. Deprecated and ignored: a connection's commands always take effect in the
+        /// order they were sent.
+        pipeline_order: PipelineOrder = "pipeline-order", ValueSyntax::Own, 0, "strict";
+    }
+}

@@ -1,0 +1,315 @@
+//! Runs one script from start to end, in time slices, on the worker whose Lua interpreter it uses.
+//!
+//! Its propagated commands and keyspace events are buffered in [`ScriptState`] until it ends. The
+//! commands are then logged as one transaction, and the events are published
+//! ([`Core::publish_script`]).
+
+use std::sync::Arc;
+
+use ringfort_core::acl::User;
+use ringfort_core::command_table::{Command, Flags, Handler, ScriptCommand};
+use ringfort_core::error::Error;
+use ringfort_core::propagation::commands::PropagatedCommands;
+use ringfort_core::resp::args::{Args, OwnedArgs};
+use ringfort_core::slot::slot_of;
+use ringfort_core::store::number_set::NumberSet;
+use ringfort_core::text::number;
+use ringfort_net::Ticks;
+use ringfort_script::{FunctionFlags, Interpreter, ScriptInvocation, ScriptName, ScriptOutcome};
+use ringfort_server::Role;
+
+use super::cache::{Digest, Source, digest, read_digest};
+use super::host::{ScriptHost, ScriptState};
+use super::running::{KillState, RunningScript};
+use super::undo::Undo;
+use crate::data::claims::all_blocks;
+use crate::data::core::Core;
+use crate::data::execute::Context;
+
+/// A client's request to run a script or function.
+#[derive(Clone)]
+pub struct Request<'a> {
+    pub which: ScriptCommand,
+    pub command: Command<'a>,
+    pub context: Context,
+    /// The user whose permissions apply. `None` if it is unrestricted.
+    pub user: Option<&'a Arc<User>>,
+    /// The stripes that are locked for the script.
+    pub blocks: NumberSet,
+    /// The result of [`Core::make_room_for`], which runs before the stripes are locked.
+    pub out_of_memory: bool,
+}
+
+/// A running script. It owns the worker's Lua interpreter until it ends.
+pub struct ScriptRun {
+    machine: Interpreter,
+    pub progress: ScriptState,
+    name: ScriptName,
+    started: Ticks,
+    blocks: NumberSet,
+}
+
+/// How a time slice of a script ended.
+pub enum SliceOutcome {
+    Ended(ScriptOutcome),
+    /// The script needs more locks. It was rolled back and must restart with all stripes locked.
+    NeedsAllStripes,
+    /// The script has yielded.
+    Yielded,
+}
+
+const NO_SCRIPT: Error = Error::new("NOSCRIPT No matching script. Please use EVAL.");
+
+/// Splits the arguments of EVAL or FCALL into the keys and the remaining arguments.
+fn split<'a>(which: ScriptCommand, args: &Args<'a>) -> Result<(Args<'a>, Args<'a>), Error> {
+    let count = match which {
+        ScriptCommand::Fcall => {
+            number::parse_integer(&args[2]).ok_or(Error::new("ERR Bad number of keys provided"))?
+        }
+        _ => number::integer(&args[2])?,
+    };
+    let rest = args.from(3);
+    if count > rest.len() as i64 {
+        return Err(Error::new("ERR Number of keys can't be greater than number of args"));
+    }
+    let count = usize::try_from(count);
+    let count = count.map_err(|_| Error::new("ERR Number of keys can't be negative"))?;
+    Ok((rest.first(count), rest.from(count)))
+}
+
+impl Core {
+    /// Returns the declared flags of the script or function that a command would run, if any.
+    pub fn declared_flags(&self, command: &Command) -> Option<FunctionFlags> {
+        let Handler::Script(which) = command.spec.handler else { return None };
+        let name = &command.args[1];
+        match which {
+            ScriptCommand::Eval => ringfort_script::read_script(name).ok()?.flags,
+            ScriptCommand::Evalsha => self.shared.scripts.get(&read_digest(name)?)?.flags,
+            ScriptCommand::Fcall => self.shared.functions.current().flags_of(name),
+        }
+    }
+
+    /// Finds the script or function, compiles it if necessary, and prepares its call.
+    pub fn begin_script(&mut self, request: &Request) -> Result<ScriptRun, Error> {
+        let Request { which, command, context, user, blocks, out_of_memory } = request;
+        let args = &command.args;
+        let started = Ticks::now();
+        if *which == ScriptCommand::Evalsha && args[1].len() != 40 {
+            return Err(NO_SCRIPT);
+        }
+        if *which != ScriptCommand::Fcall {
+            split(*which, args)?;
+        }
+        let reads_only = command.spec.flags.has(Flags::READONLY);
+        let found = match which {
+            ScriptCommand::Fcall => None,
+            ScriptCommand::Eval => Some(digest(&args[1])),
+            ScriptCommand::Evalsha => Some(read_digest(&args[1]).ok_or(NO_SCRIPT)?),
+        };
+        let (name, flags) = match found {
+            Some(digest) => {
+                let text = (*which == ScriptCommand::Eval).then(|| &args[1]);
+                let source = self.known_script(digest, text)?;
+                (ScriptName::Script(digest), source.flags)
+            }
+            None => {
+                let functions = self.shared.functions.current();
+                let name = String::from_utf8_lossy(&args[1]);
+                let found = self.scripts.function(&name, functions.number, &functions);
+                let (info, _) = found.ok_or(Error::new("ERR Function not found"))?;
+                (ScriptName::Function(info.name.clone()), Some(info.flags))
+            }
+        };
+        let (keys, rest) = split(*which, args)?;
+        let slot = keys.get(0).map(slot_of);
+        if self.cluster.is_some() {
+            let mut caller = context.caller;
+            // A script whose flags allow writes cannot run on a replica of the slot.
+            caller.reads_copies &=
+                reads_only || flags.is_none_or(|flags| flags.has(FunctionFlags::NO_WRITES));
+            self.check_keys(std::iter::once(*command), context.database, caller)?;
+        }
+        let out_of_memory = self.admit_script(flags, reads_only, *context, *out_of_memory)?;
+        let call = ScriptInvocation {
+            name: name.clone(),
+            keys,
+            args: rest,
+            protocol: context.protocol,
+            reply_bytes_max: self.shard.settings.reply_bytes_max,
+        };
+        let mut machine = self.scripts.take_machine();
+        let function = match &name {
+            ScriptName::Script(digest) => {
+                &self.scripts.script(digest).expect("the script was compiled above").1
+            }
+            ScriptName::Function(name) => &self.scripts.function_here(name).expect("found above").1,
+        };
+        machine.begin(function, call);
+        let has = |flag| flags.is_some_and(|flags| flags.has(flag));
+        let progress = ScriptState {
+            context: *context,
+            user: user.cloned(),
+            was_denied: false,
+            flags,
+            reads_only: reads_only || has(FunctionFlags::NO_WRITES),
+            has_written: false,
+            is_replicated: true,
+            out_of_memory,
+            slot,
+            turn_began: started,
+            undo: (*blocks != all_blocks()).then(Undo::default),
+            needs_all_stripes: false,
+            asked: None,
+            answer: Vec::new(),
+            running: None,
+            effects: PropagatedCommands::default(),
+            events: Vec::new(),
+        };
+        // This worker's earlier writes are not part of the script's transaction.
+        self.publish_effects();
+        Ok(ScriptRun { machine, progress, name, started, blocks: *blocks })
+    }
+
+    /// Looks up the script with this digest and compiles it if necessary. `text` is the source from
+    /// EVAL, which is added to the cache if new.
+    fn known_script(&mut self, digest: Digest, text: Option<&[u8]>) -> Result<Arc<Source>, Error> {
+        if let Some((source, _)) = self.scripts.script(&digest) {
+            let source = Arc::clone(source);
+            self.shared.scripts.use_again(&source);
+            return Ok(source);
+        }
+        let known = self.shared.scripts.get(&digest);
+        let source = match (known, text) {
+            (Some(source), _) => source,
+            (None, Some(text)) => {
+                let source =
+                    Source::new(text).map_err(|text| Error::text(format!("ERR {text}")))?;
+                Arc::new(source)
+            }
+            (None, None) => return Err(NO_SCRIPT),
+        };
+        self.scripts.compile(digest, Arc::clone(&source))?;
+        if text.is_some() {
+            for evicted in self.shared.scripts.add(digest, Arc::clone(&source), false) {
+                self.post_all(move |core| core.scripts.forget(&evicted));
+            }
+        }
+        Ok(source)
+    }
+
+    /// Fails if a script with these flags may not run now. Otherwise returns true if its allocating
+    /// commands must be rejected for lack of memory.
+    fn admit_script(
+        &self,
+        flags: Option<FunctionFlags>,
+        reads_only: bool,
+        context: Context,
+        out_of_memory: bool,
+    ) -> Result<bool, Error> {
+        let Some(flags) = flags else {
+            // A script without flags is checked again when it first writes.
+            self.check_restrictions_of_script(FunctionFlags::NO_WRITES, context.caller)?;
+            return Ok(out_of_memory);
+        };
+        if self.cluster.is_some() && flags.has(FunctionFlags::NO_CLUSTER) {
+            return Err(Error::new("ERR Can not run script on cluster, 'no-cluster' flag is set."));
+        }
+        self.check_restrictions_of_script(flags, context.caller)?;
+        if flags.has(FunctionFlags::NO_WRITES) {
+            return Ok(false);
+        }
+        if reads_only {
+            return Err(Error::new(
+                "ERR Can not execute a script with write flag using *_ro command.",
+            ));
+        }
+        if flags.has(FunctionFlags::ALLOW_OOM) {
+            return Ok(false);
+        }
+        if out_of_memory {
+            return Err(Error::new(
+                "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",
+            ));
+        }
+        Ok(false)
+    }
+
+    /// Runs a script until it ends or yields. Rolls it back if it needs more locks.
+    pub fn step(&mut self, run: &mut ScriptRun) -> SliceOutcome {
+        run.progress.turn_began = Ticks::now();
+        let mut outcome = None;
+        let was_inside = std::mem::replace(&mut self.is_inside, true);
+        let events = self.collect_key_events(|core| {
+            outcome = run.machine.go_on(&mut ScriptHost { core, progress: &mut run.progress });
+        });
+        self.memory_use.scripts_bytes = run.machine.used_bytes();
+        let progress = &mut run.progress;
+        progress.events.extend(events);
+        if !self.shard.effects.is_empty() {
+            progress.effects.append_all(self.take_effects());
+        }
+        self.is_inside = was_inside;
+        match outcome {
+            None => SliceOutcome::Yielded,
+            Some(_) if progress.needs_all_stripes => {
+                self.take_back(progress);
+                SliceOutcome::NeedsAllStripes
+            }
+            Some(outcome) => SliceOutcome::Ended(outcome),
+        }
+    }
+
+    /// Registers a script that has run for longer than a time slice, so that SCRIPT KILL finds it.
+    /// Once it has run for `busy-reply-threshold`, clients that wait for its stripes get BUSY.
+    pub fn announce(&mut self, run: &mut ScriptRun, args: &Args) {
+        let elapsed_ms = Ticks::now().since_ns(run.started) / 1_000_000;
+        let running = run.progress.running.get_or_insert_with(|| {
+            let running = Arc::new(RunningScript {
+                name: run.name.to_string(),
+                is_function: matches!(run.name, ScriptName::Function(_)),
+                command: OwnedArgs::from(*args),
+                started_ms: (self.server.now.mono_us / 1000).saturating_sub(elapsed_ms),
+                blocks: run.blocks,
+                by_primary: run.progress.context.caller.is_primary,
+                is_busy: false.into(),
+                fate: KillState::new(run.progress.has_written),
+            });
+            self.note_running(Arc::clone(&running));
+            running
+        });
+        let running = Arc::clone(running);
+        self.refuse_waiters_of(&running, elapsed_ms);
+    }
+
+    /// Ends a script and returns the interpreter to the worker. The result holds the writes and
+    /// events that are yet to be published.
+    pub fn finish_script(&mut self, run: ScriptRun) -> ScriptState {
+        self.scripts.give_back(run.machine);
+        let mut progress = run.progress;
+        self.end_running(progress.running.take());
+        progress
+    }
+
+    /// Records a finished script in the command and error statistics.
+    pub fn count_script(&mut self, run: &ScriptRun, command: &Command, outcome: &ScriptOutcome) {
+        let context = run.progress.context;
+        if outcome.is_cut {
+            self.close_on_output_limit(context);
+        }
+        let error = outcome.reply.strip_prefix(b"-").and_then(|text| text.strip_suffix(b"\r\n"));
+        if let Some(text) = error.filter(|_| !outcome.is_counted) {
+            self.server.command_stats.error(text);
+        }
+        if let Some(text) = error.filter(|_| context.caller.is_primary) {
+            self.note_primary_error(command.spec, text);
+        }
+        self.server.timed_until = run.started;
+        self.count_command(command, context.client, error.is_some());
+    }
+
+    /// Logs a script's writes as one transaction, then publishes its keyspace events.
+    pub fn publish_script(&mut self, mut progress: ScriptState) {
+        self.publish_transaction(&mut progress.effects);
+        self.publish_events(progress.events);
+    }
+}

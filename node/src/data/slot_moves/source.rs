@@ -1,0 +1,356 @@
+//! The source of a slot migration: sends the slots' keys to the target, then pauses writes and
+//! sends the remaining changes.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::Poll;
+
+use futures_util::future::{join, join_all};
+use ringfort_cluster::id::NodeId;
+use ringfort_cluster::machine::MigrationStage;
+use ringfort_cluster::slots::SlotSet;
+use ringfort_core::propagation::migration::{ExportStep, QueueMark, SlotExporter};
+use ringfort_core::resp::Value;
+use ringfort_server::outgoing::{OutgoingError, Target, ask};
+use ringfort_server::pause::{self, PauseBy, PauseMode};
+use ringfort_server::tasks::{call_on, next_round, on_all_cores, sleep_ms, task_at};
+use ringfort_server::{CoreId, lock};
+
+use super::super::core::{Core, CoreHandle};
+use super::super::replication::{begin_log, writes_settled};
+use super::{Export, HELD_BYTES_MIN, Halts, OutgoingMigration};
+
+/// The number of entries that the sweep examines per event loop iteration, during which clients
+/// wait.
+const ENTRIES_PER_ROUND: usize = 256;
+
+/// The number of parts that one worker pipelines, so that the target never waits for the next one.
+const PARTS_IN_FLIGHT: usize = 16;
+
+/// The milliseconds that the target has to receive the remaining changes while writes are paused.
+/// It normally needs only a few.
+const HELD_MS: u64 = 5_000;
+
+/// How often a halted migration checks whether it may continue.
+const HALT_MS: u64 = 10;
+
+/// How often an export is checked for a failure and against the soft limit.
+const WATCH_MS: u64 = 10;
+
+#[derive(Clone)]
+struct Destination {
+    name: NodeId,
+    export: Arc<Export>,
+    target: Arc<Target>,
+    timeout_ms: u64,
+}
+
+/// Exports `slots` to the node at `host:port`, and reports progress to the cluster's control
+/// thread.
+pub async fn give(core: CoreHandle, name: NodeId, slots: SlotSet, host: String, port: u16) {
+    let Some(export) = core.borrow_mut().export(name) else { return };
+    let destination = {
+        let core = core.borrow();
+        let replication = &core.config.replication;
+        let user = replication.masteruser.to_string().into_bytes();
+        let target = Target {
+            host,
+            port,
+            is_tls: core.config.tls.tls_replication,
+            user: Some(user).filter(|user| !user.is_empty()),
+            password: replication.masterauth.as_option().map(<[u8]>::to_vec),
+            ..Target::default()
+        };
+        let timeout_ms = core.config.cluster.cluster_node_timeout_ms.max(1_000) as u64;
+        Destination { name, export, target: Arc::new(target), timeout_ms }
+    };
+    let send = async {
+        if let Err(why) = destination.send_all(&core, slots).await {
+            destination.export.fail(why);
+        }
+    };
+    join(send, destination.watch(&core)).await;
+}
+
+impl Destination {
+    /// Enforces the soft limit and reports a failure to the cluster, until the export ends. The
+    /// senders cannot do that, because they may be waiting for a stalled target.
+    async fn watch(&self, core: &CoreHandle) {
+        let name = self.name;
+        let mut over_since_ms = None;
+        while core.borrow_mut().leaving(name).is_some() {
+            let (limit, now_ms) = {
+                let server = &core.borrow().server;
+                (server.settings.output_replica, server.now.mono_ms())
+            };
+            if limit.soft_bytes == 0 || self.export.backlog_bytes() <= limit.soft_bytes {
+                over_since_ms = None;
+            } else if now_ms - *over_since_ms.get_or_insert(now_ms) > limit.soft_ms {
+                self.export.fail_at_limit("soft", limit.soft_bytes);
+            }
+            if let Err(why) = self.export.check() {
+                core.borrow_mut().tell_control(move |control| control.copy_failed(name, &why));
+                return;
+            }
+            sleep_ms(core, WATCH_MS).await;
+        }
+    }
+
+    async fn send_all(&self, core: &CoreHandle, slots: SlotSet) -> Result<(), String> {
+        let name = self.name;
+        let lanes = self.establish(core, &slots).await?;
+        // The migration tracks changes through propagated commands, so the log must be active.
+        begin_log(core).await;
+        core.borrow_mut().tell_replicas_of_leave(name, slots.clone());
+        on_all_cores(core, move |core| {
+            core.publish_effects();
+            let departure = SlotExporter::new(core.own_slots(&slots), lanes, HELD_BYTES_MIN);
+            if let Some(export) = core.export(name) {
+                *lock(&export.departures[core.server.id]) = departure;
+            }
+        })
+        .await;
+        self.catch_up(core).await?;
+        // This only updates the state that the target reports, so errors are ignored.
+        let _ = self.ask(core, &[b"SNAPSHOT-EOF", name.as_bytes()]).await;
+        self.tell(core, MigrationStage::Following, self.export.backlog_bytes());
+        self.catch_up(core).await?;
+        while core.borrow().halts().before_pause || !self.may_hold_writes(core).await {
+            self.halt(core, MigrationStage::Following).await?;
+        }
+        let until_ms = ringfort_net::clock::monotonic_us() / 1000 + HELD_MS;
+        on_all_cores(core, move |core| core.hold_writes(name, until_ms)).await;
+        writes_settled(core).await;
+        self.catch_up(core).await?;
+        self.ask(core, &[b"READY", name.as_bytes()]).await?;
+        while core.borrow().halts().before_grant {
+            self.halt(core, MigrationStage::Holding).await?;
+        }
+        let held = on_all_cores(core, move |core| core.hold_writes_for_grant(name, until_ms));
+        if held.await.contains(&false) {
+            return Err("Timed out before streaming completed".to_owned());
+        }
+        self.export.check()?;
+        core.borrow_mut().tell_control(move |control| control.slots_copied(name));
+        Ok(())
+    }
+
+    async fn may_hold_writes(&self, core: &CoreHandle) -> bool {
+        let control =
+            core.borrow().cluster.as_ref().expect("slots migrate only in cluster mode").control;
+        let name = self.name;
+        call_on(core, control, move |control| control.may_hold_writes(name)).await
+    }
+
+    /// Waits briefly because another migration goes first or a test has halted this one. Sends the
+    /// target a keepalive meanwhile.
+    async fn halt(&self, core: &CoreHandle, stage: MigrationStage) -> Result<(), String> {
+        sleep_ms(core, HALT_MS).await;
+        self.catch_up(core).await?;
+        self.ask(core, &[b"RUN", self.name.as_bytes(), b"0", b""]).await?;
+        self.tell(core, stage, 0);
+        Ok(())
+    }
+
+    fn tell(&self, core: &CoreHandle, stage: MigrationStage, waiting_bytes: usize) {
+        let name = self.name;
+        core.borrow_mut().tell_control(move |control| {
+            control.report_copy_progress(name, stage, waiting_bytes as u64);
+        });
+    }
+
+    /// Opens the migration on the target. Returns the target's number of workers.
+    async fn establish(&self, core: &CoreHandle, slots: &SlotSet) -> Result<usize, String> {
+        let control =
+            core.borrow().cluster.as_ref().expect("slots migrate only in cluster mode").control;
+        let myself = call_on(core, control, |control| control.my_id());
+        let myself = myself.await;
+        let ranges = slots.ranges().flat_map(|(first, last)| [first, last]);
+        let ranges: Vec<String> = ranges.map(|slot| slot.number().to_string()).collect();
+        let mut words: Vec<&[u8]> = vec![b"ESTABLISH", b"SOURCE", myself.as_bytes()];
+        words.extend([&b"NAME"[..], self.name.as_bytes(), b"SLOTSRANGE"]);
+        words.extend(ranges.iter().map(String::as_bytes));
+        match self.ask(core, &words).await? {
+            Value::Integer(lanes) if (1..=1024).contains(&lanes) => Ok(lanes as usize),
+            _ => Err("The target does not support this slot migration protocol".to_owned()),
+        }
+    }
+
+    async fn ask(&self, core: &CoreHandle, words: &[&[u8]]) -> Result<Value, String> {
+        let words = [&b"CLUSTER"[..], b"SYNCSLOTS"].into_iter().chain(words.iter().copied());
+        match ask(core, &self.target, words, self.timeout_ms).await {
+            Ok(Value::Error(text)) => Err(String::from_utf8_lossy(&text).into_owned()),
+            Ok(value) => {
+                self.export.note_answer(core.borrow().server.now.mono_ms());
+                Ok(value)
+            }
+            Err(OutgoingError::Unreachable(reason)) => {
+                Err(format!("Unable to connect to target node: {reason}"))
+            }
+            Err(OutgoingError::TimedOut) => {
+                Err("Timed out after too long with no interaction".to_owned())
+            }
+            Err(error) => Err(format!("Connection lost to target: {error}")),
+        }
+    }
+
+    /// Returns when the target has run the sweep and all changes made before the call, and few
+    /// later changes are queued. While writes are paused for the export, none are queued.
+    async fn catch_up(&self, core: &CoreHandle) -> Result<(), String> {
+        let (here, cores) = (core.borrow().server.id, core.borrow().server.cores);
+        let behind = Arc::new(AtomicUsize::new(cores));
+        let sent = (0..cores).map(async |worker| {
+            let (destination, behind) = (self.clone(), Arc::clone(&behind));
+            let send = async move |core: CoreHandle| {
+                if let Err(why) = destination.send_queues(&core, &behind).await {
+                    destination.export.fail(why);
+                }
+            };
+            if worker == here {
+                return send(Rc::clone(core)).await;
+            }
+            task_at(core, CoreId::new(worker), send).await
+        });
+        join_all(sent).await;
+        self.export.check()
+    }
+
+    /// Sends one worker's queues to the target, in order over its own connection. `behind` counts
+    /// the workers that have not caught up. Those that have keep sending, or their queues would
+    /// grow meanwhile.
+    async fn send_queues(&self, core: &CoreHandle, behind: &AtomicUsize) -> Result<(), String> {
+        type Answer<'a> = Pin<Box<dyn Future<Output = Result<Value, String>> + 'a>>;
+        let mut away: VecDeque<Answer<'_>> = VecDeque::new();
+        let name = self.name;
+        let (mut mark, mut has_caught_up) = (None, false);
+        let (mut told_ms, mut parts_in_a_row) = (0, 0);
+        loop {
+            let (next, is_close) = core.borrow_mut().next_export_part(name, &mut mark)?;
+            if is_close && !std::mem::replace(&mut has_caught_up, true) {
+                behind.fetch_sub(1, Relaxed);
+            }
+            let (is_idle, is_part) =
+                (next == ExportStep::Nothing, matches!(next, ExportStep::Part(..)));
+            if let ExportStep::Part(lane, commands) = next {
+                let mut answer: Answer<'_> = Box::pin(async move {
+                    let lane = lane.to_string();
+                    self.ask(core, &[b"RUN", name.as_bytes(), lane.as_bytes(), &commands]).await
+                });
+                // The first poll sends the request.
+                let asked = poll_fn(|context| Poll::Ready(answer.as_mut().poll(context))).await;
+                match asked {
+                    Poll::Ready(answered) => drop(answered?),
+                    Poll::Pending => away.push_back(answer),
+                }
+            }
+            let is_done = is_close && behind.load(Relaxed) == 0;
+            while away.len() >= PARTS_IN_FLIGHT || (is_idle || is_done) && !away.is_empty() {
+                away.pop_front().expect("a request is in flight").await?;
+            }
+            if is_done {
+                return Ok(());
+            }
+            let now_ms = core.borrow().server.now.mono_ms();
+            if now_ms >= told_ms + 100 {
+                told_ms = now_ms;
+                self.tell(core, MigrationStage::Copying, self.export.backlog_bytes());
+            }
+            // Clients can write many parts in one event loop iteration, so one is not enough.
+            parts_in_a_row += 1;
+            if is_part && parts_in_a_row < PARTS_IN_FLIGHT {
+                continue;
+            }
+            parts_in_a_row = 0;
+            if is_idle {
+                sleep_ms(core, 1).await;
+            } else {
+                next_round().await;
+            }
+        }
+    }
+}
+
+impl Core {
+    fn halts(&self) -> Halts {
+        self.cluster.as_ref().map(|cluster| cluster.moves.halts).unwrap_or_default()
+    }
+
+    fn leaving(&mut self, name: NodeId) -> Option<&mut OutgoingMigration> {
+        self.cluster.as_mut()?.moves.leaving.iter_mut().find(|leaving| leaving.name == name)
+    }
+
+    fn export(&mut self, name: NodeId) -> Option<Arc<Export>> {
+        self.leaving(name).map(|leaving| Arc::clone(&leaving.export))
+    }
+
+    /// Returns what to send next, and whether this worker has caught up once that is sent. `mark`
+    /// is set by the first call after the sweep.
+    fn next_export_part(
+        &mut self,
+        name: NodeId,
+        mark: &mut Option<QueueMark>,
+    ) -> Result<(ExportStep, bool), String> {
+        // Report this iteration's changes to the departure before reading from it.
+        self.publish_effects();
+        let leaving = self.leaving(name).ok_or("The migration was cancelled")?;
+        let (export, holds_writes) = (Arc::clone(&leaving.export), leaving.holds_writes);
+        let mut departure = lock(&export.departures[self.server.id]);
+        if mark.is_none() {
+            *mark = departure.mark();
+        }
+        let next = departure.next(&self.shard, ENTRIES_PER_ROUND);
+        let is_close = next == ExportStep::Nothing
+            || !holds_writes
+                && mark.as_ref().is_some_and(|mark| departure.has_passed(mark))
+                && !self.is_export_behind(&departure);
+        drop(departure);
+        self.end_unit();
+        export.check()?;
+        Ok((next, is_close))
+    }
+
+    /// Registers an export on this worker. The control thread later orders its end, which undoes
+    /// its effects, so nothing may be done for an export that is no longer registered.
+    pub fn begin_export(&mut self, name: NodeId, export: Arc<Export>) {
+        if let Some(cluster) = &mut self.cluster {
+            cluster.moves.leaving.push(OutgoingMigration { name, export, holds_writes: false });
+        }
+    }
+
+    fn hold_writes(&mut self, name: NodeId, until_ms: u64) {
+        if let Some(leaving) = self.leaving(name) {
+            leaving.holds_writes = true;
+            pause::start(self, PauseBy::SlotMove, until_ms, PauseMode::Write);
+        }
+    }
+
+    /// Extends the write pause until the cluster confirms who owns the slots, because the target
+    /// has all data and may own them from now on. Returns false if the pause or the export has
+    /// already ended.
+    fn hold_writes_for_grant(&mut self, name: NodeId, until_ms: u64) -> bool {
+        if self.server.now.mono_ms() >= until_ms {
+            return false;
+        }
+        self.hold_writes(name, u64::MAX);
+        let export = self.export(name);
+        export.map(|export| lock(&export.departures[self.server.id]).end()).is_some()
+    }
+
+    /// Unregisters an export on this worker: stops sending and resumes the writes that it paused.
+    pub fn end_export(&mut self, name: NodeId) {
+        let Some(cluster) = &mut self.cluster else { return };
+        let ended = cluster.moves.leaving.extract_if(.., |leaving| leaving.name == name);
+        let Some(ended) = ended.last() else { return };
+        // A sender that waits for a stalled target keeps the export alive, so free its queues now.
+        ended.export.fail("The migration was cancelled".to_owned());
+        // End the pause only if this export started it; other exports continue.
+        if ended.holds_writes {
+            pause::end(self, PauseBy::SlotMove);
+        }
+    }
+}

@@ -1,0 +1,431 @@
+//! The target of a slot migration: stores imported keys separately until this node owns their
+//! slots.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use ringfort_cluster::id::NodeId;
+use ringfort_cluster::machine::MigrationStage;
+use ringfort_cluster::slots::SlotSet;
+use ringfort_core::command_table;
+use ringfort_core::error::Error;
+use ringfort_core::keyspace::snapshot::{self, DatabaseSize};
+use ringfort_core::keyspace::view::Keyspace;
+use ringfort_core::propagation::migration::SlotImporter;
+use ringfort_core::resp::args::{Args, OwnedArgs};
+use ringfort_core::slot::Slot;
+use ringfort_core::store::DetachedTables;
+use ringfort_core::store::number_set::NumberSet;
+use ringfort_core::text::number;
+use ringfort_server::tasks::{call_on, next_round, on_all_cores, sleep_ms};
+
+use super::super::claims::{claim_all, write_importing_slots};
+use super::super::client::Client;
+use super::super::cluster::{drop_keys, parse_slot, stops_key_removal};
+use super::super::core::{Core, CoreHandle};
+use super::super::replication::{append_only, next_ack};
+use crate::cluster::SlotMap;
+
+pub struct IncomingMigration {
+    name: NodeId,
+    slots: SlotSet,
+    arrival: SlotImporter,
+    /// When progress was last reported to the control thread.
+    told_ms: u64,
+    /// The migration has failed, and its keys are being deleted.
+    is_over: bool,
+}
+
+/// The milliseconds to wait for replicas to acknowledge the imported keys.
+const REPLICAS_MS: u64 = 500;
+
+/// Handles CLUSTER SYNCSLOTS, from a migration's source or from this node's primary. The parent
+/// module describes the protocol.
+pub async fn sync_slots(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Error> {
+    let core = &client.core;
+    if client.caller.is_primary {
+        let told = if args.is(2, "conf") { parse_task(args) } else { Some(parse_event(args)?) };
+        let Some(MigrationNotice { name, slots, arrives, leaves }) = told else {
+            // Redis primaries send other configuration too, which a replica can ignore.
+            return Ok(client.reply(|reply| reply.ok()));
+        };
+        let known = (arrives || leaves).then(|| slots.clone());
+        let ended = core.borrow_mut().note_at_primary(name, known);
+        // Hides keys whose slots another node still owns.
+        let (hidden, shown) = (arrives.then_some(slots), ended.unwrap_or_default());
+        on_all_cores(core, move |core| match &hidden {
+            Some(slots) => core.hide_slots(slots),
+            None => core.show_slots(&shown),
+        })
+        .await;
+        return Ok(client.reply(|reply| reply.ok()));
+    }
+    if args.is(2, "establish") {
+        let (name, source, slots) = parse_move(&args.from(3))?;
+        let source = source.ok_or(Error::SYNTAX)?;
+        begin(core, name, source, slots).await?;
+        let shards = core.borrow().server.cores;
+        return Ok(client.reply(|reply| reply.int(shards as i64)));
+    }
+    let name = args.get(3).and_then(NodeId::parse).ok_or(Error::SYNTAX)?;
+    if args.is(2, "run") && args.len() == 6 {
+        let shard = usize::try_from(number::integer(args.at(4))?).ok();
+        let shard = shard.filter(|shard| *shard < core.borrow().server.cores);
+        let commands = args.at(5).to_vec();
+        core.borrow_mut().make_room_for_import()?;
+        let run = move |core: &mut Core| core.run_arriving(name, &commands);
+        write_importing_slots(core, shard.ok_or(Error::SYNTAX)?, |_| false, run).await?;
+    } else if args.is(2, "snapshot-eof") && args.len() == 4 {
+        core.borrow_mut()
+            .tell_control(move |it| it.report_copy_progress(name, MigrationStage::Keeping, 0));
+    } else if args.is(2, "ready") && args.len() == 4 {
+        finish(core, name).await?;
+    } else {
+        return Err(Error::SYNTAX);
+    }
+    Ok(client.reply(|reply| reply.ok()))
+}
+
+/// A primary's announcement of a slot migration to its replicas. If neither `arrives` nor `leaves`
+/// is set, the migration has ended.
+struct MigrationNotice {
+    name: NodeId,
+    slots: SlotSet,
+    arrives: bool,
+    leaves: bool,
+}
+
+/// Parses a migration announcement in the format of Valkey and Ringfort.
+fn parse_event(args: &Args<'_>) -> Result<MigrationNotice, Error> {
+    let (name, _, slots) = parse_move(&args.from(3))?;
+    let (arrives, leaves) = (args.is(2, "establish"), args.is(2, "leave"));
+    Ok(MigrationNotice { name, slots, arrives, leaves })
+}
+
+/// Parses the announcement that Redis 8.4 and later sends at each state change: `CONF ASM-TASK
+/// name:source:target:import|migrate:state:first-last
+/// …`. Source: redis `src/cluster_asm.c`, `asmTaskSerialize`.
+fn parse_task(args: &Args<'_>) -> Option<MigrationNotice> {
+    let task = std::str::from_utf8(args.get(4).filter(|_| args.is(3, "asm-task"))?).ok()?;
+    let parts: Vec<&str> = task.split(':').collect();
+    let &[name, _, _, operation, state, ranges, ..] = &parts[..] else { return None };
+    let slot = |text: &str| parse_slot(text.as_bytes()).ok();
+    let mut slots = SlotSet::default();
+    for range in ranges.split(' ') {
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        let numbers = slot(first)?.number()..=slot(last)?.number();
+        numbers.filter_map(Slot::new).for_each(|slot| slots.insert(slot));
+    }
+    let goes_on = !["completed", "failed", "canceled"].contains(&state);
+    let (arrives, leaves) = (goes_on && operation == "import", goes_on && operation == "migrate");
+    Some(MigrationNotice { name: NodeId::parse(name.as_bytes())?, slots, arrives, leaves })
+}
+
+/// Parses `[SOURCE id] NAME name [SLOTSRANGE first last …]`, in any order, ignoring other options.
+/// Returns the name, source and slots.
+fn parse_move(args: &Args<'_>) -> Result<(NodeId, Option<NodeId>, SlotSet), Error> {
+    let (mut name, mut source, mut slots) = (None, None, SlotSet::default());
+    let id = |at: usize| args.get(at).and_then(NodeId::parse).ok_or(Error::SYNTAX);
+    let mut at = 0;
+    while at < args.len() {
+        if args.is(at, "slotsrange") {
+            at += 1;
+            while let (Some(first), Some(last)) = (args.get(at), args.get(at + 1))
+                && let (Ok(first), Ok(last)) = (parse_slot(first), parse_slot(last))
+            {
+                let range = (first.number()..=last.number()).filter_map(Slot::new);
+                range.for_each(|slot| slots.insert(slot));
+                at += 2;
+            }
+            continue;
+        }
+        if args.is(at, "name") {
+            name = Some(id(at + 1)?);
+        } else if args.is(at, "source") {
+            source = Some(id(at + 1)?);
+        }
+        at += 2;
+    }
+    Ok((name.ok_or(Error::SYNTAX)?, source, slots))
+}
+
+async fn begin(
+    core: &CoreHandle,
+    name: NodeId,
+    source: NodeId,
+    slots: SlotSet,
+) -> Result<(), Error> {
+    let control = core.borrow().cluster.as_ref().ok_or(Error::NO_CLUSTER)?.control;
+    let told = slots.clone();
+    call_on(core, control, move |control| control.receive_slots(name, source, told)).await?;
+    // Wait until the keys of an earlier attempt are deleted. Replicas could not distinguish them
+    // from the new keys.
+    let wanted = slots.clone();
+    let is_tidy = move |core: &mut Core| {
+        let mut arriving = core.cluster.iter().flat_map(|cluster| &cluster.moves.arriving);
+        arriving.all(|earlier| earlier.slots.without(&wanted) == earlier.slots)
+    };
+    while on_all_cores(core, is_tidy.clone()).await.contains(&false) {
+        sleep_ms(core, 1).await;
+    }
+    drop_keys(core, &slots).await;
+    core.borrow_mut().tell_replicas_of_move(b"ESTABLISH", name, &slots);
+    let claimed = claim_all(core).await;
+    let begin = move |core: &mut Core| {
+        let arrival = SlotImporter::new(&mut core.shard);
+        let arriving =
+            IncomingMigration { name, slots: slots.clone(), arrival, told_ms: 0, is_over: false };
+        if let Some(cluster) = &mut core.cluster {
+            cluster.moves.arriving.push(arriving);
+        }
+    };
+    claimed.on_all_cores(core, begin).await;
+    claimed.release(core);
+    // If the migration ended before this, nothing else would delete its keys.
+    if call_on(core, control, move |control| control.is_moving(name)).await {
+        return Ok(());
+    }
+    drop_received(Rc::clone(core), name).await;
+    Err(NO_MOVE)
+}
+
+/// Handles READY, which says that everything was sent. Returns once the AOF has the imported keys,
+/// and the replicas too unless they take more than [`REPLICAS_MS`].
+async fn finish(core: &CoreHandle, name: NodeId) -> Result<(), Error> {
+    let is_here = move |core: &mut Core| core.arriving(name).is_some();
+    if on_all_cores(core, is_here).await.contains(&false) {
+        return Err(NO_MOVE);
+    }
+    let deadline_ms = ringfort_net::clock::monotonic_us() / 1000 + REPLICAS_MS;
+    let (end, online) = {
+        let mut core = core.borrow_mut();
+        core.publish_effects();
+        let replication = &core.shared.replication;
+        (replication.log.end(), replication.online().len())
+    };
+    let mut has_asked = false;
+    while core.borrow().replicas_at(end) < online {
+        let Some(ack) = next_ack(core, Some(deadline_ms)) else { break };
+        if !std::mem::replace(&mut has_asked, true) {
+            core.borrow_mut().request_acks();
+        }
+        ack.arrives().await;
+    }
+    // Sync first, because the source is about to delete keys that are durable there.
+    let synced = append_only::sync(core).await;
+    synced.map_err(|error| Error::text(format!("ERR Errors writing to the AOF file: {error}")))?;
+    core.borrow_mut().tell_control(move |control| control.slots_received(name));
+    Ok(())
+}
+
+const NO_MOVE: Error = Error::new("ERR No such slot migration");
+
+/// Deletes the keys imported by a failed migration.
+pub async fn drop_received(core: CoreHandle, name: NodeId) {
+    let stop = move |core: &mut Core| {
+        if let Some(arriving) = core.arriving(name) {
+            arriving.is_over = true;
+        }
+    };
+    on_all_cores(&core, stop).await;
+    // Delete key by key and propagate it, because replicas store these keys with all others.
+    let cores = core.borrow().server.cores;
+    for shard in 0..cores {
+        let drop_some = move |core: &mut Core| core.drop_some_arrived(name);
+        while write_importing_slots(&core, shard, stops_key_removal, drop_some).await {
+            next_round().await;
+        }
+    }
+    core.borrow_mut().tell_replicas_of_end(name, false);
+}
+
+impl Core {
+    fn arriving(&mut self, name: NodeId) -> Option<&mut IncomingMigration> {
+        let arriving = &mut self.cluster.as_mut()?.moves.arriving;
+        arriving.iter_mut().find(|arriving| arriving.name == name)
+    }
+
+    /// Returns the slots that migration `name` imports, or an empty set if it is not running.
+    pub fn slots_arriving(&mut self, name: NodeId) -> SlotSet {
+        self.arriving(name).map(|arriving| arriving.slots.clone()).unwrap_or_default()
+    }
+
+    /// Returns the separate key spaces that hold the keys imported so far, one per migration.
+    pub fn arriving_shards(&mut self) -> impl Iterator<Item = &mut Keyspace> {
+        let moves = self.cluster.iter_mut().flat_map(|cluster| &mut cluster.moves.arriving);
+        moves.map(|each| each.arrival.shard())
+    }
+
+    fn make_room_for_import(&mut self) -> Result<(), Error> {
+        let spec = command_table::lookup(b"set").expect("SET is in the command table");
+        let room = self.check_memory(spec);
+        room.map_err(|_| Error::new("ERR Ran out of memory (OOM) during slot import"))
+    }
+
+    fn run_arriving(&mut self, name: NodeId, commands: &[u8]) -> Result<(), Error> {
+        const TELL_MS: u64 = 100;
+        let (now, now_ms) = (self.server.now.wall_ms, self.server.now.mono_ms());
+        let arriving = self.arriving(name).filter(|arriving| !arriving.is_over).ok_or(NO_MOVE)?;
+        let result = arriving.arrival.run(commands, now);
+        let effects = arriving.arrival.effects().take();
+        let is_due = now_ms >= arriving.told_ms + TELL_MS;
+        if is_due {
+            arriving.told_ms = now_ms;
+            self.tell_control(move |control| {
+                control.report_copy_progress(name, MigrationStage::Receiving, 0)
+            });
+        }
+        self.publish_apart(&effects);
+        result
+    }
+
+    /// Returns the stripes of the imported slots that `map` assigns to this node.
+    pub fn blocks_arrived(&self, map: &SlotMap) -> NumberSet {
+        let arriving = self.cluster.iter().flat_map(|cluster| &cluster.moves.arriving);
+        let arrived = arriving.filter(|arriving| map.owns(&arriving.slots));
+        arrived.flat_map(|arrived| arrived.slots.iter()).map(Slot::block).collect()
+    }
+
+    /// Merges the imported keys into the key space for the slots that `map` assigns to this node.
+    /// Their stripes must be locked.
+    pub fn settle_arrived(&mut self, map: &SlotMap) {
+        let Some(cluster) = &mut self.cluster else { return };
+        let moves = std::mem::take(&mut cluster.moves.arriving).into_iter();
+        let (arrived, arriving): (Vec<_>, _) = moves.partition(|each| map.owns(&each.slots));
+        cluster.moves.arriving = arriving;
+        for mut arrived in arrived {
+            self.end_capture(&mut arrived.arrival);
+            arrived.arrival.settle(&mut self.shard);
+        }
+    }
+
+    /// Announces to the replicas the end of the migrations that `map` completes. Call this before
+    /// any client writes to those slots.
+    pub fn tell_replicas_of_arrived(&mut self, map: &SlotMap) {
+        let Some(cluster) = &self.cluster else { return };
+        let arriving = cluster.moves.arriving.iter();
+        let arrived = arriving.filter(|arriving| map.owns(&arriving.slots));
+        let names: Vec<NodeId> = arrived.map(|arriving| arriving.name).collect();
+        names.into_iter().for_each(|name| self.tell_replicas_of_end(name, true));
+    }
+
+    /// Deletes a batch of keys imported by a failed migration. Returns whether more may remain.
+    fn drop_some_arrived(&mut self, name: NodeId) -> bool {
+        const KEYS_MAX: usize = 500;
+        let Some(arriving) = self.arriving(name) else { return false };
+        if arriving.arrival.drop_some(KEYS_MAX) {
+            let effects = arriving.arrival.effects().take();
+            self.publish_apart(&effects);
+            return true;
+        }
+        if let Some(cluster) = &mut self.cluster {
+            cluster.moves.arriving.retain(|arriving| arriving.name != name);
+        }
+        false
+    }
+
+    /// Records on a replica the start (`Some`) or end (`None`) of one of its primary's migrations.
+    /// Returns the slots previously recorded for it.
+    fn note_at_primary(&mut self, name: NodeId, slots: Option<SlotSet>) -> Option<SlotSet> {
+        let at_primary = &mut self.cluster.as_mut()?.moves.at_primary;
+        match slots {
+            Some(slots) => at_primary.insert(name, slots),
+            None => at_primary.remove(&name),
+        }
+    }
+
+    /// Forgets the former primary's migrations after this node is promoted.
+    pub fn forget_moves_at_primary(&mut self) {
+        if let Some(cluster) = &mut self.cluster {
+            cluster.moves.at_primary.clear();
+        }
+    }
+
+    /// Announces to the replicas that an export of `slots` is starting.
+    pub fn tell_replicas_of_leave(&mut self, name: NodeId, slots: SlotSet) {
+        self.tell_replicas_of_move(b"LEAVE", name, &slots);
+        if let Some(cluster) = &mut self.cluster {
+            cluster.moves.told.insert(name, slots);
+        }
+    }
+
+    /// Announces to the replicas the end of the exports whose slots are all in `slots`, once their
+    /// keys are deleted.
+    pub fn announce_slots_left(&mut self, slots: &SlotSet) {
+        let Some(cluster) = &mut self.cluster else { return };
+        let told = std::mem::take(&mut cluster.moves.told).into_iter();
+        let (left, others): (BTreeMap<_, _>, _) =
+            told.partition(|(_, told)| told.without(slots).is_empty());
+        cluster.moves.told = others;
+        for name in left.into_keys() {
+            self.tell_replicas_of_move(b"LEFT", name, &SlotSet::default());
+        }
+    }
+
+    /// Announces to the replicas the end of export `name` if this node keeps its slots after all.
+    pub fn announce_export_cancelled(&mut self, name: NodeId) {
+        let told = self.cluster.as_ref().and_then(|it| it.moves.told.get(&name).cloned());
+        if let Some(slots) = told.filter(|slots| self.keeps(slots)) {
+            self.announce_slots_left(&slots);
+        }
+    }
+
+    fn tell_replicas_of_move(&mut self, event: &[u8], name: NodeId, slots: &SlotSet) {
+        let ranges = slots.ranges().flat_map(|(first, last)| [first, last]);
+        let ranges: Vec<String> = ranges.map(|slot| slot.number().to_string()).collect();
+        let mut words = vec![&b"CLUSTER"[..], b"SYNCSLOTS", event, b"NAME"];
+        words.extend([name.as_bytes(), &b"SLOTSRANGE"[..]]);
+        words.extend(ranges.iter().map(String::as_bytes));
+        self.replicate_keyless(&OwnedArgs::new(words).args());
+    }
+
+    fn tell_replicas_of_end(&mut self, name: NodeId, is_success: bool) {
+        let state: &[u8] = if is_success { b"SUCCESS" } else { b"FAILED" };
+        let words = [&b"CLUSTER"[..], b"SYNCSLOTS", b"FINISH", b"STATE", state, b"NAME"];
+        let words = words.into_iter().chain([&name.as_bytes()[..]]);
+        self.replicate_keyless(&OwnedArgs::new(words).args());
+    }
+
+    // --- Snapshots -------------------------------------------------------------------------------
+
+    /// Starts a snapshot of the imported keys and adds their counts to `sizes`. A snapshot for
+    /// replicas or the AOF includes them, because the log continues from it. A plain save does not:
+    /// after a restart the migration never happened.
+    pub fn begin_arrivals_capture(
+        &mut self,
+        options: snapshot::Options,
+        is_for_replicas: bool,
+        sizes: &mut [DatabaseSize],
+        is_logged: bool,
+    ) {
+        let Some(cluster) = &mut self.cluster else { return };
+        for arriving in &mut cluster.moves.arriving {
+            let shard = arriving.arrival.shard();
+            shard.effects.enabled |= is_logged;
+            let own = snapshot::begin(shard, options);
+            if !is_for_replicas {
+                snapshot::give_up(shard);
+                continue;
+            }
+            for (size, own) in sizes.iter_mut().zip(own) {
+                size.keys += own.keys;
+                size.expiring += own.expiring;
+            }
+        }
+    }
+
+    /// Returns an import key space whose snapshot is unfinished, if any. Imported keys come first
+    /// in a snapshot.
+    pub fn captured_arrival(&mut self) -> Option<&mut Keyspace> {
+        self.arriving_shards().find(|shard| snapshot::is_under_way(shard))
+    }
+
+    /// Adds all remaining imported keys to the running snapshot, because their slots are about to
+    /// be merged into the key space.
+    fn end_capture(&mut self, arrival: &mut SlotImporter) {
+        let mut freed: Vec<DetachedTables> = Vec::new();
+        while let Some(captured) = snapshot::step(arrival.shard(), usize::MAX, &mut freed) {
+            self.bring(captured);
+        }
+    }
+}

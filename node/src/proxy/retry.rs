@@ -1,0 +1,342 @@
+//! Retries: a command is resent if its keys have moved (MOVED, ASK), after a failover, or if its
+//! node could not be reached.
+//!
+//! - A command that a node may already have run is resent only if it is read-only, or if it blocks
+//!   and another node has taken over its keys (see `blocked`).
+//! - All attempts together take no longer than `backend timeout`.
+
+use ringfort_core::command_table::{Handler, NodeCommand};
+use ringfort_core::error::Error;
+use ringfort_proxy::cluster_slots::redirection;
+use ringfort_proxy::groups::Group;
+
+use super::Proxy;
+use super::answer::each_command;
+use super::backends::BackendTopology;
+use super::lane::{Exclusivity, Lane, LaneKind, Origin, PendingCommand};
+use super::routing::{NodeNumber, RoutingTable};
+
+/// The delay between two attempts, in microseconds.
+pub const PAUSE_US: u64 = 10_000;
+
+/// Error texts which show that a node did not run the command. They are needed for scripts, which
+/// can return any error code after having run.
+const REFUSALS: [&str; 7] = [
+    "Multiple keys request during rehashing",
+    "The slot is being handed over",
+    "The cluster is down",
+    "Hash slot not served",
+    "is loading the dataset in memory",
+    "Link with MASTER is down",
+    "write against a read only replica",
+];
+
+pub struct PendingRetry {
+    pub due_us: u64,
+    pub kind: LaneKind,
+    pub command: Vec<u8>,
+    pub waiting: PendingCommand,
+    pub to: RetryTarget,
+    /// Why the last attempt failed.
+    pub reason: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RetryTarget {
+    /// Route the command to whichever node now has its keys.
+    Reroute,
+    /// Send the command to this node, preceded by ASKING, after an ASK redirection.
+    Asked(NodeNumber),
+    /// The command's keys have just been migrated from the first group to the second.
+    Moved(Group, Group),
+    /// Like `Reroute`, but if the slot is moving, only the key at this position is migrated next.
+    MoveKey(usize),
+    /// Like `Reroute`, but if the slot is moving, the command reads at the source (see
+    /// `source_reads`).
+    Source,
+}
+
+/// The routing decision for a command that is due for a retry.
+#[derive(PartialEq, Eq)]
+pub enum RouteDecision {
+    Send(NodeNumber),
+    /// The command's keys must first be migrated from the first group to the second.
+    Move(Group, Group),
+    /// The command's slot is moving between these groups, and the target is unreachable.
+    SourceOnly(Group, Group),
+    Wait,
+}
+
+impl Proxy {
+    /// Schedules a retry if a node's `error` means that the command did not run and can run
+    /// elsewhere or later. Returns whether it did so.
+    #[cold]
+    pub(super) fn retry_on_error(
+        &mut self,
+        lane: &Lane,
+        waiting: &PendingCommand,
+        error: &[u8],
+    ) -> bool {
+        if matches!(waiting.origin, Origin::Nobody | Origin::Mover(_)) {
+            return false;
+        }
+        let refuses: &[&str] = match self.places {
+            RoutingTable::Cluster { .. } => {
+                &["-TRYAGAIN", "-CLUSTERDOWN", "-LOADING", "-MASTERDOWN"]
+            }
+            // READONLY means that the group has a new primary.
+            RoutingTable::Groups(..) => &["-READONLY", "-LOADING", "-MASTERDOWN"],
+            RoutingTable::Unknown | RoutingTable::Ring(..) => return false,
+        };
+        let asked = self.nodes[usize::from(lane.kind.node)].address.clone();
+        let moved = redirection(error, "MOVED", &asked);
+        let ask = redirection(error, "ASK", &asked);
+        let reason = String::from_utf8_lossy(&error[1..]).trim_end().to_owned();
+        let is_refusal = || refuses.iter().any(|word| error.starts_with(word.as_bytes()));
+        let is_script = is_script(lane.answered_command(waiting));
+        let (to, wait_us) = match (moved, ask) {
+            // Otherwise a script could make the proxy send its password to any address.
+            (Some((_, address)), _) | (_, Some((_, address)))
+                if is_script && !self.nodes.iter().any(|node| node.address == address) =>
+            {
+                self.look_again();
+                (RetryTarget::Reroute, PAUSE_US)
+            }
+            (Some((slot, address)), _) => {
+                let node = self.node_at(&address);
+                if self.places.learn(slot, node) {
+                    // The slot's other in-flight commands will be redirected too.
+                    self.hold_all();
+                }
+                self.look_again();
+                (RetryTarget::Reroute, 0)
+            }
+            (_, Some((_, address))) => (RetryTarget::Asked(self.node_at(&address)), 0),
+            _ if is_refusal()
+                && (!is_script || REFUSALS.iter().any(|text| reason.contains(text))) =>
+            {
+                self.look_again();
+                (RetryTarget::Reroute, PAUSE_US)
+            }
+            _ => return false,
+        };
+        let waiting = waiting.for_retry(self.server.now.mono_us);
+        if self.is_over(&waiting) {
+            // The client gets the node's error.
+            return false;
+        }
+        let command = lane.answered_command(&waiting).to_vec();
+        self.keep(wait_us, lane.kind, command, waiting, to, reason);
+        true
+    }
+
+    fn is_over(&self, waiting: &PendingCommand) -> bool {
+        self.server.now.mono_us >= waiting.began_us + self.shared.backends.timeout_ms * 1000
+    }
+
+    /// Queues a command to be retried after `wait_us`.
+    pub(super) fn keep(
+        &mut self,
+        wait_us: u64,
+        kind: LaneKind,
+        command: Vec<u8>,
+        waiting: PendingCommand,
+        to: RetryTarget,
+        reason: String,
+    ) {
+        self.hold_client(waiting.origin);
+        let due_us = self.server.now.mono_us + wait_us;
+        let kind = LaneKind { reads_copies: false, ..kind };
+        self.again.push(PendingRetry { due_us, kind, command, waiting, to, reason });
+    }
+
+    /// Makes the client's next command wait until its outstanding commands have been answered.
+    pub(super) fn hold_client(&mut self, origin: Origin) {
+        let whole = match origin {
+            Origin::Part { gather, .. } => self.gathers.origin(gather),
+            origin => Some(origin),
+        };
+        if let Some(Origin::Client { index, .. }) = whole {
+            self.held.insert(index);
+        }
+    }
+
+    /// Retries or fails a command whose connection was lost or could not be opened. `was_sent` says
+    /// whether the node may have run it.
+    #[cold]
+    pub(super) fn lose(
+        &mut self,
+        kind: LaneKind,
+        command: Vec<u8>,
+        waiting: PendingCommand,
+        was_sent: bool,
+        reason: &str,
+    ) {
+        let address = &self.nodes[usize::from(kind.node)].address;
+        let reason = format!("ERR the node {address} {reason}");
+        match waiting.origin {
+            Origin::Nobody => return,
+            Origin::Mover(number) => return self.mover_failed(number, reason),
+            Origin::Client { .. } | Origin::Part { .. } => {}
+        }
+        let waiting = waiting.for_retry(self.server.now.mono_us);
+        let may_have_run = was_sent && !waiting.is_read;
+        if may_have_run {
+            let text = format!("{reason}; the command may or may not have run");
+            return self.fail_waiting(&waiting, &text);
+        }
+        let another_may_come =
+            !matches!(self.shared.backends.kind, BackendTopology::Ring { ejects: false, .. });
+        if !another_may_come || self.is_over(&waiting) {
+            return self.fail_waiting(&waiting, &reason);
+        }
+        self.keep(PAUSE_US, kind, command, waiting, RetryTarget::Reroute, reason);
+    }
+
+    /// Queues a command that currently has no node, and requests a topology refresh.
+    #[cold]
+    pub(super) fn retry_unroutable(
+        &mut self,
+        kind: LaneKind,
+        command: Vec<u8>,
+        waiting: PendingCommand,
+        error: Error,
+    ) {
+        self.look_again();
+        // Retry without delay, because keys in a moving slot can be migrated right away.
+        self.keep(0, kind, command, waiting, RetryTarget::Reroute, error.0.into_owned());
+    }
+
+    /// Resends the queued commands that are due, and fails those that have timed out.
+    pub(super) fn send_due_retries(&mut self) {
+        let now_us = self.server.now.mono_us;
+        let all = std::mem::take(&mut self.again).into_iter();
+        let (due, later): (Vec<PendingRetry>, _) = all.partition(|again| again.due_us <= now_us);
+        self.again = later;
+        for again in due {
+            if self.has_gone(again.waiting.origin) {
+                continue;
+            }
+            if self.is_over(&again.waiting) {
+                match again.waiting.origin {
+                    Origin::Mover(number) => self.mover_failed(number, again.reason),
+                    _ => self.fail_waiting(&again.waiting, &again.reason),
+                }
+                continue;
+            }
+            let turn = match again.to {
+                RetryTarget::Asked(node) => RouteDecision::Send(node),
+                RetryTarget::Reroute | RetryTarget::MoveKey(_) | RetryTarget::Source => {
+                    self.turn_of(&again.command, None)
+                }
+                RetryTarget::Moved(from, to) => self.turn_of(&again.command, Some((from, to))),
+            };
+            match turn {
+                RouteDecision::Send(node) => self.send_to(node, again),
+                RouteDecision::Move(from, to) if again.to == RetryTarget::Source => {
+                    self.read_at_source(again, from, to);
+                }
+                RouteDecision::Move(from, to) => self.migrate_keys_first(again, from, to),
+                RouteDecision::SourceOnly(from, to) if again.may_read_at_source() => {
+                    self.read_at_source(again, from, to);
+                }
+                RouteDecision::SourceOnly(..) | RouteDecision::Wait => self.retry_later(again),
+            }
+        }
+    }
+
+    /// Routes the command again after a pause.
+    pub(super) fn retry_later(&mut self, again: PendingRetry) {
+        let due_us = self.server.now.mono_us + PAUSE_US;
+        self.again.push(PendingRetry { due_us, to: RetryTarget::Reroute, ..again });
+    }
+
+    fn send_to(&mut self, node: NodeNumber, again: PendingRetry) {
+        let PendingRetry { kind, mut command, waiting, to, .. } = again;
+        if waiting.alone == Exclusivity::Blocked {
+            command = self.resend_blocked(waiting.origin).unwrap_or(command);
+        }
+        let kind = LaneKind { node, ..kind };
+        self.stats.sent_again += 1;
+        let lane = match waiting.origin {
+            Origin::Client { index, .. } if waiting.alone != Exclusivity::No => {
+                match self.own_lane_again(index, kind, &waiting) {
+                    Some(lane) => lane,
+                    None => return,
+                }
+            }
+            _ => self.shared_lane(kind),
+        };
+        if let RetryTarget::Asked(_) = to {
+            let asking = PendingCommand { origin: Origin::Nobody, before: 0, ..waiting };
+            self.submit(lane, b"*1\r\n$6\r\nASKING\r\n", asking);
+        }
+        self.submit(lane, &command, waiting);
+    }
+
+    /// Decides where to send encoded `commands`, based on their channel or their first key. `moved`
+    /// gives the groups between which the keys were just migrated.
+    pub(super) fn turn_of(&self, commands: &[u8], moved: Option<(Group, Group)>) -> RouteDecision {
+        if let Some(channel) = channel_in(commands) {
+            return self.channel_node(&channel).map_or(RouteDecision::Wait, RouteDecision::Send);
+        }
+        let keys = keys_in(commands);
+        let place = keys.first().map_or_else(|| self.places.any(), |key| self.places.place_of(key));
+        self.turn(place, moved)
+    }
+
+    /// Whether the client has disconnected or no longer waits for this reply.
+    fn has_gone(&mut self, origin: Origin) -> bool {
+        match origin {
+            Origin::Client { index, generation, sequence } => {
+                let client = self.server.connection_of(index, generation);
+                !client.is_some_and(|client| client.awaits(sequence))
+            }
+            Origin::Part { .. } | Origin::Mover(_) | Origin::Nobody => false,
+        }
+    }
+
+    fn fail_waiting(&mut self, waiting: &PendingCommand, text: &str) {
+        if waiting.alone != Exclusivity::No {
+            self.own_lane_answered(waiting, true);
+        }
+        self.answer_error(waiting.origin, text);
+    }
+
+    /// Holds the next command of every client that has one in flight. Called when keys may have
+    /// moved, so that retries are not overtaken.
+    pub(super) fn hold_all(&mut self) {
+        let connections = self.server.connections();
+        let busy = connections.filter(|(_, connection)| connection.remote > 0);
+        self.held.extend(busy.map(|(index, _)| index));
+    }
+}
+
+fn is_script(commands: &[u8]) -> bool {
+    let mut is_script = false;
+    each_command(commands, |command| {
+        is_script |= matches!(command.spec.handler, Handler::Script(_));
+    });
+    is_script
+}
+
+/// Returns all keys of the encoded `commands`.
+pub fn keys_in(commands: &[u8]) -> Vec<Vec<u8>> {
+    let mut keys = Vec::new();
+    each_command(commands, |command| keys.extend(command.keys().map(<[u8]>::to_vec)));
+    keys
+}
+
+/// Returns the channel of a PUBLISH or SPUBLISH in the encoded `commands`, unless they are a
+/// transaction.
+fn channel_in(commands: &[u8]) -> Option<Vec<u8>> {
+    use NodeCommand::{Publish, Spublish};
+    let mut channel = None;
+    each_command(commands, |command| {
+        if matches!(command.spec.handler, Handler::Node(Publish | Spublish)) {
+            channel = Some(command.args.at(1).to_vec());
+        }
+    });
+    // A transaction is routed by its keys.
+    channel.filter(|_| !commands.starts_with(b"*1\r\n$5\r\nMULTI"))
+}

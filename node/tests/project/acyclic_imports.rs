@@ -1,0 +1,123 @@
+//! Imports between the directories of `node/src` must be acyclic, so that each can be understood
+//! and changed knowing only its dependencies. Imports between a directory and its ancestors are
+//! allowed in both directions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+/// A module path, such as `["data", "replication"]`.
+type ModulePath = Vec<String>;
+
+fn sources(folder: &Path, room: &ModulePath, found: &mut Vec<(ModulePath, PathBuf)>) {
+    for entry in std::fs::read_dir(folder).unwrap() {
+        let path = entry.unwrap().path();
+        let name = path.file_stem().unwrap().to_str().unwrap().to_owned();
+        if path.is_dir() {
+            sources(&path, &[&room[..], &[name]].concat(), found);
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            found.push((room.clone(), path));
+        }
+    }
+}
+
+/// Appends the paths at the start of `text` to `found`, each with `prefix`. `a::{b, c::D}` yields
+/// two paths.
+fn paths(text: &str, prefix: &ModulePath, found: &mut Vec<ModulePath>) {
+    let mut path = prefix.clone();
+    let mut rest = text.trim_start();
+    loop {
+        if let Some(list) = rest.strip_prefix('{') {
+            let mut depth = 0;
+            let mut begin = 0;
+            for (at, letter) in list.char_indices() {
+                match letter {
+                    '{' => depth += 1,
+                    ',' | '}' if depth == 0 => {
+                        paths(&list[begin..at], &path, found);
+                        begin = at + 1;
+                        if letter == '}' {
+                            return;
+                        }
+                    }
+                    '}' => depth -= 1,
+                    _ => {}
+                }
+            }
+            return;
+        }
+        let end = rest.find(|letter: char| !letter.is_alphanumeric() && letter != '_');
+        let (word, behind) = rest.split_at(end.unwrap_or(rest.len()));
+        if !word.is_empty() {
+            path.push(word.to_owned());
+        }
+        match behind.strip_prefix("::") {
+            Some(more) => rest = more,
+            None => break,
+        }
+    }
+    found.push(path);
+}
+
+/// Returns the imports of a file in the directory `room`, as paths from the crate root.
+fn imports(room: &ModulePath, path: &Path) -> Vec<ModulePath> {
+    let text = std::fs::read_to_string(path).unwrap();
+    let code: String = text
+        .split("#[cfg(test)]\nmod tests")
+        .next()
+        .unwrap()
+        .lines()
+        .map(|line| line.split("//").next().unwrap().to_owned() + "\n")
+        .collect();
+    // A file is a child module of its directory, except `mod.rs`, which is the directory's own
+    // module.
+    let own_depth = room.len() + usize::from(path.file_stem().unwrap() != "mod");
+    let mut found = Vec::new();
+    for (at, _) in code.match_indices("crate::") {
+        paths(&code[at + "crate::".len()..], &Vec::new(), &mut found);
+    }
+    let is_first = |at: usize| !code[..at].ends_with("super::");
+    for (at, _) in code.match_indices("super::").filter(|(at, _)| is_first(*at)) {
+        let mut rest = &code[at..];
+        let mut depth = own_depth;
+        while let Some(more) = rest.strip_prefix("super::") {
+            rest = more;
+            depth -= 1;
+        }
+        paths(rest, &room[..depth.min(room.len())].to_vec(), &mut found);
+    }
+    found
+}
+
+#[test]
+fn directory_imports_are_acyclic() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let mut files = Vec::new();
+    sources(&root, &Vec::new(), &mut files);
+    let rooms: BTreeSet<ModulePath> = files.iter().map(|(room, _)| room.clone()).collect();
+    // Maps each directory to the sibling directories that it imports, each with an example file.
+    let mut below: BTreeMap<ModulePath, BTreeMap<ModulePath, PathBuf>> = BTreeMap::new();
+    for (room, file) in &files {
+        for import in imports(room, file) {
+            let same = room.iter().zip(&import).take_while(|(a, b)| a == b).count();
+            if same < room.len() && same < import.len() {
+                let (from, to) = (room[..=same].to_vec(), import[..=same].to_vec());
+                if rooms.contains(&to) {
+                    below.entry(from).or_default().entry(to).or_insert(file.clone());
+                }
+            }
+        }
+    }
+    assert!(below.len() > 3, "the imports of {} files were not found", files.len());
+    for room in below.keys() {
+        let mut seen = BTreeSet::new();
+        let mut next: Vec<&ModulePath> = vec![room];
+        while let Some(one) = next.pop() {
+            for (other, file) in below.get(one).into_iter().flatten() {
+                assert_ne!(other, room, "import cycle back to {room:?} through {file:?}");
+                if seen.insert(other) {
+                    next.push(other);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Rate-limited logging of TLS failures. Remote peers control how often these occur, so each reason
+//! is a warning once a minute, and `verbose` otherwise.
+
+use std::fmt::Display;
+
+use crate::role::Role;
+use crate::server::Server;
+
+const PERIOD_MS: u64 = 60_000;
+/// The maximum number of warnings per period, because a peer can vary some reasons.
+const WARNINGS_MAX: usize = 16;
+
+#[derive(Debug, Default)]
+pub(crate) struct WarningLimiter {
+    told: Vec<String>,
+    /// The end of the period, in monotonic milliseconds.
+    until_ms: u64,
+}
+
+impl WarningLimiter {
+    pub(crate) fn is_news(&mut self, reason: &str, now_ms: u64) -> bool {
+        if now_ms >= self.until_ms {
+            *self = WarningLimiter { told: Vec::new(), until_ms: now_ms + PERIOD_MS };
+        }
+        let is_news = self.told.len() < WARNINGS_MAX && !self.told.iter().any(|it| it == reason);
+        self.told.extend(is_news.then(|| reason.to_owned()));
+        is_news
+    }
+}
+
+impl<R: Role> Server<R> {
+    #[cold]
+    pub fn log_tls_failure(&mut self, peer: &str, reason: &dyn Display) {
+        let line = format!("TLS with {peer} failed: {reason}");
+        if self.complaints.is_news(&reason.to_string(), self.now.mono_ms()) {
+            crate::warning!("{line}");
+        } else {
+            crate::verbose!("{line}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_reason_warns_once_per_period_up_to_a_limit() {
+        let mut complaints = WarningLimiter::default();
+        let news = [("a", 0), ("a", 1), ("b", 2), ("a", PERIOD_MS)];
+        assert_eq!(news.map(|(it, ms)| complaints.is_news(it, ms)), [true, false, true, true]);
+        let more = (0..100).filter(|it| complaints.is_news(&it.to_string(), PERIOD_MS));
+        assert_eq!(more.count(), WARNINGS_MAX - 1);
+    }
+}
